@@ -4,20 +4,20 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
-use super::lease::Held;
-use super::me::Me;
+use super::lease::SharedLease;
+use super::me::LocalId;
 use super::member::Renewer;
 use crate::net::{Caller, Gate};
 use crate::topology::view::View;
 
 /// The data plane's handles to control-plane state.
-pub(super) struct Known {
+pub(super) struct ControlState {
     /// The node's id.
-    pub(super) me: Me,
+    pub(super) me: LocalId,
     /// The view: which member owns which partition.
     pub(super) view: watch::Receiver<Arc<View>>,
     /// The lease, which permits the node to act as an owner.
-    pub(super) held: Held,
+    pub(super) node_lease: SharedLease,
     /// Reports the epoch that the data plane has applied. `None` with a fixed view.
     pub(super) renewer: Option<Arc<Renewer>>,
     /// This process's identity for outgoing connections.

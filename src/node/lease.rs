@@ -17,7 +17,7 @@ use crate::topology::view::Route;
 
 /// This node's current lease. Clones share it.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Held(Arc<Inner>);
+pub(super) struct SharedLease(Arc<Inner>);
 
 #[derive(Debug, Default)]
 struct Inner {
@@ -28,13 +28,13 @@ struct Inner {
     changed: Notify,
 }
 
-impl Held {
+impl SharedLease {
     /// Returns a lease that never expires, for a node with a fixed view.
     #[must_use]
-    pub(super) fn always() -> Self {
-        let held = Self::default();
-        held.set(Millis(u64::MAX), Epoch(u64::MAX));
-        held
+    pub(super) fn unlimited() -> Self {
+        let node_lease = Self::default();
+        node_lease.set(Millis(u64::MAX), Epoch(u64::MAX));
+        node_lease
     }
 
     /// Sets the expiry time and the settled epoch.
@@ -61,7 +61,7 @@ impl Held {
     }
 
     /// Whether a lease has been granted, even if it has since expired.
-    pub(super) fn has_been(&self) -> bool {
+    pub(super) fn was_granted(&self) -> bool {
         self.state().until > Millis(0)
     }
 
@@ -69,7 +69,7 @@ impl Held {
     pub(super) async fn first(&self) {
         loop {
             let changed = self.0.changed.notified();
-            if self.has_been() {
+            if self.was_granted() {
                 return;
             }
             changed.await;
@@ -78,7 +78,12 @@ impl Held {
 
     /// Waits until this node may act as the owner of `route`, or until the deadline. Returns its duty at that time.
     /// Cancel-safe.
-    pub(super) async fn acts(&self, route: &Route, clock: Clock, until: Instant) -> Duty {
+    pub(super) async fn wait_until_acting(
+        &self,
+        route: &Route,
+        clock: Clock,
+        until: Instant,
+    ) -> Duty {
         let duty = || self.state().duty(Role::Owner, route, clock.now());
         loop {
             // Created before the check, so that no change between the two is missed.
@@ -113,26 +118,32 @@ mod tests {
 
     #[test]
     fn a_node_that_needs_no_lease_always_acts() {
-        let duty = |held: &Held, now| {
+        let duty = |node_lease: &SharedLease, now| {
             let last = route(u64::MAX, u64::MAX);
-            held.state().duty(Role::Owner, &last, Millis(now))
+            node_lease.state().duty(Role::Owner, &last, Millis(now))
         };
-        assert_eq!(duty(&Held::default(), 0), Duty::Isolated);
-        assert_eq!(duty(&Held::always(), 1 << 40), Duty::Acts);
+        assert_eq!(duty(&SharedLease::default(), 0), Duty::Isolated);
+        assert_eq!(duty(&SharedLease::unlimited(), 1 << 40), Duty::Acts);
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_wait_to_act_ends_with_the_settlement_or_at_its_deadline() {
-        let (held, clock) = (Held::default(), Clock::start());
+        let (node_lease, clock) = (SharedLease::default(), Clock::start());
         let by = |ms| Instant::now() + Duration::from_millis(ms);
         let third = route(3, 3);
-        assert_eq!(held.acts(&third, clock, by(500)).await, Duty::Isolated);
-        held.set(Millis(9_000), Epoch(2));
-        assert_eq!(held.acts(&third, clock, by(500)).await, Duty::Arrives);
-        let waits = held.acts(&third, clock, by(5_000));
+        assert_eq!(
+            node_lease.wait_until_acting(&third, clock, by(500)).await,
+            Duty::Isolated
+        );
+        node_lease.set(Millis(9_000), Epoch(2));
+        assert_eq!(
+            node_lease.wait_until_acting(&third, clock, by(500)).await,
+            Duty::Arrives
+        );
+        let waits = node_lease.wait_until_acting(&third, clock, by(5_000));
         let settles = async {
             tokio::time::sleep(Duration::from_millis(100)).await;
-            held.set(Millis(9_000), Epoch(3));
+            node_lease.set(Millis(9_000), Epoch(3));
         };
         let (duty, ()) = tokio::join!(waits, settles);
         assert!(duty == Duty::Acts && clock.now() < Millis(1_500));

@@ -7,9 +7,9 @@ use crate::ids::NodeId;
 
 /// This node's id. It is 0, which no member has, until the node becomes a member.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Me(Arc<AtomicU64>);
+pub(super) struct LocalId(Arc<AtomicU64>);
 
-impl Me {
+impl LocalId {
     pub(super) fn set(&self, id: NodeId) {
         self.0.store(id.0, Ordering::Release);
     }
@@ -19,7 +19,7 @@ impl Me {
     }
 }
 
-impl From<NodeId> for Me {
+impl From<NodeId> for LocalId {
     fn from(id: NodeId) -> Self {
         Self(Arc::new(AtomicU64::new(id.0)))
     }

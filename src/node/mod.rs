@@ -26,7 +26,7 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use self::diagnostics::{explain, inspect, metrics, probe, targets};
-use self::known::Known;
+use self::known::ControlState;
 use self::maintenance::{care, compact, follow, groups, sweep};
 pub use self::place::Place;
 use self::request::startup::StartupGate;
@@ -112,10 +112,11 @@ pub(crate) fn start_with(
     let stages = Stages::of(config, &registry, &shutdown);
     let shutdown = shutdown.on(&Handle::current());
     let inspector = inspect::Inspector::new(Arc::clone(&origin), config);
-    let (control, known) = place.take(initial_members, clock, &registry, &shutdown, inspector);
-    let (me, view) = (known.me.clone(), known.view.clone());
-    let on = (&registry, known.from.security.clone());
-    let shared = Shared {
+    let (control, control_state) =
+        place.take(initial_members, clock, &registry, &shutdown, inspector);
+    let (me, view) = (control_state.me.clone(), control_state.view.clone());
+    let on = (&registry, control_state.from.security.clone());
+    let shared = DataPlaneContext {
         config,
         near_cache,
         origin: &origin,
@@ -125,7 +126,7 @@ pub(crate) fn start_with(
         shutdown: &shutdown,
         listening: listener.local_addr().ok(),
     };
-    let services = data_plane(known, control.as_ref(), &stages, &shared);
+    let services = data_plane(control_state, control.as_ref(), &stages, &shared);
     let changes = services.changes.clone();
     let serving = serve((listener, cores), services, (config, on), &stages.pipelines);
     let server = tokio::spawn(stages.pipelines.supervise("gRPC port", serving));
@@ -134,7 +135,7 @@ pub(crate) fn start_with(
     shutdown.spawn_critical("node shutdown", ending);
     let leaver = control.as_ref().map(control::Service::leaver);
     Node {
-        leaver: leaver.unwrap_or_else(member::Leaver::of_no_cluster),
+        leaver: leaver.unwrap_or_else(member::Leaver::noop),
         targets: targets::targets(control.as_ref(), config),
         ready: changes.extend_probe(probe::probe(origin, view, unusable, control, shutdown)),
     }
@@ -142,7 +143,7 @@ pub(crate) fn start_with(
 
 /// Dependencies shared by the data plane's components.
 #[derive(Clone, Copy)]
-struct Shared<'a> {
+struct DataPlaneContext<'a> {
     config: &'a Config,
     near_cache: &'a NearCache,
     origin: &'a Arc<dyn Origin>,
@@ -156,12 +157,12 @@ struct Shared<'a> {
 
 /// Starts the cache and its tasks, and returns their gRPC services.
 fn data_plane(
-    known: Known,
+    control_state: ControlState,
     control: Option<&control::Service>,
     stages: &Stages,
-    shared: &Shared<'_>,
+    shared: &DataPlaneContext<'_>,
 ) -> Services {
-    let Shared {
+    let DataPlaneContext {
         config,
         near_cache,
         origin,
@@ -171,12 +172,18 @@ fn data_plane(
         shutdown,
         ..
     } = *shared;
-    let (me, view) = (known.me.clone(), known.view.clone());
+    let (me, view) = (control_state.me.clone(), control_state.view.clone());
     let cache = Cache::new(cache_limits(config));
-    let owned = fencing::Owned::of(&known, clock);
+    let owned = fencing::Ownership::of(&control_state, clock);
     let fencing = fencing::Fencing::start(origin, owned, registry, shutdown);
     let ends = (registry, shutdown);
-    let moves = moves(&known, (&cache, &fencing, cores), clock, config, ends);
+    let moves = moves(
+        &control_state,
+        (&cache, &fencing, cores),
+        clock,
+        config,
+        ends,
+    );
     let unsent = unsent(config, registry);
     let loader = loader::Loader::new(
         (Arc::clone(origin), fencing),
@@ -188,31 +195,34 @@ fn data_plane(
         moves.clone(),
     );
     let reads = metrics::ReadMetrics::register(registry);
-    let counted = (registry, (reads.clone(), loader.clone()));
-    let (gate, all) = (known.gate.clone(), (cores, shutdown));
-    sweep(&known, (&cache, clock), config, counted, all);
+    let group_metrics = (registry, (reads.clone(), loader.clone()));
+    let (gate, all) = (control_state.gate.clone(), (cores, shutdown));
+    sweep(&control_state, (&cache, clock), config, group_metrics, all);
     let epoch = view.borrow().epoch();
     let lending =
-        lending::Lending::new(lending_settings(config, near_cache), epoch, clock, registry);
+        lending::NearCacheState::new(lending_settings(config, near_cache), epoch, clock, registry);
     let values = (cache.clone(), lending.clone());
     let explainer = explain::Explainer::new(me.clone(), values.clone(), view.clone(), clock);
     let tracker = changes::ChangeTracker::new(clock);
     let state = read::NodeState {
         me,
-        held: known.held.clone(),
+        node_lease: control_state.node_lease.clone(),
         lending,
         changes: tracker.clone(),
     };
     let settings = read_settings(config);
     let path = read::ReadPath::new(state, cache.clone(), loader, view, clock, settings, reads);
-    let leases = lease_service(&known, &path, tracker.clone(), stages);
-    let changes = follow_changes(&known, control, &path, cache, tracker, shared);
-    follow(known, moves.clone(), values, all);
+    let leases = lease_service(&control_state, &path, tracker.clone(), stages);
+    let changes = follow_changes(&control_state, control, &path, cache, tracker, shared);
+    watch_views(control_state, moves.clone(), values, all);
     let service = service::Service::new(
         gate,
         path,
         (service_settings(config), unsent),
-        (metrics::Batches::register(registry), stages.tracer.clone()),
+        (
+            metrics::BatchMetrics::register(registry),
+            stages.tracer.clone(),
+        ),
         stages.pipelines.clone(),
         explainer,
         moves,
@@ -227,15 +237,15 @@ fn data_plane(
 
 /// The service for the near caches of frontends. Its streams end with the pipelines.
 fn lease_service(
-    known: &Known,
+    control_state: &ControlState,
     path: &read::ReadPath,
     changes: changes::ChangeTracker,
     stages: &Stages,
 ) -> trackers::LeaseService {
     let trackers = path.trackers().clone();
-    let validity = trackers::ValiditySource::new(trackers.clone(), known, changes);
+    let validity = trackers::ValiditySource::new(trackers.clone(), control_state, changes);
     trackers::LeaseService::new(
-        known.gate.clone(),
+        control_state.gate.clone(),
         trackers,
         validity,
         stages.pipelines.clone(),
@@ -244,18 +254,18 @@ fn lease_service(
 
 /// Starts the tasks that invalidate followed groups. A node with a fixed view is never the reader.
 fn follow_changes(
-    known: &Known,
+    control_state: &ControlState,
     control: Option<&control::Service>,
     path: &read::ReadPath,
     cache: Cache,
     tracker: changes::ChangeTracker,
-    shared: &Shared<'_>,
+    shared: &DataPlaneContext<'_>,
 ) -> changes::Service {
     let hub = changes::Hub::new();
     if let Some(control) = control {
         let parts = changes::roles::Parts {
             proposer: control.proposer(),
-            views: known.view.clone(),
+            views: control_state.view.clone(),
             origin: Arc::clone(shared.origin),
             tracker: tracker.clone(),
             hub: hub.clone(),
@@ -263,14 +273,18 @@ fn follow_changes(
         };
         changes::roles::start(parts, shared.config, shared.registry, shared.shutdown);
     } else {
-        place::cover_fixed_view(tracker.coverage(), &known.view.borrow(), shared.clock.now());
+        place::cover_fixed_view(
+            tracker.coverage(),
+            &control_state.view.borrow(),
+            shared.clock.now(),
+        );
     }
     let parts = changes::link::Parts {
-        me: known.me.clone(),
-        view: known.view.clone(),
-        from: known.from.clone(),
+        me: control_state.me.clone(),
+        view: control_state.view.clone(),
+        from: control_state.from.clone(),
         listening: shared.listening,
-        gate: known.gate.clone(),
+        gate: control_state.gate.clone(),
         tracker,
         hub,
         path: path.clone(),
@@ -283,25 +297,25 @@ fn follow_changes(
 
 /// Creates the state for partition moves; `None` with a fixed view.
 fn moves(
-    known: &Known,
+    control_state: &ControlState,
     (cache, fencing, cores): (&Cache, &fencing::Fencing, &Cores),
     clock: Clock,
     config: &Config,
     (registry, shutdown): (&Registry, &Shutdown),
 ) -> Option<moves::Moves> {
     let parts = moves::Parts {
-        me: known.me.clone(),
+        me: control_state.me.clone(),
         cache: cache.clone(),
-        view: known.view.clone(),
+        view: control_state.view.clone(),
         clock,
-        renewer: Arc::clone(known.renewer.as_ref()?),
-        from: known.from.clone(),
+        renewer: Arc::clone(control_state.renewer.as_ref()?),
+        from: control_state.from.clone(),
         settings: moves::Settings {
             max_rate: config.transfer.max_rate.0,
             max_message: max_message(config) / 2,
         },
         shutdown: shutdown.clone(),
-        felt: cores.everywhere(shutdown),
+        runtimes: cores.everywhere(shutdown),
         fencing: fencing.clone(),
     };
     Some(moves::Moves::new(parts, registry))
@@ -309,44 +323,44 @@ fn moves(
 
 /// Starts the expiry and compaction tasks.
 fn sweep(
-    known: &Known,
+    control_state: &ControlState,
     (cache, clock): (&Cache, Clock),
     config: &Config,
-    counted: (&Registry, (metrics::ReadMetrics, loader::Loader)),
+    group_metrics: (&Registry, (metrics::ReadMetrics, loader::Loader)),
     (cores, shutdown): (&Cores, &Shutdown),
 ) {
-    let apart = (cores.everywhere(shutdown), counted.0.clone());
+    let apart = (cores.everywhere(shutdown), group_metrics.0.clone());
     let compacting = compact::run(cache.clone(), Heap::read, apart, shutdown.clone());
     shutdown.spawn_critical("cache compactor", compacting);
-    let sweeper = sweep::Sweeper::new(known, cache, clock, config, counted);
+    let sweeper = sweep::Sweeper::new(control_state, cache, clock, config, group_metrics);
     let sweeping = sweeper.run(config.node.sweep_interval, shutdown.clone());
     shutdown.spawn_critical("sweeper", sweeping);
 }
 
 /// Starts the task that applies new views.
-fn follow(
-    known: Known,
+fn watch_views(
+    control_state: ControlState,
     moves: Option<moves::Moves>,
-    values: (Cache, lending::Lending),
+    values: (Cache, lending::NearCacheState),
     (cores, shutdown): (&Cores, &Shutdown),
 ) {
-    let felt = cores.everywhere(shutdown);
-    let follow = follow::follow(known, moves, values, (felt, shutdown.clone()));
-    shutdown.spawn_critical("topology view watcher", follow);
+    let runtimes = cores.everywhere(shutdown);
+    let watching = follow::watch_views(control_state, moves, values, (runtimes, shutdown.clone()));
+    shutdown.spawn_critical("topology view watcher", watching);
 }
 
 /// Starts pool maintenance and the group checker. Returns the shared map of groups that cannot be loaded.
 fn check_groups(
-    me: me::Me,
+    me: me::LocalId,
     origin: &Arc<dyn Origin>,
     view: watch::Receiver<Arc<View>>,
     config: &Config,
     (registry, shutdown): (&Registry, &Shutdown),
 ) -> groups::Unusable {
-    let caring = care::care(Arc::clone(origin), shutdown.clone());
-    shutdown.spawn_critical("origin connection maintenance", caring);
-    let patience = config.origin.timeout;
-    let checker = groups::Checker::new(me, Arc::clone(origin), view, patience, registry);
+    let maintaining = care::run(Arc::clone(origin), shutdown.clone());
+    shutdown.spawn_critical("origin connection maintenance", maintaining);
+    let check_timeout = config.origin.timeout;
+    let checker = groups::Checker::new(me, Arc::clone(origin), view, check_timeout, registry);
     let unusable = Arc::clone(&checker.unusable);
     shutdown.spawn_critical("group checker", checker.run(shutdown.clone()));
     unusable
@@ -355,12 +369,12 @@ fn check_groups(
 /// Creates the budget for unsent responses and registers its gauge.
 fn unsent(config: &Config, registry: &Registry) -> Unsent {
     let unsent = settings::unsent(config);
-    let (gauge, shown) = (
+    let (gauge, budget) = (
         registry.gauge("gcache_node_unsent_bytes", &[]),
         unsent.clone(),
     );
     registry.on_scrape(move || {
-        gauge.set(shown.bytes() as f64);
+        gauge.set(budget.bytes() as f64);
         true
     });
     unsent
@@ -411,10 +425,10 @@ fn serve(
 
 /// Time for connections to close after the last call. Idle connections and health watches would otherwise stay open
 /// indefinitely.
-const SERVER_PATIENCE: Duration = Duration::from_millis(500);
+const SERVER_STOP_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// How long the collector may take to accept the last traces.
-const TRACES_PATIENCE: Duration = Duration::from_secs(1);
+const TRACE_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Shutdown stages. Calls finish before loads, because a call may wait for a load.
 struct Stages {
@@ -439,10 +453,10 @@ impl Stages {
     async fn end(self, mut server: JoinHandle<()>, shutdown: Shutdown, grace: Duration) {
         shutdown.begun().await;
         self.pipelines.finish(grace).await;
-        if timeout(SERVER_PATIENCE, &mut server).await.is_err() {
+        if timeout(SERVER_STOP_TIMEOUT, &mut server).await.is_err() {
             server.abort();
         }
         self.loads.finish(grace).await;
-        self.tracer.finish(TRACES_PATIENCE).await;
+        self.tracer.finish(TRACE_FLUSH_TIMEOUT).await;
     }
 }

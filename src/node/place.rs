@@ -7,8 +7,8 @@ use tokio::sync::watch;
 
 use super::control;
 use super::diagnostics::inspect;
-use super::known::Known;
-use super::lease::Held;
+use super::known::ControlState;
+use super::lease::SharedLease;
 use crate::changes::{Applied, Barrier, Coverage, GroupStart, PartitionSet, Position};
 use crate::clock::Clock;
 use crate::config::NodeAddress;
@@ -65,18 +65,18 @@ impl Place {
         registry: &Registry,
         shutdown: &Shutdown,
         inspector: inspect::Inspector,
-    ) -> (Option<control::Service>, Known) {
+    ) -> (Option<control::Service>, ControlState) {
         match self {
             Self::Fixed { me, view } => {
-                let known = Known {
+                let control_state = ControlState {
                     me: me.into(),
                     view,
-                    held: Held::always(),
+                    node_lease: SharedLease::unlimited(),
                     renewer: None,
                     from: Ipv4Addr::UNSPECIFIED.into(),
                     gate: Gate::default(),
                 };
-                (None, known)
+                (None, control_state)
             }
             Self::Agreed(parts) => {
                 let control = control::start(
@@ -87,8 +87,8 @@ impl Place {
                     shutdown,
                     inspector,
                 );
-                let known = control.known();
-                (Some(control), known)
+                let control_state = control.control_state();
+                (Some(control), control_state)
             }
         }
     }

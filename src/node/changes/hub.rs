@@ -34,10 +34,10 @@ const SILENCE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Connects the gRPC service to this node's reader. Cheap to clone.
 #[derive(Clone, Default)]
-pub(in crate::node) struct Hub(Arc<Shared>);
+pub(in crate::node) struct Hub(Arc<HubState>);
 
 #[derive(Default)]
-struct Shared {
+struct HubState {
     /// The latest session. Its channel is closed once it has ended.
     listener: watch::Sender<Option<Listener>>,
     status: Mutex<Option<ReaderStatus>>,

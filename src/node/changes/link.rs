@@ -16,7 +16,7 @@ use crate::clock::Clock;
 use crate::config::Config;
 use crate::metrics::Registry;
 use crate::net::{Caller, Gate};
-use crate::node::me::Me;
+use crate::node::me::LocalId;
 use crate::node::request::read::{Invalidator, ReadPath};
 use crate::origin::Origin;
 use crate::shutdown::Shutdown;
@@ -24,7 +24,7 @@ use crate::topology::view::View;
 
 /// The link's dependencies.
 pub(in crate::node) struct Parts {
-    pub(in crate::node) me: Me,
+    pub(in crate::node) me: LocalId,
     pub(in crate::node) view: watch::Receiver<Arc<View>>,
     pub(in crate::node) from: Caller,
     /// The bind address of the gRPC port.
@@ -38,7 +38,8 @@ pub(in crate::node) struct Parts {
     pub(in crate::node) origin: Arc<dyn Origin>,
 }
 
-/// Starts the subscriber and the checker, which are idle without followed groups. Returns the service for the gRPC port.
+/// Starts the subscriber and the checker, which are idle without followed groups. Returns the service for the gRPC
+/// port.
 pub(in crate::node) fn start(
     parts: Parts,
     config: &Config,

@@ -18,7 +18,7 @@ use tonic::Streaming;
 use super::tracker::ChangeTracker;
 use crate::changes::{Applied, Barrier, Recorded};
 use crate::net::{Caller, Expiry, jittered};
-use crate::node::me::Me;
+use crate::node::me::LocalId;
 use crate::node::request::read::Invalidator;
 use crate::rpc::changes::wire::changes_client::ChangesClient;
 use crate::rpc::changes::wire::node_message::Message as Upstream;
@@ -45,7 +45,7 @@ const MAX_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_QUEUED_MESSAGES: usize = 256;
 
 /// With this many requests outstanding, waiting reads share the next one instead of causing more.
-const MAX_UNANSWERED_REQUESTS: u64 = 8;
+const MAX_PENDING_REQUESTS: u64 = 8;
 
 /// The task yields after this many keys. Buffered messages are always ready, and Raft shares the runtime.
 const KEYS_PER_YIELD: usize = 512;
@@ -55,7 +55,7 @@ const MAX_EARLY_BARRIERS: usize = 64;
 
 /// Keeps a stream open to the reader that the view names.
 pub(super) struct Subscriber {
-    pub(super) me: Me,
+    pub(super) me: LocalId,
     pub(super) views: watch::Receiver<Arc<View>>,
     pub(super) from: Caller,
     /// The bind address of this node's gRPC port.
@@ -202,7 +202,7 @@ impl Subscriber {
             expiry,
             batches: SelectAll::new(),
             early: VecDeque::new(),
-            first_unanswered: coverage.next_request(),
+            first_pending: coverage.next_request(),
             keys_since_yield: 0,
         })
     }
@@ -229,7 +229,7 @@ struct Stream<'a> {
     batches: SelectAll<BoxStream<'static, Acknowledge>>,
     /// Barriers whose epoch this node has not applied yet.
     early: VecDeque<Barrier>,
-    first_unanswered: u64,
+    first_pending: u64,
     keys_since_yield: usize,
 }
 
@@ -247,7 +247,7 @@ impl Stream<'_> {
         let mut silence = Duration::ZERO;
         loop {
             let next_request = tracker.coverage().next_request();
-            let unanswered = next_request.saturating_sub(self.first_unanswered);
+            let outstanding = next_request.saturating_sub(self.first_pending);
             let message = tokio::select! {
                 message = self.incoming.message() => {
                     silence = Duration::ZERO;
@@ -259,7 +259,7 @@ impl Stream<'_> {
                     continue;
                 }
                 Some(acknowledge) = self.batches.next() => Upstream::Acknowledge(acknowledge),
-                () = tracker.demand(), if unanswered < MAX_UNANSWERED_REQUESTS => request(tracker, false),
+                () = tracker.demand(), if outstanding < MAX_PENDING_REQUESTS => request(tracker, false),
                 _ = ticks.tick() => {
                     silence += REQUEST_INTERVAL;
                     if silence > SILENCE_TIMEOUT {
@@ -301,8 +301,8 @@ impl Stream<'_> {
                 self.batches.push(invalidator.invalidate(batch, keys));
             }
             Some(Downstream::Barrier(barrier)) => {
-                let answered = barrier.request.saturating_add(1);
-                self.first_unanswered = self.first_unanswered.max(answered);
+                let completed = barrier.request.saturating_add(1);
+                self.first_pending = self.first_pending.max(completed);
                 self.record(barrier.into_barrier()?);
             }
             Some(Downstream::Session(session)) => tracker.set_session(session),

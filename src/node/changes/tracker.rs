@@ -21,9 +21,9 @@ const SAMPLES_PER_BATCH: usize = 8;
 
 /// A node's coverage, and its requests to the reader. Cheap to clone. Without a subscriber, nothing is covered.
 #[derive(Clone)]
-pub(in crate::node) struct ChangeTracker(Arc<Shared>);
+pub(in crate::node) struct ChangeTracker(Arc<TrackerState>);
 
-struct Shared {
+struct TrackerState {
     clock: Clock,
     coverage: Coverage,
     /// The highest request number that a read waits for.
@@ -52,7 +52,7 @@ pub(super) struct SpareReport {
 impl ChangeTracker {
     /// `clock` must be the one by which reads check the coverage.
     pub(in crate::node) fn new(clock: Clock) -> Self {
-        Self(Arc::new(Shared {
+        Self(Arc::new(TrackerState {
             clock,
             // Random, so that no response to an earlier process matches a request of this one.
             coverage: Coverage::new(fastrand::u64(1..1 << 62)),

@@ -10,7 +10,7 @@ use crate::topology::model::timing::shown;
 use crate::topology::state::State;
 
 /// Identifies the peer of a connection by its certificate's role and name, or else by its address.
-pub(super) fn who(connection: &Extensions) -> String {
+pub(super) fn actor_of(connection: &Extensions) -> String {
     let peer = connection.get::<Peer>();
     let identity = peer.and_then(|peer| peer.identity.as_deref());
     match (identity, peer.and_then(|peer| peer.address)) {
@@ -23,13 +23,13 @@ pub(super) fn who(connection: &Extensions) -> String {
 /// Wraps the command in an audit record, if the cluster version supports auditing.
 pub(super) fn audited(state: &State, command: &Command, who: &str) -> Command {
     match state.version() >= AUDIT_VERSION {
-        true => note(who, &what(state, command), Some(command)),
+        true => audit_record(who, &describe(state, command), Some(command)),
         false => command.clone(),
     }
 }
 
 /// Builds an audit record, optionally wrapping a command.
-pub(super) fn note(who: &str, what: &str, command: Option<&Command>) -> Command {
+pub(super) fn audit_record(who: &str, what: &str, command: Option<&Command>) -> Command {
     Command::Audited(Audited {
         who: shortened(who, MAX_WHO_BYTES).into(),
         what: shortened(what, MAX_WHAT_BYTES).into(),
@@ -39,7 +39,7 @@ pub(super) fn note(who: &str, what: &str, command: Option<&Command>) -> Command 
 }
 
 /// Describes an operator command for the audit log.
-fn what(state: &State, command: &Command) -> String {
+fn describe(state: &State, command: &Command) -> String {
     match command {
         Command::SetGroups(set) => {
             let changed = set.upserts.iter().map(|(name, _)| format!("{name} set"));
@@ -55,7 +55,7 @@ fn what(state: &State, command: &Command) -> String {
         }
         Command::SetPaused(true) => "ring paused".to_owned(),
         Command::SetPaused(false) => "ring resumed".to_owned(),
-        Command::Finalize(order) => format!("finalized at version {}", order.version),
+        Command::Finalize(request) => format!("finalized at version {}", request.version),
         Command::SetTiming(set) => {
             format!(
                 "settings: lease={}, down_after={}",
@@ -63,7 +63,7 @@ fn what(state: &State, command: &Command) -> String {
                 shown(set.down_ms)
             )
         }
-        Command::SetConnections(most) => format!("settings: origin.connections={most}"),
+        Command::SetConnections(limit) => format!("settings: origin.connections={limit}"),
         Command::Database(DatabaseCommand::AcceptRestore) => {
             "database restore accepted: all groups reset".to_owned()
         }

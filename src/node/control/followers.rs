@@ -15,7 +15,7 @@ use tonic::{Status, Streaming};
 
 use super::departures::{Departure, Departures};
 use crate::ids::{ClusterId, Epoch, NodeId};
-use crate::node::member::{Running, Shared};
+use crate::node::member::{ActiveMember, MemberContext};
 use crate::raft::thread::Handle;
 use crate::rpc::control::to_wire;
 use crate::rpc::control_proto::{Process, ReachReply, Redirect, Topology, WatchRequest};
@@ -26,25 +26,25 @@ use crate::topology::state::State;
 pub(super) type Topologies = Pin<Box<dyn Stream<Item = Result<Topology, Status>> + Send>>;
 
 /// Maximum interval between messages, so that a watcher detects a failed or partitioned node.
-const WATCH_EVERY: Duration = Duration::from_secs(1);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Larger process descriptions are ignored. The connection limit bounds their number.
-const PROCESS_MAX_BYTES: usize = 1 << 10;
+const MAX_PROCESS_BYTES: usize = 1 << 10;
 
 /// Timeout for watchers to apply a topology that they were sent.
-const REACH_PATIENCE: Duration = Duration::from_secs(1);
+const APPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The topology watchers of this node ("followers" in the protocol), with the epoch that each has applied.
 #[derive(Debug, Default)]
-pub(super) struct Followers {
-    known: Mutex<Known>,
+pub(super) struct Watchers {
+    known: Mutex<WatcherTable>,
     /// Cached encoding of the latest state, shared by all watchers.
     encoded: Mutex<Option<(Arc<State>, Bytes)>>,
     changed: Notify,
 }
 
 #[derive(Debug, Default)]
-struct Known {
+struct WatcherTable {
     next: u64,
     epochs: BTreeMap<u64, Epoch>,
     /// The watchers that have identified themselves.
@@ -52,10 +52,10 @@ struct Known {
     departures: Departures,
 }
 
-impl Followers {
+impl Watchers {
     /// Waits up to a second for all watchers to apply `epoch`, and counts those that have and have not. Cancel-safe.
     pub(super) async fn reach(&self, epoch: Epoch) -> ReachReply {
-        let until = Instant::now() + REACH_PATIENCE;
+        let until = Instant::now() + APPLY_TIMEOUT;
         loop {
             let changed = self.changed.notified();
             let reply = self.count(epoch);
@@ -99,7 +99,7 @@ impl Followers {
 
     /// Records that `process` is shutting down gracefully, whether or not it watches this node.
     pub(super) fn record_stop(&self, process: Process) {
-        if process.encoded_len() > PROCESS_MAX_BYTES {
+        if process.encoded_len() > MAX_PROCESS_BYTES {
             return;
         }
         let (mut known, now) = (self.known.lock(), Instant::now());
@@ -108,16 +108,16 @@ impl Followers {
     }
 
     /// Registers a watcher, which is counted from its first report until the returned guard is dropped.
-    fn add(self: &Arc<Self>, process: Option<Process>, announces_stop: bool) -> Follower {
+    fn add(self: &Arc<Self>, process: Option<Process>, announces_stop: bool) -> WatcherGuard {
         let mut known = self.known.lock();
         let id = known.next;
         known.next += 1;
-        let process = process.filter(|process| process.encoded_len() <= PROCESS_MAX_BYTES);
+        let process = process.filter(|process| process.encoded_len() <= MAX_PROCESS_BYTES);
         if let Some(process) = process {
             known.departures.forget(&process);
             known.processes.insert(id, process);
         }
-        Follower {
+        WatcherGuard {
             id,
             announces_stop,
             all: Arc::clone(self),
@@ -126,22 +126,22 @@ impl Followers {
 }
 
 /// Unregisters a watcher when dropped.
-struct Follower {
+struct WatcherGuard {
     id: u64,
     /// Whether a disconnect without notice may be a crash. Older releases never give notice.
     announces_stop: bool,
-    all: Arc<Followers>,
+    all: Arc<Watchers>,
 }
 
-impl Follower {
+impl WatcherGuard {
     /// Records that this watcher has applied `epoch`.
-    fn goes_by(&self, epoch: Epoch) {
+    fn record_applied(&self, epoch: Epoch) {
         self.all.known.lock().epochs.insert(self.id, epoch);
         self.all.changed.notify_waiters();
     }
 }
 
-impl Drop for Follower {
+impl Drop for WatcherGuard {
     fn drop(&mut self) {
         let mut known = self.all.known.lock();
         known.epochs.remove(&self.id);
@@ -168,7 +168,7 @@ pub(super) fn redirected(redirect: Redirect) -> Topologies {
 }
 
 /// Probes the origin, and returns a stream whose only message has the result.
-pub(super) async fn probed(shared: &Shared) -> Topologies {
+pub(super) async fn probed(shared: &MemberContext) -> Topologies {
     let lacks_origin = match &shared.origin {
         Some(origin) => !origin.probe(crate::rpc::probe::ORIGIN_TIMEOUT).await,
         None => false,
@@ -182,9 +182,9 @@ pub(super) async fn probed(shared: &Shared) -> Topologies {
 
 /// Streams each applied topology newer than the epoch in `first`, until the watcher disconnects or the node stops.
 pub(super) fn topologies(
-    followers: &Arc<Followers>,
-    shared: &Arc<Shared>,
-    running: &Running,
+    followers: &Arc<Watchers>,
+    shared: &Arc<MemberContext>,
+    running: &ActiveMember,
     first: WatchRequest,
     requests: Streaming<WatchRequest>,
     announces_stop: bool,
@@ -204,20 +204,20 @@ pub(super) fn topologies(
     });
     // Reports are polled and dropped with the response stream, so a disconnected watcher is unregistered.
     let follower = followers.add(first.follower, announces_stop);
-    let heard =
+    let reports =
         futures_util::stream::unfold((requests, follower), async |(mut requests, follower)| {
             // A watcher that only receives topologies ends its direction of the stream.
             let request = requests.message().await.ok()??;
-            follower.goes_by(Epoch(request.epoch));
-            Some((Item::Heard, (requests, follower)))
+            follower.record_applied(Epoch(request.epoch));
+            Some((Item::Report, (requests, follower)))
         });
     // The stream ends with the topologies, even if the watcher would report more.
     let end = futures_util::stream::once(async { Item::End });
-    let both = futures_util::stream::select(topologies.map(Item::Next).chain(end), heard);
+    let both = futures_util::stream::select(topologies.map(Item::Next).chain(end), reports);
     let both = both.take_while(|item| std::future::ready(!matches!(item, Item::End)));
     let both = both.filter_map(async |item| match item {
         Item::Next(topology) => Some(topology),
-        Item::Heard | Item::End => None,
+        Item::Report | Item::End => None,
     });
     let stop = shared.shutdown.clone();
     Box::pin(both.take_until(async move { stop.begun().await }))
@@ -226,14 +226,14 @@ pub(super) fn topologies(
 /// An event on a watcher's stream.
 enum Item {
     Next(Result<Topology, Status>),
-    Heard,
+    Report,
     End,
 }
 
 /// Per-watcher state that determines the next message.
 struct Watcher {
-    shared: Arc<Shared>,
-    followers: Arc<Followers>,
+    shared: Arc<MemberContext>,
+    followers: Arc<Watchers>,
     raft: Handle,
     cluster: ClusterId,
     node: NodeId,
@@ -250,24 +250,24 @@ impl Watcher {
         })
     }
 
-    /// Returns a newer topology, or a heartbeat after [`WATCH_EVERY`]. Returns `None`, which ends the stream, if this
-    /// node's membership has changed.
+    /// Returns a newer topology, or a heartbeat after [`HEARTBEAT_INTERVAL`]. Returns `None`, which ends the stream, if
+    /// this node's membership has changed.
     async fn next(&mut self) -> Option<Topology> {
         let mut states = self.raft.state();
         let known = self.known;
         let newer = states.wait_for(|state| state.epoch() > known);
-        let patience = if std::mem::take(&mut self.is_first) {
+        let wait = if std::mem::take(&mut self.is_first) {
             Duration::ZERO
         } else {
-            WATCH_EVERY
+            HEARTBEAT_INTERVAL
         };
-        let newer = tokio::time::timeout(patience, newer).await;
+        let newer = tokio::time::timeout(wait, newer).await;
         let newer = newer.map(|newer| newer.map(|state| Arc::clone(&state)));
         let newer = match newer {
             Ok(Ok(state)) => Some(state),
             Ok(Err(_)) => {
                 // The Raft thread has exited, so there are no further updates.
-                tokio::time::sleep(patience).await;
+                tokio::time::sleep(wait).await;
                 if !self.is_current() {
                     return None;
                 }
@@ -296,7 +296,7 @@ mod tests {
 
     #[test]
     fn only_a_disconnect_without_the_promised_notice_counts_as_lost() {
-        let followers = Arc::new(Followers::default());
+        let followers = Arc::new(Watchers::default());
         let counts = || {
             let list = followers.list();
             (list.followers.len(), list.lost.len(), list.stopped.len())
@@ -325,26 +325,26 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn reach_waits_for_all_followers_but_not_for_ever() {
-        let followers = Arc::new(Followers::default());
+        let followers = Arc::new(Watchers::default());
         let count = async |epoch| {
             let reply = followers.reach(Epoch(epoch)).await;
             (reply.reached, reply.behind)
         };
         assert_eq!(count(9).await, (0, 0));
         let (one, other) = (followers.add(None, false), followers.add(None, false));
-        one.goes_by(Epoch(9));
-        other.goes_by(Epoch(8));
+        one.record_applied(Epoch(9));
+        other.record_applied(Epoch(8));
         assert_eq!(count(8).await, (2, 0));
         let began = Instant::now();
         assert_eq!(count(9).await, (1, 1));
-        assert_eq!(began.elapsed(), REACH_PATIENCE);
-        let follows = async {
+        assert_eq!(began.elapsed(), APPLY_TIMEOUT);
+        let applies = async {
             tokio::time::sleep(Duration::from_millis(300)).await;
-            other.goes_by(Epoch(9));
+            other.record_applied(Epoch(9));
         };
-        let (counted, ()) = tokio::join!(count(9), follows);
+        let (counted, ()) = tokio::join!(count(9), applies);
         assert_eq!(counted, (2, 0));
-        assert!(began.elapsed() < 2 * REACH_PATIENCE);
+        assert!(began.elapsed() < 2 * APPLY_TIMEOUT);
         drop(other);
         assert_eq!(count(10).await, (0, 1));
         drop(one);

@@ -1,8 +1,8 @@
 //! Leader-side handlers for lease renewals and for waits on a settled epoch.
 
 use crate::ids::{Epoch, Incarnation, Millis, NodeId, Tenure};
-use crate::node::member::Running;
-use crate::node::member::proposals::PATIENCE;
+use crate::node::member::ActiveMember;
+use crate::node::member::proposals::REQUEST_TIMEOUT;
 use crate::rpc::control_proto;
 use crate::rpc::control_proto::renew_reply::Outcome;
 use crate::rpc::control_proto::{Granted, RenewReply, RenewRequest, SettleReply};
@@ -13,7 +13,7 @@ use crate::topology::moves::copies::Unheard;
 use crate::topology::moves::{MoveReport, UNHEARD_MAX};
 
 /// Renews a member's lease, if this node leads and a quorum confirms that it does. Cancel-safe.
-pub(super) async fn renew(running: &Running, request: RenewRequest) -> RenewReply {
+pub(super) async fn renew(running: &ActiveMember, request: RenewRequest) -> RenewReply {
     let renewal = Renewal {
         member: NodeId(request.node),
         incarnation: Incarnation(request.incarnation),
@@ -56,17 +56,17 @@ pub(super) async fn renew(running: &Running, request: RenewRequest) -> RenewRepl
 
 /// Decodes the standbys that a member reports as unresponsive.
 fn unheard(reported: &[control_proto::Unheard]) -> [Option<Unheard>; UNHEARD_MAX] {
-    std::array::from_fn(|place| {
-        reported.get(place).map(|unheard| Unheard {
+    std::array::from_fn(|index| {
+        reported.get(index).map(|unheard| Unheard {
             standby: NodeId(unheard.standby),
             since: Epoch(unheard.since),
         })
     })
 }
 
-/// On the leader, waits until `epoch` is settled and every member serves its partitions. After [`PATIENCE`], the reply
-/// lists the lagging members. Cancel-safe.
-pub(super) async fn settle(running: &Running, epoch: Epoch) -> SettleReply {
+/// On the leader, waits until `epoch` is settled and every member serves its partitions. After [`REQUEST_TIMEOUT`], the
+/// reply lists the lagging members. Cancel-safe.
+pub(super) async fn settle(running: &ActiveMember, epoch: Epoch) -> SettleReply {
     let role = running.raft.standing().borrow().role;
     let mut reply = SettleReply::default();
     if !role.is_leader {
@@ -74,8 +74,8 @@ pub(super) async fn settle(running: &Running, epoch: Epoch) -> SettleReply {
         return reply;
     }
     let mut settled = running.leader.settled();
-    let is_over = |settled: &Settled| settled.epoch.is_none() || settled.covers(epoch);
-    let last = match tokio::time::timeout(PATIENCE, settled.wait_for(is_over)).await {
+    let is_done = |settled: &Settled| settled.epoch.is_none() || settled.covers(epoch);
+    let last = match tokio::time::timeout(REQUEST_TIMEOUT, settled.wait_for(is_done)).await {
         Ok(Ok(settled)) => settled.clone(),
         Ok(Err(_)) => Settled::default(),
         Err(_) => running.leader.settled().borrow().clone(),

@@ -19,7 +19,9 @@ use parking_lot::{Mutex, RwLock};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
-use super::member::{Bootstrapper, Life, Obstacles, OwnAddress, Renewer, Shared, empty_view};
+use super::member::{
+    Bootstrapper, Lifecycle, MemberContext, Obstacles, OwnAddress, Renewer, empty_view,
+};
 use crate::clock::Clock;
 use crate::config::{NodeAddress, Seed};
 use crate::discovery::Discovery;
@@ -28,7 +30,7 @@ use crate::membership::leaving::Stage;
 use crate::metrics::Registry;
 use crate::net::{Caller, Gate};
 use crate::node::diagnostics::inspect::Inspector;
-use crate::node::me::Me;
+use crate::node::me::LocalId;
 use crate::raft::driver::Settings;
 use crate::rpc::seed_monitor::SeedMonitor;
 use crate::shutdown::Shutdown;
@@ -108,7 +110,7 @@ pub(super) fn start(
         // The node has no share of the connections yet.
         origin.allow(Some(0), 0);
     }
-    let shared = Arc::new(Shared {
+    let shared = Arc::new(MemberContext {
         bootstrap: initial_members.map(|seeds| Bootstrapper::new(&own.name, seeds)),
         own_address: OwnAddress::start(&own, from.address, shutdown),
         own,
@@ -119,7 +121,7 @@ pub(super) fn start(
         gate: Gate::new(from.cluster.clone()),
         from,
         seed_monitor: SeedMonitor::default(),
-        me: Me::default(),
+        me: LocalId::default(),
         views: watch::Sender::new(Arc::new(empty_view())),
         root: OnceLock::new(),
         running: RwLock::new(None),
@@ -133,7 +135,7 @@ pub(super) fn start(
         ended: Mutex::new(None),
     });
     shared.monitor_seeds(registry);
-    let life = Life {
+    let lifecycle = Lifecycle {
         shared: Arc::clone(&shared),
         path: root,
         clock,
@@ -145,6 +147,6 @@ pub(super) fn start(
         registry: registry.clone(),
         shutdown: shutdown.clone(),
     };
-    shutdown.spawn_critical("membership", life.live(listener));
+    shutdown.spawn_critical("membership", lifecycle.run(listener));
     Service::new(shared, inspector)
 }

@@ -2,8 +2,8 @@
 
 use super::audited::audited;
 use crate::ids::NodeId;
-use crate::node::member::Running;
-use crate::node::member::proposals::{PATIENCE, redirect};
+use crate::node::member::ActiveMember;
+use crate::node::member::proposals::{REQUEST_TIMEOUT, redirect};
 use crate::raft::event::Outcome;
 use crate::rpc::control_proto::commit_reply::Outcome as CommitOutcome;
 use crate::rpc::control_proto::{Committed, TransferReply};
@@ -24,7 +24,11 @@ pub(super) fn is_for_operators(command: &Command) -> bool {
 }
 
 /// On the leader, commits an operator's command with an audit record. If cancelled, the outcome is unknown.
-pub(super) async fn commit(running: &Running, command: &Command, who: &str) -> CommitOutcome {
+pub(super) async fn commit(
+    running: &ActiveMember,
+    command: &Command,
+    actor: &str,
+) -> CommitOutcome {
     let state = running.raft.state().borrow().clone();
     let leads = running.raft.standing().borrow().role.is_leader;
     if let (true, Err(reason)) = (leads, state.check_members_support(command)) {
@@ -35,7 +39,7 @@ pub(super) async fn commit(running: &Running, command: &Command, who: &str) -> C
     }
     match running
         .raft
-        .propose(&audited(&state, command, who), PATIENCE)
+        .propose(&audited(&state, command, actor), REQUEST_TIMEOUT)
         .await
     {
         Outcome::Applied { index, result } => match result {
@@ -48,27 +52,32 @@ pub(super) async fn commit(running: &Running, command: &Command, who: &str) -> C
         Outcome::NotLeader(leader) => CommitOutcome::Redirect(running.redirect(leader)),
         // Nothing was proposed, so the client can safely retry on any node.
         Outcome::Refused(_) => CommitOutcome::Redirect(redirect(None)),
-        Outcome::Unknown | Outcome::Done | Outcome::Readable(_) => {
-            CommitOutcome::Unknown(format!("the change was not committed within {PATIENCE:?}"))
-        }
+        Outcome::Unknown | Outcome::Done | Outcome::Readable(_) => CommitOutcome::Unknown(format!(
+            "the change was not committed within {REQUEST_TIMEOUT:?}"
+        )),
     }
 }
 
 /// Transfers leadership to `to` and waits for it to take over. Cancellation does not stop the transfer.
-pub(super) async fn transfer(running: &Running, to: NodeId) -> TransferReply {
+pub(super) async fn transfer(running: &ActiveMember, to: NodeId) -> TransferReply {
     let mut reply = TransferReply::default();
-    match running.raft.transfer(to, PATIENCE).await {
+    match running.raft.transfer(to, REQUEST_TIMEOUT).await {
         Outcome::Done => {
             let mut standing = running.raft.standing();
             let arrived = standing.wait_for(|standing| standing.role.leader == Some(to));
-            if tokio::time::timeout(PATIENCE, arrived).await.is_err() {
-                reply.refused = format!("member {to} did not become leader within {PATIENCE:?}");
+            if tokio::time::timeout(REQUEST_TIMEOUT, arrived)
+                .await
+                .is_err()
+            {
+                reply.refused =
+                    format!("member {to} did not become leader within {REQUEST_TIMEOUT:?}");
             }
         }
         Outcome::NotLeader(leader) => reply.redirect = Some(running.redirect(leader)),
         Outcome::Refused(why) => reply.refused = why.into(),
         Outcome::Unknown | Outcome::Applied { .. } | Outcome::Readable(_) => {
-            reply.refused = format!("no response to the leadership transfer within {PATIENCE:?}");
+            reply.refused =
+                format!("no response to the leadership transfer within {REQUEST_TIMEOUT:?}");
         }
     }
     reply

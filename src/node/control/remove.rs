@@ -1,9 +1,9 @@
 //! Handles member removal requests: delegates to the leader task and encodes the result.
 
-use super::audited::note;
+use super::audited::audit_record;
 use crate::ids::NodeId;
-use crate::node::member::Running;
-use crate::node::member::proposals::PATIENCE;
+use crate::node::member::ActiveMember;
+use crate::node::member::proposals::REQUEST_TIMEOUT;
 use crate::rpc::control_proto::Removed;
 use crate::rpc::control_proto::remove_reply::Outcome as Reply;
 use crate::topology::leader::event::Removal;
@@ -13,7 +13,7 @@ use crate::topology::model::audit::AUDIT_VERSION;
 /// the time to finish a step in progress.
 ///
 /// Cancellation stops the removal without undoing any step; a second request resumes it.
-pub(super) async fn remove(running: &Running, id: NodeId, who: &str) -> Reply {
+pub(super) async fn remove(running: &ActiveMember, id: NodeId, actor: &str) -> Reply {
     let role = running.raft.standing().borrow().role;
     if !role.is_leader {
         return Reply::Redirect(running.redirect(role.leader));
@@ -24,8 +24,12 @@ pub(super) async fn remove(running: &Running, id: NodeId, who: &str) -> Reply {
         .filter(|_| state.version() >= AUDIT_VERSION)
     {
         // Recorded before the first step, so that a partial removal is audited too.
-        let order = note(who, &format!("member {} to be removed", member.name), None);
-        let _noted = running.raft.propose(&order, PATIENCE).await;
+        let request = audit_record(
+            actor,
+            &format!("member {} to be removed", member.name),
+            None,
+        );
+        let _outcome = running.raft.propose(&request, REQUEST_TIMEOUT).await;
     }
     match running.leader.remove(id).await {
         Removal::Removed {
@@ -37,11 +41,11 @@ pub(super) async fn remove(running: &Running, id: NodeId, who: &str) -> Reply {
             done,
             epoch: epoch.0,
         }),
-        Removal::Refused(why) => Reply::Refused(why),
+        Removal::Refused(reason) => Reply::Refused(reason),
         Removal::Elsewhere(leader) => {
             let leader = leader.or_else(|| running.raft.standing().borrow().role.leader);
             Reply::Redirect(running.redirect(leader))
         }
-        Removal::Unfinished(why) => Reply::Unfinished(why),
+        Removal::Unfinished(reason) => Reply::Unfinished(reason),
     }
 }

@@ -7,8 +7,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tonic::{Extensions, Request, Response, Status, Streaming};
 
-use super::audited::who;
-use super::followers::{self, Followers, Topologies};
+use super::audited::actor_of;
+use super::followers::{self, Topologies, Watchers};
 use super::{grant, operate, remove};
 use crate::admin::Readiness;
 use crate::config::is_loopback_host;
@@ -18,11 +18,11 @@ use crate::membership::bootstrap::is_past_bootstrap;
 use crate::membership::obstacle::{Kind, Obstacle};
 use crate::membership::readiness::{Membership, Verdict, checks};
 use crate::net::{Whom, speaks_for};
-use crate::node::Known;
+use crate::node::ControlState;
 use crate::node::diagnostics::inspect::Inspector;
-use crate::node::member::proposals::{PATIENCE, members, redirect};
+use crate::node::member::proposals::{REQUEST_TIMEOUT, members, redirect};
 use crate::node::member::superseded::promised;
-use crate::node::member::{Leaver, Proposer, Running, Shared};
+use crate::node::member::{ActiveMember, Leaver, MemberContext, Proposer};
 use crate::rpc::admission::{Purpose, Ticket};
 use crate::rpc::bootstrap::write_report;
 use crate::rpc::control::{advertise, from_wire, list_followers, process, to_wire};
@@ -43,22 +43,22 @@ use crate::topology::commands::Command;
 use crate::topology::model::member::MemberStatus;
 
 /// Maximum members queried for their topology watchers.
-const ASKED_MAX: usize = 64;
+const MAX_QUERIED_MEMBERS: usize = 64;
 
 /// Timeout for querying one member's watchers.
-const FOLLOWERS_PATIENCE: Duration = Duration::from_secs(1);
+const LIST_WATCHERS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The gRPC service of one node's control plane. Cheap to clone.
 #[derive(Clone)]
 pub(in crate::node) struct Service {
-    shared: Arc<Shared>,
+    shared: Arc<MemberContext>,
     inspector: Inspector,
     /// The topology watchers connected to this node.
-    followers: Arc<Followers>,
+    followers: Arc<Watchers>,
 }
 
 impl Service {
-    pub(super) fn new(shared: Arc<Shared>, inspector: Inspector) -> Self {
+    pub(super) fn new(shared: Arc<MemberContext>, inspector: Inspector) -> Self {
         Self {
             shared,
             inspector,
@@ -67,11 +67,11 @@ impl Service {
     }
 
     /// Returns the state that the data plane needs: this node's ID, its applied topology and its lease.
-    pub(in crate::node) fn known(&self) -> Known {
-        Known {
+    pub(in crate::node) fn control_state(&self) -> ControlState {
+        ControlState {
             me: self.shared.me.clone(),
             view: self.shared.views.subscribe(),
-            held: self.shared.renewer.held(),
+            node_lease: self.shared.renewer.node_lease(),
             renewer: Some(Arc::clone(&self.shared.renewer)),
             from: self.shared.from.clone(),
             gate: self.shared.gate.clone(),
@@ -95,7 +95,7 @@ impl Service {
         // A discovery failure does not prevent serving, so it is only a warning.
         match self.shared.discovery.heard() {
             None => {}
-            Some(Ok(heard)) => readiness.check("seeds", Ok(Some(heard))),
+            Some(Ok(summary)) => readiness.check("seeds", Ok(Some(summary))),
             Some(Err(why)) => readiness.warn("seeds", why),
         }
         if let Some(problem) = self.shared.own_address.problem() {
@@ -146,18 +146,18 @@ impl Service {
             return Vec::new();
         };
         let state = running.raft.state().borrow().clone();
-        let asked = state
+        let queries = state
             .members()
             .filter(|member| member.status != MemberStatus::Down);
-        let asked = asked.take(ASKED_MAX).map(async |member| {
+        let queries = queries.take(MAX_QUERIED_MEMBERS).map(async |member| {
             if member.id == running.ident.node {
                 return self.followers.list();
             }
             let target = self.shared.target_of(member);
-            let followers = list_followers(&target, FOLLOWERS_PATIENCE).await;
+            let followers = list_followers(&target, LIST_WATCHERS_TIMEOUT).await;
             followers.unwrap_or_default()
         });
-        let all = FollowerList::merge(futures_util::future::join_all(asked).await);
+        let all = FollowerList::merge(futures_util::future::join_all(queries).await);
         let members = state.members().map(process);
         members.chain(all.followers).chain(all.lost).collect()
     }
@@ -204,7 +204,7 @@ impl Service {
         reply
     }
 
-    fn running(&self) -> Result<Arc<Running>, Status> {
+    fn running(&self) -> Result<Arc<ActiveMember>, Status> {
         let running = self.shared.running();
         running.ok_or_else(|| Status::unavailable("this node has not joined a cluster yet"))
     }
@@ -217,11 +217,11 @@ impl Service {
         let Some(running) = self.shared.running() else {
             return Ok(Ok(Reply::Redirect(redirect(None))));
         };
-        let meant = from_wire(&request.cluster).map(ClusterId);
-        if meant.is_none() && !request.cluster.is_empty() {
+        let expected = from_wire(&request.cluster).map(ClusterId);
+        if expected.is_none() && !request.cluster.is_empty() {
             return Err(Status::invalid_argument("a cluster id must be 16 bytes"));
         }
-        if let Err(why) = is_meant(running.ident.cluster, meant) {
+        if let Err(why) = is_meant(running.ident.cluster, expected) {
             return Ok(Err(Obstacle::new(Kind::OtherCluster, why)));
         }
         let mut command = Command::decode(&request.command)
@@ -255,7 +255,7 @@ fn check_name(name: Option<&str>, connection: &Extensions) -> Result<(), Status>
     }
 }
 
-impl Running {
+impl ActiveMember {
     fn check_name(&self, member: NodeId, connection: &Extensions) -> Result<(), Status> {
         let state = self.raft.state().borrow().clone();
         check_name(state.member(member).map(|member| &*member.name), connection)
@@ -279,7 +279,7 @@ impl Control for Service {
         let notice = StopNotice::read(request.metadata());
         let is_probe = is_probe(request.metadata());
         let mut requests = request.into_inner();
-        let first = tokio::time::timeout(PATIENCE, requests.message()).await;
+        let first = tokio::time::timeout(REQUEST_TIMEOUT, requests.message()).await;
         let first = first
             .map_err(|_| Status::deadline_exceeded("timed out waiting for the watch request"))??;
         let mut first = first
@@ -376,7 +376,7 @@ impl Control for Service {
         request: Request<CommitRequest>,
     ) -> Result<Response<CommitReply>, Status> {
         self.shared.gate.admit(&request, Whom::Operators)?;
-        let who = who(request.extensions());
+        let actor = actor_of(request.extensions());
         let command = Command::decode(&request.into_inner().command)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
         if !operate::is_for_operators(&command) {
@@ -384,7 +384,7 @@ impl Control for Service {
         }
         // An error instead would leave it unknown whether this node has done anything.
         let outcome = match self.shared.running() {
-            Some(running) => operate::commit(&running, &command, &who).await,
+            Some(running) => operate::commit(&running, &command, &actor).await,
             None => CommitOutcome::Redirect(redirect(None)),
         };
         Ok(Response::new(CommitReply {
@@ -399,7 +399,8 @@ impl Control for Service {
         self.shared.gate.check_if_named(request.metadata())?;
         let mut response = Response::new(self.status());
         advertise(response.metadata_mut(), &self.shared.own.host);
-        let is_past = |running: Arc<Running>| is_past_bootstrap(&running.raft.state().borrow());
+        let is_past =
+            |running: Arc<ActiveMember>| is_past_bootstrap(&running.raft.state().borrow());
         // The report may be omitted only from a response that names a cluster.
         if let Some(bootstrap) = &self.shared.bootstrap
             && (response.get_ref().cluster.is_empty()
@@ -442,10 +443,10 @@ impl Control for Service {
         request: Request<RemoveRequest>,
     ) -> Result<Response<RemoveReply>, Status> {
         self.shared.gate.admit(&request, Whom::Operators)?;
-        let who = who(request.extensions());
+        let actor = actor_of(request.extensions());
         let id = NodeId(request.into_inner().node);
         let outcome = match self.shared.running() {
-            Some(running) => remove::remove(&running, id, &who).await,
+            Some(running) => remove::remove(&running, id, &actor).await,
             None => Removal::Redirect(redirect(None)),
         };
         Ok(Response::new(RemoveReply {

@@ -10,7 +10,7 @@ use crate::rpc::proto::{DemandReply, DemandRequest, GroupDemand, HotKey, SizeEst
 use crate::topology::view::View;
 
 /// Maximum keys per response.
-const KEYS_MAX: usize = 1_000;
+const MAX_KEYS: usize = 1_000;
 
 impl Explainer {
     /// Returns the workload estimates. Briefly blocks sampled lookups.
@@ -19,8 +19,8 @@ impl Explainer {
         let only = request.group.map(GroupId);
         let groups = self.cache.estimates(now).into_iter();
         let groups = groups.filter(|(id, _)| only.is_none_or(|only| only == *id));
-        let max = usize::try_from(request.max_keys).unwrap_or(KEYS_MAX);
-        let keys = self.cache.hottest(now, only, max.min(KEYS_MAX)).into_iter();
+        let max = usize::try_from(request.max_keys).unwrap_or(MAX_KEYS);
+        let keys = self.cache.hottest(now, only, max.min(MAX_KEYS)).into_iter();
         DemandReply {
             groups: groups.map(|(id, found)| group(id, &found)).collect(),
             keys: keys
@@ -55,11 +55,11 @@ fn group(id: GroupId, found: &Estimate) -> GroupDemand {
 pub(in crate::node) struct DemandMetrics {
     registry: Registry,
     hot: [Gauge; HOTTEST.len()],
-    groups: ByGroup<[OfSize; SIZES.len()]>,
+    groups: ByGroup<[SizeGauges; SIZES.len()]>,
 }
 
 /// The gauges for one group at one cache size.
-struct OfSize {
+struct SizeGauges {
     hits: Gauge,
     loads: Gauge,
 }
@@ -78,7 +78,7 @@ impl DemandMetrics {
     }
 
     /// Publishes the current estimates for each group in `view`.
-    pub(in crate::node) fn show(&self, cache: &Cache, now: Millis, view: &View) {
+    pub(in crate::node) fn publish(&self, cache: &Cache, now: Millis, view: &View) {
         for (gauge, share) in self.hot.iter().zip(cache.hot_shares(now)) {
             gauge.set(share);
         }
@@ -98,9 +98,9 @@ impl DemandMetrics {
         }
     }
 
-    fn size(&self, group: &str, times: f64) -> OfSize {
+    fn size(&self, group: &str, times: f64) -> SizeGauges {
         let labels = [("group", group), ("size", &*times.to_string())];
-        OfSize {
+        SizeGauges {
             hits: self
                 .registry
                 .gauge("gcache_cache_estimated_hit_ratio", &labels),

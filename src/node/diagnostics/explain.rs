@@ -11,8 +11,8 @@ use crate::cache::{Cache, Entry, Kind, Phase, Retention, Role, Stamps, Worth};
 use crate::clock::Clock;
 use crate::hash::{KeyHash, MAX_KEY_BYTES};
 use crate::ids::{GroupId, Millis};
-use crate::node::me::Me;
-use crate::node::request::lending::Lending;
+use crate::node::me::LocalId;
+use crate::node::request::lending::NearCacheState;
 use crate::rpc::behind::STANDING_RETAINED;
 use crate::rpc::proto::{
     CachedEntry, EntryKind, EntryPhase, EntryStanding, ExplainReply, ExplainRequest, Part,
@@ -22,9 +22,9 @@ use crate::topology::view::{Role as ViewRole, View};
 /// Explains keys. Cheap to clone.
 #[derive(Clone)]
 pub(in crate::node) struct Explainer {
-    me: Me,
+    me: LocalId,
     pub(in crate::node) cache: Cache,
-    lending: Lending,
+    lending: NearCacheState,
     view: watch::Receiver<Arc<View>>,
     pub(in crate::node) clock: Clock,
 }
@@ -32,8 +32,8 @@ pub(in crate::node) struct Explainer {
 impl Explainer {
     /// Creates an explainer for the cache and near-cache state of member `me`.
     pub(in crate::node) fn new(
-        me: Me,
-        (cache, lending): (Cache, Lending),
+        me: LocalId,
+        (cache, lending): (Cache, NearCacheState),
         view: watch::Receiver<Arc<View>>,
         clock: Clock,
     ) -> Self {

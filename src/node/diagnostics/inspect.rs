@@ -35,30 +35,30 @@ pub(in crate::node) struct Inspector {
     /// The runtime for loads, which reuse the connections that an inspection opens.
     runtime: Handle,
     /// Timeout per group.
-    patience: Duration,
+    group_timeout: Duration,
     /// Timeout for all groups of a request.
     deadline: Duration,
     /// The largest value that this node can send to a frontend.
     transport_bytes: u64,
     queue: Arc<Semaphore>,
-    turn: Arc<Mutex<()>>,
+    mutex: Arc<Mutex<()>>,
 }
 
 /// Upper limit on the timeout of a request. The CLI waits 30 s for the reply, so the findings must arrive before that.
-const DEADLINE_MAX: Duration = Duration::from_secs(20);
+const MAX_DEADLINE: Duration = Duration::from_secs(20);
 
 impl Inspector {
     /// An inspector of `origin`. One group may take `origin.timeout`, and all groups of a request
-    /// `node.max_deadline` or [`DEADLINE_MAX`], whichever is less.
+    /// `node.max_deadline` or [`MAX_DEADLINE`], whichever is less.
     pub(in crate::node) fn new(origin: Arc<dyn Origin>, config: &Config) -> Self {
         Self {
             origin,
             runtime: Handle::current(),
-            patience: config.origin.timeout,
-            deadline: config.node.max_deadline.min(DEADLINE_MAX),
+            group_timeout: config.origin.timeout,
+            deadline: config.node.max_deadline.min(MAX_DEADLINE),
             transport_bytes: transport_limit(config) as u64,
             queue: Arc::new(Semaphore::new(1 + MAX_QUEUED)),
-            turn: Arc::default(),
+            mutex: Arc::default(),
         }
     }
 
@@ -73,13 +73,13 @@ impl Inspector {
     pub(in crate::node) async fn check(&self, command: &[u8]) -> Result<CheckGroupsReply, Status> {
         let groups = groups_of(command)?;
         let busy = || Status::resource_exhausted("too many concurrent group checks, try again");
-        let _place = self.queue.try_acquire().map_err(|_| busy())?;
+        let _permit = self.queue.try_acquire().map_err(|_| busy())?;
         let deadline = Instant::now() + self.deadline;
-        let turn = timeout_at(deadline, self.turn.lock()).await;
-        let _turn = turn.map_err(|_| busy())?;
+        let mutex = timeout_at(deadline, self.mutex.lock()).await;
+        let _guard = mutex.map_err(|_| busy())?;
         let mut checked = Vec::with_capacity(groups.len());
         for group in groups {
-            let until = deadline.min(Instant::now() + self.patience);
+            let until = deadline.min(Instant::now() + self.group_timeout);
             checked.push(self.check_one(group, until).await);
         }
         Ok(CheckGroupsReply {
@@ -92,11 +92,11 @@ impl Inspector {
     /// Returns warnings about the primary and the read replicas.
     fn warnings(&self) -> Vec<String> {
         let replicas = self.origin.replicas().into_iter();
-        let unread = replicas.filter_map(|(name, state)| {
-            let why = state.err()?;
-            Some(format!("read replica {name} is not in use: {why}"))
+        let unused = replicas.filter_map(|(name, state)| {
+            let reason = state.err()?;
+            Some(format!("read replica {name} is not in use: {reason}"))
         });
-        self.origin.warnings().into_iter().chain(unread).collect()
+        self.origin.warnings().into_iter().chain(unused).collect()
     }
 
     async fn check_one(&self, group: Group, until: Instant) -> CheckedGroup {

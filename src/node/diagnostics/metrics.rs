@@ -104,7 +104,7 @@ const LIMITS: [&str; 6] = [
 ];
 
 /// The call counters of one group.
-struct OfGroup {
+struct GroupMetrics {
     by_outcome: [Counter; CallOutcome::ALL.len()],
     refused: [Counter; LIMITS.len()],
 }
@@ -113,7 +113,7 @@ struct OfGroup {
 #[derive(Clone)]
 pub(in crate::node) struct ReadMetrics {
     registry: Registry,
-    groups: ByGroup<OfGroup>,
+    groups: ByGroup<GroupMetrics>,
     followed: ByGroup<[Counter; FollowedOutcome::LABELS.len()]>,
     waiters: Histogram,
 }
@@ -132,16 +132,16 @@ impl ReadMetrics {
 
     /// Registers a group's counters with the value 0.
     pub(in crate::node) fn begin(&self, group: &Group) {
-        self.of(group, |_| ());
+        self.with_group(group, |_| ());
         if group.spec.is_followed() {
-            self.of_followed(group, |_| ());
+            self.with_followed(group, |_| ());
         }
     }
 
-    fn of_followed(
+    fn with_followed(
         &self,
         group: &Group,
-        act: impl FnOnce(&[Counter; FollowedOutcome::LABELS.len()]),
+        update: impl FnOnce(&[Counter; FollowedOutcome::LABELS.len()]),
     ) {
         let make = |name: &str| {
             FollowedOutcome::LABELS.map(|outcome| {
@@ -149,16 +149,16 @@ impl ReadMetrics {
                 self.registry.counter("gcache_changes_reads_total", &labels)
             })
         };
-        self.followed.with(group, make, act);
+        self.followed.with(group, make, update);
     }
 
     /// Counts a read of a followed group, in addition to its [`CallOutcome`].
     pub(in crate::node) fn followed(&self, group: &Group, outcome: FollowedOutcome) {
-        self.of_followed(group, |counters| counters[outcome as usize].increment(1));
+        self.with_followed(group, |counters| counters[outcome as usize].increment(1));
     }
 
-    fn of(&self, group: &Group, act: impl FnOnce(&OfGroup)) {
-        let make = |name: &str| OfGroup {
+    fn with_group(&self, group: &Group, update: impl FnOnce(&GroupMetrics)) {
+        let make = |name: &str| GroupMetrics {
             by_outcome: CallOutcome::ALL.map(|(_, outcome)| {
                 let labels = [("group", name), ("outcome", outcome)];
                 self.registry.counter(NODE_CALLS, &labels)
@@ -169,12 +169,12 @@ impl ReadMetrics {
                 self.registry.counter(name, &labels)
             }),
         };
-        self.groups.with(group, make, act);
+        self.groups.with(group, make, update);
     }
 
     /// Counts a call of `group` that was rejected by the setting named `limit`.
     pub(in crate::node) fn limited(&self, group: &Group, limit: &'static str) {
-        self.of(group, |counters| {
+        self.with_group(group, |counters| {
             let own = LIMITS.iter().position(|known| *known == limit);
             if let Some(own) = own {
                 counters.refused[own].increment(1);
@@ -190,7 +190,7 @@ impl ReadMetrics {
     /// Counts `calls` calls of `group`.
     pub(in crate::node) fn count_many(&self, group: &Group, outcome: CallOutcome, calls: u64) {
         // The discriminant is the index in ALL, which a test checks.
-        self.of(group, |counters| {
+        self.with_group(group, |counters| {
             counters.by_outcome[outcome as usize].increment(calls);
         });
     }
@@ -202,7 +202,7 @@ impl ReadMetrics {
 }
 
 /// The gauges of one group's share of the cache.
-struct Share {
+struct GroupGauges {
     bytes: Gauge,
     entries: Gauge,
     copied_bytes: Gauge,
@@ -227,7 +227,7 @@ pub(in crate::node) struct CacheMetrics {
     evicted: Counter,
     expired: Counter,
     evicted_ages: Histogram,
-    groups: ByGroup<Share>,
+    groups: ByGroup<GroupGauges>,
 }
 
 /// Label values for the cause of an entry's removal.
@@ -259,7 +259,7 @@ impl CacheMetrics {
     }
 
     /// Publishes `stats`, labeling each group with its name in `view`.
-    pub(in crate::node) fn show(&self, stats: &Stats, budget_bytes: u64, view: &View) {
+    pub(in crate::node) fn publish(&self, stats: &Stats, budget_bytes: u64, view: &View) {
         self.memory.set(stats.bytes as f64);
         self.budget.set(budget_bytes as f64);
         self.entries.set(stats.entries as f64);
@@ -300,9 +300,9 @@ impl CacheMetrics {
         }
     }
 
-    fn share(&self, group: &str) -> Share {
+    fn share(&self, group: &str) -> GroupGauges {
         let gauge = |name| self.registry.gauge(name, &[("group", group)]);
-        Share {
+        GroupGauges {
             bytes: gauge("gcache_cache_group_memory_bytes"),
             entries: gauge("gcache_cache_group_entries"),
             copied_bytes: gauge("gcache_cache_group_copied_bytes"),
@@ -320,7 +320,7 @@ pub(in crate::node) struct RingMetrics {
     moving: [Gauge; 2],
     weight: Gauge,
     /// The epoch and member ID last published.
-    shown: (Epoch, NodeId),
+    published: (Epoch, NodeId),
 }
 
 impl RingMetrics {
@@ -335,14 +335,14 @@ impl RingMetrics {
             standby: registry.gauge("gcache_node_standby_partitions", &[]),
             moving: ["in", "out"].map(moving),
             weight: registry.gauge("gcache_node_weight_bytes", &[]),
-            shown: (Epoch(0), NodeId(0)),
+            published: (Epoch(0), NodeId(0)),
         }
     }
 
     /// Publishes the assignments of member `me` in `view`.
-    pub(in crate::node) fn show(&mut self, view: &View, me: NodeId) {
-        let shown = (view.epoch(), me);
-        if std::mem::replace(&mut self.shown, shown) == shown {
+    pub(in crate::node) fn publish(&mut self, view: &View, me: NodeId) {
+        let published = (view.epoch(), me);
+        if std::mem::replace(&mut self.published, published) == published {
             return;
         }
         let index = view.index_of(me);
@@ -389,14 +389,14 @@ pub(in crate::node) fn collected(registry: &Registry) -> Counter {
 
 /// Per-message pipeline metrics.
 #[derive(Clone)]
-pub(in crate::node) struct Batches {
+pub(in crate::node) struct BatchMetrics {
     /// Sizes of response batches.
     pub(in crate::node) sent: Sent,
     /// Time to process one message, excluding loads.
     pub(in crate::node) served: Histogram,
 }
 
-impl Batches {
+impl BatchMetrics {
     pub(in crate::node) fn register(registry: &Registry) -> Self {
         Self {
             sent: Sent {
@@ -415,8 +415,8 @@ mod tests {
 
     #[test]
     fn every_outcome_finds_its_own_label() {
-        for (place, (outcome, _)) in CallOutcome::ALL.iter().enumerate() {
-            assert_eq!(*outcome as usize, place);
+        for (index, (outcome, _)) in CallOutcome::ALL.iter().enumerate() {
+            assert_eq!(*outcome as usize, index);
         }
     }
 }

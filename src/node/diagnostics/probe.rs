@@ -31,18 +31,20 @@ pub(in crate::node) fn probe(
             },
         );
         match origin.warnings() {
-            wrong if wrong.is_empty() => readiness.check("origin", Ok(Some(origin.describe()))),
-            wrong => readiness.warn("origin", wrong.join("; ")),
+            messages if messages.is_empty() => {
+                readiness.check("origin", Ok(Some(origin.describe())))
+            }
+            messages => readiness.warn("origin", messages.join("; ")),
         }
         for (name, state) in origin.replicas() {
             match state {
                 Ok(()) => readiness.check("replica", Ok(Some(name))),
-                Err(why) => readiness.warn("replica", format!("{name} is not in use: {why}")),
+                Err(reason) => readiness.warn("replica", format!("{name} is not in use: {reason}")),
             }
         }
         let mut problems = Vec::new();
-        for (group, why) in unusable.lock().iter() {
-            problems.push(format!("{group} cannot be loaded: {why}"));
+        for (group, reason) in unusable.lock().iter() {
+            problems.push(format!("{group} cannot be loaded: {reason}"));
         }
         let view = Arc::clone(&view.borrow());
         for group in view.groups() {

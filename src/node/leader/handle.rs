@@ -8,10 +8,10 @@ use crate::topology::lease::Renewal;
 use crate::topology::model::member::MAX_MEMBERS;
 
 /// Maximum queued requests.
-const INBOX_MAX: usize = 4 * MAX_MEMBERS;
+const MAX_QUEUED_REQUESTS: usize = 4 * MAX_MEMBERS;
 
 /// A request with its response channel.
-pub(super) enum Asked {
+pub(super) enum LeaderRequest {
     Renew(Renewal, oneshot::Sender<Answer>),
     Remove(NodeId, oneshot::Sender<Removal>),
 }
@@ -19,36 +19,44 @@ pub(super) enum Asked {
 /// A handle to this node's leader task. Cheap to clone.
 #[derive(Clone)]
 pub(in crate::node) struct LeaderHandle {
-    asks: mpsc::Sender<Asked>,
+    requests: mpsc::Sender<LeaderRequest>,
     settled: watch::Receiver<Settled>,
 }
 
 impl LeaderHandle {
     /// Creates a handle, and the task's request receiver and settled-epoch sender.
-    pub(super) fn new() -> (Self, mpsc::Receiver<Asked>, watch::Sender<Settled>) {
-        let (sender, asks) = mpsc::channel(INBOX_MAX);
+    pub(super) fn new() -> (Self, mpsc::Receiver<LeaderRequest>, watch::Sender<Settled>) {
+        let (sender, requests) = mpsc::channel(MAX_QUEUED_REQUESTS);
         let (settled, seen) = watch::channel(Settled::default());
         let handle = Self {
-            asks: sender,
+            requests: sender,
             settled: seen,
         };
-        (handle, asks, settled)
+        (handle, requests, settled)
     }
 
     /// Requests a lease renewal. Cancel-safe: the response is discarded.
     pub(in crate::node) async fn renew(&self, renewal: Renewal) -> Answer {
-        let (answer, answered) = oneshot::channel();
-        if self.asks.try_send(Asked::Renew(renewal, answer)).is_err() {
+        let (response, receiver) = oneshot::channel();
+        if self
+            .requests
+            .try_send(LeaderRequest::Renew(renewal, response))
+            .is_err()
+        {
             return Answer::NotLeader;
         }
-        answered.await.unwrap_or(Answer::NotLeader)
+        receiver.await.unwrap_or(Answer::NotLeader)
     }
 
     /// Requests the permanent removal of a member. Cancellation stops the removal after the current step and undoes
     /// nothing; a second request resumes it.
     pub(in crate::node) async fn remove(&self, member: NodeId) -> Removal {
-        let (answer, answered) = oneshot::channel();
-        if self.asks.try_send(Asked::Remove(member, answer)).is_err() {
+        let (response, receiver) = oneshot::channel();
+        if self
+            .requests
+            .try_send(LeaderRequest::Remove(member, response))
+            .is_err()
+        {
             return Removal::Unfinished(
                 "this node is shutting down, or too many requests are queued".into(),
             );
@@ -58,7 +66,7 @@ impl LeaderHandle {
                 "this node is shutting down; run the command again to resume".into(),
             )
         };
-        answered.await.unwrap_or_else(|_| stops())
+        receiver.await.unwrap_or_else(|_| stops())
     }
 
     /// Subscribes to the settled epoch.

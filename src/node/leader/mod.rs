@@ -13,8 +13,8 @@ use futures_util::stream::FuturesUnordered;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::MissedTickBehavior;
 
-use self::handle::{Asked, LeaderHandle};
-use self::step_down::hand_over;
+use self::handle::{LeaderHandle, LeaderRequest};
+use self::step_down::transfer_leadership;
 use crate::clock::Clock;
 use crate::discovery::{Discovery, Listed};
 use crate::ids::NodeId;
@@ -27,23 +27,23 @@ use crate::topology::model::member::{MemberRecord, MemberStatus};
 use crate::topology::state::State;
 
 /// Interval at which the leader checks for pending work.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const TICK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Timeout for a quorum to confirm this node's leadership.
-const QUESTION_PATIENCE: Duration = Duration::from_secs(2);
+const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long one step may take to be committed before its outcome is unknown.
-const STEP_PATIENCE: Duration = Duration::from_secs(3);
+const STEP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A leadership check or a step in progress, which resolves to an event.
-type UnderWay = Pin<Box<dyn Future<Output = Event> + Send>>;
+type Operation = Pin<Box<dyn Future<Output = Event> + Send>>;
 
 /// The leader task of one node, active only while the node is the Raft leader.
 pub(in crate::node) struct Leader {
     core: Core,
     raft: Handle,
     clock: Clock,
-    asks: mpsc::Receiver<Asked>,
+    requests: mpsc::Receiver<LeaderRequest>,
     settled: watch::Sender<Settled>,
     discovery: Discovery,
     /// The term that this node leads, if it leads.
@@ -53,7 +53,7 @@ pub(in crate::node) struct Leader {
     renewing: BTreeMap<Caller, oneshot::Sender<Answer>>,
     removing: BTreeMap<Caller, oneshot::Sender<Removal>>,
     /// At most one renewal round, one step, and one leadership check per removal.
-    under_way: FuturesUnordered<UnderWay>,
+    in_flight: FuturesUnordered<Operation>,
 }
 
 impl Leader {
@@ -65,33 +65,33 @@ impl Leader {
         settings: Settings,
         discovery: Discovery,
     ) -> (Self, LeaderHandle) {
-        let (handle, asks, settled) = LeaderHandle::new();
+        let (handle, requests, settled) = LeaderHandle::new();
         let leader = Self {
             core: Core::new(me, settings),
             raft,
             clock,
-            asks,
+            requests,
             settled,
             discovery,
             leads: None,
             next: 0,
             renewing: BTreeMap::new(),
             removing: BTreeMap::new(),
-            under_way: FuturesUnordered::new(),
+            in_flight: FuturesUnordered::new(),
         };
         (leader, handle)
     }
 
     /// Runs until shutdown, and stops processing events if the Raft thread exits.
     pub(in crate::node) async fn run(mut self, shutdown: Shutdown) {
-        let mut ticks = tokio::time::interval(LOOK_EVERY);
+        let mut ticks = tokio::time::interval(TICK_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut standings = self.raft.standing();
         loop {
             let event = tokio::select! {
                 _ = ticks.tick() => Event::Look(self.unlisted()),
-                Some(asked) = self.asks.recv() => self.number(asked),
-                Some(event) = self.under_way.next() => event,
+                Some(request) = self.requests.recv() => self.register(request),
+                Some(event) = self.in_flight.next() => event,
                 changed = standings.changed() => match changed {
                     Ok(()) => Event::Changed,
                     // The Raft thread has exited, so this node is no longer the leader.
@@ -102,10 +102,10 @@ impl Leader {
             let standing = standings.borrow_and_update().leading();
             if standing.leads != self.leads {
                 // Operations from a previous term are obsolete.
-                self.under_way.clear();
+                self.in_flight.clear();
                 self.leads = standing.leads;
             }
-            for event in self.left().into_iter().chain([event]) {
+            for event in self.cancelled_removals().into_iter().chain([event]) {
                 self.turn(event, &standing);
             }
         }
@@ -119,12 +119,12 @@ impl Leader {
             standing,
         };
         for effect in self.core.turn(&around, event) {
-            self.carry_out(effect, &state);
+            self.execute(effect, &state);
         }
     }
 
     /// Returns an event for each removal request that its caller has cancelled.
-    fn left(&mut self) -> Vec<Event> {
+    fn cancelled_removals(&mut self) -> Vec<Event> {
         let closed = self
             .removing
             .extract_if(.., |_, channel| channel.is_closed());
@@ -132,36 +132,40 @@ impl Leader {
     }
 
     /// Assigns an ID to a request and stores its response channel.
-    fn number(&mut self, asked: Asked) -> Event {
+    fn register(&mut self, request: LeaderRequest) -> Event {
         let caller = Caller(self.next);
         self.next += 1;
-        match asked {
-            Asked::Renew(renewal, answer) => {
-                self.renewing.insert(caller, answer);
+        match request {
+            LeaderRequest::Renew(renewal, response) => {
+                self.renewing.insert(caller, response);
                 Event::Renew(caller, renewal)
             }
-            Asked::Remove(member, answer) => {
-                self.removing.insert(caller, answer);
+            LeaderRequest::Remove(member, response) => {
+                self.removing.insert(caller, response);
                 Event::Remove(caller, member)
             }
         }
     }
 
-    fn carry_out(&mut self, effect: Effect, state: &State) {
+    fn execute(&mut self, effect: Effect, state: &State) {
         match effect {
-            Effect::Answer(caller, answer) => {
+            Effect::Answer(caller, response) => {
                 if let Some(channel) = self.renewing.remove(&caller) {
                     // The caller may have cancelled.
-                    let _left = channel.send(answer);
+                    let _cancelled = channel.send(response);
                 }
             }
             Effect::Removal(caller, removal) => {
                 if let Some(channel) = self.removing.remove(&caller) {
-                    let _left = channel.send(removal);
+                    let _cancelled = channel.send(removal);
                 }
             }
-            Effect::Ask(question) => self.under_way.push(ask(self.raft.clone(), question)),
-            Effect::Take(term, step) => self.under_way.push(take(self.raft.clone(), term, step)),
+            Effect::Ask(question) => self
+                .in_flight
+                .push(confirm_leadership(self.raft.clone(), question)),
+            Effect::Take(term, step) => {
+                self.in_flight.push(run_step(self.raft.clone(), term, step))
+            }
             Effect::Publish(settled) => {
                 self.settled.send_if_modified(|known| {
                     let is_new = *known != settled;
@@ -189,22 +193,22 @@ impl Leader {
 }
 
 /// Confirms this node's leadership with a quorum (Raft read index).
-fn ask(raft: Handle, question: Question) -> UnderWay {
+fn confirm_leadership(raft: Handle, question: Question) -> Operation {
     Box::pin(async move {
-        let outcome = raft.read(QUESTION_PATIENCE).await.of_question();
+        let outcome = raft.read(READ_INDEX_TIMEOUT).await.of_question();
         Event::Answered { question, outcome }
     })
 }
 
 /// Executes a step through Raft.
-fn take(raft: Handle, term: u64, step: Step) -> UnderWay {
+fn run_step(raft: Handle, term: u64, step: Step) -> Operation {
     Box::pin(async move {
         let outcome = match step {
-            Step::Propose(command) => raft.propose(&command, STEP_PATIENCE).await.into(),
-            Step::ChangeQuorum(change) => raft.change_quorum(change, STEP_PATIENCE).await.into(),
+            Step::Propose(command) => raft.propose(&command, STEP_TIMEOUT).await.into(),
+            Step::ChangeQuorum(change) => raft.change_quorum(change, STEP_TIMEOUT).await.into(),
             Step::HandOver(heir) => {
                 // A successful transfer ends the term, which cancels this step.
-                hand_over(&raft, heir).await;
+                transfer_leadership(&raft, heir).await;
                 Outcome::Unknown
             }
         };

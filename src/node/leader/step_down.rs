@@ -7,7 +7,7 @@ use crate::raft::thread::Handle;
 use crate::topology::leader::heir;
 
 /// Timeout for the transfer, shorter than an election.
-const HAND_OVER_PATIENCE: Duration = Duration::from_secs(1);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// If this node is the leader, transfers leadership to the successor chosen by [`heir`]. On failure, the other voters
 /// hold an election. Cancellation does not stop a transfer in progress.
@@ -17,18 +17,18 @@ pub(in crate::node) async fn step_down(me: NodeId, raft: &Handle) {
     let Some(heir) = heir(me, &state, &seen) else {
         return;
     };
-    hand_over(raft, heir).await;
+    transfer_leadership(raft, heir).await;
 }
 
-/// Transfers leadership to a voter, and waits up to [`HAND_OVER_PATIENCE`] for this node to step down.
-pub(super) async fn hand_over(raft: &Handle, heir: NodeId) {
-    let handed_over = async {
-        raft.transfer(heir, HAND_OVER_PATIENCE).await;
+/// Transfers leadership to a voter, and waits up to [`TRANSFER_TIMEOUT`] for this node to step down.
+pub(super) async fn transfer_leadership(raft: &Handle, heir: NodeId) {
+    let transferred = async {
+        raft.transfer(heir, TRANSFER_TIMEOUT).await;
         let mut standing = raft.standing();
         let lost = standing.wait_for(|standing| !standing.role.is_leader).await;
         lost.is_ok()
     };
-    match tokio::time::timeout(HAND_OVER_PATIENCE, handed_over).await {
+    match tokio::time::timeout(TRANSFER_TIMEOUT, transferred).await {
         Ok(true) => tracing::info!(to = %heir, "leadership transferred"),
         Ok(false) | Err(_) => tracing::warn!(to = %heir, "failed to transfer leadership"),
     }

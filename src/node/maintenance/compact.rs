@@ -11,89 +11,89 @@ use metrics::Counter;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
-use super::yielding::{Lateness, Yielding};
+use super::yielding::{Throttle, TimerDelay};
 use crate::cache::{Cache, Entry, Round};
 use crate::machine::heap::Heap;
 use crate::metrics::Registry;
 use crate::shutdown::Shutdown;
 
 /// Interval between fragmentation checks, and the minimum pause after a pass.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Maximum backoff after ineffective passes. Allocations other than entries cannot be moved.
-const PAUSE_MAX: Duration = Duration::from_mins(10);
+const MAX_BACKOFF: Duration = Duration::from_mins(10);
 
 /// Fragmentation up to this many bytes is ignored.
-const WASTED_MIN: u64 = 32 << 20;
+const MIN_WASTED_BYTES: u64 = 32 << 20;
 
 /// Fragmentation up to the allocated bytes divided by this is also ignored.
-const WASTED_PART: u64 = 10;
+const WASTED_DIVISOR: u64 = 10;
 
 /// Old allocations are freed in batches of this size. The allocator caches a few hundred free slots per thread, and
 /// would immediately reuse slots that are freed one at a time.
-const LEFT_MAX: usize = 16_384;
+const FREE_BATCH_ENTRIES: usize = 16_384;
 
-/// Byte limit of such a batch; see [`LEFT_MAX`].
-const LEFT_BYTES_MAX: u64 = 8 << 20;
+/// Byte limit of such a batch; see [`FREE_BATCH_ENTRIES`].
+const FREE_BATCH_BYTES: u64 = 8 << 20;
 
 /// Time slice after which compaction yields to lookups.
-const WORKED_MAX: Duration = Duration::from_millis(2);
+const TIME_SLICE: Duration = Duration::from_millis(2);
 
 /// Minimum ratio of sleep to work, which limits compaction to a fifth of a core.
-const REST_FACTOR: u32 = 4;
+const SLEEP_FACTOR: u32 = 4;
 
 /// Maximum sleep, even if the process was suspended during a time slice.
-const REST_MAX: Duration = Duration::from_millis(100);
+const MAX_SLEEP: Duration = Duration::from_millis(100);
 
 /// Allows one pass per process at a time, since several nodes can share a heap.
-static TURN: Semaphore = Semaphore::const_new(1);
+static PASS_LOCK: Semaphore = Semaphore::const_new(1);
 
 /// Whether fragmentation is high enough to justify a pass.
-fn is_sparse(heap: &Heap) -> bool {
-    heap.wasted() > WASTED_MIN.max(heap.allocated / WASTED_PART)
+fn is_fragmented(heap: &Heap) -> bool {
+    heap.wasted() > MIN_WASTED_BYTES.max(heap.allocated / WASTED_DIVISOR)
 }
 
 /// Returns the pause after a pass, backing off if the pass was ineffective.
 fn next_pause(pause: Duration, before: &Heap, after: &Heap) -> Duration {
     let has_helped = after.wasted() < before.wasted() / 4 * 3;
-    if has_helped || !is_sparse(after) {
-        return LOOK_EVERY;
+    if has_helped || !is_fragmented(after) {
+        return CHECK_INTERVAL;
     }
-    (pause * 2).min(PAUSE_MAX)
+    (pause * 2).min(MAX_BACKOFF)
 }
 
 /// Compacts the cache whenever `heap` reports fragmentation, until shutdown.
 pub(in crate::node) async fn run(
     cache: Cache,
     heap: impl Fn() -> Option<Heap> + Send,
-    (felt, registry): (Arc<[Shutdown]>, Registry),
+    (runtimes, registry): (Arc<[Shutdown]>, Registry),
     shutdown: Shutdown,
 ) {
     let moved = registry.counter("gcache_cache_compacted_bytes_total", &[]);
-    let yielding = Yielding::default();
-    let mut pause = LOOK_EVERY;
+    let throttle = Throttle::default();
+    let mut pause = CHECK_INTERVAL;
     loop {
         tokio::select! {
             () = sleep(pause) => {}
             () = shutdown.begun() => return,
         }
-        let turn = tokio::select! {
-            turn = TURN.acquire() => turn,
+        let permit = tokio::select! {
+            permit = PASS_LOCK.acquire() => permit,
             () = shutdown.begun() => return,
         };
-        let Some(before) = heap().filter(is_sparse) else {
-            pause = LOOK_EVERY;
+        let Some(before) = heap().filter(is_fragmented) else {
+            pause = CHECK_INTERVAL;
             continue;
         };
         let (cache, moved) = (cache.clone(), moved.clone());
-        let (lateness, stop) = (yielding.watched(&felt), shutdown.clone());
-        let walk = move || walk(&cache, &moved, &lateness, &stop);
+        let (delay, stop) = (throttle.measure(&runtimes), shutdown.clone());
+        let compact_all = move || compact_all(&cache, &moved, &delay, &stop);
         // Shutdown does not wait for the pass.
         tokio::select! {
-            ended = tokio::task::spawn_blocking(walk) => ended.expect("a walk does not panic"),
+            ended = tokio::task::spawn_blocking(compact_all) => ended.expect("compaction does not panic"),
             () = shutdown.begun() => return,
         }
-        drop(turn);
+        drop(permit);
         let after = heap().unwrap_or_default();
         pause = next_pause(pause, &before, &after);
         tracing::info!(
@@ -105,31 +105,28 @@ pub(in crate::node) async fn run(
 }
 
 /// Reallocates every entry once.
-fn walk(cache: &Cache, moved: &Counter, lateness: &Lateness, stop: &Shutdown) {
-    let (mut round, mut left) = (Round::default(), Vec::<Entry>::new());
-    let (mut left_bytes, began) = (0, Cell::new(Instant::now()));
+fn compact_all(cache: &Cache, moved: &Counter, delay: &TimerDelay, stop: &Shutdown) {
+    let (mut round, mut retired) = (Round::default(), Vec::<Entry>::new());
+    let (mut retired_bytes, began) = (0, Cell::new(Instant::now()));
     while !round.is_over() && !stop.has_begun() {
-        let bytes = cache.compact(&mut round, &mut left);
+        let bytes = cache.compact(&mut round, &mut retired);
         moved.increment(bytes);
-        left_bytes += bytes;
-        if left.len() >= LEFT_MAX || left_bytes >= LEFT_BYTES_MAX {
-            left.clear();
-            left_bytes = 0;
+        retired_bytes += bytes;
+        if retired.len() >= FREE_BATCH_ENTRIES || retired_bytes >= FREE_BATCH_BYTES {
+            retired.clear();
+            retired_bytes = 0;
         }
         let worked = began.get().elapsed();
-        if worked >= WORKED_MAX {
-            pause(lateness.rest().max(worked * REST_FACTOR).min(REST_MAX));
+        if worked >= TIME_SLICE {
+            pause(delay.backoff().max(worked * SLEEP_FACTOR).min(MAX_SLEEP));
             began.set(Instant::now());
         }
     }
 }
 
-#[expect(
-    clippy::disallowed_methods,
-    reason = "a thread of its own moves the entries"
-)]
-fn pause(rest: Duration) {
-    std::thread::sleep(rest);
+#[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
+fn pause(backoff: Duration) {
+    std::thread::sleep(backoff);
 }
 
 #[cfg(test)]
@@ -158,7 +155,7 @@ mod tests {
             (heap(64, 33), true),
         ];
         for (heap, expected) in cases {
-            assert_eq!(is_sparse(&heap), expected, "{heap:?}");
+            assert_eq!(is_fragmented(&heap), expected, "{heap:?}");
         }
     }
 
@@ -175,28 +172,28 @@ mod tests {
             assert!(cache.put(&entry(&number.to_le_bytes())));
         }
         let (registry, shutdown) = (Registry::new(), Shutdown::new());
-        let shown = |bytes: u64| {
+        let is_exported = |bytes: u64| {
             let line = format!("gcache_cache_compacted_bytes_total {bytes}\n");
             registry.render().contains(&line)
         };
-        let looks = Arc::new(AtomicU64::new(0));
-        let seen = Arc::clone(&looks);
+        let checks = Arc::new(AtomicU64::new(0));
+        let seen = Arc::clone(&checks);
         // Only the third check reports fragmentation.
-        let look = move || match seen.fetch_add(1, Ordering::Relaxed) {
+        let read_heap = move || match seen.fetch_add(1, Ordering::Relaxed) {
             2 => Some(heap(100, 90)),
             _ => Some(heap(100, 1)),
         };
-        let apart = ([shutdown.clone()].into(), registry.clone());
-        shutdown.spawn(run(cache.clone(), look, apart, shutdown.clone()));
-        while looks.load(Ordering::Relaxed) < 2 {
-            sleep(LOOK_EVERY / 2).await;
+        let context = ([shutdown.clone()].into(), registry.clone());
+        shutdown.spawn(run(cache.clone(), read_heap, context, shutdown.clone()));
+        while checks.load(Ordering::Relaxed) < 2 {
+            sleep(CHECK_INTERVAL / 2).await;
         }
-        assert!(shown(0), "nothing moves before that");
-        while looks.load(Ordering::Relaxed) < 6 {
-            sleep(LOOK_EVERY / 2).await;
+        assert!(is_exported(0), "no compaction without fragmentation");
+        while checks.load(Ordering::Relaxed) < 6 {
+            sleep(CHECK_INTERVAL / 2).await;
         }
         // Each entry has an 8-byte key and a 5-byte value.
-        assert!(shown(ENTRIES * 13), "each moves once");
+        assert!(is_exported(ENTRIES * 13), "each entry moves once");
         assert_eq!(cache.stats().entries, ENTRIES);
         assert!(shutdown.finish(Duration::from_secs(5)).await);
     }
@@ -220,14 +217,14 @@ mod tests {
 
     #[test]
     fn walks_that_are_of_no_use_become_rare() {
-        let mut pause = LOOK_EVERY;
+        let mut pause = CHECK_INTERVAL;
         for _ in 0..20 {
             pause = next_pause(pause, &heap(100, 90), &heap(100, 80));
         }
-        assert_eq!(pause, PAUSE_MAX);
+        assert_eq!(pause, MAX_BACKOFF);
         assert_eq!(
             next_pause(pause, &heap(100, 90), &heap(100, 50)),
-            LOOK_EVERY
+            CHECK_INTERVAL
         );
     }
 }

@@ -7,26 +7,23 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::reclaim::Reclaimer;
-use super::yielding::Yielding;
+use super::yielding::Throttle;
 use crate::cache::{Cache, Retention};
 use crate::ids::Generation;
-use crate::node::known::Known;
+use crate::node::known::ControlState;
 use crate::node::moves;
-use crate::node::request::lending::Lending;
+use crate::node::request::lending::NearCacheState;
 use crate::ownership::streams;
 use crate::shutdown::Shutdown;
 use crate::topology::model::group::{Admission, Group};
 use crate::topology::view::View;
 
 /// Time slice after which memory reclamation yields to lookups.
-const WORKED_MAX: Duration = Duration::from_millis(2);
+const TIME_SLICE: Duration = Duration::from_millis(2);
 
-#[expect(
-    clippy::disallowed_methods,
-    reason = "a thread of its own reclaims memory"
-)]
-fn pause(rest: Duration) {
-    std::thread::sleep(rest);
+#[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
+fn pause(backoff: Duration) {
+    std::thread::sleep(backoff);
 }
 
 /// Registers the groups that use LRU eviction with the cache.
@@ -38,7 +35,7 @@ fn list_groups(cache: &Cache, view: &View) {
 }
 
 /// The oldest generation whose entries can still be served.
-fn oldest_kept(view: &View, group: &Group) -> Generation {
+fn oldest_retained(view: &View, group: &Group) -> Generation {
     Retention::of(view, group.id).from.min(group.generation)
 }
 
@@ -48,28 +45,28 @@ fn oldest_kept(view: &View, group: &Group) -> Generation {
 /// earlier views. From then on, no call joins an obsolete flight and no frontend serves a value that the view
 /// invalidates. (A flight's stamp already prevents joining it after a group reset.) The memory of invalidated entries
 /// is reclaimed afterward. A change of cluster clears the whole cache.
-pub(in crate::node) async fn follow(
-    known: Known,
+pub(in crate::node) async fn watch_views(
+    control_state: ControlState,
     moves: Option<moves::Moves>,
-    (cache, lending): (Cache, Lending),
-    (felt, shutdown): (Arc<[Shutdown]>, Shutdown),
+    (cache, lending): (Cache, NearCacheState),
+    (runtimes, shutdown): (Arc<[Shutdown]>, Shutdown),
 ) {
-    let Known {
+    let ControlState {
         me,
         view: mut views,
         renewer,
         ..
-    } = known;
+    } = control_state;
     let reclaimer = Reclaimer::default();
     let reclaimed = cache.clone();
-    let yielding = Yielding::default();
+    let throttle = Throttle::default();
     let walk = move |resets: &_| {
-        let lateness = yielding.watched(&felt);
-        let rested = Cell::new(Instant::now());
+        let delay = throttle.measure(&runtimes);
+        let slice_start = Cell::new(Instant::now());
         let _reclaimed = reclaimed.reset_in_parts(resets, || {
-            if rested.get().elapsed() >= WORKED_MAX {
-                pause(lateness.rest());
-                rested.set(Instant::now());
+            if slice_start.get().elapsed() >= TIME_SLICE {
+                pause(delay.backoff());
+                slice_start.set(Instant::now());
             }
         });
     };
@@ -100,21 +97,21 @@ pub(in crate::node) async fn follow(
         list_groups(&cache, &view);
         cache.close_partitions(|partition| streams::is_lost(&before, &view, me, partition));
         if let Some(moves) = &moves {
-            moves.follow(&before, &view);
+            moves.apply_view(&before, &view);
         }
         lending.recall_all(view.epoch()).await;
         if let Some(renewer) = &renewer {
             tokio::select! {
                 biased;
-                () = renewer.outlast_earlier_start() => {}
+                () = renewer.wait_for_earlier_leases() => {}
                 () = shutdown.begun() => return,
             }
             renewer.applied(view.epoch(), view.latest_since(me));
         }
         for group in view.groups() {
-            let oldest = oldest_kept(&view, group);
+            let oldest = oldest_retained(&view, group);
             let old = before.group(group.id);
-            if old.is_some_and(|old| oldest_kept(&before, old) < oldest) {
+            if old.is_some_and(|old| oldest_retained(&before, old) < oldest) {
                 reclaimer.add(group.id, oldest);
             }
         }

@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use crate::cache::{LoadError, LoadErrorKind};
 use crate::ids::GroupId;
 use crate::metrics::Registry;
-use crate::node::me::Me;
+use crate::node::me::LocalId;
 use crate::origin::Origin;
 use crate::shutdown::Shutdown;
 use crate::topology::model::group::Group;
@@ -26,34 +26,34 @@ use crate::topology::model::member::MemberStatus;
 use crate::topology::view::View;
 
 /// How often all groups are checked: a repaired table is noticed within this time.
-const CHECK_EVERY: Duration = Duration::from_secs(10);
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How often a node polls for schema changes. One poll can time out and a change still arrives within 15 s.
 const SCHEMA_POLL_INTERVAL: Duration = Duration::from_secs(4);
 
 /// Every node checks all groups once in this many rounds (five minutes).
-const ALL_CHECK_EVERY: u64 = 30;
+const FULL_CHECK_ROUNDS: u64 = 30;
 
 /// Maximum concurrent checks. Only slow checks overlap.
-const AT_ONCE: usize = 4;
+const MAX_CONCURRENT_CHECKS: usize = 4;
 
 /// Time after which a running check no longer delays the next one.
-const LONG: Duration = Duration::from_millis(100);
+const SLOW_CHECK: Duration = Duration::from_millis(100);
 
 /// Pause after a check as a multiple of its duration, for the designated checker and for other nodes. This keeps a
 /// change to hundreds of groups from saturating the database's CPUs. An earlier load plans its query on demand.
-const RESTS: [u32; 2] = [1, 9];
+const PAUSE_FACTORS: [u32; 2] = [1, 9];
 
 /// The origin's reason for each group that it cannot load, by the group's name.
 pub(in crate::node) type Unusable = Arc<Mutex<BTreeMap<Arc<str>, String>>>;
 
 /// Checks the groups of the view against the origin.
 pub(in crate::node) struct Checker {
-    me: Me,
+    me: LocalId,
     origin: Arc<dyn Origin>,
     view: watch::Receiver<Arc<View>>,
     /// Timeout for checking one group.
-    patience: Duration,
+    check_timeout: Duration,
     pub(in crate::node) unusable: Unusable,
     count: Gauge,
     /// The groups whose tables have changed since their last check.
@@ -70,17 +70,17 @@ fn is_new(checked: &View, group: &Group) -> bool {
 impl Checker {
     /// Creates a checker with the given per-group timeout.
     pub(in crate::node) fn new(
-        me: Me,
+        me: LocalId,
         origin: Arc<dyn Origin>,
         view: watch::Receiver<Arc<View>>,
-        patience: Duration,
+        check_timeout: Duration,
         registry: &Registry,
     ) -> Self {
         Self {
             me,
             origin,
             view,
-            patience,
+            check_timeout,
             unusable: Unusable::default(),
             count: registry.gauge("gcache_origin_unusable_groups", &[]),
             changed: Mutex::default(),
@@ -95,7 +95,8 @@ impl Checker {
             let mut before = None;
             for round in 0_u64.. {
                 let mut checked = Arc::clone(&self.view.borrow());
-                let is_for_all = round % ALL_CHECK_EVERY == 0 || self.checks_for_others(&checked);
+                let is_for_all =
+                    round % FULL_CHECK_ROUNDS == 0 || self.is_designated_checker(&checked);
                 let unusable = self.unusable.lock().clone();
                 let is_due = |group: &Group| {
                     is_for_all
@@ -103,7 +104,7 @@ impl Checker {
                         || before.as_deref().is_none_or(|before| is_new(before, group))
                 };
                 checked = self.round(checked, is_due).await;
-                let next = Instant::now() + CHECK_EVERY;
+                let next = Instant::now() + CHECK_INTERVAL;
                 while let Some(view) = self.newer(&checked, next).await {
                     checked = self.round(view, |group| is_new(&checked, group)).await;
                 }
@@ -125,7 +126,7 @@ impl Checker {
             let view = Arc::clone(&self.view.borrow());
             let groups: Vec<GroupId> = view.groups().map(|group| group.id).collect();
             let poll = self.origin.detect_schema_changes(&groups);
-            match timeout(self.patience, poll).await {
+            match timeout(self.check_timeout, poll).await {
                 Ok(Ok(changed)) if changed.is_empty() => {}
                 Ok(Ok(changed)) => {
                     tracing::info!(
@@ -142,7 +143,7 @@ impl Checker {
     }
 
     /// Whether this node is the designated checker of all groups: the `up` member with the lowest ID.
-    fn checks_for_others(&self, view: &View) -> bool {
+    fn is_designated_checker(&self, view: &View) -> bool {
         let up = view.members().iter();
         let up = up.filter(|member| member.status == MemberStatus::Up);
         up.map(|member| member.id).min() == Some(self.me.get())
@@ -171,42 +172,43 @@ impl Checker {
     /// Checks those groups of a view that are `due`, some at once. A group that appears meanwhile takes the next free
     /// slot. Returns the newest view whose groups were considered.
     ///
-    /// After [`AT_ONCE`] consecutive timeouts, the origin is considered unavailable, and the remaining groups keep
-    /// their status until the next round. Unusable groups are checked last, because they may hang on a healthy origin.
+    /// After [`MAX_CONCURRENT_CHECKS`] consecutive timeouts, the origin is considered unavailable, and the remaining
+    /// groups keep their status until the next round. Unusable groups are checked last, because they may hang on a
+    /// healthy origin.
     async fn round(&self, mut view: Arc<View>, due: impl Fn(&Group) -> bool) -> Arc<View> {
         let changed = std::mem::take(&mut *self.changed.lock());
         let is_due = |group: &&Arc<Group>| due(group) || changed.contains(&group.id);
         let mut due: Vec<_> = view.groups().filter(is_due).cloned().collect();
         let known = self.unusable.lock().clone();
         due.sort_by_key(|group| known.contains_key(&group.name));
-        let rest = RESTS[usize::from(!self.checks_for_others(&view))];
+        let pause_factor = PAUSE_FACTORS[usize::from(!self.is_designated_checker(&view))];
         let (mut due, mut checks) = (VecDeque::from(due), FuturesUnordered::new());
-        let (mut unanswered, mut began) = (0, Instant::now());
+        let (mut timeouts, mut began) = (0, Instant::now());
         // When the next check begins.
         let mut next = began;
         while !due.is_empty() || !checks.is_empty() {
             let (group, checked) = tokio::select! {
                 Some(checked) = checks.next() => checked,
-                () = sleep_until(next), if !due.is_empty() && checks.len() < AT_ONCE => {
+                () = sleep_until(next), if !due.is_empty() && checks.len() < MAX_CONCURRENT_CHECKS => {
                     began = Instant::now();
-                    next = began + LONG;
+                    next = began + SLOW_CHECK;
                     checks.extend(due.pop_front().map(|group| self.checked(group)));
                     continue;
                 }
             };
-            next = Instant::now() + began.elapsed().min(LONG) * rest;
-            let is_answered =
+            next = Instant::now() + began.elapsed().min(SLOW_CHECK) * pause_factor;
+            let has_responded =
                 !matches!(&checked, Err(error) if error.kind == LoadErrorKind::Timeout);
-            self.note(&group, checked);
-            unanswered = if is_answered { 0 } else { unanswered + 1 };
+            self.record(&group, checked);
+            timeouts = if has_responded { 0 } else { timeouts + 1 };
             let latest = Arc::clone(&self.view.borrow());
             for group in latest.groups().filter(|group| is_new(&view, group)) {
                 due.retain(|queued| queued.id != group.id);
                 due.push_front(Arc::clone(group));
-                (unanswered, next) = (0, Instant::now());
+                (timeouts, next) = (0, Instant::now());
             }
             view = latest;
-            if unanswered == AT_ONCE {
+            if timeouts == MAX_CONCURRENT_CHECKS {
                 break;
             }
         }
@@ -222,15 +224,15 @@ impl Checker {
     }
 
     async fn check(&self, group: &Group) -> Result<(), LoadError> {
-        let asked = timeout(self.patience, self.origin.check(group)).await;
-        asked.unwrap_or_else(|_| {
-            let message = format!("the origin did not respond within {:?}", self.patience);
+        let result = timeout(self.check_timeout, self.origin.check(group)).await;
+        result.unwrap_or_else(|_| {
+            let message = format!("the origin did not respond within {:?}", self.check_timeout);
             Err(LoadError::new(LoadErrorKind::Timeout, message))
         })
     }
 
     /// Records the result of a check, and logs it if it has changed.
-    fn note(&self, group: &Group, checked: Result<(), LoadError>) {
+    fn record(&self, group: &Group, checked: Result<(), LoadError>) {
         let mut unusable = self.unusable.lock();
         match checked {
             Ok(()) => {

@@ -17,10 +17,10 @@ type Resets = BTreeMap<GroupId, Generation>;
 
 /// Queues and runs reclamation scans. Clones share their state.
 #[derive(Clone, Default)]
-pub(in crate::node) struct Reclaimer(Arc<Shared>);
+pub(in crate::node) struct Reclaimer(Arc<ReclaimQueue>);
 
 #[derive(Default)]
-struct Shared {
+struct ReclaimQueue {
     due: Mutex<Resets>,
     is_due: Notify,
 }
@@ -32,23 +32,23 @@ impl Reclaimer {
         self.0.is_due.notify_one();
     }
 
-    /// Runs `walk` for the pending resets until shutdown. It can take seconds, so it runs on a blocking thread.
+    /// Runs `scan` for the pending resets until shutdown. It can take seconds, so it runs on a blocking thread.
     pub(in crate::node) async fn run(
         self,
-        walk: impl Fn(&Resets) + Send + Sync + 'static,
+        scan: impl Fn(&Resets) + Send + Sync + 'static,
         stop: Shutdown,
     ) {
-        let walk = Arc::new(walk);
+        let scan = Arc::new(scan);
         loop {
             tokio::select! {
                 () = self.0.is_due.notified() => {}
                 () = stop.begun() => return,
             }
             let due = std::mem::take(&mut *self.0.due.lock());
-            let walk = Arc::clone(&walk);
+            let scan = Arc::clone(&scan);
             // A panic only leaves memory unreclaimed. Shutdown does not wait for the scan.
             tokio::select! {
-                _ended = tokio::task::spawn_blocking(move || walk(&due)) => {}
+                _ended = tokio::task::spawn_blocking(move || scan(&due)) => {}
                 () = stop.begun() => return,
             }
         }
@@ -65,13 +65,13 @@ mod tests {
     async fn many_resets_at_once_are_one_walk_after_the_one_under_way() {
         let (reclaimer, stop) = (Reclaimer::default(), Shutdown::new());
         let (began, mut begins) = tokio::sync::mpsc::unbounded_channel();
-        let (go_on, may_go_on) = mpsc::channel::<()>();
-        let may_go_on = Mutex::new(may_go_on);
-        let walk = move |due: &Resets| {
+        let (resume, resumed) = mpsc::channel::<()>();
+        let resumed = Mutex::new(resumed);
+        let scan = move |due: &Resets| {
             began.send(due.clone()).unwrap();
-            may_go_on.lock().recv().unwrap();
+            resumed.lock().recv().unwrap();
         };
-        stop.spawn(reclaimer.clone().run(walk, stop.clone()));
+        stop.spawn(reclaimer.clone().run(scan, stop.clone()));
         reclaimer.add(GroupId(1), Generation(2));
         assert_eq!(
             begins.recv().await,
@@ -80,13 +80,13 @@ mod tests {
         for group in 1..=200 {
             reclaimer.add(GroupId(group), Generation(3));
         }
-        go_on.send(()).unwrap();
-        let second = begins.recv().await.expect("there is more to do");
+        resume.send(()).unwrap();
+        let second = begins.recv().await.expect("a second scan runs");
         assert_eq!(second.len(), 200);
         assert_eq!(second[&GroupId(1)], Generation(3));
-        go_on.send(()).unwrap();
+        resume.send(()).unwrap();
         stop.begin();
         assert!(stop.finish(std::time::Duration::from_secs(5)).await);
-        assert!(begins.recv().await.is_none(), "nothing is left to walk for");
+        assert!(begins.recv().await.is_none(), "no resets remain");
     }
 }

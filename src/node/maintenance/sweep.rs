@@ -14,18 +14,18 @@ use crate::machine::changed_cache_bytes;
 use crate::metrics::Registry;
 use crate::node::diagnostics::demand::DemandMetrics;
 use crate::node::diagnostics::metrics::{self, ReadMetrics};
-use crate::node::known::Known;
-use crate::node::lease::Held;
-use crate::node::me::Me;
+use crate::node::known::ControlState;
+use crate::node::lease::SharedLease;
+use crate::node::me::LocalId;
 use crate::node::request::loader::Loader;
 use crate::shutdown::Shutdown;
 use crate::topology::view::View;
 
 /// Entries removed before yielding to other tasks: about half a millisecond of work.
-const SWEPT_AT_ONCE: usize = 1_000;
+const ENTRIES_PER_YIELD: usize = 1_000;
 
 /// Shards scanned before yielding to other tasks.
-const SHARDS_AT_ONCE: usize = 16;
+const SHARDS_PER_YIELD: usize = 16;
 
 /// Drops expired entries, and publishes metrics of the cache and of the lease.
 pub(in crate::node) struct Sweeper {
@@ -36,9 +36,9 @@ pub(in crate::node) struct Sweeper {
     metrics: metrics::CacheMetrics,
     demand: DemandMetrics,
     ring: metrics::RingMetrics,
-    counted: (ReadMetrics, Loader),
-    me: Me,
-    held: Held,
+    group_metrics: (ReadMetrics, Loader),
+    me: LocalId,
+    node_lease: SharedLease,
     isolated: Gauge,
     lease_left: Gauge,
 }
@@ -46,31 +46,31 @@ pub(in crate::node) struct Sweeper {
 impl Sweeper {
     /// Creates a sweeper. It also registers each group's series in the given read and loader metrics.
     pub(in crate::node) fn new(
-        known: &Known,
+        control_state: &ControlState,
         cache: &Cache,
         clock: Clock,
         config: &Config,
-        (registry, counted): (&Registry, (ReadMetrics, Loader)),
+        (registry, group_metrics): (&Registry, (ReadMetrics, Loader)),
     ) -> Self {
         Self {
             cache: cache.clone(),
             clock,
-            view: known.view.clone(),
+            view: control_state.view.clone(),
             memory: config.node.memory,
             metrics: metrics::CacheMetrics::register(registry),
             demand: DemandMetrics::register(registry),
             ring: metrics::RingMetrics::register(registry),
-            counted,
-            me: known.me.clone(),
-            held: known.held.clone(),
+            group_metrics,
+            me: control_state.me.clone(),
+            node_lease: control_state.node_lease.clone(),
             isolated: metrics::isolated(registry),
             lease_left: metrics::lease_left(registry),
         }
     }
 
-    /// Sweeps once per `every`, until shutdown.
-    pub(in crate::node) async fn run(mut self, every: Duration, shutdown: Shutdown) {
-        let mut ticks = tokio::time::interval(every);
+    /// Sweeps once per `period`, until shutdown.
+    pub(in crate::node) async fn run(mut self, period: Duration, shutdown: Shutdown) {
+        let mut ticks = tokio::time::interval(period);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             tokio::select! {
@@ -82,18 +82,18 @@ impl Sweeper {
             self.cache.sweep_sample(now);
             self.sweep(now).await;
             self.resize().await;
-            let left_ms = self.held.state().until.since(self.clock.now());
+            let left_ms = self.node_lease.state().until.since(self.clock.now());
             self.isolated.set(f64::from(u8::from(left_ms == 0)));
             self.lease_left.set(left_ms as f64 / 1_000.0);
             let view = Arc::clone(&self.view.borrow());
             for group in view.groups() {
-                self.counted.0.begin(group);
-                self.counted.1.begin(group);
+                self.group_metrics.0.begin(group);
+                self.group_metrics.1.begin(group);
             }
-            self.ring.show(&view, self.me.get());
+            self.ring.publish(&view, self.me.get());
             self.metrics
-                .show(&self.cache.stats(), self.cache.memory(), &view);
-            self.demand.show(&self.cache, self.clock.now(), &view);
+                .publish(&self.cache.stats(), self.cache.memory(), &view);
+            self.demand.publish(&self.cache, self.clock.now(), &view);
         }
     }
 
@@ -103,7 +103,7 @@ impl Sweeper {
         while !round.is_over() {
             dropped += self.cache.sweep_some(&mut round, now);
             steps += 1;
-            if dropped >= SWEPT_AT_ONCE || steps >= SHARDS_AT_ONCE {
+            if dropped >= ENTRIES_PER_YIELD || steps >= SHARDS_PER_YIELD {
                 (dropped, steps) = (0, 0);
                 tokio::task::yield_now().await;
             }

@@ -14,65 +14,65 @@ use tokio::time::{Instant, sleep_until};
 use crate::shutdown::Shutdown;
 
 /// Interval between timer probes while bulk work is running.
-const LOOK_EVERY: Duration = Duration::from_millis(2);
+const PROBE_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Lateness up to this is normal, since the timer resolution is 1 ms.
-const USUAL: Duration = Duration::from_micros(1_100);
+const NORMAL_DELAY: Duration = Duration::from_micros(1_100);
 
 /// Ratio of the backoff to the excess lateness.
-const REST_FACTOR: u32 = 10;
+const BACKOFF_FACTOR: u32 = 10;
 
 /// Maximum backoff. A sender transfers 128 entries between pauses, so eight streams reach 50,000 entries per second
 /// even on a saturated machine.
-const REST_MAX: Duration = Duration::from_millis(20);
+const MAX_BACKOFF: Duration = Duration::from_millis(20);
 
 /// Measures timer lateness in this process on demand.
 #[derive(Default)]
-pub(in crate::node) struct Yielding(Mutex<Weak<Lateness>>);
+pub(in crate::node) struct Throttle(Mutex<Weak<TimerDelay>>);
 
 /// Recent timer lateness in microseconds. Measurement stops when the last reference is dropped.
 #[derive(Debug, Default)]
-pub(in crate::node) struct Lateness(AtomicU64);
+pub(in crate::node) struct TimerDelay(AtomicU64);
 
-impl Yielding {
+impl Throttle {
     /// Starts measuring on these runtimes, or shares the measurement in progress.
-    pub(in crate::node) fn watched(&self, runtimes: &[Shutdown]) -> Arc<Lateness> {
-        let mut known = self.0.lock();
-        if let Some(lateness) = known.upgrade() {
-            return lateness;
+    pub(in crate::node) fn measure(&self, runtimes: &[Shutdown]) -> Arc<TimerDelay> {
+        let mut current = self.0.lock();
+        if let Some(delay) = current.upgrade() {
+            return delay;
         }
-        let lateness = Arc::new(Lateness::default());
-        *known = Arc::downgrade(&lateness);
+        let delay = Arc::new(TimerDelay::default());
+        *current = Arc::downgrade(&delay);
         for runtime in runtimes {
-            runtime.spawn(watch(Weak::clone(&known)));
+            runtime.spawn(watch(Weak::clone(&current)));
         }
-        lateness
+        delay
     }
 }
 
-async fn watch(lateness: Weak<Lateness>) {
+async fn watch(delay: Weak<TimerDelay>) {
     loop {
-        let due = Instant::now() + LOOK_EVERY;
+        let due = Instant::now() + PROBE_INTERVAL;
         sleep_until(due).await;
-        let Some(lateness) = lateness.upgrade() else {
+        let Some(delay) = delay.upgrade() else {
             return;
         };
-        lateness.note(due.elapsed());
+        delay.record(due.elapsed());
     }
 }
 
-impl Lateness {
+impl TimerDelay {
     /// Records a timer's lateness. The value decays gradually, so one punctual timer does not end the backoff.
-    fn note(&self, late: Duration) {
+    fn record(&self, late: Duration) {
         let late = u64::try_from(late.as_micros()).unwrap_or(u64::MAX);
         let before = self.0.load(Ordering::Relaxed);
         self.0.store(late.max(before / 4 * 3), Ordering::Relaxed);
     }
 
     /// Returns the pause before the next unit of work; zero while timers are punctual.
-    pub(in crate::node) fn rest(&self) -> Duration {
+    pub(in crate::node) fn backoff(&self) -> Duration {
         let late = Duration::from_micros(self.0.load(Ordering::Relaxed));
-        (late.saturating_sub(USUAL) * REST_FACTOR).min(REST_MAX)
+        (late.saturating_sub(NORMAL_DELAY) * BACKOFF_FACTOR).min(MAX_BACKOFF)
     }
 }
 
@@ -84,32 +84,32 @@ mod tests {
 
     #[test]
     fn streams_rest_the_longer_the_later_timers_are() {
-        let lateness = Lateness::default();
-        let rests: Vec<_> = [1, 2, 5, 0, 0, 0, 0, 500, 0]
+        let delay = TimerDelay::default();
+        let backoffs: Vec<_> = [1, 2, 5, 0, 0, 0, 0, 500, 0]
             .into_iter()
             .map(|late| {
-                lateness.note(Duration::from_millis(late));
-                lateness.rest().as_micros()
+                delay.record(Duration::from_millis(late));
+                delay.backoff().as_micros()
             })
             .collect();
         let expected = [
             0, 9_000, 20_000, 20_000, 17_110, 10_060, 4_780, 20_000, 20_000,
         ];
-        assert_eq!(rests, expected);
+        assert_eq!(backoffs, expected);
     }
 
     #[tokio::test(start_paused = true)]
     async fn it_is_watched_once_and_as_long_as_somebody_wants_to_know() {
-        let (yielding, shutdown) = (Yielding::default(), Shutdown::new());
-        let first = yielding.watched(slice::from_ref(&shutdown));
-        let second = yielding.watched(slice::from_ref(&shutdown));
+        let (throttle, shutdown) = (Throttle::default(), Shutdown::new());
+        let first = throttle.measure(slice::from_ref(&shutdown));
+        let second = throttle.measure(slice::from_ref(&shutdown));
         assert!(Arc::ptr_eq(&first, &second));
         assert_eq!(Arc::weak_count(&first), 2, "one for the watch");
         let weak = Arc::downgrade(&first);
         drop((first, second));
-        tokio::time::sleep(LOOK_EVERY * 2).await;
+        tokio::time::sleep(PROBE_INTERVAL * 2).await;
         assert_eq!(weak.weak_count(), 0);
-        let again = yielding.watched(slice::from_ref(&shutdown));
-        assert_eq!(again.rest(), Duration::ZERO);
+        let again = throttle.measure(slice::from_ref(&shutdown));
+        assert_eq!(again.backoff(), Duration::ZERO);
     }
 }

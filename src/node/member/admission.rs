@@ -8,10 +8,10 @@
 
 use super::bootstrap::Outcome;
 use super::enter::enter;
-use super::seeds::{ask_seeds, candidate};
+use super::seeds::{candidate, query_seeds};
 use super::split::cluster_to_join;
-use super::superseded::{ask_before_start, give_up_log};
-use super::{Shared, pause, reason_of};
+use super::superseded::{check_before_start, quarantine_log};
+use super::{MemberContext, pause, reason_of};
 use crate::config::NodeAddress;
 use crate::ids::{ClusterId, NodeId};
 use crate::membership::joining::Beginning;
@@ -31,14 +31,14 @@ use crate::topology::commands::{Command, Joiner};
 use crate::topology::state::{Founding, State};
 
 /// Opens or creates a node's Raft log.
-pub(super) struct Admission<'a> {
-    pub(super) shared: &'a Shared,
+pub(super) struct LogOpener<'a> {
+    pub(super) shared: &'a MemberContext,
     pub(super) root: &'a Root,
     pub(super) directory: &'a Directory,
     pub(super) settings: &'a Settings,
 }
 
-impl Admission<'_> {
+impl LogOpener<'_> {
     /// Opens the Raft driver, creating the log if there is none. Returns `None` on shutdown.
     ///
     /// # Errors
@@ -47,14 +47,14 @@ impl Admission<'_> {
         let shutdown = &self.shared.shutdown;
         loop {
             self.directory.create().map_err(reason_of)?;
-            let Some(found) = self.look().await? else {
+            let Some(found) = self.inspect().await? else {
                 return Ok(None);
             };
             match opening::open(found, &self.shared.own, &self.directory.path()) {
                 Opening::Begin => {
                     let disk = RocksDisk::open(&self.directory.log(), shutdown).await;
                     let keeps = tokio::select! {
-                        begun = self.begin(disk.map_err(reason_of)?) => begun?,
+                        result = self.begin(disk.map_err(reason_of)?) => result?,
                         () = shutdown.begun() => return Ok(None),
                     };
                     if !keeps {
@@ -65,13 +65,13 @@ impl Admission<'_> {
                     self.directory.set_aside(&reason).map_err(reason_of)?;
                 }
                 Opening::Refuse(obstacle) => {
-                    self.shared.obstacles.note(obstacle.clone());
+                    self.shared.obstacles.record(obstacle.clone());
                     return Err(obstacle.why);
                 }
                 Opening::AskFate(driver) => {
                     let own = driver.own_log().map_err(reason_of)?;
                     let fate = tokio::select! {
-                        fate = ask_before_start(self.shared, &own, driver.state()) => fate,
+                        fate = check_before_start(self.shared, &own, driver.state()) => fate,
                         () = shutdown.begun() => return Ok(None),
                     };
                     let Some(fate) = fate else {
@@ -79,8 +79,8 @@ impl Admission<'_> {
                         return Ok(Some(driver));
                     };
                     drop(driver);
-                    self.shared.obstacles.note((&fate).into());
-                    give_up_log(self.root, self.directory, fate)?;
+                    self.shared.obstacles.record((&fate).into());
+                    quarantine_log(self.root, self.directory, fate)?;
                 }
             }
         }
@@ -88,7 +88,7 @@ impl Admission<'_> {
 
     /// Inspects the directory. If it has a Raft log, publishes that log's cluster, since the bootstrap node may have
     /// crashed before doing so. Returns `None` on shutdown.
-    async fn look(&self) -> Result<Option<Found<Driver<RocksDisk>>>, Reason> {
+    async fn inspect(&self) -> Result<Option<Found<Driver<RocksDisk>>>, Reason> {
         let disk = match RocksDisk::open(&self.directory.log(), &self.shared.shutdown).await {
             Ok(disk) => disk,
             Err(RocksError::Stopped { .. }) => return Ok(None),
@@ -126,11 +126,11 @@ impl Admission<'_> {
             if let Some(bootstrap) = &self.shared.bootstrap {
                 let outcome = bootstrap.wait(self.shared, self.root, self.directory);
                 if outcome.await? == Outcome::Create {
-                    return found(self.root, &mut disk, own);
+                    return bootstrap_cluster(self.root, &mut disk, own);
                 }
             }
             let latched = self.root.cluster().map_err(reason_of)?;
-            let (seeds, other_name) = ask_seeds(self.shared).await;
+            let (seeds, other_name) = query_seeds(self.shared).await;
             let latched = match cluster_to_join(self.shared, latched, &seeds).await {
                 // The cluster has stopped responding. The rules below must not create another one.
                 Ok(None) if self.shared.bootstrap.is_some() => {
@@ -139,23 +139,23 @@ impl Admission<'_> {
                 }
                 Ok(cluster) => cluster,
                 Err(obstacle) => {
-                    self.shared.obstacles.note(obstacle);
+                    self.shared.obstacles.record(obstacle);
                     pause().await;
                     continue;
                 }
             };
             let others = self.targets();
-            let asked: Vec<_> = others.iter().map(ToString::to_string).collect();
+            let addresses: Vec<_> = others.iter().map(ToString::to_string).collect();
             let obstacle = match joining::begin(latched, &seeds, &candidate(self.shared, self.root))
             {
                 // A seed with a different cluster name indicates a misconfiguration, so do not bootstrap.
                 Beginning::Found if other_name.is_some() => Obstacle::before_founding(
                     "cluster not bootstrapped".into(),
-                    &asked,
+                    &addresses,
                     seeds.len(),
                 ),
-                Beginning::Found => return found(self.root, &mut disk, own),
-                Beginning::Wait(why) => Obstacle::before_founding(why, &asked, seeds.len()),
+                Beginning::Found => return bootstrap_cluster(self.root, &mut disk, own),
+                Beginning::Wait(why) => Obstacle::before_founding(why, &addresses, seeds.len()),
                 Beginning::Enter(cluster) => {
                     let (join, targets) = (Command::Join(own.clone()), others);
                     match enter(self.shared, cluster, &join, targets).await {
@@ -163,14 +163,14 @@ impl Admission<'_> {
                             begin_log(self.root, &mut disk, &entered)?;
                             return Ok(true);
                         }
-                        Ok(None) => Obstacle::before_entering(cluster, &asked, seeds.len()),
+                        Ok(None) => Obstacle::before_entering(cluster, &addresses, seeds.len()),
                         // The rejection may be temporary: a seed now belongs to another cluster, for example, or a
                         // member with this name is not marked down yet.
                         Err(obstacle) => obstacle,
                     }
                 }
             };
-            self.shared.obstacles.note(other_name.unwrap_or(obstacle));
+            self.shared.obstacles.record(other_name.unwrap_or(obstacle));
             pause().await;
         }
     }
@@ -202,7 +202,7 @@ impl Admission<'_> {
 }
 
 /// Bootstraps a cluster on `disk` and publishes it. Returns false if another node won the race.
-fn found(root: &Root, disk: &mut RocksDisk, own: Joiner) -> Result<bool, Reason> {
+fn bootstrap_cluster(root: &Root, disk: &mut RocksDisk, own: Joiner) -> Result<bool, Reason> {
     let cluster = ClusterId(uuid::Uuid::new_v4().as_u128());
     let founding = Founding {
         cluster,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 
-use super::{Shared, pause, reason_of};
+use super::{MemberContext, pause, reason_of};
 use crate::config::NodeAddress;
 use crate::membership::Reason;
 use crate::membership::bootstrap::{
@@ -57,7 +57,7 @@ impl Bootstrapper {
     /// The data directory cannot be read or written.
     pub(super) async fn wait(
         &self,
-        shared: &Shared,
+        shared: &MemberContext,
         root: &Root,
         directory: &Directory,
     ) -> Result<Outcome, Reason> {
@@ -80,22 +80,22 @@ impl Bootstrapper {
                     tracing::info!(founder, "all initial members have met");
                 }
                 Action::Wait(obstacle) => {
-                    shared.obstacles.note(obstacle);
+                    shared.obstacles.record(obstacle);
                     pause().await;
                 }
             }
         }
     }
 
-    async fn poll_seed(&self, shared: &Shared, seed: &NodeAddress) -> SeedPoll {
+    async fn poll_seed(&self, shared: &MemberContext, seed: &NodeAddress) -> SeedPoll {
         let poll_address = async |address: IpAddr| {
-            let place = NodeAddress {
+            let endpoint = NodeAddress {
                 host: address.to_string(),
                 port: seed.port,
             };
             // Behind NAT, a node may be unable to connect to its own advertised address.
-            let is_own = shared.is_own(&place);
-            let result = match poll(&Target::at(place, &shared.from), POLL_TIMEOUT).await {
+            let is_own = shared.is_own(&endpoint);
+            let result = match poll(&Target::at(endpoint, &shared.from), POLL_TIMEOUT).await {
                 Err(_) if is_own => Ok(self.own(shared)),
                 result => result,
             };
@@ -117,7 +117,7 @@ impl Bootstrapper {
         }
     }
 
-    fn own(&self, shared: &Shared) -> Peer {
+    fn own(&self, shared: &MemberContext) -> Peer {
         Peer {
             name: shared.own.name.to_string(),
             cluster: None,

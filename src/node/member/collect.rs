@@ -6,7 +6,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Running, Shared};
+use super::{ActiveMember, MemberContext};
 use crate::membership::collecting::{Step, is_removed, look};
 use crate::membership::seen::Leads;
 use crate::net::jittered;
@@ -16,13 +16,17 @@ use crate::shutdown::Shutdown;
 use crate::topology::state::State;
 
 /// Maximum interval between scans; jitter shortens it by up to half.
-const LOOK_EVERY: Duration = Duration::from_mins(10);
+const SCAN_INTERVAL: Duration = Duration::from_mins(10);
 
 /// Scans periodically until shutdown.
-pub(super) async fn collect(shared: Arc<Shared>, running: Arc<Running>, shutdown: Shutdown) {
+pub(super) async fn collect(
+    shared: Arc<MemberContext>,
+    running: Arc<ActiveMember>,
+    shutdown: Shutdown,
+) {
     loop {
         tokio::select! {
-            () = tokio::time::sleep(jittered(LOOK_EVERY)) => {}
+            () = tokio::time::sleep(jittered(SCAN_INTERVAL)) => {}
             () = shutdown.begun() => return,
         }
         let Some(root) = shared

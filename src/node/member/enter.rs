@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use super::Shared;
+use super::MemberContext;
 use crate::ids::ClusterId;
 use crate::membership::obstacle::{Kind, Obstacle};
-use crate::rpc::control::{enter as ask, to_wire};
+use crate::rpc::control::{enter as send_enter, to_wire};
 use crate::rpc::control_proto::enter_reply::Outcome as Reply;
 use crate::rpc::control_proto::{EnterRequest, Entered};
 use crate::rpc::leader::Search;
@@ -13,7 +13,7 @@ use crate::rpc::pipeline::Target;
 use crate::topology::commands::{Command, UNFINALIZED_VERSION};
 
 /// Timeout for one request.
-const ASK_PATIENCE: Duration = Duration::from_secs(4);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Submits `command` to the leader, trying the `targets` in random order. Returns `None` if no node confirmed a commit;
 /// the caller may retry. Cancel-safe, but the command may still be committed.
@@ -21,7 +21,7 @@ const ASK_PATIENCE: Duration = Duration::from_secs(4);
 /// # Errors
 /// The last refusal, if no node committed the command.
 pub(super) async fn enter(
-    shared: &Shared,
+    shared: &MemberContext,
     cluster: ClusterId,
     command: &Command,
     mut targets: Vec<Target>,
@@ -41,10 +41,10 @@ pub(super) async fn enter(
     };
     fastrand::shuffle(&mut targets);
     // Allow one redirect per target.
-    let most = 2 * targets.len();
-    let mut search = Search::new(targets, most, shared.from.clone());
+    let max_attempts = 2 * targets.len();
+    let mut search = Search::new(targets, max_attempts, shared.from.clone());
     while let Some(target) = search.next() {
-        let reply = match ask(&target, request.clone(), ASK_PATIENCE).await {
+        let reply = match send_enter(&target, request.clone(), REQUEST_TIMEOUT).await {
             Ok(reply) => reply,
             Err(error) => {
                 tracing::debug!(%error, "membership request failed");

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 use super::enter::enter;
-use super::{Running, Shared};
+use super::{ActiveMember, MemberContext};
 use crate::clock::Clock;
 use crate::ids::as_millis;
 use crate::membership::leaving::{
@@ -20,7 +20,7 @@ use crate::node::leader::step_down::step_down;
 /// Makes a node leave. Clones belong to the same node.
 #[derive(Clone)]
 pub struct Leaver {
-    shared: Option<Arc<Shared>>,
+    shared: Option<Arc<MemberContext>>,
 }
 
 impl std::fmt::Debug for Leaver {
@@ -30,27 +30,27 @@ impl std::fmt::Debug for Leaver {
 }
 
 impl Leaver {
-    pub(in crate::node) fn new(shared: Option<Arc<Shared>>) -> Self {
+    pub(in crate::node) fn new(shared: Option<Arc<MemberContext>>) -> Self {
         Self { shared }
     }
 
     /// Returns a no-op handle, for a node without a control plane.
-    pub(in crate::node) fn of_no_cluster() -> Self {
+    pub(in crate::node) fn noop() -> Self {
         Self::new(None)
     }
 
-    /// Leaves the ring. Returns once other members own this node's partitions, or after `patience`. All but a few
+    /// Leaves the ring. Returns once other members own this node's partitions, or after `grace_period`. All but a few
     /// seconds of that time may be spent transferring entries. The node becomes unready immediately. Cancel-safe: the
     /// leave continues.
-    pub async fn leave(&self, patience: Duration) {
+    pub async fn leave(&self, grace_period: Duration) {
         let Some(shared) = &self.shared else {
             return;
         };
         let clock = Clock::start();
         let is_member = shared.running().is_some();
         let has_ended = shared.ended.lock().is_some();
-        let patience_ms = as_millis(patience);
-        let stopping = Stopping::begin(clock.now(), patience_ms, is_member, has_ended);
+        let grace_ms = as_millis(grace_period);
+        let stopping = Stopping::begin(clock.now(), grace_ms, is_member, has_ended);
         let Some(mut stopping) = stopping else {
             return;
         };
@@ -80,7 +80,7 @@ impl Leaver {
                 }
                 StopNext::TimeIsUp => {
                     return tracing::warn!(
-                        ?patience,
+                        patience = ?grace_period,
                         "stopping before all partitions were moved to other members"
                     );
                 }
@@ -90,21 +90,21 @@ impl Leaver {
 }
 
 /// Leaves the ring on request. Never returns, because the requester controls the shutdown.
-pub(super) async fn leave_when_asked(shared: &Shared, running: &Running) {
+pub(super) async fn leave_on_request(shared: &MemberContext, running: &ActiveMember) {
     let stage = &shared.stage;
-    let asked = stage
+    let is_requested = stage
         .subscribe()
         .wait_for(|stage| *stage != Stage::Stays)
         .await
         .is_ok();
-    if asked {
+    if is_requested {
         stage.send_replace(leave(shared, running).await);
     }
     std::future::pending().await
 }
 
 /// Hands this node's partitions to other members. Returns the final stage.
-async fn leave(shared: &Shared, running: &Running) -> Stage {
+async fn leave(shared: &MemberContext, running: &ActiveMember) -> Stage {
     let ident = &running.ident;
     let clock = Clock::start();
     let mut leaving = Leaving::new(ident.node, ident.incarnation, clock.now());

@@ -9,18 +9,18 @@ use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio::time::Instant;
 
-use super::admission::Admission;
+use super::admission::LogOpener;
 use super::collect::collect;
 use super::enter::enter;
-use super::leave::leave_when_asked;
+use super::leave::leave_on_request;
 use super::observe::{measure, observe};
-use super::outlive::{Outlived, outlive};
+use super::outlive::{DegradedOutcome, run_degraded};
 use super::protect::protect;
-use super::raft_link::{RaftLink, follow, listings, names, reporter, show};
+use super::raft_link::{RaftLink, listings, names, publish_views, reporter, watch_addresses};
 use super::renew::renew;
-use super::seeds::look_for_peers;
-use super::superseded::{ask_fate, give_up_log};
-use super::{Running, Shared, pause, reason_of, share, timelines};
+use super::seeds::discover_peers;
+use super::superseded::{check_superseded, quarantine_log};
+use super::{ActiveMember, MemberContext, pause, reason_of, share, timelines};
 use crate::clock::Clock;
 use crate::identity::protection::Agent;
 use crate::membership::Reason;
@@ -45,13 +45,13 @@ use crate::topology::commands::Joiner;
 use crate::topology::leader::Settings;
 
 /// How long the Raft thread may take to stop.
-const STOP_PATIENCE: Duration = Duration::from_secs(5);
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Time after which a member that is not `up` reports a problem. It covers an election and a commit.
-const UP_PATIENCE: Duration = Duration::from_secs(5);
+const UP_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(in crate::node) struct Life {
-    pub(in crate::node) shared: Arc<Shared>,
+pub(in crate::node) struct Lifecycle {
+    pub(in crate::node) shared: Arc<MemberContext>,
     pub(in crate::node) path: PathBuf,
     pub(in crate::node) clock: Clock,
     pub(in crate::node) settings: DriverSettings,
@@ -65,34 +65,34 @@ pub(in crate::node) struct Life {
     pub(in crate::node) shutdown: Shutdown,
 }
 
-impl Life {
+impl Lifecycle {
     /// Runs until shutdown, or until the node's control plane ends. That is reported and not fatal: the
     /// values in the node's memory are still worth serving.
-    pub(in crate::node) async fn live(self, listener: TcpListener) {
+    pub(in crate::node) async fn run(self, listener: TcpListener) {
         let listener = listener.into_std().map_err(reason_of);
         loop {
-            let lived = match &listener {
-                Ok(listener) => self.try_live(listener).await,
+            let result = match &listener {
+                Ok(listener) => self.run_memberships(listener).await,
                 Err(reason) => Err(reason.clone()),
             };
-            let Err(reason) = lived else {
+            let Err(reason) = result else {
                 break;
             };
             tracing::error!(error = %reason, "control plane ended");
             *self.shared.ended.lock() = Some(reason);
-            let outlived = match after(self.shared.running()) {
+            let outcome = match after(self.shared.running()) {
                 After::ServesOn(running) => {
                     // Probe the node's own directory, since nodes that share the root may probe concurrently.
                     let own = Directory::new(&self.path, &self.shared.own.name);
                     let path = own.map_or_else(|_| self.path.clone(), |own| own.path());
-                    outlive(&self.shared, &running, &path).await
+                    run_degraded(&self.shared, &running, &path).await
                 }
                 After::Stops => {
                     self.shutdown.begin();
-                    Outlived::Stops
+                    DegradedOutcome::Stops
                 }
             };
-            if outlived == Outlived::Stops {
+            if outcome == DegradedOutcome::Stops {
                 break;
             }
         }
@@ -100,18 +100,18 @@ impl Life {
         self.shutdown.begun().await;
     }
 
-    async fn try_live(&self, listener: &std::net::TcpListener) -> Result<(), Reason> {
+    async fn run_memberships(&self, listener: &std::net::TcpListener) -> Result<(), Reason> {
         let root = Root::open(&self.path).map_err(reason_of)?;
         let directory = Directory::new(&self.path, &self.shared.own.name).map_err(reason_of)?;
         let root = self.shared.root.get_or_init(|| root);
-        let admission = Admission {
+        let opener = LogOpener {
             shared: &self.shared,
             root,
             directory: &directory,
             settings: &self.settings,
         };
         loop {
-            let Some(driver) = admission.open().await? else {
+            let Some(driver) = opener.open().await? else {
                 return Ok(());
             };
             // After a Raft log failure, the old membership stays visible until this point.
@@ -121,19 +121,19 @@ impl Life {
             }
             // The Raft port stays bound from one membership to the next.
             let own = listener.try_clone().and_then(TcpListener::from_std);
-            match self.be_member(driver, own.map_err(reason_of)?).await? {
+            match self.run_membership(driver, own.map_err(reason_of)?).await? {
                 Ended::Stopped => return Ok(()),
                 Ended::Failed(reason) => return Err(reason),
                 Ended::Sealed(fate) => {
-                    self.shared.obstacles.note((&fate).into());
-                    give_up_log(root, &directory, fate)?;
+                    self.shared.obstacles.record((&fate).into());
+                    quarantine_log(root, &directory, fate)?;
                 }
             }
         }
     }
 
     /// Runs one membership until it ends. When this returns, the log is closed and its lock is free.
-    async fn be_member(
+    async fn run_membership(
         &self,
         driver: Driver<RocksDisk>,
         listener: TcpListener,
@@ -145,25 +145,25 @@ impl Life {
             false => self.shutdown.child(),
         };
         let tasks = self.shutdown.child();
-        let (running, leader, transport) = self.run(driver, listener, &network)?;
+        let (running, leader, transport) = self.start_raft(driver, listener, &network)?;
         let (ident, raft) = (&running.ident, &running.raft);
         tracing::info!(node = %ident.node, cluster = %ident.cluster, "running as a cluster member");
         shared.me.set(ident.node);
         shared.renewer.begin(ident.node, ident.incarnation);
         *shared.running.write() = Some(Arc::clone(&running));
         observe(&self.registry, &running);
-        let addresses = follow(raft.clone(), transport.clone(), tasks.clone());
+        let addresses = watch_addresses(raft.clone(), transport.clone(), tasks.clone());
         tasks.spawn_critical("peer address watcher", addresses);
-        let shown = show(
+        let publishing = publish_views(
             raft.clone(),
             ident.clone(),
             Arc::clone(shared),
             tasks.clone(),
         );
-        tasks.spawn_critical("cluster state watcher", shown);
+        tasks.spawn_critical("cluster state watcher", publishing);
         tasks.spawn_critical("leader", leader.run(tasks.clone()));
-        let keeping = share::keep(Arc::clone(shared), Arc::clone(&running), tasks.clone());
-        tasks.spawn_critical("origin connection share manager", keeping);
+        let enforcing = share::enforce(Arc::clone(shared), Arc::clone(&running), tasks.clone());
+        tasks.spawn_critical("origin connection share manager", enforcing);
         self.report_timelines(&running, &tasks);
         let collecting = collect(Arc::clone(shared), Arc::clone(&running), tasks.clone());
         tasks.spawn_critical("node directory cleanup", collecting);
@@ -186,7 +186,7 @@ impl Life {
                 Ended::Failed(end.map_or("the raft thread exited".into(), |end| end.to_string()))
             }
             fate = self.announce(&running, &transport) => fate.into(),
-            () = Box::pin(leave_when_asked(&self.shared, &running)) => Ended::Stopped,
+            () = Box::pin(leave_on_request(&self.shared, &running)) => Ended::Stopped,
         };
         match ended {
             Ended::Failed(_) => {}
@@ -194,13 +194,13 @@ impl Life {
             Ended::Stopped => {}
             Ended::Sealed(_) => shared.forget(),
         }
-        raft.stop(STOP_PATIENCE).await;
-        tasks.finish(STOP_PATIENCE).await;
-        network.finish(STOP_PATIENCE).await;
+        raft.stop(STOP_TIMEOUT).await;
+        tasks.finish(STOP_TIMEOUT).await;
+        network.finish(STOP_TIMEOUT).await;
         Ok(ended)
     }
 
-    fn report_timelines(&self, running: &Arc<Running>, tasks: &Shutdown) {
+    fn report_timelines(&self, running: &Arc<ActiveMember>, tasks: &Shutdown) {
         if let Some(known) = self.shared.timelines.clone() {
             let (shared, running) = (Arc::clone(&self.shared), Arc::clone(running));
             let reporting = timelines::run(known, shared, running, tasks.clone());
@@ -209,12 +209,12 @@ impl Life {
     }
 
     /// Starts the Raft thread and its transport.
-    fn run(
+    fn start_raft(
         &self,
         driver: Driver<RocksDisk>,
         listener: TcpListener,
         network: &Shutdown,
-    ) -> Result<(Arc<Running>, Leader, Transport), Reason> {
+    ) -> Result<(Arc<ActiveMember>, Leader, Transport), Reason> {
         let ident = driver.ident().clone();
         let link = Arc::new(OnceLock::new());
         let post = RaftLink::new(Arc::clone(&link));
@@ -249,7 +249,7 @@ impl Life {
         let settings = Settings::new(self.voters, self.is_warm);
         let (leader, handle) =
             Leader::new(ident.node, raft.clone(), self.clock, settings, discovery);
-        let running = Arc::new(Running {
+        let running = Arc::new(ActiveMember {
             ident,
             raft,
             leader: handle,
@@ -259,7 +259,7 @@ impl Life {
     }
 
     /// Announces this node's restart and addresses. Returns only if its membership turns out to be obsolete.
-    async fn announce(&self, running: &Running, transport: &Transport) -> Fate {
+    async fn announce(&self, running: &ActiveMember, transport: &Transport) -> Fate {
         let ident = &running.ident;
         let own = Joiner {
             incarnation: ident.incarnation,
@@ -274,11 +274,11 @@ impl Life {
             let state = running.raft.state().borrow().clone();
             let refused = match announcing.next(&state, running.leads()) {
                 Next::LookForPeers => {
-                    look_for_peers(&self.shared, running, transport).await;
+                    discover_peers(&self.shared, running, transport).await;
                     None
                 }
                 Next::AskFate => {
-                    if let Some(fate) = ask_fate(&self.shared, ident).await {
+                    if let Some(fate) = check_superseded(&self.shared, ident).await {
                         return fate;
                     }
                     None
@@ -290,8 +290,8 @@ impl Life {
                 Next::AskOthers => {
                     let targets = self.shared.seeds_and_members(&state);
                     let command = announcing.command(&state);
-                    let asked = enter(&self.shared, ident.cluster, &command, targets).await;
-                    asked.err()
+                    let response = enter(&self.shared, ident.cluster, &command, targets).await;
+                    response.err()
                 }
                 Next::Pause => {
                     pause_or_other_leader(running).await;
@@ -305,33 +305,33 @@ impl Life {
             if let Some(obstacle) = refused {
                 announcing.refused();
                 outdated = None;
-                self.shared.obstacles.note(obstacle);
-            } else if began.elapsed() >= UP_PATIENCE {
-                self.note_silent_log(running, outdated.as_ref());
+                self.shared.obstacles.record(obstacle);
+            } else if began.elapsed() >= UP_TIMEOUT {
+                self.report_not_up(running, outdated.as_ref());
             }
         }
     }
 
     /// Reports that this member is not up yet, unless a reason other than `outdated` is already known.
-    fn note_silent_log(&self, running: &Running, outdated: Option<&Reason>) {
+    fn report_not_up(&self, running: &ActiveMember, outdated: Option<&Reason>) {
         let (shared, own) = (&self.shared, &self.shared.own);
         let latest = shared.obstacles.latest();
         let is_explained = latest.is_some() && latest.as_ref() != outdated;
         if !*shared.has_been_up.borrow() && !is_explained {
-            let place = Address {
+            let endpoint = Address {
                 host: own.host.to_string(),
                 port: own.raft_port,
             };
             let knows_leader = running.leads() != Leads::Nobody;
             shared
                 .obstacles
-                .note(Obstacle::of_silent_log(&place.to_string(), knows_leader));
+                .record(Obstacle::of_silent_log(&endpoint.to_string(), knows_leader));
         }
     }
 }
 
 /// Waits for a random pause, or until another member leads.
-async fn pause_or_other_leader(running: &Running) {
+async fn pause_or_other_leader(running: &ActiveMember) {
     let mut standing = running.raft.standing();
     let leader = standing.borrow_and_update().role.leader;
     let is_other = |standing: &Standing| standing.role.leader != leader;

@@ -51,7 +51,7 @@ use crate::membership::Reason;
 use crate::membership::leaving::Stage;
 use crate::membership::seen::Leads;
 use crate::net::{Caller, Gate, jittered};
-use crate::node::me::Me;
+use crate::node::me::LocalId;
 use crate::origin::{Origin, Timelines};
 use crate::raft::latch::Root;
 use crate::raft::log::Ident;
@@ -66,14 +66,14 @@ use crate::topology::view::View;
 
 pub(super) use self::bootstrap::Bootstrapper;
 pub use self::leave::Leaver;
-pub(super) use self::life::Life;
+pub(super) use self::life::Lifecycle;
 pub(super) use self::obstacles::Obstacles;
 pub(super) use self::own_address::OwnAddress;
 pub(super) use self::proposer::Proposer;
 pub(super) use self::renew::Renewer;
 
 /// The state that the control plane's tasks and its service share.
-pub(in crate::node) struct Shared {
+pub(in crate::node) struct MemberContext {
     /// This node as it announces itself, with its advertised host and ports.
     pub(in crate::node) own: Joiner,
     pub(in crate::node) own_address: OwnAddress,
@@ -93,12 +93,12 @@ pub(in crate::node) struct Shared {
     /// The timelines of the origin, if it has any.
     pub(in crate::node) timelines: Option<Timelines>,
     /// This node's id, once it has one.
-    pub(in crate::node) me: Me,
+    pub(in crate::node) me: LocalId,
     /// The topology as this node has applied it.
     pub(in crate::node) views: watch::Sender<Arc<View>>,
     pub(in crate::node) root: OnceLock<Root>,
     /// The current membership, if any.
-    pub(in crate::node) running: RwLock<Option<Arc<Running>>>,
+    pub(in crate::node) running: RwLock<Option<Arc<ActiveMember>>>,
     /// Renews the node's lease.
     pub(in crate::node) renewer: Arc<Renewer>,
     /// Whether an operator has paused the ring, as a metric.
@@ -117,25 +117,25 @@ pub(in crate::node) struct Shared {
 }
 
 /// A node that has bootstrapped or joined a cluster.
-pub(in crate::node) struct Running {
+pub(in crate::node) struct ActiveMember {
     pub(in crate::node) ident: Ident,
     pub(in crate::node) raft: Handle,
     /// Handle to this node's leader task.
     pub(in crate::node) leader: LeaderHandle,
-    /// Recently rejected node names and reasons, oldest first. Limited to `proposals::REFUSALS_MAX`.
+    /// Recently rejected node names and reasons, oldest first. Limited to `proposals::MAX_LOGGED_REFUSALS`.
     pub(in crate::node) refused: Mutex<VecDeque<(String, String)>>,
 }
 
-impl Running {
+impl ActiveMember {
     /// The leader as this member knows it.
     fn leads(&self) -> Leads {
         self.raft.standing().borrow().role.into()
     }
 }
 
-impl Shared {
+impl MemberContext {
     /// The node's membership, if it has one now.
-    pub(in crate::node) fn running(&self) -> Option<Arc<Running>> {
+    pub(in crate::node) fn running(&self) -> Option<Arc<ActiveMember>> {
         self.running.read().clone()
     }
 
@@ -161,13 +161,15 @@ impl Shared {
     /// The known addresses of the seeds, without this node's.
     pub(in crate::node) fn others(&self) -> Vec<Target> {
         let places = self.discovery.places().into_iter();
-        let others = places.filter(|place| !self.is_own(place));
-        others.map(|place| Target::at(place, &self.from)).collect()
+        let others = places.filter(|endpoint| !self.is_own(endpoint));
+        others
+            .map(|endpoint| Target::at(endpoint, &self.from))
+            .collect()
     }
 
-    /// Whether `place` is this node's advertised address, as written or as resolved.
-    pub(in crate::node) fn is_own(&self, place: &NodeAddress) -> bool {
-        self.own_address.matches(place)
+    /// Whether `endpoint` is this node's advertised address, as written or as resolved.
+    pub(in crate::node) fn is_own(&self, endpoint: &NodeAddress) -> bool {
+        self.own_address.matches(endpoint)
     }
 
     /// The addresses of the seeds and of the members in `state`, without this node's.
@@ -197,11 +199,11 @@ pub(in crate::node) fn empty_view() -> View {
 }
 
 /// Maximum interval between retries; jitter shortens it by up to half.
-const ASK_EVERY: Duration = Duration::from_millis(400);
+const RETRY_INTERVAL: Duration = Duration::from_millis(400);
 
 /// Sleeps for a jittered retry interval.
 async fn pause() {
-    tokio::time::sleep(jittered(ASK_EVERY)).await;
+    tokio::time::sleep(jittered(RETRY_INTERVAL)).await;
 }
 
 /// Converts an error to a displayable reason.

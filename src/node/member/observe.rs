@@ -8,20 +8,20 @@ use std::time::Duration;
 use metrics::Gauge;
 use parking_lot::Mutex;
 
-use super::Running;
+use super::ActiveMember;
 use crate::metrics::Registry;
 use crate::shutdown::Shutdown;
 use crate::topology::model::member::MemberRecord;
 
 /// Ticks without a message for which a voter still counts as active: one second.
-const SILENT_TICKS_MAX: u64 = 10;
+const MAX_SILENT_TICKS: u64 = 10;
 
 /// Interval between disk usage measurements, which are slow on a network file system.
-const MEASURE_EVERY: Duration = Duration::from_secs(10);
+const MEASURE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Exports the metrics of `running` on each scrape until it is dropped.
-pub(super) fn observe(registry: &Registry, running: &Arc<Running>) {
-    let shown = Shown {
+pub(super) fn observe(registry: &Registry, running: &Arc<ActiveMember>) {
+    let raft_gauges = RaftGauges {
         registry: registry.clone(),
         running: Arc::downgrade(running),
         voters: registry.gauge("gcache_raft_voters", &[]),
@@ -31,12 +31,12 @@ pub(super) fn observe(registry: &Registry, running: &Arc<Running>) {
         zones: registry.gauge("gcache_raft_member_zones", &[]),
         lags: Mutex::default(),
     };
-    registry.on_scrape(move || shown.show().is_some());
+    registry.on_scrape(move || raft_gauges.publish().is_some());
 }
 
-struct Shown {
+struct RaftGauges {
     registry: Registry,
-    running: Weak<Running>,
+    running: Weak<ActiveMember>,
     voters: Gauge,
     learners: Gauge,
     active: Gauge,
@@ -46,8 +46,8 @@ struct Shown {
     lags: Mutex<BTreeMap<Arc<str>, Gauge>>,
 }
 
-impl Shown {
-    fn show(&self) -> Option<()> {
+impl RaftGauges {
+    fn publish(&self) -> Option<()> {
         let running = self.running.upgrade()?;
         let standing = running.raft.standing().borrow().clone();
         let state = running.raft.state().borrow().clone();
@@ -60,14 +60,18 @@ impl Shown {
         let up = state.members().filter(|member| state.is_up(member.id));
         self.zones.set(count_by_zone(up).len() as f64);
         let leads = standing.role.is_leader;
-        let heard = standing.progress.iter().filter(|peer| {
+        let active_peers = standing.progress.iter().filter(|peer| {
             let silent = peer.silent_ticks.unwrap_or(u64::MAX);
             voters.contains(&peer.node)
                 && peer.node != running.ident.node
-                && silent <= SILENT_TICKS_MAX
+                && silent <= MAX_SILENT_TICKS
         });
         let itself = usize::from(voters.contains(&running.ident.node));
-        let active = if leads { heard.count() + itself } else { 0 };
+        let active = if leads {
+            active_peers.count() + itself
+        } else {
+            0
+        };
         self.active.set(active as f64);
         let mut lags = self.lags.lock();
         lags.values().for_each(|lag| lag.set(0.0));
@@ -97,7 +101,7 @@ fn count_by_zone<'a>(members: impl Iterator<Item = &'a MemberRecord>) -> BTreeMa
 pub(super) async fn measure(registry: Registry, folder: PathBuf, shutdown: Shutdown) {
     let gauge = |kind| registry.gauge("gcache_raft_disk_bytes", &[("kind", kind)]);
     let gauges = ["log", "tables", "other"].map(gauge);
-    let mut ticks = tokio::time::interval(MEASURE_EVERY);
+    let mut ticks = tokio::time::interval(MEASURE_INTERVAL);
     loop {
         tokio::select! {
             _ = ticks.tick() => {}
@@ -116,10 +120,10 @@ fn sizes(folder: &Path) -> [u64; 3] {
     let mut sizes = [0; 3];
     for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
         let path = entry.path();
-        let Ok(about) = entry.metadata() else {
+        let Ok(metadata) = entry.metadata() else {
             continue;
         };
-        if about.is_dir() {
+        if metadata.is_dir() {
             for (all, more) in sizes.iter_mut().zip(self::sizes(&path)) {
                 *all += more;
             }
@@ -130,7 +134,7 @@ fn sizes(folder: &Path) -> [u64; 3] {
             Some("log") => 0,
             Some("sst") => 1,
             _ => 2,
-        }] += about.len();
+        }] += metadata.len();
     }
     sizes
 }

@@ -12,17 +12,17 @@ use crate::membership::obstacle::{Kind, Obstacle};
 use crate::metrics::Registry;
 
 /// Maximum reasons remembered for deduplication, so that alternating reasons are each logged once.
-const LOGGED_MAX: usize = 32;
+const MAX_LOGGED: usize = 32;
 
 /// The problems that have prevented this node from joining.
 #[derive(Debug)]
 pub(in crate::node) struct Obstacles {
-    met: Mutex<Met>,
+    history: Mutex<History>,
     gauges: Vec<(Kind, Gauge)>,
 }
 
 #[derive(Debug, Default)]
-struct Met {
+struct History {
     latest: Option<Reason>,
     /// Oldest first.
     logged: VecDeque<Reason>,
@@ -36,38 +36,38 @@ impl Obstacles {
             (kind, gauge)
         };
         Self {
-            met: Mutex::default(),
+            history: Mutex::default(),
             gauges: Kind::ALL.into_iter().map(gauge).collect(),
         }
     }
 
     /// Records a problem, and logs it if it is new.
-    pub(in crate::node) fn note(&self, Obstacle { kind, why }: Obstacle) {
+    pub(in crate::node) fn record(&self, Obstacle { kind, why }: Obstacle) {
         for (other, gauge) in &self.gauges {
             gauge.set(f64::from(u8::from(*other == kind)));
         }
-        let mut met = self.met.lock();
-        if !met.logged.contains(&why) {
+        let mut history = self.history.lock();
+        if !history.logged.contains(&why) {
             tracing::warn!(reason = kind.label(), why, "not admitted to the cluster");
-            if met.logged.len() == LOGGED_MAX {
-                met.logged.pop_front();
+            if history.logged.len() == MAX_LOGGED {
+                history.logged.pop_front();
             }
-            met.logged.push_back(why.clone());
+            history.logged.push_back(why.clone());
         }
-        met.latest = Some(why);
+        history.latest = Some(why);
     }
 
     /// Clears all recorded problems.
-    pub(in crate::node) fn overcome(&self) {
+    pub(in crate::node) fn clear(&self) {
         for (_, gauge) in &self.gauges {
             gauge.set(0.0);
         }
-        *self.met.lock() = Met::default();
+        *self.history.lock() = History::default();
     }
 
     /// The most recent problem, if any.
     pub(in crate::node) fn latest(&self) -> Option<Reason> {
-        self.met.lock().latest.clone()
+        self.history.lock().latest.clone()
     }
 }
 
@@ -79,18 +79,18 @@ mod tests {
     fn one_obstacle_is_shown_until_it_is_overcome() {
         let registry = Registry::new();
         let obstacles = Obstacles::register(&registry);
-        let shown = |label: &str, value: u8| {
+        let assert_gauge = |label: &str, value: u8| {
             let line = format!("gcache_node_obstacle_info{{reason=\"{label}\"}} {value}\n");
             assert!(registry.render().contains(&line), "{line}");
         };
-        shown("full", 0);
-        obstacles.note(Obstacle::new(Kind::Full, "full"));
-        obstacles.note(Obstacle::new(Kind::TooOld, "old"));
+        assert_gauge("full", 0);
+        obstacles.record(Obstacle::new(Kind::Full, "full"));
+        obstacles.record(Obstacle::new(Kind::TooOld, "old"));
         assert_eq!(obstacles.latest().as_deref(), Some("old"));
-        shown("full", 0);
-        shown("too_old", 1);
-        obstacles.overcome();
+        assert_gauge("full", 0);
+        assert_gauge("too_old", 1);
+        obstacles.clear();
         assert_eq!(obstacles.latest(), None);
-        shown("too_old", 0);
+        assert_gauge("too_old", 0);
     }
 }

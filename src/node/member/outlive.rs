@@ -13,7 +13,7 @@ use futures_util::future::BoxFuture;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use super::{Running, Shared};
+use super::{ActiveMember, MemberContext};
 use crate::clock::Clock;
 use crate::ids::NodeId;
 use crate::membership::ending::{self, LOOK_EVERY_MS, Next, Outliving};
@@ -21,10 +21,10 @@ use crate::rpc::control::shown;
 use crate::topology::state::State;
 
 /// Interval between checks.
-const LOOK_EVERY: Duration = Duration::from_millis(LOOK_EVERY_MS);
+const CHECK_INTERVAL: Duration = Duration::from_millis(LOOK_EVERY_MS);
 
 /// Timeout for fetching another node's state.
-const SHOWN_PATIENCE: Duration = Duration::from_secs(1);
+const FETCH_STATE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Size of the disk probe, which exceeds the bytes written when opening the Raft log.
 const PROBE_BYTES: usize = 1 << 20;
@@ -34,7 +34,7 @@ const PROBE_FILE: &str = "PROBE";
 
 /// The outcome of degraded mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Outlived {
+pub(super) enum DegradedOutcome {
     /// The process stops.
     Stops,
     /// The Raft log should be reopened.
@@ -43,7 +43,11 @@ pub(super) enum Outlived {
 
 /// Stops the process once other members own this node's partitions. Returns earlier if the disk at `path` recovers, or
 /// on shutdown. Cancel-safe.
-pub(super) async fn outlive(shared: &Shared, running: &Running, path: &Path) -> Outlived {
+pub(super) async fn run_degraded(
+    shared: &MemberContext,
+    running: &ActiveMember,
+    path: &Path,
+) -> DegradedOutcome {
     let clock = Clock::start();
     let outliving = Outliving::new(clock.now());
     let ends = async {
@@ -53,32 +57,33 @@ pub(super) async fn outlive(shared: &Shared, running: &Running, path: &Path) -> 
         loop {
             let is_relieved = is_relieved(shared, &known, running.ident.node).await;
             match outliving.next(clock.now(), is_relieved) {
-                Next::Stops => return Outlived::Stops,
+                Next::Stops => return DegradedOutcome::Stops,
                 Next::Probes => {
-                    let pending = probe.get_or_insert_with(|| is_well(path.to_owned()).boxed());
-                    match timeout(LOOK_EVERY, pending).await {
-                        Ok(true) => return Outlived::Reopens,
+                    let pending =
+                        probe.get_or_insert_with(|| is_disk_healthy(path.to_owned()).boxed());
+                    match timeout(CHECK_INTERVAL, pending).await {
+                        Ok(true) => return DegradedOutcome::Reopens,
                         Ok(false) => probe = None,
                         Err(_) => {}
                     }
                 }
                 Next::Waits => {}
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(CHECK_INTERVAL).await;
         }
     };
     let ended = tokio::select! {
         ended = ends => ended,
-        () = shared.shutdown.begun() => return Outlived::Stops,
+        () = shared.shutdown.begun() => return DegradedOutcome::Stops,
     };
     match ended {
-        Outlived::Stops => {
+        DegradedOutcome::Stops => {
             tracing::error!(
                 "stopping after a raft log failure: other members have taken over this node's partitions"
             );
             shared.shutdown.begin();
         }
-        Outlived::Reopens => {
+        DegradedOutcome::Reopens => {
             tracing::warn!("no member took over and the disk is healthy: reopening the raft log")
         }
     }
@@ -86,28 +91,28 @@ pub(super) async fn outlive(shared: &Shared, running: &Running, path: &Path) -> 
 }
 
 /// Whether another node's topology shows that this node's partitions were taken over.
-async fn is_relieved(shared: &Shared, known: &State, own: NodeId) -> bool {
+async fn is_relieved(shared: &MemberContext, known: &State, own: NodeId) -> bool {
     let others = shared.seeds_and_members(known);
-    let asked = others.iter().map(|other| shown(other, SHOWN_PATIENCE));
-    let states = futures_util::future::join_all(asked).await;
+    let queries = others.iter().map(|other| shown(other, FETCH_STATE_TIMEOUT));
+    let states = futures_util::future::join_all(queries).await;
     ending::is_relieved(known, own, states.iter().flatten())
 }
 
 /// Whether a write and fsync in the directory `path` succeed. The probe can hang indefinitely, so it runs on a detached
 /// thread that does not block process exit.
-async fn is_well(path: PathBuf) -> bool {
-    let (answer, answered) = oneshot::channel();
+async fn is_disk_healthy(path: PathBuf) -> bool {
+    let (sender, receiver) = oneshot::channel();
     let probe = move || {
         let written = probe(&path.join(PROBE_FILE));
         if let Err(error) = &written {
             tracing::debug!(%error, "disk probe failed");
         }
         // The caller may have cancelled.
-        let _left = answer.send(written.is_ok());
+        let _cancelled = sender.send(written.is_ok());
     };
     let thread = std::thread::Builder::new().name("disk-probe".into());
     match thread.spawn(probe) {
-        Ok(_) => answered.await.unwrap_or(false),
+        Ok(_) => receiver.await.unwrap_or(false),
         Err(_) => false,
     }
 }
@@ -129,8 +134,8 @@ mod tests {
     #[tokio::test]
     async fn a_directory_that_takes_writes_is_well_and_none_is_not() {
         let root = tempfile::tempdir().unwrap();
-        assert!(is_well(root.path().to_owned()).await);
+        assert!(is_disk_healthy(root.path().to_owned()).await);
         assert_eq!(std::fs::read_dir(root.path()).unwrap().count(), 0);
-        assert!(!is_well(root.path().join("missing")).await);
+        assert!(!is_disk_healthy(root.path().join("missing")).await);
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tonic::Status;
 
-use super::Running;
+use super::ActiveMember;
 use crate::ids::NodeId;
 use crate::membership::admitting::{Admission, admit};
 use crate::membership::obstacle::Obstacle;
@@ -21,12 +21,12 @@ use crate::topology::model::member::MemberRecord;
 use crate::topology::state::State;
 
 /// How long a command may take to be committed before its outcome is unknown.
-pub(in crate::node) const PATIENCE: Duration = Duration::from_secs(3);
+pub(in crate::node) const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Maximum rejections remembered, so that a node's retries are logged only once.
-const REFUSALS_MAX: usize = 64;
+const MAX_LOGGED_REFUSALS: usize = 64;
 
-impl Running {
+impl ActiveMember {
     /// On the leader, commits a member's command, such as a join, resume or leave. If cancelled, the outcome is
     /// unknown.
     ///
@@ -44,7 +44,7 @@ impl Running {
             Admission::Refused(refusal) => return Err(self.refuse(command, &refusal)),
             Admission::Propose(command) => command,
         };
-        Ok(match self.raft.propose(command, PATIENCE).await {
+        Ok(match self.raft.propose(command, REQUEST_TIMEOUT).await {
             Outcome::Applied { result, .. } => match result {
                 Ok(Change::Joined(node)) => self.entered(node),
                 Ok(_) => self.entered(node),
@@ -53,7 +53,7 @@ impl Running {
             Outcome::NotLeader(leader) => Reply::Redirect(self.redirect(leader)),
             Outcome::Refused(why) => Reply::Unknown(why.into()),
             Outcome::Unknown | Outcome::Done | Outcome::Readable(_) => Reply::Unknown(format!(
-                "the membership change was not committed within {PATIENCE:?}"
+                "the membership change was not committed within {REQUEST_TIMEOUT:?}"
             )),
         })
     }
@@ -70,7 +70,7 @@ impl Running {
         let mut refused = self.refused.lock();
         if !refused.contains(&refusal) {
             tracing::warn!(%name, %host, why, "rejected a join or resume request");
-            if refused.len() == REFUSALS_MAX {
+            if refused.len() == MAX_LOGGED_REFUSALS {
                 refused.pop_front();
             }
             refused.push_back(refusal);
@@ -82,14 +82,14 @@ impl Running {
     /// this node is not the leader. Cancel-safe.
     ///
     /// # Errors
-    /// The read is refused, or no quorum confirms it within [`PATIENCE`].
+    /// The read is refused, or no quorum confirms it within [`REQUEST_TIMEOUT`].
     pub(in crate::node) async fn confirm(&self) -> Result<Option<Redirect>, Status> {
-        match self.raft.read(PATIENCE).await {
+        match self.raft.read(REQUEST_TIMEOUT).await {
             Outcome::Readable(_) => Ok(None),
             Outcome::NotLeader(leader) => Ok(Some(self.redirect(leader))),
             Outcome::Refused(why) => Err(Status::unavailable(why)),
             Outcome::Unknown | Outcome::Done | Outcome::Applied { .. } => Err(Status::unavailable(
-                format!("no quorum within {PATIENCE:?}"),
+                format!("no quorum within {REQUEST_TIMEOUT:?}"),
             )),
         }
     }

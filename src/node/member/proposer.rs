@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::enter::enter;
-use super::{Running, Shared};
+use super::{ActiveMember, MemberContext};
 use crate::membership::Reason;
 use crate::membership::leaving::Stage;
 use crate::membership::obstacle::Obstacle;
@@ -14,10 +14,10 @@ use crate::topology::state::State;
 
 /// A handle to this node's membership, which can begin and end while the handle exists.
 #[derive(Clone)]
-pub(in crate::node) struct Proposer(Arc<Shared>);
+pub(in crate::node) struct Proposer(Arc<MemberContext>);
 
 impl Proposer {
-    pub(in crate::node) fn new(shared: Arc<Shared>) -> Self {
+    pub(in crate::node) fn new(shared: Arc<MemberContext>) -> Self {
         Self(shared)
     }
 
@@ -55,8 +55,8 @@ impl Proposer {
 
 /// Makes one attempt to commit `command`, and returns the refusal if there is one.
 pub(super) async fn propose(
-    shared: &Shared,
-    running: &Running,
+    shared: &MemberContext,
+    running: &ActiveMember,
     command: &Command,
 ) -> Option<Obstacle> {
     match running.leads() {
@@ -70,8 +70,8 @@ pub(super) async fn propose(
                 Some(leader) => vec![shared.target_of(leader)],
                 None => shared.seeds_and_members(&state),
             };
-            let asked = enter(shared, running.ident.cluster, command, targets);
-            asked.await.err()
+            let response = enter(shared, running.ident.cluster, command, targets);
+            response.await.err()
         }
     }
 }

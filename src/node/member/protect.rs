@@ -7,7 +7,7 @@ use std::time::Duration;
 use metrics::{Counter, Gauge};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::Running;
+use super::ActiveMember;
 use crate::identity::protection::Agent;
 use crate::membership::protection::{hold, turn};
 use crate::metrics::Registry;
@@ -17,20 +17,20 @@ use crate::shutdown::Shutdown;
 const EXPIRES_MINUTES: u32 = 5;
 
 /// How often a protection is renewed.
-const RENEW_EVERY: Duration = Duration::from_mins(2);
+const RENEW_INTERVAL: Duration = Duration::from_mins(2);
 
 /// How long the cluster must be stable before protection is released, to avoid a request for each step of a move.
-const QUIET: Duration = Duration::from_secs(5);
+const RELEASE_DELAY: Duration = Duration::from_secs(5);
 
 /// Additional delay per preceding voter. ECS evaluates a deployment several times a minute.
-const TURN: Duration = Duration::from_secs(30);
+const STAGGER_DELAY: Duration = Duration::from_secs(30);
 
 /// Retry interval after a failed request, which may succeed once another task's protection ends.
-const RETRY_EVERY: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Maximum continuous protection. A problem that lasts this long will not resolve itself, and the deployment may be the
 /// fix.
-const HELD_MAX: Duration = Duration::from_mins(30);
+const MAX_PROTECTION: Duration = Duration::from_mins(30);
 
 struct Metrics {
     held: Gauge,
@@ -55,7 +55,7 @@ impl Metrics {
 /// Protects the task whenever necessary, until shutdown.
 pub(super) async fn protect(
     agent: Agent,
-    running: Arc<Running>,
+    running: Arc<ActiveMember>,
     registry: Registry,
     shutdown: Shutdown,
 ) {
@@ -63,11 +63,11 @@ pub(super) async fn protect(
         agent,
         metrics: Metrics::register(&registry),
         since: None,
-        asked: None,
+        last_request: None,
         failed: None,
     };
     tokio::select! {
-        () = protection.follow(&running) => {}
+        () = protection.run(&running) => {}
         () = shutdown.begun() => {}
     }
     // The task is stopping, so protection no longer applies.
@@ -80,27 +80,31 @@ struct Protection {
     /// Start of the current protection.
     since: Option<Instant>,
     /// Time of the last request to ECS.
-    asked: Option<Instant>,
+    last_request: Option<Instant>,
     /// Why the last request failed.
     failed: Option<String>,
 }
 
 impl Protection {
-    async fn follow(&mut self, running: &Running) {
+    async fn run(&mut self, running: &ActiveMember) {
         let mut states = running.raft.state();
         let own = running.ident.node;
         loop {
             let reason = hold(&states.borrow_and_update(), own);
-            let is_old = self.since.is_some_and(|since| since.elapsed() >= HELD_MAX);
+            let is_old = self
+                .since
+                .is_some_and(|since| since.elapsed() >= MAX_PROTECTION);
             match reason {
                 Some(why) if !is_old => {
-                    let every = match self.failed {
-                        None => RENEW_EVERY,
-                        Some(_) => RETRY_EVERY,
+                    let interval = match self.failed {
+                        None => RENEW_INTERVAL,
+                        Some(_) => RETRY_INTERVAL,
                     };
-                    let due = self.asked.map(|asked| asked + every);
+                    let due = self
+                        .last_request
+                        .map(|last_request| last_request + interval);
                     if self.since.is_none() || due.is_none_or(|due| due <= Instant::now()) {
-                        self.ask(Some(why)).await;
+                        self.update(Some(why)).await;
                         continue;
                     }
                     // Only a state change can end the need for protection.
@@ -108,20 +112,20 @@ impl Protection {
                 }
                 Some(why) => {
                     tracing::warn!(why, "releasing ECS task protection: held for too long");
-                    self.ask(None).await;
+                    self.update(None).await;
                     // Do not protect the task again until the cluster has been stable once.
-                    let well = states.wait_for(|state| hold(state, own).is_none());
-                    let is_over = well.await.is_err();
-                    if is_over {
+                    let stable = states.wait_for(|state| hold(state, own).is_none());
+                    let is_closed = stable.await.is_err();
+                    if is_closed {
                         return std::future::pending().await;
                     }
                 }
                 None => {
                     if self.since.is_some() {
-                        let quiet = QUIET + TURN * turn(&states.borrow(), own);
+                        let delay = RELEASE_DELAY + STAGGER_DELAY * turn(&states.borrow(), own);
                         let again = states.wait_for(|state| hold(state, own).is_some());
-                        if timeout(quiet, again).await.is_err() {
-                            self.ask(None).await;
+                        if timeout(delay, again).await.is_err() {
+                            self.update(None).await;
                         }
                         continue;
                     }
@@ -134,17 +138,17 @@ impl Protection {
     }
 
     /// Enables protection for the given reason, or releases it for `None`. Failures are logged and counted.
-    async fn ask(&mut self, why: Option<&'static str>) {
+    async fn update(&mut self, why: Option<&'static str>) {
         let was_held = self.since.is_some();
         self.since = why.map(|_| self.since.unwrap_or_else(Instant::now));
-        let asked = self.agent.protect(why.map(|_| EXPIRES_MINUTES)).await;
-        self.asked = Some(Instant::now());
-        self.metrics.held.set(if why.is_some() && asked.is_ok() {
+        let result = self.agent.protect(why.map(|_| EXPIRES_MINUTES)).await;
+        self.last_request = Some(Instant::now());
+        self.metrics.held.set(if why.is_some() && result.is_ok() {
             1.0
         } else {
             0.0
         });
-        match asked {
+        match result {
             Ok(()) => {
                 self.metrics.done.increment(1);
                 self.failed = None;

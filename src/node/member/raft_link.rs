@@ -3,7 +3,7 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use super::Shared;
+use super::MemberContext;
 use crate::ids::{Epoch, NodeId};
 use crate::membership::readiness::is_up;
 use crate::raft::envelope::{Envelope, Lane, Sender};
@@ -17,7 +17,7 @@ use crate::topology::model::member::MemberRecord;
 use crate::topology::state::State;
 
 /// The pause between two attempts to report the end of a snapshot to a full inbox.
-const REPORT_EVERY: Duration = Duration::from_millis(50);
+const REPORT_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Passes the driver's messages to the transport, once there is one.
 pub(super) struct RaftLink {
@@ -67,7 +67,7 @@ pub(super) fn reporter(inbox: Inbox) -> transport::Reporter {
             let inbox = inbox.clone();
             runtime.spawn(async move {
                 while !inbox.snapshot_sent(to, is_delivered) {
-                    tokio::time::sleep(REPORT_EVERY).await;
+                    tokio::time::sleep(REPORT_RETRY_INTERVAL).await;
                 }
             });
         }
@@ -78,10 +78,15 @@ pub(super) fn reporter(inbox: Inbox) -> transport::Reporter {
 }
 
 /// Publishes a view for each new epoch and records when the node becomes `up`, until shutdown.
-pub(super) async fn show(raft: Handle, ident: Ident, shared: Arc<Shared>, shutdown: Shutdown) {
+pub(super) async fn publish_views(
+    raft: Handle,
+    ident: Ident,
+    shared: Arc<MemberContext>,
+    shutdown: Shutdown,
+) {
     let mut states = raft.state();
     drop(raft);
-    let mut shown = Epoch(0);
+    let mut published = Epoch(0);
     loop {
         let state = states.borrow_and_update().clone();
         // Until then the node can have no lease, so it is not ready, and frontends are better served by the standbys.
@@ -101,13 +106,13 @@ pub(super) async fn show(raft: Handle, ident: Ident, shared: Arc<Shared>, shutdo
             && is_up(&state, ident.node, ident.incarnation)
             && !shared.has_been_up.send_replace(true)
         {
-            shared.obstacles.overcome();
+            shared.obstacles.clear();
             tracing::info!("this node is up in the cluster");
         }
-        if state.epoch() > shown {
+        if state.epoch() > published {
             match state.view() {
                 Ok(view) => {
-                    shown = state.epoch();
+                    published = state.epoch();
                     shared.views.send_replace(Arc::new(view));
                 }
                 Err(error) => tracing::error!(%error, "failed to build a view of the topology"),
@@ -118,14 +123,14 @@ pub(super) async fn show(raft: Handle, ident: Ident, shared: Arc<Shared>, shutdo
                 // The Raft thread has exited, so there are no further updates.
                 return shutdown.begun().await;
             },
-            () = shared.renewer.outlast_earlier_start(), if is_held_back => {}
+            () = shared.renewer.wait_for_earlier_leases(), if is_held_back => {}
             () = shutdown.begun() => return,
         }
     }
 }
 
 /// Updates the transport's peer addresses from the replicated state, until shutdown.
-pub(super) async fn follow(raft: Handle, transport: Transport, shutdown: Shutdown) {
+pub(super) async fn watch_addresses(raft: Handle, transport: Transport, shutdown: Shutdown) {
     let mut states = raft.state();
     drop(raft);
     loop {

@@ -11,12 +11,12 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
-use super::{Running, Shared};
+use super::{ActiveMember, MemberContext};
 use crate::clock::Clock;
 use crate::ids::{Epoch, Incarnation, Millis, NodeId};
 use crate::metrics::Registry;
 use crate::node::leader::handle::LeaderHandle;
-use crate::node::lease::Held;
+use crate::node::lease::SharedLease;
 use crate::ownership::loans::{LOAN_MAX_MS, over_at};
 use crate::rpc::control::{KeptClient, to_wire};
 use crate::rpc::control_proto::renew_reply::Outcome;
@@ -30,20 +30,20 @@ use crate::topology::model::timing::LEASE_MS;
 use crate::topology::moves::MoveReport;
 
 /// Maximum sleep of the renewal loop.
-const PAUSE_MAX: Duration = Duration::from_secs(2);
+const MAX_SLEEP: Duration = Duration::from_secs(2);
 
 /// Maximum concurrent renewals. A hung request must not block a renewal with a new leader.
-const UNDER_WAY_MAX: usize = 4;
+const MAX_IN_FLIGHT: usize = 4;
 
 /// Minimum sleep of the renewal loop.
-const PAUSE_MIN: Duration = Duration::from_millis(5);
+const MIN_SLEEP: Duration = Duration::from_millis(5);
 
 /// The lease of this node, once it is a member.
 pub(in crate::node) struct Renewer {
     clock: Clock,
-    held: Held,
-    known: Mutex<Known>,
-    news: Notify,
+    node_lease: SharedLease,
+    inner: Mutex<RenewalState>,
+    wakeup: Notify,
     metrics: Metrics,
 }
 
@@ -51,11 +51,11 @@ pub(in crate::node) struct Renewer {
 struct Metrics {
     granted: Counter,
     refused: Counter,
-    unanswered: Counter,
+    failed: Counter,
 }
 
 #[derive(Default)]
-struct Known {
+struct RenewalState {
     lease: Option<Lease>,
     /// The epoch that the data plane has applied, and the epoch in which the node last acquired a partition.
     applied: (Epoch, Epoch),
@@ -74,7 +74,7 @@ impl Metrics {
         Self {
             granted: renewals("granted"),
             refused: renewals("refused"),
-            unanswered: renewals("unanswered"),
+            failed: renewals("unanswered"),
         }
     }
 }
@@ -83,55 +83,55 @@ impl Renewer {
     pub(in crate::node) fn new(clock: Clock, registry: &Registry) -> Self {
         Self {
             clock,
-            held: Held::default(),
-            known: Mutex::default(),
-            news: Notify::new(),
+            node_lease: SharedLease::default(),
+            inner: Mutex::default(),
+            wakeup: Notify::new(),
             metrics: Metrics::register(registry),
         }
     }
 
     /// The lease as the read path sees it.
-    pub(in crate::node) fn held(&self) -> Held {
-        self.held.clone()
+    pub(in crate::node) fn node_lease(&self) -> SharedLease {
+        self.node_lease.clone()
     }
 
     /// Whether the node holds no lease now.
     pub(in crate::node) fn is_isolated(&self) -> bool {
-        !self.held.is_valid(self.clock.now())
+        !self.node_lease.is_valid(self.clock.now())
     }
 
     /// Whether the node has held a lease since it became a member.
     pub(super) fn has_had_lease(&self) -> bool {
-        self.held.has_been()
+        self.node_lease.was_granted()
     }
 
     /// Waits for the first lease. Cancel-safe.
     pub(super) async fn first_lease(&self) {
-        self.held.first().await;
+        self.node_lease.first().await;
     }
 
     /// The epoch that all members with a lease have applied, as far as this node knows.
     pub(super) fn settled(&self) -> Epoch {
-        let known = self.known.lock();
-        known.lease.as_ref().map_or(Epoch(0), Lease::settled)
+        let inner = self.inner.lock();
+        inner.lease.as_ref().map_or(Epoch(0), Lease::settled)
     }
 
     /// The node's incarnation; 0 before it is a member.
     pub(in crate::node) fn start(&self) -> Incarnation {
-        let known = self.known.lock();
-        let lease = known.lease.as_ref();
+        let inner = self.inner.lock();
+        let lease = inner.lease.as_ref();
         lease.map_or(Incarnation(0), Lease::incarnation)
     }
 
     /// How long frontends may still serve entries under near-cache leases of this member's previous start. This start
     /// cannot recall them, so it must not report a view before.
     pub(super) fn earlier_leases_remaining(&self) -> Duration {
-        let end = self.known.lock().earlier_leases_end;
+        let end = self.inner.lock().earlier_leases_end;
         Duration::from_millis(end.since(self.clock.now()))
     }
 
     /// Waits until the previous incarnation's near-cache leases have expired. Cancel-safe.
-    pub(in crate::node) async fn outlast_earlier_start(&self) {
+    pub(in crate::node) async fn wait_for_earlier_leases(&self) {
         let remaining = self.earlier_leases_remaining();
         if !remaining.is_zero() {
             tokio::time::sleep(remaining).await;
@@ -141,133 +141,133 @@ impl Renewer {
     /// Begins a lease, since this node is a member from now on. The caller holds the lock of the member's log, so the
     /// previous start has stopped granting near-cache leases. Its settings and its last view are unknown.
     pub(in crate::node) fn begin(&self, member: NodeId, incarnation: Incarnation) {
-        let mut known = self.known.lock();
+        let mut inner = self.inner.lock();
         if incarnation > Incarnation(1) {
-            known.earlier_leases_end = over_at(self.clock.now(), LOAN_MAX_MS);
+            inner.earlier_leases_end = over_at(self.clock.now(), LOAN_MAX_MS);
         }
         let mut lease = Lease::new(member, incarnation);
-        let (epoch, since) = known.applied;
+        let (epoch, since) = inner.applied;
         lease.applied(epoch, since);
-        lease.reports(known.moves);
-        lease.connects(known.connections);
-        known.lease = Some(lease);
+        lease.reports(inner.moves);
+        lease.connects(inner.connections);
+        inner.lease = Some(lease);
     }
 
     /// Ends the lease when this node is no longer a member.
     pub(super) fn end(&self) {
-        *self.known.lock() = Known::default();
-        self.held.set(Millis(0), Epoch(0));
+        *self.inner.lock() = RenewalState::default();
+        self.node_lease.set(Millis(0), Epoch(0));
     }
 
     /// Records that the data plane has applied `epoch`. `since` is the epoch in which the node last acquired a
     /// partition.
     pub(in crate::node) fn applied(&self, epoch: Epoch, since: Epoch) {
-        let mut known = self.known.lock();
-        known.applied = (epoch, since);
-        self.change(&mut known, |lease| lease.applied(epoch, since));
-        drop(known);
-        self.news.notify_one();
+        let mut inner = self.inner.lock();
+        inner.applied = (epoch, since);
+        self.change(&mut inner, |lease| lease.applied(epoch, since));
+        drop(inner);
+        self.wakeup.notify_one();
     }
 
     /// Sets the report on this node's partition moves, preserving its `stops_soon` flag.
     pub(in crate::node) fn reports(&self, mut moves: MoveReport) {
-        self.report(|known| {
-            moves.stops_soon = known.stops_soon;
-            *known = moves;
+        self.report(|inner| {
+            moves.stops_soon = inner.stops_soon;
+            *inner = moves;
         });
     }
 
     /// Reports that this node is about to stop, so the leader should not wait for its transfers.
     pub(super) fn stops_soon(&self) {
-        self.report(|known| known.stops_soon = true);
+        self.report(|inner| inner.stops_soon = true);
     }
 
     fn report(&self, change: impl FnOnce(&mut MoveReport)) {
-        let mut known = self.known.lock();
-        change(&mut known.moves);
-        let moves = known.moves;
-        self.change(&mut known, |lease| lease.reports(moves));
-        drop(known);
-        self.news.notify_one();
+        let mut inner = self.inner.lock();
+        change(&mut inner.moves);
+        let moves = inner.moves;
+        self.change(&mut inner, |lease| lease.reports(moves));
+        drop(inner);
+        self.wakeup.notify_one();
     }
 
     /// Sets the report on this node's connections to the origin.
     pub(in crate::node) fn connects(&self, connections: Connections) {
-        let mut known = self.known.lock();
-        known.connections = connections;
-        self.change(&mut known, |lease| lease.connects(connections));
-        drop(known);
-        self.news.notify_one();
+        let mut inner = self.inner.lock();
+        inner.connections = connections;
+        self.change(&mut inner, |lease| lease.connects(connections));
+        drop(inner);
+        self.wakeup.notify_one();
     }
 
     fn granted(&self, grant: &Grant) {
         let now = self.clock.now();
-        self.change(&mut self.known.lock(), |lease| lease.granted(grant, now));
+        self.change(&mut self.inner.lock(), |lease| lease.granted(grant, now));
     }
 
     /// Triggers an immediate renewal, since a new leader has no reports from this node yet.
     fn hurry(&self) {
-        self.change(&mut self.known.lock(), Lease::hurry);
-        self.news.notify_one();
+        self.change(&mut self.inner.lock(), Lease::hurry);
+        self.wakeup.notify_one();
     }
 
-    fn change(&self, known: &mut Known, change: impl FnOnce(&mut Lease)) {
-        if let Some(lease) = &mut known.lease {
+    fn change(&self, inner: &mut RenewalState, change: impl FnOnce(&mut Lease)) {
+        if let Some(lease) = &mut inner.lease {
             change(lease);
-            self.held.set(lease.until(), lease.settled());
+            self.node_lease.set(lease.until(), lease.settled());
         }
     }
 
     /// Timeout for one renewal.
-    fn patience(&self) -> Duration {
-        let known = self.known.lock();
-        let patience_ms = known.lease.as_ref().map_or(LEASE_MS, Lease::patience_ms);
-        Duration::from_millis(patience_ms)
+    fn timeout(&self) -> Duration {
+        let inner = self.inner.lock();
+        let timeout_ms = inner.lease.as_ref().map_or(LEASE_MS, Lease::patience_ms);
+        Duration::from_millis(timeout_ms)
     }
 
     /// The renewal to send now, if one is due, and the time until the next.
     fn renew(&self) -> (Option<Renewal>, Duration) {
-        let mut known = self.known.lock();
+        let mut inner = self.inner.lock();
         let now = self.clock.now();
-        let Some(lease) = &mut known.lease else {
-            return (None, PAUSE_MAX);
+        let Some(lease) = &mut inner.lease else {
+            return (None, MAX_SLEEP);
         };
         let renewal = lease.renew(now);
         let pause = Duration::from_millis(lease.due().since(now));
-        (renewal, pause.max(PAUSE_MIN))
+        (renewal, pause.max(MIN_SLEEP))
     }
 }
 
 /// Renews the lease of a running node until it is removed or its Raft ends; true if it was removed. Dropping
 /// the future aborts the renewals under way, and the lease then runs out by itself.
-pub(super) async fn renew(shared: Arc<Shared>, running: Arc<Running>) -> bool {
+pub(super) async fn renew(shared: Arc<MemberContext>, running: Arc<ActiveMember>) -> bool {
     let renewer = &shared.renewer;
-    let asking = Arc::new(Asking {
+    let client = Arc::new(RenewalClient {
         client: KeptClient::default(),
         hint: Mutex::default(),
         removed: Notify::new(),
         shared: Arc::clone(&shared),
         running,
     });
-    let mut under_way = JoinSet::new();
-    let mut standing = asking.running.raft.standing();
+    let mut in_flight = JoinSet::new();
+    let mut standing = client.running.raft.standing();
     let mut leader = standing.borrow().role.leader;
     loop {
         // A renewal counts as sent once it is made, so none is made that cannot be sent.
-        let has_room = under_way.len() < UNDER_WAY_MAX;
-        let (renewal, pause) = if has_room {
+        let has_capacity = in_flight.len() < MAX_IN_FLIGHT;
+        let (renewal, pause) = if has_capacity {
             renewer.renew()
         } else {
-            (None, PAUSE_MAX)
+            (None, MAX_SLEEP)
         };
         if let Some(renewal) = renewal {
-            under_way.spawn(Arc::clone(&asking).ask(renewal));
+            in_flight.spawn(Arc::clone(&client).send(renewal));
         }
         tokio::select! {
-            Some(_) = under_way.join_next() => {}
+            Some(_) = in_flight.join_next() => {}
             () = tokio::time::sleep(pause) => {}
-            () = renewer.news.notified() => {}
-            () = asking.removed.notified() => return true,
+            () = renewer.wakeup.notified() => {}
+            () = client.removed.notified() => return true,
             changed = standing.changed() => {
                 if changed.is_err() {
                     return false;
@@ -275,8 +275,8 @@ pub(super) async fn renew(shared: Arc<Shared>, running: Arc<Running>) -> bool {
                 let now = standing.borrow_and_update().role.leader;
                 if now != leader && now.is_some() {
                     // The previous leader will not respond.
-                    under_way.abort_all();
-                    *asking.hint.lock() = None;
+                    in_flight.abort_all();
+                    *client.hint.lock() = None;
                     renewer.hurry();
                 }
                 leader = now;
@@ -286,33 +286,33 @@ pub(super) async fn renew(shared: Arc<Shared>, running: Arc<Running>) -> bool {
 }
 
 /// State shared by in-flight renewals.
-struct Asking {
-    shared: Arc<Shared>,
-    running: Arc<Running>,
+struct RenewalClient {
+    shared: Arc<MemberContext>,
+    running: Arc<ActiveMember>,
     client: KeptClient,
     /// The presumed leader: the source of the last grant, or the target of a redirect.
     hint: Mutex<Option<Target>>,
     removed: Notify,
 }
 
-impl Asking {
-    async fn ask(self: Arc<Self>, renewal: Renewal) {
-        let patience = self.shared.renewer.patience();
-        let asked = async {
+impl RenewalClient {
+    async fn send(self: Arc<Self>, renewal: Renewal) {
+        let timeout = self.shared.renewer.timeout();
+        let attempt = async {
             if self.running.raft.standing().borrow().role.is_leader {
-                self.ask_here(renewal).await
+                self.renew_locally(renewal).await
             } else {
-                self.ask_there(renewal, patience).await
+                self.renew_remotely(renewal, timeout).await
             }
         };
         // The timeout covers everything that the renewal waits for.
         let metrics = &self.shared.renewer.metrics;
-        match tokio::time::timeout(patience, asked).await {
+        match tokio::time::timeout(timeout, attempt).await {
             Ok(Some(true)) => metrics.granted.increment(1),
             Ok(Some(false)) => metrics.refused.increment(1),
-            Ok(None) => metrics.unanswered.increment(1),
+            Ok(None) => metrics.failed.increment(1),
             Err(_) => {
-                metrics.unanswered.increment(1);
+                metrics.failed.increment(1);
                 *self.hint.lock() = None;
             }
         }
@@ -330,7 +330,7 @@ impl Asking {
     }
 
     /// Renews with the local leader task. Returns whether the lease was granted; `None` without a decision.
-    async fn ask_here(&self, renewal: Renewal) -> Option<bool> {
+    async fn renew_locally(&self, renewal: Renewal) -> Option<bool> {
         let leader: &LeaderHandle = &self.running.leader;
         match leader.renew(renewal).await {
             Answer::Granted(grant) => {
@@ -348,7 +348,7 @@ impl Asking {
     }
 
     /// Renews with a remote leader. Returns whether the lease was granted; `None` without a decision.
-    async fn ask_there(&self, renewal: Renewal, patience: Duration) -> Option<bool> {
+    async fn renew_remotely(&self, renewal: Renewal, timeout: Duration) -> Option<bool> {
         let target = self.target()?;
         let request = RenewRequest {
             cluster: to_wire(self.running.ident.cluster.0),
@@ -363,7 +363,7 @@ impl Asking {
             keeps_to: renewal.connections.keeps_to.0,
             wanted_connections: renewal.connections.wanted,
         };
-        let reply = match self.client.renew(&target, request, patience).await {
+        let reply = match self.client.renew(&target, request, timeout).await {
             Ok(reply) => reply,
             Err(error) => {
                 tracing::debug!(%error, "failed to renew lease");

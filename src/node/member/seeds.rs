@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use super::{Running, Shared};
+use super::{ActiveMember, MemberContext};
 use crate::ids::{ClusterId, Incarnation, NodeId};
 use crate::membership::founding::Candidate;
 use crate::membership::obstacle::Obstacle;
@@ -15,13 +15,13 @@ use crate::raft::transport::book::{Address, Listing};
 use crate::rpc::control::{from_wire, status_and_host};
 
 /// Timeout for one seed. It is short because most seeds are down while a cluster starts.
-const STATUS_PATIENCE: Duration = Duration::from_secs(1);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Queries all other seeds, omitting those that do not respond. Also returns an obstacle if a seed rejects this node's
 /// cluster name. Cancel-safe.
-pub(super) async fn ask_seeds(shared: &Shared) -> (Vec<SeedStatus>, Option<Obstacle>) {
+pub(super) async fn query_seeds(shared: &MemberContext) -> (Vec<SeedStatus>, Option<Obstacle>) {
     let others = shared.others().into_iter().map(|target| async move {
-        let (status, host) = match status_and_host(&target, STATUS_PATIENCE).await {
+        let (status, host) = match status_and_host(&target, STATUS_TIMEOUT).await {
             Ok(response) => response,
             Err(error) => {
                 tracing::debug!(%error, "failed to query seed");
@@ -38,10 +38,10 @@ pub(super) async fn ask_seeds(shared: &Shared) -> (Vec<SeedStatus>, Option<Obsta
             raft_port: u16::try_from(status.raft_port).unwrap_or_default(),
         })
     });
-    let answers = futures_util::future::join_all(others).await;
+    let results = futures_util::future::join_all(others).await;
     let (mut seeds, mut other) = (Vec::new(), None);
-    for answer in answers {
-        match answer {
+    for result in results {
+        match result {
             Ok(seed) => seeds.push(seed),
             Err(obstacle) => other = other.or(obstacle),
         }
@@ -50,14 +50,14 @@ pub(super) async fn ask_seeds(shared: &Shared) -> (Vec<SeedStatus>, Option<Obsta
 }
 
 /// Describes this node as a bootstrap candidate, based on the current discovery results.
-pub(super) fn candidate<'a>(shared: &'a Shared, root: &Root) -> Candidate<'a> {
+pub(super) fn candidate<'a>(shared: &'a MemberContext, root: &Root) -> Candidate<'a> {
     let discovery = &shared.discovery;
     let (places, unresolved) = (discovery.places(), discovery.unresolved());
     Candidate {
         name: &shared.own.name,
         root: root.id(),
         is_founder: shared.is_founder,
-        is_seed: places.iter().any(|place| shared.is_own(place)),
+        is_seed: places.iter().any(|endpoint| shared.is_own(endpoint)),
         places: places.len(),
         unresolved: unresolved.iter().map(ToString::to_string).collect(),
         is_fixed: discovery.is_fixed(),
@@ -65,9 +65,13 @@ pub(super) fn candidate<'a>(shared: &'a Shared, root: &Root) -> Candidate<'a> {
 }
 
 /// Queries the seeds for their Raft addresses, and passes those of peers to the transport. Cancel-safe.
-pub(super) async fn look_for_peers(shared: &Shared, running: &Running, transport: &Transport) {
+pub(super) async fn discover_peers(
+    shared: &MemberContext,
+    running: &ActiveMember,
+    transport: &Transport,
+) {
     let own = &running.ident;
-    let (seeds, _) = ask_seeds(shared).await;
+    let (seeds, _) = query_seeds(shared).await;
     for seed in seeds {
         if seed.is_peer_of(own.cluster, own.node) {
             transport.learn_address(Listing {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
-use super::{Running, Shared};
+use super::{ActiveMember, MemberContext};
 use crate::ids::{Epoch, NodeId};
 use crate::membership::obstacle::Obstacle;
 use crate::origin::Origin;
@@ -17,16 +17,20 @@ use crate::topology::model::connections::Share;
 use crate::topology::state::State;
 
 /// How long a node waits for its first connections before it reports that it is ready to become `up`.
-const PREPARE_PATIENCE: Duration = Duration::from_secs(1);
+const PREPARE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long to wait for other members to release connections before reporting a problem.
-const SHARE_PATIENCE: Duration = Duration::from_secs(5);
+const SHARE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Enforces the share until shutdown.
-pub(super) async fn keep(shared: Arc<Shared>, running: Arc<Running>, shutdown: Shutdown) {
+pub(super) async fn enforce(
+    shared: Arc<MemberContext>,
+    running: Arc<ActiveMember>,
+    shutdown: Shutdown,
+) {
     let (origin, node) = (shared.origin.as_ref(), running.ident.node);
     let mut states = running.raft.state();
-    let (mut told, mut is_ready, mut is_told_of) = (None, false, false);
+    let (mut reported, mut is_ready, mut has_warned) = (None, false, false);
     let wanted = origin.map_or(0, |origin| origin.wanted());
     shared.renewer.connects(Connections {
         keeps_to: Epoch(0),
@@ -35,38 +39,38 @@ pub(super) async fn keep(shared: Arc<Shared>, running: Arc<Running>, shutdown: S
     loop {
         // Read the lease first: a state that predates it may have a larger share.
         let has_had_lease = shared.renewer.has_had_lease();
-        let now = Now::of(&states.borrow_and_update(), node, has_had_lease);
+        let quota = Quota::of(&states.borrow_and_update(), node, has_had_lease);
         if let Some(origin) = origin {
-            origin.allow(now.allowed, now.all);
+            origin.allow(quota.allowed, quota.all);
         }
         let complies = async {
             if let Some(origin) = origin {
                 origin.are_kept().await;
-                if now.allowed != Some(0) && !is_ready {
+                if quota.allowed != Some(0) && !is_ready {
                     prepare(&**origin).await;
                 }
             }
         };
         tokio::select! {
-            () = complies, if has_had_lease && told != Some(now.share) => {
-                told = Some(now.share);
-                is_ready |= now.allowed != Some(0);
+            () = complies, if has_had_lease && reported != Some(quota.share) => {
+                reported = Some(quota.share);
+                is_ready |= quota.allowed != Some(0);
                 shared.renewer.connects(Connections {
-                    keeps_to: now.share.since,
+                    keeps_to: quota.share.since,
                     wanted,
                 });
             }
             // Unrelated state changes must not interrupt a login.
-            is_over = async {
-                let is_other = |state: &Arc<State>| Now::of(state, node, has_had_lease) != now;
+            is_closed = async {
+                let is_other = |state: &Arc<State>| Quota::of(state, node, has_had_lease) != quota;
                 states.wait_for(is_other).await.is_err()
-            } => if is_over {
+            } => if is_closed {
                 return shutdown.begun().await;
             },
             () = shared.renewer.first_lease(), if !has_had_lease => {}
-            () = sleep(SHARE_PATIENCE), if now.waits() && !is_told_of => {
-                is_told_of = true;
-                shared.obstacles.note(Obstacle::of_no_share(now.all));
+            () = sleep(SHARE_TIMEOUT), if quota.is_zero() && !has_warned => {
+                has_warned = true;
+                shared.obstacles.record(Obstacle::of_no_share(quota.all));
             }
             () = shutdown.begun() => return,
         }
@@ -75,14 +79,14 @@ pub(super) async fn keep(shared: Arc<Shared>, running: Arc<Running>, shutdown: S
 
 /// This node's connection quota in the replicated state.
 #[derive(Clone, Copy, PartialEq, Eq)]
-struct Now {
+struct Quota {
     share: Share,
     allowed: Option<u32>,
     /// The cluster-wide limit; 0 if there is none.
     all: u32,
 }
 
-impl Now {
+impl Quota {
     fn of(state: &State, node: NodeId, has_had_lease: bool) -> Self {
         let share = state.member(node).map(|record| record.share);
         Self {
@@ -96,7 +100,7 @@ impl Now {
     }
 
     /// Whether this member's share is zero.
-    fn waits(&self) -> bool {
+    fn is_zero(&self) -> bool {
         self.share.since > Epoch(0) && self.share.most == 0
     }
 }
@@ -104,11 +108,11 @@ impl Now {
 /// Opens origin connections before the node is `up`, so that the first requests do not wait for a login. An unavailable
 /// origin does not prevent startup.
 async fn prepare(origin: &dyn Origin) {
-    match timeout(PREPARE_PATIENCE, origin.prepare()).await {
+    match timeout(PREPARE_TIMEOUT, origin.prepare()).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => tracing::warn!(%error, "failed to prepare origin connections"),
         Err(_) => {
-            tracing::warn!(patience = ?PREPARE_PATIENCE, "timed out preparing origin connections")
+            tracing::warn!(patience = ?PREPARE_TIMEOUT, "timed out preparing origin connections")
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::Shared;
+use super::MemberContext;
 use crate::ids::ClusterId;
 use crate::membership::obstacle::{Kind, Obstacle};
 use crate::membership::seen::SeedStatus;
@@ -10,7 +10,7 @@ use crate::membership::split::{Selection, Split};
 use crate::metrics::Registry;
 use crate::rpc::seed_monitor::{Round, SeedMonitor};
 
-impl Shared {
+impl MemberContext {
     /// Monitors the seeds until shutdown.
     pub(in crate::node) fn monitor_seeds(self: &Arc<Self>, registry: &Registry) {
         let (shared, gauge) = (Arc::clone(self), SeedMonitor::gauge(registry));
@@ -43,7 +43,7 @@ impl Shared {
 /// # Errors
 /// The seeds belong to different clusters, and none is the successor of the others.
 pub(super) async fn cluster_to_join(
-    shared: &Shared,
+    shared: &MemberContext,
     latched: Option<ClusterId>,
     seeds: &[SeedStatus],
 ) -> Result<Option<ClusterId>, Obstacle> {

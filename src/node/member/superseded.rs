@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use super::{Shared, reason_of};
+use super::{MemberContext, reason_of};
 use crate::ids::{ClusterId, Incarnation, NodeId};
 use crate::membership::Reason;
 use crate::membership::promises::{OwnLog, Promised, Witness, stale};
@@ -19,20 +19,24 @@ use crate::rpc::control_proto::{Promised as WirePromised, StatusReply};
 use crate::topology::state::State;
 
 /// Timeout for fetching a seed's state.
-const SHOWN_PATIENCE: Duration = Duration::from_secs(1);
+const FETCH_STATE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Checks with the seeds whether this membership is obsolete. Returns `None` if no response shows that. Cancel-safe.
-pub(super) async fn ask_fate(shared: &Shared, ident: &Ident) -> Option<Fate> {
+pub(super) async fn check_superseded(shared: &MemberContext, ident: &Ident) -> Option<Fate> {
     let others = shared.others();
-    let asked = others.iter().map(|seed| shown(seed, SHOWN_PATIENCE));
-    let states = futures_util::future::join_all(asked).await;
+    let queries = others.iter().map(|seed| shown(seed, FETCH_STATE_TIMEOUT));
+    let states = futures_util::future::join_all(queries).await;
     let own = (ident.node, ident.incarnation);
     fate(ident.cluster, own, states.iter().flatten())
 }
 
 /// Before Raft starts, checks with the seeds and the voters in `state` whether the membership is obsolete or the Raft
 /// log was rolled back. Returns `None` if no response shows either. Cancel-safe.
-pub(super) async fn ask_before_start(shared: &Shared, own: &OwnLog, state: &State) -> Option<Fate> {
+pub(super) async fn check_before_start(
+    shared: &MemberContext,
+    own: &OwnLog,
+    state: &State,
+) -> Option<Fate> {
     // DNS seeds are unknown until the first lookup completes.
     shared.discovery.settled().await;
     let mut others = shared.others();
@@ -44,17 +48,17 @@ pub(super) async fn ask_before_start(shared: &Shared, own: &OwnLog, state: &Stat
             others.push(voter);
         }
     }
-    let asked = others.iter().map(|seed| async {
-        let state = shown(seed, SHOWN_PATIENCE);
-        let status = status(seed, SHOWN_PATIENCE);
+    let queries = others.iter().map(|seed| async {
+        let state = shown(seed, FETCH_STATE_TIMEOUT);
+        let status = status(seed, FETCH_STATE_TIMEOUT);
         let (state, status) = tokio::join!(state, status);
         (
             state.ok(),
             status.ok().and_then(|it| witness(&it, own.node)),
         )
     });
-    let answers = futures_util::future::join_all(asked).await;
-    let (states, witnesses): (Vec<_>, Vec<_>) = answers.into_iter().unzip();
+    let responses = futures_util::future::join_all(queries).await;
+    let (states, witnesses): (Vec<_>, Vec<_>) = responses.into_iter().unzip();
     let witnesses: Vec<_> = witnesses.into_iter().flatten().collect();
     let states = states.iter().flatten();
     let fate = fate(own.cluster, (own.node, own.incarnation), states.clone());
@@ -95,7 +99,7 @@ fn witness(status: &StatusReply, node: NodeId) -> Option<Witness> {
 }
 
 /// Assigns the data directory to the successor cluster, if any, and quarantines the Raft log, which must be closed.
-pub(super) fn give_up_log(root: &Root, directory: &Directory, fate: Fate) -> Result<(), Reason> {
+pub(super) fn quarantine_log(root: &Root, directory: &Directory, fate: Fate) -> Result<(), Reason> {
     if let Some(successor) = fate.successor() {
         root.replace(successor).map_err(reason_of)?;
     }

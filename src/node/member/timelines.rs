@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use super::proposer::propose;
-use super::{Running, Shared, pause};
+use super::{ActiveMember, MemberContext, pause};
 use crate::clock::unix_ms;
 use crate::membership::seen::Leads;
 use crate::origin::Timelines;
@@ -23,8 +23,8 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Runs until shutdown.
 pub(super) async fn run(
     timelines: Timelines,
-    shared: Arc<Shared>,
-    running: Arc<Running>,
+    shared: Arc<MemberContext>,
+    running: Arc<ActiveMember>,
     shutdown: Shutdown,
 ) {
     let work = async {
@@ -39,7 +39,7 @@ pub(super) async fn run(
     }
 }
 
-async fn release_without_leader(timelines: &Timelines, running: &Running) {
+async fn release_without_leader(timelines: &Timelines, running: &ActiveMember) {
     while !timelines.is_released() {
         sleep(LEADER_TIMEOUT).await;
         if running.leads() == Leads::Nobody && timelines.release() {
@@ -51,7 +51,7 @@ async fn release_without_leader(timelines: &Timelines, running: &Running) {
 }
 
 /// Proposes each observation until the state has it. Ends when the Raft thread does.
-async fn report(timelines: &Timelines, shared: &Shared, running: &Running) {
+async fn report(timelines: &Timelines, shared: &MemberContext, running: &ActiveMember) {
     let (mut states, mut observed) = (running.raft.state(), timelines.subscribe());
     loop {
         let state = states.borrow_and_update().clone();

@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::Moves;
 use super::outgoing::{Event, Outgoing};
-use super::stream::{Sent, Walker, Why};
+use super::stream::{Scanner, SentCounters, StreamError};
 use crate::cache::{Cache, End, Entry, Feed, PartitionSet, Walk};
 use crate::hash::KeyHash;
 use crate::ids::{GroupId, NodeId, Partition, Tenure};
@@ -30,7 +30,7 @@ use crate::rpc::proto::hand_over_reply::What as Reply;
 use crate::topology::moves::copies::Unheard;
 
 /// How often keys in use are reported to the standby.
-const USED_EVERY: Duration = Duration::from_millis(500);
+const ACCESS_REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The stream to one standby. Clones share it.
 #[derive(Clone)]
@@ -49,7 +49,7 @@ struct State {
     stamps: CopyStamps,
     groups: Box<[GroupId]>,
     /// Partitions whose existing entries have not been backfilled yet.
-    unwalked: BTreeSet<Partition>,
+    unscanned: BTreeSet<Partition>,
     /// Set when the stream fails: the highest stamp whose copies may have missed an invalidation.
     broken: Option<Tenure>,
 }
@@ -74,7 +74,7 @@ impl Copier {
         for (partition, stamp) in &stamps {
             if state.stamps.get(partition) != Some(stamp) {
                 added.entry(*stamp).or_default().push(*partition);
-                state.unwalked.insert(*partition);
+                state.unscanned.insert(*partition);
             }
         }
         // Order matters: send the stamps, then subscribe to changes, then backfill existing entries.
@@ -84,7 +84,7 @@ impl Copier {
         let partitions: PartitionSet = stamps.keys().copied().collect();
         cache.tap_groups(self.0.to, partitions, groups.into(), feed.clone());
         state
-            .unwalked
+            .unscanned
             .retain(|partition| stamps.contains_key(partition));
         state.stamps = stamps;
         state.groups = groups.into();
@@ -99,14 +99,14 @@ impl Copier {
     }
 
     /// Marks the stream as failed. Deletes of keys that the standby may hold are no longer acknowledged.
-    fn breaks(&self) {
+    fn mark_failed(&self) {
         self.0.feed.finish(End::Broken);
         let mut state = self.0.state.lock();
         state.broken = state.stamps.values().copied().max();
     }
 
     /// Whether the stream has failed and all `stamps` postdate the failure, so that a new stream may start.
-    pub(super) fn is_outlived_by(&self, stamps: &CopyStamps) -> bool {
+    pub(super) fn can_restart_with(&self, stamps: &CopyStamps) -> bool {
         let broken = self.0.state.lock().broken;
         broken.is_some_and(|broken| may_begin_anew(broken, stamps))
     }
@@ -120,7 +120,7 @@ impl Copier {
     }
 
     /// Sends until replication ends or fails, or the node stops.
-    pub(super) async fn run(self, moves: Moves, target: Target, sent: Sent) {
+    pub(super) async fn run(self, moves: Moves, target: Target, sent: SentCounters) {
         let shutdown = moves.0.parts.shutdown.clone();
         let ended = tokio::select! {
             ended = self.send(&moves, &target, &sent) => ended,
@@ -132,12 +132,17 @@ impl Copier {
         };
         let Err(why) = ended else { return };
         tracing::warn!(standby = %self.0.to, why, "replication to standby failed");
-        self.breaks();
+        self.mark_failed();
         moves.0.metrics.copies_broken.increment(1);
-        moves.report_unheard();
+        moves.report_unresponsive();
     }
 
-    async fn send(&self, moves: &Moves, target: &Target, sent: &Sent) -> Result<(), Why> {
+    async fn send(
+        &self,
+        moves: &Moves,
+        target: &Target,
+        sent: &SentCounters,
+    ) -> Result<(), StreamError> {
         let view = Arc::clone(&moves.0.parts.view.borrow());
         let message = HandOverBegin {
             cluster: view.cluster().to_owned(),
@@ -149,8 +154,8 @@ impl Copier {
         };
         let feed = &self.0.feed;
         let mut stream = Outgoing::open(moves, target, feed, message).await?;
-        let mut walk = self.next_walk(moves);
-        let mut ticks = tokio::time::interval(USED_EVERY);
+        let mut walk = self.next_scan(moves);
+        let mut ticks = tokio::time::interval(ACCESS_REPORT_INTERVAL);
         let mut reports_used = false;
         loop {
             match feed.end() {
@@ -160,13 +165,13 @@ impl Copier {
                 }
                 None => {}
             }
-            if let Some(walker) = &mut walk {
-                walker.go_on(moves, feed, |entry| self.is_copied(entry));
+            if let Some(scanner) = &mut walk {
+                scanner.advance(moves, feed, |entry| self.is_copied(entry));
             }
-            if walk.as_ref().is_none_or(|walker| walker.walk.is_over()) {
-                walk = self.next_walk(moves);
+            if walk.as_ref().is_none_or(|scanner| scanner.walk.is_over()) {
+                walk = self.next_scan(moves);
             }
-            let next = walk.as_ref().map(|walker| walker.next);
+            let next = walk.as_ref().map(|scanner| scanner.next);
             reports_used &= feed.has_used();
             let (mut event, mut is_filled) = (None, false);
             tokio::select! {
@@ -180,7 +185,7 @@ impl Copier {
             }
             match event {
                 Some(Event::Reply(Reply::Done(_))) | None => {}
-                Some(Event::Reply(Reply::Missing(missing))) => self.give(moves, &missing.hashes),
+                Some(Event::Reply(Reply::Missing(missing))) => self.resend(moves, &missing.hashes),
                 Some(Event::Reply(Reply::Ask(_))) => {
                     return Err("unexpected key lookup from a standby".into());
                 }
@@ -196,20 +201,20 @@ impl Copier {
     }
 
     /// Starts a scan of the partitions that still need a backfill, if any.
-    fn next_walk(&self, moves: &Moves) -> Option<Walker> {
-        let unwalked = std::mem::take(&mut self.0.state.lock().unwalked);
-        let walk = || Walk::spare(unwalked.iter().copied().collect());
-        (!unwalked.is_empty()).then(|| Walker::new(moves, walk()))
+    fn next_scan(&self, moves: &Moves) -> Option<Scanner> {
+        let unscanned = std::mem::take(&mut self.0.state.lock().unscanned);
+        let walk = || Walk::spare(unscanned.iter().copied().collect());
+        (!unscanned.is_empty()).then(|| Scanner::new(moves, walk()))
     }
 
     /// Resends the accessed keys that the standby lacks.
-    fn give(&self, moves: &Moves, hashes: &[u64]) {
+    fn resend(&self, moves: &Moves, hashes: &[u64]) {
         let hashes: Vec<KeyHash> = hashes.iter().copied().map(KeyHash).collect();
-        let is_ours = moves.is_ours();
-        let is_meant = |entry: &Entry| self.is_copied(entry) && is_ours(entry);
+        let is_owned = moves.is_owned();
+        let is_selected = |entry: &Entry| self.is_copied(entry) && is_owned(entry);
         let now = moves.0.parts.clock.now();
         let cache = &moves.0.parts.cache;
-        cache.offer_again(&hashes, &self.0.feed, now, is_meant);
+        cache.offer_again(&hashes, &self.0.feed, now, is_selected);
     }
 
     fn is_copied(&self, entry: &Entry) -> bool {
@@ -245,19 +250,19 @@ mod tests {
         let (cache, groups) = (cache(), [GroupId(1)]);
         let copier = Copier::new(NodeId(2));
         copier.keep(&cache, stamps(5), &groups);
-        assert!(copier.unheard().is_none() && !copier.is_outlived_by(&stamps(6)));
-        copier.breaks();
+        assert!(copier.unheard().is_none() && !copier.can_restart_with(&stamps(6)));
+        copier.mark_failed();
         // `unheard` has not been called since the failure, as when another standby is reported first.
         assert!(
-            !copier.is_outlived_by(&stamps(5)),
+            !copier.can_restart_with(&stamps(5)),
             "the standby's copies may be out of date"
         );
-        assert!(copier.is_outlived_by(&stamps(6)));
+        assert!(copier.can_restart_with(&stamps(6)));
         let since = |copier: &Copier| copier.unheard().map(|unheard| unheard.since);
         assert_eq!(since(&copier), Some(Epoch(5)));
         // The failure also covers copies that are assigned later.
         copier.keep(&cache, stamps(8), &groups);
         assert_eq!(since(&copier), Some(Epoch(8)));
-        assert!(!copier.is_outlived_by(&stamps(8)));
+        assert!(!copier.can_restart_with(&stamps(8)));
     }
 }

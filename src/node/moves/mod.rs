@@ -24,16 +24,16 @@ use tokio::sync::{Semaphore, watch};
 use self::copy_out::Copier;
 use self::move_in::Link;
 pub(super) use self::move_in::Peek;
-use self::move_out::{Gone, Source};
-use self::stream::Sent;
+use self::move_out::{MovedPartitions, Source};
+use self::stream::SentCounters;
 use super::member::Renewer;
 use crate::cache::{Cache, PartitionSet};
 use crate::clock::Clock;
 use crate::ids::{NodeId, Partition, Tenure};
 use crate::metrics::Registry;
 use crate::net::Caller;
-use crate::node::maintenance::yielding::Yielding;
-use crate::node::me::Me;
+use crate::node::maintenance::yielding::Throttle;
+use crate::node::me::LocalId;
 use crate::node::request::fencing::Fencing;
 use crate::ownership::streams;
 use crate::rpc::pipeline::Target;
@@ -44,7 +44,7 @@ use crate::topology::moves::MoveReport;
 use crate::topology::view::View;
 
 /// How long after a move the new owner can query the previous one for missing keys.
-const PEEK_FOR: Duration = Duration::from_secs(10);
+const PEEK_WINDOW: Duration = Duration::from_secs(10);
 
 /// Transfer limits.
 #[derive(Clone, Copy, Debug)]
@@ -57,7 +57,7 @@ pub(super) struct Settings {
 
 /// The dependencies of transfers.
 pub(super) struct Parts {
-    pub(super) me: Me,
+    pub(super) me: LocalId,
     pub(super) cache: Cache,
     pub(super) view: watch::Receiver<Arc<View>>,
     pub(super) clock: Clock,
@@ -68,15 +68,15 @@ pub(super) struct Parts {
     pub(super) settings: Settings,
     pub(super) shutdown: Shutdown,
     /// A shutdown handle for each runtime, used to measure scheduling delay for throttling.
-    pub(super) felt: Arc<[Shutdown]>,
+    pub(super) runtimes: Arc<[Shutdown]>,
     pub(super) fencing: Fencing,
 }
 
 /// The moves of one node. Cheap to clone.
 #[derive(Clone)]
-pub(super) struct Moves(Arc<Shared>);
+pub(super) struct Moves(Arc<MovesState>);
 
-struct Shared {
+struct MovesState {
     parts: Parts,
     metrics: Metrics,
     /// The transfers that this node sends, by receiver and new tenure.
@@ -85,13 +85,13 @@ struct Shared {
     transfers: Arc<Semaphore>,
     has_links: AtomicBool,
     /// The number of streams that this node has begun.
-    lines: AtomicU64,
+    stream_count: AtomicU64,
     /// The link to the sender of each incoming partition.
     links: RwLock<HashMap<Partition, Link>>,
     /// The senders that have completed their initial scan, by new tenure.
     warm: Mutex<BTreeMap<Tenure, BTreeSet<NodeId>>>,
     report: Mutex<MoveReport>,
-    yielding: Yielding,
+    throttle: Throttle,
     /// The streams of copies, by standby.
     copiers: Mutex<BTreeMap<NodeId, Copier>>,
 }
@@ -99,12 +99,12 @@ struct Shared {
 struct Metrics {
     registry: Registry,
     sent_entries: Counter,
-    copies_kept: Counter,
-    copies_passed: Counter,
+    copies_stored: Counter,
+    copies_discarded: Counter,
     copies_broken: Counter,
-    kept_entries: Counter,
-    passed_entries: Counter,
-    over: Counter,
+    stored_entries: Counter,
+    discarded_entries: Counter,
+    completed: Counter,
     broken: Counter,
     found: Counter,
     missing: Counter,
@@ -126,13 +126,13 @@ impl Metrics {
         let copies = |direction| copied_entries(registry, direction);
         Self {
             registry: registry.clone(),
-            copies_kept: copies("kept"),
-            copies_passed: copies("passed"),
+            copies_stored: copies("kept"),
+            copies_discarded: copies("passed"),
             copies_broken: registry.counter("gcache_node_unheard_copies_events_total", &[]),
-            kept_entries: entries("kept"),
-            passed_entries: entries("passed"),
+            stored_entries: entries("kept"),
+            discarded_entries: entries("passed"),
             sent_entries: entries("sent"),
-            over: transfers("over"),
+            completed: transfers("over"),
             broken: transfers("broken"),
             found: peeks("found"),
             missing: peeks("missing"),
@@ -151,24 +151,24 @@ fn copied_entries(registry: &Registry, direction: &'static str) -> Counter {
 
 impl Moves {
     pub(super) fn new(parts: Parts, registry: &Registry) -> Self {
-        Self(Arc::new(Shared {
+        Self(Arc::new(MovesState {
             parts,
             metrics: Metrics::register(registry),
             sources: Mutex::default(),
-            transfers: Arc::new(Semaphore::new(move_in::TRANSFERS_MAX)),
+            transfers: Arc::new(Semaphore::new(move_in::MAX_TRANSFERS)),
             has_links: AtomicBool::new(false),
-            lines: AtomicU64::new(0),
+            stream_count: AtomicU64::new(0),
             links: RwLock::default(),
             warm: Mutex::default(),
             report: Mutex::default(),
-            yielding: Yielding::default(),
+            throttle: Throttle::default(),
             copiers: Mutex::default(),
         }))
     }
 
     /// Applies a new view. On return, changes are forwarded for moving partitions, and no longer for completed moves.
     /// Only then may the node report the view as applied.
-    pub(super) fn follow(&self, before: &View, view: &View) {
+    pub(super) fn apply_view(&self, before: &View, view: &View) {
         if view.cluster() != before.cluster() {
             self.forget_cluster();
         }
@@ -178,7 +178,7 @@ impl Moves {
         let is_over = |partition, tenure, _| !streams::expects(view, me, partition, tenure);
         self.0.parts.cache.expect_no_more(is_over);
         self.copy(view);
-        self.look_whether_warm(view);
+        self.report_if_warm(view);
     }
 
     /// Replicates to the current standbys, and stops accepting copies of partitions for which this node is not the
@@ -193,7 +193,7 @@ impl Moves {
         copiers.retain(|to, copier| {
             let is_wanted = wanted
                 .get(to)
-                .is_some_and(|stamps| !copier.is_outlived_by(stamps));
+                .is_some_and(|stamps| !copier.can_restart_with(stamps));
             if !is_wanted {
                 copier.end(cache);
             }
@@ -208,7 +208,7 @@ impl Moves {
                 let run = copier.clone().run(
                     self.clone(),
                     Target::of(member, &self.0.parts.from),
-                    Sent {
+                    SentCounters {
                         entries: copied_entries(&self.0.metrics.registry, "sent"),
                         bytes: self.bytes_to("gcache_node_copied_bytes_total", view, member),
                     },
@@ -219,17 +219,17 @@ impl Moves {
             copier.keep(cache, stamps, &groups);
         }
         drop(copiers);
-        self.report_unheard();
+        self.report_unresponsive();
     }
 
     /// Reports unresponsive standbys to the leader, up to the capacity of a report.
-    fn report_unheard(&self) {
+    fn report_unresponsive(&self) {
         // In one step under the lock: an older state must not be reported after a newer one.
         self.report(|report| {
             let copiers = self.0.copiers.lock();
             // Visit every stream, even if the report is full: the call also updates the stream's failed stamp.
             let unheard: Vec<_> = copiers.values().filter_map(Copier::unheard).collect();
-            report.unheard = std::array::from_fn(|place| unheard.get(place).copied());
+            report.unheard = std::array::from_fn(|index| unheard.get(index).copied());
         });
     }
 
@@ -245,15 +245,15 @@ impl Moves {
     }
 
     /// The number of the next stream from this node.
-    fn next_line(&self) -> u64 {
-        self.0.lines.fetch_add(1, Ordering::Relaxed)
+    fn next_stream_number(&self) -> u64 {
+        self.0.stream_count.fetch_add(1, Ordering::Relaxed)
     }
 
     /// Discards all state of the previous cluster, because a recovered cluster may reuse its tenures.
     fn forget_cluster(&self) {
         let shared = &self.0;
         for (_, source) in std::mem::take(&mut *shared.sources.lock()) {
-            source.end(Gone::default());
+            source.end(MovedPartitions::default());
             shared.parts.cache.untap(source.feed());
         }
         shared.parts.cache.expect_no_more(|_, _, _| true);
@@ -284,7 +284,7 @@ impl Moves {
             let cache = &shared.parts.cache;
             cache.tap(to, source.partitions().clone(), source.feed().clone());
             sources.insert((to, tenure), source.clone());
-            let sent = Sent {
+            let sent = SentCounters {
                 entries: shared.metrics.sent_entries.clone(),
                 bytes: self.bytes_to("gcache_node_transfer_sent_bytes_total", view, member),
             };
@@ -304,12 +304,12 @@ impl Moves {
             }
             let has_moved =
                 |partition: &Partition| streams::has_moved(view, *to, *tenure, *partition);
-            let gone: Vec<_> = source.partitions().iter().filter(has_moved).collect();
-            let gone = gone.into_iter().map(|partition| {
+            let moved: Vec<_> = source.partitions().iter().filter(has_moved).collect();
+            let moved = moved.into_iter().map(|partition| {
                 let route = before.route_of(partition);
                 (partition, (route.tenure, route.inherits))
             });
-            source.end(Gone(gone.collect()));
+            source.end(MovedPartitions(moved.collect()));
             shared.parts.cache.untap(source.feed());
             false
         });
@@ -332,22 +332,22 @@ impl Moves {
         warm.entry(tenure).or_default().insert(from);
         drop(warm);
         let view = Arc::clone(&self.0.parts.view.borrow());
-        self.look_whether_warm(&view);
+        self.report_if_warm(&view);
     }
 
     /// Reports a move as warm once all its senders have completed their initial scan.
-    fn look_whether_warm(&self, view: &View) {
+    fn report_if_warm(&self, view: &View) {
         let me = self.0.parts.me.get();
-        let givers = streams::moves_in(view, me);
+        let senders = streams::moves_in(view, me);
         let mut warm = self.0.warm.lock();
         // Earlier tenures were activated or aborted; later ones may not be in this view yet.
-        let oldest = givers.keys().next().copied();
+        let oldest = senders.keys().next().copied();
         warm.retain(|tenure, _| oldest.is_none_or(|oldest| *tenure >= oldest));
-        let is_warm = |(tenure, givers): &(&Tenure, &BTreeSet<NodeId>)| {
+        let is_warm = |(tenure, senders): &(&Tenure, &BTreeSet<NodeId>)| {
             let sent = warm.get(tenure);
-            sent.is_some_and(|sent| givers.is_subset(sent))
+            sent.is_some_and(|sent| senders.is_subset(sent))
         };
-        let warmed = givers.iter().take_while(is_warm).last();
+        let warmed = senders.iter().take_while(is_warm).last();
         let warmed = warmed.map(|(tenure, _)| *tenure);
         drop(warm);
         if let Some(tenure) = warmed {

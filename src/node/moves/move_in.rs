@@ -18,7 +18,7 @@ use super::Moves;
 use crate::cache::{Heard, Receipt, StreamId};
 use crate::hash::KeyHash;
 use crate::ids::{Generation, GroupId, Incarnation, NodeId, Partition, Tenure};
-use crate::node::maintenance::yielding::Lateness;
+use crate::node::maintenance::yielding::TimerDelay;
 use crate::ownership::streams;
 use crate::rpc::proto::hand_over_message::What;
 use crate::rpc::proto::hand_over_reply::What as Reply;
@@ -30,25 +30,25 @@ use crate::topology::model::member::MAX_MEMBERS;
 
 /// Maximum concurrent incoming streams. Each member can have a transfer, a just-finished transfer, a replication stream
 /// and a replacement.
-pub(super) const TRANSFERS_MAX: usize = 4 * MAX_MEMBERS;
+pub(super) const MAX_TRANSFERS: usize = 4 * MAX_MEMBERS;
 
 /// Timeout for the sender's first message.
-const BEGIN_PATIENCE: Duration = Duration::from_secs(1);
+const BEGIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long other members may take to apply a delete or expiry that this node forwards to them.
-const HEARD_PATIENCE: Duration = Duration::from_secs(1);
+const FORWARD_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Maximum replies queued for a slow sender.
-const UNSENT_MAX: usize = 256;
+const MAX_QUEUED_MESSAGES: usize = 256;
 
 /// Maximum outstanding lookups per sender. Further misses go to the origin.
-const ASKED_MAX: usize = 1_024;
+const MAX_PENDING_PEEKS: usize = 1_024;
 
 /// A message with at least this many items is treated as part of a bulk scan.
 const BULK: usize = 64;
 
 /// Timeout for a lookup on the previous owner.
-const PEEK_PATIENCE: Duration = Duration::from_millis(10);
+const PEEK_TIMEOUT: Duration = Duration::from_millis(10);
 
 /// The link to the sender of a partition. Clones share it.
 #[derive(Clone)]
@@ -56,21 +56,21 @@ pub(super) struct Link(Arc<Inner>);
 
 struct Inner {
     tenure: Tenure,
-    line: StreamId,
+    stream_id: StreamId,
     sender: mpsc::Sender<Result<HandOverReply, Status>>,
-    numbers: AtomicU64,
-    asked: Mutex<HashMap<u64, oneshot::Sender<Option<CameEntry>>>>,
+    next_id: AtomicU64,
+    pending: Mutex<HashMap<u64, oneshot::Sender<Option<CameEntry>>>>,
 }
 
 /// Unregisters a pending lookup when dropped.
-struct Asked<'a> {
+struct PeekGuard<'a> {
     link: &'a Inner,
     id: u64,
 }
 
-impl Drop for Asked<'_> {
+impl Drop for PeekGuard<'_> {
     fn drop(&mut self) {
-        self.link.asked.lock().remove(&self.id);
+        self.link.pending.lock().remove(&self.id);
     }
 }
 
@@ -80,12 +80,12 @@ impl Moves {
     ///
     /// # Errors
     /// The first message times out, is not a `Begin`, is for another member or cluster, or names an unknown partition;
-    /// or [`TRANSFERS_MAX`] streams are already open.
+    /// or [`MAX_TRANSFERS`] streams are already open.
     pub(in crate::node) async fn receive(
         &self,
         mut messages: Streaming<HandOverMessage>,
     ) -> Result<impl Stream<Item = Result<HandOverReply, Status>> + use<>, Status> {
-        let first = timeout(BEGIN_PATIENCE, messages.message()).await;
+        let first = timeout(BEGIN_TIMEOUT, messages.message()).await;
         let first = first.map_err(|_| {
             Status::deadline_exceeded("timed out waiting for the first message of the transfer")
         })??;
@@ -94,38 +94,38 @@ impl Moves {
                 "the first message of a transfer must list its partitions",
             ));
         };
-        let place = self.0.transfers.clone().try_acquire_owned();
-        let place = place.map_err(|_| {
+        let permit = self.0.transfers.clone().try_acquire_owned();
+        let permit = permit.map_err(|_| {
             Status::resource_exhausted(format!(
-                "the limit of {TRANSFERS_MAX} incoming transfers is reached"
+                "the limit of {MAX_TRANSFERS} incoming transfers is reached"
             ))
         })?;
-        let (sender, replies) = mpsc::channel(UNSENT_MAX);
-        let line = StreamId {
+        let (sender, replies) = mpsc::channel(MAX_QUEUED_MESSAGES);
+        let stream_id = StreamId {
             start: Incarnation(begin.start),
             number: begin.line,
         };
-        let partitions = self.expect(&begin, line)?;
+        let partitions = self.expect(&begin, stream_id)?;
         if begin.is_copying {
             let (moves, shutdown) = (self.clone(), self.0.parts.shutdown.clone());
             self.0.parts.shutdown.spawn(async move {
                 tokio::select! {
-                    ended = moves.keep_copies((NodeId(begin.from), line), &sender, messages) => if let Err(why) = ended {
+                    ended = moves.receive_copies((NodeId(begin.from), stream_id), &sender, messages) => if let Err(why) = ended {
                         tracing::debug!(from = begin.from, why, "replication from owner ended");
                         let _gone = sender.try_send(Err(Status::aborted(why)));
                     },
                     () = shutdown.begun() => {}
                 }
-                drop(place);
+                drop(permit);
             });
             return Ok(ReceiverStream::new(replies));
         }
         let link = Link(Arc::new(Inner {
             tenure: Tenure(begin.tenure),
-            line,
+            stream_id,
             sender,
-            numbers: AtomicU64::new(0),
-            asked: Mutex::default(),
+            next_id: AtomicU64::new(0),
+            pending: Mutex::default(),
         }));
         let mut links = self.0.links.write();
         for partition in &partitions {
@@ -137,14 +137,14 @@ impl Moves {
         self.0.parts.shutdown.spawn(async move {
             let from = NodeId(begin.from);
             tokio::select! {
-                ended = moves.take_in(from, &link, messages) => if let Err(why) = ended {
+                ended = moves.receive_transfer(from, &link, messages) => if let Err(why) = ended {
                     tracing::debug!(%from, why, "incoming partition transfer ended");
                     let _gone = link.0.sender.try_send(Err(Status::aborted(why)));
                 },
                 () = shutdown.begun() => {}
             }
             moves.forget(&link, &partitions);
-            drop(place);
+            drop(permit);
         });
         Ok(ReceiverStream::new(replies))
     }
@@ -160,14 +160,15 @@ impl Moves {
         }
         self.set_has_links(&links);
         drop(links);
-        let (tenure, line) = (link.0.tenure, link.0.line);
-        let is_over =
-            |partition, known, on| (known, on) == (tenure, line) && partitions.contains(&partition);
+        let (tenure, stream_id) = (link.0.tenure, link.0.stream_id);
+        let is_over = |partition, known, on| {
+            (known, on) == (tenure, stream_id) && partitions.contains(&partition)
+        };
         self.0.parts.cache.expect_no_more(is_over);
     }
 
     /// Validates a transfer's first message, and prepares the cache to import its partitions. Returns the partitions.
-    fn expect(&self, begin: &HandOverBegin, line: StreamId) -> Result<Vec<Partition>, Status> {
+    fn expect(&self, begin: &HandOverBegin, stream_id: StreamId) -> Result<Vec<Partition>, Status> {
         let parts = &self.0.parts;
         let view = parts.view.clone();
         let me = parts.me.get();
@@ -177,7 +178,12 @@ impl Moves {
                 "wrong transfer target: this node is member {me} of cluster {cluster}"
             )));
         }
-        let all: Option<Vec<Partition>> = begin.partitions.iter().copied().map(known).collect();
+        let all: Option<Vec<Partition>> = begin
+            .partitions
+            .iter()
+            .copied()
+            .map(parse_partition)
+            .collect();
         let all =
             all.ok_or_else(|| Status::invalid_argument("the transfer names an unknown partition"))?;
         // Checked against the latest view under the cache's lock, so this node cannot already have handled a delete as
@@ -185,11 +191,13 @@ impl Moves {
         let tenure = Tenure(begin.tenure);
         let may_expect = |partition| streams::may_expect(&view.borrow(), me, partition, tenure);
         let expected = all.iter().copied();
-        parts.cache.expect(expected, (tenure, line), may_expect);
+        parts
+            .cache
+            .expect(expected, (tenure, stream_id), may_expect);
         Ok(all)
     }
 
-    async fn take_in(
+    async fn receive_transfer(
         &self,
         from: NodeId,
         link: &Link,
@@ -201,13 +209,13 @@ impl Moves {
             match message.what {
                 Some(What::Batch(batch)) => {
                     let items = batch.items.len();
-                    self.keep(from, link, batch).await?;
-                    self.rest(&mut bulk, items).await;
+                    self.apply_batch(from, link, batch).await?;
+                    self.backoff(&mut bulk, items).await;
                 }
                 Some(What::Found(found)) => {
-                    let asked = link.0.asked.lock().remove(&found.id);
-                    if let Some(asked) = asked {
-                        let _late = asked.send(transfer::came(found));
+                    let pending = link.0.pending.lock().remove(&found.id);
+                    if let Some(pending) = pending {
+                        let _late = pending.send(transfer::came(found));
                     }
                 }
                 Some(What::Begin(_)) | None => {
@@ -219,50 +227,55 @@ impl Moves {
     }
 
     /// Yields to lookups after a message with `items` items. `bulk` holds the delay measurement during a bulk scan.
-    pub(super) async fn rest(&self, bulk: &mut Option<Arc<Lateness>>, items: usize) {
+    pub(super) async fn backoff(&self, bulk: &mut Option<Arc<TimerDelay>>, items: usize) {
         if items < BULK {
             *bulk = None;
             return;
         }
-        let watched = || self.0.yielding.watched(&self.0.parts.felt);
-        let rest = bulk.get_or_insert_with(watched).rest();
-        if !rest.is_zero() {
-            tokio::time::sleep(rest).await;
+        let measure = || self.0.throttle.measure(&self.0.parts.runtimes);
+        let backoff = bulk.get_or_insert_with(measure).backoff();
+        if !backoff.is_zero() {
+            tokio::time::sleep(backoff).await;
         }
     }
 
     /// Applies a batch in its order, then acknowledges its mark.
-    async fn keep(&self, from: NodeId, link: &Link, batch: HandOverBatch) -> Result<(), String> {
+    async fn apply_batch(
+        &self,
+        from: NodeId,
+        link: &Link,
+        batch: HandOverBatch,
+    ) -> Result<(), String> {
         let parts = &self.0.parts;
         let (mark, is_warm) = (batch.mark, batch.is_warm);
         let items = transfer::items(batch.items, batch.bytes);
         let items = items.ok_or("malformed batch in the partition transfer")?;
         let now = parts.clock.now();
         let mut receipts: Vec<Receipt> = Vec::new();
-        let (mut kept, mut passed) = (0, 0);
+        let (mut stored, mut discarded) = (0, 0);
         for item in items {
             match item {
-                Came::Void(void) => {
-                    parts.fencing.key(void.hash);
-                    receipts.extend(parts.cache.apply_void(&void, from, now));
+                Came::Void(invalidation) => {
+                    parts.fencing.key(invalidation.hash);
+                    receipts.extend(parts.cache.apply_void(&invalidation, from, now));
                 }
                 Came::Keep(..) => {
                     return Err("unexpected replicated entry in the partition transfer".into());
                 }
                 Came::Entry(entry) => {
-                    let (tenure, line) = (link.0.tenure, link.0.line);
-                    let is_kept = {
-                        let how = (line, entry.usage().history);
+                    let (tenure, stream_id) = (link.0.tenure, link.0.stream_id);
+                    let is_stored = {
+                        let how = (stream_id, entry.usage().history);
                         parts.cache.import(&entry.parts(now, tenure), how, now)
                     };
-                    kept += u64::from(is_kept);
-                    passed += u64::from(!is_kept);
+                    stored += u64::from(is_stored);
+                    discarded += u64::from(!is_stored);
                 }
             }
         }
-        self.0.metrics.kept_entries.increment(kept);
-        self.0.metrics.passed_entries.increment(passed);
-        all_heard(receipts).await?;
+        self.0.metrics.stored_entries.increment(stored);
+        self.0.metrics.discarded_entries.increment(discarded);
+        wait_for_receipts(receipts).await?;
         if mark > 0 {
             let done = HandOverReply {
                 what: Some(Reply::Done(mark)),
@@ -282,9 +295,9 @@ impl Moves {
             return None;
         }
         let link = self.0.links.read().get(&hash.partition())?.clone();
-        let may_ask = link.0.tenure == tenure && self.0.parts.cache.is_expected(hash, tenure);
+        let may_peek = link.0.tenure == tenure && self.0.parts.cache.is_expected(hash, tenure);
         let moves = self.clone();
-        may_ask.then_some(Peek { moves, link })
+        may_peek.then_some(Peek { moves, link })
     }
 }
 
@@ -292,10 +305,10 @@ impl Moves {
 /// Cancel-safe.
 ///
 /// # Errors
-/// A member has not applied a delete within [`HEARD_PATIENCE`], or its feed has ended.
-pub(super) async fn all_heard(receipts: Vec<Receipt>) -> Result<(), String> {
+/// A member has not applied a delete within [`FORWARD_TIMEOUT`], or its feed has ended.
+pub(super) async fn wait_for_receipts(receipts: Vec<Receipt>) -> Result<(), String> {
     for mut receipt in receipts {
-        match timeout(HEARD_PATIENCE, receipt.wait()).await {
+        match timeout(FORWARD_TIMEOUT, receipt.wait()).await {
             Ok(Heard::Applied) => {}
             Ok(_) | Err(_) => {
                 return Err("the downstream member did not acknowledge an invalidation".into());
@@ -312,9 +325,9 @@ pub(in crate::node) struct Peek {
 }
 
 impl Peek {
-    /// Fetches the previous owner's entry. Returns `None` if there is none, or after [`PEEK_PATIENCE`]. Cancel-safe: a
+    /// Fetches the previous owner's entry. Returns `None` if there is none, or after [`PEEK_TIMEOUT`]. Cancel-safe: a
     /// late response is discarded.
-    pub(in crate::node) async fn ask(
+    pub(in crate::node) async fn fetch(
         self,
         group: GroupId,
         generation: Generation,
@@ -322,31 +335,31 @@ impl Peek {
     ) -> Option<CameEntry> {
         let metrics = &self.moves.0.metrics;
         let link = &*self.link.0;
-        let id = link.numbers.fetch_add(1, Ordering::Relaxed);
-        let (sender, answer) = oneshot::channel();
+        let id = link.next_id.fetch_add(1, Ordering::Relaxed);
+        let (sender, response) = oneshot::channel();
         {
-            let mut asked = link.asked.lock();
-            if asked.len() >= ASKED_MAX {
+            let mut pending = link.pending.lock();
+            if pending.len() >= MAX_PENDING_PEEKS {
                 metrics.late.increment(1);
                 return None;
             }
-            asked.insert(id, sender);
+            pending.insert(id, sender);
         }
-        let _asked = Asked { link, id };
-        let ask = HandOverAsk {
+        let _guard = PeekGuard { link, id };
+        let fetch = HandOverAsk {
             id,
             group: group.0,
             generation: generation.0,
             key,
         };
-        let ask = HandOverReply {
-            what: Some(Reply::Ask(ask)),
+        let fetch = HandOverReply {
+            what: Some(Reply::Ask(fetch)),
         };
-        if link.sender.try_send(Ok(ask)).is_err() {
+        if link.sender.try_send(Ok(fetch)).is_err() {
             metrics.late.increment(1);
             return None;
         }
-        match timeout(PEEK_PATIENCE, answer).await {
+        match timeout(PEEK_TIMEOUT, response).await {
             Ok(Ok(Some(entry))) => {
                 metrics.found.increment(1);
                 Some(entry)
@@ -364,7 +377,7 @@ impl Peek {
 }
 
 /// The partition with this number, if there is one.
-fn known(number: u32) -> Option<Partition> {
+fn parse_partition(number: u32) -> Option<Partition> {
     let number = u16::try_from(number).ok()?;
     (usize::from(number) < crate::hash::PARTITIONS).then_some(Partition(number))
 }

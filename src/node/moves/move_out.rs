@@ -9,8 +9,8 @@ use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep_until};
 
 use super::outgoing::{Event, Outgoing};
-use super::stream::{Sender, Sent, Walker, Why, message};
-use super::{Moves, PEEK_FOR};
+use super::stream::{Scanner, Sender, SentCounters, StreamError, message};
+use super::{Moves, PEEK_WINDOW};
 use crate::cache::{End, Entry, Feed, Item, PartitionSet, Usage, Walk};
 use crate::hash::KeyHash;
 use crate::ids::{Generation, GroupId, NodeId, Partition, Tenure};
@@ -23,7 +23,7 @@ use crate::rpc::transfer;
 
 /// Each moved partition's own and inherited tenure at the time of the move. Entries with these tenures were valid then.
 #[derive(Default)]
-pub(super) struct Gone(pub(super) HashMap<Partition, (Tenure, Option<Tenure>)>);
+pub(super) struct MovedPartitions(pub(super) HashMap<Partition, (Tenure, Option<Tenure>)>);
 
 /// One transfer. Clones share it.
 #[derive(Clone)]
@@ -35,7 +35,7 @@ struct Inner {
     partitions: PartitionSet,
     feed: Feed,
     /// Set once the move has completed or been aborted.
-    gone: Mutex<Option<Gone>>,
+    moved: Mutex<Option<MovedPartitions>>,
     is_over: Notify,
 }
 
@@ -46,7 +46,7 @@ impl Source {
             tenure,
             partitions,
             feed: Feed::new(),
-            gone: Mutex::new(None),
+            moved: Mutex::new(None),
             is_over: Notify::new(),
         }))
     }
@@ -59,17 +59,17 @@ impl Source {
         &self.0.feed
     }
 
-    /// Ends the move: the partitions in `gone` belong to the receiver now.
-    pub(super) fn end(&self, gone: Gone) {
+    /// Ends the move: the partitions in `moved` belong to the receiver now.
+    pub(super) fn end(&self, moved: MovedPartitions) {
         // Finish the feed first, so that the sending task sees the count of skipped entries and keeps serving lookups.
         self.0.feed.finish(End::Over);
-        *self.0.gone.lock() = Some(gone);
+        *self.0.moved.lock() = Some(moved);
         self.0.is_over.notify_one();
     }
 
     /// Sends until the move ends, then serves lookups. If the receiver does not acknowledge, the feed fails, and no
     /// delete in these partitions is acknowledged until the leader aborts the move.
-    pub(super) async fn run(self, moves: Moves, target: Target, sent: Sent) {
+    pub(super) async fn run(self, moves: Moves, target: Target, sent: SentCounters) {
         let shutdown = moves.0.parts.shutdown.clone();
         let ended = tokio::select! {
             ended = self.send(&moves, &target, &sent) => ended,
@@ -77,9 +77,9 @@ impl Source {
         };
         let (to, tenure) = (self.0.to, self.0.tenure);
         match ended {
-            Ok(()) => moves.0.metrics.over.increment(1),
+            Ok(()) => moves.0.metrics.completed.increment(1),
             // After the end of the move nothing waits for this stream.
-            Err(_) if self.0.gone.lock().is_some() => moves.0.metrics.over.increment(1),
+            Err(_) if self.0.moved.lock().is_some() => moves.0.metrics.completed.increment(1),
             Err(why) => {
                 tracing::warn!(%to, %tenure, why, "partition transfer failed");
                 self.0.feed.finish(End::Broken);
@@ -89,16 +89,21 @@ impl Source {
         }
     }
 
-    async fn send(&self, moves: &Moves, target: &Target, sent: &Sent) -> Result<(), Why> {
+    async fn send(
+        &self,
+        moves: &Moves,
+        target: &Target,
+        sent: &SentCounters,
+    ) -> Result<(), StreamError> {
         let mut stream = self.begin(moves, target).await?;
         let all = Walk::over(self.0.partitions.clone());
-        let mut walk = Walker::new(moves, all);
+        let mut walk = Scanner::new(moves, all);
         let mut is_warm = false;
         loop {
-            if self.0.gone.lock().is_some() {
+            if self.0.moved.lock().is_some() {
                 break;
             }
-            walk.go_on(moves, &self.0.feed, |_| true);
+            walk.advance(moves, &self.0.feed, |_| true);
             let has_sent_all = walk.walk.is_over() && !is_warm;
             let (mut event, mut is_filled) = (None, false);
             tokio::select! {
@@ -122,18 +127,23 @@ impl Source {
             // The new owner has all entries, so it needs no lookups.
             return Ok(());
         }
-        self.answer_questions(moves, &mut stream).await
+        self.serve_peeks(moves, &mut stream).await
     }
 
-    async fn handle(&self, moves: &Moves, stream: &mut Outgoing, event: Event) -> Result<(), Why> {
+    async fn handle(
+        &self,
+        moves: &Moves,
+        stream: &mut Outgoing,
+        event: Event,
+    ) -> Result<(), StreamError> {
         match event {
             Event::Reply(Reply::Done(_) | Reply::Missing(_)) => Ok(()),
-            Event::Reply(Reply::Ask(ask)) => self.answer(moves, stream.sender(), ask),
+            Event::Reply(Reply::Ask(request)) => self.serve_peek(moves, stream.sender(), request),
             Event::Expiring(replacement) => stream.replace(replacement, &CopyStamps::new()).await,
         }
     }
 
-    async fn begin(&self, moves: &Moves, target: &Target) -> Result<Outgoing, Why> {
+    async fn begin(&self, moves: &Moves, target: &Target) -> Result<Outgoing, StreamError> {
         let view = Arc::clone(&moves.0.parts.view.borrow());
         let partitions = self.0.partitions.iter();
         let message = HandOverBegin {
@@ -149,15 +159,15 @@ impl Source {
         Outgoing::open(moves, target, &self.0.feed, message).await
     }
 
-    /// Serves the new owner's lookups for [`PEEK_FOR`].
-    async fn answer_questions(&self, moves: &Moves, stream: &mut Outgoing) -> Result<(), Why> {
+    /// Serves the new owner's lookups for [`PEEK_WINDOW`].
+    async fn serve_peeks(&self, moves: &Moves, stream: &mut Outgoing) -> Result<(), StreamError> {
         let has_moved = self
             .0
-            .gone
+            .moved
             .lock()
             .as_ref()
-            .is_some_and(|gone| !gone.0.is_empty());
-        let until = Instant::now() + PEEK_FOR;
+            .is_some_and(|moved| !moved.0.is_empty());
+        let until = Instant::now() + PEEK_WINDOW;
         if !has_moved {
             return Ok(());
         }
@@ -170,10 +180,15 @@ impl Source {
         }
     }
 
-    fn answer(&self, moves: &Moves, sender: &Sender, ask: HandOverAsk) -> Result<(), Why> {
-        let entry = self.kept(moves, &ask);
+    fn serve_peek(
+        &self,
+        moves: &Moves,
+        sender: &Sender,
+        request: HandOverAsk,
+    ) -> Result<(), StreamError> {
+        let entry = self.lookup(moves, &request);
         let now = moves.0.parts.clock.now();
-        let found = transfer::found(ask.id, entry.as_ref(), now);
+        let found = transfer::found(request.id, entry.as_ref(), now);
         match sender.try_send(message(What::Found(found))) {
             Ok(()) => Ok(()),
             // The receiver times out quickly and loads from the origin.
@@ -185,16 +200,16 @@ impl Source {
     }
 
     /// Looks up a key of a partition that is moving or has moved away.
-    fn kept(&self, moves: &Moves, ask: &HandOverAsk) -> Option<Entry> {
+    fn lookup(&self, moves: &Moves, request: &HandOverAsk) -> Option<Entry> {
         let parts = &moves.0.parts;
-        let group = GroupId(ask.group);
-        let hash = KeyHash::of(group, &ask.key);
+        let group = GroupId(request.group);
+        let hash = KeyHash::of(group, &request.key);
         let partition = hash.partition();
         if !self.0.partitions.contains(partition) {
             return None;
         }
-        let owned = match &*self.0.gone.lock() {
-            Some(gone) => *gone.0.get(&partition)?,
+        let owned = match &*self.0.moved.lock() {
+            Some(moved) => *moved.0.get(&partition)?,
             None => {
                 let view = parts.view.borrow();
                 let route = view.route_of(partition);
@@ -202,11 +217,11 @@ impl Source {
                     .then_some((route.tenure, route.inherits))?
             }
         };
-        let entry = parts.cache.peek(group, &ask.key, hash)?;
-        let generation = Generation(ask.generation);
-        let may_give = may_give(&entry, owned, generation, parts.clock.now());
+        let entry = parts.cache.peek(group, &request.key, hash)?;
+        let generation = Generation(request.generation);
+        let is_valid = may_give(&entry, owned, generation, parts.clock.now());
         let fits = transfer::weight(&Item::Entry(entry.clone(), Usage::default()))
             <= moves.settings().max_message;
-        (may_give && fits).then_some(entry)
+        (is_valid && fits).then_some(entry)
     }
 }

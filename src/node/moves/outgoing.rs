@@ -4,7 +4,8 @@
 //! therefore has three steps, and nothing is taken from the feed during the last two:
 //!
 //! 1. A new connection is opened while the old stream stays in use.
-//! 2. A barrier is sent on the old stream. Its acknowledgment proves that the receiver has applied everything before it.
+//! 2. A barrier is sent on the old stream. Its acknowledgment proves that the receiver has applied everything before
+//!    it.
 //! 3. A new stream begins, and continues the same feed with the same marks. Nothing is sent twice.
 //!
 //! Invalidations wait in the feed meanwhile, and are acknowledged only by the receiver, as always. Receivers need no
@@ -20,7 +21,8 @@ use tonic::Streaming;
 
 use super::Moves;
 use super::stream::{
-    BEGIN_PATIENCE, Sender, Sent, Undone, Why, begin, message, pass, send_batch, understood,
+    AckTimer, BEGIN_TIMEOUT, Sender, SentCounters, StreamError, begin, decode_reply, enqueue,
+    message, send_batch,
 };
 use crate::cache::{Feed, Item};
 use crate::ids::{Partition, Tenure};
@@ -57,14 +59,14 @@ pub(super) struct Outgoing {
     begin: HandOverBegin,
     sender: Sender,
     replies: Streaming<HandOverReply>,
-    undone: Undone,
+    ack_timer: AckTimer,
     /// The replication stamps that have been taken from the feed and sent.
     announced: CopyStamps,
     replacement: BoxFuture<'static, Replacement>,
 }
 
 impl Outgoing {
-    /// Connects and begins a stream with `first`, whose stream number is chosen here. Takes at most [`BEGIN_PATIENCE`].
+    /// Connects and begins a stream with `first`, whose stream number is chosen here. Takes at most [`BEGIN_TIMEOUT`].
     /// Cancel-safe.
     ///
     /// # Errors
@@ -74,13 +76,13 @@ impl Outgoing {
         target: &Target,
         feed: &Feed,
         first: HandOverBegin,
-    ) -> Result<Self, Why> {
+    ) -> Result<Self, StreamError> {
         let open = async {
-            let opened = renewal::open(target, BEGIN_PATIENCE).await;
+            let opened = renewal::open(target, BEGIN_TIMEOUT).await;
             let (connection, expiry) = opened.map_err(|why| format!("{target}: {why}"))?;
-            Ok::<_, Why>((begin(moves, connection, &first).await?, expiry))
+            Ok::<_, StreamError>((begin(moves, connection, &first).await?, expiry))
         };
-        let opened = timeout(BEGIN_PATIENCE, open).await;
+        let opened = timeout(BEGIN_TIMEOUT, open).await;
         let ((sender, replies), expiry) = opened.map_err(|_| no_response(target))??;
         Ok(Self {
             moves: moves.clone(),
@@ -89,7 +91,7 @@ impl Outgoing {
             begin: first,
             sender,
             replies,
-            undone: Undone::default(),
+            ack_timer: AckTimer::default(),
             announced: CopyStamps::new(),
             replacement: reconnect(target.clone(), Ok(expiry)),
         })
@@ -104,11 +106,11 @@ impl Outgoing {
     ///
     /// # Errors
     /// The stream has ended, or an invalidation was not acknowledged in time.
-    pub(super) async fn event(&mut self) -> Result<Event, Why> {
+    pub(super) async fn event(&mut self) -> Result<Event, StreamError> {
         tokio::select! {
             biased;
-            reply = self.replies.next() => Ok(Event::Reply(self.receive(understood(reply)?))),
-            () = self.undone.is_late() => Err(no_acknowledgment(&self.target)),
+            reply = self.replies.next() => Ok(Event::Reply(self.receive(decode_reply(reply)?))),
+            () = self.ack_timer.expired() => Err(no_acknowledgment(&self.target)),
             replacement = &mut self.replacement => {
                 self.replacement = Box::pin(std::future::pending());
                 Ok(Event::Expiring(replacement))
@@ -119,7 +121,7 @@ impl Outgoing {
     fn receive(&mut self, reply: Reply) -> Reply {
         if let Reply::Done(mark) = reply {
             self.feed.acknowledge(mark);
-            self.undone.done(mark);
+            self.ack_timer.done(mark);
         }
         reply
     }
@@ -128,11 +130,16 @@ impl Outgoing {
     ///
     /// # Errors
     /// The receiver has disconnected, or accepts no data.
-    pub(super) async fn send_batch(&mut self, has_walked: bool, sent: &Sent) -> Result<bool, Why> {
+    pub(super) async fn send_batch(
+        &mut self,
+        is_scan_done: bool,
+        sent: &SentCounters,
+    ) -> Result<bool, StreamError> {
         let (moves, feed, sender) = (&self.moves, &self.feed, &self.sender);
         let announced = &mut self.announced;
-        let (mark, is_last) = send_batch(moves, feed, sender, announced, has_walked, sent).await?;
-        self.undone.sent(mark);
+        let (mark, is_last) =
+            send_batch(moves, feed, sender, announced, is_scan_done, sent).await?;
+        self.ack_timer.sent(mark);
         Ok(is_last)
     }
 
@@ -145,11 +152,11 @@ impl Outgoing {
         &mut self,
         replacement: Replacement,
         current: &CopyStamps,
-    ) -> Result<(), Why> {
+    ) -> Result<(), StreamError> {
         let (connection, expiry) = *replacement;
         let drained = timeout(BARRIER_TIMEOUT, self.drain()).await;
         drained.map_err(|_| no_acknowledgment(&self.target))??;
-        let begun = timeout(BEGIN_PATIENCE, begin(&self.moves, connection, &self.begin)).await;
+        let begun = timeout(BEGIN_TIMEOUT, begin(&self.moves, connection, &self.begin)).await;
         match begun.map_err(|_| no_response(&self.target)).flatten() {
             Ok(stream) => (self.sender, self.replies) = stream,
             Err(why) => {
@@ -160,7 +167,7 @@ impl Outgoing {
         self.replacement = reconnect(self.target.clone(), Ok(expiry));
         for item in announcements(&self.announced, current) {
             let batch = transfer::batch(&[item], 0, false, self.moves.0.parts.clock.now());
-            pass(&self.sender, message(What::Batch(batch))).await?;
+            enqueue(&self.sender, message(What::Batch(batch))).await?;
         }
         tracing::debug!(peer = %self.target, "transfer stream replaced");
         Ok(())
@@ -170,26 +177,29 @@ impl Outgoing {
     ///
     /// Its requests for entries are ignored meanwhile: a response after the barrier could be overtaken by an
     /// invalidation on the new stream.
-    async fn drain(&mut self) -> Result<(), Why> {
+    async fn drain(&mut self) -> Result<(), StreamError> {
         let barrier = HandOverBatch {
             mark: BARRIER,
             ..HandOverBatch::default()
         };
-        pass(&self.sender, message(What::Batch(barrier))).await?;
+        enqueue(&self.sender, message(What::Batch(barrier))).await?;
         while !matches!(self.event().await?, Event::Reply(Reply::Done(BARRIER))) {}
         Ok(())
     }
 }
 
 /// Opens the next connection, once the previous one expires or after a pause if it failed. Retries until it is dropped.
-fn reconnect(target: Target, previous: Result<Expiry, Why>) -> BoxFuture<'static, Replacement> {
+fn reconnect(
+    target: Target,
+    previous: Result<Expiry, StreamError>,
+) -> BoxFuture<'static, Replacement> {
     Box::pin(async move {
         match previous {
             Ok(expiry) => expiry.due().await,
             Err(why) => renewal::back_off(&target, &why).await,
         }
         loop {
-            match renewal::open(&target, BEGIN_PATIENCE).await {
+            match renewal::open(&target, BEGIN_TIMEOUT).await {
                 Ok(opened) => return Box::new(opened),
                 Err(why) => renewal::back_off(&target, &why).await,
             }
@@ -213,11 +223,11 @@ fn announcements(announced: &CopyStamps, current: &CopyStamps) -> Vec<Item> {
     items.collect()
 }
 
-fn no_response(target: &Target) -> Why {
-    format!("{target} did not respond within {BEGIN_PATIENCE:?}")
+fn no_response(target: &Target) -> StreamError {
+    format!("{target} did not respond within {BEGIN_TIMEOUT:?}")
 }
 
-fn no_acknowledgment(target: &Target) -> Why {
+fn no_acknowledgment(target: &Target) -> StreamError {
     format!("timed out waiting for an acknowledgment from {target}")
 }
 

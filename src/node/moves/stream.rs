@@ -13,7 +13,7 @@ use tonic::Streaming;
 use super::Moves;
 use crate::cache::{Entry, Feed, Item, Retention, Role, Walk, Worth};
 use crate::net::Connection;
-use crate::node::maintenance::yielding::Lateness;
+use crate::node::maintenance::yielding::TimerDelay;
 use crate::ownership::streams::CopyStamps;
 use crate::rpc::proto::cache_client::CacheClient;
 use crate::rpc::proto::hand_over_message::What;
@@ -22,31 +22,31 @@ use crate::rpc::proto::{HandOverBegin, HandOverMessage, HandOverReply};
 use crate::rpc::transfer;
 
 /// How long connecting and the receiver's first reply may take together.
-pub(super) const BEGIN_PATIENCE: Duration = Duration::from_secs(1);
+pub(super) const BEGIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long the receiver may leave a delete or expiry unacknowledged.
-pub(super) const DONE_PATIENCE: Duration = Duration::from_secs(1);
+pub(super) const ACK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Maximum messages queued for a slow receiver.
-const UNSENT_MAX: usize = 4;
+const MAX_QUEUED_MESSAGES: usize = 4;
 
 /// Maximum message size, unless a single item is larger. It limits the memory buffered across all streams.
 const MESSAGE_BYTES: usize = 256 << 10;
 
 /// Maximum items per message.
-const ITEMS_MAX: usize = 256;
+const MAX_ITEMS: usize = 256;
 
 /// Burst allowance of the rate limit, as time at the configured rate.
 const BURST: Duration = Duration::from_millis(50);
 
 /// The reason why a stream ended.
-pub(super) type Why = String;
+pub(super) type StreamError = String;
 
 /// The channel for messages to the receiver.
 pub(super) type Sender = mpsc::Sender<HandOverMessage>;
 
 /// Counters of sent entries and bytes.
-pub(super) struct Sent {
+pub(super) struct SentCounters {
     pub(super) entries: Counter,
     pub(super) bytes: Counter,
 }
@@ -59,10 +59,10 @@ pub(super) async fn begin(
     moves: &Moves,
     connection: Connection,
     first: &HandOverBegin,
-) -> Result<(Sender, Streaming<HandOverReply>), Why> {
-    let (sender, messages) = mpsc::channel(UNSENT_MAX);
+) -> Result<(Sender, Streaming<HandOverReply>), StreamError> {
+    let (sender, messages) = mpsc::channel(MAX_QUEUED_MESSAGES);
     let first = message(What::Begin(HandOverBegin {
-        line: moves.next_line(),
+        line: moves.next_stream_number(),
         ..first.clone()
     }));
     sender.try_send(first).expect("the channel is new");
@@ -74,9 +74,9 @@ pub(super) async fn begin(
 }
 
 /// The content of a receiver's reply; an error if the stream has ended or the reply is unknown.
-pub(super) fn understood(
+pub(super) fn decode_reply(
     reply: Option<Result<HandOverReply, tonic::Status>>,
-) -> Result<Reply, Why> {
+) -> Result<Reply, StreamError> {
     match reply {
         Some(Ok(HandOverReply { what: Some(what) })) => Ok(what),
         Some(Ok(_)) => Err("unrecognized response from the receiving member".into()),
@@ -89,18 +89,18 @@ pub(super) fn understood(
 /// replication stamps in `announced`. Not cancel-safe: dequeued but unsent items are lost.
 ///
 /// # Errors
-/// The receiver has disconnected, or has accepted no message for [`DONE_PATIENCE`].
+/// The receiver has disconnected, or has accepted no message for [`ACK_TIMEOUT`].
 pub(super) async fn send_batch(
     moves: &Moves,
     feed: &Feed,
     sender: &Sender,
     announced: &mut CopyStamps,
-    has_walked: bool,
-    sent: &Sent,
-) -> Result<(u64, bool), Why> {
-    let taken = feed.take(ITEMS_MAX);
+    is_scan_done: bool,
+    sent: &SentCounters,
+) -> Result<(u64, bool), StreamError> {
+    let taken = feed.take(MAX_ITEMS);
     let now = moves.0.parts.clock.now();
-    let is_last = has_walked && taken.items.len() < ITEMS_MAX;
+    let is_last = is_scan_done && taken.items.len() < MAX_ITEMS;
     let max = moves.settings().max_message;
     let mut items = Vec::with_capacity(taken.items.len());
     let mut bytes = 0;
@@ -121,7 +121,7 @@ pub(super) async fn send_batch(
         if bytes > 0 && bytes + weight > MESSAGE_BYTES {
             // The mark goes with the last part.
             let part = transfer::batch(&items, 0, false, now);
-            pass(sender, message(What::Batch(part))).await?;
+            enqueue(sender, message(What::Batch(part))).await?;
             items.clear();
             bytes = 0;
         }
@@ -132,18 +132,18 @@ pub(super) async fn send_batch(
     sent.bytes.increment(entry_bytes as u64);
     let mut batch = transfer::batch(&items, taken.mark, is_last, now);
     batch.used = taken.used.iter().map(|hash| hash.0).collect();
-    pass(sender, message(What::Batch(batch))).await?;
+    enqueue(sender, message(What::Batch(batch))).await?;
     Ok((taken.mark, is_last))
 }
 
-/// Queues a message, within [`DONE_PATIENCE`].
-pub(super) async fn pass(sender: &Sender, message: HandOverMessage) -> Result<(), Why> {
-    let passed = timeout(DONE_PATIENCE, sender.send(message)).await;
-    match passed {
+/// Queues a message, within [`ACK_TIMEOUT`].
+pub(super) async fn enqueue(sender: &Sender, message: HandOverMessage) -> Result<(), StreamError> {
+    let result = timeout(ACK_TIMEOUT, sender.send(message)).await;
+    match result {
         Ok(Ok(())) => Ok(()),
         Ok(Err(_)) => Err("the receiving member disconnected".into()),
         Err(_) => Err(format!(
-            "the receiving member accepted no data for {DONE_PATIENCE:?}"
+            "the receiving member accepted no data for {ACK_TIMEOUT:?}"
         )),
     }
 }
@@ -153,53 +153,58 @@ pub(super) fn message(what: What) -> HandOverMessage {
 }
 
 /// Scans existing entries into a feed, subject to the rate limit and to CPU throttling.
-pub(super) struct Walker {
+pub(super) struct Scanner {
     pub(super) walk: Walk,
     rate: u64,
     /// `None` once the scan has finished.
-    lateness: Option<Arc<Lateness>>,
+    delay: Option<Arc<TimerDelay>>,
     /// Earliest time of the next step.
     pub(super) next: Instant,
 }
 
-impl Walker {
+impl Scanner {
     pub(super) fn new(moves: &Moves, walk: Walk) -> Self {
         let parts = &moves.0.parts;
         Self {
             walk,
             rate: parts.settings.max_rate,
-            lateness: Some(moves.0.yielding.watched(&parts.felt)),
+            delay: Some(moves.0.throttle.measure(&parts.runtimes)),
             next: Instant::now(),
         }
     }
 
-    /// If a step is due, queues the next batch of owned entries that match `is_meant`.
-    pub(super) fn go_on(&mut self, moves: &Moves, feed: &Feed, is_meant: impl Fn(&Entry) -> bool) {
+    /// If a step is due, queues the next batch of owned entries that match `is_selected`.
+    pub(super) fn advance(
+        &mut self,
+        moves: &Moves,
+        feed: &Feed,
+        is_selected: impl Fn(&Entry) -> bool,
+    ) {
         let now = Instant::now();
         if self.walk.is_over() || now < self.next {
             return;
         }
         let parts = &moves.0.parts;
-        let is_ours = moves.is_ours();
-        let is_meant = |entry: &Entry| is_meant(entry) && is_ours(entry);
+        let is_owned = moves.is_owned();
+        let is_selected = |entry: &Entry| is_selected(entry) && is_owned(entry);
         let bytes = parts
             .cache
-            .walk_batch(&mut self.walk, feed, parts.clock.now(), is_meant);
+            .walk_batch(&mut self.walk, feed, parts.clock.now(), is_selected);
         let cost = Duration::from_secs_f64(bytes as f64 / self.rate as f64);
         let is_stuck = !feed.has_room();
         // Retry shortly if the feed is full.
         let pause = if is_stuck { BURST / 10 } else { cost };
-        let rest = self.lateness.as_ref().map(|lateness| lateness.rest());
-        self.next = (self.next.max(now - BURST) + pause).max(now + rest.unwrap_or_default());
+        let backoff = self.delay.as_ref().map(|delay| delay.backoff());
+        self.next = (self.next.max(now - BURST) + pause).max(now + backoff.unwrap_or_default());
         if self.walk.is_over() {
-            self.lateness = None;
+            self.delay = None;
         }
     }
 }
 
 impl Moves {
     /// Tests whether an entry is valid or retained for its owner, by the view at the time of this call.
-    pub(super) fn is_ours(&self) -> impl Fn(&Entry) -> bool + use<> {
+    pub(super) fn is_owned(&self) -> impl Fn(&Entry) -> bool + use<> {
         let view = Arc::clone(&self.0.parts.view.borrow());
         let now = self.0.parts.clock.now();
         move |entry| {
@@ -214,9 +219,9 @@ impl Moves {
 
 /// The highest unacknowledged mark, and the start of the wait for an acknowledgment.
 #[derive(Default)]
-pub(super) struct Undone(Option<(u64, Instant)>);
+pub(super) struct AckTimer(Option<(u64, Instant)>);
 
-impl Undone {
+impl AckTimer {
     /// Records that everything up to `mark` was sent.
     pub(super) fn sent(&mut self, mark: u64) {
         if self.0.is_none_or(|(last, _)| last < mark) && mark > 0 {
@@ -227,14 +232,14 @@ impl Undone {
 
     /// Records that the receiver has applied everything up to `mark`.
     pub(super) fn done(&mut self, mark: u64) {
-        let rest = self.0.filter(|(last, _)| *last > mark);
-        self.0 = rest.map(|(last, _)| (last, Instant::now()));
+        let pending = self.0.filter(|(last, _)| *last > mark);
+        self.0 = pending.map(|(last, _)| (last, Instant::now()));
     }
 
     /// Resolves when an acknowledgment is overdue; never, if none is outstanding. Cancel-safe.
-    pub(super) async fn is_late(&self) {
+    pub(super) async fn expired(&self) {
         match self.0 {
-            Some((_, since)) => tokio::time::sleep_until(since + DONE_PATIENCE).await,
+            Some((_, since)) => tokio::time::sleep_until(since + ACK_TIMEOUT).await,
             None => std::future::pending().await,
         }
     }

@@ -15,9 +15,9 @@ use crate::clock::Clock;
 use crate::hash::KeyHash;
 use crate::ids::{Partition, Tenure};
 use crate::metrics::Registry;
-use crate::node::known::Known;
-use crate::node::lease::Held;
-use crate::node::me::Me;
+use crate::node::known::ControlState;
+use crate::node::lease::SharedLease;
+use crate::node::me::LocalId;
 use crate::origin::{Origin, Timelines};
 use crate::ownership::Duty;
 use crate::ownership::fences::{FENCED_KEYS_MAX, Fences, Loaded, Need};
@@ -25,29 +25,29 @@ use crate::shutdown::Shutdown;
 use crate::topology::view::{Route, View};
 
 /// Minimum interval between WAL position queries. One query resolves all earlier fences.
-const ASK_EVERY: Duration = Duration::from_millis(50);
+const QUERY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Maximum backoff after failed queries.
-const ASK_AGAIN_MAX: Duration = Duration::from_secs(5);
+const MAX_BACKOFF: Duration = Duration::from_secs(5);
 
 /// The longest wait for a position. The origin detects a silent primary sooner: only it can tell silence from waiting
 /// behind a slow load on a shared connection.
 const POSITION_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The state needed to determine this node's partitions.
-pub(in crate::node) struct Owned {
-    me: Me,
+pub(in crate::node) struct Ownership {
+    me: LocalId,
     view: watch::Receiver<Arc<View>>,
-    held: Held,
+    node_lease: SharedLease,
     clock: Clock,
 }
 
-impl Owned {
-    pub(in crate::node) fn of(known: &Known, clock: Clock) -> Self {
+impl Ownership {
+    pub(in crate::node) fn of(control_state: &ControlState, clock: Clock) -> Self {
         Self {
-            me: known.me.clone(),
-            view: known.view.clone(),
-            held: known.held.clone(),
+            me: control_state.me.clone(),
+            view: control_state.view.clone(),
+            node_lease: control_state.node_lease.clone(),
             clock,
         }
     }
@@ -55,7 +55,7 @@ impl Owned {
     /// The partitions for which this node is the acting owner, with their tenures.
     fn partitions(&self) -> Vec<(Partition, Tenure)> {
         let (me, view) = (self.me.get(), Arc::clone(&self.view.borrow()));
-        let (lease, now) = (self.held.state(), self.clock.now());
+        let (lease, now) = (self.node_lease.state(), self.clock.now());
         let acts = |route: &Route| {
             view.is_owner(me, route.partition) && lease.duty(Role::Owner, route, now) == Duty::Acts
         };
@@ -66,15 +66,15 @@ impl Owned {
 
 /// The fences of a node. Clones share them.
 #[derive(Clone, Default)]
-pub(in crate::node) struct Fencing(Option<Arc<Shared>>);
+pub(in crate::node) struct Fencing(Option<Arc<FencingState>>);
 
-struct Shared {
+struct FencingState {
     fences: Mutex<EpochFences>,
     timelines: Option<Timelines>,
     /// Notified when a fence needs a WAL position.
-    waits: Notify,
+    position_needed: Notify,
     /// Start of the current wait for a WAL position.
-    unanswered: Mutex<Option<Instant>>,
+    pending_since: Mutex<Option<Instant>>,
 }
 
 /// Fences, with the WAL epoch of their positions.
@@ -83,7 +83,7 @@ struct EpochFences {
     fences: Fences,
 }
 
-impl Shared {
+impl FencingState {
     /// Locks the fences. After a promotion, a restore or a change of database they start empty, which fences every key.
     fn lock(&self) -> MutexGuard<'_, EpochFences> {
         let mut current = self.fences.lock();
@@ -103,37 +103,37 @@ impl Fencing {
     /// Starts the fencing tasks if `origin` has replicas.
     pub(in crate::node) fn start(
         origin: &Arc<dyn Origin>,
-        owned: Owned,
+        owned: Ownership,
         registry: &Registry,
         shutdown: &Shutdown,
     ) -> Self {
         if !origin.has_replicas() {
             return Self::default();
         }
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(FencingState {
             fences: Mutex::new(EpochFences {
                 wal_epoch: 0,
                 fences: Fences::new(FENCED_KEYS_MAX),
             }),
             timelines: origin.timelines(),
-            waits: Notify::new(),
-            unanswered: Mutex::default(),
+            position_needed: Notify::new(),
+            pending_since: Mutex::default(),
         });
         let fenced = registry.gauge("gcache_origin_fenced_keys", &[]);
         let waited = registry.gauge("gcache_origin_fence_wait_seconds", &[]);
-        let shown = Arc::downgrade(&shared);
+        let weak = Arc::downgrade(&shared);
         registry.on_scrape(move || {
-            let Some(shared) = shown.upgrade() else {
+            let Some(shared) = weak.upgrade() else {
                 return false;
             };
             fenced.set(shared.fences().keys() as f64);
-            let since = *shared.unanswered.lock();
+            let since = *shared.pending_since.lock();
             waited.set(since.map_or(0.0, |since| since.elapsed().as_secs_f64()));
             true
         });
-        let asked = (Arc::clone(&shared), owned);
-        let asking = ask(asked, Arc::clone(origin), shutdown.clone());
-        shutdown.spawn_critical("primary WAL position poller", asking);
+        let context = (Arc::clone(&shared), owned);
+        let polling = poll_position(context, Arc::clone(origin), shutdown.clone());
+        shutdown.spawn_critical("primary WAL position poller", polling);
         let watching = watch(Arc::clone(origin), shutdown.clone());
         shutdown.spawn_critical("read replica monitor", watching);
         Self(Some(shared))
@@ -143,7 +143,7 @@ impl Fencing {
     pub(in crate::node) fn key(&self, hash: KeyHash) {
         if let Some(shared) = &self.0 {
             shared.fences().key(hash);
-            shared.waits.notify_one();
+            shared.position_needed.notify_one();
         }
     }
 
@@ -168,26 +168,30 @@ impl Fencing {
             })
         };
         let needs = leads.map(need).collect();
-        let is_asked = fences.has_question();
+        let needs_position = fences.has_question();
         drop(fences);
-        if is_asked {
-            shared.waits.notify_one();
+        if needs_position {
+            shared.position_needed.notify_one();
         }
         Some(needs)
     }
 }
 
 /// Queries the primary's WAL position whenever a fence needs one.
-async fn ask((shared, owned): (Arc<Shared>, Owned), origin: Arc<dyn Origin>, shutdown: Shutdown) {
-    let asking = async {
-        let mut pause = ASK_EVERY;
+async fn poll_position(
+    (shared, owned): (Arc<FencingState>, Ownership),
+    origin: Arc<dyn Origin>,
+    shutdown: Shutdown,
+) {
+    let polling = async {
+        let mut pause = QUERY_INTERVAL;
         loop {
             if !shared.fences().has_question() {
-                shared.waits.notified().await;
+                shared.position_needed.notified().await;
                 continue;
             }
             let began = Instant::now();
-            shared.unanswered.lock().get_or_insert(began);
+            shared.pending_since.lock().get_or_insert(began);
             let partitions = owned.partitions();
             let (number, wal_epoch) = {
                 let mut current = shared.lock();
@@ -196,29 +200,29 @@ async fn ask((shared, owned): (Arc<Shared>, Owned), origin: Arc<dyn Origin>, shu
                 }
                 (current.fences.ask(), current.wal_epoch)
             };
-            let answer = timeout(POSITION_TIMEOUT, origin.position()).await;
+            let response = timeout(POSITION_TIMEOUT, origin.position()).await;
             {
                 let mut current = shared.lock();
-                if let Ok(Ok((_, position))) = answer {
+                if let Ok(Ok((_, position))) = response {
                     if current.wal_epoch == wal_epoch {
                         current.fences.answered(number, position);
                     } else {
                         // The number belongs to fences that were discarded.
                         current.fences.unanswered();
                     }
-                    *shared.unanswered.lock() = None;
-                    pause = ASK_EVERY;
+                    *shared.pending_since.lock() = None;
+                    pause = QUERY_INTERVAL;
                 } else {
                     // Until a query succeeds, fenced keys are loaded only from the primary.
                     current.fences.unanswered();
-                    pause = (pause * 2).min(ASK_AGAIN_MAX);
+                    pause = (pause * 2).min(MAX_BACKOFF);
                 }
             }
             sleep_until(began + pause).await;
         }
     };
     tokio::select! {
-        () = asking => {}
+        () = polling => {}
         () = shutdown.begun() => {}
     }
 }

@@ -24,9 +24,9 @@ use crate::rpc::proto::PipelineReply;
 
 /// This node's near-cache leases and per-key loans. Clones share them.
 #[derive(Clone)]
-pub(in crate::node) struct Lending(Arc<Shared>);
+pub(in crate::node) struct NearCacheState(Arc<Holders>);
 
-struct Shared {
+struct Holders {
     /// Maximum loan duration; 0 disables loans.
     max_ms: u64,
     clock: Clock,
@@ -58,18 +58,18 @@ impl Borrower {
     }
 
     /// Records the frontend's confirmation of all recalls up to `number`.
-    pub(in crate::node) fn has_returned(&self, number: u64) {
+    pub(in crate::node) fn confirm_recalls(&self, number: u64) {
         self.0.returned.send_replace(number);
     }
 
     /// Waits, without a timeout, for the confirmation of recall `number`. Cancel-safe.
-    async fn returns(&self, number: u64) {
+    async fn wait_confirmed(&self, number: u64) {
         let mut returned = self.0.returned.subscribe();
-        let _there = returned.wait_for(|returned| *returned >= number).await;
+        let _closed = returned.wait_for(|returned| *returned >= number).await;
     }
 }
 
-impl Lending {
+impl NearCacheState {
     /// Creates the empty state for a view with `epoch`. Per-key loans require a nonzero `settings.max_age`.
     pub(in crate::node) fn new(
         settings: Settings,
@@ -77,7 +77,7 @@ impl Lending {
         clock: Clock,
         registry: &Registry,
     ) -> Self {
-        Self(Arc::new(Shared {
+        Self(Arc::new(Holders {
             max_ms: as_millis(settings.max_age),
             clock,
             trackers: Trackers::new(settings, epoch, clock, registry),
@@ -95,7 +95,7 @@ impl Lending {
     }
 
     /// Records a loan of `term_ms` starting at `now`. Must be called before the lookup. Returns false if it is denied.
-    pub(in crate::node) fn note(
+    pub(in crate::node) fn record_loan(
         &self,
         hash: KeyHash,
         to: &Borrower,
@@ -137,12 +137,12 @@ impl Lending {
 
 /// Loans that are recalled, each with the number of its recall.
 pub(in crate::node) struct Recalled<'a> {
-    lending: &'a Lending,
+    lending: &'a NearCacheState,
     loans: Vec<(Loan<Borrower>, u64)>,
 }
 
 impl<'a> Recalled<'a> {
-    fn new(lending: &'a Lending, loans: Vec<Loan<Borrower>>) -> Self {
+    fn new(lending: &'a NearCacheState, loans: Vec<Loan<Borrower>>) -> Self {
         // Send all recalls before waiting, so that frontends process them concurrently.
         let loans = loans.into_iter().map(|loan| {
             let number = loan.to.0.outbox.recall(loan.hash);
@@ -161,12 +161,12 @@ impl<'a> Recalled<'a> {
 
     /// Waits until each recall is confirmed or its loan has expired.
     pub(in crate::node) async fn returned(self) {
-        let Shared {
+        let Holders {
             clock, trackers, ..
         } = &*self.lending.0;
         for (loan, number) in self.loans {
             let left = Duration::from_millis(loan.over_at.since(clock.now()));
-            let is_confirmed = timeout(left, loan.to.returns(number)).await.is_ok();
+            let is_confirmed = timeout(left, loan.to.wait_confirmed(number)).await.is_ok();
             trackers.count_recalled(1, is_confirmed);
         }
     }

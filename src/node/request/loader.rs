@@ -72,7 +72,7 @@ impl Settings {
 }
 
 /// A submitted load.
-struct Waiting {
+struct PendingLoad {
     lead: Lead,
     /// When it was submitted.
     began: Instant,
@@ -82,10 +82,10 @@ struct Waiting {
     span: Span,
 }
 
-impl Waiting {
+impl PendingLoad {
     /// Records the load's result in its span, and logs a failure.
     #[cold]
-    fn tell(&mut self, group: &Group, row: &Row) {
+    fn record_in_span(&mut self, group: &Group, row: &Row) {
         let waiters = i64::try_from(self.lead.awaited()).unwrap_or(i64::MAX);
         self.span.set("gcache.group", group.name.to_string());
         self.span.set("gcache.waiters", waiters);
@@ -99,13 +99,13 @@ impl Waiting {
 
 /// The limit that rejected a load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Bound {
+enum Limit {
     Queue,
     Timeout,
     Deadline,
 }
 
-impl Bound {
+impl Limit {
     /// Values of the `limit` metric label.
     const LIMITS: [&str; 4] = [
         "miss_queue",
@@ -137,16 +137,16 @@ impl Bound {
 /// Runs the loads of one node. Cheap to clone.
 #[derive(Clone)]
 pub(in crate::node) struct Loader {
-    shared: Arc<Shared>,
+    shared: Arc<LoaderState>,
 }
 
-struct Shared {
+struct LoaderState {
     origin: Arc<dyn Origin>,
     fencing: Fencing,
     view: watch::Receiver<Arc<View>>,
     clock: Clock,
     settings: Settings,
-    queues: Mutex<Queues<Waiting>>,
+    queues: Mutex<Queues<PendingLoad>>,
     metrics: Metrics,
     /// Pauses loads while too many loaded values are waiting to be sent to frontends.
     unsent: Unsent,
@@ -167,7 +167,7 @@ impl Loader {
         shutdown: Shutdown,
         moves: Option<Moves>,
     ) -> Self {
-        let shared = Shared {
+        let shared = LoaderState {
             origin,
             fencing,
             view,
@@ -222,7 +222,7 @@ impl Loader {
         let span = parent.part("load", SpanKind::Internal);
         lead.traced_as(span.context());
         let allowed = Duration::from_millis(until.since(self.shared.clock.now()));
-        let mut waiting = Waiting {
+        let mut waiting = PendingLoad {
             lead,
             began,
             allowed,
@@ -236,7 +236,7 @@ impl Loader {
             let lead = &waiting.lead;
             let key = Bytes::copy_from_slice(lead.key());
             let generation = lead.token().generation;
-            match peek.ask(lead.group(), generation, key).await {
+            match peek.fetch(lead.group(), generation, key).await {
                 Some(entry) => {
                     waiting.span.set("gcache.from", "the owner before");
                     shared.finish_peeked(waiting.lead, &entry);
@@ -248,7 +248,7 @@ impl Loader {
 }
 
 /// Runs batches until the queue is empty.
-async fn work(shared: Arc<Shared>, queue: QueueId) {
+async fn work(shared: Arc<LoaderState>, queue: QueueId) {
     // On shutdown, dropped leads wake their waiters with an error.
     while let Some(batch) = shared.take(queue) {
         // A task of its own, so that a panicking origin fails this batch and not the queue.
@@ -269,7 +269,7 @@ async fn work(shared: Arc<Shared>, queue: QueueId) {
 }
 
 /// Enforces the queue timeout until the queue is empty.
-async fn watch(shared: Arc<Shared>, queue: QueueId) {
+async fn watch(shared: Arc<LoaderState>, queue: QueueId) {
     while let Some(next) = shared.fail_overdue(queue) {
         let wait = next.since(shared.clock.now());
         tokio::select! {
@@ -279,22 +279,22 @@ async fn watch(shared: Arc<Shared>, queue: QueueId) {
     }
 }
 
-impl Shared {
-    fn submit(self: &Arc<Self>, waiting: Waiting, class: Class, until: Millis) {
+impl LoaderState {
+    fn submit(self: &Arc<Self>, waiting: PendingLoad, class: Class, until: Millis) {
         if class == Class::Refresh && self.origin.is_scarce() {
             // There is a stale value. The next reader begins another refresh.
-            return self.refuse(waiting, class, Bound::Queue);
+            return self.refuse(waiting, class, Limit::Queue);
         }
         let queue = (waiting.lead.group(), class);
         if self.must_shed(queue.0) {
-            return self.refuse(waiting, class, Bound::Queue);
+            return self.refuse(waiting, class, Limit::Queue);
         }
         let now = self.clock.now();
         match self.queues(|queues| queues.enter(queue, waiting, until, now)) {
             Entered::Work => drop(self.shutdown.spawn(work(Arc::clone(self), queue))),
             Entered::Watch => drop(self.shutdown.spawn(watch(Arc::clone(self), queue))),
             Entered::Wait => {}
-            Entered::Full(waiting) => self.refuse(waiting, class, Bound::Queue),
+            Entered::Full(waiting) => self.refuse(waiting, class, Limit::Queue),
         }
     }
 
@@ -318,16 +318,16 @@ impl Shared {
     }
 
     /// Dequeues the next batch. If the queue is empty, releases one concurrency slot and returns `None`.
-    fn take(&self, queue: QueueId) -> Option<Vec<Waiting>> {
+    fn take(&self, queue: QueueId) -> Option<Vec<PendingLoad>> {
         loop {
             let now = self.clock.now();
             let max = self.settings.max_batch;
-            let awaited = |waiting: &Waiting| waiting.lead.awaited();
-            let worth: Option<&dyn Fn(&Waiting) -> usize> = match self.origin.is_scarce() {
+            let awaited = |waiting: &PendingLoad| waiting.lead.awaited();
+            let priority: Option<&dyn Fn(&PendingLoad) -> usize> = match self.origin.is_scarce() {
                 true => Some(&awaited),
                 false => None,
             };
-            let taken = self.queues(|queues| queues.take(queue, max, now, worth))?;
+            let taken = self.queues(|queues| queues.take(queue, max, now, priority))?;
             let mut batch = Vec::with_capacity(taken.len());
             for Queued { item, until, .. } in taken {
                 if now < until || item.lead.is_awaited() {
@@ -335,7 +335,7 @@ impl Shared {
                     item.lead.dispatch(now);
                     batch.push(item);
                 } else {
-                    self.refuse(item, queue.1, Bound::Deadline);
+                    self.refuse(item, queue.1, Limit::Deadline);
                 }
             }
             if !batch.is_empty() {
@@ -351,10 +351,10 @@ impl Shared {
         for waiting in overdue {
             if queue.1 == Class::Refresh && waiting.lead.is_awaited() {
                 // The stale entry is gone, so callers that came since wait for this load as for a miss.
-                let patience = as_millis(self.settings.miss_queue_timeout);
-                self.submit(waiting, Class::Miss, now.plus(patience));
+                let timeout_ms = as_millis(self.settings.miss_queue_timeout);
+                self.submit(waiting, Class::Miss, now.plus(timeout_ms));
             } else {
-                self.refuse(waiting, queue.1, Bound::Timeout);
+                self.refuse(waiting, queue.1, Limit::Timeout);
             }
         }
         next
@@ -367,38 +367,38 @@ impl Shared {
     }
 
     /// Works on the queues, and then updates the gauge of queued misses.
-    fn queues<T>(&self, work: impl FnOnce(&mut Queues<Waiting>) -> T) -> T {
+    fn queues<T>(&self, work: impl FnOnce(&mut Queues<PendingLoad>) -> T) -> T {
         let mut queues = self.queues.lock();
         let done = work(&mut queues);
         self.metrics.queued.set(queues.misses() as f64);
         done
     }
 
-    /// Fails a lead because of `bound`, and counts it.
-    fn refuse(&self, mut waiting: Waiting, class: Class, bound: Bound) {
-        let mut refused = Err(bound.error());
+    /// Fails a lead because of `limit`, and counts it.
+    fn refuse(&self, mut waiting: PendingLoad, class: Class, limit: Limit) {
+        let mut refused = Err(limit.error());
         if let Some(group) = self.view.borrow().group(waiting.lead.group()) {
             refused = refused.map_err(|error| self.explain(group, error));
-            self.metrics.refused(group, bound.label(class));
+            self.metrics.refused(group, limit.label(class));
             if waiting.span.is_traced() {
-                waiting.tell(group, &refused);
+                waiting.record_in_span(group, &refused);
             }
         }
         self.finish(waiting.lead, &refused, self.clock.now());
     }
 
     /// Completes a load with its row or error.
-    fn land(
+    fn complete(
         &self,
         (group, class): (&Group, Class),
-        mut waiting: Waiting,
+        mut waiting: PendingLoad,
         row: &Row,
         started: Millis,
         fallback: Fallback,
     ) {
-        self.metrics.lands((group, class), &waiting, row);
+        self.metrics.record_flight((group, class), &waiting, row);
         if waiting.span.is_traced() {
-            waiting.tell(group, row);
+            waiting.record_in_span(group, row);
         }
         if fallback == Fallback::None {
             self.finish(waiting.lead, row, started);
@@ -433,7 +433,7 @@ impl Shared {
                 let stamps = view.stamps(lead.hash().partition(), group);
                 (stamps, Freshness::of(&group.spec))
             }
-            None => (Stamps::NOTHING, FOR_NO_ONE),
+            None => (Stamps::NOTHING, UNCACHED),
         };
         Fill {
             stamps,
@@ -454,7 +454,7 @@ fn loaded(row: &Row) -> Loaded<'_> {
 }
 
 /// Freshness for a group that was removed during a load: the result goes to the waiters and is not cached.
-const FOR_NO_ONE: Freshness = Freshness {
+const UNCACHED: Freshness = Freshness {
     ttl_ms: 0,
     jitter: 0,
     stale_ms: 0,

@@ -10,9 +10,9 @@ use crate::topology::view::View;
 
 /// The cluster ID that a pipeline expects. Older frontends send none, so their pipelines bind to the node's first
 /// cluster.
-pub(super) struct Meant(OnceLock<String>);
+pub(super) struct ExpectedCluster(OnceLock<String>);
 
-impl Meant {
+impl ExpectedCluster {
     pub(super) fn new(cluster: Option<&str>) -> Self {
         Self(cluster.map_or_else(OnceLock::new, |cluster| cluster.to_owned().into()))
     }
@@ -24,10 +24,10 @@ impl Meant {
             return Ok(());
         }
         let own = view.cluster();
-        let meant = self.0.get_or_init(|| own.to_owned());
-        match meant == own {
+        let expected_cluster = self.0.get_or_init(|| own.to_owned());
+        match expected_cluster == own {
             true => Ok(()),
-            false => Err(other(own, meant)),
+            false => Err(other(own, expected_cluster)),
         }
     }
 }

@@ -26,10 +26,10 @@ pub(in crate::node) use self::batch::Invalidator;
 use self::followed::{BarrierWait, Requirement};
 pub(in crate::node) use self::lend::lent;
 use self::lookup::{Lookup, Policy};
-use self::parts::Parts;
-use self::told::tell;
+use self::parts::ReadContext;
+use self::told::record_response;
 use super::answers::{self, Provenance, refusal};
-use super::lending::Lending;
+use super::lending::NearCacheState;
 use super::loader::Loader;
 use super::trackers::Trackers;
 use crate::cache::{Cache, Entry, Lead, Request, Wait};
@@ -37,8 +37,8 @@ use crate::clock::Clock;
 use crate::ids::{Epoch, GroupId, Millis, as_millis};
 use crate::node::changes::ChangeTracker;
 use crate::node::diagnostics::metrics::ReadMetrics;
-use crate::node::lease::Held;
-use crate::node::me::Me;
+use crate::node::lease::SharedLease;
+use crate::node::me::LocalId;
 use crate::overload::queues::Class;
 use crate::ownership::answer;
 use crate::rpc::after;
@@ -62,38 +62,38 @@ pub(in crate::node) struct Settings {
 
 /// The state that decides whether this node may serve a read, and whether its value is current.
 pub(in crate::node) struct NodeState {
-    pub(in crate::node) me: Me,
-    pub(in crate::node) held: Held,
-    pub(in crate::node) lending: Lending,
+    pub(in crate::node) me: LocalId,
+    pub(in crate::node) node_lease: SharedLease,
+    pub(in crate::node) lending: NearCacheState,
     pub(in crate::node) changes: ChangeTracker,
 }
 
 /// Serves reads and invalidations. Cheap to clone.
 #[derive(Clone)]
 pub(in crate::node) struct ReadPath {
-    shared: Arc<Shared>,
+    shared: Arc<ReadPathState>,
 }
 
-struct Shared {
-    parts: Parts,
+struct ReadPathState {
+    parts: ReadContext,
     loader: Loader,
     settings: Settings,
 }
 
 /// An immediate or deferred response.
-pub(in crate::node) enum Begun {
+pub(in crate::node) enum Dispatch {
     /// The call completed without waiting.
     Now(AnswerItem),
     /// The call must wait, in a separate task.
-    Later(Later),
+    Deferred(Deferred),
 }
 
-/// A call that waits for one of [`WaitsFor`].
-pub(in crate::node) struct Later {
+/// A call that waits for one of [`WaitReason`].
+pub(in crate::node) struct Deferred {
     path: ReadPath,
     call: Call,
     until: Instant,
-    waits_for: WaitsFor,
+    waits_for: WaitReason,
     span: Span,
 }
 
@@ -109,7 +109,7 @@ pub(in crate::node) enum Caller {
 }
 
 /// The event that a deferred call waits for.
-enum WaitsFor {
+enum WaitReason {
     /// A view with at least the call's epoch. Holds the key.
     Epoch(Bytes),
     /// The completion of a delete.
@@ -141,9 +141,9 @@ impl ReadPath {
         settings: Settings,
         metrics: ReadMetrics,
     ) -> Self {
-        let parts = Parts {
+        let parts = ReadContext {
             me: state.me,
-            held: state.held,
+            node_lease: state.node_lease,
             lending: state.lending,
             changes: state.changes,
             cache,
@@ -153,7 +153,7 @@ impl ReadPath {
             max_deadline: settings.max_deadline,
             fencing: loader.fencing().clone(),
         };
-        let shared = Shared {
+        let shared = ReadPathState {
             parts,
             loader,
             settings,
@@ -163,7 +163,7 @@ impl ReadPath {
         }
     }
 
-    fn parts(&self) -> &Parts {
+    fn parts(&self) -> &ReadContext {
         &self.shared.parts
     }
 
@@ -200,12 +200,18 @@ impl ReadPath {
     /// Starts a call, whose `span` ends with the response. Never blocks: hits, rejections and deletes that need no wait
     /// complete immediately.
     #[must_use]
-    pub(in crate::node) fn begin(&self, call: Call, key: Bytes, view: &View, span: Span) -> Begun {
+    pub(in crate::node) fn begin(
+        &self,
+        call: Call,
+        key: Bytes,
+        view: &View,
+        span: Span,
+    ) -> Dispatch {
         let mut begun = if call.epoch > view.epoch().0 {
             let until = self.parts().until(&call);
-            Begun::Later(self.later(call, until, WaitsFor::Epoch(key)))
+            Dispatch::Deferred(self.later(call, until, WaitReason::Epoch(key)))
         } else {
-            self.judge(call, key, view, &span)
+            self.validate(call, key, view, &span)
         };
         if span.is_traced() {
             begun.trace(span);
@@ -214,9 +220,9 @@ impl ReadPath {
     }
 
     #[inline(always)]
-    fn judge(&self, call: Call, key: Bytes, view: &View, span: &Span) -> Begun {
+    fn validate(&self, call: Call, key: Bytes, view: &View, span: &Span) -> Dispatch {
         if matches!(call.op(), Op::Delete | Op::Expire) {
-            return self.take_back(call, key);
+            return self.invalidate(call, key);
         }
         if after::is_attached(&call) {
             return self.read_after(call, key, view, span);
@@ -225,18 +231,18 @@ impl ReadPath {
     }
 
     /// Starts a delete or expiry, which validates the call itself.
-    fn take_back(&self, call: Call, key: Bytes) -> Begun {
+    fn invalidate(&self, call: Call, key: Bytes) -> Dispatch {
         let path = self.clone();
-        let taking = async move {
+        let invalidation = async move {
             let loader = &path.shared.loader;
-            path.parts().take_back(&call, &key, loader).await
+            path.parts().invalidate(&call, &key, loader).await
         };
-        let mut taking = taking.boxed();
-        match (&mut taking).now_or_never() {
-            Some(answer) => Begun::Now(answer),
+        let mut invalidation = invalidation.boxed();
+        match (&mut invalidation).now_or_never() {
+            Some(answer) => Dispatch::Now(answer),
             None => {
                 let until = self.parts().until(&call);
-                Begun::Later(self.later(call, until, WaitsFor::Delete(taking)))
+                Dispatch::Deferred(self.later(call, until, WaitReason::Delete(invalidation)))
             }
         }
     }
@@ -249,14 +255,17 @@ impl ReadPath {
         requirement: Requirement,
         view: &View,
         span: &Span,
-    ) -> Begun {
+    ) -> Dispatch {
         let parts = self.parts();
-        let judged = match parts.judge(call, key, view) {
-            Ok(judged) => judged,
-            Err(refusal) => return Begun::Now(refusal),
+        let validated = match parts.validate(call, key, view) {
+            Ok(validated) => validated,
+            Err(refusal) => return Dispatch::Now(refusal),
         };
-        let (group, role, now) = (judged.group, judged.role, parts.clock.now());
-        let duty = parts.held.state().duty(role, &judged.standing.route, now);
+        let (group, role, now) = (validated.group, validated.role, parts.clock.now());
+        let duty = parts
+            .node_lease
+            .state()
+            .duty(role, &validated.standing.route, now);
         let answer = answer::answer(duty, role, group.spec.on_isolated);
         let mut lookup = Lookup {
             call,
@@ -266,9 +275,9 @@ impl ReadPath {
             request: Request {
                 group: group.id,
                 key,
-                hash: judged.hash,
+                hash: validated.hash,
                 role,
-                stamps: judged.standing.stamps(group),
+                stamps: validated.standing.stamps(group),
                 now,
             },
             policy: Policy::UNFOLLOWED,
@@ -292,8 +301,8 @@ impl ReadPath {
         self.shared.loader.submit(lead, class, until, span);
     }
 
-    fn later(&self, call: Call, until: Instant, waits_for: WaitsFor) -> Later {
-        Later {
+    fn later(&self, call: Call, until: Instant, waits_for: WaitReason) -> Deferred {
+        Deferred {
             path: self.clone(),
             call,
             until,
@@ -317,9 +326,9 @@ impl ReadPath {
     }
 }
 
-impl Later {
+impl Deferred {
     /// Waits for the response until the call's deadline. Cancel-safe.
-    pub(in crate::node) async fn answer(self, caller: Caller) -> AnswerItem {
+    pub(in crate::node) async fn response(self, caller: Caller) -> AnswerItem {
         let Self {
             path,
             call,
@@ -328,48 +337,48 @@ impl Later {
             mut span,
         } = self;
         let begun = match waits_for {
-            WaitsFor::Load(load) => {
-                Begun::Now(path.loaded(&call, caller, load, until, &mut span).await)
+            WaitReason::Load(load) => {
+                Dispatch::Now(path.loaded(&call, caller, load, until, &mut span).await)
             }
-            WaitsFor::Delete(taking) => Begun::Now(taking.await),
-            WaitsFor::Barrier(wait) => path.after_barrier(call, wait, until, &span).await,
-            WaitsFor::Epoch(key) => {
-                let patience = Instant::now() + path.shared.settings.epoch_wait;
+            WaitReason::Delete(invalidation) => Dispatch::Now(invalidation.await),
+            WaitReason::Barrier(wait) => path.after_barrier(call, wait, until, &span).await,
+            WaitReason::Epoch(key) => {
+                let epoch_deadline = Instant::now() + path.shared.settings.epoch_wait;
                 let mut views = path.parts().view.clone();
                 let newer = views.wait_for(|view| view.epoch() >= Epoch(call.epoch));
-                let newer = timeout_at(until.min(patience), newer).await;
+                let newer = timeout_at(until.min(epoch_deadline), newer).await;
                 let view = newer
                     .ok()
                     .and_then(Result::ok)
                     .map(|view| Arc::clone(&view));
                 match view {
-                    Some(view) => path.judge(call, key, &view, &span),
-                    None => Begun::Now(answers::not_owner(call.id, path.view().epoch())),
+                    Some(view) => path.validate(call, key, &view, &span),
+                    None => Dispatch::Now(answers::not_owner(call.id, path.view().epoch())),
                 }
             }
         };
         let answer = match begun {
-            Begun::Now(answer) => answer,
+            Dispatch::Now(answer) => answer,
             // A call waits at most once for each: an epoch, a barrier and a load.
-            Begun::Later(mut later) => {
+            Dispatch::Deferred(mut later) => {
                 later.span = std::mem::take(&mut span);
-                Box::pin(later.answer(caller)).await
+                Box::pin(later.response(caller)).await
             }
         };
         if span.is_traced() {
-            tell(&mut span, &answer);
+            record_response(&mut span, &answer);
         }
         answer
     }
 }
 
-impl Begun {
+impl Dispatch {
     /// Makes a call part of a trace.
     #[cold]
     fn trace(&mut self, mut span: Span) {
         match self {
-            Self::Now(answer) => tell(&mut span, answer),
-            Self::Later(later) => later.span = span,
+            Self::Now(answer) => record_response(&mut span, answer),
+            Self::Deferred(later) => later.span = span,
         }
     }
 }

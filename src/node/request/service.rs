@@ -11,17 +11,17 @@ use tokio_util::task::TaskTracker;
 use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
 use tonic::{Code, Request, Response, Status, Streaming};
 
-use self::conversation::Conversation;
+use self::conversation::PipelineSession;
 use super::lending::Borrower;
-use super::meant::Meant;
-use super::read::{Begun, Caller, ReadPath};
+use super::meant::ExpectedCluster;
+use super::read::{Caller, Dispatch, ReadPath};
 use super::startup::StartupGate;
 use super::trackers::PipelineLease;
 use crate::hash::KeyHash;
 use crate::ids::Epoch;
 use crate::net::{Affinity, Core, Gate as ClusterGate, Whom};
 use crate::node::diagnostics::explain::Explainer;
-use crate::node::diagnostics::metrics::Batches;
+use crate::node::diagnostics::metrics::BatchMetrics;
 use crate::node::moves::Moves;
 use crate::overload::shares::{Bounds, Gate};
 use crate::rpc::admission::{Purpose, Ticket};
@@ -60,14 +60,14 @@ pub(in crate::node) struct Service {
     path: ReadPath,
     settings: Settings,
     unsent: Unsent,
-    batches: Batches,
+    batches: BatchMetrics,
     tracer: Tracer,
     shutdown: Shutdown,
     explainer: Explainer,
     moves: Option<Moves>,
     /// The runtime for waiting calls, on which loads complete too. Waking each call on its own core would cost a system
     /// call.
-    waits_on: Handle,
+    wait_runtime: Handle,
     core: Core,
     startup: StartupGate,
 }
@@ -79,7 +79,7 @@ impl Service {
         gate: ClusterGate,
         path: ReadPath,
         (settings, unsent): (Settings, Unsent),
-        (batches, tracer): (Batches, Tracer),
+        (batches, tracer): (BatchMetrics, Tracer),
         shutdown: Shutdown,
         explainer: Explainer,
         moves: Option<Moves>,
@@ -94,7 +94,7 @@ impl Service {
             shutdown,
             explainer,
             moves,
-            waits_on: Handle::current(),
+            wait_runtime: Handle::current(),
             core: Core::default(),
             startup: StartupGate::default(),
         }
@@ -119,17 +119,17 @@ impl Service {
 type Replies = Pin<Box<dyn Stream<Item = Result<PipelineReply, Status>> + Send>>;
 
 /// The replies to one transfer.
-type Done = Pin<Box<dyn Stream<Item = Result<HandOverReply, Status>> + Send>>;
+type TransferReplies = Pin<Box<dyn Stream<Item = Result<HandOverReply, Status>> + Send>>;
 
 #[tonic::async_trait]
 impl Cache for Service {
     type PipelineStream = Replies;
-    type HandOverStream = Done;
+    type HandOverStream = TransferReplies;
 
     async fn hand_over(
         &self,
         request: Request<Streaming<HandOverMessage>>,
-    ) -> Result<Response<Done>, Status> {
+    ) -> Result<Response<TransferReplies>, Status> {
         self.gate.admit(&request, Whom::Nodes)?;
         let Some(moves) = &self.moves else {
             return Err(Status::unimplemented(
@@ -145,8 +145,8 @@ impl Cache for Service {
         request: Request<Streaming<PipelineRequest>>,
     ) -> Result<Response<Replies>, Status> {
         self.gate.admit(&request, Whom::Servers)?;
-        let meant = Meant::new(meant(request.metadata()));
-        meant.check(&self.path.view())?;
+        let expected_cluster = ExpectedCluster::new(meant(request.metadata()));
+        expected_cluster.check(&self.path.view())?;
         Ticket::of(&request).admit(Purpose::Lookups)?;
         self.startup.opened().await?;
         let care = Care::Count {
@@ -162,20 +162,20 @@ impl Cache for Service {
         };
         let lease = PipelineLease::new(self.path.trackers());
         let offer = lease.offer();
-        let conversation = Conversation {
+        let session = PipelineSession {
             caller,
-            knows_behind: behind::is_accepted(request.metadata()),
+            supports_behind: behind::is_accepted(request.metadata()),
             service: self.clone(),
             borrower: Borrower::new(outbox.clone()),
             lease,
             outbox,
             waiting: TaskTracker::new(),
-            places: Gate::new(self.settings.max_in_flight),
-            meant,
-            _carried: self.core.pipeline(),
+            slots: Gate::new(self.settings.max_in_flight),
+            expected_cluster,
+            _core_guard: self.core.pipeline(),
         };
         let affinity = request.extensions().get::<Affinity>().cloned();
-        let running = conversation.run(request.into_inner());
+        let running = session.run(request.into_inner());
         match affinity {
             // It moves to another worker together with its connection.
             Some(affinity) => affinity.spawn(self.shutdown.track(running)),
@@ -204,8 +204,8 @@ impl Cache for Service {
         }
         let group = view.group_by_name(&group).ok_or_else(|| {
             // A name longer than any group's is not worth repeating.
-            let shown: String = group.chars().take(64).collect();
-            Status::not_found(format!("unknown group {shown:?}"))
+            let truncated: String = group.chars().take(64).collect();
+            Status::not_found(format!("unknown group {truncated:?}"))
         })?;
         let values = metadata.get_all(after::HEADER).iter();
         let after = after::parse(
@@ -219,20 +219,20 @@ impl Cache for Service {
             ..Call::default()
         };
         let key = view.normalize_key(group, &key).map_or(key, Bytes::from);
-        let asked = key.clone();
-        let key = after.map_or(key, |after| after::attach(after, &mut call, &asked));
+        let bare_key = key.clone();
+        let key = after.map_or(key, |after| after::attach(after, &mut call, &bare_key));
         let AnswerItem { answer, value } = match self.path.begin(call, key, &view, span) {
-            Begun::Now(item) => item,
+            Dispatch::Now(item) => item,
             // In a tracked task, so that a stop of the node waits for it.
-            Begun::Later(later) => self
+            Dispatch::Deferred(later) => self
                 .shutdown
-                .spawn(later.answer(Caller::Client))
+                .spawn(later.response(Caller::Client))
                 .await
                 .map_err(|_| Status::internal("the request was aborted"))?,
         };
         if let Some(mut status) = to_grpc(&answer) {
             if status.code() == Code::FailedPrecondition
-                && let Some(owner) = owner(&view, group, &asked)
+                && let Some(owner) = owner(&view, group, &bare_key)
             {
                 status.metadata_mut().insert(OWNER, owner);
             }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt};
 
-use super::{GROUP, Inside, inside, key_where, view};
+use super::{GROUP, TestNode, key_where, test_node, view};
 use crate::hash::{KeyHash, MAX_KEY_BYTES};
 use crate::ids::{Epoch, GroupId, Millis};
 use crate::metrics::Registry;
@@ -32,18 +32,18 @@ fn acknowledge(failed: &[u32], late: &[u32]) -> Acknowledge {
     }
 }
 
-fn invalidator(node: &Inside) -> Invalidator {
+fn invalidator(node: &TestNode) -> Invalidator {
     Invalidator::new(node.path.clone(), &Registry::new())
 }
 
-fn is_cached(node: &Inside, key: &str) -> bool {
+fn is_cached(node: &TestNode, key: &str) -> bool {
     let hash = KeyHash::of(GROUP, key.as_bytes());
     node.cache.peek(GROUP, key.as_bytes(), hash).is_some()
 }
 
 #[tokio::test(start_paused = true)]
 async fn keys_of_other_owners_and_unknown_groups_fail_and_uncacheable_ones_do_not() {
-    let node = inside(3, 10);
+    let node = test_node(3, 10);
     let own = key_where(&node.path.view(), Role::Owner);
     let other = key_where(&node.path.view(), Role::Standby);
     node.get(&own).await;
@@ -58,7 +58,7 @@ async fn keys_of_other_owners_and_unknown_groups_fail_and_uncacheable_ones_do_no
 
 #[tokio::test(start_paused = true)]
 async fn a_key_that_waits_for_a_frontend_delays_no_other() {
-    let node = super::lender(Duration::from_millis(500), (1, 10), |_| ());
+    let node = super::node_with_max_age(Duration::from_millis(500), (1, 10), |_| ());
     let limits = BatchLimits {
         items: 10,
         bytes: 1 << 20,
@@ -71,7 +71,7 @@ async fn a_key_that_waits_for_a_frontend_delays_no_other() {
     let (hash, lent_at) = (KeyHash::of(GROUP, b"lent"), node.clock.now());
     assert!(
         node.lending
-            .note(hash, &Borrower::new(outbox), 500, lent_at)
+            .record_loan(hash, &Borrower::new(outbox), 500, lent_at)
     );
 
     let mut stream = invalidator(&node).invalidate(7, keys(&["a", "lent", "b"]));
@@ -84,9 +84,9 @@ async fn a_key_that_waits_for_a_frontend_delays_no_other() {
 
 #[tokio::test(start_paused = true)]
 async fn a_key_fails_without_a_lease_or_if_its_partition_leaves_while_it_waits() {
-    let node = inside(1, 10);
+    let node = test_node(1, 10);
     let invalidator = invalidator(&node);
-    node.held.set(Millis(0), Epoch(0));
+    node.node_lease.set(Millis(0), Epoch(0));
     let isolated = invalidator.invalidate(7, keys(&["a"]));
     assert_eq!(isolated.collect::<Vec<_>>().await, [acknowledge(&[0], &[])]);
 
@@ -94,6 +94,6 @@ async fn a_key_fails_without_a_lease_or_if_its_partition_leaves_while_it_waits()
     let leaving = key_where(&later, Role::Standby);
     let waiting = invalidator.invalidate(7, keys(&[&leaving]));
     node.views.send_replace(later);
-    node.held.set(Millis(u64::MAX), Epoch(2));
+    node.node_lease.set(Millis(u64::MAX), Epoch(2));
     assert_eq!(waiting.collect::<Vec<_>>().await, [acknowledge(&[0], &[])]);
 }

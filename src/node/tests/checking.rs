@@ -21,9 +21,9 @@ use crate::topology::view::View;
 
 /// An origin that reports each checked group. Checks of the table `hangs` never complete.
 #[derive(Debug)]
-struct Telling(mpsc::UnboundedSender<String>);
+struct RecordingOrigin(mpsc::UnboundedSender<String>);
 
-impl Origin for Telling {
+impl Origin for RecordingOrigin {
     fn load<'a>(
         &'a self,
         _: &'a Group,
@@ -34,7 +34,7 @@ impl Origin for Telling {
     }
 
     fn check<'a>(&'a self, group: &'a Group) -> BoxFuture<'a, Result<(), LoadError>> {
-        let _told = self.0.send(group.name.to_string());
+        let _sent = self.0.send(group.name.to_string());
         Box::pin(async {
             match &group.spec.source {
                 Source::Table { table, .. } if table == "hangs" => std::future::pending().await,
@@ -44,16 +44,22 @@ impl Origin for Telling {
     }
 
     fn describe(&self) -> String {
-        "telling".into()
+        "mock".into()
     }
 }
 
 /// How long a check may take.
-const PATIENCE: Duration = Duration::from_secs(1);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The checker of one of two members.
-fn checker(me: u64, origin: Arc<Telling>, views: watch::Receiver<Arc<View>>) -> Checker {
-    Checker::new(NodeId(me).into(), origin, views, PATIENCE, &Registry::new())
+fn checker(me: u64, origin: Arc<RecordingOrigin>, views: watch::Receiver<Arc<View>>) -> Checker {
+    Checker::new(
+        NodeId(me).into(),
+        origin,
+        views,
+        CHECK_TIMEOUT,
+        &Registry::new(),
+    )
 }
 
 /// Builds a view at `epoch` from pairs of group name and table.
@@ -77,13 +83,13 @@ fn view(epoch: u64, names: &[(&str, &str)]) -> Arc<View> {
 
 #[tokio::test(start_paused = true)]
 async fn new_groups_are_checked_at_once_and_all_groups_every_ten_seconds() {
-    let (asked, mut heard) = mpsc::unbounded_channel();
-    let (views, followed) = watch::channel(view(1, &[]));
-    let origin = Arc::new(Telling(asked));
-    let checker = checker(1, origin, followed);
+    let (sender, mut checked) = mpsc::unbounded_channel();
+    let (views, view_receiver) = watch::channel(view(1, &[]));
+    let origin = Arc::new(RecordingOrigin(sender));
+    let checker = checker(1, origin, view_receiver);
     let (shutdown, began) = (Shutdown::new(), Instant::now());
     let running = tokio::spawn(checker.run(shutdown.clone()));
-    let mut next = async || (heard.recv().await.unwrap(), began.elapsed().as_secs());
+    let mut next = async || (checked.recv().await.unwrap(), began.elapsed().as_secs());
 
     views.send_replace(view(2, &[("a", "t")]));
     assert_eq!(next().await, ("a".into(), 0));
@@ -104,12 +110,12 @@ async fn new_groups_are_checked_at_once_and_all_groups_every_ten_seconds() {
 
 #[tokio::test(start_paused = true)]
 async fn a_node_that_another_checks_for_looks_at_new_groups_and_rarely_at_all() {
-    let (asked, mut heard) = mpsc::unbounded_channel();
-    let (views, followed) = watch::channel(view(1, &[("a", "t")]));
-    let checker = checker(2, Arc::new(Telling(asked)), followed);
+    let (sender, mut checked) = mpsc::unbounded_channel();
+    let (views, view_receiver) = watch::channel(view(1, &[("a", "t")]));
+    let checker = checker(2, Arc::new(RecordingOrigin(sender)), view_receiver);
     let (shutdown, began) = (Shutdown::new(), Instant::now());
     let running = tokio::spawn(checker.run(shutdown.clone()));
-    let mut next = async || (heard.recv().await.unwrap(), began.elapsed().as_secs());
+    let mut next = async || (checked.recv().await.unwrap(), began.elapsed().as_secs());
     assert_eq!(next().await, ("a".into(), 0));
     views.send_replace(view(2, &[("a", "t"), ("b", "t")]));
     assert_eq!(next().await, ("b".into(), 0));
@@ -121,19 +127,19 @@ async fn a_node_that_another_checks_for_looks_at_new_groups_and_rarely_at_all() 
 
 #[tokio::test(start_paused = true)]
 async fn a_new_group_waits_for_one_check_and_not_for_those_of_all_others() {
-    let (asked, mut heard) = mpsc::unbounded_channel();
+    let (sender, mut checked) = mpsc::unbounded_channel();
     let names: Vec<_> = (0..40).map(|group| format!("group-{group}")).collect();
     let mut all: Vec<_> = names.iter().map(|name| (name.as_str(), "hangs")).collect();
-    let (views, followed) = watch::channel(view(1, &all));
-    let origin = Arc::new(Telling(asked));
-    let checker = checker(1, origin, followed);
+    let (views, view_receiver) = watch::channel(view(1, &all));
+    let origin = Arc::new(RecordingOrigin(sender));
+    let checker = checker(1, origin, view_receiver);
     let (shutdown, began) = (Shutdown::new(), Instant::now());
     let running = tokio::spawn(checker.run(shutdown.clone()));
-    assert_eq!(heard.recv().await.as_deref(), Some("group-0"));
+    assert_eq!(checked.recv().await.as_deref(), Some("group-0"));
     all.push(("new", "t"));
     views.send_replace(view(2, &all));
-    while heard.recv().await.as_deref() != Some("new") {}
-    assert_eq!(began.elapsed(), PATIENCE);
+    while checked.recv().await.as_deref() != Some("new") {}
+    assert_eq!(began.elapsed(), CHECK_TIMEOUT);
     shutdown.begin();
     running.await.unwrap();
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::advance;
 
 use super::near_cache::view_with;
-use super::{GROUP, Inside, MAX_VALUE_BYTES, call, inside, key_where, status};
+use super::{GROUP, MAX_VALUE_BYTES, TestNode, call, key_where, status, test_node};
 use crate::cache::PREFETCH_KEYS;
 use crate::hash::KeyHash;
 use crate::ids::{Epoch, GroupId, Millis};
@@ -15,7 +15,7 @@ use crate::rpc::wire::AnswerItem;
 use crate::topology;
 
 const OTHER: GroupId = GroupId(2);
-const WANING: GroupId = GroupId(6);
+const STALE_WINDOW: GroupId = GroupId(6);
 
 fn get(group: GroupId) -> Call {
     Call {
@@ -29,7 +29,7 @@ fn hash(call: &Call, key: &str) -> KeyHash {
 }
 
 /// The fast path's response to each call of one message.
-fn serve(node: &Inside, message: &[(Call, &str)]) -> Vec<Option<AnswerItem>> {
+fn serve(node: &TestNode, message: &[(Call, &str)]) -> Vec<Option<AnswerItem>> {
     let view = node.path.view();
     let hashes = message.iter().map(|(call, key)| hash(call, key));
     let mut hits = node.path.hits(&view, hashes);
@@ -37,11 +37,11 @@ fn serve(node: &Inside, message: &[(Call, &str)]) -> Vec<Option<AnswerItem>> {
     message.iter().map(serve).collect()
 }
 
-fn is_served(node: &Inside, call: Call, key: &str) -> bool {
+fn is_served(node: &TestNode, call: Call, key: &str) -> bool {
     serve(node, &[(call, key)])[0].is_some()
 }
 
-fn counted_hits(node: &Inside, group: &str) -> u64 {
+fn counted_hits(node: &TestNode, group: &str) -> u64 {
     let (text, group) = (node.registry.render(), format!("group=\"{group}\""));
     let is_it = |line: &&str| line.contains(&group) && line.contains("outcome=\"hit\"");
     let line = text.lines().find(is_it).unwrap();
@@ -50,7 +50,7 @@ fn counted_hits(node: &Inside, group: &str) -> u64 {
 
 #[tokio::test(start_paused = true)]
 async fn a_long_mixed_message_gets_the_general_paths_answers_and_counts() {
-    let node = inside(1, 1_000);
+    let node = test_node(1, 1_000);
     let keys: Vec<String> = (0..100).map(|key| format!("key-{key}")).collect();
     let (mut message, mut expected) = (Vec::new(), Vec::new());
     for (index, key) in keys.iter().enumerate() {
@@ -59,32 +59,32 @@ async fn a_long_mixed_message_gets_the_general_paths_answers_and_counts() {
             ..get(if index % 5 == 0 { OTHER } else { GROUP })
         };
         if index % 10 != 3 {
-            node.ask(call, key).await;
+            node.request(call, key).await;
         }
         message.push((call, &**key));
     }
     advance(Duration::from_millis(1_234)).await;
-    let essence = |item: AnswerItem| (item.answer, item.value.unwrap().value().to_vec());
+    let summary = |item: AnswerItem| (item.answer, item.value.unwrap().value().to_vec());
     let served = serve(&node, &message);
     let counts = [counted_hits(&node, "g"), counted_hits(&node, "other")];
     assert_eq!(counts, [70, 20]);
     for (call, key) in &message {
         let is_cached = call.id % 10 != 3;
-        let answer = node.ask(*call, key).await;
-        expected.push(is_cached.then(|| essence(answer)));
+        let answer = node.request(*call, key).await;
+        expected.push(is_cached.then(|| summary(answer)));
     }
-    let served: Vec<_> = served.into_iter().map(|it| it.map(essence)).collect();
+    let served: Vec<_> = served.into_iter().map(|it| it.map(summary)).collect();
     assert_eq!(served, expected);
 }
 
 #[tokio::test(start_paused = true)]
 async fn only_an_acting_owners_fresh_value_is_served() {
-    let node = inside(1, 10);
+    let node = test_node(1, 10);
     let long = "x".repeat(MAX_VALUE_BYTES + 1);
     for key in ["Tom", "absent", &long] {
         node.get(key).await;
     }
-    node.ask(get(WANING), "Tom").await;
+    node.request(get(STALE_WINDOW), "Tom").await;
     advance(Duration::from_millis(1_001)).await;
     let plain = get(GROUP);
     assert!(is_served(&node, plain, "Tom"));
@@ -92,7 +92,7 @@ async fn only_an_acting_owners_fresh_value_is_served() {
         (plain, "absent"),
         (plain, &long),
         (plain, ""),
-        (get(WANING), "Tom"),
+        (get(STALE_WINDOW), "Tom"),
         (get(GroupId(99)), "Tom"),
         (Call { epoch: 2, ..plain }, "Tom"),
         (call(Op::Get, Role::LastResort), "Tom"),
@@ -103,14 +103,14 @@ async fn only_an_acting_owners_fresh_value_is_served() {
     ] {
         assert!(!is_served(&node, call, key), "{call:?} {key}");
     }
-    node.held.set(Millis(u64::MAX), Epoch(0));
+    node.node_lease.set(Millis(u64::MAX), Epoch(0));
     assert!(!is_served(&node, plain, "Tom"), "not settled");
     assert_eq!(counted_hits(&node, "g"), 1);
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_entry_is_not_served_by_a_view_in_which_it_is_invalid() {
-    let node = inside(1, 10);
+    let node = test_node(1, 10);
     let three = super::view(3, 1);
     let keys = [topology::Role::Standby, topology::Role::Neither].map(|it| key_where(&three, it));
     for key in &keys {
@@ -128,9 +128,9 @@ async fn an_entry_is_not_served_by_a_view_in_which_it_is_invalid() {
 
 #[tokio::test(start_paused = true)]
 async fn a_lease_that_expired_before_a_message_arrived_is_not_used_for_it() {
-    let node = inside(1, 10);
+    let node = test_node(1, 10);
     node.get("Tom").await;
-    node.held.set(node.clock.now().plus(100), Epoch(1));
+    node.node_lease.set(node.clock.now().plus(100), Epoch(1));
     let message = [(get(GROUP), "Tom"); 8];
     advance(Duration::from_millis(99)).await;
     assert!(serve(&node, &message).iter().all(Option::is_some));
@@ -140,7 +140,7 @@ async fn a_lease_that_expired_before_a_message_arrived_is_not_used_for_it() {
 
 #[tokio::test(start_paused = true)]
 async fn a_long_message_rereads_the_lease() {
-    let node = inside(1, 10);
+    let node = test_node(1, 10);
     node.get("Tom").await;
     let (view, plain) = (node.path.view(), get(GROUP));
     let mut hits = node
@@ -149,7 +149,7 @@ async fn a_long_message_rereads_the_lease() {
     for _ in 0..PREFETCH_KEYS {
         assert!(hits.serve(&plain, b"Tom").is_some());
     }
-    node.held.set(node.clock.now(), Epoch(1));
+    node.node_lease.set(node.clock.now(), Epoch(1));
     assert!(hits.serve(&plain, b"Tom").is_none());
 }
 
@@ -157,14 +157,14 @@ async fn a_long_message_rereads_the_lease() {
 async fn a_read_sees_an_invalidation_earlier_in_its_message() {
     for op in [Op::Delete, Op::Expire] {
         for is_skipped in [false, true] {
-            let node = inside(1, 10);
+            let node = test_node(1, 10);
             // An expired entry of this group stays, because it has a stale window.
-            let read = get(WANING);
+            let read = get(STALE_WINDOW);
             let write = Call {
                 op: op.into(),
                 ..read
             };
-            node.ask(read, "Tom").await;
+            node.request(read, "Tom").await;
             let view = node.path.view();
             let mut hits = node.path.hits(&view, std::iter::repeat(hash(&read, "Tom")));
             assert!(hits.serve(&read, b"Tom").is_some());
@@ -174,7 +174,7 @@ async fn a_read_sees_an_invalidation_earlier_in_its_message() {
             } else {
                 assert!(hits.serve(&write, b"Tom").is_none());
             }
-            assert_eq!(status(&node.ask(write, "Tom").await), Status::Ok);
+            assert_eq!(status(&node.request(write, "Tom").await), Status::Ok);
             assert!(hits.serve(&read, b"Tom").is_none(), "{op:?}");
         }
     }
@@ -182,7 +182,7 @@ async fn a_read_sees_an_invalidation_earlier_in_its_message() {
 
 #[tokio::test(start_paused = true)]
 async fn a_followed_group_is_served_only_while_it_is_current_and_not_strict() {
-    let node = inside(1, 10);
+    let node = test_node(1, 10);
     let bounded = view_with("follow = true\nmax_staleness = '1s'", 1);
     cover_fixed_view(node.changes.coverage(), &bounded, node.clock.now());
     node.views.send_replace(bounded);

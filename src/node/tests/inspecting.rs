@@ -20,11 +20,11 @@ use crate::topology::model::rules::MAX_GROUPS;
 
 /// An origin whose group checks never complete.
 #[derive(Debug, Default)]
-struct Silent {
-    asked: Notify,
+struct HangingOrigin {
+    called: Notify,
 }
 
-impl Origin for Silent {
+impl Origin for HangingOrigin {
     fn load<'a>(
         &'a self,
         _: &'a Group,
@@ -35,12 +35,12 @@ impl Origin for Silent {
     }
 
     fn check<'a>(&'a self, _: &'a Group) -> BoxFuture<'a, Result<(), LoadError>> {
-        self.asked.notify_one();
+        self.called.notify_one();
         Box::pin(std::future::pending())
     }
 
     fn describe(&self) -> String {
-        "silence".into()
+        "mock".into()
     }
 }
 
@@ -52,10 +52,10 @@ fn config() -> Config {
     load(&layers).unwrap().config
 }
 
-fn inspector() -> (Inspector, Arc<Silent>) {
-    let origin = Arc::new(Silent::default());
-    let asked: Arc<dyn Origin> = Arc::<Silent>::clone(&origin);
-    (Inspector::new(asked, &config()), origin)
+fn inspector() -> (Inspector, Arc<HangingOrigin>) {
+    let origin = Arc::new(HangingOrigin::default());
+    let dyn_origin: Arc<dyn Origin> = Arc::<HangingOrigin>::clone(&origin);
+    (Inspector::new(dyn_origin, &config()), origin)
 }
 
 fn spec() -> GroupSpec {
@@ -116,20 +116,20 @@ async fn a_silent_origin_costs_no_more_than_the_deadline() {
 async fn few_requests_may_wait_for_their_turn() {
     let (inspector, origin) = inspector();
     let one = many(1);
-    let asks: Vec<_> = (0..9)
+    let requests: Vec<_> = (0..9)
         .map(|_| {
             let (inspector, one) = (inspector.clone(), one.clone());
             tokio::spawn(async move { inspector.check(&one).await })
         })
         .collect();
-    origin.asked.notified().await;
+    origin.called.notified().await;
     tokio::task::yield_now().await;
     let refused = inspector.check(&one).await.unwrap_err();
     assert_eq!(refused.code(), Code::ResourceExhausted);
-    for ask in asks {
-        let _answered_or_too_late = ask.await.unwrap();
+    for request in requests {
+        let _result = request.await.unwrap();
     }
-    inspector.check(&one).await.expect("they have gone");
+    inspector.check(&one).await.expect("the queue has drained");
 }
 
 #[tokio::test]

@@ -1,18 +1,18 @@
 //! Reads and deletes at a node without a lease, and at one whose tenure is not settled.
 
-use super::{GROUP, Inside, ME, call, inside, status, view_of};
+use super::{GROUP, ME, TestNode, call, status, test_node, view_of};
 use crate::cache::{End, Feed};
 use crate::hash::KeyHash;
 use crate::ids::{Epoch, GroupId, Millis, NodeId};
 use crate::net::Gate;
-use crate::node::known::Known;
-use crate::node::maintenance::follow::follow;
+use crate::node::known::ControlState;
+use crate::node::maintenance::follow::watch_views;
 use crate::rpc::proto::{Call, Detail, Op, Role, Status, Via};
 use crate::rpc::wire::AnswerItem;
 use crate::shutdown::Shutdown;
 
 /// The groups in the order of their names, which is also the order of their ids.
-const PROUD: GroupId = GroupId(3);
+const REFUSING: GroupId = GroupId(3);
 const STRICT: GroupId = GroupId(4);
 
 fn of(group: GroupId, op: Op) -> Call {
@@ -22,53 +22,53 @@ fn of(group: GroupId, op: Op) -> Call {
     }
 }
 
-fn essence(item: &AnswerItem) -> (Status, Via, Detail, bool) {
+fn summary(item: &AnswerItem) -> (Status, Via, Detail, bool) {
     let answer = &item.answer;
     (status(item), answer.via(), answer.detail(), answer.stored)
 }
 
 /// Expires the lease.
-fn isolate(node: &Inside) {
-    node.held.set(node.clock.now(), Epoch(u64::MAX));
+fn isolate(node: &TestNode) {
+    node.node_lease.set(node.clock.now(), Epoch(u64::MAX));
 }
 
 /// Gives the node a lease while its ownership is not settled.
-fn arrive(node: &Inside) {
-    node.held.set(Millis(u64::MAX), Epoch(0));
+fn unsettle(node: &TestNode) {
+    node.node_lease.set(Millis(u64::MAX), Epoch(0));
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_isolated_owner_serves_what_it_has_and_keeps_nothing_new() {
-    let node = inside(1, 10);
+    let node = test_node(1, 10);
     node.get("Tom").await;
     isolate(&node);
     let hit = node.get("Tom").await;
     assert_eq!(
-        essence(&hit),
+        summary(&hit),
         (Status::Ok, Via::Hit, Detail::Isolated, false)
     );
     for _ in 0..2 {
         let miss = node.get("Ada").await;
         let expected = (Status::Ok, Via::Miss, Detail::Isolated, false);
-        assert_eq!(essence(&miss), expected);
+        assert_eq!(summary(&miss), expected);
     }
     // After its ttl the value is not served, not even as stale.
     tokio::time::advance(std::time::Duration::from_secs(61)).await;
     assert_eq!(node.get("Tom").await.answer.via(), Via::Miss);
-    node.held.set(Millis(u64::MAX), Epoch(u64::MAX));
+    node.node_lease.set(Millis(u64::MAX), Epoch(u64::MAX));
     assert_eq!(node.get("Tom").await.answer.detail(), Detail::None);
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_setting_of_a_group_decides_what_an_isolated_owner_answers() {
-    let node = inside(1, 10);
-    for group in [GROUP, PROUD, STRICT] {
-        node.ask(of(group, Op::Get), "Tom").await;
+    let node = test_node(1, 10);
+    for group in [GROUP, REFUSING, STRICT] {
+        node.request(of(group, Op::Get), "Tom").await;
     }
     isolate(&node);
     let mut answers = Vec::new();
-    for group in [GROUP, PROUD, STRICT] {
-        let answer = node.ask(of(group, Op::Get), "Tom").await;
+    for group in [GROUP, REFUSING, STRICT] {
+        let answer = node.request(of(group, Op::Get), "Tom").await;
         answers.push((status(&answer), answer.answer.via()));
     }
     let refused = (Status::Isolated, Via::Hit);
@@ -78,11 +78,11 @@ async fn the_setting_of_a_group_decides_what_an_isolated_owner_answers() {
 
 #[tokio::test(start_paused = true)]
 async fn an_isolated_owner_acknowledges_no_delete_and_does_not_wait_for_ever() {
-    let node = inside(1, 10);
+    let node = test_node(1, 10);
     isolate(&node);
     let began = node.clock.now();
     for op in [Op::Delete, Op::Expire] {
-        let refused = node.ask(of(GROUP, op), "Tom").await;
+        let refused = node.request(of(GROUP, op), "Tom").await;
         assert_eq!(status(&refused), Status::Isolated);
     }
     assert!(node.clock.now().since(began) <= 2_100);
@@ -90,11 +90,11 @@ async fn an_isolated_owner_acknowledges_no_delete_and_does_not_wait_for_ever() {
 
 #[tokio::test(start_paused = true)]
 async fn a_new_owner_is_a_standby_until_its_tenure_is_settled() {
-    let node = inside(1, 10);
-    arrive(&node);
+    let node = test_node(1, 10);
+    unsettle(&node);
     let first = node.get("Tom").await;
     assert_eq!(
-        essence(&first),
+        summary(&first),
         (Status::Ok, Via::Miss, Detail::Standby, true)
     );
     assert_eq!(node.get("Tom").await.answer.via(), Via::Hit);
@@ -102,31 +102,31 @@ async fn a_new_owner_is_a_standby_until_its_tenure_is_settled() {
     tokio::time::advance(std::time::Duration::from_millis(2_001)).await;
     assert_eq!(node.get("Tom").await.answer.via(), Via::Miss);
     // Once the node acts as the owner, it does not serve values that it kept as a standby.
-    node.held.set(Millis(u64::MAX), Epoch(u64::MAX));
+    node.node_lease.set(Millis(u64::MAX), Epoch(u64::MAX));
     let owned = node.get("Tom").await;
-    assert_eq!(essence(&owned), (Status::Ok, Via::Miss, Detail::None, true));
+    assert_eq!(summary(&owned), (Status::Ok, Via::Miss, Detail::None, true));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_delete_waits_until_all_members_know_the_new_owner() {
-    let node = inside(1, 10);
-    arrive(&node);
-    let delete = node.ask(of(GROUP, Op::Delete), "Tom");
+    let node = test_node(1, 10);
+    unsettle(&node);
+    let delete = node.request(of(GROUP, Op::Delete), "Tom");
     let settle = async {
         tokio::time::sleep(std::time::Duration::from_millis(700)).await;
-        node.held.set(Millis(u64::MAX), Epoch(1));
+        node.node_lease.set(Millis(u64::MAX), Epoch(1));
     };
     let (deleted, ()) = tokio::join!(delete, settle);
     assert_eq!(status(&deleted), Status::Ok);
     assert!(node.clock.now() >= Millis(700));
     // The wait has a timeout.
-    arrive(&node);
-    let refused = node.ask(of(GROUP, Op::Delete), "Tom").await;
+    unsettle(&node);
+    let refused = node.request(of(GROUP, Op::Delete), "Tom").await;
     assert_eq!(status(&refused), Status::Isolated);
 }
 
 /// Subscribes `feed` to the partition of `Tom`.
-fn tap(node: &Inside, feed: &Feed) {
+fn subscribe(node: &TestNode, feed: &Feed) {
     let partition = KeyHash::of(GROUP, b"Tom").partition();
     let set = [partition].into_iter().collect();
     node.cache.tap(NodeId(2), set, feed.clone());
@@ -134,10 +134,10 @@ fn tap(node: &Inside, feed: &Feed) {
 
 #[tokio::test(start_paused = true)]
 async fn a_delete_waits_until_the_next_owner_of_the_key_has_applied_it() {
-    let node = inside(1, 10);
+    let node = test_node(1, 10);
     let feed = Feed::new();
-    tap(&node, &feed);
-    let delete = node.ask(of(GROUP, Op::Delete), "Tom");
+    subscribe(&node, &feed);
+    let delete = node.request(of(GROUP, Op::Delete), "Tom");
     let receiver = async {
         assert!(feed.filled().await);
         let mark = feed.take(1).mark;
@@ -152,42 +152,42 @@ async fn a_delete_waits_until_the_next_owner_of_the_key_has_applied_it() {
 #[tokio::test(start_paused = true)]
 async fn a_delete_that_does_not_reach_the_next_owner_is_tried_until_its_deadline_and_then_refused()
 {
-    let node = inside(1, 10);
+    let node = test_node(1, 10);
     let feed = Feed::new();
     feed.finish(End::Broken);
-    tap(&node, &feed);
-    let refused = node.ask(of(GROUP, Op::Delete), "Tom").await;
+    subscribe(&node, &feed);
+    let refused = node.request(of(GROUP, Op::Delete), "Tom").await;
     assert_eq!(status(&refused), Status::Isolated);
     assert!(node.clock.now() >= Millis(4_000));
     // Once the move is aborted, the delete completes immediately.
-    let delete = node.ask(of(GROUP, Op::Delete), "Tom");
-    let given_up = async {
+    let delete = node.request(of(GROUP, Op::Delete), "Tom");
+    let aborted = async {
         tokio::time::sleep(std::time::Duration::from_millis(500)).await;
         node.cache.untap(&feed);
     };
-    let (deleted, ()) = tokio::join!(delete, given_up);
+    let (deleted, ()) = tokio::join!(delete, aborted);
     assert_eq!(status(&deleted), Status::Ok);
     assert!(node.clock.now() < Millis(5_000));
 }
 
 #[tokio::test]
 async fn nothing_is_kept_of_a_cluster_that_was_recovered() {
-    let node = inside(1, 10);
-    let known = Known {
+    let node = test_node(1, 10);
+    let control_state = ControlState {
         from: std::net::Ipv4Addr::UNSPECIFIED.into(),
         gate: Gate::default(),
         me: ME.into(),
         view: node.views.subscribe(),
-        held: node.held.clone(),
+        node_lease: node.node_lease.clone(),
         renewer: None,
     };
     let shutdown = Shutdown::new();
-    let felt = [shutdown.clone()].into();
-    shutdown.spawn(follow(
-        known,
+    let runtimes = [shutdown.clone()].into();
+    shutdown.spawn(watch_views(
+        control_state,
         None,
         (node.cache.clone(), node.lending.clone()),
-        (felt, shutdown.clone()),
+        (runtimes, shutdown.clone()),
     ));
     tokio::task::yield_now().await;
     node.get("Tom").await;
@@ -200,6 +200,6 @@ async fn nothing_is_kept_of_a_cluster_that_was_recovered() {
         }
     };
     let cleared = tokio::time::timeout(std::time::Duration::from_secs(30), cleared).await;
-    assert!(cleared.is_ok(), "what was cached is kept");
+    assert!(cleared.is_ok(), "the cache was not cleared");
     assert_eq!(node.get("Tom").await.answer.via(), Via::Miss);
 }

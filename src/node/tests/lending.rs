@@ -5,11 +5,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::StreamExt;
 
-use super::{GROUP, Inside, call, lender, status, view};
+use super::{GROUP, TestNode, call, node_with_max_age, status, view};
 use crate::hash::KeyHash;
 use crate::ids::{Epoch, Millis};
 use crate::node::request::lending::Borrower;
-use crate::node::request::read::{Begun, lent};
+use crate::node::request::read::{Dispatch, lent};
 use crate::rpc::outbox::{BatchLimits, Care, Outbox, Sending, Sent, outbox};
 use crate::rpc::proto::{Call, Op, PipelineReply, Role, Status, Via};
 use crate::rpc::unsent::Unsent;
@@ -18,8 +18,8 @@ use crate::trace::Span;
 const MAX_AGE: Duration = Duration::from_millis(500);
 
 /// A node that has cached `Tom`.
-async fn with_tom() -> Inside {
-    let node = lender(MAX_AGE, (1, 10), |_| ());
+async fn with_tom() -> TestNode {
+    let node = node_with_max_age(MAX_AGE, (1, 10), |_| ());
     node.get("Tom").await;
     node
 }
@@ -39,7 +39,7 @@ fn frontend() -> (Borrower, Sending<PipelineReply>) {
 }
 
 /// Reads `Tom` with a loan request. Returns the granted term in milliseconds.
-fn borrow(node: &Inside, frontend: &Borrower) -> u32 {
+fn borrow(node: &TestNode, frontend: &Borrower) -> u32 {
     let call = Call {
         borrow_ms: 10_000,
         ..call(Op::Get, Role::Owner)
@@ -47,11 +47,11 @@ fn borrow(node: &Inside, frontend: &Borrower) -> u32 {
     let (key, view) = (Bytes::from_static(b"Tom"), node.path.view());
     let term_ms = node.path.lends(&call, &key, &view, frontend);
     match node.path.begin(call, key, &view, Span::default()) {
-        Begun::Now(mut item) => {
+        Dispatch::Now(mut item) => {
             lent(&mut item, term_ms);
             item.answer.lent_ms
         }
-        Begun::Later(_) => 0,
+        Dispatch::Deferred(_) => 0,
     }
 }
 
@@ -61,15 +61,15 @@ async fn a_delete_waits_until_the_frontend_has_given_the_value_back() {
     let (borrower, mut sent) = frontend();
     assert_eq!(borrow(&node, &borrower), 500);
     let began = node.clock.now();
-    let delete = node.ask(call(Op::Delete, Role::Owner), "Tom");
-    let gives_back = async {
+    let delete = node.request(call(Op::Delete, Role::Owner), "Tom");
+    let confirms = async {
         let message = sent.next().await.expect("the stream is open");
         let hash = KeyHash::of(GROUP, b"Tom");
         assert_eq!((message.recall, message.recalled), (1, hash.0));
         tokio::time::sleep(Duration::from_millis(100)).await;
-        borrower.has_returned(message.recall);
+        borrower.confirm_recalls(message.recall);
     };
-    let (deleted, ()) = tokio::join!(delete, gives_back);
+    let (deleted, ()) = tokio::join!(delete, confirms);
     assert_eq!(status(&deleted), Status::Ok);
     let took = node.clock.now().since(began);
     assert!((100..110).contains(&took), "{took} ms");
@@ -82,7 +82,7 @@ async fn a_delete_waits_no_longer_than_the_loan_for_a_frontend_that_does_not_ans
     borrow(&node, &borrower);
     // The second one waits as well: the first has changed nothing at the frontend.
     let began = node.clock.now();
-    let delete = || node.ask(call(Op::Delete, Role::Owner), "Tom");
+    let delete = || node.request(call(Op::Delete, Role::Owner), "Tom");
     let deleted = tokio::join!(delete(), delete());
     assert_eq!(
         (status(&deleted.0), status(&deleted.1)),
@@ -92,7 +92,7 @@ async fn a_delete_waits_no_longer_than_the_loan_for_a_frontend_that_does_not_ans
     assert!((500..530).contains(&took), "{took} ms");
     // A key without a loan is deleted immediately.
     let began = node.clock.now();
-    node.ask(call(Op::Delete, Role::Owner), "Ada").await;
+    node.request(call(Op::Delete, Role::Owner), "Ada").await;
     assert_eq!(node.clock.now(), began);
 }
 
@@ -101,16 +101,16 @@ async fn what_comes_back_while_a_delete_waits_for_a_frontend_is_dropped_too() {
     let node = with_tom().await;
     let (borrower, _sent) = frontend();
     borrow(&node, &borrower);
-    let older = node.get("Tom").await.value.expect("it has one");
+    let older = node.get("Tom").await.value.expect("the key has a value");
     // Other members may still act for the key and transfer their entry.
-    node.held.set(Millis(u64::MAX), Epoch(0));
-    let delete = node.ask(call(Op::Delete, Role::Owner), "Tom");
-    let comes_back = async {
+    node.node_lease.set(Millis(u64::MAX), Epoch(0));
+    let delete = node.request(call(Op::Delete, Role::Owner), "Tom");
+    let reimports = async {
         tokio::time::sleep(Duration::from_millis(100)).await;
         assert!(node.cache.put(&older));
-        node.held.set(Millis(u64::MAX), Epoch(1));
+        node.node_lease.set(Millis(u64::MAX), Epoch(1));
     };
-    let (deleted, ()) = tokio::join!(delete, comes_back);
+    let (deleted, ()) = tokio::join!(delete, reimports);
     assert_eq!(status(&deleted), Status::Ok);
     assert_eq!(node.get("Tom").await.answer.via(), Via::Miss);
 }
@@ -121,11 +121,11 @@ async fn a_new_view_recalls_the_loans_and_waits_for_nothing_else() {
     let (borrower, mut sent) = frontend();
     borrow(&node, &borrower);
     let began = node.clock.now();
-    let gives_back = async {
+    let confirms = async {
         let message = sent.next().await.expect("the stream is open");
-        borrower.has_returned(message.recall);
+        borrower.confirm_recalls(message.recall);
     };
-    tokio::join!(node.lending.recall_all(Epoch(2)), gives_back);
+    tokio::join!(node.lending.recall_all(Epoch(2)), confirms);
     assert_eq!(node.clock.now(), began);
 }
 
@@ -141,7 +141,7 @@ async fn nothing_is_lent_without_the_right_to_acknowledge_deletes() {
         (now.plus(10_000), 0, 0),
         (now.plus(10_000), 1, 500),
     ] {
-        node.held.set(until, Epoch(settled));
+        node.node_lease.set(until, Epoch(settled));
         assert_eq!(borrow(&node, &borrower), lent_ms, "{until:?} {settled}");
     }
     // A call that was validated against an outdated view.

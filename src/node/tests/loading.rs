@@ -6,17 +6,17 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::time::Instant;
 
-use super::{Mood, call, inside, inside_with, status};
+use super::{Behavior, call, status, test_node, test_node_with};
 use crate::rpc::proto::{Call, Op, Role, Status, Via};
 
 #[tokio::test]
 async fn misses_that_wait_together_go_in_one_call() {
-    let node = inside_with(1, 0, |settings| settings.max_concurrent_loads = 1);
+    let node = test_node_with(1, 0, |settings| settings.max_concurrent_loads = 1);
     let keys: Vec<String> = (0..100).map(|i| format!("key-{i}")).collect();
     let all = async {
         let first = node.get("first");
         let rest = async {
-            node.origin.asked.notified().await;
+            node.origin.called.notified().await;
             let rest = join_all(keys.iter().map(|key| node.get(key)));
             node.origin.permits.add_permits(2);
             rest.await
@@ -30,19 +30,19 @@ async fn misses_that_wait_together_go_in_one_call() {
 
 #[tokio::test]
 async fn an_origin_that_panics_or_miscounts_fails_only_its_callers() {
-    let node = inside_with(1, 10, |settings| settings.max_concurrent_loads = 1);
-    for mood in [Mood::Panics, Mood::LosesARow] {
-        *node.origin.mood.lock() = mood;
+    let node = test_node_with(1, 10, |settings| settings.max_concurrent_loads = 1);
+    for behavior in [Behavior::Panics, Behavior::OmitsRow] {
+        *node.origin.behavior.lock() = behavior;
         assert_eq!(status(&node.get("Tom").await), Status::Internal);
     }
-    *node.origin.mood.lock() = Mood::Well;
+    *node.origin.behavior.lock() = Behavior::Healthy;
     assert_eq!(status(&node.get("Tom").await), Status::Ok);
     assert_eq!(node.cache.stats().flights, 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_hanging_origin_is_given_up_and_then_left_alone_for_a_moment() {
-    let node = inside(1, 0);
+    let node = test_node(1, 0);
     assert_eq!(status(&node.get("Tom").await), Status::OriginTimeout);
     assert_eq!(status(&node.get("Tom").await), Status::OriginTimeout);
     assert_eq!(
@@ -57,8 +57,8 @@ async fn a_hanging_origin_is_given_up_and_then_left_alone_for_a_moment() {
 
 #[tokio::test]
 async fn a_failed_call_fails_every_key_in_it_with_its_reason() {
-    let node = inside(1, 10);
-    *node.origin.mood.lock() = Mood::IsDown;
+    let node = test_node(1, 10);
+    *node.origin.behavior.lock() = Behavior::Unavailable;
     let item = node.get("Tom").await;
     assert_eq!(
         (status(&item), item.answer.message.as_str()),
@@ -68,7 +68,7 @@ async fn a_failed_call_fails_every_key_in_it_with_its_reason() {
 
 #[tokio::test]
 async fn a_full_queue_refuses_and_what_was_queued_is_served() {
-    let node = inside_with(1, 0, |settings| {
+    let node = test_node_with(1, 0, |settings| {
         settings.max_concurrent_loads = 1;
         settings.miss_queue = 2;
     });
@@ -84,7 +84,7 @@ async fn a_full_queue_refuses_and_what_was_queued_is_served() {
         }
     };
     let busy = async {
-        node.origin.asked.notified().await;
+        node.origin.called.notified().await;
         let rest = async { tokio::join!(get("b"), get("c"), get("d"), get("e")) };
         node.origin.permits.add_permits(2);
         rest.await
@@ -96,20 +96,20 @@ async fn a_full_queue_refuses_and_what_was_queued_is_served() {
 
 #[tokio::test]
 async fn a_full_queue_of_one_group_does_not_refuse_another() {
-    let node = inside_with(1, 0, |settings| {
+    let node = test_node_with(1, 0, |settings| {
         settings.max_concurrent_loads = 1;
         settings.miss_queue = 8;
     });
-    let elsewhere = Call {
+    let other_group = Call {
         group: 2,
         ..call(Op::Get, Role::Owner)
     };
     let behind = async {
-        node.origin.asked.notified().await;
+        node.origin.called.notified().await;
         let slow = join_all(["b", "c", "d", "e", "f", "g", "h", "i"].map(|key| node.get(key)));
         // "x" loads immediately, since its group is below its limit. "y" is queued although "i" was rejected.
         let others = async {
-            let others = join_all(["x", "y"].map(|key| node.ask(elsewhere, key)));
+            let others = join_all(["x", "y"].map(|key| node.request(other_group, key)));
             node.origin.permits.add_permits(10);
             others.await
         };
@@ -129,38 +129,41 @@ async fn a_full_queue_of_one_group_does_not_refuse_another() {
 
 #[tokio::test(start_paused = true)]
 async fn a_queued_miss_that_no_caller_waits_for_any_more_is_not_loaded() {
-    let node = inside_with(1, 0, |settings| settings.max_concurrent_loads = 1);
-    let hurried = Call {
+    let node = test_node_with(1, 0, |settings| settings.max_concurrent_loads = 1);
+    let short_deadline = Call {
         deadline_ms: 50,
         ..call(Op::Get, Role::Owner)
     };
     let behind = async {
-        node.origin.asked.notified().await;
-        let patient = async {
-            let patient = node.get("awaited");
-            tokio::pin!(patient);
-            let early = tokio::time::timeout(Duration::from_secs(1), &mut patient).await;
+        node.origin.called.notified().await;
+        let long_deadline = async {
+            let long_deadline = node.get("awaited");
+            tokio::pin!(long_deadline);
+            let early = tokio::time::timeout(Duration::from_secs(1), &mut long_deadline).await;
             assert!(early.is_err(), "it waits behind the first");
             node.origin.permits.add_permits(2);
-            patient.await
+            long_deadline.await
         };
         tokio::join!(
-            node.ask(hurried, "late"),
-            node.ask(hurried, "awaited"),
-            patient
+            node.request(short_deadline, "late"),
+            node.request(short_deadline, "awaited"),
+            long_deadline
         )
     };
-    let (first, (late, left, patient)) = tokio::join!(node.get("first"), behind);
+    let (first, (late, left, long_deadline)) = tokio::join!(node.get("first"), behind);
     assert_eq!(
         (status(&late), status(&left)),
         (Status::Deadline, Status::Deadline)
     );
-    assert_eq!((status(&first), status(&patient)), (Status::Ok, Status::Ok));
+    assert_eq!(
+        (status(&first), status(&long_deadline)),
+        (Status::Ok, Status::Ok)
+    );
     assert_eq!(node.origin.calls.lock().concat(), ["first", "awaited"]);
 }
 
 /// A call to a group whose entries are fresh for one second and stale for another.
-fn waning() -> Call {
+fn stale_window_call() -> Call {
     Call {
         group: 6,
         ..call(Op::Get, Role::Owner)
@@ -169,24 +172,30 @@ fn waning() -> Call {
 
 #[tokio::test(start_paused = true)]
 async fn a_queued_refresh_that_callers_wait_for_is_loaded_as_a_miss() {
-    let node = inside_with(1, 2, |settings| {
+    let node = test_node_with(1, 2, |settings| {
         settings.miss_queue_timeout = Duration::from_secs(3);
     });
     for key in ["a", "b"] {
-        assert_eq!(status(&node.ask(waning(), key).await), Status::Ok);
+        assert_eq!(
+            status(&node.request(stale_window_call(), key).await),
+            Status::Ok
+        );
     }
     tokio::time::sleep(Duration::from_millis(1_500)).await;
     // The refresh of the first hangs and that of the second queues behind it.
     for key in ["a", "b"] {
-        assert_eq!(node.ask(waning(), key).await.answer.via(), Via::Stale);
+        assert_eq!(
+            node.request(stale_window_call(), key).await.answer.via(),
+            Via::Stale
+        );
         // Prevent batching.
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     tokio::time::sleep(Duration::from_secs(1)).await;
-    let waits = node.ask(waning(), "b");
+    let waits = node.request(stale_window_call(), "b");
     let begins = async {
         while node.origin.calls.lock().len() < 4 {
-            node.origin.asked.notified().await;
+            node.origin.called.notified().await;
         }
         node.origin.permits.add_permits(2);
     };
@@ -200,15 +209,21 @@ async fn a_queued_refresh_that_callers_wait_for_is_loaded_as_a_miss() {
 
 #[tokio::test(start_paused = true)]
 async fn a_refresh_that_queued_too_long_is_dropped_and_begun_anew_by_the_next_reader() {
-    let node = inside_with(1, 2, |settings| {
+    let node = test_node_with(1, 2, |settings| {
         settings.miss_queue_timeout = Duration::from_millis(100);
     });
     for key in ["a", "b"] {
-        assert_eq!(status(&node.ask(waning(), key).await), Status::Ok);
+        assert_eq!(
+            status(&node.request(stale_window_call(), key).await),
+            Status::Ok
+        );
     }
     tokio::time::sleep(Duration::from_millis(1_500)).await;
     for key in ["a", "b"] {
-        assert_eq!(node.ask(waning(), key).await.answer.via(), Via::Stale);
+        assert_eq!(
+            node.request(stale_window_call(), key).await.answer.via(),
+            Via::Stale
+        );
         // Prevent batching.
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
@@ -216,20 +231,26 @@ async fn a_refresh_that_queued_too_long_is_dropped_and_begun_anew_by_the_next_re
     tokio::time::sleep(Duration::from_millis(101)).await;
     assert_eq!(node.cache.stats().flights, 1);
     node.origin.permits.add_permits(2);
-    assert_eq!(node.ask(waning(), "b").await.answer.via(), Via::Stale);
+    assert_eq!(
+        node.request(stale_window_call(), "b").await.answer.via(),
+        Via::Stale
+    );
     tokio::time::sleep(Duration::from_millis(1)).await;
-    assert_eq!(node.ask(waning(), "b").await.answer.via(), Via::Hit);
+    assert_eq!(
+        node.request(stale_window_call(), "b").await.answer.via(),
+        Via::Hit
+    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_miss_that_queued_too_long_fails_long_before_its_deadline() {
-    let node = inside_with(1, 0, |settings| {
+    let node = test_node_with(1, 0, |settings| {
         settings.max_concurrent_loads = 1;
         settings.miss_queue_timeout = Duration::from_millis(100);
     });
     let began = Instant::now();
     let behind = async {
-        node.origin.asked.notified().await;
+        node.origin.called.notified().await;
         let answer = node.get("b").await;
         assert_eq!(status(&answer), Status::Overloaded);
         assert_eq!(began.elapsed().as_millis(), 100, "the clock is paused");

@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore, watch};
 
 use super::changes::ChangeTracker;
-use super::lease::Held;
+use super::lease::SharedLease;
 use crate::cache::{Cache, Limits, LoadError, LoadErrorKind};
 use crate::clock::Clock;
 use crate::config::{SourceFile, read_groups};
@@ -29,9 +29,9 @@ use crate::metrics::Registry;
 use crate::near_cache::Tracker;
 use crate::node::diagnostics::metrics::ReadMetrics;
 use crate::node::request::fencing::Fencing;
-use crate::node::request::lending::Lending;
+use crate::node::request::lending::NearCacheState;
 use crate::node::request::loader::{self, Loader};
-use crate::node::request::read::{self, Begun, Caller, ReadPath};
+use crate::node::request::read::{self, Caller, Dispatch, ReadPath};
 use crate::node::request::trackers;
 use crate::origin::{BoxFuture, Land, Origin, Row};
 use crate::rpc::proto::{Call, Op, Role, Status};
@@ -57,7 +57,7 @@ key_column = \"k\"
 value_column = \"v\"
 ttl = \"60s\"
 
-[groups.proud]
+[groups.refusing]
 table = \"t\"
 key_column = \"k\"
 value_column = \"v\"
@@ -71,7 +71,7 @@ value_column = \"v\"
 ttl = \"60s\"
 on_isolated = \"origin\"
 
-[groups.twofold]
+[groups.two-copies]
 table = \"t\"
 key_column = \"k\"
 value_column = \"v\"
@@ -80,7 +80,7 @@ ttl_jitter = 0.0
 stale_if_error = \"60s\"
 copies = 2
 
-[groups.waning]
+[groups.with-stale]
 table = \"t\"
 key_column = \"k\"
 value_column = \"v\"
@@ -97,30 +97,30 @@ const ME: NodeId = NodeId(1);
 
 /// The mock origin's behavior.
 #[derive(Clone, Copy, Default)]
-enum Mood {
+enum Behavior {
     /// Returns each key as its own value, and no row for `absent`.
     #[default]
-    Well,
+    Healthy,
     Panics,
-    LosesARow,
-    IsDown,
+    OmitsRow,
+    Unavailable,
 }
 
 /// A mock origin that waits for permits, records its calls and injects failures.
-struct Obedient {
+struct MockOrigin {
     permits: Semaphore,
-    asked: Notify,
+    called: Notify,
     calls: Mutex<Vec<Vec<Bytes>>>,
-    mood: Mutex<Mood>,
+    behavior: Mutex<Behavior>,
 }
 
-impl std::fmt::Debug for Obedient {
+impl std::fmt::Debug for MockOrigin {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Obedient")
+        f.write_str("MockOrigin")
     }
 }
 
-impl Origin for Obedient {
+impl Origin for MockOrigin {
     fn load<'a>(
         &'a self,
         _: &'a Group,
@@ -129,19 +129,21 @@ impl Origin for Obedient {
     ) -> BoxFuture<'a, Result<(), LoadError>> {
         Box::pin(async move {
             self.calls.lock().push(keys.to_vec());
-            self.asked.notify_one();
+            self.called.notify_one();
             self.permits.acquire().await.expect("open").forget();
-            let mood = *self.mood.lock();
+            let behavior = *self.behavior.lock();
             let row = |key: &Bytes| Ok((key != "absent").then(|| key.clone()));
             let mut rows: Vec<Row> = keys.iter().map(row).collect();
-            match mood {
-                Mood::Well => {}
-                Mood::Panics => panic!("the origin was asked to panic"),
-                Mood::LosesARow => drop(rows.pop()),
-                Mood::IsDown => return Err(LoadError::new(LoadErrorKind::Unavailable, "down")),
+            match behavior {
+                Behavior::Healthy => {}
+                Behavior::Panics => panic!("injected origin panic"),
+                Behavior::OmitsRow => drop(rows.pop()),
+                Behavior::Unavailable => {
+                    return Err(LoadError::new(LoadErrorKind::Unavailable, "down"));
+                }
             }
             let rows = rows.into_iter().enumerate();
-            rows.for_each(|(place, row)| land(place, row));
+            rows.for_each(|(index, row)| land(index, row));
             Ok(())
         })
     }
@@ -151,18 +153,18 @@ impl Origin for Obedient {
     }
 
     fn describe(&self) -> String {
-        "obedient".into()
+        "mock".into()
     }
 }
 
 /// A node without its sockets.
-struct Inside {
+struct TestNode {
     path: ReadPath,
     cache: Cache,
-    origin: Arc<Obedient>,
+    origin: Arc<MockOrigin>,
     views: watch::Sender<Arc<View>>,
-    held: Held,
-    lending: Lending,
+    node_lease: SharedLease,
+    lending: NearCacheState,
     changes: ChangeTracker,
     clock: Clock,
     registry: Registry,
@@ -201,20 +203,24 @@ fn view_of(cluster: &str, count: u64, epoch: u64) -> Arc<View> {
     Arc::new(View::new(cluster, Epoch(epoch), members(count), &table, groups).unwrap())
 }
 
-fn inside(count: u64, permits: usize) -> Inside {
-    inside_with(count, permits, |_| ())
+fn test_node(count: u64, permits: usize) -> TestNode {
+    test_node_with(count, permits, |_| ())
 }
 
-fn inside_with(count: u64, permits: usize, change: impl FnOnce(&mut loader::Settings)) -> Inside {
-    lender(Duration::ZERO, (count, permits), change)
+fn test_node_with(
+    count: u64,
+    permits: usize,
+    change: impl FnOnce(&mut loader::Settings),
+) -> TestNode {
+    node_with_max_age(Duration::ZERO, (count, permits), change)
 }
 
 /// Builds a test node with the given `hot.max_age`.
-fn lender(
+fn node_with_max_age(
     max_age: Duration,
     (count, permits): (u64, usize),
     change: impl FnOnce(&mut loader::Settings),
-) -> Inside {
+) -> TestNode {
     let mut settings = loader::Settings {
         timeout: Duration::from_secs(5),
         max_batch: 128,
@@ -226,11 +232,11 @@ fn lender(
         transport_bytes: 8 << 20,
     };
     change(&mut settings);
-    let origin = Arc::new(Obedient {
+    let origin = Arc::new(MockOrigin {
         permits: Semaphore::new(permits),
-        asked: Notify::new(),
+        called: Notify::new(),
         calls: Mutex::default(),
-        mood: Mutex::default(),
+        behavior: Mutex::default(),
     });
     let (views, view) = watch::channel(view(count, 1));
     let cache = Cache::new(Limits {
@@ -239,10 +245,10 @@ fn lender(
         max_waiters_per_group: 1000,
         max_waiters: 2000,
     });
-    let (clock, registry, held) = (Clock::start(), Registry::new(), Held::always());
-    let asked: Arc<dyn Origin> = Arc::<Obedient>::clone(&origin);
+    let (clock, registry, node_lease) = (Clock::start(), Registry::new(), SharedLease::unlimited());
+    let dyn_origin: Arc<dyn Origin> = Arc::<MockOrigin>::clone(&origin);
     let loader = Loader::new(
-        (asked, Fencing::default()),
+        (dyn_origin, Fencing::default()),
         view.clone(),
         clock,
         settings,
@@ -257,7 +263,7 @@ fn lender(
         barrier_wait: Duration::from_millis(100),
     };
     let metrics = ReadMetrics::register(&registry);
-    let lending = Lending::new(
+    let lending = NearCacheState::new(
         trackers::Settings {
             max_age,
             tracking_bytes: (MAX_TRACKED_KEYS * Tracker::BYTES_PER_KEY) as u64,
@@ -270,7 +276,7 @@ fn lender(
     let path = ReadPath::new(
         read::NodeState {
             me: ME.into(),
-            held: held.clone(),
+            node_lease: node_lease.clone(),
             lending: lending.clone(),
             changes: changes.clone(),
         },
@@ -281,12 +287,12 @@ fn lender(
         bounds,
         metrics,
     );
-    Inside {
+    TestNode {
         path,
         cache,
         origin,
         views,
-        held,
+        node_lease,
         lending,
         changes,
         clock,
@@ -294,21 +300,21 @@ fn lender(
     }
 }
 
-impl Inside {
-    async fn ask(&self, call: Call, key: &str) -> AnswerItem {
+impl TestNode {
+    async fn request(&self, call: Call, key: &str) -> AnswerItem {
         match self.path.begin(
             call,
             Bytes::copy_from_slice(key.as_bytes()),
             &self.path.view(),
             Span::default(),
         ) {
-            Begun::Now(item) => item,
-            Begun::Later(later) => later.answer(Caller::Frontend).await,
+            Dispatch::Now(item) => item,
+            Dispatch::Deferred(later) => later.response(Caller::Frontend).await,
         }
     }
 
     async fn get(&self, key: &str) -> AnswerItem {
-        self.ask(call(Op::Get, Role::Owner), key).await
+        self.request(call(Op::Get, Role::Owner), key).await
     }
 }
 

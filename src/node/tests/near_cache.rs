@@ -12,17 +12,17 @@ use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::Code;
 
-use super::{GROUP, Inside, MAX_TRACKED_KEYS, ME, call, lender, members, status};
+use super::{GROUP, MAX_TRACKED_KEYS, ME, TestNode, call, members, node_with_max_age, status};
 use crate::config::{SourceFile, read_groups};
 use crate::hash::KeyHash;
 use crate::ids::{Epoch, Generation, Incarnation, Millis};
 use crate::metrics::Registry;
 use crate::near_cache::{Grant, Renewal, Update};
 use crate::net::Gate;
-use crate::node::known::Known;
+use crate::node::known::ControlState;
 use crate::node::member::Renewer;
 use crate::node::place::cover_fixed_view;
-use crate::node::request::read::{Begun, Invalidator, lent};
+use crate::node::request::read::{Dispatch, Invalidator, lent};
 use crate::node::request::trackers::{LeaseService, PipelineLease, ValiditySource};
 use crate::rpc::changes::{ChangedKey, MAX_BATCH_KEYS};
 use crate::rpc::near_cache::wire::{LeaseRequest, LeaseUpdate};
@@ -93,7 +93,7 @@ fn changed(key: &str) -> ChangedKey {
 
 /// A node with its lease service, which has cached `Tom`.
 struct Node {
-    inside: Inside,
+    test_node: TestNode,
     service: LeaseService,
     shutdown: Shutdown,
 }
@@ -111,34 +111,35 @@ impl Node {
     }
 
     async fn with_max_age(options: &str, max_age: Duration) -> Self {
-        let inside = lender(max_age, (1, 100), |_| ());
-        inside.views.send_replace(view_with(options, 1));
+        let test_node = node_with_max_age(max_age, (1, 100), |_| ());
+        test_node.views.send_replace(view_with(options, 1));
         cover_fixed_view(
-            inside.changes.coverage(),
-            &inside.path.view(),
-            inside.clock.now(),
+            test_node.changes.coverage(),
+            &test_node.path.view(),
+            test_node.clock.now(),
         );
-        let known = Known {
+        let control_state = ControlState {
             from: std::net::Ipv4Addr::UNSPECIFIED.into(),
             gate: Gate::default(),
             me: ME.into(),
-            view: inside.views.subscribe(),
-            held: inside.held.clone(),
+            view: test_node.views.subscribe(),
+            node_lease: test_node.node_lease.clone(),
             renewer: None,
         };
-        let (trackers, shutdown) = (inside.path.trackers().clone(), Shutdown::new());
-        let validity = ValiditySource::new(trackers.clone(), &known, inside.changes.clone());
-        let service = LeaseService::new(known.gate, trackers, validity, shutdown.clone());
-        inside.get("Tom").await;
+        let (trackers, shutdown) = (test_node.path.trackers().clone(), Shutdown::new());
+        let validity =
+            ValiditySource::new(trackers.clone(), &control_state, test_node.changes.clone());
+        let service = LeaseService::new(control_state.gate, trackers, validity, shutdown.clone());
+        test_node.get("Tom").await;
         Self {
-            inside,
+            test_node,
             service,
             shutdown,
         }
     }
 
     fn connect(&self) -> Frontend {
-        let pipeline = PipelineLease::new(self.inside.path.trackers());
+        let pipeline = PipelineLease::new(self.test_node.path.trackers());
         let (requests, received) = mpsc::unbounded_channel();
         let opened = self
             .service
@@ -165,9 +166,9 @@ impl Node {
             borrow_ms: FILL,
             ..call(Op::Cached, Role::Owner)
         };
-        let (path, key) = (&self.inside.path, Bytes::copy_from_slice(key.as_bytes()));
+        let (path, key) = (&self.test_node.path, Bytes::copy_from_slice(key.as_bytes()));
         let term_ms = path.track(&call, &key, &path.view(), pipeline.stream());
-        let Begun::Now(mut item) = path.begin(call, key, &path.view(), Span::default()) else {
+        let Dispatch::Now(mut item) = path.begin(call, key, &path.view(), Span::default()) else {
             return false;
         };
         lent(&mut item, term_ms);
@@ -176,21 +177,24 @@ impl Node {
 
     /// Deletes a key. Returns the milliseconds until that is acknowledged.
     async fn delete(&self, key: &str) -> u64 {
-        let began = self.inside.clock.now();
-        let answer = self.inside.ask(call(Op::Delete, Role::Owner), key).await;
+        let began = self.test_node.clock.now();
+        let answer = self
+            .test_node
+            .request(call(Op::Delete, Role::Owner), key)
+            .await;
         assert_eq!(status(&answer), Status::Ok);
-        self.inside.clock.now().since(began)
+        self.test_node.clock.now().since(began)
     }
 
     /// Publishes a view, and resolves when it may be reported.
     fn apply(&self, view: Arc<View>) -> impl Future<Output = ()> {
         let epoch = view.epoch();
-        self.inside.views.send_replace(view);
-        self.inside.lending.recall_all(epoch)
+        self.test_node.views.send_replace(view);
+        self.test_node.lending.recall_all(epoch)
     }
 
     fn invalidator(&self) -> Invalidator {
-        Invalidator::new(self.inside.path.clone(), &Registry::new())
+        Invalidator::new(self.test_node.path.clone(), &Registry::new())
     }
 }
 
@@ -231,7 +235,7 @@ fn is_one_term(ms: u64) -> bool {
 async fn a_delete_waits_for_every_holder_and_for_no_other_key() {
     let node = Node::new(ENABLED).await;
     let (mut quick, mut slow) = (node.holder().await, node.holder().await);
-    assert_eq!(node.inside.path.trackers().count(hash("Tom")), 2);
+    assert_eq!(node.test_node.path.trackers().count(hash("Tom")), 2);
     assert_eq!(node.delete("Ada").now_or_never(), Some(0));
     let (took_ms, first, second) = tokio::join!(
         node.delete("Tom"),
@@ -240,7 +244,7 @@ async fn a_delete_waits_for_every_holder_and_for_no_other_key() {
     );
     assert!((100..110).contains(&took_ms), "{took_ms} ms");
     assert_eq!([first.keys, second.keys], [[hash("Tom")]; 2]);
-    assert_eq!(node.inside.path.trackers().count(hash("Tom")), 0);
+    assert_eq!(node.test_node.path.trackers().count(hash("Tom")), 0);
     assert_eq!(node.delete("Tom").now_or_never(), Some(0));
 }
 
@@ -249,7 +253,7 @@ async fn deletes_wait_one_term_for_a_frontend_that_renews_but_never_confirms() {
     let node = Node::new(ENABLED).await;
     let mut frontend = node.holder().await;
     // An eviction at the node changes nothing.
-    node.inside.cache.clear();
+    node.test_node.cache.clear();
     let renewing = async {
         for _ in 0..8 {
             sleep(Duration::from_millis(100)).await;
@@ -270,7 +274,7 @@ async fn an_ended_stream_is_waited_for_unless_its_frontend_has_released_it() {
     sleep(Duration::from_millis(1)).await;
     assert!(is_one_term(node.delete("Tom").await));
 
-    node.inside.get("Tom").await;
+    node.test_node.get("Tom").await;
     let mut frontend = node.holder().await;
     frontend.send(LeaseRequest::new(None, RELEASED));
     assert!(frontend.update().await.is_reset);
@@ -278,7 +282,7 @@ async fn an_ended_stream_is_waited_for_unless_its_frontend_has_released_it() {
     assert!(!node.fill(&frontend.pipeline, "Tom"));
     assert_eq!(node.delete("Tom").await, 0);
     assert_eq!(
-        node.inside.path.trackers().max_keys_per_stream(),
+        node.test_node.path.trackers().max_keys_per_stream(),
         MAX_TRACKED_KEYS
     );
 }
@@ -290,12 +294,14 @@ async fn a_pipeline_has_one_lease_stream_and_gets_nothing_before_it() {
         let opened = node.service.open(id, futures_util::stream::pending());
         opened.map(drop).map_err(|status| status.code())
     };
-    let pipeline = PipelineLease::new(node.inside.path.trackers());
+    let pipeline = PipelineLease::new(node.test_node.path.trackers());
     assert!(!node.fill(&pipeline, "Tom"));
     assert_eq!(open(pipeline.offer().id), Ok(()));
     assert!(node.fill(&pipeline, "Tom"));
     assert_eq!(open(pipeline.offer().id), Err(Code::FailedPrecondition));
-    let ended = PipelineLease::new(node.inside.path.trackers()).offer().id;
+    let ended = PipelineLease::new(node.test_node.path.trackers())
+        .offer()
+        .id;
     assert_eq!(open(ended), Err(Code::FailedPrecondition));
 }
 
@@ -315,7 +321,7 @@ async fn only_an_acting_owner_lends_and_only_enabled_groups() {
             "{options}"
         );
         assert_eq!(
-            node.inside.path.trackers().tracked_keys(),
+            node.test_node.path.trackers().tracked_keys(),
             usize::from(is_lent),
             "{options}"
         );
@@ -324,9 +330,9 @@ async fn only_an_acting_owner_lends_and_only_enabled_groups() {
     let mut frontend = node.connect();
     assert_eq!(frontend.renew().await.unwrap().term_ms, 200);
     assert!(!node.fill(&frontend.pipeline, "not cached"));
-    node.inside.held.set(Millis(u64::MAX), Epoch(0));
+    node.test_node.node_lease.set(Millis(u64::MAX), Epoch(0));
     assert!(!node.fill(&frontend.pipeline, "Tom"), "not settled");
-    node.inside.held.set(Millis(0), Epoch(1));
+    node.test_node.node_lease.set(Millis(0), Epoch(1));
     assert!(!node.fill(&frontend.pipeline, "Tom"), "isolated");
     assert_eq!(frontend.renew().await, None);
 }
@@ -337,8 +343,8 @@ async fn deletes_wait_for_the_reset_of_a_view_that_disables_the_near_cache() {
     let mut frontend = node.holder().await;
     let applying = node.apply(view_with("", 2));
     assert_eq!(frontend.renew().await, None, "a grant before the reset");
-    let began = node.inside.clock.now();
-    let applying = applying.map(|()| node.inside.clock.now().since(began));
+    let began = node.test_node.clock.now();
+    let applying = applying.map(|()| node.test_node.clock.now().since(began));
     let (delete_ms, report_ms, update) =
         tokio::join!(node.delete("Tom"), applying, frontend.confirm_after(100));
     assert!(update.is_reset);
@@ -346,10 +352,10 @@ async fn deletes_wait_for_the_reset_of_a_view_that_disables_the_near_cache() {
     assert!((100..110).contains(&report_ms), "{report_ms} ms");
     assert!(
         !node
-            .inside
+            .test_node
             .path
             .trackers()
-            .may_be_held(&node.inside.path.view(), GROUP)
+            .may_be_held(&node.test_node.path.view(), GROUP)
     );
 }
 
@@ -361,10 +367,10 @@ async fn a_delete_recalls_again_if_its_partition_has_left_and_returned() {
     assert_eq!((&mut delete).now_or_never(), None);
     tokio::join!(node.apply(view_with(ENABLED, 2)), frontend.confirm_after(0));
     // The old entry returns with the partition and is lent, and then the echo of the delete removes it.
-    node.inside.get("Tom").await;
+    node.test_node.get("Tom").await;
     assert!(node.fill(&frontend.pipeline, "Tom"));
     frontend.renew().await.unwrap();
-    node.inside.cache.delete(GROUP, b"Tom", hash("Tom"));
+    node.test_node.cache.delete(GROUP, b"Tom", hash("Tom"));
     assert_eq!((&mut delete).now_or_never(), None);
     let (_, update) = tokio::join!(delete, frontend.confirm_after(0));
     assert_eq!(update.keys, [hash("Tom")]);
@@ -391,7 +397,7 @@ async fn a_bulk_change_waits_for_a_frozen_frontend_without_failing_a_key() {
     for key in &keys {
         node.fill(&frontend.pipeline, key);
     }
-    let (invalidator, began) = (node.invalidator(), node.inside.clock.now());
+    let (invalidator, began) = (node.invalidator(), node.test_node.clock.now());
     let mut batches = Vec::new();
     for keys in keys.chunks(MAX_BATCH_KEYS) {
         let mut batch = invalidator.invalidate(7, keys.iter().map(|key| changed(key)).collect());
@@ -402,7 +408,7 @@ async fn a_bulk_change_waits_for_a_frozen_frontend_without_failing_a_key() {
     for batch in batches {
         let rest: Vec<_> = batch.map(|it| (it.failed, it.late)).collect().await;
         assert_eq!(rest, [(vec![], vec![])]);
-        assert!(is_one_term(node.inside.clock.now().since(began)));
+        assert!(is_one_term(node.test_node.clock.now().since(began)));
     }
 }
 
@@ -414,7 +420,7 @@ async fn a_bulk_change_yields_between_many_streams_and_acknowledges_nothing_earl
     let others = (1..MAX_BATCH_KEYS).map(|key| changed(&key.to_string()));
     let keys = [changed("Tom")].into_iter().chain(others).collect();
     let mut batch = node.invalidator().invalidate(7, keys);
-    assert_eq!(node.inside.path.trackers().count(hash("Tom")), 1);
+    assert_eq!(node.test_node.path.trackers().count(hash("Tom")), 1);
     assert_eq!(batch.next().await.unwrap().late.len(), MAX_BATCH_KEYS);
     assert_eq!(batch.next().await.unwrap().late, [0]);
     assert_eq!(last.confirm_after(10).await.keys, [hash("Tom")]);
@@ -426,9 +432,9 @@ async fn a_bulk_change_yields_between_many_streams_and_acknowledges_nothing_earl
 async fn a_change_reloads_only_the_lent_keys_that_a_frontend_reports_as_hot() {
     let node = Node::new("near_cache = true\nfollow = true\non_change = 'refresh'").await;
     let mut frontend = node.holder().await;
-    node.inside.get("Ada").await;
+    node.test_node.get("Ada").await;
     assert!(node.fill(&frontend.pipeline, "Ada"));
-    node.inside.origin.calls.lock().clear();
+    node.test_node.origin.calls.lock().clear();
     let mut batch = node
         .invalidator()
         .invalidate(7, ["Ada", "unlent", "Tom"].map(changed).into());
@@ -437,13 +443,13 @@ async fn a_change_reloads_only_the_lent_keys_that_a_frontend_reports_as_hot() {
     frontend.send(LeaseRequest::new(None, recalls).with_hot_keys([hash("Tom")]));
     assert!(batch.next().await.unwrap().late.is_empty());
     sleep(Duration::from_millis(100)).await;
-    assert_eq!(*node.inside.origin.calls.lock(), [[Bytes::from("Tom")]]);
+    assert_eq!(*node.test_node.origin.calls.lock(), [[Bytes::from("Tom")]]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_idle_stream_shrinks_to_its_share_when_another_one_opens() {
     let node = Node::new(ENABLED).await;
-    let (mut first, trackers) = (node.connect(), node.inside.path.trackers());
+    let (mut first, trackers) = (node.connect(), node.test_node.path.trackers());
     for key in 0..MAX_TRACKED_KEYS + 10 {
         node.fill(&first.pipeline, &key.to_string());
     }
@@ -481,7 +487,7 @@ async fn only_a_restarted_member_waits_for_the_leases_of_an_earlier_start() {
         // The election counts toward the wait.
         sleep(Duration::from_millis(200)).await;
         let began = clock.now();
-        renewer.outlast_earlier_start().await;
+        renewer.wait_for_earlier_leases().await;
         assert!(expected_ms.contains(&clock.now().since(began)));
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Inside, ME, Mood, call, groups, inside, members, status};
+use super::{Behavior, ME, TestNode, call, groups, members, status, test_node};
 use crate::cache::{EntryParts, Kind, StreamId, Usage};
 use crate::hash::KeyHash;
 use crate::ids::{Epoch, Generation, GroupId, Incarnation, Millis, NodeId, Tenure};
@@ -14,13 +14,13 @@ use crate::topology::model::partitions::{Assignment, Copies, PartitionTable};
 use crate::topology::view::View;
 
 /// The group that has two copies, fresh for one second and usable for a minute more if the origin fails.
-const TWOFOLD: GroupId = GroupId(5);
+const REPLICATED: GroupId = GroupId(5);
 
 /// The stamp of the copies.
 const STAMP: Tenure = Tenure(4);
 
 /// Member 2 owns all partitions, and this node is the standby with copies.
-fn stands_by() -> Arc<View> {
+fn standby_view() -> Arc<View> {
     view(Assignment {
         owner: Some(NodeId(2)),
         standby: Some(ME),
@@ -58,8 +58,8 @@ fn view(assignment: Assignment) -> Arc<View> {
 }
 
 /// Imports a copy of `Tom` that is `age_ms` old.
-fn copy(node: &Inside, age_ms: u64) {
-    let hash = KeyHash::of(TWOFOLD, b"Tom");
+fn copy(node: &TestNode, age_ms: u64) {
+    let hash = KeyHash::of(REPLICATED, b"Tom");
     let stream = StreamId {
         start: Incarnation(1),
         number: 1,
@@ -70,7 +70,7 @@ fn copy(node: &Inside, age_ms: u64) {
     let now = node.clock.now();
     let parts = EntryParts {
         partition: hash.partition(),
-        group: TWOFOLD,
+        group: REPLICATED,
         key: b"Tom",
         value: b"copied",
         kind: Kind::Value,
@@ -88,17 +88,17 @@ fn copy(node: &Inside, age_ms: u64) {
     );
 }
 
-async fn ask(node: &Inside, role: Role) -> AnswerItem {
+async fn request(node: &TestNode, role: Role) -> AnswerItem {
     let call = Call {
-        group: TWOFOLD.0,
+        group: REPLICATED.0,
         epoch: 6,
         ..call(Op::Get, role)
     };
-    node.ask(call, "Tom").await
+    node.request(call, "Tom").await
 }
 
 /// The response's status and source, and the number of origin calls so far.
-fn essence(node: &Inside, item: &AnswerItem) -> (Status, Via, usize) {
+fn summary(node: &TestNode, item: &AnswerItem) -> (Status, Via, usize) {
     (
         status(item),
         item.answer.via(),
@@ -108,37 +108,40 @@ fn essence(node: &Inside, item: &AnswerItem) -> (Status, Via, usize) {
 
 #[tokio::test(start_paused = true)]
 async fn a_copy_answers_for_a_failing_origin_at_the_standby_and_at_the_heir() {
-    let node = inside(2, 10);
-    node.views.send_replace(stands_by());
+    let node = test_node(2, 10);
+    node.views.send_replace(standby_view());
     tokio::time::advance(Duration::from_secs(10)).await;
     copy(&node, 1_500);
-    *node.origin.mood.lock() = Mood::IsDown;
-    let first = ask(&node, Role::Standby).await;
-    assert_eq!(essence(&node, &first), (Status::Ok, Via::StaleIfError, 1));
+    *node.origin.behavior.lock() = Behavior::Unavailable;
+    let first = request(&node, Role::Standby).await;
+    assert_eq!(summary(&node, &first), (Status::Ok, Via::StaleIfError, 1));
     // Within `error_ttl` the origin is not queried again, even after the failover.
-    let again = ask(&node, Role::Standby).await;
-    assert_eq!(essence(&node, &again), (Status::Ok, Via::StaleIfError, 1));
+    let again = request(&node, Role::Standby).await;
+    assert_eq!(summary(&node, &again), (Status::Ok, Via::StaleIfError, 1));
     node.views.send_replace(inherits());
-    let heir = ask(&node, Role::Owner).await;
-    assert_eq!(essence(&node, &heir), (Status::Ok, Via::StaleIfError, 1));
+    let new_owner = request(&node, Role::Owner).await;
+    assert_eq!(
+        summary(&node, &new_owner),
+        (Status::Ok, Via::StaleIfError, 1)
+    );
     tokio::time::advance(Duration::from_millis(600)).await;
-    let later = ask(&node, Role::Owner).await;
-    assert_eq!(essence(&node, &later), (Status::Ok, Via::StaleIfError, 2));
+    let later = request(&node, Role::Owner).await;
+    assert_eq!(summary(&node, &later), (Status::Ok, Via::StaleIfError, 2));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_copy_that_comes_during_a_standbys_load_stays() {
-    let node = inside(2, 0);
-    node.views.send_replace(stands_by());
+    let node = test_node(2, 0);
+    node.views.send_replace(standby_view());
     tokio::time::advance(Duration::from_secs(10)).await;
     let copied = async {
-        node.origin.asked.notified().await;
+        node.origin.called.notified().await;
         copy(&node, 0);
         node.origin.permits.add_permits(1);
     };
-    let (loaded, ()) = tokio::join!(ask(&node, Role::Standby), copied);
-    assert_eq!(essence(&node, &loaded), (Status::Ok, Via::Miss, 1));
+    let (loaded, ()) = tokio::join!(request(&node, Role::Standby), copied);
+    assert_eq!(summary(&node, &loaded), (Status::Ok, Via::Miss, 1));
     node.views.send_replace(inherits());
-    let heir = ask(&node, Role::Owner).await;
-    assert_eq!(essence(&node, &heir), (Status::Ok, Via::Hit, 1));
+    let new_owner = request(&node, Role::Owner).await;
+    assert_eq!(summary(&node, &new_owner), (Status::Ok, Via::Hit, 1));
 }

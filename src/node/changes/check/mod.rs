@@ -24,7 +24,7 @@ use crate::clock::Clock;
 use crate::config::Config;
 use crate::hash::KeyHash;
 use crate::metrics::{ByGroup, Registry};
-use crate::node::me::Me;
+use crate::node::me::LocalId;
 use crate::node::request::read::Invalidator;
 use crate::origin::{Origin, load_all};
 use crate::rpc::changes::ChangedKey;
@@ -48,7 +48,7 @@ const MAX_QUERY_TIME: Duration = Duration::from_secs(30);
 
 /// The checker's dependencies.
 pub(super) struct CheckerParts {
-    pub(super) me: Me,
+    pub(super) me: LocalId,
     pub(super) cache: Cache,
     pub(super) view: watch::Receiver<Arc<View>>,
     pub(super) clock: Clock,

@@ -61,8 +61,9 @@ impl ConsistencyChecker {
             if let Err(error) = self.check(group, entries, &mut verdicts).await {
                 let error = redacted(&error);
                 tracing::debug!(group = %group.name, %error, "consistency check failed");
-                let judged = verdicts.matched + verdicts.changed + verdicts.mismatched.len() as u64;
-                verdicts.errors = sampled - judged;
+                let checked =
+                    verdicts.matched + verdicts.changed + verdicts.mismatched.len() as u64;
+                verdicts.errors = sampled - checked;
             }
             self.count(group, &verdicts);
         }

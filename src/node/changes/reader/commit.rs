@@ -30,7 +30,7 @@ pub(super) struct Committer {
     pub(super) term: u64,
     last_sequence: AtomicU64,
     /// One lock per followed group, because a command supersedes the group's earlier ones.
-    turns: Mutex<BTreeMap<GroupId, Arc<tokio::sync::Mutex<()>>>>,
+    group_locks: Mutex<BTreeMap<GroupId, Arc<tokio::sync::Mutex<()>>>>,
 }
 
 /// The arguments of `StartFollowing`.
@@ -48,7 +48,7 @@ impl Committer {
             node: assignment.ident.node,
             term: assignment.term,
             last_sequence: AtomicU64::new(0),
-            turns: Mutex::default(),
+            group_locks: Mutex::default(),
         }
     }
 
@@ -114,8 +114,8 @@ impl Committer {
         group: GroupId,
         command: impl FnOnce(ReaderHeader) -> FollowCommand,
     ) -> Result<Arc<View>, Reason> {
-        let turn = self.turn(group);
-        let _turn = turn.lock().await;
+        let group_lock = self.group_lock(group);
+        let _guard = group_lock.lock().await;
         let (node, term) = (self.node, self.term);
         let sequence = self.last_sequence.fetch_add(1, Ordering::Relaxed) + 1;
         let header = ReaderHeader {
@@ -128,10 +128,10 @@ impl Committer {
         self.commit(command(header), is_applied).await
     }
 
-    fn turn(&self, group: GroupId) -> Arc<tokio::sync::Mutex<()>> {
-        let mut turns = self.turns.lock();
-        turns.retain(|_, turn| Arc::strong_count(turn) > 1);
-        Arc::clone(turns.entry(group).or_default())
+    fn group_lock(&self, group: GroupId) -> Arc<tokio::sync::Mutex<()>> {
+        let mut group_locks = self.group_locks.lock();
+        group_locks.retain(|_, group_lock| Arc::strong_count(group_lock) > 1);
+        Arc::clone(group_locks.entry(group).or_default())
     }
 
     async fn commit(

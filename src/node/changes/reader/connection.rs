@@ -87,7 +87,7 @@ impl Database {
         groups: &[&ResolvedGroup],
     ) -> Result<Vec<u64>, FollowError> {
         let connection = self.probes().await.map_err(transient)?;
-        in_time(follow::fingerprints(connection.client(), groups)).await
+        with_query_timeout(follow::fingerprints(connection.client(), groups)).await
     }
 
     /// The transactions that write the group's tables; with `earlier`, those of them that are still open.
@@ -98,8 +98,8 @@ impl Database {
     ) -> Result<Writers, FollowError> {
         let connection = self.probes().await.map_err(transient)?;
         match earlier {
-            Some(earlier) => in_time(earlier.remaining(connection.client())).await,
-            None => in_time(follow::writers(connection.client(), group)).await,
+            Some(earlier) => with_query_timeout(earlier.remaining(connection.client())).await,
+            None => with_query_timeout(follow::writers(connection.client(), group)).await,
         }
     }
 
@@ -171,7 +171,7 @@ pub(super) fn observed(history: History, group: &ResolvedGroup, probe: &Probe) -
 }
 
 /// Limits the wait for a server that does not respond.
-pub(super) async fn in_time<T>(
+pub(super) async fn with_query_timeout<T>(
     query: impl Future<Output = Result<T, FollowError>>,
 ) -> Result<T, FollowError> {
     let result = timeout(QUERY_TIMEOUT, query).await;

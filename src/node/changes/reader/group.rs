@@ -66,7 +66,7 @@ pub(super) struct Covered {
 }
 
 /// State shared by the starters of all groups on one stream.
-pub(super) struct Shared {
+pub(super) struct StreamContext {
     pub(super) committer: Arc<Committer>,
     pub(super) database: Database,
     pub(super) stream: u64,
@@ -78,7 +78,7 @@ pub(super) struct Shared {
 
 /// Keeps one group started.
 pub(super) struct Starter {
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<StreamContext>,
     pub(super) id: GroupId,
 }
 
@@ -119,7 +119,7 @@ impl Starter {
         else {
             return sleep(RETRY_INTERVAL).await;
         };
-        self.show(GroupStatus::Following);
+        self.publish_group_status(GroupStatus::Following);
         tokio::select! {
             _ = extraction.ended => {
                 tracing::info!(group = &*group.name, "the schema of a followed group has changed");
@@ -129,16 +129,16 @@ impl Starter {
     }
 
     async fn start(&self, group: &Group, definition: Epoch) -> Option<Covered> {
-        self.show_waiting("its tables to be checked".to_owned());
+        self.publish_waiting("its tables to be checked".to_owned());
         let (start, extraction) = tokio::select! {
             prepared = self.prepare_until_done(group, definition) => prepared,
             never = self.stop_when_overdue() => match never {},
         };
-        self.show_waiting("the Raft leader".to_owned());
+        self.publish_waiting("the Raft leader".to_owned());
         let started = start.started;
         if let Err(reason) = self.shared.committer.start(self.id, start).await {
             tracing::debug!(reason, "the leader refused to start a followed group");
-            self.show(GroupStatus::Failed { reason });
+            self.publish_group_status(GroupStatus::Failed { reason });
             return None;
         }
         Some(Covered {
@@ -157,7 +157,7 @@ impl Starter {
             self.send(Request::End(self.id)).await;
             match error {
                 FollowError::Transient(reason) => {
-                    self.show_waiting(format!("a retry ({reason})"));
+                    self.publish_waiting(format!("a retry ({reason})"));
                     sleep(RETRY_INTERVAL).await;
                 }
                 FollowError::Unsupported(reason) => {
@@ -165,7 +165,7 @@ impl Starter {
                         tracing::warn!(group = &*group.name, reason, "cannot follow a group");
                         logged.clone_from(&reason);
                     }
-                    self.show(GroupStatus::Failed { reason });
+                    self.publish_group_status(GroupStatus::Failed { reason });
                     self.stop().await;
                     sleep(UNSUPPORTED_INTERVAL).await;
                 }
@@ -226,7 +226,7 @@ impl Starter {
         let mut writers = database.writers(resolved, None).await?;
         let mut pause = MIN_WRITERS_PAUSE;
         while !writers.is_empty() {
-            self.show_waiting(describe(&writers));
+            self.publish_waiting(describe(&writers));
             sleep(pause).await;
             pause = (pause * 2).min(MAX_WRITERS_PAUSE);
             writers = database.writers(resolved, Some(&writers)).await?;
@@ -272,11 +272,11 @@ impl Starter {
         let _driver_has_ended = self.shared.requests.send(request).await;
     }
 
-    fn show_waiting(&self, waits_for: String) {
-        self.show(GroupStatus::Starting { waits_for });
+    fn publish_waiting(&self, waits_for: String) {
+        self.publish_group_status(GroupStatus::Starting { waits_for });
     }
 
-    fn show(&self, group: GroupStatus) {
+    fn publish_group_status(&self, group: GroupStatus) {
         self.context().hub.update_status(|status| {
             status.groups.insert(self.id, group);
         });

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::error::ReaderError;
-use super::group::Shared;
+use super::group::StreamContext;
 use crate::ids::{Epoch, GroupId};
 use crate::origin::changes::{BlockingTransaction, Health, Probe};
 use crate::origin::follow::{FollowError, ResolvedGroup};
@@ -50,7 +50,7 @@ pub(super) struct Fingerprint {
 }
 
 impl Job {
-    pub(super) async fn run(self, shared: Arc<Shared>) -> Outcome {
+    pub(super) async fn run(self, shared: Arc<StreamContext>) -> Outcome {
         let database = &shared.database;
         match self {
             Self::Probe => Outcome::Probe(database.probe().await),
@@ -77,12 +77,12 @@ impl Job {
     }
 }
 
-async fn flush(shared: &Shared) -> Result<(), ReaderError> {
+async fn flush(shared: &StreamContext) -> Result<(), ReaderError> {
     Ok(shared.database.probes().await?.emit_message().await?)
 }
 
 async fn fingerprints(
-    shared: &Shared,
+    shared: &StreamContext,
     groups: Vec<(GroupId, Arc<ResolvedGroup>)>,
 ) -> Result<Vec<Fingerprint>, FollowError> {
     let mut resolved = Vec::with_capacity(groups.len());
@@ -99,7 +99,7 @@ async fn fingerprints(
 }
 
 /// Retries a transient failure once, because the alternative is a reset.
-async fn map(shared: &Shared, mapping: Mapping) -> Option<Vec<Bytes>> {
+async fn map(shared: &StreamContext, mapping: Mapping) -> Option<Vec<Bytes>> {
     let database = &shared.database;
     let run = || database.run_mapping(&mapping.resolved, mapping.index, &mapping.inputs);
     let mut keys = run().await;

@@ -93,7 +93,8 @@ impl Term<'_> {
                 let error = Box::pin(driver.run()).await;
                 context.metrics.clear_stream();
                 if error.kind() == Some(ChangeErrorKind::Unreadable) {
-                    // Every copy fails at the same position. With no group to continue, the successor discards its copy.
+                    // Every copy fails at the same position. With no group to continue, the successor discards its
+                    // copy.
                     self.committer.stop_all(stream).await;
                 }
                 error
@@ -145,7 +146,7 @@ impl Term<'_> {
         let context = self.context;
         context.proposer.leaving().await;
         let (mut reports, mut views) = (self.spare.subscribe(), context.views());
-        let has_answered = async {
+        let spare_reported = async {
             loop {
                 let status = spare_status(&reports.borrow_and_update(), &views.borrow_and_update());
                 if matches!(
@@ -161,7 +162,7 @@ impl Term<'_> {
             }
         };
         let limit = Duration::from_millis(READER_HANDOVER_MS);
-        if timeout(limit, has_answered).await.is_err() {
+        if timeout(limit, spare_reported).await.is_err() {
             tracing::warn!(
                 ?limit,
                 "no spare has a copy of the replication slot, so the stream will have a gap"

@@ -41,7 +41,7 @@ impl Stopwatch {
     }
 }
 
-pub(super) fn show_blocking(hub: &Hub, transactions: Vec<BlockingTransaction>) {
+pub(super) fn publish_blocking(hub: &Hub, transactions: Vec<BlockingTransaction>) {
     hub.update_status(|status| status.blocking = transactions);
 }
 

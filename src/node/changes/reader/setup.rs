@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::connection::{Connections, Database, in_time, observed};
+use super::connection::{Connections, Database, observed, with_query_timeout};
 use super::error::{ReaderError, check_health};
-use super::progress::show_blocking;
+use super::progress::publish_blocking;
 use crate::changes::Lsn;
 use crate::changes::pgoutput::Extractor;
 use crate::changes::takeover::{continues, is_usable};
@@ -211,7 +211,7 @@ async fn resolve(
 ) -> Result<ResolvedGroup, FollowError> {
     loop {
         let resolved = follow::resolve(connection.client(), &group.spec, &context.publication);
-        match in_time(Box::pin(resolved)).await {
+        match with_query_timeout(Box::pin(resolved)).await {
             Err(FollowError::Transient(_))
                 if Instant::now() < deadline && !connection.is_closed() => {}
             result => return result,
@@ -224,6 +224,6 @@ async fn watch_blocking(context: &Context, connection: &ProbeConnection) -> Infa
     loop {
         sleep(BLOCKING_INTERVAL).await;
         let transactions = connection.blocking_transactions().await;
-        show_blocking(&context.hub, transactions.unwrap_or_default());
+        publish_blocking(&context.hub, transactions.unwrap_or_default());
     }
 }

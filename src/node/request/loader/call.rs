@@ -7,7 +7,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 // A cycle with the parent module, which queues the batches.
-use super::{Settings, Shared, Waiting};
+use super::{LoaderState, PendingLoad, Settings};
 use crate::cache::{Fallback, LoadError, LoadErrorKind};
 use crate::origin::{FallbackLoad, Row, ValueLimit, unanswered};
 use crate::overload::queues::QueueId;
@@ -15,10 +15,14 @@ use crate::topology::model::group::{Group, OnPrimaryDown};
 use crate::trace::{Span, SpanKind};
 
 /// Minimum time without a response before the primary counts as unreachable, regardless of deadlines.
-const SILENCE_MIN: Duration = Duration::from_millis(100);
+const MIN_SILENCE: Duration = Duration::from_millis(100);
 
 /// Makes one call to the origin. Each load completes as soon as its row arrives.
-pub(super) async fn run(shared: Arc<Shared>, (group, class): QueueId, batch: Vec<Waiting>) {
+pub(super) async fn run(
+    shared: Arc<LoaderState>,
+    (group, class): QueueId,
+    batch: Vec<PendingLoad>,
+) {
     let started = shared.clock.now();
     let began = Instant::now();
     let view = Arc::clone(&shared.view.borrow());
@@ -39,16 +43,16 @@ pub(super) async fn run(shared: Arc<Shared>, (group, class): QueueId, batch: Vec
     let span = query(&group, &batch);
     let max_silence = (group.spec.on_primary_down() == OnPrimaryDown::Replica)
         .then(|| max_silence(&shared.settings, &batch));
-    let mut batch: Vec<Option<Waiting>> = batch.into_iter().map(Some).collect();
+    let mut batch: Vec<Option<PendingLoad>> = batch.into_iter().map(Some).collect();
     let mut failed = None;
     let limit = ValueLimit::of(&group.spec, shared.settings.transport_bytes);
-    let mut land = |place: usize, row: Row, fallback: Fallback| {
-        let Some(waiting) = batch.get_mut(place).and_then(Option::take) else {
+    let mut complete = |index: usize, row: Row, fallback: Fallback| {
+        let Some(waiting) = batch.get_mut(index).and_then(Option::take) else {
             return;
         };
-        let row = within_bounds(row, limit);
+        let row = check_size(row, limit);
         failed = failed.or(row.as_ref().err().map(|error| error.kind));
-        shared.land((&group, class), waiting, &row, started, fallback);
+        shared.complete((&group, class), waiting, &row, started, fallback);
     };
     let origin = &shared.origin;
     let load = async {
@@ -59,31 +63,31 @@ pub(super) async fn run(shared: Arc<Shared>, (group, class): QueueId, batch: Vec
                 needs,
                 max_silence,
             };
-            return origin.load_with_fallback(load, &mut land).await;
+            return origin.load_with_fallback(load, &mut complete).await;
         }
-        let mut land = |place: usize, row: Row| land(place, row, Fallback::None);
+        let mut complete = |index: usize, row: Row| complete(index, row, Fallback::None);
         match &needs {
-            Some(needs) => origin.load_where(&group, &keys, needs, &mut land).await,
-            None => origin.load(&group, &keys, &mut land).await,
+            Some(needs) => origin.load_where(&group, &keys, needs, &mut complete).await,
+            None => origin.load(&group, &keys, &mut complete).await,
         }
     };
     let loaded = shared.unsent.paced(shared.settings.timeout, load).await;
     drop(span);
-    let left: Vec<Waiting> = batch.into_iter().flatten().collect();
+    let remaining: Vec<PendingLoad> = batch.into_iter().flatten().collect();
     let error = match loaded {
-        Ok(Ok(())) => unanswered(keys.len() - left.len(), keys.len()),
+        Ok(Ok(())) => unanswered(keys.len() - remaining.len(), keys.len()),
         Ok(Err(error)) => error,
         Err(_) => shared.explain(&group, timed_out(shared.settings.timeout)),
     };
-    if !left.is_empty() {
+    if !remaining.is_empty() {
         // A batch-level error takes precedence over a row's error.
         failed = Some(error.kind);
     }
     let load = (keys.len(), began.elapsed());
-    shared.metrics.called((&group, class), failed, load);
+    shared.metrics.record_call((&group, class), failed, load);
     let error = Err(error);
-    for waiting in left {
-        shared.land((&group, class), waiting, &error, started, Fallback::None);
+    for waiting in remaining {
+        shared.complete((&group, class), waiting, &error, started, Fallback::None);
     }
 }
 
@@ -93,7 +97,7 @@ fn timed_out(timeout: Duration) -> LoadError {
 }
 
 /// A row, unless its value exceeds the limit.
-fn within_bounds(row: Row, limit: ValueLimit) -> Row {
+fn check_size(row: Row, limit: ValueLimit) -> Row {
     if let Ok(Some(value)) = &row {
         limit.check(value.len() as u64)?;
     }
@@ -102,17 +106,17 @@ fn within_bounds(row: Row, limit: ValueLimit) -> Row {
 
 /// How long the primary may be silent before a replica is read. Half of the shortest limit is left for that read, and
 /// for the misses that queue behind it.
-fn max_silence(settings: &Settings, batch: &[Waiting]) -> Duration {
+fn max_silence(settings: &Settings, batch: &[PendingLoad]) -> Duration {
     let allowed = batch.iter().map(|waiting| waiting.allowed);
     let limit = allowed.fold(
         settings.timeout.min(settings.miss_queue_timeout),
         Duration::min,
     );
-    SILENCE_MIN.max(limit / 2)
+    MIN_SILENCE.max(limit / 2)
 }
 
 /// Creates the span of a batch query: a child of the first traced load, linked to the others.
-fn query(group: &Group, batch: &[Waiting]) -> Span {
+fn query(group: &Group, batch: &[PendingLoad]) -> Span {
     let mut traced = batch.iter().filter(|waiting| waiting.span.is_traced());
     let Some(first) = traced.next() else {
         return Span::default();

@@ -6,7 +6,7 @@ use metrics::{Counter, Gauge};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::{Bound, Waiting};
+use super::{Limit, PendingLoad};
 use crate::cache::LoadErrorKind;
 use crate::metrics::{ByGroup, Histogram, LOADED_KEYS, Registry};
 use crate::origin::Row;
@@ -45,22 +45,22 @@ pub(super) struct Metrics {
     flights: [Histogram; 2],
     waiters: Histogram,
     received_bytes: Counter,
-    groups: ByGroup<OfGroup>,
+    groups: ByGroup<GroupMetrics>,
 }
 
 /// The metrics of one group.
-struct OfGroup {
+struct GroupMetrics {
     found: Counter,
     absent: Counter,
     oversize: Counter,
     oversize_logged: Mutex<Option<Instant>>,
     failed: [Counter; FAILURES.len()],
-    refused: [Counter; Bound::LIMITS.len()],
+    refused: [Counter; Limit::LIMITS.len()],
     calls: [Counter; REASONS.len()],
     seconds: Histogram,
 }
 
-impl OfGroup {
+impl GroupMetrics {
     fn register(registry: &Registry, group: &str) -> Self {
         let keys = |outcome| {
             let labels = [("group", group), ("outcome", outcome)];
@@ -81,14 +81,14 @@ impl OfGroup {
             oversize: registry.counter("gcache_origin_oversize_keys_total", &labels),
             oversize_logged: Mutex::default(),
             failed: FAILURES.map(|(_, outcome, _)| keys(outcome)),
-            refused: Bound::LIMITS.map(refused),
+            refused: Limit::LIMITS.map(refused),
             calls: REASONS.map(calls),
             seconds: registry.histogram("gcache_origin_group_load_seconds", &labels),
         }
     }
 
     /// Counts and logs a value of `bytes` if it is too large to be cached.
-    fn note_size(&self, group: &Group, bytes: u64) {
+    fn record_size(&self, group: &Group, bytes: u64) {
         let max_value_bytes = group.spec.max_cached_bytes();
         if bytes <= max_value_bytes {
             return;
@@ -102,7 +102,7 @@ impl OfGroup {
     }
 }
 
-fn place(class: Class) -> usize {
+fn index(class: Class) -> usize {
     match class {
         Class::Miss => 0,
         Class::Refresh => 1,
@@ -110,9 +110,9 @@ fn place(class: Class) -> usize {
 }
 
 /// The index of an error kind in [`FAILURES`].
-fn place_of(failure: LoadErrorKind) -> usize {
-    let place = FAILURES.iter().position(|(kind, ..)| *kind == failure);
-    place.expect("all kinds are listed, which a test holds")
+fn failure_index(failure: LoadErrorKind) -> usize {
+    let index = FAILURES.iter().position(|(kind, ..)| *kind == failure);
+    index.expect("FAILURES lists every kind")
 }
 
 impl Metrics {
@@ -140,23 +140,23 @@ impl Metrics {
 
     /// Registers a group's counters with the value 0.
     pub(super) fn begin(&self, group: &Group) {
-        self.of(group, |_| ());
+        self.with_group(group, |_| ());
     }
 
-    fn of(&self, group: &Group, act: impl FnOnce(&OfGroup)) {
-        let make = |name: &str| OfGroup::register(&self.registry, name);
-        self.groups.with(group, make, act);
+    fn with_group(&self, group: &Group, update: impl FnOnce(&GroupMetrics)) {
+        let make = |name: &str| GroupMetrics::register(&self.registry, name);
+        self.groups.with(group, make, update);
     }
 
     /// Records the queue time of a key that was added to a batch.
-    pub(super) fn taken(&self, waiting: &Waiting, class: Class) {
-        self.queueing[place(class)].record(waiting.began.elapsed());
+    pub(super) fn taken(&self, waiting: &PendingLoad, class: Class) {
+        self.queueing[index(class)].record(waiting.began.elapsed());
     }
 
     /// Counts a key that was rejected by `limit`.
     pub(super) fn refused(&self, group: &Group, limit: &str) {
-        self.of(group, |counters| {
-            let own = Bound::LIMITS.iter().position(|known| *known == limit);
+        self.with_group(group, |counters| {
+            let own = Limit::LIMITS.iter().position(|known| *known == limit);
             if let Some(own) = own {
                 counters.refused[own].increment(1);
             }
@@ -164,33 +164,38 @@ impl Metrics {
     }
 
     /// Records the completion of a flight.
-    pub(super) fn lands(&self, (group, class): (&Group, Class), waiting: &Waiting, row: &Row) {
-        self.flights[place(class)].record(waiting.began.elapsed());
+    pub(super) fn record_flight(
+        &self,
+        (group, class): (&Group, Class),
+        waiting: &PendingLoad,
+        row: &Row,
+    ) {
+        self.flights[index(class)].record(waiting.began.elapsed());
         self.waiters.record(waiting.lead.awaited());
-        self.of(group, |counters| match row {
+        self.with_group(group, |counters| match row {
             Ok(Some(value)) => {
                 counters.found.increment(1);
-                counters.note_size(group, value.len() as u64);
+                counters.record_size(group, value.len() as u64);
                 self.received_bytes.increment(value.len() as u64);
             }
             Ok(None) => counters.absent.increment(1),
-            Err(error) => counters.failed[place_of(error.kind)].increment(1),
+            Err(error) => counters.failed[failure_index(error.kind)].increment(1),
         });
     }
 
     /// Records a finished origin call. `failed` is the error kind if any key failed.
-    pub(super) fn called(
+    pub(super) fn record_call(
         &self,
         (group, class): (&Group, Class),
         failed: Option<LoadErrorKind>,
         (keys, took): (usize, Duration),
     ) {
         self.batch.record(keys);
-        self.seconds[place(class)][usize::from(failed.is_some())].record(took);
-        self.of(group, |counters| {
+        self.seconds[index(class)][usize::from(failed.is_some())].record(took);
+        self.with_group(group, |counters| {
             counters.seconds.record(took);
             if let Some(failed) = failed {
-                counters.calls[FAILURES[place_of(failed)].2].increment(1);
+                counters.calls[FAILURES[failure_index(failed)].2].increment(1);
             }
         });
     }
@@ -212,7 +217,7 @@ mod tests {
             LoadErrorKind::Overloaded,
             LoadErrorKind::Internal,
         ] {
-            let (known, _, reason) = FAILURES[place_of(kind)];
+            let (known, _, reason) = FAILURES[failure_index(kind)];
             assert!(known == kind && reason < REASONS.len());
         }
     }

@@ -1,7 +1,8 @@
 //! Invalidates batches of changed keys for the reader, and reloads the hot ones.
 //!
 //! Each key is an ordinary delete, so its acknowledgment covers moves, copies, loans and replicas. Only the recalls
-//! from near caches are made and awaited per batch, so that a frozen frontend does not make each key occupy a waiting delete.
+//! from near caches are made and awaited per batch, so that a frozen frontend does not make each key occupy a waiting
+//! delete.
 
 use std::collections::{BTreeSet, HashSet, VecDeque};
 use std::convert::identity;
@@ -16,7 +17,7 @@ use tokio::sync::Semaphore;
 
 use super::ReadPath;
 use super::delete::Attempts;
-use super::parts::Judged;
+use super::parts::ValidatedCall;
 use crate::cache::{FEED_VOIDS_MAX, Request, Role};
 use crate::hash::{KeyHash, MAX_KEY_BYTES};
 use crate::ids::{GroupId, Millis, as_millis};
@@ -41,9 +42,9 @@ const MAX_RELOADS: usize = 1_024;
 
 /// Applies the reader's batches to this node's cache. Cheap to clone.
 #[derive(Clone)]
-pub(in crate::node) struct Invalidator(Arc<Shared>);
+pub(in crate::node) struct Invalidator(Arc<InvalidatorState>);
 
-struct Shared {
+struct InvalidatorState {
     path: ReadPath,
     permits: Semaphore,
     registry: Registry,
@@ -58,7 +59,7 @@ struct Counters {
 
 impl Invalidator {
     pub(in crate::node) fn new(path: ReadPath, registry: &Registry) -> Self {
-        Self(Arc::new(Shared {
+        Self(Arc::new(InvalidatorState {
             path,
             permits: Semaphore::new(MAX_WAITING_KEYS),
             registry: registry.clone(),
@@ -123,7 +124,7 @@ impl Invalidator {
         let mut search = Box::pin(async move {
             let mut must_wait = vec![false; hashes.len()];
             let trackers = shared.path.trackers();
-            let recall = trackers.recall_batch(&hashes, |place| must_wait[place] = true);
+            let recall = trackers.recall_batch(&hashes, |position| must_wait[position] = true);
             let revocations = recall.await;
             let held = indexes.into_iter().zip(must_wait);
             let held: BTreeSet<u32> = held
@@ -205,7 +206,7 @@ fn refreshes(view: &View, group: GroupId) -> bool {
         .is_some_and(|following| following.follow.on_change == OnChange::Refresh)
 }
 
-impl Shared {
+impl InvalidatorState {
     /// Returns whether no member will serve the key's old value again. The caller recalls it from the lease streams.
     async fn delete(&self, changed: &ChangedKey) -> bool {
         let key = &changed.key[..];
@@ -227,17 +228,17 @@ impl Shared {
         let mut is_hot = false;
         loop {
             let view = attempts.next_view();
-            let Some(judged) = self.judge(&view, changed.group, hash) else {
+            let Some(validated) = self.validate(&view, changed.group, hash) else {
                 return false;
             };
-            let group = judged.group;
+            let group = validated.group;
             is_hot = is_hot || self.is_worth_reloading(&view, group, hash);
-            let attempt = parts.attempt_delete(&call, key, &judged, &mut attempts);
+            let attempt = parts.attempt_delete(&call, key, &validated, &mut attempts);
             match attempt.await {
                 AfterWait::Acknowledge => {
                     self.count(group, |counters| &counters.keys);
                     if is_hot {
-                        self.reload(key, &judged);
+                        self.reload(key, &validated);
                     }
                     return true;
                 }
@@ -248,12 +249,17 @@ impl Shared {
     }
 
     /// Returns `None` unless the group exists and this node owns the key.
-    fn judge<'a>(&self, view: &'a View, group: GroupId, hash: KeyHash) -> Option<Judged<'a>> {
+    fn validate<'a>(
+        &self,
+        view: &'a View,
+        group: GroupId,
+        hash: KeyHash,
+    ) -> Option<ValidatedCall<'a>> {
         let me = self.path.parts().me.get();
         let group = view
             .group(group)
             .filter(|_| view.is_owner(me, hash.partition()))?;
-        Some(Judged {
+        Some(ValidatedCall {
             group,
             hash,
             standing: view.standing(me, hash.partition()),
@@ -275,32 +281,32 @@ impl Shared {
         for changed in recalled {
             let hash = KeyHash::of(changed.group, &changed.key);
             if self.path.trackers().take_hot(hash)
-                && let Some(judged) = self.judge(&view, changed.group, hash)
+                && let Some(validated) = self.validate(&view, changed.group, hash)
             {
-                self.reload(&changed.key, &judged);
+                self.reload(&changed.key, &validated);
             }
         }
     }
 
     /// Loads the key in the background, within the group's refresh budget.
-    fn reload(&self, key: &[u8], judged: &Judged<'_>) {
+    fn reload(&self, key: &[u8], validated: &ValidatedCall<'_>) {
         let parts = self.path.parts();
         let now = parts.clock.now();
         // After a wait, the partition can be another node's.
-        let is_latest = parts.view.borrow().epoch() == judged.epoch;
-        if !is_latest || !self.reloads.lock().admit(judged.hash, now) {
+        let is_latest = parts.view.borrow().epoch() == validated.epoch;
+        if !is_latest || !self.reloads.lock().admit(validated.hash, now) {
             return;
         }
         let request = Request {
-            group: judged.group.id,
+            group: validated.group.id,
             key,
-            hash: judged.hash,
+            hash: validated.hash,
             role: Role::Owner,
-            stamps: judged.standing.stamps(judged.group),
+            stamps: validated.standing.stamps(validated.group),
             now,
         };
         if let Some(lead) = parts.cache.reload(&request) {
-            self.count(judged.group, |counters| &counters.reloads);
+            self.count(validated.group, |counters| &counters.reloads);
             let until = now.plus(as_millis(parts.max_deadline));
             let loader = &self.path.shared.loader;
             loader.submit(lead, Class::Refresh, until, &Span::default());

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use super::parts::{ISOLATED, Judged, Parts};
+use super::parts::{ISOLATED, ReadContext, ValidatedCall};
 use crate::cache::{Heard, Receipt, Role, Voided};
 use crate::node::diagnostics::metrics::CallOutcome;
 use crate::node::request::answers::{self, refusal};
@@ -23,17 +23,17 @@ use crate::rpc::wire::AnswerItem;
 use crate::topology::view::View;
 
 /// Error message when a move's target or a standby with copies does not respond.
-const UNHEARD: &str =
+const UNACKNOWLEDGED: &str =
     "the key's standby or the target of its partition move did not acknowledge the invalidation";
 
 /// Error message when the partition's new ownership is not settled yet.
-const ARRIVING: &str =
+const UNSETTLED: &str =
     "the partition has a new owner, and not all members have applied the change yet";
 
 /// State shared by the attempts of one delete.
 pub(super) struct Attempts {
     views: watch::Receiver<Arc<View>>,
-    taps: watch::Receiver<()>,
+    subscriptions: watch::Receiver<()>,
     /// The deadline, which the first wait sets.
     until: Option<Instant>,
     /// The caller recalls the key from the lease streams after the next attempt's drop, and waits for that.
@@ -41,17 +41,17 @@ pub(super) struct Attempts {
 }
 
 impl Attempts {
-    pub(super) fn new(parts: &Parts) -> Self {
+    pub(super) fn new(parts: &ReadContext) -> Self {
         Self {
             views: parts.views(),
-            taps: parts.cache.tap_changes(),
+            subscriptions: parts.cache.tap_changes(),
             until: None,
             defers_recall: false,
         }
     }
 
     /// For a caller that recalls the key from the lease streams itself, after the first poll of the first attempt.
-    pub(super) fn deferring_recall(parts: &Parts) -> Self {
+    pub(super) fn deferring_recall(parts: &ReadContext) -> Self {
         Self {
             defers_recall: true,
             ..Self::new(parts)
@@ -60,12 +60,12 @@ impl Attempts {
 
     /// The view for the next attempt. Call it before the drop, so that no later change is missed.
     pub(super) fn next_view(&mut self) -> Arc<View> {
-        self.taps.mark_unchanged();
+        self.subscriptions.mark_unchanged();
         Arc::clone(&self.views.borrow_and_update())
     }
 }
 
-impl Parts {
+impl ReadContext {
     /// Invalidates the entry, closes its flight and recalls the key from near caches.
     ///
     /// The call is acknowledged once this node is the acting owner, no other member may act for the key, and every
@@ -77,29 +77,32 @@ impl Parts {
     ///
     /// A key that a read would reject is rejected, but only after it has been invalidated: the key types can be
     /// outdated, and an entry can date from before a column's type changed.
-    pub(super) async fn take_back(&self, call: &Call, key: &Bytes, loader: &Loader) -> AnswerItem {
+    pub(super) async fn invalidate(&self, call: &Call, key: &Bytes, loader: &Loader) -> AnswerItem {
         let mut attempts = Attempts::new(self);
         loop {
             let view = attempts.next_view();
-            let judged = match self.judge(call, key, &view) {
-                Ok(judged) => judged,
+            let validated = match self.validate(call, key, &view) {
+                Ok(validated) => validated,
                 Err(refusal) => return refusal,
             };
             // Only the owner can guarantee that a value is never served again.
-            if judged.role != Role::Owner {
-                return self.not_owner(call, judged.group, judged.epoch);
+            if validated.role != Role::Owner {
+                return self.not_owner(call, validated.group, validated.epoch);
             }
-            match self.attempt_delete(call, key, &judged, &mut attempts).await {
+            match self
+                .attempt_delete(call, key, &validated, &mut attempts)
+                .await
+            {
                 AfterWait::Acknowledge => {
-                    if let Err(error) = loader.check_key(judged.group, key).await {
+                    if let Err(error) = loader.check_key(validated.group, key).await {
                         let status = status::of_load(error.kind);
-                        return self.refuse(call, judged.group, status, &error.message);
+                        return self.refuse(call, validated.group, status, &error.message);
                     }
-                    self.metrics.count(judged.group, counted(call));
+                    self.metrics.count(validated.group, outcome_of(call));
                     return answers::done(call.id);
                 }
                 AfterWait::GiveUp(reason) => {
-                    return refusal(call.id, Status::Isolated, because(reason));
+                    return refusal(call.id, Status::Isolated, error_message(reason));
                 }
                 AfterWait::Again => {}
             }
@@ -111,67 +114,69 @@ impl Parts {
         &self,
         call: &Call,
         key: &[u8],
-        judged: &Judged<'_>,
+        validated: &ValidatedCall<'_>,
         attempts: &mut Attempts,
     ) -> AfterWait {
         let Attempts {
             views,
-            taps,
+            subscriptions,
             until,
             defers_recall,
         } = attempts;
-        let mut patience = |patience: Duration| {
-            *until.get_or_insert_with(|| self.until(call).min(Instant::now() + patience))
+        let mut deadline_after = |wait: Duration| {
+            *until.get_or_insert_with(|| self.until(call).min(Instant::now() + wait))
         };
-        let route = settle::acts_by(&judged.standing, Some(judged.group));
+        let route = settle::acts_by(&validated.standing, Some(validated.group));
         // Fence first, before the key can be reloaded.
-        self.fencing.key(judged.hash);
-        let voided = self.drop_value(call, key, judged);
-        let recalled = self.lending.recall(judged.hash);
-        let duty = (self.held.state()).duty(Role::Owner, &route, self.clock.now());
+        self.fencing.key(validated.hash);
+        let invalidated = self.drop_value(call, key, validated);
+        let recalled = self.lending.recall(validated.hash);
+        let duty = (self.node_lease.state()).duty(Role::Owner, &route, self.clock.now());
         let trackers = self.lending.trackers();
         let (is_latest, may_be_held) = {
             let latest = self.view.borrow();
             (
-                latest.epoch() == judged.epoch,
-                trackers.may_be_held(&latest, judged.group.id),
+                latest.epoch() == validated.epoch,
+                trackers.may_be_held(&latest, validated.group.id),
             )
         };
         let revocations = if !std::mem::take(defers_recall) && may_be_held {
-            trackers.recall(judged.hash)
+            trackers.recall(validated.hash)
         } else {
             Revocations::default()
         };
-        let others_have_it =
-            !voided.receipts.is_empty() || !recalled.is_empty() || !revocations.is_empty();
-        match settle::after_drop(duty, others_have_it, is_latest) {
+        let has_remote_copies =
+            !invalidated.receipts.is_empty() || !recalled.is_empty() || !revocations.is_empty();
+        match settle::after_drop(duty, has_remote_copies, is_latest) {
             AfterDrop::Acknowledge => AfterWait::Acknowledge,
             AfterDrop::WaitForReceipts(wait) => {
-                let until = patience(wait);
+                let until = deadline_after(wait);
                 // These waits ignore the caller's deadline, because loans and leases are short.
                 recalled.returned().await;
                 trackers.wait(revocations).await;
-                let heard = heard(voided.receipts, until).await;
-                if let Heard::Ended(_) = heard {
+                let receipt_status = receipt_status(invalidated.receipts, until).await;
+                if let Heard::Ended(_) = receipt_status {
                     // The member's feed has ended. A retry can succeed only with a new view or a new feed.
                     tokio::select! {
                         _ = views.changed() => {}
-                        _ = taps.changed() => {}
+                        _ = subscriptions.changed() => {}
                         () = sleep_until(until) => {}
                     }
                 }
-                let is_over = Instant::now() >= until;
-                settle::after_receipts(heard, self.is_done(judged), is_over)
+                let is_timed_out = Instant::now() >= until;
+                settle::after_receipts(receipt_status, self.is_done(validated), is_timed_out)
             }
             AfterDrop::WaitToAct(wait) => {
-                let acts = self.held.acts(&route, self.clock, patience(wait));
-                settle::after_arrival(acts.await)
+                let wait_until_acting =
+                    self.node_lease
+                        .wait_until_acting(&route, self.clock, deadline_after(wait));
+                settle::after_arrival(wait_until_acting.await)
             }
         }
     }
 
-    fn drop_value(&self, call: &Call, key: &[u8], judged: &Judged<'_>) -> Voided {
-        let (group, hash) = (judged.group.id, judged.hash);
+    fn drop_value(&self, call: &Call, key: &[u8], validated: &ValidatedCall<'_>) -> Voided {
+        let (group, hash) = (validated.group.id, validated.hash);
         match call.op() {
             Op::Expire => self.cache.expire(group, key, hash, self.clock.now()),
             Op::Get | Op::Cached | Op::Delete => self.cache.delete(group, key, hash),
@@ -179,38 +184,38 @@ impl Parts {
     }
 
     /// Whether the conditions of the drop still hold.
-    fn is_done(&self, judged: &Judged<'_>) -> bool {
+    fn is_done(&self, validated: &ValidatedCall<'_>) -> bool {
         let view = self.view();
-        let standing = view.standing(self.me.get(), judged.hash.partition());
-        let group = view.group(judged.group.id).map(|group| &**group);
+        let standing = view.standing(self.me.get(), validated.hash.partition());
+        let group = view.group(validated.group.id).map(|group| &**group);
         // If the partition has left and returned, so may the old entry. The echo has removed it, but recalls nothing.
-        standing.route.since == judged.standing.route.since
-            && settle::is_done(&standing, group, self.held.state(), self.clock.now())
+        standing.route.since == validated.standing.route.since
+            && settle::is_done(&standing, group, self.node_lease.state(), self.clock.now())
     }
 }
 
 /// The metric outcome of a delete or expiry.
-fn counted(call: &Call) -> CallOutcome {
+fn outcome_of(call: &Call) -> CallOutcome {
     match call.op() {
         Op::Expire => CallOutcome::Expired,
         Op::Get | Op::Cached | Op::Delete => CallOutcome::Deleted,
     }
 }
 
-fn because(reason: Unsettled) -> &'static str {
+fn error_message(reason: Unsettled) -> &'static str {
     match reason {
         Unsettled::Isolated => ISOLATED,
-        Unsettled::Arriving => ARRIVING,
-        Unsettled::Unheard => UNHEARD,
+        Unsettled::Arriving => UNSETTLED,
+        Unsettled::Unheard => UNACKNOWLEDGED,
     }
 }
 
 /// Waits until the deadline for members to apply a delete. Returns the status of the first that has not, or `Applied`.
-async fn heard(receipts: Vec<Receipt>, until: Instant) -> Heard {
+async fn receipt_status(receipts: Vec<Receipt>, until: Instant) -> Heard {
     for mut receipt in receipts {
         match timeout_at(until, receipt.wait()).await {
             Ok(Heard::Applied) => {}
-            Ok(heard) => return heard,
+            Ok(receipt_status) => return receipt_status,
             Err(_) => return Heard::Waits,
         }
     }

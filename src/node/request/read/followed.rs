@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 // A cycle with the parent module: this file holds more methods of its types.
 use super::lookup::{Lookup, Policy};
-use super::{Begun, Later, ReadPath, WaitsFor};
+use super::{Deferred, Dispatch, ReadPath, WaitReason};
 use crate::cache::{Request, Retention, Role};
 use crate::changes::{After, KeyScope, Read, ReadPlan};
 use crate::ids::{GroupId, Millis, Partition, as_millis};
@@ -50,7 +50,7 @@ impl ReadPath {
         mut key: Bytes,
         view: &View,
         span: &Span,
-    ) -> Begun {
+    ) -> Dispatch {
         let after = after::detach(&mut call, &mut key);
         self.read(&call, &key, Requirement::After(after), view, span)
     }
@@ -80,7 +80,7 @@ impl ReadPath {
         answer: Answer,
         requirement: Requirement,
         view: &View,
-    ) -> Begun {
+    ) -> Dispatch {
         let (group, now) = (lookup.group, lookup.request.now);
         let Some(following) = view.following(group.id) else {
             // The frontend's view still had `follow`.
@@ -132,7 +132,7 @@ impl ReadPath {
     }
 
     #[cold]
-    fn read_behind(&self, lookup: &mut Lookup<'_>, answer: Answer, bound_ms: u64) -> Begun {
+    fn read_behind(&self, lookup: &mut Lookup<'_>, answer: Answer, bound_ms: u64) -> Dispatch {
         lookup.policy.retention.serves_retained = true;
         // A last resort reads the primary, and `isolated` already implies unbounded staleness.
         if let Answer::LookUp(Role::Owner | Role::Standby, _) = answer {
@@ -144,7 +144,12 @@ impl ReadPath {
 
     /// Loads the key from the primary by a query that starts after `not_before`, and caches nothing.
     #[cold]
-    fn read_primary(&self, lookup: &mut Lookup<'_>, answer: Answer, not_before: Millis) -> Begun {
+    fn read_primary(
+        &self,
+        lookup: &mut Lookup<'_>,
+        answer: Answer,
+        not_before: Millis,
+    ) -> Dispatch {
         let parts = self.parts();
         let detail = match answer {
             Answer::Refusal => return self.look_up(lookup, answer),
@@ -154,7 +159,7 @@ impl ReadPath {
             Answer::LookUp(..) => Detail::None,
         };
         if lookup.call.op() == Op::Cached {
-            return Begun::Now(parts.refuse(lookup.call, lookup.group, Status::NotCached, ""));
+            return Dispatch::Now(parts.refuse(lookup.call, lookup.group, Status::NotCached, ""));
         }
         self.count(lookup, FollowedOutcome::Primary);
         lookup.policy = Policy {
@@ -166,14 +171,14 @@ impl ReadPath {
         self.respond(lookup, found, detail)
     }
 
-    fn await_barrier(&self, lookup: &Lookup<'_>) -> Begun {
-        let wait = WaitsFor::Barrier(BarrierWait {
+    fn await_barrier(&self, lookup: &Lookup<'_>) -> Dispatch {
+        let wait = WaitReason::Barrier(BarrierWait {
             key: lookup.key.clone(),
             partition: lookup.request.hash.partition(),
             arrived: lookup.request.now,
             request: None,
         });
-        Begun::Later(self.later(*lookup.call, self.parts().until(lookup.call), wait))
+        Dispatch::Deferred(self.later(*lookup.call, self.parts().until(lookup.call), wait))
     }
 
     /// Waits for the barrier, and then begins the read again by the latest view. Cancel-safe.
@@ -183,7 +188,7 @@ impl ReadPath {
         wait: BarrierWait,
         until: Instant,
         span: &Span,
-    ) -> Begun {
+    ) -> Dispatch {
         let changes = &self.parts().changes;
         let request = wait.request.unwrap_or_else(|| changes.request_barrier());
         let remaining = || until.saturating_duration_since(Instant::now());
@@ -215,10 +220,10 @@ impl ReadPath {
     }
 }
 
-impl Later {
+impl Deferred {
     /// Lets the reads of one message wait for one barrier. `shared` is `None` until the first of them has requested it.
     pub(in crate::node) fn share_barrier(&mut self, shared: &mut Option<u64>) {
-        if let WaitsFor::Barrier(wait) = &mut self.waits_for {
+        if let WaitReason::Barrier(wait) = &mut self.waits_for {
             let changes = &self.path.parts().changes;
             wait.request = Some(*shared.get_or_insert_with(|| changes.request_barrier()));
         }

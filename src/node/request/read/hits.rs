@@ -8,7 +8,7 @@
 
 // A cycle with the parent module: this file holds more methods of its types.
 use super::ReadPath;
-use super::parts::asked;
+use super::parts::requested_role;
 use crate::cache::{PREFETCH_KEYS, Probe, Request, Role};
 use crate::hash::KeyHash;
 use crate::ids::{GroupId, Millis, NodeId};
@@ -119,10 +119,10 @@ impl<'a, H: Iterator<Item = KeyHash>> Hits<'a, H> {
         let Snapshot { me, now, lease } = *self.snapshot.get_or_insert_with(|| Snapshot {
             me: parts.me.get(),
             now: parts.clock.now(),
-            lease: parts.held.state(),
+            lease: parts.node_lease.state(),
         });
         let standing = view.standing(me, probe.hash.partition());
-        let role = may_answer(asked(call.role()), standing.role)?;
+        let role = may_answer(requested_role(call.role()), standing.role)?;
         let duty = lease.duty(role, &standing.route, now);
         let allowed = answer::answer(duty, role, group.spec.on_isolated);
         if allowed != Answer::LookUp(Role::Owner, Detail::Ordinary) {

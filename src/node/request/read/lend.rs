@@ -1,7 +1,7 @@
 //! Lends values to frontends: under a stream's lease, or by a per-key loan to a frontend of an older release.
 //!
-//! [`crate::near_cache`] and [`crate::ownership::loans`] have the rules. The order matters for both: the key is recorded,
-//! the view is checked, and only then the call begins, which looks the value up.
+//! [`crate::near_cache`] and [`crate::ownership::loans`] have the rules. The order matters for both: the key is
+//! recorded, the view is checked, and only then the call begins, which looks the value up.
 
 use std::sync::Arc;
 
@@ -38,7 +38,11 @@ impl ReadPath {
         let (hash, now) = (KeyHash::of(group, key), parts.clock.now());
         let standing = view.standing(parts.me.get(), hash.partition());
         let is_tracked = standing.role == ViewRole::Owner
-            && parts.held.state().duty(Role::Owner, &standing.route, now) == Duty::Acts
+            && parts
+                .node_lease
+                .state()
+                .duty(Role::Owner, &standing.route, now)
+                == Duty::Acts
             && stream.lend(hash, view.epoch(), trackers.max_keys_per_stream(), now);
         if is_tracked { u32::MAX } else { 0 }
     }
@@ -59,18 +63,18 @@ impl ReadPath {
         let (parts, group) = (self.parts(), GroupId(call.group));
         let hash = KeyHash::of(group, key);
         let standing = view.standing(parts.me.get(), hash.partition());
-        let asked_ms = parts.lending.max_ms().min(call.borrow_ms.into());
-        let (lease, now) = (parts.held.state(), parts.clock.now());
+        let requested_ms = parts.lending.max_ms().min(call.borrow_ms.into());
+        let (lease, now) = (parts.node_lease.state(), parts.clock.now());
         let duty = lease.duty(Role::Owner, &standing.route, now);
         let limit_ms = self.loan_limit_ms(view, group, hash.partition(), now);
-        let term_ms = term_ms(asked_ms, duty, lease, now).min(limit_ms);
+        let term_ms = term_ms(requested_ms, duty, lease, now).min(limit_ms);
         if standing.role != ViewRole::Owner || term_ms == 0 {
             return 0;
         }
-        let is_noted = parts.lending.note(hash, to, term_ms, now);
+        let is_recorded = parts.lending.record_loan(hash, to, term_ms, now);
         // Applying a newer view recalls only the loans recorded before it.
         let is_latest = Arc::ptr_eq(view, &parts.view());
-        match is_noted && is_latest {
+        match is_recorded && is_latest {
             true => u32::try_from(term_ms).unwrap_or(u32::MAX),
             false => 0,
         }

@@ -90,7 +90,7 @@ impl ReadPath {
 
     /// Whether a frontend that calls this node in `role` has another node to try.
     fn has_substitute(&self, role: Role) -> bool {
-        let asked = match role {
+        let tried = match role {
             Role::Owner => 1,
             Role::Standby => 2,
             Role::LastResort => return false,
@@ -100,6 +100,6 @@ impl ReadPath {
         members
             .filter(|member| member.status == MemberStatus::Up)
             .count()
-            > asked
+            > tried
     }
 }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 // A cycle with the parent module: this file holds more methods of its types.
 use super::parts::ISOLATED;
-use super::{Begun, Load, ReadPath, WaitsFor};
+use super::{Dispatch, Load, ReadPath, WaitReason};
 use crate::cache::{Entry, Found, Kind, Phase, Refused, Request, Retention, Role, Worth};
 use crate::node::diagnostics::metrics::{CallOutcome, FollowedOutcome};
 use crate::node::request::answers::Provenance;
@@ -56,13 +56,13 @@ impl Lookup<'_> {
 impl ReadPath {
     /// Looks up a key in the way that `answer` permits.
     #[inline(always)]
-    pub(super) fn look_up(&self, lookup: &mut Lookup<'_>, answer: Answer) -> Begun {
+    pub(super) fn look_up(&self, lookup: &mut Lookup<'_>, answer: Answer) -> Dispatch {
         let parts = self.parts();
         let (role, detail) = match answer {
             Answer::LookUp(role, detail) => (role, wire(detail)),
             Answer::Refusal => {
                 let refusal = parts.refuse(lookup.call, lookup.group, Status::Isolated, ISOLATED);
-                return Begun::Now(refusal);
+                return Dispatch::Now(refusal);
             }
             Answer::CachedOrLastResort(role) => {
                 lookup.request.role = role;
@@ -70,36 +70,36 @@ impl ReadPath {
                     .cache
                     .get_with(&lookup.request, lookup.policy.retention)
                 {
-                    return Begun::Now(self.hit(lookup, entry, Detail::Isolated));
+                    return Dispatch::Now(self.hit(lookup, entry, Detail::Isolated));
                 }
                 (Role::LastResort, Detail::Isolated)
             }
         };
         lookup.request.role = role;
         if lookup.call.op() == Op::Cached {
-            return Begun::Now(self.cached(lookup, detail));
+            return Dispatch::Now(self.cached(lookup, detail));
         }
         match parts
             .cache
             .get_or_join_with(&lookup.request, lookup.policy.retention)
         {
-            Found::Fresh(entry) => Begun::Now(self.hit(lookup, entry, detail)),
+            Found::Fresh(entry) => Dispatch::Now(self.hit(lookup, entry, detail)),
             found => self.respond(lookup, found, detail),
         }
     }
 
     /// Serves a lookup result, or waits for its load.
-    pub(super) fn respond(&self, lookup: &Lookup<'_>, found: Found, detail: Detail) -> Begun {
+    pub(super) fn respond(&self, lookup: &Lookup<'_>, found: Found, detail: Detail) -> Dispatch {
         let (parts, now) = (self.parts(), lookup.request.now);
         let Lookup {
             call, group, span, ..
         } = *lookup;
         let stale = |entry, via| {
             parts.metrics.count(group, CallOutcome::of_stale(via));
-            Begun::Now(self.serve(call, entry, lookup.provenance(via, detail), now))
+            Dispatch::Now(self.serve(call, entry, lookup.provenance(via, detail), now))
         };
         let (wait, fallback, leads) = match found {
-            Found::Fresh(entry) => return Begun::Now(self.hit(lookup, entry, detail)),
+            Found::Fresh(entry) => return Dispatch::Now(self.hit(lookup, entry, detail)),
             Found::Stale { entry, refresh } => {
                 if let Some(lead) = refresh {
                     self.submit(lead, Class::Refresh, call, span);
@@ -116,7 +116,7 @@ impl ReadPath {
                     return stale(entry, Via::StaleIfError);
                 }
                 let refusal = parts.refuse(call, group, Status::Overloaded, &reason.to_string());
-                return Begun::Now(refusal);
+                return Dispatch::Now(refusal);
             }
             Found::Lead {
                 lead,
@@ -132,7 +132,7 @@ impl ReadPath {
                 (wait, fallback, false)
             }
         };
-        let load = WaitsFor::Load(Load {
+        let load = WaitReason::Load(Load {
             wait,
             fallback,
             leads,
@@ -140,7 +140,7 @@ impl ReadPath {
             is_behind: lookup.policy.behind_bound_ms.is_some(),
             allows_unfenced: lookup.policy.allows_unfenced,
         });
-        Begun::Later(self.later(*call, parts.until(call), load))
+        Dispatch::Deferred(self.later(*call, parts.until(call), load))
     }
 
     /// Serves an entry that is within its TTL.

@@ -13,11 +13,11 @@ use crate::hash::{KeyHash, MAX_KEY_BYTES};
 use crate::ids::{Epoch, GroupId};
 use crate::node::changes::ChangeTracker;
 use crate::node::diagnostics::metrics::{CallOutcome, ReadMetrics};
-use crate::node::lease::Held;
-use crate::node::me::Me;
+use crate::node::lease::SharedLease;
+use crate::node::me::LocalId;
 use crate::node::request::answers::{self, refusal};
 use crate::node::request::fencing::Fencing;
-use crate::node::request::lending::Lending;
+use crate::node::request::lending::NearCacheState;
 use crate::ownership::answer::may_answer;
 use crate::rpc::proto::{self, Call, Status};
 use crate::rpc::wire::AnswerItem;
@@ -28,10 +28,10 @@ use crate::topology::view::{Standing, View};
 pub(super) const ISOLATED: &str = "the owner is isolated from the Raft quorum and holds no lease";
 
 /// The node state needed to validate and serve a call.
-pub(super) struct Parts {
-    pub(super) me: Me,
-    pub(super) held: Held,
-    pub(super) lending: Lending,
+pub(super) struct ReadContext {
+    pub(super) me: LocalId,
+    pub(super) node_lease: SharedLease,
+    pub(super) lending: NearCacheState,
     pub(super) changes: ChangeTracker,
     pub(super) cache: Cache,
     pub(super) view: watch::Receiver<Arc<View>>,
@@ -43,7 +43,7 @@ pub(super) struct Parts {
 }
 
 /// A call that has been validated against one view.
-pub(super) struct Judged<'a> {
+pub(super) struct ValidatedCall<'a> {
     pub(super) group: &'a Group,
     pub(super) hash: KeyHash,
     pub(super) standing: Standing,
@@ -51,7 +51,7 @@ pub(super) struct Judged<'a> {
     pub(super) epoch: Epoch,
 }
 
-impl Parts {
+impl ReadContext {
     /// The current view.
     pub(super) fn view(&self) -> Arc<View> {
         Arc::clone(&self.view.borrow())
@@ -65,11 +65,11 @@ impl Parts {
     /// The call's deadline.
     pub(super) fn until(&self, call: &Call) -> Instant {
         let own = self.max_deadline;
-        let asked = match call.deadline_ms {
+        let timeout = match call.deadline_ms {
             0 => own,
             ms => Duration::from_millis(ms.into()).min(own),
         };
-        Instant::now() + asked
+        Instant::now() + timeout
     }
 
     /// Validates a call against `view`, and determines the role in which this node may serve it.
@@ -77,12 +77,12 @@ impl Parts {
     /// # Errors
     /// The error response, already counted if the group exists.
     #[inline(always)]
-    pub(super) fn judge<'a>(
+    pub(super) fn validate<'a>(
         &self,
         call: &Call,
         key: &Bytes,
         view: &'a View,
-    ) -> Result<Judged<'a>, AnswerItem> {
+    ) -> Result<ValidatedCall<'a>, AnswerItem> {
         let Some(group) = view.group(GroupId(call.group)) else {
             return Err(refusal(call.id, Status::NoSuchGroup, "no such group"));
         };
@@ -92,10 +92,10 @@ impl Parts {
         let hash = KeyHash::of(group.id, key);
         let standing = view.standing(self.me.get(), hash.partition());
         let epoch = view.epoch();
-        let Some(role) = may_answer(asked(call.role()), standing.role) else {
+        let Some(role) = may_answer(requested_role(call.role()), standing.role) else {
             return Err(self.not_owner(call, group, epoch));
         };
-        Ok(Judged {
+        Ok(ValidatedCall {
             group,
             hash,
             standing,
@@ -125,7 +125,7 @@ impl Parts {
 
 /// Converts a call's requested role from its wire type.
 #[inline]
-pub(super) fn asked(role: proto::Role) -> Role {
+pub(super) fn requested_role(role: proto::Role) -> Role {
     match role {
         proto::Role::Owner => Role::Owner,
         proto::Role::Standby => Role::Standby,

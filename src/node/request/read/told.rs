@@ -6,28 +6,32 @@ use crate::rpc::{behind, replica_read};
 use crate::trace::Span;
 
 /// Converts a protobuf enum name to an attribute value: `VIA_STALE_IF_ERROR` becomes `stale-if-error`.
-fn word(name: &str) -> String {
-    let word = name.split_once('_').map_or(name, |(_, word)| word);
-    word.to_lowercase().replace('_', "-")
+fn attribute_value(name: &str) -> String {
+    let attribute_value = name
+        .split_once('_')
+        .map_or(name, |(_, attribute_value)| attribute_value);
+    attribute_value.to_lowercase().replace('_', "-")
 }
 
 /// Sets the span's status and attributes from a response.
 #[cold]
-pub(super) fn tell(span: &mut Span, item: &AnswerItem) {
+pub(super) fn record_response(span: &mut Span, item: &AnswerItem) {
     let answer = &item.answer;
     span.done();
     match answer.status() {
         Status::Ok | Status::Absent if replica_read::is_marked(answer) => {
             span.set("gcache.via", replica_read::NAME);
         }
-        Status::Ok | Status::Absent => span.set("gcache.via", word(answer.via().as_str_name())),
+        Status::Ok | Status::Absent => {
+            span.set("gcache.via", attribute_value(answer.via().as_str_name()))
+        }
         // The message can suggest a key, and spans contain none.
         Status::BadKey => {
             span.set("gcache.status", "bad-key");
             span.fail("invalid key");
         }
         status => {
-            span.set("gcache.status", word(status.as_str_name()));
+            span.set("gcache.status", attribute_value(status.as_str_name()));
             span.fail(answer.message.clone());
         }
     }

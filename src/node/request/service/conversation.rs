@@ -15,8 +15,8 @@ use crate::ids::GroupId;
 use crate::net::Carried;
 use crate::node::request::calls::{Calls, Incoming};
 use crate::node::request::lending::Borrower;
-use crate::node::request::meant::Meant;
-use crate::node::request::read::{Begun, Caller, Later, lent};
+use crate::node::request::meant::ExpectedCluster;
+use crate::node::request::read::{Caller, Deferred, Dispatch, lent};
 use crate::node::request::trackers::PipelineLease;
 use crate::overload::shares::{Full, Gate, Place};
 use crate::rpc::behind;
@@ -27,13 +27,13 @@ use crate::rpc::wire::AnswerItem;
 use crate::topology::view::View;
 
 /// Time for a frontend to close its side of the stream after the shutdown notice and the last response.
-const DRAIN_PATIENCE: Duration = Duration::from_secs(2);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// One pipeline, from its first message to its last.
-pub(super) struct Conversation {
+pub(super) struct PipelineSession {
     pub(super) caller: Caller,
     /// Whether the frontend supports the `behind` mark.
-    pub(super) knows_behind: bool,
+    pub(super) supports_behind: bool,
     pub(super) service: Service,
     pub(super) borrower: Borrower,
     pub(super) lease: PipelineLease,
@@ -41,12 +41,12 @@ pub(super) struct Conversation {
     /// The tasks of calls that wait for loads.
     pub(super) waiting: TaskTracker,
     /// Limits the number of waiting calls.
-    pub(super) places: Gate,
-    pub(super) meant: Meant,
-    pub(super) _carried: Carried,
+    pub(super) slots: Gate,
+    pub(super) expected_cluster: ExpectedCluster,
+    pub(super) _core_guard: Carried,
 }
 
-impl Conversation {
+impl PipelineSession {
     /// Serves until the frontend closes its side of the stream and all waiting calls complete. Stops immediately on a
     /// cluster ID mismatch. On shutdown, notifies the frontend, and closes the pipeline if the frontend does not.
     pub(super) async fn run(self, mut inbound: Streaming<PipelineRequest>) {
@@ -57,13 +57,13 @@ impl Conversation {
             self.waiting.close();
             // Keep responding to pings while calls are waiting, so that a draining node is not considered dead.
             self.waiting.wait().await;
-            tokio::time::sleep(DRAIN_PATIENCE).await;
+            tokio::time::sleep(DRAIN_TIMEOUT).await;
             true
         };
         let interrupted = async {
             tokio::select! {
                 left = drained => left,
-                () = self.is_elsewhere() => false,
+                () = self.cluster_changed() => false,
             }
         };
         // The set polls it only when it was woken. Otherwise each message would take locks that all pipelines share.
@@ -71,7 +71,7 @@ impl Conversation {
         let has_reader = tokio::select! {
             biased;
             Some(has_reader) = interrupted.next() => has_reader,
-            ended_well = self.listen(&mut inbound) => ended_well,
+            half_closed = self.listen(&mut inbound) => half_closed,
         };
         drop(interrupted);
         if has_reader {
@@ -82,11 +82,11 @@ impl Conversation {
     }
 
     /// Resolves when the node's cluster differs from the one that the frontend expects.
-    async fn is_elsewhere(&self) {
+    async fn cluster_changed(&self) {
         let mut views = self.service.path.views();
         loop {
             let view = Arc::clone(&views.borrow_and_update());
-            if let Err(status) = self.meant.check(&view) {
+            if let Err(status) = self.expected_cluster.check(&view) {
                 return tracing::info!(reason = status.message(), "pipeline ended");
             }
             if views.changed().await.is_err() {
@@ -109,15 +109,15 @@ impl Conversation {
                 self.outbox.ping(message.ping);
             }
             if message.returned != 0 {
-                self.borrower.has_returned(message.returned);
+                self.borrower.confirm_recalls(message.returned);
             }
             match Calls::new(&message) {
                 Ok(calls) => {
                     let view = self.service.path.view();
-                    if self.meant.check(&view).is_err() {
+                    if self.expected_cluster.check(&view).is_err() {
                         return false;
                     }
-                    self.answer(&view, &message, calls);
+                    self.serve_message(&view, &message, calls);
                 }
                 Err(malformed) => {
                     tracing::warn!(%malformed, "pipeline ended");
@@ -129,7 +129,7 @@ impl Conversation {
         }
     }
 
-    fn answer(&self, view: &Arc<View>, message: &PipelineRequest, calls: Calls<'_>) {
+    fn serve_message(&self, view: &Arc<View>, message: &PipelineRequest, calls: Calls<'_>) {
         let (path, began) = (&self.service.path, Instant::now());
         let mut ready = Vec::with_capacity(message.calls.len());
         let mut hits = path.hits(view, calls.hashes());
@@ -155,7 +155,7 @@ impl Conversation {
                 continue;
             }
             // Modify in place, because moving a response costs more than these updates.
-            let item = ready.last_mut().expect("an answer was pushed");
+            let item = ready.last_mut().expect("a response was pushed");
             if term_ms > 0 {
                 lent(item, term_ms);
             }
@@ -184,48 +184,48 @@ impl Conversation {
         let (path, call) = (&self.service.path, incoming.call);
         let span = self.service.tracer.goes_on(incoming.trace, "look up");
         match path.begin(call, message.keys.slice_ref(incoming.key), view, span) {
-            Begun::Now(mut item) => {
-                if !self.knows_behind {
+            Dispatch::Now(mut item) => {
+                if !self.supports_behind {
                     behind::downgrade(&mut item.answer);
                 }
                 Some(item)
             }
-            Begun::Later(mut later) => match self.places.enter(GroupId(call.group)) {
-                Ok(place) => {
+            Dispatch::Deferred(mut later) => match self.slots.enter(GroupId(call.group)) {
+                Ok(slot) => {
                     later.share_barrier(barrier);
-                    self.wait_for(&incoming, later, place);
+                    self.wait_for(&incoming, later, slot);
                     None
                 }
                 Err(full) => {
-                    let (limit, why) = limit_of(full);
-                    Some(path.limited((call.id, GroupId(call.group)), view, limit, why))
+                    let (limit, detail) = limit_of(full);
+                    Some(path.limited((call.id, GroupId(call.group)), view, limit, detail))
                 }
             },
         }
     }
 
-    fn wait_for(&self, incoming: &Incoming<'_>, later: Later, place: Place) {
+    fn wait_for(&self, incoming: &Incoming<'_>, later: Deferred, slot: Place) {
         let Incoming {
             call, validator, ..
         } = *incoming;
         let outbox = self.outbox.clone();
         let path = self.service.path.clone();
         let call = (call.id, GroupId(call.group));
-        let (caller, knows_behind) = (self.caller, self.knows_behind);
+        let (caller, supports_behind) = (self.caller, self.supports_behind);
         let waiting = async move {
-            let mut item = later.answer(caller).await;
-            if !knows_behind {
+            let mut item = later.response(caller).await;
+            if !supports_behind {
                 behind::downgrade(&mut item.answer);
             }
             validator.apply(&mut item);
             // Loads complete even if the frontend stops reading, so their buffered values are limited here.
             if outbox.push_in_turn(item).await.is_err() {
-                let why = "the frontend is not reading its responses (node.max_unsent)";
-                outbox.push(path.limited(call, &path.view(), "max_unsent", why));
+                let detail = "the frontend is not reading its responses (node.max_unsent)";
+                outbox.push(path.limited(call, &path.view(), "max_unsent", detail));
             }
-            drop(place);
+            drop(slot);
         };
-        self.waiting.spawn_on(waiting, &self.service.waits_on);
+        self.waiting.spawn_on(waiting, &self.service.wait_runtime);
     }
 }
 

@@ -35,7 +35,7 @@ const MAX_REPORTED_KEYS: usize = 8 * MAX_HOT_KEYS;
 /// The lookups in the streams' trackers after which the recall of a batch yields: about a millisecond of work.
 const LOOKUPS_PER_YIELD: usize = 4_096;
 
-/// The value of `Shared::clean_epoch` while a reset is in progress.
+/// The value of `TrackersState::clean_epoch` while a reset is in progress.
 const RESETTING: u64 = u64::MAX;
 
 /// The limits of a node's lease streams.
@@ -49,9 +49,9 @@ pub(in crate::node) struct Settings {
 
 /// All lease streams of this node. Clones share them.
 #[derive(Clone)]
-pub(in crate::node) struct Trackers(Arc<Shared>);
+pub(in crate::node) struct Trackers(Arc<TrackersState>);
 
-struct Shared {
+struct TrackersState {
     max_age_ms: u64,
     max_keys: usize,
     clock: Clock,
@@ -64,8 +64,8 @@ struct Shared {
     offers: Mutex<HashMap<LeaseId, Arc<Slot>>>,
     /// Recalled keys that a frontend had served often.
     hot_keys: Mutex<HashSet<KeyHash>>,
-    returned: Counter,
-    over: Counter,
+    confirmed: Counter,
+    timed_out: Counter,
     resets: Counter,
 }
 
@@ -125,7 +125,7 @@ impl Trackers {
         let recalled =
             |outcome| registry.counter("gcache_node_recalled_keys_total", &[("outcome", outcome)]);
         let bytes = usize::try_from(settings.tracking_bytes).unwrap_or(usize::MAX);
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(TrackersState {
             max_age_ms: as_millis(settings.max_age),
             max_keys: bytes / Tracker::BYTES_PER_KEY,
             clock,
@@ -137,8 +137,8 @@ impl Trackers {
             clean_epoch: AtomicU64::new(epoch.0),
             offers: Mutex::default(),
             hot_keys: Mutex::default(),
-            returned: recalled("returned"),
-            over: recalled("over"),
+            confirmed: recalled("returned"),
+            timed_out: recalled("over"),
             resets: registry.counter("gcache_node_near_cache_resets_total", &[]),
         });
         let stream_gauge = registry.gauge("gcache_node_lease_streams", &[]);
@@ -239,8 +239,8 @@ impl Trackers {
     }
 
     /// Recalls keys whose values have been dropped, and yields between streams if there are many. Calls `on_wait` with
-    /// the index of each key that must wait, once for each stream and under its lock. If it is cancelled, some frontends
-    /// keep the keys, so their invalidation must be repeated.
+    /// the index of each key that must wait, once for each stream and under its lock. If it is cancelled, some
+    /// frontends keep the keys, so their invalidation must be repeated.
     pub(in crate::node) async fn recall_batch(
         &self,
         hashes: &[KeyHash],
@@ -294,9 +294,9 @@ impl Trackers {
     /// Counts recalls that were waited for, also those of per-key loans.
     pub(super) fn count_recalled(&self, keys: u64, is_confirmed: bool) {
         let counter = if is_confirmed {
-            &self.0.returned
+            &self.0.confirmed
         } else {
-            &self.0.over
+            &self.0.timed_out
         };
         counter.increment(keys);
     }

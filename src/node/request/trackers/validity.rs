@@ -11,9 +11,9 @@ use crate::changes::KeyScope;
 use crate::ids::{Epoch, GroupId, Millis, Partition};
 use crate::near_cache::Validity;
 use crate::node::changes::ChangeTracker;
-use crate::node::known::Known;
-use crate::node::lease::Held;
-use crate::node::me::Me;
+use crate::node::known::ControlState;
+use crate::node::lease::SharedLease;
+use crate::node::me::LocalId;
 use crate::ownership::loans::LOAN_MAX_MS;
 use crate::topology::view::View;
 
@@ -24,9 +24,9 @@ const REUSE_MS: u64 = 25;
 /// The source of [`Validity`] for all streams of a node.
 pub(in crate::node) struct ValiditySource {
     trackers: Trackers,
-    me: Me,
+    me: LocalId,
     views: watch::Receiver<Arc<View>>,
-    held: Held,
+    node_lease: SharedLease,
     changes: ChangeTracker,
     last: Mutex<GroupLimits>,
 }
@@ -39,12 +39,16 @@ struct GroupLimits {
 }
 
 impl ValiditySource {
-    pub(in crate::node) fn new(trackers: Trackers, known: &Known, changes: ChangeTracker) -> Self {
+    pub(in crate::node) fn new(
+        trackers: Trackers,
+        control_state: &ControlState,
+        changes: ChangeTracker,
+    ) -> Self {
         Self {
             trackers,
-            me: known.me.clone(),
-            views: known.view.clone(),
-            held: known.held.clone(),
+            me: control_state.me.clone(),
+            views: control_state.view.clone(),
+            node_lease: control_state.node_lease.clone(),
             changes,
             last: Mutex::default(),
         }
@@ -56,7 +60,7 @@ impl ValiditySource {
         let max_age_ms = self.trackers.0.max_age_ms;
         Validity {
             epoch: view.epoch(),
-            lease: self.held.state(),
+            lease: self.node_lease.state(),
             max_term_ms: if max_age_ms == 0 {
                 LOAN_MAX_MS
             } else {

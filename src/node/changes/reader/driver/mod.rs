@@ -17,9 +17,9 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 use self::groups::FollowedGroup;
 use super::commit::Committer;
 use super::error::{ReaderError, check_health};
-use super::group::{Request, Shared};
+use super::group::{Request, StreamContext};
 use super::jobs::{Job, Mapping, Outcome};
-use super::progress::{Stopwatch, show_blocking};
+use super::progress::{Stopwatch, publish_blocking};
 use super::setup::Opened;
 use super::{SpareReports, spare_status};
 use crate::changes::reader::{Action, ProbeResult, Reader, ReaderSettings, ReaderView};
@@ -57,7 +57,7 @@ const MAX_QUEUED_REQUESTS: usize = 64;
 /// The state of a running stream.
 pub(super) struct Driver {
     context: Arc<Context>,
-    shared: Arc<Shared>,
+    shared: Arc<StreamContext>,
     machine: Reader,
     stream: ReplicationStream,
     /// The slot's confirmed position when the stream began.
@@ -94,7 +94,7 @@ impl Driver {
         };
         let machine = Reader::new(settings, &ReaderView::of(&context.view(), session.stream));
         let (sender, requests) = mpsc::channel(MAX_QUEUED_REQUESTS);
-        let shared = Shared {
+        let shared = StreamContext {
             committer,
             database: opened.database,
             stream: session.stream,
@@ -151,7 +151,7 @@ impl Driver {
         loop {
             let now = self.context.clock.now();
             for action in self.machine.poll(now) {
-                self.carry_out(action);
+                self.execute(action);
             }
             self.time_progress();
             let (wake_at, is_congested) = (self.wake_at(now), self.machine.is_congested(now));
@@ -197,7 +197,7 @@ impl Driver {
         Ok(self.stream.send_status(confirmed, wants_keepalive).await?)
     }
 
-    fn carry_out(&mut self, action: Action) {
+    fn execute(&mut self, action: Action) {
         // The state machine learns of a lost connection from the event that follows.
         match action {
             Action::Invalidate { node, batch, keys } => {
@@ -301,11 +301,11 @@ impl Driver {
             }
             Outcome::ListBlocking(transactions) => {
                 self.lists_blocking_at = Some(Instant::now() + BLOCKING_INTERVAL);
-                show_blocking(&self.context.hub, transactions);
+                publish_blocking(&self.context.hub, transactions);
             }
             Outcome::Flush { is_ok } => self.machine.flushed(now, is_ok),
             Outcome::Fingerprints(fingerprints) => {
-                self.show_schema_error(fingerprints.as_ref().err());
+                self.publish_schema_error(fingerprints.as_ref().err());
                 self.compare(fingerprints.unwrap_or_default());
             }
             Outcome::Map(keys) => self.machine.mapped(keys),
@@ -358,7 +358,7 @@ impl Driver {
     }
 
     /// The groups fall behind while their schema cannot be checked, although the stream runs.
-    fn show_schema_error(&self, error: Option<&FollowError>) {
+    fn publish_schema_error(&self, error: Option<&FollowError>) {
         let problem = error
             .map(|error| format!("cannot check the followed tables for schema changes: {error}"));
         let mut is_new = false;
@@ -376,7 +376,7 @@ impl Driver {
         let usual = USUAL_RETAINED_BYTES.min(self.context.max_retained_bytes / 4);
         let is_covered = self.groups.keys().all(|id| self.machine.is_covered(*id));
         if is_covered && retained <= usual {
-            show_blocking(&self.context.hub, Vec::new());
+            publish_blocking(&self.context.hub, Vec::new());
         } else if (self.lists_blocking_at.take_if(|due| *due <= Instant::now())).is_some() {
             self.begin(Job::ListBlocking);
         }
