@@ -1,8 +1,8 @@
 //! Connection limits on the gRPC port: frontends cannot take the connections that nodes and operators need.
 //!
-//! Without TLS, a connection's purpose is unknown until its first call. The port therefore accepts more connections than
-//! `node.max_connections`, and the calls that frontends make must [admit](Ticket::admit) their connection. A connection above the
-//! limit gets an error that names the setting, and is then closed.
+//! Without TLS, a connection's purpose is unknown until its first call. The port therefore accepts more connections
+//! than `node.max_connections`, and the calls that frontends make must [admit](Ticket::admit) their connection. A
+//! connection above the limit gets an error that names the setting, and is then closed.
 
 mod capacity;
 mod connection;
@@ -82,7 +82,7 @@ pub(super) fn is_refusal(status: &Status) -> bool {
 }
 
 /// The connections of one port, by use.
-pub(super) struct Admission {
+pub(super) struct ConnectionLimiter {
     capacity: Capacity,
     lookups: Slots,
     watches: Slots,
@@ -90,7 +90,7 @@ pub(super) struct Admission {
     refused: Counter,
 }
 
-impl Admission {
+impl ConnectionLimiter {
     pub(super) fn new(capacity: Capacity, registry: &Registry) -> Arc<Self> {
         let labels = [("group", ""), ("limit", "max_connections")];
         Arc::new(Self {
@@ -165,12 +165,12 @@ fn uses_reserve(path: &str) -> bool {
 
 /// The limit state of one connection, shared by its socket and its requests.
 struct Connection {
-    port: Arc<Admission>,
+    port: Arc<ConnectionLimiter>,
     state: watch::Sender<State>,
 }
 
 impl Connection {
-    fn new(port: &Arc<Admission>) -> Arc<Self> {
+    fn new(port: &Arc<ConnectionLimiter>) -> Arc<Self> {
         Arc::new(Self {
             port: Arc::clone(port),
             state: watch::Sender::new(State::Idle),

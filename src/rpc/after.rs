@@ -1,7 +1,7 @@
 //! The wire format of `Gcache-After` in a pipeline's call: an operation of its own, and a suffix of the key.
 //!
-//! The released `Call` cannot have another field. Only followed groups accept the header, and they exist only once every
-//! node knows this format.
+//! The released `Call` cannot have another field. Only followed groups accept the header, and they exist only once
+//! every node knows this format.
 
 use bytes::{Buf, BufMut, Bytes};
 

@@ -7,7 +7,7 @@ use tonic::Response;
 use tonic::metadata::MetadataMap;
 
 use super::connect::Target;
-use super::control::{from_wire, within};
+use super::control::{call_control, from_wire};
 use super::control_proto::{StatusReply, StatusRequest};
 use crate::ids::ClusterId;
 use crate::membership::bootstrap::{Failure, Peer, Report};
@@ -24,7 +24,7 @@ pub(crate) fn write_report(report: &Report, headers: &mut MetadataMap) {
 
 /// Queries the bootstrap state of the node at `target`. Cancel-safe.
 pub(crate) async fn poll(target: &Target, timeout: Duration) -> Result<Peer, Failure> {
-    let result = within(target, timeout, async |mut client| {
+    let result = call_control(target, timeout, async |mut client| {
         client.status(StatusRequest {}).await.map(Response::new)
     });
     let response = result.await.map_err(|error| Failure {

@@ -13,7 +13,7 @@ use crate::ids::Millis;
 use crate::ownership::borrowed::{Borrowed, Key, Lent, Look, Question, Room};
 
 /// Larger values are not cached, because their unread bytes are accounted per response.
-const VALUE_MAX: usize = 64 << 10;
+const MAX_VALUE_BYTES: usize = 64 << 10;
 
 /// Loan settings for all pipelines of a process. Loans are disabled by default.
 #[derive(Clone, Debug, Default)]
@@ -34,7 +34,7 @@ pub struct Borrowing {
 /// A pending loan request.
 #[derive(Clone, Copy, Debug)]
 pub struct Wish {
-    question: Question,
+    request: Question,
     /// The duration to request in the [`Call`](super::proto::Call).
     pub borrow_ms: u32,
 }
@@ -53,8 +53,8 @@ impl Borrowing {
     pub fn look(&self, key: &Key<'_>, now: Millis) -> Look<Reply> {
         let mut borrowed = self.borrowed.lock();
         match borrowed.look(key, now) {
-            Look::Borrowed((reply, asked_at)) => {
-                Look::Borrowed(aged(reply.clone(), now.since(*asked_at)))
+            Look::Borrowed((reply, requested_at)) => {
+                Look::Borrowed(aged(reply.clone(), now.since(*requested_at)))
             }
             Look::Hot => Look::Hot,
             Look::Cold => Look::Cold,
@@ -65,14 +65,14 @@ impl Borrowing {
     #[must_use]
     pub fn wish(&self, now: Millis) -> Wish {
         Wish {
-            question: self.borrowed.lock().ask(now),
+            request: self.borrowed.lock().ask(now),
             borrow_ms: self.borrow_ms,
         }
     }
 
     /// Caches the response to a loan request if the loan was granted.
     pub fn keep(&self, wish: Wish, key: &Key<'_>, reply: &Reply) {
-        if reply.answer.lent_ms == 0 || reply.value.len() > VALUE_MAX {
+        if reply.answer.lent_ms == 0 || reply.value.len() > MAX_VALUE_BYTES {
             return;
         }
         let mut answer = reply.answer.clone();
@@ -80,15 +80,15 @@ impl Borrowing {
         // Copy the value, because a slice would keep the whole message in memory.
         let value = bytes::Bytes::copy_from_slice(&reply.value);
         let lent = Lent {
-            value: (Reply { answer, value }, wish.question.asked_at),
+            value: (Reply { answer, value }, wish.request.asked_at),
             bytes: reply.value.len(),
             term_ms: reply.answer.lent_ms.into(),
         };
-        self.borrowed.lock().keep(wish.question, key, lent);
+        self.borrowed.lock().keep(wish.request, key, lent);
     }
 
     /// Drops the entry for `hash`, or all entries for `None`.
-    pub(super) fn give_back(&self, hash: Option<KeyHash>) {
+    pub(super) fn invalidate(&self, hash: Option<KeyHash>) {
         self.borrowed.lock().give_back(hash);
     }
 }
@@ -148,18 +148,18 @@ mod tests {
         assert_eq!(wish.borrow_ms, 500);
         borrowing.keep(wish, &key(), &reply(500, 3));
         let Look::Borrowed(found) = borrowing.look(&key(), Millis(350)) else {
-            panic!("it is there");
+            panic!("the entry is cached");
         };
         let answer = &found.answer;
-        let told = (answer.age_ms, answer.ttl_ms, answer.detail());
-        assert_eq!(told, (1_250, 4_750, Detail::Hot));
+        let actual = (answer.age_ms, answer.ttl_ms, answer.detail());
+        assert_eq!(actual, (1_250, 4_750, Detail::Hot));
         assert_eq!(found.value, reply(0, 3).value);
     }
 
     #[test]
     fn what_is_not_lent_or_too_long_is_not_kept() {
         let borrowing = borrowing();
-        for reply in [reply(0, 3), reply(500, VALUE_MAX + 1)] {
+        for reply in [reply(0, 3), reply(500, MAX_VALUE_BYTES + 1)] {
             let wish = borrowing.wish(Millis(0));
             borrowing.keep(wish, &key(), &reply);
             assert!(matches!(borrowing.look(&key(), Millis(1)), Look::Cold));

@@ -21,7 +21,7 @@ use self::wire::node_message::Message as Upstream;
 use self::wire::reader_message::Message as Downstream;
 pub(crate) use self::wire::{Acknowledge, Session};
 use super::connect::Target;
-use super::control::{Unanswered, over};
+use super::control::{Unanswered, call_node};
 use crate::changes::{Barrier, GroupStart, Lsn, PartitionSet, Position};
 use crate::ids::{Epoch, GroupId};
 
@@ -89,7 +89,7 @@ pub(crate) async fn status(
     target: &Target,
     timeout: Duration,
 ) -> Result<wire::StatusResponse, Unanswered> {
-    over(target, timeout, async |connection| {
+    call_node(target, timeout, async |connection| {
         let mut client = ChangesClient::new(connection);
         client.get_status(wire::StatusRequest {}).await
     })

@@ -27,7 +27,7 @@ pub(super) const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 /// Enough for the headers of any call here.
 pub(super) const MAX_HEADER_LIST_BYTES: u32 = 16 << 10;
 
-const KEEPALIVE_EVERY: Duration = Duration::from_secs(20);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A node's gRPC address, with the identity used to connect to it.
@@ -93,14 +93,14 @@ impl std::fmt::Display for Target {
 /// Tracks receive activity on a connection. It observes bytes rather than messages, because one large message can take
 /// longer than the liveness timeout.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Life {
+pub(super) struct Activity {
     received: Arc<AtomicBool>,
     until: Arc<OnceLock<SystemTime>>,
 }
 
-impl Life {
+impl Activity {
     /// Whether bytes were received since the last call.
-    pub(super) fn has_shown(&self) -> bool {
+    pub(super) fn take_received(&self) -> bool {
         self.received.swap(false, Ordering::Relaxed)
     }
 
@@ -110,29 +110,29 @@ impl Life {
     }
 }
 
-/// Connects within `timeout`, and records receive activity in `life`.
+/// Connects within `timeout`, and records receive activity in `activity`.
 pub(super) async fn connect(
     target: &Target,
     timeout: Duration,
-    life: &Life,
+    activity: &Activity,
 ) -> Result<Connection, tonic::transport::Error> {
-    let (caller, target, life) = (target.from.clone(), target.clone(), life.clone());
+    let (caller, target, activity) = (target.from.clone(), target.clone(), activity.clone());
     let endpoint = Endpoint::from_shared(format!("http://{target}"))?
         .connect_timeout(timeout)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .max_frame_size(FRAME_BYTES)
         .http2_max_header_list_size(MAX_HEADER_LIST_BYTES)
-        .http2_keep_alive_interval(KEEPALIVE_EVERY)
+        .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
         .keep_alive_timeout(KEEPALIVE_TIMEOUT);
     let connector = tower::service_fn(move |_: Uri| {
-        let (target, life) = (target.clone(), life.clone());
+        let (target, activity) = (target.clone(), activity.clone());
         async move {
             let stream = dial(&target.host, target.port, &target.from).await?;
             if let Some(until) = stream.until() {
-                let _first = life.until.set(until);
+                let _first = activity.until.set(until);
             }
-            Ok::<_, io::Error>(TokioIo::new(Watched { stream, life }))
+            Ok::<_, io::Error>(TokioIo::new(MonitoredStream { stream, activity }))
         }
     });
     let channel = endpoint.connect_with_connector(connector).await?;
@@ -154,12 +154,12 @@ pub(super) fn is_silence(error: &tonic::transport::Error) -> bool {
 }
 
 /// A stream that records its receive activity.
-struct Watched {
+struct MonitoredStream {
     stream: Stream,
-    life: Life,
+    activity: Activity,
 }
 
-impl AsyncRead for Watched {
+impl AsyncRead for MonitoredStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -168,13 +168,13 @@ impl AsyncRead for Watched {
         let before = buf.filled().len();
         let read = Pin::new(&mut self.stream).poll_read(cx, buf);
         if buf.filled().len() > before {
-            self.life.received.store(true, Ordering::Relaxed);
+            self.activity.received.store(true, Ordering::Relaxed);
         }
         read
     }
 }
 
-impl AsyncWrite for Watched {
+impl AsyncWrite for MonitoredStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -220,18 +220,18 @@ mod tests {
         );
         let (stream, peer) = tokio::join!(dial("127.0.0.1", port, &from), listener.accept());
         let (stream, mut peer) = (stream.unwrap(), peer.unwrap().0);
-        let life = Life::default();
-        let mut watched = Watched {
+        let activity = Activity::default();
+        let mut watched = MonitoredStream {
             stream,
-            life: life.clone(),
+            activity: activity.clone(),
         };
         watched.write_all(b"ping").await.unwrap();
-        assert!(!life.has_shown(), "what is sent says nothing of the peer");
+        assert!(!activity.take_received(), "writes do not count as activity");
         for byte in *b"ab" {
             peer.write_all(&[byte]).await.unwrap();
             assert_eq!(watched.read_u8().await.unwrap(), byte);
-            assert!(life.has_shown());
-            assert!(!life.has_shown(), "nothing came since");
+            assert!(activity.take_received());
+            assert!(!activity.take_received(), "no new bytes arrived");
         }
     }
 }

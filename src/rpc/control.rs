@@ -51,7 +51,7 @@ impl Unanswered {
     }
 
     /// Creates an error from a gRPC status returned by `target`.
-    fn by(target: &Target, status: &tonic::Status) -> Self {
+    fn from_status(target: &Target, status: &tonic::Status) -> Self {
         Self {
             is_other_name: is_other_name(status),
             ..Self::new(target, status.message())
@@ -70,22 +70,22 @@ impl Unanswered {
 /// Summarizes several failures: each distinct reason once, with the first node that had it.
 #[must_use]
 pub fn reasons(unanswered: &[Unanswered]) -> String {
-    let mut told: Vec<&Unanswered> = Vec::new();
+    let mut distinct: Vec<&Unanswered> = Vec::new();
     for one in unanswered {
-        if told.iter().all(|other| other.reason != one.reason) {
-            told.push(one);
+        if distinct.iter().all(|other| other.reason != one.reason) {
+            distinct.push(one);
         }
     }
-    let told: Vec<_> = told.iter().map(ToString::to_string).collect();
-    told.join("; ")
+    let distinct: Vec<_> = distinct.iter().map(ToString::to_string).collect();
+    distinct.join("; ")
 }
 
 /// Queries the identity and Raft status of the node at `target`.
 ///
 /// # Errors
 /// The request fails or times out.
-pub async fn status(target: &Target, patience: Duration) -> Result<StatusReply, Unanswered> {
-    within(target, patience, async |mut client| {
+pub async fn status(target: &Target, timeout: Duration) -> Result<StatusReply, Unanswered> {
+    call_control(target, timeout, async |mut client| {
         client.status(StatusRequest {}).await
     })
     .await
@@ -104,9 +104,9 @@ pub(crate) fn advertise(headers: &mut MetadataMap, host: &str) {
 /// As [`status`], and also returns the node's advertised host. For an older release, that is the target's.
 pub(crate) async fn status_and_host(
     target: &Target,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<(StatusReply, String), Unanswered> {
-    within(target, patience, async |mut client| {
+    call_control(target, timeout, async |mut client| {
         let response = client.status(StatusRequest {}).await?;
         let header = response.metadata().get(ADVERTISED_HOST);
         let host = header.and_then(|host| host.to_str().ok());
@@ -124,10 +124,10 @@ pub(crate) async fn status_and_host(
 pub async fn enter(
     target: &Target,
     request: EnterRequest,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<EnterReply, Unanswered> {
     check_size(target, request.command.len())?;
-    within(target, patience, async move |mut client| {
+    call_control(target, timeout, async move |mut client| {
         client.enter(request).await
     })
     .await
@@ -140,10 +140,10 @@ pub async fn enter(
 pub async fn commit(
     target: &Target,
     command: Bytes,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<CommitReply, Unanswered> {
     check_size(target, command.len())?;
-    within(target, patience, async move |mut client| {
+    call_control(target, timeout, async move |mut client| {
         client.commit(CommitRequest { command }).await
     })
     .await
@@ -156,10 +156,10 @@ pub async fn commit(
 pub async fn transfer(
     target: &Target,
     to: NodeId,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<TransferReply, Unanswered> {
     let request = TransferRequest { node: to.0 };
-    within(target, patience, async move |mut client| {
+    call_control(target, timeout, async move |mut client| {
         client.transfer(request).await
     })
     .await
@@ -172,10 +172,10 @@ pub async fn transfer(
 pub async fn settle(
     target: &Target,
     epoch: Epoch,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<SettleReply, Unanswered> {
     let request = SettleRequest { epoch: epoch.0 };
-    within(target, patience, async move |mut client| {
+    call_control(target, timeout, async move |mut client| {
         client.settle(request).await
     })
     .await
@@ -188,25 +188,25 @@ pub async fn settle(
 pub async fn remove(
     target: &Target,
     member: NodeId,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<RemoveReply, Unanswered> {
     let request = RemoveRequest { node: member.0 };
-    within(target, patience, async move |mut client| {
+    call_control(target, timeout, async move |mut client| {
         client.remove(request).await
     })
     .await
 }
 
-/// Opens a topology watch on the node at `target`. Connecting and the response may each take `patience`.
+/// Opens a topology watch on the node at `target`. Connecting and the response may each take `timeout`.
 ///
 /// # Errors
 /// The request fails or times out.
 pub async fn watch(
     target: &Target,
     request: WatchRequest,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<tonic::Streaming<Topology>, Unanswered> {
-    follow(target, request, patience, stream::empty()).await
+    follow(target, request, timeout, stream::empty()).await
 }
 
 /// Like [`watch`], and also reports the epochs that the caller has applied.
@@ -216,7 +216,7 @@ pub async fn watch(
 pub async fn follow(
     target: &Target,
     request: WatchRequest,
-    patience: Duration,
+    timeout: Duration,
     epochs: impl Stream<Item = Epoch> + Send + 'static,
 ) -> Result<tonic::Streaming<Topology>, Unanswered> {
     let reports = epochs.map(|epoch| WatchRequest {
@@ -224,7 +224,7 @@ pub async fn follow(
         ..WatchRequest::default()
     });
     let requests = stream::once(async move { request }).chain(reports);
-    within(target, patience, async move |mut client| {
+    call_control(target, timeout, async move |mut client| {
         client.watch(requests).await
     })
     .await
@@ -237,10 +237,10 @@ pub async fn follow(
 pub async fn reach(
     target: &Target,
     epoch: Epoch,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<ReachReply, Unanswered> {
     let request = ReachRequest { epoch: epoch.0 };
-    within(target, patience, async move |mut client| {
+    call_control(target, timeout, async move |mut client| {
         client.reach(request).await
     })
     .await
@@ -250,8 +250,8 @@ pub async fn reach(
 ///
 /// # Errors
 /// The request fails or times out, or the node runs an older release.
-pub async fn followers(target: &Target, patience: Duration) -> Result<Vec<Process>, Unanswered> {
-    let reply: FollowersReply = within(target, patience, async move |mut client| {
+pub async fn followers(target: &Target, timeout: Duration) -> Result<Vec<Process>, Unanswered> {
+    let reply: FollowersReply = call_control(target, timeout, async move |mut client| {
         client.followers(FollowersRequest {}).await
     })
     .await?;
@@ -263,7 +263,7 @@ pub(crate) async fn list_followers(
     target: &Target,
     timeout: Duration,
 ) -> Result<FollowerList, Unanswered> {
-    within(target, timeout, async move |mut client| {
+    call_control(target, timeout, async move |mut client| {
         let response = client.followers(FollowerList::request()).await;
         response.map(|response| tonic::Response::new(FollowerList::from_response(response)))
     })
@@ -283,7 +283,7 @@ pub(crate) async fn announce_stop(
         ..WatchRequest::default()
     }]));
     StopNotice::Stopping.write(request.metadata_mut());
-    let sent = within(target, timeout, async move |mut client| {
+    let sent = call_control(target, timeout, async move |mut client| {
         client.watch(request).await
     });
     sent.await.map(drop)
@@ -309,10 +309,10 @@ pub fn process(member: &MemberRecord) -> Process {
 pub async fn check_groups(
     target: &Target,
     command: Bytes,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<CheckGroupsReply, Unanswered> {
     check_size(target, command.len())?;
-    within(target, patience, async move |mut client| {
+    call_control(target, timeout, async move |mut client| {
         client.check_groups(CheckGroupsRequest { command }).await
     })
     .await
@@ -337,31 +337,31 @@ impl KeptClient {
         &self,
         target: &Target,
         request: RenewRequest,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<RenewReply, Unanswered> {
-        let known = self.open.lock().clone();
-        let known = known.filter(|(known, _, expiry)| known == target && !expiry.is_due());
-        let asked = async {
-            let mut client = match known {
+        let cached = self.open.lock().clone();
+        let cached = cached.filter(|(cached, _, expiry)| cached == target && !expiry.is_due());
+        let attempt = async {
+            let mut client = match cached {
                 Some((_, client, _)) => client,
                 None => {
-                    let (channel, expiry) = channel(target, patience).await?;
+                    let (channel, expiry) = channel(target, timeout).await?;
                     let client = client(channel);
                     *self.open.lock() = Some((target.clone(), client.clone(), expiry));
                     client
                 }
             };
-            let answer = client.renew(request).await;
-            answer.map_err(|status| Unanswered::new(target, status.message()))
+            let result = client.renew(request).await;
+            result.map_err(|status| Unanswered::new(target, status.message()))
         };
-        let answer = tokio::time::timeout(patience, asked).await;
-        let answer = answer
-            .map_err(|_| Unanswered::new(target, format!("no response within {patience:?}")))
+        let result = tokio::time::timeout(timeout, attempt).await;
+        let result = result
+            .map_err(|_| Unanswered::new(target, format!("no response within {timeout:?}")))
             .flatten();
-        if answer.is_err() {
-            self.open.lock().take_if(|(known, ..)| known == target);
+        if result.is_err() {
+            self.open.lock().take_if(|(cached, ..)| cached == target);
         }
-        Ok(answer?.into_inner())
+        Ok(result?.into_inner())
     }
 }
 
@@ -369,10 +369,10 @@ impl KeptClient {
 ///
 /// # Errors
 /// The request fails or times out, or the node has not joined a cluster.
-pub async fn shown(target: &Target, patience: Duration) -> Result<State, Unanswered> {
+pub async fn shown(target: &Target, timeout: Duration) -> Result<State, Unanswered> {
     let request = WatchRequest::default();
-    let mut topologies = watch(target, request, patience).await?;
-    let first = tokio::time::timeout(patience, topologies.message()).await;
+    let mut topologies = watch(target, request, timeout).await?;
+    let first = tokio::time::timeout(timeout, topologies.message()).await;
     let first = first.map_err(|_| Unanswered::new(target, "timed out waiting for the topology"))?;
     let first = first.map_err(|status| Unanswered::new(target, status.message()))?;
     let first = first.ok_or_else(|| {
@@ -388,9 +388,9 @@ pub async fn shown(target: &Target, patience: Duration) -> Result<State, Unanswe
 fn check_size(target: &Target, bytes: usize) -> Result<(), Unanswered> {
     /// Bytes reserved for the message's other fields.
     const OVERHEAD_BYTES: usize = 1 << 10;
-    let most = MAX_CONTROL_BYTES - OVERHEAD_BYTES;
-    if bytes > most {
-        let reason = format!("a command of {bytes} bytes is too large, the limit is {most}");
+    let limit = MAX_CONTROL_BYTES - OVERHEAD_BYTES;
+    if bytes > limit {
+        let reason = format!("a command of {bytes} bytes is too large, the limit is {limit}");
         return Err(Unanswered::unsent(target, reason));
     }
     Ok(())
@@ -406,35 +406,35 @@ fn client(channel: Connection) -> Client {
         .max_encoding_message_size(MAX_CONTROL_BYTES)
 }
 
-/// A connection to the node at `target`, made within `patience`, and the time at which to replace it.
-async fn channel(target: &Target, patience: Duration) -> Result<(Connection, Expiry), Unanswered> {
-    let opened = renewal::open(target, patience).await;
+/// A connection to the node at `target`, made within `timeout`, and the time at which to replace it.
+async fn channel(target: &Target, timeout: Duration) -> Result<(Connection, Expiry), Unanswered> {
+    let opened = renewal::open(target, timeout).await;
     opened.map_err(|reason| Unanswered::unsent(target, reason))
 }
 
-pub(super) async fn within<T>(
+pub(super) async fn call_control<T>(
     target: &Target,
-    patience: Duration,
-    ask: impl AsyncFnOnce(Client) -> Result<tonic::Response<T>, tonic::Status>,
+    timeout: Duration,
+    send: impl AsyncFnOnce(Client) -> Result<tonic::Response<T>, tonic::Status>,
 ) -> Result<T, Unanswered> {
-    over(target, patience, async |channel| ask(client(channel)).await).await
+    call_node(target, timeout, async |channel| send(client(channel)).await).await
 }
 
-/// Connects to `target` and makes one request. Each step may take `patience`.
-pub(super) async fn over<T>(
+/// Connects to `target` and makes one request. Each step may take `timeout`.
+pub(super) async fn call_node<T>(
     target: &Target,
-    patience: Duration,
-    ask: impl AsyncFnOnce(Connection) -> Result<tonic::Response<T>, tonic::Status>,
+    timeout: Duration,
+    send: impl AsyncFnOnce(Connection) -> Result<tonic::Response<T>, tonic::Status>,
 ) -> Result<T, Unanswered> {
     let unanswered = |reason: String| Unanswered::new(target, reason);
-    let (channel, _) = channel(target, patience).await?;
-    let asked = async {
-        let answer = ask(channel).await;
-        answer.map_err(|status| Unanswered::by(target, &status))
+    let (channel, _) = channel(target, timeout).await?;
+    let attempt = async {
+        let result = send(channel).await;
+        result.map_err(|status| Unanswered::from_status(target, &status))
     };
-    let answer = tokio::time::timeout(patience, asked).await;
-    Ok(answer
-        .map_err(|_| unanswered(format!("no response within {patience:?}")))??
+    let result = tokio::time::timeout(timeout, attempt).await;
+    Ok(result
+        .map_err(|_| unanswered(format!("no response within {timeout:?}")))??
         .into_inner())
 }
 

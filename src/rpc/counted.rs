@@ -14,7 +14,7 @@ use tower::{Layer, Service};
 use crate::metrics::catalogue::METHODS;
 use crate::metrics::{Histogram, Registry};
 
-struct OfMethod {
+struct MethodMetrics {
     done: Counter,
     failed: Counter,
     seconds: Histogram,
@@ -23,9 +23,9 @@ struct OfMethod {
 
 /// A Tower layer that records request metrics.
 #[derive(Clone)]
-pub(super) struct Counting(Arc<[OfMethod]>);
+pub(super) struct MetricsLayer(Arc<[MethodMetrics]>);
 
-impl Counting {
+impl MetricsLayer {
     pub(super) fn register(registry: &Registry) -> Self {
         let of_method = |method| {
             let labels = [("method", method)];
@@ -33,7 +33,7 @@ impl Counting {
                 let labels = [("method", method), ("result", result)];
                 registry.counter("gcache_grpc_requests_total", &labels)
             };
-            OfMethod {
+            MethodMetrics {
                 done: result("ok"),
                 failed: result("error"),
                 seconds: registry.histogram("gcache_grpc_request_seconds", &labels),
@@ -44,29 +44,29 @@ impl Counting {
     }
 }
 
-impl<S> Layer<S> for Counting {
-    type Service = Counted<S>;
+impl<S> Layer<S> for MetricsLayer {
+    type Service = Instrumented<S>;
 
-    fn layer(&self, inner: S) -> Counted<S> {
+    fn layer(&self, inner: S) -> Instrumented<S> {
         let methods = Arc::clone(&self.0);
-        Counted { inner, methods }
+        Instrumented { inner, methods }
     }
 }
 
 /// A service instrumented with request metrics.
 #[derive(Clone)]
-pub(super) struct Counted<S> {
+pub(super) struct Instrumented<S> {
     inner: S,
-    methods: Arc<[OfMethod]>,
+    methods: Arc<[MethodMetrics]>,
 }
 
 /// Counts a response stream as open until dropped.
-struct Open {
-    methods: Arc<[OfMethod]>,
+struct OpenStream {
+    methods: Arc<[MethodMetrics]>,
     method: usize,
 }
 
-impl Drop for Open {
+impl Drop for OpenStream {
     fn drop(&mut self) {
         self.methods[self.method].open.decrement(1.0);
     }
@@ -81,7 +81,7 @@ fn method_of(path: &str) -> usize {
     known.unwrap_or(METHODS.len() - 1)
 }
 
-impl<S> Service<Request<Body>> for Counted<S>
+impl<S> Service<Request<Body>> for Instrumented<S>
 where
     S: Service<Request<Body>, Response = Response<Body>>,
     S::Future: Send + 'static,
@@ -98,20 +98,20 @@ where
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         let method = method_of(request.uri().path());
         let methods = Arc::clone(&self.methods);
-        let (began, answer) = (Instant::now(), self.inner.call(request));
+        let (began, response) = (Instant::now(), self.inner.call(request));
         Box::pin(async move {
-            let answer = answer.await?;
+            let response = response.await?;
             let counts = &methods[method];
             counts.seconds.record(began.elapsed());
             // An immediate error has its status in the headers; `0` means OK.
-            let status = answer.headers().get("grpc-status");
+            let status = response.headers().get("grpc-status");
             match status.is_none_or(|status| status == "0") {
                 true => counts.done.increment(1),
                 false => counts.failed.increment(1),
             }
             counts.open.increment(1.0);
-            let open = Open { methods, method };
-            Ok(answer.map(|body| {
+            let open = OpenStream { methods, method };
+            Ok(response.map(|body| {
                 Body::new(body.map_frame(move |frame| {
                     // Ties the guard's lifetime to the body.
                     let _open = &open;

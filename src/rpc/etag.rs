@@ -43,8 +43,8 @@ pub(crate) enum Validator {
 }
 
 impl Validator {
-    /// Adds it to an otherwise complete read, and returns the bytes to send as its key. A read that fills the near cache
-    /// needs the value, so it is never conditional.
+    /// Adds it to an otherwise complete read, and returns the bytes to send as its key. A read that fills the near
+    /// cache needs the value, so it is never conditional.
     #[inline]
     pub(crate) fn attach(self, call: &mut Call, key: Bytes) -> Bytes {
         match self {

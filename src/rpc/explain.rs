@@ -3,27 +3,27 @@
 use std::time::Duration;
 
 use super::connect::Target;
-use super::control::{Unanswered, over};
+use super::control::{Unanswered, call_node};
 use super::proto::cache_client::CacheClient;
 use super::proto::{DemandReply, DemandRequest, ExplainReply, ExplainRequest};
 
 /// Queries the state of a key on the node at `target`, without loading or modifying it. Connecting and the response may
-/// each take `patience`. Cancel-safe.
+/// each take `timeout`. Cancel-safe.
 ///
 /// # Errors
 /// The request fails or times out.
 pub async fn explain(
     target: &Target,
     request: ExplainRequest,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<ExplainReply, Unanswered> {
-    over(target, patience, async move |channel| {
+    call_node(target, timeout, async move |channel| {
         CacheClient::new(channel).explain(request).await
     })
     .await
 }
 
-/// Queries the workload estimates of the node at `target`. Connecting and the response may each take `patience`.
+/// Queries the workload estimates of the node at `target`. Connecting and the response may each take `timeout`.
 /// Cancel-safe.
 ///
 /// # Errors
@@ -31,9 +31,9 @@ pub async fn explain(
 pub async fn demand(
     target: &Target,
     request: DemandRequest,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<DemandReply, Unanswered> {
-    over(target, patience, async move |channel| {
+    call_node(target, timeout, async move |channel| {
         CacheClient::new(channel).demand(request).await
     })
     .await

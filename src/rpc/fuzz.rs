@@ -12,7 +12,7 @@ use super::body::Decoder;
 use super::codec::{Codec, Encoding};
 use super::etag::{self, Validator};
 use super::near_cache::wire::{LeaseRequest, LeaseUpdate};
-use super::parts::Gathering;
+use super::parts::Reassembler;
 use super::proto::{Answer, Call, HandOverBatch, PipelineReply, PipelineRequest, Trace};
 use super::transfer::{self, Came};
 use super::wire;
@@ -314,10 +314,10 @@ fn reply(input: &[u8]) {
             .flat_map(|reply| reply.value.iter())
             .eq(message.values.iter())
     );
-    let mut gathering = Gathering::new(MAX_VALUE_BYTES);
+    let mut reassembler = Reassembler::new(MAX_VALUE_BYTES);
     let results = replies
         .into_iter()
-        .map_while(|reply| gathering.take(reply).ok());
+        .map_while(|reply| reassembler.take(reply).ok());
     for whole in results.flatten() {
         let (first, rest) = (
             whole.answer.value_bytes as usize,

@@ -11,16 +11,16 @@ use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 use tonic_health::server::{HealthReporter, HealthService};
 
 /// Serves a reporter's status over `grpc.health.v1`.
-pub(super) struct Reported(HealthService);
+pub(super) struct HealthAdapter(HealthService);
 
-impl Reported {
-    pub(super) fn by(reporter: &HealthReporter) -> Self {
+impl HealthAdapter {
+    pub(super) fn new(reporter: &HealthReporter) -> Self {
         Self(HealthService::from_health_reporter(reporter.clone()))
     }
 }
 
 #[tonic::async_trait]
-impl Health for Reported {
+impl Health for HealthAdapter {
     async fn check(
         &self,
         request: Request<HealthCheckRequest>,
@@ -38,9 +38,9 @@ impl Health for Reported {
             Ok(watching) => Ok(Response::new(watching.into_inner().boxed())),
             Err(status) if status.code() == Code::NotFound => {
                 let status = ServingStatus::ServiceUnknown.into();
-                let told = stream::iter([Ok(HealthCheckResponse { status })]);
+                let first = stream::iter([Ok(HealthCheckResponse { status })]);
                 // Services are never registered later, so the status is final.
-                Ok(Response::new(told.chain(stream::pending()).boxed()))
+                Ok(Response::new(first.chain(stream::pending()).boxed()))
             }
             Err(status) => Err(status),
         }

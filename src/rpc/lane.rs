@@ -14,62 +14,62 @@ use super::connect::Target;
 use crate::net::{PING, open};
 
 /// Reconnect delay after the node closes the connection, which older releases do immediately.
-const PAUSE: Duration = Duration::from_secs(5);
+const RECONNECT_DELAY: Duration = Duration::from_secs(5);
 
 /// Interval between keepalive pings.
-const KEEP_EVERY: Duration = Duration::from_secs(20);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
 
 /// Timeout for connecting and for each ping.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Checks that a node's process is alive over a dedicated connection. Clones share it.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Lane(Arc<Shared>);
+pub(super) struct PingChannel(Arc<PingState>);
 
 #[derive(Debug, Default)]
-struct Shared {
-    asked: Notify,
-    has_answered: AtomicBool,
+struct PingState {
+    ping_requested: Notify,
+    has_pong: AtomicBool,
 }
 
-impl Lane {
+impl PingChannel {
     /// Triggers a ping. At most one is in flight.
-    pub(super) fn ask(&self) {
-        self.0.asked.notify_one();
+    pub(super) fn ping(&self) {
+        self.0.ping_requested.notify_one();
     }
 
     /// Whether a pong was received since the last call.
-    pub(super) fn has_answered(&self) -> bool {
-        self.0.has_answered.swap(false, Ordering::Relaxed)
+    pub(super) fn take_pong(&self) -> bool {
+        self.0.has_pong.swap(false, Ordering::Relaxed)
     }
 
     /// Maintains the connection until dropped.
-    pub(super) async fn keep(&self, target: &Target) -> Infallible {
+    pub(super) async fn run(&self, target: &Target) -> Infallible {
         loop {
-            let error = match self.converse(target).await {
+            let error = match self.ping_loop(target).await {
                 Ok(never) => match never {},
                 Err(error) => error,
             };
             tracing::debug!(peer = %target, %error, "liveness ping connection failed");
             // Reconnect immediately after a timeout.
             if error.kind() != ErrorKind::TimedOut {
-                sleep(PAUSE).await;
+                sleep(RECONNECT_DELAY).await;
             }
         }
     }
 
-    async fn converse(&self, target: &Target) -> io::Result<Infallible> {
+    async fn ping_loop(&self, target: &Target) -> io::Result<Infallible> {
         let connecting = open(&target.host, target.port, target.from.address);
-        let mut stream = timeout(PATIENCE, connecting).await??;
+        let mut stream = timeout(TIMEOUT, connecting).await??;
         loop {
             // The first ping is unconditional, because it identifies the protocol to the node.
             stream.write_all(&[PING]).await?;
             // An older node responds with an HTTP/2 frame.
-            if timeout(PATIENCE, stream.read_u8()).await?? != PING {
+            if timeout(TIMEOUT, stream.read_u8()).await?? != PING {
                 return Err(ErrorKind::InvalidData.into());
             }
-            self.0.has_answered.store(true, Ordering::Relaxed);
-            let _due = timeout(KEEP_EVERY, self.0.asked.notified()).await;
+            self.0.has_pong.store(true, Ordering::Relaxed);
+            let _due = timeout(KEEPALIVE_INTERVAL, self.0.ping_requested.notified()).await;
         }
     }
 }

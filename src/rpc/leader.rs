@@ -10,18 +10,18 @@ use crate::net::Caller;
 #[derive(Debug)]
 pub struct Search {
     targets: Vec<Target>,
-    left: usize,
+    remaining: usize,
     from: Caller,
 }
 
 impl Search {
-    /// Tries `targets` in reverse order, and any redirects, for at most `most` attempts. `from` is the caller's
+    /// Tries `targets` in reverse order, and any redirects, for at most `max_attempts` attempts. `from` is the caller's
     /// identity.
     #[must_use]
-    pub fn new(targets: Vec<Target>, most: usize, from: Caller) -> Self {
+    pub fn new(targets: Vec<Target>, max_attempts: usize, from: Caller) -> Self {
         Self {
             targets,
-            left: most,
+            remaining: max_attempts,
             from,
         }
     }
@@ -39,7 +39,7 @@ impl Iterator for Search {
     type Item = Target;
 
     fn next(&mut self) -> Option<Target> {
-        self.left = self.left.checked_sub(1)?;
+        self.remaining = self.remaining.checked_sub(1)?;
         self.targets.pop()
     }
 }
@@ -80,11 +80,11 @@ mod tests {
     #[test]
     fn nodes_that_send_on_to_one_another_are_not_asked_for_ever() {
         let mut search = Search::new(vec![target("a")], 3, FROM.into());
-        let mut asked = 0;
+        let mut attempts = 0;
         while let Some(node) = search.next() {
-            asked += 1;
+            attempts += 1;
             search.follow(&to(&node.to_string()));
         }
-        assert_eq!(asked, 3);
+        assert_eq!(attempts, 3);
     }
 }

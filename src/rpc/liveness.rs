@@ -15,7 +15,7 @@ const ABANDON_AFTER_TIMEOUTS: u32 = 10;
 
 /// Ticks between pings on an idle pipeline, since pings dominate an idle process's CPU time. Once a call is pending, a
 /// frozen node is detected within one tick and one timeout.
-const QUIET_TICKS: u32 = 5;
+const IDLE_PING_TICKS: u32 = 5;
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
@@ -26,7 +26,7 @@ pub(super) enum Verdict {
 
 /// A tick delayed by more than this indicates that this process is starved of CPU, so a response may be waiting unread.
 /// Shorter delays are normal scheduling jitter.
-const LATE: Duration = Duration::from_millis(25);
+const MAX_TICK_DELAY: Duration = Duration::from_millis(25);
 
 /// Tracks an outstanding ping, by elapsed time and by punctual ticks.
 ///
@@ -34,26 +34,26 @@ const LATE: Duration = Duration::from_millis(25);
 /// only after a full timeout of consecutive punctual ticks. A permanently starved frontend still closes the stream
 /// after enough ticks of any kind.
 ///
-/// A starved node is also late on the pipeline, but responds to out-of-band pings ([`Lane`](super::lane::Lane)). While
-/// it does, it counts as reachable until the stream is closed.
-pub(super) struct Watch {
+/// A starved node is also late on the pipeline, but responds to out-of-band pings
+/// ([`PingChannel`](super::lane::PingChannel)). While it does, it counts as reachable until the stream is closed.
+pub(super) struct FailureDetector {
     /// How many pings were sent.
     number: u64,
     /// Send time of the outstanding ping. One is enough, because the stream is reliable.
-    asked: Option<Instant>,
+    ping_sent: Option<Instant>,
     /// Time of the last out-of-band pong while the stream was silent.
-    vouched: Option<Instant>,
+    out_of_band_pong_at: Option<Instant>,
     last_tick: Instant,
     /// Ticks since the outstanding ping, or since the last response.
     ticks: u32,
     /// Consecutive punctual ticks.
-    in_time: u32,
+    punctual_ticks: u32,
     interval: Duration,
     timeout: Duration,
     ticks_needed: u32,
 }
 
-impl Watch {
+impl FailureDetector {
     pub(super) fn new(settings: &Settings) -> Self {
         let ticks = settings
             .ping_timeout
@@ -61,12 +61,12 @@ impl Watch {
             .ceil();
         Self {
             number: 0,
-            asked: None,
-            vouched: None,
+            ping_sent: None,
+            out_of_band_pong_at: None,
             last_tick: Instant::now(),
             // The first tick sends the first ping.
-            ticks: QUIET_TICKS,
-            in_time: 0,
+            ticks: IDLE_PING_TICKS,
+            punctual_ticks: 0,
             interval: settings.ping_interval,
             timeout: settings.ping_timeout,
             ticks_needed: ticks as u32,
@@ -74,51 +74,51 @@ impl Watch {
     }
 
     /// Records received data; any byte counts as a pong. Returns the round-trip time of the outstanding ping, if any.
-    pub(super) fn heard(&mut self) -> Option<Duration> {
-        let asked = self.asked.take()?;
-        self.vouched = None;
+    pub(super) fn record_activity(&mut self) -> Option<Duration> {
+        let ping_sent = self.ping_sent.take()?;
+        self.out_of_band_pong_at = None;
         self.ticks = 0;
-        Some(asked.elapsed())
+        Some(ping_sent.elapsed())
     }
 
     /// Whether a ping is outstanding, so that an out-of-band ping is due.
-    pub(super) fn is_in_doubt(&self) -> bool {
-        self.asked.is_some()
+    pub(super) fn is_ping_outstanding(&self) -> bool {
+        self.ping_sent.is_some()
     }
 
     /// Records an out-of-band pong.
-    pub(super) fn vouch(&mut self) {
-        self.vouched = Some(Instant::now());
+    pub(super) fn record_out_of_band_pong(&mut self) {
+        self.out_of_band_pong_at = Some(Instant::now());
     }
 
     pub(super) fn wants_ping(&self, is_awaited: bool) -> bool {
-        self.asked.is_none() && (is_awaited || self.ticks >= QUIET_TICKS)
+        self.ping_sent.is_none() && (is_awaited || self.ticks >= IDLE_PING_TICKS)
     }
 
     /// Records that a ping is being sent, and returns its sequence number.
-    pub(super) fn asked(&mut self) -> u64 {
-        self.asked = Some(Instant::now());
+    pub(super) fn ping_sent(&mut self) -> u64 {
+        self.ping_sent = Some(Instant::now());
         self.ticks = 0;
-        self.in_time = 0;
+        self.punctual_ticks = 0;
         self.number += 1;
         self.number
     }
 
     pub(super) fn tick(&mut self) -> Verdict {
         let now = Instant::now();
-        let is_late = now - self.last_tick > self.interval + LATE;
+        let is_late = now - self.last_tick > self.interval + MAX_TICK_DELAY;
         self.last_tick = now;
         self.ticks = self.ticks.saturating_add(1);
-        self.in_time = if is_late { 0 } else { self.in_time + 1 };
-        let Some(asked) = self.asked else {
+        self.punctual_ticks = if is_late { 0 } else { self.punctual_ticks + 1 };
+        let Some(ping_sent) = self.ping_sent else {
             return Verdict::Alive;
         };
-        let silent = now - asked;
+        let silent = now - ping_sent;
         let abandon = ABANDON_AFTER_TIMEOUTS;
         if silent >= self.timeout * abandon && self.ticks >= self.ticks_needed * abandon {
             Verdict::Dead
-        } else if now - self.vouched.unwrap_or(asked) >= self.timeout
-            && self.in_time >= self.ticks_needed
+        } else if now - self.out_of_band_pong_at.unwrap_or(ping_sent) >= self.timeout
+            && self.punctual_ticks >= self.ticks_needed
         {
             Verdict::Silent
         } else {
@@ -150,88 +150,89 @@ mod tests {
         }
     }
 
-    async fn after_100_ms(watch: &mut Watch) -> Verdict {
+    async fn after_100_ms(detector: &mut FailureDetector) -> Verdict {
         tokio::time::advance(Duration::from_millis(100)).await;
-        watch.tick()
+        detector.tick()
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_ping_unanswered_for_the_timeout_is_silence_until_the_answer() {
-        let mut watch = Watch::new(&settings());
-        assert!(watch.wants_ping(false), "a new stream is pinged at once");
-        watch.asked();
+        let mut detector = FailureDetector::new(&settings());
+        assert!(detector.wants_ping(false), "a new stream is pinged at once");
+        detector.ping_sent();
         let mut verdicts = Vec::new();
         for _ in 0..4 {
-            verdicts.push(after_100_ms(&mut watch).await);
-            assert!(!watch.wants_ping(true), "one unanswered ping is enough");
+            verdicts.push(after_100_ms(&mut detector).await);
+            assert!(!detector.wants_ping(true), "one outstanding ping is enough");
         }
         use Verdict::{Alive, Silent};
         assert_eq!(verdicts, [Alive, Alive, Silent, Silent]);
-        assert_eq!(watch.heard(), Some(Duration::from_millis(400)));
-        assert_eq!(watch.heard(), None);
-        assert_eq!(watch.tick(), Alive);
+        assert_eq!(detector.record_activity(), Some(Duration::from_millis(400)));
+        assert_eq!(detector.record_activity(), None);
+        assert_eq!(detector.tick(), Alive);
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_quiet_pipeline_is_pinged_rarely_and_an_awaited_one_at_every_tick() {
-        let mut watch = Watch::new(&settings());
+        let mut detector = FailureDetector::new(&settings());
         let mut pings = 0;
         for _ in 0..50 {
-            if watch.wants_ping(false) {
-                watch.asked();
-                watch.heard();
+            if detector.wants_ping(false) {
+                detector.ping_sent();
+                detector.record_activity();
                 pings += 1;
             }
-            assert_eq!(after_100_ms(&mut watch).await, Verdict::Alive);
+            assert_eq!(after_100_ms(&mut detector).await, Verdict::Alive);
         }
         assert_eq!(pings, 10);
-        assert!(watch.wants_ping(true));
+        assert!(detector.wants_ping(true));
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_starved_process_does_not_blame_its_peer() {
-        let mut watch = Watch::new(&settings());
-        watch.asked();
+        let mut detector = FailureDetector::new(&settings());
+        detector.ping_sent();
         tokio::time::advance(Duration::from_secs(20)).await;
-        assert_eq!(watch.tick(), Verdict::Alive);
+        assert_eq!(detector.tick(), Verdict::Alive);
         for late in [100, 140, 100, 160, 100, 100, 130] {
             tokio::time::advance(Duration::from_millis(late)).await;
-            assert_eq!(watch.tick(), Verdict::Alive);
+            assert_eq!(detector.tick(), Verdict::Alive);
         }
-        let mut watch = Watch::new(&settings());
-        watch.asked();
+        let mut detector = FailureDetector::new(&settings());
+        detector.ping_sent();
         let mut ticks = 0;
-        while watch.tick() != Verdict::Dead {
+        while detector.tick() != Verdict::Dead {
             tokio::time::advance(Duration::from_millis(200)).await;
             ticks += 1;
-            assert!(
-                ticks < 40,
-                "starved for good, and the peer was never given up"
-            );
+            assert!(ticks < 40, "a starved process never closed the stream");
         }
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_node_that_a_second_look_finds_alive_is_forgiven_until_the_stream_is_given_up() {
-        let mut watch = Watch::new(&settings());
-        watch.asked();
+        let mut detector = FailureDetector::new(&settings());
+        detector.ping_sent();
         for _ in 0..9 {
-            assert_eq!(after_100_ms(&mut watch).await, Verdict::Alive);
-            assert!(watch.is_in_doubt());
-            watch.vouch();
+            assert_eq!(after_100_ms(&mut detector).await, Verdict::Alive);
+            assert!(detector.is_ping_outstanding());
+            detector.record_out_of_band_pong();
         }
         let mut verdicts = Vec::new();
         for _ in 0..3 {
-            verdicts.push(after_100_ms(&mut watch).await);
+            verdicts.push(after_100_ms(&mut detector).await);
         }
         use Verdict::{Alive, Dead, Silent};
-        assert_eq!(verdicts, [Alive, Alive, Silent], "as soon as without it");
-        watch.heard();
-        assert!(!watch.is_in_doubt());
-        watch.asked();
+        assert_eq!(
+            verdicts,
+            [Alive, Alive, Silent],
+            "the normal timeout applies"
+        );
+        detector.record_activity();
+        assert!(!detector.is_ping_outstanding());
+        detector.ping_sent();
         let mut ticks = 1;
-        while after_100_ms(&mut watch).await != Dead {
-            watch.vouch();
+        while after_100_ms(&mut detector).await != Dead {
+            detector.record_out_of_band_pong();
             ticks += 1;
         }
         assert_eq!(ticks, 30);
@@ -239,10 +240,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_long_silence_ends_the_stream() {
-        let mut watch = Watch::new(&settings());
-        watch.asked();
+        let mut detector = FailureDetector::new(&settings());
+        detector.ping_sent();
         let mut ticks = 0;
-        while after_100_ms(&mut watch).await != Verdict::Dead {
+        while after_100_ms(&mut detector).await != Verdict::Dead {
             ticks += 1;
             assert!(ticks < 40);
         }

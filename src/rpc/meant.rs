@@ -10,7 +10,7 @@ use tonic::metadata::MetadataMap;
 const HEADER: &str = "gcache-cluster-id";
 
 /// Sets the expected cluster ID in `headers`.
-pub(super) fn mean(cluster: &str, headers: &mut MetadataMap) {
+pub(super) fn set_cluster_id(cluster: &str, headers: &mut MetadataMap) {
     // A cluster ID is always valid metadata.
     if let Ok(cluster) = cluster.parse() {
         headers.insert(HEADER, cluster);
@@ -39,7 +39,7 @@ mod tests {
     fn a_pipeline_says_which_cluster_it_is_meant_for() {
         let mut headers = MetadataMap::new();
         assert_eq!(meant(&headers), None, "of an older frontend");
-        mean("0123-ab", &mut headers);
+        set_cluster_id("0123-ab", &mut headers);
         assert_eq!(meant(&headers), Some("0123-ab"));
         let refused = other("01", "02");
         assert!(

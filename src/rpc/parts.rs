@@ -14,7 +14,7 @@ use super::wire::Reply;
 const HEADER: &str = "gcache-takes-parts";
 
 /// Declares in `headers` that this frontend accepts values in parts.
-pub(super) fn take_parts(headers: &mut MetadataMap) {
+pub(super) fn accept_parts(headers: &mut MetadataMap) {
     headers.insert(HEADER, MetadataValue::from_static("true"));
 }
 
@@ -38,29 +38,29 @@ pub(super) struct BadPart {
 }
 
 /// A partially received response.
-struct Begun {
+struct PartialValue {
     answer: Answer,
     value: BytesMut,
     total: usize,
 }
 
 /// Reassembles one value at a time.
-pub(super) struct Gathering {
+pub(super) struct Reassembler {
     max: usize,
-    begun: Option<Begun>,
+    partial: Option<PartialValue>,
 }
 
-impl Gathering {
+impl Reassembler {
     /// Creates a reassembler for values of up to `max` bytes.
     pub(super) fn new(max: usize) -> Self {
-        Self { max, begun: None }
+        Self { max, partial: None }
     }
 
     /// Whether a message has parts.
-    pub(super) fn concerns(&self, message: &PipelineReply) -> bool {
+    pub(super) fn has_parts(&self, message: &PipelineReply) -> bool {
         // A part is always the last record of its message.
         let last = message.answers.last();
-        self.begun.is_some() || last.is_some_and(|answer| answer.rest_bytes > 0)
+        self.partial.is_some() || last.is_some_and(|answer| answer.rest_bytes > 0)
     }
 
     /// Consumes a response or a part. Returns the response once its value is complete.
@@ -68,26 +68,26 @@ impl Gathering {
         let Reply { answer, value } = reply;
         let (id, part, rest) = (answer.id, value.len(), answer.rest_bytes as usize);
         let is_next = self
-            .begun
+            .partial
             .as_ref()
-            .is_some_and(|begun| begun.answer.id == id);
+            .is_some_and(|partial| partial.answer.id == id);
         if rest == 0 && !is_next {
             return Ok(Some(Reply { answer, value }));
         }
-        let mut begun = match self.begun.take() {
-            Some(begun) => begun,
+        let mut partial = match self.partial.take() {
+            Some(partial) => partial,
             None => {
                 let total = (part + rest).min(self.max);
                 let value = BytesMut::with_capacity(total);
-                Begun {
+                PartialValue {
                     answer,
                     value,
                     total,
                 }
             }
         };
-        let expected = begun.total - begun.value.len();
-        if begun.answer.id != id || part + rest != expected {
+        let expected = partial.total - partial.value.len();
+        if partial.answer.id != id || part + rest != expected {
             return Err(BadPart {
                 id,
                 part,
@@ -95,14 +95,14 @@ impl Gathering {
                 expected,
             });
         }
-        begun.value.extend_from_slice(&value);
+        partial.value.extend_from_slice(&value);
         if rest > 0 {
-            self.begun = Some(begun);
+            self.partial = Some(partial);
             return Ok(None);
         }
         Ok(Some(Reply {
-            answer: begun.answer,
-            value: begun.value.freeze(),
+            answer: partial.answer,
+            value: partial.value.freeze(),
         }))
     }
 }
@@ -129,9 +129,9 @@ mod tests {
 
     #[test]
     fn a_value_in_parts_becomes_whole_whatever_short_ones_come_between() {
-        let mut gathering = Gathering::new(MAX);
+        let mut reassembler = Reassembler::new(MAX);
         let mut take = |part| {
-            let whole = gathering.take(part).unwrap()?;
+            let whole = reassembler.take(part).unwrap()?;
             Some((whole.answer.id, whole.answer.age_ms, whole.value))
         };
         assert_eq!(take(part(1, "Tom", 7)), None);
@@ -150,12 +150,12 @@ mod tests {
             [part(1, "a", 2), part(2, "b", 2)],
         ] {
             let [first, second] = parts;
-            let mut gathering = Gathering::new(MAX);
-            assert!(gathering.take(first).unwrap().is_none());
-            assert!(gathering.take(second).is_err());
+            let mut reassembler = Reassembler::new(MAX);
+            assert!(reassembler.take(first).unwrap().is_none());
+            assert!(reassembler.take(second).is_err());
         }
         assert!(
-            Gathering::new(MAX).take(part(1, "a", 10)).is_err(),
+            Reassembler::new(MAX).take(part(1, "a", 10)).is_err(),
             "too long"
         );
     }
@@ -164,7 +164,7 @@ mod tests {
     fn a_frontend_says_that_it_takes_parts() {
         let mut headers = MetadataMap::new();
         assert!(!takes_parts(&headers), "an older one does not");
-        take_parts(&mut headers);
+        accept_parts(&mut headers);
         assert!(takes_parts(&headers));
     }
 }

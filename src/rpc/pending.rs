@@ -24,7 +24,7 @@ const INDEX_BITS: u32 = 6;
 pub(crate) const BATCH_MAX: usize = 1 << INDEX_BITS;
 
 /// One in this many calls is timed, because two clock reads cost more than all other accounting for a call.
-const TIMED_ONE_OF: u64 = 16;
+const LATENCY_SAMPLE_INTERVAL: u64 = 16;
 
 /// A set of a batch's calls: bit `i` stands for the call at index `i`.
 pub(super) type Mask = u64;
@@ -45,7 +45,7 @@ struct Table {
     /// unreachable and failing its calls.
     open: bool,
     /// Whether reachability has been determined at least once.
-    judged: bool,
+    is_probed: bool,
     next_entry: u64,
     /// Total calls registered. `len` counts those still pending.
     entered: u64,
@@ -59,7 +59,7 @@ struct Waiting {
     caller: Caller,
     /// The group whose limit the calls count against.
     group: GroupId,
-    unanswered: Mask,
+    outstanding: Mask,
 }
 
 /// Where the results of an entry go.
@@ -78,7 +78,7 @@ impl Waiting {
             // Dropping the sender is the failure.
             Caller::Single(_) => {}
             Caller::Batched { inbox, first_tag } => {
-                fail_all(&inbox, first_tag, self.unanswered, error);
+                fail_all(&inbox, first_tag, self.outstanding, error);
             }
         }
     }
@@ -116,29 +116,29 @@ impl Table {
 
     /// Adds the entry of `count` admitted calls.
     fn insert(&mut self, caller: Caller, group: GroupId, count: usize) -> Entered {
-        const EVERY_SIXTEENTH: Mask = Mask::MAX / ((1 << TIMED_ONE_OF) - 1);
-        let (entry, unanswered) = (self.next_entry, first_calls(count));
-        let timed = EVERY_SIXTEENTH << (self.entered.wrapping_neg() % TIMED_ONE_OF);
+        const EVERY_SIXTEENTH: Mask = Mask::MAX / ((1 << LATENCY_SAMPLE_INTERVAL) - 1);
+        let (entry, outstanding) = (self.next_entry, first_calls(count));
+        let timed = EVERY_SIXTEENTH << (self.entered.wrapping_neg() % LATENCY_SAMPLE_INTERVAL);
         self.next_entry += 1;
         self.entered += count as u64;
         self.len += count;
         let waiting = Waiting {
             caller,
             group,
-            unanswered,
+            outstanding,
         };
         self.waiting.insert(entry, waiting);
         Entered {
             first_id: entry << INDEX_BITS,
             count,
-            timed: timed & unanswered,
+            timed: timed & outstanding,
         }
     }
 
     /// Removes a call's entry, if present, and releases its slots.
     fn remove(&mut self, id: u64) -> Option<Waiting> {
         let waiting = self.waiting.remove(&locate(id).0)?;
-        self.release(waiting.group, waiting.unanswered);
+        self.release(waiting.group, waiting.outstanding);
         Some(waiting)
     }
 
@@ -159,7 +159,7 @@ impl Table {
     ) -> Option<Reply> {
         let (id, (entry, call)) = (first.answer.id, locate(first.answer.id));
         let waiting = self.waiting.get_mut(&entry);
-        let Some(waiting) = waiting.filter(|waiting| waiting.unanswered & call != 0) else {
+        let Some(waiting) = waiting.filter(|waiting| waiting.outstanding & call != 0) else {
             return rest.next();
         };
         let Caller::Batched { inbox, first_tag } = &waiting.caller else {
@@ -168,12 +168,12 @@ impl Table {
             }
             return rest.next();
         };
-        let (before, mut next) = (waiting.unanswered, Some(first));
+        let (before, mut next) = (waiting.outstanding, Some(first));
         inbox.extend(|deliveries| {
             while let Some(reply) = next.take_if(|reply| locate(reply.answer.id).0 == entry) {
                 let call = locate(reply.answer.id).1;
-                if waiting.unanswered & call != 0 {
-                    waiting.unanswered &= !call;
+                if waiting.outstanding & call != 0 {
+                    waiting.outstanding &= !call;
                     deliveries.push(Delivery {
                         tag: first_tag + reply.answer.id % BATCH_MAX as u64,
                         result: Ok(reply),
@@ -182,11 +182,11 @@ impl Table {
                 next = rest.next();
             }
         });
-        let (group, unanswered) = (waiting.group, waiting.unanswered);
-        if unanswered == 0 {
+        let (group, outstanding) = (waiting.group, waiting.outstanding);
+        if outstanding == 0 {
             self.waiting.remove(&entry);
         }
-        self.release(group, before & !unanswered);
+        self.release(group, before & !outstanding);
         next
     }
 }
@@ -228,7 +228,7 @@ impl Pending {
     pub(super) fn new(bounds: Bounds) -> Self {
         let table = Table {
             open: false,
-            judged: false,
+            is_probed: false,
             next_entry: 0,
             entered: 0,
             len: 0,
@@ -308,7 +308,7 @@ impl Pending {
     /// Declares the node reachable. True if it was not.
     pub(super) fn open(&self) -> bool {
         let mut table = self.table.lock();
-        table.judged = true;
+        table.is_probed = true;
         self.is_open.store(true, Ordering::Release);
         !std::mem::replace(&mut table.open, true)
     }
@@ -316,7 +316,7 @@ impl Pending {
     /// Rejects new calls. Pending calls still receive their responses.
     pub(super) fn drain(&self) {
         let mut table = self.table.lock();
-        table.judged = true;
+        table.is_probed = true;
         self.is_open.store(false, Ordering::Release);
         table.open = false;
     }
@@ -324,7 +324,7 @@ impl Pending {
     /// Declares the node unreachable and fails every waiting call.
     pub(super) fn close(&self) -> Closed {
         let mut table = self.table.lock();
-        table.judged = true;
+        table.is_probed = true;
         self.is_open.store(false, Ordering::Release);
         let was_open = std::mem::take(&mut table.open);
         let closed = Closed {
@@ -333,7 +333,7 @@ impl Pending {
         };
         let failed = std::mem::take(&mut table.waiting);
         for waiting in failed.values() {
-            table.release(waiting.group, waiting.unanswered);
+            table.release(waiting.group, waiting.outstanding);
         }
         drop(table);
         // Outside the lock, since it wakes the callers.
@@ -349,7 +349,7 @@ impl Pending {
 
     /// Whether the node was found reachable or unreachable at least once.
     pub(super) fn is_judged(&self) -> bool {
-        self.table.lock().judged
+        self.table.lock().is_probed
     }
 
     /// Removes cancelled calls, and sets the remaining time of the others.
@@ -357,7 +357,7 @@ impl Pending {
         let now = Instant::now();
         let table = self.table.lock();
         // The calls of a batch are adjacent, and share their entry and deadline.
-        let (mut last_entry, mut unanswered) = (None, 0);
+        let (mut last_entry, mut outstanding) = (None, 0);
         let (mut last_until, mut deadline_ms) = (None, 0);
         calls.retain_mut(|item| {
             if last_until.replace(item.until) != Some(item.until) {
@@ -367,9 +367,9 @@ impl Pending {
             let (entry, call) = locate(item.call.id);
             if last_entry.replace(entry) != Some(entry) {
                 let waiting = table.waiting.get(&entry);
-                unanswered = waiting.map_or(0, |waiting| waiting.unanswered);
+                outstanding = waiting.map_or(0, |waiting| waiting.outstanding);
             }
-            unanswered & call != 0
+            outstanding & call != 0
         });
     }
 
@@ -440,7 +440,7 @@ mod tests {
     async fn a_call_that_goes_late_gets_the_time_that_is_left_and_none_goes_for_a_caller_that_left()
     {
         let pending = open(2);
-        let (left, there) = (pending.enter(GROUP).unwrap(), pending.enter(GROUP).unwrap());
+        let (left, active) = (pending.enter(GROUP).unwrap(), pending.enter(GROUP).unwrap());
         let until = Instant::now() + Duration::from_secs(1);
         let item = |id| CallItem {
             call: Call {
@@ -451,7 +451,7 @@ mod tests {
             trace: None,
             until,
         };
-        let mut calls = VecDeque::from([item(left.id), item(there.id)]);
+        let mut calls = VecDeque::from([item(left.id), item(active.id)]);
         drop(left);
         let mut times = Vec::new();
         for wait in [0, 600, 600] {
@@ -461,7 +461,7 @@ mod tests {
         }
         assert_eq!(
             times,
-            [(1, there.id, 980), (1, there.id, 380), (1, there.id, 1)]
+            [(1, active.id, 980), (1, active.id, 380), (1, active.id, 1)]
         );
     }
 
@@ -526,22 +526,18 @@ mod tests {
     #[tokio::test]
     async fn an_answer_finds_its_call_and_a_late_one_nobody() {
         let pending = open(2);
-        let (late, mut there) = (pending.enter(GROUP).unwrap(), pending.enter(GROUP).unwrap());
+        let (late, mut active) = (pending.enter(GROUP).unwrap(), pending.enter(GROUP).unwrap());
         let late_id = late.id;
         drop(late);
-        assert_eq!(
-            pending.len(),
-            1,
-            "a caller that leaves leaves nothing behind"
-        );
-        pending.deliver([reply(late_id), reply(there.id)].into_iter());
-        assert_eq!((&mut there.answer).await.unwrap().answer.id, there.id);
+        assert_eq!(pending.len(), 1, "a cancelled call is removed");
+        pending.deliver([reply(late_id), reply(active.id)].into_iter());
+        assert_eq!((&mut active.answer).await.unwrap().answer.id, active.id);
         pending.close();
         pending.open();
         let fresh = pending.enter(GROUP).unwrap();
         assert!(
-            fresh.id > there.id,
-            "a number is never used twice, so no late answer can match"
+            fresh.id > active.id,
+            "IDs are never reused, so no late response can match"
         );
     }
 }

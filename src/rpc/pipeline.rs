@@ -23,7 +23,7 @@ use super::pending::{Mask, Pending, Ticket};
 use super::proto::Call;
 pub use super::settings::Settings;
 pub use super::stream::Metrics;
-use super::stream::{self, Shared};
+use super::stream::{self, PipelineState};
 use super::wire::{CallItem, Reply};
 use crate::ids::{GroupId, SpanContext};
 use crate::metrics::Histogram;
@@ -32,7 +32,7 @@ use crate::shutdown::Shutdown;
 /// A pipeline to one node. Clones share it; it ends with the shutdown it was opened under.
 #[derive(Clone)]
 pub struct Pipeline {
-    shared: Arc<Shared>,
+    shared: Arc<PipelineState>,
 }
 
 impl Pipeline {
@@ -40,12 +40,12 @@ impl Pipeline {
     /// given cluster ID is not its own, because group IDs and epochs are cluster-specific.
     #[must_use]
     pub fn open(
-        place: (Target, Arc<str>),
+        destination: (Target, Arc<str>),
         settings: Settings,
         metrics: Metrics,
         shutdown: &Shutdown,
     ) -> Self {
-        Self::open_with(place, settings, metrics, None, shutdown)
+        Self::open_with(destination, settings, metrics, None, shutdown)
     }
 
     /// As [`open`](Self::open), for a pipeline that may fill `near_cache`.
@@ -56,7 +56,7 @@ impl Pipeline {
         near_cache: Option<Arc<NearCache>>,
         shutdown: &Shutdown,
     ) -> Self {
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(PipelineState {
             pending: Arc::new(Pending::new(settings.max_in_flight)),
             borrowing: Borrowing::new(&settings.borrows),
             lessee: Lessee::new(near_cache),
@@ -66,12 +66,12 @@ impl Pipeline {
             outbox: Mutex::new(None),
             refusal: Mutex::new(None),
             is_silent: AtomicBool::new(false),
-            part: metrics.shown.part(),
+            gauges: metrics.peer_gauges.add_pipeline(),
             metrics,
-            hurry: Notify::new(),
+            reconnect_now: Notify::new(),
         });
-        let keeping = stream::keep(Arc::clone(&shared), shutdown.clone());
-        shutdown.spawn_critical("pipeline connection", keeping);
+        let connection = stream::run(Arc::clone(&shared), shutdown.clone());
+        shutdown.spawn_critical("pipeline connection", connection);
         Self { shared }
     }
 
@@ -105,7 +105,7 @@ impl Pipeline {
     /// Skips the reconnect backoff if the node is unreachable.
     pub fn hurry(&self) {
         if !self.is_reachable() {
-            self.shared.hurry.notify_one();
+            self.shared.reconnect_now.notify_one();
         }
     }
 
@@ -127,9 +127,9 @@ impl Pipeline {
         &self,
         call: Call,
         key: Bytes,
-        asked: (Instant, Option<SpanContext>),
+        context: (Instant, Option<SpanContext>),
     ) -> Result<Reply, CallError> {
-        self.begin(call, key, asked)?.await
+        self.begin(call, key, context)?.await
     }
 
     /// Like [`call`](Self::call), but queues the call immediately. Calls queued before the task yields can share a
@@ -165,10 +165,12 @@ impl Pipeline {
         })
     }
 
-    /// Sends between one and [`BATCH_MAX`] calls of `group` with one acquisition of each lock; `call.id` is chosen here.
+    /// Sends between one and [`BATCH_MAX`] calls of `group` with one acquisition of each lock; `call.id` is chosen
+    /// here.
     ///
     /// The reply or error of the call at index `i`, including a refusal to send it, arrives in `inbox` with the tag
-    /// `first_tag + i`. As with [`call`](Self::call), the caller enforces the deadline. `calls` is consumed under a lock.
+    /// `first_tag + i`. As with [`call`](Self::call), the caller enforces the deadline. `calls` is consumed under a
+    /// lock.
     #[inline]
     pub(crate) fn begin_all(
         &self,
@@ -206,7 +208,7 @@ impl Pipeline {
 
 /// Calls whose results go to an [`Inbox`]. Dropping it cancels those that wait, but removes no delivered result.
 pub(crate) struct Batch {
-    shared: Arc<Shared>,
+    shared: Arc<PipelineState>,
     /// `None` if no call can be waiting.
     first_id: Option<u64>,
     /// The calls that are timed, and when they began.

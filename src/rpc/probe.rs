@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use tonic::metadata::{MetadataMap, MetadataValue};
 
 use super::connect::Target;
-use super::control::over;
+use super::control::call_node;
 use super::control_proto::WatchRequest;
 use super::control_proto::control_client::ControlClient;
 
@@ -38,7 +38,7 @@ pub(crate) async fn reaches_origin(target: Target) -> Option<bool> {
         .metadata_mut()
         .insert(HEADER, MetadataValue::from_static("1"));
     let probe = async {
-        let watch = over(&target, NODE_TIMEOUT, async move |channel| {
+        let watch = call_node(&target, NODE_TIMEOUT, async move |channel| {
             ControlClient::new(channel).watch(request).await
         });
         watch.await.ok()?.message().await.ok()?

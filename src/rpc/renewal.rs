@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
-use super::connect::{Life, Target, connect};
+use super::connect::{Activity, Target, connect};
 use crate::net::{Connection, Expiry, chain, jittered};
 
 /// The longest pause between two attempts to replace a connection.
@@ -15,12 +15,12 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// # Errors
 /// The reason why the connection could not be opened.
 pub(crate) async fn open(target: &Target, limit: Duration) -> Result<(Connection, Expiry), String> {
-    let life = Life::default();
-    let connection = timeout(limit, connect(target, limit, &life))
+    let activity = Activity::default();
+    let connection = timeout(limit, connect(target, limit, &activity))
         .await
         .map_err(|_| format!("connection timed out after {limit:?}"))?
         .map_err(|error| chain(&error))?;
-    let expiry = Expiry::new(&target.from.security, life.until());
+    let expiry = Expiry::new(&target.from.security, activity.until());
     Ok((connection, expiry))
 }
 

@@ -27,10 +27,10 @@ const INTERVAL: Duration = Duration::from_secs(4);
 
 /// Maximum unconfirmed seeds queried per round. Each query costs the node a TLS handshake, there can be thousands of
 /// frontends, and under overload every seed is unconfirmed.
-const UNCONFIRMED_MAX: usize = 3;
+const MAX_UNCONFIRMED: usize = 3;
 
 /// One in this many rounds also queries a confirmed seed.
-const CONFIRMED_EVERY: usize = 2;
+const CONFIRMED_ROUND_INTERVAL: usize = 2;
 
 /// The inputs of one polling round.
 pub(crate) struct Round {
@@ -175,9 +175,9 @@ fn due(known: &SeedClusters, round: Round, number: usize) -> Vec<Target> {
         }
     };
     let (confirmed, unconfirmed): (Vec<_>, Vec<_>) = seeds.into_iter().partition(is_confirmed);
-    let mut due = window(unconfirmed, number, UNCONFIRMED_MAX);
-    if number.is_multiple_of(CONFIRMED_EVERY) {
-        due.extend(window(confirmed, number / CONFIRMED_EVERY, 1));
+    let mut due = window(unconfirmed, number, MAX_UNCONFIRMED);
+    if number.is_multiple_of(CONFIRMED_ROUND_INTERVAL) {
+        due.extend(window(confirmed, number / CONFIRMED_ROUND_INTERVAL, 1));
     }
     due
 }
@@ -217,7 +217,8 @@ mod tests {
             .map(|index| Target::new(format!("s{index}"), 8001, Ipv4Addr::UNSPECIFIED))
             .collect();
         let mut known = SeedClusters::default();
-        // Two members, a member that now runs another cluster, and a node that the view lacks. The rest never responded.
+        // Two members, a member that now runs another cluster, and a node that the view lacks. The rest never
+        // responded.
         let reports = [
             ("node-1", own),
             ("node-2", own),
@@ -240,7 +241,7 @@ mod tests {
                 view: Arc::new(state.view().unwrap()),
             };
             let due = due(&known, round, number);
-            assert!(due.len() <= UNCONFIRMED_MAX + 1, "{due:?}");
+            assert!(due.len() <= MAX_UNCONFIRMED + 1, "{due:?}");
             queried.extend(due);
         }
         let count = |seed: &Target| queried.iter().filter(|it| *it == seed).count();

@@ -23,14 +23,14 @@ use tower::Layer;
 use tower::util::MapResponse;
 
 use self::connection::Server;
-use super::admission::{Admission, Capacity, Limited};
+use super::admission::{Capacity, ConnectionLimiter, Limited};
 use super::body;
 use super::changes::wire::changes_server::{Changes, ChangesServer};
 use super::connect::{CONNECTION_WINDOW_BYTES, MAX_HEADER_LIST_BYTES, STREAM_WINDOW_BYTES};
 use super::control::MAX_CONTROL_BYTES;
 use super::control_proto::control_server::{Control, ControlServer};
-use super::counted::Counting;
-use super::health::Reported;
+use super::counted::MetricsLayer;
+use super::health::HealthAdapter;
 use super::near_cache::wire::near_cache_server::{NearCache, NearCacheServer};
 use super::proto::DESCRIPTORS;
 use super::proto::cache_server::{Cache, CacheServer};
@@ -45,13 +45,14 @@ use crate::security::{Port, Security};
 const MAX_STREAMS: u32 = 256;
 /// A lease request is a few numbers and at most 8 KiB of hashes.
 const MAX_LEASE_REQUEST_BYTES: usize = 64 << 10;
-const KEEPALIVE_EVERY: Duration = Duration::from_secs(20);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Limits of a node's gRPC port.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// Connections of frontends and other clients; further ones are refused. Nodes and operators have a reserve beyond it.
+    /// Connections of frontends and other clients; further ones are refused. Nodes and operators have a reserve beyond
+    /// it.
     pub max_connections: usize,
     /// Maximum message size in either direction.
     pub max_message_bytes: usize,
@@ -60,7 +61,7 @@ pub struct Limits {
 }
 
 /// Sets the health status of the cache service and of the whole server (the empty service name).
-async fn set<C: Cache>(health: &HealthReporter, is_serving: bool) {
+async fn set_health<C: Cache>(health: &HealthReporter, is_serving: bool) {
     let status = match is_serving {
         true => ServingStatus::Serving,
         false => ServingStatus::NotServing,
@@ -71,10 +72,10 @@ async fn set<C: Cache>(health: &HealthReporter, is_serving: bool) {
 }
 
 /// Mirrors `serving` to the health service until dropped.
-async fn show<C: Cache>(health: HealthReporter, mut serving: watch::Receiver<bool>) {
+async fn publish_health<C: Cache>(health: HealthReporter, mut serving: watch::Receiver<bool>) {
     loop {
         let is_serving = *serving.borrow_and_update();
-        set::<C>(&health, is_serving).await;
+        set_health::<C>(&health, is_serving).await;
         if serving.changed().await.is_err() {
             return std::future::pending().await;
         }
@@ -82,7 +83,7 @@ async fn show<C: Cache>(health: HealthReporter, mut serving: watch::Receiver<boo
 }
 
 /// A fatal server error.
-type Failed = Box<dyn std::error::Error + Send + Sync>;
+type ServeError = Box<dyn std::error::Error + Send + Sync>;
 
 /// The services other than the cache, shared by all cores.
 #[derive(Clone)]
@@ -110,13 +111,13 @@ struct Services<C, K> {
     cache: C,
     optional: Optional<K>,
     health: HealthReporter,
-    counting: Counting,
+    metrics_layer: MetricsLayer,
     limits: Limits,
 }
 
 impl<C: Cache, K: Control> Services<C, K> {
     /// Returns the server of these services, which shuts down at `end`.
-    fn into_server(self, end: CancellationToken) -> Result<Server, Failed> {
+    fn into_server(self, end: CancellationToken) -> Result<Server, ServeError> {
         let limits = self.limits;
         let descriptors = [DESCRIPTORS, tonic_health::pb::FILE_DESCRIPTOR_SET];
         let builder = |()| {
@@ -129,12 +130,12 @@ impl<C: Cache, K: Control> Services<C, K> {
             streams: MAX_STREAMS,
             header_bytes: MAX_HEADER_LIST_BYTES,
             window_bytes: (STREAM_WINDOW_BYTES, CONNECTION_WINDOW_BYTES),
-            keepalive: (KEEPALIVE_EVERY, KEEPALIVE_TIMEOUT),
+            keepalive: (KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT),
         };
         let mut routes = self
             .optional
             .internal
-            .add_service(HealthServer::new(Reported::by(&self.health)))
+            .add_service(HealthServer::new(HealthAdapter::new(&self.health)))
             // Both versions: older clients know only the second.
             .add_service(builder(()).build_v1()?)
             .add_service(builder(()).build_v1alpha()?)
@@ -151,7 +152,7 @@ impl<C: Cache, K: Control> Services<C, K> {
             );
         }
         Ok(Server {
-            routes: self.counting.layer(MapResponse::new(
+            routes: self.metrics_layer.layer(MapResponse::new(
                 routes.prepare(),
                 body::install as fn(_) -> _,
             )),
@@ -202,7 +203,7 @@ pub async fn serve<C: Cache, K: Control + Clone>(
     limits: (Limits, &Registry, Security),
     serving: watch::Receiver<bool>,
     stop: impl Future<Output = ()>,
-) -> Result<(), Failed> {
+) -> Result<(), ServeError> {
     let internal = Routes::default();
     let optional = Optional { control, internal };
     serve_with(port, cache, optional, limits, serving, stop).await
@@ -216,37 +217,37 @@ pub(crate) async fn serve_with<C: Cache, K: Control + Clone>(
     (limits, registry, security): (Limits, &Registry, Security),
     serving: watch::Receiver<bool>,
     stop: impl Future<Output = ()>,
-) -> Result<(), Failed> {
+) -> Result<(), ServeError> {
     let health = HealthReporter::new();
-    set::<C>(&health, false).await;
-    let (counting, end) = (Counting::register(registry), CancellationToken::new());
+    set_health::<C>(&health, false).await;
+    let (metrics_layer, end) = (MetricsLayer::register(registry), CancellationToken::new());
     let on = (security, Port::Grpc, Unknown::default());
     let capacity = capacity(limits.max_connections);
-    let admission = Admission::new(capacity, registry);
-    let (mut servers, mut doors) = (JoinSet::new(), Vec::new());
+    let limiter = ConnectionLimiter::new(capacity, registry);
+    let (mut servers, mut senders) = (JoinSet::new(), Vec::new());
     for core in cores.iter() {
         let services = Services {
             cache: cache(core),
             optional: optional.clone(),
             health: health.clone(),
-            counting: counting.clone(),
+            metrics_layer: metrics_layer.clone(),
             limits,
         };
         // Sized for the connection limit, so the channel is never full.
-        let (door, passed) = mpsc::channel(capacity.total);
+        let (sender, passed) = mpsc::channel(capacity.total);
         let accepted = ReceiverStream::new(passed).map(Passing::arrive);
-        let admission = Arc::clone(&admission);
+        let limiter = Arc::clone(&limiter);
         let (all, home) = (cores.clone(), core.clone());
         let accepted = secured(accepted, on.clone(), capacity.total).filter_map(move |accepted| {
             ready(accepted.ok().map(|accepted| {
                 let affinity = Affinity::starting_on(&all, &home);
-                let stream = Limited::new(accepted.following(affinity.clone()), &admission);
+                let stream = Limited::new(accepted.following(affinity.clone()), &limiter);
                 (stream, affinity)
             }))
         });
         let server = services.into_server(end.clone())?;
         servers.spawn_on(serve_connections(server, accepted), &core.runtime());
-        doors.push(door);
+        senders.push(sender);
     }
     let connections = registry.gauge("gcache_grpc_connections", &[]);
     let accepted = incoming(listener, capacity.total, connections);
@@ -262,18 +263,18 @@ pub(crate) async fn serve_with<C: Cache, K: Control + Clone>(
             let core = cores.freest();
             // Ignore connections that have already failed.
             if let Ok(passing) = accepted.and_then(|accepted| accepted.pass(core)) {
-                let _ended = doors[core.number()].try_send(passing);
+                let _ended = senders[core.number()].try_send(passing);
             }
         }
     };
     tokio::select! {
         () = passing => {}
         () = stop => {}
-        () = show::<C>(health.clone(), serving) => {}
+        () = publish_health::<C>(health.clone(), serving) => {}
         Some(ended) = servers.join_next() => return Ok(ended?),
     }
     // Notify health watchers before the connections close.
-    set::<C>(&health, false).await;
+    set_health::<C>(&health, false).await;
     drop(accepted);
     end.cancel();
     while let Some(ended) = servers.join_next().await {

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 
 /// The gauges of one peer. Clones share them.
 #[derive(Clone)]
-pub(super) struct Shown(Arc<Peer>);
+pub(super) struct PeerGauges(Arc<Peer>);
 
 struct Peer {
     reachable: Gauge,
@@ -24,12 +24,12 @@ struct State {
 }
 
 /// A pipeline's handle for updating its contribution.
-pub(super) struct Part {
+pub(super) struct PipelineGauges {
     peer: Arc<Peer>,
-    place: usize,
+    index: usize,
 }
 
-impl Shown {
+impl PeerGauges {
     pub(super) fn new(reachable: Gauge, in_flight: Gauge) -> Self {
         Self(Arc::new(Peer {
             reachable,
@@ -39,20 +39,20 @@ impl Shown {
     }
 
     /// Registers a new pipeline.
-    pub(super) fn part(&self) -> Part {
+    pub(super) fn add_pipeline(&self) -> PipelineGauges {
         let mut pipelines = self.0.pipelines.lock();
         pipelines.push(State::default());
-        Part {
+        PipelineGauges {
             peer: Arc::clone(&self.0),
-            place: pipelines.len() - 1,
+            index: pipelines.len() - 1,
         }
     }
 }
 
-impl Part {
+impl PipelineGauges {
     /// Records whether this pipeline reaches the peer. The peer counts as reachable only if all pipelines do. Returns
     /// whether that aggregate changed.
-    pub(super) fn reaches(&self, is_reachable: bool) -> bool {
+    pub(super) fn set_reachable(&self, is_reachable: bool) -> bool {
         self.change(|own| own.is_reachable = is_reachable)
     }
 
@@ -60,19 +60,19 @@ impl Part {
     pub(super) fn refused(&self, is_refused: bool) -> bool {
         let mut pipelines = self.peer.pipelines.lock();
         let is_first = is_refused && pipelines.iter().all(|own| !own.is_refused);
-        pipelines[self.place].is_refused = is_refused;
+        pipelines[self.index].is_refused = is_refused;
         is_first
     }
 
     /// Records this pipeline's number of in-flight calls.
-    pub(super) fn waits(&self, in_flight: usize) {
+    pub(super) fn set_in_flight(&self, in_flight: usize) {
         self.change(|own| own.in_flight = in_flight);
     }
 
     fn change(&self, change: impl FnOnce(&mut State)) -> bool {
         let mut pipelines = self.peer.pipelines.lock();
         let was_reachable = pipelines.iter().all(|own| own.is_reachable);
-        change(&mut pipelines[self.place]);
+        change(&mut pipelines[self.index]);
         let is_reachable = pipelines.iter().all(|own| own.is_reachable);
         let in_flight: usize = pipelines.iter().map(|own| own.in_flight).sum();
         self.peer.reachable.set(f64::from(u8::from(is_reachable)));
@@ -90,18 +90,21 @@ mod tests {
     fn a_peer_is_reachable_once_all_pipelines_reach_it_and_their_calls_add_up() {
         let registry = Registry::new();
         let metrics = Metrics::register(&registry, "a", true);
-        let parts = [metrics.shown.part(), metrics.shown.part()];
-        let shows = |name: &str, value: u32| {
+        let parts = [
+            metrics.peer_gauges.add_pipeline(),
+            metrics.peer_gauges.add_pipeline(),
+        ];
+        let assert_gauge = |name: &str, value: u32| {
             let line = format!("{name}{{peer=\"a\"}} {value}\n");
             assert!(registry.render().contains(&line), "{}", registry.render());
         };
-        for (part, (reached, waiting)) in parts.iter().zip([(0, 2), (1, 4)]) {
-            assert_eq!(part.reaches(true), reached == 1);
-            part.waits(2);
-            shows("gcache_pipeline_reachable_peers", reached);
-            shows("gcache_pipeline_in_flight_calls", waiting);
+        for (gauges, (reached, waiting)) in parts.iter().zip([(0, 2), (1, 4)]) {
+            assert_eq!(gauges.set_reachable(true), reached == 1);
+            gauges.set_in_flight(2);
+            assert_gauge("gcache_pipeline_reachable_peers", reached);
+            assert_gauge("gcache_pipeline_in_flight_calls", waiting);
         }
-        assert!(parts[0].reaches(false) && !parts[1].reaches(false));
-        shows("gcache_pipeline_reachable_peers", 0);
+        assert!(parts[0].set_reachable(false) && !parts[1].set_reachable(false));
+        assert_gauge("gcache_pipeline_reachable_peers", 0);
     }
 }

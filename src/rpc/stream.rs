@@ -21,19 +21,19 @@ use super::admission::{is_refusal, mark_replacement};
 use super::behind;
 use super::body::{self, Replies};
 use super::borrowing::Borrowing;
-use super::connect::{Life, Target, connect, is_silence};
+use super::connect::{Activity, Target, connect, is_silence};
 use super::crowded::is_crowded;
-use super::lane::Lane;
+use super::lane::PingChannel;
 use super::lease::{Lessee, Session, Ticket};
-use super::meant::mean;
+use super::meant::set_cluster_id;
 use super::near_cache::Offer;
 use super::outbox::{Care, Outbox, Review, Sent, outbox};
-use super::parts::take_parts;
+use super::parts::accept_parts;
 use super::pending::Pending;
 use super::proto::PipelineRequest;
 use super::replica_read;
 use super::settings::Settings;
-use super::shown::{Part, Shown};
+use super::shown::{PeerGauges, PipelineGauges};
 use super::wire::CallItem;
 use crate::metrics::{Histogram, Registry};
 use crate::net::{Expiry, chain, jittered};
@@ -42,7 +42,7 @@ use crate::shutdown::Shutdown;
 /// Metrics of the pipelines to one peer. The `peer` label is the member's name.
 #[derive(Clone)]
 pub struct Metrics {
-    pub(super) shown: Shown,
+    pub(super) peer_gauges: PeerGauges,
     pub(super) connects: Counter,
     pub(super) sent: Sent,
     pub(super) received_bytes: Counter,
@@ -56,15 +56,15 @@ pub struct Metrics {
 impl Metrics {
     /// Registers the metrics for `peer`, labeled by whether it is in this process's zone.
     #[must_use]
-    pub fn register(registry: &Registry, peer: &str, is_near: bool) -> Self {
+    pub fn register(registry: &Registry, peer: &str, is_same_zone: bool) -> Self {
         let labels = &[("peer", peer)];
-        let zone = [("zone", if is_near { "same" } else { "other" })];
+        let zone = [("zone", if is_same_zone { "same" } else { "other" })];
         let failed = |reason| {
             let labels = [("peer", peer), ("reason", reason)];
             registry.counter("gcache_pipeline_failed_calls_total", &labels)
         };
         Self {
-            shown: Shown::new(
+            peer_gauges: PeerGauges::new(
                 registry.gauge("gcache_pipeline_reachable_peers", labels),
                 registry.gauge("gcache_pipeline_in_flight_calls", labels),
             ),
@@ -83,7 +83,7 @@ impl Metrics {
 }
 
 /// State shared by a pipeline's callers and its connection task.
-pub(super) struct Shared {
+pub(super) struct PipelineState {
     pub(super) target: Target,
     /// The ID of the cluster whose topology the calls refer to.
     pub(super) cluster: Arc<str>,
@@ -100,9 +100,9 @@ pub(super) struct Shared {
     pub(super) is_silent: AtomicBool,
     pub(super) metrics: Metrics,
     /// This pipeline's contribution to the peer's gauges.
-    pub(super) part: Part,
+    pub(super) gauges: PipelineGauges,
     /// Interrupts the reconnect backoff.
-    pub(super) hurry: Notify,
+    pub(super) reconnect_now: Notify,
 }
 
 /// How a stream ended.
@@ -122,11 +122,11 @@ impl Ended {
 }
 
 /// Keeps a stream open until shutdown, reconnecting with exponential backoff.
-pub(super) async fn keep(shared: Arc<Shared>, shutdown: Shutdown) {
+pub(super) async fn run(shared: Arc<PipelineState>, shutdown: Shutdown) {
     let mut pause = shared.settings.reconnect_min;
     loop {
         let ended = tokio::select! {
-            ended = converse(&shared, &shutdown) => ended,
+            ended = run_streams(&shared, &shutdown) => ended,
             () = when_woken(shutdown.begun()) => Ended::unopened("shutdown"),
         };
         // Half-close the stream explicitly. Dropping the outbox would not, because hyper owns the request body.
@@ -145,7 +145,7 @@ pub(super) async fn keep(shared: Arc<Shared>, shutdown: Shutdown) {
         }
         tokio::select! {
             () = tokio::time::sleep(jittered(pause)) => {}
-            () = shared.hurry.notified() => pause = shared.settings.reconnect_min,
+            () = shared.reconnect_now.notified() => pause = shared.settings.reconnect_min,
             () = shutdown.begun() => return,
         }
         pause = (pause * 2).min(shared.settings.reconnect_max);
@@ -153,72 +153,72 @@ pub(super) async fn keep(shared: Arc<Shared>, shutdown: Shutdown) {
 }
 
 /// Records whether the node refuses this pipeline, and why. Logs it once for all pipelines to the node.
-fn set_refusal(shared: &Shared, reason: Option<&str>) {
+fn set_refusal(shared: &PipelineState, reason: Option<&str>) {
     *shared.refusal.lock() = reason.map(Arc::from);
-    if shared.part.refused(reason.is_some()) {
+    if shared.gauges.refused(reason.is_some()) {
         tracing::warn!(peer = %shared.target, reason, "node refused a pipeline");
     }
 }
 
-fn open(shared: &Shared) {
+fn open(shared: &PipelineState) {
     if !shared.pending.open() {
         return;
     }
     shared.is_silent.store(false, Ordering::Relaxed);
     // Log once for all pipelines to the node.
-    if shared.part.reaches(true) {
+    if shared.gauges.set_reachable(true) {
         tracing::info!(peer = %shared.target, "node reachable");
     }
 }
 
 /// Fails and counts all pending calls, and drops the node's near-cache entries, since recalls can no longer arrive.
 /// Returns true if all pipelines could reach the node before.
-fn close(shared: &Shared, failed: &Counter) -> bool {
-    let was_reachable = shared.part.reaches(false);
-    shared.part.waits(0);
+fn close(shared: &PipelineState, failed: &Counter) -> bool {
+    let was_reachable = shared.gauges.set_reachable(false);
+    shared.gauges.set_in_flight(0);
     let closed = shared.pending.close();
-    shared.borrowing.give_back(None);
+    shared.borrowing.invalidate(None);
     shared.lessee.reset();
     failed.increment(closed.failed as u64);
     was_reachable
 }
 
-fn fail(shared: &Shared, reason: &str, failed: &Counter) {
+fn fail(shared: &PipelineState, reason: &str, failed: &Counter) {
     if close(shared, failed) {
         tracing::warn!(peer = %shared.target, reason, "node unreachable");
     }
 }
 
 /// Time for a replaced stream to deliver its outstanding responses.
-const REPLACED_PATIENCE: Duration = Duration::from_secs(60);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Connects to the node and runs successive streams until one fails. Returns the reason.
 ///
 /// A stream is replaced before its certificates expire, and after its lease stream fails. New calls use the
 /// replacement, while pending calls complete on the old stream. Calls lost with the old stream time out.
-async fn converse(shared: &Shared, shutdown: &Shutdown) -> Ended {
+async fn run_streams(shared: &PipelineState, shutdown: &Shutdown) -> Ended {
     let mut current = match begin(shared, false).await {
         Ok(stream) => stream,
         Err(reason) => return Ended::unopened(reason),
     };
     let opened = Instant::now();
-    let lane = Lane::default();
-    let mut pings = pin!(lane.keep(&shared.target));
+    let ping_channel = PingChannel::default();
+    let mut pings = pin!(ping_channel.run(&shared.target));
     let mut replaced = FuturesUnordered::new();
     loop {
         let (
             outbox,
             Inbound {
                 replies,
-                life,
+                activity,
                 lease,
             },
         ) = current;
-        let until = life.until();
-        let listener = Listener::new(shared, lane.clone(), outbox.clone(), life);
+        let until = activity.until();
+        let listener = Listener::new(shared, ping_channel.clone(), outbox.clone(), activity);
         let mut listening = Box::pin(listener.run(replies));
         let lease_failed = Notify::new();
-        let mut leasing = pin!(keep_lease(
+        let mut leasing = pin!(run_lease(
             shared,
             Session::new(&shared.lessee, lease, shutdown),
             &lease_failed
@@ -243,7 +243,7 @@ async fn converse(shared: &Shared, shutdown: &Shutdown) -> Ended {
         };
         tracing::debug!(peer = %shared.target, "pipeline replaced");
         outbox.close();
-        replaced.push(timeout(REPLACED_PATIENCE, listening));
+        replaced.push(timeout(DRAIN_TIMEOUT, listening));
     }
 }
 
@@ -255,7 +255,7 @@ async fn when_woken<T>(future: impl Future<Output = T>) -> T {
 }
 
 /// Runs the lease stream until this is dropped, and notifies `failed` if it fails.
-async fn keep_lease(shared: &Shared, session: Session<'_>, failed: &Notify) -> Infallible {
+async fn run_lease(shared: &PipelineState, session: Session<'_>, failed: &Notify) -> Infallible {
     let status = session.run().await;
     // Usually the pipeline stream is ending too, and its last responses arrive meanwhile.
     tokio::time::sleep(jittered(shared.settings.reconnect_max)).await;
@@ -266,7 +266,7 @@ async fn keep_lease(shared: &Shared, session: Session<'_>, failed: &Notify) -> I
 
 /// Opens a replacement stream when certificate renewal is due or the lease stream has failed. `until` is the expiry
 /// time of the node's certificate.
-async fn next(shared: &Shared, until: Option<SystemTime>, lease_failed: &Notify) -> Stream {
+async fn next(shared: &PipelineState, until: Option<SystemTime>, lease_failed: &Notify) -> Stream {
     let expiry = Expiry::new(&shared.target.from.security, until);
     tokio::select! {
         _ = expiry.due() => {}
@@ -284,7 +284,7 @@ async fn next(shared: &Shared, until: Option<SystemTime>, lease_failed: &Notify)
 }
 
 /// Opens a stream and directs new calls to it.
-async fn begin(shared: &Shared, is_replacement: bool) -> Result<Stream, String> {
+async fn begin(shared: &PipelineState, is_replacement: bool) -> Result<Stream, String> {
     let (unused, inbound) = start(shared, is_replacement).await?;
     let outbox = unused.take();
     *shared.outbox.lock() = Some(outbox.clone());
@@ -312,7 +312,7 @@ impl Drop for Unused {
 /// The receiving side of a stream.
 struct Inbound {
     replies: Replies,
-    life: Life,
+    activity: Activity,
     /// `None` for a node of an older release.
     lease: Option<Ticket>,
 }
@@ -323,10 +323,10 @@ type Opened = (Unused, Inbound);
 type Stream = (Outbox<PipelineRequest>, Inbound);
 
 /// Maximum reconnections to reach a less loaded core of the node.
-const MOVES_MAX: usize = 2;
+const MAX_REBALANCE_ATTEMPTS: usize = 2;
 
 /// Opens a stream, preferably on one of the node's least loaded cores.
-async fn start(shared: &Shared, is_replacement: bool) -> Result<Opened, String> {
+async fn start(shared: &PipelineState, is_replacement: bool) -> Result<Opened, String> {
     let wait = shared.settings.connect_timeout;
     let one = async |is_replacement: bool| {
         let started = timeout(wait * 2, start_one(shared, is_replacement)).await;
@@ -336,7 +336,7 @@ async fn start(shared: &Shared, is_replacement: bool) -> Result<Opened, String> 
         })?
     };
     let (mut stream, mut is_crowded) = one(is_replacement).await?;
-    for _ in 0..MOVES_MAX {
+    for _ in 0..MAX_REBALANCE_ATTEMPTS {
         if !is_crowded {
             break;
         }
@@ -350,10 +350,10 @@ async fn start(shared: &Shared, is_replacement: bool) -> Result<Opened, String> 
 
 /// Connects and waits for the response headers, since a frozen node still accepts TCP connections. Also returns whether
 /// the node has a less loaded core.
-async fn start_one(shared: &Shared, is_replacement: bool) -> Result<(Opened, bool), String> {
+async fn start_one(shared: &PipelineState, is_replacement: bool) -> Result<(Opened, bool), String> {
     let settings = &shared.settings;
-    let life = Life::default();
-    let channel = connect(&shared.target, settings.connect_timeout, &life)
+    let activity = Activity::default();
+    let channel = connect(&shared.target, settings.connect_timeout, &activity)
         .await
         .inspect_err(|error| {
             set_refusal(shared, None);
@@ -366,8 +366,8 @@ async fn start_one(shared: &Shared, is_replacement: bool) -> Result<(Opened, boo
     let (outbox, sending) = outbox(settings.batch(), sent, Care::Review(review));
     let unused = Unused(Some(outbox));
     let mut metadata = MetadataMap::new();
-    mean(&shared.cluster, &mut metadata);
-    take_parts(&mut metadata);
+    set_cluster_id(&shared.cluster, &mut metadata);
+    accept_parts(&mut metadata);
     replica_read::accept(&mut metadata);
     behind::accept(&mut metadata);
     if is_replacement {
@@ -394,7 +394,7 @@ async fn start_one(shared: &Shared, is_replacement: bool) -> Result<(Opened, boo
             unused,
             Inbound {
                 replies,
-                life,
+                activity,
                 lease,
             },
         ),

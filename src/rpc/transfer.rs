@@ -92,7 +92,7 @@ pub fn weight(item: &Item) -> usize {
     RECORD_BYTES
         + match item {
             Item::Entry(entry, _) => entry.key().len() + entry.value().len(),
-            Item::Void(void) => void.key.len(),
+            Item::Void(invalidation) => invalidation.key.len(),
             Item::Keep(partitions, _) => size_of::<u64>() + partitions.len() * size_of::<u16>(),
         }
 }
@@ -111,17 +111,17 @@ pub fn batch(items: &[Item], mark: u64, is_warm: bool, now: Millis) -> HandOverB
                 ..record(entry, now)
             }
         }
-        Item::Void(void) => {
-            bytes.extend_from_slice(&void.key);
-            let kind = match void.verb {
+        Item::Void(invalidation) => {
+            bytes.extend_from_slice(&invalidation.key);
+            let kind = match invalidation.verb {
                 Verb::Delete => WireKind::Deleted,
                 Verb::Expire => WireKind::Expired,
             };
             HandOverItem {
                 kind: kind.into(),
-                group: void.group.0,
-                key_bytes: short(void.key.len()),
-                is_echo: void.is_echo,
+                group: invalidation.group.0,
+                key_bytes: short(invalidation.key.len()),
+                is_echo: invalidation.is_echo,
                 ..HandOverItem::default()
             }
         }
@@ -181,7 +181,7 @@ pub fn items(records: Vec<HandOverItem>, bytes: Bytes) -> Option<impl Iterator<I
     Some(records.into_iter().map(move |record| {
         let key = bytes.split_to(record.key_bytes as usize);
         let value = bytes.split_to(record.value_bytes as usize);
-        let void = |verb| {
+        let invalidation = |verb| {
             let group = GroupId(record.group);
             Came::Void(Void {
                 group,
@@ -192,16 +192,16 @@ pub fn items(records: Vec<HandOverItem>, bytes: Bytes) -> Option<impl Iterator<I
             })
         };
         match record.kind() {
-            WireKind::Deleted => void(Verb::Delete),
-            WireKind::Expired => void(Verb::Expire),
-            WireKind::Kept => kept(&key),
+            WireKind::Deleted => invalidation(Verb::Delete),
+            WireKind::Expired => invalidation(Verb::Expire),
+            WireKind::Kept => decode_announcement(&key),
             WireKind::Value | WireKind::Absent => Came::Entry(CameEntry { record, key, value }),
         }
     }))
 }
 
 /// Decodes a replication announcement, ignoring invalid partition numbers.
-fn kept(mut bytes: &[u8]) -> Came {
+fn decode_announcement(mut bytes: &[u8]) -> Came {
     let stamp = bytes.try_get_u64_le().unwrap_or_default();
     let mut partitions = Vec::with_capacity(bytes.len() / size_of::<u16>());
     while let Ok(partition) = bytes.try_get_u16_le() {
@@ -258,7 +258,7 @@ mod tests {
             stale_ms: 50,
             stale_if_error_ms: 200,
         });
-        let void = Void {
+        let invalidation = Void {
             group,
             key: b"Ann"[..].into(),
             hash: KeyHash::of(group, b"Ann"),
@@ -271,21 +271,21 @@ mod tests {
         };
         let all: Box<[_]> = [Partition(7), Partition(4_095)].into();
         let sent = [
-            Item::Void(void.clone()),
+            Item::Void(invalidation.clone()),
             Item::Entry(entry.clone(), usage),
             Item::Keep(all.clone(), Tenure(1 << 40)),
         ];
         let message = batch(&sent, 7, true, Millis(1_040));
         assert_eq!((message.mark, message.is_warm), (7, true));
         let mut came = items(message.items.clone(), message.bytes.clone()).unwrap();
-        assert!(matches!(came.next(), Some(Came::Void(back)) if back == void));
-        let Some(Came::Entry(back)) = came.next() else {
+        assert!(matches!(came.next(), Some(Came::Void(decoded)) if decoded == invalidation));
+        let Some(Came::Entry(decoded)) = came.next() else {
             panic!("the second is an entry");
         };
-        assert_eq!(back.usage(), usage);
+        assert_eq!(decoded.usage(), usage);
         let last = came.next();
         assert!(
-            matches!(last, Some(Came::Keep(back, Tenure(stamp))) if *back == *all && stamp == 1 << 40)
+            matches!(last, Some(Came::Keep(decoded, Tenure(stamp))) if *decoded == *all && stamp == 1 << 40)
         );
         // By the receiver's clock.
         let expected = EntryParts {
@@ -293,11 +293,11 @@ mod tests {
             filled_at: Millis(70_000 - 40),
             ..entry.parts()
         };
-        assert_eq!(back.parts(Millis(70_000), Tenure(9)), expected);
+        assert_eq!(decoded.parts(Millis(70_000), Tenure(9)), expected);
         assert_ne!(expected.partition, Partition(u16::MAX));
         assert!(items(message.items, Bytes::from_static(b"short")).is_none());
-        let answer = super::came(found(1, Some(&entry), Millis(1_040))).unwrap();
-        assert_eq!(answer.parts(Millis(70_000), Tenure(9)), expected);
+        let response = super::came(found(1, Some(&entry), Millis(1_040))).unwrap();
+        assert_eq!(response.parts(Millis(70_000), Tenure(9)), expected);
         assert!(super::came(found(1, None, Millis(0))).is_none());
     }
 

@@ -14,32 +14,32 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
 /// Bytes that a pipeline may queue even if the budget is exhausted.
-const ALWAYS: usize = 256 << 10;
+const MIN_ALLOWANCE: usize = 256 << 10;
 
 /// Accounts for a node's unsent responses. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Unsent(Arc<Shared>);
+pub struct Unsent(Arc<Budget>);
 
 #[derive(Debug)]
-struct Shared {
+struct Budget {
     max: usize,
     /// Bytes queued in pipelines.
     queued: AtomicUsize,
     /// Bytes of loaded values that are blocked on a full pipeline.
     held: AtomicUsize,
     /// Notified when `held` falls below its limit.
-    relief: Notify,
+    below_limit: Notify,
 }
 
 impl Unsent {
     /// Creates a budget of `max` queued bytes, plus half as much for loaded values that are blocked on a full queue.
     #[must_use]
     pub fn new(max: usize) -> Self {
-        Self(Arc::new(Shared {
+        Self(Arc::new(Budget {
             max,
             queued: AtomicUsize::new(0),
             held: AtomicUsize::new(0),
-            relief: Notify::new(),
+            below_limit: Notify::new(),
         }))
     }
 
@@ -52,7 +52,7 @@ impl Unsent {
     /// Returns the current queue limit of one pipeline, in bytes.
     pub(super) fn allowance(&self) -> usize {
         let queued = self.0.queued.load(Ordering::Relaxed);
-        self.0.max.saturating_sub(queued).max(ALWAYS)
+        self.0.max.saturating_sub(queued).max(MIN_ALLOWANCE)
     }
 
     /// Accounts for bytes added to a pipeline's queue.
@@ -66,9 +66,9 @@ impl Unsent {
     }
 
     /// Accounts for a blocked value until the guard is dropped.
-    pub(super) fn hold(&self, bytes: usize) -> Held<'_> {
+    pub(super) fn hold(&self, bytes: usize) -> HoldGuard<'_> {
         self.0.held.fetch_add(bytes, Ordering::Relaxed);
-        Held(self, bytes)
+        HoldGuard(self, bytes)
     }
 
     fn is_full(&self) -> bool {
@@ -86,16 +86,16 @@ impl Unsent {
         load: impl Future<Output = T>,
     ) -> Result<T, TimedOut> {
         let (mut load, mut end) = (pin!(load), pin!(sleep(limit)));
-        let mut relief = pin!(self.0.relief.notified());
+        let mut below_limit = pin!(self.0.below_limit.notified());
         let mut paused: Option<Instant> = None;
         std::future::poll_fn(|cx| {
             while self.is_full() {
                 paused.get_or_insert_with(Instant::now);
                 // The future was created before the check, so no notification is missed.
-                if relief.as_mut().poll(cx).is_pending() {
+                if below_limit.as_mut().poll(cx).is_pending() {
                     return Poll::Pending;
                 }
-                relief.set(self.0.relief.notified());
+                below_limit.set(self.0.below_limit.notified());
             }
             if let Some(since) = paused.take() {
                 let later = end.deadline() + since.elapsed();
@@ -115,15 +115,15 @@ impl Unsent {
 pub struct TimedOut;
 
 /// Accounts for a loaded value that is blocked on a full pipeline.
-pub(super) struct Held<'a>(&'a Unsent, usize);
+pub(super) struct HoldGuard<'a>(&'a Unsent, usize);
 
-impl Drop for Held<'_> {
+impl Drop for HoldGuard<'_> {
     fn drop(&mut self) {
         let Self(unsent, bytes) = self;
         let before = unsent.0.held.fetch_sub(*bytes, Ordering::AcqRel);
         let full = unsent.0.max / 2;
         if before >= full && before - *bytes < full {
-            unsent.0.relief.notify_waiters();
+            unsent.0.below_limit.notify_waiters();
         }
     }
 }
@@ -158,7 +158,7 @@ mod tests {
         let unsent = Unsent::new(MAX);
         let load = || unsent.paced(LIMIT, sleep(Duration::from_secs(4)));
         unsent.add(MAX);
-        assert_eq!(load().await, Ok(()), "an idle frontend holds nobody up");
+        assert_eq!(load().await, Ok(()), "queued bytes do not pause loads");
         let began = Instant::now();
         let read = async {
             sleep(Duration::from_secs(1)).await;

@@ -7,7 +7,7 @@ use tokio::time::timeout;
 use super::changes::wire::changes_client::ChangesClient;
 use super::changes::wire::{VerifyProgress, VerifyRequest};
 use super::connect::Target;
-use super::control::over;
+use super::control::call_node;
 
 /// How long a node may take to accept the connection, and then the call.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -24,7 +24,7 @@ pub(crate) async fn verify(
     request: VerifyRequest,
     mut report: impl FnMut(VerifyProgress),
 ) -> Result<(), String> {
-    let call = over(target, CONNECT_TIMEOUT, async |connection| {
+    let call = call_node(target, CONNECT_TIMEOUT, async |connection| {
         ChangesClient::new(connection).verify(request).await
     });
     let mut stream = call.await.map_err(|error| error.to_string())?;

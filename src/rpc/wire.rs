@@ -16,7 +16,7 @@ use crate::ids::{GroupId, SpanContext};
 pub(super) const RECORD_BYTES: usize = 32;
 
 /// A larger value is not copied if it is the only one in its message.
-const SHARED_FROM: usize = 1_024;
+const MAX_COPIED_BYTES: usize = 1_024;
 
 /// A call and its key, waiting to be sent.
 #[derive(Debug)]
@@ -154,13 +154,13 @@ impl Frame for PipelineReply {
         }
         let rest = short(left - bytes);
         // The first part carries the response's fields.
-        let behind = Answer {
+        let tail = Answer {
             id: item.answer.id,
             value_bytes: rest,
             ..Answer::default()
         };
         let mut first = AnswerItem {
-            answer: std::mem::replace(&mut item.answer, behind),
+            answer: std::mem::replace(&mut item.answer, tail),
             value: item.value.clone(),
         };
         first.answer.value_bytes = short(bytes);
@@ -170,7 +170,7 @@ impl Frame for PipelineReply {
 
     fn assemble(ahead: Ahead, mut items: Vec<AnswerItem>) -> Self {
         let values = match &items[..] {
-            [only] if only.bytes().len() > SHARED_FROM => Bytes::from_owner(only.clone()),
+            [only] if only.bytes().len() > MAX_COPIED_BYTES => Bytes::from_owner(only.clone()),
             _ => {
                 let total = items.iter().map(|item| item.bytes().len()).sum();
                 let mut values = BytesMut::with_capacity(total);
@@ -225,8 +225,8 @@ pub(crate) fn check_keys(message: &PipelineRequest) -> Result<(), Malformed> {
 pub fn hashes(message: &PipelineRequest) -> impl Iterator<Item = KeyHash> {
     let mut keys = &message.keys[..];
     message.calls.iter().map_while(move |call| {
-        let (key, behind) = keys.split_at_checked(call.key_bytes as usize)?;
-        keys = behind;
+        let (key, tail) = keys.split_at_checked(call.key_bytes as usize)?;
+        keys = tail;
         Some(KeyHash::of(GroupId(call.group), key))
     })
 }

@@ -10,7 +10,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tonic::body::Body;
 use tonic::transport::server::Connected;
 
-use super::{Admission, Connection};
+use super::{Connection, ConnectionLimiter};
 use crate::net::Accepted;
 use crate::security::Peer;
 
@@ -23,7 +23,7 @@ pub(in crate::rpc) struct Limited {
 }
 
 impl Limited {
-    pub(in crate::rpc) fn new(stream: Accepted, port: &Arc<Admission>) -> Self {
+    pub(in crate::rpc) fn new(stream: Accepted, port: &Arc<ConnectionLimiter>) -> Self {
         let connection = Connection::new(port);
         Self {
             stream,

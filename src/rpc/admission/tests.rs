@@ -9,11 +9,15 @@ const WATCH: &str = "/gcache.control.v1.Control/Watch";
 const RENEW: &str = "/gcache.control.v1.Control/Renew";
 
 /// A port for one client.
-fn port() -> Arc<Admission> {
-    Admission::new(Capacity::new(1, 1 << 20), &Registry::new())
+fn port() -> Arc<ConnectionLimiter> {
+    ConnectionLimiter::new(Capacity::new(1, 1 << 20), &Registry::new())
 }
 
-fn admitted(port: &Arc<Admission>, purpose: Purpose, replaces: bool) -> Option<Arc<Connection>> {
+fn admitted(
+    port: &Arc<ConnectionLimiter>,
+    purpose: Purpose,
+    replaces: bool,
+) -> Option<Arc<Connection>> {
     let connection = Connection::new(port);
     connection.admit(purpose, replaces).then_some(connection)
 }

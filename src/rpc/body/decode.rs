@@ -11,7 +11,7 @@ use crate::rpc::proto::PipelineReply;
 use crate::rpc::wire::{self, Malformed, Reply};
 
 /// Response capacity retained between messages: the highest `pipeline.max_batch`, plus one part.
-const KEPT_ANSWERS: usize = 4_097;
+const RETAINED_CAPACITY: usize = 4_097;
 
 /// Why a stream cannot be read any further.
 #[derive(Debug, thiserror::Error)]
@@ -56,7 +56,7 @@ impl Received {
     fn read(&mut self, mut bytes: impl Buf) -> Result<(), Error> {
         let mut answers = std::mem::take(&mut self.fields.answers);
         answers.clear();
-        answers.shrink_to(KEPT_ANSWERS);
+        answers.shrink_to(RETAINED_CAPACITY);
         self.fields = PipelineReply {
             answers,
             ..PipelineReply::default()
@@ -83,12 +83,12 @@ impl Received {
     fn read_values(&mut self, bytes: &mut impl Buf) -> Result<(), Error> {
         let len = usize::try_from(decode_varint(bytes)?).ok();
         let len = len.filter(|len| *len <= bytes.remaining());
-        let mut left = len.ok_or(Error::Truncated)?;
+        let mut remaining = len.ok_or(Error::Truncated)?;
         // In protobuf, the last occurrence of a field counts.
         self.values.clear();
-        while left > 0 {
-            let chunk = bytes.copy_to_bytes(left.min(bytes.chunk().len()));
-            left -= chunk.len();
+        while remaining > 0 {
+            let chunk = bytes.copy_to_bytes(remaining.min(bytes.chunk().len()));
+            remaining -= chunk.len();
             self.values.push(chunk);
         }
         Ok(())

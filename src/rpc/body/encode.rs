@@ -41,7 +41,8 @@ impl Output {
         self.buffer.len() - PREFIX_BYTES
     }
 
-    /// Completes the message that begins at `start`, except for the `len` bytes of its keys or values, which must follow.
+    /// Completes the message that begins at `start`, except for the `len` bytes of its keys or values, which must
+    /// follow.
     fn begin_payload(&mut self, start: usize, len: usize) {
         put_payload_header(len, &mut self.buffer);
         let total = short(self.buffer.len() - start - PREFIX_BYTES + len);
@@ -89,7 +90,7 @@ impl Encode for Calls {
         };
         let calls = items.make_contiguous();
         let mut key_bytes = 0;
-        for (place, item) in calls.iter_mut().enumerate() {
+        for (index, item) in calls.iter_mut().enumerate() {
             if !has_validators {
                 let mut key = &item.key[..];
                 Validator::detach(&mut item.call, &mut key);
@@ -98,7 +99,7 @@ impl Encode for Calls {
             item.call.key_bytes = short(item.key.len());
             key_bytes += item.key.len();
             if let Some(context) = item.trace {
-                fields.traces.push(trace_of(place, context));
+                fields.traces.push(trace_of(index, context));
             }
         }
         let start = output.begin(calls.len() * RECORD_BYTES + key_bytes);

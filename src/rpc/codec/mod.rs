@@ -52,7 +52,7 @@ pub(super) const PAYLOAD: u32 = 3;
 /// Maximum bytes per `memcpy`. glibc uses `rep movsb` for longer copies, which is five times slower on AMD CPUs if the
 /// destination's page offset is slightly above the source's (glibc bug 30994). That is the case for values that follow
 /// one or two records.
-const COPIED_AT_ONCE: usize = 2_048;
+const MAX_COPY_BYTES: usize = 2_048;
 
 impl Encoding for PipelineRequest {
     fn write(mut self, buf: &mut EncodeBuf<'_>) {
@@ -93,7 +93,7 @@ pub(super) fn put_payload_header(len: usize, buf: &mut impl BufMut) {
 /// Appends bytes of any length.
 #[inline]
 pub(super) fn put_bytes(bytes: &[u8], buf: &mut impl BufMut) {
-    for part in bytes.chunks(COPIED_AT_ONCE) {
+    for part in bytes.chunks(MAX_COPY_BYTES) {
         buf.put_slice(part);
     }
 }
@@ -171,7 +171,7 @@ mod tests {
 
     #[test]
     fn prost_reads_values_of_any_length_as_they_were_written() {
-        for len in [0, 1, COPIED_AT_ONCE, COPIED_AT_ONCE + 1, 100_000] {
+        for len in [0, 1, MAX_COPY_BYTES, MAX_COPY_BYTES + 1, 100_000] {
             let values: Vec<u8> = (0..len).map(|at| (at % 251) as u8).collect();
             let mut bytes = Vec::new();
             put_payload_header(len, &mut bytes);

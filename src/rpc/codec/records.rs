@@ -14,18 +14,19 @@ use crate::rpc::proto::{Answer, Call};
 /// A message with field numbers below 16 and mostly integer fields.
 pub(in crate::rpc) trait Record: Message + Default {
     /// Whether all string fields are empty.
-    fn is_numbers(&self) -> bool;
+    fn is_numeric(&self) -> bool;
 
     /// Calls `put` with each field's number and value, in order. Inlining reduces each call to a few instructions.
     fn each(&self, put: impl FnMut(u32, u64));
 
-    /// Builds a record from the fields that `get` returns, in their order. Narrower types are truncated, as in protobuf.
+    /// Builds a record from the fields that `get` returns, in their order. Narrower types are truncated, as in
+    /// protobuf.
     fn of(get: impl FnMut(u32) -> u64) -> Self;
 }
 
 impl Record for Call {
     #[inline]
-    fn is_numbers(&self) -> bool {
+    fn is_numeric(&self) -> bool {
         true
     }
 
@@ -58,7 +59,7 @@ impl Record for Call {
 
 impl Record for Answer {
     #[inline]
-    fn is_numbers(&self) -> bool {
+    fn is_numeric(&self) -> bool {
         self.message.is_empty()
     }
 
@@ -143,7 +144,7 @@ pub(in crate::rpc) fn write<'a, R: Record + 'a>(
             .first_chunk_mut()
             .expect("a full block is flushed");
         let len = fill(window, record);
-        let is_short = record.is_numbers() && len < 0x80;
+        let is_short = record.is_numeric() && len < 0x80;
         if is_short {
             window[0] = key(field, LENGTH_DELIMITED);
             window[1] = len;
@@ -193,14 +194,14 @@ pub(in crate::rpc) fn read<R: Record>(field: u32, bytes: &[u8], records: &mut Ve
     let next = |bytes| next(field, bytes);
     if records.capacity() == 0 {
         // Counting them costs less than growing the list.
-        records.reserve(successors(next(bytes), |(_, behind)| next(behind)).count());
+        records.reserve(successors(next(bytes), |(_, tail)| next(tail)).count());
     }
     let mut left = bytes;
-    while let Some((record, behind)) = next(left)
+    while let Some((record, tail)) = next(left)
         && let Some(record) = parse(record)
     {
         records.push(record);
-        left = behind;
+        left = tail;
     }
     bytes.len() - left.len()
 }

@@ -28,7 +28,7 @@ use crate::shutdown::Shutdown;
 const RENEWALS_PER_TERM: u64 = 4;
 
 /// Limits the messages that a very short `hot.max_age` causes.
-const RENEWAL_INTERVAL_MIN: Duration = Duration::from_millis(5);
+const MIN_RENEWAL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A node that takes longer to accept a lease stream gets a new pipeline. Reads do not wait for it.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -88,7 +88,7 @@ impl<'a> Session<'a> {
         }
         let limits = [cache.max_age_ms, ticket.offer.max_age_ms].into_iter();
         let term_ms = limits.filter(|ms| *ms > 0).fold(LOAN_MAX_MS, u64::min);
-        let interval = Duration::from_millis(term_ms / RENEWALS_PER_TERM).max(RENEWAL_INTERVAL_MIN);
+        let interval = Duration::from_millis(term_ms / RENEWALS_PER_TERM).max(MIN_RENEWAL_INTERVAL);
 
         let (requests, outbound) = Requests::channel();
         let updates = open(ticket, outbound).await?;
@@ -123,7 +123,8 @@ impl Drop for Session<'_> {
         };
         // With the holder gone, no invalidation needs to wait for the rest of the lease.
         requests.confirm(RELEASED, Vec::new());
-        // Dropping the response would reset the stream and discard that message. It is of no use once the lease is over.
+        // Dropping the response would reset the stream and discard that message. It is of no use once the lease is
+        // over.
         let draining = async move { while let Ok(Some(_)) = updates.message().await {} };
         self.shutdown.spawn(async move {
             let _late = timeout(Duration::from_millis(LOAN_MAX_MS), draining).await;

@@ -127,10 +127,10 @@ impl<T> Care<T> {
 
 /// Minimum queue length that triggers filtering. The next threshold is twice the remaining length, which bounds the
 /// queue and amortizes the cost.
-const REVIEWED_MIN: usize = 4_096;
+const MIN_REVIEW_LEN: usize = 4_096;
 
 /// Items blocked on a full queue are rejected if the receiver reads no message for this long.
-const READER_PATIENCE: Duration = Duration::from_secs(1);
+const READER_TIMEOUT: Duration = Duration::from_secs(1);
 
 struct State<T> {
     waiting: VecDeque<T>,
@@ -158,17 +158,17 @@ struct State<T> {
 /// The producer side. Clones push to the same stream.
 pub struct Outbox<F: Frame> {
     state: Arc<Mutex<State<F::Item>>>,
-    care: Care<F::Item>,
+    policy: Care<F::Item>,
     /// Serializes blocked producers, so that only one polls for capacity.
-    turn: Arc<Semaphore>,
+    push_lock: Arc<Semaphore>,
 }
 
 impl<F: Frame> Clone for Outbox<F> {
     fn clone(&self) -> Self {
         Self {
             state: Arc::clone(&self.state),
-            care: self.care.clone(),
-            turn: Arc::clone(&self.turn),
+            policy: self.policy.clone(),
+            push_lock: Arc::clone(&self.push_lock),
         }
     }
 }
@@ -200,16 +200,16 @@ impl Sent {
 pub fn outbox<F: Frame>(
     limits: BatchLimits,
     sent: Sent,
-    care: Care<F::Item>,
+    policy: Care<F::Item>,
 ) -> (Outbox<F>, Sending<F>) {
-    let in_parts = matches!(care, Care::Count { in_parts: true, .. });
+    let in_parts = matches!(policy, Care::Count { in_parts: true, .. });
     let state = Arc::new(Mutex::new(State {
         waiting: VecDeque::new(),
         long: VecDeque::new(),
         waiting_bytes: 0,
         long_above: if in_parts { limits.bytes } else { usize::MAX },
         messages: 0,
-        review_at: REVIEWED_MIN,
+        review_at: MIN_REVIEW_LEN,
         backlog_since: None,
         ahead: Ahead::default(),
         recalls: 0,
@@ -219,12 +219,19 @@ pub fn outbox<F: Frame>(
     }));
     let sending = Sending {
         state: Arc::clone(&state),
-        care: care.clone(),
+        policy: policy.clone(),
         limits,
         sent,
     };
-    let turn = Arc::new(Semaphore::new(1));
-    (Outbox { state, care, turn }, sending)
+    let push_lock = Arc::new(Semaphore::new(1));
+    (
+        Outbox {
+            state,
+            policy,
+            push_lock,
+        },
+        sending,
+    )
 }
 
 impl<F: Frame> Outbox<F> {
@@ -248,11 +255,11 @@ impl<F: Frame> Outbox<F> {
                 false => state.waiting.push_back(item),
             }
         }
-        match &self.care {
+        match &self.policy {
             Care::Review(review) if state.waiting.len() > state.review_at => {
                 review(&mut state.waiting);
                 state.waiting_bytes = state.waiting.iter().map(F::weight).sum();
-                state.review_at = REVIEWED_MIN.max(state.waiting.len() * 2);
+                state.review_at = MIN_REVIEW_LEN.max(state.waiting.len() * 2);
             }
             Care::Review(_) => {}
             // Under the lock, so that nothing is taken before it is counted.
@@ -314,16 +321,16 @@ impl<F: Frame> Outbox<F> {
         self.state.lock().closed
     }
 
-    fn has_room(&self, state: &State<F::Item>) -> bool {
-        let may_wait = self.care.unsent().map_or(usize::MAX, Unsent::allowance);
-        state.waiting_bytes < may_wait || state.closed
+    fn has_capacity(&self, state: &State<F::Item>) -> bool {
+        let allowance = self.policy.unsent().map_or(usize::MAX, Unsent::allowance);
+        state.waiting_bytes < allowance || state.closed
     }
 
     /// Resolves once the queue is below its allowance, or the stream has ended. Cancel-safe.
     ///
     /// This backpressure keeps a stalled receiver from exhausting memory.
     pub async fn room(&self) {
-        self.until(|state| self.has_room(state)).await;
+        self.until(|state| self.has_capacity(state)).await;
     }
 
     /// Resolves once fewer than `bytes` are queued, or the stream has ended. Cancel-safe.
@@ -361,22 +368,22 @@ impl<F: Frame> Outbox<F> {
     /// # Errors
     /// Returns the item if the receiver reads nothing for a second.
     pub async fn push_in_turn(&self, item: F::Item) -> Result<(), F::Item> {
-        if self.turn.available_permits() > 0 && self.has_room(&self.state.lock()) {
+        if self.push_lock.available_permits() > 0 && self.has_capacity(&self.state.lock()) {
             self.push(item);
             return Ok(());
         }
-        let unsent = self.care.unsent();
+        let unsent = self.policy.unsent();
         let _held = unsent.map(|unsent| unsent.hold(F::weight(&item)));
         let mut room = std::pin::pin!(async {
-            let turn = self.turn.acquire().await;
+            let push_lock = self.push_lock.acquire().await;
             self.room().await;
-            turn
+            push_lock
         });
         let messages = || self.state.lock().messages;
         loop {
             let before = messages();
-            match timeout(READER_PATIENCE, &mut room).await {
-                Ok(_turn) => {
+            match timeout(READER_TIMEOUT, &mut room).await {
+                Ok(_permit) => {
                     self.push(item);
                     return Ok(());
                 }

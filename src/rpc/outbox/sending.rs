@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::{Ahead, BatchLimits, Care, Frame, Sent, State};
 
 /// Backlog duration after which a queue of cancellable items switches to LIFO.
-pub(super) const LATE: Duration = Duration::from_millis(100);
+pub(super) const LIFO_THRESHOLD: Duration = Duration::from_millis(100);
 
 /// The smallest part, however full its message is, is the byte limit divided by this.
 const MIN_PART_DIVISOR: usize = 4;
@@ -24,7 +24,7 @@ const NEARLY_EMPTY_DIVISOR: usize = 16;
 /// A stream of messages that ends once the outbox is closed and empty.
 pub struct Sending<F: Frame> {
     pub(super) state: Arc<Mutex<State<F::Item>>>,
-    pub(super) care: Care<F::Item>,
+    pub(super) policy: Care<F::Item>,
     pub(super) limits: BatchLimits,
     pub(super) sent: Sent,
 }
@@ -46,7 +46,7 @@ impl<F: Frame> Sending<F> {
         cx: &mut Context<'_>,
         items: &mut VecDeque<F::Item>,
     ) -> Poll<Option<Ahead>> {
-        let review = self.care.review();
+        let review = self.policy.review();
         loop {
             let mut state = self.state.lock();
             if state.is_empty() && state.ahead == Ahead::default() {
@@ -69,7 +69,7 @@ impl<F: Frame> Sending<F> {
             let ahead = std::mem::take(&mut state.ahead);
             let drained = std::mem::take(&mut state.drained);
             drop(state);
-            if let Some(unsent) = self.care.unsent() {
+            if let Some(unsent) = self.policy.unsent() {
                 unsent.remove(bytes);
             }
             drained.into_iter().for_each(Waker::wake);
@@ -97,10 +97,10 @@ impl<T> State<T> {
         self.waiting.is_empty() && self.long.is_empty()
     }
 
-    /// Whether the backlog has exceeded [`LATE`]. Reads the clock only during a backlog.
+    /// Whether the backlog has exceeded [`LIFO_THRESHOLD`]. Reads the clock only during a backlog.
     fn is_late(&self) -> bool {
         self.backlog_since
-            .is_some_and(|since| since.elapsed() > LATE)
+            .is_some_and(|since| since.elapsed() > LIFO_THRESHOLD)
     }
 }
 
@@ -124,15 +124,15 @@ fn take<F: Frame>(
         state.backlog_since = None;
         return std::mem::take(&mut state.waiting_bytes);
     }
-    let most = limits.items.max(1).min(state.waiting.len());
+    let limit = limits.items.max(1).min(state.waiting.len());
     let mut bytes = 0;
     let mut count = 0;
-    while count < most {
-        let place = match end {
+    while count < limit {
+        let index = match end {
             End::Front => count,
             End::Back => state.waiting.len() - 1 - count,
         };
-        let weight = F::weight(&state.waiting[place]);
+        let weight = F::weight(&state.waiting[index]);
         if count > 0 && bytes + weight > limits.bytes {
             break;
         }
@@ -162,12 +162,12 @@ fn next_part<F: Frame>(
     let before = F::weight(first);
     // An unsplit value is not copied. Only a nearly empty message takes a double-size part, so that it fits any
     // receiver that accepts the value itself.
-    let most = if taken <= max / NEARLY_EMPTY_DIVISOR {
+    let limit = if taken <= max / NEARLY_EMPTY_DIVISOR {
         max.saturating_mul(2)
     } else {
         max.saturating_sub(taken).max(max / MIN_PART_DIVISOR)
     };
-    let (part, bytes) = match F::cut(first, most.max(1)) {
+    let (part, bytes) = match F::cut(first, limit.max(1)) {
         Some(part) => (part, before - F::weight(first)),
         None => (state.long.pop_front()?, before),
     };
@@ -184,7 +184,7 @@ impl<F: Frame> Drop for Sending<F> {
         let bytes = std::mem::take(&mut state.waiting_bytes);
         let drained = std::mem::take(&mut state.drained);
         drop(state);
-        if let Some(unsent) = self.care.unsent() {
+        if let Some(unsent) = self.policy.unsent() {
             unsent.remove(bytes);
         }
         drained.into_iter().for_each(Waker::wake);

@@ -2,7 +2,7 @@
 
 use futures_util::{FutureExt, StreamExt};
 
-use super::sending::LATE;
+use super::sending::LIFO_THRESHOLD;
 use super::*;
 
 /// A message as its ping and the items in it, each weighing its own value.
@@ -42,8 +42,8 @@ fn counted(
     in_parts: bool,
 ) -> (Outbox<Message>, Sending<Message>) {
     let unsent = Unsent::new(max);
-    let care = Care::Count { unsent, in_parts };
-    outbox(BatchLimits { items, bytes }, Sent::unseen(), care)
+    let policy = Care::Count { unsent, in_parts };
+    outbox(BatchLimits { items, bytes }, Sent::unseen(), policy)
 }
 
 /// An outbox that treats odd items as cancelled.
@@ -85,7 +85,7 @@ async fn the_newest_go_first_while_a_backlog_lasts() {
     let (outbox, mut sending) = reviewed(2);
     outbox.push_all([2, 4, 6, 8, 10, 12, 14, 16]);
     assert_eq!(sending.next().await, Some(Message(0, vec![2, 4])));
-    tokio::time::advance(LATE).await;
+    tokio::time::advance(LIFO_THRESHOLD).await;
     assert_eq!(sending.next().await, Some(Message(0, vec![6, 8])));
     tokio::time::advance(Duration::from_millis(1)).await;
     assert_eq!(sending.next().await, Some(Message(0, vec![14, 16])));
@@ -105,7 +105,7 @@ async fn what_waits_goes_in_one_message_within_its_bounds() {
     assert_eq!(
         sending.next().await,
         Some(Message(0, vec![500])),
-        "one always goes"
+        "one item is always sent"
     );
     assert_eq!(sending.next().await, Some(Message(0, vec![1])));
     assert_eq!(sending.next().now_or_never(), None);
@@ -163,7 +163,7 @@ async fn long_items_go_one_after_the_other_in_parts_beside_whatever_is_short() {
     assert_eq!(sending.next().await, Some(Message(0, vec![20])));
     assert_eq!(sending.next().await, Some(Message(0, vec![200])), "whole");
     assert_eq!(sending.next().now_or_never(), None);
-    let unsent = outbox.care.unsent().unwrap();
+    let unsent = outbox.policy.unsent().unwrap();
     assert_eq!((unsent.bytes(), outbox.state.lock().waiting_bytes), (0, 0));
 }
 
@@ -183,18 +183,18 @@ async fn a_pusher_waits_until_enough_is_sent_or_the_reader_is_gone() {
     };
     tokio::join!(outbox.room(), drop_it);
     assert!(!outbox.push(1));
-    assert_eq!(outbox.care.unsent().unwrap().bytes(), 0);
+    assert_eq!(outbox.policy.unsent().unwrap().bytes(), 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn what_needs_room_waits_for_a_reader_that_reads_and_for_no_other() {
     let (outbox, mut sending) = counted((1, HALF), 2 * HALF, false);
     outbox.push_all([HALF / 2; 4]);
-    assert_eq!(outbox.push_in_turn(HALF).await, Err(HALF), "nobody reads");
+    assert_eq!(outbox.push_in_turn(HALF).await, Err(HALF), "reader stalled");
     let slowly = async {
         let mut read = Vec::new();
         for _ in 0..7 {
-            tokio::time::sleep(READER_PATIENCE * 2 / 3).await;
+            tokio::time::sleep(READER_TIMEOUT * 2 / 3).await;
             read.extend(sending.next().await.unwrap().1);
         }
         read
@@ -204,5 +204,9 @@ async fn what_needs_room_waits_for_a_reader_that_reads_and_for_no_other() {
     assert_eq!((one, two, three), (Ok(()), Ok(()), Ok(())));
     let half = HALF / 2;
     assert_eq!(read, [half, half, half, half, 1, 2, 3], "in their order");
-    assert_eq!(outbox.care.unsent().unwrap().bytes(), 0, "nothing is held");
+    assert_eq!(
+        outbox.policy.unsent().unwrap().bytes(),
+        0,
+        "nothing is held"
+    );
 }

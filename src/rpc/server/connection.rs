@@ -1,7 +1,7 @@
 //! Serves one HTTP/2 connection of a node's gRPC port.
 //!
-//! tonic's server spawns its tasks on the current runtime, from where they cannot move to another worker. So this drives
-//! hyper directly, with the same limits on calls and the same statuses.
+//! tonic's server spawns its tasks on the current runtime, from where they cannot move to another worker. So this
+//! drives hyper directly, with the same limits on calls and the same statuses.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -26,10 +26,10 @@ use tower::util::MapResponse;
 
 use crate::net::{Affinity, PerConnection};
 use crate::rpc::admission::{Info, Limited, identify};
-use crate::rpc::counted::Counted;
+use crate::rpc::counted::Instrumented;
 
 /// The routes of the port, with their layers.
-type Services = Counted<MapResponse<Routes, fn(Response<Body>) -> Response<Body>>>;
+type Services = Instrumented<MapResponse<Routes, fn(Response<Body>) -> Response<Body>>>;
 
 /// State shared by the connections of a port.
 pub(super) struct Server {

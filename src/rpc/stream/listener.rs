@@ -5,26 +5,26 @@ use std::sync::atomic::Ordering;
 
 use tokio::time::{MissedTickBehavior, interval};
 
-use super::{Shared, fail, open, when_woken};
+use super::{PipelineState, fail, open, when_woken};
 use crate::hash::KeyHash;
 use crate::ownership::borrowed::Recalls;
 use crate::rpc::body::{Received, Replies};
-use crate::rpc::connect::Life;
-use crate::rpc::lane::Lane;
-use crate::rpc::liveness::{Verdict, Watch};
+use crate::rpc::connect::Activity;
+use crate::rpc::lane::PingChannel;
+use crate::rpc::liveness::{FailureDetector, Verdict};
 use crate::rpc::outbox::Outbox;
-use crate::rpc::parts::Gathering;
+use crate::rpc::parts::Reassembler;
 use crate::rpc::proto::PipelineRequest;
 
 /// Delivers responses and sends pings until the stream ends or times out.
 pub(super) struct Listener<'a> {
-    shared: &'a Shared,
-    watch: Watch,
-    lane: Lane,
-    life: Life,
+    shared: &'a PipelineState,
+    detector: FailureDetector,
+    ping_channel: PingChannel,
+    activity: Activity,
     /// The node is shutting down: it completes pending calls, but is sent no new ones.
     is_draining: bool,
-    gathering: Gathering,
+    reassembler: Reassembler,
     /// Tracks the sequence of recalls on this stream.
     recalls: Recalls,
     outbox: Outbox<PipelineRequest>,
@@ -32,18 +32,18 @@ pub(super) struct Listener<'a> {
 
 impl<'a> Listener<'a> {
     pub(super) fn new(
-        shared: &'a Shared,
-        lane: Lane,
+        shared: &'a PipelineState,
+        ping_channel: PingChannel,
         outbox: Outbox<PipelineRequest>,
-        life: Life,
+        activity: Activity,
     ) -> Self {
         Self {
             shared,
-            lane,
-            watch: Watch::new(&shared.settings),
-            life,
+            ping_channel,
+            detector: FailureDetector::new(&shared.settings),
+            activity,
             is_draining: false,
-            gathering: Gathering::new(shared.settings.max_message_bytes),
+            reassembler: Reassembler::new(shared.settings.max_message_bytes),
             recalls: Recalls::default(),
             outbox,
         }
@@ -58,7 +58,7 @@ impl<'a> Listener<'a> {
                 let ended = tokio::select! {
                     // Poll responses first, so that a late tick does not time out a response that has arrived.
                     biased;
-                    received = inbound.next() => received.and_then(|received| self.hear(received)),
+                    received = inbound.next() => received.and_then(|received| self.receive(received)),
                     _ = &mut tick => break,
                 };
                 if let Err(reason) = ended {
@@ -71,14 +71,14 @@ impl<'a> Listener<'a> {
         }
     }
 
-    fn hear(&mut self, received: &mut Received) -> Result<(), String> {
+    fn receive(&mut self, received: &mut Received) -> Result<(), String> {
         let message = &received.fields;
-        self.heard();
+        self.record_activity();
         if message.draining {
             self.is_draining = true;
             self.shared.pending.drain();
             self.shared.lessee.reset();
-            self.shared.part.reaches(false);
+            self.shared.gauges.set_reachable(false);
             tracing::info!(peer = %self.shared.target, "node is stopping");
         }
         if !self.is_draining {
@@ -87,12 +87,12 @@ impl<'a> Listener<'a> {
         if message.recall != 0 {
             let hash = KeyHash(message.recalled);
             let hash = self.recalls.come(message.recall, hash);
-            self.shared.borrowing.give_back(hash);
+            self.shared.borrowing.invalidate(hash);
             self.outbox.returned(message.recall);
         }
         let bytes = received.weight();
         self.shared.metrics.received_bytes.increment(bytes as u64);
-        let has_parts = self.gathering.concerns(message);
+        let has_parts = self.reassembler.has_parts(message);
         let replies = received
             .replies()
             .map_err(|malformed| malformed.to_string())?;
@@ -100,7 +100,7 @@ impl<'a> Listener<'a> {
             false => self.shared.pending.deliver(replies),
             // Reassemble large values before locking the table of pending calls.
             true => {
-                let whole = replies.filter_map(|reply| self.gathering.take(reply).transpose());
+                let whole = replies.filter_map(|reply| self.reassembler.take(reply).transpose());
                 let whole: Result<Vec<_>, _> = whole.collect();
                 let whole = whole.map_err(|malformed| malformed.to_string())?;
                 self.shared.pending.deliver(whole.into_iter());
@@ -111,8 +111,8 @@ impl<'a> Listener<'a> {
     }
 
     /// Records receive activity, and the round-trip time if a ping was outstanding.
-    fn heard(&mut self) {
-        if let Some(since) = self.watch.heard() {
+    fn record_activity(&mut self) {
+        if let Some(since) = self.detector.record_activity() {
             self.shared.metrics.pings.record(since);
         }
     }
@@ -131,18 +131,18 @@ impl<'a> Listener<'a> {
             return Ok(());
         }
         let waiting = self.shared.pending.len();
-        self.shared.part.waits(waiting);
-        if self.life.has_shown() {
-            self.heard();
+        self.shared.gauges.set_in_flight(waiting);
+        if self.activity.take_received() {
+            self.record_activity();
         }
-        let lives = self.lane.has_answered();
-        if self.watch.is_in_doubt() {
-            if lives {
-                self.watch.vouch();
+        let has_pong = self.ping_channel.take_pong();
+        if self.detector.is_ping_outstanding() {
+            if has_pong {
+                self.detector.record_out_of_band_pong();
             }
-            self.lane.ask();
+            self.ping_channel.ping();
         }
-        let verdict = self.watch.tick();
+        let verdict = self.detector.tick();
         if verdict != Verdict::Alive {
             self.shared.is_silent.store(true, Ordering::Relaxed);
         }
@@ -154,8 +154,8 @@ impl<'a> Listener<'a> {
             }
             Verdict::Dead => return Err("repeated pings timed out".into()),
         }
-        if self.watch.wants_ping(waiting > 0) {
-            self.outbox.ping(self.watch.asked());
+        if self.detector.wants_ping(waiting > 0) {
+            self.outbox.ping(self.detector.ping_sent());
         }
         self.end_if_drained();
         Ok(())
