@@ -64,7 +64,7 @@ fn read_holder(text: &str) -> Result<String, String> {
     })
 }
 
-/// Where bundles are made.
+/// The arguments of `certs new`.
 #[derive(Debug, Args)]
 pub(super) struct NewArgs {
     /// Output directory; it must not already contain bundles
@@ -77,7 +77,7 @@ pub(super) struct NewArgs {
     lifetime: Lifetime,
 }
 
-/// Where they are.
+/// The arguments of `certs rotate`.
 #[derive(Debug, Args)]
 pub(super) struct RotateArgs {
     /// Directory that contains the three bundles
@@ -87,7 +87,7 @@ pub(super) struct RotateArgs {
     lifetime: Lifetime,
 }
 
-/// How long new authorities live.
+/// The lifetime of new CAs.
 #[derive(Debug, Args)]
 struct Lifetime {
     /// Lifetime of the new CAs, 1d to 36500d

@@ -16,7 +16,7 @@ use crate::changes::After;
 use crate::client::{Answer, Bounds, OF_COMMANDS, ask_as, get_with_headers, key_url};
 use crate::rpc::after;
 
-/// Where a command finds a frontend.
+/// Frontend connection flags.
 #[derive(Debug, ClapArgs)]
 pub(super) struct Url {
     /// Frontend base URL

@@ -37,7 +37,7 @@ impl From<SecurityError> for Failure {
     }
 }
 
-/// What an operator's command proves with who asks.
+/// The mTLS flags of operator commands.
 #[derive(Debug, Default, Args)]
 pub(super) struct Credentials {
     /// Operator TLS bundle: a file or env:NAME [env: GCACHE_TLS_BUNDLE]

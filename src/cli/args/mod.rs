@@ -199,7 +199,7 @@ pub(super) enum Command {
     Man(Man),
 }
 
-/// How a command reaches a frontend that has TLS, or wants a token.
+/// TLS and token flags for connections to a frontend.
 #[derive(Debug, ClapArgs)]
 pub(super) struct ClientArgs {
     /// CA certificates (PEM) for an HTTPS frontend [default: the system's CAs]

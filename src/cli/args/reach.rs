@@ -6,7 +6,7 @@ use super::help::{CLUSTER, OUTPUT};
 use crate::cli::security::Credentials;
 use crate::config::SEEDS_VARIABLE;
 
-/// Where an operator's command finds the cluster.
+/// The connection and output flags of operator commands.
 #[derive(Debug, ClapArgs)]
 pub(in crate::cli) struct OperatorArgs {
     /// Node addresses, at least one of which must respond [env: GCACHE_SEEDS] [default: the local gcache dev]

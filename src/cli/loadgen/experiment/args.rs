@@ -10,7 +10,7 @@ use crate::cli::security::Credentials;
 use crate::loadgen::experiments::scenario::operation::Operation;
 use crate::loadgen::experiments::scenario::spec::Spec;
 
-/// Who does what an experiment does to a cluster.
+/// The driver for fault injection and scaling.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(in crate::cli) enum Driver {
     /// The local ECS emulator (`./justw ecs-local up`), which supports every action. If GCACHE_ECS_LOCAL is not
@@ -22,7 +22,7 @@ pub(in crate::cli) enum Driver {
     Manual,
 }
 
-/// An experiment in place of a plain load.
+/// Flags for experiments.
 #[derive(Debug, ClapArgs)]
 #[command(next_help_heading = "Experiments")]
 pub(in crate::cli) struct Experiment {
@@ -93,7 +93,7 @@ impl Experiment {
     }
 }
 
-/// What is done with reports that are there.
+/// Subcommands for existing reports.
 #[derive(Debug, Subcommand)]
 pub(in crate::cli) enum Reports {
     /// Compare experiment reports side by side
