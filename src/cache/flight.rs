@@ -53,7 +53,7 @@ pub struct LoadOutcome {
 
 /// An outcome, and whether an unreachable primary affected it.
 #[derive(Clone, Debug)]
-pub(crate) struct Landed {
+pub(crate) struct CompletedLoad {
     pub(crate) outcome: LoadOutcome,
     pub(crate) fallback: Fallback,
 }
@@ -72,8 +72,8 @@ pub(super) struct Flight {
     /// Incremented under the shard lock, so that the limit is exact; decremented without it.
     waiting: AtomicUsize,
     waiters: Arc<Waiters>,
-    outcome: OnceLock<Landed>,
-    landed: Notify,
+    outcome: OnceLock<CompletedLoad>,
+    completed: Notify,
 }
 
 impl Flight {
@@ -97,7 +97,7 @@ impl Flight {
             waiting: AtomicUsize::new(0),
             waiters: Arc::clone(waiters),
             outcome: OnceLock::new(),
-            landed: Notify::new(),
+            completed: Notify::new(),
         })
     }
 
@@ -116,9 +116,12 @@ impl Flight {
     /// Publishes the outcome to current and future waiters. Must be called only once.
     pub(super) fn complete(&self, outcome: LoadOutcome, fallback: Fallback) {
         // Set the outcome first, so that a waiter that misses the notification still finds it.
-        let first = self.outcome.set(Landed { outcome, fallback }).is_ok();
+        let first = self
+            .outcome
+            .set(CompletedLoad { outcome, fallback })
+            .is_ok();
         debug_assert!(first, "a flight completes once");
-        self.landed.notify_waiters();
+        self.completed.notify_waiters();
     }
 
     pub(super) fn dispatch(&self, now: Millis) {
@@ -237,18 +240,18 @@ impl Wait {
     ///
     /// Cancel-safe: dropping the future only releases the waiter slot.
     pub async fn outcome(self) -> LoadOutcome {
-        self.landed().await.outcome
+        self.completed().await.outcome
     }
 
     /// As [`outcome`](Self::outcome), with the mark that a response must carry.
-    pub(crate) async fn landed(self) -> Landed {
+    pub(crate) async fn completed(self) -> CompletedLoad {
         // Create the future before the check. `notify_waiters` wakes every existing future, polled or not, so a
         // completion between the check and the await is not missed.
-        let landed = self.flight.landed.notified();
+        let completed = self.flight.completed.notified();
         if let Some(outcome) = self.flight.outcome.get() {
             return outcome.clone();
         }
-        landed.await;
+        completed.await;
         let outcome = self.flight.outcome.get();
         outcome
             .expect("a flight notifies after its outcome is set")

@@ -70,7 +70,7 @@ pub use self::feed::{
     Batch, End, FEED_BYTES_MAX, FEED_USED_MAX, FEED_VOIDS_MAX, Feed, Heard, Item, Receipt,
     USED_AT_ONCE, Usage, Verb, Void,
 };
-pub(crate) use self::flight::Landed;
+pub(crate) use self::flight::CompletedLoad;
 pub use self::flight::{LoadOutcome, Token, Wait};
 pub use self::found::Found;
 pub use self::freshness::{Fill, Freshness};

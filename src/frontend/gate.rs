@@ -11,7 +11,7 @@ use super::request::RouteError;
 use super::unread::{Reservation, Unread};
 use crate::ids::GroupId;
 use crate::metrics::{ByGroup, Registry};
-use crate::overload::shares::{self, Bounds, Full, Place, Places};
+use crate::overload::shares::{self, Bounds, Full, Permits, Place};
 use crate::topology::model::group::Group;
 
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(30);
@@ -64,7 +64,7 @@ impl Gate {
         &self,
         group: &Group,
         wanted: usize,
-    ) -> Result<Places<'_>, RouteError> {
+    ) -> Result<Permits<'_>, RouteError> {
         let entered = self.permits.enter_up_to(group.id, wanted);
         entered.map_err(|full| self.refuse_permit(group, full))
     }

@@ -12,7 +12,7 @@ use super::route::Router;
 use super::{Drainer, http, resp};
 use crate::admin::Probe;
 use crate::config::{self, Config};
-use crate::http::{Limits, Places, Port, serve_within};
+use crate::http::{ConnectionSlots, Limits, Port, serve_with_slots};
 use crate::metrics::Registry;
 use crate::net::Cores;
 use crate::security::Front;
@@ -62,7 +62,7 @@ impl Ports<'_> {
             connections: Protocol::Http.connections(self.registry),
             is_draining: Arc::clone(&self.drainer.is_draining),
         };
-        let permits = Places::of(&port);
+        let permits = ConnectionSlots::of(&port);
         if let Some(resp) = extras.resp {
             self.serve_resp(resp, permits.permits());
         }
@@ -78,7 +78,7 @@ impl Ports<'_> {
         };
         let services: Vec<_> = request_cores.into_iter().map(service).collect();
         let service = move |core: usize| services[core].clone();
-        let serving = serve_within(port, permits, self.shutdown.clone(), service);
+        let serving = serve_with_slots(port, permits, self.shutdown.clone(), service);
         self.shutdown.spawn_critical("HTTP port", serving);
     }
 

@@ -29,7 +29,7 @@ use crate::security::{Front, Stream};
 use crate::shutdown::Shutdown;
 
 /// Backoff after a failed accept, such as when file descriptors are exhausted.
-pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+pub(crate) const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
 /// Socket send buffer size. The kernel doubles it, and unblocks writes when a third of it is free.
 const SEND_BUFFER_BYTES: usize = 256 << 10;
@@ -147,14 +147,14 @@ struct ListenerState<S> {
 ///
 /// Resolves when accepting has stopped; the connections' tasks belong to `shutdown`.
 pub async fn serve<S: Service>(port: Port, shutdown: Shutdown, service: impl Fn(usize) -> S) {
-    let slots = Places::of(&port);
-    serve_within(port, slots, shutdown, service).await;
+    let slots = ConnectionSlots::of(&port);
+    serve_with_slots(port, slots, shutdown, service).await;
 }
 
 /// As [`serve`], with `slots` that another listener may share.
-pub(crate) async fn serve_within<S: Service>(
+pub(crate) async fn serve_with_slots<S: Service>(
     port: Port,
-    slots: Places,
+    slots: ConnectionSlots,
     shutdown: Shutdown,
     service: impl Fn(usize) -> S,
 ) {
@@ -191,14 +191,14 @@ pub(crate) async fn serve_within<S: Service>(
             }
             Err(error) => {
                 tracing::warn!(%error, "failed to accept a connection");
-                tokio::time::sleep(ACCEPT_PAUSE).await;
+                tokio::time::sleep(ACCEPT_BACKOFF).await;
             }
         }
     }
 }
 
 /// Enforces the limits on active and parked connections.
-pub(crate) struct Places {
+pub(crate) struct ConnectionSlots {
     active: Arc<Semaphore>,
     parked: Arc<Semaphore>,
     /// Limits the parked connections that wait for an active slot, so that others stay free for health checks.
@@ -219,7 +219,7 @@ struct ConnectionSlot {
 
 const NEVER_CLOSED: &str = "the semaphores are never closed";
 
-impl Places {
+impl ConnectionSlots {
     /// Creates the slots for the limits of `port`.
     pub(crate) fn of(port: &Port) -> Self {
         let open_connections = port.connections.clone();
@@ -306,7 +306,7 @@ impl Drop for ConnectionSlot {
 
 async fn accept(
     listener: &TcpListener,
-    slots: &Places,
+    slots: &ConnectionSlots,
 ) -> std::io::Result<(TcpStream, ConnectionSlot)> {
     let free = slots.free().await;
     let (stream, _) = listener.accept().await?;
@@ -436,7 +436,7 @@ mod tests {
             (4_096, 2_048, 512),
             (65_535, 16_384, 1_024),
         ] {
-            let slots = Places::new(16_384, open_files, Gauge::noop());
+            let slots = ConnectionSlots::new(16_384, open_files, Gauge::noop());
             assert_eq!(slots.active.available_permits(), active);
             assert_eq!(slots.parked.available_permits(), parked);
             assert!(slots.waiting.available_permits() < parked);

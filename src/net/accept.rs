@@ -23,7 +23,7 @@ const FIRST_BYTES: usize = 24 + 9;
 /// Timeout for receiving the preface and the first frame header.
 pub(super) const FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(5);
 /// Backoff after a failed accept, such as when file descriptors are exhausted.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
 /// Accepts up to `max` concurrent connections, counted in `open`. Further ones wait in the kernel's backlog. A
 /// connection that sends no preface in time is closed.
@@ -46,7 +46,7 @@ pub fn incoming(
                     .map(|()| Accepted::new(stream, slot, open.clone())),
                 Err(error) => {
                     tracing::warn!(%error, "failed to accept a connection");
-                    sleep(ACCEPT_PAUSE).await;
+                    sleep(ACCEPT_BACKOFF).await;
                     Err(error)
                 }
             };
@@ -108,7 +108,7 @@ impl Accepted {
     }
 
     /// Binds the connection to `affinity`. From now on only tasks of that affinity may use it.
-    pub(crate) fn following(mut self, affinity: Affinity) -> Self {
+    pub(crate) fn with_affinity(mut self, affinity: Affinity) -> Self {
         self.affinity = Some(affinity);
         self
     }

@@ -31,7 +31,7 @@ pub use connect::{chain, dial, open};
 pub use cores::{Carried, Core, Cores, Passed, Seat};
 pub(crate) use expiry::Expiry;
 pub use grpc::PerConnection;
-pub(crate) use pings::answering_pings_of;
+pub(crate) use pings::serve_pings_with_limits;
 pub use pings::{PING, answering_pings};
 pub use race::race;
 pub(crate) use resolve::resolve;

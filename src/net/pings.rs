@@ -37,11 +37,11 @@ pub fn answering_pings(
     incoming: impl Stream<Item = io::Result<Accepted>> + Send,
     max: usize,
 ) -> impl Stream<Item = io::Result<Accepted>> + Send {
-    answering_pings_of(incoming, max, max)
+    serve_pings_with_limits(incoming, max, max)
 }
 
 /// As [`answering_pings`], for at most `peers` ping connections. Up to `max` connections may wait for their first byte.
-pub(crate) fn answering_pings_of(
+pub(crate) fn serve_pings_with_limits(
     incoming: impl Stream<Item = io::Result<Accepted>> + Send,
     peers: usize,
     max: usize,

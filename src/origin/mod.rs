@@ -128,12 +128,12 @@ pub async fn load_all(
     let loaded: Vec<Row> = rows.into_iter().flatten().collect();
     match loaded.len() == keys.len() {
         true => Ok(loaded),
-        false => Err(unanswered(loaded.len(), keys.len())),
+        false => Err(incomplete_load(loaded.len(), keys.len())),
     }
 }
 
 /// The error for a load that completed without a result for every key.
-pub(crate) fn unanswered(returned: usize, keys: usize) -> LoadError {
+pub(crate) fn incomplete_load(returned: usize, keys: usize) -> LoadError {
     let message = format!("the origin returned results for only {returned} of {keys} keys");
     LoadError::new(LoadErrorKind::Internal, message)
 }

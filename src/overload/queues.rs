@@ -24,7 +24,7 @@ pub(crate) type QueueId = (GroupId, Class);
 
 /// The limits of the queues.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Bounds {
+pub(crate) struct QueueLimits {
     /// Maximum concurrent origin calls per group for misses.
     pub(crate) miss_calls: usize,
     /// Maximum concurrent origin calls per group for refreshes.
@@ -82,14 +82,14 @@ pub(crate) enum Entered<T> {
 
 /// The queues of one node.
 pub(crate) struct Queues<T> {
-    bounds: Bounds,
+    bounds: QueueLimits,
     queues: HashMap<QueueId, Queue<T>>,
     /// Queued misses across all groups.
     misses: usize,
 }
 
 impl<T> Queues<T> {
-    pub(crate) fn new(bounds: Bounds) -> Self {
+    pub(crate) fn new(bounds: QueueLimits) -> Self {
         Self {
             bounds,
             queues: HashMap::new(),
@@ -263,7 +263,7 @@ mod tests {
 
     /// One call at a time, queues of eight misses and two refreshes, and one second to wait.
     fn queues() -> Queues<u64> {
-        Queues::new(Bounds {
+        Queues::new(QueueLimits {
             miss_calls: 1,
             refresh_calls: 1,
             misses: 8,

@@ -134,9 +134,9 @@ impl Gate {
 
 impl Gate {
     /// Acquires between one and `wanted` permits for `group` under one lock, without waiting.
-    pub(crate) fn enter_up_to(&self, group: GroupId, wanted: usize) -> Result<Places<'_>, Full> {
+    pub(crate) fn enter_up_to(&self, group: GroupId, wanted: usize) -> Result<Permits<'_>, Full> {
         let count = self.shares.lock().enter_up_to(group, wanted)?;
-        Ok(Places {
+        Ok(Permits {
             gate: self,
             group,
             count,
@@ -159,13 +159,13 @@ impl Drop for Place {
 /// A batch of one group's permits. Released under one lock on drop.
 #[derive(Debug)]
 #[must_use = "dropping it releases the permits"]
-pub(crate) struct Places<'a> {
+pub(crate) struct Permits<'a> {
     gate: &'a Gate,
     group: GroupId,
     count: usize,
 }
 
-impl Places<'_> {
+impl Permits<'_> {
     /// Splits off one permit, if any remains.
     pub(crate) fn split_one(&mut self) -> Option<Self> {
         self.split(1)
@@ -194,7 +194,7 @@ impl Places<'_> {
     }
 }
 
-impl Drop for Places<'_> {
+impl Drop for Permits<'_> {
     #[inline]
     fn drop(&mut self) {
         if self.count > 0 {

@@ -21,7 +21,7 @@ use crate::overload::shares::{Bounds, NumberHasher, Shares};
 const INDEX_BITS: u32 = 6;
 
 /// Maximum calls per batch.
-pub(crate) const BATCH_MAX: usize = 1 << INDEX_BITS;
+pub(crate) const MAX_BATCH_CALLS: usize = 1 << INDEX_BITS;
 
 /// One in this many calls is timed, because two clock reads cost more than all other accounting for a call.
 const LATENCY_SAMPLE_INTERVAL: u64 = 16;
@@ -32,12 +32,12 @@ pub(super) type Mask = u64;
 /// The entry number and the mask of a call.
 #[inline]
 fn locate(id: u64) -> (u64, Mask) {
-    (id >> INDEX_BITS, 1 << (id % BATCH_MAX as u64))
+    (id >> INDEX_BITS, 1 << (id % MAX_BATCH_CALLS as u64))
 }
 
 /// The mask of the first `count` calls.
 fn first_calls(count: usize) -> Mask {
-    Mask::MAX.unbounded_shr((BATCH_MAX - count) as u32)
+    Mask::MAX.unbounded_shr((MAX_BATCH_CALLS - count) as u32)
 }
 
 struct Table {
@@ -86,7 +86,7 @@ impl Waiting {
 
 #[cold]
 fn fail_all(inbox: &Inbox, first_tag: u64, calls: Mask, error: CallError) {
-    let indexes = (0..BATCH_MAX as u64).filter(|index| calls >> index & 1 == 1);
+    let indexes = (0..MAX_BATCH_CALLS as u64).filter(|index| calls >> index & 1 == 1);
     let failures = indexes.map(|index| Delivery {
         tag: first_tag + index,
         result: Err(error),
@@ -175,7 +175,7 @@ impl Table {
                 if waiting.outstanding & call != 0 {
                     waiting.outstanding &= !call;
                     deliveries.push(Delivery {
-                        tag: first_tag + reply.answer.id % BATCH_MAX as u64,
+                        tag: first_tag + reply.answer.id % MAX_BATCH_CALLS as u64,
                         result: Ok(reply),
                     });
                 }
@@ -255,7 +255,7 @@ impl Pending {
         })
     }
 
-    /// Registers as many as possible of `count` calls, at most [`BATCH_MAX`]. Their results, including errors for the
+    /// Registers as many as possible of `count` calls, at most [`MAX_BATCH_CALLS`]. Their results, including errors for the
     /// rejected calls, go to `inbox` with tags starting at `first_tag`.
     pub(super) fn enter_all(
         &self,
@@ -264,7 +264,7 @@ impl Pending {
         group: GroupId,
         count: usize,
     ) -> Option<Entered> {
-        assert!((1..=BATCH_MAX).contains(&count));
+        assert!((1..=MAX_BATCH_CALLS).contains(&count));
         let mut table = self.table.lock();
         let mut admitted = 0;
         while admitted < count {
@@ -514,9 +514,9 @@ mod tests {
         });
         pending.open();
         let (inbox, mut timed, mut calls) = (Arc::default(), Vec::new(), 0);
-        for count in 1..=BATCH_MAX {
+        for count in 1..=MAX_BATCH_CALLS {
             let entered = pending.enter_all(&inbox, 0, GROUP, count).unwrap();
-            let indexes = (0..BATCH_MAX).filter(|index| entered.timed >> index & 1 == 1);
+            let indexes = (0..MAX_BATCH_CALLS).filter(|index| entered.timed >> index & 1 == 1);
             timed.extend(indexes.map(|index| calls + index));
             calls += count;
         }

@@ -18,7 +18,7 @@ pub use super::connect::Target;
 pub use super::inbox::CallError;
 use super::inbox::Inbox;
 use super::lease::{Lessee, NearCache};
-pub(crate) use super::pending::BATCH_MAX;
+pub(crate) use super::pending::MAX_BATCH_CALLS;
 use super::pending::{Mask, Pending, Ticket};
 use super::proto::Call;
 pub use super::settings::Settings;
@@ -165,7 +165,7 @@ impl Pipeline {
         })
     }
 
-    /// Sends between one and [`BATCH_MAX`] calls of `group` with one acquisition of each lock; `call.id` is chosen
+    /// Sends between one and [`MAX_BATCH_CALLS`] calls of `group` with one acquisition of each lock; `call.id` is chosen
     /// here.
     ///
     /// The reply or error of the call at index `i`, including a refusal to send it, arrives in `inbox` with the tag

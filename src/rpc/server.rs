@@ -36,8 +36,8 @@ use super::proto::DESCRIPTORS;
 use super::proto::cache_server::{Cache, CacheServer};
 use crate::metrics::Registry;
 use crate::net::{
-    Affinity, Core, Cores, Passing, PerConnection, Unknown, answering_pings_of, incoming,
-    open_file_limit, secured,
+    Affinity, Core, Cores, Passing, PerConnection, Unknown, incoming, open_file_limit, secured,
+    serve_pings_with_limits,
 };
 use crate::security::{Port, Security};
 
@@ -241,7 +241,7 @@ pub(crate) async fn serve_with<C: Cache, K: Control + Clone>(
         let accepted = secured(accepted, on.clone(), capacity.total).filter_map(move |accepted| {
             ready(accepted.ok().map(|accepted| {
                 let affinity = Affinity::starting_on(&all, &home);
-                let stream = Limited::new(accepted.following(affinity.clone()), &limiter);
+                let stream = Limited::new(accepted.with_affinity(affinity.clone()), &limiter);
                 (stream, affinity)
             }))
         });
@@ -251,7 +251,7 @@ pub(crate) async fn serve_with<C: Cache, K: Control + Clone>(
     }
     let connections = registry.gauge("gcache_grpc_connections", &[]);
     let accepted = incoming(listener, capacity.total, connections);
-    let mut accepted = Box::pin(answering_pings_of(
+    let mut accepted = Box::pin(serve_pings_with_limits(
         accepted,
         capacity.clients,
         capacity.total,

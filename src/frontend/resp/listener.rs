@@ -16,7 +16,7 @@ use super::connection::{Connection, Worker};
 use super::errors::ErrorReply;
 use super::record::Recorder;
 use crate::frontend::request::Core;
-use crate::http::{ACCEPT_PAUSE, Limits, set_up};
+use crate::http::{ACCEPT_BACKOFF, Limits, set_up};
 use crate::net::{Affinity, Cores, MobileStream, Passed};
 use crate::security::Front;
 use crate::shutdown::Shutdown;
@@ -68,7 +68,7 @@ impl Server {
                 Ok(passed) => passed,
                 Err(error) => {
                     tracing::warn!(%error, "failed to accept a connection");
-                    sleep(ACCEPT_PAUSE).await;
+                    sleep(ACCEPT_BACKOFF).await;
                     continue;
                 }
             };

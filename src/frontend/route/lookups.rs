@@ -26,9 +26,9 @@ use crate::frontend::nodes::Routing;
 use crate::frontend::request::{ReadMode, RouteError};
 use crate::hash::KeyHash;
 use crate::ids::{Epoch, Millis};
-use crate::overload::shares::Places;
+use crate::overload::shares::Permits;
 use crate::rpc::inbox::{Delivery, Inbox};
-use crate::rpc::pipeline::{BATCH_MAX, CallError};
+use crate::rpc::pipeline::{CallError, MAX_BATCH_CALLS};
 use crate::rpc::proto::{Role, Status};
 use crate::rpc::wire::Reply;
 use crate::topology::model::group::Group;
@@ -79,7 +79,7 @@ struct Class<'a> {
     /// The number of reads that the flush has yet to process.
     remaining: usize,
     /// The permits that the flush has acquired, and how many of those it has assigned to a read.
-    permits: Option<Places<'a>>,
+    permits: Option<Permits<'a>>,
     assigned: usize,
 }
 
@@ -184,7 +184,7 @@ impl<'a> Lookups<'a> {
         outgoing.sort_unstable();
         let runs =
             outgoing.chunk_by(|one, next| (one.class, one.owner) == (next.class, next.owner));
-        for batch in runs.flat_map(|run| run.chunks(BATCH_MAX)) {
+        for batch in runs.flat_map(|run| run.chunks(MAX_BATCH_CALLS)) {
             let class = &mut self.classes[batch[0].class];
             let permits = class
                 .permits
@@ -232,7 +232,7 @@ impl<'a> Lookups<'a> {
                     Err(missed) => read.fill_mode = missed,
                 }
             }
-            if class.assigned == class.permits.as_ref().map_or(0, Places::count) {
+            if class.assigned == class.permits.as_ref().map_or(0, Permits::count) {
                 match router.gate.enter_up_to(&class.group, wanted) {
                     Ok(granted) => granted.release_with(&mut class.permits),
                     Err(refusal) => {
@@ -255,7 +255,8 @@ impl<'a> Lookups<'a> {
     fn send(&mut self, mut reads: Reads<'a>, owner: Option<MemberIndex>, routing: &Routing) {
         match owner.and_then(|owner| Some((owner, routing.reachable(owner)?))) {
             Some((owner, pipeline)) => {
-                let first_tag = (self.first_sequence + self.sent.len() as u64) * BATCH_MAX as u64;
+                let first_tag =
+                    (self.first_sequence + self.sent.len() as u64) * MAX_BATCH_CALLS as u64;
                 let batch = Batch::send(reads, owner, pipeline, &self.inbox, first_tag);
                 self.sent.push_back(Some(batch));
             }
@@ -313,7 +314,7 @@ impl<'a> Lookups<'a> {
         self.inbox.take(&mut deliveries, cx.waker());
         let mut released = None;
         for Delivery { tag, result } in deliveries.drain(..) {
-            let (sequence, index) = (tag / BATCH_MAX as u64, tag as usize % BATCH_MAX);
+            let (sequence, index) = (tag / MAX_BATCH_CALLS as u64, tag as usize % MAX_BATCH_CALLS);
             let position = sequence.checked_sub(self.first_sequence);
             let Some(entry) = position.and_then(|at| self.sent.get_mut(at as usize)) else {
                 continue;

@@ -27,7 +27,7 @@ use crate::ids::{GroupId, Millis, as_millis};
 use crate::metrics::Registry;
 use crate::node::moves::{Moves, Peek};
 use crate::origin::{Origin, Row, redacted};
-use crate::overload::queues::{Bounds, Class, Entered, QueueId, Queued, Queues};
+use crate::overload::queues::{Class, Entered, QueueId, QueueLimits, Queued, Queues};
 use crate::rpc::transfer::CameEntry;
 use crate::rpc::unsent::Unsent;
 use crate::shutdown::Shutdown;
@@ -60,8 +60,8 @@ pub(in crate::node) struct Settings {
 }
 
 impl Settings {
-    fn bounds(&self) -> Bounds {
-        Bounds {
+    fn bounds(&self) -> QueueLimits {
+        QueueLimits {
             miss_calls: self.max_concurrent_loads,
             refresh_calls: self.max_concurrent_refreshes,
             misses: self.miss_queue,

@@ -79,7 +79,7 @@ impl<D: Disk> Driver<D> {
                 let is_unchecked = self.has_bug(Mistake::UnknownCommandApplied);
                 let state = Arc::make_mut(&mut self.state);
                 let result = match is_unchecked {
-                    true => state.carry_out(&command),
+                    true => state.apply_unchecked(&command),
                     false => state.apply(&command),
                 };
                 if is_applied_twice {

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::fallback::{Read, Run};
 use crate::frontend::route::{FillMode, call, key_of};
 use crate::hash::KeyHash;
-use crate::overload::shares::Places;
+use crate::overload::shares::Permits;
 use crate::rpc::inbox::Inbox;
 use crate::rpc::lease::Fill;
 use crate::rpc::pipeline::{self, Pipeline};
@@ -33,7 +33,7 @@ pub(super) struct Reads<'a> {
     pub(super) keys: Bytes,
     pub(super) reads: Vec<Pushed>,
     /// One for each read that has not left the batch.
-    pub(super) permits: Places<'a>,
+    pub(super) permits: Permits<'a>,
 }
 
 impl<'a> Reads<'a> {
@@ -63,7 +63,7 @@ pub(super) struct Batch<'a> {
 }
 
 impl<'a> Batch<'a> {
-    /// Sends at most [`pipeline::BATCH_MAX`] reads. Their results arrive in `inbox` with the tags from `first_tag`.
+    /// Sends at most [`pipeline::MAX_BATCH_CALLS`] reads. Their results arrive in `inbox` with the tags from `first_tag`.
     pub(super) fn send(
         reads: Reads<'a>,
         owner: MemberIndex,
@@ -95,7 +95,7 @@ impl<'a> Batch<'a> {
         });
         let calls = pipeline.begin_all(inbox, first_tag, run.group.id, calls);
         Self {
-            pending: u64::MAX >> (pipeline::BATCH_MAX - pushed.len()),
+            pending: u64::MAX >> (pipeline::MAX_BATCH_CALLS - pushed.len()),
             reads,
             owner,
             fills,

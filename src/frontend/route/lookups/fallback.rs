@@ -12,7 +12,7 @@ use crate::frontend::route::failover::Failover;
 use crate::frontend::route::{FillMode, Router};
 use crate::hash::KeyHash;
 use crate::ids::{Epoch, Millis};
-use crate::overload::shares::Places;
+use crate::overload::shares::Permits;
 use crate::rpc::proto::Role;
 use crate::topology::model::group::Group;
 use crate::topology::view::MemberIndex;
@@ -35,7 +35,7 @@ pub(super) struct Read<'a> {
     pub(super) hash: KeyHash,
     pub(super) fill_mode: FillMode,
     pub(super) run: Run,
-    pub(super) _permit: Places<'a>,
+    pub(super) _permit: Permits<'a>,
 }
 
 /// Why a read left its batch.

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 // A cycle with the parent module, which queues the batches.
 use super::{LoaderState, PendingLoad, Settings};
 use crate::cache::{Fallback, LoadError, LoadErrorKind};
-use crate::origin::{FallbackLoad, Row, ValueLimit, unanswered};
+use crate::origin::{FallbackLoad, Row, ValueLimit, incomplete_load};
 use crate::overload::queues::QueueId;
 use crate::topology::model::group::{Group, OnPrimaryDown};
 use crate::trace::{Span, SpanKind};
@@ -75,7 +75,7 @@ pub(super) async fn run(
     drop(span);
     let remaining: Vec<PendingLoad> = batch.into_iter().flatten().collect();
     let error = match loaded {
-        Ok(Ok(())) => unanswered(keys.len() - remaining.len(), keys.len()),
+        Ok(Ok(())) => incomplete_load(keys.len() - remaining.len(), keys.len()),
         Ok(Err(error)) => error,
         Err(_) => shared.explain(&group, timed_out(shared.settings.timeout)),
     };

@@ -4,7 +4,7 @@ use tokio::time::{Instant, timeout_at};
 
 // A cycle with the parent module: this file holds more methods of its types.
 use super::{Caller, Load, ReadPath};
-use crate::cache::{Fallback, Kind, Landed, LoadOutcome};
+use crate::cache::{CompletedLoad, Fallback, Kind, LoadOutcome};
 use crate::ids::Epoch;
 use crate::node::request::answers::{self, Provenance, refusal};
 use crate::rpc::proto::{Call, Detail, Role, Status, Via};
@@ -23,11 +23,14 @@ impl ReadPath {
         span: &mut Span,
     ) -> AnswerItem {
         let (collapsed, began) = (!load.leads, Instant::now());
-        let landed = timeout_at(until, load.wait.landed()).await.ok();
+        let completed = timeout_at(until, load.wait.completed()).await.ok();
         if collapsed {
             self.parts().metrics.waited(began.elapsed());
             // The load belongs to the trace of the call that started it. Other waiters link to its span.
-            if let Some(load) = landed.as_ref().and_then(|landed| landed.outcome.trace) {
+            if let Some(load) = completed
+                .as_ref()
+                .and_then(|completed| completed.outcome.trace)
+            {
                 span.link(load);
             }
         }
@@ -42,12 +45,14 @@ impl ReadPath {
             is_behind: load.is_behind,
             ..Provenance::of(via, load.detail)
         };
-        let is_error = |landed: &Landed| matches!(landed.outcome.entry.kind(), Kind::Error(_));
-        let is_unfenced =
-            |landed: &Landed| landed.fallback == Fallback::Replica && !is_error(landed);
+        let is_error =
+            |completed: &CompletedLoad| matches!(completed.outcome.entry.kind(), Kind::Error(_));
+        let is_unfenced = |completed: &CompletedLoad| {
+            completed.fallback == Fallback::Replica && !is_error(completed)
+        };
         let allows_unfenced = load.allows_unfenced && caller != Caller::OlderFrontend;
-        let is_withheld = |landed: &Landed| is_unfenced(landed) && !allows_unfenced;
-        let has_failed = landed
+        let is_withheld = |completed: &CompletedLoad| is_unfenced(completed) && !allows_unfenced;
+        let has_failed = completed
             .as_ref()
             .is_none_or(|it| is_error(it) || is_withheld(it));
         if has_failed && let Some(entry) = load.fallback.filter(|entry| entry.serves_on_error(now))
@@ -55,14 +60,14 @@ impl ReadPath {
             provenance.via = Via::StaleIfError;
             return self.serve(call, entry, provenance, now);
         }
-        let Some(landed) = landed else {
+        let Some(completed) = completed else {
             let message = "the load did not finish before the deadline";
             return refusal(call.id, Status::Deadline, message);
         };
-        if is_withheld(&landed) {
+        if is_withheld(&completed) {
             return refusal(call.id, Status::OriginUnavailable, replica_read::REFUSED);
         }
-        if landed.fallback == Fallback::Unverified
+        if completed.fallback == Fallback::Unverified
             && caller == Caller::Frontend
             && allows_unfenced
             && self.has_substitute(call.role())
@@ -70,13 +75,13 @@ impl ReadPath {
             // The frontend skips a node that has no topology, and tries the next one.
             return answers::not_owner(call.id, Epoch(0));
         }
-        let is_unfenced = is_unfenced(&landed);
+        let is_unfenced = is_unfenced(&completed);
         let LoadOutcome {
             entry,
             stored,
             peeked,
             trace: _,
-        } = landed.outcome;
+        } = completed.outcome;
         provenance.stored = stored;
         if peeked && provenance.detail == Detail::None {
             provenance.detail = Detail::Peek;

@@ -112,7 +112,7 @@ mod tests {
         let mut state = cluster(2);
         let before = state.audit().len();
         state
-            .carry_out(&audited("operator/ann", Some(Command::SetPaused(true))))
+            .apply_unchecked(&audited("operator/ann", Some(Command::SetPaused(true))))
             .unwrap();
         assert!(state.is_paused());
         let audit_record = state.audit().last().unwrap().clone();
@@ -121,17 +121,17 @@ mod tests {
             ("operator/ann", state.epoch())
         );
         let refused = audited("operator/ann", Some(Command::RemoveMember(NodeId(99))));
-        assert!(state.carry_out(&refused).is_err());
+        assert!(state.apply_unchecked(&refused).is_err());
         let nested = audited("a", Some(audited("b", None)));
-        assert!(state.carry_out(&nested).is_err());
+        assert!(state.apply_unchecked(&nested).is_err());
         assert!(
             state
-                .carry_out(&audited(&"x".repeat(MAX_WHO_BYTES + 1), None))
+                .apply_unchecked(&audited(&"x".repeat(MAX_WHO_BYTES + 1), None))
                 .is_err()
         );
         assert_eq!(state.audit().len(), before + 1);
         for _ in 0..=KEPT_CHANGES {
-            state.carry_out(&audited("b", None)).unwrap();
+            state.apply_unchecked(&audited("b", None)).unwrap();
         }
         assert_eq!(state.audit().len(), KEPT_CHANGES);
         assert_eq!(State::decode(&state.encode()).unwrap(), state);

@@ -43,7 +43,7 @@ impl State {
     /// Returns the reason if the command is refused. The state is then unchanged.
     pub fn apply(&mut self, command: &Command) -> Result<Change, Refusal> {
         self.may_use(command)?;
-        self.carry_out(command)
+        self.apply_unchecked(command)
     }
 
     /// Checks that the version of `command` is enabled: every member supports it and, if it is newer than the oldest
@@ -107,7 +107,7 @@ impl State {
     ///
     /// # Errors
     /// Returns the reason if the command is refused. The state is then unchanged.
-    pub(crate) fn carry_out(&mut self, command: &Command) -> Result<Change, Refusal> {
+    pub(crate) fn apply_unchecked(&mut self, command: &Command) -> Result<Change, Refusal> {
         // Modify a clone, so that a refusal leaves no partial changes.
         let mut next = self.clone();
         let removed = audit::removed(&next, command);
