@@ -124,5 +124,8 @@ pub mod dev;
 
 pub mod cli;
 
+#[cfg_attr(test, expect(deprecated, reason = "the adapters use each other"))]
+mod compat;
+
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;

@@ -7,8 +7,8 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::failure::Failure;
 use crate::config::{
-    Addresses, AdvertisedHost, Config, Host, Seed, is_loopback_host, is_same_host, is_unicast,
-    parse_host_name,
+    AdvertisedHost, BindHost, Host, RuntimeConfig, Seed, is_loopback_host, is_same_host,
+    is_unicast, parse_host_name,
 };
 use crate::net::resolve;
 
@@ -16,14 +16,11 @@ use crate::net::resolve;
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// If `process.host` is a name, sets it to the name's address on this machine.
-pub(super) async fn resolve_bind_host(
-    config: &mut Config,
-    addresses: &Addresses,
-) -> Result<(), Failure> {
-    let Some(name) = &addresses.host_name else {
+pub(super) async fn resolve_bind_host(config: &mut RuntimeConfig) -> Result<(), Failure> {
+    let BindHost::Name(name) = &config.process.host else {
         return Ok(());
     };
-    let address = wait_for_local_address(name, addresses.resolve_timeout).await?;
+    let address = wait_for_local_address(name, config.process.resolve_timeout).await?;
     if address.is_loopback() && is_machine_name(name, &hostname()) {
         let problem = format!(
             "--host {name} resolves to the loopback address {address} on this machine (see /etc/hosts), which other \
@@ -36,7 +33,10 @@ pub(super) async fn resolve_bind_host(
         tracing::warn!(%problem, "listening on loopback only");
     }
     tracing::info!(%name, %address, "bind address resolved");
-    config.process.host = Host::Literal(address);
+    config.process.host = BindHost::Resolved {
+        name: name.clone(),
+        address,
+    };
     Ok(())
 }
 
@@ -95,15 +95,16 @@ fn hostname() -> String {
 }
 
 /// The name or address that others connect to. `None` if the process binds a wildcard and advertises nothing else.
-pub(super) fn advertised_host(
-    config: &Config,
-    addresses: &Addresses,
-) -> Result<Option<String>, Failure> {
+pub(super) fn advertised_host(config: &RuntimeConfig) -> Result<Option<String>, Failure> {
     let bound = config.process.address();
-    let host = match &addresses.advertise_host {
+    let host = match &config.process.advertise_host {
         AdvertisedHost::Unset => {
-            let address = (!bound.to_canonical().is_unspecified()).then(|| bound.to_string());
-            return Ok(addresses.host_name.clone().or(address));
+            return Ok(match &config.process.host {
+                BindHost::Name(name) | BindHost::Resolved { name, .. } => Some(name.clone()),
+                BindHost::Address(_) => {
+                    (!bound.to_canonical().is_unspecified()).then(|| bound.to_string())
+                }
+            });
         }
         AdvertisedHost::FromHostname => {
             let hostname = hostname();
@@ -117,7 +118,7 @@ pub(super) fn advertised_host(
         literal => literal.to_string(),
     };
     // With an explicit loopback address, a name may well resolve to it.
-    let is_unreachable = config.process.host == Host::Auto
+    let is_unreachable = config.process.host == BindHost::Address(Host::Auto)
         || (bound.is_loopback() && host.parse::<IpAddr>().is_ok());
     if is_unreachable && !is_loopback_host(&host) {
         return Err(Failure::Usage(format!(
@@ -126,4 +127,9 @@ pub(super) fn advertised_host(
         )));
     }
     Ok(Some(host))
+}
+
+/// The value of an `advertise_*_port` setting, or the bound port if that is 0.
+pub(super) fn advertised_port(setting: u16, bound: u16) -> u16 {
+    if setting == 0 { bound } else { setting }
 }

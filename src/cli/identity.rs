@@ -6,8 +6,8 @@ use super::addresses::resolve_bind_host;
 use super::failure::Failure;
 use super::setup::Configured;
 use crate::config::{
-    BindHost, ByteSize, CacheMemory, Capacity, Config, DEFAULT_ZONE, Host, MayVote, ProcessId,
-    ProcessZone,
+    BindHost, ByteSize, CacheMemory, Capacity, DEFAULT_ZONE, Host, MayVote, ProcessId, ProcessZone,
+    RuntimeConfig,
 };
 use crate::identity::{self, IdentityError, Limits, Task, VARIABLE};
 
@@ -32,7 +32,7 @@ pub(super) async fn complete(
     is_node: bool,
 ) -> Result<Configured, Failure> {
     let config = &mut configured.config;
-    resolve_bind_host(config, &configured.addresses).await?;
+    resolve_bind_host(config).await?;
     let is_in_task = std::env::var_os(VARIABLE).is_some();
     let needed = metadata_required_by(config, is_node, is_in_task);
     if is_in_task || needed.is_some() {
@@ -53,15 +53,15 @@ pub(super) async fn complete(
 }
 
 /// Resolves an automatic host to loopback: `gcache dev` is local, even in an ECS task.
-pub(super) fn on_loopback(config: &mut Config) {
-    if config.process.host == Host::Auto {
-        config.process.host = Host::Literal(Ipv4Addr::LOCALHOST.into());
+pub(super) fn on_loopback(config: &mut RuntimeConfig) {
+    if config.process.host == BindHost::Address(Host::Auto) {
+        config.process.host = BindHost::Address(Host::Literal(Ipv4Addr::LOCALHOST.into()));
     }
 }
 
 /// Fills in the automatic settings from the task's metadata.
 async fn apply_metadata(
-    config: &mut Config,
+    config: &mut RuntimeConfig,
     task: Task,
     endpoint: &str,
     is_node: bool,
@@ -71,16 +71,22 @@ async fn apply_metadata(
     if process.id == ProcessId::FromTaskMetadata {
         process.id = ProcessId::Literal(task.name.clone());
     }
-    if matches!(process.host, Host::Auto | Host::FromTaskMetadata) {
+    if matches!(
+        process.host,
+        BindHost::Address(Host::Auto | Host::FromTaskMetadata)
+    ) {
         let of_task = identity::address(endpoint).await;
-        process.host = Host::Literal(match of_task {
+        let address = match of_task {
             // With host or bridge networking, listening beyond loopback requires an explicit `--host`.
-            Err(error @ IdentityError::Lacks { .. }) if process.host == Host::Auto => {
+            Err(error @ IdentityError::Lacks { .. })
+                if process.host == BindHost::Address(Host::Auto) =>
+            {
                 tracing::warn!(%error, "no ECS task address found, listening on loopback only");
                 Ipv4Addr::LOCALHOST.into()
             }
             of_task => of_task?,
-        });
+        };
+        process.host = BindHost::Address(Host::Literal(address));
     }
     if let (Capacity::Auto, Some(true)) = (process.capacity, task.is_on_spot()) {
         process.capacity = Capacity::Spot;
@@ -99,13 +105,17 @@ async fn apply_metadata(
 }
 
 /// Returns the first setting that requires task metadata.
-fn metadata_required_by(config: &Config, is_node: bool, is_in_task: bool) -> Option<&'static str> {
+fn metadata_required_by(
+    config: &RuntimeConfig,
+    is_node: bool,
+    is_in_task: bool,
+) -> Option<&'static str> {
     let process = &config.process;
     let votes = config.raft.may_vote == MayVote::FromTaskMetadata;
     let host_needs_metadata = match process.host {
-        Host::FromTaskMetadata => true,
-        Host::Auto => is_in_task,
-        Host::Literal(_) => false,
+        BindHost::Address(Host::FromTaskMetadata) => true,
+        BindHost::Address(Host::Auto) => is_in_task,
+        _ => false,
     };
     let settings = [
         ("process.id", process.id == ProcessId::FromTaskMetadata),
@@ -122,7 +132,7 @@ fn metadata_required_by(config: &Config, is_node: bool, is_in_task: bool) -> Opt
 
 /// Applies the task's CPU and memory limits to automatic settings. The kernel does not expose task-level limits to a
 /// container.
-fn use_limits(config: &mut Config, limits: Limits) {
+fn use_limits(config: &mut RuntimeConfig, limits: Limits) {
     if let (0, Some(cores)) = (config.process.workers, limits.cores) {
         let of_machine = std::thread::available_parallelism().map_or(usize::MAX, usize::from);
         // A fractional core is rounded up to one thread.
@@ -180,7 +190,7 @@ pub(super) async fn listening_host(host: BindHost) -> Result<String, Failure> {
     };
     let is_in_task = std::env::var_os(VARIABLE).is_some();
     Ok(match host {
-        BindHost::Name(name) => name,
+        BindHost::Name(name) | BindHost::Resolved { name, .. } => name,
         BindHost::Address(Host::Literal(address)) => address.to_string(),
         BindHost::Address(Host::Auto) if !is_in_task => Ipv4Addr::LOCALHOST.to_string(),
         BindHost::Address(Host::Auto | Host::FromTaskMetadata) => {
@@ -208,7 +218,7 @@ pub(super) fn endpoint(setting: &str) -> Result<String, Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{Layers, load};
+    use crate::config::{Layers, load_layers};
 
     #[test]
     fn a_process_uses_what_its_task_has_where_nobody_says_otherwise() {
@@ -221,7 +231,7 @@ mod tests {
                 sets: sets.iter().map(|&set| set.into()).collect(),
                 ..Layers::default()
             };
-            let mut config = load(&layers).unwrap().config;
+            let mut config = load_layers(&layers).unwrap().config;
             use_limits(&mut config, limits);
             (config.process.workers, config.node.memory)
         };

@@ -10,7 +10,7 @@ use super::args;
 use super::args::help::CLUSTER;
 use super::failure::Failure;
 use super::setup::{name, variable};
-use crate::config::{Config, TextSource, Tls, TlsMode, TokenList, redact_path};
+use crate::config::{RuntimeConfig, TextSource, TlsConfig, TlsMode, TokenList, redact_path};
 use crate::frontend::{Access, Entrance};
 use crate::identity::VARIABLE;
 use crate::security::{Front, Identity, Role, Security, SecurityError, Visitor, read_token_file};
@@ -61,9 +61,9 @@ pub(super) struct Credentials {
 }
 
 /// Loads the mTLS credentials of a node or frontend.
-pub(super) fn for_process(config: &Config, role: Role) -> Result<Security, Failure> {
+pub(super) fn for_process(config: &RuntimeConfig, role: Role) -> Result<Security, Failure> {
     let identity = Identity::new(&config.cluster.name, role, &name(config));
-    let security = Security::open(&config.tls, identity, config.process.address())?;
+    let security = Security::from_config(&config.tls, identity, config.process.address())?;
     match security.mode() {
         "off" if config.tls.mode == TlsMode::Off => {
             tracing::warn!(
@@ -128,9 +128,10 @@ fn token_in(path: &Path) -> Result<Option<String>, Failure> {
 }
 
 /// Loads the tokens and TLS certificate of a frontend's client ports.
-pub(super) fn for_client_ports(config: &Config) -> Result<Entrance, Failure> {
+pub(super) fn for_client_ports(config: &RuntimeConfig) -> Result<Entrance, Failure> {
     let frontend = &config.frontend;
-    let access = Access::open(frontend).map_err(|error| Failure::Usage(error.to_string()))?;
+    let access =
+        Access::from_config(frontend).map_err(|error| Failure::Usage(error.to_string()))?;
     let files = frontend
         .tls_certificate
         .clone()
@@ -143,7 +144,7 @@ pub(super) fn for_client_ports(config: &Config) -> Result<Entrance, Failure> {
 }
 
 /// Validates the TLS settings of `gcache dev`. It has no mTLS, because cluster traffic stays within one process.
-pub(super) fn check_dev(config: &Config) -> Result<(), Failure> {
+pub(super) fn check_dev(config: &RuntimeConfig) -> Result<(), Failure> {
     let (tls, host) = (&config.tls, config.process.address());
     if tls.bundle.is_some() || tls.certificate.is_some() {
         return Err(Failure::Usage(
@@ -182,7 +183,7 @@ pub(super) fn for_frontend(
     let Some(text) = given else {
         return Ok(None);
     };
-    let tls = Tls {
+    let tls = TlsConfig {
         mode: TlsMode::Auto,
         bundle: Some(bundle_source(&text)?),
         certificate: None,
@@ -191,7 +192,7 @@ pub(super) fn for_frontend(
         lifetime: OPERATOR_LIFETIME,
     };
     let identity = Identity::new(cluster, Role::Frontend, "loadgen");
-    let security = Security::open_as_given(&tls, identity, Ipv4Addr::LOCALHOST.into())?;
+    let security = Security::from_certificate(&tls, identity, Ipv4Addr::LOCALHOST.into())?;
     Ok(Some(security))
 }
 
@@ -206,7 +207,7 @@ impl Credentials {
         let bundle = given.map(|text| bundle_source(&text));
         // During a migration to TLS, a command in a node's environment uses the node's mode.
         let is_migrating = variable(MODE_VARIABLE).as_deref() == Some(TlsMode::Migrate.word());
-        let tls = Tls {
+        let tls = TlsConfig {
             mode: match is_migrating && bundle.is_some() {
                 true => TlsMode::Migrate,
                 false => TlsMode::Auto,
@@ -220,7 +221,7 @@ impl Credentials {
         let user = variable("USER").unwrap_or_else(|| "operator".to_owned());
         let identity = Identity::new(cluster, Role::Operator, &user);
         // Without a bundle, the command uses plaintext for any address. Enforcing TLS is up to the nodes.
-        Ok(Security::open_as_given(
+        Ok(Security::from_certificate(
             &tls,
             identity,
             Ipv4Addr::LOCALHOST.into(),

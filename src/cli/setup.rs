@@ -9,8 +9,8 @@ use super::failure::Failure;
 use super::print::write;
 use super::warnings;
 use crate::config::{
-    self, Addresses, AllSections, Config, ConfigError, Flag, Layers, Loaded, LogFormat, NearCache,
-    OriginUrl, ProcessId, Resp, SourceFile, load_all, read_groups,
+    self, ConfigError, Flag, Layers, LoadedConfig, LogFormat, OriginUrl, ProcessId, RuntimeConfig,
+    SourceFile, load_layers, read_groups,
 };
 use crate::machine::cache_bytes;
 use crate::net::listen;
@@ -32,12 +32,7 @@ impl From<ConfigError> for Failure {
 
 /// The loaded configuration of a long-running command.
 pub(super) struct Configured {
-    pub(super) config: Config,
-    pub(super) resp: Resp,
-    pub(super) near_cache: NearCache,
-    pub(super) frontend_host: Option<IpAddr>,
-    pub(super) addresses: Addresses,
-    pub(super) bootstrap_expect: usize,
+    pub(super) config: RuntimeConfig,
     /// Counts the log lines dropped since logging started.
     pub(super) lost: LostLines,
 }
@@ -67,15 +62,8 @@ pub(super) fn configure(
         flags,
     };
     let mut warnings = warnings::ignored_variables(&layers);
-    let AllSections {
-        loaded,
-        resp,
-        near_cache,
-        frontend_host,
-        addresses,
-        bootstrap_expect,
-    } = load_all(&layers).inspect_err(|_| warnings::print(&warnings))?;
-    let Loaded { config, printed } = loaded;
+    let LoadedConfig { config, printed } =
+        load_layers(&layers).inspect_err(|_| warnings::print(&warnings))?;
     warnings.extend(config::warnings(&config));
     if common.print_config {
         write(escape::serialized(&printed).as_bytes(), false)?;
@@ -92,15 +80,7 @@ pub(super) fn configure(
     for warning in warnings {
         tracing::warn!(%warning, "probable configuration error");
     }
-    Ok(Some(Configured {
-        config,
-        resp,
-        near_cache,
-        frontend_host,
-        addresses,
-        bootstrap_expect,
-        lost,
-    }))
+    Ok(Some(Configured { config, lost }))
 }
 
 /// Reads an environment variable that holds a name or a path, as settings are read. None if it is unset or empty.
@@ -116,7 +96,7 @@ fn read(path: &Path) -> Result<String, Failure> {
 
 /// The groups that a file describes, if a node of this configuration can hold their values.
 pub(super) fn checked_groups(
-    config: &Config,
+    config: &RuntimeConfig,
     path: &Path,
 ) -> Result<Vec<(String, GroupSpec)>, Failure> {
     let groups = load_groups(path)?;
@@ -155,7 +135,11 @@ pub(super) fn load_groups(path: &Path) -> Result<Vec<(String, GroupSpec)>, Failu
 }
 
 /// A value that may be stored must fit in the cache and in a message.
-fn check_sizes(config: &Config, file: &str, groups: &[(String, GroupSpec)]) -> Result<(), Failure> {
+fn check_sizes(
+    config: &RuntimeConfig,
+    file: &str,
+    groups: &[(String, GroupSpec)],
+) -> Result<(), Failure> {
     let limits = [
         ("node.memory", cache_bytes(config.node.memory) / 2),
         ("pipeline.max_message", config.pipeline.max_message.0 / 2),
@@ -179,7 +163,7 @@ fn check_sizes(config: &Config, file: &str, groups: &[(String, GroupSpec)]) -> R
 }
 
 /// Checks that a node has seeds, a data directory and an origin, and reports all that are missing.
-pub(super) fn require(config: &Config, is_node: bool) -> Result<(), Failure> {
+pub(super) fn require(config: &RuntimeConfig, is_node: bool) -> Result<(), Failure> {
     let cluster = &config.cluster;
     let needs = [
         (
@@ -208,7 +192,7 @@ pub(super) fn require(config: &Config, is_node: bool) -> Result<(), Failure> {
 }
 
 /// Returns the name of this process.
-pub(super) fn name(config: &Config) -> String {
+pub(super) fn name(config: &RuntimeConfig) -> String {
     match &config.process.id {
         ProcessId::Literal(name) => name.clone(),
         ProcessId::FromHostname => gethostname::gethostname().to_string_lossy().into_owned(),
@@ -228,7 +212,7 @@ pub(super) fn bind(
 }
 
 /// The origin that `origin.url` names; none if it is not set.
-pub(super) fn origin(config: &Config) -> Result<Option<Arc<dyn Origin>>, Failure> {
+pub(super) fn origin(config: &RuntimeConfig) -> Result<Option<Arc<dyn Origin>>, Failure> {
     let url = config.origin.url.as_ref();
     let name = format!("gcache/{}/{}", config.cluster.name.as_str(), name(config));
     url.map(|url| open_origin("origin.url", url, config, &name))
@@ -240,20 +224,20 @@ pub(super) fn origin(config: &Config) -> Result<Option<Arc<dyn Origin>>, Failure
 pub(super) fn open_origin(
     setting: &str,
     url: &OriginUrl,
-    config: &Config,
+    config: &RuntimeConfig,
     name: &str,
 ) -> Result<Arc<dyn Origin>, Failure> {
     let (section, limit) = (&config.origin, transport_limit(config) as u64);
     match url {
         OriginUrl::Memory(path) => origin::open_rows(path, faults(section))
             .map_err(|error| Failure::Usage(error.to_string())),
-        OriginUrl::Postgres(url) => origin::open_postgres_limited(url, section, name, limit)
+        OriginUrl::Postgres(url) => origin::open_postgres_limited(url, config, name, limit)
             .map_err(|error| Failure::Usage(format!("{setting}: {error}"))),
     }
 }
 
 /// Returns the fault injection settings of the in-memory origin.
-pub(super) fn faults(section: &config::Origin) -> Faults {
+pub(super) fn faults(section: &config::OriginConfig) -> Faults {
     Faults {
         latency: section.memory_latency,
         jitter: section.memory_jitter,

@@ -5,45 +5,11 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::time::Duration;
 
 use super::names::{HOST, Host};
-use super::rule::{DurationRange, Rule, Text};
-// An import cycle: the schema names the rules of this file.
-use super::sections::PORT;
-use super::settings::Settings;
-use super::value::RawValue;
+use super::rule::{DurationRange, Text};
 
 /// The limits of DNS for a name and for each of its labels.
 const MAX_NAME_BYTES: usize = 253;
 const MAX_LABEL_BYTES: usize = 63;
-
-/// The address settings that the released sections have no field for.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Addresses {
-    /// `process.host`, if it is a name. `Process::host` is `Auto` until the name is resolved.
-    pub(crate) host_name: Option<String>,
-    pub(crate) resolve_timeout: Duration,
-    pub(crate) advertise_host: AdvertisedHost,
-    /// This and the following ports are `None` if the bound port is advertised.
-    pub(crate) advertise_admin_port: Option<u16>,
-    pub(crate) advertise_grpc_port: Option<u16>,
-    pub(crate) advertise_raft_port: Option<u16>,
-}
-
-impl Addresses {
-    pub(super) fn read(settings: &Settings) -> Self {
-        let port = |section, key| Some(settings.read(section, key, &PORT)).filter(|it| *it != 0);
-        Self {
-            host_name: match settings.read("process", "host", &BIND_HOST) {
-                BindHost::Name(name) => Some(name),
-                BindHost::Address(_) => None,
-            },
-            resolve_timeout: settings.read("process", "resolve_timeout", &RESOLVE_TIMEOUT),
-            advertise_host: settings.read("process", "advertise_host", &ADVERTISED_HOST),
-            advertise_admin_port: port("process", "advertise_admin_port"),
-            advertise_grpc_port: port("node", "advertise_grpc_port"),
-            advertise_raft_port: port("node", "advertise_raft_port"),
-        }
-    }
-}
 
 pub(super) const RESOLVE_TIMEOUT: DurationRange = DurationRange {
     min: Duration::from_secs(1),
@@ -56,6 +22,11 @@ pub(crate) enum BindHost {
     Address(Host),
     /// A host name, in lowercase.
     Name(String),
+    /// A host name with its address on this machine, which `cli` resolves before a role starts.
+    Resolved {
+        name: String,
+        address: IpAddr,
+    },
 }
 
 impl BindHost {
@@ -66,7 +37,7 @@ impl BindHost {
     }
 }
 
-const BIND_HOST: Text<BindHost> = Text {
+pub(super) const BIND_HOST: Text<BindHost> = Text {
     expects: "\"auto\", \"from-task-metadata\", an IP address such as \"127.0.0.1\" or \"::1\", or a host name, \
               without a port",
     read: |text| match (HOST.read)(text).or_else(|| parse_ip(text).map(Host::Literal)) {
@@ -75,35 +46,9 @@ const BIND_HOST: Text<BindHost> = Text {
     },
     write: |host| match host {
         BindHost::Address(host) => (HOST.write)(host),
-        BindHost::Name(name) => name.clone(),
+        BindHost::Name(name) | BindHost::Resolved { name, .. } => name.clone(),
     },
 };
-
-/// The rule of `process.host`. The released [`Host`] cannot hold a name, so a name reads as `Auto`.
-pub(super) struct HostOrName;
-
-impl Rule for HostOrName {
-    type Out = Host;
-
-    fn read(&self, raw: &RawValue) -> Option<Host> {
-        BIND_HOST.read(raw).map(|host| match host {
-            BindHost::Address(host) => host,
-            BindHost::Name(_) => Host::Auto,
-        })
-    }
-
-    fn expects(&self) -> String {
-        BIND_HOST.expects()
-    }
-
-    fn show(&self, value: &Host) -> String {
-        HOST.show(value)
-    }
-
-    fn normalize(&self, raw: &RawValue) -> Option<String> {
-        BIND_HOST.normalize(raw)
-    }
-}
 
 /// A value of `process.advertise_host`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -196,7 +141,7 @@ pub(crate) fn is_loopback_host(host: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{Layers, load_all};
+    use crate::config::{Layers, load_layers};
 
     #[test]
     fn hosts_are_normalized() {
@@ -212,7 +157,7 @@ mod tests {
                 sets: sets.into(),
                 ..Layers::default()
             };
-            let printed = load_all(&layers).unwrap().loaded.printed;
+            let printed = load_layers(&layers).unwrap().printed;
             for key in ["host", "advertise_host"] {
                 let line = format!("\n{key} = \"{normalized}\"");
                 assert!(printed.contains(&line), "{line}: {printed}");

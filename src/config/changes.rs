@@ -1,17 +1,7 @@
-//! The `[changes]` section: its rules, and how a [`Config`] carries it. Pure.
-//!
-//! A new field would break every program that builds a `Config` literal. The section applies only to a PostgreSQL
-//! origin, so it is attached to `origin.url`, whose fields are private.
+//! Validation rules of the `[changes]` section. Pure.
 
-use std::sync::{Arc, LazyLock};
-
-use super::Config;
-use super::layers::{Layers, apply_all};
 use super::names::{OriginUrl, PostgresUrl};
-use super::report::ErrorList;
 use super::rule::Text;
-use super::sections::{Changes, SCHEMA};
-use super::settings::Settings;
 use crate::topology::model::rules::is_identifier;
 
 /// A PostgreSQL URL, or none.
@@ -34,47 +24,15 @@ pub(super) const PUBLICATION: Text<String> = Text {
     write: String::clone,
 };
 
-static DEFAULTS: LazyLock<Changes> = LazyLock::new(|| {
-    let mut settings = Settings::new(SCHEMA);
-    apply_all(&Layers::default(), &mut settings, &mut ErrorList::default());
-    Changes::read(&settings)
-});
-
-impl PostgresUrl {
-    /// The `[changes]` settings that were loaded with this `origin.url`; the defaults for any other URL.
-    pub(crate) fn changes(&self) -> &Changes {
-        self.changes.as_deref().unwrap_or(&DEFAULTS)
-    }
-}
-
-impl Config {
-    /// The `[changes]` settings; the defaults unless `origin.url` was loaded as a PostgreSQL URL.
-    pub(crate) fn changes(&self) -> &Changes {
-        match &self.origin.url {
-            Some(OriginUrl::Postgres(url)) => url.changes(),
-            _ => &DEFAULTS,
-        }
-    }
-
-    /// Returns the configuration with these `[changes]` settings.
-    pub(super) fn with_changes(mut self, changes: Changes) -> Self {
-        if let Some(OriginUrl::Postgres(url)) = &mut self.origin.url {
-            // With the defaults, the URL stays equal to one that is parsed from the same text.
-            url.changes = (changes != *DEFAULTS).then(|| Arc::new(changes));
-        }
-        self
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{ConfigError, Loaded, load};
+    use crate::config::{ConfigError, Layers, LoadedConfig, load_layers};
 
     const ORIGIN: &str = "origin.url=postgres://pooler/app";
 
-    fn with(sets: &[&str]) -> Result<Loaded, ConfigError> {
-        load(&Layers {
+    fn with(sets: &[&str]) -> Result<LoadedConfig, ConfigError> {
+        load_layers(&Layers {
             sets: sets.iter().map(|set| (*set).into()).collect(),
             ..Layers::default()
         })
@@ -83,12 +41,12 @@ mod tests {
     #[test]
     fn the_settings_travel_with_the_origin_url_and_show_no_password() {
         let plain = with(&[ORIGIN]).unwrap().config;
-        assert_eq!(plain.changes().publication, "gcache");
+        assert_eq!(plain.changes.publication, "gcache");
         assert_eq!(plain.origin.url, OriginUrl::parse("postgres://pooler/app"));
 
         let direct = "changes.url=postgres://u:sesame@primary/app";
         let loaded = with(&[ORIGIN, direct, "changes.publication=p_2"]).unwrap();
-        let changes = loaded.config.changes();
+        let changes = &loaded.config.changes;
         assert_eq!(changes.publication, "p_2");
         assert!(changes.url.as_ref().unwrap().expose().contains("sesame"));
         assert_ne!(loaded.config, plain);

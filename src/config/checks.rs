@@ -1,11 +1,11 @@
 //! Cross-setting validation: detects values that are valid individually but conflict with each other. Pure.
 
-use super::Config;
+use super::RuntimeConfig;
 use super::names::OriginUrl;
 use super::pooler::Pooler;
 use super::report::ErrorList;
 use super::resp::PortChoice;
-use super::sections::{Frontend, Origin, Resp, Tls};
+use super::sections::{FrontendConfig, OriginConfig, TlsConfig};
 use super::settings::Settings;
 use super::tls::TlsMode;
 use super::tokens::Access;
@@ -21,11 +21,8 @@ struct Conflict {
 }
 
 /// Reports every conflict, except those that involve a setting that already has an error.
-pub(super) fn check(config: &Config, resp: &Resp, settings: &Settings, errors: &mut ErrorList) {
-    for conflict in conflicts(config)
-        .into_iter()
-        .chain(resp_conflict(config, resp))
-    {
+pub(super) fn check(config: &RuntimeConfig, settings: &Settings, errors: &mut ErrorList) {
+    for conflict in conflicts(config).into_iter().chain(resp_conflict(config)) {
         let row = |(section, key)| {
             settings
                 .row(section, key)
@@ -45,14 +42,14 @@ pub(super) fn check(config: &Config, resp: &Resp, settings: &Settings, errors: &
 }
 
 /// Returns a warning for each value that is valid but probably kept a line break or a byte order mark from a file.
-pub(crate) fn warnings(config: &Config) -> Vec<String> {
-    let Origin { url, password, .. } = &config.origin;
+pub(crate) fn warnings(config: &RuntimeConfig) -> Vec<String> {
+    let OriginConfig { url, password, .. } = &config.origin;
     let url = match url {
         Some(OriginUrl::Postgres(url)) => Some(url.expose()),
         _ => None,
     };
     let data_dir = config.cluster.data_dir.as_deref();
-    let changes_url = config.changes().url.as_ref();
+    let changes_url = config.changes.url.as_ref();
     let values = [
         ("cluster.data_dir", data_dir.and_then(|path| path.to_str())),
         ("origin.url", url),
@@ -71,8 +68,8 @@ pub(crate) fn warnings(config: &Config) -> Vec<String> {
     values.into_iter().filter_map(warn).collect()
 }
 
-fn conflicts(config: &Config) -> Vec<Conflict> {
-    let Config {
+fn conflicts(config: &RuntimeConfig) -> Vec<Conflict> {
+    let RuntimeConfig {
         node,
         origin,
         pipeline,
@@ -119,7 +116,7 @@ fn conflicts(config: &Config) -> Vec<Conflict> {
     found
 }
 
-fn frontend_conflicts(frontend: &Frontend) -> Vec<Conflict> {
+fn frontend_conflicts(frontend: &FrontendConfig) -> Vec<Conflict> {
     let mut found = Vec::new();
     if frontend.tls_certificate.is_some() != frontend.tls_key.is_some() {
         found.push(Conflict {
@@ -141,8 +138,8 @@ fn frontend_conflicts(frontend: &Frontend) -> Vec<Conflict> {
 }
 
 /// A RESP port that another listener of the frontend uses on the same address.
-fn resp_conflict(config: &Config, resp: &Resp) -> Option<Conflict> {
-    let PortChoice::Number(port @ 1..) = resp.port else {
+fn resp_conflict(config: &RuntimeConfig) -> Option<Conflict> {
+    let PortChoice::Number(port @ 1..) = config.resp.port else {
         return None;
     };
     let (section, key) = if port == config.frontend.port {
@@ -160,7 +157,7 @@ fn resp_conflict(config: &Config, resp: &Resp) -> Option<Conflict> {
     })
 }
 
-fn tls_conflict(tls: &Tls) -> Option<Conflict> {
+fn tls_conflict(tls: &TlsConfig) -> Option<Conflict> {
     let files = [
         ("certificate", tls.certificate.is_some()),
         ("key", tls.key.is_some()),
@@ -198,7 +195,7 @@ fn tls_conflict(tls: &Tls) -> Option<Conflict> {
     }
 }
 
-fn origin_conflicts(origin: &Origin) -> Vec<Conflict> {
+fn origin_conflicts(origin: &OriginConfig) -> Vec<Conflict> {
     let mut found = Vec::new();
     if origin.password.is_some() && origin.password_file.is_some() {
         found.push(Conflict {

@@ -261,13 +261,13 @@ fn shown(name: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::load;
+    use crate::config::load_layers;
 
     #[test]
     fn the_seeds_have_a_variable_that_every_role_reads() {
         let mut layers = Layers::default();
         let seeds = |layers: &Layers<'_>| {
-            let seeds = load(layers).unwrap().config.cluster.seeds;
+            let seeds = load_layers(layers).unwrap().config.cluster.seeds;
             let each: Vec<_> = seeds.iter().map(ToString::to_string).collect();
             each.join(",").replace(":8001", "")
         };
@@ -294,7 +294,7 @@ mod tests {
             environment: vec![env("GCACHE_SEEDS", "a b")],
             ..Layers::default()
         };
-        let message = load(&wrong).unwrap_err().to_string();
+        let message = load_layers(&wrong).unwrap_err().to_string();
         assert!(message.contains("GCACHE_SEEDS"), "{message}");
     }
 }

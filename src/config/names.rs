@@ -10,7 +10,7 @@ use std::sync::Arc;
 use super::redact::{HIDDEN, redact, redact_path};
 use super::rule::{Rule, Switch, Text};
 // An import cycle: `origin.url` carries the `[changes]` section, which has a URL of its own.
-use super::sections::Changes;
+use super::sections::ChangesConfig;
 use super::seeds::NodeAddress;
 use super::value::{RawValue, without_line_ending};
 use crate::topology::model::rules::is_name;
@@ -96,7 +96,7 @@ impl OriginUrl {
             ("postgres" | "postgresql", rest) if rest.len() > 2 && rest.starts_with("//") => {
                 Some(Self::Postgres(PostgresUrl {
                     text: text.to_owned(),
-                    changes: None,
+                    compat_changes: None,
                 }))
             }
             _ => None,
@@ -108,8 +108,8 @@ impl OriginUrl {
 #[derive(Clone, PartialEq)]
 pub struct PostgresUrl {
     text: String,
-    /// The `[changes]` settings of `origin.url`, unless they are the defaults.
-    pub(super) changes: Option<Arc<Changes>>,
+    /// Only for `compat::config`: the `[changes]` section of a released `Config`, which has no field for it.
+    pub(crate) compat_changes: Option<Arc<ChangesConfig>>,
 }
 
 impl Eq for PostgresUrl {}
@@ -371,6 +371,17 @@ pub(super) const OPTIONAL_ORIGIN: Text<Option<OriginUrl>> = Text {
 /// Lossless, because the path was created from a string.
 fn path_text(path: &Path) -> String {
     path.to_string_lossy().into_owned()
+}
+
+impl ProcessZone {
+    /// Panics if the zone comes from the ECS task metadata and is not resolved yet.
+    pub(crate) fn name(&self) -> &str {
+        match self {
+            Self::Literal(zone) => zone,
+            Self::Unset => DEFAULT_ZONE,
+            Self::FromTaskMetadata => panic!("the metadata were not read"),
+        }
+    }
 }
 
 #[cfg(test)]

@@ -51,19 +51,19 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::config::{ConfigError, Layers, Resp, SourceFile, load_all};
+    use crate::config::{ConfigError, Layers, SourceFile, load_layers, sections::RespConfig};
 
-    fn with(sets: &[&str]) -> Result<Resp, ConfigError> {
+    fn with(sets: &[&str]) -> Result<RespConfig, ConfigError> {
         let layers = Layers {
             sets: sets.iter().map(|set| (*set).into()).collect(),
             ..Layers::default()
         };
-        load_all(&layers).map(|all| all.resp)
+        load_layers(&layers).map(|all| all.config.resp)
     }
 
     #[test]
     fn the_defaults_open_no_port_and_limit_reads_to_a_second() {
-        let expected = Resp {
+        let expected = RespConfig {
             port: PortChoice::Auto,
             deadline: Duration::from_secs(1),
             max_connection_age: Duration::ZERO,
@@ -84,16 +84,20 @@ mod tests {
                 environment: vec![("GCACHE__RESP__PORT".into(), value.into())],
                 ..Layers::default()
             };
-            let all = load_all(&layers).unwrap();
-            assert_eq!(all.resp.port, expected, "{value}");
+            let all = load_layers(&layers).unwrap();
+            assert_eq!(all.config.resp.port, expected, "{value}");
             let printed = Layers {
                 file: Some(SourceFile {
                     name: "printed.toml",
-                    text: &all.loaded.printed,
+                    text: &all.printed,
                 }),
                 ..Layers::default()
             };
-            assert_eq!(load_all(&printed).unwrap().resp, all.resp, "{value}");
+            assert_eq!(
+                load_layers(&printed).unwrap().config.resp,
+                all.config.resp,
+                "{value}"
+            );
         }
     }
 

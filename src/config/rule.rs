@@ -280,7 +280,7 @@ impl<T> Rule for Text<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{Layers, load};
+    use crate::config::{Layers, load_layers};
 
     fn word(text: &str) -> RawValue {
         RawValue::Untyped(text.to_owned())
@@ -336,7 +336,7 @@ mod tests {
                 sets: vec![set.to_owned()],
                 ..Layers::default()
             };
-            let error = load(&layers).unwrap_err().to_string();
+            let error = load_layers(&layers).unwrap_err().to_string();
             assert_eq!(error.contains(" from \""), is_out_of_range, "{error}");
         }
     }

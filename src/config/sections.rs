@@ -7,13 +7,13 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::addresses::{ADVERTISED_HOST, HostOrName, RESOLVE_TIMEOUT};
+use super::addresses::{ADVERTISED_HOST, AdvertisedHost, BIND_HOST, BindHost, RESOLVE_TIMEOUT};
 use super::changes::{OPTIONAL_POSTGRES_URL, PUBLICATION};
 use super::front::{ACCESS_LOG, AccessLog, AutoDuration};
 use super::log_filter::LogFilter;
 use super::memory::{CacheMemory, Memory};
 use super::names::{
-    CAPACITY, CLUSTER_NAME, Capacity, Host, LOG_FORMAT, LogFormat, MayVote, OPTIONAL_ADDRESS,
+    CAPACITY, CLUSTER_NAME, Capacity, LOG_FORMAT, LogFormat, MayVote, OPTIONAL_ADDRESS,
     OPTIONAL_COLLECTOR, OPTIONAL_COMMAND, OPTIONAL_DIRECTORY, OPTIONAL_FILE, OPTIONAL_ORIGIN,
     OPTIONAL_USER, OriginUrl, PROCESS_ID, PROCESS_ZONE, PostgresUrl, ProcessId, ProcessZone, Vote,
 };
@@ -30,53 +30,53 @@ use super::tokens::{ACCESS, Access, Token, Tokens};
 use super::value::ByteSize;
 use crate::ownership::loans::LOAN_MAX_MS;
 
-/// Declares sections: `/// doc` `pub Struct("section") { /// doc` `key: Type = rule; … }`.
-///
-/// A released struct cannot get a field, so its later settings follow a field as `+ key = rule;`, or the section's name
-/// as `key = rule` if they come first. [`load_all`](super::load_all) reads them.
+/// Declares [`RuntimeConfig`] and its sections: `/// doc` `section: Struct { /// doc` `key: Type = rule; … }`.
 macro_rules! sections {
     ($(
         $(#[$doc:meta])*
-        $vis:vis $name:ident($section:literal $(, $extra:ident = $extra_rule:expr)*) {
-            $( $(#[$key_doc:meta])* $key:ident: $type:ty = $rule:expr; $( + $later:ident = $later_rule:expr; )* )*
-        }
+        $section:ident: $name:ident { $( $(#[$key_doc:meta])* $key:ident: $type:ty = $rule:expr; )* }
     )*) => {
+        /// Every setting of a process, validated and typed.
+        #[derive(Clone, Debug, PartialEq)]
+        pub(crate) struct RuntimeConfig {
+            $( pub(crate) $section: $name, )*
+        }
+
+        impl RuntimeConfig {
+            pub(super) fn read(settings: &Settings) -> Self {
+                Self {
+                    $( $section: $name { $( $key: settings.read(stringify!($section), stringify!($key), &$rule), )* }, )*
+                }
+            }
+        }
+
         $(
             $(#[$doc])*
             #[derive(Clone, PartialEq)]
-            $vis struct $name {
-                $( $(#[$key_doc])* pub $key: $type, )*
-            }
-
-            /// Shows each value as `--print-config` does, without credentials.
-            impl std::fmt::Debug for $name {
-                fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-                    f.debug_struct(stringify!($name))
-                        $( .field(stringify!($key), &format_args!("{}", Rule::show(&$rule, &self.$key))) )*
-                        .finish()
-                }
+            pub(crate) struct $name {
+                $( $(#[$key_doc])* pub(crate) $key: $type, )*
             }
 
             impl $name {
-                /// Builds the section from validated settings.
-                pub(super) fn read(settings: &Settings) -> Self {
-                    Self { $( $key: settings.read($section, stringify!($key), &$rule), )* }
+                /// Each key with its value as `--print-config` shows it, without credentials.
+                pub(crate) fn printed(&self) -> Vec<(&'static str, String)> {
+                    vec![$( (stringify!($key), Rule::show(&$rule, &self.$key)), )*]
+                }
+            }
+
+            impl std::fmt::Debug for $name {
+                fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+                    f.debug_map().entries(self.printed()).finish()
                 }
             }
         )*
 
-        /// Every section, in the order of the declaration.
+        /// Every section, in declaration order.
         pub(super) const SCHEMA: Schema = Schema {
             sections: &[
                 $( Section {
-                    name: $section,
-                    keys: &[
-                        $( Key { name: stringify!($extra), rule: &$extra_rule }, )*
-                        $(
-                            Key { name: stringify!($key), rule: &$rule },
-                            $( Key { name: stringify!($later), rule: &$later_rule }, )*
-                        )*
-                    ],
+                    name: stringify!($section),
+                    keys: &[$( Key { name: stringify!($key), rule: &$rule }, )*],
                 }, )*
             ],
         };
@@ -107,22 +107,25 @@ const RATIO: FloatRange = FloatRange { min: 0.0, max: 1.0 };
 
 sections! {
     /// Settings common to all roles.
-    pub Process("process") {
+    process: ProcessConfig {
         /// The name of this process, or its source.
         id: ProcessId = PROCESS_ID;
-        /// The bind address, and the source address of outgoing connections: see [`Process::address`].
-        host: Host = HostOrName;
-        + resolve_timeout = RESOLVE_TIMEOUT;
-        + advertise_host = ADVERTISED_HOST;
-        /// The availability zone this process runs in: see [`Process::zone`].
+        /// The bind address, and the source address of outgoing connections: see [`ProcessConfig::address`].
+        host: BindHost = BIND_HOST;
+        /// How long startup waits for a name in `host` to resolve.
+        resolve_timeout: Duration = RESOLVE_TIMEOUT;
+        /// The host that other processes connect to.
+        advertise_host: AdvertisedHost = ADVERTISED_HOST;
+        /// The availability zone this process runs in: see [`ProcessConfig::zone`].
         zone: ProcessZone = PROCESS_ZONE;
         /// The machine's capacity type: on-demand or Spot.
         capacity: Capacity = CAPACITY;
         /// The HTTP port for metrics, health and admin endpoints; 0 selects a free port.
         admin_port: u16 = PORT;
-        /// The bind address of the admin port; defaults to [`Process::address`].
+        /// The bind address of the admin port; defaults to [`ProcessConfig::address`].
         admin_host: Option<IpAddr> = OPTIONAL_ADDRESS;
-        + advertise_admin_port = PORT;
+        /// The port that other processes connect to; 0 is the bound port.
+        advertise_admin_port: u16 = PORT;
         /// The `tracing` log filter.
         log: String = LogFilter;
         /// The format of log output.
@@ -134,18 +137,19 @@ sections! {
     }
 
     /// Cluster name, data directory and discovery.
-    pub Cluster("cluster") {
+    cluster: ClusterConfig {
         /// The cluster name, which must be the same on all processes.
         name: String = CLUSTER_NAME;
         /// The directory for Raft logs. Several nodes may share it.
         data_dir: Option<PathBuf> = OPTIONAL_DIRECTORY;
         /// The seeds for node discovery. One reachable seed is sufficient.
         seeds: Vec<Seed> = Seeds;
-        + bootstrap_expect = SEED_COUNT;
+        /// The number of seeds that bootstrap the cluster together; 0 disables that.
+        bootstrap_expect: usize = SEED_COUNT;
     }
 
     /// mTLS between the cluster's processes.
-    pub Tls("tls") {
+    tls: TlsConfig {
         /// Whether internal connections are encrypted.
         mode: TlsMode = TLS_MODE;
         /// The CA bundle for this process's role, from which the process issues its own certificates.
@@ -161,13 +165,15 @@ sections! {
     }
 
     /// The node: the cache and its limits.
-    pub Node("node") {
+    node: NodeConfig {
         /// The gRPC port for the data plane and control requests; 0 selects a free port.
         grpc_port: u16 = PORT;
         /// The Raft port; 0 selects a free port.
         raft_port: u16 = PORT;
-        + advertise_grpc_port = PORT;
-        + advertise_raft_port = PORT;
+        /// The port that other processes connect to; 0 is the bound port.
+        advertise_grpc_port: u16 = PORT;
+        /// The port that other processes connect to; 0 is the bound port.
+        advertise_raft_port: u16 = PORT;
         /// The memory budget for cached keys and values, including per-entry overhead.
         memory: CacheMemory = Memory(Size { min: ByteSize::mib(1), max: ByteSize::gib(1024) });
         /// The maximum number of requests waiting for the load of one key.
@@ -199,7 +205,7 @@ sections! {
     }
 
     /// Raft elections and log compaction.
-    pub Raft("raft") {
+    raft: RaftConfig {
         /// The number of Raft log entries between snapshots.
         snapshot_entries: u64 = Count { min: 1, max: 1_000_000 };
         /// The number of entries retained before a snapshot, for lagging nodes.
@@ -213,7 +219,7 @@ sections! {
     }
 
     /// Transfer of cached entries during partition moves.
-    pub Transfer("transfer") {
+    transfer: TransferConfig {
         /// Whether a partition's cached entries are sent to its new owner.
         enabled: bool = Switch;
         /// The rate limit of one transfer, in bytes per second.
@@ -221,7 +227,7 @@ sections! {
     }
 
     /// Origin connections and load limits.
-    pub Origin("origin") {
+    origin: OriginConfig {
         /// The origin's URL. Required for nodes.
         url: Option<OriginUrl> = OPTIONAL_ORIGIN;
         /// Overrides the user in the URL.
@@ -273,7 +279,7 @@ sections! {
     }
 
     /// The change stream of groups with `follow`.
-    pub(crate) Changes("changes") {
+    changes: ChangesConfig {
         /// A direct connection to the primary; none: `origin.url`.
         url: Option<PostgresUrl> = OPTIONAL_POSTGRES_URL;
         /// The publication that contains the followed tables.
@@ -289,7 +295,9 @@ sections! {
     }
 
     /// The frontend: HTTP and its limits.
-    pub Frontend("frontend", host = OPTIONAL_ADDRESS) {
+    frontend: FrontendConfig {
+        /// The bind address of the client ports, if it differs from [`ProcessConfig::address`].
+        host: Option<IpAddr> = OPTIONAL_ADDRESS;
         /// The HTTP port; 0 selects a free port.
         port: u16 = PORT;
         /// The maximum number of lookups waiting for nodes.
@@ -344,7 +352,7 @@ sections! {
     }
 
     /// A frontend's Redis protocol listener.
-    pub(crate) Resp("resp") {
+    resp: RespConfig {
         /// The port, on the same address as HTTP.
         port: PortChoice = OptionalPort;
         /// The timeout for each read of a key.
@@ -354,7 +362,7 @@ sections! {
     }
 
     /// The pipeline from a frontend to a node.
-    pub Pipeline("pipeline") {
+    pipeline: PipelineConfig {
         /// The interval between pings.
         ping_interval: Duration = span_ms(10, 10 * SECOND);
         /// The time without a ping response after which the node is considered unreachable.
@@ -376,7 +384,7 @@ sections! {
     }
 
     /// The frontend's near cache.
-    pub Hot("hot") {
+    hot: HotConfig {
         /// How long a frontend may serve a frequently read key without contacting its owner; 0 disables this.
         max_age: Duration = span_ms(0, LOAN_MAX_MS);
         /// The memory budget of the near cache.
@@ -384,13 +392,13 @@ sections! {
     }
 
     /// Near-cache key tracking on a node.
-    pub(crate) NearCache("near_cache") {
+    near_cache: NearCacheConfig {
         /// The memory budget for the keys that frontends hold, divided among the open lease streams.
         tracking_memory: ByteSize = Size { min: ByteSize::kib(1), max: ByteSize::gib(16) };
     }
 
     /// Request tracing.
-    pub Trace("trace") {
+    trace: TraceConfig {
         /// The OpenTelemetry collector; `None` disables tracing.
         endpoint: Option<String> = OPTIONAL_COLLECTOR;
         /// The fraction of requests without a `traceparent` that are traced.

@@ -11,6 +11,7 @@ use super::sections::SCHEMA;
 use super::*;
 
 mod golden;
+mod near_cache;
 mod reference;
 
 fn file(text: &str) -> Option<SourceFile<'_>> {
@@ -32,16 +33,17 @@ fn set(text: &str) -> Layers<'static> {
 }
 
 fn report(layers: &Layers<'_>) -> String {
-    load(layers).unwrap_err().to_string()
+    load_layers(layers).unwrap_err().to_string()
 }
 
 #[test]
 fn the_defaults_are_right() {
-    let config = load(&Layers::default()).unwrap().config;
+    let config = load_layers(&Layers::default()).unwrap().config;
     assert_eq!(config.process.id, ProcessId::FromHostname);
     assert_eq!(
         config.cluster,
-        Cluster {
+        ClusterConfig {
+            bootstrap_expect: 0,
             name: "gcache".to_owned(),
             data_dir: None,
             seeds: Vec::new(),
@@ -110,7 +112,7 @@ fn every_default_is_explained_with_its_bounds() {
 #[test]
 fn a_stronger_layer_wins() {
     let mut layers = Layers::default();
-    let port = |layers: &Layers<'_>| load(layers).unwrap().config.frontend.port;
+    let port = |layers: &Layers<'_>| load_layers(layers).unwrap().config.frontend.port;
     assert_eq!(port(&layers), 9999);
     layers.file = file("[frontend]\nport = 1");
     assert_eq!(port(&layers), 1);
@@ -134,7 +136,7 @@ fn other_variables_are_none_of_our_business() {
         env("PATH", "x"),
     ];
     assert!(
-        load(&Layers {
+        load_layers(&Layers {
             environment,
             ..Layers::default()
         })
@@ -144,7 +146,7 @@ fn other_variables_are_none_of_our_business() {
 
 #[test]
 fn words_need_no_quotes() {
-    let config = |text: &str| load(&set(text)).unwrap().config;
+    let config = |text: &str| load_layers(&set(text)).unwrap().config;
     assert_eq!(config("frontend.port=9_998").frontend.port, 9998);
     for (text, memory) in [
         ("64MiB", CacheMemory::Literal(ByteSize::mib(64))),
@@ -292,7 +294,7 @@ fn what_is_printed_says_where_from_and_reads_back() {
         }],
         ..set("origin.timeout=90s")
     };
-    let loaded = load(&layers).unwrap();
+    let loaded = load_layers(&layers).unwrap();
     for line in [
         "memory = \"1GiB\"  # gcache.toml:2:10",
         "log = \"debug\"  # environment GCACHE__PROCESS__LOG",
@@ -306,7 +308,7 @@ fn what_is_printed_says_where_from_and_reads_back() {
             loaded.printed
         );
     }
-    let again = load(&Layers {
+    let again = load_layers(&Layers {
         file: file(&loaded.printed),
         ..Layers::default()
     })
@@ -317,7 +319,7 @@ fn what_is_printed_says_where_from_and_reads_back() {
 #[test]
 fn credentials_are_in_no_output() {
     let url = "postgres://user:secret@db/rows?sslpassword=secret";
-    let loaded = load(&set(&format!("origin.url={url}"))).unwrap();
+    let loaded = load_layers(&set(&format!("origin.url={url}"))).unwrap();
     assert!(
         loaded
             .printed
@@ -348,7 +350,7 @@ fn credentials_are_in_no_output() {
             value: wrong.clone(),
         }],
     };
-    let error = load(&layers).unwrap_err();
+    let error = load_layers(&layers).unwrap_err();
     assert!(error.mistakes().len() >= 8, "{error}");
     assert!(!format!("{error} {error:?}").contains("secret"), "{error}");
 }
@@ -404,7 +406,7 @@ fn a_large_file_of_nonsense_is_cheap() {
             file: Some(source),
             ..Layers::default()
         };
-        let error = load(&layers).unwrap_err();
+        let error = load_layers(&layers).unwrap_err();
         assert!(
             error.to_string().len() < 1 << 16,
             "{}",
@@ -414,7 +416,7 @@ fn a_large_file_of_nonsense_is_cheap() {
     }
     let distinct: String = (0..5_000).map(|n| format!("a{n}=1\n")).collect();
     assert!(
-        load(&Layers {
+        load_layers(&Layers {
             file: file(&distinct),
             ..Layers::default()
         })
@@ -422,7 +424,7 @@ fn a_large_file_of_nonsense_is_cheap() {
     );
     let distinct = format!("[node]\n{distinct}");
     assert!(
-        load(&Layers {
+        load_layers(&Layers {
             file: file(&distinct),
             ..Layers::default()
         })
@@ -478,7 +480,7 @@ proptest! {
             sets: vec![set],
             flags: vec![Flag { name: "--memory", setting: "node.memory", value: word }],
         };
-        let _ = load(&layers).map_err(|error| error.to_string());
+        let _ = load_layers(&layers).map_err(|error| error.to_string());
         let _ = read_groups(source).map_err(|error| error.to_string());
     }
 }

@@ -28,7 +28,7 @@ use self::form::{Forming, POLL, name};
 use self::manifest::Manifest;
 use crate::admin::{self, Asked, Probe, Targets};
 use crate::clock::Clock;
-use crate::config::{Config, NearCache, NodeAddress, PortChoice, Resp, Seed};
+use crate::config::{NodeAddress, RuntimeConfig, Seed};
 use crate::ids::Incarnation;
 use crate::metrics::Registry;
 use crate::net::{BACKLOG, Caller, Cores, listen};
@@ -44,6 +44,9 @@ use crate::topology::commands::{Agreed, COMMAND_VERSION, Joiner};
 use crate::topology::model::group::GroupSpec;
 use crate::topology::model::member::{MAX_WEIGHT, Zone};
 use crate::{frontend, machine, node};
+
+#[cfg_attr(test, expect(deprecated, reason = "released path"))]
+pub use crate::compat::dev::{Parts, start};
 
 /// The maximum number of nodes in one process.
 pub const MAX_NODES: u16 = 32;
@@ -64,31 +67,22 @@ const FRONTEND: &str = "frontend";
 const SEEDS_SHOWN: usize = 3;
 
 /// The parameters of a development cluster.
-pub struct Parts {
+pub(crate) struct DevContext {
     /// The number of nodes, 1 to [`MAX_NODES`].
-    pub nodes: u16,
+    pub(crate) nodes: u16,
     /// The origin that all nodes share.
-    pub origin: Arc<dyn Origin>,
+    pub(crate) origin: Arc<dyn Origin>,
     /// The groups to create or update. Other existing groups are kept.
-    pub groups: Vec<(String, GroupSpec)>,
+    pub(crate) groups: Vec<(String, GroupSpec)>,
     /// The directory for all nodes' Raft logs. An existing cluster is resumed; otherwise a new one is bootstrapped.
-    pub data_dir: PathBuf,
+    pub(crate) data_dir: PathBuf,
     /// The timestamp to record in the revision of the groups.
-    pub at_unix_ms: u64,
+    pub(crate) at_unix_ms: u64,
     /// The counter of dropped log lines.
-    pub lost: LostLines,
+    pub(crate) lost: LostLines,
     /// The shutdown token, which owns every task.
-    pub shutdown: Shutdown,
-}
-
-/// The settings that [`Config`] has no field for.
-#[derive(Default)]
-pub(crate) struct Extras {
-    /// Without it, the Redis protocol is off.
-    pub(crate) resp: Option<Resp>,
-    pub(crate) near_cache: NearCache,
-    pub(crate) frontend_host: Option<IpAddr>,
-    /// The threads that serve the connections of the frontend and of all nodes.
+    pub(crate) shutdown: Shutdown,
+    /// The worker threads, shared by all roles.
     pub(crate) cores: Cores,
 }
 
@@ -105,7 +99,7 @@ pub struct Addresses {
 
 /// [`Addresses`], and those that it has no field for: adding one would break its struct literals.
 pub(crate) struct Endpoints {
-    addresses: Addresses,
+    pub(crate) addresses: Addresses,
     /// The frontend's Redis protocol port, unless it is off.
     resp: Option<SocketAddr>,
 }
@@ -119,20 +113,17 @@ struct Listeners {
 }
 
 impl Listeners {
-    fn bind(config: &Config, extras: &Extras, nodes: u16) -> anyhow::Result<Self> {
+    fn bind(config: &RuntimeConfig, nodes: u16) -> anyhow::Result<Self> {
         let host = config.process.address();
-        let frontend_host = extras.frontend_host.unwrap_or(host);
-        let resp_port = extras
-            .resp
-            .as_ref()
-            .map_or(PortChoice::Off, |resp| resp.port);
+        let frontend_host = config.frontend.host.unwrap_or(host);
+
         let http = (frontend_host, config.frontend.port).into();
         let admin = (host, config.process.admin_port).into();
         let nodes = (0..nodes).map(|_| Ports::bind(internal_address(host)));
         Ok(Self {
             http: listen(http, "HTTP (--port)", config.frontend.backlog)?,
             admin: listen(admin, "metrics (--admin-port)", BACKLOG)?,
-            resp: resp::bind(config, frontend_host, resp_port)?,
+            resp: resp::bind(config, frontend_host, config.resp.port)?,
             nodes: nodes.collect::<anyhow::Result<_>>()?,
         })
     }
@@ -172,24 +163,13 @@ impl Ports {
 /// # Errors
 /// A port is in use; the data directory belongs to a larger cluster or is locked by another process; tokens cannot be
 /// loaded; or the cluster is not ready within 30 s, in which case the error names the unmet condition.
-pub async fn start(config: &Config, parts: Parts) -> anyhow::Result<Addresses> {
-    let endpoints = Box::pin(start_with(config, parts, Extras::default())).await?;
-    Ok(endpoints.addresses)
-}
-
-/// As [`start`], with `extras`.
-pub(crate) async fn start_with(
-    config: &Config,
-    parts: Parts,
-    extras: Extras,
-) -> anyhow::Result<Endpoints> {
-    let access = frontend::Access::open(&config.frontend)?;
-    let listeners = Listeners::bind(config, &extras, parts.nodes)?;
+pub(crate) async fn spawn(config: &RuntimeConfig, parts: DevContext) -> anyhow::Result<Endpoints> {
+    let access = frontend::Access::from_config(&config.frontend)?;
+    let listeners = Listeners::bind(config, parts.nodes)?;
     let endpoints = listeners.endpoints()?;
     let context = ProcessContext {
         config,
-        near_cache: &extras.near_cache,
-        cores: &extras.cores,
+        cores: &parts.cores,
         internal_address: internal_address(config.process.address()),
         data_dir: &parts.data_dir,
         origin: Arc::clone(&parts.origin),
@@ -228,9 +208,7 @@ pub(crate) async fn start_with(
     for (number, ports) in (next..).zip(ports) {
         targets = context.node(number, ports, context.seeds())?;
     }
-    let resp = listeners.resp.zip(extras.resp);
-    let resp = resp.map(|(listener, settings)| frontend::RespPort { listener, settings });
-    let ready = context.frontend(listeners.http, resp, access);
+    let ready = context.frontend(listeners.http, listeners.resp, access);
     let has_groups = Arc::new(AtomicBool::new(false));
     let nodes = context.node_probes.lock().clone();
     // All nodes share the origin, so the first node's group checks apply to all.
@@ -306,8 +284,7 @@ async fn with_deadline(
 
 /// The resources that all roles of the process share.
 struct ProcessContext<'a> {
-    config: &'a Config,
-    near_cache: &'a NearCache,
+    config: &'a RuntimeConfig,
     cores: &'a Cores,
     /// The address that nodes listen on and connect from.
     internal_address: IpAddr,
@@ -359,7 +336,8 @@ impl ProcessContext<'_> {
         let registry = self.registry.labelled("node", &own.name);
         let capacity = self.config.process.capacity.word();
         registry.describe_process("node", own.zone.as_str(), (capacity, "off"));
-        let parts = node::Parts {
+        let parts = node::NodeContext {
+            initial_members: None,
             place: node::Place::Agreed(Box::new(self.control(own, ports.raft, seeds))),
             listener: ports.grpc,
             cores: self.cores.clone(),
@@ -369,7 +347,7 @@ impl ProcessContext<'_> {
             shutdown: self.shutdown.clone(),
         };
         // Startup waits for the whole cluster, not for the readiness of single nodes.
-        let started = node::start_with(self.config, self.near_cache, None, parts);
+        let started = node::spawn(self.config, parts);
         self.node_probes.lock().push(started.ready);
         Ok(started.targets)
     }
@@ -446,13 +424,15 @@ impl ProcessContext<'_> {
     fn frontend(
         &self,
         listener: TcpListener,
-        resp: Option<frontend::RespPort>,
+        resp: Option<TcpListener>,
         access: frontend::Access,
     ) -> Probe {
         let registry = self.registry.labelled("node", FRONTEND);
         let capacity = self.config.process.capacity.word();
         registry.describe_process("frontend", self.config.process.zone(), (capacity, "off"));
-        let parts = frontend::Parts {
+        let parts = frontend::FrontendContext {
+            resp,
+            dev_manifest: Some(self.manifest.clone()),
             listener,
             cores: self.cores.clone(),
             security: Security::default(),
@@ -474,7 +454,6 @@ impl ProcessContext<'_> {
             clock: self.clock,
             shutdown: self.shutdown.clone(),
         };
-        let dev_manifest = Some(self.manifest.clone());
-        frontend::start_with(self.config, parts, frontend::Extras { dev_manifest, resp }).ready
+        frontend::spawn(self.config, parts).ready
     }
 }

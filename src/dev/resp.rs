@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use tokio::net::TcpListener;
 
-use crate::config::{Config, PortChoice};
+use crate::config::{PortChoice, RuntimeConfig};
 use crate::net::{BindError, listen};
 
 /// Not 6379, which a local Redis may use.
@@ -15,7 +15,7 @@ const DEFAULT_PORT: u16 = 9379;
 /// A port that the user chose must be free. The default gives way to any free port, so that several clusters fit on one
 /// machine. Call this after binding the other ports, which may have been given the default's number.
 pub(super) fn bind(
-    config: &Config,
+    config: &RuntimeConfig,
     host: IpAddr,
     choice: PortChoice,
 ) -> Result<Option<TcpListener>, BindError> {

@@ -25,14 +25,13 @@ use tokio::time::Instant;
 pub(crate) use self::http::fuzz;
 use self::isolation::Isolation;
 use self::ports::Ports;
-pub(crate) use self::ports::{Extras, RespPort};
 pub use self::request::{Access, TokenError};
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) use self::resp::fuzz as resp_fuzz;
 use self::seeds::Seeds;
 use crate::admin::{Probe, Readiness};
 use crate::clock::Clock;
-use crate::config::{Config, Seed};
+use crate::config::{RuntimeConfig, Seed};
 use crate::discovery::Discovery;
 use crate::ids::{Epoch, as_millis};
 use crate::metrics::Registry;
@@ -48,24 +47,36 @@ use crate::shutdown::Shutdown;
 use crate::topology::view::View;
 use crate::trace::Tracer;
 
+#[cfg_attr(test, expect(deprecated, reason = "released path"))]
+pub use crate::compat::frontend::{Parts, start};
+
+#[cfg(feature = "simulation")]
+#[doc(hidden)]
+#[cfg_attr(test, expect(deprecated, reason = "released path"))]
+pub use crate::compat::frontend::start_with_resp;
+
 /// The runtime dependencies of a frontend.
-pub struct Parts {
+pub(crate) struct FrontendContext {
     /// The HTTP listener, bound by the caller.
-    pub listener: TcpListener,
+    pub(crate) listener: TcpListener,
     /// The runtimes that serve connections.
-    pub cores: Cores,
+    pub(crate) cores: Cores,
     /// The source of topology views.
-    pub views: Views,
+    pub(crate) views: Views,
     /// The mTLS credentials for connections to nodes.
-    pub security: Security,
+    pub(crate) security: Security,
     /// Client authorization and TLS.
-    pub entrance: Entrance,
+    pub(crate) entrance: Entrance,
     /// The metrics registry.
-    pub registry: Registry,
+    pub(crate) registry: Registry,
     /// The process's clock.
-    pub clock: Clock,
+    pub(crate) clock: Clock,
     /// The shutdown token, which owns every task of the frontend.
-    pub shutdown: Shutdown,
+    pub(crate) shutdown: Shutdown,
+    /// The bound listener for the Redis protocol, if that is enabled.
+    pub(crate) resp: Option<TcpListener>,
+    /// The body of `/dev.json`, which only `gcache dev` serves.
+    pub(crate) dev_manifest: Option<bytes::Bytes>,
 }
 
 /// Client-facing security. The default is plain HTTP without authentication.
@@ -142,7 +153,7 @@ impl Views {
 }
 
 /// The identity that the frontend uses in RPCs to nodes.
-fn caller(config: &Config, security: Security) -> Caller {
+fn caller(config: &RuntimeConfig, security: Security) -> Caller {
     Caller {
         security,
         address: config.process.address(),
@@ -153,28 +164,10 @@ fn caller(config: &Config, security: Security) -> Caller {
 /// Starts a frontend's tasks.
 ///
 /// It is ready while it holds a view and reaches nodes that can serve, and until shutdown begins.
-#[must_use]
-pub fn start(config: &Config, parts: Parts) -> Frontend {
-    start_with(config, parts, Extras::default())
-}
-
-/// As [`start`], and serves RESP on `listener` with the default settings. For benchmarks; not a stable API.
-#[cfg(feature = "simulation")]
-#[doc(hidden)]
-#[must_use]
-pub fn start_with_resp(config: &Config, parts: Parts, listener: TcpListener) -> Frontend {
-    let defaults = crate::config::load_all(&crate::config::Layers::default());
-    let settings = defaults.expect("the defaults are valid").resp;
-    let extras = Extras {
-        dev_manifest: None,
-        resp: Some(RespPort { listener, settings }),
-    };
-    start_with(config, parts, extras)
-}
-
-/// As [`start`], with `extras`.
-pub(crate) fn start_with(config: &Config, parts: Parts, extras: Extras) -> Frontend {
-    let Parts {
+pub(crate) fn spawn(config: &RuntimeConfig, parts: FrontendContext) -> Frontend {
+    let FrontendContext {
+        resp,
+        dev_manifest,
         listener,
         cores,
         views,
@@ -206,7 +199,7 @@ pub(crate) fn start_with(config: &Config, parts: Parts, extras: Extras) -> Front
         let watching = watcher.run(routings.last(), shutdown.clone());
         shutdown.spawn_critical("topology watcher", watching);
     }
-    let tracer = Tracer::start(config, "gcache-frontend", &registry);
+    let tracer = Tracer::spawn(config, "gcache-frontend", &registry);
     let drainer = Drainer::default();
     let probe = |seeds| {
         probe(
@@ -233,14 +226,14 @@ pub(crate) fn start_with(config: &Config, parts: Parts, extras: Extras) -> Front
         cores,
         shutdown: &stages.connections,
     };
-    ports.serve(listener, extras);
+    ports.serve(listener, resp, dev_manifest);
     let ending = stages.end(tracer, shutdown.clone(), config.process.shutdown_grace);
     shutdown.spawn_critical("frontend shutdown", ending);
     Frontend { ready, drainer }
 }
 
 /// The settings of pipelines. Also exports the memory of the near cache, including per-key loans from older nodes.
-fn pipelines(config: &Config, near_cache: &Arc<NearCache>, registry: &Registry) -> Settings {
+fn pipelines(config: &RuntimeConfig, near_cache: &Arc<NearCache>, registry: &Registry) -> Settings {
     let near_cache = Arc::downgrade(near_cache);
     let room = Room::new(config.hot.memory.0);
     let gauge = registry.gauge("gcache_frontend_hot_bytes", &[]);
@@ -263,7 +256,7 @@ fn pipelines(config: &Config, near_cache: &Arc<NearCache>, registry: &Registry) 
 
 /// Builds the router with the configured limits.
 fn router(
-    config: &Config,
+    config: &RuntimeConfig,
     routing: watch::Receiver<Arc<nodes::Routing>>,
     isolation: Isolation,
     near_cache: Arc<NearCache>,

@@ -11,7 +11,7 @@ use super::request::{AccessLog, Core, Guard, Metrics, Protocol};
 use super::route::Router;
 use super::{Drainer, http, resp};
 use crate::admin::Probe;
-use crate::config::{self, Config};
+use crate::config::RuntimeConfig;
 use crate::http::{ConnectionSlots, Limits, Port, serve_with_slots};
 use crate::metrics::Registry;
 use crate::net::Cores;
@@ -19,24 +19,9 @@ use crate::security::Front;
 use crate::shutdown::Shutdown;
 use crate::trace::Tracer;
 
-/// The optional parts of a frontend.
-#[derive(Default)]
-pub(crate) struct Extras {
-    /// Served at [`DEV_PATH`](crate::admin::DEV_PATH).
-    pub(crate) dev_manifest: Option<Bytes>,
-    pub(crate) resp: Option<RespPort>,
-}
-
-/// The port for Redis clients.
-pub(crate) struct RespPort {
-    /// Bound by the caller.
-    pub(crate) listener: TcpListener,
-    pub(crate) settings: config::Resp,
-}
-
 /// The dependencies that both ports share.
 pub(super) struct Ports<'a> {
-    pub(super) config: &'a Config,
+    pub(super) config: &'a RuntimeConfig,
     pub(super) registry: &'a Registry,
     pub(super) routings: &'a Routings,
     pub(super) isolations: watch::Receiver<()>,
@@ -53,7 +38,12 @@ pub(super) struct Ports<'a> {
 
 impl Ports<'_> {
     /// Serves HTTP on `listener`, and RESP if `extras` has a port for it.
-    pub(super) fn serve(self, listener: TcpListener, extras: Extras) {
+    pub(super) fn serve(
+        self,
+        listener: TcpListener,
+        resp: Option<TcpListener>,
+        dev_manifest: Option<Bytes>,
+    ) {
         let port = Port {
             listener,
             cores: self.cores.clone(),
@@ -63,7 +53,7 @@ impl Ports<'_> {
             is_draining: Arc::clone(&self.drainer.is_draining),
         };
         let permits = ConnectionSlots::of(&port);
-        if let Some(resp) = extras.resp {
+        if let Some(resp) = resp {
             self.serve_resp(resp, permits.permits());
         }
         let request_cores = self.request_cores(Protocol::Http);
@@ -73,7 +63,7 @@ impl Ports<'_> {
                 core,
                 body_timeout: self.config.frontend.body_timeout,
                 ready: Arc::clone(&self.ready),
-                dev_manifest: extras.dev_manifest.clone(),
+                dev_manifest: dev_manifest.clone(),
             }))
         };
         let services: Vec<_> = request_cores.into_iter().map(service).collect();
@@ -82,22 +72,22 @@ impl Ports<'_> {
         self.shutdown.spawn_critical("HTTP port", serving);
     }
 
-    fn serve_resp(&self, port: RespPort, permits: Arc<Semaphore>) {
+    fn serve_resp(&self, listener: TcpListener, permits: Arc<Semaphore>) {
         let server = resp::Server {
             request_cores: self.request_cores(Protocol::Resp),
             limits: self.limits(),
-            read_timeout: port.settings.deadline,
+            read_timeout: self.config.resp.deadline,
             front: self.front.clone(),
             permits,
             connections: Protocol::Resp.connections(self.registry),
             closing: resp::Closing {
                 drain: self.drainer.end.subscribe(),
                 isolations: self.isolations.clone(),
-                max_age: port.settings.max_connection_age,
+                max_age: self.config.resp.max_connection_age,
             },
             shutdown: self.shutdown.clone(),
         };
-        let serving = server.serve(port.listener, self.cores.clone());
+        let serving = server.serve(listener, self.cores.clone());
         self.shutdown.spawn_critical("RESP port", serving);
     }
 

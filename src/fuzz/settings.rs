@@ -9,8 +9,8 @@ use http::HeaderValue;
 
 use super::state::set_group;
 use crate::config::{
-    ConfigError, Layers, Prices, Seed, SourceFile, TokenList, load, parse_duration, read_groups,
-    read_seeds, show_duration,
+    ConfigError, Layers, Prices, Seed, SourceFile, TokenList, load_layers, parse_duration,
+    read_groups, read_seeds, show_duration,
 };
 use crate::loadgen::experiments::action::Action;
 use crate::loadgen::experiments::scenario::Scenario;
@@ -139,7 +139,7 @@ fn file_layer(text: &str) -> Layers<'_> {
 
 /// The default value of every setting, by section.
 fn defaults() -> toml::Table {
-    let loaded = load(&Layers::default()).expect("the defaults are valid");
+    let loaded = load_layers(&Layers::default()).expect("the defaults are valid");
     loaded
         .printed
         .parse()
@@ -204,7 +204,7 @@ fn set(input: &[u8]) {
 
 /// An accepted configuration is printed as a file that has the same values, unless it hides a credential.
 fn check_layers(layers: &Layers<'_>) {
-    let printed = match load(layers) {
+    let printed = match load_layers(layers) {
         Ok(loaded) => loaded.printed,
         Err(error) => return assert_is_short(&error),
     };
@@ -214,7 +214,7 @@ fn check_layers(layers: &Layers<'_>) {
     };
     let expected = values(&printed);
     if !printed.contains("***") {
-        let again = load(&file_layer(&printed)).expect("the printed configuration is valid");
+        let again = load_layers(&file_layer(&printed)).expect("the printed configuration is valid");
         assert_eq!(values(&again.printed), expected);
     }
 }
@@ -247,7 +247,7 @@ fn secrets(input: &[u8]) {
         ]),
         sets(&[format!("node.memory={url}"), url.clone()]),
     ] {
-        assert_hides_secret(&match load(&layers) {
+        assert_hides_secret(&match load_layers(&layers) {
             Ok(loaded) => format!("{loaded:?}"),
             Err(error) => format!("{error} {error:?}"),
         });

@@ -37,7 +37,7 @@ use self::settings::{
 use crate::admin::{Probe, Targets};
 use crate::cache::Cache;
 use crate::clock::Clock;
-use crate::config::{Config, NearCache, NodeAddress};
+use crate::config::{NodeAddress, RuntimeConfig};
 use crate::machine::heap::Heap;
 use crate::metrics::Registry;
 use crate::net::Cores;
@@ -49,26 +49,31 @@ use crate::shutdown::Shutdown;
 use crate::topology::view::View;
 use crate::trace::Tracer;
 
+#[cfg_attr(test, expect(deprecated, reason = "released path"))]
+pub use crate::compat::node::{Parts, start};
+
 /// Extra time for a unary call beyond `node.max_deadline`, so that its response can report the cause of a timeout.
 const CALL_MARGIN: Duration = Duration::from_secs(1);
 
 /// The resources that a node needs in addition to its configuration. The caller binds the listener.
-pub struct Parts {
+pub(crate) struct NodeContext {
     /// The source of the member ID and the view.
-    pub place: Place,
+    pub(crate) place: Place,
     /// The bound listener of the gRPC server.
-    pub listener: TcpListener,
+    pub(crate) listener: TcpListener,
     /// The runtimes that serve connections. Everything else, including loads and moves, runs on the runtime that starts
     /// the node.
-    pub cores: Cores,
+    pub(crate) cores: Cores,
     /// The origin that values are loaded from.
-    pub origin: Arc<dyn Origin>,
+    pub(crate) origin: Arc<dyn Origin>,
     /// The registry of the node's metrics.
-    pub registry: Registry,
+    pub(crate) registry: Registry,
     /// The process's clock.
-    pub clock: Clock,
+    pub(crate) clock: Clock,
     /// The signal to stop. Every task of the node is tied to it.
-    pub shutdown: Shutdown,
+    pub(crate) shutdown: Shutdown,
+    /// The seeds, if `cluster.bootstrap_expect` is set.
+    pub(crate) initial_members: Option<Vec<NodeAddress>>,
 }
 
 /// Handles to a running node.
@@ -85,20 +90,9 @@ pub struct Node {
 ///
 /// The node is ready from the time it first becomes `up` until shutdown begins. A failing group or origin is reported
 /// by the probe, but does not make the node unready, because other groups are still served.
-#[must_use]
-pub fn start(config: &Config, parts: Parts) -> Node {
-    start_with(config, &NearCache::default(), None, parts)
-}
-
-/// Like [`start`], with the settings that [`Config`] lacks. `initial_members` are the seeds of a node with
-/// `cluster.bootstrap_expect`.
-pub(crate) fn start_with(
-    config: &Config,
-    near_cache: &NearCache,
-    initial_members: Option<Vec<NodeAddress>>,
-    parts: Parts,
-) -> Node {
-    let Parts {
+pub(crate) fn spawn(config: &RuntimeConfig, parts: NodeContext) -> Node {
+    let NodeContext {
+        initial_members,
         place,
         listener,
         cores,
@@ -118,7 +112,6 @@ pub(crate) fn start_with(
     let on = (&registry, control_state.from.security.clone());
     let shared = DataPlaneContext {
         config,
-        near_cache,
         origin: &origin,
         cores: &cores,
         registry: &registry,
@@ -144,8 +137,7 @@ pub(crate) fn start_with(
 /// Dependencies shared by the data plane's components.
 #[derive(Clone, Copy)]
 struct DataPlaneContext<'a> {
-    config: &'a Config,
-    near_cache: &'a NearCache,
+    config: &'a RuntimeConfig,
     origin: &'a Arc<dyn Origin>,
     cores: &'a Cores,
     registry: &'a Registry,
@@ -164,7 +156,6 @@ fn data_plane(
 ) -> Services {
     let DataPlaneContext {
         config,
-        near_cache,
         origin,
         cores,
         registry,
@@ -199,8 +190,7 @@ fn data_plane(
     let (gate, all) = (control_state.gate.clone(), (cores, shutdown));
     sweep(&control_state, (&cache, clock), config, group_metrics, all);
     let epoch = view.borrow().epoch();
-    let lending =
-        lending::NearCacheState::new(lending_settings(config, near_cache), epoch, clock, registry);
+    let lending = lending::NearCacheState::new(lending_settings(config), epoch, clock, registry);
     let values = (cache.clone(), lending.clone());
     let explainer = explain::Explainer::new(me.clone(), values.clone(), view.clone(), clock);
     let tracker = changes::ChangeTracker::new(clock);
@@ -300,7 +290,7 @@ fn moves(
     control_state: &ControlState,
     (cache, fencing, cores): (&Cache, &fencing::Fencing, &Cores),
     clock: Clock,
-    config: &Config,
+    config: &RuntimeConfig,
     (registry, shutdown): (&Registry, &Shutdown),
 ) -> Option<moves::Moves> {
     let parts = moves::Parts {
@@ -325,7 +315,7 @@ fn moves(
 fn sweep(
     control_state: &ControlState,
     (cache, clock): (&Cache, Clock),
-    config: &Config,
+    config: &RuntimeConfig,
     group_metrics: (&Registry, (metrics::ReadMetrics, loader::Loader)),
     (cores, shutdown): (&Cores, &Shutdown),
 ) {
@@ -354,7 +344,7 @@ fn check_groups(
     me: me::LocalId,
     origin: &Arc<dyn Origin>,
     view: watch::Receiver<Arc<View>>,
-    config: &Config,
+    config: &RuntimeConfig,
     (registry, shutdown): (&Registry, &Shutdown),
 ) -> groups::Unusable {
     let maintaining = care::run(Arc::clone(origin), shutdown.clone());
@@ -367,7 +357,7 @@ fn check_groups(
 }
 
 /// Creates the budget for unsent responses and registers its gauge.
-fn unsent(config: &Config, registry: &Registry) -> Unsent {
+fn unsent(config: &RuntimeConfig, registry: &Registry) -> Unsent {
     let unsent = settings::unsent(config);
     let (gauge, budget) = (
         registry.gauge("gcache_node_unsent_bytes", &[]),
@@ -391,7 +381,7 @@ struct Services {
 fn serve(
     port: (TcpListener, Cores),
     services: Services,
-    (config, (registry, security)): (&Config, (&Registry, Security)),
+    (config, (registry, security)): (&RuntimeConfig, (&Registry, Security)),
     shutdown: &Shutdown,
 ) -> impl Future<Output = ()> + use<> {
     let Services {
@@ -441,12 +431,12 @@ struct Stages {
 
 impl Stages {
     /// The stages of a node that ends with `shutdown`.
-    fn of(config: &Config, registry: &Registry, shutdown: &Shutdown) -> Self {
+    fn of(config: &RuntimeConfig, registry: &Registry, shutdown: &Shutdown) -> Self {
         Self {
             // Tasks are spawned on the connection's core.
             pipelines: shutdown.child(),
             loads: shutdown.on(&Handle::current()).apart(),
-            tracer: Tracer::start(config, "gcache-node", registry),
+            tracer: Tracer::spawn(config, "gcache-node", registry),
         }
     }
 

@@ -2,7 +2,7 @@
 
 use super::request::{loader, read, service, trackers};
 use crate::cache::Limits;
-use crate::config::{Config, NearCache};
+use crate::config::RuntimeConfig;
 use crate::machine::cache_bytes;
 use crate::rpc::outbox::BatchLimits;
 use crate::rpc::unsent::Unsent;
@@ -10,21 +10,21 @@ use crate::rpc::unsent::Unsent;
 /// Bytes reserved in a message for everything except values.
 const MESSAGE_OVERHEAD_BYTES: usize = 64 << 10;
 
-pub(super) fn max_message(config: &Config) -> usize {
+pub(super) fn max_message(config: &RuntimeConfig) -> usize {
     usize::try_from(config.pipeline.max_message.0).unwrap_or(usize::MAX)
 }
 
 /// The largest value that fits in a message to a frontend.
-pub(crate) fn transport_limit(config: &Config) -> usize {
+pub(crate) fn transport_limit(config: &RuntimeConfig) -> usize {
     max_message(config) - MESSAGE_OVERHEAD_BYTES.min(max_message(config) / 2)
 }
 
 /// Creates the budget for unsent responses.
-pub(super) fn unsent(config: &Config) -> Unsent {
+pub(super) fn unsent(config: &RuntimeConfig) -> Unsent {
     Unsent::new(usize::try_from(config.node.max_unsent.0).unwrap_or(usize::MAX))
 }
 
-pub(super) fn cache_limits(config: &Config) -> Limits {
+pub(super) fn cache_limits(config: &RuntimeConfig) -> Limits {
     Limits {
         memory_bytes: cache_bytes(config.node.memory),
         max_waiters_per_key: config.node.max_waiters_per_key,
@@ -33,14 +33,14 @@ pub(super) fn cache_limits(config: &Config) -> Limits {
     }
 }
 
-pub(super) fn lending_settings(config: &Config, near_cache: &NearCache) -> trackers::Settings {
+pub(super) fn lending_settings(config: &RuntimeConfig) -> trackers::Settings {
     trackers::Settings {
         max_age: config.hot.max_age,
-        tracking_bytes: near_cache.tracking_memory.0,
+        tracking_bytes: config.near_cache.tracking_memory.0,
     }
 }
 
-pub(super) fn loader_settings(config: &Config) -> loader::Settings {
+pub(super) fn loader_settings(config: &RuntimeConfig) -> loader::Settings {
     loader::Settings {
         timeout: config.origin.timeout,
         max_batch: config.origin.max_batch,
@@ -53,16 +53,16 @@ pub(super) fn loader_settings(config: &Config) -> loader::Settings {
     }
 }
 
-pub(super) fn read_settings(config: &Config) -> read::Settings {
+pub(super) fn read_settings(config: &RuntimeConfig) -> read::Settings {
     read::Settings {
         epoch_wait: config.node.epoch_wait,
         max_deadline: config.node.max_deadline,
         max_value_bytes: transport_limit(config),
-        barrier_wait: config.changes().wait,
+        barrier_wait: config.changes.wait,
     }
 }
 
-pub(super) fn service_settings(config: &Config) -> service::Settings {
+pub(super) fn service_settings(config: &RuntimeConfig) -> service::Settings {
     let max = max_message(config);
     service::Settings {
         batch: BatchLimits {

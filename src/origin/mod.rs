@@ -17,7 +17,7 @@ pub use self::postgres::changes::ChangeSource;
 pub(crate) use self::postgres::changes::schema as follow;
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) use self::postgres::fuzz;
-pub use self::postgres::role::{Reader, make_reader};
+pub use self::postgres::role::Reader;
 pub(crate) use self::postgres::role::{ReaderAccess, provision_reader};
 
 use std::future::Future;
@@ -40,7 +40,9 @@ use crate::ids::GroupId;
 use crate::metrics::Registry;
 use crate::ownership::fences::{Need, Position};
 use crate::topology::model::group::Group;
-use crate::topology::model::rules::MAX_VALUE_BYTES;
+
+#[cfg_attr(test, expect(deprecated, reason = "released path"))]
+pub use crate::compat::origin::{make_reader, open_postgres};
 
 /// The result of loading one key: its value, `None` if the key does not exist, or an error.
 pub type Row = Result<Option<Bytes>, LoadError>;
@@ -354,27 +356,18 @@ pub trait Origin: Send + Sync + std::fmt::Debug {
     fn register(&self, _registry: &Registry) {}
 }
 
-/// Opens a PostgreSQL origin with the limits in `section`. `name` is the `application_name`, unless the URL sets one.
-/// It connects lazily, so an unavailable server is not an error here.
+/// Opens a PostgreSQL origin without connecting. Its connections have the application name `name` unless the URL sets
+/// one, and it never reads a value above `transport_bytes`.
 ///
 /// # Errors
-/// The URL, or a file that it or `section` names, is invalid. The error never contains a credential.
-pub fn open_postgres(
-    url: &config::PostgresUrl,
-    section: &config::Origin,
-    name: &str,
-) -> Result<Arc<dyn Origin>, OpenError> {
-    open_postgres_limited(url, section, name, MAX_VALUE_BYTES)
-}
-
-/// As [`open_postgres`], but values above `transport_bytes` are never read from the database.
+/// The URL or a file that it or `config` names is invalid. The error contains no credentials.
 pub(crate) fn open_postgres_limited(
     url: &config::PostgresUrl,
-    section: &config::Origin,
+    config: &config::RuntimeConfig,
     name: &str,
     transport_bytes: u64,
 ) -> Result<Arc<dyn Origin>, OpenError> {
-    let postgres = postgres::Postgres::open(url, section, name, transport_bytes)?;
+    let postgres = postgres::Postgres::open(url, config, name, transport_bytes)?;
     Ok(Arc::new(postgres))
 }
 

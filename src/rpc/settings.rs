@@ -30,8 +30,8 @@ pub struct Settings {
     pub borrows: Terms,
 }
 
-impl From<&config::Pipeline> for Settings {
-    fn from(section: &config::Pipeline) -> Self {
+impl From<&config::PipelineConfig> for Settings {
+    fn from(section: &config::PipelineConfig) -> Self {
         Self {
             ping_interval: section.ping_interval,
             ping_timeout: section.ping_timeout,
@@ -46,8 +46,8 @@ impl From<&config::Pipeline> for Settings {
     }
 }
 
-impl From<&config::Pipeline> for Bounds {
-    fn from(section: &config::Pipeline) -> Self {
+impl From<&config::PipelineConfig> for Bounds {
+    fn from(section: &config::PipelineConfig) -> Self {
         Self {
             in_all: section.max_in_flight,
             per_group: section.max_in_flight_per_group,

@@ -52,7 +52,7 @@ pub(crate) use self::token_file::read_token_file;
 pub use self::trust::Refusal;
 pub use self::visitor::Visitor;
 use crate::clock::calendar;
-use crate::config::{Tls, TlsMode};
+use crate::config::{TlsConfig, TlsMode};
 
 /// Timeout for a TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -181,7 +181,11 @@ impl Security {
     ///
     /// # Errors
     /// [`SecurityError`].
-    pub fn open(tls: &Tls, identity: Identity, address: IpAddr) -> Result<Self, SecurityError> {
+    pub(crate) fn from_config(
+        tls: &TlsConfig,
+        identity: Identity,
+        address: IpAddr,
+    ) -> Result<Self, SecurityError> {
         let source = Source::of(tls);
         let (source, is_migrating) = match (tls.mode, source) {
             (TlsMode::Off, _) => return Ok(Self(None)),
@@ -201,13 +205,13 @@ impl Security {
         }))))
     }
 
-    /// Like [`Self::open`], but takes the role and name from the bundle or certificate. This lets an operator run a
+    /// Like [`Self::from_config`], but takes the role and name from the bundle or certificate. This lets an operator run a
     /// command with a node's credentials.
     ///
     /// # Errors
     /// [`SecurityError`].
-    pub fn open_as_given(
-        tls: &Tls,
+    pub(crate) fn from_certificate(
+        tls: &TlsConfig,
         identity: Identity,
         address: IpAddr,
     ) -> Result<Self, SecurityError> {
@@ -223,7 +227,7 @@ impl Security {
             },
             None => identity,
         };
-        Self::open(tls, identity, address)
+        Self::from_config(tls, identity, address)
     }
 
     /// The mode in force: `off`, `migrate` or `required`.

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use rustls::pki_types::pem;
 
 use super::SecurityError;
-use crate::config::{TextSource, Tls, redact_path, redact_variable};
+use crate::config::{TextSource, TlsConfig, redact_path, redact_variable};
 use crate::file::{SECRET_MAX_BYTES, decode, read_bytes};
 
 /// The configured location of the credentials.
@@ -34,7 +34,7 @@ pub(super) enum PemInput {
 
 impl Source {
     /// Returns the source that `tls` configures, if any.
-    pub(super) fn of(tls: &Tls) -> Option<Self> {
+    pub(super) fn of(tls: &TlsConfig) -> Option<Self> {
         if let Some(bundle) = &tls.bundle {
             return Some(Self::Bundle(bundle.clone()));
         }

@@ -12,8 +12,8 @@ use crate::config::TextSource;
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
-fn tls(bundle: &Path, mode: TlsMode) -> Tls {
-    Tls {
+fn tls(bundle: &Path, mode: TlsMode) -> TlsConfig {
+    TlsConfig {
         mode,
         bundle: Some(TextSource::File(bundle.to_owned())),
         certificate: None,
@@ -46,7 +46,7 @@ impl Files {
     fn open(&self, cluster: &str, role: Role) -> Security {
         let identity = Identity::new(cluster, role, "a");
         let loopback = std::net::Ipv4Addr::LOCALHOST.into();
-        Security::open(&tls(&self.at(role), TlsMode::Auto), identity, loopback).unwrap()
+        Security::from_config(&tls(&self.at(role), TlsMode::Auto), identity, loopback).unwrap()
     }
 }
 
@@ -212,12 +212,12 @@ async fn a_connection_ends_with_the_trust_in_its_peer_and_outlives_a_rotation() 
 async fn a_connection_ends_with_its_peer_s_certificate() {
     let files = Files::new("east");
     let open = |role, lifetime| {
-        let tls = Tls {
+        let tls = TlsConfig {
             lifetime,
             ..tls(&files.at(role), TlsMode::Auto)
         };
         let loopback = std::net::Ipv4Addr::LOCALHOST.into();
-        Security::open(&tls, Identity::new("east", role, "a"), loopback).unwrap()
+        Security::from_config(&tls, Identity::new("east", role, "a"), loopback).unwrap()
     };
     // Certificate expiry has a resolution of one second.
     let client = open(Role::Frontend, Duration::from_secs(2));
@@ -263,12 +263,12 @@ fn a_ca_is_trusted_only_within_its_validity_period() {
 #[test]
 fn plain_text_beyond_the_machine_must_be_said_out_loud() {
     let identity = || Identity::new("east", Role::Node, "a");
-    let none = |mode| Tls {
+    let none = |mode| TlsConfig {
         bundle: None,
         ..tls(Path::new(""), mode)
     };
     let (near, far) = (IpAddr::from([127, 0, 0, 9]), IpAddr::from([10, 0, 0, 9]));
-    let open = |mode, address| Security::open(&none(mode), identity(), address);
+    let open = |mode, address| Security::from_config(&none(mode), identity(), address);
     assert_eq!(open(TlsMode::Auto, near).unwrap().mode(), "off");
     assert_eq!(open(TlsMode::Off, far).unwrap().mode(), "off");
     let error = open(TlsMode::Auto, far).unwrap_err().to_string();

@@ -14,7 +14,7 @@ use opentelemetry_sdk::trace::{
 };
 use tonic::transport::Endpoint;
 
-use crate::config::Config;
+use crate::config::RuntimeConfig;
 use crate::metrics::Registry;
 
 /// The queue capacity. Further spans are dropped, so an unavailable collector neither grows memory nor blocks requests.
@@ -36,7 +36,7 @@ pub(super) struct Queue {
 impl Queue {
     /// Creates the queue, which connects lazily. Returns `None` if the endpoint is unset or invalid.
     pub(super) fn open(
-        config: &Config,
+        config: &RuntimeConfig,
         role: &'static str,
         registry: &Registry,
     ) -> Option<(Self, InstrumentationScope)> {

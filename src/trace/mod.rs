@@ -28,7 +28,7 @@ use tokio::time::Instant;
 use self::export::Queue;
 use self::parent::Parent;
 pub use self::span::Span;
-use crate::config::Config;
+use crate::config::RuntimeConfig;
 use crate::ids::SpanContext;
 use crate::metrics::Registry;
 
@@ -56,7 +56,7 @@ impl Tracer {
     /// # Panics
     /// Tracing is enabled and there is no Tokio runtime.
     #[must_use]
-    pub fn start(config: &Config, role: &'static str, registry: &Registry) -> Self {
+    pub(crate) fn spawn(config: &RuntimeConfig, role: &'static str, registry: &Registry) -> Self {
         let Some((queue, scope)) = Queue::open(config, role, registry) else {
             return Self::default();
         };

@@ -1,17 +1,17 @@
 //! Tests of trace sampling and rate limiting.
 
 use super::*;
-use crate::config::{Layers, Trace, load};
+use crate::config::{Layers, TraceConfig, load_layers};
 
 /// A tracer with a placeholder collector endpoint.
 fn tracer(sample_ratio: f64, max_per_second: u32) -> Tracer {
-    let mut config = load(&Layers::default()).unwrap().config;
-    config.trace = Trace {
+    let mut config = load_layers(&Layers::default()).unwrap().config;
+    config.trace = TraceConfig {
         endpoint: Some("http://127.0.0.1:9".into()),
         sample_ratio,
         max_per_second,
     };
-    Tracer::start(&config, "gcache-node", &Registry::new())
+    Tracer::spawn(&config, "gcache-node", &Registry::new())
 }
 
 const TRACED: &[u8] = b"00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";

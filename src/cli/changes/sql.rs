@@ -9,7 +9,7 @@ use crate::cli::args::common::{Common, flag};
 use crate::cli::failure::Failure;
 use crate::cli::print::write;
 use crate::cli::setup::{Configured, configure, load_groups};
-use crate::config::{Config, OriginUrl};
+use crate::config::{OriginUrl, RuntimeConfig};
 use crate::origin::catalog::Catalog;
 use crate::origin::follow::{Readiness, Setup, SetupOptions};
 use crate::telemetry::complain;
@@ -56,7 +56,7 @@ pub(super) async fn sql(args: &Sql) -> Result<(), Failure> {
     let options = SetupOptions {
         role: args.role.clone().or_else(|| reader_role(&config)),
         prefers_full_identity: args.full_identity,
-        ..SetupOptions::new(&config.changes().publication)
+        ..SetupOptions::new(&config.changes.publication)
     };
     let failed =
         |error: LoadError| Failure::Failed(format!("{}: {}", catalog.describe(), error.message));
@@ -103,17 +103,16 @@ fn followed_groups(file: &Path, is_undo: bool) -> Result<Vec<(String, GroupSpec)
 }
 
 /// The user in `changes.url`, if that names one.
-fn reader_role(config: &Config) -> Option<String> {
-    Catalog::user_of(config.changes().url.as_ref()?)
+fn reader_role(config: &RuntimeConfig) -> Option<String> {
+    Catalog::user_of(config.changes.url.as_ref()?)
 }
 
-fn open_catalog(config: &Config) -> Result<Catalog, Failure> {
+fn open_catalog(config: &RuntimeConfig) -> Result<Catalog, Failure> {
     let Some(OriginUrl::Postgres(origin)) = &config.origin.url else {
         let reason = "follow needs a PostgreSQL database: pass --origin postgres://HOST/DATABASE";
         return Err(Failure::Usage(reason.into()));
     };
-    Catalog::open(origin, &config.origin)
-        .map_err(|error| Failure::Usage(format!("origin.url: {error}")))
+    Catalog::open(origin, config).map_err(|error| Failure::Usage(format!("origin.url: {error}")))
 }
 
 /// A partial script would look complete, so one unsupported group fails the command.

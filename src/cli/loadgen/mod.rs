@@ -142,8 +142,8 @@ fn truth(args: &Loadgen) -> Result<Option<Truth>, Failure> {
 }
 
 /// Loads the origin settings from the environment and the defaults, as a node does.
-fn origin_config() -> Result<config::Config, Failure> {
-    let mut loaded = config::load(&Layers {
+fn origin_config() -> Result<config::RuntimeConfig, Failure> {
+    let mut loaded = config::load_layers(&Layers {
         file: None,
         environment: std::env::vars_os().collect(),
         sets: Vec::new(),

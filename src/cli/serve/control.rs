@@ -2,10 +2,10 @@
 
 use std::net::SocketAddr;
 
-use crate::cli::addresses::advertised_host;
+use crate::cli::addresses::{advertised_host, advertised_port};
 use crate::cli::failure::Failure;
 use crate::cli::setup::{bind, name};
-use crate::config::{Addresses, Config};
+use crate::config::RuntimeConfig;
 use crate::identity::protection::{self, Agent};
 use crate::ids::Incarnation;
 use crate::machine::cache_bytes;
@@ -18,19 +18,19 @@ use crate::topology::model::member::{MAX_WEIGHT, Zone};
 use crate::topology::model::rules::is_name;
 
 /// Validates the node's name and advertised address.
-pub(super) fn check(config: &Config, addresses: &Addresses) -> Result<(), Failure> {
+pub(super) fn check(config: &RuntimeConfig) -> Result<(), Failure> {
     let name = name(config);
     if !is_name(&name) {
         return Err(Failure::Usage(format!(
             "{name:?} is not a valid node name: pass --id NAME with 1 to 63 characters from a-z 0-9 . -, starting and ending with a letter or digit"
         )));
     }
-    node_host(config, addresses).map(drop)
+    node_host(config).map(drop)
 }
 
 /// The host that a node advertises.
-fn node_host(config: &Config, addresses: &Addresses) -> Result<String, Failure> {
-    advertised_host(config, addresses)?.ok_or_else(|| {
+fn node_host(config: &RuntimeConfig) -> Result<String, Failure> {
+    advertised_host(config)?.ok_or_else(|| {
         Failure::Usage(format!(
             "--host {} is a wildcard address; a node needs an address that other processes can connect to: add \
              --advertise-host with this machine's name or IP address",
@@ -47,8 +47,7 @@ fn node_host(config: &Config, addresses: &Addresses) -> Result<String, Failure> 
 /// # Panics
 /// `cluster.data_dir` is not set, which `require` refuses.
 pub(super) fn parts(
-    config: &Config,
-    addresses: &Addresses,
+    config: &RuntimeConfig,
     grpc_port: u16,
     is_founder: bool,
     security: Security,
@@ -66,12 +65,13 @@ pub(super) fn parts(
     Ok(Parts {
         own: Joiner {
             name: name(config).into(),
-            host: node_host(config, addresses)?.into(),
-            raft_port: addresses.advertise_raft_port.unwrap_or(raft.port()),
-            grpc_port: addresses.advertise_grpc_port.unwrap_or(grpc_port),
-            admin_port: addresses
-                .advertise_admin_port
-                .unwrap_or(config.process.admin_port),
+            host: node_host(config)?.into(),
+            raft_port: advertised_port(config.node.advertise_raft_port, raft.port()),
+            grpc_port: advertised_port(config.node.advertise_grpc_port, grpc_port),
+            admin_port: advertised_port(
+                config.process.advertise_admin_port,
+                config.process.admin_port,
+            ),
             zone: Zone::new(config.process.zone()),
             weight: mebibytes.clamp(1, MAX_WEIGHT),
             incarnation: Incarnation(0),

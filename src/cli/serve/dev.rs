@@ -14,7 +14,7 @@ use crate::cli::print::write;
 use crate::cli::security;
 use crate::cli::setup::{Configured, checked_groups, enable_near_cache, faults, origin};
 use crate::clock::unix_ms;
-use crate::config::{Config, Flag, OriginUrl, SourceFile, read_groups};
+use crate::config::{Flag, OriginUrl, RuntimeConfig, SourceFile, read_groups};
 use crate::dev::{self, MAX_NODES};
 use crate::net::{Cores, raise_open_files};
 use crate::raft::latch::Root;
@@ -91,7 +91,7 @@ struct OwnGroups {
 
 impl GroupSource {
     /// Reads the groups file, or generates groups from the catalog.
-    async fn load(&self, config: &Config) -> Result<OwnGroups, Failure> {
+    async fn load(&self, config: &RuntimeConfig) -> Result<OwnGroups, Failure> {
         if self.tables.is_empty() && !self.all_tables {
             if self.options != init::Options::default() {
                 let reason = "the flags for generated groups need --tables or --all-tables";
@@ -116,7 +116,7 @@ impl GroupSource {
             tables: &names,
             options: &self.options,
             follow: init::FollowMode::WhenReady,
-            publication: &config.changes().publication,
+            publication: &config.changes.publication,
         };
         let draft = init::generate(&catalog, &request).await?;
         let groups = draft.groups().iter();
@@ -134,7 +134,7 @@ impl GroupSource {
     fn resolve(
         &self,
         own: Option<Vec<(String, GroupSpec)>>,
-        config: &Config,
+        config: &RuntimeConfig,
     ) -> Result<Vec<(String, GroupSpec)>, Failure> {
         let mut groups = match own {
             Some(groups) => groups,
@@ -183,20 +183,7 @@ pub(in crate::cli) async fn dev(
     configured: Configured,
     cores: Cores,
 ) -> Result<(), Failure> {
-    let Configured {
-        config,
-        resp,
-        near_cache,
-        frontend_host,
-        lost,
-        ..
-    } = configured;
-    let extras = dev::Extras {
-        resp: Some(resp),
-        near_cache,
-        frontend_host,
-        cores,
-    };
+    let Configured { config, lost } = configured;
     security::check_dev(&config)?;
     let mut own = Box::pin(source.load(&config)).await?;
     let own_origin = origin(&config)?;
@@ -213,7 +200,8 @@ pub(in crate::cli) async fn dev(
     let shutdown = Shutdown::new();
     let origin_name = origin.describe();
     let folder = DataDir::of(persistent)?;
-    let parts = dev::Parts {
+    let parts = dev::DevContext {
+        cores,
         nodes,
         origin,
         groups,
@@ -223,7 +211,7 @@ pub(in crate::cli) async fn dev(
         shutdown: shutdown.clone(),
     };
     let started = tokio::select! {
-        started = dev::start_with(&config, parts, extras) => started.map(Some),
+        started = dev::spawn(&config, parts) => started.map(Some),
         _ = signals.next() => Ok(None),
         () = shutdown.begun() => Ok(None),
     };

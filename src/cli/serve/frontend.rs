@@ -6,14 +6,14 @@ use clap::Args as ClapArgs;
 
 use super::process::Process;
 use crate::admin::Asked;
-use crate::cli::addresses::advertised_host;
+use crate::cli::addresses::{advertised_host, advertised_port};
 use crate::cli::args::common::{Advertise, Cluster, Common, flag};
 use crate::cli::args::help::NETWORK;
 use crate::cli::failure::Failure;
 use crate::cli::security;
 use crate::cli::setup::{Configured, bind, name, require};
 use crate::clock::Clock;
-use crate::config::{Addresses, Config, Flag, NodeAddress, PortChoice, Resp, SEED_PORT, Seed};
+use crate::config::{Flag, NodeAddress, PortChoice, RuntimeConfig, SEED_PORT, Seed};
 use crate::frontend;
 use crate::net::Cores;
 use crate::rpc::control_proto;
@@ -50,7 +50,7 @@ impl Frontend {
 }
 
 /// Returns the configured seeds, or else the default address of a node on the frontend's own host.
-fn seeds_of_frontend(config: &Config) -> Vec<Seed> {
+fn seeds_of_frontend(config: &RuntimeConfig) -> Vec<Seed> {
     if !config.cluster.seeds.is_empty() {
         return config.cluster.seeds.clone();
     }
@@ -67,42 +67,37 @@ fn seeds_of_frontend(config: &Config) -> Vec<Seed> {
 
 /// Binds the Redis protocol port, which is off unless a number is given.
 fn bind_resp(
-    config: &Config,
+    config: &RuntimeConfig,
     host: IpAddr,
-    settings: Resp,
-) -> Result<Option<frontend::RespPort>, Failure> {
-    let PortChoice::Number(port) = settings.port else {
+) -> Result<Option<tokio::net::TcpListener>, Failure> {
+    let PortChoice::Number(port) = config.resp.port else {
         return Ok(None);
     };
     let listener = bind(host, port, "RESP (--resp-port)", config.frontend.backlog)?;
-    Ok(Some(frontend::RespPort { listener, settings }))
+    Ok(Some(listener))
 }
 
 pub(in crate::cli) async fn frontend(configured: Configured, cores: Cores) -> Result<(), Failure> {
-    let Configured {
-        config,
-        resp,
-        frontend_host,
-        addresses,
-        lost,
-        ..
-    } = configured;
+    let Configured { config, lost } = configured;
     require(&config, false)?;
-    let own = described(&config, &addresses)?;
+    let own = described(&config)?;
     let security = security::for_process(&config, Role::Frontend)?;
     let entrance = security::for_client_ports(&config)?;
-    let host = frontend_host.unwrap_or_else(|| config.process.address());
+    let host = config
+        .frontend
+        .host
+        .unwrap_or_else(|| config.process.address());
     let listener = bind(
         host,
         config.frontend.port,
         "HTTP (--port)",
         config.frontend.backlog,
     )?;
-    let resp = bind_resp(&config, host, resp)?;
+    let resp = bind_resp(&config, host)?;
     let process = Process::begin(&config, &lost, &cores)?;
     security.keep(&process.registry, &process.shutdown);
     let address = listener.local_addr().map_err(anyhow::Error::from)?;
-    let resp_address = resp.as_ref().map(|port| port.listener.local_addr());
+    let resp_address = resp.as_ref().map(tokio::net::TcpListener::local_addr);
     let resp_address = resp_address.transpose().map_err(anyhow::Error::from)?;
     tracing::info!(%address, resp = resp_address.map(tracing::field::display), version = %env!("CARGO_PKG_VERSION"), commit = %crate::version::COMMIT, "frontend started");
     let capacity = config.process.capacity.word();
@@ -111,9 +106,9 @@ pub(in crate::cli) async fn frontend(configured: Configured, cores: Cores) -> Re
         config.process.zone(),
         (capacity, security.mode()),
     );
-    let frontend = frontend::start_with(
+    let frontend = frontend::spawn(
         &config,
-        frontend::Parts {
+        frontend::FrontendContext {
             listener,
             cores,
             views: frontend::Views::Followed {
@@ -125,8 +120,7 @@ pub(in crate::cli) async fn frontend(configured: Configured, cores: Cores) -> Re
             registry: process.registry.clone(),
             clock: Clock::start(),
             shutdown: process.shutdown.clone(),
-        },
-        frontend::Extras {
+
             dev_manifest: None,
             resp,
         },
@@ -145,13 +139,16 @@ pub(in crate::cli) async fn frontend(configured: Configured, cores: Cores) -> Re
 }
 
 /// Describes this frontend to the nodes. Without a host, they use the source address of its connection.
-fn described(config: &Config, addresses: &Addresses) -> Result<control_proto::Process, Failure> {
-    let admin_port = addresses.advertise_admin_port;
+fn described(config: &RuntimeConfig) -> Result<control_proto::Process, Failure> {
+    let admin_port = advertised_port(
+        config.process.advertise_admin_port,
+        config.process.admin_port,
+    );
     Ok(control_proto::Process {
         name: name(config),
         role: "frontend".into(),
         zone: config.process.zone().into(),
-        host: advertised_host(config, addresses)?.unwrap_or_default(),
-        admin_port: admin_port.unwrap_or(config.process.admin_port).into(),
+        host: advertised_host(config)?.unwrap_or_default(),
+        admin_port: admin_port.into(),
     })
 }

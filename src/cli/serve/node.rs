@@ -99,18 +99,14 @@ pub(in crate::cli) async fn node(
     has_bootstrap_flag: bool,
     cores: Cores,
 ) -> Result<(), Failure> {
-    let Configured {
-        config,
-        near_cache,
-        addresses,
-        bootstrap_expect,
-        lost,
-        ..
-    } = configured;
+    let Configured { config, lost } = configured;
     require(&config, true)?;
-    let initial_members =
-        initial_members(bootstrap_expect, &config.cluster.seeds, has_bootstrap_flag)?;
-    control::check(&config, &addresses)?;
+    let initial_members = initial_members(
+        config.cluster.bootstrap_expect,
+        &config.cluster.seeds,
+        has_bootstrap_flag,
+    )?;
+    control::check(&config)?;
     let security = security::for_process(&config, Role::Node)?;
     let origin = origin(&config)?.expect("required above");
     let listener = bind(
@@ -122,7 +118,6 @@ pub(in crate::cli) async fn node(
     let address = listener.local_addr().map_err(anyhow::Error::from)?;
     let control = control::parts(
         &config,
-        &addresses,
         address.port(),
         has_bootstrap_flag,
         security.clone(),
@@ -140,11 +135,10 @@ pub(in crate::cli) async fn node(
         .registry
         .describe_process("node", zone.as_str(), (capacity, security.mode()));
     origin.register(&process.registry);
-    let node = node::start_with(
+    let node = node::spawn(
         &config,
-        &near_cache,
-        initial_members,
-        node::Parts {
+        node::NodeContext {
+            initial_members,
             place: node::Place::Agreed(Box::new(control)),
             listener,
             cores,

@@ -3,7 +3,7 @@
 use crate::admin::{self, Asked};
 use crate::cli::failure::Failure;
 use crate::cli::setup::name;
-use crate::config::Config;
+use crate::config::RuntimeConfig;
 use crate::machine;
 use crate::metrics::Registry;
 use crate::net::{BACKLOG, Cores, listen, raise_open_files};
@@ -19,7 +19,11 @@ pub(super) struct Process {
 }
 
 impl Process {
-    pub(super) fn begin(config: &Config, lost: &LostLines, cores: &Cores) -> Result<Self, Failure> {
+    pub(super) fn begin(
+        config: &RuntimeConfig,
+        lost: &LostLines,
+        cores: &Cores,
+    ) -> Result<Self, Failure> {
         raise_open_files();
         let signals = Signals::catch().map_err(anyhow::Error::from)?;
         let process = &config.process;
@@ -47,7 +51,7 @@ impl Process {
     /// Serves the admin port until a signal arrives, then runs `leave` and stops all tasks within the grace period.
     pub(super) async fn run(
         self,
-        config: &Config,
+        config: &RuntimeConfig,
         endpoints: Asked,
         leave: impl Future<Output = ()>,
     ) -> Result<(), Failure> {
@@ -65,7 +69,7 @@ impl Process {
 
 /// Waits for a signal, then for `leave`, and then for all tasks. A fatal error skips `leave`.
 pub(super) async fn end(
-    config: &Config,
+    config: &RuntimeConfig,
     mut signals: Signals,
     shutdown: &Shutdown,
     leave: impl Future<Output = ()>,

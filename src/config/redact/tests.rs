@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::config::{Layers, load};
+use crate::config::{Layers, load_layers};
 
 #[test]
 fn credentials_are_hidden() {
@@ -111,7 +111,7 @@ fn debug_output_hides_secrets_in_every_setting_that_can_hold_one() {
             sets: sets.split('|').map(|it| it.replace('@', SECRET)).collect(),
             ..Layers::default()
         };
-        let loaded = load(&layers).unwrap();
+        let loaded = load_layers(&layers).unwrap();
         let (tokens, bundle) = (&loaded.config.frontend.tokens, &loaded.config.tls.bundle);
         let shown = format!("{loaded:?} {tokens:?} {bundle:?}");
         assert!(!shown.contains(&SECRET[..16]), "{sets}: {shown}");

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 use std::path::Path;
 
-use super::super::{Layers, SourceFile, load, read_groups};
+use super::super::{Layers, SourceFile, load_layers, read_groups};
 
 /// Loads a file and returns its printed form or errors. A name that starts with `groups` denotes a groups file.
 fn outcome(path: &Path) -> String {
@@ -20,7 +20,7 @@ fn outcome(path: &Path) -> String {
             file: Some(source),
             ..Layers::default()
         };
-        load(&layers)
+        load_layers(&layers)
             .map(|loaded| write!(out, "{}", loaded.printed))
             .err()
     };

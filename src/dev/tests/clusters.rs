@@ -5,7 +5,7 @@ use http::{Method, StatusCode};
 
 use super::*;
 use crate::client::{Answer, ask, key_url};
-use crate::config::{Layers, SourceFile, load, read_groups};
+use crate::config::{Layers, SourceFile, load_layers, read_groups};
 use crate::ids::Epoch;
 use crate::origin::embedded;
 use crate::origin::memory::Faults;
@@ -33,7 +33,7 @@ fn view_of(cluster: &str, member: &Member, group: &str) -> Arc<View> {
 
 #[tokio::test]
 async fn a_node_answers_nobody_who_follows_another_cluster() {
-    let config = load(&Layers::default()).unwrap().config;
+    let config = load_layers(&Layers::default()).unwrap().config;
     let host = IpAddr::from([127, 0, 0, 1]);
     let listener = listen((host, 0).into(), "gRPC", BACKLOG).unwrap();
     let member = member(1, host, listener.local_addr().unwrap());

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use futures_util::stream::{self, StreamExt};
 
 use super::*;
-use crate::config::{AllSections, Flag, Layers, load_all};
+use crate::config::{Flag, Layers, LoadedConfig, load_layers};
 use crate::origin::embedded;
 use crate::origin::memory::Faults;
 use crate::shutdown::drill::End;
@@ -47,7 +47,7 @@ const CRITICAL: [&str; 30] = [
 /// The number of test cases that run concurrently.
 const CONCURRENCY: usize = 4;
 
-fn config() -> AllSections {
+fn config() -> LoadedConfig {
     let layers = Layers {
         sets: vec![
             "frontend.port=0".to_owned(),
@@ -56,18 +56,15 @@ fn config() -> AllSections {
         flags: Vec::<Flag>::new(),
         ..Layers::default()
     };
-    load_all(&layers).unwrap()
+    load_layers(&layers).unwrap()
 }
 
 /// Starts all roles, waits until they are ready or a task fails, and stops them. Returns whether they became ready.
 async fn start_all(shutdown: &Shutdown) -> bool {
-    let AllSections { loaded, resp, .. } = config();
-    let extras = crate::dev::Extras {
-        resp: Some(resp),
-        ..Default::default()
-    };
+    let loaded = config();
     let folder = tempfile::tempdir().unwrap();
-    let parts = Parts {
+    let parts = DevContext {
+        cores: crate::net::Cores::default(),
         nodes: 2,
         origin: embedded("t", "k,v\na,1\n", Faults::default()).unwrap(),
         groups: Vec::new(),
@@ -77,7 +74,7 @@ async fn start_all(shutdown: &Shutdown) -> bool {
         shutdown: shutdown.clone(),
     };
     let is_ready = tokio::select! {
-        started = Box::pin(start_with(&loaded.config, parts, extras)) => started.map(drop).is_ok(),
+        started = Box::pin(spawn(&loaded.config, parts)) => started.map(drop).is_ok(),
         () = shutdown.begun() => false,
     };
     // Also covers tasks that begin only after startup.

@@ -9,7 +9,7 @@ use http::{Method, StatusCode};
 use super::*;
 use crate::cache::LoadError;
 use crate::client::{ask, key_url};
-use crate::config::{Layers, SourceFile, load, read_groups};
+use crate::config::{Layers, SourceFile, load_layers, read_groups};
 use crate::origin::{BoxFuture, Land};
 use crate::topology::Group;
 
@@ -69,7 +69,7 @@ impl Origin for Versions {
 
 /// Starts three nodes and two frontends, and returns the frontends' addresses.
 async fn start(origin: &Arc<Versions>, shutdown: &Shutdown) -> [SocketAddr; 2] {
-    let config = load(&Layers::default()).unwrap().config;
+    let config = load_layers(&Layers::default()).unwrap().config;
     let host = IpAddr::from([127, 0, 0, 1]);
     let listeners = [(); 3].map(|()| listen((host, 0).into(), "gRPC", BACKLOG).unwrap());
     let members: Vec<Member> = (1..)

@@ -18,7 +18,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The resources that all roles of a test share.
 struct Fixture<'a> {
-    config: &'a Config,
+    config: &'a RuntimeConfig,
     view: watch::Receiver<Arc<View>>,
     origin: Arc<dyn Origin>,
     registry: Registry,
@@ -28,7 +28,8 @@ struct Fixture<'a> {
 
 impl Fixture<'_> {
     fn node(&self, member: &Member, listener: TcpListener) {
-        let parts = node::Parts {
+        let parts = node::NodeContext {
+            initial_members: None,
             place: node::Place::Fixed {
                 me: member.id,
                 view: self.view.clone(),
@@ -40,11 +41,13 @@ impl Fixture<'_> {
             clock: self.clock,
             shutdown: self.shutdown.clone(),
         };
-        let _ready = node::start(self.config, parts);
+        let _ready = node::spawn(self.config, parts);
     }
 
     fn frontend(&self, listener: TcpListener) -> Probe {
-        let parts = frontend::Parts {
+        let parts = frontend::FrontendContext {
+            resp: None,
+            dev_manifest: None,
             listener,
             cores: Cores::default(),
             security: Security::default(),
@@ -54,7 +57,7 @@ impl Fixture<'_> {
             clock: self.clock,
             shutdown: self.shutdown.clone(),
         };
-        frontend::start(self.config, parts).ready
+        frontend::spawn(self.config, parts).ready
     }
 }
 

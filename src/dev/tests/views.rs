@@ -4,7 +4,7 @@ use http::{Method, StatusCode};
 
 use super::*;
 use crate::client::{Answer, ask, key_url};
-use crate::config::{Layers, SourceFile, load, read_groups};
+use crate::config::{Layers, SourceFile, load_layers, read_groups};
 use crate::hash::KeyHash;
 use crate::ids::{Epoch, GroupId};
 use crate::origin::embedded;
@@ -56,7 +56,7 @@ const NEW: Choose = |_, new| Arc::clone(new);
 
 /// A cluster whose nodes, and whose frontend, begin with one of the two views.
 async fn cluster_of(nodes: [Choose; 2], frontends: Choose) -> Cluster {
-    let config = load(&Layers::default()).unwrap().config;
+    let config = load_layers(&Layers::default()).unwrap().config;
     let host = IpAddr::from([127, 0, 0, 1]);
     let listeners = [(); 2].map(|()| listen((host, 0).into(), "gRPC", BACKLOG).unwrap());
     let members: Vec<Member> = (1..)

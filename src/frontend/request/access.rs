@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use metrics::Counter;
 
 use self::source::{Digest, Entry, sha256};
-use crate::config::{Access as Needed, Frontend, Scope, TokenSource};
+use crate::config::{Access as Needed, FrontendConfig, Scope, TokenSource};
 use crate::metrics::Registry;
 use crate::shutdown::Shutdown;
 
@@ -112,7 +112,7 @@ impl Access {
     ///
     /// # Errors
     /// A file or a variable cannot be read, or has no valid token.
-    pub fn open(frontend: &Frontend) -> Result<Self, TokenError> {
+    pub(crate) fn from_config(frontend: &FrontendConfig) -> Result<Self, TokenError> {
         let needs = match frontend.access {
             Needed::Open => Vec::new(),
             Needed::Auto if frontend.tokens.is_empty() => Vec::new(),

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::config::{AccessLog as Which, Frontend};
+use crate::config::{AccessLog as Which, FrontendConfig};
 use crate::topology::model::rules::is_group_name;
 
 /// The maximum logged length of a client-supplied field.
@@ -38,7 +38,7 @@ pub(in crate::frontend) struct LogLine<'a> {
 }
 
 impl AccessLog {
-    pub(in crate::frontend) fn new(frontend: &Frontend) -> Self {
+    pub(in crate::frontend) fn new(frontend: &FrontendConfig) -> Self {
         Self {
             which: frontend.access_log,
             ratio: frontend.access_log_ratio,

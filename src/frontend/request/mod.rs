@@ -49,8 +49,8 @@ pub(super) struct Limits {
     pub(super) max_value_bytes: u64,
 }
 
-impl From<&config::Frontend> for Limits {
-    fn from(frontend: &config::Frontend) -> Self {
+impl From<&config::FrontendConfig> for Limits {
+    fn from(frontend: &config::FrontendConfig) -> Self {
         Self {
             deadline: frontend.deadline,
             max_body_bytes: frontend.max_body_bytes.0,

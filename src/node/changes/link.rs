@@ -13,7 +13,7 @@ use super::subscriber::Subscriber;
 use super::tracker::ChangeTracker;
 use crate::cache::Cache;
 use crate::clock::Clock;
-use crate::config::Config;
+use crate::config::RuntimeConfig;
 use crate::metrics::Registry;
 use crate::net::{Caller, Gate};
 use crate::node::me::LocalId;
@@ -42,7 +42,7 @@ pub(in crate::node) struct Parts {
 /// port.
 pub(in crate::node) fn start(
     parts: Parts,
-    config: &Config,
+    config: &RuntimeConfig,
     registry: &Registry,
     shutdown: &Shutdown,
 ) -> Service {

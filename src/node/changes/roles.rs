@@ -12,7 +12,7 @@ use super::spare::HeldCopy;
 use super::tracker::ChangeTracker;
 use super::{reader, spare};
 use crate::clock::Clock;
-use crate::config::Config;
+use crate::config::RuntimeConfig;
 use crate::metrics::Registry;
 use crate::node::member::Proposer;
 use crate::origin::Origin;
@@ -63,11 +63,11 @@ pub(super) struct Assignment {
 /// Starts the task, which opens no connection until the node has a role.
 pub(in crate::node) fn start(
     parts: Parts,
-    config: &Config,
+    config: &RuntimeConfig,
     registry: &Registry,
     shutdown: &Shutdown,
 ) {
-    let settings = config.changes();
+    let settings = &config.changes;
     let source = match parts.origin.change_source(settings.url.as_ref()) {
         Some(source) => source.map_err(|error| error.to_string()),
         None => Err("follow needs a PostgreSQL origin; set origin.url".to_owned()),

@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 
 use crate::cache::{LoadError, LoadErrorKind};
-use crate::config::Config;
+use crate::config::RuntimeConfig;
 use crate::ids::{Epoch, Generation, GroupId};
 use crate::node::settings::transport_limit;
 use crate::origin::{Finding, Origin};
@@ -50,7 +50,7 @@ const MAX_DEADLINE: Duration = Duration::from_secs(20);
 impl Inspector {
     /// An inspector of `origin`. One group may take `origin.timeout`, and all groups of a request
     /// `node.max_deadline` or [`MAX_DEADLINE`], whichever is less.
-    pub(in crate::node) fn new(origin: Arc<dyn Origin>, config: &Config) -> Self {
+    pub(in crate::node) fn new(origin: Arc<dyn Origin>, config: &RuntimeConfig) -> Self {
         Self {
             origin,
             runtime: Handle::current(),

@@ -6,13 +6,16 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 
 use crate::admin::Targets;
-use crate::config::Config;
+use crate::config::RuntimeConfig;
 use crate::net::ClusterName;
 use crate::node::control::Service;
 use crate::rpc::control_proto::Process;
 
 /// Builds the `/targets` handler; `None` without a control plane.
-pub(in crate::node) fn targets(control: Option<&Service>, config: &Config) -> Option<Targets> {
+pub(in crate::node) fn targets(
+    control: Option<&Service>,
+    config: &RuntimeConfig,
+) -> Option<Targets> {
     let control = control?.clone();
     let cluster: ClusterName = config.cluster.name.as_str().into();
     Some(Arc::new(move || {

@@ -8,7 +8,7 @@ use tokio::sync::watch;
 
 use crate::cache::{Cache, Round};
 use crate::clock::Clock;
-use crate::config::{CacheMemory, Config};
+use crate::config::{CacheMemory, RuntimeConfig};
 use crate::ids::Millis;
 use crate::machine::changed_cache_bytes;
 use crate::metrics::Registry;
@@ -49,7 +49,7 @@ impl Sweeper {
         control_state: &ControlState,
         cache: &Cache,
         clock: Clock,
-        config: &Config,
+        config: &RuntimeConfig,
         (registry, group_metrics): (&Registry, (ReadMetrics, Loader)),
     ) -> Self {
         Self {

@@ -9,7 +9,7 @@ use tonic::Code;
 
 use super::groups;
 use crate::cache::LoadError;
-use crate::config::{Config, Layers, load};
+use crate::config::{Layers, RuntimeConfig, load_layers};
 use crate::node::diagnostics::inspect::Inspector;
 use crate::origin::{BoxFuture, Land, Origin};
 use crate::rpc::control_proto::CheckGroupsReply;
@@ -44,12 +44,12 @@ impl Origin for HangingOrigin {
     }
 }
 
-fn config() -> Config {
+fn config() -> RuntimeConfig {
     let layers = Layers {
         sets: vec!["origin.timeout=4s".into(), "node.max_deadline=10s".into()],
         ..Layers::default()
     };
-    load(&layers).unwrap().config
+    load_layers(&layers).unwrap().config
 }
 
 fn inspector() -> (Inspector, Arc<HangingOrigin>) {

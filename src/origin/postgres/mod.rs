@@ -92,8 +92,8 @@ struct OriginState {
     wanted: u32,
     budget: Mutex<Budget>,
     /// The settings and the name with which `changes.url` connects.
-    section: config::Origin,
-    changes: config::Changes,
+    section: config::OriginConfig,
+    changes: config::ChangesConfig,
     application_name: String,
     /// The cluster-wide connection limit; 0 if none is set.
     cluster_limit: AtomicU32,
@@ -140,10 +140,11 @@ impl Postgres {
     /// The URL, or a file that it or `section` names, is invalid.
     pub(super) fn open(
         url: &config::PostgresUrl,
-        section: &config::Origin,
+        config: &config::RuntimeConfig,
         name: &str,
         transport_bytes: u64,
     ) -> Result<Self, OpenError> {
+        let section = &config.origin;
         let login = Login::named(name);
         let primary = Server::open(url, section, &login, TargetRole::Primary)?;
         Ok(Self {
@@ -158,7 +159,7 @@ impl Postgres {
                 wanted: u32::try_from(section.max_connections).unwrap_or(u32::MAX),
                 budget: Mutex::default(),
                 section: section.clone(),
-                changes: url.changes().clone(),
+                changes: config.changes.clone(),
                 application_name: name.to_owned(),
                 cluster_limit: AtomicU32::new(0),
                 is_pooled: section.pooler != Pooler::None,

@@ -51,20 +51,9 @@ pub(crate) struct ReaderAccess {
 ///
 /// # Errors
 /// The cause, without secrets. An existing role that owns objects or can write is refused and left unchanged.
-pub async fn make_reader(
-    url: &config::PostgresUrl,
-    section: &config::Origin,
-    reader: &Reader,
-    schemas: &[String],
-) -> Result<Vec<String>, String> {
-    let access = provision_reader(url, section, reader, schemas).await?;
-    Ok(access.unreadable)
-}
-
-/// As [`make_reader`], with the full report.
 pub(crate) async fn provision_reader(
     url: &config::PostgresUrl,
-    section: &config::Origin,
+    section: &config::OriginConfig,
     reader: &Reader,
     schemas: &[String],
 ) -> Result<ReaderAccess, String> {

@@ -81,7 +81,7 @@ pub(crate) struct NearCache {
 }
 
 impl NearCache {
-    pub(crate) fn new(settings: &config::Hot, clock: Clock, registry: &Registry) -> Self {
+    pub(crate) fn new(settings: &config::HotConfig, clock: Clock, registry: &Registry) -> Self {
         Self {
             store: Store::new(settings.memory.0, fastrand::u64(..)),
             clock,

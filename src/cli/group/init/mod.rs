@@ -23,7 +23,7 @@ use crate::cli::args::common::{Common, flag};
 use crate::cli::failure::Failure;
 use crate::cli::print::write;
 use crate::cli::setup::{Configured, configure};
-use crate::config::{Config, OriginUrl, read_duration};
+use crate::config::{OriginUrl, RuntimeConfig, read_duration};
 use crate::origin::catalog::{Catalog, Kind};
 use crate::origin::follow::SetupOptions;
 use crate::telemetry::complain;
@@ -107,7 +107,7 @@ pub(super) async fn init(args: &Init) -> Result<(), Failure> {
         } else {
             FollowMode::WhenReady
         },
-        publication: &config.changes().publication,
+        publication: &config.changes.publication,
     };
     let draft = Box::pin(generate(&catalog, &request)).await?;
     write(draft.file(&catalog.describe()).as_bytes(), false)?;
@@ -133,13 +133,12 @@ impl Draft {
 }
 
 /// The catalog of the database in `origin.url`.
-pub(in crate::cli) fn open_catalog(config: &Config) -> Result<Catalog, Failure> {
+pub(in crate::cli) fn open_catalog(config: &RuntimeConfig) -> Result<Catalog, Failure> {
     let Some(OriginUrl::Postgres(url)) = &config.origin.url else {
         let reason = "groups are generated from a PostgreSQL database: pass --origin postgres://HOST/DATABASE";
         return Err(Failure::Usage(reason.into()));
     };
-    Catalog::open(url, &config.origin)
-        .map_err(|error| Failure::Usage(format!("origin.url: {error}")))
+    Catalog::open(url, config).map_err(|error| Failure::Usage(format!("origin.url: {error}")))
 }
 
 /// The groups to generate.

@@ -17,7 +17,7 @@ use tonic::{Request, Response, Streaming};
 
 use super::*;
 use crate::clock::Clock;
-use crate::config::{Layers, SourceFile, load, read_groups};
+use crate::config::{Layers, SourceFile, load_layers, read_groups};
 use crate::frontend::isolation::Isolation;
 use crate::frontend::nodes;
 use crate::ids::NodeId;
@@ -166,7 +166,7 @@ impl Cluster {
             sets: sets.map(|&set| set.to_owned()).collect(),
             ..Layers::default()
         };
-        let config = load(&layers).unwrap().config;
+        let config = load_layers(&layers).unwrap().config;
         let (sender, calls) = mpsc::unbounded_channel();
         let mut members = Vec::new();
         for (index, name) in ["n1", "n2", "n3"].into_iter().enumerate() {

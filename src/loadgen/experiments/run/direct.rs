@@ -11,7 +11,7 @@ use futures_util::stream::{self, StreamExt};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::config::{Config, Layers, load};
+use crate::config::{Layers, RuntimeConfig, load_layers};
 use crate::hash::KeyHash;
 use crate::ids::GroupId;
 use crate::loadgen::experiments::analysis::record::Direct;
@@ -54,7 +54,7 @@ pub(super) async fn drive(
         .context("the experiment's cache group no longer exists")?
         .id;
     let shares = shares(&view, group, keys);
-    let mut config: Config = load(&Layers::default())?.config;
+    let mut config: RuntimeConfig = load_layers(&Layers::default())?.config;
     // A saturated node with a CPU cap is throttled for longer than the default allows.
     config.pipeline.ping_timeout = TIMEOUT;
     let shutdown = Shutdown::new();

@@ -21,7 +21,7 @@ use super::ChangeTracker;
 use crate::cache::{Cache, Entry, Kind, LoadError, LoadErrorKind, Phase, Role, Worth};
 use crate::changes::KeyScope;
 use crate::clock::Clock;
-use crate::config::Config;
+use crate::config::RuntimeConfig;
 use crate::hash::KeyHash;
 use crate::metrics::{ByGroup, Registry};
 use crate::node::me::LocalId;
@@ -91,10 +91,10 @@ impl Verdicts {
 }
 
 impl ConsistencyChecker {
-    pub(super) fn new(node: CheckerParts, config: &Config) -> Arc<Self> {
+    pub(super) fn new(node: CheckerParts, config: &RuntimeConfig) -> Arc<Self> {
         Arc::new(Self {
             node,
-            checks_per_second: config.changes().checks_per_second,
+            checks_per_second: config.changes.checks_per_second,
             batch_keys: config.origin.max_batch.min(MAX_BATCH_KEYS),
             query_timeout: config.origin.timeout.min(MAX_QUERY_TIME),
             counters: ByGroup::default(),

@@ -50,9 +50,9 @@ impl Catalog {
     /// The URL, or a file that it or `section` names, is invalid.
     pub(crate) fn open(
         url: &config::PostgresUrl,
-        section: &config::Origin,
+        config: &config::RuntimeConfig,
     ) -> Result<Self, OpenError> {
-        let origin = Postgres::open(url, section, "gcache/group-init", 0)?;
+        let origin = Postgres::open(url, config, "gcache/group-init", 0)?;
         Ok(Self { origin })
     }
 

@@ -102,7 +102,7 @@ pub(in crate::origin::postgres) struct Connection {
 /// The password file is unusable, or a token would be sent to an unverified server.
 fn credentials(
     address: &mut Address,
-    section: &config::Origin,
+    section: &config::OriginConfig,
     login: &Login,
 ) -> Result<Vec<Credentials>, OpenError> {
     let own_file = login.password_file.as_ref();
@@ -142,7 +142,7 @@ impl Connections {
     /// A certificate or password file that cannot be used.
     pub(in crate::origin::postgres) fn new(
         mut address: Address,
-        section: &config::Origin,
+        section: &config::OriginConfig,
         login: &Login,
         statement_timeout: Duration,
     ) -> Result<Self, OpenError> {

@@ -115,7 +115,7 @@ impl Server {
     /// The URL, or a file that it or `login` names, is invalid.
     pub(in crate::origin::postgres) fn open(
         url: &config::PostgresUrl,
-        section: &config::Origin,
+        section: &config::OriginConfig,
         login: &Login,
         wanted: TargetRole,
     ) -> Result<Self, OpenError> {

@@ -92,7 +92,7 @@ impl Replicas {
     /// # Errors
     /// A URL or a file is invalid.
     pub(super) fn open(
-        section: &config::Origin,
+        section: &config::OriginConfig,
         name: &str,
         primary: &Server,
     ) -> Result<Self, OpenError> {

@@ -35,7 +35,7 @@ impl Role {
     /// The role of `origin.url`, which is `address`.
     pub(in crate::origin::postgres) fn primary(
         address: &Address,
-        section: &config::Origin,
+        section: &config::OriginConfig,
     ) -> Self {
         let replicas = section.replicas.iter();
         let replicas = replicas.filter_map(|replica| url::parse(replica.url.expose()).ok());
