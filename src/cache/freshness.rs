@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::entry::{Kind, saturated};
 use super::request::{Role, STANDBY_MS};
 use crate::ids::Millis;
-use crate::topology::model::group::GroupSpec;
+use crate::topology::model::group::GroupDefinition;
 use crate::topology::view::Stamps;
 
 /// A group's freshness rules. Made once per view, not per fill.
@@ -30,7 +30,7 @@ pub struct Freshness {
 impl Freshness {
     /// The rules of a group. Lifetimes above 49.7 days become 49.7 days.
     #[must_use]
-    pub fn of(spec: &GroupSpec) -> Self {
+    pub(crate) fn for_group(spec: &GroupDefinition) -> Self {
         Self {
             ttl_ms: millis(spec.ttl),
             // A float cast saturates, and NaN becomes 0.
@@ -39,7 +39,7 @@ impl Freshness {
             stale_if_error_ms: millis(spec.stale_if_error),
             negative_ttl_ms: millis(spec.negative_ttl),
             error_ttl_ms: millis(spec.error_ttl),
-            max_value_bytes: spec.max_cached_bytes(),
+            max_value_bytes: spec.max_value_bytes,
         }
     }
 
@@ -121,11 +121,11 @@ mod tests {
     use super::super::load::LoadErrorKind;
     use super::*;
     use crate::ids::{Generation, Tenure};
-    use crate::topology::model::group::Source;
+    use crate::topology::model::group::GroupSource;
 
     fn rules() -> Freshness {
-        Freshness::of(&GroupSpec {
-            source: Source::table("t", "k", "v"),
+        Freshness::for_group(&GroupDefinition {
+            source: GroupSource::table("t", "k", "v"),
             content_type: "text/plain".into(),
             ttl: Duration::from_secs(60),
             ttl_jitter: 0.25,
@@ -137,7 +137,7 @@ mod tests {
             on_isolated: crate::topology::model::group::OnIsolated::Serve,
             copies: 1,
             max_age: std::time::Duration::ZERO,
-            admission: Default::default(),
+            ..crate::topology::fixtures::table_spec("t", 60)
         })
     }
 

@@ -79,7 +79,10 @@ impl Demand {
     }
 
     pub(super) fn name(&self, group: u32) -> String {
-        let group = self.state.groups().find(|known| known.id == GroupId(group));
+        let group = self
+            .state
+            .cache_groups()
+            .find(|known| known.id == GroupId(group));
         group.map_or_else(|| "?".into(), |group| group.name.to_string())
     }
 

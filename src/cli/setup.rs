@@ -10,15 +10,15 @@ use super::print::write;
 use super::warnings;
 use crate::config::{
     self, ConfigError, Flag, Layers, LoadedConfig, LogFormat, OriginUrl, ProcessId, RuntimeConfig,
-    SourceFile, load_layers, read_groups,
+    SourceFile, load_layers, parse_groups,
 };
 use crate::machine::cache_bytes;
 use crate::net::listen;
 use crate::node::settings::transport_limit;
 use crate::origin::memory::Faults;
-use crate::origin::{self, Origin};
+use crate::origin::{self, Backend};
 use crate::telemetry::LostLines;
-use crate::topology::model::group::GroupSpec;
+use crate::topology::model::group::GroupDefinition;
 use crate::{escape, file, identity};
 
 /// The size limit for configuration and groups files. Their parser applies the same limit to text from other sources.
@@ -98,22 +98,22 @@ fn read(path: &Path) -> Result<String, Failure> {
 pub(super) fn checked_groups(
     config: &RuntimeConfig,
     path: &Path,
-) -> Result<Vec<(String, GroupSpec)>, Failure> {
+) -> Result<Vec<(String, GroupDefinition)>, Failure> {
     let groups = load_groups(path)?;
     check_sizes(config, &path.display().to_string(), &groups)?;
     Ok(groups)
 }
 
 /// Sets `near_cache` on every group that is not strict.
-pub(super) fn enable_near_cache(groups: &mut [(String, GroupSpec)]) {
+pub(super) fn enable_near_cache(groups: &mut [(String, GroupDefinition)]) {
     for (_, spec) in groups {
-        *spec = spec.clone().with_near_cache(spec.supports_near_cache());
+        spec.near_cache = spec.supports_near_cache();
     }
 }
 
 /// Reads groups from a file, from stdin (`-`) or from an environment variable (`env:NAME`). The last is for ECS tasks,
 /// which have no shell to write a file.
-pub(super) fn load_groups(path: &Path) -> Result<Vec<(String, GroupSpec)>, Failure> {
+pub(super) fn load_groups(path: &Path) -> Result<Vec<(String, GroupDefinition)>, Failure> {
     let name = path.display().to_string();
     let text = match name.strip_prefix("env:") {
         Some(variable) => {
@@ -128,7 +128,7 @@ pub(super) fn load_groups(path: &Path) -> Result<Vec<(String, GroupSpec)>, Failu
         }
         None => read(path)?,
     };
-    Ok(read_groups(SourceFile {
+    Ok(parse_groups(SourceFile {
         name: &name,
         text: &text,
     })?)
@@ -138,7 +138,7 @@ pub(super) fn load_groups(path: &Path) -> Result<Vec<(String, GroupSpec)>, Failu
 fn check_sizes(
     config: &RuntimeConfig,
     file: &str,
-    groups: &[(String, GroupSpec)],
+    groups: &[(String, GroupDefinition)],
 ) -> Result<(), Failure> {
     let limits = [
         ("node.memory", cache_bytes(config.node.memory) / 2),
@@ -147,10 +147,10 @@ fn check_sizes(
     let mut errors = Vec::new();
     for (group, spec) in groups {
         for (setting, half) in limits {
-            if spec.max_cached_bytes() > half {
+            if spec.max_value_bytes > half {
                 errors.push(format!(
                     "{file}: groups.{group}.max_value_bytes is {}; the maximum is {half} bytes, half of {setting}",
-                    spec.max_cached_bytes()
+                    spec.max_value_bytes
                 ));
             }
         }
@@ -212,7 +212,7 @@ pub(super) fn bind(
 }
 
 /// The origin that `origin.url` names; none if it is not set.
-pub(super) fn origin(config: &RuntimeConfig) -> Result<Option<Arc<dyn Origin>>, Failure> {
+pub(super) fn origin(config: &RuntimeConfig) -> Result<Option<Arc<dyn Backend>>, Failure> {
     let url = config.origin.url.as_ref();
     let name = format!("gcache/{}/{}", config.cluster.name.as_str(), name(config));
     url.map(|url| open_origin("origin.url", url, config, &name))
@@ -226,12 +226,12 @@ pub(super) fn open_origin(
     url: &OriginUrl,
     config: &RuntimeConfig,
     name: &str,
-) -> Result<Arc<dyn Origin>, Failure> {
+) -> Result<Arc<dyn Backend>, Failure> {
     let (section, limit) = (&config.origin, transport_limit(config) as u64);
     match url {
-        OriginUrl::Memory(path) => origin::open_rows(path, faults(section))
+        OriginUrl::Memory(path) => origin::open_file(path, faults(section))
             .map_err(|error| Failure::Usage(error.to_string())),
-        OriginUrl::Postgres(url) => origin::open_postgres_limited(url, config, name, limit)
+        OriginUrl::Postgres(url) => origin::open_database(url, config, name, limit)
             .map_err(|error| Failure::Usage(format!("{setting}: {error}"))),
     }
 }
@@ -255,9 +255,9 @@ mod tests {
         let text = "groups.a = { table='t', key_column='k', value='row', ttl='1s', follow=true }\n\
                     groups.b = { table='t', key_column='k', value='row', ttl='1s', follow=true, consistency='strict' }";
         let name = "groups.toml";
-        let mut groups = read_groups(SourceFile { name, text }).unwrap();
+        let mut groups = parse_groups(SourceFile { name, text }).unwrap();
         enable_near_cache(&mut groups);
-        let enabled = groups.iter().map(|(_, spec)| spec.uses_near_cache());
+        let enabled = groups.iter().map(|(_, spec)| spec.near_cache);
         assert!(enabled.eq([true, false]));
     }
 }

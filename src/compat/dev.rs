@@ -41,8 +41,8 @@ pub async fn start(config: &Config, parts: Parts) -> anyhow::Result<Addresses> {
     config.resp.port = PortChoice::Off;
     let context = DevContext {
         nodes: parts.nodes,
-        origin: parts.origin,
-        groups: parts.groups,
+        origin: super::origin::import(parts.origin),
+        groups: super::group::convert_named(&parts.groups),
         data_dir: parts.data_dir,
         at_unix_ms: parts.at_unix_ms,
         lost: parts.lost,

@@ -6,6 +6,7 @@
 //! The product must not use an adapter, which would drop every later option. The adapters are therefore deprecated in
 //! the crate's own test build, where `./justw lint` denies warnings. Other crates have no alternative, and get none.
 
+pub(crate) mod command;
 #[cfg_attr(test, deprecated = "use the private successor")]
 pub(crate) mod config;
 #[cfg_attr(test, deprecated = "use the private successor")]
@@ -15,6 +16,18 @@ pub(crate) mod dev;
 #[cfg_attr(test, deprecated = "use the private successor")]
 pub(crate) mod frontend;
 #[cfg_attr(test, deprecated = "use the private successor")]
+pub(crate) mod group;
+#[cfg_attr(test, deprecated = "use the private successor")]
+pub(crate) mod loadgen;
+mod mirror;
+#[cfg_attr(test, deprecated = "use the private successor")]
 pub(crate) mod node;
 #[cfg_attr(test, deprecated = "use the private successor")]
 pub(crate) mod origin;
+#[cfg_attr(test, deprecated = "use the private successor")]
+pub(crate) mod topology;
+
+#[cfg(test)]
+mod tests;
+
+pub(crate) use mirror::Mirror;

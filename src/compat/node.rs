@@ -41,7 +41,7 @@ pub fn start(config: &Config, parts: Parts) -> Node {
         place: parts.place,
         listener: parts.listener,
         cores: parts.cores,
-        origin: parts.origin,
+        origin: super::origin::import(parts.origin),
         registry: parts.registry,
         clock: parts.clock,
         shutdown: parts.shutdown,

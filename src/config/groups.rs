@@ -27,8 +27,8 @@ use super::rule::{Count, DurationRange, FloatRange, Rule, Size, Switch, Text};
 use super::value::{ByteSize, RawValue};
 use crate::topology::model::follow::{Consistency, Follow};
 use crate::topology::model::group::{
-    Admission, GroupSpec, MAX_COPIES, MAX_KEY_COLUMNS, OnIsolated, OnOversize, OnPrimaryDown,
-    Selection, Source, TableValue,
+    Admission, GroupDefinition, GroupSource, GroupValue, MAX_COPIES, MAX_KEY_COLUMNS, OnIsolated,
+    OnOversize, OnPrimaryDown,
 };
 use crate::topology::model::keys::KeyType;
 use crate::topology::model::names::{TableName, parse_column, spelling};
@@ -127,9 +127,9 @@ impl Rule for UuidColumns<'_> {
     }
 }
 
-const VALUE: Text<TableValue> = Text {
+const VALUE: Text<GroupValue> = Text {
     expects: "\"row\" for the whole row as JSON (use value_column for a single column)",
-    read: |text| (text == "row").then_some(TableValue::Row),
+    read: |text| (text == "row").then_some(GroupValue::Row),
     write: |_| "row".to_owned(),
 };
 
@@ -195,18 +195,40 @@ const CONTENT_TYPE: Text<String> = Text {
 /// # Errors
 ///
 /// Returns all errors in the file. A file that defines no group is an error.
-pub fn read_groups(file: SourceFile<'_>) -> Result<Vec<(String, GroupSpec)>, ConfigError> {
+pub(crate) fn parse_groups(
+    file: SourceFile<'_>,
+) -> Result<Vec<(String, GroupDefinition)>, ConfigError> {
+    parse_groups_where(file, |_| true)
+}
+
+/// Like [`parse_groups`], and also reports each group that the caller does not support.
+pub(crate) fn parse_groups_where(
+    file: SourceFile<'_>,
+    is_supported: fn(&GroupDefinition) -> bool,
+) -> Result<Vec<(String, GroupDefinition)>, ConfigError> {
     let mut errors = ErrorList::default();
     let mut groups = Vec::new();
     if let Some(document) = Document::parse(file, &mut errors) {
         groups = read_document(&document, &mut errors);
         groups.sort_by(|(a, _), (b, _)| a.cmp(b));
+        for (name, _) in groups.iter().filter(|(_, it)| !is_supported(it)) {
+            let problem =
+                format!("groups.{name} has an option that the library API does not support");
+            errors.push(
+                document.whole(),
+                problem,
+                "apply it with gcache group apply".to_owned(),
+            );
+        }
     }
     errors.or(groups)
 }
 
 /// Reads all valid groups.
-fn read_document(document: &Document<'_>, errors: &mut ErrorList) -> Vec<(String, GroupSpec)> {
+fn read_document(
+    document: &Document<'_>,
+    errors: &mut ErrorList,
+) -> Vec<(String, GroupDefinition)> {
     document.only("groups", "expected [groups.NAME]", errors);
     let Some(value) = document.root.get("groups") else {
         let problem = "no groups are defined".to_owned();
@@ -261,12 +283,12 @@ fn read_document(document: &Document<'_>, errors: &mut ErrorList) -> Vec<(String
 }
 
 /// Reads one group; `None` if it is invalid.
-fn read_group(mut fields: Fields<'_, '_>, errors: &mut ErrorList) -> Option<GroupSpec> {
+fn read_group(mut fields: Fields<'_, '_>, errors: &mut ErrorList) -> Option<GroupDefinition> {
     let source = read_source(&mut fields, errors);
     let uuid_columns = read_uuid_columns(&mut fields, source.as_ref(), errors);
     let is_json = matches!(
         &source,
-        Some(Source::Table { value, .. }) if !matches!(value.selection(), Selection::Column(_))
+        Some(GroupSource::Table { value, .. }) if !matches!(value, GroupValue::Column(_))
     );
     let default_type = match is_json {
         true => "application/json",
@@ -300,8 +322,10 @@ fn read_group(mut fields: Fields<'_, '_>, errors: &mut ErrorList) -> Option<Grou
         errors,
     );
     fields.finish(errors);
-    let spec = GroupSpec {
-        source: source?,
+    let source = source?;
+    Some(GroupDefinition {
+        has_extended_syntax: needs_extended_syntax(&source),
+        source,
         content_type: content_type?,
         ttl: ttl?,
         ttl_jitter: ttl_jitter?,
@@ -309,19 +333,17 @@ fn read_group(mut fields: Fields<'_, '_>, errors: &mut ErrorList) -> Option<Grou
         stale_if_error: stale_if_error?,
         negative_ttl: negative_ttl?,
         error_ttl: error_ttl?,
-        max_value_bytes: on_oversize?.with_limit(max_value_bytes?.0),
+        max_value_bytes: max_value_bytes?.0,
+        on_oversize: on_oversize?,
+        on_primary_down: on_primary_down?,
         on_isolated: on_isolated?,
         copies: copies?,
         max_age: max_age?,
         admission: admission?,
-    };
-    let is_extended = needs_extended_syntax(&spec.source);
-    let spec = spec
-        .with_follow(follow?.as_ref())
-        .with_near_cache(near_cache?)
-        .with_extended_syntax(is_extended)
-        .with_uuid_columns(uuid_columns?);
-    Some(spec.with_on_primary_down(on_primary_down?))
+        follow: follow?,
+        near_cache: near_cache?,
+        uuid_columns: uuid_columns?,
+    })
 }
 
 /// Reads `near_cache`, which a strict group cannot set.
@@ -340,14 +362,14 @@ fn read_near_cache(
 }
 
 /// Reads a group's source: a table with key and value columns, or a query.
-fn read_source(fields: &mut Fields<'_, '_>, errors: &mut ErrorList) -> Option<Source> {
+fn read_source(fields: &mut Fields<'_, '_>, errors: &mut ErrorList) -> Option<GroupSource> {
     let key_type = fields.maybe("key_type", &KEY_TYPE, errors);
     if fields.has("query") {
         let statement = fields.required("query", &Query, errors);
         for field in TABLE_FIELDS {
             fields.reject_conflict(field, "expected a query or a table, not both", errors);
         }
-        return Some(Source::Query {
+        return Some(GroupSource::Query {
             statement: statement?,
             key_type: key_type?.unwrap_or(KeyType::Text),
         });
@@ -378,7 +400,7 @@ fn read_source(fields: &mut Fields<'_, '_>, errors: &mut ErrorList) -> Option<So
     };
     let value = read_value(fields, errors);
     fields.declare("query");
-    Some(Source::Table {
+    Some(GroupSource::Table {
         table: table?,
         key_columns: key_columns?,
         value: value?,
@@ -389,11 +411,11 @@ fn read_source(fields: &mut Fields<'_, '_>, errors: &mut ErrorList) -> Option<So
 /// Reads which parts of a composite key are UUIDs. `source` is `None` if it is invalid.
 fn read_uuid_columns(
     fields: &mut Fields<'_, '_>,
-    source: Option<&Source>,
+    source: Option<&GroupSource>,
     errors: &mut ErrorList,
 ) -> Option<u8> {
     match source {
-        Some(Source::Table { key_columns, .. }) if key_columns.len() > 1 => {
+        Some(GroupSource::Table { key_columns, .. }) if key_columns.len() > 1 => {
             return fields.optional("uuid_columns", &UuidColumns(key_columns), 0, errors);
         }
         Some(_) => {
@@ -406,13 +428,13 @@ fn read_uuid_columns(
 }
 
 /// Reads which columns of a table make up the value.
-fn read_value(fields: &mut Fields<'_, '_>, errors: &mut ErrorList) -> Option<TableValue> {
+fn read_value(fields: &mut Fields<'_, '_>, errors: &mut ErrorList) -> Option<GroupValue> {
     if fields.has("columns") {
         let remedy = "expected value_column or columns, not both";
         fields.reject_conflict("value_column", remedy, errors);
         let row = fields.maybe("value", &VALUE, errors);
         let columns = fields.required("columns", &COLUMNS, errors);
-        return row.and(columns).map(|names| TableValue::columns(&names));
+        return row.and(columns).map(GroupValue::Columns);
     }
     fields.declare("columns");
     if fields.has("value") {
@@ -422,7 +444,7 @@ fn read_value(fields: &mut Fields<'_, '_>, errors: &mut ErrorList) -> Option<Tab
     }
     fields.declare("value");
     let column = fields.required("value_column", &IDENTIFIER, errors);
-    column.map(TableValue::Column)
+    column.map(GroupValue::Column)
 }
 
 /// The fields that define a table source.
@@ -439,8 +461,8 @@ const TABLE_FIELDS: [&str; 6] = [
 mod tests {
     use super::*;
 
-    fn read(text: &str) -> Result<Vec<(String, GroupSpec)>, ConfigError> {
-        read_groups(SourceFile {
+    fn read(text: &str) -> Result<Vec<(String, GroupDefinition)>, ConfigError> {
+        parse_groups(SourceFile {
             name: "groups.toml",
             text,
         })
@@ -455,8 +477,8 @@ mod tests {
         .unwrap();
         assert_eq!(groups[0].0, "ant", "sorted by name");
         assert_eq!(groups[0].1.ttl, Duration::from_millis(1500));
-        let expected = GroupSpec {
-            source: Source::table("public.t", "k", "v"),
+        let expected = GroupDefinition {
+            source: GroupSource::table("public.t", "k", "v"),
             content_type: "application/octet-stream".to_owned(),
             ttl: Duration::from_mins(1),
             ttl_jitter: 0.1,
@@ -469,6 +491,12 @@ mod tests {
             copies: 1,
             max_age: Duration::ZERO,
             admission: Default::default(),
+            on_oversize: OnOversize::Serve,
+            on_primary_down: OnPrimaryDown::Fail,
+            follow: None,
+            near_cache: false,
+            uuid_columns: 0,
+            has_extended_syntax: false,
         };
         assert_eq!(groups[1], ("zebra".to_owned(), expected));
     }
@@ -486,7 +514,7 @@ mod tests {
         ] {
             let groups = read(&format!("groups.a = {{ ttl='1s', {source} }}")).unwrap();
             let spec = &groups[0].1;
-            assert_eq!(spec.has_extended_syntax(), is_extended, "{source}");
+            assert_eq!(spec.has_extended_syntax, is_extended, "{source}");
             assert_eq!(crate::topology::model::rules::wrong_field(spec), None);
         }
     }
@@ -503,14 +531,14 @@ mod tests {
             "follow=true\non_oversize='refuse'\nmax_value_bytes='64MiB'",
         ] {
             let plain = group(options).unwrap();
-            assert!(!plain.uses_near_cache());
+            assert!(!plain.near_cache);
             assert_eq!(
                 group(&format!("near_cache=false\n{options}")).unwrap(),
                 plain
             );
             let enabled = group(&format!("near_cache=true\n{options}")).unwrap();
-            assert!(enabled.uses_near_cache());
-            assert_eq!(enabled.max_cached_bytes(), plain.max_cached_bytes());
+            assert!(enabled.near_cache);
+            assert_eq!(enabled.max_value_bytes, plain.max_value_bytes);
             assert_eq!(enabled.with_near_cache(false), plain);
         }
         let strict = "follow=true\nconsistency='strict'";
@@ -535,10 +563,10 @@ mod tests {
         let group = "[groups.a]\ntable='t'\nkey_column='k'\nttl='1s'\ncolumns=['v', '\"a,b\"']\n";
         let groups = read(group).unwrap();
         assert_eq!(read(&format!("{group}value='row'")).unwrap(), groups);
-        let Source::Table { value, .. } = &groups[0].1.source else {
+        let GroupSource::Table { value, .. } = &groups[0].1.source else {
             panic!("not a table");
         };
-        assert_eq!(value.selection(), Selection::Columns(vec!["v", "a,b"]));
+        assert_eq!(*value, GroupValue::Columns(vec!["v".into(), "a,b".into()]));
         assert_eq!(groups[0].1.content_type, "application/json");
     }
 
@@ -548,7 +576,7 @@ mod tests {
             let text = format!("[groups.a]\nquery=\"SELECT $1\"\nttl=\"1s\"\n{extra}\n");
             read(&text).map(|groups| groups[0].1.source.clone())
         };
-        let query = |key_type| Source::Query {
+        let query = |key_type| GroupSource::Query {
             statement: "SELECT $1".to_owned(),
             key_type,
         };
@@ -565,10 +593,10 @@ mod tests {
             read(&text).map(|mut groups| groups.remove(0).1)
         };
         let rows = group("key_columns=[\"tenant\", \"id\"]\nvalue=\"row\"").unwrap();
-        let expected = Source::Table {
+        let expected = GroupSource::Table {
             table: "t".to_owned(),
             key_columns: vec!["tenant".to_owned(), "id".to_owned()],
-            value: TableValue::Row,
+            value: GroupValue::Row,
             key_type: None,
         };
         assert_eq!(

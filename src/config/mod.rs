@@ -43,7 +43,7 @@ mod variables;
 mod tests;
 
 pub use front::AccessLog;
-pub use groups::read_groups;
+pub(crate) use groups::{parse_groups, parse_groups_where};
 pub use layers::{Flag, Layers, NAME_VARIABLE, SEEDS_VARIABLE};
 pub use memory::CacheMemory;
 pub use names::{
@@ -96,6 +96,9 @@ pub use crate::compat::config::{
     Cluster, Config, Frontend, Hot, Loaded, Node, Origin, Pipeline, Process, Raft, Tls, Trace,
     Transfer, load,
 };
+
+#[cfg_attr(test, expect(deprecated, reason = "released path"))]
+pub use crate::compat::group::read_groups;
 
 impl ProcessConfig {
     /// The bind address of listeners, and the source address of outgoing connections.

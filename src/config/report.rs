@@ -163,7 +163,7 @@ mod tests {
 
     #[test]
     fn paste_artifacts_are_named_in_toml_and_yaml() {
-        use crate::config::{Prices, SourceFile, from_toml, read_groups};
+        use crate::config::{Prices, SourceFile, from_toml, parse_groups};
 
         for (text, cause) in [
             ("```toml\n[groups.a]\n```\n", "Markdown code fence"),
@@ -171,7 +171,7 @@ mod tests {
             ("[groups.a]\n\u{200b}ttl = \"1s\"\n", "invisible character"),
             ("[groups.a]\nttl = “1s”\n", "typographic quotes"),
         ] {
-            let error = read_groups(SourceFile { name: "a", text }).unwrap_err();
+            let error = parse_groups(SourceFile { name: "a", text }).unwrap_err();
             assert!(error.to_string().contains(cause), "{error}");
             let error = from_toml::<toml::Table>(text).unwrap_err();
             assert!(error.contains(cause), "{error}");

@@ -412,7 +412,7 @@ fn a_large_file_of_nonsense_is_cheap() {
             "{}",
             error.mistakes().len()
         );
-        assert!(read_groups(source).is_err());
+        assert!(parse_groups(source).is_err());
     }
     let distinct: String = (0..5_000).map(|n| format!("a{n}=1\n")).collect();
     assert!(
@@ -435,7 +435,7 @@ fn a_large_file_of_nonsense_is_cheap() {
 #[test]
 fn the_example_of_groups_is_right() {
     let text = include_str!("../../config/groups.example.toml");
-    let groups = read_groups(SourceFile {
+    let groups = parse_groups(SourceFile {
         name: "groups.example.toml",
         text,
     })
@@ -481,6 +481,6 @@ proptest! {
             flags: vec![Flag { name: "--memory", setting: "node.memory", value: word }],
         };
         let _ = load_layers(&layers).map_err(|error| error.to_string());
-        let _ = read_groups(source).map_err(|error| error.to_string());
+        let _ = parse_groups(source).map_err(|error| error.to_string());
     }
 }

@@ -16,8 +16,8 @@ use crate::rpc::control::{commit, reach, settle, status, watch};
 use crate::rpc::control_proto::WatchRequest;
 use crate::rpc::control_proto::commit_reply::Outcome;
 use crate::rpc::pipeline::Target;
-use crate::topology::commands::{Command, SetGroups};
-use crate::topology::model::group::GroupSpec;
+use crate::topology::commands::{LogCommand, SetDefinitions};
+use crate::topology::model::group::GroupDefinition;
 use crate::topology::model::member::MemberStatus;
 use crate::topology::state::State;
 
@@ -159,7 +159,7 @@ impl Forming<'_> {
     /// Creates or updates the `wanted` groups in one revision. Other groups are kept.
     pub(super) async fn apply(
         &self,
-        wanted: &[(String, GroupSpec)],
+        wanted: &[(String, GroupDefinition)],
         at_unix_ms: u64,
     ) -> anyhow::Result<()> {
         loop {
@@ -171,7 +171,7 @@ impl Forming<'_> {
             if upserts.is_empty() {
                 return Ok(());
             }
-            let command = Command::SetGroups(SetGroups {
+            let command = LogCommand::SetGroups(SetDefinitions {
                 expected: state.revision(),
                 upserts,
                 removed: Vec::new(),
@@ -247,9 +247,12 @@ enum NotReady {
 }
 
 /// Returns the `wanted` groups that are missing from `state` or differ from it.
-fn missing(state: &State, wanted: &[(String, GroupSpec)]) -> Vec<(Arc<str>, GroupSpec)> {
-    let is_current = |name: &str, spec: &GroupSpec| {
-        let mut groups = state.groups();
+fn missing(
+    state: &State,
+    wanted: &[(String, GroupDefinition)],
+) -> Vec<(Arc<str>, GroupDefinition)> {
+    let is_current = |name: &str, spec: &GroupDefinition| {
+        let mut groups = state.cache_groups();
         groups.any(|group| *group.name == *name && group.spec == *spec)
     };
     let missing = wanted.iter().filter(|(name, spec)| !is_current(name, spec));

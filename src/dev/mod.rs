@@ -32,7 +32,7 @@ use crate::config::{NodeAddress, RuntimeConfig, Seed};
 use crate::ids::Incarnation;
 use crate::metrics::Registry;
 use crate::net::{BACKLOG, Caller, Cores, listen};
-use crate::origin::Origin;
+use crate::origin::Backend;
 use crate::raft::driver::Settings;
 use crate::raft::latch::Root;
 use crate::rpc::control_proto::Process;
@@ -41,7 +41,7 @@ use crate::security::Security;
 use crate::shutdown::Shutdown;
 use crate::telemetry::LostLines;
 use crate::topology::commands::{Agreed, COMMAND_VERSION, Joiner};
-use crate::topology::model::group::GroupSpec;
+use crate::topology::model::group::GroupDefinition;
 use crate::topology::model::member::{MAX_WEIGHT, Zone};
 use crate::{frontend, machine, node};
 
@@ -71,9 +71,9 @@ pub(crate) struct DevContext {
     /// The number of nodes, 1 to [`MAX_NODES`].
     pub(crate) nodes: u16,
     /// The origin that all nodes share.
-    pub(crate) origin: Arc<dyn Origin>,
+    pub(crate) origin: Arc<dyn Backend>,
     /// The groups to create or update. Other existing groups are kept.
-    pub(crate) groups: Vec<(String, GroupSpec)>,
+    pub(crate) groups: Vec<(String, GroupDefinition)>,
     /// The directory for all nodes' Raft logs. An existing cluster is resumed; otherwise a new one is bootstrapped.
     pub(crate) data_dir: PathBuf,
     /// The timestamp to record in the revision of the groups.
@@ -289,7 +289,7 @@ struct ProcessContext<'a> {
     /// The address that nodes listen on and connect from.
     internal_address: IpAddr,
     data_dir: &'a Path,
-    origin: Arc<dyn Origin>,
+    origin: Arc<dyn Backend>,
     registry: Registry,
     clock: Clock,
     shutdown: Shutdown,

@@ -12,7 +12,7 @@ use super::unread::{Reservation, Unread};
 use crate::ids::GroupId;
 use crate::metrics::{ByGroup, Registry};
 use crate::overload::shares::{self, Bounds, Full, Permits, Place};
-use crate::topology::model::group::Group;
+use crate::topology::model::group::CacheGroup;
 
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(30);
 
@@ -54,7 +54,7 @@ impl Gate {
     }
 
     /// Acquires a permit for a lookup in `group`. Otherwise counts the refusal, and returns the limit that was reached.
-    pub(super) fn enter(&self, group: &Group) -> Result<Place, RouteError> {
+    pub(super) fn enter(&self, group: &CacheGroup) -> Result<Place, RouteError> {
         let entered = self.permits.enter(group.id);
         entered.map_err(|full| self.refuse_permit(group, full))
     }
@@ -62,14 +62,14 @@ impl Gate {
     /// Acquires between one and `wanted` permits, or refuses one lookup as [`enter`](Self::enter) does.
     pub(super) fn enter_up_to(
         &self,
-        group: &Group,
+        group: &CacheGroup,
         wanted: usize,
     ) -> Result<Permits<'_>, RouteError> {
         let entered = self.permits.enter_up_to(group.id, wanted);
         entered.map_err(|full| self.refuse_permit(group, full))
     }
 
-    fn refuse_permit(&self, group: &Group, full: Full) -> RouteError {
+    fn refuse_permit(&self, group: &CacheGroup, full: Full) -> RouteError {
         match full {
             Full::InAll => self.refuse(group, "frontend.max_waiting"),
             Full::PerGroup => self.refuse(group, "frontend.max_waiting_per_group"),
@@ -89,7 +89,7 @@ impl Gate {
     /// Grows a reservation, or releases it and counts the refusal.
     pub(super) fn grow(
         &self,
-        group: &Group,
+        group: &CacheGroup,
         reservation: &mut Reservation,
         bytes: usize,
     ) -> Result<(), RouteError> {
@@ -101,25 +101,25 @@ impl Gate {
     }
 
     /// Counts a response body until its client has read it, or counts the refusal.
-    pub(super) fn hold(&self, group: &Group, body: Bytes) -> Result<Bytes, RouteError> {
+    pub(super) fn hold(&self, group: &CacheGroup, body: Bytes) -> Result<Bytes, RouteError> {
         let held = self.unread.hold(body);
         held.ok_or_else(|| self.refuse_unread(group))
     }
 
     /// Counts a value that does not fit in `frontend.max_unread`.
-    pub(super) fn refuse_unread(&self, group: &Group) -> RouteError {
+    pub(super) fn refuse_unread(&self, group: &CacheGroup) -> RouteError {
         self.refuse(group, "frontend.max_unread")
     }
 
     /// Counts a call that a full pipeline rejected, and returns the limit that was reached.
-    pub(super) fn refused(&self, group: &Group, full: Full) -> RouteError {
+    pub(super) fn refused(&self, group: &CacheGroup, full: Full) -> RouteError {
         match full {
             Full::InAll => self.refuse(group, "pipeline.max_in_flight"),
             Full::PerGroup => self.refuse(group, "pipeline.max_in_flight_per_group"),
         }
     }
 
-    fn refuse(&self, group: &Group, setting: &'static str) -> RouteError {
+    fn refuse(&self, group: &CacheGroup, setting: &'static str) -> RouteError {
         self.refusals(group, |counters| {
             let own = LIMITS.iter().position(|known| *known == setting);
             if let Some(own) = own {
@@ -135,11 +135,11 @@ impl Gate {
     }
 
     /// Registers a group's refusal counters, so that they are exported before the first refusal.
-    pub(super) fn begin(&self, group: &Group) {
+    pub(super) fn begin(&self, group: &CacheGroup) {
         self.refusals(group, |_| ());
     }
 
-    fn refusals(&self, group: &Group, act: impl FnOnce(&[Counter; LIMITS.len()])) {
+    fn refusals(&self, group: &CacheGroup, act: impl FnOnce(&[Counter; LIMITS.len()])) {
         let make = |name: &str| {
             LIMITS.map(|setting| {
                 let limit = setting.split('.').next_back().unwrap_or(setting);
@@ -148,7 +148,7 @@ impl Gate {
                 self.registry.counter(name, &labels)
             })
         };
-        self.refused.with(group, make, act);
+        self.refused.with_group(group, make, act);
     }
 
     /// Records the latency of a lookup that waited for a load.

@@ -48,7 +48,7 @@ use crate::rpc::lease::NearCache;
 use crate::rpc::pipeline::CallError;
 use crate::rpc::proto::{Answer, Call, Op, Role, Status, Via};
 use crate::rpc::wire::Reply;
-use crate::topology::model::group::Group;
+use crate::topology::model::group::CacheGroup;
 use crate::topology::view::MemberIndex;
 use crate::trace::Span;
 
@@ -165,9 +165,13 @@ impl Router {
     pub(super) fn with_group<T>(
         &self,
         name: &str,
-        read: impl FnOnce(&Arc<Group>) -> T,
+        read: impl FnOnce(&Arc<CacheGroup>) -> T,
     ) -> Option<T> {
-        self.routing.borrow().view.group_by_name(name).map(read)
+        self.routing
+            .borrow()
+            .view
+            .cache_group_by_name(name)
+            .map(read)
     }
 
     /// Returns the number of lookups in flight. Also registers the refusal counters of new groups.
@@ -175,7 +179,7 @@ impl Router {
         let routing = self.routing();
         routing
             .view
-            .groups()
+            .cache_groups()
             .for_each(|group| self.gate.begin(group));
         self.gate.taken()
     }
@@ -189,7 +193,7 @@ impl Router {
     /// account for the value's memory. Cancel-safe.
     pub(super) fn get(
         &self,
-        target: (ReadMode, &Group),
+        target: (ReadMode, &CacheGroup),
         key: Bytes,
         ctx: RequestContext<'_>,
     ) -> impl Future<Output = Result<Routed, RouteError>> {
@@ -198,7 +202,7 @@ impl Router {
 
     async fn read(
         &self,
-        (mode, group): (ReadMode, &Group),
+        (mode, group): (ReadMode, &CacheGroup),
         key: Bytes,
         ctx: RequestContext<'_>,
         may_hold: bool,
@@ -216,7 +220,7 @@ impl Router {
     pub(super) fn read_near(
         &self,
         mode: ReadMode,
-        group: &Group,
+        group: &CacheGroup,
         key: &[u8],
     ) -> Result<Routed, LocalMiss> {
         let began = self.clock.now();
@@ -245,7 +249,7 @@ impl Router {
     /// The second half of [`get`](Self::get). `expired` must resolve at the deadline in `ctx`. Cancel-safe.
     pub(super) async fn get_remote(
         &self,
-        target: (ReadMode, &Group),
+        target: (ReadMode, &CacheGroup),
         key: &Bytes,
         miss: &LocalMiss,
         ctx: RequestContext<'_>,
@@ -270,7 +274,7 @@ impl Router {
     }
 
     /// Records the latency of a lookup, if it waited for a load.
-    fn record_load_time(&self, group: &Group, answer: &Answer, began: Millis) {
+    fn record_load_time(&self, group: &CacheGroup, answer: &Answer, began: Millis) {
         if waited_for_load(answer) {
             let elapsed = self.clock.now().since(began);
             self.gate
@@ -283,7 +287,7 @@ impl Router {
     /// Raft driver has stopped or it has just started. Only the owner fills the near cache.
     fn find(
         &self,
-        target: (ReadMode, &Group),
+        target: (ReadMode, &CacheGroup),
         key: (&Bytes, KeyHash, FillMode),
         ctx: RequestContext<'_>,
     ) -> impl Future<Output = Result<Routed, RouteError>> {
@@ -294,7 +298,7 @@ impl Router {
     fn resume_find(
         &self,
         failover: Failover,
-        target: (ReadMode, &Group),
+        target: (ReadMode, &CacheGroup),
         key: (&Bytes, KeyHash, FillMode),
         ctx: RequestContext<'_>,
     ) -> impl Future<Output = Result<Routed, RouteError>> {
@@ -312,7 +316,7 @@ impl Router {
     async fn try_members(
         &self,
         mut failover: Failover,
-        (mut mode, group): (ReadMode, &Group),
+        (mut mode, group): (ReadMode, &CacheGroup),
         (key, hash, fill_mode): (&Bytes, KeyHash, FillMode),
         (until, span): RequestContext<'_>,
         validator: Validator,
@@ -382,7 +386,7 @@ impl Router {
     pub(super) async fn invalidate(
         &self,
         op: Op,
-        group: &Group,
+        group: &CacheGroup,
         key: Bytes,
         ctx: RequestContext<'_>,
     ) -> Result<Routed, RouteError> {
@@ -399,7 +403,7 @@ impl Router {
     pub(super) async fn try_invalidate(
         &self,
         op: Op,
-        group: &Group,
+        group: &CacheGroup,
         key: Bytes,
         ctx: RequestContext<'_>,
     ) -> Result<Routed, RouteError> {
@@ -410,7 +414,7 @@ impl Router {
     async fn send_to_owner(
         &self,
         op: Op,
-        group: &Group,
+        group: &CacheGroup,
         key: &Bytes,
         (until, span): RequestContext<'_>,
     ) -> Result<Routed, RouteError> {
@@ -483,7 +487,7 @@ fn waited_for_load(answer: &Answer) -> bool {
     }
 }
 
-fn call((op, role): (Op, Role), group: &Group, routing: &Routing) -> Call {
+fn call((op, role): (Op, Role), group: &CacheGroup, routing: &Routing) -> Call {
     Call {
         op: op.into(),
         role: role.into(),

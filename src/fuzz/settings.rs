@@ -10,7 +10,7 @@ use http::HeaderValue;
 use super::state::set_group;
 use crate::config::{
     ConfigError, Layers, Prices, Seed, SourceFile, TokenList, load_layers, parse_duration,
-    read_groups, read_seeds, show_duration,
+    parse_groups, read_seeds, show_duration,
 };
 use crate::loadgen::experiments::action::Action;
 use crate::loadgen::experiments::scenario::Scenario;
@@ -20,7 +20,7 @@ use crate::loadgen::plan::{Arrivals, Distribution, Options, Plan};
 use crate::net::Caller;
 use crate::property::{Property, SECRET, assert_hides_secret, password, texts};
 use crate::rpc::pipeline::Target;
-use crate::topology::Command;
+use crate::topology::LogCommand;
 
 const TOML_TOKENS: &str =
     "[ ] [[ ]] { } = , . \" ' \"\"\" \\u0000 # \n true nan inf 1e99 0.5 ms s h KiB GiB auto";
@@ -284,11 +284,11 @@ fn token_file(input: &[u8]) {
 
 /// An accepted group round-trips through the Raft log encoding.
 fn groups(input: &[u8]) {
-    match read_groups(source(&String::from_utf8_lossy(input))) {
+    match parse_groups(source(&String::from_utf8_lossy(input))) {
         Ok(groups) => {
             for (_, spec) in groups {
                 let command = set_group(0, spec);
-                assert_eq!(Command::decode(&command.encode()), Ok(command));
+                assert_eq!(LogCommand::decode(&command.encode()), Ok(command));
             }
         }
         Err(error) => assert_is_short(&error),

@@ -7,15 +7,17 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::ids::{ClusterId, Epoch, GroupId, Incarnation, NodeId, Partition};
 use crate::property::Property;
 use crate::topology::commands::{
-    Audited, Finalize, FollowCommand, GroupRef, MoveRun, PrepareMoves, ReaderHeader, Resume,
-    SetGroups, SetTiming, SetVoting,
+    AuditedCommand, Finalize, FollowCommand, GroupRef, MoveRun, PrepareMoves, ReaderHeader, Resume,
+    SetDefinitions, SetTiming, SetVoting,
 };
 use crate::topology::fixtures::{joiner, status, table_spec};
 use crate::topology::model::changes::{Assignee, Started};
 use crate::topology::model::follow::{Follow, FollowAction, FollowedTable, ResetReason};
 use crate::topology::model::member::MemberStatus;
 use crate::topology::state::snapshot_file;
-use crate::topology::{Agreed, COMMAND_VERSION, Command, Founding, GroupSpec, Joiner, State};
+use crate::topology::{
+    Agreed, COMMAND_VERSION, Command, Founding, GroupDefinition, Joiner, LogCommand, State,
+};
 
 pub(super) const PROPERTIES: &[Property] = &[
     Property {
@@ -56,16 +58,16 @@ static CLUSTER: LazyLock<State> = LazyLock::new(|| {
         cluster_name: "test".into(),
     };
     let mut commands = vec![
-        Command::Join(node(2)),
-        Command::Join(node(3)),
-        status(2, MemberStatus::Up),
+        Command::Join(node(2)).into(),
+        Command::Join(node(3)).into(),
+        status(2, MemberStatus::Up).into(),
         set_group(0, table_spec("public.scores", 60)),
     ];
     if state.version() < COMMAND_VERSION {
-        commands.insert(0, Command::Finalize(finalize));
+        commands.insert(0, Command::Finalize(finalize).into());
     }
     for command in commands {
-        state.apply(&command).expect("a valid command");
+        state.apply_entry(&command).expect("a valid command");
     }
     state
 });
@@ -74,12 +76,12 @@ static CLUSTER: LazyLock<State> = LazyLock::new(|| {
 static FOLLOWING: LazyLock<State> = LazyLock::new(|| {
     let mut state = CLUSTER.clone();
     for command in begin_following() {
-        state.apply(&command).expect("a valid command");
+        state.apply_entry(&command).expect("a valid command");
     }
     state
 });
 
-fn begin_following() -> [Command; 2] {
+fn begin_following() -> [LogCommand; 2] {
     let action = FollowAction::Mapping {
         columns: vec!["id".into()],
         query: "SELECT $1".into(),
@@ -157,8 +159,8 @@ fn bootstrapped() -> State {
 }
 
 /// The command that creates or changes the group `scores` after the revision `expected`.
-pub(super) fn set_group(expected: u64, spec: GroupSpec) -> Command {
-    Command::SetGroups(SetGroups {
+pub(super) fn set_group(expected: u64, spec: GroupDefinition) -> LogCommand {
+    LogCommand::SetGroups(SetDefinitions {
         expected,
         upserts: vec![("scores".into(), spec)],
         removed: Vec::new(),
@@ -168,13 +170,13 @@ pub(super) fn set_group(expected: u64, spec: GroupSpec) -> Command {
 }
 
 /// Commands for [`CLUSTER`] and [`FOLLOWING`].
-fn commands() -> Vec<Command> {
+fn commands() -> Vec<LogCommand> {
     let (id, incarnation) = (NodeId(2), Incarnation(1));
-    let copied = GroupSpec {
+    let copied = GroupDefinition {
         copies: 2,
         ..table_spec("scores", 5)
     };
-    let mut commands = vec![
+    let cluster_commands = [
         Command::Join(node(4)),
         Command::Resume(Resume {
             id,
@@ -193,7 +195,6 @@ fn commands() -> Vec<Command> {
                 to: id,
             }],
         }),
-        set_group(1, copied),
         Command::ResetGroup(GroupRef::Name("scores".into())),
         Command::SetConnections(40),
         Command::SetVoting(SetVoting {
@@ -206,25 +207,31 @@ fn commands() -> Vec<Command> {
             lease_ms: 3_000,
             down_ms: 9_000,
         }),
-        Command::Audited(Audited {
+    ];
+    let mut commands = vec![
+        set_group(1, copied),
+        LogCommand::Audited(AuditedCommand {
             who: "operator".into(),
             what: "pause".into(),
             at_unix_ms: 1,
-            command: Some(Box::new(Command::SetPaused(true))),
+            command: Some(Box::new(Command::SetPaused(true).into())),
         }),
     ];
     commands.extend(begin_following());
-    commands.extend(reader_commands());
-    commands.extend(CLUSTER.plan_assign());
-    commands.extend(CLUSTER.plan_fail_over(NodeId(1)));
+    let others = cluster_commands
+        .into_iter()
+        .chain(reader_commands())
+        .chain(CLUSTER.plan_assign())
+        .chain(CLUSTER.plan_fail_over(NodeId(1)));
+    commands.extend(others.map(LogCommand::from));
     commands
 }
 
 /// The states that each of the [`commands`] leads to.
 fn states() -> Vec<State> {
-    let applied = |command: &Command| {
+    let applied = |command: &LogCommand| {
         let mut states = [CLUSTER.clone(), FOLLOWING.clone()].into_iter();
-        states.find_map(|mut state| state.apply(command).ok().map(|_| state))
+        states.find_map(|mut state| state.apply_entry(command).ok().map(|_| state))
     };
     commands()
         .iter()
@@ -235,12 +242,12 @@ fn states() -> Vec<State> {
 
 /// A command has one encoding, and leads only to states that a node can read back from its snapshot.
 fn command(input: &[u8]) {
-    let Ok(command) = Command::decode(input) else {
+    let Ok(command) = LogCommand::decode(input) else {
         return;
     };
     assert_eq!(command.encode(), input);
     for mut state in [CLUSTER.clone(), FOLLOWING.clone()] {
-        if state.apply(&command).is_err() {
+        if state.apply_entry(&command).is_err() {
             continue;
         }
         let decoded = State::decode(&state.encode()).expect("a state that a command led to");

@@ -5,7 +5,7 @@
 //!                      (in workers)                              (once a second)   verify, timeline
 //! ```
 //!
-//! Called by `cli`. It is an ordinary HTTP or RESP client that needs only the frontends' URLs. With [`Truth`], it also
+//! Called by `cli`. It is an ordinary HTTP or RESP client that needs only the frontends' URLs. With `GroundTruth`, it also
 //! compares the responses with the origin.
 
 mod alarm;
@@ -47,7 +47,8 @@ use tokio::time::{Instant, timeout};
 pub use replies::Replies;
 pub use report::{Latency, Planned, Report};
 pub use timeline::{Second, Timeline};
-pub use verify::{Difference, Truth, Verification};
+pub(crate) use verify::GroundTruth;
+pub use verify::{Difference, Verification};
 
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) use connection::resp::fuzz;
@@ -67,6 +68,9 @@ use share::{Snapshot, Work};
 use crate::clock::unix_ms;
 use crate::security::Visitor;
 use crate::shutdown::Shutdown;
+
+#[cfg_attr(test, expect(deprecated, reason = "released path"))]
+pub use crate::compat::loadgen::{Truth, run};
 
 /// More worker threads would only compete for CPU.
 const MAX_WORKERS: usize = 4;
@@ -97,7 +101,7 @@ pub(crate) struct Run {
     /// Must have passed [`Workload::check`].
     pub(crate) workload: Workload,
     /// The origin to compare responses with afterwards.
-    pub(crate) truth: Option<Truth>,
+    pub(crate) truth: Option<GroundTruth>,
     pub(crate) timeline: Option<Timeline>,
     /// Ends the run early.
     pub(crate) shutdown: Shutdown,
@@ -111,24 +115,10 @@ impl Run {
     }
 }
 
-/// Runs a plan until it ends or `shutdown` begins, writing per-second results to `timeline`.
-///
-/// # Errors
-/// No frontend is reachable, or a worker cannot be started. Failed requests are not an error; see [`Report::failure`].
-pub async fn run(
-    (plan, visitor): (Plan, Visitor),
-    truth: Option<Truth>,
-    timeline: Option<Timeline>,
-    shutdown: Shutdown,
-) -> anyhow::Result<Report> {
-    let progress = Progress::new(plan.end());
-    run_part((plan, visitor), truth, (timeline, progress), shutdown).await
-}
-
 /// Like [`run`], with a caller-supplied progress display.
 async fn run_part(
     (plan, visitor): (Plan, Visitor),
-    truth: Option<Truth>,
+    truth: Option<GroundTruth>,
     (timeline, progress): (Option<Timeline>, Progress),
     shutdown: Shutdown,
 ) -> anyhow::Result<Report> {

@@ -11,8 +11,8 @@ use tokio::time::timeout;
 use super::keys::Keys;
 use super::ledger::{Digest, Ledger};
 use crate::cache::{LoadError, LoadErrorKind};
-use crate::origin::{Origin, Row, load_all};
-use crate::topology::model::group::Group;
+use crate::origin::{Backend, Row, load_rows};
+use crate::topology::model::group::CacheGroup;
 
 /// The number of keys per origin call.
 const BATCH_KEYS: usize = 500;
@@ -34,11 +34,11 @@ const MAX_KEY_CHARS: usize = 64;
 
 /// The source of truth for verification.
 #[derive(Clone, Debug)]
-pub struct Truth {
+pub(crate) struct GroundTruth {
     /// The origin of the group.
-    pub origin: Arc<dyn Origin>,
+    pub(crate) origin: Arc<dyn Backend>,
     /// The group that the run reads.
-    pub group: Group,
+    pub(crate) group: CacheGroup,
 }
 
 /// The result of comparing responses with the origin.
@@ -106,7 +106,7 @@ impl Verification {
 }
 
 /// Loads each key recorded in `ledger` from the origin and compares it. Keys that were never read are skipped.
-pub(super) async fn verify(truth: &Truth, ledger: &Ledger, keys: &Keys) -> Verification {
+pub(super) async fn verify(truth: &GroundTruth, ledger: &Ledger, keys: &Keys) -> Verification {
     let mut found = Verification {
         keys_changed: ledger.changed(),
         ..Verification::default()
@@ -144,8 +144,8 @@ pub(super) async fn verify(truth: &Truth, ledger: &Ledger, keys: &Keys) -> Verif
     found
 }
 
-async fn load(truth: &Truth, names: &[Bytes]) -> Result<Vec<Row>, LoadError> {
-    let rows = load_all(&*truth.origin, &truth.group, names);
+async fn load(truth: &GroundTruth, names: &[Bytes]) -> Result<Vec<Row>, LoadError> {
+    let rows = load_rows(&*truth.origin, &truth.group, names);
     let rows = timeout(CALL_TIMEOUT, rows).await;
     rows.unwrap_or_else(|_| {
         let message = format!("origin query timed out after {CALL_TIMEOUT:?}");
@@ -159,18 +159,18 @@ mod tests {
     use super::super::plan::tests::options;
     use super::super::plan::{Options, Plan};
     use super::*;
-    use crate::config::{SourceFile, read_groups};
+    use crate::config::{SourceFile, parse_groups};
     use crate::ids::{Epoch, Generation, GroupId};
-    use crate::origin::embedded;
+    use crate::origin::from_csv;
     use crate::origin::memory::Faults;
 
-    fn truth(rows: &str, faults: Faults) -> Truth {
+    fn truth(rows: &str, faults: Faults) -> GroundTruth {
         let text = "[groups.t]\ntable='t'\nkey_column='k'\nvalue_column='v'\nttl='1m'\n";
         let file = SourceFile { name: "g", text };
-        let (name, spec) = read_groups(file).unwrap().remove(0);
-        Truth {
-            origin: embedded("t", rows, faults).unwrap(),
-            group: Group {
+        let (name, spec) = parse_groups(file).unwrap().remove(0);
+        GroundTruth {
+            origin: from_csv("t", rows, faults).unwrap(),
+            group: CacheGroup {
                 id: GroupId(1),
                 name: name.into(),
                 generation: Generation(1),

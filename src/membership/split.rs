@@ -49,7 +49,7 @@ impl From<&State> for Summary {
             epoch: state.epoch(),
             supersedes: state.supersedes().to_vec(),
             members: state.members().len(),
-            groups: state.groups().len(),
+            groups: state.cache_groups().len(),
         }
     }
 }

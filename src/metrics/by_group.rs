@@ -7,7 +7,7 @@ use std::sync::Arc;
 use parking_lot::RwLock;
 
 use crate::overload::shares::NumberHasher;
-use crate::topology::model::group::Group;
+use crate::topology::model::group::CacheGroup;
 
 /// The handles `T` of each group. Clones share them. Groups come from the topology, which limits label cardinality.
 ///
@@ -42,7 +42,12 @@ impl<T> Default for ByGroup<T> {
 
 impl<T> ByGroup<T> {
     /// Calls `act` with the handles of `group`, which `make` creates on first use.
-    pub fn with(&self, group: &Group, make: impl FnOnce(&str) -> T, act: impl FnOnce(&T)) {
+    pub(crate) fn with_group(
+        &self,
+        group: &CacheGroup,
+        make: impl FnOnce(&str) -> T,
+        act: impl FnOnce(&T),
+    ) {
         let id = u64::from(group.id.0);
         if let Some(entry) = self.entries.read().get(&id) {
             return act(&entry.handles);

@@ -160,7 +160,7 @@ impl Registry {
 
     /// Hides this node's series of groups that are no longer in `view`.
     pub fn show_groups(&self, view: &View) {
-        let names = view.groups().map(|group| &*group.name);
+        let names = view.cache_groups().map(|group| &*group.name);
         self.groups.set_current(self.node(), names);
     }
 

@@ -41,7 +41,7 @@ use crate::config::{NodeAddress, RuntimeConfig};
 use crate::machine::heap::Heap;
 use crate::metrics::Registry;
 use crate::net::Cores;
-use crate::origin::Origin;
+use crate::origin::Backend;
 use crate::rpc::server;
 use crate::rpc::unsent::Unsent;
 use crate::security::Security;
@@ -65,7 +65,7 @@ pub(crate) struct NodeContext {
     /// the node.
     pub(crate) cores: Cores,
     /// The origin that values are loaded from.
-    pub(crate) origin: Arc<dyn Origin>,
+    pub(crate) origin: Arc<dyn Backend>,
     /// The registry of the node's metrics.
     pub(crate) registry: Registry,
     /// The process's clock.
@@ -138,7 +138,7 @@ pub(crate) fn spawn(config: &RuntimeConfig, parts: NodeContext) -> Node {
 #[derive(Clone, Copy)]
 struct DataPlaneContext<'a> {
     config: &'a RuntimeConfig,
-    origin: &'a Arc<dyn Origin>,
+    origin: &'a Arc<dyn Backend>,
     cores: &'a Cores,
     registry: &'a Registry,
     clock: Clock,
@@ -342,7 +342,7 @@ fn watch_views(
 /// Starts pool maintenance and the group checker. Returns the shared map of groups that cannot be loaded.
 fn check_groups(
     me: me::LocalId,
-    origin: &Arc<dyn Origin>,
+    origin: &Arc<dyn Backend>,
     view: watch::Receiver<Arc<View>>,
     config: &RuntimeConfig,
     (registry, shutdown): (&Registry, &Shutdown),

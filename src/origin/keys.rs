@@ -1,27 +1,27 @@
 //! Key validation that needs only the group's definition, not the database. Pure.
 
 use crate::cache::{LoadError, LoadErrorKind};
-use crate::topology::model::group::Source;
+use crate::topology::model::group::GroupSource;
 use crate::topology::model::keys::{KeyType, NotAKey, check_part_count};
 
 /// The key type that the group states, if any.
-pub(super) fn declared_type(source: &Source) -> Option<KeyType> {
+pub(super) fn declared_type(source: &GroupSource) -> Option<KeyType> {
     match source {
-        Source::Table { key_type, .. } => *key_type,
-        Source::Query { key_type, .. } => Some(*key_type),
+        GroupSource::Table { key_type, .. } => *key_type,
+        GroupSource::Query { key_type, .. } => Some(*key_type),
     }
 }
 
 /// The number of parts in the group's keys.
-pub(super) fn part_count(source: &Source) -> usize {
+pub(super) fn part_count(source: &GroupSource) -> usize {
     match source {
-        Source::Table { key_columns, .. } => key_columns.len(),
-        Source::Query { .. } => 1,
+        GroupSource::Table { key_columns, .. } => key_columns.len(),
+        GroupSource::Query { .. } => 1,
     }
 }
 
 /// Checks a key against the declared type, or else against the number of key columns.
-pub(super) fn check_declared(source: &Source, key: &[u8]) -> Result<(), LoadError> {
+pub(crate) fn check_declared(source: &GroupSource, key: &[u8]) -> Result<(), LoadError> {
     let checked = match declared_type(source) {
         Some(key_type) => key_type.check(key),
         None => check_part_count(part_count(source), key),

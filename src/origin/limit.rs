@@ -1,7 +1,7 @@
 //! The size limit for values read from an origin. Pure.
 
 use crate::cache::{LoadError, LoadErrorKind};
-use crate::topology::model::group::{GroupSpec, OnOversize};
+use crate::topology::model::group::{GroupDefinition, OnOversize};
 
 /// The largest value that is read for a group.
 #[derive(Clone, Copy, Debug)]
@@ -13,9 +13,9 @@ pub(crate) struct ValueLimit {
 
 impl ValueLimit {
     /// The limit of a group on a node that can send values of up to `transport_bytes`.
-    pub(crate) fn of(spec: &GroupSpec, transport_bytes: u64) -> Self {
-        let bytes = spec.max_cached_bytes();
-        if spec.on_oversize() == OnOversize::Refuse && bytes <= transport_bytes {
+    pub(crate) fn of(spec: &GroupDefinition, transport_bytes: u64) -> Self {
+        let bytes = spec.max_value_bytes;
+        if spec.on_oversize == OnOversize::Refuse && bytes <= transport_bytes {
             Self {
                 bytes,
                 source: "the group's max_value_bytes",

@@ -12,9 +12,9 @@ use parking_lot::Mutex;
 
 use super::keys::check_declared;
 use super::rows::{Index, Projection, Table, Tables};
-use super::{BoxFuture, Finding, Land, Origin};
+use super::{Backend, BoxFuture, Finding, Land};
 use crate::cache::{LoadError, LoadErrorKind};
-use crate::topology::model::group::{Group, Selection, Source};
+use crate::topology::model::group::{CacheGroup, GroupSource, GroupValue};
 use crate::topology::model::names::TableName;
 
 /// A table with more rows is indexed on a blocking thread.
@@ -86,8 +86,8 @@ impl Memory {
         self.calls.load(Ordering::Relaxed)
     }
 
-    fn resolve(&self, source: &Source) -> Result<Lookup<'_>, LoadError> {
-        let Source::Table {
+    fn resolve(&self, source: &GroupSource) -> Result<Lookup<'_>, LoadError> {
+        let GroupSource::Table {
             table,
             key_columns,
             value,
@@ -104,12 +104,15 @@ impl Memory {
         let text = |column: &str| check_utf8(name, table, position(column)?);
         let key_columns = key_columns.iter().map(|column| text(column));
         let key_columns = key_columns.collect::<Result<_, _>>()?;
-        let projection = match value.selection() {
-            Selection::Column(column) => Projection::Column(position(column)?),
-            Selection::Columns(columns) => {
-                Projection::Object(columns.into_iter().map(text).collect::<Result<_, _>>()?)
-            }
-            Selection::Row => {
+        let projection = match value {
+            GroupValue::Column(column) => Projection::Column(position(column)?),
+            GroupValue::Columns(columns) => Projection::Object(
+                columns
+                    .iter()
+                    .map(|name| text(name))
+                    .collect::<Result<_, _>>()?,
+            ),
+            GroupValue::Row => {
                 let names = table.columns.iter().map(|column| &column.name);
                 let sorted: BTreeMap<_, usize> = names.zip(0..).collect();
                 let columns = sorted.into_values().map(|at| check_utf8(name, table, at));
@@ -240,10 +243,10 @@ async fn build_index(
     Ok(Arc::new(index))
 }
 
-impl Origin for Memory {
+impl Backend for Memory {
     fn load<'a>(
         &'a self,
-        group: &'a Group,
+        group: &'a CacheGroup,
         keys: &'a [Bytes],
         on_row: &'a mut Land<'_>,
     ) -> BoxFuture<'a, Result<(), LoadError>> {
@@ -262,14 +265,17 @@ impl Origin for Memory {
         })
     }
 
-    fn check<'a>(&'a self, group: &'a Group) -> BoxFuture<'a, Result<(), LoadError>> {
+    fn check<'a>(&'a self, group: &'a CacheGroup) -> BoxFuture<'a, Result<(), LoadError>> {
         Box::pin(async move {
             let lookup = self.resolve(&group.spec.source)?;
             self.index(&lookup).await.map(|_| ())
         })
     }
 
-    fn inspect<'a>(&'a self, group: &'a Group) -> BoxFuture<'a, Result<Vec<Finding>, LoadError>> {
+    fn inspect<'a>(
+        &'a self,
+        group: &'a CacheGroup,
+    ) -> BoxFuture<'a, Result<Vec<Finding>, LoadError>> {
         Box::pin(async move {
             let lookup = match self.resolve(&group.spec.source) {
                 Ok(lookup) => lookup,

@@ -1,4 +1,4 @@
-//! The [`Origin`] trait, which loads values on a cache miss, and its PostgreSQL and in-memory implementations.
+//! The [`Backend`] trait, which loads values on a cache miss, and its PostgreSQL and in-memory implementations.
 //!
 //! A node's loader and the load generator's verification call it with batches of keys. Caching and request coalescing
 //! are the caller's responsibility.
@@ -28,7 +28,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-pub(crate) use self::keys::redacted;
+pub(crate) use self::keys::{check_declared, redacted};
 pub(crate) use self::limit::ValueLimit;
 pub use self::postgres::OpenError;
 use self::rows::RowsError;
@@ -39,10 +39,12 @@ use crate::config;
 use crate::ids::GroupId;
 use crate::metrics::Registry;
 use crate::ownership::fences::{Need, Position};
-use crate::topology::model::group::Group;
+use crate::topology::model::group::CacheGroup;
 
 #[cfg_attr(test, expect(deprecated, reason = "released path"))]
-pub use crate::compat::origin::{make_reader, open_postgres};
+pub use crate::compat::origin::{
+    FallbackLoad, Origin, embedded, load_all, make_reader, open_postgres, open_rows,
+};
 
 /// The result of loading one key: its value, `None` if the key does not exist, or an error.
 pub type Row = Result<Option<Bytes>, LoadError>;
@@ -54,11 +56,10 @@ pub type Land<'a> = dyn FnMut(usize, Row) + Send + 'a;
 #[doc(hidden)]
 pub type LandMarked<'a> = dyn FnMut(usize, Row, Fallback) + Send + 'a;
 
-/// The arguments of [`Origin::load_with_fallback`].
-#[doc(hidden)]
+/// The arguments of [`Backend::load_with_fallback`].
 #[derive(Clone, Copy, Debug)]
-pub struct FallbackLoad<'a> {
-    pub(crate) group: &'a Group,
+pub(crate) struct FallbackRequest<'a> {
+    pub(crate) group: &'a CacheGroup,
     pub(crate) keys: &'a [Bytes],
     /// In the order of `keys`.
     pub(crate) needs: &'a [Need],
@@ -98,7 +99,7 @@ impl Finding {
     }
 
     /// Converts a check result: an invalid group becomes a finding, and an origin failure remains an error.
-    fn of(checked: Result<(), LoadError>) -> Result<Vec<Self>, LoadError> {
+    pub(crate) fn of(checked: Result<(), LoadError>) -> Result<Vec<Self>, LoadError> {
         match checked {
             Ok(()) => Ok(Vec::new()),
             Err(error) => match error.kind {
@@ -119,9 +120,9 @@ impl Finding {
 ///
 /// # Errors
 /// The load failed, or returned no result for some key.
-pub async fn load_all(
-    origin: &dyn Origin,
-    group: &Group,
+pub(crate) async fn load_rows(
+    origin: &dyn Backend,
+    group: &CacheGroup,
     keys: &[Bytes],
 ) -> Result<Vec<Row>, LoadError> {
     let mut rows: Vec<Option<Row>> = vec![None; keys.len()];
@@ -141,7 +142,7 @@ pub(crate) fn incomplete_load(returned: usize, keys: usize) -> LoadError {
 }
 
 /// A source of values for the cache.
-pub trait Origin: Send + Sync + std::fmt::Debug {
+pub(crate) trait Backend: Send + Sync + std::fmt::Debug {
     /// Loads `keys` of `group` in one call. Passes each key's row to `on_row` once, in any order, before returning.
     ///
     /// The caller limits the duration and concurrency of calls. If it drops the future, the origin should cancel the
@@ -151,7 +152,7 @@ pub trait Origin: Send + Sync + std::fmt::Debug {
     /// The error applies to all keys whose rows were not delivered. A failure of a single key is reported in its row.
     fn load<'a>(
         &'a self,
-        group: &'a Group,
+        group: &'a CacheGroup,
         keys: &'a [Bytes],
         on_row: &'a mut Land<'_>,
     ) -> BoxFuture<'a, Result<(), LoadError>>;
@@ -160,14 +161,13 @@ pub trait Origin: Send + Sync + std::fmt::Debug {
     ///
     /// # Errors
     /// The group is invalid, or the origin is unavailable.
-    fn check<'a>(&'a self, group: &'a Group) -> BoxFuture<'a, Result<(), LoadError>>;
+    fn check<'a>(&'a self, group: &'a CacheGroup) -> BoxFuture<'a, Result<(), LoadError>>;
 
     /// Returns those of `groups` whose tables have changed since they were planned, each once per change, and discards
     /// their plans. Does not wait for table locks. Cancel-safe; the caller applies the timeout.
     ///
     /// # Errors
     /// The origin is unavailable.
-    #[doc(hidden)]
     fn detect_schema_changes<'a>(
         &'a self,
         _groups: &'a [GroupId],
@@ -183,7 +183,7 @@ pub trait Origin: Send + Sync + std::fmt::Debug {
     /// the key looks misspelled and the group's key type cannot be determined.
     fn check_key<'a>(
         &'a self,
-        group: &'a Group,
+        group: &'a CacheGroup,
         key: &'a [u8],
     ) -> BoxFuture<'a, Result<(), LoadError>> {
         Box::pin(async { keys::check_declared(&group.spec.source, key) })
@@ -196,7 +196,10 @@ pub trait Origin: Send + Sync + std::fmt::Debug {
     ///
     /// # Errors
     /// The origin is unavailable or timed out. Problems with the group are returned as findings.
-    fn inspect<'a>(&'a self, group: &'a Group) -> BoxFuture<'a, Result<Vec<Finding>, LoadError>> {
+    fn inspect<'a>(
+        &'a self,
+        group: &'a CacheGroup,
+    ) -> BoxFuture<'a, Result<Vec<Finding>, LoadError>> {
         Box::pin(async { Finding::of(self.check(group).await) })
     }
 
@@ -215,9 +218,9 @@ pub trait Origin: Send + Sync + std::fmt::Debug {
     ///
     /// # Errors
     /// See [`load`](Self::load).
-    fn load_where<'a>(
+    fn load_fenced<'a>(
         &'a self,
-        group: &'a Group,
+        group: &'a CacheGroup,
         keys: &'a [Bytes],
         needs: &'a [Need],
         on_row: &'a mut Land<'_>,
@@ -226,46 +229,44 @@ pub trait Origin: Send + Sync + std::fmt::Debug {
         self.load(group, keys, on_row)
     }
 
-    /// As [`load_where`](Self::load_where), but while the primary is unreachable, a replica serves the keys that need it.
+    /// As [`load_fenced`](Self::load_fenced), but while the primary is unreachable, a replica serves the keys that need it.
     ///
     /// # Errors
     /// See [`load`](Self::load).
-    #[doc(hidden)]
     fn load_with_fallback<'a>(
         &'a self,
-        load: FallbackLoad<'a>,
+        load: FallbackRequest<'a>,
         on_row: &'a mut LandMarked<'_>,
     ) -> BoxFuture<'a, Result<(), LoadError>> {
         Box::pin(async move {
             let mut on_row = |index: usize, row: Row| on_row(index, row, Fallback::None);
-            self.load_where(load.group, load.keys, load.needs, &mut on_row)
+            self.load_fenced(load.group, load.keys, load.needs, &mut on_row)
                 .await
         })
     }
 
     /// Why the loads of `group` are stalled, if a lock in the origin blocks them.
-    #[doc(hidden)]
-    fn blocked(&self, _group: &Group) -> Option<LoadError> {
+    fn blocked(&self, _group: &CacheGroup) -> Option<LoadError> {
         None
     }
 
     /// Whether the origin is in slow start after an outage. The caller should then prioritize the keys with the most
     /// waiters.
-    fn is_scarce(&self) -> bool {
+    fn is_ramping_up(&self) -> bool {
         false
     }
 
     /// Returns the number of connections per server that this process requests; 0 if the origin uses none.
-    fn wanted(&self) -> u32 {
+    fn desired_connections(&self) -> u32 {
         0
     }
 
-    /// Sets the connection limit per server, capped at [`wanted`](Self::wanted), which is also the limit for `None`.
+    /// Sets the connection limit per server, capped at [`desired_connections`](Self::desired_connections), which is also the limit for `None`.
     /// Excess connections are closed when they become idle. `all` is the cluster-wide limit, or 0 if none is set.
-    fn allow(&self, _connections: Option<u32>, _all: u32) {}
+    fn limit_connections(&self, _connections: Option<u32>, _all: u32) {}
 
     /// Waits until the number of open connections is within the limit. Cancel-safe.
-    fn are_kept(&self) -> BoxFuture<'_, ()> {
+    fn wait_for_connection_limit(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {})
     }
 
@@ -285,18 +286,16 @@ pub trait Origin: Send + Sync + std::fmt::Debug {
     }
 
     /// Whether all of the origin's servers are known to be unavailable.
-    fn is_away(&self) -> bool {
+    fn is_unavailable(&self) -> bool {
         false
     }
 
     /// Tests within `limit` whether the server that has the current data is reachable.
-    #[doc(hidden)]
     fn probe(&self, _limit: Duration) -> BoxFuture<'_, bool> {
-        Box::pin(std::future::ready(!self.is_away()))
+        Box::pin(std::future::ready(!self.is_unavailable()))
     }
 
     /// Resets any backoff after this node recovers from a network partition.
-    #[doc(hidden)]
     fn network_restored(&self) {}
 
     /// Returns each replica's description, without credentials, and the reason if it is not in use.
@@ -329,19 +328,17 @@ pub trait Origin: Send + Sync + std::fmt::Debug {
     ///
     /// # Errors
     /// A connection could not be reopened.
-    fn tend(&self) -> BoxFuture<'_, Result<(), LoadError>> {
+    fn maintain(&self) -> BoxFuture<'_, Result<(), LoadError>> {
         Box::pin(async { Ok(()) })
     }
 
     /// The timelines that this origin shares with the node's control plane, if it has any.
-    #[doc(hidden)]
     fn timelines(&self) -> Option<Timelines> {
         None
     }
 
     /// The source of this origin's changes, at `url` or else at the origin's own address. `None` if it has no WAL. Reads
     /// the files that `url` names, and opens no connection.
-    #[doc(hidden)]
     fn change_source(
         &self,
         _url: Option<&config::PostgresUrl>,
@@ -361,12 +358,12 @@ pub trait Origin: Send + Sync + std::fmt::Debug {
 ///
 /// # Errors
 /// The URL or a file that it or `config` names is invalid. The error contains no credentials.
-pub(crate) fn open_postgres_limited(
+pub(crate) fn open_database(
     url: &config::PostgresUrl,
     config: &config::RuntimeConfig,
     name: &str,
     transport_bytes: u64,
-) -> Result<Arc<dyn Origin>, OpenError> {
+) -> Result<Arc<dyn Backend>, OpenError> {
     let postgres = postgres::Postgres::open(url, config, name, transport_bytes)?;
     Ok(Arc::new(postgres))
 }
@@ -375,7 +372,10 @@ pub(crate) fn open_postgres_limited(
 ///
 /// # Errors
 /// The file is unreadable or malformed.
-pub fn open_rows(path: &Path, faults: memory::Faults) -> Result<Arc<dyn Origin>, RowsError> {
+pub(crate) fn open_file(
+    path: &Path,
+    faults: memory::Faults,
+) -> Result<Arc<dyn Backend>, RowsError> {
     Ok(Arc::new(memory::Memory::new(rows::read(path)?, faults)))
 }
 
@@ -383,11 +383,11 @@ pub fn open_rows(path: &Path, faults: memory::Faults) -> Result<Arc<dyn Origin>,
 ///
 /// # Errors
 /// The text is malformed.
-pub fn embedded(
+pub(crate) fn from_csv(
     table: &str,
     csv: &str,
     faults: memory::Faults,
-) -> Result<Arc<dyn Origin>, RowsError> {
+) -> Result<Arc<dyn Backend>, RowsError> {
     Ok(Arc::new(memory::Memory::new(
         rows::from_csv(table, csv)?,
         faults,

@@ -14,8 +14,11 @@ use std::time::Duration;
 use super::duty::{Duty, LeaseState};
 use crate::cache::{Heard, Role};
 use crate::ids::Millis;
-use crate::topology::model::group::Group;
+use crate::topology::model::group::CacheGroup;
 use crate::topology::view::{Role as ViewRole, Route, Standing};
+
+#[cfg_attr(test, expect(deprecated, reason = "released path"))]
+pub use crate::compat::topology::{acts_by, is_done};
 
 /// How long a delete waits for ownership to settle and for other members to apply it. An ownership change settles
 /// within 1 s, or 3 s after the loss of the leader.
@@ -60,7 +63,7 @@ pub enum Unsettled {
 /// Returns the route used to check a delete. Its `since` is the epoch that must be settled to rule out a former owner
 /// or a former standby with copies of the group.
 #[must_use]
-pub fn acts_by(standing: &Standing, group: Option<&Group>) -> Route {
+pub(crate) fn effective_route(standing: &Standing, group: Option<&CacheGroup>) -> Route {
     let copied = match group {
         // This group has no copies: those of other groups do not matter.
         Some(group) if group.spec.copies == 1 => group.copies_since,
@@ -73,7 +76,7 @@ pub fn acts_by(standing: &Standing, group: Option<&Group>) -> Route {
 
 /// Returns the next step after the drop.
 ///
-/// - `duty`: the owner's duty for the route from [`acts_by`].
+/// - `duty`: the owner's duty for the route from `effective_route`.
 /// - `has_other_holders`: other members or near caches must apply the delete.
 /// - `is_latest`: the view used for the drop is still current.
 #[must_use]
@@ -89,15 +92,15 @@ pub fn after_drop(duty: Duty, has_other_holders: bool, is_latest: bool) -> After
     }
 }
 
-/// Returns the next step after waiting for receipts. `is_done` is the current result of [`is_done`], and
+/// Returns the next step after waiting for receipts. `is_settled` is the current result of [`is_settled`], and
 /// `has_timed_out` means that the timeout has expired.
 ///
 /// If a feed has ended, its move has completed, was cancelled or is about to be. Each case ends in a commit, so a retry
 /// can succeed.
 #[must_use]
-pub fn after_receipts(status: Heard, is_done: bool, has_timed_out: bool) -> AfterWait {
+pub fn after_receipts(status: Heard, is_settled: bool, has_timed_out: bool) -> AfterWait {
     match status {
-        Heard::Applied if is_done => AfterWait::Acknowledge,
+        Heard::Applied if is_settled => AfterWait::Acknowledge,
         Heard::Applied => AfterWait::Again,
         Heard::Waits | Heard::Ended(_) if has_timed_out => AfterWait::GiveUp(Unsettled::Unheard),
         Heard::Waits | Heard::Ended(_) => AfterWait::Again,
@@ -117,8 +120,13 @@ pub fn after_arrival(duty: Duty) -> AfterWait {
 /// Whether the member is still the key's active owner under the current view and lease, after the other members have
 /// applied the delete. `group` is `None` if the group has been removed.
 #[must_use]
-pub fn is_done(standing: &Standing, group: Option<&Group>, lease: LeaseState, now: Millis) -> bool {
-    let duty = lease.duty(Role::Owner, &acts_by(standing, group), now);
+pub(crate) fn is_settled(
+    standing: &Standing,
+    group: Option<&CacheGroup>,
+    lease: LeaseState,
+    now: Millis,
+) -> bool {
+    let duty = lease.duty(Role::Owner, &effective_route(standing, group), now);
     standing.role == ViewRole::Owner && duty == Duty::Acts
 }
 
@@ -131,10 +139,10 @@ mod tests {
     use crate::topology::model::partitions::Copies;
 
     /// A group with `copies` copies since epoch `since`.
-    fn group(copies: u8, since: u64) -> Group {
+    fn group(copies: u8, since: u64) -> CacheGroup {
         let mut spec = table_spec("t", 60);
         spec.copies = copies;
-        Group {
+        CacheGroup {
             id: GroupId(1),
             name: "a".into(),
             generation: Generation(1),
@@ -168,10 +176,10 @@ mod tests {
         // The group's copies, the epoch of that setting, and the epoch that must be settled.
         for (copies, since, expected) in [(2, 0, 8), (2, 7, 8), (1, 0, 5), (1, 7, 7), (1, 3, 5)] {
             let group = group(copies, since);
-            let found = acts_by(&standing, Some(&group));
+            let found = effective_route(&standing, Some(&group));
             assert_eq!(found.since, Epoch(expected), "{copies} since {since}");
         }
-        assert_eq!(acts_by(&standing, None).since, Epoch(8));
+        assert_eq!(effective_route(&standing, None).since, Epoch(8));
     }
 
     #[test]
@@ -209,9 +217,9 @@ mod tests {
             (ended, true, true, unacknowledged),
             (Heard::Waits, true, true, unacknowledged),
         ];
-        for (status, is_done, has_timed_out, expected) in table {
-            let found = after_receipts(status, is_done, has_timed_out);
-            assert_eq!(found, expected, "{status:?} {is_done} {has_timed_out}");
+        for (status, is_settled, has_timed_out, expected) in table {
+            let found = after_receipts(status, is_settled, has_timed_out);
+            assert_eq!(found, expected, "{status:?} {is_settled} {has_timed_out}");
         }
     }
 
@@ -247,7 +255,7 @@ mod tests {
                 until: Millis(2_000),
                 settled: Epoch(settled),
             };
-            let found = is_done(&standing(role), group, lease, Millis(now));
+            let found = is_settled(&standing(role), group, lease, Millis(now));
             assert_eq!(found, expected, "{role:?} {settled} {now}");
         }
     }

@@ -86,7 +86,7 @@ pub fn copies_out(
     me: NodeId,
     partitions: impl Iterator<Item = Partition>,
 ) -> (Box<[GroupId]>, BTreeMap<NodeId, CopyStamps>) {
-    let copied = view.groups().filter(|group| group.spec.copies > 1);
+    let copied = view.cache_groups().filter(|group| group.spec.copies > 1);
     let mut groups: Box<[GroupId]> = copied.map(|group| group.id).collect();
     groups.sort_unstable();
     let mut wanted: BTreeMap<NodeId, CopyStamps> = BTreeMap::new();
@@ -184,7 +184,7 @@ mod tests {
             }
             at
         });
-        let view = View::new("test", Epoch(5), members, &table, vec![]).unwrap();
+        let view = View::build("test", Epoch(5), members, &table, vec![]).unwrap();
         (view, mine, theirs)
     }
 

@@ -301,7 +301,7 @@ pub fn process(member: &MemberRecord) -> Process {
     }
 }
 
-/// Checks whether the origin of the node at `target` can load the groups in `command`, an encoded `SetGroups`. Changes
+/// Checks whether the origin of the node at `target` can load the groups in `command`, an encoded `SetDefinitions`. Changes
 /// nothing.
 ///
 /// # Errors

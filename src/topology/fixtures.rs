@@ -5,9 +5,12 @@ use std::time::Duration;
 
 use crate::ids::{ClusterId, Incarnation, NodeId};
 use crate::topology::commands::{
-    Agreed, COMMAND_VERSION, Change, Command, Joiner, SetGroups, SetStatus,
+    Agreed, COMMAND_VERSION, Change, Command, Joiner, LogCommand, SetDefinitions, SetStatus,
 };
-use crate::topology::model::group::{GroupSpec, OnIsolated, Source};
+use crate::topology::model::follow::Follow;
+use crate::topology::model::group::{
+    GroupDefinition, GroupSource, GroupValue, OnIsolated, OnOversize, OnPrimaryDown,
+};
 use crate::topology::model::keys::KeyType;
 use crate::topology::model::member::{MemberStatus, Zone};
 use crate::topology::state::{Founding, State};
@@ -87,9 +90,9 @@ pub(crate) fn status(id: u64, status: MemberStatus) -> Command {
 }
 
 /// A table group with a TTL of `ttl_s` seconds.
-pub(crate) fn table_spec(table: &str, ttl_s: u64) -> GroupSpec {
-    GroupSpec {
-        source: Source::table(table, "name", "score"),
+pub(crate) fn table_spec(table: &str, ttl_s: u64) -> GroupDefinition {
+    GroupDefinition {
+        source: GroupSource::table(table, "name", "score"),
         content_type: "text/plain".to_owned(),
         ttl: Duration::from_secs(ttl_s),
         ttl_jitter: 0.1,
@@ -102,13 +105,19 @@ pub(crate) fn table_spec(table: &str, ttl_s: u64) -> GroupSpec {
         copies: 1,
         max_age: Duration::ZERO,
         admission: Default::default(),
+        on_oversize: OnOversize::Serve,
+        on_primary_down: OnPrimaryDown::Fail,
+        follow: None,
+        near_cache: false,
+        uuid_columns: 0,
+        has_extended_syntax: false,
     }
 }
 
 /// A query group.
-pub(super) fn query_spec(statement: &str) -> GroupSpec {
-    GroupSpec {
-        source: Source::Query {
+pub(super) fn query_spec(statement: &str) -> GroupDefinition {
+    GroupDefinition {
+        source: GroupSource::Query {
             statement: statement.to_owned(),
             key_type: KeyType::Bigint,
         },
@@ -119,11 +128,11 @@ pub(super) fn query_spec(statement: &str) -> GroupSpec {
 /// A command that applies `upserts` and `removed` on top of revision `expected`.
 pub(super) fn set_groups(
     expected: u64,
-    upserts: &[(&str, GroupSpec)],
+    upserts: &[(&str, GroupDefinition)],
     removed: &[&str],
-) -> SetGroups {
+) -> SetDefinitions {
     let upserts = upserts.iter();
-    SetGroups {
+    SetDefinitions {
         expected,
         upserts: upserts
             .map(|(name, spec)| (Arc::from(*name), spec.clone()))
@@ -142,9 +151,35 @@ pub(crate) fn following(count: u64) -> State {
         member.version = COMMAND_VERSION;
     }
     state.set_version(COMMAND_VERSION);
-    let follow = crate::topology::model::follow::Follow::default();
+    let follow = Follow::default();
     let groups = ["a", "b"].map(|name| (name, table_spec(name, 60).with_follow(Some(&follow))));
-    let set = Command::SetGroups(set_groups(0, &groups, &[]));
-    state.apply(&set).unwrap();
+    let set = LogCommand::SetGroups(set_groups(0, &groups, &[]));
+    state.apply_entry(&set).unwrap();
     state
+}
+
+impl GroupSource {
+    /// A table source with one key column and one value column.
+    #[must_use]
+    pub(crate) fn table(table: &str, key_column: &str, value_column: &str) -> Self {
+        Self::Table {
+            table: table.to_owned(),
+            key_columns: vec![key_column.to_owned()],
+            value: GroupValue::Column(value_column.to_owned()),
+            key_type: None,
+        }
+    }
+}
+
+impl GroupDefinition {
+    pub(crate) fn with_follow(self, follow: Option<&Follow>) -> Self {
+        Self {
+            follow: follow.cloned(),
+            ..self
+        }
+    }
+
+    pub(crate) fn with_near_cache(self, near_cache: bool) -> Self {
+        Self { near_cache, ..self }
+    }
 }

@@ -45,10 +45,11 @@ mod deprecated;
 #[expect(clippy::unwrap_used, reason = "test code")]
 pub(crate) mod fixtures;
 
+pub(crate) use commands::LogCommand;
 pub use commands::refusal::Refusal;
 pub use commands::{Agreed, COMMAND_VERSION, Change, Command, Joiner};
 pub use deprecated::*;
-pub use model::group::{Group, GroupSpec, Source};
+pub(crate) use model::group::{CacheGroup, GroupDefinition};
 pub use model::keys::KeyType;
 pub use model::member::{
     MAX_MEMBERS, MAX_WEIGHT, Member, MemberRecord, MemberStatus, Tombstone, Zone,
@@ -57,7 +58,13 @@ pub use model::partitions::{Assignment, Move, PartitionTable, PendingMove, Wrong
 pub use model::quorum::{Quorum, QuorumChange, QuorumRole};
 pub use placement::place;
 pub use state::codec::DecodeError;
-pub use state::{Founding, Revision, State};
+pub use state::{Founding, State};
 pub use view::{
     MemberIndex, PartitionRule, Role, Route, Stamps, Standing, View, ViewError, ViewMistake,
+};
+
+#[cfg_attr(test, expect(deprecated, reason = "released path"))]
+pub use crate::compat::{
+    group::{Group, GroupSpec, Source},
+    topology::Revision,
 };

@@ -3,7 +3,7 @@
 use crate::source::{File, find_words, is_word};
 
 /// The layers from the bottom up, with the modules of each.
-const LAYERS: [(&str, &[&str]); 7] = [
+const LAYERS: [(&str, &[&str]); 8] = [
     (
         "pure",
         &[
@@ -49,6 +49,8 @@ const LAYERS: [(&str, &[&str]); 7] = [
     ("role", &["node", "frontend", "loadgen"]),
     // It wires roles together, so that no role needs another.
     ("dev", &["dev"]),
+    // The released API. Lower layers name it only as `is_released_path` allows.
+    ("compat", &["compat"]),
     ("cli", &["cli"]),
     ("main", &["main"]),
     // It lists the properties of all layers, and nothing imports it.
@@ -140,6 +142,15 @@ pub(crate) fn imports_go_downwards(files: &[File]) -> Vec<String> {
             let Some(other) = layer(&to) else {
                 continue;
             };
+            if to == "compat" && from != "compat" {
+                if !is_released_path(&file.code, offset) {
+                    violations.push(format!(
+                        "{}: {from} imports compat; use the private successor",
+                        file.place(offset)
+                    ));
+                }
+                continue;
+            }
             let neighbour = LAYERS[own].0 == "pure"
                 || LAYERS[own].0 == "adapter"
                     && (FOUNDATIONS.iter().any(|(name, _)| *name == to)
@@ -157,6 +168,11 @@ pub(crate) fn imports_go_downwards(files: &[File]) -> Vec<String> {
         }
     }
     violations
+}
+
+/// Whether the path at `offset` re-exports an adapter, or names the storage that the adapters need in product types.
+fn is_released_path(code: &str, offset: usize) -> bool {
+    code[..offset].ends_with("pub use ") || code[offset..].starts_with("crate::compat::Mirror;")
 }
 
 /// A confined crate is named only in its own module.
@@ -317,6 +333,8 @@ fn an_import_upwards_or_sideways_is_caught() {
             true,
         ),
         ("src/hash.rs", "use super::origin::Origin;", true),
+        ("src/cli/key.rs", "use crate::compat::group::Group;", true),
+        ("src/hash.rs", "pub use crate::compat::group::Group;", false),
         (
             "src/cache/shard.rs",
             "use super::super::origin::Origin;",

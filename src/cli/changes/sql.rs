@@ -13,7 +13,7 @@ use crate::config::{OriginUrl, RuntimeConfig};
 use crate::origin::catalog::Catalog;
 use crate::origin::follow::{Readiness, Setup, SetupOptions};
 use crate::telemetry::complain;
-use crate::topology::model::group::GroupSpec;
+use crate::topology::model::group::GroupDefinition;
 
 #[derive(Debug, ClapArgs)]
 pub(in crate::cli) struct Sql {
@@ -51,7 +51,7 @@ pub(super) async fn sql(args: &Sql) -> Result<(), Failure> {
         .as_deref()
         .map(|file| followed_groups(file, args.undo))
         .transpose()?;
-    let specs: Vec<&GroupSpec> = groups.iter().flatten().map(|(_, spec)| spec).collect();
+    let specs: Vec<&GroupDefinition> = groups.iter().flatten().map(|(_, spec)| spec).collect();
     let catalog = open_catalog(&config)?;
     let options = SetupOptions {
         role: args.role.clone().or_else(|| reader_role(&config)),
@@ -85,7 +85,7 @@ pub(super) async fn sql(args: &Sql) -> Result<(), Failure> {
     Ok(())
 }
 
-fn followed_groups(file: &Path, is_undo: bool) -> Result<Vec<(String, GroupSpec)>, Failure> {
+fn followed_groups(file: &Path, is_undo: bool) -> Result<Vec<(String, GroupDefinition)>, Failure> {
     let mut groups = load_groups(file)?;
     groups.retain(|(_, spec)| spec.is_followed());
     if groups.is_empty() {
@@ -116,7 +116,7 @@ fn open_catalog(config: &RuntimeConfig) -> Result<Catalog, Failure> {
 }
 
 /// A partial script would look complete, so one unsupported group fails the command.
-fn check_supported(groups: &[(String, GroupSpec)], setup: &Setup) -> Result<(), Failure> {
+fn check_supported(groups: &[(String, GroupDefinition)], setup: &Setup) -> Result<(), Failure> {
     let mut lines = Vec::new();
     for ((name, _), readiness) in groups.iter().zip(&setup.groups) {
         if let Readiness::Unsupported(reasons) = readiness {

@@ -154,8 +154,8 @@ fn group(
     reports: &[Report<'_>],
 ) -> Option<Value> {
     use wire::group_status::State as Phase;
-    let group = state.groups().find(|group| group.id == id)?;
-    let max_staleness_ms = as_millis(group.spec.follow()?.max_staleness);
+    let group = state.cache_groups().find(|group| group.id == id)?;
+    let max_staleness_ms = as_millis(group.spec.follow.as_ref()?.max_staleness);
     let status = reader.and_then(|reader| reader.groups.iter().find(|it| it.group == id.0));
     let phase = match status.map(wire::GroupStatus::state) {
         Some(Phase::Following) => "following",

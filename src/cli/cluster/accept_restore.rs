@@ -16,9 +16,9 @@ pub(super) async fn accept_restore(operator: &OperatorArgs) -> Result<(), Failur
     let state = cluster.state().await?;
     check_version(state.version()).map_err(Failure::Failed)?;
     let command = Command::Database(DatabaseCommand::AcceptRestore);
-    let epoch = Epoch(cluster.commit(&command).await?.epoch);
+    let epoch = Epoch(cluster.commit(&command.into()).await?.epoch);
     cluster.settle(epoch).await?;
-    let groups: Vec<&str> = state.groups().map(|group| &*group.name).collect();
+    let groups: Vec<&str> = state.cache_groups().map(|group| &*group.name).collect();
     if operator.json {
         return print_json(&json!({ "epoch": epoch.0, "reset_groups": groups }));
     }

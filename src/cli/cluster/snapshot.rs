@@ -88,7 +88,10 @@ pub(super) fn read(path: &Path) -> Result<State, Failure> {
 
 /// Summarizes a state for command output.
 pub(super) fn summarize(state: &State) -> Value {
-    let groups: Vec<_> = state.groups().map(|group| group.name.to_string()).collect();
+    let groups: Vec<_> = state
+        .cache_groups()
+        .map(|group| group.name.to_string())
+        .collect();
     let members = state.members().map(|member| member.name.to_string());
     let mut members: Vec<_> = members.collect();
     members.sort_unstable();

@@ -28,7 +28,7 @@ use crate::rpc::departures::FollowerList;
 use crate::rpc::leader::Search;
 use crate::rpc::pipeline::Target;
 use crate::rpc::seed_monitor::SeedMonitor;
-use crate::topology::commands::Command;
+use crate::topology::commands::LogCommand;
 use crate::topology::model::member::MemberStatus;
 use crate::topology::state::State;
 
@@ -218,7 +218,7 @@ impl Cluster {
     }
 
     /// Commits a command.
-    pub(super) async fn commit(&self, command: &Command) -> Result<Committed, Failure> {
+    pub(super) async fn commit(&self, command: &LogCommand) -> Result<Committed, Failure> {
         let command: Bytes = command.encode();
         self.call(true, async |target| {
             let reply = control::commit(target, command.clone(), REQUEST_TIMEOUT).await?;

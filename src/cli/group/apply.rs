@@ -17,9 +17,9 @@ use crate::cli::setup::load_groups;
 use crate::clock::unix_ms;
 use crate::ids::Epoch;
 use crate::telemetry::complain;
-use crate::topology::commands::{Command, SetGroups};
+use crate::topology::commands::{LogCommand, SetDefinitions};
 use crate::topology::model::changes::connections_to_follow;
-use crate::topology::model::group::GroupSpec;
+use crate::topology::model::group::GroupDefinition;
 use crate::topology::state::State;
 
 /// The final status of a committed change.
@@ -47,17 +47,21 @@ pub(in crate::cli) struct GroupFile {
 
 /// The difference between a groups file and the cluster's groups.
 struct Difference {
-    upserts: Vec<(Arc<str>, GroupSpec)>,
+    upserts: Vec<(Arc<str>, GroupDefinition)>,
     removed: Vec<Arc<str>>,
     /// The `upserts` with a new statement or new followed tables, which need validation against the origin.
-    unvalidated: Vec<(Arc<str>, GroupSpec)>,
+    unvalidated: Vec<(Arc<str>, GroupDefinition)>,
     /// The other `upserts` whose `max_value_bytes` grows, possibly beyond what a node can send.
-    enlarged: Vec<(Arc<str>, GroupSpec)>,
+    enlarged: Vec<(Arc<str>, GroupDefinition)>,
     rows: Vec<Value>,
     found: Findings,
 }
 
-fn difference(state: &State, wanted: Vec<(String, GroupSpec)>, is_pruned: bool) -> Difference {
+fn difference(
+    state: &State,
+    wanted: Vec<(String, GroupDefinition)>,
+    is_pruned: bool,
+) -> Difference {
     let mut difference = Difference {
         upserts: Vec::new(),
         removed: Vec::new(),
@@ -68,7 +72,7 @@ fn difference(state: &State, wanted: Vec<(String, GroupSpec)>, is_pruned: bool) 
     };
     let named: BTreeSet<String> = wanted.iter().map(|(name, _)| name.clone()).collect();
     for (name, spec) in wanted {
-        let known = state.groups().find(|group| *group.name == *name);
+        let known = state.cache_groups().find(|group| *group.name == *name);
         let change = match known {
             Some(group) if group.spec == spec => "same",
             Some(group) if !group.spec.has_same_source(&spec) => "statement",
@@ -82,14 +86,17 @@ fn difference(state: &State, wanted: Vec<(String, GroupSpec)>, is_pruned: bool) 
         let name: Arc<str> = name.into();
         if matches!(change, "new" | "statement") || change == "follow" && spec.is_followed() {
             difference.unvalidated.push((name.clone(), spec.clone()));
-        } else if known.is_some_and(|it| it.spec.max_cached_bytes() < spec.max_cached_bytes()) {
+        } else if known.is_some_and(|it| it.spec.max_value_bytes < spec.max_value_bytes) {
             difference.enlarged.push((name.clone(), spec.clone()));
         }
         if change != "same" {
             difference.upserts.push((name, spec));
         }
     }
-    for group in state.groups().filter(|group| !named.contains(&*group.name)) {
+    for group in state
+        .cache_groups()
+        .filter(|group| !named.contains(&*group.name))
+    {
         let change = if is_pruned { "removed" } else { "kept" };
         difference
             .rows
@@ -106,7 +113,7 @@ pub(super) async fn change(args: &GroupFile, is_applied: bool) -> Result<(), Fai
     let all = wanted
         .iter()
         .map(|(name, spec)| (name.as_str().into(), spec.clone()));
-    let all: Vec<(Arc<str>, GroupSpec)> = all.collect();
+    let all: Vec<(Arc<str>, GroupDefinition)> = all.collect();
     let cluster = Cluster::of(&args.operator).await?;
     let state = cluster.state().await?;
     let mut difference = difference(&state, wanted, args.prune);
@@ -162,7 +169,7 @@ fn check_accepted(
     note: &str,
     is_applied: bool,
 ) -> Result<(), Failure> {
-    let command = Command::SetGroups(SetGroups {
+    let command = LogCommand::SetGroups(SetDefinitions {
         expected: state.revision(),
         upserts: difference.upserts.clone(),
         removed: difference.removed.clone(),
@@ -180,7 +187,7 @@ fn check_accepted(
     {
         check_connections(state)?;
     }
-    if !is_applied && let Err(refusal) = state.clone().apply(&command) {
+    if !is_applied && let Err(refusal) = state.clone().apply_entry(&command) {
         return Err(Failure::Failed(format!(
             "group apply would be refused: {refusal}"
         )));
@@ -227,7 +234,7 @@ async fn settle(
         let now = (state.revision(), state.epoch().0);
         return report(&difference, now, "nothing to change", operator);
     }
-    let command = Command::SetGroups(SetGroups {
+    let command = LogCommand::SetGroups(SetDefinitions {
         expected: state.revision(),
         upserts: std::mem::take(&mut difference.upserts),
         removed: std::mem::take(&mut difference.removed),
@@ -286,9 +293,13 @@ fn report(
 pub(super) async fn rollback(number: u64, operator: &OperatorArgs) -> Result<(), Failure> {
     let cluster = Cluster::of(operator).await?;
     let state = cluster.state().await?;
-    let known: Vec<_> = state.revisions().iter().map(|known| known.number).collect();
+    let known: Vec<_> = state
+        .group_revisions()
+        .iter()
+        .map(|known| known.number)
+        .collect();
     let revision = state
-        .revisions()
+        .group_revisions()
         .iter()
         .find(|known| known.number == number);
     let revision = revision.ok_or_else(|| {
@@ -297,7 +308,7 @@ pub(super) async fn rollback(number: u64, operator: &OperatorArgs) -> Result<(),
         ))
     })?;
     let wanted = revision.groups.iter();
-    let wanted = wanted.map(|(name, spec)| (name.to_string(), GroupSpec::clone(spec)));
+    let wanted = wanted.map(|(name, spec)| (name.to_string(), GroupDefinition::clone(spec)));
     let difference = difference(&state, wanted.collect(), true);
     let note = format!("back to revision {number}");
     // Validation is skipped: the statements have been in use before, and a rollback is usually urgent.

@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 use crate::cli::cluster_client::Cluster;
 use crate::rpc::control;
 use crate::rpc::control_proto::{CheckGroupsReply, CheckedGroup};
-use crate::topology::commands::{Command, SetGroups};
-use crate::topology::model::group::GroupSpec;
+use crate::topology::commands::{LogCommand, SetDefinitions};
+use crate::topology::model::group::GroupDefinition;
 
 /// The timeout of the status request that precedes validation.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -60,12 +60,12 @@ impl Findings {
 /// unavailable origin does not make a group invalid.
 pub(in crate::cli) async fn find(
     cluster: &Cluster,
-    groups: Vec<(Arc<str>, GroupSpec)>,
+    groups: Vec<(Arc<str>, GroupDefinition)>,
 ) -> Findings {
     if groups.is_empty() {
         return Findings::default();
     }
-    let command = Command::SetGroups(SetGroups {
+    let command = LogCommand::SetGroups(SetDefinitions {
         expected: 0,
         upserts: groups,
         removed: Vec::new(),

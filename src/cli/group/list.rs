@@ -6,23 +6,23 @@ use crate::cli::args::OperatorArgs;
 use crate::cli::cluster_client::Cluster;
 use crate::cli::failure::Failure;
 use crate::cli::print::{print_json, table, write};
-use crate::topology::model::group::Group;
+use crate::topology::model::group::CacheGroup;
 
 pub(super) async fn list(operator: &OperatorArgs) -> Result<(), Failure> {
     let observed = Cluster::of(operator).await?.observe().await?;
     let state = &observed.state;
-    let group = |group: &Group| {
+    let group = |group: &CacheGroup| {
         json!({
             "name": &*group.name,
             "id": group.id.0,
             "generation": group.generation.0,
             "ttl_ms": crate::ids::as_millis(group.spec.ttl),
-            "content_type": group.spec.media_type(),
+            "content_type": group.spec.content_type.as_str(),
             "follow": group.spec.is_followed(),
-            "near_cache": group.spec.uses_near_cache(),
+            "near_cache": group.spec.near_cache,
         })
     };
-    let groups: Vec<_> = state.groups().map(group).collect();
+    let groups: Vec<_> = state.cache_groups().map(group).collect();
     if operator.json {
         return print_json(&json!({
             "revision": state.revision(),
@@ -32,10 +32,10 @@ pub(super) async fn list(operator: &OperatorArgs) -> Result<(), Failure> {
         }));
     }
     let mut columns = vec!["name", "id", "generation", "ttl_ms", "content_type"];
-    if state.groups().any(|group| group.spec.is_followed()) {
+    if state.cache_groups().any(|group| group.spec.is_followed()) {
         columns.push("follow");
     }
-    if state.groups().any(|group| group.spec.uses_near_cache()) {
+    if state.cache_groups().any(|group| group.spec.near_cache) {
         columns.push("near_cache");
     }
     let text = observed.warning() + &table(&columns, &groups);

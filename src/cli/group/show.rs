@@ -11,7 +11,7 @@ use crate::cli::print::{plain, print_json, write};
 use crate::config::show_duration;
 use crate::escape;
 use crate::topology::model::follow::{Follow, FollowAction, FollowedTable};
-use crate::topology::model::group::{GroupSpec, Selection, Source};
+use crate::topology::model::group::{GroupDefinition, GroupSource, GroupValue};
 use crate::topology::model::names::spelling;
 
 /// The width of the column of field names.
@@ -19,10 +19,9 @@ const NAME_WIDTH: usize = 16;
 
 pub(super) async fn show(name: &str, operator: &OperatorArgs) -> Result<(), Failure> {
     let state = Cluster::of(operator).await?.state().await?;
-    let group = state.groups().find(|group| *group.name == *name);
+    let group = state.cache_groups().find(|group| *group.name == *name);
     let group = group.ok_or_else(|| Failure::Failed(format!("group {name:?} does not exist")))?;
-    let follow = group.spec.follow();
-    let follow = follow.as_ref();
+    let follow = group.spec.follow.as_ref();
     let report = json!({
         "name": name,
         "id": group.id.0,
@@ -30,21 +29,21 @@ pub(super) async fn show(name: &str, operator: &OperatorArgs) -> Result<(), Fail
         "source": source(&group.spec.source),
         "columns": columns(&group.spec.source),
         "uuid_columns": uuid_columns(&group.spec),
-        "content_type": group.spec.media_type(),
+        "content_type": group.spec.content_type.as_str(),
         "ttl": show_duration(group.spec.ttl),
         "ttl_jitter": group.spec.ttl_jitter,
         "stale": show_duration(group.spec.stale),
         "stale_if_error": show_duration(group.spec.stale_if_error),
         "negative_ttl": show_duration(group.spec.negative_ttl),
         "error_ttl": show_duration(group.spec.error_ttl),
-        "max_value_bytes": group.spec.max_cached_bytes(),
-        "on_oversize": group.spec.on_oversize().name(),
+        "max_value_bytes": group.spec.max_value_bytes,
+        "on_oversize": group.spec.on_oversize.name(),
         "on_isolated": group.spec.on_isolated.name(),
-        "on_primary_down": group.spec.on_primary_down().name(),
+        "on_primary_down": group.spec.on_primary_down.name(),
         "copies": group.spec.copies,
         "max_age_ms": crate::ids::as_millis(group.spec.max_age),
         "admission": group.spec.admission.name(),
-        "near_cache": group.spec.uses_near_cache(),
+        "near_cache": group.spec.near_cache,
         "follow": follow.map_or(Value::Bool(false), followed_tables),
         "max_staleness": follow.map(|it| show_duration(it.max_staleness)),
         "on_behind": follow.map(|it| it.on_behind.name()),
@@ -60,7 +59,9 @@ pub(super) async fn show(name: &str, operator: &OperatorArgs) -> Result<(), Fail
         let lines =
             |text: &str| escape::text(text).replace('\n', &format!("\n{:NAME_WIDTH$} ", ""));
         let shown = match (&group.spec.source, follow) {
-            (Source::Query { statement, .. }, _) if field == "source" => lines(statement.trim()),
+            (GroupSource::Query { statement, .. }, _) if field == "source" => {
+                lines(statement.trim())
+            }
             (_, Some(follow)) if field == "follow" && value.is_array() => {
                 let entries: Vec<_> = follow.tables.iter().map(describe_entry).collect();
                 lines(&entries.join("\n"))
@@ -100,47 +101,47 @@ fn describe_entry(FollowedTable { table, action }: &FollowedTable) -> String {
 }
 
 /// The group's `columns` list, if it has one.
-fn columns(source: &Source) -> Option<Vec<&str>> {
-    let Source::Table { value, .. } = source else {
+fn columns(source: &GroupSource) -> Option<&[String]> {
+    let GroupSource::Table { value, .. } = source else {
         return None;
     };
-    match value.selection() {
-        Selection::Columns(names) => Some(names),
-        Selection::Column(_) | Selection::Row => None,
+    match value {
+        GroupValue::Columns(names) => Some(names),
+        GroupValue::Column(_) | GroupValue::Row => None,
     }
 }
 
 /// The group's `uuid_columns` list, if it has one.
-fn uuid_columns(spec: &GroupSpec) -> Option<Vec<&String>> {
-    let Source::Table { key_columns, .. } = &spec.source else {
+fn uuid_columns(spec: &GroupDefinition) -> Option<Vec<&String>> {
+    let GroupSource::Table { key_columns, .. } = &spec.source else {
         return None;
     };
-    let bits = spec.uuid_columns();
+    let bits = spec.uuid_columns;
     let listed = key_columns.iter().enumerate();
     let listed = listed.filter(|(at, _)| bits & (1 << at) != 0);
     (bits != 0).then(|| listed.map(|(_, name)| name).collect())
 }
 
 /// The query, or a description of the table and its columns.
-fn source(source: &Source) -> String {
+fn source(source: &GroupSource) -> String {
     match source {
-        Source::Table {
+        GroupSource::Table {
             table,
             key_columns,
             value,
             ..
         } => {
-            let value = match value.selection() {
-                Selection::Column(name) => spelling(name),
-                Selection::Row => "the row".to_owned(),
-                Selection::Columns(names) => {
-                    let names: Vec<_> = names.into_iter().map(spelling).collect();
+            let value = match value {
+                GroupValue::Column(name) => spelling(name),
+                GroupValue::Row => "the row".to_owned(),
+                GroupValue::Columns(names) => {
+                    let names: Vec<_> = names.iter().map(|name| spelling(name)).collect();
                     format!("the columns ({})", names.join(", "))
                 }
             };
             let keys: Vec<_> = key_columns.iter().map(|name| spelling(name)).collect();
             format!("{value} by {} of {table}", keys.join(", "))
         }
-        Source::Query { statement, .. } => statement.clone(),
+        GroupSource::Query { statement, .. } => statement.clone(),
     }
 }

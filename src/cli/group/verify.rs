@@ -14,7 +14,7 @@ use crate::escape;
 use crate::rpc::changes::wire::{VerifyProgress, VerifyRequest};
 use crate::rpc::verify;
 use crate::topology::model::follow::FollowAction;
-use crate::topology::model::group::GroupSpec;
+use crate::topology::model::group::GroupDefinition;
 use crate::topology::model::member::MemberRecord;
 
 /// The most keys of wrong entries that are listed for each node.
@@ -84,7 +84,7 @@ pub(super) async fn verify(args: &Verify) -> Result<(), Failure> {
     } = args;
     let cluster = Cluster::of(operator).await?;
     let state = cluster.state().await?;
-    let group = state.groups().find(|group| *group.name == **name);
+    let group = state.cache_groups().find(|group| *group.name == **name);
     let group = group.ok_or_else(|| Failure::Failed(format!("group {name:?} does not exist")))?;
     let request = VerifyRequest {
         group: group.id.0,
@@ -162,8 +162,8 @@ fn details(tallies: &[Tally]) -> String {
     format!("\n{}\n", lines.join("\n"))
 }
 
-fn likely_cause(spec: &GroupSpec) -> &'static str {
-    match spec.follow() {
+fn likely_cause(spec: &GroupDefinition) -> &'static str {
+    match spec.follow.as_ref() {
         None => "check that every writer sends a DELETE after its commit, or set follow",
         Some(follow)
             if follow

@@ -15,10 +15,10 @@ use crate::config::{self, Layers};
 use crate::dev::manifest::DEFAULT_URL;
 use crate::ids::{Epoch, Generation, GroupId};
 use crate::loadgen::plan::{Options, Plan};
-use crate::loadgen::{self, Client, Outcome, Run, Timeline, Truth, Workload};
+use crate::loadgen::{self, Client, GroundTruth, Outcome, Run, Timeline, Workload};
 use crate::net::raise_open_files;
 use crate::shutdown::{Shutdown, Signals};
-use crate::topology::model::group::Group;
+use crate::topology::model::group::CacheGroup;
 use crate::topology::model::rules::MAX_VALUE_BYTES;
 
 pub(super) async fn loadgen(mut args: Loadgen) -> Result<(), Failure> {
@@ -49,7 +49,7 @@ pub(super) async fn loadgen(mut args: Loadgen) -> Result<(), Failure> {
     };
     let plan = plan(args, truth.is_some())?;
     workload.check(&plan, client).map_err(Failure::Usage)?;
-    if let Some(Truth { origin, group }) = &truth {
+    if let Some(GroundTruth { origin, group }) = &truth {
         let checked = origin.check(group).await;
         checked.map_err(|error| Failure::Failed(format!("--verify-with: {error}")))?;
     }
@@ -113,7 +113,7 @@ fn plan(args: Loadgen, verifies: bool) -> Result<Plan, Failure> {
 }
 
 /// Opens the origin that responses are verified against. Returns `None` without `--verify-with`.
-fn truth(args: &Loadgen) -> Result<Option<Truth>, Failure> {
+fn truth(args: &Loadgen) -> Result<Option<GroundTruth>, Failure> {
     let (Some(url), Some(path)) = (&args.verify_with, &args.groups) else {
         return Ok(None);
     };
@@ -128,9 +128,9 @@ fn truth(args: &Loadgen) -> Result<Option<Truth>, Failure> {
     let found = groups.into_iter().find(|(name, _)| name == group);
     let (name, spec) = found.ok_or(Failure::Usage(message))?;
     let origin = open_origin("--verify-with", url, &origin_config()?, "gcache/loadgen")?;
-    Ok(Some(Truth {
+    Ok(Some(GroundTruth {
         origin,
-        group: Group {
+        group: CacheGroup {
             // A placeholder: the origin needs the group's definition, not its ID in the cluster.
             id: GroupId(1),
             name: name.into(),

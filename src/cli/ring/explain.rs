@@ -24,7 +24,7 @@ use crate::rpc::explain;
 use crate::rpc::proto::{
     CachedEntry, EntryKind, EntryPhase, EntryStanding, ExplainReply, ExplainRequest,
 };
-use crate::topology::model::group::Group;
+use crate::topology::model::group::CacheGroup;
 use crate::topology::model::member::MemberRecord;
 use crate::topology::state::State;
 
@@ -114,10 +114,13 @@ async fn state(cluster: &Cluster) -> Result<(State, bool), Failure> {
     Ok((cluster.newest().await?, false))
 }
 
-pub(in crate::cli) fn find_group<'a>(state: &'a State, name: &str) -> Result<&'a Group, Failure> {
-    let group = state.groups().find(|group| *group.name == *name);
+pub(in crate::cli) fn find_group<'a>(
+    state: &'a State,
+    name: &str,
+) -> Result<&'a CacheGroup, Failure> {
+    let group = state.cache_groups().find(|group| *group.name == *name);
     group.ok_or_else(|| {
-        let known: Vec<_> = state.groups().map(|group| &*group.name).collect();
+        let known: Vec<_> = state.cache_groups().map(|group| &*group.name).collect();
         Failure::Failed(match known.is_empty() {
             true => format!(
                 "group {name:?} does not exist; the cluster has no groups: see gcache group apply"
@@ -134,7 +137,7 @@ pub(in crate::cli) fn find_group<'a>(state: &'a State, name: &str) -> Result<&'a
 async fn as_json(
     cluster: &Cluster,
     state: &State,
-    group: &Group,
+    group: &CacheGroup,
     key: &[u8],
     is_confirmed: bool,
 ) -> Value {

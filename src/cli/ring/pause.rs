@@ -22,7 +22,9 @@ pub(super) async fn set_paused(is_paused: bool, operator: &OperatorArgs) -> Resu
     let state = match is_unchanged {
         true => before,
         false => {
-            cluster.commit(&Command::SetPaused(is_paused)).await?;
+            cluster
+                .commit(&Command::SetPaused(is_paused).into())
+                .await?;
             cluster.state().await?
         }
     };

@@ -14,12 +14,12 @@ use crate::cli::print::write;
 use crate::cli::security;
 use crate::cli::setup::{Configured, checked_groups, enable_near_cache, faults, origin};
 use crate::clock::unix_ms;
-use crate::config::{Flag, OriginUrl, RuntimeConfig, SourceFile, read_groups};
+use crate::config::{Flag, OriginUrl, RuntimeConfig, SourceFile, parse_groups};
 use crate::dev::{self, MAX_NODES};
 use crate::net::{Cores, raise_open_files};
 use crate::raft::latch::Root;
 use crate::shutdown::{Shutdown, Signals};
-use crate::topology::model::group::GroupSpec;
+use crate::topology::model::group::GroupDefinition;
 
 /// The built-in configuration, used without `--config`.
 pub(in crate::cli) const DEV_CONFIG: SourceFile<'_> = SourceFile {
@@ -42,7 +42,7 @@ pub(in crate::cli) struct Dev {
     #[arg(long, value_name = "URL")]
     origin: Option<String>,
     #[command(flatten)]
-    pub(in crate::cli) groups: GroupSource,
+    pub(in crate::cli) groups: GroupArgs,
     /// Directory for Raft state, which keeps the cluster and its groups across restarts, even on other ports.
     /// Without it, the state is deleted on exit
     #[arg(long, value_name = "DIR")]
@@ -62,7 +62,7 @@ pub(in crate::cli) struct Dev {
 
 /// Flags that replace the sample group.
 #[derive(Debug, ClapArgs)]
-pub(in crate::cli) struct GroupSource {
+pub(in crate::cli) struct GroupArgs {
     /// Groups file to use instead of the sample group; changes are applied as one revision
     #[arg(long, value_name = "FILE", conflicts_with_all = ["tables", "all_tables"])]
     groups: Option<PathBuf>,
@@ -82,14 +82,14 @@ pub(in crate::cli) struct GroupSource {
 /// The groups that the flags specify.
 #[derive(Default)]
 struct OwnGroups {
-    specs: Option<Vec<(String, GroupSpec)>>,
+    specs: Option<Vec<(String, GroupDefinition)>>,
     /// Existing keys, as `GROUP/KEY`.
     examples: Vec<String>,
     /// Set if the groups were generated.
     draft: Option<Draft>,
 }
 
-impl GroupSource {
+impl GroupArgs {
     /// Reads the groups file, or generates groups from the catalog.
     async fn load(&self, config: &RuntimeConfig) -> Result<OwnGroups, Failure> {
         if self.tables.is_empty() && !self.all_tables {
@@ -133,9 +133,9 @@ impl GroupSource {
     /// The groups to apply: `own`, the sample group, or none if the data directory has them.
     fn resolve(
         &self,
-        own: Option<Vec<(String, GroupSpec)>>,
+        own: Option<Vec<(String, GroupDefinition)>>,
         config: &RuntimeConfig,
-    ) -> Result<Vec<(String, GroupSpec)>, Failure> {
+    ) -> Result<Vec<(String, GroupDefinition)>, Failure> {
         let mut groups = match own {
             Some(groups) => groups,
             // The sample group's table is in no database.
@@ -152,7 +152,7 @@ impl GroupSource {
                     "{reason}: pass --groups FILE, --tables NAMES or --all-tables"
                 )));
             }
-            None => read_groups(DEV_GROUPS)?,
+            None => parse_groups(DEV_GROUPS)?,
         };
         if self.near_cache {
             enable_near_cache(&mut groups);
@@ -179,7 +179,7 @@ impl Dev {
 
 pub(in crate::cli) async fn dev(
     nodes: u16,
-    source: GroupSource,
+    source: GroupArgs,
     configured: Configured,
     cores: Cores,
 ) -> Result<(), Failure> {
@@ -192,7 +192,7 @@ pub(in crate::cli) async fn dev(
     let groups = source.resolve(own.specs.take(), &config)?;
     let origin = match own_origin {
         Some(origin) => origin,
-        None => crate::origin::embedded(DEV_TABLE, DEV_ROWS, faults(&config.origin))
+        None => crate::origin::from_csv(DEV_TABLE, DEV_ROWS, faults(&config.origin))
             .map_err(|error| Failure::Failed(error.to_string()))?,
     };
     raise_open_files();

@@ -79,7 +79,11 @@ impl Sampler {
         let (since, before) = (self.scraped_at, std::mem::take(&mut self.scrapes));
         self.scrape_all().await;
         let rates = rates(&before, &self.scrapes, self.scraped_at - since);
-        let groups: Vec<&str> = self.state.groups().map(|group| &*group.name).collect();
+        let groups: Vec<&str> = self
+            .state
+            .cache_groups()
+            .map(|group| &*group.name)
+            .collect();
         let figures = Stats::new(&self.roster.processes(), &rates, &groups);
         (figures, error)
     }

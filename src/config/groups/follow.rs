@@ -10,7 +10,7 @@ use crate::topology::model::follow::{
     Consistency, Follow, FollowAction, FollowedTable, MAX_FOLLOWED_TABLES, MAX_STALENESS,
     MIN_STALENESS, OnBehind, OnChange,
 };
-use crate::topology::model::group::Source;
+use crate::topology::model::group::GroupSource;
 
 /// The fields that need `follow`.
 const OPTIONS: [&str; 4] = ["max_staleness", "on_behind", "consistency", "on_change"];
@@ -62,7 +62,7 @@ impl Rule for Enabled {
 /// Reads a group's `follow` and its options. `source`, like the outer result, is `None` if it is invalid.
 pub(super) fn read_follow(
     fields: &mut Fields<'_, '_>,
-    source: Option<&Source>,
+    source: Option<&GroupSource>,
     errors: &mut ErrorList,
 ) -> Option<Option<Follow>> {
     let tables = if let Some(entries) = fields.entries("follow") {
@@ -76,7 +76,7 @@ pub(super) fn read_follow(
                 }
                 return Some(None);
             }
-            Some(true) if matches!(source, Some(Source::Query { .. })) => {
+            Some(true) if matches!(source, Some(GroupSource::Query { .. })) => {
                 let remedy =
                     format!("list the tables that the query reads, as in follow = {EXAMPLE}");
                 fields.reject("follow", "is true in a query group", &remedy, errors);
@@ -104,7 +104,7 @@ pub(super) fn read_follow(
 fn read_tables(
     group: &mut Fields<'_, '_>,
     entries: Vec<Fields<'_, '_>>,
-    source: Option<&Source>,
+    source: Option<&GroupSource>,
     errors: &mut ErrorList,
 ) -> Option<Vec<FollowedTable>> {
     if !(1..=MAX_FOLLOWED_TABLES).contains(&entries.len()) {
@@ -149,7 +149,7 @@ fn read_tables(
 
 fn read_action(
     entry: &mut Fields<'_, '_>,
-    source: Option<&Source>,
+    source: Option<&GroupSource>,
     errors: &mut ErrorList,
 ) -> Option<FollowAction> {
     const ONE_ACTION: &str = "expected exactly one of columns, reset = true and ignore = true";
@@ -197,16 +197,16 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::config::{SourceFile, read_groups};
-    use crate::topology::GroupSpec;
+    use crate::config::{SourceFile, parse_groups};
+    use crate::topology::GroupDefinition;
     use crate::topology::model::rules::wrong_field;
 
     const TABLE_GROUP: &str = "table = 't'\nkey_column = 'k'\nvalue = 'row'";
     const QUERY_GROUP: &str = "query = 'SELECT k, v FROM t WHERE k = ANY($1)'";
 
-    fn read(source: &str, options: &str) -> Result<GroupSpec, String> {
+    fn read(source: &str, options: &str) -> Result<GroupDefinition, String> {
         let text = &format!("[groups.g]\nttl = '1m'\n{source}\n{options}\n");
-        let groups = read_groups(SourceFile {
+        let groups = parse_groups(SourceFile {
             name: "g.toml",
             text,
         });
@@ -220,9 +220,9 @@ mod tests {
         let plain = read(TABLE_GROUP, "").unwrap();
         assert_eq!(read(TABLE_GROUP, "follow = false").unwrap(), plain);
         let followed = read(TABLE_GROUP, "follow = true").unwrap();
-        assert_eq!(followed.follow(), Some(Follow::default()));
-        assert_eq!(followed.media_type(), "application/json");
-        assert_eq!(followed.max_cached_bytes(), 1 << 20);
+        assert_eq!(followed.follow, Some(Follow::default()));
+        assert_eq!(followed.content_type.as_str(), "application/json");
+        assert_eq!(followed.max_value_bytes, 1 << 20);
         assert_eq!(followed.with_follow(None), plain);
     }
 
@@ -244,7 +244,7 @@ mod tests {
         let headed = format!("{options}\n{}", headed.concat());
         assert_eq!(read(QUERY_GROUP, &headed).unwrap(), spec);
 
-        let follow = spec.follow().unwrap();
+        let follow = spec.follow.as_ref().unwrap();
         let kinds: Vec<_> = follow.tables.iter().map(|it| it.action.kind()).collect();
         assert_eq!(kinds, ["keys", "keys", "mapping", "reset", "ignore"]);
         assert_eq!(follow.tables[3].table, "s.\"c;d\"");

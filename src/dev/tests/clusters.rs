@@ -5,9 +5,9 @@ use http::{Method, StatusCode};
 
 use super::*;
 use crate::client::{Answer, ask, key_url};
-use crate::config::{Layers, SourceFile, load_layers, read_groups};
+use crate::config::{Layers, SourceFile, load_layers, parse_groups};
 use crate::ids::Epoch;
-use crate::origin::embedded;
+use crate::origin::from_csv;
 use crate::origin::memory::Faults;
 use crate::topology::placement::place;
 
@@ -20,14 +20,14 @@ fn view_of(cluster: &str, member: &Member, group: &str) -> Arc<View> {
         "[groups.{group}]\ntable = 't'\nkey_column = 'k'\nvalue_column = 'v'\nttl = '60s'\n"
     );
     let name = "groups";
-    let groups = read_groups(SourceFile { name, text: &text }).unwrap();
+    let groups = parse_groups(SourceFile { name, text: &text }).unwrap();
     let members = vec![member.clone()];
-    let fixed = fixed_view(members.clone(), groups).unwrap();
+    let fixed = static_view(members.clone(), groups).unwrap();
     let groups = fixed
-        .groups()
-        .map(|group| crate::topology::Group::clone(group));
+        .cache_groups()
+        .map(|group| crate::topology::CacheGroup::clone(group));
     let table = place(&members, None, Epoch(1));
-    let view = View::new(cluster, Epoch(1), members, &table, groups.collect());
+    let view = View::build(cluster, Epoch(1), members, &table, groups.collect());
     Arc::new(view.unwrap())
 }
 
@@ -45,7 +45,7 @@ async fn a_node_answers_nobody_who_follows_another_cluster() {
     let fixture = |view| Fixture {
         config: &config,
         view,
-        origin: embedded("t", "k,v\na,1\n", Faults::default()).unwrap(),
+        origin: from_csv("t", "k,v\na,1\n", Faults::default()).unwrap(),
         registry: registry.clone(),
         clock: Clock::start(),
         shutdown: shutdown.clone(),

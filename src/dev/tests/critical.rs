@@ -6,7 +6,7 @@ use futures_util::stream::{self, StreamExt};
 
 use super::*;
 use crate::config::{Flag, Layers, LoadedConfig, load_layers};
-use crate::origin::embedded;
+use crate::origin::from_csv;
 use crate::origin::memory::Faults;
 use crate::shutdown::drill::End;
 
@@ -66,7 +66,7 @@ async fn start_all(shutdown: &Shutdown) -> bool {
     let parts = DevContext {
         cores: crate::net::Cores::default(),
         nodes: 2,
-        origin: embedded("t", "k,v\na,1\n", Faults::default()).unwrap(),
+        origin: from_csv("t", "k,v\na,1\n", Faults::default()).unwrap(),
         groups: Vec::new(),
         data_dir: folder.path().to_owned(),
         at_unix_ms: 0,

@@ -9,9 +9,9 @@ use http::{Method, StatusCode};
 use super::*;
 use crate::cache::LoadError;
 use crate::client::{ask, key_url};
-use crate::config::{Layers, SourceFile, load_layers, read_groups};
+use crate::config::{Layers, SourceFile, load_layers, parse_groups};
 use crate::origin::{BoxFuture, Land};
-use crate::topology::Group;
+use crate::topology::CacheGroup;
 
 const KEYS: usize = 6;
 const WRITES: u64 = 60;
@@ -36,10 +36,10 @@ struct Versions {
     loads: AtomicU64,
 }
 
-impl Origin for Versions {
+impl Backend for Versions {
     fn load<'a>(
         &'a self,
-        _: &'a Group,
+        _: &'a CacheGroup,
         keys: &'a [Bytes],
         deliver: &'a mut Land<'_>,
     ) -> BoxFuture<'a, Result<(), LoadError>> {
@@ -58,7 +58,7 @@ impl Origin for Versions {
         })
     }
 
-    fn check<'a>(&'a self, _: &'a Group) -> BoxFuture<'a, Result<(), LoadError>> {
+    fn check<'a>(&'a self, _: &'a CacheGroup) -> BoxFuture<'a, Result<(), LoadError>> {
         Box::pin(async { Ok(()) })
     }
 
@@ -76,12 +76,12 @@ async fn start(origin: &Arc<Versions>, shutdown: &Shutdown) -> [SocketAddr; 2] {
         .zip(&listeners)
         .map(|(number, listener)| member(number, host, listener.local_addr().unwrap()))
         .collect();
-    let groups = read_groups(SourceFile {
+    let groups = parse_groups(SourceFile {
         name: "groups",
         text: GROUPS,
     })
     .unwrap();
-    let view = fixed_view(members.clone(), groups).unwrap();
+    let view = static_view(members.clone(), groups).unwrap();
     let fixture = Fixture {
         config: &config,
         view: watch::channel(Arc::new(view)).1,

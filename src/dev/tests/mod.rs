@@ -11,7 +11,7 @@ use super::*;
 use crate::ids::NodeId;
 use crate::topology::model::member::{Member, MemberStatus};
 use crate::topology::view::View;
-use crate::topology::view::fixed::fixed_view;
+use crate::topology::view::fixed::static_view;
 
 /// How long a frontend may take to reach its nodes.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -20,7 +20,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 struct Fixture<'a> {
     config: &'a RuntimeConfig,
     view: watch::Receiver<Arc<View>>,
-    origin: Arc<dyn Origin>,
+    origin: Arc<dyn Backend>,
     registry: Registry,
     clock: Clock,
     shutdown: Shutdown,

@@ -4,10 +4,10 @@ use http::{Method, StatusCode};
 
 use super::*;
 use crate::client::{Answer, ask, key_url};
-use crate::config::{Layers, SourceFile, load_layers, read_groups};
+use crate::config::{Layers, SourceFile, load_layers, parse_groups};
 use crate::hash::KeyHash;
 use crate::ids::{Epoch, GroupId};
-use crate::origin::embedded;
+use crate::origin::from_csv;
 use crate::origin::memory::Faults;
 use crate::topology::place;
 
@@ -25,7 +25,7 @@ struct Cluster {
 }
 
 fn views(members: &[Member]) -> (Arc<View>, Arc<View>) {
-    let groups = read_groups(SourceFile {
+    let groups = parse_groups(SourceFile {
         name: "groups",
         text: GROUPS,
     })
@@ -33,14 +33,14 @@ fn views(members: &[Member]) -> (Arc<View>, Arc<View>) {
     // The old view lists both, so that frontends know both addresses; the second is not up yet.
     let mut before = members.to_vec();
     before[1].status = MemberStatus::Down;
-    let old = fixed_view(before.clone(), groups).unwrap();
+    let old = static_view(before.clone(), groups).unwrap();
     let was = place(&before, None, Epoch(1));
     let table = place(members, Some(&was), Epoch(2));
     let groups = old
-        .groups()
-        .map(|group| crate::topology::Group::clone(group))
+        .cache_groups()
+        .map(|group| crate::topology::CacheGroup::clone(group))
         .collect();
-    let new = View::new(old.cluster(), Epoch(2), members.to_vec(), &table, groups).unwrap();
+    let new = View::build(old.cluster(), Epoch(2), members.to_vec(), &table, groups).unwrap();
     (Arc::new(old), Arc::new(new))
 }
 
@@ -70,7 +70,7 @@ async fn cluster_of(nodes: [Choose; 2], frontends: Choose) -> Cluster {
     let fixture = |view| Fixture {
         config: &config,
         view,
-        origin: embedded("t", &format!("k,v\n{rows}"), Faults::default()).unwrap(),
+        origin: from_csv("t", &format!("k,v\n{rows}"), Faults::default()).unwrap(),
         registry: registry.clone(),
         clock: Clock::start(),
         shutdown: shutdown.clone(),

@@ -21,7 +21,7 @@ use crate::frontend::request::{Op, Outcome, ReadMode, RequestLabels, RouteError}
 use crate::frontend::route::{LocalMiss, Routed};
 use crate::http::{Reply, RequestTimer};
 use crate::rpc::etag::Validator;
-use crate::topology::model::group::Group;
+use crate::topology::model::group::CacheGroup;
 use crate::trace::Span;
 
 /// The result of the synchronous part of the fast path.
@@ -33,7 +33,7 @@ pub(super) enum FastPath {
 /// An authorized plain `GET`.
 struct PlainGet {
     began: Instant,
-    group: Arc<Group>,
+    group: Arc<CacheGroup>,
     request_id: Option<HeaderValue>,
     /// The request's header map, emptied, for the response.
     headers: HeaderMap,

@@ -16,7 +16,7 @@ use crate::http::Reply;
 use crate::rpc::behind;
 use crate::rpc::etag::Validator;
 use crate::rpc::proto::Status;
-use crate::topology::model::group::Group;
+use crate::topology::model::group::CacheGroup;
 
 /// More than the longest `Cache-Status`.
 const CACHE_STATUS_BYTES: usize = 128;
@@ -52,7 +52,7 @@ fn ascii(text: &[u8]) -> HeaderValue {
 /// `load_latency` returns the group's current load latency.
 pub(super) fn respond(
     mut routed: Routed,
-    group: &Group,
+    group: &CacheGroup,
     request: &ValueRequest<'_>,
     headers: HeaderMap,
     load_latency: impl FnOnce() -> Duration,
@@ -104,7 +104,7 @@ fn max_age(routed: &Routed, configured: Duration) -> Duration {
 fn value(
     mut body: Bytes,
     etag: &[u8],
-    group: &Group,
+    group: &CacheGroup,
     request: &ValueRequest<'_>,
     mut headers: HeaderMap,
 ) -> Reply {
@@ -113,7 +113,7 @@ fn value(
     let is_not_modified = lists.is_some_and(|lists| lists.iter().any(matches_etag));
     headers.insert(header::ETAG, ascii(etag));
     if !is_not_modified {
-        if let Some(content_type) = content_type(group.spec.media_type()) {
+        if let Some(content_type) = content_type(group.spec.content_type.as_str()) {
             headers.insert(header::CONTENT_TYPE, content_type);
         }
         if request.is_head {

@@ -29,7 +29,7 @@ use crate::frontend::route::{RequestContext, Routed};
 use crate::http::{Client, Reply, RequestTimer, empty, text, with_type};
 use crate::rpc::after;
 use crate::rpc::proto::{Op, Status};
-use crate::topology::model::group::Group;
+use crate::topology::model::group::CacheGroup;
 use crate::trace::Span;
 
 /// The document served at `/openapi.json`.
@@ -291,7 +291,7 @@ impl Service {
         }
     }
 
-    fn may_delete(&self, head: &Parts, group: &Group) -> bool {
+    fn may_delete(&self, head: &Parts, group: &CacheGroup) -> bool {
         let guard = &self.core.guard;
         guard.may_delete(
             &auth::credential(guard, &head.headers, Scope::Delete),
@@ -300,7 +300,7 @@ impl Service {
     }
 
     /// The read mode that `Cache-Control` specifies. Only a client that may delete can force a load.
-    fn read_mode(&self, head: &Parts, group: &Group) -> ReadMode {
+    fn read_mode(&self, head: &Parts, group: &CacheGroup) -> ReadMode {
         let directives = caching::Directives::of(&head.headers);
         if directives.only_if_cached {
             ReadMode::CachedOnly
@@ -450,14 +450,14 @@ const DELETE_MANY: &str = "delete";
 const EXPIRE: &str = "expire";
 
 /// The commits that a read must reflect, by its `Gcache-After` header.
-fn after_of(head: &Parts, group: &Group) -> Result<Option<After>, Problem> {
+fn after_of(head: &Parts, group: &CacheGroup) -> Result<Option<After>, Problem> {
     let values = head.headers.get_all(AFTER).into_iter();
     after::parse(values.map(HeaderValue::as_bytes), group.spec.is_followed())
         .map_err(|error| Problem::bad_after(error).with_detail(error.to_string()))
 }
 
 /// Echoes a valid `Gcache-After` header in the response, so that a client can verify that it was not ignored.
-fn echo_after(head: &Parts, group: &Group, reply: &mut Reply) {
+fn echo_after(head: &Parts, group: &CacheGroup, reply: &mut Reply) {
     if let Some(value) = head.headers.get(AFTER)
         && after_of(head, group).is_ok()
     {

@@ -8,7 +8,7 @@ use metrics::{Counter, Gauge};
 
 use crate::metrics::{ByGroup, Histogram, Registry};
 use crate::rpc::proto::{Answer, Status, Via};
-use crate::topology::model::group::Group;
+use crate::topology::model::group::CacheGroup;
 use crate::topology::view::View;
 
 /// The protocol in which a request arrived.
@@ -73,7 +73,7 @@ pub(in crate::frontend) struct RequestLabels {
     pub(in crate::frontend) op: Op,
     pub(in crate::frontend) outcome: Outcome,
     /// The group of a get.
-    pub(in crate::frontend) group: Option<Arc<Group>>,
+    pub(in crate::frontend) group: Option<Arc<CacheGroup>>,
 }
 
 impl Op {
@@ -228,7 +228,7 @@ impl Metrics {
                 let name = "gcache_frontend_group_request_seconds";
                 self.registry.histogram(name, &labels)
             };
-            self.by_group.with(group, make, |seconds| {
+            self.by_group.with_group(group, make, |seconds| {
                 seconds.record_many(elapsed, requests)
             });
         }

@@ -35,7 +35,7 @@ use crate::ids::Epoch;
 use crate::metrics::Registry;
 use crate::rpc::proto::{Answer, Status};
 use crate::rpc::{after, proto};
-use crate::topology::model::group::Group;
+use crate::topology::model::group::CacheGroup;
 use crate::topology::model::keys::uuid_case::lowercase_uuids;
 use crate::trace::{Span, Tracer};
 
@@ -72,7 +72,7 @@ pub(super) struct Core {
 
 /// An authorized request to an existing group.
 pub(super) struct Admitted<'a> {
-    pub(super) group: Arc<Group>,
+    pub(super) group: Arc<CacheGroup>,
     /// The name of the token, if the request needed one.
     pub(super) token: Option<&'a str>,
 }
@@ -114,7 +114,7 @@ impl Core {
     /// Only a topology with groups proves that a group does not exist: a new cluster has none yet, and may be standing
     /// in for one that is being recovered.
     #[inline]
-    fn group(&self, name: &str) -> Result<Arc<Group>, Problem> {
+    fn group(&self, name: &str) -> Result<Arc<CacheGroup>, Problem> {
         let group = self.router.with_group(name, Arc::clone);
         group.ok_or_else(|| self.missing_group(name))
     }
@@ -124,7 +124,7 @@ impl Core {
         let routing = self.router.routing();
         match routing.view.epoch() {
             Epoch(0) => Problem::no_topology(),
-            _ if routing.view.groups().len() == 0 => Problem::no_groups(),
+            _ if routing.view.cache_groups().len() == 0 => Problem::no_groups(),
             _ => Problem::no_such_group(name),
         }
     }
@@ -142,7 +142,7 @@ impl Core {
 
     /// Validates and normalizes a client's key.
     #[inline]
-    pub(super) fn key(&self, group: &Group, mut key: Bytes) -> Result<Bytes, Problem> {
+    pub(super) fn key(&self, group: &CacheGroup, mut key: Bytes) -> Result<Bytes, Problem> {
         check_key(&key).map_err(|error| Problem::invalid_key(error.to_string()))?;
         self.normalize(group, &mut key);
         Ok(key)
@@ -150,7 +150,7 @@ impl Core {
 
     /// Normalizes a valid key in place. Must precede routing, which hashes the key.
     #[inline]
-    pub(super) fn normalize(&self, group: &Group, key: &mut Bytes) {
+    pub(super) fn normalize(&self, group: &CacheGroup, key: &mut Bytes) {
         if let Some(normalized) = self.normalized(group, key) {
             *key = normalized.into();
         }
@@ -158,7 +158,7 @@ impl Core {
 
     /// Returns the normalized form of a valid key, if it differs.
     #[inline]
-    pub(super) fn normalized(&self, group: &Group, key: &[u8]) -> Option<Vec<u8>> {
+    pub(super) fn normalized(&self, group: &CacheGroup, key: &[u8]) -> Option<Vec<u8>> {
         let lowercase = lowercase_uuids(key, || group.spec.uuid_parts());
         lowercase.filter(|_| self.router.routing().view.normalizes_uuids())
     }
@@ -168,7 +168,7 @@ impl Core {
         clippy::unused_self,
         reason = "adapters validate all input through the core"
     )]
-    pub(super) fn parse_after(&self, group: &Group, token: &[u8]) -> Result<After, Problem> {
+    pub(super) fn parse_after(&self, group: &CacheGroup, token: &[u8]) -> Result<After, Problem> {
         let parsed = after::parse(std::iter::once(token), group.spec.is_followed());
         Ok(parsed
             .map_err(Problem::bad_after)?
@@ -179,7 +179,7 @@ impl Core {
     #[inline]
     pub(super) fn operation<'a>(
         &'a self,
-        group: &'a Arc<Group>,
+        group: &'a Arc<CacheGroup>,
         ctx: RequestContext<'a>,
     ) -> Operation<'a> {
         Operation {
@@ -196,7 +196,7 @@ impl Core {
     #[inline]
     pub(super) fn settle(
         &self,
-        group: &Group,
+        group: &CacheGroup,
         read: Result<Routed, RouteError>,
     ) -> (Outcome, Result<Routed, Problem>) {
         let routed = match read {
@@ -221,7 +221,7 @@ impl Core {
     pub(super) async fn invalidate(
         &self,
         op: proto::Op,
-        group: &Arc<Group>,
+        group: &Arc<CacheGroup>,
         key: Bytes,
         ctx: RequestContext<'_>,
     ) -> Result<(), Problem> {
@@ -266,16 +266,16 @@ impl Core {
         Outcome::of(&routed.reply.answer)
     }
 
-    fn problem(&self, group: &Group, answer: &Answer) -> Option<Problem> {
+    fn problem(&self, group: &CacheGroup, answer: &Answer) -> Option<Problem> {
         Problem::from_response(answer, &group.name, || self.retry_after(group))
     }
 
     /// The problem of a key or request that got no response from a node.
-    pub(super) fn route_problem(&self, group: &Group, reason: RouteError) -> Problem {
+    pub(super) fn route_problem(&self, group: &CacheGroup, reason: RouteError) -> Problem {
         Problem::from_route(reason, || self.retry_after(group))
     }
 
-    fn retry_after(&self, group: &Group) -> Duration {
+    fn retry_after(&self, group: &CacheGroup) -> Duration {
         self.router.gate().retry_after(group.id)
     }
 }

@@ -13,7 +13,7 @@ use super::problem::Problem;
 use super::read_mode::ReadMode;
 use crate::frontend::route::{RequestContext, Routed, Router};
 use crate::rpc::proto::{Answer, Op};
-use crate::topology::model::group::Group;
+use crate::topology::model::group::CacheGroup;
 
 /// The longest that a `no-cache` read waits for its invalidation. Near-cache leases can delay one by half of this.
 const INVALIDATION_TIMEOUT: Duration = Duration::from_secs(1);
@@ -26,7 +26,7 @@ const INVALIDATION_DIVISOR: u32 = 3;
 pub(in crate::frontend) struct Operation<'a> {
     pub(in crate::frontend) core: &'a Core,
     pub(in crate::frontend) router: &'a Router,
-    pub(in crate::frontend) group: &'a Arc<Group>,
+    pub(in crate::frontend) group: &'a Arc<CacheGroup>,
     pub(in crate::frontend) ctx: RequestContext<'a>,
 }
 

@@ -9,7 +9,7 @@ use super::command::{KeyCommand, split_key};
 use super::errors::{ErrorReply, excerpt};
 use crate::config::Scope;
 use crate::frontend::request::{Admitted, Core, Credential, Problem, ReadMode};
-use crate::topology::model::group::Group;
+use crate::topology::model::group::CacheGroup;
 
 /// The size of the allocations that a connection's keys share.
 const KEY_BUFFER_BYTES: usize = 1_024;
@@ -45,7 +45,7 @@ pub(super) fn resolve<'a>(
     credential: &Credential,
     command: KeyCommand<'_>,
     buffer: &mut KeyBuffer,
-    on_key: impl FnMut(&Arc<Group>, Bytes),
+    on_key: impl FnMut(&Arc<CacheGroup>, Bytes),
 ) -> Result<Resolved<'a>, ErrorReply> {
     visit(core, credential, command, true, buffer, on_key)
 }
@@ -69,7 +69,7 @@ fn visit<'a>(
     command: KeyCommand<'_>,
     counts_token: bool,
     buffer: &mut KeyBuffer,
-    mut on_key: impl FnMut(&Arc<Group>, Bytes),
+    mut on_key: impl FnMut(&Arc<CacheGroup>, Bytes),
 ) -> Result<Resolved<'a>, ErrorReply> {
     let scope = if command.verb.is_invalidation() {
         Scope::Delete

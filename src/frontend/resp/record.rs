@@ -13,7 +13,7 @@ use super::command::{KeyCommand, split_key};
 use super::errors::ErrorReply;
 use super::reply::{Progress, Slot, op};
 use crate::frontend::request::{Core, LogLine, Op, Outcome, RequestLabels, finish_span};
-use crate::topology::model::group::Group;
+use crate::topology::model::group::CacheGroup;
 use crate::trace::Span;
 
 /// The logged name of a command without keys. Its real name is the client's text, and may be anything.
@@ -152,7 +152,7 @@ impl<'a> Tally<'a> {
         op: Op,
         outcome: Outcome,
         status: StatusCode,
-        group: Option<&Arc<Group>>,
+        group: Option<&Arc<CacheGroup>>,
         time: Range<Instant>,
         bytes: usize,
     ) {

@@ -12,13 +12,13 @@ use super::output::{self, Output, Version};
 use crate::frontend::request::{Op, Outcome, ReadMode, cache_status};
 use crate::frontend::route::Routed;
 use crate::rpc::proto::{Status, Via};
-use crate::topology::model::group::Group;
+use crate::topology::model::group::CacheGroup;
 
 /// One key of a command.
 pub(super) struct Slot {
     /// The sequence number of its command.
     pub(super) command: u64,
-    pub(super) group: Arc<Group>,
+    pub(super) group: Arc<CacheGroup>,
     pub(super) key: Bytes,
     /// Set from its admission until its result.
     pub(super) ticket: Option<Ticket>,
@@ -30,7 +30,7 @@ pub(super) struct Slot {
 }
 
 impl Slot {
-    pub(super) fn new(command: u64, group: Arc<Group>, key: Bytes) -> Self {
+    pub(super) fn new(command: u64, group: Arc<CacheGroup>, key: Bytes) -> Self {
         Self {
             command,
             group,

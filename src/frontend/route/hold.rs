@@ -11,7 +11,7 @@ use crate::frontend::request::{ReadMode, RouteError};
 use crate::hash::KeyHash;
 use crate::net::jittered;
 use crate::rpc::proto::{Op, Status};
-use crate::topology::model::group::Group;
+use crate::topology::model::group::CacheGroup;
 
 /// The pause before the first retry. It doubles up to [`RETRY_PAUSE_MAX`].
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(100);
@@ -36,7 +36,7 @@ impl Router {
     /// Reads one key of a multi-key request; `hold` is `None` in its first turn. Cancel-safe.
     pub(in crate::frontend) async fn get_in_turn(
         &self,
-        (mode, group): (ReadMode, &Group),
+        (mode, group): (ReadMode, &CacheGroup),
         key: Bytes,
         ctx: RequestContext<'_>,
         hold: Option<Hold>,
@@ -53,7 +53,7 @@ impl Router {
     pub(in crate::frontend) async fn invalidate_in_turn(
         &self,
         op: Op,
-        group: &Group,
+        group: &CacheGroup,
         key: Bytes,
         ctx: RequestContext<'_>,
         hold: Option<Hold>,
@@ -77,7 +77,7 @@ impl Router {
     async fn resume<F: Future<Output = Outcome>>(
         &self,
         Hold(failure): Hold,
-        group: &Group,
+        group: &CacheGroup,
         until: Instant,
         retry: impl Fn() -> F,
     ) -> Progress {

@@ -31,7 +31,7 @@ use crate::rpc::inbox::{Delivery, Inbox};
 use crate::rpc::pipeline::{CallError, MAX_BATCH_CALLS};
 use crate::rpc::proto::{Role, Status};
 use crate::rpc::wire::Reply;
-use crate::topology::model::group::Group;
+use crate::topology::model::group::CacheGroup;
 use crate::topology::view::MemberIndex;
 
 /// The most entries that each buffer keeps allocated while no read is in flight, since idle connections are many.
@@ -74,7 +74,7 @@ pub(in crate::frontend) struct Lookups<'a> {
 
 /// The queued reads of one group and mode.
 struct Class<'a> {
-    group: Arc<Group>,
+    group: Arc<CacheGroup>,
     mode: ReadMode,
     /// The number of reads that the flush has yet to process.
     remaining: usize,
@@ -122,7 +122,7 @@ impl<'a> Lookups<'a> {
     pub(in crate::frontend) fn push(
         &mut self,
         tag: u64,
-        group: &Arc<Group>,
+        group: &Arc<CacheGroup>,
         key: impl AsRef<[u8]>,
         mode: ReadMode,
     ) {
@@ -150,7 +150,7 @@ impl<'a> Lookups<'a> {
     }
 
     /// Finds or adds a class. A read never joins one from before a change of mode, which keeps a key's reads in order.
-    fn class(&mut self, group: &Arc<Group>, mode: ReadMode) -> usize {
+    fn class(&mut self, group: &Arc<CacheGroup>, mode: ReadMode) -> usize {
         let recent = self.classes.iter().enumerate().rev().take(RECENT_CLASSES);
         let mut same_mode = recent.take_while(|(_, class)| class.mode == mode);
         if let Some((index, class)) = same_mode.find(|(_, class)| class.group.id == group.id)

@@ -13,7 +13,7 @@ use crate::rpc::pipeline::Pipeline;
 use crate::rpc::proto::{Call, Role};
 use crate::rpc::wire::Reply;
 use crate::topology::model::follow::Consistency;
-use crate::topology::model::group::Group;
+use crate::topology::model::group::CacheGroup;
 
 /// How a read fills the near cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,7 +66,7 @@ impl LocalReads<'_> {
     pub(in crate::frontend) fn get(
         &mut self,
         mode: ReadMode,
-        group: &Group,
+        group: &CacheGroup,
         key: &[u8],
         accept: impl FnOnce(usize) -> bool,
     ) -> Option<Routed> {
@@ -133,14 +133,14 @@ impl Router {
 
     /// Whether such a read may be served by the near cache, and fill it.
     #[inline]
-    pub(in crate::frontend) fn uses_near_cache(&self, mode: ReadMode, group: &Group) -> bool {
-        let is_enabled = group.spec.uses_near_cache()
-            || self.near_cache.covers_all_groups() && !self.is_strict(group);
+    pub(in crate::frontend) fn uses_near_cache(&self, mode: ReadMode, group: &CacheGroup) -> bool {
+        let is_enabled =
+            group.spec.near_cache || self.near_cache.covers_all_groups() && !self.is_strict(group);
         is_enabled && mode.allows_near_cache()
     }
 
     /// Whether the group has `consistency = "strict"`.
-    pub(in crate::frontend) fn is_strict(&self, group: &Group) -> bool {
+    pub(in crate::frontend) fn is_strict(&self, group: &CacheGroup) -> bool {
         group.spec.is_followed() && {
             let routing = self.routing.borrow();
             let following = routing.view.following(group.id);
@@ -190,7 +190,7 @@ impl Router {
         fill_mode: FillMode,
         pipeline: &Pipeline,
         call: &mut Call,
-        group: &Group,
+        group: &CacheGroup,
         hash: KeyHash,
     ) -> Option<PendingFill> {
         match fill_mode {
@@ -217,7 +217,7 @@ impl Router {
 }
 
 #[inline]
-pub(super) fn key_of<'a>(group: &Group, key: &'a [u8], hash: KeyHash) -> Key<'a> {
+pub(super) fn key_of<'a>(group: &CacheGroup, key: &'a [u8], hash: KeyHash) -> Key<'a> {
     let group = group.id;
     Key { group, key, hash }
 }

@@ -14,7 +14,7 @@ use crate::changes::KeyScope;
 use crate::clock::Clock;
 use crate::ids::{GroupId, Millis, Partition};
 use crate::metrics::Registry;
-use crate::topology::model::group::Group;
+use crate::topology::model::group::CacheGroup;
 use crate::topology::view::View;
 
 /// The interval between updates of the gauges.
@@ -58,7 +58,7 @@ impl Lag {
     pub(super) fn groups(&self) -> Vec<GroupLag> {
         let view = Arc::clone(&self.views.borrow());
         let (coverage, now) = (self.tracker.coverage(), self.clock.now());
-        let lag = |group: &Arc<Group>| {
+        let lag = |group: &Arc<CacheGroup>| {
             let following = view.following(group.id)?;
             let scope = KeyScope::new(view.epoch(), group.id, following, Partition(0));
             Some(GroupLag {
@@ -69,7 +69,7 @@ impl Lag {
                 is_current: coverage.is_group_current(&scope, now),
             })
         };
-        view.groups().filter_map(lag).collect()
+        view.cache_groups().filter_map(lag).collect()
     }
 
     /// Updates the gauges until it is dropped. Sets no timer while no group is followed.

@@ -18,7 +18,7 @@ use crate::metrics::Registry;
 use crate::net::{Caller, Gate};
 use crate::node::me::LocalId;
 use crate::node::request::read::{Invalidator, ReadPath};
-use crate::origin::Origin;
+use crate::origin::Backend;
 use crate::shutdown::Shutdown;
 use crate::topology::view::View;
 
@@ -35,7 +35,7 @@ pub(in crate::node) struct Parts {
     pub(in crate::node) path: ReadPath,
     pub(in crate::node) clock: Clock,
     pub(in crate::node) cache: Cache,
-    pub(in crate::node) origin: Arc<dyn Origin>,
+    pub(in crate::node) origin: Arc<dyn Backend>,
 }
 
 /// Starts the subscriber and the checker, which are idle without followed groups. Returns the service for the gRPC

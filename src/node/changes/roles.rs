@@ -15,7 +15,7 @@ use crate::clock::Clock;
 use crate::config::RuntimeConfig;
 use crate::metrics::Registry;
 use crate::node::member::Proposer;
-use crate::origin::Origin;
+use crate::origin::Backend;
 use crate::origin::changes::ChangeSource;
 use crate::raft::log::Ident;
 use crate::shutdown::Shutdown;
@@ -29,7 +29,7 @@ const SLOT_PREFIX: &str = "gcache";
 pub(in crate::node) struct Parts {
     pub(in crate::node) proposer: Proposer,
     pub(in crate::node) views: watch::Receiver<Arc<View>>,
-    pub(in crate::node) origin: Arc<dyn Origin>,
+    pub(in crate::node) origin: Arc<dyn Backend>,
     pub(in crate::node) tracker: ChangeTracker,
     pub(in crate::node) hub: Hub,
     pub(in crate::node) clock: Clock,

@@ -156,11 +156,11 @@ mod tests {
     use super::*;
     use crate::node::tests::{groups, members};
     use crate::security::{Identity, Peer, Role};
-    use crate::topology::view::fixed::fixed_view;
+    use crate::topology::view::fixed::static_view;
 
     #[test]
     fn a_stream_is_admitted_only_from_the_member_that_it_names() {
-        let view = fixed_view(members(2), groups()).unwrap();
+        let view = static_view(members(2), groups()).unwrap();
         let mut connection = Extensions::new();
         connection.insert(Peer {
             address: None,

@@ -4,7 +4,7 @@ use tonic::Extensions;
 
 use crate::clock::unix_ms;
 use crate::security::Peer;
-use crate::topology::commands::{Audited, Command, DatabaseCommand, GroupRef};
+use crate::topology::commands::{AuditedCommand, Command, DatabaseCommand, GroupRef, LogCommand};
 use crate::topology::model::audit::{AUDIT_VERSION, MAX_WHAT_BYTES, MAX_WHO_BYTES, shortened};
 use crate::topology::model::timing::shown;
 use crate::topology::state::State;
@@ -21,7 +21,7 @@ pub(super) fn actor_of(connection: &Extensions) -> String {
 }
 
 /// Wraps the command in an audit record, if the cluster version supports auditing.
-pub(super) fn audited(state: &State, command: &Command, who: &str) -> Command {
+pub(super) fn audited(state: &State, command: &LogCommand, who: &str) -> LogCommand {
     match state.version() >= AUDIT_VERSION {
         true => audit_record(who, &describe(state, command), Some(command)),
         false => command.clone(),
@@ -29,8 +29,8 @@ pub(super) fn audited(state: &State, command: &Command, who: &str) -> Command {
 }
 
 /// Builds an audit record, optionally wrapping a command.
-pub(super) fn audit_record(who: &str, what: &str, command: Option<&Command>) -> Command {
-    Command::Audited(Audited {
+pub(super) fn audit_record(who: &str, what: &str, command: Option<&LogCommand>) -> LogCommand {
+    LogCommand::Audited(AuditedCommand {
         who: shortened(who, MAX_WHO_BYTES).into(),
         what: shortened(what, MAX_WHAT_BYTES).into(),
         at_unix_ms: unix_ms(),
@@ -39,17 +39,24 @@ pub(super) fn audit_record(who: &str, what: &str, command: Option<&Command>) -> 
 }
 
 /// Describes an operator command for the audit log.
-fn describe(state: &State, command: &Command) -> String {
+fn describe(state: &State, command: &LogCommand) -> String {
     match command {
-        Command::SetGroups(set) => {
+        LogCommand::SetGroups(set) => {
             let changed = set.upserts.iter().map(|(name, _)| format!("{name} set"));
             let removed = set.removed.iter().map(|name| format!("{name} removed"));
             let all: Vec<_> = changed.chain(removed).collect();
             format!("groups, revision {}: {}", set.expected + 1, all.join(", "))
         }
+        LogCommand::Cluster(command) => describe_cluster_command(state, command),
+        LogCommand::Audited(audited) => audited.what.to_string(),
+    }
+}
+
+fn describe_cluster_command(state: &State, command: &Command) -> String {
+    match command {
         Command::ResetGroup(GroupRef::Name(name)) => format!("group {name} reset"),
         Command::ResetGroup(GroupRef::Id(id)) => {
-            let name = state.groups().find(|group| group.id == *id);
+            let name = state.cache_groups().find(|group| group.id == *id);
             let name = name.map_or("?", |group| &*group.name);
             format!("group {name} reset")
         }

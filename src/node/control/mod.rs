@@ -108,7 +108,7 @@ pub(super) fn start(
     }
     if let Some(origin) = &origin {
         // The node has no share of the connections yet.
-        origin.allow(Some(0), 0);
+        origin.limit_connections(Some(0), 0);
     }
     let shared = Arc::new(MemberContext {
         bootstrap: initial_members.map(|seeds| Bootstrapper::new(&own.name, seeds)),

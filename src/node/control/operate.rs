@@ -7,26 +7,28 @@ use crate::node::member::proposals::{REQUEST_TIMEOUT, redirect};
 use crate::raft::event::Outcome;
 use crate::rpc::control_proto::commit_reply::Outcome as CommitOutcome;
 use crate::rpc::control_proto::{Committed, TransferReply};
-use crate::topology::commands::{Command, DatabaseCommand};
+use crate::topology::commands::{Command, DatabaseCommand, LogCommand};
 
 /// Whether operators may commit this command. Only the leader changes member status and ownership.
-pub(super) fn is_for_operators(command: &Command) -> bool {
+pub(super) fn is_for_operators(command: &LogCommand) -> bool {
     matches!(
         command,
-        Command::SetGroups(_)
-            | Command::ResetGroup(_)
-            | Command::SetPaused(_)
-            | Command::Finalize(_)
-            | Command::SetTiming(_)
-            | Command::SetConnections(_)
-            | Command::Database(DatabaseCommand::AcceptRestore)
+        LogCommand::SetGroups(_)
+            | LogCommand::Cluster(
+                Command::ResetGroup(_)
+                    | Command::SetPaused(_)
+                    | Command::Finalize(_)
+                    | Command::SetTiming(_)
+                    | Command::SetConnections(_)
+                    | Command::Database(DatabaseCommand::AcceptRestore)
+            )
     )
 }
 
 /// On the leader, commits an operator's command with an audit record. If cancelled, the outcome is unknown.
 pub(super) async fn commit(
     running: &ActiveMember,
-    command: &Command,
+    command: &LogCommand,
     actor: &str,
 ) -> CommitOutcome {
     let state = running.raft.state().borrow().clone();
@@ -34,12 +36,12 @@ pub(super) async fn commit(
     if let (true, Err(reason)) = (leads, state.check_members_support(command)) {
         return CommitOutcome::Refused(reason);
     }
-    if let (true, Err(refusal)) = (leads, state.may_use(command)) {
+    if let (true, Err(refusal)) = (leads, state.check_version(command)) {
         return CommitOutcome::Refused(refusal.to_string());
     }
     match running
         .raft
-        .propose(&audited(&state, command, actor), REQUEST_TIMEOUT)
+        .propose_entry(&audited(&state, command, actor), REQUEST_TIMEOUT)
         .await
     {
         Outcome::Applied { index, result } => match result {

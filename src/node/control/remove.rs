@@ -29,7 +29,7 @@ pub(super) async fn remove(running: &ActiveMember, id: NodeId, actor: &str) -> R
             &format!("member {} to be removed", member.name),
             None,
         );
-        let _outcome = running.raft.propose(&request, REQUEST_TIMEOUT).await;
+        let _outcome = running.raft.propose_entry(&request, REQUEST_TIMEOUT).await;
     }
     match running.leader.remove(id).await {
         Removal::Removed {

@@ -39,7 +39,7 @@ use crate::rpc::control_proto::{
 use crate::rpc::departures::{FollowerList, StopNotice};
 use crate::rpc::probe::is_probe;
 use crate::security::Peer;
-use crate::topology::commands::Command;
+use crate::topology::commands::LogCommand;
 use crate::topology::model::member::MemberStatus;
 
 /// Maximum members queried for their topology watchers.
@@ -224,17 +224,20 @@ impl Service {
         if let Err(why) = is_meant(running.ident.cluster, expected) {
             return Ok(Err(Obstacle::new(Kind::OtherCluster, why)));
         }
-        let mut command = Command::decode(&request.command)
+        let command = LogCommand::decode(&request.command)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let unsupported =
+            || Status::invalid_argument("the command must be a join, resume or leave");
+        let LogCommand::Cluster(mut command) = command else {
+            return Err(unsupported());
+        };
         if let Some(node) = command.joiner_mut() {
             let name = request.cluster_name;
             node.cluster_name = (!name.is_empty()).then(|| name.into());
             node.votes_last = request.votes_last;
         }
         let Some(own) = member_of(&command) else {
-            return Err(Status::invalid_argument(
-                "the command must be a join, resume or leave",
-            ));
+            return Err(unsupported());
         };
         if let Some(joiner) = command.joiner_mut() {
             check_name(Some(&*joiner.name), connection)?;
@@ -377,7 +380,7 @@ impl Control for Service {
     ) -> Result<Response<CommitReply>, Status> {
         self.shared.gate.admit(&request, Whom::Operators)?;
         let actor = actor_of(request.extensions());
-        let command = Command::decode(&request.into_inner().command)
+        let command = LogCommand::decode(&request.into_inner().command)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
         if !operate::is_for_operators(&command) {
             return Err(Status::invalid_argument("not an operator command"));

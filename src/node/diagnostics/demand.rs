@@ -83,9 +83,9 @@ impl DemandMetrics {
             gauge.set(share);
         }
         let estimates = cache.estimates(now);
-        for group in view.groups() {
+        for group in view.cache_groups() {
             let estimate = estimates.get(&group.id).cloned().unwrap_or_default();
-            self.groups.with(
+            self.groups.with_group(
                 group,
                 |name| SIZES.map(|times| self.size(name, times)),
                 |sizes| {

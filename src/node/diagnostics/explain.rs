@@ -66,10 +66,10 @@ impl Explainer {
         let id = GroupId(request.group);
         let hash = KeyHash::of(id, key);
         let standing = view.standing(me, hash.partition());
-        let group = view.group(id);
+        let group = view.cache_group(id);
         let entry = group.and_then(|group| {
             let entry = self.cache.peek(id, key, hash)?;
-            let (stamps, now) = (standing.stamps(group), self.clock.now());
+            let (stamps, now) = (standing.stamps_of(group), self.clock.now());
             let retained = Retention::of(&view, id).stamps_for(&entry, &stamps, now);
             let mut held = describe(&entry, &retained.unwrap_or(stamps), standing.role, now);
             if retained.is_some() && held.standing() == EntryStanding::Valid {

@@ -16,10 +16,10 @@ use crate::cache::{LoadError, LoadErrorKind};
 use crate::config::RuntimeConfig;
 use crate::ids::{Epoch, Generation, GroupId};
 use crate::node::settings::transport_limit;
-use crate::origin::{Finding, Origin};
+use crate::origin::{Backend, Finding};
 use crate::rpc::control_proto::{self, CheckGroupsReply, CheckedGroup};
-use crate::topology::commands::Command;
-use crate::topology::model::group::{Group, GroupSpec, OnPrimaryDown};
+use crate::topology::commands::LogCommand;
+use crate::topology::model::group::{CacheGroup, GroupDefinition, OnPrimaryDown};
 use crate::topology::model::rules::{MAX_GROUPS, is_group_name, wrong_field};
 
 /// Maximum queued requests; further ones are rejected.
@@ -31,7 +31,7 @@ const NO_GROUP: GroupId = GroupId(0);
 /// Inspects groups at the origin. Cheap to clone.
 #[derive(Clone)]
 pub(in crate::node) struct Inspector {
-    origin: Arc<dyn Origin>,
+    origin: Arc<dyn Backend>,
     /// The runtime for loads, which reuse the connections that an inspection opens.
     runtime: Handle,
     /// Timeout per group.
@@ -50,7 +50,7 @@ const MAX_DEADLINE: Duration = Duration::from_secs(20);
 impl Inspector {
     /// An inspector of `origin`. One group may take `origin.timeout`, and all groups of a request
     /// `node.max_deadline` or [`MAX_DEADLINE`], whichever is less.
-    pub(in crate::node) fn new(origin: Arc<dyn Origin>, config: &RuntimeConfig) -> Self {
+    pub(in crate::node) fn new(origin: Arc<dyn Backend>, config: &RuntimeConfig) -> Self {
         Self {
             origin,
             runtime: Handle::current(),
@@ -62,14 +62,14 @@ impl Inspector {
         }
     }
 
-    pub(in crate::node) fn origin(&self) -> &Arc<dyn Origin> {
+    pub(in crate::node) fn origin(&self) -> &Arc<dyn Backend> {
         &self.origin
     }
 
-    /// Inspects the groups in an encoded `SetGroups`. Groups that time out are reported as unchecked. Cancel-safe.
+    /// Inspects the groups in an encoded `SetDefinitions`. Groups that time out are reported as unchecked. Cancel-safe.
     ///
     /// # Errors
-    /// The command is not a `SetGroups`, a group is invalid, or there are too many concurrent requests.
+    /// The command is not a `SetDefinitions`, a group is invalid, or there are too many concurrent requests.
     pub(in crate::node) async fn check(&self, command: &[u8]) -> Result<CheckGroupsReply, Status> {
         let groups = groups_of(command)?;
         let busy = || Status::resource_exhausted("too many concurrent group checks, try again");
@@ -99,7 +99,7 @@ impl Inspector {
         self.origin.warnings().into_iter().chain(unused).collect()
     }
 
-    async fn check_one(&self, group: Group, until: Instant) -> CheckedGroup {
+    async fn check_one(&self, group: CacheGroup, until: Instant) -> CheckedGroup {
         let mut checked = CheckedGroup {
             group: group.name.to_string(),
             ..CheckedGroup::default()
@@ -112,9 +112,9 @@ impl Inspector {
             return checked;
         }
         let lacks_replicas =
-            group.spec.on_primary_down() == OnPrimaryDown::Replica && !self.origin.has_replicas();
+            group.spec.on_primary_down == OnPrimaryDown::Replica && !self.origin.has_replicas();
         let lacks_changes = group.spec.is_followed() && self.origin.change_source(None).is_none();
-        let max_value_bytes = group.spec.max_cached_bytes();
+        let max_value_bytes = group.spec.max_value_bytes;
         match timeout_at(until, self.inspect(group)).await {
             Ok(Ok(findings)) => checked.findings = findings.into_iter().map(to_wire).collect(),
             Ok(Err(error)) => checked.unchecked = error.message,
@@ -142,7 +142,7 @@ impl Inspector {
     }
 
     /// Runs the origin's inspection on the load runtime. Cancel-safe.
-    async fn inspect(&self, group: Group) -> Result<Vec<Finding>, LoadError> {
+    async fn inspect(&self, group: CacheGroup) -> Result<Vec<Finding>, LoadError> {
         let origin = Arc::clone(&self.origin);
         // Dropping the set aborts the task.
         let mut inspecting = JoinSet::new();
@@ -166,10 +166,10 @@ fn to_wire(finding: Finding) -> control_proto::Finding {
 
 /// Decodes and validates a command's groups. Their fields end up in SQL statements, so this applies the same validation
 /// as the replicated state.
-fn groups_of(command: &[u8]) -> Result<Vec<Group>, Status> {
+fn groups_of(command: &[u8]) -> Result<Vec<CacheGroup>, Status> {
     let command =
-        Command::decode(command).map_err(|error| Status::invalid_argument(error.to_string()))?;
-    let Command::SetGroups(set) = command else {
+        LogCommand::decode(command).map_err(|error| Status::invalid_argument(error.to_string()))?;
+    let LogCommand::SetGroups(set) = command else {
         return Err(Status::invalid_argument("only groups can be checked"));
     };
     if set.upserts.len() > MAX_GROUPS {
@@ -182,7 +182,7 @@ fn groups_of(command: &[u8]) -> Result<Vec<Group>, Status> {
     set.upserts.into_iter().map(group_of).collect()
 }
 
-fn group_of((name, spec): (Arc<str>, GroupSpec)) -> Result<Group, Status> {
+fn group_of((name, spec): (Arc<str>, GroupDefinition)) -> Result<CacheGroup, Status> {
     if !is_group_name(&name) {
         return Err(Status::invalid_argument(format!(
             "{name:?} is not a valid group name"
@@ -193,7 +193,7 @@ fn group_of((name, spec): (Arc<str>, GroupSpec)) -> Result<Group, Status> {
             "group {name}: {field} is not valid"
         )));
     }
-    Ok(Group {
+    Ok(CacheGroup {
         id: NO_GROUP,
         name,
         generation: Generation(0),

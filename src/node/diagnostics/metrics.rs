@@ -9,7 +9,7 @@ use crate::ids::{Epoch, NodeId};
 use crate::metrics::{ByGroup, CACHE_ENTRIES, CACHE_MEMORY, Histogram, NODE_CALLS, Registry};
 use crate::rpc::outbox::Sent;
 use crate::rpc::proto::Via;
-use crate::topology::model::group::Group;
+use crate::topology::model::group::CacheGroup;
 use crate::topology::view::{MemberIndex, Moving, Route, View};
 
 /// The outcome of a call of a known group: every such call counts as exactly one.
@@ -131,7 +131,7 @@ impl ReadMetrics {
     }
 
     /// Registers a group's counters with the value 0.
-    pub(in crate::node) fn begin(&self, group: &Group) {
+    pub(in crate::node) fn begin(&self, group: &CacheGroup) {
         self.with_group(group, |_| ());
         if group.spec.is_followed() {
             self.with_followed(group, |_| ());
@@ -140,7 +140,7 @@ impl ReadMetrics {
 
     fn with_followed(
         &self,
-        group: &Group,
+        group: &CacheGroup,
         update: impl FnOnce(&[Counter; FollowedOutcome::LABELS.len()]),
     ) {
         let make = |name: &str| {
@@ -149,15 +149,15 @@ impl ReadMetrics {
                 self.registry.counter("gcache_changes_reads_total", &labels)
             })
         };
-        self.followed.with(group, make, update);
+        self.followed.with_group(group, make, update);
     }
 
     /// Counts a read of a followed group, in addition to its [`CallOutcome`].
-    pub(in crate::node) fn followed(&self, group: &Group, outcome: FollowedOutcome) {
+    pub(in crate::node) fn followed(&self, group: &CacheGroup, outcome: FollowedOutcome) {
         self.with_followed(group, |counters| counters[outcome as usize].increment(1));
     }
 
-    fn with_group(&self, group: &Group, update: impl FnOnce(&GroupMetrics)) {
+    fn with_group(&self, group: &CacheGroup, update: impl FnOnce(&GroupMetrics)) {
         let make = |name: &str| GroupMetrics {
             by_outcome: CallOutcome::ALL.map(|(_, outcome)| {
                 let labels = [("group", name), ("outcome", outcome)];
@@ -169,11 +169,11 @@ impl ReadMetrics {
                 self.registry.counter(name, &labels)
             }),
         };
-        self.groups.with(group, make, update);
+        self.groups.with_group(group, make, update);
     }
 
     /// Counts a call of `group` that was rejected by the setting named `limit`.
-    pub(in crate::node) fn limited(&self, group: &Group, limit: &'static str) {
+    pub(in crate::node) fn limited(&self, group: &CacheGroup, limit: &'static str) {
         self.with_group(group, |counters| {
             let own = LIMITS.iter().position(|known| *known == limit);
             if let Some(own) = own {
@@ -183,12 +183,12 @@ impl ReadMetrics {
     }
 
     /// Counts a call of `group`.
-    pub(in crate::node) fn count(&self, group: &Group, outcome: CallOutcome) {
+    pub(in crate::node) fn count(&self, group: &CacheGroup, outcome: CallOutcome) {
         self.count_many(group, outcome, 1);
     }
 
     /// Counts `calls` calls of `group`.
-    pub(in crate::node) fn count_many(&self, group: &Group, outcome: CallOutcome, calls: u64) {
+    pub(in crate::node) fn count_many(&self, group: &CacheGroup, outcome: CallOutcome, calls: u64) {
         // The discriminant is the index in ALL, which a test checks.
         self.with_group(group, |counters| {
             counters.by_outcome[outcome as usize].increment(calls);
@@ -284,9 +284,9 @@ impl CacheMetrics {
         let sum = Duration::from_millis(ages.sum_ms);
         self.evicted_ages.absolute(&ages.counts, sum);
         self.registry.show_groups(view);
-        for group in view.groups() {
+        for group in view.cache_groups() {
             let share = stats.groups.get(&group.id).copied().unwrap_or_default();
-            self.groups.with(
+            self.groups.with_group(
                 group,
                 |name| self.share(name),
                 |gauges| {

@@ -7,13 +7,13 @@ use tokio::sync::watch;
 use crate::admin::{Probe, Readiness};
 use crate::node::control;
 use crate::node::maintenance::groups;
-use crate::origin::Origin;
+use crate::origin::Backend;
 use crate::shutdown::Shutdown;
 use crate::topology::view::View;
 
 /// Builds the readiness probe. A node is ready from the time it first becomes `up` until shutdown begins.
 pub(in crate::node) fn probe(
-    origin: Arc<dyn Origin>,
+    origin: Arc<dyn Backend>,
     view: watch::Receiver<Arc<View>>,
     unusable: groups::Unusable,
     control: Option<control::Service>,
@@ -47,7 +47,7 @@ pub(in crate::node) fn probe(
             problems.push(format!("{group} cannot be loaded: {reason}"));
         }
         let view = Arc::clone(&view.borrow());
-        for group in view.groups() {
+        for group in view.cache_groups() {
             let warnings = origin.group_warnings(group.id).into_iter();
             problems.extend(warnings.map(|warning| format!("{}: {warning}", group.name)));
         }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
-use crate::origin::Origin;
+use crate::origin::Backend;
 use crate::shutdown::Shutdown;
 
 /// Interval between runs, which bounds the time to detect a DNS change.
@@ -15,11 +15,11 @@ const INTERVAL: Duration = Duration::from_secs(3);
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs until shutdown. Failures are logged at debug level, because the next load reports them too.
-pub(in crate::node) async fn run(origin: Arc<dyn Origin>, shutdown: Shutdown) {
+pub(in crate::node) async fn run(origin: Arc<dyn Backend>, shutdown: Shutdown) {
     let maintenance = async {
         loop {
             sleep(INTERVAL).await;
-            match timeout(TIMEOUT, origin.tend()).await {
+            match timeout(TIMEOUT, origin.maintain()).await {
                 Ok(Ok(())) => {}
                 Ok(Err(error)) => tracing::debug!(%error, "origin connection maintenance failed"),
                 Err(_) => tracing::debug!("origin connection maintenance timed out"),

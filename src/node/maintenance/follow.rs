@@ -15,7 +15,7 @@ use crate::node::moves;
 use crate::node::request::lending::NearCacheState;
 use crate::ownership::streams;
 use crate::shutdown::Shutdown;
-use crate::topology::model::group::{Admission, Group};
+use crate::topology::model::group::{Admission, CacheGroup};
 use crate::topology::view::View;
 
 /// Time slice after which memory reclamation yields to lookups.
@@ -29,13 +29,13 @@ fn pause(backoff: Duration) {
 /// Registers the groups that use LRU eviction with the cache.
 fn list_groups(cache: &Cache, view: &View) {
     let listed = view
-        .groups()
+        .cache_groups()
         .filter(|group| group.spec.admission == Admission::Lru);
     cache.list_groups(listed.map(|group| group.id));
 }
 
 /// The oldest generation whose entries can still be served.
-fn oldest_retained(view: &View, group: &Group) -> Generation {
+fn oldest_retained(view: &View, group: &CacheGroup) -> Generation {
     Retention::of(view, group.id).from.min(group.generation)
 }
 
@@ -108,9 +108,9 @@ pub(in crate::node) async fn watch_views(
             }
             renewer.applied(view.epoch(), view.latest_since(me));
         }
-        for group in view.groups() {
+        for group in view.cache_groups() {
             let oldest = oldest_retained(&view, group);
-            let old = before.group(group.id);
+            let old = before.cache_group(group.id);
             if old.is_some_and(|old| oldest_retained(&before, old) < oldest) {
                 reclaimer.add(group.id, oldest);
             }

@@ -19,9 +19,9 @@ use crate::cache::{LoadError, LoadErrorKind};
 use crate::ids::GroupId;
 use crate::metrics::Registry;
 use crate::node::me::LocalId;
-use crate::origin::Origin;
+use crate::origin::Backend;
 use crate::shutdown::Shutdown;
-use crate::topology::model::group::Group;
+use crate::topology::model::group::CacheGroup;
 use crate::topology::model::member::MemberStatus;
 use crate::topology::view::View;
 
@@ -50,7 +50,7 @@ pub(in crate::node) type Unusable = Arc<Mutex<BTreeMap<Arc<str>, String>>>;
 /// Checks the groups of the view against the origin.
 pub(in crate::node) struct Checker {
     me: LocalId,
-    origin: Arc<dyn Origin>,
+    origin: Arc<dyn Backend>,
     view: watch::Receiver<Arc<View>>,
     /// Timeout for checking one group.
     check_timeout: Duration,
@@ -62,8 +62,8 @@ pub(in crate::node) struct Checker {
 }
 
 /// Whether `group` is new, or has another source than when `checked` was checked.
-fn is_new(checked: &View, group: &Group) -> bool {
-    let known = checked.group(group.id);
+fn is_new(checked: &View, group: &CacheGroup) -> bool {
+    let known = checked.cache_group(group.id);
     known.is_none_or(|known| !known.spec.has_same_source(&group.spec))
 }
 
@@ -71,7 +71,7 @@ impl Checker {
     /// Creates a checker with the given per-group timeout.
     pub(in crate::node) fn new(
         me: LocalId,
-        origin: Arc<dyn Origin>,
+        origin: Arc<dyn Backend>,
         view: watch::Receiver<Arc<View>>,
         check_timeout: Duration,
         registry: &Registry,
@@ -98,7 +98,7 @@ impl Checker {
                 let is_for_all =
                     round % FULL_CHECK_ROUNDS == 0 || self.is_designated_checker(&checked);
                 let unusable = self.unusable.lock().clone();
-                let is_due = |group: &Group| {
+                let is_due = |group: &CacheGroup| {
                     is_for_all
                         || unusable.contains_key(&group.name)
                         || before.as_deref().is_none_or(|before| is_new(before, group))
@@ -124,7 +124,7 @@ impl Checker {
         loop {
             sleep(SCHEMA_POLL_INTERVAL).await;
             let view = Arc::clone(&self.view.borrow());
-            let groups: Vec<GroupId> = view.groups().map(|group| group.id).collect();
+            let groups: Vec<GroupId> = view.cache_groups().map(|group| group.id).collect();
             let poll = self.origin.detect_schema_changes(&groups);
             match timeout(self.check_timeout, poll).await {
                 Ok(Ok(changed)) if changed.is_empty() => {}
@@ -152,7 +152,7 @@ impl Checker {
     /// Waits for a view with a new group, or for a schema change. Returns `None` when the next round is due.
     async fn newer(&self, checked: &View, next: Instant) -> Option<Arc<View>> {
         let mut views = self.view.clone();
-        let has_new = |view: &Arc<View>| view.groups().any(|group| is_new(checked, group));
+        let has_new = |view: &Arc<View>| view.cache_groups().any(|group| is_new(checked, group));
         let found = async {
             if let Ok(view) = views.wait_for(has_new).await {
                 return Arc::clone(&view);
@@ -175,10 +175,10 @@ impl Checker {
     /// After [`MAX_CONCURRENT_CHECKS`] consecutive timeouts, the origin is considered unavailable, and the remaining
     /// groups keep their status until the next round. Unusable groups are checked last, because they may hang on a
     /// healthy origin.
-    async fn round(&self, mut view: Arc<View>, due: impl Fn(&Group) -> bool) -> Arc<View> {
+    async fn round(&self, mut view: Arc<View>, due: impl Fn(&CacheGroup) -> bool) -> Arc<View> {
         let changed = std::mem::take(&mut *self.changed.lock());
-        let is_due = |group: &&Arc<Group>| due(group) || changed.contains(&group.id);
-        let mut due: Vec<_> = view.groups().filter(is_due).cloned().collect();
+        let is_due = |group: &&Arc<CacheGroup>| due(group) || changed.contains(&group.id);
+        let mut due: Vec<_> = view.cache_groups().filter(is_due).cloned().collect();
         let known = self.unusable.lock().clone();
         due.sort_by_key(|group| known.contains_key(&group.name));
         let pause_factor = PAUSE_FACTORS[usize::from(!self.is_designated_checker(&view))];
@@ -202,7 +202,7 @@ impl Checker {
             self.record(&group, checked);
             timeouts = if has_responded { 0 } else { timeouts + 1 };
             let latest = Arc::clone(&self.view.borrow());
-            for group in latest.groups().filter(|group| is_new(&view, group)) {
+            for group in latest.cache_groups().filter(|group| is_new(&view, group)) {
                 due.retain(|queued| queued.id != group.id);
                 due.push_front(Arc::clone(group));
                 (timeouts, next) = (0, Instant::now());
@@ -213,17 +213,17 @@ impl Checker {
             }
         }
         let mut unusable = self.unusable.lock();
-        unusable.retain(|name, _| view.group_by_name(name).is_some());
+        unusable.retain(|name, _| view.cache_group_by_name(name).is_some());
         self.count.set(unusable.len() as f64);
         view
     }
 
-    async fn checked(&self, group: Arc<Group>) -> (Arc<Group>, Result<(), LoadError>) {
+    async fn checked(&self, group: Arc<CacheGroup>) -> (Arc<CacheGroup>, Result<(), LoadError>) {
         let checked = self.check(&group).await;
         (group, checked)
     }
 
-    async fn check(&self, group: &Group) -> Result<(), LoadError> {
+    async fn check(&self, group: &CacheGroup) -> Result<(), LoadError> {
         let result = timeout(self.check_timeout, self.origin.check(group)).await;
         result.unwrap_or_else(|_| {
             let message = format!("the origin did not respond within {:?}", self.check_timeout);
@@ -232,7 +232,7 @@ impl Checker {
     }
 
     /// Records the result of a check, and logs it if it has changed.
-    fn record(&self, group: &Group, checked: Result<(), LoadError>) {
+    fn record(&self, group: &CacheGroup, checked: Result<(), LoadError>) {
         let mut unusable = self.unusable.lock();
         match checked {
             Ok(()) => {

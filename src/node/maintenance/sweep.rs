@@ -86,7 +86,7 @@ impl Sweeper {
             self.isolated.set(f64::from(u8::from(left_ms == 0)));
             self.lease_left.set(left_ms as f64 / 1_000.0);
             let view = Arc::clone(&self.view.borrow());
-            for group in view.groups() {
+            for group in view.cache_groups() {
                 self.group_metrics.0.begin(group);
                 self.group_metrics.1.begin(group);
             }

@@ -52,7 +52,7 @@ use crate::membership::leaving::Stage;
 use crate::membership::seen::Leads;
 use crate::net::{Caller, Gate, jittered};
 use crate::node::me::LocalId;
-use crate::origin::{Origin, Timelines};
+use crate::origin::{Backend, Timelines};
 use crate::raft::latch::Root;
 use crate::raft::log::Ident;
 use crate::raft::thread::Handle;
@@ -89,7 +89,7 @@ pub(in crate::node) struct MemberContext {
     /// Rejects callers with a different cluster name.
     pub(in crate::node) gate: Gate,
     /// The origin, unless it is shared with other nodes in this process.
-    pub(in crate::node) origin: Option<Arc<dyn Origin>>,
+    pub(in crate::node) origin: Option<Arc<dyn Backend>>,
     /// The timelines of the origin, if it has any.
     pub(in crate::node) timelines: Option<Timelines>,
     /// This node's id, once it has one.
@@ -142,7 +142,7 @@ impl MemberContext {
     /// Whether the origin is unreachable.
     pub(in crate::node) fn lacks_origin(&self) -> bool {
         let origin = self.origin.as_ref();
-        origin.is_some_and(|origin| origin.is_away())
+        origin.is_some_and(|origin| origin.is_unavailable())
     }
 
     /// Clears this node's membership: its ID, lease and topology.
@@ -150,7 +150,7 @@ impl MemberContext {
         *self.running.write() = None;
         self.renewer.end();
         if let Some(origin) = &self.origin {
-            origin.allow(Some(0), 0);
+            origin.limit_connections(Some(0), 0);
         }
         self.has_been_up.send_replace(false);
         self.gate.set_named(false);

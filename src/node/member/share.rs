@@ -10,7 +10,7 @@ use tokio::time::{sleep, timeout};
 use super::{ActiveMember, MemberContext};
 use crate::ids::{Epoch, NodeId};
 use crate::membership::obstacle::Obstacle;
-use crate::origin::Origin;
+use crate::origin::Backend;
 use crate::shutdown::Shutdown;
 use crate::topology::connections::{Connections, allowed};
 use crate::topology::model::connections::Share;
@@ -31,7 +31,7 @@ pub(super) async fn enforce(
     let (origin, node) = (shared.origin.as_ref(), running.ident.node);
     let mut states = running.raft.state();
     let (mut reported, mut is_ready, mut has_warned) = (None, false, false);
-    let wanted = origin.map_or(0, |origin| origin.wanted());
+    let wanted = origin.map_or(0, |origin| origin.desired_connections());
     shared.renewer.connects(Connections {
         keeps_to: Epoch(0),
         wanted,
@@ -41,11 +41,11 @@ pub(super) async fn enforce(
         let has_had_lease = shared.renewer.has_had_lease();
         let quota = Quota::of(&states.borrow_and_update(), node, has_had_lease);
         if let Some(origin) = origin {
-            origin.allow(quota.allowed, quota.all);
+            origin.limit_connections(quota.allowed, quota.all);
         }
         let complies = async {
             if let Some(origin) = origin {
-                origin.are_kept().await;
+                origin.wait_for_connection_limit().await;
                 if quota.allowed != Some(0) && !is_ready {
                     prepare(&**origin).await;
                 }
@@ -107,7 +107,7 @@ impl Quota {
 
 /// Opens origin connections before the node is `up`, so that the first requests do not wait for a login. An unavailable
 /// origin does not prevent startup.
-async fn prepare(origin: &dyn Origin) {
+async fn prepare(origin: &dyn Backend) {
     match timeout(PREPARE_TIMEOUT, origin.prepare()).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => tracing::warn!(%error, "failed to prepare origin connections"),

@@ -208,8 +208,8 @@ impl Moves {
         let view = Arc::clone(&self.0.parts.view.borrow());
         let now = self.0.parts.clock.now();
         move |entry| {
-            view.group(entry.group()).is_some_and(|group| {
-                let stamps = view.stamps(entry.partition(), group);
+            view.cache_group(entry.group()).is_some_and(|group| {
+                let stamps = view.stamps_of(entry.partition(), group);
                 let retained = Retention::of(&view, group.id).stamps_for(entry, &stamps, now);
                 entry.worth(&retained.unwrap_or(stamps), Some(Role::Owner)) == Worth::Valid
             })

@@ -18,7 +18,7 @@ use crate::metrics::Registry;
 use crate::node::known::ControlState;
 use crate::node::lease::SharedLease;
 use crate::node::me::LocalId;
-use crate::origin::{Origin, Timelines};
+use crate::origin::{Backend, Timelines};
 use crate::ownership::Duty;
 use crate::ownership::fences::{FENCED_KEYS_MAX, Fences, Loaded, Need};
 use crate::shutdown::Shutdown;
@@ -102,7 +102,7 @@ impl FencingState {
 impl Fencing {
     /// Starts the fencing tasks if `origin` has replicas.
     pub(in crate::node) fn start(
-        origin: &Arc<dyn Origin>,
+        origin: &Arc<dyn Backend>,
         owned: Ownership,
         registry: &Registry,
         shutdown: &Shutdown,
@@ -180,7 +180,7 @@ impl Fencing {
 /// Queries the primary's WAL position whenever a fence needs one.
 async fn poll_position(
     (shared, owned): (Arc<FencingState>, Ownership),
-    origin: Arc<dyn Origin>,
+    origin: Arc<dyn Backend>,
     shutdown: Shutdown,
 ) {
     let polling = async {
@@ -227,7 +227,7 @@ async fn poll_position(
     }
 }
 
-async fn watch(origin: Arc<dyn Origin>, shutdown: Shutdown) {
+async fn watch(origin: Arc<dyn Backend>, shutdown: Shutdown) {
     let watching = async {
         loop {
             origin.watch_replicas().await;

@@ -26,12 +26,12 @@ use crate::clock::Clock;
 use crate::ids::{GroupId, Millis, as_millis};
 use crate::metrics::Registry;
 use crate::node::moves::{Moves, Peek};
-use crate::origin::{Origin, Row, redacted};
+use crate::origin::{Backend, Row, redacted};
 use crate::overload::queues::{Class, Entered, QueueId, QueueLimits, Queued, Queues};
 use crate::rpc::transfer::CameEntry;
 use crate::rpc::unsent::Unsent;
 use crate::shutdown::Shutdown;
-use crate::topology::model::group::Group;
+use crate::topology::model::group::CacheGroup;
 use crate::topology::view::View;
 use crate::trace::{Span, SpanKind};
 
@@ -85,7 +85,7 @@ struct PendingLoad {
 impl PendingLoad {
     /// Records the load's result in its span, and logs a failure.
     #[cold]
-    fn record_in_span(&mut self, group: &Group, row: &Row) {
+    fn record_in_span(&mut self, group: &CacheGroup, row: &Row) {
         let waiters = i64::try_from(self.lead.awaited()).unwrap_or(i64::MAX);
         self.span.set("gcache.group", group.name.to_string());
         self.span.set("gcache.waiters", waiters);
@@ -141,7 +141,7 @@ pub(in crate::node) struct Loader {
 }
 
 struct LoaderState {
-    origin: Arc<dyn Origin>,
+    origin: Arc<dyn Backend>,
     fencing: Fencing,
     view: watch::Receiver<Arc<View>>,
     clock: Clock,
@@ -159,7 +159,7 @@ impl Loader {
     /// A loader on `origin` whose loads end with `shutdown`.
     #[must_use]
     pub(in crate::node) fn new(
-        (origin, fencing): (Arc<dyn Origin>, Fencing),
+        (origin, fencing): (Arc<dyn Backend>, Fencing),
         view: watch::Receiver<Arc<View>>,
         clock: Clock,
         settings: Settings,
@@ -189,17 +189,17 @@ impl Loader {
         &self.shared.fencing
     }
 
-    /// Checks the key of an invalidation: see [`Origin::check_key`].
+    /// Checks the key of an invalidation: see [`Backend::check_key`].
     pub(in crate::node) async fn check_key(
         &self,
-        group: &Group,
+        group: &CacheGroup,
         key: &[u8],
     ) -> Result<(), LoadError> {
         self.shared.origin.check_key(group, key).await
     }
 
     /// Registers a group's counters with the value 0.
-    pub(in crate::node) fn begin(&self, group: &Group) {
+    pub(in crate::node) fn begin(&self, group: &CacheGroup) {
         self.shared.metrics.begin(group);
     }
 
@@ -281,7 +281,7 @@ async fn watch(shared: Arc<LoaderState>, queue: QueueId) {
 
 impl LoaderState {
     fn submit(self: &Arc<Self>, waiting: PendingLoad, class: Class, until: Millis) {
-        if class == Class::Refresh && self.origin.is_scarce() {
+        if class == Class::Refresh && self.origin.is_ramping_up() {
             // There is a stale value. The next reader begins another refresh.
             return self.refuse(waiting, class, Limit::Queue);
         }
@@ -305,12 +305,12 @@ impl LoaderState {
             return false;
         }
         let view = self.view.borrow();
-        view.group(group)
+        view.cache_group(group)
             .is_some_and(|group| self.origin.blocked(group).is_some())
     }
 
     /// Adds the cause to a timeout or refusal, if a lock blocks the group.
-    fn explain(&self, group: &Group, mut error: LoadError) -> LoadError {
+    fn explain(&self, group: &CacheGroup, mut error: LoadError) -> LoadError {
         if let Some(cause) = self.origin.blocked(group) {
             error.message = format!("{}; {}", error.message, cause.message);
         }
@@ -323,7 +323,8 @@ impl LoaderState {
             let now = self.clock.now();
             let max = self.settings.max_batch;
             let awaited = |waiting: &PendingLoad| waiting.lead.awaited();
-            let priority: Option<&dyn Fn(&PendingLoad) -> usize> = match self.origin.is_scarce() {
+            let priority: Option<&dyn Fn(&PendingLoad) -> usize> = match self.origin.is_ramping_up()
+            {
                 true => Some(&awaited),
                 false => None,
             };
@@ -377,7 +378,7 @@ impl LoaderState {
     /// Fails a lead because of `limit`, and counts it.
     fn refuse(&self, mut waiting: PendingLoad, class: Class, limit: Limit) {
         let mut refused = Err(limit.error());
-        if let Some(group) = self.view.borrow().group(waiting.lead.group()) {
+        if let Some(group) = self.view.borrow().cache_group(waiting.lead.group()) {
             refused = refused.map_err(|error| self.explain(group, error));
             self.metrics.refused(group, limit.label(class));
             if waiting.span.is_traced() {
@@ -390,7 +391,7 @@ impl LoaderState {
     /// Completes a load with its row or error.
     fn complete(
         &self,
-        (group, class): (&Group, Class),
+        (group, class): (&CacheGroup, Class),
         mut waiting: PendingLoad,
         row: &Row,
         started: Millis,
@@ -428,10 +429,10 @@ impl LoaderState {
     /// Returns the current stamps and freshness settings, which determine whether the cache stores the result.
     fn fill(&self, lead: &Lead, started: Millis) -> Fill {
         let view = Arc::clone(&self.view.borrow());
-        let (stamps, freshness) = match view.group(lead.group()) {
+        let (stamps, freshness) = match view.cache_group(lead.group()) {
             Some(group) => {
-                let stamps = view.stamps(lead.hash().partition(), group);
-                (stamps, Freshness::of(&group.spec))
+                let stamps = view.stamps_of(lead.hash().partition(), group);
+                (stamps, Freshness::for_group(&group.spec))
             }
             None => (Stamps::NOTHING, UNCACHED),
         };

@@ -191,7 +191,7 @@ impl ReadPath {
         limit: &'static str,
         why: &str,
     ) -> AnswerItem {
-        if let Some(group) = view.group(group) {
+        if let Some(group) = view.cache_group(group) {
             self.parts().metrics.limited(group, limit);
         }
         refusal(id, Status::Overloaded, why)
@@ -277,7 +277,7 @@ impl ReadPath {
                 key,
                 hash: validated.hash,
                 role,
-                stamps: validated.standing.stamps(group),
+                stamps: validated.standing.stamps_of(group),
                 now,
             },
             policy: Policy::UNFOLLOWED,

@@ -39,7 +39,7 @@ use crate::rpc::unsent::Unsent;
 use crate::rpc::wire::AnswerItem;
 use crate::rpc::{after, behind, body, replica_read};
 use crate::shutdown::Shutdown;
-use crate::topology::model::group::Group;
+use crate::topology::model::group::CacheGroup;
 use crate::topology::view::View;
 use crate::trace::Tracer;
 
@@ -202,7 +202,7 @@ impl Cache for Service {
         if view.epoch() == Epoch(0) {
             return Err(Status::unavailable("this node has no topology yet"));
         }
-        let group = view.group_by_name(&group).ok_or_else(|| {
+        let group = view.cache_group_by_name(&group).ok_or_else(|| {
             // A name longer than any group's is not worth repeating.
             let truncated: String = group.chars().take(64).collect();
             Status::not_found(format!("unknown group {truncated:?}"))
@@ -286,7 +286,7 @@ fn annotate(response: &mut MetadataMap, request: &MetadataMap, answer: &Answer) 
 const OWNER: &str = "gcache-owner";
 
 /// The address of a key's owner, for redirecting a unary caller.
-fn owner(view: &View, group: &Group, key: &[u8]) -> Option<MetadataValue<Ascii>> {
+fn owner(view: &View, group: &CacheGroup, key: &[u8]) -> Option<MetadataValue<Ascii>> {
     let owner = view.route(KeyHash::of(group.id, key)).owner?;
     let owner = view.at(owner);
     let host = match owner.host.contains(':') {

@@ -13,9 +13,9 @@ use crate::hash::PARTITIONS;
 use crate::ids::{Epoch, Generation, GroupId, NodeId};
 use crate::metrics::Registry;
 use crate::node::maintenance::groups::Checker;
-use crate::origin::{BoxFuture, Land, Origin};
+use crate::origin::{Backend, BoxFuture, Land};
 use crate::shutdown::Shutdown;
-use crate::topology::model::group::{Group, Source};
+use crate::topology::model::group::{CacheGroup, GroupSource};
 use crate::topology::place;
 use crate::topology::view::View;
 
@@ -23,21 +23,23 @@ use crate::topology::view::View;
 #[derive(Debug)]
 struct RecordingOrigin(mpsc::UnboundedSender<String>);
 
-impl Origin for RecordingOrigin {
+impl Backend for RecordingOrigin {
     fn load<'a>(
         &'a self,
-        _: &'a Group,
+        _: &'a CacheGroup,
         _: &'a [Bytes],
         _: &'a mut Land<'_>,
     ) -> BoxFuture<'a, Result<(), LoadError>> {
         Box::pin(std::future::pending())
     }
 
-    fn check<'a>(&'a self, group: &'a Group) -> BoxFuture<'a, Result<(), LoadError>> {
+    fn check<'a>(&'a self, group: &'a CacheGroup) -> BoxFuture<'a, Result<(), LoadError>> {
         let _sent = self.0.send(group.name.to_string());
         Box::pin(async {
             match &group.spec.source {
-                Source::Table { table, .. } if table == "hangs" => std::future::pending().await,
+                GroupSource::Table { table, .. } if table == "hangs" => {
+                    std::future::pending().await
+                }
                 _ => Ok(()),
             }
         })
@@ -66,8 +68,8 @@ fn checker(me: u64, origin: Arc<RecordingOrigin>, views: watch::Receiver<Arc<Vie
 fn view(epoch: u64, names: &[(&str, &str)]) -> Arc<View> {
     let group = |(index, (name, table)): (usize, &(&str, &str))| {
         let mut spec = groups().remove(0).1;
-        spec.source = Source::table(table, "k", "v");
-        Group {
+        spec.source = GroupSource::table(table, "k", "v");
+        CacheGroup {
             id: GroupId(index as u32 + 1),
             name: (*name).into(),
             generation: Generation(1),
@@ -78,7 +80,7 @@ fn view(epoch: u64, names: &[(&str, &str)]) -> Arc<View> {
     let groups = names.iter().enumerate().map(group).collect();
     let table = place(&members(2), None, Epoch(1));
     assert_eq!(table.iter().len(), PARTITIONS);
-    Arc::new(View::new("test", Epoch(epoch), members(2), &table, groups).unwrap())
+    Arc::new(View::build("test", Epoch(epoch), members(2), &table, groups).unwrap())
 }
 
 #[tokio::test(start_paused = true)]

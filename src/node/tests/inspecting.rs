@@ -11,11 +11,11 @@ use super::groups;
 use crate::cache::LoadError;
 use crate::config::{Layers, RuntimeConfig, load_layers};
 use crate::node::diagnostics::inspect::Inspector;
-use crate::origin::{BoxFuture, Land, Origin};
+use crate::origin::{Backend, BoxFuture, Land};
 use crate::rpc::control_proto::CheckGroupsReply;
-use crate::topology::GroupSpec;
-use crate::topology::commands::{Command, GroupRef, SetGroups};
-use crate::topology::model::group::{Group, Source};
+use crate::topology::GroupDefinition;
+use crate::topology::commands::{Command, GroupRef, LogCommand, SetDefinitions};
+use crate::topology::model::group::{CacheGroup, GroupSource};
 use crate::topology::model::rules::MAX_GROUPS;
 
 /// An origin whose group checks never complete.
@@ -24,17 +24,17 @@ struct HangingOrigin {
     called: Notify,
 }
 
-impl Origin for HangingOrigin {
+impl Backend for HangingOrigin {
     fn load<'a>(
         &'a self,
-        _: &'a Group,
+        _: &'a CacheGroup,
         _: &'a [Bytes],
         _: &'a mut Land<'_>,
     ) -> BoxFuture<'a, Result<(), LoadError>> {
         Box::pin(std::future::pending())
     }
 
-    fn check<'a>(&'a self, _: &'a Group) -> BoxFuture<'a, Result<(), LoadError>> {
+    fn check<'a>(&'a self, _: &'a CacheGroup) -> BoxFuture<'a, Result<(), LoadError>> {
         self.called.notify_one();
         Box::pin(std::future::pending())
     }
@@ -54,16 +54,16 @@ fn config() -> RuntimeConfig {
 
 fn inspector() -> (Inspector, Arc<HangingOrigin>) {
     let origin = Arc::new(HangingOrigin::default());
-    let dyn_origin: Arc<dyn Origin> = Arc::<HangingOrigin>::clone(&origin);
+    let dyn_origin: Arc<dyn Backend> = Arc::<HangingOrigin>::clone(&origin);
     (Inspector::new(dyn_origin, &config()), origin)
 }
 
-fn spec() -> GroupSpec {
+fn spec() -> GroupDefinition {
     groups().remove(0).1
 }
 
-fn command(upserts: Vec<(Arc<str>, GroupSpec)>) -> Bytes {
-    let command = Command::SetGroups(SetGroups {
+fn command(upserts: Vec<(Arc<str>, GroupDefinition)>) -> Bytes {
+    let command = LogCommand::SetGroups(SetDefinitions {
         expected: 0,
         upserts,
         removed: Vec::new(),
@@ -136,7 +136,7 @@ async fn few_requests_may_wait_for_their_turn() {
 async fn a_group_that_the_log_would_refuse_becomes_no_part_of_a_statement() {
     let (inspector, _) = inspector();
     let mut injected = spec();
-    injected.source = Source::table("t\" WHERE false; DROP TABLE t; --", "k", "v");
+    injected.source = GroupSource::table("t\" WHERE false; DROP TABLE t; --", "k", "v");
     for (command, words) in [
         (command(vec![("g".into(), injected)]), "table"),
         (

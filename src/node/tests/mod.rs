@@ -22,7 +22,7 @@ use super::changes::ChangeTracker;
 use super::lease::SharedLease;
 use crate::cache::{Cache, Limits, LoadError, LoadErrorKind};
 use crate::clock::Clock;
-use crate::config::{SourceFile, read_groups};
+use crate::config::{SourceFile, parse_groups};
 use crate::hash::KeyHash;
 use crate::ids::{Epoch, GroupId, NodeId};
 use crate::metrics::Registry;
@@ -33,14 +33,14 @@ use crate::node::request::lending::NearCacheState;
 use crate::node::request::loader::{self, Loader};
 use crate::node::request::read::{self, Caller, Dispatch, ReadPath};
 use crate::node::request::trackers;
-use crate::origin::{BoxFuture, Land, Origin, Row};
+use crate::origin::{Backend, BoxFuture, Land, Row};
 use crate::rpc::proto::{Call, Op, Role, Status};
 use crate::rpc::unsent::Unsent;
 use crate::rpc::wire::AnswerItem;
 use crate::shutdown::Shutdown;
-use crate::topology::model::group::Group;
+use crate::topology::model::group::CacheGroup;
 use crate::topology::view::View;
-use crate::topology::view::fixed::fixed_view;
+use crate::topology::view::fixed::static_view;
 use crate::topology::{Member, MemberStatus, Zone, place};
 use crate::trace::Span;
 
@@ -120,10 +120,10 @@ impl std::fmt::Debug for MockOrigin {
     }
 }
 
-impl Origin for MockOrigin {
+impl Backend for MockOrigin {
     fn load<'a>(
         &'a self,
-        _: &'a Group,
+        _: &'a CacheGroup,
         keys: &'a [Bytes],
         land: &'a mut Land<'_>,
     ) -> BoxFuture<'a, Result<(), LoadError>> {
@@ -148,7 +148,7 @@ impl Origin for MockOrigin {
         })
     }
 
-    fn check<'a>(&'a self, _: &'a Group) -> BoxFuture<'a, Result<(), LoadError>> {
+    fn check<'a>(&'a self, _: &'a CacheGroup) -> BoxFuture<'a, Result<(), LoadError>> {
         Box::pin(async { Ok(()) })
     }
 
@@ -183,8 +183,8 @@ pub(super) fn members(count: u64) -> Vec<Member> {
     (1..=count).map(member).collect()
 }
 
-pub(super) fn groups() -> Vec<(String, crate::topology::GroupSpec)> {
-    read_groups(SourceFile {
+pub(super) fn groups() -> Vec<(String, crate::topology::GroupDefinition)> {
+    parse_groups(SourceFile {
         name: "groups",
         text: GROUPS,
     })
@@ -197,10 +197,13 @@ fn view(count: u64, epoch: u64) -> Arc<View> {
 }
 
 fn view_of(cluster: &str, count: u64, epoch: u64) -> Arc<View> {
-    let first = fixed_view(members(count), groups()).unwrap();
+    let first = static_view(members(count), groups()).unwrap();
     let table = place(&members(count), None, Epoch(epoch));
-    let groups = first.groups().map(|group| Group::clone(group)).collect();
-    Arc::new(View::new(cluster, Epoch(epoch), members(count), &table, groups).unwrap())
+    let groups = first
+        .cache_groups()
+        .map(|group| CacheGroup::clone(group))
+        .collect();
+    Arc::new(View::build(cluster, Epoch(epoch), members(count), &table, groups).unwrap())
 }
 
 fn test_node(count: u64, permits: usize) -> TestNode {
@@ -246,7 +249,7 @@ fn node_with_max_age(
         max_waiters: 2000,
     });
     let (clock, registry, node_lease) = (Clock::start(), Registry::new(), SharedLease::unlimited());
-    let dyn_origin: Arc<dyn Origin> = Arc::<MockOrigin>::clone(&origin);
+    let dyn_origin: Arc<dyn Backend> = Arc::<MockOrigin>::clone(&origin);
     let loader = Loader::new(
         (dyn_origin, Fencing::default()),
         view.clone(),

@@ -13,7 +13,7 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::Code;
 
 use super::{GROUP, MAX_TRACKED_KEYS, ME, TestNode, call, members, node_with_max_age, status};
-use crate::config::{SourceFile, read_groups};
+use crate::config::{SourceFile, parse_groups};
 use crate::hash::KeyHash;
 use crate::ids::{Epoch, Generation, Incarnation, Millis};
 use crate::metrics::Registry;
@@ -30,10 +30,10 @@ use crate::rpc::near_cache::{FILL, RELEASED};
 use crate::rpc::proto::{Call, Op, Role, Status};
 use crate::shutdown::Shutdown;
 use crate::topology::model::changes::{ChangesState, GroupProgress, Started};
-use crate::topology::model::group::Group;
+use crate::topology::model::group::CacheGroup;
 use crate::topology::place;
 use crate::topology::view::View;
-use crate::topology::view::fixed::fixed_view;
+use crate::topology::view::fixed::static_view;
 use crate::trace::Span;
 
 const ENABLED: &str = "near_cache = true";
@@ -44,15 +44,18 @@ pub(super) fn view_with(options: &str, epoch: u64) -> Arc<View> {
     let text = &format!(
         "[groups.g]\ntable = 't'\nkey_column = 'k'\nvalue_column = 'v'\nttl = '60s'\n{options}"
     );
-    let specs = read_groups(SourceFile {
+    let specs = parse_groups(SourceFile {
         name: "groups",
         text,
     })
     .unwrap();
-    let first = fixed_view(members(1), specs).unwrap();
-    let groups = first.groups().map(|group| Group::clone(group)).collect();
+    let first = static_view(members(1), specs).unwrap();
+    let groups = first
+        .cache_groups()
+        .map(|group| CacheGroup::clone(group))
+        .collect();
     let table = place(&members(1), None, Epoch(epoch));
-    let view = View::new("test", Epoch(epoch), members(1), &table, groups).unwrap();
+    let view = View::build("test", Epoch(epoch), members(1), &table, groups).unwrap();
     let progress = GroupProgress {
         definition: Epoch(1),
         started: Some(Started {

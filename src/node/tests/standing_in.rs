@@ -9,7 +9,7 @@ use crate::hash::KeyHash;
 use crate::ids::{Epoch, Generation, GroupId, Incarnation, Millis, NodeId, Tenure};
 use crate::rpc::proto::{Call, Op, Role, Status, Via};
 use crate::rpc::wire::AnswerItem;
-use crate::topology::model::group::Group;
+use crate::topology::model::group::CacheGroup;
 use crate::topology::model::partitions::{Assignment, Copies, PartitionTable};
 use crate::topology::view::View;
 
@@ -47,14 +47,14 @@ fn inherits() -> Arc<View> {
 
 fn view(assignment: Assignment) -> Arc<View> {
     let table = PartitionTable::from_fn(|_| assignment);
-    let groups = (1..).zip(groups()).map(|(id, (name, spec))| Group {
+    let groups = (1..).zip(groups()).map(|(id, (name, spec))| CacheGroup {
         id: GroupId(id),
         name: name.into(),
         generation: Generation(1),
         copies_since: Epoch(0),
         spec,
     });
-    Arc::new(View::new("test", Epoch(6), members(2), &table, groups.collect()).unwrap())
+    Arc::new(View::build("test", Epoch(6), members(2), &table, groups.collect()).unwrap())
 }
 
 /// Imports a copy of `Tom` that is `age_ms` old.

@@ -39,13 +39,13 @@ use self::replica::Replicas;
 use self::replica::pause::ReplicaPause;
 use self::url::TargetRole;
 use self::validate::key_check::KeyTypes;
-use super::{BoxFuture, FallbackLoad, Finding, Land, LandMarked, Origin, Timelines};
+use super::{Backend, BoxFuture, FallbackRequest, Finding, Land, LandMarked, Timelines};
 use crate::cache::LoadError;
 use crate::config::{self, Pooler};
 use crate::ids::GroupId;
 use crate::metrics::{Histogram, Registry};
 use crate::ownership::fences::{Need, Position};
-use crate::topology::model::group::Group;
+use crate::topology::model::group::CacheGroup;
 
 /// The minimum interval between slow statement warnings for one group.
 const SLOW_LOG_INTERVAL: Duration = Duration::from_secs(10);
@@ -227,7 +227,7 @@ impl OriginState {
     /// Counts a statement if it was slow, and logs a rate-limited warning without keys or values.
     fn count_slow(
         &self,
-        group: &Group,
+        group: &CacheGroup,
         (keys, rows, longest): (usize, usize, u64),
         took: Duration,
     ) {
@@ -285,19 +285,19 @@ impl Drop for DiscardGuard<'_> {
     }
 }
 
-impl Origin for Postgres {
+impl Backend for Postgres {
     fn load<'a>(
         &'a self,
-        group: &'a Group,
+        group: &'a CacheGroup,
         keys: &'a [Bytes],
         on_row: &'a mut Land<'_>,
     ) -> BoxFuture<'a, Result<(), LoadError>> {
         Box::pin(self.shared.load(group, (keys, &[]), on_row))
     }
 
-    fn load_where<'a>(
+    fn load_fenced<'a>(
         &'a self,
-        group: &'a Group,
+        group: &'a CacheGroup,
         keys: &'a [Bytes],
         needs: &'a [Need],
         on_row: &'a mut Land<'_>,
@@ -307,7 +307,7 @@ impl Origin for Postgres {
 
     fn load_with_fallback<'a>(
         &'a self,
-        load: FallbackLoad<'a>,
+        load: FallbackRequest<'a>,
         on_row: &'a mut LandMarked<'_>,
     ) -> BoxFuture<'a, Result<(), LoadError>> {
         Box::pin(self.shared.load_with_fallback(load, on_row))
@@ -317,7 +317,7 @@ impl Origin for Postgres {
         self.shared.replicas.states()
     }
 
-    fn is_away(&self) -> bool {
+    fn is_unavailable(&self) -> bool {
         let mut replicas = self.shared.replicas.states().into_iter();
         self.shared.primary.is_unavailable() && replicas.all(|(_, state)| state.is_err())
     }
@@ -342,7 +342,7 @@ impl Origin for Postgres {
         last_error.into_iter().chain(limit_warning).collect()
     }
 
-    fn blocked(&self, group: &Group) -> Option<LoadError> {
+    fn blocked(&self, group: &CacheGroup) -> Option<LoadError> {
         let is_blocked = self.shared.primary.is_blocked(group.id);
         is_blocked.then(|| error::blocked(&group.name))
     }
@@ -351,7 +351,7 @@ impl Origin for Postgres {
         self.shared.group_state(group).warnings.lock().clone()
     }
 
-    fn is_scarce(&self) -> bool {
+    fn is_ramping_up(&self) -> bool {
         self.shared.primary.lanes.is_slow_start()
     }
 
@@ -359,11 +359,11 @@ impl Origin for Postgres {
         !self.shared.replicas.is_empty()
     }
 
-    fn wanted(&self) -> u32 {
+    fn desired_connections(&self) -> u32 {
         self.shared.wanted
     }
 
-    fn allow(&self, connections: Option<u32>, cluster_limit: u32) {
+    fn limit_connections(&self, connections: Option<u32>, cluster_limit: u32) {
         self.shared
             .cluster_limit
             .store(cluster_limit, Ordering::Relaxed);
@@ -374,7 +374,7 @@ impl Origin for Postgres {
         self.shared.replicas.set_limit(limit);
     }
 
-    fn are_kept(&self) -> BoxFuture<'_, ()> {
+    fn wait_for_connection_limit(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {
             self.shared
                 .primary
@@ -405,7 +405,7 @@ impl Origin for Postgres {
         Box::pin(self.shared.replicas.watch(&self.shared.primary))
     }
 
-    fn check<'a>(&'a self, group: &'a Group) -> BoxFuture<'a, Result<(), LoadError>> {
+    fn check<'a>(&'a self, group: &'a CacheGroup) -> BoxFuture<'a, Result<(), LoadError>> {
         Box::pin(self.shared.check(group))
     }
 
@@ -418,13 +418,16 @@ impl Origin for Postgres {
 
     fn check_key<'a>(
         &'a self,
-        group: &'a Group,
+        group: &'a CacheGroup,
         key: &'a [u8],
     ) -> BoxFuture<'a, Result<(), LoadError>> {
         Box::pin(self.shared.check_key(group, key))
     }
 
-    fn inspect<'a>(&'a self, group: &'a Group) -> BoxFuture<'a, Result<Vec<Finding>, LoadError>> {
+    fn inspect<'a>(
+        &'a self,
+        group: &'a CacheGroup,
+    ) -> BoxFuture<'a, Result<Vec<Finding>, LoadError>> {
         Box::pin(async {
             let mut findings = self.shared.inspect(group).await?;
             if group.spec.is_followed() && !findings.iter().any(|finding| finding.is_error) {
@@ -438,7 +441,7 @@ impl Origin for Postgres {
         Box::pin(self.shared.primary.prepare())
     }
 
-    fn tend(&self) -> BoxFuture<'_, Result<(), LoadError>> {
+    fn maintain(&self) -> BoxFuture<'_, Result<(), LoadError>> {
         Box::pin(async {
             let maintained = self.shared.primary.maintain().await;
             self.shared.replicas.maintain().await;

@@ -11,7 +11,8 @@ use crate::raft::disk::Disk;
 use crate::raft::event::{Effect, Outcome, RequestId};
 use crate::raft::quorum::{conf_state, quorum, quorum_change};
 use crate::raft::snapshot;
-use crate::topology::commands::{Change, Command};
+use crate::topology::commands::Change;
+use crate::topology::commands::LogCommand;
 use crate::topology::{DecodeError, Refusal};
 
 /// Number of state hashes retained for comparison with peers.
@@ -66,7 +67,7 @@ impl<D: Disk> Driver<D> {
         match entry.get_entry_type() {
             EntryType::EntryNormal if entry.data.is_empty() => Ok(None),
             EntryType::EntryNormal => {
-                let command = match Command::decode(&entry.data) {
+                let command = match LogCommand::decode(&entry.data) {
                     Ok(command) => self.as_applied(command),
                     Err(_) if self.has_bug(Mistake::UnknownCommandSkipped) => return Ok(None),
                     Err(error) => {
@@ -80,10 +81,10 @@ impl<D: Disk> Driver<D> {
                 let state = Arc::make_mut(&mut self.state);
                 let result = match is_unchecked {
                     true => state.apply_unchecked(&command),
-                    false => state.apply(&command),
+                    false => state.apply_entry(&command),
                 };
                 if is_applied_twice {
-                    let _again = state.apply(&command);
+                    let _again = state.apply_entry(&command);
                 }
                 self.forget_ids();
                 Ok(Some(result))
@@ -207,9 +208,9 @@ impl<D: Disk> Driver<D> {
     }
 
     /// Returns `command` unchanged, unless the `ClockApplied` bug is injected.
-    fn as_applied(&self, mut command: Command) -> Command {
+    fn as_applied(&self, mut command: LogCommand) -> LogCommand {
         if self.has_bug(Mistake::ClockApplied)
-            && let Command::SetGroups(set) = &mut command
+            && let LogCommand::SetGroups(set) = &mut command
         {
             set.at_unix_ms = self.ticks;
         }
@@ -219,7 +220,7 @@ impl<D: Disk> Driver<D> {
     /// Applies `command` on this node only, so that the simulator can test divergence detection. Returns whether the
     /// command was accepted.
     #[cfg(feature = "simulation")]
-    pub fn diverge(&mut self, command: &Command) -> bool {
+    pub fn diverge(&mut self, command: &crate::topology::Command) -> bool {
         Arc::make_mut(&mut self.state).apply(command).is_ok()
     }
 

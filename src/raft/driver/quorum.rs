@@ -9,7 +9,7 @@ use crate::ids::NodeId;
 use crate::raft::disk::Disk;
 use crate::raft::event::{Effect, Outcome, RequestId};
 use crate::raft::quorum::conf_change;
-use crate::topology::commands::Command;
+use crate::topology::commands::LogCommand;
 use crate::topology::model::quorum::{QuorumChange, QuorumRole};
 
 /// The reasons for which raft-rs drops a proposal.
@@ -29,11 +29,11 @@ impl<D: Disk> Driver<D> {
         effects: Sink<'_>,
     ) -> Result<(), Outcome> {
         self.check_can_propose()?;
-        let decoded = Command::decode(&command).map_err(|error| {
+        let decoded = LogCommand::decode(&command).map_err(|error| {
             tracing::warn!(%error, "failed to decode a proposed command");
             Outcome::Refused("failed to decode the command")
         })?;
-        let is_unused = self.state.may_use(&decoded).is_err();
+        let is_unused = self.state.check_version(&decoded).is_err();
         if is_unused && !self.has_bug(Mistake::UnknownCommandApplied) {
             return Err(Outcome::Refused(
                 "not every member supports this command yet, or its version is not finalized",

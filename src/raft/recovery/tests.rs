@@ -8,9 +8,9 @@ use crate::ids::Incarnation;
 use crate::raft::driver::{Driver, Settings};
 use crate::raft::event::{Event, RequestId};
 use crate::raft::latch::Published;
-use crate::topology::commands::{Agreed, Command, GroupRef, SetGroups};
+use crate::topology::commands::{Agreed, Command, GroupRef, LogCommand, SetDefinitions};
 use crate::topology::fixtures::named;
-use crate::topology::model::group::{GroupSpec, Source};
+use crate::topology::model::group::{GroupDefinition, GroupSource};
 use crate::topology::model::keys::KeyType;
 use crate::topology::state::Founding;
 
@@ -30,9 +30,9 @@ fn three() -> State {
     state
 }
 
-fn groups() -> Command {
-    let spec = GroupSpec {
-        source: Source::Query {
+fn groups() -> LogCommand {
+    let spec = GroupDefinition {
+        source: GroupSource::Query {
             statement: "SELECT k, v FROM rows WHERE k = ANY($1)".to_owned(),
             key_type: KeyType::Text,
         },
@@ -47,9 +47,9 @@ fn groups() -> Command {
         on_isolated: crate::topology::model::group::OnIsolated::Serve,
         copies: 1,
         max_age: std::time::Duration::ZERO,
-        admission: Default::default(),
+        ..crate::topology::fixtures::table_spec("t", 60)
     };
-    Command::SetGroups(SetGroups {
+    LogCommand::SetGroups(SetDefinitions {
         expected: 0,
         upserts: vec![("scores".into(), spec)],
         removed: Vec::new(),
@@ -65,7 +65,7 @@ fn disk(root: &TempDir, name: &str) -> RocksDisk {
 }
 
 /// Writes a bootstrapped log of `cluster`, followed by `commands`.
-fn write(root: &TempDir, name: &str, cluster: ClusterId, commands: &[Command]) {
+fn write(root: &TempDir, name: &str, cluster: ClusterId, commands: &[LogCommand]) {
     let mut disk = disk(root, name);
     let state = State::found(Founding {
         cluster,
@@ -96,7 +96,7 @@ fn lost() -> TempDir {
     let root = tempfile::tempdir().unwrap();
     let reset = Command::ResetGroup(GroupRef::Name("scores".into()));
     write(&root, "n1", OLD, &[groups()]);
-    write(&root, "n2", OLD, &[groups(), reset]);
+    write(&root, "n2", OLD, &[groups(), reset.into()]);
     Driver::join(&mut disk(&root, "n3"), OLD, NodeId(3)).unwrap();
     Root::open(root.path()).unwrap().publish(OLD).unwrap();
     root
@@ -128,7 +128,10 @@ fn assert_recovered(root: &TempDir, context: &str) {
     assert_eq!(log.ident().cluster, latched, "{context}");
     let state = log.state();
     assert_eq!(state.supersedes(), [OLD], "{context}");
-    let generations: Vec<_> = state.groups().map(|group| group.generation.0).collect();
+    let generations: Vec<_> = state
+        .cache_groups()
+        .map(|group| group.generation.0)
+        .collect();
     // The reset made it 2, the recovery 3.
     assert_eq!(generations, [3], "{context}");
     let members: Vec<_> = state.members().map(|member| member.id).collect();

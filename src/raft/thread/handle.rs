@@ -10,7 +10,7 @@ use super::end::End;
 use crate::ids::NodeId;
 use crate::raft::envelope::Envelope;
 use crate::raft::event::{Event, Outcome, RequestId, Standing};
-use crate::topology::commands::Command;
+use crate::topology::commands::LogCommand;
 use crate::topology::model::quorum::QuorumChange;
 use crate::topology::state::State;
 
@@ -145,7 +145,7 @@ impl Handle {
     /// Proposes `command`, and waits up to `timeout` for the outcome.
     ///
     /// Dropping the future does not cancel the proposal, which may still commit.
-    pub async fn propose(&self, command: &Command, timeout: Duration) -> Outcome {
+    pub(crate) async fn propose_entry(&self, command: &LogCommand, timeout: Duration) -> Outcome {
         self.submit(Operation::Propose(command.encode()), timeout)
             .await
     }

@@ -15,7 +15,7 @@ use crate::rpc::etag;
 use crate::rpc::near_cache::FILL;
 use crate::rpc::proto::Call;
 use crate::rpc::wire::Reply;
-use crate::topology::model::group::Group;
+use crate::topology::model::group::CacheGroup;
 
 /// The permission to store the response to one call.
 #[derive(Clone, Copy, Debug)]
@@ -137,12 +137,12 @@ impl Fills<'_> {
     pub(crate) fn begin(
         &mut self,
         call: &mut Call,
-        group: &Group,
+        group: &CacheGroup,
         hash: KeyHash,
         now: Millis,
     ) -> Option<Fill> {
         let state = &mut *self.state;
-        if state.is_retired || !(state.lends_all_groups || group.spec.uses_near_cache()) {
+        if state.is_retired || !(state.lends_all_groups || group.spec.near_cache) {
             return None;
         }
         match &mut state.phase {

@@ -1,7 +1,7 @@
 //! The commands that assign the change reader and record its progress. Pure.
 
 // A cycle with the parent module, whose `Command` wraps these.
-use super::{Command, DatabaseCommand};
+use super::{Command, DatabaseCommand, LogCommand};
 use crate::ids::{Epoch, GroupId, NodeId};
 use crate::topology::model::changes::{Assignee, Started};
 use crate::topology::model::follow::ResetReason;
@@ -97,5 +97,11 @@ impl FollowCommand {
             Self::Resign { node, .. } => Some(*node),
             _ => self.header().map(|header| header.node),
         }
+    }
+}
+
+impl From<FollowCommand> for LogCommand {
+    fn from(command: FollowCommand) -> Self {
+        Self::Cluster(command.into())
     }
 }

@@ -3,26 +3,26 @@
 use crate::topology::model::audit::AUDIT_VERSION;
 use crate::topology::model::follow::FOLLOW_VERSION;
 use crate::topology::model::group::{
-    Admission, GroupSpec, NEAR_CACHE_VERSION, OnIsolated, OnOversize, OnPrimaryDown, Source,
-    TableValue,
+    Admission, GroupDefinition, GroupSource, GroupValue, NEAR_CACHE_VERSION, OnIsolated,
+    OnOversize, OnPrimaryDown,
 };
 use crate::topology::model::keys::KeyType;
 
 /// Returns the lowest command version that supports every option in `spec`.
-pub(super) fn version_of(spec: &GroupSpec) -> u32 {
-    if spec.uses_near_cache() {
+pub(super) fn version_of(spec: &GroupDefinition) -> u32 {
+    if spec.near_cache {
         return NEAR_CACHE_VERSION;
     }
     if spec.is_followed() {
         return FOLLOW_VERSION;
     }
-    if spec.has_extended_syntax() || spec.uuid_columns() != 0 {
+    if spec.has_extended_syntax || spec.uuid_columns != 0 {
         return 11;
     }
-    if spec.on_primary_down() == OnPrimaryDown::Replica {
+    if spec.on_primary_down == OnPrimaryDown::Replica {
         return 10;
     }
-    if spec.on_oversize() == OnOversize::Refuse {
+    if spec.on_oversize == OnOversize::Refuse {
         return 8;
     }
     if spec.admission != Admission::Auto {
@@ -32,11 +32,11 @@ pub(super) fn version_of(spec: &GroupSpec) -> u32 {
         return AUDIT_VERSION;
     }
     let key_type = match &spec.source {
-        Source::Table {
+        GroupSource::Table {
             key_columns, value, ..
-        } if key_columns.len() > 1 || *value == TableValue::Row => return 4,
-        Source::Table { key_type, .. } => *key_type,
-        Source::Query { key_type, .. } => Some(*key_type),
+        } if key_columns.len() > 1 || *value == GroupValue::Row => return 4,
+        GroupSource::Table { key_type, .. } => *key_type,
+        GroupSource::Query { key_type, .. } => Some(*key_type),
     };
     match key_type {
         Some(KeyType::Smallint | KeyType::Integer | KeyType::Date) => 4,

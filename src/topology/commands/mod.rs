@@ -7,6 +7,7 @@
 mod database;
 mod follow;
 mod group_version;
+mod log;
 pub mod refusal;
 pub(super) mod runs;
 
@@ -15,24 +16,25 @@ use std::sync::Arc;
 pub use self::database::{DatabaseCommand, Observation};
 #[doc(hidden)]
 pub use self::follow::{FollowCommand, ReaderHeader};
-use self::group_version::version_of;
+pub(crate) use self::log::{AuditedCommand, LogCommand, SetDefinitions};
 use crate::hash::{HASH_NAME, PARTITIONS};
 use crate::ids::{Epoch, Generation, GroupId, Incarnation, NodeId, Partition, Tenure};
-use crate::topology::model::audit::AUDIT_VERSION;
 use crate::topology::model::databases::DATABASES_VERSION;
 use crate::topology::model::follow::FOLLOW_VERSION;
-use crate::topology::model::group::GroupSpec;
 use crate::topology::model::member::{MemberStatus, Zone};
+
+#[cfg_attr(test, expect(deprecated, reason = "released path"))]
+pub use crate::compat::command::{Audited, SetGroups};
 
 /// The highest command version that this executable can apply. Each version adds:
 ///
-/// - 2: [`GroupSpec::on_isolated`], [`GroupSpec::copies`], [`Command::SetPaused`] and [`Command::SetCopies`].
+/// - 2: `on_isolated`, `copies`, [`Command::SetPaused`] and [`Command::SetCopies`].
 /// - 3: [`Command::Finalize`], [`Joiner::cluster_name`], [`Joiner::votes_last`], [`Command::SetVoting`],
 ///   [`Command::SetTiming`] and [`Command::LowerDown`].
 /// - 4: composite keys, whole-row values, and `date`, `smallint` and `integer` keys.
 /// - 5: [`Command::SetConnections`] and [`Command::ShareConnections`].
-/// - 6: [`GroupSpec::max_age`] and [`Command::Audited`].
-/// - 7: [`GroupSpec::admission`].
+/// - 6: `max_age` and [`Command::Audited`].
+/// - 7: `admission`.
 /// - 8: groups with `on_oversize = "refuse"`.
 /// - 9: [`Command::Database`].
 /// - 10: groups with `on_primary_down = "replica"`.
@@ -60,6 +62,7 @@ const HASH_SEED: u64 = 0;
 
 /// A state machine command: the payload of a Raft log entry.
 #[derive(Clone, Debug, PartialEq)]
+#[cfg_attr(test, expect(deprecated, reason = "released payloads"))]
 pub enum Command {
     /// Assigns an ID to a new node and adds it as a [`MemberStatus::Joining`] member.
     Join(Joiner),
@@ -104,19 +107,6 @@ pub enum Command {
     Audited(Audited),
     /// Updates the recorded system identifiers and timelines of the database.
     Database(DatabaseCommand),
-}
-
-/// An audit record and the command that it describes.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Audited {
-    /// The caller's identity, at most [`MAX_WHO_BYTES`](crate::topology::model::audit::MAX_WHO_BYTES).
-    pub who: Arc<str>,
-    /// A description of the change, at most [`MAX_WHAT_BYTES`](crate::topology::model::audit::MAX_WHAT_BYTES).
-    pub what: Arc<str>,
-    /// The proposer's wall-clock time. Informational only; never compared.
-    pub at_unix_ms: u64,
-    /// The command to apply; `None` if separate commands make the change.
-    pub command: Option<Box<Command>>,
 }
 
 /// The metadata that a node sends when it joins or resumes.
@@ -346,21 +336,6 @@ pub struct NewShare {
     pub held: u32,
 }
 
-/// A new revision of the groups.
-#[derive(Clone, Debug, PartialEq)]
-pub struct SetGroups {
-    /// The expected current revision; 0 if there is none.
-    pub expected: u64,
-    /// Groups that are created or changed, by name.
-    pub upserts: Vec<(Arc<str>, GroupSpec)>,
-    /// Names of groups that are removed.
-    pub removed: Vec<Arc<str>>,
-    /// The proposer's Unix time in milliseconds. Informational only; never compared.
-    pub at_unix_ms: u64,
-    /// The operator's note.
-    pub note: String,
-}
-
 /// A group, by its name or by its id.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum GroupRef {
@@ -445,11 +420,7 @@ impl Command {
     #[must_use]
     pub fn version(&self) -> u32 {
         match self {
-            // An older executable would read such a group without the new fields.
-            Self::SetGroups(set) => {
-                let versions = set.upserts.iter().map(|(_, spec)| version_of(spec));
-                versions.max().unwrap_or(1)
-            }
+            Self::SetGroups(_) | Self::Audited(_) => LogCommand::from(self).version(),
             Self::SetPaused(_) | Self::SetCopies(_) => 2,
             // Applying this command requires support for the version that it enables.
             Self::Finalize(finalize) => finalize.version,
@@ -461,10 +432,6 @@ impl Command {
             Self::SetConnections(_) | Self::ShareConnections(_) => SHARES_VERSION,
             Self::Database(DatabaseCommand::Follow(_)) => FOLLOW_VERSION,
             Self::Database(_) => DATABASES_VERSION,
-            Self::Audited(audited) => {
-                let inner_version = audited.command.as_deref().map_or(1, Self::version);
-                inner_version.max(AUDIT_VERSION)
-            }
             _ => 1,
         }
     }

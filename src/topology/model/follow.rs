@@ -19,9 +19,6 @@ pub(crate) const MIN_STALENESS: Duration = Duration::from_secs(1);
 /// The highest `max_staleness`.
 pub(crate) const MAX_STALENESS: Duration = Duration::from_hours(1);
 
-/// Precedes each field of the packed form. No valid name or statement contains it.
-pub(super) const SEPARATOR: char = '\0';
-
 /// How a group follows the database's changes. The default is `follow = true` with no other option.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Follow {
@@ -54,7 +51,7 @@ impl Default for Follow {
 /// An entry of a `follow` list.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FollowedTable {
-    /// `table` or `schema.table`, spelled like the `table` of a [`Source`](super::group::Source).
+    /// `table` or `schema.table`, spelled like the `table` of a table group.
     pub table: String,
     /// The effect of a changed row.
     pub action: FollowAction,
@@ -235,46 +232,5 @@ impl Follow {
         (MIN_STALENESS..=MAX_STALENESS).contains(&self.max_staleness)
             && self.tables.len() <= MAX_FOLLOWED_TABLES
             && self.tables.iter().all(|table| table.is_valid(key_parts))
-    }
-
-    /// Appends the packed form, in which a [`GroupSpec`](super::group::GroupSpec) carries the options in memory.
-    pub(super) fn pack(&self, text: &mut String) {
-        let mut push = |field: &str| {
-            text.push(SEPARATOR);
-            text.push_str(field);
-        };
-        push(&self.max_staleness.as_millis().to_string());
-        push(self.on_behind.name());
-        push(self.consistency.name());
-        push(self.on_change.name());
-        for FollowedTable { table, action } in &self.tables {
-            push(table);
-            push(action.kind());
-            push(action.query().unwrap_or_default());
-            push(&action.columns().len().to_string());
-            action.columns().iter().for_each(|name| push(name));
-        }
-    }
-
-    /// Parses the packed form, after its first separator.
-    pub(super) fn unpack(text: &str) -> Option<Self> {
-        let mut fields = text.split(SEPARATOR);
-        let mut follow = Self {
-            max_staleness: Duration::from_millis(fields.next()?.parse().ok()?),
-            on_behind: OnBehind::from_name(fields.next()?)?,
-            consistency: Consistency::from_name(fields.next()?)?,
-            on_change: OnChange::from_name(fields.next()?)?,
-            tables: Vec::new(),
-        };
-        while let Some(table) = fields.next() {
-            let (kind, query) = (fields.next()?, fields.next()?);
-            let count: usize = fields.next()?.parse().ok()?;
-            let columns = fields.by_ref().take(count).map(str::to_owned).collect();
-            follow.tables.push(FollowedTable {
-                table: table.to_owned(),
-                action: FollowAction::from_parts(kind, columns, query.to_owned())?,
-            });
-        }
-        Some(follow)
     }
 }

@@ -32,7 +32,7 @@ impl TableName {
         })
     }
 
-    /// The name in the `table` of a [`Source`](super::group::Source). Text that does not parse is taken literally.
+    /// The name in the `table` of a table group. Text that does not parse is taken literally.
     pub(crate) fn of(table: &str) -> Self {
         Self::parse(table).unwrap_or_else(|| Self {
             schema: None,

@@ -6,7 +6,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::topology::model::group::{GroupSpec, MAX_COPIES, MAX_KEY_COLUMNS, Selection, Source};
+use crate::topology::model::group::{
+    GroupDefinition, GroupSource, GroupValue, MAX_COPIES, MAX_KEY_COLUMNS,
+};
 // An import cycle: names are parsed within the limits here, and a stored name must parse.
 use crate::topology::model::names::TableName;
 
@@ -154,20 +156,20 @@ pub(crate) fn are_distinct<T: Ord>(names: &[T], max: usize) -> bool {
     (1..=max).contains(&names.len()) && names.iter().collect::<BTreeSet<_>>().len() == names.len()
 }
 
-/// Whether `source` is valid only with [`GroupSpec::has_extended_syntax`].
-pub(crate) fn needs_extended_syntax(source: &Source) -> bool {
+/// Whether `source` is valid only with `has_extended_syntax`.
+pub(crate) fn needs_extended_syntax(source: &GroupSource) -> bool {
     wrong_source_field(source, false).is_some()
 }
 
 /// The first invalid field of a source, by the rules of command version 11 if `is_extended`.
-fn wrong_source_field(source: &Source, is_extended: bool) -> Option<&'static str> {
+fn wrong_source_field(source: &GroupSource, is_extended: bool) -> Option<&'static str> {
     let is_column: fn(&str) -> bool = if is_extended {
         is_quotable
     } else {
         is_identifier
     };
     match source {
-        Source::Table {
+        GroupSource::Table {
             table,
             key_columns,
             value,
@@ -185,51 +187,51 @@ fn wrong_source_field(source: &Source, is_extended: bool) -> Option<&'static str
             if !is_key {
                 return Some("key_column");
             }
-            match value.selection() {
-                Selection::Row => None,
-                Selection::Column(name) => (!is_column(name)).then_some("value_column"),
-                Selection::Columns(_) if !is_extended => Some("value_column"),
-                Selection::Columns(names) => {
-                    let is_list = are_distinct(&names, MAX_COLUMNS)
+            match value {
+                GroupValue::Row => None,
+                GroupValue::Column(name) => (!is_column(name)).then_some("value_column"),
+                GroupValue::Columns(_) if !is_extended => Some("value_column"),
+                GroupValue::Columns(names) => {
+                    let is_list = are_distinct(names, MAX_COLUMNS)
                         && names.iter().all(|name| is_column(name));
                     (!is_list).then_some("columns")
                 }
             }
         }
         // The groups file and PostgreSQL check the other parameters, so that no SQL lexer is part of these rules.
-        Source::Query { statement, .. } if is_extended => {
+        GroupSource::Query { statement, .. } if is_extended => {
             (!(is_statement_text(statement) && statement.contains("$1"))).then_some("query")
         }
-        Source::Query { statement, .. } => (!is_statement(statement)).then_some("query"),
+        GroupSource::Query { statement, .. } => (!is_statement(statement)).then_some("query"),
     }
 }
 
 /// Whether `spec` has no `follow`, or one that fits its source.
-fn is_follow_valid(spec: &GroupSpec) -> bool {
-    let Some(follow) = spec.follow() else {
-        return !spec.is_followed();
+fn is_follow_valid(spec: &GroupDefinition) -> bool {
+    let Some(follow) = spec.follow.as_ref() else {
+        return true;
     };
-    let has_tables = matches!(spec.source, Source::Table { .. }) || !follow.tables.is_empty();
+    let has_tables = matches!(spec.source, GroupSource::Table { .. }) || !follow.tables.is_empty();
     has_tables && follow.is_valid(spec.source.key_parts())
 }
 
 /// The first field of `spec` that the groups file does not allow, if any.
-pub(crate) fn wrong_field(spec: &GroupSpec) -> Option<&'static str> {
+pub(crate) fn wrong_field(spec: &GroupDefinition) -> Option<&'static str> {
     let is_window = |window: Duration| window <= MAX_TTL;
     // Reject -0.0: it equals 0.0 but is encoded differently, so equal states would have different bytes.
     let is_jitter =
         spec.ttl_jitter.is_sign_positive() && (0.0..=MAX_TTL_JITTER).contains(&spec.ttl_jitter);
     let is_error_ttl = (MIN_ERROR_TTL..=MAX_ERROR_TTL).contains(&spec.error_ttl);
-    let is_max_value = (1..=MAX_VALUE_BYTES).contains(&spec.max_cached_bytes());
+    let is_max_value = (1..=MAX_VALUE_BYTES).contains(&spec.max_value_bytes);
     let composite_parts = match &spec.source {
-        Source::Table { key_columns, .. } if key_columns.len() > 1 => key_columns.len(),
+        GroupSource::Table { key_columns, .. } if key_columns.len() > 1 => key_columns.len(),
         _ => 0,
     };
-    let uuid_span = u8::BITS - spec.uuid_columns().leading_zeros();
-    let is_near_cache = !spec.uses_near_cache() || spec.supports_near_cache();
+    let uuid_span = u8::BITS - spec.uuid_columns.leading_zeros();
+    let is_near_cache = !spec.near_cache || spec.supports_near_cache();
     let others = [
         ("uuid_columns", uuid_span as usize <= composite_parts),
-        ("content_type", is_content_type(spec.media_type())),
+        ("content_type", is_content_type(spec.content_type.as_str())),
         ("follow", is_follow_valid(spec)),
         ("ttl", (MIN_TTL..=MAX_TTL).contains(&spec.ttl)),
         ("ttl_jitter", is_jitter),
@@ -243,5 +245,5 @@ pub(crate) fn wrong_field(spec: &GroupSpec) -> Option<&'static str> {
         ("near_cache", is_near_cache),
     ];
     let wrong = others.into_iter().find(|(_, is_valid)| !is_valid);
-    wrong_source_field(&spec.source, spec.has_extended_syntax()).or(wrong.map(|(field, _)| field))
+    wrong_source_field(&spec.source, spec.has_extended_syntax).or(wrong.map(|(field, _)| field))
 }

@@ -12,6 +12,7 @@ mod specs;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use crate::compat::Mirror;
 use crate::ids::{ClusterId, Epoch, GroupId, Incarnation, NodeId};
 use crate::topology::commands::refusal::Refusal;
 use crate::topology::commands::{Agreed, Joiner, SHARES_VERSION};
@@ -19,13 +20,16 @@ use crate::topology::model::audit::Noted;
 use crate::topology::model::changes::ChangesState;
 use crate::topology::model::connections::{CONNECTIONS, Share};
 use crate::topology::model::databases::Databases;
-use crate::topology::model::group::{Group, GroupSpec};
+use crate::topology::model::group::{CacheGroup, GroupDefinition};
 use crate::topology::model::member::{Member, MemberRecord, MemberStatus, Tombstone};
 use crate::topology::model::partitions::PartitionTable;
 use crate::topology::model::quorum::{Quorum, QuorumChange, QuorumRole};
 use crate::topology::model::timing::Timing;
 use crate::topology::placement::place;
 use crate::topology::view::{View, ViewError};
+
+#[cfg_attr(test, expect(deprecated, reason = "released path"))]
+pub use crate::compat::topology::Revision;
 
 /// The maximum number of tombstones retained. The IDs of members removed earlier stay reserved.
 pub const KEPT_TOMBSTONES: usize = 64;
@@ -57,15 +61,15 @@ pub struct Founding {
 
 /// A revision of the groups, with the complete set of definitions.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Revision {
+pub(crate) struct GroupsRevision {
     /// The revision number, starting at 1.
-    pub number: u64,
+    pub(crate) number: u64,
     /// The proposer's Unix time in milliseconds. Informational only; never compared.
-    pub at_unix_ms: u64,
+    pub(crate) at_unix_ms: u64,
     /// The operator's note.
-    pub note: Arc<str>,
+    pub(crate) note: Arc<str>,
     /// Every group by name.
-    pub groups: Arc<BTreeMap<Arc<str>, Arc<GroupSpec>>>,
+    pub(crate) groups: Arc<BTreeMap<Arc<str>, Arc<GroupDefinition>>>,
 }
 
 /// The replicated state. Equal states have identical encodings on every platform.
@@ -88,9 +92,9 @@ pub struct State {
     pub(super) quorum: Quorum,
     /// Copy-on-write, so that cloning the state is cheap.
     pub(super) table: Arc<PartitionTable>,
-    pub(super) groups: BTreeMap<GroupId, Group>,
+    pub(super) groups: BTreeMap<GroupId, CacheGroup>,
     /// Oldest first; at most [`KEPT_REVISIONS`].
-    pub(super) revisions: Vec<Revision>,
+    pub(super) revisions: Vec<GroupsRevision>,
     /// Whether an operator has paused the ring, so that live owners keep their partitions.
     pub(super) is_paused: bool,
     /// The cluster name that members must be configured with. `None` before version 3.
@@ -105,6 +109,8 @@ pub struct State {
     pub(super) databases: Databases,
     /// The change reader and the followed groups. Empty before version 12.
     pub(super) changes: ChangesState,
+    /// Only for `compat`.
+    pub(crate) mirror: Mirror,
 }
 
 impl State {
@@ -154,6 +160,7 @@ impl State {
             audit: Arc::default(),
             databases: Databases::default(),
             changes: ChangesState::default(),
+            mirror: Mirror::default(),
         }
     }
 
@@ -181,6 +188,7 @@ impl State {
             audit: Arc::default(),
             databases: Databases::default(),
             changes: ChangesState::default(),
+            mirror: Mirror::default(),
         }
     }
 
@@ -362,7 +370,7 @@ impl State {
     }
 
     /// All groups, sorted by ID.
-    pub fn groups(&self) -> impl ExactSizeIterator<Item = &Group> {
+    pub(crate) fn cache_groups(&self) -> impl ExactSizeIterator<Item = &CacheGroup> {
         self.groups.values()
     }
 
@@ -374,7 +382,7 @@ impl State {
 
     /// Up to [`KEPT_REVISIONS`] recent revisions of the groups, oldest first.
     #[must_use]
-    pub fn revisions(&self) -> &[Revision] {
+    pub(crate) fn group_revisions(&self) -> &[GroupsRevision] {
         &self.revisions
     }
 
@@ -422,7 +430,7 @@ impl State {
     pub fn view(&self) -> Result<View, ViewError> {
         let groups = self.groups.values().cloned().collect();
         let cluster = self.cluster.to_string();
-        let view = View::new(cluster, self.epoch, self.ring(), &self.table, groups)?;
+        let view = View::build(cluster, self.epoch, self.ring(), &self.table, groups)?;
         let view = view.at_version(self.version);
         Ok(view.with_changes(self.changes.clone()))
     }

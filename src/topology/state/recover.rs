@@ -113,7 +113,7 @@ fn tombstone(record: &MemberRecord) -> Tombstone {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::topology::commands::Command;
+    use crate::topology::commands::{Command, LogCommand};
     use crate::topology::fixtures::{cluster, joiner, query_spec, set_groups, table_spec};
 
     const NEW: ClusterId = ClusterId(0xabc);
@@ -128,10 +128,10 @@ mod tests {
             ),
         ];
         for command in [
-            Command::SetGroups(set_groups(0, &two, &[])),
-            Command::SetGroups(set_groups(1, &[], &["teams"])),
+            LogCommand::SetGroups(set_groups(0, &two, &[])),
+            LogCommand::SetGroups(set_groups(1, &[], &["teams"])),
         ] {
-            old.apply(&command).unwrap();
+            old.apply_entry(&command).unwrap();
         }
         old
     }
@@ -148,10 +148,10 @@ mod tests {
     fn groups_stay_and_their_cached_entries_are_void() {
         let old = old();
         let new = old.recover(recovery(2)).unwrap();
-        assert_eq!(new.revisions(), old.revisions());
+        assert_eq!(new.group_revisions(), old.group_revisions());
         assert_eq!(new.next_group, old.next_group);
-        assert_eq!(new.groups().len(), 1);
-        for (before, after) in old.groups().zip(new.groups()) {
+        assert_eq!(new.cache_groups().len(), 1);
+        for (before, after) in old.cache_groups().zip(new.cache_groups()) {
             assert_eq!((before.id, &before.spec), (after.id, &after.spec));
             assert_eq!(after.generation.0, before.generation.0 + 1);
         }

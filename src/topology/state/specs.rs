@@ -5,22 +5,27 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::topology::model::group::{GroupSpec, Source, TableValue};
+use crate::topology::model::follow::{Follow, FollowedTable};
+use crate::topology::model::group::{GroupDefinition, GroupSource, GroupValue};
 
 /// Every group of a revision, by name.
-pub(super) type Specs = BTreeMap<Arc<str>, Arc<GroupSpec>>;
+pub(super) type Specs = BTreeMap<Arc<str>, Arc<GroupDefinition>>;
 
 /// Distinct pairs of name and spec, compared by value.
 #[derive(Default)]
 pub(super) struct Pool<'a> {
-    pairs: Vec<(&'a Arc<str>, &'a Arc<GroupSpec>)>,
+    pairs: Vec<(&'a Arc<str>, &'a Arc<GroupDefinition>)>,
     /// For each name, its indexes in `pairs`.
     indices: BTreeMap<&'a str, Vec<usize>>,
 }
 
 impl<'a> Pool<'a> {
     /// Adds a pair. Returns its index, and whether it is new.
-    pub(super) fn add(&mut self, name: &'a Arc<str>, spec: &'a Arc<GroupSpec>) -> (usize, bool) {
+    pub(super) fn add(
+        &mut self,
+        name: &'a Arc<str>,
+        spec: &'a Arc<GroupDefinition>,
+    ) -> (usize, bool) {
         let indices = self.indices.entry(name).or_default();
         let known = indices.iter().find(|index| self.pairs[**index].1 == spec);
         if let Some(&index) = known {
@@ -33,36 +38,64 @@ impl<'a> Pool<'a> {
     }
 
     /// The index of this pair, if it was added.
-    pub(super) fn index_of(&self, name: &str, spec: &GroupSpec) -> Option<usize> {
+    pub(super) fn index_of(&self, name: &str, spec: &GroupDefinition) -> Option<usize> {
         let mut indices = self.indices.get(name)?.iter().copied();
         indices.find(|index| **self.pairs[*index].1 == *spec)
     }
 
     /// The pairs, in the order in which they were first added.
-    pub(super) fn pairs(&self) -> &[(&'a Arc<str>, &'a Arc<GroupSpec>)] {
+    pub(super) fn pairs(&self) -> &[(&'a Arc<str>, &'a Arc<GroupDefinition>)] {
         &self.pairs
     }
 }
 
-/// The total size of a group's text fields, in bytes.
-pub(super) fn text_bytes(name: &str, spec: &GroupSpec) -> usize {
+/// The size of a group, as counted toward the limits on all groups and on their history.
+///
+/// Every release must compute the same size for the same options, or they would disagree about a log entry.
+pub(super) fn text_bytes(name: &str, spec: &GroupDefinition) -> usize {
     let source = match &spec.source {
-        Source::Table {
+        GroupSource::Table {
             table,
             key_columns,
             value,
             key_type: _,
         } => {
             let value = match value {
-                TableValue::Column(name) => name.len(),
-                TableValue::Row => 0,
+                GroupValue::Column(name) => name.len(),
+                GroupValue::Columns(names) => list_bytes(names),
+                GroupValue::Row => 0,
             };
             table.len() + key_columns.iter().map(String::len).sum::<usize>() + value
         }
-        Source::Query {
+        GroupSource::Query {
             statement,
             key_type: _,
         } => statement.len(),
     };
-    name.len() + source + spec.content_type.len()
+    name.len() + source + spec.content_type.len() + spec.follow.as_ref().map_or(0, follow_bytes)
+}
+
+fn follow_bytes(follow: &Follow) -> usize {
+    let staleness = follow.max_staleness.as_millis().to_string();
+    let options = [
+        &staleness,
+        follow.on_behind.name(),
+        follow.consistency.name(),
+        follow.on_change.name(),
+    ];
+    let tables = follow.tables.iter().map(|FollowedTable { table, action }| {
+        let count = action.columns().len().to_string();
+        list_bytes(&[
+            table,
+            action.kind(),
+            action.query().unwrap_or_default(),
+            &count,
+        ]) + list_bytes(action.columns())
+    });
+    list_bytes(&options) + tables.sum::<usize>()
+}
+
+/// Each item counts with one byte of overhead.
+fn list_bytes(items: &[impl AsRef<str>]) -> usize {
+    items.iter().map(|item| item.as_ref().len() + 1).sum()
 }

@@ -10,10 +10,10 @@ use proptest::sample::Index;
 use super::*;
 use crate::hash::PARTITIONS;
 use crate::ids::{Generation, Partition, Tenure};
-use crate::topology::commands::Command;
 use crate::topology::commands::{
     AbortRun, ActivateRun, Assign, Change, GroupRef, MoveRun, PrepareMoves, Resume, Run, SetStatus,
 };
+use crate::topology::commands::{Command, LogCommand};
 use crate::topology::fixtures::{cluster, founding, joiner, query_spec, set_groups, table_spec};
 use crate::topology::model::member::MAX_WEIGHT;
 
@@ -185,9 +185,9 @@ fn member_command(state: &State, template: &Template) -> Option<Command> {
 }
 
 /// Resolves any other template to a command, if possible.
-fn other_command(state: &State, template: &Template) -> Option<Command> {
+fn other_command(state: &State, template: &Template) -> Option<LogCommand> {
     let id = |which| Some(any_id(state, which)).filter(|id| id.0 != 0);
-    Some(match *template {
+    let command = match *template {
         Template::Assign {
             first,
             count,
@@ -264,11 +264,14 @@ fn other_command(state: &State, template: &Template) -> Option<Command> {
                 &[][..]
             };
             let expected = state.revision() + u64::from(late);
-            Command::SetGroups(set_groups(expected, upserts, removed))
+            return Some(LogCommand::SetGroups(set_groups(
+                expected, upserts, removed,
+            )));
         }
         Template::Reset { name } => Command::ResetGroup(GroupRef::Name(format!("g{name}").into())),
         _ => return None,
-    })
+    };
+    Some(command.into())
 }
 
 /// Adds or removes one voter as Raft would, if the change is valid.
@@ -356,14 +359,14 @@ proptest! {
                 change_quorum(&mut one, which, *is_member);
                 change_quorum(&mut other, which, *is_member);
             }
-            let command = member_command(&one, template).or_else(|| other_command(&one, template));
+            let command = member_command(&one, template).map(LogCommand::from).or_else(|| other_command(&one, template));
             if let Some(command) = command {
                 let before = one.clone();
-                let change = one.apply(&command);
+                let change = one.apply_entry(&command);
                 seen.check(&before, &one, &change);
-                let read = Command::decode(&command.encode()).unwrap();
+                let read = LogCommand::decode(&command.encode()).unwrap();
                 prop_assert_eq!(&read, &command);
-                prop_assert_eq!(other.apply(&read), change);
+                prop_assert_eq!(other.apply_entry(&read), change);
             }
             other = State::decode(&other.encode()).unwrap();
             prop_assert_eq!(one.hash(), other.hash());
@@ -438,12 +441,12 @@ fn a_state_of_a_dozen_members_and_a_score_of_groups_is_below_64_kib() {
         .map(|(n, name)| (name.as_str(), statement(n, 0)));
     let all: Vec<_> = all.collect();
     state
-        .apply(&Command::SetGroups(set_groups(0, &all, &[])))
+        .apply_entry(&LogCommand::SetGroups(set_groups(0, &all, &[])))
         .unwrap();
     for round in 1..KEPT_REVISIONS as u64 {
         let changed = [(names[0].as_str(), statement(0, round))];
         state
-            .apply(&Command::SetGroups(set_groups(round, &changed, &[])))
+            .apply_entry(&LogCommand::SetGroups(set_groups(round, &changed, &[])))
             .unwrap();
     }
     for (first, to) in (0..4096).step_by(64).zip((1..=12).cycle().map(NodeId)) {

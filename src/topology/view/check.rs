@@ -1,6 +1,6 @@
 //! Validation of a view's members, groups and partition table. Pure.
 //!
-//! Called by [`View::new`](super::View::new). A single pass reports all violations. Each is reported once, even if it
+//! Called by [`View::build`](super::View::build). A single pass reports all violations. Each is reported once, even if it
 //! affects many partitions, so the number of errors is bounded by the input.
 
 use std::fmt;
@@ -9,7 +9,7 @@ use std::sync::Arc;
 use thiserror::Error;
 
 use crate::ids::{Epoch, GroupId, NodeId, Partition};
-use crate::topology::model::group::Group;
+use crate::topology::model::group::CacheGroup;
 use crate::topology::model::member::{MAX_MEMBERS, MAX_WEIGHT, Member};
 use crate::topology::model::partitions::{Assignment, PartitionTable};
 
@@ -149,7 +149,7 @@ pub(super) fn check(
     epoch: Epoch,
     members: &[Member],
     table: &PartitionTable,
-    groups: &[Group],
+    groups: &[CacheGroup],
 ) -> Result<(), ViewError> {
     let mut errors = Vec::new();
     if members.len() > MAX_MEMBERS {

@@ -3,10 +3,13 @@
 use std::sync::Arc;
 
 use crate::ids::{Epoch, Generation, GroupId};
-use crate::topology::model::group::{Group, GroupSpec};
+use crate::topology::model::group::{CacheGroup, GroupDefinition};
 use crate::topology::model::member::Member;
 use crate::topology::placement::place;
 use crate::topology::view::{View, ViewError};
+
+#[cfg_attr(test, expect(deprecated, reason = "released path"))]
+pub use crate::compat::topology::fixed_view;
 
 /// The only epoch.
 const EPOCH: Epoch = Epoch(1);
@@ -18,17 +21,17 @@ pub const CLUSTER: &str = "static";
 ///
 /// # Errors
 /// Returns a [`ViewError`] with all validation errors.
-pub fn fixed_view(
+pub(crate) fn static_view(
     members: Vec<Member>,
-    groups: Vec<(String, GroupSpec)>,
+    groups: Vec<(String, GroupDefinition)>,
 ) -> Result<View, ViewError> {
     let table = place(&members, None, EPOCH);
-    let groups = (1..).zip(groups).map(|(id, (name, spec))| Group {
+    let groups = (1..).zip(groups).map(|(id, (name, spec))| CacheGroup {
         id: GroupId(id),
         name: name.into(),
         generation: Generation(1),
         copies_since: Epoch(0),
         spec,
     });
-    View::new(Arc::from(CLUSTER), EPOCH, members, &table, groups.collect())
+    View::build(Arc::from(CLUSTER), EPOCH, members, &table, groups.collect())
 }

@@ -11,17 +11,19 @@ mod standing;
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use crate::compat::Mirror;
 use crate::hash::KeyHash;
 use crate::ids::{Epoch, GroupId, NodeId, Partition, Tenure};
 
 use crate::topology::model::changes::{ChangesState, Following};
-use crate::topology::model::group::Group;
+use crate::topology::model::group::CacheGroup;
 use crate::topology::model::keys::uuid_case::{NORMALIZED_UUIDS_VERSION, lowercase_uuids};
 use crate::topology::model::member::{Member, MemberStatus};
 use crate::topology::model::partitions::{Copies, PartitionTable, PendingMove, partitions};
 use crate::topology::placement::rendezvous;
 
 pub use check::{PartitionRule, ViewError, ViewMistake};
+pub(crate) use standing::stamps;
 pub use standing::{Stamps, Standing};
 
 /// The topology at one epoch.
@@ -37,12 +39,14 @@ pub struct View {
     /// Sorted by partition.
     moving: Box<[Moving]>,
     /// Sorted by ID.
-    groups: Box<[Arc<Group>]>,
-    groups_by_name: HashMap<Arc<str>, Arc<Group>, foldhash::fast::RandomState>,
+    groups: Box<[Arc<CacheGroup>]>,
+    groups_by_name: HashMap<Arc<str>, Arc<CacheGroup>, foldhash::fast::RandomState>,
     normalizes_uuids: bool,
     changes: ChangesState,
     /// Sorted by group ID.
     following: Box<[(GroupId, Following)]>,
+    /// Only for `compat`.
+    pub(crate) mirror: Mirror,
 }
 
 /// A dense index into [`View::members`], which lets a frontend store per-member data in a parallel `Vec`. Valid only
@@ -121,12 +125,12 @@ impl View {
     /// # Errors
     ///
     /// Returns all validation errors.
-    pub fn new(
+    pub(crate) fn build(
         cluster: impl Into<Arc<str>>,
         epoch: Epoch,
         mut members: Vec<Member>,
         table: &PartitionTable,
-        mut groups: Vec<Group>,
+        mut groups: Vec<CacheGroup>,
     ) -> Result<Self, ViewError> {
         members.sort_unstable_by_key(|member| member.id);
         groups.sort_unstable_by_key(|group| group.id);
@@ -167,6 +171,7 @@ impl View {
             normalizes_uuids: false,
             changes: ChangesState::default(),
             following: Box::default(),
+            mirror: Mirror::default(),
         })
     }
 
@@ -182,7 +187,7 @@ impl View {
     pub fn with_changes(mut self, changes: ChangesState) -> Self {
         let following = changes.groups.iter().filter_map(|(id, progress)| {
             let following = Following {
-                follow: self.group(*id)?.spec.follow()?,
+                follow: self.cache_group(*id)?.spec.follow.clone()?,
                 definition: progress.definition,
                 started: progress.started,
                 retained_from: progress.retained_from,
@@ -216,11 +221,11 @@ impl View {
     }
 
     /// Returns the key of the cache entry for a client's `key`, if that is spelled differently.
-    pub(crate) fn normalize_key(&self, group: &Group, key: &[u8]) -> Option<Vec<u8>> {
+    pub(crate) fn normalize_key(&self, group: &CacheGroup, key: &[u8]) -> Option<Vec<u8>> {
         lowercase_uuids(key, || group.spec.uuid_parts()).filter(|_| self.normalizes_uuids)
     }
 
-    /// The name of the cluster.
+    /// The cluster ID.
     #[must_use]
     pub fn cluster(&self) -> &str {
         &self.cluster
@@ -262,13 +267,13 @@ impl View {
     }
 
     /// All groups, sorted by ID.
-    pub fn groups(&self) -> impl ExactSizeIterator<Item = &Arc<Group>> {
+    pub(crate) fn cache_groups(&self) -> impl ExactSizeIterator<Item = &Arc<CacheGroup>> {
         self.groups.iter()
     }
 
     /// Looks up a group by ID, using binary search.
     #[must_use]
-    pub fn group(&self, id: GroupId) -> Option<&Arc<Group>> {
+    pub(crate) fn cache_group(&self, id: GroupId) -> Option<&Arc<CacheGroup>> {
         let position = self
             .groups
             .binary_search_by_key(&id, |group| group.id)
@@ -278,7 +283,7 @@ impl View {
 
     /// Looks up a group by name.
     #[must_use]
-    pub fn group_by_name(&self, name: &str) -> Option<&Arc<Group>> {
+    pub(crate) fn cache_group_by_name(&self, name: &str) -> Option<&Arc<CacheGroup>> {
         self.groups_by_name.get(name)
     }
 

@@ -7,7 +7,7 @@ use branches::prefetch_read_data;
 
 use super::{Role, Route, View};
 use crate::ids::{Generation, NodeId, Partition, Tenure};
-use crate::topology::model::group::Group;
+use crate::topology::model::group::CacheGroup;
 use crate::topology::model::partitions::Copies;
 
 /// A member's role in a partition, with the partition's route and copies.
@@ -54,8 +54,8 @@ impl Standing {
     /// Returns the valid stamps for `group` in this partition.
     #[must_use]
     #[inline]
-    pub fn stamps(&self, group: &Group) -> Stamps {
-        stamps(&self.route, self.copies, group)
+    pub(crate) fn stamps_of(&self, group: &CacheGroup) -> Stamps {
+        stamps(&self.route, self.copies, group.generation)
     }
 }
 
@@ -83,17 +83,21 @@ impl View {
     /// Returns the valid stamps for `group` in `partition`; panics as [`route_of`](Self::route_of) does.
     #[must_use]
     #[inline]
-    pub fn stamps(&self, partition: Partition, group: &Group) -> Stamps {
-        stamps(&self.route_of(partition), self.copies_of(partition), group)
+    pub(crate) fn stamps_of(&self, partition: Partition, group: &CacheGroup) -> Stamps {
+        stamps(
+            &self.route_of(partition),
+            self.copies_of(partition),
+            group.generation,
+        )
     }
 }
 
 #[inline]
-fn stamps(route: &Route, copies: Copies, group: &Group) -> Stamps {
+pub(crate) fn stamps(route: &Route, copies: Copies, generation: Generation) -> Stamps {
     Stamps {
         tenure: route.tenure,
         inherits: route.inherits,
         copies: copies.stamp(),
-        generation: group.generation,
+        generation,
     }
 }

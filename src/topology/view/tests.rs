@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::*;
 use crate::ids::Generation;
-use crate::topology::model::group::{GroupSpec, OnIsolated, Source};
+use crate::topology::model::group::{GroupDefinition, GroupSource, OnIsolated};
 use crate::topology::model::member::{MAX_MEMBERS, MAX_WEIGHT, Zone};
 use crate::topology::model::partitions::Assignment;
 use crate::topology::placement::place;
@@ -26,9 +26,9 @@ fn members(ids: &[u64]) -> Vec<Member> {
     ids.iter().copied().map(member).collect()
 }
 
-fn group(id: u32, name: &str) -> Group {
-    let source = Source::table("scores", "name", "score");
-    let spec = GroupSpec {
+fn group(id: u32, name: &str) -> CacheGroup {
+    let source = GroupSource::table("scores", "name", "score");
+    let spec = GroupDefinition {
         source,
         content_type: "text/plain".into(),
         ttl: Duration::from_secs(60),
@@ -41,9 +41,9 @@ fn group(id: u32, name: &str) -> Group {
         on_isolated: OnIsolated::Serve,
         copies: 1,
         max_age: Duration::ZERO,
-        admission: Default::default(),
+        ..crate::topology::fixtures::table_spec("t", 60)
     };
-    Group {
+    CacheGroup {
         id: GroupId(id),
         name: name.into(),
         generation: Generation(1),
@@ -55,7 +55,7 @@ fn group(id: u32, name: &str) -> Group {
 /// A view of these members, placed from scratch.
 fn view(members: Vec<Member>) -> View {
     let table = place(&members, None, Epoch(1));
-    View::new("test", Epoch(1), members, &table, vec![]).unwrap()
+    View::build("test", Epoch(1), members, &table, vec![]).unwrap()
 }
 
 /// A sequence of hashes that is uniformly distributed over the partitions.
@@ -71,7 +71,7 @@ fn a_route_is_the_tables_entry_of_the_hashs_partition() {
         inherits: (partition.0 % 2 == 0).then_some(Tenure(4)),
         ..table[partition]
     });
-    let view = View::new("test", Epoch(6), members, &table, vec![]).unwrap();
+    let view = View::build("test", Epoch(6), members, &table, vec![]).unwrap();
     for hash in hashes(10_000) {
         let route = view.route(hash);
         let expected = table[hash.partition()];
@@ -105,11 +105,11 @@ fn one_look_says_route_copies_role_and_what_is_valid() {
         },
         ..placed[partition]
     });
-    let group = Group {
+    let group = CacheGroup {
         generation: Generation(7),
         ..group(1, "a")
     };
-    let view = View::new("test", Epoch(8), members(&ids), &table, vec![group.clone()]).unwrap();
+    let view = View::build("test", Epoch(8), members(&ids), &table, vec![group.clone()]).unwrap();
     for route in view.routes() {
         let partition = route.partition;
         let stamps = Stamps {
@@ -118,7 +118,7 @@ fn one_look_says_route_copies_role_and_what_is_valid() {
             copies: (partition.0 % 3 == 0).then_some(Tenure(6)),
             generation: Generation(7),
         };
-        assert_eq!(view.stamps(partition, &group), stamps);
+        assert_eq!(view.stamps_of(partition, &group), stamps);
         for id in [1, 2, 3, 4].map(NodeId) {
             let standing = view.standing(id, partition);
             let expected = Standing {
@@ -127,7 +127,7 @@ fn one_look_says_route_copies_role_and_what_is_valid() {
                 role: view.role_of(id, partition),
             };
             assert_eq!(standing, expected);
-            assert_eq!(standing.stamps(&group), stamps);
+            assert_eq!(standing.stamps_of(&group), stamps);
         }
     }
 }
@@ -154,7 +154,7 @@ fn members_and_groups_are_found_by_id_index_and_name() {
     let members = members(&[30, 10, 20]);
     let table = place(&members, None, Epoch(1));
     let groups = vec![group(9, "scores"), group(4, "accounts")];
-    let view = View::new("test", Epoch(7), members, &table, groups).unwrap();
+    let view = View::build("test", Epoch(7), members, &table, groups).unwrap();
     assert_eq!((view.cluster(), view.epoch()), ("test", Epoch(7)));
     assert!(
         view.members()
@@ -165,10 +165,13 @@ fn members_and_groups_are_found_by_id_index_and_name() {
     assert_eq!(view.member(NodeId(20)).unwrap().name.as_ref(), "node-20");
     assert_eq!(view.index_of(NodeId(20)).unwrap().get(), 1);
     assert!(view.member(NodeId(21)).is_none());
-    assert!(view.groups().map(|group| group.id.0).eq([4, 9]));
-    assert_eq!(view.group(GroupId(9)).unwrap().name.as_ref(), "scores");
-    assert_eq!(view.group_by_name("accounts").unwrap().id, GroupId(4));
-    assert!(view.group(GroupId(5)).is_none() && view.group_by_name("Scores").is_none());
+    assert!(view.cache_groups().map(|group| group.id.0).eq([4, 9]));
+    assert_eq!(
+        view.cache_group(GroupId(9)).unwrap().name.as_ref(),
+        "scores"
+    );
+    assert_eq!(view.cache_group_by_name("accounts").unwrap().id, GroupId(4));
+    assert!(view.cache_group(GroupId(5)).is_none() && view.cache_group_by_name("Scores").is_none());
 }
 
 #[test]
@@ -184,7 +187,7 @@ fn a_member_that_is_down_may_still_own_but_is_the_last_of_last_resorts() {
     let mut members = members(&[1, 2]);
     let table = place(&members, None, Epoch(1));
     members[0].status = MemberStatus::Down;
-    let view = View::new("test", Epoch(2), members, &table, vec![]).unwrap();
+    let view = View::build("test", Epoch(2), members, &table, vec![]).unwrap();
     assert!(
         view.routes()
             .any(|route| view.at(route.owner.unwrap()).id == NodeId(1))
@@ -237,7 +240,7 @@ fn all_mistakes_are_reported_at_once() {
         _ => valid,
     });
     let groups = vec![group(1, "a"), group(1, "b"), group(2, "b")];
-    let error = View::new("test", Epoch(5), members, &table, groups).unwrap_err();
+    let error = View::build("test", Epoch(5), members, &table, groups).unwrap_err();
     let broken = |rule, first, others| ViewMistake::BrokenRule {
         rule,
         first: Partition(first),
@@ -281,12 +284,12 @@ fn all_mistakes_are_reported_at_once() {
 fn more_members_than_the_most_are_refused() {
     let ids: Vec<u64> = (1..=MAX_MEMBERS as u64 + 1).collect();
     let table = PartitionTable::from_fn(|_| Assignment::default());
-    let error = View::new("test", Epoch(1), members(&ids), &table, vec![]).unwrap_err();
+    let error = View::build("test", Epoch(1), members(&ids), &table, vec![]).unwrap_err();
     assert_eq!(
         error.mistakes,
         [ViewMistake::TooManyMembers(MAX_MEMBERS + 1)]
     );
-    assert!(View::new("test", Epoch(1), members(&ids[1..]), &table, vec![]).is_ok());
+    assert!(View::build("test", Epoch(1), members(&ids[1..]), &table, vec![]).is_ok());
 }
 
 #[test]

@@ -4,7 +4,7 @@ use super::follow::{Decision, Outcome};
 use super::propose::{Generated, Skipped};
 use super::toml_text::comment;
 use crate::escape;
-use crate::topology::model::group::GroupSpec;
+use crate::topology::model::group::GroupDefinition;
 use crate::topology::model::rules::MAX_GROUPS;
 
 /// The most bytes of a generated file. A groups file can have 256 KiB, which leaves room for edits.
@@ -74,7 +74,7 @@ impl Draft {
     }
 
     /// The groups that have a form with `follow`, in that form.
-    pub(super) fn followed_specs(&self) -> Vec<&GroupSpec> {
+    pub(super) fn followed_specs(&self) -> Vec<&GroupDefinition> {
         let forms = self
             .groups
             .iter()

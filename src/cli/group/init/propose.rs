@@ -8,9 +8,9 @@ use super::foreign_key::Lookup;
 use super::group_names::GroupNames;
 use super::secrets::is_secret;
 use super::toml_text::{comment, field};
-use crate::config::{SourceFile, read_groups};
+use crate::config::{SourceFile, parse_groups};
 use crate::origin::catalog::{Column, Index, Kind, RowSecurity, Table};
-use crate::topology::model::group::{GroupSpec, MAX_KEY_COLUMNS};
+use crate::topology::model::group::{GroupDefinition, MAX_KEY_COLUMNS};
 use crate::topology::model::names::{quote_identifier, spelling};
 
 const DEFAULT_TTL: &str = "60s";
@@ -25,7 +25,7 @@ pub(super) enum Proposal {
 pub(in crate::cli) struct Generated {
     pub(in crate::cli) name: String,
     /// The parsed form of `text`.
-    pub(in crate::cli) spec: GroupSpec,
+    pub(in crate::cli) spec: GroupDefinition,
     /// Its form with `follow`, or why it has none.
     pub(super) followed: Result<Followed, String>,
     /// The table, with the key unless this is its main group.
@@ -44,7 +44,7 @@ pub(in crate::cli) struct Generated {
 pub(super) struct Followed {
     /// The line to append to its section.
     pub(super) field: String,
-    pub(super) spec: GroupSpec,
+    pub(super) spec: GroupDefinition,
 }
 
 /// A table or key without a group.
@@ -291,12 +291,12 @@ fn followed(table: &Table, key: &Key<'_>, text: &str) -> Result<Followed, String
 }
 
 /// Parses a file with one group.
-fn parse(text: &str) -> Result<GroupSpec, String> {
+fn parse(text: &str) -> Result<GroupDefinition, String> {
     let file = SourceFile {
         name: "generated group",
         text,
     };
-    let mut groups = read_groups(file).map_err(|error| {
+    let mut groups = parse_groups(file).map_err(|error| {
         let errors: Vec<_> = error.mistakes().iter().map(ToString::to_string).collect();
         errors.join("; ")
     })?;

@@ -28,7 +28,7 @@ use crate::cli::security;
 use crate::cli::setup::enable_near_cache;
 use crate::client::{ClientError, OF_COMMANDS, send_text};
 use crate::clock::unix_ms;
-use crate::config::{SourceFile, read_groups, redact};
+use crate::config::{SourceFile, parse_groups, redact};
 use crate::file::read_text;
 use crate::ids::Epoch;
 use crate::loadgen::experiments::driver::{Driver, Kind};
@@ -37,8 +37,8 @@ use crate::loadgen::experiments::{self, Place, Record, Results, Setting};
 use crate::loadgen::plan::is_resp_url;
 use crate::net::raise_open_files;
 use crate::shutdown::{Shutdown, Signals};
-use crate::topology::commands::{Command, SetGroups};
-use crate::topology::model::group::GroupSpec;
+use crate::topology::commands::{LogCommand, SetDefinitions};
+use crate::topology::model::group::GroupDefinition;
 
 /// The environment variable with the directory of the local ECS emulator.
 const LOCAL_VARIABLE: &str = "GCACHE_ECS_LOCAL";
@@ -53,7 +53,7 @@ const NAIVE: &str = "without singleflight and without standbys";
 const SCENARIO_MAX_BYTES: u64 = 1 << 20;
 
 /// Group definitions with their names.
-type Groups = Vec<(Arc<str>, GroupSpec)>;
+type Groups = Vec<(Arc<str>, GroupDefinition)>;
 
 /// Runs an experiment and writes its report.
 pub(in crate::cli) async fn experiment(mut args: Loadgen) -> Result<(), Failure> {
@@ -338,7 +338,7 @@ async fn add_groups(
     args: &Experiment,
     skipped: &mut Vec<String>,
 ) -> Result<Vec<Arc<str>>, Failure> {
-    let mut groups = read_groups(SourceFile {
+    let mut groups = parse_groups(SourceFile {
         name: &scenario.name,
         text: &scenario.groups,
     })?;
@@ -350,7 +350,7 @@ async fn add_groups(
     let names: Vec<Arc<str>> = groups.iter().map(|(name, _)| name.clone()).collect();
     let state = cluster.state().await?;
     for (name, spec) in &groups {
-        let known = state.groups().find(|group| group.name == *name);
+        let known = state.cache_groups().find(|group| group.name == *name);
         if known.is_some_and(|group| group.spec != *spec) {
             return Err(Failure::Failed(format!(
                 "the experiment would replace the existing group {name:?}: pass --group and --key-format"
@@ -396,7 +396,7 @@ async fn set_groups(
     removed: Vec<Arc<str>>,
 ) -> Result<(), Failure> {
     let state = cluster.state().await?;
-    let command = Command::SetGroups(SetGroups {
+    let command = LogCommand::SetGroups(SetDefinitions {
         expected: state.revision(),
         upserts,
         removed,
@@ -414,7 +414,10 @@ async fn set_groups(
 /// Returns the name of the cluster's first group.
 async fn first_group(cluster: &Cluster) -> Result<String, Failure> {
     let state = cluster.state().await?;
-    let first = state.groups().next().map(|group| group.name.to_string());
+    let first = state
+        .cache_groups()
+        .next()
+        .map(|group| group.name.to_string());
     first.ok_or_else(|| {
         Failure::Failed("the cluster has no groups: create one with gcache group apply".into())
     })

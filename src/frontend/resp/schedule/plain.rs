@@ -22,7 +22,7 @@ use crate::frontend::resp::window::IN_FLIGHT_MAX;
 use crate::frontend::route::{LocalReads, Routed};
 use crate::rpc::proto::{Answer, Role, Status};
 use crate::rpc::wire::Reply;
-use crate::topology::model::group::Group;
+use crate::topology::model::group::CacheGroup;
 
 /// The largest value that is copied through the queue.
 const VALUE_MAX_BYTES: usize = 8 << 10;
@@ -219,7 +219,7 @@ impl<'a> Schedule<'a> {
     #[inline]
     pub(in crate::frontend::resp) fn start_plain(
         &mut self,
-        mut start: impl FnMut(u64, &Arc<Group>, &[u8]),
+        mut start: impl FnMut(u64, &Arc<CacheGroup>, &[u8]),
     ) -> usize {
         let queue = &mut self.queue;
         for &position in &queue.unsent {

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use crate::frontend::request::Outcome;
 use crate::frontend::resp::command::Verb;
 use crate::frontend::resp::output::Version;
-use crate::topology::model::group::Group;
+use crate::topology::model::group::CacheGroup;
 
 /// The unused bytes that the buffer may accumulate beyond its live ones, and the capacity that an empty one keeps.
 const SLACK_BYTES: usize = 16 << 10;
@@ -59,7 +59,7 @@ pub(super) struct Queue<'a> {
     pub(super) bytes: Vec<u8>,
     /// At most the bytes that keys refer to: those at the last compaction, less those of the keys removed since.
     live_bytes: usize,
-    groups: Vec<Arc<Group>>,
+    groups: Vec<Arc<CacheGroup>>,
 }
 
 impl Queue<'_> {
@@ -67,12 +67,12 @@ impl Queue<'_> {
         self.commands.is_empty()
     }
 
-    pub(super) fn group(&self, index: u8) -> &Arc<Group> {
+    pub(super) fn group(&self, index: u8) -> &Arc<CacheGroup> {
         &self.groups[usize::from(index)]
     }
 
     /// Returns the index of a group, unless there are too many. It is valid until the queue is [tidied](Self::tidy).
-    pub(super) fn add_group(&mut self, group: &Arc<Group>) -> Option<u8> {
+    pub(super) fn add_group(&mut self, group: &Arc<CacheGroup>) -> Option<u8> {
         let mut known = self.groups.iter();
         let index = known.position(|known| Arc::ptr_eq(known, group));
         let index = index.unwrap_or(self.groups.len());

@@ -14,14 +14,14 @@ use crate::hash::KeyHash;
 use crate::ids::{Epoch, Millis};
 use crate::overload::shares::Permits;
 use crate::rpc::proto::Role;
-use crate::topology::model::group::Group;
+use crate::topology::model::group::CacheGroup;
 use crate::topology::view::MemberIndex;
 use crate::trace::Span;
 
 /// The parameters that the reads of one batch share.
 #[derive(Clone)]
 pub(super) struct Run {
-    pub(super) group: Arc<Group>,
+    pub(super) group: Arc<CacheGroup>,
     pub(super) mode: ReadMode,
     pub(super) routing: Arc<Routing>,
     pub(super) began: Millis,

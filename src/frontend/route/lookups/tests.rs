@@ -17,7 +17,7 @@ use tonic::{Request, Response, Streaming};
 
 use super::*;
 use crate::clock::Clock;
-use crate::config::{Layers, SourceFile, load_layers, read_groups};
+use crate::config::{Layers, SourceFile, load_layers, parse_groups};
 use crate::frontend::isolation::Isolation;
 use crate::frontend::nodes;
 use crate::ids::NodeId;
@@ -30,7 +30,7 @@ use crate::rpc::proto::cache_server::{Cache, CacheServer};
 use crate::rpc::proto::{self, Answer, Call, PipelineReply, PipelineRequest};
 use crate::rpc::wire;
 use crate::shutdown::Shutdown;
-use crate::topology::view::fixed::fixed_view;
+use crate::topology::view::fixed::static_view;
 use crate::topology::{Member, MemberStatus, View, Zone};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -191,12 +191,12 @@ impl Cluster {
             tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
         }
         let fields = format!("[groups.a]\nnear_cache = {}", leases.is_some());
-        let groups = read_groups(SourceFile {
+        let groups = parse_groups(SourceFile {
             name: "groups",
             text: &GROUPS.replace("[groups.a]", &fields),
         })
         .unwrap();
-        let view = Arc::new(fixed_view(members, groups).unwrap());
+        let view = Arc::new(static_view(members, groups).unwrap());
         let (registry, shutdown) = (Registry::new(), Shutdown::new());
         let caller = Caller::from(Ipv4Addr::LOCALHOST);
         let near_cache = Arc::new(NearCache::new(&config.hot, Clock::start(), &registry));
@@ -223,8 +223,8 @@ impl Cluster {
         }
     }
 
-    fn group(&self, index: usize) -> &Arc<Group> {
-        self.view.groups().nth(index).unwrap()
+    fn group(&self, index: usize) -> &Arc<CacheGroup> {
+        self.view.cache_groups().nth(index).unwrap()
     }
 
     /// Keys of the first group that `node` owns.

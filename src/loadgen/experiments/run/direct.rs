@@ -50,7 +50,7 @@ pub(super) async fn drive(
 ) -> anyhow::Result<Direct> {
     let (view, from) = cluster.view().await.map_err(anyhow::Error::msg)?;
     let group = view
-        .group_by_name(group)
+        .cache_group_by_name(group)
         .context("the experiment's cache group no longer exists")?
         .id;
     let shares = shares(&view, group, keys);

@@ -60,7 +60,7 @@ impl RunMeasure {
 mod tests {
     use super::super::measure::Metric;
     use super::super::spec::Spec;
-    use crate::config::{SourceFile, read_groups};
+    use crate::config::{SourceFile, parse_groups};
 
     const BENCH_SCENARIOS: &str =
         concat!(env!("CARGO_MANIFEST_DIR"), "/bench/cluster/moves/scenarios");
@@ -74,7 +74,7 @@ mod tests {
             let spec = Spec::read(&std::fs::read_to_string(&path).unwrap());
             let spec = spec.unwrap_or_else(|error| panic!("{name}: {error}"));
             assert_eq!(spec.name, name);
-            let groups = read_groups(SourceFile {
+            let groups = parse_groups(SourceFile {
                 name,
                 text: &spec.groups,
             });

@@ -376,7 +376,7 @@ pub(super) fn first_group(groups: &str) -> &str {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
-    use crate::config::{SourceFile, read_groups};
+    use crate::config::{SourceFile, parse_groups};
 
     pub(crate) const MINIMAL: &str = "name='x'\nquestion='?'\ngroups=''\n[load]\nrate=1.0\nkeys=1\n\
         [[phase]]\nwhat='partition'\ndo='cut-zone'\nseconds=1\n\
@@ -389,7 +389,7 @@ pub(crate) mod tests {
             assert_eq!(scenario.name, name);
             let entries = BUILT_IN.iter().filter(|(other, _)| *other == name);
             assert_eq!(entries.count(), 1, "{name}");
-            let groups = read_groups(SourceFile {
+            let groups = parse_groups(SourceFile {
                 name,
                 text: &scenario.groups,
             });

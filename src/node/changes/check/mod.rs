@@ -26,9 +26,9 @@ use crate::hash::KeyHash;
 use crate::metrics::{ByGroup, Registry};
 use crate::node::me::LocalId;
 use crate::node::request::read::Invalidator;
-use crate::origin::{Origin, load_all};
+use crate::origin::{Backend, load_rows};
 use crate::rpc::changes::ChangedKey;
-use crate::topology::model::group::Group;
+use crate::topology::model::group::CacheGroup;
 use crate::topology::view::{self, View};
 
 /// How long a difference waits for a barrier, and a wrong entry for its invalidation.
@@ -52,7 +52,7 @@ pub(super) struct CheckerParts {
     pub(super) cache: Cache,
     pub(super) view: watch::Receiver<Arc<View>>,
     pub(super) clock: Clock,
-    pub(super) origin: Arc<dyn Origin>,
+    pub(super) origin: Arc<dyn Backend>,
     pub(super) tracker: ChangeTracker,
     pub(super) invalidator: Invalidator,
     pub(super) registry: Registry,
@@ -109,11 +109,11 @@ impl ConsistencyChecker {
     /// Whether this node would serve `entry` as a fresh value or absence. That excludes copies and retained entries.
     fn is_served(&self, view: &View, entry: &Entry) -> bool {
         let standing = view.standing(self.node.me.get(), entry.partition());
-        let is_valid = |group: &Arc<Group>| {
-            entry.worth(&standing.stamps(group), Some(Role::Owner)) == Worth::Valid
+        let is_valid = |group: &Arc<CacheGroup>| {
+            entry.worth(&standing.stamps_of(group), Some(Role::Owner)) == Worth::Valid
         };
         standing.role == view::Role::Owner
-            && view.group(entry.group()).is_some_and(is_valid)
+            && view.cache_group(entry.group()).is_some_and(is_valid)
             && entry.phase(self.node.clock.now()) == Phase::Fresh
             && !matches!(entry.kind(), Kind::Error(_))
     }
@@ -149,12 +149,12 @@ impl ConsistencyChecker {
     /// The query failed, and no entry has a verdict.
     async fn compare(
         &self,
-        group: &Group,
+        group: &CacheGroup,
         batch: Vec<Entry>,
         verdicts: &mut Verdicts,
     ) -> Result<Vec<Entry>, LoadError> {
         let keys: Vec<Bytes> = batch.iter().map(key_of).collect();
-        let load = load_all(&*self.node.origin, group, &keys);
+        let load = load_rows(&*self.node.origin, group, &keys);
         let rows = timeout(self.query_timeout, load).await.map_err(|_| {
             let message = format!(
                 "the primary did not respond within {:?}",
@@ -176,7 +176,7 @@ impl ConsistencyChecker {
     /// Waits until entries that differed should be gone, and returns those that are not. The others get their verdict.
     async fn await_invalidation(
         &self,
-        group: &Group,
+        group: &CacheGroup,
         different: Vec<Entry>,
         verdicts: &mut Verdicts,
     ) -> Vec<Entry> {
@@ -215,7 +215,7 @@ impl ConsistencyChecker {
     /// The query failed, and no entry has a verdict.
     async fn confirm(
         &self,
-        group: &Group,
+        group: &CacheGroup,
         batch: Vec<Entry>,
         verdicts: &mut Verdicts,
     ) -> Result<(), LoadError> {
@@ -240,7 +240,7 @@ impl ConsistencyChecker {
     }
 
     /// Adds to the group's counters, which all exist from the first call.
-    fn count(&self, group: &Group, verdicts: &Verdicts) {
+    fn count(&self, group: &CacheGroup, verdicts: &Verdicts) {
         let register = |name: &str| {
             ["match", "changed", "mismatch", "error"].map(|result| {
                 let labels = [("group", name), ("result", result)];
@@ -248,7 +248,7 @@ impl ConsistencyChecker {
                 registry.counter("gcache_changes_checks_total", &labels)
             })
         };
-        self.counters.with(group, register, |counters| {
+        self.counters.with_group(group, register, |counters| {
             let [matched, changed, mismatched, errors] = counters;
             matched.increment(verdicts.matched);
             changed.increment(verdicts.changed);

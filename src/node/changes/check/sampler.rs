@@ -15,7 +15,7 @@ use crate::origin::redacted;
 use crate::shutdown::Shutdown;
 use crate::topology::model::changes::Following;
 use crate::topology::model::follow::FollowAction;
-use crate::topology::model::group::Group;
+use crate::topology::model::group::CacheGroup;
 use crate::topology::view::View;
 
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
@@ -41,11 +41,11 @@ impl ConsistencyChecker {
         let is_used = |view: &Arc<View>| !view.changes().groups.is_empty();
         while views.wait_for(is_used).await.is_ok() {
             let view = self.view();
-            for group in view.groups().filter(|group| group.spec.is_followed()) {
+            for group in view.cache_groups().filter(|group| group.spec.is_followed()) {
                 self.count(group, &Verdicts::default());
             }
             // A database that has just come back has more urgent work.
-            if !self.node.origin.is_scarce() {
+            if !self.node.origin.is_ramping_up() {
                 self.round(&view).await;
             }
             sleep(ROUND_INTERVAL).await;
@@ -54,7 +54,7 @@ impl ConsistencyChecker {
 
     async fn round(&self, view: &View) {
         for (id, entries) in self.pick(view) {
-            let Some(group) = view.group(id) else {
+            let Some(group) = view.cache_group(id) else {
                 continue;
             };
             let (mut verdicts, sampled) = (Verdicts::default(), entries.len() as u64);
@@ -72,7 +72,7 @@ impl ConsistencyChecker {
     /// Gives every entry a verdict, unless a query fails.
     async fn check(
         &self,
-        group: &Group,
+        group: &CacheGroup,
         mut entries: Vec<Entry>,
         verdicts: &mut Verdicts,
     ) -> Result<(), LoadError> {

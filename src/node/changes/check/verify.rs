@@ -13,7 +13,7 @@ use super::{ConsistencyChecker, Verdicts};
 use crate::cache::{Entry, LoadError, Scan};
 use crate::ids::GroupId;
 use crate::rpc::changes::wire::{VerifyProgress, VerifyRequest};
-use crate::topology::model::group::Group;
+use crate::topology::model::group::CacheGroup;
 
 /// Maximum differing entries that wait together for their invalidations.
 const MAX_DIFFERENCES: usize = 4_096;
@@ -27,7 +27,7 @@ const MAX_CHUNKS_PER_STEP: usize = 4_096;
 /// One run. An entry passes through the three lists in order.
 struct Verification {
     checker: Arc<ConsistencyChecker>,
-    group: Arc<Group>,
+    group: Arc<CacheGroup>,
     scan: Scan,
     /// How many more entries may be checked.
     remaining: usize,
@@ -60,7 +60,7 @@ impl ConsistencyChecker {
     }
 
     fn begin(self: &Arc<Self>, request: VerifyRequest) -> Result<Verification, &'static str> {
-        let group = self.view().group(GroupId(request.group)).cloned();
+        let group = self.view().cache_group(GroupId(request.group)).cloned();
         let permit = Arc::clone(&self.verifying).try_acquire_owned();
         Ok(Verification {
             checker: Arc::clone(self),
@@ -87,7 +87,7 @@ fn failed(cause: String) -> VerifyProgress {
 impl Verification {
     async fn step(&mut self) -> VerifyProgress {
         // The old statement must not be used to check the new one's entries, or replace its query plan.
-        let Some(group) = self.checker.view().group(self.group.id).cloned() else {
+        let Some(group) = self.checker.view().cache_group(self.group.id).cloned() else {
             return failed("the group was removed".to_owned());
         };
         if !group.spec.has_same_source(&self.group.spec) {

@@ -159,7 +159,7 @@ impl Committer {
     fn record_reset(&self, view: &View, id: GroupId) {
         let progress = view.changes().groups.get(&id);
         let record = progress.and_then(|progress| progress.resets.last());
-        let (Some(group), Some(record)) = (view.group(id), record) else {
+        let (Some(group), Some(record)) = (view.cache_group(id), record) else {
             return;
         };
         tracing::info!(

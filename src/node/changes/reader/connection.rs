@@ -12,7 +12,7 @@ use crate::changes::takeover::Observed;
 use crate::origin::changes::{ChangeSource, Health, Probe, ProbeConnection};
 use crate::origin::follow::{self, FollowError, ResolvedGroup, Writers};
 use crate::topology::model::databases::History;
-use crate::topology::model::group::GroupSpec;
+use crate::topology::model::group::GroupDefinition;
 
 /// How long a catalog or mapping query may take. It exceeds their timeouts on the server.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
@@ -105,7 +105,7 @@ impl Database {
 
     pub(super) async fn resolve(
         &self,
-        spec: &GroupSpec,
+        spec: &GroupDefinition,
         publication: &str,
     ) -> Result<ResolvedGroup, FollowError> {
         let mut idle = self.queries.lock().await;

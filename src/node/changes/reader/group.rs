@@ -19,7 +19,7 @@ use crate::node::changes::status::GroupStatus;
 use crate::origin::follow::{FollowError, ResolvedGroup, Writers};
 use crate::topology::model::changes::{Following, Started};
 use crate::topology::model::follow::ResetReason;
-use crate::topology::model::group::Group;
+use crate::topology::model::group::CacheGroup;
 use crate::topology::model::member::MemberStatus;
 use crate::topology::view::View;
 
@@ -89,7 +89,7 @@ impl Starter {
         loop {
             let is_followed = |view: &View| view.following(id).is_some();
             let view = context.until_view(is_followed).await;
-            let (Some(group), Some(following)) = (view.group(id), view.following(id)) else {
+            let (Some(group), Some(following)) = (view.cache_group(id), view.following(id)) else {
                 return pending().await;
             };
             let (group, definition) = (Arc::clone(group), following.definition);
@@ -107,7 +107,7 @@ impl Starter {
     }
 
     /// Starts the group if necessary, and returns once it has to start again.
-    async fn follow(&self, group: &Group, definition: Epoch, continued: Option<Covered>) {
+    async fn follow(&self, group: &CacheGroup, definition: Epoch, continued: Option<Covered>) {
         let covered = match continued {
             Some(covered) => Some(covered),
             None => self.start(group, definition).await,
@@ -128,7 +128,7 @@ impl Starter {
         }
     }
 
-    async fn start(&self, group: &Group, definition: Epoch) -> Option<Covered> {
+    async fn start(&self, group: &CacheGroup, definition: Epoch) -> Option<Covered> {
         self.publish_waiting("its tables to be checked".to_owned());
         let (start, extraction) = tokio::select! {
             prepared = self.prepare_until_done(group, definition) => prepared,
@@ -147,7 +147,11 @@ impl Starter {
         })
     }
 
-    async fn prepare_until_done(&self, group: &Group, definition: Epoch) -> (Start, Extraction) {
+    async fn prepare_until_done(
+        &self,
+        group: &CacheGroup,
+        definition: Epoch,
+    ) -> (Start, Extraction) {
         let mut logged = String::new();
         loop {
             let error = match Box::pin(self.prepare(group, definition)).await {
@@ -176,7 +180,7 @@ impl Starter {
     /// Begins to extract the group's keys, and returns once every later commit is certain to yield them.
     async fn prepare(
         &self,
-        group: &Group,
+        group: &CacheGroup,
         definition: Epoch,
     ) -> Result<(Start, Extraction), FollowError> {
         let (context, shared) = (self.context(), &*self.shared);

@@ -108,7 +108,9 @@ async fn map(shared: &StreamContext, mapping: Mapping) -> Option<Vec<Bytes>> {
     }
     if let Err(error) = &keys {
         let view = shared.committer.context.view();
-        let group = view.group(mapping.group).map_or("", |group| &*group.name);
+        let group = view
+            .cache_group(mapping.group)
+            .map_or("", |group| &*group.name);
         tracing::warn!(group, %error, "a mapping query failed, so the group will be reset");
     }
     keys.ok()

@@ -20,7 +20,7 @@ use crate::origin::follow::{self, FollowError, ResolvedGroup};
 use crate::rpc::changes::Session;
 use crate::topology::model::changes::Started;
 use crate::topology::model::databases::Databases;
-use crate::topology::model::group::Group;
+use crate::topology::model::group::CacheGroup;
 
 /// How long a takeover retries groups whose tables are locked, before it lets them start again. All groups wait for it.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -127,7 +127,7 @@ async fn continued_groups(
     let deadline = Instant::now() + RESOLVE_TIMEOUT;
     let mut continued = Vec::new();
     for (&id, progress) in &view.changes().groups {
-        let (Some(group), Some(started)) = (view.group(id), progress.started) else {
+        let (Some(group), Some(started)) = (view.cache_group(id), progress.started) else {
             continue;
         };
         let Ok(resolved) = resolve(context, &connections.queries, group, deadline).await else {
@@ -185,7 +185,7 @@ async fn check_any_group(
         status.groups.retain(|id, _| view.following(*id).is_some());
     });
     for id in view.changes().groups.keys() {
-        let Some(group) = view.group(*id) else {
+        let Some(group) = view.cache_group(*id) else {
             continue;
         };
         let Err(error) = resolve(context, connection, group, Instant::now()).await else {
@@ -206,7 +206,7 @@ async fn check_any_group(
 async fn resolve(
     context: &Context,
     connection: &ProbeConnection,
-    group: &Group,
+    group: &CacheGroup,
     deadline: Instant,
 ) -> Result<ResolvedGroup, FollowError> {
     loop {

@@ -9,9 +9,9 @@ use tokio::time::Instant;
 // A cycle with the parent module, which queues the batches.
 use super::{LoaderState, PendingLoad, Settings};
 use crate::cache::{Fallback, LoadError, LoadErrorKind};
-use crate::origin::{FallbackLoad, Row, ValueLimit, incomplete_load};
+use crate::origin::{FallbackRequest, Row, ValueLimit, incomplete_load};
 use crate::overload::queues::QueueId;
-use crate::topology::model::group::{Group, OnPrimaryDown};
+use crate::topology::model::group::{CacheGroup, OnPrimaryDown};
 use crate::trace::{Span, SpanKind};
 
 /// Minimum time without a response before the primary counts as unreachable, regardless of deadlines.
@@ -26,7 +26,7 @@ pub(super) async fn run(
     let started = shared.clock.now();
     let began = Instant::now();
     let view = Arc::clone(&shared.view.borrow());
-    let Some(group) = view.group(group).cloned() else {
+    let Some(group) = view.cache_group(group).cloned() else {
         let message = "the group no longer exists";
         let gone = Err(LoadError::new(LoadErrorKind::Internal, message));
         return batch
@@ -41,7 +41,7 @@ pub(super) async fn run(
         .fencing
         .needs(batch.iter().map(|waiting| &waiting.lead));
     let span = query(&group, &batch);
-    let max_silence = (group.spec.on_primary_down() == OnPrimaryDown::Replica)
+    let max_silence = (group.spec.on_primary_down == OnPrimaryDown::Replica)
         .then(|| max_silence(&shared.settings, &batch));
     let mut batch: Vec<Option<PendingLoad>> = batch.into_iter().map(Some).collect();
     let mut failed = None;
@@ -57,7 +57,7 @@ pub(super) async fn run(
     let origin = &shared.origin;
     let load = async {
         if let (Some(needs), Some(max_silence)) = (&needs, max_silence) {
-            let load = FallbackLoad {
+            let load = FallbackRequest {
                 group: &group,
                 keys: &keys,
                 needs,
@@ -67,7 +67,11 @@ pub(super) async fn run(
         }
         let mut complete = |index: usize, row: Row| complete(index, row, Fallback::None);
         match &needs {
-            Some(needs) => origin.load_where(&group, &keys, needs, &mut complete).await,
+            Some(needs) => {
+                origin
+                    .load_fenced(&group, &keys, needs, &mut complete)
+                    .await
+            }
             None => origin.load(&group, &keys, &mut complete).await,
         }
     };
@@ -116,7 +120,7 @@ fn max_silence(settings: &Settings, batch: &[PendingLoad]) -> Duration {
 }
 
 /// Creates the span of a batch query: a child of the first traced load, linked to the others.
-fn query(group: &Group, batch: &[PendingLoad]) -> Span {
+fn query(group: &CacheGroup, batch: &[PendingLoad]) -> Span {
     let mut traced = batch.iter().filter(|waiting| waiting.span.is_traced());
     let Some(first) = traced.next() else {
         return Span::default();

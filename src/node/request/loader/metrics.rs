@@ -11,7 +11,7 @@ use crate::cache::LoadErrorKind;
 use crate::metrics::{ByGroup, Histogram, LOADED_KEYS, Registry};
 use crate::origin::Row;
 use crate::overload::queues::Class;
-use crate::topology::model::group::Group;
+use crate::topology::model::group::CacheGroup;
 
 /// Each error kind with its per-key outcome label and its index in [`REASONS`].
 const FAILURES: [(LoadErrorKind, &str, usize); 8] = [
@@ -88,8 +88,8 @@ impl GroupMetrics {
     }
 
     /// Counts and logs a value of `bytes` if it is too large to be cached.
-    fn record_size(&self, group: &Group, bytes: u64) {
-        let max_value_bytes = group.spec.max_cached_bytes();
+    fn record_size(&self, group: &CacheGroup, bytes: u64) {
+        let max_value_bytes = group.spec.max_value_bytes;
         if bytes <= max_value_bytes {
             return;
         }
@@ -139,13 +139,13 @@ impl Metrics {
     }
 
     /// Registers a group's counters with the value 0.
-    pub(super) fn begin(&self, group: &Group) {
+    pub(super) fn begin(&self, group: &CacheGroup) {
         self.with_group(group, |_| ());
     }
 
-    fn with_group(&self, group: &Group, update: impl FnOnce(&GroupMetrics)) {
+    fn with_group(&self, group: &CacheGroup, update: impl FnOnce(&GroupMetrics)) {
         let make = |name: &str| GroupMetrics::register(&self.registry, name);
-        self.groups.with(group, make, update);
+        self.groups.with_group(group, make, update);
     }
 
     /// Records the queue time of a key that was added to a batch.
@@ -154,7 +154,7 @@ impl Metrics {
     }
 
     /// Counts a key that was rejected by `limit`.
-    pub(super) fn refused(&self, group: &Group, limit: &str) {
+    pub(super) fn refused(&self, group: &CacheGroup, limit: &str) {
         self.with_group(group, |counters| {
             let own = Limit::LIMITS.iter().position(|known| *known == limit);
             if let Some(own) = own {
@@ -166,7 +166,7 @@ impl Metrics {
     /// Records the completion of a flight.
     pub(super) fn record_flight(
         &self,
-        (group, class): (&Group, Class),
+        (group, class): (&CacheGroup, Class),
         waiting: &PendingLoad,
         row: &Row,
     ) {
@@ -186,7 +186,7 @@ impl Metrics {
     /// Records a finished origin call. `failed` is the error kind if any key failed.
     pub(super) fn record_call(
         &self,
-        (group, class): (&Group, Class),
+        (group, class): (&CacheGroup, Class),
         failed: Option<LoadErrorKind>,
         (keys, took): (usize, Duration),
     ) {

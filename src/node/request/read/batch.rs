@@ -27,7 +27,7 @@ use crate::ownership::settle::AfterWait;
 use crate::rpc::changes::{Acknowledge, ChangedKey, MAX_BATCH_KEYS};
 use crate::rpc::proto::{Call, Op};
 use crate::topology::model::follow::OnChange;
-use crate::topology::model::group::Group;
+use crate::topology::model::group::CacheGroup;
 use crate::topology::view::View;
 use crate::trace::Span;
 
@@ -257,7 +257,7 @@ impl InvalidatorState {
     ) -> Option<ValidatedCall<'a>> {
         let me = self.path.parts().me.get();
         let group = view
-            .group(group)
+            .cache_group(group)
             .filter(|_| view.is_owner(me, hash.partition()))?;
         Some(ValidatedCall {
             group,
@@ -268,7 +268,7 @@ impl InvalidatorState {
         })
     }
 
-    fn is_worth_reloading(&self, view: &View, group: &Group, hash: KeyHash) -> bool {
+    fn is_worth_reloading(&self, view: &View, group: &CacheGroup, hash: KeyHash) -> bool {
         let parts = self.path.parts();
         // Frontends request a per-key loan only for frequently read keys, and the cache does not see those reads.
         refreshes(view, group.id)
@@ -302,7 +302,7 @@ impl InvalidatorState {
             key,
             hash: validated.hash,
             role: Role::Owner,
-            stamps: validated.standing.stamps(validated.group),
+            stamps: validated.standing.stamps_of(validated.group),
             now,
         };
         if let Some(lead) = parts.cache.reload(&request) {
@@ -313,7 +313,7 @@ impl InvalidatorState {
         }
     }
 
-    fn count(&self, group: &Group, counter: impl FnOnce(&Counters) -> &Counter) {
+    fn count(&self, group: &CacheGroup, counter: impl FnOnce(&Counters) -> &Counter) {
         let register = |name: &str| {
             let (registry, labels) = (&self.registry, [("group", name)]);
             Counters {
@@ -322,7 +322,7 @@ impl InvalidatorState {
             }
         };
         let increment = |counters: &Counters| counter(counters).increment(1);
-        self.counters.with(group, register, increment);
+        self.counters.with_group(group, register, increment);
     }
 }
 

@@ -126,7 +126,7 @@ impl ReadContext {
         let mut deadline_after = |wait: Duration| {
             *until.get_or_insert_with(|| self.until(call).min(Instant::now() + wait))
         };
-        let route = settle::acts_by(&validated.standing, Some(validated.group));
+        let route = settle::effective_route(&validated.standing, Some(validated.group));
         // Fence first, before the key can be reloaded.
         self.fencing.key(validated.hash);
         let invalidated = self.drop_value(call, key, validated);
@@ -187,10 +187,10 @@ impl ReadContext {
     fn is_done(&self, validated: &ValidatedCall<'_>) -> bool {
         let view = self.view();
         let standing = view.standing(self.me.get(), validated.hash.partition());
-        let group = view.group(validated.group.id).map(|group| &**group);
+        let group = view.cache_group(validated.group.id).map(|group| &**group);
         // If the partition has left and returned, so may the old entry. The echo has removed it, but recalls nothing.
         standing.route.since == validated.standing.route.since
-            && settle::is_done(&standing, group, self.node_lease.state(), self.clock.now())
+            && settle::is_settled(&standing, group, self.node_lease.state(), self.clock.now())
     }
 }
 

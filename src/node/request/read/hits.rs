@@ -18,7 +18,7 @@ use crate::ownership::LeaseState;
 use crate::ownership::answer::{self, Answer, Detail, may_answer};
 use crate::rpc::proto::{Call, Op};
 use crate::rpc::wire::AnswerItem;
-use crate::topology::model::group::Group;
+use crate::topology::model::group::CacheGroup;
 use crate::topology::view::View;
 
 /// Serves the hits of one message. Pass every call, in order, to [`serve`](Self::serve) or [`skip`](Self::skip). Its
@@ -34,7 +34,7 @@ pub(in crate::node) struct Hits<'a, H> {
     end: usize,
     snapshot: Option<Snapshot>,
     /// The group of the last read, and its hits that are not counted yet.
-    group: Option<&'a Group>,
+    group: Option<&'a CacheGroup>,
     uncounted: u64,
 }
 
@@ -133,7 +133,7 @@ impl<'a, H: Iterator<Item = KeyHash>> Hits<'a, H> {
             key,
             hash: probe.hash,
             role: Role::Owner,
-            stamps: standing.stamps(group),
+            stamps: standing.stamps_of(group),
             now,
         };
         if group.spec.is_followed() && path.plain_retention(&request, view).is_none() {
@@ -146,10 +146,10 @@ impl<'a, H: Iterator<Item = KeyHash>> Hits<'a, H> {
     }
 
     #[inline(always)]
-    fn group(&mut self, id: GroupId) -> Option<&'a Group> {
+    fn group(&mut self, id: GroupId) -> Option<&'a CacheGroup> {
         if self.group.is_none_or(|group| group.id != id) {
             self.count();
-            self.group = self.view.group(id).map(|group| &**group);
+            self.group = self.view.cache_group(id).map(|group| &**group);
         }
         self.group
     }

@@ -12,7 +12,7 @@ use crate::overload::queues::Class;
 use crate::ownership::answer::{self, Answer};
 use crate::rpc::proto::{Call, Detail, Op, Status, Via};
 use crate::rpc::wire::AnswerItem;
-use crate::topology::model::group::Group;
+use crate::topology::model::group::CacheGroup;
 use crate::trace::Span;
 
 /// A read that this node may serve.
@@ -20,7 +20,7 @@ pub(super) struct Lookup<'a> {
     pub(super) call: &'a Call,
     pub(super) key: &'a Bytes,
     pub(super) span: &'a Span,
-    pub(super) group: &'a Group,
+    pub(super) group: &'a CacheGroup,
     pub(super) request: Request<'a>,
     pub(super) policy: Policy,
 }

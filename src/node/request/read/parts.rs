@@ -21,7 +21,7 @@ use crate::node::request::lending::NearCacheState;
 use crate::ownership::answer::may_answer;
 use crate::rpc::proto::{self, Call, Status};
 use crate::rpc::wire::AnswerItem;
-use crate::topology::model::group::Group;
+use crate::topology::model::group::CacheGroup;
 use crate::topology::view::{Standing, View};
 
 /// Error message of a node without a lease.
@@ -44,7 +44,7 @@ pub(super) struct ReadContext {
 
 /// A call that has been validated against one view.
 pub(super) struct ValidatedCall<'a> {
-    pub(super) group: &'a Group,
+    pub(super) group: &'a CacheGroup,
     pub(super) hash: KeyHash,
     pub(super) standing: Standing,
     pub(super) role: Role,
@@ -83,7 +83,7 @@ impl ReadContext {
         key: &Bytes,
         view: &'a View,
     ) -> Result<ValidatedCall<'a>, AnswerItem> {
-        let Some(group) = view.group(GroupId(call.group)) else {
+        let Some(group) = view.cache_group(GroupId(call.group)) else {
             return Err(refusal(call.id, Status::NoSuchGroup, "no such group"));
         };
         if key.is_empty() || key.len() > MAX_KEY_BYTES {
@@ -108,7 +108,7 @@ impl ReadContext {
     pub(super) fn refuse(
         &self,
         call: &Call,
-        group: &Group,
+        group: &CacheGroup,
         status: Status,
         message: &str,
     ) -> AnswerItem {
@@ -117,7 +117,7 @@ impl ReadContext {
     }
 
     /// Builds and counts a not-owner response for the view of `epoch`.
-    pub(super) fn not_owner(&self, call: &Call, group: &Group, epoch: Epoch) -> AnswerItem {
+    pub(super) fn not_owner(&self, call: &Call, group: &CacheGroup, epoch: Epoch) -> AnswerItem {
         self.metrics.count(group, CallOutcome::NotOwner);
         answers::not_owner(call.id, epoch)
     }

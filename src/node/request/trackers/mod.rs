@@ -170,8 +170,8 @@ impl Trackers {
     pub(in crate::node) fn lends(&self, view: &View, group: GroupId) -> bool {
         if self.0.max_age_ms == 0 {
             return view
-                .group(group)
-                .is_some_and(|group| group.spec.uses_near_cache());
+                .cache_group(group)
+                .is_some_and(|group| group.spec.near_cache);
         }
         view.following(group)
             .is_none_or(|following| following.follow.consistency != Consistency::Strict)

@@ -75,7 +75,7 @@ impl ValiditySource {
         let mut last = self.last.lock();
         if last.epoch != view.epoch() || now >= last.reusable_until {
             let lent = view
-                .groups()
+                .cache_groups()
                 .filter(|group| self.trackers.lends(view, group.id));
             let groups = lent.filter_map(|group| Some((group.id, self.limit(view, group.id)?)));
             *last = GroupLimits {

@@ -18,8 +18,8 @@ use super::{OpenError, Postgres};
 use crate::cache::LoadError;
 use crate::config;
 use crate::ids::{Epoch, Generation, GroupId};
-use crate::origin::Origin;
-use crate::topology::model::group::{Group, GroupSpec};
+use crate::origin::Backend;
+use crate::topology::model::group::{CacheGroup, GroupDefinition};
 use crate::topology::model::keys::joined;
 
 /// The time limit of a catalog query.
@@ -123,8 +123,11 @@ impl Catalog {
     ///
     /// # Errors
     /// The check could not be completed.
-    pub(crate) async fn first_error(&self, spec: &GroupSpec) -> Result<Option<String>, LoadError> {
-        let group = Group {
+    pub(crate) async fn first_error(
+        &self,
+        spec: &GroupDefinition,
+    ) -> Result<Option<String>, LoadError> {
+        let group = CacheGroup {
             id: GroupId(0),
             name: "init".into(),
             generation: Generation(0),

@@ -25,7 +25,7 @@ use crate::origin::postgres::replica::Replica;
 use crate::origin::postgres::{GroupState, OriginState, Route, discard_on_cancel};
 use crate::origin::{Land, ValueLimit};
 use crate::ownership::fences::Need;
-use crate::topology::model::group::{Group, Source};
+use crate::topology::model::group::{CacheGroup, GroupSource};
 
 /// Which servers a load may use, and how long it waits for the primary.
 #[derive(Clone, Copy)]
@@ -39,7 +39,7 @@ pub(in crate::origin::postgres) struct Routing<'a> {
 /// The state shared by the statements of one load.
 struct Load<'a, 'keys, 'land> {
     shared: &'a Arc<OriginState>,
-    group: &'a Group,
+    group: &'a CacheGroup,
     plan: &'a Arc<Plan>,
     state: Arc<GroupState>,
     sink: &'a RowSink<'keys, 'land>,
@@ -64,7 +64,7 @@ impl OriginState {
     /// Loads `keys`, each from a server that meets its need.
     pub(in crate::origin::postgres) async fn load(
         self: &Arc<Self>,
-        group: &Group,
+        group: &CacheGroup,
         (keys, needs): (&[Bytes], &[Need]),
         on_row: &mut Land<'_>,
     ) -> Result<(), LoadError> {
@@ -79,7 +79,7 @@ impl OriginState {
     /// Loads with the cached plan, and retries once with a new plan if the database rejects the statement.
     pub(in crate::origin::postgres) async fn load_into(
         self: &Arc<Self>,
-        group: &Group,
+        group: &CacheGroup,
         sink: &RowSink<'_, '_>,
         routing: Routing<'_>,
     ) -> Result<(), LoadError> {
@@ -116,7 +116,7 @@ impl OriginState {
     /// Loads the keys that have no row yet from `replica`, regardless of their fences.
     pub(in crate::origin::postgres) async fn load_unfenced(
         self: &Arc<Self>,
-        group: &Group,
+        group: &CacheGroup,
         sink: &RowSink<'_, '_>,
         replica: Arc<Replica>,
     ) -> Result<(), LoadError> {
@@ -134,7 +134,7 @@ impl OriginState {
 impl<'a, 'keys, 'land> Load<'a, 'keys, 'land> {
     fn new(
         shared: &'a Arc<OriginState>,
-        group: &'a Group,
+        group: &'a CacheGroup,
         plan: &'a Arc<Plan>,
         sink: &'a RowSink<'keys, 'land>,
         deadline: Instant,
@@ -142,7 +142,7 @@ impl<'a, 'keys, 'land> Load<'a, 'keys, 'land> {
         let max_value = ValueLimit::of(&group.spec, shared.transport_bytes);
         let state = shared.group_state(group.id);
         // An oversize row is loaded again and again. Only its own second statement reserves memory for it.
-        let max_cached = group.spec.max_cached_bytes().min(max_value.bytes);
+        let max_cached = group.spec.max_value_bytes.min(max_value.bytes);
         Self {
             shared,
             group,
@@ -343,8 +343,8 @@ impl<'a, 'keys, 'land> Load<'a, 'keys, 'land> {
     /// Reports keys that the query cannot cast as absent, and fails the others.
     async fn resolve_cast_failures(&self, cast_failures: Vec<FailedKey>, target: &Target) {
         let casts = match &self.group.spec.source {
-            Source::Query { statement, .. } => key_casts(statement),
-            Source::Table { .. } => Vec::new(),
+            GroupSource::Query { statement, .. } => key_casts(statement),
+            GroupSource::Table { .. } => Vec::new(),
         };
         let check = async {
             if casts.is_empty() {

@@ -14,7 +14,7 @@ use crate::origin::postgres::pool::connections::Connection;
 use crate::origin::postgres::validate::columns::{Column, columns};
 use crate::origin::postgres::validate::query_check::check_query;
 use crate::origin::postgres::validate::{hidden_rows, lock_handlers};
-use crate::topology::model::group::{GroupSpec, Source};
+use crate::topology::model::group::{GroupDefinition, GroupSource};
 use crate::topology::model::keys::{KeyFormat, KeyType};
 use crate::topology::model::names::TableName;
 
@@ -53,10 +53,10 @@ impl Plan {
     /// The table, columns or query are invalid, the role lacks a privilege, or PostgreSQL is unavailable.
     pub(in crate::origin::postgres) async fn of_spec(
         connection: &Connection,
-        spec: &GroupSpec,
+        spec: &GroupDefinition,
     ) -> Result<Self, LoadError> {
         let base = match &spec.source {
-            Source::Table {
+            GroupSource::Table {
                 table,
                 key_columns,
                 value,
@@ -65,13 +65,13 @@ impl Plan {
                 let table = Table {
                     name: TableName::of(table),
                     key_columns,
-                    value: value.selection(),
+                    value,
                     key_type: *key_type,
                     uuid_parts: spec.uuid_parts(),
                 };
                 Self::of_table(connection, &table).await?
             }
-            Source::Query {
+            GroupSource::Query {
                 statement,
                 key_type,
             } => Self::of_query(connection, statement, *key_type).await?,

@@ -11,7 +11,7 @@ use crate::cache::{LoadError, LoadErrorKind};
 use crate::ids::{Generation, GroupId};
 use crate::origin::postgres::pool::server::Server;
 use crate::origin::postgres::{GroupState, OriginState, discard_on_cancel};
-use crate::topology::model::group::{Group, Source};
+use crate::topology::model::group::{CacheGroup, GroupSource};
 
 /// The lane of the schema watch, which waits behind no group's statements. No group has this id.
 const SCHEMA_WATCH: GroupId = GroupId(u32::MAX - 1);
@@ -19,14 +19,14 @@ const SCHEMA_WATCH: GroupId = GroupId(u32::MAX - 1);
 /// A plan, with the inputs that determine whether it is still valid.
 pub(in crate::origin::postgres) struct CachedPlan {
     plan: Arc<Plan>,
-    source: Source,
+    source: GroupSource,
     generation: Generation,
     schema: Arc<Schema>,
 }
 
 impl CachedPlan {
     /// Whether the group was reset or its tables have changed since.
-    fn is_outdated(&self, group: &Group) -> bool {
+    fn is_outdated(&self, group: &CacheGroup) -> bool {
         self.generation < group.generation || self.schema.has_changed()
     }
 }
@@ -39,7 +39,7 @@ impl OriginState {
     /// The group's plan, from `make` if there is none for its source or it is outdated.
     pub(in crate::origin::postgres) async fn plan<F>(
         &self,
-        group: &Group,
+        group: &CacheGroup,
         make: impl FnOnce() -> F,
     ) -> Result<Arc<Plan>, LoadError>
     where
@@ -64,7 +64,7 @@ impl OriginState {
     pub(in crate::origin::postgres) async fn make(
         &self,
         server: &Server,
-        group: &Group,
+        group: &CacheGroup,
         deadline: Instant,
     ) -> Result<CachedPlan, LoadError> {
         let attempt = |lane| async move {
@@ -113,7 +113,10 @@ impl OriginState {
     }
 
     /// Rebuilds the plan, which also checks the role's privileges.
-    pub(in crate::origin::postgres) async fn check(&self, group: &Group) -> Result<(), LoadError> {
+    pub(in crate::origin::postgres) async fn check(
+        &self,
+        group: &CacheGroup,
+    ) -> Result<(), LoadError> {
         let plan = self
             .make(&self.primary, group, self.primary.deadline())
             .await;
@@ -139,7 +142,7 @@ impl OriginState {
 fn store_plan(
     state: &GroupState,
     cached_plan: &mut Option<CachedPlan>,
-    group: &Group,
+    group: &CacheGroup,
     cached: CachedPlan,
 ) {
     let plan = &cached.plan;

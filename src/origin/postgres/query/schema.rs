@@ -11,7 +11,7 @@ use super::one_shot::Parameter;
 use crate::cache::{LoadError, LoadErrorKind};
 use crate::origin::postgres::error::of_statement;
 use crate::origin::postgres::pool::connections::Connection;
-use crate::topology::model::group::Source;
+use crate::topology::model::group::GroupSource;
 use crate::topology::model::names::TableName;
 use crate::topology::model::rules::is_quotable;
 
@@ -58,7 +58,10 @@ impl Schema {
     ///
     /// # Errors
     /// The server is unavailable or too slow.
-    pub(super) async fn read(connection: &Connection, source: &Source) -> Result<Self, LoadError> {
+    pub(super) async fn read(
+        connection: &Connection,
+        source: &GroupSource,
+    ) -> Result<Self, LoadError> {
         let mut names = candidate_names(source);
         let found = match fingerprints(connection, &[&names]).await {
             Ok(mut found) => found.remove(&0).unwrap_or_default(),
@@ -141,13 +144,13 @@ async fn fingerprints(
 
 /// Returns every text in `source` that can be the name of a relation or a schema. Surplus names are harmless, so a
 /// query is not parsed.
-fn candidate_names(source: &Source) -> BTreeSet<String> {
+fn candidate_names(source: &GroupSource) -> BTreeSet<String> {
     match source {
-        Source::Table { table, .. } => {
+        GroupSource::Table { table, .. } => {
             let TableName { schema, name } = TableName::of(table);
             schema.into_iter().chain([name]).collect()
         }
-        Source::Query { statement, .. } => {
+        GroupSource::Query { statement, .. } => {
             let is_separator = |c: char| c.is_ascii() && !c.is_alphanumeric() && !"_$".contains(c);
             let unquoted = statement.split(is_separator).map(str::to_ascii_lowercase);
             // NUL stands for a doubled quote, since no statement contains it.
@@ -168,7 +171,7 @@ mod tests {
     fn every_relation_of_a_query_is_a_candidate() {
         let statement =
             "SELECT k, v -- a stray \"\nFROM App.Größe$1,\"Order \"\"Items\" WHERE k = ANY($1)";
-        let names = candidate_names(&Source::Query {
+        let names = candidate_names(&GroupSource::Query {
             statement: statement.to_owned(),
             key_type: KeyType::Text,
         });

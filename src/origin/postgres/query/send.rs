@@ -18,7 +18,7 @@ use crate::origin::postgres::error::Failure;
 use crate::origin::postgres::pool::server::{Lane, Server};
 use crate::origin::postgres::replica::Replica;
 use crate::ownership::fences::Need;
-use crate::topology::model::group::Group;
+use crate::topology::model::group::CacheGroup;
 
 /// The value bytes delivered between yields to the runtime, because delivery copies them.
 const YIELD_AFTER_BYTES: usize = 256 << 10;
@@ -38,7 +38,7 @@ pub(in crate::origin::postgres) enum Target {
 
 /// One statement to send.
 pub(in crate::origin::postgres) struct Request<'a, 'keys, 'land> {
-    pub(super) group: &'a Group,
+    pub(super) group: &'a CacheGroup,
     pub(super) plan: &'a Arc<Plan>,
     pub(super) key_set: &'a KeySet,
     pub(super) sink: &'a RowSink<'keys, 'land>,
@@ -192,7 +192,7 @@ impl OriginState {
 
     fn count(
         &self,
-        group: &Group,
+        group: &CacheGroup,
         target: &Target,
         (keys, summary): (usize, &StatementSummary),
         took: Duration,

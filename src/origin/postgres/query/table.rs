@@ -8,7 +8,7 @@ use crate::cache::LoadError;
 use crate::origin::postgres::error::{bad_statement, of_statement};
 use crate::origin::postgres::pool::connections::Connection;
 use crate::origin::postgres::validate::columns::{Column, columns};
-use crate::topology::model::group::Selection;
+use crate::topology::model::group::GroupValue;
 use crate::topology::model::keys::{KeyFormat, KeyType};
 use crate::topology::model::names::{TableName, quote_identifier};
 
@@ -16,7 +16,7 @@ use crate::topology::model::names::{TableName, quote_identifier};
 pub(super) struct Table<'a> {
     pub(super) name: TableName,
     pub(super) key_columns: &'a [String],
-    pub(super) value: Selection<'a>,
+    pub(super) value: &'a GroupValue,
     pub(super) key_type: Option<KeyType>,
     /// Bit `i` is set if the group declares key column `i` to be a UUID.
     pub(super) uuid_parts: u8,
@@ -55,7 +55,7 @@ impl Table<'_> {
         let mut properties = self.properties(connection).await?;
         let table = format!("{} AS t", self.name.sql());
         let keys: Vec<_> = self.key_columns.iter().map(|key| qualified(key)).collect();
-        let (value, lateral) = value_sql(&self.value);
+        let (value, lateral) = value_sql(self.value);
         let all = format!("SELECT {}, {value} FROM {table}{lateral}", keys.join(", "));
         let mut types = columns(connection, &all, &[], keys.len() + 1).await?;
         let value_type = types.pop().expect("the value is the last column");
@@ -192,9 +192,9 @@ impl Table<'_> {
              LEFT JOIN pg_catalog.pg_index i ON i.indrelid = c.oid AND i.indisvalid AND i.indpred IS NULL \
              WHERE c.oid = pg_catalog.to_regclass($1) \
              GROUP BY c.oid, c.relkind, c.relhassubclass, k.is_exact";
-        let listed: &[&str] = match &self.value {
-            Selection::Columns(names) => names,
-            Selection::Column(_) | Selection::Row => &[],
+        let listed: &[String] = match self.value {
+            GroupValue::Columns(names) => names,
+            GroupValue::Column(_) | GroupValue::Row => &[],
         };
         let table = self.name.sql();
         let parameters: [Parameter<'_>; 3] = [
@@ -229,11 +229,11 @@ fn qualified(column: &str) -> String {
 }
 
 /// Returns the value's expression, and what it needs at the end of the FROM clause.
-fn value_sql(value: &Selection<'_>) -> (String, String) {
+fn value_sql(value: &GroupValue) -> (String, String) {
     match value {
-        Selection::Column(name) => (qualified(name), String::new()),
-        Selection::Row => ("pg_catalog.row_to_json(t.*)".to_owned(), String::new()),
-        Selection::Columns(names) => {
+        GroupValue::Column(name) => (qualified(name), String::new()),
+        GroupValue::Row => ("pg_catalog.row_to_json(t.*)".to_owned(), String::new()),
+        GroupValue::Columns(names) => {
             let list: Vec<_> = names.iter().map(|name| qualified(name)).collect();
             let lateral = format!(" CROSS JOIN LATERAL (SELECT {}) AS r", list.join(", "));
             ("pg_catalog.row_to_json(r.*)".to_owned(), lateral)

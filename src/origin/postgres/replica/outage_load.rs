@@ -14,8 +14,8 @@ use crate::origin::postgres::OriginState;
 use crate::origin::postgres::error::unavailable;
 use crate::origin::postgres::query::batch::RowSink;
 use crate::origin::postgres::query::load::Routing;
-use crate::origin::{FallbackLoad, LandMarked, Row};
-use crate::topology::model::group::Group;
+use crate::origin::{FallbackRequest, LandMarked, Row};
+use crate::topology::model::group::CacheGroup;
 
 /// The maximum interval between probes of the primary while a load waits for it.
 const PROBE_INTERVAL: Duration = Duration::from_millis(100);
@@ -44,7 +44,7 @@ impl OriginState {
     /// Implements [`Origin::load_with_fallback`](crate::origin::Origin::load_with_fallback).
     pub(in crate::origin::postgres) async fn load_with_fallback(
         self: &Arc<Self>,
-        load: FallbackLoad<'_>,
+        load: FallbackRequest<'_>,
         on_row: &mut LandMarked<'_>,
     ) -> Result<(), LoadError> {
         let routing = Routing {
@@ -93,7 +93,7 @@ impl OriginState {
     /// Tries each usable replica once, until all keys have a row.
     async fn load_from_replicas(
         self: &Arc<Self>,
-        group: &Group,
+        group: &CacheGroup,
         sink: &RowSink<'_, '_>,
     ) -> Result<(), LoadError> {
         let mut error = unavailable("no read replica is usable");

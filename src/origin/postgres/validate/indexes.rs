@@ -11,7 +11,7 @@ use crate::cache::LoadError;
 use crate::origin::postgres::error::of_catalog;
 use crate::origin::postgres::pool::connections::Connection;
 use crate::origin::postgres::query::one_shot::Parameter;
-use crate::topology::model::group::Source;
+use crate::topology::model::group::GroupSource;
 
 /// The rows of one table, including its partitions, that a load may scan without a warning.
 const MAX_SCANNED_ROWS: f64 = 1_000.0;
@@ -28,7 +28,7 @@ struct FullScan<'a> {
 /// The system catalog cannot be read.
 pub(super) async fn warning(
     connection: &Connection,
-    source: &Source,
+    source: &GroupSource,
     plan: &PlanTree<'_>,
     tables: &[Table],
 ) -> Result<Option<String>, LoadError> {
@@ -76,12 +76,12 @@ fn full_scans<'a>(plan: &'a PlanTree<'a>, tables: &'a [Table]) -> Vec<Vec<FullSc
 
 async fn remedy(
     connection: &Connection,
-    source: &Source,
+    source: &GroupSource,
     table: &Table,
     operands: &[Operand],
 ) -> Result<String, LoadError> {
     let root = &table.root;
-    let is_query = matches!(source, Source::Query { .. });
+    let is_query = matches!(source, GroupSource::Query { .. });
     let (mut steps, mut targets, mut is_indexed) = (Vec::new(), Vec::new(), false);
     for operand in operands {
         let Some(name) = &operand.column else {

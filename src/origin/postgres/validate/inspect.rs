@@ -18,7 +18,7 @@ use crate::origin::postgres::query::keys::array_types;
 use crate::origin::postgres::query::plan::Plan;
 use crate::origin::postgres::{OriginState, discard_on_cancel};
 use crate::topology::model::follow::FollowAction;
-use crate::topology::model::group::{Group, GroupSpec, Source};
+use crate::topology::model::group::{CacheGroup, GroupDefinition, GroupSource};
 use crate::topology::model::names::TableName;
 
 /// The reserved group ID for the lane of inspections, so that no load waits behind them.
@@ -28,7 +28,7 @@ impl OriginState {
     /// Returns the findings for `group`. Inspections run one at a time, so that together they hold one connection.
     pub(in crate::origin::postgres) async fn inspect(
         &self,
-        group: &Group,
+        group: &CacheGroup,
     ) -> Result<Vec<Finding>, LoadError> {
         let _guard = self.inspecting.lock().await;
         let attempt = |lane| async move {
@@ -47,7 +47,7 @@ impl OriginState {
 /// Returns the warnings for a usable group, and fails with the reason for any other.
 async fn warnings(
     connection: &Connection,
-    spec: &GroupSpec,
+    spec: &GroupDefinition,
     is_read_only: bool,
 ) -> Result<Vec<String>, LoadError> {
     let plan = Plan::of_spec(connection, spec).await?;
@@ -62,8 +62,8 @@ async fn warnings(
         ));
     }
     let named = match &spec.source {
-        Source::Table { table, .. } => Some(TableName::of(table).sql()),
-        Source::Query { .. } => None,
+        GroupSource::Table { table, .. } => Some(TableName::of(table).sql()),
+        GroupSource::Query { .. } => None,
     };
     let tables = tables(connection, &tree, named).await?;
     let full_scan = indexes::warning(connection, &spec.source, &tree, &tables).await?;
@@ -71,14 +71,14 @@ async fn warnings(
     let mut warnings = plan.warnings.clone();
     warnings.extend(full_scan);
     match &spec.source {
-        Source::Table { key_columns, .. } => {
+        GroupSource::Table { key_columns, .. } => {
             if is_indexed && !plan.is_unique && matches!(&tables[..], [only] if only.has_storage) {
                 warnings.push(not_unique(key_columns));
             }
             warnings.extend((!plan.is_exact).then(|| INEXACT_KEY.to_owned()));
             warnings.extend(tree.locks_rows().then(|| LOCKING_VIEW.to_owned()));
         }
-        Source::Query {
+        GroupSource::Query {
             statement,
             key_type,
         } => {
@@ -95,9 +95,9 @@ async fn warnings(
 }
 
 /// Returns the warning for a query in which several keys match one row. Fails if `follow` derives keys from columns.
-fn several_spellings(spec: &GroupSpec, cause: &str) -> Result<String, LoadError> {
+fn several_spellings(spec: &GroupDefinition, cause: &str) -> Result<String, LoadError> {
     let problem = format!("{cause}, so different spellings of a key can match the same row, but");
-    let mut tables = spec.follow().into_iter().flat_map(|follow| follow.tables);
+    let mut tables = spec.follow.iter().flat_map(|follow| &follow.tables);
     if tables.any(|table| matches!(table.action, FollowAction::Keys { .. })) {
         return Err(bad_statement(format!(
             "{problem} follow invalidates only the spelling in the row; compare the key unchanged and set key_type \

@@ -15,7 +15,7 @@ use crate::origin::keys::{bad_key, check_declared, declared_type, part_count};
 use crate::origin::postgres::OriginState;
 use crate::origin::postgres::error::unavailable;
 use crate::origin::postgres::query::plan::Plan;
-use crate::topology::model::group::{Group, Source};
+use crate::topology::model::group::{CacheGroup, GroupSource};
 use crate::topology::model::keys::{KeyFormat, KeyType, check_formats, looks_misspelled};
 
 /// How long keys wait for the result of a lookup, measured from its start.
@@ -35,9 +35,9 @@ const UNVERIFIED: &str = "the key looks like a non-canonical number, UUID, date 
 #[derive(Default)]
 pub(in crate::origin::postgres) struct KeyTypes {
     /// From the latest plan, even if that has been discarded.
-    known: Option<(Source, Vec<KeyFormat>)>,
+    known: Option<(GroupSource, Vec<KeyFormat>)>,
     /// The latest lookup, and the source that it is for.
-    lookup: Option<(Source, Lookup)>,
+    lookup: Option<(GroupSource, Lookup)>,
 }
 
 /// An attempt to make the group's plan, shared by all invalidations.
@@ -56,13 +56,13 @@ impl Lookup {
 
 impl KeyTypes {
     /// Records the key types of a new plan.
-    pub(in crate::origin::postgres) fn learn(&mut self, source: &Source, plan: &Plan) {
+    pub(in crate::origin::postgres) fn learn(&mut self, source: &GroupSource, plan: &Plan) {
         self.lookup.take_if(|(of, _)| of != source);
         self.known = Some((source.clone(), plan.key_types.clone()));
     }
 
     /// Checks a key; none if the types of this source are unknown.
-    fn check(&self, source: &Source, key: &[u8]) -> Option<Result<(), LoadError>> {
+    fn check(&self, source: &GroupSource, key: &[u8]) -> Option<Result<(), LoadError>> {
         let (_, types) = self.known.as_ref().filter(|(of, _)| of == source)?;
         Some(check_formats(types, key).map_err(bad_key))
     }
@@ -72,7 +72,7 @@ impl OriginState {
     /// Implements [`Origin::check_key`](crate::origin::Origin::check_key).
     pub(in crate::origin::postgres) async fn check_key(
         self: &Arc<Self>,
-        group: &Group,
+        group: &CacheGroup,
         key: &[u8],
     ) -> Result<(), LoadError> {
         let source = &group.spec.source;
@@ -111,7 +111,7 @@ impl OriginState {
     }
 
     /// Makes a new plan in a task of its own, because abandoning the attempt would cost its connection.
-    fn look_up(self: &Arc<Self>, group: &Group) -> Lookup {
+    fn look_up(self: &Arc<Self>, group: &CacheGroup) -> Lookup {
         let finished = CancellationToken::new();
         let (shared, group, guard) = (
             Arc::clone(self),

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::*;
 use crate::ids::Incarnation;
+use crate::topology::LogCommand;
 use crate::topology::commands::{COMMAND_VERSION, Joiner, Resume};
 use crate::topology::connections::{self, Connections};
 use crate::topology::fixtures::{cluster, following, joiner, set_groups, status};
@@ -35,8 +36,8 @@ fn only_a_cluster_with_followed_groups_has_a_reader() {
         None,
         "an election changes no role"
     );
-    let remove = Command::SetGroups(set_groups(1, &[], &["a", "b"]));
-    state.apply(&remove).unwrap();
+    let remove = LogCommand::SetGroups(set_groups(1, &[], &["a", "b"]));
+    state.apply_entry(&remove).unwrap();
     assert_eq!(roles(&mut state), [0, 0]);
 }
 

@@ -2,8 +2,9 @@
 
 use super::*;
 use crate::hash::PARTITIONS;
+use crate::topology::LogCommand;
 use crate::topology::fixtures::{cluster, set_groups, table_spec};
-use crate::topology::model::group::GroupSpec;
+use crate::topology::model::group::GroupDefinition;
 use crate::topology::model::partitions::Assignment;
 use crate::topology::moves::{MoveBook, MoveReport};
 
@@ -15,12 +16,12 @@ fn applied(state: &mut State, plan: impl FnOnce(&State) -> Option<Command>) {
 /// A three-member cluster with a group that has `copies = 2`.
 fn copied() -> State {
     let mut state = cluster(3);
-    let spec = GroupSpec {
+    let spec = GroupDefinition {
         copies: 2,
         ..table_spec("t", 60)
     };
     let set = set_groups(0, &[("a", spec)], &[]);
-    state.apply(&Command::SetGroups(set)).unwrap();
+    state.apply_entry(&LogCommand::SetGroups(set)).unwrap();
     state
 }
 

@@ -5,15 +5,15 @@ use std::sync::Arc;
 use super::apply_to;
 use crate::ids::NodeId;
 use crate::topology::commands::refusal::Refusal;
-use crate::topology::commands::{Audited, Change, Command};
+use crate::topology::commands::{AuditedCommand, Change, Command, LogCommand};
 use crate::topology::model::audit::{
     AUDIT_VERSION, KEPT_CHANGES, MAX_WHAT_BYTES, MAX_WHO_BYTES, Noted,
 };
 use crate::topology::state::State;
 
 /// Applies the wrapped command, if any, and appends its audit record.
-pub(super) fn apply(state: &mut State, audited: &Audited) -> Result<Change, Refusal> {
-    let Audited {
+pub(super) fn apply(state: &mut State, audited: &AuditedCommand) -> Result<Change, Refusal> {
+    let AuditedCommand {
         who,
         what,
         at_unix_ms,
@@ -23,7 +23,7 @@ pub(super) fn apply(state: &mut State, audited: &Audited) -> Result<Change, Refu
         return Err(Refusal::LongNote);
     }
     let change = match command.as_deref() {
-        Some(Command::Audited(_)) => return Err(Refusal::LongNote),
+        Some(LogCommand::Audited(_)) => return Err(Refusal::LongNote),
         Some(command) => apply_to(state, command)?,
         None => Change::Nothing,
     };
@@ -32,10 +32,10 @@ pub(super) fn apply(state: &mut State, audited: &Audited) -> Result<Change, Refu
 }
 
 /// Appends an audit record for a member's join or removal.
-pub(super) fn record_membership(state: &mut State, command: &Command, name: Option<Arc<str>>) {
+pub(super) fn record_membership(state: &mut State, command: &LogCommand, name: Option<Arc<str>>) {
     let (name, what) = match command {
-        Command::Join(joiner) => (joiner.name.clone(), "joined"),
-        Command::RemoveMember(_) => (name.unwrap_or_default(), "is removed"),
+        LogCommand::Cluster(Command::Join(joiner)) => (joiner.name.clone(), "joined"),
+        LogCommand::Cluster(Command::RemoveMember(_)) => (name.unwrap_or_default(), "is removed"),
         _ => return,
     };
     if state.version() >= AUDIT_VERSION {
@@ -44,9 +44,9 @@ pub(super) fn record_membership(state: &mut State, command: &Command, name: Opti
 }
 
 /// Returns the name of the member that `command` removes. Must be called before the command is applied.
-pub(super) fn removed(state: &State, command: &Command) -> Option<Arc<str>> {
+pub(super) fn removed(state: &State, command: &LogCommand) -> Option<Arc<str>> {
     match command {
-        Command::RemoveMember(id) => name(state, *id),
+        LogCommand::Cluster(Command::RemoveMember(id)) => name(state, *id),
         _ => None,
     }
 }
@@ -77,8 +77,8 @@ mod tests {
     use crate::topology::fixtures::named;
     use crate::topology::state::Founding;
 
-    fn audited(who: &str, command: Option<Command>) -> Command {
-        Command::Audited(Audited {
+    fn audited(who: &str, command: Option<LogCommand>) -> LogCommand {
+        LogCommand::Audited(AuditedCommand {
             who: who.into(),
             what: "tried".into(),
             at_unix_ms: 7,
@@ -102,7 +102,7 @@ mod tests {
             cluster_name: "east".into(),
         });
         state
-            .apply(&audited("operator/ann", Some(finalize)))
+            .apply_entry(&audited("operator/ann", Some(finalize.into())))
             .unwrap();
         assert_eq!(state.version(), COMMAND_VERSION + 1);
     }
@@ -112,7 +112,10 @@ mod tests {
         let mut state = cluster(2);
         let before = state.audit().len();
         state
-            .apply_unchecked(&audited("operator/ann", Some(Command::SetPaused(true))))
+            .apply_unchecked(&audited(
+                "operator/ann",
+                Some(Command::SetPaused(true).into()),
+            ))
             .unwrap();
         assert!(state.is_paused());
         let audit_record = state.audit().last().unwrap().clone();
@@ -120,7 +123,10 @@ mod tests {
             (&*audit_record.who, audit_record.epoch),
             ("operator/ann", state.epoch())
         );
-        let refused = audited("operator/ann", Some(Command::RemoveMember(NodeId(99))));
+        let refused = audited(
+            "operator/ann",
+            Some(Command::RemoveMember(NodeId(99)).into()),
+        );
         assert!(state.apply_unchecked(&refused).is_err());
         let nested = audited("a", Some(audited("b", None)));
         assert!(state.apply_unchecked(&nested).is_err());

@@ -8,7 +8,7 @@ use crate::topology::commands::{Change, FollowCommand, Observation, ReaderHeader
 use crate::topology::model::changes::{Assignee, GroupProgress, KEPT_RESETS, ResetRecord, Started};
 use crate::topology::model::databases::History;
 use crate::topology::model::follow::{OnBehind, ResetReason};
-use crate::topology::model::group::GroupSpec;
+use crate::topology::model::group::GroupDefinition;
 use crate::topology::state::State;
 
 pub(super) fn apply(state: &mut State, command: &FollowCommand) -> Result<Change, Refusal> {
@@ -195,13 +195,13 @@ fn reset(state: &mut State, group: GroupId, record: ResetRecord) -> Result<Chang
     Ok(Change::Reset(group, generation))
 }
 
-fn serves_behind(spec: &GroupSpec) -> bool {
-    let follow = spec.follow();
+fn serves_behind(spec: &GroupDefinition) -> bool {
+    let follow = spec.follow.as_ref();
     follow.is_some_and(|follow| follow.on_behind == OnBehind::Serve)
 }
 
 /// Updates the progress of a group that was just created, or changed from `before`.
-pub(super) fn define(state: &mut State, id: GroupId, before: Option<&GroupSpec>) {
+pub(super) fn define(state: &mut State, id: GroupId, before: Option<&GroupDefinition>) {
     let definition = next_epoch(state);
     let group = &state.groups[&id];
     if !group.spec.is_followed() {
@@ -216,7 +216,7 @@ pub(super) fn define(state: &mut State, id: GroupId, before: Option<&GroupSpec>)
         sequence: 0,
         resets: Vec::new(),
     });
-    let is_same = |before: &GroupSpec| {
+    let is_same = |before: &GroupDefinition| {
         before.has_same_source(&group.spec) && before.follows_same_tables(&group.spec)
     };
     if !before.is_some_and(is_same) {

@@ -48,7 +48,7 @@ pub(super) fn observe(state: &mut State, observation: &Observation) -> Result<Ch
 mod tests {
     use super::*;
     use crate::ids::{ClusterId, NodeId};
-    use crate::topology::commands::{Command, Joiner};
+    use crate::topology::commands::{Command, Joiner, LogCommand};
     use crate::topology::fixtures::{cluster, joiner, set_groups, table_spec};
     use crate::topology::model::databases::{DATABASES_VERSION, History, KEPT_DATABASES};
     use crate::topology::state::recover::Recovery;
@@ -62,8 +62,8 @@ mod tests {
             member.version = DATABASES_VERSION;
         }
         let groups = [("a", table_spec("a", 60)), ("b", table_spec("b", 60))];
-        let set = Command::SetGroups(set_groups(0, &groups, &[]));
-        state.apply(&set).unwrap();
+        let set = LogCommand::SetGroups(set_groups(0, &groups, &[]));
+        state.apply_entry(&set).unwrap();
         state
     }
 
@@ -80,7 +80,10 @@ mod tests {
     }
 
     fn generations(state: &State) -> Vec<u32> {
-        state.groups().map(|group| group.generation.0).collect()
+        state
+            .cache_groups()
+            .map(|group| group.generation.0)
+            .collect()
     }
 
     #[test]
@@ -145,7 +148,10 @@ mod tests {
         let mut state = state();
         state.set_version(DATABASES_VERSION - 1);
         for command in [observed(-1, 2, 3), ACCEPT_RESTORE] {
-            assert_eq!(Command::decode(&command.encode()).unwrap(), command);
+            assert_eq!(
+                LogCommand::decode(&command.encode()).unwrap(),
+                (&command).into()
+            );
             let refused = state.apply(&command);
             assert!(matches!(refused, Err(Refusal::NotFinalized { .. })));
         }

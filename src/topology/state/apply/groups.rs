@@ -11,11 +11,11 @@ use super::epoch::{bump, next_epoch};
 use super::{changes, copies};
 use crate::ids::{Epoch, Generation, GroupId};
 use crate::topology::commands::refusal::Refusal;
-use crate::topology::commands::{Change, GroupRef, GroupsChange, SetGroups};
-use crate::topology::model::group::{Group, GroupSpec};
+use crate::topology::commands::{Change, GroupRef, GroupsChange, SetDefinitions};
+use crate::topology::model::group::{CacheGroup, GroupDefinition};
 use crate::topology::model::rules::{MAX_GROUPS, is_group_name, wrong_field};
 use crate::topology::state::specs::{Pool, Specs, text_bytes};
-use crate::topology::state::{KEPT_REVISIONS, Revision, State};
+use crate::topology::state::{GroupsRevision, KEPT_REVISIONS, State};
 
 /// The maximum length of a revision note.
 pub(in crate::topology) const MAX_NOTE_BYTES: usize = 256;
@@ -28,7 +28,7 @@ const MAX_SET_BYTES: usize = 512 << 10;
 const MAX_HISTORY_BYTES: usize = 1 << 20;
 
 /// Creates the next revision of the groups.
-pub(super) fn set(state: &mut State, set: &SetGroups) -> Result<Change, Refusal> {
+pub(super) fn set(state: &mut State, set: &SetDefinitions) -> Result<Change, Refusal> {
     check(state, set)?;
     let before = state.revisions.last();
     let mut specs: Specs = before
@@ -64,7 +64,7 @@ pub(super) fn set(state: &mut State, set: &SetGroups) -> Result<Change, Refusal>
         changed.push((name.clone(), id, generation));
     }
     let number = set.expected + 1;
-    state.revisions.push(Revision {
+    state.revisions.push(GroupsRevision {
         number,
         at_unix_ms: set.at_unix_ms,
         note: set.note.as_str().into(),
@@ -92,7 +92,7 @@ fn copy_counts(state: &State) -> BTreeMap<GroupId, u8> {
 }
 
 /// Checks that the command is based on the current revision, is valid, and lists each group once.
-fn check(state: &State, set: &SetGroups) -> Result<(), Refusal> {
+fn check(state: &State, set: &SetDefinitions) -> Result<(), Refusal> {
     let found = state.revision();
     if set.expected != found {
         return Err(Refusal::StaleRevision {
@@ -123,7 +123,10 @@ fn check(state: &State, set: &SetGroups) -> Result<(), Refusal> {
 }
 
 /// Checks the name and the spec of a group.
-pub(in crate::topology) fn check_spec(name: &Arc<str>, spec: &GroupSpec) -> Result<(), Refusal> {
+pub(in crate::topology) fn check_spec(
+    name: &Arc<str>,
+    spec: &GroupDefinition,
+) -> Result<(), Refusal> {
     if !is_group_name(name) {
         return Err(Refusal::BadGroupName(name.clone()));
     }
@@ -158,13 +161,13 @@ pub(in crate::topology) fn check_set(specs: &Specs) -> Result<(), Refusal> {
 fn upsert(
     state: &mut State,
     name: &Arc<str>,
-    spec: &GroupSpec,
+    spec: &GroupDefinition,
 ) -> Result<(GroupId, Generation), Refusal> {
     let Ok(id) = by_name(state, name) else {
         let id = state.next_group;
         let next = id.0.checked_add(1).ok_or(Refusal::Exhausted("group ids"))?;
         state.next_group = GroupId(next);
-        let group = Group {
+        let group = CacheGroup {
             id,
             name: name.clone(),
             generation: Generation(1),
@@ -218,7 +221,7 @@ fn by_name(state: &State, name: &Arc<str>) -> Result<GroupId, Refusal> {
         .ok_or_else(|| Refusal::UnknownGroup(name.clone()))
 }
 
-fn group_mut(state: &mut State, id: GroupId) -> &mut Group {
+fn group_mut(state: &mut State, id: GroupId) -> &mut CacheGroup {
     state
         .groups
         .get_mut(&id)
@@ -238,7 +241,7 @@ pub(super) fn raise_generation(state: &mut State, id: GroupId) -> Result<Generat
 }
 
 /// Drops the oldest revisions that exceed the count or size limit. The latest is always retained.
-fn prune_revisions(revisions: &mut Vec<Revision>) {
+fn prune_revisions(revisions: &mut Vec<GroupsRevision>) {
     let mut pool = Pool::default();
     let mut bytes = 0;
     let mut kept = 0;

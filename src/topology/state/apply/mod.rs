@@ -17,7 +17,7 @@ mod timing;
 
 use self::epoch::bump;
 use crate::topology::commands::refusal::Refusal;
-use crate::topology::commands::{Change, Command, Finalize, UNFINALIZED_VERSION};
+use crate::topology::commands::{Change, Command, Finalize, LogCommand, UNFINALIZED_VERSION};
 use crate::topology::model::audit::AUDIT_VERSION;
 use crate::topology::model::keys::uuid_case::NORMALIZED_UUIDS_VERSION;
 use crate::topology::state::{Founding, State};
@@ -41,8 +41,8 @@ impl State {
     ///
     /// # Errors
     /// Returns the reason if the command is refused. The state is then unchanged.
-    pub fn apply(&mut self, command: &Command) -> Result<Change, Refusal> {
-        self.may_use(command)?;
+    pub(crate) fn apply_entry(&mut self, command: &LogCommand) -> Result<Change, Refusal> {
+        self.check_version(command)?;
         self.apply_unchecked(command)
     }
 
@@ -51,22 +51,24 @@ impl State {
     ///
     /// # Errors
     /// Fails if the version is unsupported or not finalized, or if `command` is an unnecessary finalization.
-    pub fn may_use(&self, command: &Command) -> Result<(), Refusal> {
+    pub(crate) fn check_version(&self, command: &LogCommand) -> Result<(), Refusal> {
         let needs = command.version();
         self.must_know(needs)?;
         let in_use = self.version.max(UNFINALIZED_VERSION);
         // An audit wrapper must not prevent a finalization.
         let inner = match command {
-            Command::Audited(audited) if self.version >= AUDIT_VERSION => {
+            LogCommand::Audited(audited) if self.version >= AUDIT_VERSION => {
                 audited.command.as_deref()
             }
             _ => None,
         };
         match inner.unwrap_or(command) {
-            Command::Finalize(finalize) if finalize.version <= UNFINALIZED_VERSION => {
+            LogCommand::Cluster(Command::Finalize(finalize))
+                if finalize.version <= UNFINALIZED_VERSION =>
+            {
                 Err(Refusal::NeedsNoFinalizing(finalize.version))
             }
-            Command::Finalize(_) => Ok(()),
+            LogCommand::Cluster(Command::Finalize(_)) => Ok(()),
             _ if needs <= in_use => Ok(()),
             _ => Err(Refusal::NotFinalized { needs, in_use }),
         }
@@ -90,7 +92,7 @@ impl State {
     ///
     /// # Errors
     /// A message for the operator that names a member to upgrade.
-    pub(crate) fn check_members_support(&self, command: &Command) -> Result<(), String> {
+    pub(crate) fn check_members_support(&self, command: &LogCommand) -> Result<(), String> {
         let needed = command.version();
         let oldest = self.members().min_by_key(|member| member.version);
         match oldest.filter(|member| member.version < needed) {
@@ -103,11 +105,11 @@ impl State {
         }
     }
 
-    /// Like [`apply`](Self::apply), but skips the version check.
+    /// Like [`apply_entry`](Self::apply_entry), but skips the version check.
     ///
     /// # Errors
     /// Returns the reason if the command is refused. The state is then unchanged.
-    pub(crate) fn apply_unchecked(&mut self, command: &Command) -> Result<Change, Refusal> {
+    pub(crate) fn apply_unchecked(&mut self, command: &LogCommand) -> Result<Change, Refusal> {
         // Modify a clone, so that a refusal leaves no partial changes.
         let mut next = self.clone();
         let removed = audit::removed(&next, command);
@@ -120,7 +122,15 @@ impl State {
 }
 
 /// Dispatches `command` to its handler.
-fn apply_to(state: &mut State, command: &Command) -> Result<Change, Refusal> {
+fn apply_to(state: &mut State, command: &LogCommand) -> Result<Change, Refusal> {
+    match command {
+        LogCommand::Cluster(command) => apply_cluster_command(state, command),
+        LogCommand::SetGroups(set) => groups::set(state, set),
+        LogCommand::Audited(audited) => audit::apply(state, audited),
+    }
+}
+
+fn apply_cluster_command(state: &mut State, command: &Command) -> Result<Change, Refusal> {
     match command {
         Command::Join(joiner) => members::join(state, joiner),
         Command::Resume(resume) => members::resume(state, resume),
@@ -131,7 +141,6 @@ fn apply_to(state: &mut State, command: &Command) -> Result<Change, Refusal> {
         Command::ActivateMoves(runs) => partitions::activate(state, runs),
         Command::AbortMoves(runs) => partitions::abort(state, runs),
         Command::FailOver(fail_over) => partitions::fail_over(state, fail_over),
-        Command::SetGroups(set) => groups::set(state, set),
         Command::ResetGroup(group) => groups::reset(state, group),
         Command::SetPaused(is_paused) => Ok(set_paused(state, *is_paused)),
         Command::SetCopies(runs) => copies::set(state, runs),
@@ -141,7 +150,7 @@ fn apply_to(state: &mut State, command: &Command) -> Result<Change, Refusal> {
         Command::LowerDown(since) => timing::lower_down(state, *since),
         Command::SetConnections(most) => connections::set(state, *most),
         Command::ShareConnections(plan) => connections::share(state, plan),
-        Command::Audited(audited) => audit::apply(state, audited),
+        Command::SetGroups(_) | Command::Audited(_) => apply_to(state, &command.into()),
         Command::Database(command) => databases::apply(state, command),
     }
 }

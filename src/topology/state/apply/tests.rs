@@ -13,25 +13,28 @@ use crate::ids::{Epoch, Tenure};
 use crate::topology::fixtures::{cluster, joiner, status};
 
 /// Applies a command that must be refused, and checks that it changed nothing at all.
-fn refused(state: &mut State, command: &Command) -> Refusal {
+fn refused(state: &mut State, command: &(impl Clone + Into<LogCommand>)) -> Refusal {
+    let command = &command.clone().into();
     let before = state.encode();
-    let refusal = state.apply(command).unwrap_err();
+    let refusal = state.apply_entry(command).unwrap_err();
     assert_eq!(state.encode(), before, "{refusal}");
     refusal
 }
 
 /// Applies a command that must increment the epoch.
-fn changed(state: &mut State, command: &Command) -> Change {
+fn changed(state: &mut State, command: &(impl Clone + Into<LogCommand>)) -> Change {
+    let command = &command.clone().into();
     let before = state.epoch();
-    let change = state.apply(command).unwrap();
+    let change = state.apply_entry(command).unwrap();
     assert_eq!(state.epoch().0, before.0 + 1, "{command:?}");
     state.view().unwrap();
     change
 }
 
 /// Applies a command that must be a no-op.
-fn unchanged(state: &mut State, command: &Command) {
+fn unchanged(state: &mut State, command: &(impl Clone + Into<LogCommand>)) {
+    let command = &command.clone().into();
     let before = state.encode();
-    assert_eq!(state.apply(command), Ok(Change::Nothing));
+    assert_eq!(state.apply_entry(command), Ok(Change::Nothing));
     assert_eq!(state.encode(), before);
 }

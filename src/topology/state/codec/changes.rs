@@ -242,7 +242,9 @@ fn progress(wire: &pb::GroupProgress) -> Result<GroupProgress, DecodeError> {
 /// Checks the invariants of the change reader's state.
 pub(super) fn check(state: &State) -> Result<(), DecodeError> {
     let changes = &state.changes;
-    let followed = state.groups().filter(|group| group.spec.is_followed());
+    let followed = state
+        .cache_groups()
+        .filter(|group| group.spec.is_followed());
     let is_progress = |(id, progress): (&GroupId, &GroupProgress)| {
         let is_start = |it: Started| it.stream <= it.term && it.term <= changes.term;
         progress.definition <= state.epoch

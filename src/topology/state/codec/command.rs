@@ -9,12 +9,12 @@ use super::pb::reset_group::Group as WireGroup;
 use super::{changes, databases};
 use crate::ids::{Epoch, GroupId, Incarnation, NodeId, Partition, Tenure};
 use crate::topology::commands::{
-    AbortRun, ActivateRun, Assign, Audited, Command, CopiesRun, DatabaseCommand, FailOver,
-    Finalize, GroupRef, MoveRun, NewShare, PrepareMoves, Resume, Run, SetGroups, SetStatus,
-    SetTiming, SetVoting, ShareConnections,
+    AbortRun, ActivateRun, Assign, AuditedCommand, Command, CopiesRun, DatabaseCommand, FailOver,
+    Finalize, GroupRef, LogCommand, MoveRun, NewShare, PrepareMoves, Resume, Run, SetDefinitions,
+    SetStatus, SetTiming, SetVoting, ShareConnections,
 };
 
-fn audited_to_wire(audited: &Audited) -> pb::Audited {
+fn audited_to_wire(audited: &AuditedCommand) -> pb::Audited {
     let command = audited.command.as_deref();
     pb::Audited {
         who: audited.who.to_string(),
@@ -24,14 +24,14 @@ fn audited_to_wire(audited: &Audited) -> pb::Audited {
     }
 }
 
-fn audited(wire: pb::Audited) -> Result<Command, DecodeError> {
+fn audited(wire: pb::Audited) -> Result<LogCommand, DecodeError> {
     let command = wire.command.map(|command| from_wire(*command));
     let command = command.transpose()?;
     // Reject nested audit records, which would allow unbounded recursion.
-    if matches!(command, Some(Command::Audited(_))) {
+    if matches!(command, Some(LogCommand::Audited(_))) {
         return Err(bad("the command of an audit record"));
     }
-    Ok(Command::Audited(Audited {
+    Ok(LogCommand::Audited(AuditedCommand {
         who: wire.who.into(),
         what: wire.what.into(),
         at_unix_ms: wire.at_unix_ms,
@@ -39,8 +39,23 @@ fn audited(wire: pb::Audited) -> Result<Command, DecodeError> {
     }))
 }
 
-pub(super) fn to_wire(command: &Command) -> pb::CommandEnvelope {
-    let wire = match command {
+pub(super) fn to_wire(command: &LogCommand) -> pb::CommandEnvelope {
+    pb::CommandEnvelope {
+        version: command.version(),
+        command: Some(payload_to_wire(command)),
+    }
+}
+
+fn payload_to_wire(command: &LogCommand) -> Wire {
+    match command {
+        LogCommand::Cluster(command) => cluster_command_to_wire(command),
+        LogCommand::SetGroups(set) => Wire::SetGroups(set_groups_to_wire(set)),
+        LogCommand::Audited(audited) => Wire::Audited(Box::new(audited_to_wire(audited))),
+    }
+}
+
+fn cluster_command_to_wire(command: &Command) -> Wire {
+    match command {
         Command::Join(node) => Wire::Join(joiner_to_wire(node)),
         Command::Resume(resume) => Wire::Resume(pb::Resume {
             id: resume.id.0,
@@ -71,7 +86,6 @@ pub(super) fn to_wire(command: &Command) -> pb::CommandEnvelope {
             incarnation: fail_over.incarnation.0,
             runs: fail_over.runs.iter().map(run_to_wire).collect(),
         }),
-        Command::SetGroups(set) => Wire::SetGroups(set_groups_to_wire(set)),
         Command::ResetGroup(group) => Wire::ResetGroup(pb::ResetGroup {
             group: Some(match group {
                 GroupRef::Name(name) => WireGroup::Name(name.to_string()),
@@ -100,22 +114,18 @@ pub(super) fn to_wire(command: &Command) -> pb::CommandEnvelope {
         }),
         Command::LowerDown(since) => Wire::LowerDown(pb::LowerDown { since: since.0 }),
         Command::SetConnections(most) => Wire::SetConnections(pb::SetConnections { most: *most }),
-        Command::Audited(audited) => Wire::Audited(Box::new(audited_to_wire(audited))),
+        Command::SetGroups(_) | Command::Audited(_) => payload_to_wire(&command.into()),
         Command::ShareConnections(plan) => Wire::ShareConnections(shares_to_wire(plan)),
         Command::Database(command) => databases::command_to_wire(command),
-    };
-    pb::CommandEnvelope {
-        version: command.version(),
-        command: Some(wire),
     }
 }
 
-pub(super) fn from_wire(envelope: pb::CommandEnvelope) -> Result<Command, DecodeError> {
+pub(super) fn from_wire(envelope: pb::CommandEnvelope) -> Result<LogCommand, DecodeError> {
     let version = envelope.version;
     let wire = envelope
         .command
         .ok_or_else(|| malformed("the command is unknown to this executable"))?;
-    Ok(match wire {
+    Ok(LogCommand::Cluster(match wire {
         Wire::Join(node) => Command::Join(joiner(node)?),
         Wire::Resume(resume) => Command::Resume(Resume {
             id: NodeId(resume.id),
@@ -142,7 +152,7 @@ pub(super) fn from_wire(envelope: pb::CommandEnvelope) -> Result<Command, Decode
             incarnation: Incarnation(fail_over.incarnation),
             runs: all(fail_over.runs, run)?,
         }),
-        Wire::SetGroups(set) => Command::SetGroups(set_groups(set)?),
+        Wire::SetGroups(set) => return set_groups(set).map(LogCommand::SetGroups),
         Wire::ResetGroup(reset) => {
             Command::ResetGroup(match reset.group.ok_or_else(|| bad("group"))? {
                 WireGroup::Name(name) => GroupRef::Name(name.into()),
@@ -171,12 +181,12 @@ pub(super) fn from_wire(envelope: pb::CommandEnvelope) -> Result<Command, Decode
         Wire::ObserveDatabase(wire) => databases::observation(&wire),
         Wire::AcceptRestore(_) => Command::Database(DatabaseCommand::AcceptRestore),
         Wire::Follow(wire) => changes::command(wire)?.into(),
-        Wire::Audited(wire) => audited(*wire)?,
+        Wire::Audited(wire) => return audited(*wire),
         Wire::ShareConnections(plan) => Command::ShareConnections(ShareConnections {
             expected: Epoch(plan.expected_epoch),
             shares: plan.shares.into_iter().map(share).collect(),
         }),
-    })
+    }))
 }
 
 /// Decodes all of `wires`, or returns the first error.
@@ -305,7 +315,7 @@ fn share(wire: pb::NewShare) -> NewShare {
     }
 }
 
-fn set_groups_to_wire(set: &SetGroups) -> pb::SetGroups {
+fn set_groups_to_wire(set: &SetDefinitions) -> pb::SetGroups {
     let upserts = set.upserts.iter();
     pb::SetGroups {
         expected_revision: set.expected,
@@ -318,8 +328,8 @@ fn set_groups_to_wire(set: &SetGroups) -> pb::SetGroups {
     }
 }
 
-fn set_groups(wire: pb::SetGroups) -> Result<SetGroups, DecodeError> {
-    Ok(SetGroups {
+fn set_groups(wire: pb::SetGroups) -> Result<SetDefinitions, DecodeError> {
+    Ok(SetDefinitions {
         expected: wire.expected_revision,
         upserts: all(wire.upserts, spec)?,
         removed: wire.removed.into_iter().map(Into::into).collect(),

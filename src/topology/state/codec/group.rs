@@ -7,25 +7,26 @@ use std::time::Duration;
 
 use super::error::{DecodeError, bad};
 use super::{changes, pb};
+use crate::topology::model::follow::FollowedTable;
 use crate::topology::model::group::{
-    Admission, GroupSpec, OnIsolated, OnOversize, OnPrimaryDown, Selection, Source, TableValue,
+    Admission, GroupDefinition, GroupSource, GroupValue, OnIsolated, OnOversize, OnPrimaryDown,
 };
 use crate::topology::model::keys::KeyType;
 
-pub(super) fn spec_to_wire(name: &str, spec: &GroupSpec) -> pb::GroupSpec {
+pub(super) fn spec_to_wire(name: &str, spec: &GroupDefinition) -> pb::GroupSpec {
     // Saturate on overflow. `apply` refuses both the original and the saturated duration.
     let ns = |duration: Duration| u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
     pb::GroupSpec {
         name: name.to_owned(),
         source: Some(source_to_wire(spec)),
-        content_type: spec.media_type().to_owned(),
+        content_type: spec.content_type.clone(),
         ttl_ns: ns(spec.ttl),
         ttl_jitter_bits: spec.ttl_jitter.to_bits(),
         stale_ns: ns(spec.stale),
         stale_if_error_ns: ns(spec.stale_if_error),
         negative_ttl_ns: ns(spec.negative_ttl),
         error_ttl_ns: ns(spec.error_ttl),
-        max_value_bytes: spec.max_cached_bytes(),
+        max_value_bytes: spec.max_value_bytes,
         on_isolated: on_isolated_to_wire(spec.on_isolated),
         copies: match spec.copies {
             1 => 0,
@@ -33,16 +34,16 @@ pub(super) fn spec_to_wire(name: &str, spec: &GroupSpec) -> pb::GroupSpec {
         },
         max_age_ns: ns(spec.max_age),
         is_lru: spec.admission == Admission::Lru,
-        refuses_oversize: spec.on_oversize() == OnOversize::Refuse,
-        falls_back_to_replica: spec.on_primary_down() == OnPrimaryDown::Replica,
-        has_extended_syntax: spec.has_extended_syntax(),
-        uuid_columns: spec.uuid_columns().into(),
-        follow: spec.follow().map(changes::follow_to_wire),
-        near_cache: spec.uses_near_cache(),
+        refuses_oversize: spec.on_oversize == OnOversize::Refuse,
+        falls_back_to_replica: spec.on_primary_down == OnPrimaryDown::Replica,
+        has_extended_syntax: spec.has_extended_syntax,
+        uuid_columns: spec.uuid_columns.into(),
+        follow: spec.follow.clone().map(changes::follow_to_wire),
+        near_cache: spec.near_cache,
     }
 }
 
-pub(super) fn spec(wire: pb::GroupSpec) -> Result<(Arc<str>, GroupSpec), DecodeError> {
+pub(super) fn spec(wire: pb::GroupSpec) -> Result<(Arc<str>, GroupDefinition), DecodeError> {
     let on_oversize = if wire.refuses_oversize {
         OnOversize::Refuse
     } else {
@@ -53,7 +54,7 @@ pub(super) fn spec(wire: pb::GroupSpec) -> Result<(Arc<str>, GroupSpec), DecodeE
     } else {
         OnPrimaryDown::Fail
     };
-    let spec = GroupSpec {
+    let spec = GroupDefinition {
         source: source(wire.source.ok_or_else(|| bad("source"))?)?,
         content_type: wire.content_type,
         ttl: Duration::from_nanos(wire.ttl_ns),
@@ -62,7 +63,13 @@ pub(super) fn spec(wire: pb::GroupSpec) -> Result<(Arc<str>, GroupSpec), DecodeE
         stale_if_error: Duration::from_nanos(wire.stale_if_error_ns),
         negative_ttl: Duration::from_nanos(wire.negative_ttl_ns),
         error_ttl: Duration::from_nanos(wire.error_ttl_ns),
-        max_value_bytes: on_oversize.with_limit(wire.max_value_bytes),
+        max_value_bytes: wire.max_value_bytes,
+        on_oversize,
+        on_primary_down,
+        follow: wire.follow.map(changes::follow).transpose()?,
+        near_cache: wire.near_cache,
+        uuid_columns: u8::try_from(wire.uuid_columns).map_err(|_| bad("uuid_columns"))?,
+        has_extended_syntax: wire.has_extended_syntax,
         on_isolated: on_isolated(wire.on_isolated)?,
         copies: match wire.copies {
             0 => 1,
@@ -74,31 +81,52 @@ pub(super) fn spec(wire: pb::GroupSpec) -> Result<(Arc<str>, GroupSpec), DecodeE
             false => Admission::Auto,
         },
     };
-    let follow = wire.follow.map(changes::follow).transpose()?;
-    let spec = spec
-        .with_follow(follow.as_ref())
-        .with_on_primary_down(on_primary_down)
-        .with_near_cache(wire.near_cache)
-        .with_uuid_columns(u8::try_from(wire.uuid_columns).map_err(|_| bad("uuid_columns"))?)
-        .with_extended_syntax(wire.has_extended_syntax);
+    check_decodable(&spec)?;
     Ok((wire.name.into(), spec))
 }
 
-fn source_to_wire(spec: &GroupSpec) -> pb::group_spec::Source {
+/// Rejects the invalid definitions that executables up to command version 13 cannot decode. Leaving them to validation
+/// would let a leader commit an entry that stops its older followers.
+fn check_decodable(spec: &GroupDefinition) -> Result<(), DecodeError> {
+    if spec.max_value_bytes >= 1 << 51 {
+        return Err(bad("max_value_bytes"));
+    }
+    let has_nul = |text: &String| text.contains('\0');
+    if let GroupSource::Table { value, .. } = &spec.source {
+        let is_invalid = match value {
+            GroupValue::Column(name) => spec.has_extended_syntax && name.starts_with('\0'),
+            GroupValue::Columns(names) => !spec.has_extended_syntax || names.iter().any(has_nul),
+            GroupValue::Row => false,
+        };
+        if is_invalid {
+            return Err(bad("columns"));
+        }
+    }
+    let entry_has_nul = |FollowedTable { table, action }: &FollowedTable| {
+        has_nul(table)
+            || action.columns().iter().any(has_nul)
+            || action.query().is_some_and(|query| query.contains('\0'))
+    };
+    if let Some(follow) = &spec.follow
+        && (has_nul(&spec.content_type) || follow.tables.iter().any(entry_has_nul))
+    {
+        return Err(bad("follow"));
+    }
+    Ok(())
+}
+
+fn source_to_wire(spec: &GroupDefinition) -> pb::group_spec::Source {
     match &spec.source {
-        Source::Table {
+        GroupSource::Table {
             table,
             key_columns,
             value,
             key_type,
         } => {
-            let (value_column, columns) = match (value, value.selection()) {
-                (_, Selection::Columns(names)) if spec.has_extended_syntax() => (
-                    String::new(),
-                    names.into_iter().map(str::to_owned).collect(),
-                ),
-                (TableValue::Column(name), _) => (name.clone(), Vec::new()),
-                (TableValue::Row, _) => (String::new(), Vec::new()),
+            let (value_column, columns) = match value {
+                GroupValue::Columns(names) => (String::new(), names.clone()),
+                GroupValue::Column(name) => (name.clone(), Vec::new()),
+                GroupValue::Row => (String::new(), Vec::new()),
             };
             pb::group_spec::Source::Table(pb::TableSource {
                 table: table.clone(),
@@ -106,11 +134,11 @@ fn source_to_wire(spec: &GroupSpec) -> pb::group_spec::Source {
                 further_key_columns: key_columns.iter().skip(1).cloned().collect(),
                 value_column,
                 columns,
-                is_whole_row: *value == TableValue::Row,
+                is_whole_row: *value == GroupValue::Row,
                 key_type: key_type_to_wire(*key_type),
             })
         }
-        Source::Query {
+        GroupSource::Query {
             statement,
             key_type,
         } => pb::group_spec::Source::Query(pb::QuerySource {
@@ -120,23 +148,23 @@ fn source_to_wire(spec: &GroupSpec) -> pb::group_spec::Source {
     }
 }
 
-fn source(wire: pb::group_spec::Source) -> Result<Source, DecodeError> {
+fn source(wire: pb::group_spec::Source) -> Result<GroupSource, DecodeError> {
     match wire {
-        pb::group_spec::Source::Table(table) => Ok(Source::Table {
+        pb::group_spec::Source::Table(table) => Ok(GroupSource::Table {
             key_type: key_type(table.key_type)?,
             table: table.table,
             key_columns: std::iter::once(table.key_column)
                 .chain(table.further_key_columns)
                 .collect(),
             value: if table.is_whole_row {
-                TableValue::Row
+                GroupValue::Row
             } else if table.columns.is_empty() {
-                TableValue::Column(table.value_column)
+                GroupValue::Column(table.value_column)
             } else {
-                TableValue::columns(&table.columns)
+                GroupValue::Columns(table.columns)
             },
         }),
-        pb::group_spec::Source::Query(query) => Ok(Source::Query {
+        pb::group_spec::Source::Query(query) => Ok(GroupSource::Query {
             key_type: key_type(query.key_type)?.ok_or_else(|| bad("key_type"))?,
             statement: query.statement,
         }),

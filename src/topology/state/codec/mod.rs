@@ -22,7 +22,7 @@ pub use self::error::DecodeError;
 use self::error::malformed;
 #[cfg(feature = "simulation")]
 pub use self::version::as_version;
-use crate::topology::commands::Command;
+use crate::topology::commands::LogCommand;
 use crate::topology::state::State;
 
 /// Checks that a decoded value re-encodes to the original bytes.
@@ -36,10 +36,10 @@ fn check_canonical(found: &[u8], written: &[u8]) -> Result<(), DecodeError> {
     }
 }
 
-impl Command {
+impl LogCommand {
     /// Encodes the command for a Raft log entry.
     #[must_use]
-    pub fn encode(&self) -> Bytes {
+    pub(crate) fn encode(&self) -> Bytes {
         command::to_wire(self).encode_to_vec().into()
     }
 
@@ -48,7 +48,7 @@ impl Command {
     /// # Errors
     /// Fails if the entry is malformed or has a newer version. The node must then stop, because skipping an entry that
     /// other nodes apply would make its state diverge.
-    pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let envelope = pb::CommandEnvelope::decode(bytes).map_err(malformed)?;
         version::check(envelope.version)?;
         let command = command::from_wire(envelope)?;

@@ -17,12 +17,14 @@ use crate::topology::model::audit::{
     AUDIT_VERSION, KEPT_CHANGES, MAX_WHAT_BYTES, MAX_WHO_BYTES, Noted,
 };
 use crate::topology::model::connections::{CONNECTIONS, CONNECTIONS_MAX, Share};
-use crate::topology::model::group::{Group, GroupSpec, NEAR_CACHE_VERSION};
+use crate::topology::model::group::{CacheGroup, GroupDefinition, NEAR_CACHE_VERSION};
 use crate::topology::model::member::MemberStatus;
 use crate::topology::model::rules::is_name;
 use crate::topology::state::apply::{MAX_NOTE_BYTES, check_set, check_spec};
 use crate::topology::state::specs::{Pool, Specs};
-use crate::topology::state::{KEPT_REVISIONS, KEPT_SUPERSEDED, KEPT_TOMBSTONES, Revision, State};
+use crate::topology::state::{
+    GroupsRevision, KEPT_REVISIONS, KEPT_SUPERSEDED, KEPT_TOMBSTONES, State,
+};
 
 /// The exclusive limit for decoded counters, which leaves enough headroom that none can overflow.
 const MAX_COUNTER: u64 = 1 << 62;
@@ -111,6 +113,7 @@ pub(super) fn from_wire(wire: pb::State) -> Result<State, DecodeError> {
     let groups = groups.collect::<Result<Vec<_>, _>>()?;
     let revisions = wire.revisions.into_iter();
     Ok(State {
+        mirror: Default::default(),
         version: wire.version,
         cluster: cluster(&wire.cluster)?,
         supersedes: wire
@@ -151,18 +154,18 @@ fn cluster(bytes: &[u8]) -> Result<ClusterId, DecodeError> {
     Ok(ClusterId(u128::from_be_bytes(bytes)))
 }
 
-type Pairs = [(Arc<str>, Arc<GroupSpec>)];
+type Pairs = [(Arc<str>, Arc<GroupDefinition>)];
 
-fn pair(pairs: &Pairs, index: u32) -> Result<&(Arc<str>, Arc<GroupSpec>), DecodeError> {
+fn pair(pairs: &Pairs, index: u32) -> Result<&(Arc<str>, Arc<GroupDefinition>), DecodeError> {
     let index = usize::try_from(index).ok();
     index
         .and_then(|index| pairs.get(index))
         .ok_or_else(|| bad("spec"))
 }
 
-fn group(wire: &pb::Group, pairs: &Pairs) -> Result<Group, DecodeError> {
+fn group(wire: &pb::Group, pairs: &Pairs) -> Result<CacheGroup, DecodeError> {
     let (name, spec) = pair(pairs, wire.spec)?;
-    Ok(Group {
+    Ok(CacheGroup {
         id: GroupId(wire.id),
         name: name.clone(),
         generation: Generation(wire.generation),
@@ -171,9 +174,9 @@ fn group(wire: &pb::Group, pairs: &Pairs) -> Result<Group, DecodeError> {
     })
 }
 
-fn revision(wire: pb::Revision, pairs: &Pairs) -> Result<Revision, DecodeError> {
+fn revision(wire: pb::Revision, pairs: &Pairs) -> Result<GroupsRevision, DecodeError> {
     let specs = wire.specs.iter().map(|index| pair(pairs, *index).cloned());
-    Ok(Revision {
+    Ok(GroupsRevision {
         number: wire.number,
         at_unix_ms: wire.at_unix_ms,
         note: wire.note.into(),
@@ -272,7 +275,7 @@ fn check_groups(state: &State) -> Result<(), DecodeError> {
         check_set(&revision.groups).map_err(malformed)?;
         for (name, spec) in revision.groups.iter() {
             check_spec(name, spec).map_err(malformed)?;
-            if spec.uses_near_cache() && state.version < NEAR_CACHE_VERSION {
+            if spec.near_cache && state.version < NEAR_CACHE_VERSION {
                 return Err(bad("near_cache"));
             }
         }

@@ -8,19 +8,19 @@ use proptest::prelude::*;
 use super::*;
 use crate::ids::{Epoch, GroupId, Incarnation, NodeId, Partition, Tenure};
 use crate::topology::commands::{
-    AbortRun, ActivateRun, Assign, COMMAND_VERSION, CopiesRun, FailOver, GroupRef, Joiner, MoveRun,
-    PrepareMoves, Resume, Run, SetGroups, SetStatus,
+    AbortRun, ActivateRun, Assign, COMMAND_VERSION, Command, CopiesRun, FailOver, GroupRef, Joiner,
+    MoveRun, PrepareMoves, Resume, Run, SetDefinitions, SetStatus,
 };
 use crate::topology::fixtures::{
     cluster, founding, joiner, query_spec, set_groups, status, table_spec,
 };
-use crate::topology::model::group::{GroupSpec, OnIsolated};
+use crate::topology::model::group::{GroupDefinition, OnIsolated};
 use crate::topology::model::member::MemberStatus;
 use crate::topology::model::partitions::Assignment;
 use crate::topology::model::quorum::Quorum;
 
 /// One command of each kind, with every field set.
-fn commands() -> Vec<(&'static str, Command)> {
+fn commands() -> Vec<(&'static str, LogCommand)> {
     let run = Run {
         first: Partition(4000),
         count: 96,
@@ -37,7 +37,7 @@ fn commands() -> Vec<(&'static str, Command)> {
         ],
         &["old", "older"],
     );
-    vec![
+    let early = [
         ("join", Command::Join(of_first_version(2))),
         (
             "resume",
@@ -101,7 +101,8 @@ fn commands() -> Vec<(&'static str, Command)> {
                 runs: vec![run],
             }),
         ),
-        ("set_groups", Command::SetGroups(set)),
+    ];
+    let rest = [
         (
             "reset_group_name",
             Command::ResetGroup(GroupRef::Name("scores".into())),
@@ -121,10 +122,16 @@ fn commands() -> Vec<(&'static str, Command)> {
                 are_kept: true,
             }]),
         ),
-    ]
-    .into_iter()
-    .chain(databases::example_commands())
-    .collect()
+    ];
+    let logged = |(name, command): (_, Command)| (name, command.into());
+    let mut all = Vec::from(early.map(logged));
+    all.push(("set_groups", LogCommand::SetGroups(set)));
+    all.extend(
+        rest.into_iter()
+            .chain(databases::example_commands())
+            .map(logged),
+    );
+    all
 }
 
 /// The metadata of node `n` at command version 1.
@@ -138,28 +145,31 @@ fn of_first_version(n: u64) -> Joiner {
 /// A state with every field populated.
 fn state() -> State {
     let mut state = cluster(4);
-    let mut apply = |command: Command| state.apply(&command).unwrap();
-    apply(Command::Join(joiner(5)));
-    apply(Command::RemoveMember(NodeId(5)));
+    let mut apply = |command: LogCommand| state.apply_entry(&command).unwrap();
+    apply(Command::Join(joiner(5)).into());
+    apply(Command::RemoveMember(NodeId(5)).into());
     let scores = table_spec("public.scores", 60);
-    apply(Command::SetGroups(set_groups(
+    apply(LogCommand::SetGroups(set_groups(
         0,
         &[("scores", scores), ("accounts", query_spec("SELECT $1"))],
         &[],
     )));
-    apply(Command::SetGroups(set_groups(
+    apply(LogCommand::SetGroups(set_groups(
         1,
         &[("scores", table_spec("s", 9))],
         &["accounts"],
     )));
-    apply(Command::ResetGroup(GroupRef::Id(GroupId(2))));
-    apply(status(4, MemberStatus::Down));
-    apply(Command::Join(Joiner {
-        nonce: 44,
-        leaves_on_term: true,
-        ..joiner(4)
-    }));
-    apply(status(6, MemberStatus::Down));
+    apply(Command::ResetGroup(GroupRef::Id(GroupId(2))).into());
+    apply(status(4, MemberStatus::Down).into());
+    apply(
+        Command::Join(Joiner {
+            nonce: 44,
+            leaves_on_term: true,
+            ..joiner(4)
+        })
+        .into(),
+    );
+    apply(status(6, MemberStatus::Down).into());
     let expected = state.epoch();
     let first = state
         .table()
@@ -239,7 +249,7 @@ fn golden_commands_hold() {
     );
     for (name, command) in commands() {
         let bytes = command.encode();
-        assert_eq!(Command::decode(&bytes).unwrap(), command);
+        assert_eq!(LogCommand::decode(&bytes).unwrap(), command);
         writeln!(rendered, "{name} {}", hex(&bytes)).unwrap();
     }
     check_golden("commands_v1.txt", &rendered);
@@ -303,7 +313,7 @@ fn a_later_version_stops_and_names_itself() {
         known: COMMAND_VERSION,
     };
     assert_eq!(
-        Command::decode(&later.encode_to_vec()),
+        LogCommand::decode(&later.encode_to_vec()),
         Err(unknown.clone())
     );
     let mut wire = state::to_wire(&State::found(founding()));
@@ -315,11 +325,11 @@ fn a_later_version_stops_and_names_itself() {
 #[test]
 fn a_newer_field_of_a_group_needs_a_newer_version() {
     let group = |on_isolated| {
-        let spec = GroupSpec {
+        let spec = GroupDefinition {
             on_isolated,
             ..table_spec("scores", 60)
         };
-        Command::SetGroups(SetGroups {
+        LogCommand::SetGroups(SetDefinitions {
             expected: 0,
             upserts: vec![("scores".into(), spec)],
             removed: Vec::new(),
@@ -335,7 +345,7 @@ fn a_newer_field_of_a_group_needs_a_newer_version() {
             2
         };
         assert_eq!(command.version(), version);
-        assert_eq!(Command::decode(&command.encode()), Ok(command));
+        assert_eq!(LogCommand::decode(&command.encode()), Ok(command));
     }
 }
 
@@ -345,13 +355,13 @@ fn a_state_keeps_copies_and_since_when() {
     let mut state = state();
     let table = state::to_wire(&state).table.unwrap();
     assert_eq!((table.copies_since, table.copies_kept), (None, None));
-    let spec = GroupSpec {
+    let spec = GroupDefinition {
         copies: 2,
         ..table_spec("s", 9)
     };
-    let set = Command::SetGroups(set_groups(2, &[("scores", spec)], &[]));
+    let set = LogCommand::SetGroups(set_groups(2, &[("scores", spec)], &[]));
     assert_eq!(set.version(), 2, "older executables cannot apply it");
-    state.apply(&set).unwrap();
+    state.apply_entry(&set).unwrap();
     let (first, at) = state.table().iter().next().unwrap();
     let drop = Command::SetCopies(vec![CopiesRun {
         first,
@@ -383,11 +393,11 @@ fn a_state_keeps_whether_it_is_paused() {
 #[test]
 fn unknown_fields_are_not_skipped() {
     let is_malformed =
-        |bytes: &[u8]| matches!(Command::decode(bytes), Err(DecodeError::Malformed(_)));
+        |bytes: &[u8]| matches!(LogCommand::decode(bytes), Err(DecodeError::Malformed(_)));
     // Version 1 with a command of field 100; a known command with a field 100 beside it.
     assert!(is_malformed(&[0x08, 0x01, 0xa2, 0x06, 0x00]));
     let mut bytes = Command::RemoveMember(NodeId(2)).encode().to_vec();
-    assert!(Command::decode(&bytes).is_ok());
+    assert!(LogCommand::decode(&bytes).is_ok());
     bytes.extend([0xa0, 0x06, 0x01]);
     assert!(is_malformed(&bytes));
     assert!(is_malformed(&[]) && is_malformed(b"\x08\x01") && is_malformed(&[0xff; 40]));
@@ -448,7 +458,7 @@ fn a_column_of_another_length_is_malformed() {
 proptest! {
     #[test]
     fn random_bytes_are_refused_or_canonical(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
-        if let Ok(command) = Command::decode(&bytes) {
+        if let Ok(command) = LogCommand::decode(&bytes) {
             prop_assert_eq!(command.encode(), bytes.clone());
         }
         prop_assert!(State::decode(&bytes).is_err());
@@ -465,7 +475,7 @@ proptest! {
         let mut bytes = which.get(&commands).1.encode().to_vec();
         let at = at.index(bytes.len());
         if is_cut { bytes.truncate(at) } else { bytes[at] = byte }
-        if let Ok(command) = Command::decode(&bytes) {
+        if let Ok(command) = LogCommand::decode(&bytes) {
             prop_assert_eq!(command.encode(), bytes);
         }
     }

@@ -51,7 +51,7 @@ pub(super) fn check(state: &State) -> Result<(), DecodeError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::topology::commands::{Command, SetTiming};
+    use crate::topology::commands::{Command, LogCommand, SetTiming};
     use crate::topology::fixtures::cluster;
 
     fn state() -> State {
@@ -120,7 +120,7 @@ mod tests {
         });
         for command in [set, Command::LowerDown(Epoch(7))] {
             assert_eq!(command.version(), 3);
-            assert_eq!(Command::decode(&command.encode()), Ok(command));
+            assert_eq!(LogCommand::decode(&command.encode()), Ok(command.into()));
         }
     }
 }

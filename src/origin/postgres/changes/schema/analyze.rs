@@ -16,7 +16,7 @@ use crate::origin::postgres::query::keys::array_types;
 use crate::origin::postgres::query::one_shot::Parameter;
 use crate::origin::postgres::validate::sql_text::{References, replace_parameters};
 use crate::topology::model::follow::{FollowAction, FollowedTable};
-use crate::topology::model::group::{GroupSpec, Source};
+use crate::topology::model::group::{GroupDefinition, GroupSource};
 use crate::topology::model::names::{TableName, spelling};
 
 /// A group whose definition can be followed, once its tables are published.
@@ -28,11 +28,14 @@ pub(super) struct Analysis {
 }
 
 /// Analyzes a group without running its queries.
-pub(super) async fn analyze(session: Session<'_>, spec: &GroupSpec) -> Result<Analysis, Rejection> {
+pub(super) async fn analyze(
+    session: Session<'_>,
+    spec: &GroupDefinition,
+) -> Result<Analysis, Rejection> {
     let source = &spec.source;
     let entries = entries(spec);
     let mut names: Vec<_> = entries.iter().map(|it| TableName::of(&it.table)).collect();
-    if let Source::Table { table, .. } = source {
+    if let GroupSource::Table { table, .. } = source {
         names.push(TableName::of(table));
     }
     let read = locked_relations(session, &without_keys(source)).await?;
@@ -79,13 +82,14 @@ pub(super) async fn analyze(session: Session<'_>, spec: &GroupSpec) -> Result<An
 }
 
 /// The group's `follow` list, with `follow = true` spelled out.
-pub(super) fn entries(spec: &GroupSpec) -> Vec<FollowedTable> {
+pub(super) fn entries(spec: &GroupDefinition) -> Vec<FollowedTable> {
     let listed = spec
-        .follow()
-        .map(|follow| follow.tables)
+        .follow
+        .as_ref()
+        .map(|follow| follow.tables.clone())
         .unwrap_or_default();
     match &spec.source {
-        Source::Table {
+        GroupSource::Table {
             table, key_columns, ..
         } if listed.is_empty() => vec![FollowedTable {
             table: table.clone(),
@@ -93,15 +97,15 @@ pub(super) fn entries(spec: &GroupSpec) -> Vec<FollowedTable> {
                 columns: key_columns.clone(),
             },
         }],
-        Source::Table { .. } | Source::Query { .. } => listed,
+        GroupSource::Table { .. } | GroupSource::Query { .. } => listed,
     }
 }
 
 /// A query without parameters that reads what `source` reads.
-fn without_keys(source: &Source) -> String {
+fn without_keys(source: &GroupSource) -> String {
     match source {
-        Source::Table { table, .. } => format!("SELECT FROM {}", TableName::of(table).sql()),
-        Source::Query {
+        GroupSource::Table { table, .. } => format!("SELECT FROM {}", TableName::of(table).sql()),
+        GroupSource::Query {
             statement,
             key_type,
         } => without_input(statement, &array_types(&[(*key_type).into()])[0]),
@@ -185,7 +189,7 @@ async fn add_dependencies(
     let mut queries: Vec<&str> = (definition.entries.iter())
         .filter_map(|it| it.action.query())
         .collect();
-    if let Source::Query { statement, .. } = definition.source {
+    if let GroupSource::Query { statement, .. } = definition.source {
         queries.push(statement);
     }
     let functions = queries

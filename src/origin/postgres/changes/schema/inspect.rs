@@ -13,7 +13,7 @@ use crate::origin::postgres::changes::{ChangeError, ChangeErrorKind, ChangeSourc
 use crate::origin::postgres::error::unavailable;
 use crate::origin::postgres::validate::inspect::INSPECTIONS;
 use crate::origin::postgres::{OriginState, discard_on_cancel};
-use crate::topology::model::group::GroupSpec;
+use crate::topology::model::group::GroupDefinition;
 use crate::topology::model::names::spelling;
 
 impl OriginState {
@@ -23,7 +23,7 @@ impl OriginState {
     /// The database is unavailable, or a table stays locked.
     pub(in crate::origin::postgres) async fn inspect_follow(
         self: &Arc<Self>,
-        spec: &GroupSpec,
+        spec: &GroupDefinition,
     ) -> Result<Vec<Finding>, LoadError> {
         let _guard = self.inspecting.lock().await;
         let publication = &self.changes.publication;
@@ -44,7 +44,7 @@ impl OriginState {
     /// Connects as the reader does, which also checks `changes.url`.
     async fn inspect_as_reader(
         self: &Arc<Self>,
-        spec: &GroupSpec,
+        spec: &GroupDefinition,
     ) -> Result<Vec<Finding>, LoadError> {
         let source = match ChangeSource::new(Arc::clone(self), self.changes.url.as_ref()) {
             Ok(source) => source,
@@ -67,7 +67,7 @@ impl OriginState {
 
 async fn findings(
     session: Session<'_>,
-    spec: &GroupSpec,
+    spec: &GroupDefinition,
     publication: &str,
 ) -> Result<Vec<Finding>, LoadError> {
     let server = match Server::read(session, publication, None).await {

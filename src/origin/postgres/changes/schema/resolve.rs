@@ -14,7 +14,7 @@ use super::server::Server;
 use super::session::Session;
 use super::writers::Writers;
 use crate::changes::rules::TableRule;
-use crate::topology::model::group::GroupSpec;
+use crate::topology::model::group::GroupDefinition;
 
 /// A group whose tables are published with everything that it needs.
 #[derive(Clone, Debug)]
@@ -46,7 +46,7 @@ impl ResolvedGroup {
 /// Why the group cannot be followed, or cannot be checked now.
 pub(crate) async fn resolve(
     client: &Client,
-    spec: &GroupSpec,
+    spec: &GroupDefinition,
     publication: &str,
 ) -> Result<ResolvedGroup, FollowError> {
     let session = Session::Dedicated(client);

@@ -8,13 +8,13 @@ use super::publish::Need;
 use crate::changes::rules::{KeyColumn as RuleColumn, RuleAction, Shape, Spelling, TableRule};
 use crate::origin::postgres::query::key_column::{KeyColumn, SUPPORTED};
 use crate::topology::model::follow::{FollowAction, FollowedTable};
-use crate::topology::model::group::Source;
+use crate::topology::model::group::GroupSource;
 use crate::topology::model::keys::{KeyFormat, KeyType};
 use crate::topology::model::names::spelling;
 
 /// A group with the catalog's description of its tables.
 pub(super) struct Definition<'a> {
-    pub(super) source: &'a Source,
+    pub(super) source: &'a GroupSource,
     pub(super) entries: &'a [FollowedTable],
     /// Named in the order of `entries`, followed by a table group's own table.
     pub(super) relations: &'a Relations,
@@ -109,7 +109,7 @@ impl Definition<'_> {
 
     /// A table group's table or view, and its key columns.
     fn own_table(&self) -> Option<(&Relation, &[String])> {
-        let Source::Table { key_columns, .. } = self.source else {
+        let GroupSource::Table { key_columns, .. } = self.source else {
             return None;
         };
         Some((self.relations.named(self.entries.len())?, key_columns))
@@ -118,9 +118,11 @@ impl Definition<'_> {
     /// The format of each part of the group's key.
     fn key_formats(&self) -> Result<Vec<KeyFormat>, String> {
         match (self.source, self.own_table()) {
-            (Source::Query { key_type, .. }, _) => Ok(vec![KeyFormat::Plain(*key_type)]),
-            (Source::Table { table, .. }, None) => Err(format!("the table {table} does not exist")),
-            (Source::Table { .. }, Some((table, names))) => {
+            (GroupSource::Query { key_type, .. }, _) => Ok(vec![KeyFormat::Plain(*key_type)]),
+            (GroupSource::Table { table, .. }, None) => {
+                Err(format!("the table {table} does not exist"))
+            }
+            (GroupSource::Table { .. }, Some((table, names))) => {
                 let format = |name: &String| Ok(key_column(table, column(table, name)?)?.format());
                 names.iter().map(format).collect()
             }

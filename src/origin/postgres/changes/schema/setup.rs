@@ -13,7 +13,7 @@ use super::session::Session;
 use super::undo::Undo;
 use crate::cache::LoadError;
 use crate::origin::postgres::catalog::Catalog;
-use crate::topology::model::group::GroupSpec;
+use crate::topology::model::group::GroupDefinition;
 use crate::topology::model::names::TableName;
 
 /// Options for the setup script.
@@ -79,7 +79,7 @@ impl Catalog {
     /// The database is unreachable, or a table stays locked.
     pub(crate) async fn follow_setup(
         &self,
-        specs: &[&GroupSpec],
+        specs: &[&GroupDefinition],
         options: &SetupOptions,
     ) -> Result<Setup, LoadError> {
         let connection = self.connection().await?;
@@ -117,7 +117,7 @@ impl Catalog {
     /// The database is unreachable or too old.
     pub(crate) async fn follow_undo(
         &self,
-        specs: Option<&[&GroupSpec]>,
+        specs: Option<&[&GroupDefinition]>,
         options: &SetupOptions,
     ) -> Result<String, LoadError> {
         let connection = self.connection().await?;
@@ -152,7 +152,7 @@ async fn read_server(session: Session<'_>, options: &SetupOptions) -> Result<Ser
 async fn survey(
     session: Session<'_>,
     server: &Server,
-    specs: &[&GroupSpec],
+    specs: &[&GroupDefinition],
     options: &SetupOptions,
 ) -> Result<Survey, LoadError> {
     let prefers_full = options.prefers_full_identity;
@@ -210,7 +210,7 @@ async fn survey(
 /// The tables in the `follow` lists, with their descendants.
 async fn followed_tables(
     session: Session<'_>,
-    specs: &[&GroupSpec],
+    specs: &[&GroupDefinition],
 ) -> Result<BTreeSet<QualifiedName>, LoadError> {
     let entries = specs.iter().flat_map(|spec| entries(spec));
     let names: Vec<_> = entries.map(|entry| TableName::of(&entry.table)).collect();

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use super::*;
 use crate::ids::{ClusterId, Epoch, Incarnation};
-use crate::topology::commands::{COMMAND_VERSION, Command, DatabaseCommand, GroupRef, Joiner};
+use crate::topology::commands::{
+    COMMAND_VERSION, Command, DatabaseCommand, GroupRef, Joiner, LogCommand,
+};
 use crate::topology::fixtures::{following, joiner, query_spec, set_groups, table_spec};
 use crate::topology::model::follow::{
     Consistency, FOLLOW_VERSION, Follow, FollowAction, FollowedTable, OnChange,
@@ -29,10 +31,10 @@ impl Cluster {
         cluster
     }
 
-    fn apply(&mut self, command: impl Into<Command>) -> Result<Change, Refusal> {
+    fn apply(&mut self, command: impl Into<LogCommand>) -> Result<Change, Refusal> {
         let (command, before) = (command.into(), self.0.clone());
-        assert_eq!(Command::decode(&command.encode()).unwrap(), command);
-        let result = self.0.apply(&command);
+        assert_eq!(LogCommand::decode(&command.encode()).unwrap(), command);
+        let result = self.0.apply_entry(&command);
         assert!(result.is_ok() || self.0 == before);
         assert!(self.0.epoch.0 <= before.epoch.0 + 1);
         // Only a new epoch replaces a view.
@@ -88,8 +90,8 @@ impl Cluster {
     }
 
     /// The command that defines group `a`.
-    fn define(&self, spec: GroupSpec) -> Command {
-        Command::SetGroups(set_groups(self.0.revision(), &[("a", spec)], &[]))
+    fn define(&self, spec: GroupDefinition) -> LogCommand {
+        LogCommand::SetGroups(set_groups(self.0.revision(), &[("a", spec)], &[]))
     }
 
     fn progress(&self, group: GroupId) -> &GroupProgress {
@@ -100,7 +102,10 @@ impl Cluster {
     fn generations(&self, group: GroupId) -> [u32; 2] {
         let view = self.0.view().unwrap();
         let retained_from = view.following(group).unwrap().retained_from;
-        [retained_from.0, view.group(group).unwrap().generation.0]
+        [
+            retained_from.0,
+            view.cache_group(group).unwrap().generation.0,
+        ]
     }
 }
 
@@ -111,7 +116,7 @@ fn assignee(node: u64) -> Assignee {
     }
 }
 
-fn spec(table: &str, edit: impl FnOnce(&mut Follow)) -> GroupSpec {
+fn spec(table: &str, edit: impl FnOnce(&mut Follow)) -> GroupDefinition {
     let mut follow = Follow::default();
     edit(&mut follow);
     table_spec(table, 60).with_follow(Some(&follow))
@@ -145,7 +150,7 @@ fn every_option(follow: &mut Follow) {
     };
 }
 
-fn observed(system_id: i64, timeline: u32) -> Command {
+fn observed(system_id: i64, timeline: u32) -> LogCommand {
     Command::Database(DatabaseCommand::Observe(Observation {
         reporter: NodeId(3),
         history: History {
@@ -155,6 +160,7 @@ fn observed(system_id: i64, timeline: u32) -> Command {
         restores: 0,
         at_unix_ms: 7,
     }))
+    .into()
 }
 
 #[test]
@@ -241,15 +247,15 @@ fn only_a_gap_in_the_same_history_retains_entries() {
         gapped.apply(gapped.start(A, true, |_| {})).unwrap();
         assert_eq!(gapped.generations(A), [2, generation]);
     }
-    let commands: [Command; 10] = [
+    let commands: [LogCommand; 10] = [
         gapped.start(A, false, |_| {}).into(),
         gapped.start(A, true, |it| it.fingerprint = 1).into(),
         gapped.start(A, true, |it| it.timeline = 3).into(),
         gapped.start(A, true, |it| it.system_id = 1).into(),
         gapped.start(A, true, |it| it.lsn = 999).into(),
         gapped.reset(A).into(),
-        Command::ResetGroup(GroupRef::Id(A)),
-        Command::Database(DatabaseCommand::AcceptRestore),
+        Command::ResetGroup(GroupRef::Id(A)).into(),
+        Command::Database(DatabaseCommand::AcceptRestore).into(),
         observed(1, 1),
         gapped.define(spec("other", |_| {})),
     ];
@@ -286,7 +292,10 @@ fn a_new_source_or_list_restarts_a_group_and_other_options_do_not() {
     assert_eq!(*cluster.progress(A), before);
     assert_eq!(cluster.generations(A), [2, 2]);
     let view = cluster.0.view().unwrap();
-    assert_eq!(view.following(A).unwrap().follow, options.follow().unwrap());
+    assert_eq!(
+        view.following(A).unwrap().follow,
+        options.follow.clone().unwrap()
+    );
 
     for changed in [spec("a", every_option), spec("other", every_option)] {
         let stale = cluster.start(A, true, |_| {});
@@ -308,7 +317,7 @@ fn a_new_source_or_list_restarts_a_group_and_other_options_do_not() {
     cluster.apply(again).unwrap();
     assert!(cluster.apply(stale).is_err());
     let remove = set_groups(cluster.0.revision(), &[], &["a", "b"]);
-    cluster.apply(Command::SetGroups(remove)).unwrap();
+    cluster.apply(LogCommand::SetGroups(remove)).unwrap();
     assert!(cluster.0.changes.groups.is_empty());
 }
 
@@ -357,7 +366,7 @@ fn followed_groups_and_the_reader_wait_for_finalize() {
     let mut old = cluster.0.clone();
     old.set_version(FOLLOW_VERSION - 1);
     for command in [cluster.define(spec("c", |_| {})), cluster.reset(A).into()] {
-        let refused = old.apply(&command);
+        let refused = old.apply_entry(&command);
         assert!(matches!(refused, Err(Refusal::NotFinalized { .. })));
     }
 }
@@ -378,9 +387,10 @@ fn invalid_options_are_refused() {
         let refusal = cluster.apply(cluster.define(spec)).unwrap_err();
         assert_eq!(refusal.to_string(), "follow of group \"a\" is not valid");
     }
-    // Without the flag, the packed form is only an invalid content type, as in earlier versions.
-    let unflagged = GroupSpec {
-        max_value_bytes: 1,
+    // The packed form of `follow` is only an invalid content type, as in earlier versions.
+    let unflagged = GroupDefinition {
+        content_type: "text/plain\x0010000\0serve\0bounded\0drop".into(),
+        follow: None,
         ..spec("a", |_| {})
     };
     let refusal = cluster.apply(cluster.define(unflagged)).unwrap_err();
@@ -417,7 +427,7 @@ fn golden_follow_encodings_hold() {
     };
     let (node, term) = (header.node, header.term);
     let define = cluster.define(spec("a", every_option));
-    let commands: [(&str, Command); 6] = [
+    let commands: [(&str, LogCommand); 6] = [
         ("set_groups", define.clone()),
         ("set_reader", set_reader.into()),
         ("resign", FollowCommand::Resign { node, term }.into()),

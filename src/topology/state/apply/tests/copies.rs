@@ -4,20 +4,20 @@ use super::*;
 use crate::ids::{NodeId, Partition, Tenure};
 use crate::topology::commands::{Assign, CopiesRun, Run};
 use crate::topology::fixtures::{set_groups, table_spec};
-use crate::topology::model::group::GroupSpec;
+use crate::topology::model::group::GroupDefinition;
 use crate::topology::model::partitions::Copies;
 
 const P: Partition = Partition(100);
 
-fn spec(copies: u8) -> GroupSpec {
-    GroupSpec {
+fn spec(copies: u8) -> GroupDefinition {
+    GroupDefinition {
         copies,
         ..table_spec("t", 60)
     }
 }
 
-fn set(state: &mut State, upserts: &[(&str, GroupSpec)], removed: &[&str]) {
-    let command = Command::SetGroups(set_groups(state.revision(), upserts, removed));
+fn set(state: &mut State, upserts: &[(&str, GroupDefinition)], removed: &[&str]) {
+    let command = LogCommand::SetGroups(set_groups(state.revision(), upserts, removed));
     changed(state, &command);
 }
 
@@ -80,7 +80,7 @@ fn copies_count_from_the_last_change_of_owner_standby_or_copied_groups() {
     set(&mut state, &[("c", spec(2))], &[]);
     assert_eq!(copies(&state), now(&state));
     let since = |state: &State| {
-        let mut groups = state.groups();
+        let mut groups = state.cache_groups();
         let group = groups.find(|group| group.name.as_ref() == "c");
         group.unwrap().copies_since
     };

@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use super::*;
 use crate::ids::{Generation, GroupId};
-use crate::topology::commands::{GroupRef, GroupsChange, SetGroups};
+use crate::topology::commands::{GroupRef, GroupsChange, SetDefinitions};
 use crate::topology::fixtures::{query_spec, set_groups, table_spec};
-use crate::topology::model::group::GroupSpec;
+use crate::topology::model::group::GroupDefinition;
 use crate::topology::model::rules::{MAX_GROUPS, MAX_STATEMENT_BYTES};
 use crate::topology::state::KEPT_REVISIONS;
 
-fn set(state: &mut State, upserts: &[(&str, GroupSpec)], removed: &[&str]) -> GroupsChange {
-    let command = Command::SetGroups(set_groups(state.revision(), upserts, removed));
+fn set(state: &mut State, upserts: &[(&str, GroupDefinition)], removed: &[&str]) -> GroupsChange {
+    let command = LogCommand::SetGroups(set_groups(state.revision(), upserts, removed));
     match changed(state, &command) {
         Change::Groups(groups) => groups,
         other => panic!("{other:?}"),
@@ -20,7 +20,7 @@ fn set(state: &mut State, upserts: &[(&str, GroupSpec)], removed: &[&str]) -> Gr
 }
 
 fn generation(state: &State, name: &str) -> (u32, u32) {
-    let mut groups = state.groups();
+    let mut groups = state.cache_groups();
     let group = groups.find(|group| group.name.as_ref() == name).unwrap();
     (group.id.0, group.generation.0)
 }
@@ -47,7 +47,7 @@ fn another_source_voids_entries_and_other_freshness_does_not() {
     set(&mut state, &[("b", table_spec("t", 30))], &[]);
     assert_eq!(generation(&state, "b"), (2, 3));
     assert_eq!(generation(&state, "a"), (1, 1));
-    let same = Command::SetGroups(set_groups(4, &[("b", table_spec("t", 30))], &[]));
+    let same = LogCommand::SetGroups(set_groups(4, &[("b", table_spec("t", 30))], &[]));
     unchanged(&mut state, &same);
 }
 
@@ -56,7 +56,7 @@ fn a_name_that_comes_back_is_another_group() {
     let mut state = cluster(1);
     set(&mut state, &[("a", table_spec("t", 60))], &[]);
     set(&mut state, &[], &["a"]);
-    assert_eq!(state.groups().count(), 0);
+    assert_eq!(state.cache_groups().count(), 0);
     set(&mut state, &[("a", table_spec("t", 60))], &[]);
     assert_eq!(generation(&state, "a"), (2, 1));
     let by_id = Command::ResetGroup(GroupRef::Id(GroupId(1)));
@@ -101,7 +101,7 @@ fn the_latest_revisions_are_kept_whole() {
             &[],
         );
     }
-    let revisions = state.revisions();
+    let revisions = state.group_revisions();
     assert_eq!(revisions.len(), KEPT_REVISIONS);
     for (revision, number) in revisions.iter().zip(5..) {
         assert_eq!((revision.number, revision.groups.len()), (number, 2));
@@ -114,7 +114,7 @@ fn the_latest_revisions_are_kept_whole() {
 fn a_change_for_another_revision_is_refused() {
     let mut state = cluster(1);
     set(&mut state, &[("a", table_spec("t", 60))], &[]);
-    let stale = Command::SetGroups(set_groups(0, &[("b", table_spec("t", 60))], &[]));
+    let stale = LogCommand::SetGroups(set_groups(0, &[("b", table_spec("t", 60))], &[]));
     assert_eq!(
         refused(&mut state, &stale),
         Refusal::StaleRevision {
@@ -129,10 +129,10 @@ fn a_group_that_is_named_wrongly_is_refused() {
     let mut state = cluster(1);
     set(&mut state, &[("a", table_spec("t", 60))], &[]);
     let good = || table_spec("t", 60);
-    let mut refuse = |upserts: &[(&str, GroupSpec)], removed: &[&str]| {
+    let mut refuse = |upserts: &[(&str, GroupDefinition)], removed: &[&str]| {
         refused(
             &mut state,
-            &Command::SetGroups(set_groups(1, upserts, removed)),
+            &LogCommand::SetGroups(set_groups(1, upserts, removed)),
         )
     };
     let a = || Arc::from("a");
@@ -166,7 +166,7 @@ fn a_spec_that_the_groups_file_does_not_allow_is_refused() {
         (query_spec("SELECT $1;"), "query"),
         (query_spec(&long), "query"),
         (
-            GroupSpec {
+            GroupDefinition {
                 content_type: "text".into(),
                 ..good()
             },
@@ -174,56 +174,56 @@ fn a_spec_that_the_groups_file_does_not_allow_is_refused() {
         ),
         (table_spec("t", 0), "ttl"),
         (
-            GroupSpec {
+            GroupDefinition {
                 ttl_jitter: f64::NAN,
                 ..good()
             },
             "ttl_jitter",
         ),
         (
-            GroupSpec {
+            GroupDefinition {
                 ttl_jitter: -0.0,
                 ..good()
             },
             "ttl_jitter",
         ),
         (
-            GroupSpec {
+            GroupDefinition {
                 ttl_jitter: 0.51,
                 ..good()
             },
             "ttl_jitter",
         ),
         (
-            GroupSpec {
+            GroupDefinition {
                 stale: month,
                 ..good()
             },
             "stale",
         ),
         (
-            GroupSpec {
+            GroupDefinition {
                 stale_if_error: Duration::MAX,
                 ..good()
             },
             "stale_if_error",
         ),
         (
-            GroupSpec {
+            GroupDefinition {
                 negative_ttl: month,
                 ..good()
             },
             "negative_ttl",
         ),
         (
-            GroupSpec {
+            GroupDefinition {
                 error_ttl: Duration::ZERO,
                 ..good()
             },
             "error_ttl",
         ),
         (
-            GroupSpec {
+            GroupDefinition {
                 max_value_bytes: 0,
                 ..good()
             },
@@ -231,7 +231,7 @@ fn a_spec_that_the_groups_file_does_not_allow_is_refused() {
         ),
     ];
     for (spec, field) in cases {
-        let command = Command::SetGroups(set_groups(0, &[("a", spec)], &[]));
+        let command = LogCommand::SetGroups(set_groups(0, &[("a", spec)], &[]));
         let group = Arc::from("a");
         assert_eq!(
             refused(&mut state, &command),
@@ -244,11 +244,11 @@ fn a_spec_that_the_groups_file_does_not_allow_is_refused() {
 fn groups_are_bounded_in_number_and_in_text() {
     let mut state = cluster(1);
     let names: Vec<String> = (0..=MAX_GROUPS).map(|n| format!("g{n}")).collect();
-    let many = |spec: &GroupSpec, count: usize| {
+    let many = |spec: &GroupDefinition, count: usize| {
         let upserts = names[..count]
             .iter()
             .map(|name| (name.as_str(), spec.clone()));
-        Command::SetGroups(set_groups(0, &upserts.collect::<Vec<_>>(), &[]))
+        LogCommand::SetGroups(set_groups(0, &upserts.collect::<Vec<_>>(), &[]))
     };
     let short = table_spec("t", 60);
     assert_eq!(
@@ -264,12 +264,12 @@ fn groups_are_bounded_in_number_and_in_text() {
         refused(&mut state, &many(&long, 33)),
         Refusal::GroupsTooLarge { .. }
     ));
-    let note = SetGroups {
+    let note = SetDefinitions {
         note: "n".repeat(257),
         ..set_groups(0, &[("a", short)], &[])
     };
     assert!(matches!(
-        refused(&mut state, &Command::SetGroups(note)),
+        refused(&mut state, &LogCommand::SetGroups(note)),
         Refusal::NoteTooLong { .. }
     ));
 }
@@ -287,13 +287,13 @@ fn revisions_with_much_text_are_forgotten_earlier_and_the_same_everywhere() {
             .iter()
             .map(|name| (name.as_str(), spec.clone()))
             .collect();
-        let command = Command::SetGroups(set_groups(state.revision(), &upserts, &[]));
+        let command = LogCommand::SetGroups(set_groups(state.revision(), &upserts, &[]));
         changed(&mut state, &command);
         changed(&mut other, &command);
         other = State::decode(&other.encode()).unwrap();
         assert_eq!(state.hash(), other.hash());
     }
-    let kept = state.revisions().len();
+    let kept = state.group_revisions().len();
     assert!((1..8).contains(&kept), "{kept} revisions");
     assert!(state.encode().len() < 3 << 20);
 }

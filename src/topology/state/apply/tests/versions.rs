@@ -2,10 +2,12 @@
 
 use super::*;
 use crate::ids::{Incarnation, NodeId};
-use crate::topology::commands::{Finalize, Joiner, Resume, SetGroups, SetVoting};
+use crate::topology::commands::{Finalize, Joiner, Resume, SetDefinitions, SetVoting};
 use crate::topology::fixtures::{founding, set_groups, table_spec};
 use crate::topology::model::follow::{Consistency, Follow};
-use crate::topology::model::group::{GroupSpec, OnOversize, OnPrimaryDown, Source, TableValue};
+use crate::topology::model::group::{
+    GroupDefinition, GroupSource, GroupValue, OnOversize, OnPrimaryDown,
+};
 use crate::topology::state::Founding;
 
 /// A version 2 cluster in which all members except the last support version 3.
@@ -59,57 +61,65 @@ fn a_version_that_needs_no_finalizing_is_refused_before_it_is_proposed() {
 #[test]
 fn reads_from_a_replica_wait_for_version_10_and_survive_encoding() {
     let mut spec = crate::topology::fixtures::table_spec("t", 60);
-    spec.max_value_bytes = OnOversize::Refuse.with_limit(1_024);
-    let spec = spec.with_on_primary_down(OnPrimaryDown::Replica);
+    spec.max_value_bytes = 1_024;
+    spec.on_oversize = OnOversize::Refuse;
+    spec.on_primary_down = OnPrimaryDown::Replica;
     assert_eq!(
-        (spec.max_cached_bytes(), spec.on_oversize()),
+        (spec.max_value_bytes, spec.on_oversize),
         (1_024, OnOversize::Refuse)
     );
-    let command = Command::SetGroups(SetGroups {
+    let command = LogCommand::SetGroups(SetDefinitions {
         expected: 0,
         upserts: vec![("lenient".into(), spec)],
         removed: Vec::new(),
         at_unix_ms: 0,
         note: String::new(),
     });
-    assert_eq!(Command::decode(&command.encode()).unwrap(), command);
+    assert_eq!(LogCommand::decode(&command.encode()).unwrap(), command);
     let mut state = cluster(1);
     resume(&mut state, 1, 10);
     state.apply(&finalize(9, "gcache")).unwrap();
-    assert!(state.may_use(&command).is_err());
+    assert!(state.check_version(&command).is_err());
     state.apply(&finalize(10, "gcache")).unwrap();
-    assert_eq!(state.may_use(&command), Ok(()));
+    assert_eq!(state.check_version(&command), Ok(()));
 }
 
 #[test]
 fn column_lists_and_quoted_names_wait_for_version_11_and_stay_invalid_in_older_entries() {
-    let columns = Source::Table {
+    let columns = GroupSource::Table {
         table: "t".into(),
         key_columns: vec!["k".into()],
-        value: TableValue::columns(&["k".into(), "a b".into()]),
+        value: GroupValue::Columns(vec!["k".into(), "a b".into()]),
         key_type: None,
     };
     let query = crate::topology::fixtures::query_spec("SELECT $1 -- costs $5");
     for (source, field) in [
         (columns, "value_column"),
-        (Source::table("\"a b\"", "k", "v"), "table"),
-        (Source::table("t", "größe", "v"), "key_column"),
+        (GroupSource::table("\"a b\"", "k", "v"), "table"),
+        (GroupSource::table("t", "größe", "v"), "key_column"),
         (query.source.clone(), "query"),
     ] {
-        let spec = GroupSpec {
+        let spec = GroupDefinition {
             source,
             ..query.clone()
         };
         let [older, newer] = [false, true].map(|is_extended| {
-            let spec = spec.clone().with_extended_syntax(is_extended);
-            let command = Command::SetGroups(SetGroups {
+            let mut spec = GroupDefinition {
+                has_extended_syntax: is_extended,
+                ..spec.clone()
+            };
+            if !is_extended && field == "value_column" {
+                // An older entry has no field for a list.
+                spec.source = GroupSource::table("t", "k", "\0k\0a b");
+            }
+            let command = LogCommand::SetGroups(SetDefinitions {
                 expected: 0,
                 upserts: vec![("a".into(), spec)],
                 removed: Vec::new(),
                 at_unix_ms: 0,
                 note: String::new(),
             });
-            assert_eq!(Command::decode(&command.encode()).unwrap(), command);
+            assert_eq!(LogCommand::decode(&command.encode()).unwrap(), command);
             command
         });
         let mut state = cluster(1);
@@ -117,11 +127,14 @@ fn column_lists_and_quoted_names_wait_for_version_11_and_stay_invalid_in_older_e
         state.apply(&finalize(10, "gcache")).unwrap();
         let (needs, in_use) = (11, 10);
         let refusal = Refusal::NotFinalized { needs, in_use };
-        assert_eq!(state.apply(&newer), Err(refusal));
+        assert_eq!(state.apply_entry(&newer), Err(refusal));
         state.apply(&finalize(11, "gcache")).unwrap();
         let group = "a".into();
-        assert_eq!(state.apply(&older), Err(Refusal::BadGroup { group, field }));
-        state.apply(&newer).unwrap();
+        assert_eq!(
+            state.apply_entry(&older),
+            Err(Refusal::BadGroup { group, field })
+        );
+        state.apply_entry(&newer).unwrap();
         assert_eq!(State::decode(&state.encode()).unwrap(), state);
     }
 }
@@ -129,16 +142,22 @@ fn column_lists_and_quoted_names_wait_for_version_11_and_stay_invalid_in_older_e
 #[test]
 fn uuid_columns_wait_for_version_11_and_a_change_invalidates_the_group() {
     let mut spec = crate::topology::fixtures::table_spec("t", 60);
-    spec.source = Source::Table {
+    spec.source = GroupSource::Table {
         table: "t".into(),
         key_columns: vec!["a".into(), "b".into()],
-        value: TableValue::Row,
+        value: GroupValue::Row,
         key_type: None,
     };
     let set = |expected, bits| {
-        Command::SetGroups(SetGroups {
+        LogCommand::SetGroups(SetDefinitions {
             expected,
-            upserts: vec![("a".into(), spec.clone().with_uuid_columns(bits))],
+            upserts: vec![(
+                "a".into(),
+                GroupDefinition {
+                    uuid_columns: bits,
+                    ..spec.clone()
+                },
+            )],
             removed: Vec::new(),
             at_unix_ms: 0,
             note: String::new(),
@@ -147,23 +166,23 @@ fn uuid_columns_wait_for_version_11_and_a_change_invalidates_the_group() {
     let mut state = cluster(1);
     resume(&mut state, 1, 11);
     state.apply(&finalize(10, "gcache")).unwrap();
-    state.apply(&set(0, 0)).unwrap();
-    assert!(state.may_use(&set(1, 0b10)).is_err());
+    state.apply_entry(&set(0, 0)).unwrap();
+    assert!(state.check_version(&set(1, 0b10)).is_err());
     state.apply(&finalize(11, "gcache")).unwrap();
     let (group, field) = ("a".into(), "uuid_columns");
     assert_eq!(
-        state.apply(&set(1, 0b100)),
+        state.apply_entry(&set(1, 0b100)),
         Err(Refusal::BadGroup { group, field })
     );
-    state.apply(&set(1, 0b10)).unwrap();
+    state.apply_entry(&set(1, 0b10)).unwrap();
     let state = State::decode(&state.encode()).unwrap();
-    let group = state.groups().next().unwrap();
+    let group = state.cache_groups().next().unwrap();
     assert_eq!((group.spec.uuid_parts(), group.generation.0), (0b10, 2));
-    assert_eq!(group.spec.max_cached_bytes(), spec.max_cached_bytes());
+    assert_eq!(group.spec.max_value_bytes, spec.max_value_bytes);
 }
 
-fn set_group(expected: u64, spec: GroupSpec) -> Command {
-    Command::SetGroups(set_groups(expected, &[("a", spec)], &[]))
+fn set_group(expected: u64, spec: GroupDefinition) -> LogCommand {
+    LogCommand::SetGroups(set_groups(expected, &[("a", spec)], &[]))
 }
 
 #[test]
@@ -184,10 +203,10 @@ fn near_cache_waits_for_version_13_and_keeps_the_generation() {
     state.apply(&finalize(13, "gcache")).unwrap();
     for (revision, is_enabled) in [(1, true), (2, false)] {
         let command = set(revision, is_enabled);
-        changed(&mut state, &Command::decode(&command.encode()).unwrap());
+        changed(&mut state, &LogCommand::decode(&command.encode()).unwrap());
         assert_eq!(State::decode(&state.encode()).unwrap(), state);
-        let group = state.groups().next().unwrap();
-        assert_eq!(group.spec.uses_near_cache(), is_enabled);
+        let group = state.cache_groups().next().unwrap();
+        assert_eq!(group.spec.near_cache, is_enabled);
         assert_eq!(group.generation.0, 1);
     }
     state.version = 12;
@@ -210,7 +229,7 @@ fn near_cache_is_encoded_as_field_21_and_only_when_it_is_set() {
 fn near_cache_does_not_restart_following_and_is_refused_for_a_strict_group() {
     let mut state = crate::topology::fixtures::following(3);
     let (before, revision) = (state.changes().clone(), state.revision());
-    let spec = state.groups().next().unwrap().spec.clone();
+    let spec = state.cache_groups().next().unwrap().spec.clone();
     let spec = spec.with_near_cache(true);
     let strict = Follow {
         consistency: Consistency::Strict,

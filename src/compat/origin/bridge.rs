@@ -1,0 +1,164 @@
+//! Bridges between the released [`Origin`] and the product's [`Backend`], one in each direction.
+
+use std::fmt;
+use std::ops::Deref;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+// An import cycle: the parent's constructors return bridges.
+use super::{FallbackLoad, Origin};
+use crate::cache::LoadError;
+use crate::config::PostgresUrl;
+use crate::ids::GroupId;
+use crate::metrics::Registry;
+use crate::origin::memory::Memory;
+use crate::origin::{
+    Backend, BoxFuture, ChangeSource, FallbackRequest, Finding, Land, LandMarked, OpenError,
+    Timelines,
+};
+use crate::ownership::fences::{Need, Position};
+use crate::topology::{CacheGroup, Group};
+
+/// A backend as an [`Origin`].
+#[derive(Debug)]
+struct Exported(Arc<dyn Backend>);
+
+/// A program's origin as a [`Backend`]. Methods that [`Origin`] lacks have their defaults.
+#[derive(Debug)]
+pub(super) struct Imported<O>(pub(super) O);
+
+/// The results of [`export`]. The frozen trait cannot be downcast, so [`import`] recognizes them by their address, which
+/// a weak reference keeps reserved.
+static EXPORTED: Mutex<Vec<Weak<Exported>>> = Mutex::new(Vec::new());
+
+pub(super) fn export(backend: Arc<dyn Backend>) -> Arc<dyn Origin> {
+    let origin = Arc::new(Exported(backend));
+    let mut exported = EXPORTED.lock();
+    exported.retain(|it| it.strong_count() > 0);
+    exported.push(Arc::downgrade(&origin));
+    origin
+}
+
+/// Returns the original backend of an exported origin, so that it keeps the methods and group options that [`Origin`]
+/// lacks, and bridges any other origin.
+pub(in crate::compat) fn import(origin: Arc<dyn Origin>) -> Arc<dyn Backend> {
+    let is_same = |it: &&Weak<Exported>| std::ptr::addr_eq(it.as_ptr(), Arc::as_ptr(&origin));
+    let exported = EXPORTED.lock().iter().find(is_same).and_then(Weak::upgrade);
+    match exported {
+        Some(exported) => Arc::clone(&exported.0),
+        None => Arc::new(Imported(origin)),
+    }
+}
+
+type Pending<'a, T> = BoxFuture<'a, Result<T, LoadError>>;
+
+/// Implements both bridges from pairs of `Origin` and `Backend` methods. Those in `with_group` take a group first, and
+/// return a [`Pending`].
+macro_rules! bridge {
+    (
+        with_group<$a:lifetime> { $( $old:ident = $new:ident($($arg:ident: $type:ty),*) -> $output:ty; )* }
+        unchanged { $( $plain_old:ident = $plain_new:ident $(<$life:lifetime>)? ($($plain_arg:ident: $plain_type:ty),*) $(-> $plain_output:ty)?; )* }
+    ) => {
+        impl Origin for Exported {
+            $( fn $old<$a>(&$a self, group: &$a Group, $($arg: $type),*) -> Pending<$a, $output> {
+                Box::pin(async move { self.0.$new(&group.into(), $($arg),*).await })
+            } )*
+
+            $( fn $plain_old $(<$life>)? (&$($life)? self, $($plain_arg: $plain_type),*) $(-> $plain_output)? {
+                self.0.$plain_new($($plain_arg),*)
+            } )*
+
+            fn load_with_fallback<'a>(&'a self, load: FallbackLoad<'a>, land: &'a mut LandMarked<'_>) -> Pending<'a, ()> {
+                let FallbackLoad { group, keys, needs, max_silence } = load;
+                Box::pin(async move {
+                    let load = FallbackRequest { group: &group.into(), keys, needs, max_silence };
+                    self.0.load_with_fallback(load, land).await
+                })
+            }
+
+            fn blocked(&self, group: &Group) -> Option<LoadError> {
+                self.0.blocked(&group.into())
+            }
+        }
+
+        impl<O: Deref<Target: Origin> + Send + Sync + fmt::Debug> Backend for Imported<O> {
+            $( fn $new<$a>(&$a self, group: &$a CacheGroup, $($arg: $type),*) -> Pending<$a, $output> {
+                Box::pin(async move { self.0.$old(&group.into(), $($arg),*).await })
+            } )*
+
+            $( fn $plain_new $(<$life>)? (&$($life)? self, $($plain_arg: $plain_type),*) $(-> $plain_output)? {
+                self.0.$plain_old($($plain_arg),*)
+            } )*
+
+            fn load_with_fallback<'a>(&'a self, load: FallbackRequest<'a>, land: &'a mut LandMarked<'_>) -> Pending<'a, ()> {
+                let FallbackRequest { group, keys, needs, max_silence } = load;
+                Box::pin(async move {
+                    let load = FallbackLoad { group: &group.into(), keys, needs, max_silence };
+                    self.0.load_with_fallback(load, land).await
+                })
+            }
+
+            fn blocked(&self, group: &CacheGroup) -> Option<LoadError> {
+                self.0.blocked(&group.into())
+            }
+        }
+    };
+}
+
+bridge! {
+    with_group<'a> {
+        load = load(keys: &'a [Bytes], land: &'a mut Land<'_>) -> ();
+        load_where = load_fenced(keys: &'a [Bytes], needs: &'a [Need], land: &'a mut Land<'_>) -> ();
+        check = check() -> ();
+        check_key = check_key(key: &'a [u8]) -> ();
+        inspect = inspect() -> Vec<Finding>;
+    }
+    unchanged {
+        detect_schema_changes = detect_schema_changes<'a>(groups: &'a [GroupId]) -> Pending<'a, Vec<GroupId>>;
+        prepare = prepare() -> Pending<'_, ()>;
+        is_scarce = is_ramping_up() -> bool;
+        wanted = desired_connections() -> u32;
+        allow = limit_connections(connections: Option<u32>, cluster_limit: u32);
+        are_kept = wait_for_connection_limit() -> BoxFuture<'_, ()>;
+        has_replicas = has_replicas() -> bool;
+        warnings = warnings() -> Vec<String>;
+        group_warnings = group_warnings(group: GroupId) -> Vec<String>;
+        is_away = is_unavailable() -> bool;
+        probe = probe(timeout: Duration) -> BoxFuture<'_, bool>;
+        network_restored = network_restored();
+        replicas = replicas() -> Vec<(String, Result<(), String>)>;
+        position = position() -> Pending<'_, (i64, Position)>;
+        watch_replicas = watch_replicas() -> BoxFuture<'_, ()>;
+        tend = maintain() -> Pending<'_, ()>;
+        timelines = timelines() -> Option<Timelines>;
+        change_source = change_source(url: Option<&PostgresUrl>) -> Option<Result<ChangeSource, OpenError>>;
+        describe = describe() -> String;
+        register = register(registry: &Registry);
+    }
+}
+
+impl Origin for Memory {
+    fn load<'a>(
+        &'a self,
+        group: &'a Group,
+        keys: &'a [Bytes],
+        land: &'a mut Land<'_>,
+    ) -> Pending<'a, ()> {
+        Box::pin(async move { Backend::load(self, &group.into(), keys, land).await })
+    }
+
+    fn check<'a>(&'a self, group: &'a Group) -> Pending<'a, ()> {
+        Box::pin(async move { Backend::check(self, &group.into()).await })
+    }
+
+    fn inspect<'a>(&'a self, group: &'a Group) -> Pending<'a, Vec<Finding>> {
+        Box::pin(async move { Backend::inspect(self, &group.into()).await })
+    }
+
+    fn describe(&self) -> String {
+        Backend::describe(self)
+    }
+}

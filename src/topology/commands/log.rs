@@ -1,0 +1,68 @@
+//! The content of a Raft log entry. New commands go here, because the released [`Command`] is frozen. Pure.
+
+use std::sync::Arc;
+
+// An import cycle: `Command` delegates the variants that have successors here.
+use super::Command;
+use super::group_version::version_of;
+use crate::topology::model::audit::AUDIT_VERSION;
+use crate::topology::model::group::GroupDefinition;
+
+/// A change to the replicated state.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum LogCommand {
+    /// A released command. Create it with `From`, which converts the two that have successors below.
+    Cluster(Command),
+    /// Creates, changes and removes groups, as one revision.
+    SetGroups(SetDefinitions),
+    /// Applies a command, and records who requested it.
+    Audited(AuditedCommand),
+}
+
+/// A new revision of the groups.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct SetDefinitions {
+    /// The expected current revision; 0 if there is none.
+    pub(crate) expected: u64,
+    /// Groups that are created or changed, by name.
+    pub(crate) upserts: Vec<(Arc<str>, GroupDefinition)>,
+    /// Names of groups that are removed.
+    pub(crate) removed: Vec<Arc<str>>,
+    /// The proposer's Unix time in milliseconds. Informational only; never compared.
+    pub(crate) at_unix_ms: u64,
+    /// The operator's note.
+    pub(crate) note: String,
+}
+
+/// An audit record and the command that it describes.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct AuditedCommand {
+    /// The caller's identity, at most [`MAX_WHO_BYTES`](crate::topology::model::audit::MAX_WHO_BYTES).
+    pub(crate) who: Arc<str>,
+    /// A description of the change, at most [`MAX_WHAT_BYTES`](crate::topology::model::audit::MAX_WHAT_BYTES).
+    pub(crate) what: Arc<str>,
+    /// The proposer's wall-clock time. Informational only; never compared.
+    pub(crate) at_unix_ms: u64,
+    /// The command to apply; `None` if separate commands make the change.
+    pub(crate) command: Option<Box<LogCommand>>,
+}
+
+impl LogCommand {
+    /// The lowest [`COMMAND_VERSION`](super::COMMAND_VERSION) that can apply this command.
+    pub(crate) fn version(&self) -> u32 {
+        match self {
+            Self::Cluster(command) => command.version(),
+            Self::SetGroups(set) => set
+                .upserts
+                .iter()
+                .map(|(_, spec)| version_of(spec))
+                .max()
+                .unwrap_or(1),
+            Self::Audited(audited) => audited
+                .command
+                .as_deref()
+                .map_or(1, Self::version)
+                .max(AUDIT_VERSION),
+        }
+    }
+}
