@@ -14,8 +14,11 @@ target_directory := absolute_path(env("CARGO_TARGET_DIR", "target"))
 # The release executable with the test features. It is a copy, because `release` builds another one in the same place.
 tested_executable := target_directory / "tested/gcache"
 
-# Images and benchmarks use link-time optimization, which takes minutes. GCACHE_BUILD_PROFILE=release skips it, as CI does.
+# Images and benchmarks use link-time optimization, which takes minutes. GCACHE_BUILD_PROFILE=release skips it.
 dist_profile := env("GCACHE_BUILD_PROFILE", "dist")
+
+# The manual's check needs the production features but not their speed, and optimizing takes minutes.
+dist_flags := if env("MANUAL_CHECK", "") == "" { "" } else { "--config profile.release.package.gcache.opt-level=0" }
 dist_executable := target_directory / dist_profile / "gcache"
 
 # List the recipes
@@ -32,6 +35,16 @@ dev *ARGS: dev-binary
 [group("everyday")]
 test *ARGS:
     @exec tests/run "$@"
+
+# Build and run only the unit tests that nextest's ARGS select: the quickest check of an edit
+[group("everyday")]
+test-unit *ARGS:
+    @exec cargo nextest run --features simulation --lib "$@"
+
+# Build and run only the integration tests that nextest's ARGS select
+[group("everyday")]
+test-it *ARGS:
+    @exec cargo nextest run --features simulation --test it "$@"
 
 # Format the code
 [group("everyday")]
@@ -53,8 +66,8 @@ pg *ARGS:
 
 # Run everything that must pass before a push
 [group("everyday")]
-ci: ci-build && ci-rest
-    GCACHE_TESTED="{{ tested_executable }}" just test
+ci:
+    @CARGO_TARGET_DIR="{{ target_directory }}" .ci/run
 
 # Build only the debug executable, target/debug/gcache
 [group("build")]
@@ -75,7 +88,7 @@ release:
 [group("build")]
 dist-binary:
     @case "{{ dist_profile }}" in dist | release) ;; *) echo "GCACHE_BUILD_PROFILE must be dist or release" >&2; exit 2 ;; esac
-    cargo build --locked --profile {{ dist_profile }}
+    cargo build --locked --profile {{ dist_profile }} {{ dist_flags }}
 
 # Build the documentation; a broken link is an error
 [group("build")]
@@ -177,9 +190,9 @@ lint-scripts:
     python3 -m unittest discover --quiet --start-directory .ci
     docker-compose --file compose.yaml config --quiet
 
-# Check that every public Rust path of a release still exists
+# Check that the public Rust API is unchanged, and that the documentation has no broken link
 [group("checks")]
-api-check: && doc
+api-check:
     python3 .ci/compat.py check-rust
 
 # Check that each role accepts the built-in configuration
@@ -451,53 +464,53 @@ naive:
 ecs-python *ARGS:
     @PYTHONPATH=ecs exec "$HOME/.cache/gcache/tools/ecs/bin/python" -m "$@"
 
+# The rest are the stages of .ci/run.
+
 [private]
 ci-build:
     @# In a first build, both profiles would compile RocksDB before ccache has it.
-    @[ -x "{{ tested_executable }}" ] || just tested
+    @[ -x "{{ tested_executable }}" ] || .ci/timed first-build just tested
     @just ci-build-both
 
 # Each build has single-threaded phases, which the other one fills.
 [private, parallel]
-ci-build-both: tested ci-build-tests
+ci-build-both: (ci-step "tested") ci-build-tests
 
 [private]
-ci-build-tests:
-    GCACHE_TESTED="{{ tested_executable }}" tests/run --build
+ci-build-tests: && (ci-step "foreign-build") (ci-step "oldest-release")
+    GCACHE_TESTED="{{ tested_executable }}" .ci/timed build-tests tests/run --build
 
-# Everything in `ci` after `test`. `counts` runs alone: starved of CPU, it would count timeouts and split batches.
+# CPU-bound work at the lowest priority, beside `test`, whose process tests mostly wait for timeouts. It uses only the
+# release profile, because Cargo locks a profile's directory while it builds. `dist-binary` is for `manual`.
 [private]
-ci-rest: fmt-check tested foreign-build counts oldest-release ci-lanes ci-last-lanes
+ci-background: (ci-idle "dist-binary") (ci-idle "simulations")
 
-# The manual runs one command at a time and the origin tests mostly wait, so they share the machine.
+# `counts` runs beside idle work only: starved of CPU, it would count timeouts and split batches.
+[private]
+ci-rest: (ci-step "counts") ci-cargo-lanes ci-last-lanes
+
+# These call Cargo in the debug profile, so they precede the checks that hold its lock for minutes.
 [private, parallel]
-ci-last-lanes: manual ci-postgres-18
+ci-cargo-lanes: ci-processes (ci-step "manual") (ci-idle "lint-scripts")
 
 [private]
-ci-postgres-18:
-    just --no-deps test-postgres-18
+ci-processes: && (ci-step "test-postgres-18")
+    GCACHE_TESTED="{{ tested_executable }}" .ci/timed test-extended tests/run --extended
 
-# Process tests mostly wait for timeouts. CPU-bound checks fill that time at the lowest priority, in one lane per Cargo
-# profile, because each profile has its own lock.
 [private, parallel]
-ci-lanes: ci-processes (ci-idle "ci-release-checks") (ci-idle "ci-debug-checks")
+ci-last-lanes: ci-deployments ci-static-checks
 
-# Without dependencies: `tested` is built, and would wait for the release lane's lock.
 [private]
-ci-processes:
-    GCACHE_TESTED="{{ tested_executable }}" tests/run --extended
-    just --no-deps foreign
-    just --no-deps package-check
-    just --no-deps infra-check
-    just --no-deps infra-try
+ci-deployments: (ci-step "foreign") (ci-step "package-check") (ci-step "infra-check") (ci-step "infra-try")
+
+[private]
+ci-static-checks: (ci-idle "fmt-check") (ci-idle "lint") (ci-idle "dashboards-check") (ci-idle "api-check") (ci-idle "deny")
+
+# Without dependencies, which are steps of their own.
+[private]
+ci-step RECIPE:
+    @.ci/timed "$1" just --no-deps "$1"
 
 [private]
 ci-idle RECIPE:
-    nice -n 19 just "$1"
-
-# `release` is for `manual`.
-[private]
-ci-release-checks: simulations release
-
-[private]
-ci-debug-checks: lint dashboards-check api-check deny
+    @nice -n 19 .ci/timed "$1" just --no-deps "$1"

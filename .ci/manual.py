@@ -30,11 +30,11 @@ REQUIRED = {
 # For one block, which may include a cold build.
 TIMEOUT = 1200
 
-# These locate the toolchain. No other variable is passed on.
-INHERITED = ("HOME", "PATH", "RUSTUP_HOME", "CARGO_HOME")
+# These locate the toolchain and its artifacts. No other variable is passed on.
+INHERITED = ("HOME", "PATH", "RUSTUP_HOME", "CARGO_HOME", "CARGO_INCREMENTAL")
 
-# Link-time optimization would add minutes to the pages that build an image.
-SETTINGS = {"GCACHE_BUILD_PROFILE": "release"}
+# Optimization would add minutes to the pages that build an image.
+SETTINGS = {"GCACHE_BUILD_PROFILE": "release", "MANUAL_CHECK": "1"}
 
 BASH = ["bash", "--noprofile", "--norc", "-e", "-o", "pipefail"]
 TOKEN = re.compile(r"^ *<!-- test: (\S+) ?([^\n]*?) ?-->$|^ *```(\w*)\n(.*?)^ *```$", re.M | re.S)
