@@ -3,7 +3,7 @@
 use clap::{Args as ClapArgs, CommandFactory};
 use clap_complete::Shell;
 
-use super::args::Args;
+use super::command::Args;
 use super::failure::Failure;
 use super::print::write_raw;
 

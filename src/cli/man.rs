@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use clap::{Args as ClapArgs, Command, CommandFactory, ValueHint};
 use clap_mangen::roff::{Roff, bold, roman};
 
-use super::args::Args;
+use super::command::Args;
 use super::failure::Failure;
 use crate::version;
 

@@ -9,6 +9,7 @@ mod certs;
 mod changes;
 mod cluster;
 mod cluster_client;
+mod command;
 mod completions;
 mod database_role;
 mod demand;
@@ -38,7 +39,7 @@ use std::process::ExitCode;
 
 use clap::{ArgMatches, CommandFactory, FromArgMatches};
 
-use self::args::{Args, Command};
+use self::command::{Args, Command};
 use self::failure::Failure;
 use self::identity::{complete, on_loopback};
 use self::serve::dev::DEV_CONFIG;

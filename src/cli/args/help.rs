@@ -44,7 +44,7 @@ mod tests {
     use clap::{CommandFactory, Parser};
 
     use super::*;
-    use crate::cli::args::{Args, Command};
+    use crate::cli::command::{Args, Command};
     use crate::config::Flag;
 
     #[test]

@@ -2,8 +2,8 @@
 
 use clap::{Arg, Command, CommandFactory};
 
-use super::Args;
 use super::help::EXAMPLES;
+use crate::cli::command::Args;
 
 /// Ends the hand-written part of the page.
 const MARKER: &str =

@@ -1,0 +1,189 @@
+//! The top-level commands and their help text.
+
+use clap::{Parser, Subcommand};
+
+use super::args::help::examples;
+use super::certs::CertsCommand;
+use super::changes::ChangesCommand;
+use super::cluster::ClusterCommand;
+use super::completions::Completions;
+use super::database_role::DatabaseRole;
+use super::group::GroupCommand;
+use super::healthcheck::Healthcheck;
+use super::hotkeys::Hotkeys;
+use super::key::{Del, Get};
+use super::loadgen::args::Loadgen;
+use super::man::Man;
+use super::metrics::MetricsArgs;
+use super::monitoring::args::Monitoring;
+use super::ring::RingCommand;
+use super::serve::dev::Dev;
+use super::serve::frontend::Frontend;
+use super::serve::node::Node;
+use super::settings::SettingsCommand;
+use super::sizing::Sizing;
+use super::top::args::Top;
+use crate::version;
+
+/// A distributed read-through cache for PostgreSQL
+#[derive(Debug, Parser)]
+#[command(name = "gcache", version = version::WITH_COMMIT, arg_required_else_help = true)]
+#[command(after_help = examples(&["gcache dev", "gcache get scores Tom", "gcache node --help"]))]
+pub(super) struct Args {
+    #[command(subcommand)]
+    pub(super) command: Command,
+}
+
+#[derive(Debug, Subcommand)]
+pub(super) enum Command {
+    /// Run a development cluster in one process
+    ///
+    /// Starts a frontend and several nodes, spread over three simulated zones. The nodes run the same code as
+    /// `gcache node`, each with its own gRPC and Raft ports on loopback. Three of them are voters, or one if there
+    /// are fewer than three. The cluster serves sample rows unless --origin is set, over HTTP and the Redis
+    /// protocol.
+    ///
+    /// With --tables or --all-tables, it serves the groups that `gcache group init` generates, and prints curl
+    /// commands with keys from the database.
+    ///
+    /// Operator commands and experiments find this cluster without flags. To run a second one, change both --port
+    /// and --admin-port. Then pass the --seeds shown at startup to operator commands, and its --url to experiments.
+    #[command(after_help = examples(&[
+        "gcache dev",
+        "gcache dev --origin postgres://localhost/app --tables users,orders",
+        "gcache dev --origin postgres://localhost/app --groups groups.toml --data-dir data",
+        "gcache dev --port 9998 --admin-port 2113",
+    ]))]
+    Dev(Dev),
+    /// Run a cache node
+    ///
+    /// A node owns partitions, caches their values and loads misses from the origin. It requires an origin, seeds
+    /// and a data directory, set by flags or in the configuration.
+    #[command(after_help = examples(&[
+        "gcache node --id n1 --host 127.0.1.1 --seeds 127.0.1.1,127.0.1.2,127.0.1.3 --data-dir data --origin postgres://localhost/app",
+        "gcache node --id from-task-metadata --seeds cloudmap:gcache.internal/nodes --data-dir /data --origin postgres://db/app",
+    ]))]
+    Node(Node),
+    /// Run a frontend for HTTP and Redis clients
+    ///
+    /// A frontend serves the HTTP API and, with --resp-port, the Redis protocol. It routes each key to the node that
+    /// owns it. Without seeds, it looks for a node at its own address.
+    #[command(after_help = examples(&[
+        "gcache frontend --host 127.0.2.1 --seeds 127.0.1.1,127.0.1.2 --port 9999",
+        "gcache frontend --seeds nodes.internal --resp-port 9379",
+    ]))]
+    Frontend(Frontend),
+    /// Print the value of a key
+    #[command(after_help = examples(&["gcache get scores Tom", "gcache get accounts 7 --after now"]))]
+    Get(Get),
+    /// Invalidate a cached key
+    ///
+    /// The next lookup loads the key from the origin. The row in the origin is not changed.
+    #[command(after_help = examples(&[
+        "gcache del scores Tom",
+        "gcache del scores Tom --expire",
+    ]))]
+    Del(Del),
+    /// Inspect and change cache groups
+    #[command(subcommand)]
+    Group(GroupCommand),
+    /// Set up and inspect invalidation from PostgreSQL's WAL
+    #[command(subcommand)]
+    Changes(ChangesCommand),
+    /// Inspect, manage and recover a cluster
+    #[command(subcommand)]
+    Cluster(ClusterCommand),
+    /// Inspect partition ownership and control rebalancing
+    #[command(subcommand)]
+    Ring(RingCommand),
+    /// Inspect and change cluster-wide settings
+    #[command(subcommand)]
+    Settings(SettingsCommand),
+    /// Show live cluster statistics
+    ///
+    /// Shows the request rate, hit ratio, errors, latency, origin load and memory of each process or cache group,
+    /// or the most requested keys. Press p, g or k to change the view, the arrow keys to scroll, and q to quit.
+    #[command(after_help = examples(&[
+        "gcache top",
+        "gcache top --once --seeds nodes.internal",
+        "gcache top --once --view groups",
+    ]))]
+    Top(Top),
+    /// List the most requested keys
+    ///
+    /// Covers the last few minutes and shows the owner of each key. Nodes sample 1 in 32 lookups, so a key needs a
+    /// few hundred lookups to appear. Hits in a frontend's near cache are not counted.
+    #[command(after_help = examples(&["gcache hotkeys --group accounts --top 10"]))]
+    Hotkeys(Hotkeys),
+    /// Estimate the hit ratio at other memory sizes
+    ///
+    /// Shows the hit ratio and origin load to expect with 0.5, 1.5, 2 and 4 times the current memory, based on the
+    /// last few minutes of traffic. Each node simulates these sizes for a sample of its keys, without storing
+    /// values. In tests, the estimate is within two percentage points of a replay at that size.
+    #[command(after_help = examples(&[
+        "gcache sizing --group accounts",
+        "gcache sizing --prices",
+    ]))]
+    Sizing(Sizing),
+    /// Run a load test or an experiment
+    ///
+    /// Sends lookups to frontends and reports throughput, latency and errors. With --experiment or --scenario, it
+    /// tests a set of hypotheses against a running cluster and writes a report. Otherwise, --group and --keys are
+    /// required.
+    #[command(after_help = examples(&[
+        "gcache loadgen --group accounts --keys 100000 --rate 2000 --duration 10s",
+        "gcache loadgen --experiment stampede --quick",
+    ]))]
+    Loadgen(Box<Loadgen>),
+    /// Manage the CAs and certificates for mTLS
+    #[command(subcommand)]
+    Certs(CertsCommand),
+    /// Create or update the read-only PostgreSQL role for nodes
+    ///
+    /// The role can only select from the tables in --schema. Set its name in GCACHE_READER and its password in
+    /// GCACHE_READER_PASSWORD. Run the command again to reset the password, or to grant access to tables that other
+    /// roles have created since. An existing role that owns objects or can write is refused.
+    #[command(after_help = examples(&["gcache database-role --origin postgres://owner@db/app"]))]
+    DatabaseRole(DatabaseRole),
+    /// Write the Prometheus and Grafana configuration
+    ///
+    /// Writes the scrape configuration, recording rules, alerts and dashboards that are built into this release.
+    #[command(after_help = examples(&[
+        "gcache monitoring monitoring --targets http://nodes.internal:2112/targets",
+    ]))]
+    Monitoring(Monitoring),
+    /// List the exported metrics
+    ///
+    /// Prints the name, type, unit, labels and description of each metric. It needs no running cluster. For current
+    /// values, read `/metrics` on a process's admin port.
+    #[command(after_help = examples(&[
+        "gcache metrics",
+        "gcache metrics --json",
+    ]))]
+    Metrics(MetricsArgs),
+    /// Check the health of a local process
+    ///
+    /// Exits with 0 if the process on this machine, or in this ECS task, is alive, and with 1 otherwise.
+    ///
+    /// Use --started for container health checks: it holds a rolling deployment until a new node has joined, but
+    /// does not fail when a running node has to wait for other nodes.
+    #[command(after_help = examples(&[
+        "gcache healthcheck --started",
+        "gcache healthcheck --ready --host 127.0.2.1",
+    ]))]
+    Healthcheck(Healthcheck),
+    /// Print a shell completion script
+    ///
+    /// The script completes the commands and flags of this release, so regenerate it after an upgrade. The Debian
+    /// package already includes the scripts for bash, zsh and fish.
+    #[command(after_help = examples(&[
+        "gcache completions bash",
+        "gcache completions zsh",
+    ]))]
+    Completions(Completions),
+    /// Write the man pages
+    ///
+    /// Writes gcache.1 and a page for each subcommand, such as gcache-group-apply.1. Existing pages are replaced.
+    #[command(after_help = examples(&["gcache man ~/.local/share/man/man1"]))]
+    Man(Man),
+}
