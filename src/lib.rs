@@ -56,7 +56,7 @@
 //
 // The leader (`src/topology/leader/`) or an operator (`src/node/control/operate.rs`) proposes a command.
 // `src/raft/driver/` commits it, `src/topology/state/apply/` applies it, and `src/node/member/raft_link.rs` publishes the
-// new view, which frontends receive in `src/frontend/follow.rs`.
+// new view, which frontends receive in `src/frontend/topology_watcher.rs`.
 
 #![cfg_attr(not(test), warn(clippy::too_many_lines))]
 

@@ -8,10 +8,10 @@ use std::sync::atomic::{AtomicU8, AtomicU32, Ordering};
 
 use triomphe::{Arc, ThinArc};
 
-use super::ahead::prefetch;
 use super::load::{LoadError, LoadErrorKind};
+use super::prefetch::prefetch;
 use super::request::Role;
-use super::terms::{FillSource, SharedMetadata};
+use super::shared_metadata::{FillSource, SharedMetadata};
 use crate::hash::{ContentHash, KeyHash, UNHASHED_MAX_BYTES, content_hash};
 use crate::ids::{Generation, GroupId, Millis, Partition, Tenure};
 use crate::topology::view::Stamps;

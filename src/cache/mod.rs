@@ -23,8 +23,6 @@
 //! across an await. Under it, only the locks of the waiter counts, subscriptions, feeds, incoming transfers and
 //! workload samples are taken. Other shards are locked only with `try_lock`, so shards cannot deadlock.
 
-mod ahead;
-mod arrivals;
 mod budget;
 mod compact;
 mod demand;
@@ -36,19 +34,21 @@ mod feed;
 mod flight;
 mod found;
 mod freshness;
+mod incoming;
 mod invalidate;
 mod lead;
 mod load;
+mod prefetch;
 mod reload;
 mod request;
 mod resize;
 mod retained;
 mod scan;
 mod shard;
+mod shared_metadata;
 mod stats;
 mod store;
-mod taps;
-mod terms;
+mod subscriptions;
 #[cfg(test)]
 mod tests;
 mod waiters;
@@ -58,8 +58,6 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 
 use parking_lot::{Mutex, MutexGuard, RwLock};
 
-pub(crate) use self::ahead::{PREFETCH_KEYS, Probe};
-pub use self::arrivals::{ARRIVAL_VOIDS_MAX, StreamId};
 pub use self::demand::{AtSize, Estimate, HOTTEST, HotKey, SIZES};
 pub use self::deprecated::*;
 pub use self::entries::History;
@@ -74,23 +72,25 @@ pub(crate) use self::flight::CompletedLoad;
 pub use self::flight::{LoadOutcome, Token, Wait};
 pub use self::found::Found;
 pub use self::freshness::{Fill, Freshness};
+pub use self::incoming::{ARRIVAL_VOIDS_MAX, StreamId};
 pub use self::invalidate::{Reset, Round, Voided};
 pub use self::lead::Lead;
 pub(crate) use self::load::Fallback;
 pub use self::load::{LoadError, LoadErrorKind, Loaded, MAX_MESSAGE_BYTES};
+pub(crate) use self::prefetch::{PREFETCH_KEYS, Probe};
 pub use self::request::{Limits, Refused, Request, Role, STANDBY_MS};
 pub(crate) use self::retained::Retention;
 pub(crate) use self::scan::Scan;
 pub use self::stats::{AGES_MS, Ages, Counts, GroupStats, Stats};
-pub use self::taps::{PartitionSet, Walk};
+pub use self::subscriptions::{PartitionSet, Walk};
 
-use self::arrivals::Incoming;
 use self::budget::Budget;
 use self::demand::Demand;
 use self::entries::{HitRates, IndexHint};
 use self::flight::Flight;
+use self::incoming::Incoming;
 use self::shard::Shard;
-use self::taps::Subscriptions;
+use self::subscriptions::Subscriptions;
 use self::waiters::Waiters;
 use crate::hash::{KeyHash, SHARDS};
 use crate::ids::GroupId;

@@ -4,7 +4,7 @@
 //! them. They share an origin, a data directory and an admin port.
 
 mod banner;
-mod form;
+mod formation;
 pub(crate) mod manifest;
 mod resp;
 #[cfg(test)]
@@ -24,7 +24,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 pub use self::banner::banner;
 pub(crate) use self::banner::banner_with_examples;
-use self::form::{Forming, POLL, name};
+use self::formation::{Forming, POLL, name};
 use self::manifest::Manifest;
 use crate::admin::{self, Asked, Probe, Targets};
 use crate::clock::Clock;

@@ -1,7 +1,6 @@
 //! The frontend: a stateless HTTP and RESP server that routes each key to the node that owns it.
 
 mod budget;
-mod follow;
 mod gate;
 mod http;
 mod isolation;
@@ -11,6 +10,7 @@ mod request;
 mod resp;
 mod route;
 mod seeds;
+mod topology_watcher;
 mod unread;
 
 use std::sync::Arc;
@@ -140,12 +140,16 @@ impl Views {
         from: Caller,
         registry: &Registry,
         shutdown: &Shutdown,
-    ) -> (Option<follow::TopologyWatcher>, watch::Receiver<Arc<View>>) {
+    ) -> (
+        Option<topology_watcher::TopologyWatcher>,
+        watch::Receiver<Arc<View>>,
+    ) {
         match self {
             Self::Given(view) => (None, view),
             Self::Followed { seeds, own } => {
                 let discovery = Discovery::start(seeds, from.address, registry, shutdown);
-                let (watcher, view) = follow::TopologyWatcher::new(discovery, from, own, registry);
+                let (watcher, view) =
+                    topology_watcher::TopologyWatcher::new(discovery, from, own, registry);
                 (Some(watcher), view)
             }
         }
@@ -194,7 +198,9 @@ pub(crate) fn spawn(config: &RuntimeConfig, parts: FrontendContext) -> Frontend 
         (cores.clone(), stages.pipelines.clone()),
     );
     let isolation = Isolation::start(routings.last(), caller, &shutdown);
-    let seeds = watcher.as_ref().map(follow::TopologyWatcher::seeds);
+    let seeds = watcher
+        .as_ref()
+        .map(topology_watcher::TopologyWatcher::seeds);
     if let Some(watcher) = watcher {
         let watching = watcher.run(routings.last(), shutdown.clone());
         shutdown.spawn_critical("topology watcher", watching);

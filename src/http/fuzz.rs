@@ -8,8 +8,8 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt, join};
 
-use super::explained::ParseErrorStream;
-use super::patience::{TimeoutStream, Timeouts};
+use super::parse_errors::ParseErrorStream;
+use super::timeouts::{TimeoutStream, Timeouts};
 use crate::property::{Property, take};
 
 pub(crate) const PROPERTIES: &[Property] = &[Property {

@@ -3,11 +3,11 @@
 //! `axum::serve` and hyper's defaults do not adequately limit slow clients, header size or the number of connections,
 //! so this accept loop sets each limit explicitly. The caller provides the request handler.
 
-mod explained;
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) mod fuzz;
-mod patience;
+mod parse_errors;
 mod serve;
+mod timeouts;
 mod timer;
 
 use std::time::Duration;

@@ -21,8 +21,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
-use super::explained::ParseErrorStream;
-use super::patience::{TimeoutStream, Timeouts};
+use super::parse_errors::ParseErrorStream;
+use super::timeouts::{TimeoutStream, Timeouts};
 use super::{Limits, MIN_HEADER_BYTES, Reply, RequestTimer, text};
 use crate::net::{Affinity, Cores, MobileStream, Passed, open_file_limit};
 use crate::security::{Front, Stream};

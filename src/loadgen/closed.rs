@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::connection::{Cause, Connection};
-use super::share::WorkerState;
+use super::worker_state::WorkerState;
 
 /// The delay after a failed connection attempt, which prevents a busy loop while the server is down.
 pub(super) const RECONNECT_PAUSE: Duration = Duration::from_millis(10);

@@ -8,7 +8,6 @@
 //! Called by `cli`. It is an ordinary HTTP or RESP client that needs only the frontends' URLs. With `GroundTruth`, it also
 //! compares the responses with the origin.
 
-mod alarm;
 mod closed;
 mod connection;
 pub mod experiments;
@@ -23,11 +22,12 @@ mod progress;
 mod record;
 mod replies;
 mod report;
-mod share;
 mod table;
 mod timeline;
+mod timer;
 mod verify;
 mod worker;
+mod worker_state;
 mod workload;
 
 use std::collections::VecDeque;
@@ -63,7 +63,7 @@ use pace::Pace;
 use plan::{Pacing, Plan, Target};
 use progress::Progress;
 use record::Record;
-use share::{Snapshot, Work};
+use worker_state::{Snapshot, Work};
 
 use crate::clock::unix_ms;
 use crate::security::Visitor;
@@ -248,7 +248,7 @@ fn start_workers(work: Work) -> JoinSet<std::io::Result<()>> {
             let (start, wakeup) = (work.start, Arc::clone(&work.wakeup));
             let shutdown = work.shutdown.clone();
             threads.spawn_blocking(move || {
-                alarm::notify_when_due(times, start, &wakeup, &shutdown);
+                timer::notify_when_due(times, start, &wakeup, &shutdown);
                 Ok(())
             });
         }

@@ -16,7 +16,7 @@ use tokio::time::sleep_until;
 use super::connection::{AttemptResult, Connection};
 use super::pace::{Due, Pace};
 use super::plan::Arrivals;
-use super::share::WorkerState;
+use super::worker_state::WorkerState;
 
 /// How long overdue requests are still sent after the end of the plan.
 pub(super) const DRAIN: Duration = Duration::from_secs(1);

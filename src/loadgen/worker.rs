@@ -10,7 +10,7 @@ use tokio::time::sleep_until;
 
 use super::failures::Client;
 use super::plan::Pacing;
-use super::share::{Work, WorkerState};
+use super::worker_state::{Work, WorkerState};
 use super::{closed, failover, open};
 
 /// The interval between snapshots of a worker's statistics.

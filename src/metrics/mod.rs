@@ -11,9 +11,9 @@
 
 mod by_group;
 pub mod catalogue;
-mod gone;
 mod histogram;
 pub mod page;
+mod removed_groups;
 pub(crate) mod sample;
 mod text;
 
@@ -25,8 +25,8 @@ use parking_lot::Mutex;
 
 pub use self::by_group::ByGroup;
 use self::catalogue::{Kind, Metric};
-use self::gone::Groups;
 pub use self::histogram::{Histogram, SecondsTotal};
+use self::removed_groups::Groups;
 use self::text::Families;
 use crate::topology::view::View;
 

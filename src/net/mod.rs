@@ -10,10 +10,10 @@ mod connect;
 mod cores;
 mod expiry;
 mod grpc;
+mod handshake;
 mod pings;
 mod race;
 mod resolve;
-mod secure;
 
 use std::io;
 use std::net::SocketAddr;
@@ -31,11 +31,11 @@ pub use connect::{chain, dial, open};
 pub use cores::{Carried, Core, Cores, Passed, Seat};
 pub(crate) use expiry::Expiry;
 pub use grpc::PerConnection;
+pub use handshake::{Unknown, secured};
 pub(crate) use pings::serve_pings_with_limits;
 pub use pings::{PING, answering_pings};
 pub use race::race;
 pub(crate) use resolve::resolve;
-pub use secure::{Unknown, secured};
 
 /// The default listen backlog. The kernel caps it at `net.core.somaxconn`.
 pub const BACKLOG: u32 = 1024;

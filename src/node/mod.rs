@@ -2,12 +2,12 @@
 
 mod changes;
 pub mod control;
+mod control_state;
 mod diagnostics;
-mod known;
 mod leader;
 mod lease;
+mod local_id;
 mod maintenance;
-mod me;
 mod member;
 mod moves;
 mod place;
@@ -25,9 +25,9 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
+use self::control_state::ControlState;
 use self::diagnostics::{explain, inspect, metrics, probe, targets};
-use self::known::ControlState;
-use self::maintenance::{care, compact, follow, groups, sweep};
+use self::maintenance::{compact, groups, pool_maintenance, sweep, view_watcher};
 pub use self::place::Place;
 use self::request::startup::StartupGate;
 use self::request::{fencing, lending, loader, read, service, trackers};
@@ -335,19 +335,20 @@ fn watch_views(
     (cores, shutdown): (&Cores, &Shutdown),
 ) {
     let runtimes = cores.everywhere(shutdown);
-    let watching = follow::watch_views(control_state, moves, values, (runtimes, shutdown.clone()));
+    let watching =
+        view_watcher::watch_views(control_state, moves, values, (runtimes, shutdown.clone()));
     shutdown.spawn_critical("topology view watcher", watching);
 }
 
 /// Starts pool maintenance and the group checker. Returns the shared map of groups that cannot be loaded.
 fn check_groups(
-    me: me::LocalId,
+    me: local_id::LocalId,
     origin: &Arc<dyn Backend>,
     view: watch::Receiver<Arc<View>>,
     config: &RuntimeConfig,
     (registry, shutdown): (&Registry, &Shutdown),
 ) -> groups::Unusable {
-    let maintaining = care::run(Arc::clone(origin), shutdown.clone());
+    let maintaining = pool_maintenance::run(Arc::clone(origin), shutdown.clone());
     shutdown.spawn_critical("origin connection maintenance", maintaining);
     let check_timeout = config.origin.timeout;
     let checker = groups::Checker::new(me, Arc::clone(origin), view, check_timeout, registry);

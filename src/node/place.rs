@@ -6,8 +6,8 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 use super::control;
+use super::control_state::ControlState;
 use super::diagnostics::inspect;
-use super::known::ControlState;
 use super::lease::SharedLease;
 use crate::changes::{Applied, Barrier, Coverage, GroupStart, PartitionSet, Position};
 use crate::clock::Clock;

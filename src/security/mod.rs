@@ -12,19 +12,19 @@
 
 mod authority;
 mod bundle;
+mod client_credentials;
 mod credentials;
-mod front;
+mod frontend_tls;
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) mod fuzz;
 mod identity;
-mod keeper;
 mod metrics;
+mod renewal;
 mod roots;
 mod source;
 mod stream;
 mod token_file;
 mod trust;
-mod visitor;
 
 #[cfg(test)]
 mod tests;
@@ -40,8 +40,9 @@ use tokio::time::{sleep, timeout};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 pub use self::bundle::{Bundles, ForeignFiles, Step, issue, new_bundles, rotate};
+pub use self::client_credentials::Visitor;
 use self::credentials::Credentials;
-pub use self::front::Front;
+pub use self::frontend_tls::Front;
 pub use self::identity::{Identity, Role};
 use self::metrics::Metrics;
 pub(crate) use self::roots::{ServerVerifier, TrustedCa};
@@ -50,7 +51,6 @@ pub(crate) use self::source::{pem_error, pem_text, read_variable};
 pub use self::stream::{Peer, Stream};
 pub(crate) use self::token_file::read_token_file;
 pub use self::trust::Refusal;
-pub use self::visitor::Visitor;
 use crate::clock::calendar;
 use crate::config::{TlsConfig, TlsMode};
 
@@ -318,10 +318,10 @@ impl Security {
         let mut current = shared.current.subscribe();
         let before = Arc::clone(&current.borrow());
         let left = until.map(|until| until.duration_since(calendar()).unwrap_or_default());
-        let left = left.unwrap_or(keeper::MAX_SLEEP);
+        let left = left.unwrap_or(renewal::MAX_SLEEP);
         tokio::select! {
             _ = current.changed() => {}
-            () = sleep((left - left / 10).min(keeper::MAX_SLEEP)) => {}
+            () = sleep((left - left / 10).min(renewal::MAX_SLEEP)) => {}
         }
         let spread = match current.borrow().texts == before.texts {
             true => {

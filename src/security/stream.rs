@@ -19,7 +19,7 @@ use webpki::KeyUsage;
 
 use super::credentials::Credentials;
 use super::identity::Identity;
-use super::keeper::MAX_SLEEP;
+use super::renewal::MAX_SLEEP;
 use super::roots::validity;
 use super::trust::{Trust, unix_now};
 use crate::clock::calendar;

@@ -3,8 +3,8 @@
 //! Both use sampling to keep hits cheap: `hot` sees a fraction of all lookups, and `ghosts` sees every lookup of a
 //! fraction of the keys. They share one lock.
 
-mod ghosts;
 mod hot;
+mod mini_caches;
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::BuildHasherDefault;
@@ -12,8 +12,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
-use self::ghosts::{MiniCache, MiniCaches, Outcome, is_sampled};
 use self::hot::HotKeys;
+use self::mini_caches::{MiniCache, MiniCaches, Outcome, is_sampled};
 use super::Cache;
 use super::entry::Entry;
 use super::found::Found;

@@ -1,7 +1,7 @@
 //! Sampled eviction and admission: evicts the lowest-scoring candidate, or the window's oldest entry if it is no
 //! better.
 
-use super::heat::TICKS_PER_TURNOVER;
+use super::access_stats::TICKS_PER_TURNOVER;
 use super::{AccessStats, Entries, Insertion, PolicyBits, Segment, Slot, SlotValue, tag, tick};
 use crate::hash::KeyHash;
 use crate::ids::Millis;

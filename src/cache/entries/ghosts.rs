@@ -1,6 +1,6 @@
 //! Ghost entries: access statistics of removed keys. Each takes four bytes, and there are two per resident entry.
 
-use super::heat::{AccessStats, Tick};
+use super::access_stats::{AccessStats, Tick};
 
 /// Slots per set. A set fills half a cache line.
 const WAYS: usize = 8;

@@ -5,7 +5,7 @@
 
 use std::sync::atomic::{AtomicPtr, AtomicU32, Ordering::Relaxed};
 
-use crate::cache::ahead::prefetch;
+use crate::cache::prefetch::prefetch;
 
 /// Cells per bucket.
 const WAYS: usize = 16;

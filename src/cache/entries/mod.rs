@@ -11,19 +11,19 @@
 //! The overhead is 36 bytes per entry: 16 for the slot and 4 for the expiry time (both with up to 12.5% spare
 //! capacity), 5 in the index and 8 for two ghosts. The shard lock protects the table.
 
-mod ahead;
+mod access_stats;
 mod evict;
+mod export;
 mod ghosts;
-mod heat;
+mod hit_rates;
 mod index;
-mod lessons;
-mod mark;
-mod order;
-mod renew;
+mod lru;
+mod policy_bits;
+mod prefetch;
+mod replace;
 mod scan;
 #[cfg(test)]
 mod tests;
-mod tour;
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -31,16 +31,16 @@ use std::sync::Arc;
 use crate::hash::KeyHash;
 use crate::ids::Millis;
 
+pub use self::access_stats::History;
+use self::access_stats::{AccessStats, Tick};
 use self::evict::CandidatePool;
+pub(super) use self::export::ExportCursor;
 use self::ghosts::Ghosts;
-pub use self::heat::History;
-use self::heat::{AccessStats, Tick};
+pub(super) use self::hit_rates::HitRates;
 pub(super) use self::index::IndexHint;
 use self::index::{Index, SLOTS_MAX};
-pub(super) use self::lessons::HitRates;
-use self::mark::{PolicyBits, Segment};
-use self::order::LruList;
-pub(super) use self::tour::ExportCursor;
+use self::lru::LruList;
+use self::policy_bits::{PolicyBits, Segment};
 
 /// Maximum number of entries with the same tag. Ten million entries yield a few hundred pairs and no triples.
 const MAX_TAG_COLLISIONS: u32 = 8;

@@ -2,9 +2,9 @@
 
 pub(super) mod common;
 pub(super) mod help;
+mod operator;
 #[cfg(test)]
 mod page;
-mod reach;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use std::time::Duration;
 use clap::Args as ClapArgs;
 
 use self::help::FRONTEND;
-pub(super) use self::reach::OperatorArgs;
+pub(super) use self::operator::OperatorArgs;
 use crate::config::read_duration;
 
 /// TLS and token flags for connections to a frontend.

@@ -1,7 +1,7 @@
 //! The control-plane client of operator commands. It contacts any node, and follows redirects to the leader. Without a
 //! leader, reads can fall back to the nodes' local states.
 
-mod look;
+mod observe;
 mod seeds;
 
 use std::net::Ipv4Addr;
@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, timeout_at};
 
-pub(super) use self::look::Observation;
+pub(super) use self::observe::Observation;
 use super::args;
 use super::failure::Failure;
 use crate::config::{NAME_VARIABLE, parse_seeds, read_cluster_name};

@@ -64,10 +64,10 @@ fn row(name: &str, series: &Selection<'_>) -> GroupRow {
 mod tests {
     use std::time::Duration;
 
-    use super::super::figures::Stats;
     use super::super::rates::rates;
     use super::super::roster::tests::scrape;
     use super::*;
+    use crate::cli::top::stats::Stats;
 
     #[test]
     fn a_group_sums_its_own_series_over_all_nodes() {

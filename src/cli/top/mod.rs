@@ -4,13 +4,13 @@
 //! the result. `views` formats it, `layout` fits it to the terminal, and `screen` handles keys and drawing.
 
 pub(super) mod args;
-mod figures;
 mod groups;
 mod layout;
 mod rates;
 mod roster;
 mod sampler;
 mod screen;
+mod stats;
 mod views;
 
 use std::io::IsTerminal;

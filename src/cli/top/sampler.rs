@@ -8,9 +8,9 @@ use serde::Serialize;
 use serde_json::Value;
 use tokio::time::Instant;
 
-use super::figures::Stats;
 use super::rates::rates;
 use super::roster::{Roster, address};
+use super::stats::Stats;
 use crate::cli::cluster_client::Cluster;
 use crate::cli::demand::Demand;
 use crate::cli::failure::Failure;

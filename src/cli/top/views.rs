@@ -4,11 +4,11 @@ use bytesize::ByteSize;
 use serde_json::Value;
 
 use super::args::TopView;
-use super::figures::{Row, Stats, Status};
 use super::groups::GroupRow;
 use super::layout::Column::{self, Label, Number, Text};
 use super::layout::{Line, TableRow, Tone, elide, table};
 use super::sampler::HotKeys;
+use super::stats::{Row, Stats, Status};
 use crate::cli::print::plain;
 
 /// The width of a process name outside the process tables.

@@ -7,7 +7,7 @@ mod access_log;
 mod key;
 mod marks;
 mod metrics;
-mod no_answer;
+mod route_error;
 // Imports `Core`, which creates operations and provides their steps.
 mod operation;
 mod problem;
@@ -24,10 +24,10 @@ pub(super) use self::access_log::{AccessLog, LogLine, MAX_LOGGED_CHARS, MAX_LOGG
 pub(super) use self::key::{KeyError, check_key};
 pub(super) use self::marks::{Marks, cache_status, has_cache_status};
 pub(super) use self::metrics::{Metrics, Op, Outcome, Protocol, RequestLabels};
-pub(super) use self::no_answer::RouteError;
 pub(super) use self::operation::Operation;
 pub(super) use self::problem::Problem;
 pub(super) use self::read_mode::ReadMode;
+pub(super) use self::route_error::RouteError;
 use super::route::{RequestContext, Routed, Router};
 use crate::changes::After;
 use crate::config::{self, Scope};

@@ -8,9 +8,9 @@ use tokio::time::Instant;
 
 use super::Core;
 use super::metrics::Outcome;
-use super::no_answer::RouteError;
 use super::problem::Problem;
 use super::read_mode::ReadMode;
+use super::route_error::RouteError;
 use crate::frontend::route::{RequestContext, Routed, Router};
 use crate::rpc::proto::{Answer, Op};
 use crate::topology::model::group::CacheGroup;

@@ -8,7 +8,7 @@ use http::StatusCode;
 use serde::Serialize;
 
 use super::access::Refusal;
-use super::no_answer::RouteError;
+use super::route_error::RouteError;
 use crate::rpc::after::AfterError;
 use crate::rpc::proto::{Answer, Status};
 

@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout_at};
 use super::policy::{Policy, Reason, Start, Step, is_retryable};
 use crate::loadgen::connection::{AttemptResult, Cause, Connection};
 use crate::loadgen::failures::FailoverCounts;
-use crate::loadgen::share::WorkerState;
+use crate::loadgen::worker_state::WorkerState;
 use crate::loadgen::workload::Request;
 
 /// The failover client of one worker.

@@ -18,7 +18,7 @@ use super::connection::Cause;
 use super::open::{DRAIN, STREAM, share_of};
 use super::pace::{Due, Pace};
 use super::plan::Pacing;
-use super::share::WorkerState;
+use super::worker_state::WorkerState;
 use super::workload::Request;
 use client::{Completion, FailoverClient};
 

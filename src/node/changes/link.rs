@@ -16,7 +16,7 @@ use crate::clock::Clock;
 use crate::config::RuntimeConfig;
 use crate::metrics::Registry;
 use crate::net::{Caller, Gate};
-use crate::node::me::LocalId;
+use crate::node::local_id::LocalId;
 use crate::node::request::read::{Invalidator, ReadPath};
 use crate::origin::Backend;
 use crate::shutdown::Shutdown;

@@ -18,7 +18,7 @@ use tonic::Streaming;
 use super::tracker::ChangeTracker;
 use crate::changes::{Applied, Barrier, Recorded};
 use crate::net::{Caller, Expiry, jittered};
-use crate::node::me::LocalId;
+use crate::node::local_id::LocalId;
 use crate::node::request::read::Invalidator;
 use crate::rpc::changes::wire::changes_client::ChangesClient;
 use crate::rpc::changes::wire::node_message::Message as Upstream;

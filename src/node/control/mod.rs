@@ -3,13 +3,13 @@
 //! `service` handles requests from nodes and operators, and `followers` streams the topology to watchers. `grant`,
 //! `operate` and `remove` are the leader-only handlers. Background tasks are in `member` and `leader`.
 
-mod audited;
+mod audit;
 mod departures;
-mod followers;
 mod grant;
 mod operate;
 mod remove;
 mod service;
+mod watchers;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
@@ -30,7 +30,7 @@ use crate::membership::leaving::Stage;
 use crate::metrics::Registry;
 use crate::net::{Caller, Gate};
 use crate::node::diagnostics::inspect::Inspector;
-use crate::node::me::LocalId;
+use crate::node::local_id::LocalId;
 use crate::raft::driver::Settings;
 use crate::rpc::seed_monitor::SeedMonitor;
 use crate::shutdown::Shutdown;

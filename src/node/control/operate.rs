@@ -1,6 +1,6 @@
 //! Leader-side handlers for operator requests: committing a command and transferring leadership.
 
-use super::audited::audited;
+use super::audit::audited;
 use crate::ids::NodeId;
 use crate::node::member::ActiveMember;
 use crate::node::member::proposals::{REQUEST_TIMEOUT, redirect};

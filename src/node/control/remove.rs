@@ -1,6 +1,6 @@
 //! Handles member removal requests: delegates to the leader task and encodes the result.
 
-use super::audited::audit_record;
+use super::audit::audit_record;
 use crate::ids::NodeId;
 use crate::node::member::ActiveMember;
 use crate::node::member::proposals::REQUEST_TIMEOUT;

@@ -7,8 +7,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tonic::{Extensions, Request, Response, Status, Streaming};
 
-use super::audited::actor_of;
-use super::followers::{self, Topologies, Watchers};
+use super::audit::actor_of;
+use super::watchers::{self, Topologies, Watchers};
 use super::{grant, operate, remove};
 use crate::admin::Readiness;
 use crate::config::is_loopback_host;
@@ -296,7 +296,7 @@ impl Control for Service {
             process.host = self.follower_host(from.ip());
         }
         if is_probe {
-            return Ok(Response::new(followers::probed(&self.shared).await));
+            return Ok(Response::new(watchers::probed(&self.shared).await));
         }
         if notice == Some(StopNotice::Stopping) {
             if let Some(process) = first.follower {
@@ -309,9 +309,9 @@ impl Control for Service {
         if first.linearizable
             && let Some(redirect) = running.confirm().await?
         {
-            return Ok(Response::new(followers::redirected(redirect)));
+            return Ok(Response::new(watchers::redirected(redirect)));
         }
-        Ok(Response::new(followers::topologies(
+        Ok(Response::new(watchers::topologies(
             &self.followers,
             &self.shared,
             &running,

@@ -11,7 +11,7 @@ use crate::cache::{Cache, Entry, Kind, Phase, Retention, Role, Stamps, Worth};
 use crate::clock::Clock;
 use crate::hash::{KeyHash, MAX_KEY_BYTES};
 use crate::ids::{GroupId, Millis};
-use crate::node::me::LocalId;
+use crate::node::local_id::LocalId;
 use crate::node::request::lending::NearCacheState;
 use crate::rpc::behind::STANDING_RETAINED;
 use crate::rpc::proto::{

@@ -11,7 +11,7 @@ use metrics::Counter;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
-use super::yielding::{Throttle, TimerDelay};
+use super::throttle::{Throttle, TimerDelay};
 use crate::cache::{Cache, Entry, Round};
 use crate::machine::heap::Heap;
 use crate::metrics::Registry;

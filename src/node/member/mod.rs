@@ -14,20 +14,20 @@
 //! - `collect` deletes the directories of removed members.
 //! - `leave` moves partitions away before shutdown, and `outlive` keeps serving after a Raft log failure.
 
-mod admission;
 mod bootstrap;
 mod collect;
+mod degraded;
 mod enter;
 mod leave;
-mod life;
-mod observe;
+mod lifecycle;
 mod obstacles;
-mod outlive;
+mod open_log;
 mod own_address;
 pub(super) mod proposals;
 mod proposer;
 mod protect;
 mod raft_link;
+mod raft_metrics;
 mod renew;
 mod seeds;
 mod share;
@@ -51,7 +51,7 @@ use crate::membership::Reason;
 use crate::membership::leaving::Stage;
 use crate::membership::seen::Leads;
 use crate::net::{Caller, Gate, jittered};
-use crate::node::me::LocalId;
+use crate::node::local_id::LocalId;
 use crate::origin::{Backend, Timelines};
 use crate::raft::latch::Root;
 use crate::raft::log::Ident;
@@ -66,7 +66,7 @@ use crate::topology::view::View;
 
 pub(super) use self::bootstrap::Bootstrapper;
 pub use self::leave::Leaver;
-pub(super) use self::life::Lifecycle;
+pub(super) use self::lifecycle::Lifecycle;
 pub(super) use self::obstacles::Obstacles;
 pub(super) use self::own_address::OwnAddress;
 pub(super) use self::proposer::Proposer;

@@ -13,7 +13,7 @@ use tonic::Streaming;
 use super::Moves;
 use crate::cache::{Entry, Feed, Item, Retention, Role, Walk, Worth};
 use crate::net::Connection;
-use crate::node::maintenance::yielding::TimerDelay;
+use crate::node::maintenance::throttle::TimerDelay;
 use crate::ownership::streams::CopyStamps;
 use crate::rpc::proto::cache_client::CacheClient;
 use crate::rpc::proto::hand_over_message::What;

@@ -2,8 +2,8 @@
 //!
 //! A node never forwards a call. Its own view, not the caller's, determines the role in which it may serve a key.
 
-mod parts;
-mod told;
+mod context;
+mod trace;
 
 mod batch;
 mod delete;
@@ -23,14 +23,14 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
 pub(in crate::node) use self::batch::Invalidator;
+use self::context::ReadContext;
 use self::followed::{BarrierWait, Requirement};
 pub(in crate::node) use self::lend::lent;
 use self::lookup::{Lookup, Policy};
-use self::parts::ReadContext;
-use self::told::record_response;
-use super::answers::{self, Provenance, refusal};
+use self::trace::record_response;
 use super::lending::NearCacheState;
 use super::loader::Loader;
+use super::responses::{self, Provenance, refusal};
 use super::trackers::Trackers;
 use crate::cache::{Cache, Entry, Lead, Request, Wait};
 use crate::clock::Clock;
@@ -38,7 +38,7 @@ use crate::ids::{Epoch, GroupId, Millis, as_millis};
 use crate::node::changes::ChangeTracker;
 use crate::node::diagnostics::metrics::ReadMetrics;
 use crate::node::lease::SharedLease;
-use crate::node::me::LocalId;
+use crate::node::local_id::LocalId;
 use crate::overload::queues::Class;
 use crate::ownership::answer;
 use crate::rpc::after;
@@ -322,7 +322,7 @@ impl ReadPath {
             );
             return refusal(call.id, Status::TooLarge, &message);
         }
-        answers::of_entry(call.id, entry, provenance, now)
+        responses::of_entry(call.id, entry, provenance, now)
     }
 }
 
@@ -353,7 +353,7 @@ impl Deferred {
                     .map(|view| Arc::clone(&view));
                 match view {
                     Some(view) => path.validate(call, key, &view, &span),
-                    None => Dispatch::Now(answers::not_owner(call.id, path.view().epoch())),
+                    None => Dispatch::Now(responses::not_owner(call.id, path.view().epoch())),
                 }
             }
         };

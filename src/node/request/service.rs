@@ -1,6 +1,6 @@
 //! The `Cache` gRPC service: pipelines and unary lookups, both served by the read path.
 
-mod conversation;
+mod session;
 
 use std::pin::Pin;
 
@@ -11,9 +11,9 @@ use tokio_util::task::TaskTracker;
 use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
 use tonic::{Code, Request, Response, Status, Streaming};
 
-use self::conversation::PipelineSession;
+use self::session::PipelineSession;
+use super::cluster_check::ExpectedCluster;
 use super::lending::Borrower;
-use super::meant::ExpectedCluster;
 use super::read::{Caller, Dispatch, ReadPath};
 use super::startup::StartupGate;
 use super::trackers::PipelineLease;

@@ -19,7 +19,7 @@ use crate::ids::{Epoch, Generation, Incarnation, Millis};
 use crate::metrics::Registry;
 use crate::near_cache::{Grant, Renewal, Update};
 use crate::net::Gate;
-use crate::node::known::ControlState;
+use crate::node::control_state::ControlState;
 use crate::node::member::Renewer;
 use crate::node::place::cover_fixed_view;
 use crate::node::request::read::{Dispatch, Invalidator, lent};

@@ -8,10 +8,10 @@
 
 mod apply;
 mod election;
-mod heard;
 pub mod mistake;
 mod open;
 pub mod orphan;
+mod peer_activity;
 mod quorum;
 mod ready;
 mod requests;
@@ -25,8 +25,8 @@ use raft::eraftpb::{Message, MessageType};
 use raft::{RawNode, SnapshotStatus, StateRole};
 
 use self::election::Election;
-use self::heard::PeerActivity;
 use self::mistake::Mistake;
+use self::peer_activity::PeerActivity;
 use self::requests::Requests;
 use super::disk::{Disk, DiskError};
 use super::envelope::{Envelope, Lane, Sender};

@@ -11,9 +11,9 @@ use crate::membership::opening::Found;
 use crate::raft::disk::{Column, Disk, DiskError, Row};
 
 use super::ident::Ident;
+use super::invariants::{self, Position, Shape};
 use super::rows::FORMAT;
 use super::rows::{self, BadRow};
-use super::shape::{self, Position, Shape};
 
 /// A Raft log cannot be opened or created.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -126,9 +126,9 @@ impl Loaded {
         let snapshot = Position::of(&self.snapshot);
         // A joining node has no snapshot until the leader sends one.
         if self.snapshot != Snapshot::default() {
-            shape::check_snapshot(&self.snapshot)?;
+            invariants::check_snapshot(&self.snapshot)?;
         }
-        shape::check_run(self.truncated, &self.entries)?;
+        invariants::check_run(self.truncated, &self.entries)?;
         let last = self.entries.last().map(Position::of_entry);
         let shape = Shape {
             truncated: self.truncated,

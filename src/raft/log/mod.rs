@@ -10,10 +10,10 @@ pub mod conformance;
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) mod fuzz;
 mod ident;
+mod invariants;
 mod load;
 mod persist;
 mod rows;
-mod shape;
 mod storage;
 #[cfg(test)]
 mod tests;
@@ -24,13 +24,13 @@ use crate::ids::Incarnation;
 use crate::metrics::Registry;
 
 use super::disk::{Batch, Disk, DiskError};
+use invariants::Shape;
 use load::Loaded;
-use shape::Shape;
 
 pub use ident::Ident;
+pub use invariants::Position;
 pub use load::OpenError;
 pub use rows::FORMAT;
-pub use shape::Position;
 
 /// Lazily encodes the state machine as of a fixed applied index.
 pub type EncodeState = Box<dyn Fn() -> Vec<u8> + Send>;
@@ -70,7 +70,7 @@ impl<D: Disk> Log<D> {
     /// # Errors
     /// [`OpenError::Occupied`], a disk error, or [`OpenError::Unfit`] if the snapshot has index 0, term 0 or no voters.
     pub fn found(disk: &mut D, ident: &Ident, snapshot: &Snapshot) -> Result<(), OpenError> {
-        shape::check_snapshot(snapshot).map_err(OpenError::Unfit)?;
+        invariants::check_snapshot(snapshot).map_err(OpenError::Unfit)?;
         let at = Position::of(snapshot);
         if at.term == 0 {
             return Err(OpenError::Unfit("the snapshot has term 0".to_owned()));

@@ -6,8 +6,8 @@ use raft::eraftpb::{Entry, HardState, Snapshot};
 
 use crate::raft::disk::{Batch, Column, Disk, DiskError};
 
+use super::invariants::{self, Position, Shape};
 use super::rows::{self, entry_key};
-use super::shape::{self, Position, Shape};
 use super::{Log, applied_by};
 
 impl<D: Disk> Log<D> {
@@ -33,7 +33,7 @@ impl<D: Disk> Log<D> {
             self.put_entries(&mut batch, &mut after, entries)?;
         }
         if let Some(hard) = hard {
-            shape::check_vote(&after.hard, hard).map_err(refuse)?;
+            invariants::check_vote(&after.hard, hard).map_err(refuse)?;
             let commit = after.hard.commit.max(hard.commit);
             after.hard = HardState {
                 commit,
@@ -88,7 +88,7 @@ impl<D: Disk> Log<D> {
         if at.index <= self.snapshot_meta().index {
             return Ok(());
         }
-        shape::check_snapshot(&snapshot).map_err(refuse)?;
+        invariants::check_snapshot(&snapshot).map_err(refuse)?;
         if self.term_at(at.index) != Some(at.term) {
             return Err(refuse(format!("the log has no entry {at} to compact at")));
         }
@@ -124,7 +124,7 @@ impl<D: Disk> Log<D> {
         after: &mut Shape,
         snapshot: &Snapshot,
     ) -> Result<(), DiskError> {
-        shape::check_snapshot(snapshot).map_err(refuse)?;
+        invariants::check_snapshot(snapshot).map_err(refuse)?;
         let at = Position::of(snapshot);
         if at.index < self.hard.commit {
             return Err(refuse(format!(
@@ -170,7 +170,7 @@ impl<D: Disk> Log<D> {
                 after.last.index
             ))
         })?;
-        shape::check_run(before, entries).map_err(refuse)?;
+        invariants::check_run(before, entries).map_err(refuse)?;
         delete_entries(batch, first - 1, self.last().index);
         for entry in entries {
             rows::put_entry(batch, entry);

@@ -10,7 +10,7 @@ use crate::ids::{ClusterId, Incarnation, NodeId};
 use crate::raft::disk::{Batch, Column, Row};
 
 use super::ident::Ident;
-use super::shape::Position;
+use super::invariants::Position;
 
 /// The version of the row layout. A log with another version is rejected.
 pub const FORMAT: u32 = 1;

@@ -4,11 +4,11 @@
 //! All nodes with a log in the data directory must be stopped. A [`Survey`] opens and locks the logs, a [`Plan`]
 //! describes the recovery, and [`Survey::recover`] executes it. After a crash at any point, the same command resumes.
 
+mod bootstrap_node;
 mod error;
-mod founder;
-mod rating;
-mod standing;
-mod work;
+mod preflight;
+mod ranking;
+mod stages;
 
 #[cfg(test)]
 mod tests;
@@ -17,7 +17,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use self::rating::{LogSummary, order};
+use self::ranking::{LogSummary, order};
 use super::directory::{DRAFT_PREFIX, Directory};
 use super::driver::orphan::Orphan;
 use super::latch::Root;
@@ -26,8 +26,8 @@ use crate::ids::{ClusterId, NodeId};
 use crate::topology::state::State;
 use crate::topology::state::recover::Recovery;
 
+pub use self::bootstrap_node::Founder;
 pub use self::error::RecoveryError;
-pub use self::founder::Founder;
 
 /// A Raft log found in the data directory.
 #[derive(Debug)]

@@ -2,7 +2,7 @@
 
 use tempfile::TempDir;
 
-use super::work::{RecoveryRun, STAGES};
+use super::stages::{RecoveryRun, STAGES};
 use super::*;
 use crate::ids::Incarnation;
 use crate::raft::driver::{Driver, Settings};

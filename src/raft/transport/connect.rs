@@ -8,7 +8,7 @@ use hyper_util::rt::TokioIo;
 use tonic::transport::Endpoint;
 
 use super::book::Address;
-use super::bounds::{MAX_NACK_BYTES, MAX_WIRE_BYTES};
+use super::limits::{MAX_NACK_BYTES, MAX_WIRE_BYTES};
 use super::proto::raft_client::RaftClient;
 use crate::net::{Caller, Connection, Expiry, chain, dial};
 

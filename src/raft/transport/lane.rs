@@ -13,8 +13,8 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::Streaming;
 
 use super::book::Address;
-use super::bounds::{OPEN_TIMEOUT, RECONNECT_MAX, RECONNECT_MIN, REPORT_INTERVAL};
 use super::connect::connect;
+use super::limits::{OPEN_TIMEOUT, RECONNECT_MAX, RECONNECT_MIN, REPORT_INTERVAL};
 use super::local::LocalNode;
 use super::metrics::{DropReason, label};
 use super::proto;

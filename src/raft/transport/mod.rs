@@ -25,11 +25,11 @@
 //! counted.
 
 pub mod book;
-mod bounds;
 mod connect;
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) mod fuzz;
 mod lane;
+mod limits;
 mod local;
 mod metrics;
 mod peer;
@@ -45,8 +45,8 @@ mod queue;
 mod report;
 mod senders;
 mod server;
-mod shared;
 mod snapshot;
+mod state;
 mod wire;
 
 #[cfg(test)]
@@ -59,11 +59,11 @@ use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 
 use self::book::{Address, Listing};
-pub use self::bounds::max_bytes;
+pub use self::limits::max_bytes;
 use self::local::LocalNode;
 use self::metrics::Metrics;
 pub use self::report::{Full, Inbox, Report, Reporter};
-use self::shared::TransportState;
+use self::state::TransportState;
 pub use self::wire::Refusal;
 use super::envelope::{Envelope, Lane, Sender};
 use crate::ids::{ClusterId, NodeId};

@@ -7,8 +7,8 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::sleep;
 
 use super::book::Address;
-use super::bounds::{APPEND_QUEUE, HEARTBEAT_QUEUE, REPORT_INTERVAL, max_bytes};
 use super::lane::LaneSender;
+use super::limits::{APPEND_QUEUE, HEARTBEAT_QUEUE, REPORT_INTERVAL, max_bytes};
 use super::local::LocalNode;
 use super::metrics::DropReason;
 use super::queue::{Queue, QueueLimits};

@@ -15,19 +15,19 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::{Code, Extensions, Request, Response, Status, Streaming};
 
 use super::book::{Address, Listing};
-use super::bounds::{
-    MAX_NACK_BYTES, MAX_SNAPSHOT_BYTES, MAX_WIRE_BYTES, SNAPSHOT_DEADLINE, max_bytes,
-};
 use super::connect::{
     CONNECTION_WINDOW_BYTES, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT, MAX_HEADER_LIST_BYTES,
     STREAM_WINDOW_BYTES,
+};
+use super::limits::{
+    MAX_NACK_BYTES, MAX_SNAPSHOT_BYTES, MAX_WIRE_BYTES, SNAPSHOT_DEADLINE, max_bytes,
 };
 use super::metrics::{DropReason, label};
 use super::proto;
 use super::proto::raft_server::{Raft, RaftServer};
 use super::report::{Full, Inbox};
 use super::senders::{Nacks, Registration};
-use super::shared::TransportState;
+use super::state::TransportState;
 use super::wire::{Malformed, decode};
 use crate::net::{Gate, PerConnection, Unknown, incoming, secured, speaks_for};
 use crate::raft::envelope::{Envelope, Lane, Sender};

@@ -12,8 +12,8 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::book::Address;
-use super::bounds::{OPEN_TIMEOUT, SNAPSHOT_DEADLINE};
 use super::connect::connect;
+use super::limits::{OPEN_TIMEOUT, SNAPSHOT_DEADLINE};
 use super::local::LocalNode;
 use super::metrics::DropReason;
 use super::report::Report;

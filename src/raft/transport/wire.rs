@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::book::Address;
-use super::bounds::SNAPSHOT_CHUNK_BYTES;
+use super::limits::SNAPSHOT_CHUNK_BYTES;
 use super::proto;
 use crate::ids::{ClusterId, Incarnation, NodeId};
 use crate::raft::envelope::Envelope;

@@ -6,7 +6,7 @@
 
 use super::facts::{Facts, change};
 use super::removal;
-use super::vote::{leadership_transfer_target, vote};
+use super::voters::{leadership_transfer_target, vote};
 use crate::ids::NodeId;
 use crate::topology::commands::{Command, SetStatus};
 use crate::topology::model::member::{MemberRecord, MemberStatus};

@@ -16,22 +16,22 @@
 pub mod decide;
 pub mod event;
 mod facts;
-mod heir;
 pub mod mistake;
+mod pending_removals;
 mod reader;
 mod removal;
-mod removing;
 mod settings;
+mod successor;
 mod term;
-mod vote;
+mod voters;
 
 use self::event::{About, Answer, Outcome, Question, Removal, Settled};
 pub use self::event::{Around, Caller, Effect, Event, Standing};
-pub use self::heir::heir;
-pub use self::removing::{REMOVAL_MAX_MS, REMOVALS_MAX};
+pub use self::pending_removals::{REMOVAL_MAX_MS, REMOVALS_MAX};
 pub use self::settings::Settings;
+pub use self::successor::heir;
 use self::term::Term;
-pub use self::vote::may_give_vote;
+pub use self::voters::may_give_vote;
 use crate::ids::NodeId;
 
 /// The duration of a Raft tick, the unit of time since last contact.

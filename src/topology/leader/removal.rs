@@ -3,7 +3,7 @@
 //! Each step is derived from the current state, so a retry resumes an interrupted removal, even on a different leader.
 
 use super::facts::{Facts, change};
-use super::vote::candidate;
+use super::voters::candidate;
 use crate::ids::NodeId;
 use crate::topology::commands::Command;
 use crate::topology::model::member::{MemberRecord, MemberStatus};

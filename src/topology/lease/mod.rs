@@ -40,13 +40,13 @@
 //! it. A node waits for an epoch to settle before it acknowledges a cluster-wide change, such as a reset, and before it
 //! acts as the owner of a partition that another member owned.
 
-mod book;
+mod grants;
 
 use std::collections::VecDeque;
 
 use thiserror::Error;
 
-pub use self::book::{Answers, FROZEN_MS, LeaseBook, Round};
+pub use self::grants::{Answers, FROZEN_MS, LeaseBook, Round};
 use crate::ids::{Epoch, Incarnation, Millis, NodeId};
 use crate::topology::connections::Connections;
 pub use crate::topology::model::timing::{DOWN_MS, LEASE_MS};

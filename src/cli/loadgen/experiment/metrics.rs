@@ -9,7 +9,7 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::sight::Observer;
+use super::observer::Observer;
 use crate::admin::{self, Asked, Readiness};
 use crate::cli::failure::Failure;
 use crate::loadgen::experiments::{Live, Record};

@@ -3,8 +3,8 @@
 pub(in crate::cli) mod args;
 mod locate;
 mod metrics;
+mod observer;
 mod reports;
-mod sight;
 
 use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
@@ -16,9 +16,9 @@ use http::Method;
 
 use self::args::{Driver as DriverArg, Experiment};
 pub(in crate::cli) use self::metrics::LOADGEN;
+use self::observer::Observer;
 pub(in crate::cli) use self::reports::reports;
 use self::reports::{check, create, publish};
-use self::sight::Observer;
 use super::args::Loadgen;
 use crate::cli::cluster_client::Cluster;
 use crate::cli::failure::Failure;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
 
-use super::watch::Monitor;
+use super::monitor::Monitor;
 use crate::clock::unix_ms;
 use crate::ids::NodeId;
 use crate::loadgen::experiments::analysis::disruption::{Change, Disruption, Moves, is_converged};

@@ -5,8 +5,8 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use tokio::time::{sleep, timeout};
 
+use super::monitor::SAMPLE_INTERVAL;
 use super::place::Place;
-use super::watch::SAMPLE_INTERVAL;
 use crate::loadgen::experiments::analysis::sight::{Cluster, Look};
 use crate::loadgen::experiments::driver::console;
 use crate::loadgen::progress::Progress;

@@ -1,21 +1,21 @@
 //! Runs a scenario: sends the load, applies the actions through a driver and samples the cluster.
 
+mod caller_pool;
 mod command;
-mod crowd;
 mod direct;
 mod fill;
 pub(super) mod live;
+mod monitor;
 pub(super) mod place;
 mod stages;
 mod stampede;
 mod steady;
-mod watch;
 
 use tokio::time::Instant;
 
 use self::live::Live;
+use self::monitor::Monitor;
 use self::place::Place;
-use self::watch::Monitor;
 use crate::loadgen::experiments::analysis::judge::decide;
 use crate::loadgen::experiments::analysis::record::Record;
 use crate::loadgen::experiments::analysis::results::Results;

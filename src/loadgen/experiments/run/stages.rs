@@ -6,9 +6,9 @@ use anyhow::Context;
 use bytes::Bytes;
 use tokio::time::sleep;
 
-use super::crowd::CallerPool;
+use super::caller_pool::CallerPool;
+use super::monitor::Monitor;
 use super::place::Steady;
-use super::watch::Monitor;
 use super::{Setting, direct};
 use crate::clock::unix_ms;
 use crate::loadgen::experiments::analysis::record::{Record, Served, Stage};

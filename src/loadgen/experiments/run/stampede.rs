@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::Setting;
-use super::crowd::{CallerPool, Responses};
+use super::caller_pool::{CallerPool, Responses};
 use crate::loadgen::experiments::analysis::record::{Afterwards, Record, Wave};
 use crate::loadgen::experiments::analysis::sight::{Cluster, Figures, Look, longest_wait};
 use crate::loadgen::experiments::driver::ActionError;

@@ -9,11 +9,11 @@ use parking_lot::Mutex;
 use tokio::time::sleep;
 
 use super::Setting;
+use super::caller_pool::CallerPool;
 use super::command;
-use super::crowd::CallerPool;
 use super::fill;
+use super::monitor::Monitor;
 use super::place::{Place, SKEW, Steady, TIMEOUT};
-use super::watch::Monitor;
 use crate::clock::unix_ms;
 use crate::loadgen::experiments::analysis::disruption::Change;
 use crate::loadgen::experiments::analysis::outcomes::{Outcome, annotate, detection_floor};

@@ -24,7 +24,7 @@ use crate::clock::Clock;
 use crate::config::RuntimeConfig;
 use crate::hash::KeyHash;
 use crate::metrics::{ByGroup, Registry};
-use crate::node::me::LocalId;
+use crate::node::local_id::LocalId;
 use crate::node::request::read::Invalidator;
 use crate::origin::{Backend, load_rows};
 use crate::rpc::changes::ChangedKey;

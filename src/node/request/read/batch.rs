@@ -16,8 +16,8 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use super::ReadPath;
+use super::context::ValidatedCall;
 use super::delete::Attempts;
-use super::parts::ValidatedCall;
 use crate::cache::{FEED_VOIDS_MAX, Request, Role};
 use crate::hash::{KeyHash, MAX_KEY_BYTES};
 use crate::ids::{GroupId, Millis, as_millis};

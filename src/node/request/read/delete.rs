@@ -10,11 +10,11 @@ use bytes::Bytes;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use super::parts::{ISOLATED, ReadContext, ValidatedCall};
+use super::context::{ISOLATED, ReadContext, ValidatedCall};
 use crate::cache::{Heard, Receipt, Role, Voided};
 use crate::node::diagnostics::metrics::CallOutcome;
-use crate::node::request::answers::{self, refusal};
 use crate::node::request::loader::Loader;
+use crate::node::request::responses::{self, refusal};
 use crate::node::request::trackers::Revocations;
 use crate::ownership::settle::{self, AfterDrop, AfterWait, Unsettled};
 use crate::rpc::proto::{Call, Op, Status};
@@ -99,7 +99,7 @@ impl ReadContext {
                         return self.refuse(call, validated.group, status, &error.message);
                     }
                     self.metrics.count(validated.group, outcome_of(call));
-                    return answers::done(call.id);
+                    return responses::done(call.id);
                 }
                 AfterWait::GiveUp(reason) => {
                     return refusal(call.id, Status::Isolated, error_message(reason));

@@ -8,12 +8,12 @@
 
 // A cycle with the parent module: this file holds more methods of its types.
 use super::ReadPath;
-use super::parts::requested_role;
+use super::context::requested_role;
 use crate::cache::{PREFETCH_KEYS, Probe, Request, Role};
 use crate::hash::KeyHash;
 use crate::ids::{GroupId, Millis, NodeId};
 use crate::node::diagnostics::metrics::CallOutcome;
-use crate::node::request::answers;
+use crate::node::request::responses;
 use crate::ownership::LeaseState;
 use crate::ownership::answer::{self, Answer, Detail, may_answer};
 use crate::rpc::proto::{Call, Op};
@@ -142,7 +142,7 @@ impl<'a, H: Iterator<Item = KeyHash>> Hits<'a, H> {
         let max_bytes = path.shared.settings.max_value_bytes;
         let entry = parts.cache.get_fresh_value(&request, probe, max_bytes)?;
         self.uncounted += 1;
-        Some(answers::of_hit(call.id, entry, now))
+        Some(responses::of_hit(call.id, entry, now))
     }
 
     #[inline(always)]

@@ -6,7 +6,7 @@ use tokio::time::{Instant, timeout_at};
 use super::{Caller, Load, ReadPath};
 use crate::cache::{CompletedLoad, Fallback, Kind, LoadOutcome};
 use crate::ids::Epoch;
-use crate::node::request::answers::{self, Provenance, refusal};
+use crate::node::request::responses::{self, Provenance, refusal};
 use crate::rpc::proto::{Call, Detail, Role, Status, Via};
 use crate::rpc::replica_read;
 use crate::rpc::wire::AnswerItem;
@@ -73,7 +73,7 @@ impl ReadPath {
             && self.has_substitute(call.role())
         {
             // The frontend skips a node that has no topology, and tries the next one.
-            return answers::not_owner(call.id, Epoch(0));
+            return responses::not_owner(call.id, Epoch(0));
         }
         let is_unfenced = is_unfenced(&completed);
         let LoadOutcome {

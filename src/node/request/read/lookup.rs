@@ -3,11 +3,11 @@
 use bytes::Bytes;
 
 // A cycle with the parent module: this file holds more methods of its types.
-use super::parts::ISOLATED;
+use super::context::ISOLATED;
 use super::{Dispatch, Load, ReadPath, WaitReason};
 use crate::cache::{Entry, Found, Kind, Phase, Refused, Request, Retention, Role, Worth};
 use crate::node::diagnostics::metrics::{CallOutcome, FollowedOutcome};
-use crate::node::request::answers::Provenance;
+use crate::node::request::responses::Provenance;
 use crate::overload::queues::Class;
 use crate::ownership::answer::{self, Answer};
 use crate::rpc::proto::{Call, Detail, Op, Status, Via};

@@ -11,9 +11,9 @@ use crate::changes::KeyScope;
 use crate::ids::{Epoch, GroupId, Millis, Partition};
 use crate::near_cache::Validity;
 use crate::node::changes::ChangeTracker;
-use crate::node::known::ControlState;
+use crate::node::control_state::ControlState;
 use crate::node::lease::SharedLease;
-use crate::node::me::LocalId;
+use crate::node::local_id::LocalId;
 use crate::ownership::loans::LOAN_MAX_MS;
 use crate::topology::view::View;
 

@@ -8,8 +8,8 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::batch::{KeySet, RowSink};
-use super::memory::{Lengths, MemoryPermit};
 use super::plan::Plan;
+use super::row_budget::{Lengths, MemoryPermit};
 use super::statement::{self, KeyOutcome};
 use crate::cache::{LoadError, LoadErrorKind};
 use crate::origin::ValueLimit;

@@ -15,7 +15,7 @@ use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use super::bounds::*;
+use super::limits::*;
 use super::*;
 use crate::ids::Incarnation;
 use crate::net::{BACKLOG, listen};

@@ -7,7 +7,7 @@
 //! Each statement holds one pipeline *slot* on a lane. The module is generic over the connection type `C`, and the
 //! caller supplies the function that opens a connection.
 
-mod bound;
+mod limit;
 mod table;
 #[cfg(test)]
 mod tests;

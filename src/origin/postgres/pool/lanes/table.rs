@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::bound::LaneLimit;
+use super::limit::LaneLimit;
 
 /// The concurrency limits.
 #[derive(Clone, Copy, Debug)]

@@ -33,6 +33,9 @@ use crate::shutdown::Shutdown;
 use crate::topology::state::State;
 use crate::topology::view::View;
 
+/// The released name of this module in log filters.
+const LOG_TARGET: &str = "gcache::frontend::follow";
+
 /// How long a node may take to open a stream.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -197,9 +200,9 @@ impl TopologyWatcher {
                 Ok((target, first, topologies)) => {
                     backoff = WarningBackoff::default();
                     if let Err(error) = self.stream(&target, first, topologies).await {
-                        tracing::debug!(%error, "topology stream failed");
+                        tracing::debug!(target: LOG_TARGET, %error, "topology stream failed");
                     }
-                    tracing::info!(%target, "topology stream ended");
+                    tracing::info!(target: LOG_TARGET, %target, "topology stream ended");
                     self.previous = Some(target);
                 }
                 Err(errors) => self.warn(&mut backoff, &targets, &reasons(&errors)),
@@ -237,6 +240,7 @@ impl TopologyWatcher {
         if backoff.is_due(Instant::now()) {
             let candidates: Vec<_> = targets.iter().map(ToString::to_string).collect();
             tracing::warn!(
+                target: LOG_TARGET,
                 asked = listed(&candidates),
                 reason,
                 has_topology = self.cluster().is_some(),
@@ -292,7 +296,7 @@ impl TopologyWatcher {
             let first = match first(&target, request, LEADER_TIMEOUT).await {
                 Ok(first) => first,
                 Err(error) => {
-                    tracing::debug!(%error, "failed to fetch the topology");
+                    tracing::debug!(target: LOG_TARGET, %error, "failed to fetch the topology");
                     continue;
                 }
             };
@@ -361,7 +365,7 @@ impl TopologyWatcher {
         let state = match State::decode(&topology.state) {
             Ok(state) => state,
             Err(error) => {
-                tracing::error!(%target, %error, "failed to decode the topology");
+                tracing::error!(target: LOG_TARGET, %target, %error, "failed to decode the topology");
                 return false;
             }
         };
@@ -372,19 +376,19 @@ impl TopologyWatcher {
                 return true;
             }
             if other != cluster && !state.supersedes().contains(&cluster) {
-                tracing::error!(%target, %cluster, %other, "ignoring a node that belongs to another cluster");
+                tracing::error!(target: LOG_TARGET, %target, %cluster, %other, "ignoring a node that belongs to another cluster");
                 return false;
             }
         }
         match state.view() {
             Ok(view) => {
-                tracing::info!(cluster = %state.cluster(), epoch = %state.epoch(), "topology updated");
+                tracing::info!(target: LOG_TARGET, cluster = %state.cluster(), epoch = %state.epoch(), "topology updated");
                 self.cluster.send_replace(Some(state.cluster()));
                 self.views.send_replace(Arc::new(view));
                 true
             }
             Err(error) => {
-                tracing::error!(%target, %error, "failed to build a routing view from the topology");
+                tracing::error!(target: LOG_TARGET, %target, %error, "failed to build a routing view from the topology");
                 false
             }
         }

@@ -30,6 +30,9 @@ use crate::rpc::pipeline::Target;
 use crate::topology::commands::{Command, Joiner};
 use crate::topology::state::{Founding, State};
 
+/// The released name of this module in log filters.
+const LOG_TARGET: &str = "gcache::node::member::admission";
+
 /// Opens or creates a node's Raft log.
 pub(super) struct LogOpener<'a> {
     pub(super) shared: &'a MemberContext,
@@ -196,7 +199,7 @@ impl LogOpener<'_> {
         };
         // Best effort: nodes that list this one as a seed do not need the record.
         if let Err(error) = self.root.name_founder(&own.to_string()) {
-            tracing::warn!(%error, "failed to record the address of the only voter");
+            tracing::warn!(target: LOG_TARGET, %error, "failed to record the address of the only voter");
         }
     }
 }
@@ -217,8 +220,10 @@ fn bootstrap_cluster(root: &Root, disk: &mut RocksDisk, own: Joiner) -> Result<b
     let latched = publish(root, cluster)?;
     let keeps = founding::keeps(cluster, latched);
     match keeps {
-        true => tracing::info!(%cluster, "cluster bootstrapped"),
-        false => tracing::info!(cluster = %latched, "cluster already bootstrapped by another node"),
+        true => tracing::info!(target: LOG_TARGET, %cluster, "cluster bootstrapped"),
+        false => {
+            tracing::info!(target: LOG_TARGET, cluster = %latched, "cluster already bootstrapped by another node")
+        }
     }
     Ok(keeps)
 }

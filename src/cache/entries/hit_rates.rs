@@ -8,7 +8,7 @@
 
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
-use super::heat::{AccessClass, CLASSES};
+use super::access_stats::{AccessClass, CLASSES};
 
 /// A class's counters are halved at this many observations. Common classes, such as that of new entries, therefore
 /// adapt quickly, while rare ones keep their history.

@@ -14,8 +14,8 @@ use super::Service;
 use crate::ids::GroupId;
 use crate::net::Carried;
 use crate::node::request::calls::{Calls, Incoming};
+use crate::node::request::cluster_check::ExpectedCluster;
 use crate::node::request::lending::Borrower;
-use crate::node::request::meant::ExpectedCluster;
 use crate::node::request::read::{Caller, Deferred, Dispatch, lent};
 use crate::node::request::trackers::PipelineLease;
 use crate::overload::shares::{Full, Gate, Place};
@@ -25,6 +25,9 @@ use crate::rpc::outbox::Outbox;
 use crate::rpc::proto::{PipelineReply, PipelineRequest};
 use crate::rpc::wire::AnswerItem;
 use crate::topology::view::View;
+
+/// The released name of this module in log filters.
+const LOG_TARGET: &str = "gcache::node::request::service::conversation";
 
 /// Time for a frontend to close its side of the stream after the shutdown notice and the last response.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -87,7 +90,7 @@ impl PipelineSession {
         loop {
             let view = Arc::clone(&views.borrow_and_update());
             if let Err(status) = self.expected_cluster.check(&view) {
-                return tracing::info!(reason = status.message(), "pipeline ended");
+                return tracing::info!(target: LOG_TARGET, reason = status.message(), "pipeline ended");
             }
             if views.changed().await.is_err() {
                 // The view channel is closed.
@@ -120,7 +123,7 @@ impl PipelineSession {
                     self.serve_message(&view, &message, calls);
                 }
                 Err(malformed) => {
-                    tracing::warn!(%malformed, "pipeline ended");
+                    tracing::warn!(target: LOG_TARGET, %malformed, "pipeline ended");
                     return false;
                 }
             }

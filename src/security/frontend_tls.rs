@@ -17,6 +17,9 @@ use super::source::{file, pem_error};
 use super::{HANDSHAKE_TIMEOUT, SecurityError, Stream};
 use crate::shutdown::Shutdown;
 
+/// The released name of this module in log filters.
+const LOG_TARGET: &str = "gcache::security::front";
+
 /// Interval between checks of the files for changes.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -102,11 +105,11 @@ impl Front {
             let read = tokio::task::spawn_blocking(move || Current::read(&certificate, &key));
             match read.await {
                 Ok(Ok(next)) if next.texts != self.current.borrow().texts => {
-                    tracing::info!("HTTPS certificate reloaded");
+                    tracing::info!(target: LOG_TARGET, "HTTPS certificate reloaded");
                     self.current.send_replace(next);
                 }
                 Ok(Err(error)) => {
-                    tracing::error!(%error, "failed to reload the HTTPS certificate, keeping the previous one");
+                    tracing::error!(target: LOG_TARGET, %error, "failed to reload the HTTPS certificate, keeping the previous one");
                 }
                 _ => {}
             }

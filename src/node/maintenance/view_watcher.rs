@@ -7,16 +7,19 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::reclaim::Reclaimer;
-use super::yielding::Throttle;
+use super::throttle::Throttle;
 use crate::cache::{Cache, Retention};
 use crate::ids::Generation;
-use crate::node::known::ControlState;
+use crate::node::control_state::ControlState;
 use crate::node::moves;
 use crate::node::request::lending::NearCacheState;
 use crate::ownership::streams;
 use crate::shutdown::Shutdown;
 use crate::topology::model::group::{Admission, CacheGroup};
 use crate::topology::view::View;
+
+/// The released name of this module in log filters.
+const LOG_TARGET: &str = "gcache::node::maintenance::follow";
 
 /// Time slice after which memory reclamation yields to lookups.
 const TIME_SLICE: Duration = Duration::from_millis(2);
@@ -92,7 +95,7 @@ pub(in crate::node) async fn watch_views(
             let cache = cache.clone();
             let cleared = tokio::task::spawn_blocking(move || cache.clear()).await;
             let entries = cleared.map_or(0, |cleared| cleared.entries);
-            tracing::debug!(cluster = view.cluster(), entries, "cache cleared");
+            tracing::debug!(target: LOG_TARGET, cluster = view.cluster(), entries, "cache cleared");
         }
         list_groups(&cache, &view);
         cache.close_partitions(|partition| streams::is_lost(&before, &view, me, partition));

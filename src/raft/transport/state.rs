@@ -17,6 +17,9 @@ use crate::ids::{ClusterId, NodeId};
 use crate::raft::envelope::Lane;
 use crate::shutdown::Shutdown;
 
+/// The released name of this module in log filters.
+const LOG_TARGET: &str = "gcache::raft::transport::shared";
+
 /// State shared by the transport's handle and its server.
 pub(super) struct TransportState {
     pub(super) cluster: ClusterId,
@@ -39,7 +42,7 @@ impl TransportState {
         let mut book = self.book.lock();
         let (peer, address) = (listing.node, listing.address.to_string());
         if peer != self.node && book.learn(listing) {
-            tracing::info!(%peer, address, "raft peer announced its address");
+            tracing::info!(target: LOG_TARGET, %peer, address, "raft peer announced its address");
             self.reconcile_peers(&book);
         }
     }

@@ -1,7 +1,7 @@
 //! Packed eviction metadata of a slot: access statistics, size class and segment.
 
-use super::heat::{AccessStats, STATS_BITS};
-use super::lessons::SIZES;
+use super::access_stats::{AccessStats, STATS_BITS};
+use super::hit_rates::SIZES;
 
 /// The part of the eviction policy that manages an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -14,10 +14,10 @@ use crate::ids::{Epoch, GroupId};
 use crate::node::changes::ChangeTracker;
 use crate::node::diagnostics::metrics::{CallOutcome, ReadMetrics};
 use crate::node::lease::SharedLease;
-use crate::node::me::LocalId;
-use crate::node::request::answers::{self, refusal};
+use crate::node::local_id::LocalId;
 use crate::node::request::fencing::Fencing;
 use crate::node::request::lending::NearCacheState;
+use crate::node::request::responses::{self, refusal};
 use crate::ownership::answer::may_answer;
 use crate::rpc::proto::{self, Call, Status};
 use crate::rpc::wire::AnswerItem;
@@ -119,7 +119,7 @@ impl ReadContext {
     /// Builds and counts a not-owner response for the view of `epoch`.
     pub(super) fn not_owner(&self, call: &Call, group: &CacheGroup, epoch: Epoch) -> AnswerItem {
         self.metrics.count(group, CallOutcome::NotOwner);
-        answers::not_owner(call.id, epoch)
+        responses::not_owner(call.id, epoch)
     }
 }
 

@@ -20,6 +20,9 @@ use crate::membership::ending::{self, LOOK_EVERY_MS, Next, Outliving};
 use crate::rpc::control::shown;
 use crate::topology::state::State;
 
+/// The released name of this module in log filters.
+const LOG_TARGET: &str = "gcache::node::member::outlive";
+
 /// Interval between checks.
 const CHECK_INTERVAL: Duration = Duration::from_millis(LOOK_EVERY_MS);
 
@@ -79,12 +82,13 @@ pub(super) async fn run_degraded(
     match ended {
         DegradedOutcome::Stops => {
             tracing::error!(
+                target: LOG_TARGET,
                 "stopping after a raft log failure: other members have taken over this node's partitions"
             );
             shared.shutdown.begin();
         }
         DegradedOutcome::Reopens => {
-            tracing::warn!("no member took over and the disk is healthy: reopening the raft log")
+            tracing::warn!(target: LOG_TARGET, "no member took over and the disk is healthy: reopening the raft log")
         }
     }
     ended
@@ -105,7 +109,7 @@ async fn is_disk_healthy(path: PathBuf) -> bool {
     let probe = move || {
         let written = probe(&path.join(PROBE_FILE));
         if let Err(error) = &written {
-            tracing::debug!(%error, "disk probe failed");
+            tracing::debug!(target: LOG_TARGET, %error, "disk probe failed");
         }
         // The caller may have cancelled.
         let _cancelled = sender.send(written.is_ok());

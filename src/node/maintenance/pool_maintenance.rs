@@ -8,6 +8,9 @@ use tokio::time::{sleep, timeout};
 use crate::origin::Backend;
 use crate::shutdown::Shutdown;
 
+/// The released name of this module in log filters.
+const LOG_TARGET: &str = "gcache::node::maintenance::care";
+
 /// Interval between runs, which bounds the time to detect a DNS change.
 const INTERVAL: Duration = Duration::from_secs(3);
 
@@ -21,8 +24,12 @@ pub(in crate::node) async fn run(origin: Arc<dyn Backend>, shutdown: Shutdown) {
             sleep(INTERVAL).await;
             match timeout(TIMEOUT, origin.maintain()).await {
                 Ok(Ok(())) => {}
-                Ok(Err(error)) => tracing::debug!(%error, "origin connection maintenance failed"),
-                Err(_) => tracing::debug!("origin connection maintenance timed out"),
+                Ok(Err(error)) => {
+                    tracing::debug!(target: LOG_TARGET, %error, "origin connection maintenance failed")
+                }
+                Err(_) => {
+                    tracing::debug!(target: LOG_TARGET, "origin connection maintenance timed out")
+                }
             }
         }
     };

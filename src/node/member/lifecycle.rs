@@ -9,14 +9,14 @@ use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio::time::Instant;
 
-use super::admission::LogOpener;
 use super::collect::collect;
+use super::degraded::{DegradedOutcome, run_degraded};
 use super::enter::enter;
 use super::leave::leave_on_request;
-use super::observe::{measure, observe};
-use super::outlive::{DegradedOutcome, run_degraded};
+use super::open_log::LogOpener;
 use super::protect::protect;
 use super::raft_link::{RaftLink, listings, names, publish_views, reporter, watch_addresses};
+use super::raft_metrics::{measure, observe};
 use super::renew::renew;
 use super::seeds::discover_peers;
 use super::superseded::{check_superseded, quarantine_log};
@@ -43,6 +43,9 @@ use crate::raft::transport::{self, Full, Transport};
 use crate::shutdown::Shutdown;
 use crate::topology::commands::Joiner;
 use crate::topology::leader::Settings;
+
+/// The released name of this module in log filters.
+const LOG_TARGET: &str = "gcache::node::member::life";
 
 /// How long the Raft thread may take to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -78,7 +81,7 @@ impl Lifecycle {
             let Err(reason) = result else {
                 break;
             };
-            tracing::error!(error = %reason, "control plane ended");
+            tracing::error!(target: LOG_TARGET, error = %reason, "control plane ended");
             *self.shared.ended.lock() = Some(reason);
             let outcome = match after(self.shared.running()) {
                 After::ServesOn(running) => {
@@ -147,7 +150,7 @@ impl Lifecycle {
         let tasks = self.shutdown.child();
         let (running, leader, transport) = self.start_raft(driver, listener, &network)?;
         let (ident, raft) = (&running.ident, &running.raft);
-        tracing::info!(node = %ident.node, cluster = %ident.cluster, "running as a cluster member");
+        tracing::info!(target: LOG_TARGET, node = %ident.node, cluster = %ident.cluster, "running as a cluster member");
         shared.me.set(ident.node);
         shared.renewer.begin(ident.node, ident.incarnation);
         *shared.running.write() = Some(Arc::clone(&running));

@@ -1,7 +1,7 @@
 //! The three prefetch stages of a lookup: index bucket, slot and entry.
 
 use super::{Entries, IndexHint, SlotValue, tag};
-use crate::cache::ahead::prefetch;
+use crate::cache::prefetch::prefetch;
 use crate::hash::KeyHash;
 
 impl IndexHint {

@@ -12,6 +12,9 @@ use crate::clock::calendar;
 use crate::metrics::Registry;
 use crate::shutdown::Shutdown;
 
+/// The released name of this module in log filters.
+const LOG_TARGET: &str = "gcache::security::keeper";
+
 /// Maximum interval between checks of the files.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -74,6 +77,7 @@ async fn refresh_loop(shared: &Arc<TlsState>) {
                 metrics.failed.increment(1);
             }
             tracing::error!(
+                target: LOG_TARGET,
                 error,
                 "failed to reload mTLS certificates, keeping the previous ones"
             );
@@ -97,7 +101,7 @@ pub(super) fn refresh(shared: &TlsState) -> Result<(), SecurityError> {
     };
     let (next, outcome) = match changed {
         Ok(Some(next)) => {
-            tracing::info!("mTLS certificates reloaded");
+            tracing::info!(target: LOG_TARGET, "mTLS certificates reloaded");
             (Some(next), Ok(()))
         }
         same_or_bad => {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 use super::lease::SharedLease;
-use super::me::LocalId;
+use super::local_id::LocalId;
 use super::member::Renewer;
 use crate::net::{Caller, Gate};
 use crate::topology::view::View;
