@@ -32,7 +32,7 @@
 // 1. `src/frontend/http/service.rs` or `src/frontend/resp/connection.rs` receives the request, and
 //    `src/frontend/request/` authorizes and validates it.
 // 2. `src/frontend/route.rs` tries the near cache, then finds the key's owner in the topology view.
-// 3. `src/rpc/pipeline.rs` batches the call onto that node's gRPC stream, which `src/node/request/service.rs` serves.
+// 3. `src/rpc/pipeline/mod.rs` batches the call onto that node's gRPC stream, which `src/node/request/service.rs` serves.
 // 4. `src/node/request/read.rs` checks that the node may serve the key (`src/ownership/`), and looks it up in
 //    `src/cache/`. A hit ends here.
 // 5. Concurrent misses share one load (`src/cache/flight.rs`). `src/node/request/loader.rs` batches loads, and
@@ -47,7 +47,7 @@
 // 1. One node, the reader, receives logical replication (`src/origin/postgres/changes/`), which
 //    `src/changes/pgoutput/` decodes into keys.
 // 2. `src/changes/reader/`, driven by `src/node/changes/reader/`, holds them until the commit is visible.
-// 3. `src/node/changes/hub.rs` sends them over `src/rpc/changes.rs` to `src/node/changes/subscriber.rs` on their owners.
+// 3. `src/node/changes/hub.rs` sends them over `src/rpc/changes/mod.rs` to `src/node/changes/subscriber.rs` on their owners.
 // 4. `src/node/request/read/batch.rs` invalidates them in the cache, and `src/node/request/trackers/` in the frontends'
 //    near caches. An explicit delete does the same through `src/node/request/read/delete.rs`.
 // 5. Barriers in the same stream record how current each node is (`src/changes/coverage/`).

@@ -26,7 +26,6 @@
 mod budget;
 mod compact;
 mod demand;
-mod deprecated;
 mod entries;
 mod entry;
 mod explain;
@@ -59,7 +58,6 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 use parking_lot::{Mutex, MutexGuard, RwLock};
 
 pub use self::demand::{AtSize, Estimate, HOTTEST, HotKey, SIZES};
-pub use self::deprecated::*;
 pub use self::entries::History;
 pub(crate) use self::entry::LIFETIME_MAX_MS;
 pub use self::entry::{Entry, EntryParts, Kind, Phase, REPORTED_EVERY_MS};
@@ -83,6 +81,7 @@ pub(crate) use self::retained::Retention;
 pub(crate) use self::scan::Scan;
 pub use self::stats::{AGES_MS, Ages, Counts, GroupStats, Stats};
 pub use self::subscriptions::{PartitionSet, Walk};
+pub use crate::compat::paths::cache::*;
 
 use self::budget::Budget;
 use self::demand::Demand;

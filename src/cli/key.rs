@@ -14,7 +14,7 @@ use super::print::{write, write_raw};
 use super::security;
 use crate::changes::After;
 use crate::client::{Answer, Bounds, OF_COMMANDS, ask_as, get_with_headers, key_url};
-use crate::rpc::after;
+use crate::rpc::pipeline::after;
 
 /// Frontend connection flags.
 #[derive(Debug, ClapArgs)]

@@ -24,6 +24,7 @@ mod mirror;
 pub(crate) mod node;
 #[cfg_attr(test, deprecated = "use the private successor")]
 pub(crate) mod origin;
+pub(crate) mod paths;
 #[cfg_attr(test, deprecated = "use the private successor")]
 pub(crate) mod topology;
 

@@ -13,7 +13,7 @@ use super::isolation::Reachability;
 use crate::ids::NodeId;
 use crate::metrics::Registry;
 use crate::net::{Caller, Cores};
-use crate::rpc::lease::NearCache;
+use crate::rpc::near_cache::lease::NearCache;
 use crate::rpc::pipeline::{Metrics, Pipeline, Settings, Target};
 use crate::shutdown::Shutdown;
 use crate::topology::model::member::{Member, MemberStatus};

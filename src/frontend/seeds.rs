@@ -10,8 +10,8 @@ use crate::discovery::Discovery;
 use crate::ids::ClusterId;
 use crate::membership::split::Selection;
 use crate::net::Caller;
+use crate::rpc::control::seed_monitor::{Round, SeedMonitor};
 use crate::rpc::pipeline::Target;
-use crate::rpc::seed_monitor::{Round, SeedMonitor};
 use crate::topology::view::View;
 
 /// The seeds of one frontend. Clones share their state.

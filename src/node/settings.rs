@@ -4,8 +4,8 @@ use super::request::{loader, read, service, trackers};
 use crate::cache::Limits;
 use crate::config::RuntimeConfig;
 use crate::machine::cache_bytes;
-use crate::rpc::outbox::BatchLimits;
-use crate::rpc::unsent::Unsent;
+use crate::rpc::pipeline::outbox::BatchLimits;
+use crate::rpc::pipeline::unsent::Unsent;
 
 /// Bytes reserved in a message for everything except values.
 const MESSAGE_OVERHEAD_BYTES: usize = 64 << 10;

@@ -8,11 +8,11 @@ use http_body_util::BodyExt;
 use prost::Message;
 use tonic::codec::{Codec as _, EncodeBody};
 
-use super::body::Decoder;
 use super::codec::{Codec, Encoding};
-use super::etag::{self, Validator};
 use super::near_cache::wire::{LeaseRequest, LeaseUpdate};
-use super::parts::Reassembler;
+use super::pipeline::body::Decoder;
+use super::pipeline::etag::{self, Validator};
+use super::pipeline::parts::Reassembler;
 use super::proto::{Answer, Call, HandOverBatch, PipelineReply, PipelineRequest, Trace};
 use super::transfer::{self, Came};
 use super::wire;
@@ -92,7 +92,7 @@ pub(crate) const PROPERTIES: &[Property] = &[
 fn bootstrap_report(input: &[u8]) {
     if let Some(report) = Report::parse(&String::from_utf8_lossy(input)) {
         let mut headers = tonic::metadata::MetadataMap::new();
-        super::bootstrap::write_report(&report, &mut headers);
+        super::control::bootstrap::write_report(&report, &mut headers);
         assert_eq!(headers.len(), 1);
         assert_eq!(Report::parse(&report.to_string()), Some(report));
     }

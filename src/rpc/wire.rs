@@ -6,7 +6,7 @@
 use bytes::{Bytes, BytesMut};
 use tokio::time::Instant;
 
-use super::outbox::{Ahead, Frame};
+use super::pipeline::outbox::{Ahead, Frame};
 use super::proto::{Answer, Call, PipelineReply, PipelineRequest, Trace};
 use crate::cache::Entry;
 use crate::hash::KeyHash;

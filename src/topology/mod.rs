@@ -38,17 +38,15 @@ pub mod leader;
 
 pub mod losses;
 
-mod deprecated;
-
 #[cfg(any(test, feature = "fuzz"))]
 #[cfg_attr(not(test), expect(dead_code, reason = "the fuzzer needs only some"))]
 #[expect(clippy::unwrap_used, reason = "test code")]
 pub(crate) mod fixtures;
 
+pub use crate::compat::paths::topology::*;
 pub(crate) use commands::LogCommand;
 pub use commands::refusal::Refusal;
 pub use commands::{Agreed, COMMAND_VERSION, Change, Command, Joiner};
-pub use deprecated::*;
 pub(crate) use model::group::{CacheGroup, GroupDefinition};
 pub use model::keys::KeyType;
 pub use model::member::{

@@ -19,8 +19,8 @@ use crate::cli::failure::Failure;
 use crate::cli::print::{plain, print_json, table, write};
 use crate::hash::{KeyHash, MAX_KEY_BYTES};
 use crate::ids::{GroupId, NodeId};
-use crate::rpc::behind::STANDING_RETAINED;
 use crate::rpc::explain;
+use crate::rpc::pipeline::behind::STANDING_RETAINED;
 use crate::rpc::proto::{
     CachedEntry, EntryKind, EntryPhase, EntryStanding, ExplainReply, ExplainRequest,
 };

@@ -33,7 +33,7 @@ impl Directives {
 pub(super) const NO_STORE: HeaderValue = HeaderValue::from_static("no-store");
 
 /// The header that specifies the commits that a read must reflect.
-pub(super) const AFTER: HeaderName = HeaderName::from_static(crate::rpc::after::HEADER);
+pub(super) const AFTER: HeaderName = HeaderName::from_static(crate::rpc::pipeline::after::HEADER);
 
 /// Restricts how HTTP caches reuse a value of a followed group that has `max_age`.
 ///

@@ -20,7 +20,7 @@ use crate::config::Scope;
 use crate::frontend::request::{Op, Outcome, ReadMode, RequestLabels, RouteError};
 use crate::frontend::route::{LocalMiss, Routed};
 use crate::http::{Reply, RequestTimer};
-use crate::rpc::etag::Validator;
+use crate::rpc::pipeline::etag::Validator;
 use crate::topology::model::group::CacheGroup;
 use crate::trace::Span;
 

@@ -13,8 +13,8 @@ use crate::frontend::request::{Marks, Problem, cache_status, has_cache_status};
 use crate::frontend::route::Routed;
 use crate::hash::{ContentHash, content_hash};
 use crate::http::Reply;
-use crate::rpc::behind;
-use crate::rpc::etag::Validator;
+use crate::rpc::pipeline::behind;
+use crate::rpc::pipeline::etag::Validator;
 use crate::rpc::proto::Status;
 use crate::topology::model::group::CacheGroup;
 
@@ -38,7 +38,7 @@ impl ValueRequest<'_> {
         let mut tags = lists.flat_map(|list| members(list.as_bytes(), Quoted::EntityTags));
         let hash = tags.find_map(|tag| {
             let quoted = tag.strip_prefix(b"W/").unwrap_or(tag);
-            crate::rpc::etag::parse(quoted.strip_prefix(b"\"")?.strip_suffix(b"\"")?)
+            crate::rpc::pipeline::etag::parse(quoted.strip_prefix(b"\"")?.strip_suffix(b"\"")?)
         });
         hash.map_or(Validator::Hash, Validator::IfNoneMatch)
     }

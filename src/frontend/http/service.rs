@@ -27,7 +27,7 @@ use crate::frontend::request::{
 };
 use crate::frontend::route::{RequestContext, Routed};
 use crate::http::{Client, Reply, RequestTimer, empty, text, with_type};
-use crate::rpc::after;
+use crate::rpc::pipeline::after;
 use crate::rpc::proto::{Op, Status};
 use crate::topology::model::group::CacheGroup;
 use crate::trace::Span;

@@ -18,8 +18,8 @@ use self::detector::Detector;
 pub(super) use self::detector::Reachability;
 use super::nodes::Routing;
 use crate::net::Caller;
+use crate::rpc::control::probe::{ORIGIN_TIMEOUT, reaches_origin};
 use crate::rpc::pipeline::Target;
-use crate::rpc::probe::{ORIGIN_TIMEOUT, reaches_origin};
 use crate::shutdown::Shutdown;
 
 /// How often the pipelines are inspected.

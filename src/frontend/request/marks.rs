@@ -3,8 +3,8 @@
 use bytes::BufMut;
 
 use crate::frontend::route::Routed;
+use crate::rpc::pipeline::{behind, replica_read};
 use crate::rpc::proto::{Answer, Detail, Role, Status, Via};
-use crate::rpc::{behind, replica_read};
 
 /// The `Cache-Status` parameters that mark a value as possibly outdated.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use super::access::Refusal;
 use super::route_error::RouteError;
-use crate::rpc::after::AfterError;
+use crate::rpc::pipeline::after::AfterError;
 use crate::rpc::proto::{Answer, Status};
 
 /// The default retry delay. Reconnecting to a member and agreeing on ownership take less than a second.

@@ -4,9 +4,9 @@ use bytes::Bytes;
 
 use crate::changes::After;
 use crate::ids::NodeId;
+use crate::rpc::pipeline::{after, behind, replica_read};
 use crate::rpc::proto::{Answer, Call, Detail, Op, Role, Status, Via};
 use crate::rpc::wire::Reply;
-use crate::rpc::{after, behind, replica_read};
 
 /// How one key is read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -27,7 +27,7 @@ use crate::frontend::request::{ReadMode, RouteError};
 use crate::hash::KeyHash;
 use crate::ids::{Epoch, Millis};
 use crate::overload::shares::Permits;
-use crate::rpc::inbox::{Delivery, Inbox};
+use crate::rpc::pipeline::inbox::{Delivery, Inbox};
 use crate::rpc::pipeline::{CallError, MAX_BATCH_CALLS};
 use crate::rpc::proto::{Role, Status};
 use crate::rpc::wire::Reply;

@@ -7,8 +7,8 @@ use crate::hash::KeyHash;
 use crate::ids::{GroupId, Millis};
 use crate::near_cache::{Found, Key, Prefetch};
 use crate::ownership::borrowed::{self, Look};
-use crate::rpc::borrowing;
-use crate::rpc::lease::{Fill, LocalHit, Stored};
+use crate::rpc::near_cache::lease::{Fill, LocalHit, Stored};
+use crate::rpc::near_cache::loans;
 use crate::rpc::pipeline::Pipeline;
 use crate::rpc::proto::{Call, Role};
 use crate::rpc::wire::Reply;
@@ -28,7 +28,7 @@ pub(super) enum FillMode {
 /// The fill requested by a call in flight.
 pub(super) enum PendingFill {
     Lease(Fill),
-    Loan(borrowing::Wish),
+    Loan(loans::Wish),
 }
 
 impl PendingFill {

@@ -24,8 +24,8 @@ use crate::rpc::changes::wire::changes_client::ChangesClient;
 use crate::rpc::changes::wire::node_message::Message as Upstream;
 use crate::rpc::changes::wire::reader_message::Message as Downstream;
 use crate::rpc::changes::{Acknowledge, Malformed, wire};
+use crate::rpc::control::renewal;
 use crate::rpc::pipeline::Target;
-use crate::rpc::renewal;
 use crate::topology::view::View;
 
 /// The interval between periodic barrier requests: a quarter of the lowest `max_staleness`.

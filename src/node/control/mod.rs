@@ -32,7 +32,7 @@ use crate::net::{Caller, Gate};
 use crate::node::diagnostics::inspect::Inspector;
 use crate::node::local_id::LocalId;
 use crate::raft::driver::Settings;
-use crate::rpc::seed_monitor::SeedMonitor;
+use crate::rpc::control::seed_monitor::SeedMonitor;
 use crate::shutdown::Shutdown;
 use crate::topology::commands::Joiner;
 

@@ -23,8 +23,9 @@ use crate::node::diagnostics::inspect::Inspector;
 use crate::node::member::proposals::{REQUEST_TIMEOUT, members, redirect};
 use crate::node::member::superseded::promised;
 use crate::node::member::{ActiveMember, Leaver, MemberContext, Proposer};
-use crate::rpc::admission::{Purpose, Ticket};
-use crate::rpc::bootstrap::write_report;
+use crate::rpc::control::bootstrap::write_report;
+use crate::rpc::control::departures::{FollowerList, StopNotice};
+use crate::rpc::control::probe::is_probe;
 use crate::rpc::control::{advertise, from_wire, list_followers, process, to_wire};
 use crate::rpc::control_proto::commit_reply::Outcome as CommitOutcome;
 use crate::rpc::control_proto::control_server::Control;
@@ -36,8 +37,7 @@ use crate::rpc::control_proto::{
     RemoveRequest, RenewReply, RenewRequest, SettleReply, SettleRequest, StatusReply,
     StatusRequest, TransferReply, TransferRequest, WatchRequest,
 };
-use crate::rpc::departures::{FollowerList, StopNotice};
-use crate::rpc::probe::is_probe;
+use crate::rpc::server::connection_limit::{Purpose, Ticket};
 use crate::security::Peer;
 use crate::topology::commands::LogCommand;
 use crate::topology::model::member::MemberStatus;

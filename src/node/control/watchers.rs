@@ -17,9 +17,9 @@ use super::departures::{Departure, Departures};
 use crate::ids::{ClusterId, Epoch, NodeId};
 use crate::node::member::{ActiveMember, MemberContext};
 use crate::raft::thread::Handle;
+use crate::rpc::control::departures::FollowerList;
 use crate::rpc::control::to_wire;
 use crate::rpc::control_proto::{Process, ReachReply, Redirect, Topology, WatchRequest};
-use crate::rpc::departures::FollowerList;
 use crate::topology::state::State;
 
 /// The stream of topologies that a watcher gets.
@@ -170,7 +170,11 @@ pub(super) fn redirected(redirect: Redirect) -> Topologies {
 /// Probes the origin, and returns a stream whose only message has the result.
 pub(super) async fn probed(shared: &MemberContext) -> Topologies {
     let lacks_origin = match &shared.origin {
-        Some(origin) => !origin.probe(crate::rpc::probe::ORIGIN_TIMEOUT).await,
+        Some(origin) => {
+            !origin
+                .probe(crate::rpc::control::probe::ORIGIN_TIMEOUT)
+                .await
+        }
         None => false,
     };
     let only = Topology {

@@ -7,7 +7,7 @@ use metrics::{Counter, Gauge};
 use crate::cache::{Kind, Stats};
 use crate::ids::{Epoch, NodeId};
 use crate::metrics::{ByGroup, CACHE_ENTRIES, CACHE_MEMORY, Histogram, NODE_CALLS, Registry};
-use crate::rpc::outbox::Sent;
+use crate::rpc::pipeline::outbox::Sent;
 use crate::rpc::proto::Via;
 use crate::topology::model::group::CacheGroup;
 use crate::topology::view::{MemberIndex, Moving, Route, View};

@@ -14,7 +14,7 @@ use crate::membership::bootstrap::{
 };
 use crate::raft::directory::Directory;
 use crate::raft::latch::Root;
-use crate::rpc::bootstrap::poll;
+use crate::rpc::control::bootstrap::poll;
 use crate::rpc::pipeline::Target;
 
 /// How long a seed may take to respond.

@@ -5,10 +5,10 @@ use std::time::Duration;
 use super::MemberContext;
 use crate::ids::ClusterId;
 use crate::membership::obstacle::{Kind, Obstacle};
+use crate::rpc::control::leader::Search;
 use crate::rpc::control::{enter as send_enter, to_wire};
 use crate::rpc::control_proto::enter_reply::Outcome as Reply;
 use crate::rpc::control_proto::{EnterRequest, Entered};
-use crate::rpc::leader::Search;
 use crate::rpc::pipeline::Target;
 use crate::topology::commands::{Command, UNFINALIZED_VERSION};
 

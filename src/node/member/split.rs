@@ -8,7 +8,7 @@ use crate::membership::obstacle::{Kind, Obstacle};
 use crate::membership::seen::SeedStatus;
 use crate::membership::split::{Selection, Split};
 use crate::metrics::Registry;
-use crate::rpc::seed_monitor::{Round, SeedMonitor};
+use crate::rpc::control::seed_monitor::{Round, SeedMonitor};
 
 impl MemberContext {
     /// Monitors the seeds until shutdown.

@@ -28,11 +28,12 @@ use crate::cache::{Feed, Item};
 use crate::ids::{Partition, Tenure};
 use crate::net::{Connection, Expiry};
 use crate::ownership::streams::CopyStamps;
+use crate::rpc::control::renewal;
 use crate::rpc::pipeline::Target;
 use crate::rpc::proto::hand_over_message::What;
 use crate::rpc::proto::hand_over_reply::What as Reply;
 use crate::rpc::proto::{HandOverBatch, HandOverBegin, HandOverReply};
-use crate::rpc::{renewal, transfer};
+use crate::rpc::transfer;
 
 /// The mark of a barrier. No feed reaches it.
 const BARRIER: u64 = u64::MAX;

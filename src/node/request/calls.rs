@@ -2,7 +2,7 @@
 
 use crate::hash::KeyHash;
 use crate::ids::{GroupId, SpanContext};
-use crate::rpc::etag::Validator;
+use crate::rpc::pipeline::etag::Validator;
 use crate::rpc::proto::{Call, PipelineRequest, Trace};
 use crate::rpc::wire::{self, Malformed};
 

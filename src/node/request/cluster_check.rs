@@ -5,7 +5,7 @@ use std::sync::OnceLock;
 use tonic::Status;
 
 use crate::ids::Epoch;
-use crate::rpc::meant::other;
+use crate::rpc::server::cluster_header::other;
 use crate::topology::view::View;
 
 /// The cluster ID that a pipeline expects. Older frontends send none, so their pipelines bind to the node's first

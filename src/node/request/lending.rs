@@ -19,7 +19,7 @@ use crate::hash::KeyHash;
 use crate::ids::{Epoch, Millis, as_millis};
 use crate::metrics::Registry;
 use crate::ownership::loans::{Loan, Loans, over_at};
-use crate::rpc::outbox::Outbox;
+use crate::rpc::pipeline::outbox::Outbox;
 use crate::rpc::proto::PipelineReply;
 
 /// This node's near-cache leases and per-key loans. Clones share them.

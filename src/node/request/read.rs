@@ -41,7 +41,7 @@ use crate::node::lease::SharedLease;
 use crate::node::local_id::LocalId;
 use crate::overload::queues::Class;
 use crate::ownership::answer;
-use crate::rpc::after;
+use crate::rpc::pipeline::after;
 use crate::rpc::proto::{Call, Detail, Op, Status};
 use crate::rpc::wire::AnswerItem;
 use crate::topology::view::View;

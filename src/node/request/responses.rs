@@ -2,9 +2,10 @@
 
 use crate::cache::{Entry, Kind};
 use crate::ids::{Epoch, Millis};
+use crate::rpc::pipeline::behind;
 use crate::rpc::proto::{Answer, Detail, Status, Via};
+use crate::rpc::status;
 use crate::rpc::wire::AnswerItem;
-use crate::rpc::{behind, status};
 
 /// A response with a status and a message, but no value.
 pub(in crate::node) fn refusal(id: u64, status: Status, message: &str) -> AnswerItem {

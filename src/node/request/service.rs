@@ -24,20 +24,20 @@ use crate::node::diagnostics::explain::Explainer;
 use crate::node::diagnostics::metrics::BatchMetrics;
 use crate::node::moves::Moves;
 use crate::overload::shares::{Bounds, Gate};
-use crate::rpc::admission::{Purpose, Ticket};
-use crate::rpc::crowded::say_crowded;
-use crate::rpc::meant::meant;
-use crate::rpc::outbox::{BatchLimits, Care, Outbox, Sending, outbox};
-use crate::rpc::parts::takes_parts;
+use crate::rpc::pipeline::core_balance::say_crowded;
+use crate::rpc::pipeline::outbox::{BatchLimits, Care, Outbox, Sending, outbox};
+use crate::rpc::pipeline::parts::takes_parts;
+use crate::rpc::pipeline::unsent::Unsent;
+use crate::rpc::pipeline::{after, behind, body, replica_read};
 use crate::rpc::proto::cache_server::Cache;
 use crate::rpc::proto::{
     Answer, Call, DemandReply, DemandRequest, ExplainReply, ExplainRequest, GetReply, GetRequest,
     HandOverMessage, HandOverReply, PipelineReply, PipelineRequest,
 };
+use crate::rpc::server::cluster_header::meant;
+use crate::rpc::server::connection_limit::{Purpose, Ticket};
 use crate::rpc::status::to_grpc;
-use crate::rpc::unsent::Unsent;
 use crate::rpc::wire::AnswerItem;
-use crate::rpc::{after, behind, body, replica_read};
 use crate::shutdown::Shutdown;
 use crate::topology::model::group::CacheGroup;
 use crate::topology::view::View;

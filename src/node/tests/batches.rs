@@ -12,8 +12,8 @@ use crate::metrics::Registry;
 use crate::node::request::lending::Borrower;
 use crate::node::request::read::Invalidator;
 use crate::rpc::changes::{Acknowledge, ChangedKey};
-use crate::rpc::outbox::{BatchLimits, Care, Sent, outbox};
-use crate::rpc::unsent::Unsent;
+use crate::rpc::pipeline::outbox::{BatchLimits, Care, Sent, outbox};
+use crate::rpc::pipeline::unsent::Unsent;
 use crate::topology::Role;
 
 fn keys(keys: &[&str]) -> Vec<ChangedKey> {

@@ -10,9 +10,9 @@ use crate::hash::KeyHash;
 use crate::ids::{Epoch, Millis};
 use crate::node::request::lending::Borrower;
 use crate::node::request::read::{Dispatch, lent};
-use crate::rpc::outbox::{BatchLimits, Care, Outbox, Sending, Sent, outbox};
+use crate::rpc::pipeline::outbox::{BatchLimits, Care, Outbox, Sending, Sent, outbox};
+use crate::rpc::pipeline::unsent::Unsent;
 use crate::rpc::proto::{Call, Op, PipelineReply, Role, Status, Via};
-use crate::rpc::unsent::Unsent;
 use crate::trace::Span;
 
 const MAX_AGE: Duration = Duration::from_millis(500);

@@ -25,8 +25,8 @@ use tower::ServiceExt;
 use tower::util::MapResponse;
 
 use crate::net::{Affinity, PerConnection};
-use crate::rpc::admission::{Info, Limited, identify};
-use crate::rpc::counted::Instrumented;
+use crate::rpc::server::connection_limit::{Info, Limited, identify};
+use crate::rpc::server::request_metrics::Instrumented;
 
 /// The routes of the port, with their layers.
 type Services = Instrumented<MapResponse<Routes, fn(Response<Body>) -> Response<Body>>>;

@@ -23,7 +23,7 @@ use crate::frontend::nodes;
 use crate::ids::NodeId;
 use crate::metrics::Registry;
 use crate::net::{Caller, Cores};
-use crate::rpc::lease::NearCache;
+use crate::rpc::near_cache::lease::NearCache;
 use crate::rpc::near_cache::wire::near_cache_server::NearCacheServer;
 use crate::rpc::near_cache::{LeaseId, Offer};
 use crate::rpc::proto::cache_server::{Cache, CacheServer};

@@ -14,7 +14,7 @@ use crate::changes::{After, KeyScope, Read, ReadPlan};
 use crate::ids::{GroupId, Millis, Partition, as_millis};
 use crate::node::diagnostics::metrics::FollowedOutcome;
 use crate::ownership::answer::{self, Answer};
-use crate::rpc::after;
+use crate::rpc::pipeline::after;
 use crate::rpc::proto::{Call, Detail, Op, Status};
 use crate::topology::model::follow::Consistency;
 use crate::topology::view::View;

@@ -14,9 +14,9 @@ use crate::node::request::lending::Borrower;
 use crate::node::request::trackers::LeaseStream;
 use crate::ownership::Duty;
 use crate::ownership::loans::term_ms;
+use crate::rpc::pipeline::{after, behind};
 use crate::rpc::proto::{Call, Detail, Op, Status, Via};
 use crate::rpc::wire::AnswerItem;
-use crate::rpc::{after, behind};
 use crate::topology::model::follow::Consistency;
 use crate::topology::view::{Role as ViewRole, View};
 

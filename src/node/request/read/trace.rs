@@ -1,8 +1,8 @@
 //! Records a call's response in its trace span.
 
+use crate::rpc::pipeline::{behind, replica_read};
 use crate::rpc::proto::Status;
 use crate::rpc::wire::AnswerItem;
-use crate::rpc::{behind, replica_read};
 use crate::trace::Span;
 
 /// Converts a protobuf enum name to an attribute value: `VIA_STALE_IF_ERROR` becomes `stale-if-error`.

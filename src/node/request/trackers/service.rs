@@ -15,10 +15,10 @@ use tonic::{Request, Response, Status, Streaming};
 use super::{LeaseStream, Trackers, ValiditySource};
 use crate::hash::KeyHash;
 use crate::net::{Gate, Whom};
-use crate::rpc::admission::{Purpose, Ticket};
 use crate::rpc::near_cache::wire::near_cache_server::NearCache;
 use crate::rpc::near_cache::wire::{LeaseRequest, LeaseUpdate};
 use crate::rpc::near_cache::{LeaseId, Offer, RELEASED};
+use crate::rpc::server::connection_limit::{Purpose, Ticket};
 use crate::shutdown::Shutdown;
 
 /// Interval between the steps that shrink existing streams to their share when a new one opens.

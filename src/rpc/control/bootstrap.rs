@@ -1,0 +1,58 @@
+//! Carries a node's bootstrap [`Report`] in a header of the `Status` response, whose released type cannot get fields.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use tonic::Response;
+use tonic::metadata::MetadataMap;
+
+use super::{call_control, from_wire};
+use crate::ids::ClusterId;
+use crate::membership::bootstrap::{Failure, Peer, Report};
+use crate::rpc::connect::Target;
+use crate::rpc::control_proto::{StatusReply, StatusRequest};
+use crate::topology::model::rules::is_name;
+
+const REPORT_HEADER: &str = "gcache-bootstrap";
+
+/// Adds `report` to the headers of a `Status` response.
+pub(crate) fn write_report(report: &Report, headers: &mut MetadataMap) {
+    if let Ok(value) = report.to_string().parse() {
+        headers.insert(REPORT_HEADER, value);
+    }
+}
+
+/// Queries the bootstrap state of the node at `target`. Cancel-safe.
+pub(crate) async fn poll(target: &Target, timeout: Duration) -> Result<Peer, Failure> {
+    let result = call_control(target, timeout, async |mut client| {
+        client.status(StatusRequest {}).await.map(Response::new)
+    });
+    let response = result.await.map_err(|error| Failure {
+        is_other_name: error.is_other_name,
+        error: error.to_string(),
+    })?;
+    let header = response.metadata().get(REPORT_HEADER);
+    let report = header.and_then(|value| Report::parse(value.to_str().ok()?));
+    let status = response.into_inner();
+    // The name may be stored as a vote.
+    if report.is_some() && !is_name(&status.name) {
+        return Err(Failure {
+            error: format!("{target}: invalid node name"),
+            is_other_name: false,
+        });
+    }
+    Ok(Peer {
+        cluster: from_wire(&status.cluster).map(ClusterId),
+        joined: joined(&status),
+        name: status.name,
+        report,
+    })
+}
+
+/// Counts the members that have stored the cluster's state: a member is up or votes only after it has caught up.
+fn joined(status: &StatusReply) -> usize {
+    let members = status.members.iter();
+    let stored = members.filter(|it| matches!(&*it.status, "up" | "leaving") || it.role == "voter");
+    let names: BTreeSet<_> = stored.map(|member| &member.name).collect();
+    names.len()
+}

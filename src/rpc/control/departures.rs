@@ -1,0 +1,141 @@
+//! Carries the departure of followers in gRPC metadata, which leaves the released message types unchanged.
+//!
+//! Processes of older releases neither send nor read these headers, and so report no departures.
+
+use tonic::metadata::{MetadataMap, MetadataValue};
+use tonic::{Request, Response};
+
+use crate::rpc::control_proto::{FollowersReply, FollowersRequest, Process};
+
+/// On a `Watch` request: a [`StopNotice`].
+const STOP_HEADER: &str = "gcache-stop";
+
+/// On a `Followers` request: makes the node append the lost and then the stopped followers to its list.
+const DEPARTURES_HEADER: &str = "gcache-departures";
+
+/// On a `Followers` response: the lengths of the appended parts.
+const LOST_HEADER: &str = "gcache-lost";
+const STOPPED_HEADER: &str = "gcache-stopped";
+
+/// A watcher's shutdown notice, sent when it opens a watch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum StopNotice {
+    /// It will announce a graceful shutdown, so any other end of the stream may be a crash.
+    Promised,
+    /// It is shutting down gracefully, and wants no topology.
+    Stopping,
+}
+
+impl StopNotice {
+    fn as_str(self) -> &'static str {
+        match self {
+            Self::Promised => "promised",
+            Self::Stopping => "stopping",
+        }
+    }
+
+    pub(in crate::rpc) fn write(self, headers: &mut MetadataMap) {
+        headers.insert(STOP_HEADER, MetadataValue::from_static(self.as_str()));
+    }
+
+    pub(crate) fn read(headers: &MetadataMap) -> Option<Self> {
+        let value = headers.get(STOP_HEADER)?.to_str().ok()?;
+        [Self::Promised, Self::Stopping]
+            .into_iter()
+            .find(|notice| notice.as_str() == value)
+    }
+}
+
+/// The current and recently departed followers of one or more nodes.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct FollowerList {
+    pub(crate) followers: Vec<Process>,
+    /// Disconnected without announcing a shutdown. They may have moved to another node.
+    pub(crate) lost: Vec<Process>,
+    /// Announced a graceful shutdown.
+    pub(crate) stopped: Vec<Process>,
+}
+
+impl FollowerList {
+    /// Concatenates the lists of several nodes.
+    pub(crate) fn merge(lists: Vec<Self>) -> Self {
+        let mut all = Self::default();
+        for list in lists {
+            all.followers.extend(list.followers);
+            all.lost.extend(list.lost);
+            all.stopped.extend(list.stopped);
+        }
+        all
+    }
+
+    /// Returns a request that includes departures.
+    pub(in crate::rpc) fn request() -> Request<FollowersRequest> {
+        let mut request = Request::new(FollowersRequest {});
+        let value = MetadataValue::from_static("true");
+        request.metadata_mut().insert(DEPARTURES_HEADER, value);
+        request
+    }
+
+    /// Encodes the list, including departures only if requested in the headers.
+    pub(crate) fn into_response(self, request: &MetadataMap) -> Response<FollowersReply> {
+        let mut response = Response::new(FollowersReply {
+            followers: self.followers,
+        });
+        if request.contains_key(DEPARTURES_HEADER) {
+            for (header, part) in [(LOST_HEADER, self.lost), (STOPPED_HEADER, self.stopped)] {
+                response
+                    .metadata_mut()
+                    .insert(header, MetadataValue::from(part.len()));
+                response.get_mut().followers.extend(part);
+            }
+        }
+        response
+    }
+
+    /// Decodes a response. A missing or invalid length counts as zero.
+    pub(in crate::rpc) fn from_response(response: Response<FollowersReply>) -> Self {
+        let length = |header: &str| -> Option<usize> {
+            response.metadata().get(header)?.to_str().ok()?.parse().ok()
+        };
+        let lost = length(LOST_HEADER).unwrap_or(0);
+        let stopped = length(STOPPED_HEADER).unwrap_or(0);
+        let mut followers = response.into_inner().followers;
+        let stopped = followers.split_off(followers.len().saturating_sub(stopped));
+        let lost = followers.split_off(followers.len().saturating_sub(lost));
+        Self {
+            followers,
+            lost,
+            stopped,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn departures_reach_only_callers_that_ask_for_them() {
+        let process = |name: &str| Process {
+            name: name.into(),
+            ..Process::default()
+        };
+        let list = FollowerList {
+            followers: vec![process("a")],
+            lost: vec![process("b"), process("c")],
+            stopped: vec![process("d")],
+        };
+        let response = list
+            .clone()
+            .into_response(FollowerList::request().metadata());
+        assert_eq!(FollowerList::from_response(response), list);
+
+        // This is also the response of a node of an older release.
+        let plain = list.clone().into_response(&MetadataMap::new());
+        let current = FollowerList {
+            followers: list.followers,
+            ..FollowerList::default()
+        };
+        assert_eq!(FollowerList::from_response(plain), current);
+    }
+}

@@ -1,0 +1,90 @@
+//! Leader discovery: a client contacts any node, and follows its redirect to the leader.
+//!
+//! Used by the CLI, by frontends that fetch the topology, and by nodes that join or announce a change.
+
+use crate::net::Caller;
+use crate::rpc::connect::Target;
+use crate::rpc::control_proto::Redirect;
+
+/// An iterator over the nodes to try. The number of attempts is limited, because redirects can form a cycle.
+#[derive(Debug)]
+pub struct Search {
+    targets: Vec<Target>,
+    remaining: usize,
+    from: Caller,
+}
+
+impl Search {
+    /// Tries `targets` in reverse order, and any redirects, for at most `max_attempts` attempts. `from` is the caller's
+    /// identity.
+    #[must_use]
+    pub fn new(targets: Vec<Target>, max_attempts: usize, from: Caller) -> Self {
+        Self {
+            targets,
+            remaining: max_attempts,
+            from,
+        }
+    }
+
+    /// Makes the leader in `redirect` the next target. Returns false if it names none.
+    pub fn follow(&mut self, redirect: &Redirect) -> bool {
+        let leader = named_leader(redirect, &self.from);
+        let is_named = leader.is_some();
+        self.targets.extend(leader);
+        is_named
+    }
+}
+
+impl Iterator for Search {
+    type Item = Target;
+
+    fn next(&mut self) -> Option<Target> {
+        self.remaining = self.remaining.checked_sub(1)?;
+        self.targets.pop()
+    }
+}
+
+/// The leader that `redirect` names, to be called by `from`; none if no leader is known.
+#[must_use]
+pub fn named_leader(redirect: &Redirect, from: &Caller) -> Option<Target> {
+    Target::parse(&redirect.leader, from)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FROM: std::net::Ipv4Addr = std::net::Ipv4Addr::UNSPECIFIED;
+
+    fn target(host: &str) -> Target {
+        Target::new(host, 8001, FROM)
+    }
+
+    fn to(leader: &str) -> Redirect {
+        Redirect {
+            leader: leader.into(),
+        }
+    }
+
+    #[test]
+    fn the_leader_is_asked_next() {
+        let mut search = Search::new(vec![target("a"), target("b")], 4, FROM.into());
+        assert_eq!(search.next(), Some(target("b")));
+        assert!(search.follow(&to("c:8001")));
+        assert!(!search.follow(&to("")), "no leader is known");
+        assert_eq!(search.next(), Some(target("c")));
+        assert_eq!(search.next(), Some(target("a")));
+        assert_eq!(search.next(), None);
+    }
+
+    #[test]
+    fn nodes_that_send_on_to_one_another_are_not_asked_for_ever() {
+        let mut search = Search::new(vec![target("a")], 3, FROM.into());
+        let mut attempts = 0;
+        while let Some(node) = search.next() {
+            attempts += 1;
+            search.follow(&to(&node.to_string()));
+        }
+        assert_eq!(attempts, 3);
+    }
+}

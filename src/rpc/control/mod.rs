@@ -1,0 +1,477 @@
+//! Client of the `Control` gRPC service.
+
+pub(crate) mod bootstrap;
+pub(crate) mod departures;
+pub(crate) mod leader;
+pub(crate) mod probe;
+pub(crate) mod renewal;
+pub(crate) mod seed_monitor;
+pub(crate) mod watch;
+
+use std::time::Duration;
+
+use futures_util::stream::{self, Stream, StreamExt};
+use parking_lot::Mutex;
+use prost::bytes::Bytes;
+use tonic::metadata::MetadataMap;
+
+use self::departures::{FollowerList, StopNotice};
+use super::connect::Target;
+use super::control_proto::control_client::ControlClient;
+use super::control_proto::{
+    CheckGroupsReply, CheckGroupsRequest, CommitReply, CommitRequest, EnterReply, EnterRequest,
+    FollowersReply, FollowersRequest, Process, ReachReply, ReachRequest, RemoveReply,
+    RemoveRequest, RenewReply, RenewRequest, SettleReply, SettleRequest, StatusReply,
+    StatusRequest, Topology, TransferReply, TransferRequest, WatchRequest,
+};
+
+use crate::ids::{Epoch, NodeId};
+use crate::net::{Connection, Expiry, is_other_name};
+use crate::topology::model::member::MemberRecord;
+use crate::topology::model::rules::is_host;
+use crate::topology::state::State;
+
+/// Maximum size of a control message. It fits a state with the maximum of 1.5 MiB of groups and their history.
+pub const MAX_CONTROL_BYTES: usize = 4 << 20;
+
+/// A failed request to a node.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{target}: {reason}")]
+pub struct Unanswered {
+    target: String,
+    reason: String,
+    /// Whether the request may have reached the node, and so may have taken effect.
+    pub is_sent: bool,
+    /// Whether the node rejected the caller because their cluster names differ.
+    pub is_other_name: bool,
+}
+
+impl Unanswered {
+    /// Creates an error for a request that may have reached `target`.
+    #[must_use]
+    pub fn new(target: &Target, reason: impl Into<String>) -> Self {
+        Self {
+            target: target.to_string(),
+            reason: reason.into(),
+            is_sent: true,
+            is_other_name: false,
+        }
+    }
+
+    /// Creates an error from a gRPC status returned by `target`.
+    fn from_status(target: &Target, status: &tonic::Status) -> Self {
+        Self {
+            is_other_name: is_other_name(status),
+            ..Self::new(target, status.message())
+        }
+    }
+
+    /// Creates an error for a request that was never sent.
+    fn unsent(target: &Target, reason: impl Into<String>) -> Self {
+        Self {
+            is_sent: false,
+            ..Self::new(target, reason)
+        }
+    }
+}
+
+/// Summarizes several failures: each distinct reason once, with the first node that had it.
+#[must_use]
+pub fn reasons(unanswered: &[Unanswered]) -> String {
+    let mut distinct: Vec<&Unanswered> = Vec::new();
+    for one in unanswered {
+        if distinct.iter().all(|other| other.reason != one.reason) {
+            distinct.push(one);
+        }
+    }
+    let distinct: Vec<_> = distinct.iter().map(ToString::to_string).collect();
+    distinct.join("; ")
+}
+
+/// Queries the identity and Raft status of the node at `target`.
+///
+/// # Errors
+/// The request fails or times out.
+pub async fn status(target: &Target, timeout: Duration) -> Result<StatusReply, Unanswered> {
+    call_control(target, timeout, async |mut client| {
+        client.status(StatusRequest {}).await
+    })
+    .await
+}
+
+/// The header of a status response with the node's advertised host, which `raft_port` belongs to.
+const ADVERTISED_HOST: &str = "gcache-advertised-host";
+
+/// Adds the advertised `host` to the headers of a status response.
+pub(crate) fn advertise(headers: &mut MetadataMap, host: &str) {
+    if let Ok(host) = host.parse() {
+        headers.insert(ADVERTISED_HOST, host);
+    }
+}
+
+/// As [`status`], and also returns the node's advertised host. For an older release, that is the target's.
+pub(crate) async fn status_and_host(
+    target: &Target,
+    timeout: Duration,
+) -> Result<(StatusReply, String), Unanswered> {
+    call_control(target, timeout, async |mut client| {
+        let response = client.status(StatusRequest {}).await?;
+        let header = response.metadata().get(ADVERTISED_HOST);
+        let host = header.and_then(|host| host.to_str().ok());
+        let host = host.filter(|host| is_host(host)).unwrap_or(&target.host);
+        let host = host.to_owned();
+        Ok(response.map(|status| (status, host)))
+    })
+    .await
+}
+
+/// Submits a member's command, such as a join or resume, to the node at `target`.
+///
+/// # Errors
+/// The request fails or times out. The command may still have been committed.
+pub async fn enter(
+    target: &Target,
+    request: EnterRequest,
+    timeout: Duration,
+) -> Result<EnterReply, Unanswered> {
+    check_size(target, request.command.len())?;
+    call_control(target, timeout, async move |mut client| {
+        client.enter(request).await
+    })
+    .await
+}
+
+/// Submits an operator's command to the node at `target`.
+///
+/// # Errors
+/// The request fails or times out. The command may still have been committed.
+pub async fn commit(
+    target: &Target,
+    command: Bytes,
+    timeout: Duration,
+) -> Result<CommitReply, Unanswered> {
+    check_size(target, command.len())?;
+    call_control(target, timeout, async move |mut client| {
+        client.commit(CommitRequest { command }).await
+    })
+    .await
+}
+
+/// Requests a leadership transfer from the node at `target` to member `to`.
+///
+/// # Errors
+/// The request fails or times out. The transfer may still have happened.
+pub async fn transfer(
+    target: &Target,
+    to: NodeId,
+    timeout: Duration,
+) -> Result<TransferReply, Unanswered> {
+    let request = TransferRequest { node: to.0 };
+    call_control(target, timeout, async move |mut client| {
+        client.transfer(request).await
+    })
+    .await
+}
+
+/// Waits until the leader at `target` confirms that every member with a lease has applied `epoch`.
+///
+/// # Errors
+/// The request fails or times out.
+pub async fn settle(
+    target: &Target,
+    epoch: Epoch,
+    timeout: Duration,
+) -> Result<SettleReply, Unanswered> {
+    let request = SettleRequest { epoch: epoch.0 };
+    call_control(target, timeout, async move |mut client| {
+        client.settle(request).await
+    })
+    .await
+}
+
+/// Requests the permanent removal of a member through the node at `target`.
+///
+/// # Errors
+/// The request fails or times out. The removal may be partial; a retry resumes it.
+pub async fn remove(
+    target: &Target,
+    member: NodeId,
+    timeout: Duration,
+) -> Result<RemoveReply, Unanswered> {
+    let request = RemoveRequest { node: member.0 };
+    call_control(target, timeout, async move |mut client| {
+        client.remove(request).await
+    })
+    .await
+}
+
+/// Opens a topology watch on the node at `target`. Connecting and the response may each take `timeout`.
+///
+/// # Errors
+/// The request fails or times out.
+pub async fn watch(
+    target: &Target,
+    request: WatchRequest,
+    timeout: Duration,
+) -> Result<tonic::Streaming<Topology>, Unanswered> {
+    follow(target, request, timeout, stream::empty()).await
+}
+
+/// Like [`watch`], and also reports the epochs that the caller has applied.
+///
+/// # Errors
+/// The request fails or times out.
+pub async fn follow(
+    target: &Target,
+    request: WatchRequest,
+    timeout: Duration,
+    epochs: impl Stream<Item = Epoch> + Send + 'static,
+) -> Result<tonic::Streaming<Topology>, Unanswered> {
+    let reports = epochs.map(|epoch| WatchRequest {
+        epoch: epoch.0,
+        ..WatchRequest::default()
+    });
+    let requests = stream::once(async move { request }).chain(reports);
+    call_control(target, timeout, async move |mut client| {
+        client.watch(requests).await
+    })
+    .await
+}
+
+/// Waits briefly until all topology watchers of the node at `target` have applied `epoch`.
+///
+/// # Errors
+/// The request fails or times out.
+pub async fn reach(
+    target: &Target,
+    epoch: Epoch,
+    timeout: Duration,
+) -> Result<ReachReply, Unanswered> {
+    let request = ReachRequest { epoch: epoch.0 };
+    call_control(target, timeout, async move |mut client| {
+        client.reach(request).await
+    })
+    .await
+}
+
+/// Lists the processes that watch the topology through the node at `target`.
+///
+/// # Errors
+/// The request fails or times out, or the node runs an older release.
+pub async fn followers(target: &Target, timeout: Duration) -> Result<Vec<Process>, Unanswered> {
+    let reply: FollowersReply = call_control(target, timeout, async move |mut client| {
+        client.followers(FollowersRequest {}).await
+    })
+    .await?;
+    Ok(reply.followers)
+}
+
+/// Like [`followers`], but includes those that recently departed.
+pub(crate) async fn list_followers(
+    target: &Target,
+    timeout: Duration,
+) -> Result<FollowerList, Unanswered> {
+    call_control(target, timeout, async move |mut client| {
+        let response = client.followers(FollowerList::request()).await;
+        response.map(|response| tonic::Response::new(FollowerList::from_response(response)))
+    })
+    .await
+}
+
+/// Notifies the node at `target` that `follower` is shutting down gracefully.
+pub(crate) async fn announce_stop(
+    target: &Target,
+    follower: Process,
+    timeout: Duration,
+) -> Result<(), Unanswered> {
+    let mut request = tonic::Request::new(stream::iter([WatchRequest {
+        // Nodes of older releases treat this as a watch, and need not send a topology.
+        epoch: u64::MAX,
+        follower: Some(follower),
+        ..WatchRequest::default()
+    }]));
+    StopNotice::Stopping.write(request.metadata_mut());
+    let sent = call_control(target, timeout, async move |mut client| {
+        client.watch(request).await
+    });
+    sent.await.map(drop)
+}
+
+/// Converts a member record to a process description.
+#[must_use]
+pub fn process(member: &MemberRecord) -> Process {
+    Process {
+        name: member.name.to_string(),
+        role: "node".into(),
+        zone: member.zone.as_str().into(),
+        host: member.host.to_string(),
+        admin_port: member.admin_port.into(),
+    }
+}
+
+/// Checks whether the origin of the node at `target` can load the groups in `command`, an encoded `SetDefinitions`. Changes
+/// nothing.
+///
+/// # Errors
+/// The request fails or times out.
+pub async fn check_groups(
+    target: &Target,
+    command: Bytes,
+    timeout: Duration,
+) -> Result<CheckGroupsReply, Unanswered> {
+    check_size(target, command.len())?;
+    call_control(target, timeout, async move |mut client| {
+        client.check_groups(CheckGroupsRequest { command }).await
+    })
+    .await
+}
+
+/// A client for frequent requests, which reuses its connection to the most recent target.
+#[derive(Debug, Default)]
+pub struct KeptClient {
+    open: Mutex<Option<(Target, Client, Expiry)>>,
+}
+
+/// The former name of [`KeptClient`].
+#[deprecated(note = "use `KeptClient`")]
+pub type Line = KeptClient;
+
+impl KeptClient {
+    /// Requests a lease renewal from the node at `target`.
+    ///
+    /// # Errors
+    /// The request fails or times out. The next request reconnects.
+    pub async fn renew(
+        &self,
+        target: &Target,
+        request: RenewRequest,
+        timeout: Duration,
+    ) -> Result<RenewReply, Unanswered> {
+        let cached = self.open.lock().clone();
+        let cached = cached.filter(|(cached, _, expiry)| cached == target && !expiry.is_due());
+        let attempt = async {
+            let mut client = match cached {
+                Some((_, client, _)) => client,
+                None => {
+                    let (channel, expiry) = channel(target, timeout).await?;
+                    let client = client(channel);
+                    *self.open.lock() = Some((target.clone(), client.clone(), expiry));
+                    client
+                }
+            };
+            let result = client.renew(request).await;
+            result.map_err(|status| Unanswered::new(target, status.message()))
+        };
+        let result = tokio::time::timeout(timeout, attempt).await;
+        let result = result
+            .map_err(|_| Unanswered::new(target, format!("no response within {timeout:?}")))
+            .flatten();
+        if result.is_err() {
+            self.open.lock().take_if(|(cached, ..)| cached == target);
+        }
+        Ok(result?.into_inner())
+    }
+}
+
+/// Fetches the local, possibly stale, state of the node at `target`.
+///
+/// # Errors
+/// The request fails or times out, or the node has not joined a cluster.
+pub async fn shown(target: &Target, timeout: Duration) -> Result<State, Unanswered> {
+    let request = WatchRequest::default();
+    let mut topologies = watch(target, request, timeout).await?;
+    let first = tokio::time::timeout(timeout, topologies.message()).await;
+    let first = first.map_err(|_| Unanswered::new(target, "timed out waiting for the topology"))?;
+    let first = first.map_err(|status| Unanswered::new(target, status.message()))?;
+    let first = first.ok_or_else(|| {
+        Unanswered::new(
+            target,
+            "the node closed the stream before sending the topology",
+        )
+    })?;
+    State::decode(&first.state).map_err(|error| Unanswered::new(target, error.to_string()))
+}
+
+/// Rejects an oversized command, which would otherwise break the connection without a useful error.
+fn check_size(target: &Target, bytes: usize) -> Result<(), Unanswered> {
+    /// Bytes reserved for the message's other fields.
+    const OVERHEAD_BYTES: usize = 1 << 10;
+    let limit = MAX_CONTROL_BYTES - OVERHEAD_BYTES;
+    if bytes > limit {
+        let reason = format!("a command of {bytes} bytes is too large, the limit is {limit}");
+        return Err(Unanswered::unsent(target, reason));
+    }
+    Ok(())
+}
+
+/// A control client for one node.
+pub(super) type Client = ControlClient<Connection>;
+
+/// The control service over `channel`.
+fn client(channel: Connection) -> Client {
+    ControlClient::new(channel)
+        .max_decoding_message_size(MAX_CONTROL_BYTES)
+        .max_encoding_message_size(MAX_CONTROL_BYTES)
+}
+
+/// A connection to the node at `target`, made within `timeout`, and the time at which to replace it.
+async fn channel(target: &Target, timeout: Duration) -> Result<(Connection, Expiry), Unanswered> {
+    let opened = renewal::open(target, timeout).await;
+    opened.map_err(|reason| Unanswered::unsent(target, reason))
+}
+
+pub(super) async fn call_control<T>(
+    target: &Target,
+    timeout: Duration,
+    send: impl AsyncFnOnce(Client) -> Result<tonic::Response<T>, tonic::Status>,
+) -> Result<T, Unanswered> {
+    call_node(target, timeout, async |channel| send(client(channel)).await).await
+}
+
+/// Connects to `target` and makes one request. Each step may take `timeout`.
+pub(super) async fn call_node<T>(
+    target: &Target,
+    timeout: Duration,
+    send: impl AsyncFnOnce(Connection) -> Result<tonic::Response<T>, tonic::Status>,
+) -> Result<T, Unanswered> {
+    let unanswered = |reason: String| Unanswered::new(target, reason);
+    let (channel, _) = channel(target, timeout).await?;
+    let attempt = async {
+        let result = send(channel).await;
+        result.map_err(|status| Unanswered::from_status(target, &status))
+    };
+    let result = tokio::time::timeout(timeout, attempt).await;
+    Ok(result
+        .map_err(|_| unanswered(format!("no response within {timeout:?}")))??
+        .into_inner())
+}
+
+/// Encodes an ID as 16 big-endian bytes.
+#[must_use]
+pub fn to_wire(id: u128) -> Bytes {
+    Bytes::copy_from_slice(&id.to_be_bytes())
+}
+
+/// Decodes an ID; `None` unless there are exactly 16 bytes.
+#[must_use]
+pub fn from_wire(bytes: &[u8]) -> Option<u128> {
+    Some(u128::from_be_bytes(bytes.try_into().ok()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_reason_is_told_once() {
+        let unanswered = [("a", "gone"), ("b", "of another name"), ("c", "gone")];
+        let unanswered = unanswered.map(|(target, reason)| Unanswered {
+            target: target.to_owned(),
+            reason: reason.to_owned(),
+            is_sent: true,
+            is_other_name: false,
+        });
+        assert_eq!(reasons(&unanswered), "a: gone; b: of another name");
+        assert_eq!(reasons(&[]), "");
+    }
+}

@@ -1,0 +1,34 @@
+//! Opens long-lived connections to nodes, and their replacements before a certificate expires.
+
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+
+use crate::net::{Connection, Expiry, chain, jittered};
+use crate::rpc::connect::{Activity, Target, connect};
+
+/// The released name of this module in log filters.
+const LOG_TARGET: &str = "gcache::rpc::renewal";
+
+/// The longest pause between two attempts to replace a connection.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Connects to `target` within `limit`. Returns the connection and the time at which to replace it. Cancel-safe.
+///
+/// # Errors
+/// The reason why the connection could not be opened.
+pub(crate) async fn open(target: &Target, limit: Duration) -> Result<(Connection, Expiry), String> {
+    let activity = Activity::default();
+    let connection = timeout(limit, connect(target, limit, &activity))
+        .await
+        .map_err(|_| format!("connection timed out after {limit:?}"))?
+        .map_err(|error| chain(&error))?;
+    let expiry = Expiry::new(&target.from.security, activity.until());
+    Ok((connection, expiry))
+}
+
+/// Logs a failed attempt to replace a connection, and waits until the next one is due. The old connection stays in use.
+pub(crate) async fn back_off(target: &Target, reason: &str) {
+    tracing::debug!(target: LOG_TARGET, peer = %target, reason, "failed to replace a connection");
+    sleep(jittered(RETRY_INTERVAL)).await;
+}

@@ -1,0 +1,254 @@
+//! Queries the seeds for their cluster IDs: on demand before a cluster is selected, and periodically afterward.
+//!
+//! The rules are in [`crate::membership::split`].
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use metrics::Gauge;
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{Unanswered, from_wire, shown, status};
+use crate::ids::{ClusterId, Epoch, Millis, as_millis};
+use crate::membership::split::{Report, Response, SeedClusters, Summary};
+use crate::metrics::Registry;
+use crate::net::jittered;
+use crate::rpc::connect::Target;
+use crate::topology::model::member::MemberStatus;
+use crate::topology::view::View;
+
+/// The released name of this module in log filters.
+const LOG_TARGET: &str = "gcache::rpc::seed_monitor";
+
+/// How long a process waits for a seed. An unreachable seed delays a frontend's start by this much.
+const SEED_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Maximum interval between rounds; jitter shortens it by up to half.
+const INTERVAL: Duration = Duration::from_secs(4);
+
+/// Maximum unconfirmed seeds queried per round. Each query costs the node a TLS handshake, there can be thousands of
+/// frontends, and under overload every seed is unconfirmed.
+const MAX_UNCONFIRMED: usize = 3;
+
+/// One in this many rounds also queries a confirmed seed.
+const CONFIRMED_ROUND_INTERVAL: usize = 2;
+
+/// The inputs of one polling round.
+pub(crate) struct Round {
+    pub(crate) seeds: Vec<Target>,
+    /// The cluster that the process belongs to or watches.
+    pub(crate) own: Option<ClusterId>,
+    pub(crate) view: Arc<View>,
+}
+
+/// Tracks which cluster each seed belongs to. Clones share their state.
+#[derive(Clone, Debug)]
+pub(crate) struct SeedMonitor {
+    known: Arc<Mutex<SeedClusters>>,
+    started: Instant,
+}
+
+impl Default for SeedMonitor {
+    fn default() -> Self {
+        Self {
+            known: Arc::default(),
+            started: Instant::now(),
+        }
+    }
+}
+
+impl SeedMonitor {
+    /// The results so far.
+    pub(crate) fn known(&self) -> SeedClusters {
+        self.known.lock().clone()
+    }
+
+    /// Like [`query`](Self::query) for all of a process's seeds, and forgets any other address.
+    pub(crate) async fn refresh(&self, seeds: &[Target]) -> Vec<Unanswered> {
+        self.retain(seeds);
+        self.query(seeds, SEED_TIMEOUT).await
+    }
+
+    /// Queries `seeds` concurrently and waits up to `limit` for all of them, so that the fastest has no advantage.
+    /// If they disagree, fetching their states can take another `limit`. Returns why seeds reported no cluster.
+    /// Cancel-safe.
+    pub(crate) async fn query(&self, seeds: &[Target], limit: Duration) -> Vec<Unanswered> {
+        let mut queries = Vec::new();
+        for seed in seeds {
+            queries.push(query_one(seed, limit));
+        }
+        let results = join_all(queries).await;
+        let now = Millis(as_millis(self.started.elapsed()));
+        let mut failures = Vec::new();
+        let sources = {
+            let mut known = self.known.lock();
+            for (seed, result) in seeds.iter().zip(results) {
+                let response = match result {
+                    Ok(Some(report)) => Response::Member(report),
+                    Ok(None) => {
+                        let reason = "this node has not joined a cluster yet";
+                        failures.push(Unanswered::new(seed, reason));
+                        Response::NoCluster
+                    }
+                    Err(error) => {
+                        failures.push(error);
+                        Response::Failed
+                    }
+                };
+                known.record(&seed.to_string(), response, now);
+            }
+            known.summary_sources()
+        };
+        if let Some(any) = seeds.first() {
+            let mut fetches = Vec::new();
+            for address in &sources {
+                let source = Target::parse(address, &any.from);
+                fetches.extend(source.map(|source| self.fetch_summary(source, limit)));
+            }
+            join_all(fetches).await;
+        }
+        failures
+    }
+
+    /// Without the summary, the cluster is not known to supersede another, which errs toward selecting none.
+    async fn fetch_summary(&self, source: Target, limit: Duration) {
+        if let Ok(Ok(state)) = timeout(limit, shown(&source, limit)).await {
+            let summary = Summary::from(&state);
+            self.known.lock().record_summary(state.cluster(), summary);
+        }
+    }
+
+    fn retain(&self, seeds: &[Target]) {
+        let addresses: Vec<_> = seeds.iter().map(ToString::to_string).collect();
+        self.known.lock().retain(&addresses);
+    }
+
+    /// Registers the gauge that [`export`](Self::export) sets.
+    pub(crate) fn gauge(registry: &Registry) -> Gauge {
+        registry.gauge("gcache_discovery_known_clusters", &[])
+    }
+
+    /// Sets `gauge` to the number of clusters among the seeds and `own`.
+    pub(crate) fn export(&self, gauge: &Gauge, own: Option<ClusterId>) {
+        let clusters = self.known.lock().clusters(own).len();
+        gauge.set(u32::try_from(clusters).unwrap_or(u32::MAX));
+    }
+
+    /// Queries the seeds until it is dropped, exports the number of clusters, and logs each change of a split.
+    pub(crate) async fn run(&self, gauge: Gauge, next_round: impl Fn() -> Round) {
+        let mut logged = None;
+        // A random start spreads the processes over the seeds.
+        for number in usize::from(fastrand::u16(..)).. {
+            sleep(jittered(INTERVAL)).await;
+            let round = next_round();
+            self.retain(&round.seeds);
+            let due = due(&self.known(), round, number);
+            self.query(&due, SEED_TIMEOUT).await;
+
+            let (known, own) = (self.known(), next_round().own);
+            self.export(&gauge, own);
+            let split = known.split(own);
+            if split != logged {
+                if let Some(split) = &split {
+                    tracing::error!(target: LOG_TARGET, reason = %split, "split cluster detected");
+                } else {
+                    tracing::info!(target: LOG_TARGET, "the seeds no longer belong to different clusters");
+                }
+                logged = split;
+            }
+        }
+    }
+}
+
+/// The seeds to query in the round with this number. Successive rounds rotate through all of them.
+///
+/// A seed is confirmed if it is an `up` member of the process's own cluster and has not reported another cluster.
+fn due(known: &SeedClusters, round: Round, number: usize) -> Vec<Target> {
+    let Round { seeds, own, view } = round;
+    let is_confirmed = |seed: &Target| {
+        let mut up = view
+            .members()
+            .iter()
+            .filter(|it| it.status == MemberStatus::Up);
+        match known.report(&seed.to_string()) {
+            Some(report) => Some(report.cluster) == own && up.any(|it| *it.name == *report.node),
+            None => up.any(|it| *it.host == *seed.host && it.grpc_port == seed.port),
+        }
+    };
+    let (confirmed, unconfirmed): (Vec<_>, Vec<_>) = seeds.into_iter().partition(is_confirmed);
+    let mut due = window(unconfirmed, number, MAX_UNCONFIRMED);
+    if number.is_multiple_of(CONFIRMED_ROUND_INTERVAL) {
+        due.extend(window(confirmed, number / CONFIRMED_ROUND_INTERVAL, 1));
+    }
+    due
+}
+
+/// The `index`th run of up to `size` seeds, wrapping around.
+fn window(mut seeds: Vec<Target>, index: usize, size: usize) -> Vec<Target> {
+    let start = index.wrapping_mul(size).checked_rem(seeds.len());
+    seeds.rotate_left(start.unwrap_or_default());
+    seeds.truncate(size);
+    seeds
+}
+
+/// The membership of the node at `seed`; `None` if it has not joined a cluster.
+async fn query_one(seed: &Target, limit: Duration) -> Result<Option<Report>, Unanswered> {
+    let reply = timeout(limit, status(seed, limit)).await;
+    let reply =
+        reply.map_err(|_| Unanswered::new(seed, format!("no response within {limit:?}")))??;
+    Ok(from_wire(&reply.cluster).map(|cluster| Report {
+        node: reply.name,
+        cluster: ClusterId(cluster),
+        epoch: Epoch(reply.epoch),
+    }))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use super::*;
+    use crate::topology::fixtures::cluster;
+
+    #[test]
+    fn a_round_has_few_queries_and_unconfirmed_seeds_are_queried_most_often() {
+        let state = cluster(3);
+        let (own, other) = (state.cluster(), ClusterId(state.cluster().0 + 1));
+        let seeds: Vec<_> = (0..12)
+            .map(|index| Target::new(format!("s{index}"), 8001, Ipv4Addr::UNSPECIFIED))
+            .collect();
+        let mut known = SeedClusters::default();
+        // Two members, a member that now runs another cluster, and a node that the view lacks. The rest never
+        // responded.
+        let reports = [
+            ("node-1", own),
+            ("node-2", own),
+            ("node-3", other),
+            ("node-9", own),
+        ];
+        for (seed, (node, cluster)) in seeds.iter().zip(reports) {
+            let report = Report {
+                node: node.into(),
+                cluster,
+                epoch: Epoch(1),
+            };
+            known.record(&seed.to_string(), Response::Member(report), Millis(0));
+        }
+        let mut queried = Vec::new();
+        for number in 7..27 {
+            let round = Round {
+                seeds: seeds.clone(),
+                own: Some(own),
+                view: Arc::new(state.view().unwrap()),
+            };
+            let due = due(&known, round, number);
+            assert!(due.len() <= MAX_UNCONFIRMED + 1, "{due:?}");
+            queried.extend(due);
+        }
+        let count = |seed: &Target| queried.iter().filter(|it| *it == seed).count();
+        let counts: Vec<_> = seeds.iter().map(count).collect();
+        assert_eq!(counts, [5, 5, 6, 6, 6, 6, 6, 6, 6, 6, 6, 6]);
+    }
+}

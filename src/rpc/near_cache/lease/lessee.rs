@@ -1,0 +1,165 @@
+//! The near-cache state of one pipeline, shared by its callers and its connection task.
+
+use std::num::NonZeroU64;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::Notify;
+
+use super::entries::NearCache;
+use crate::hash::KeyHash;
+use crate::ids::Millis;
+use crate::near_cache::{self, Holder, Key};
+use crate::rpc::near_cache::FILL;
+use crate::rpc::pipeline::etag;
+use crate::rpc::proto::Call;
+use crate::rpc::wire::Reply;
+use crate::topology::model::group::CacheGroup;
+
+/// The permission to store the response to one call.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Fill {
+    /// The stream whose holder issued it.
+    stream: NonZeroU64,
+    fill: near_cache::Fill,
+}
+
+/// The lease stream of a pipeline's current stream.
+pub(super) enum Phase {
+    /// There is none, and none can be opened now.
+    Closed,
+    /// The first wanted key opens it.
+    Offered,
+    Open(Holder),
+}
+
+pub(super) struct State {
+    /// Counts the pipeline's streams.
+    pub(super) stream: NonZeroU64,
+    pub(super) phase: Phase,
+    /// Both ends set `hot.max_age`.
+    pub(super) lends_all_groups: bool,
+    /// The session renews the lease without being woken.
+    pub(super) is_renewing: bool,
+    is_retired: bool,
+}
+
+impl State {
+    fn reset(&mut self) {
+        if let Phase::Open(holder) = &mut self.phase {
+            holder.reset();
+        }
+        self.is_renewing = false;
+    }
+}
+
+/// Fills the near cache from one pipeline.
+pub(crate) struct Lessee {
+    /// `None` for a pipeline that is not a frontend's.
+    pub(super) cache: Option<Arc<NearCache>>,
+    /// Only the pipeline's own core locks it, unless that core substitutes for another.
+    pub(super) state: Mutex<State>,
+    /// Wakes the session: to open the lease stream, and then to start renewing.
+    pub(super) demand: Notify,
+    pub(super) is_per_key: AtomicBool,
+}
+
+impl Lessee {
+    pub(in crate::rpc) fn new(cache: Option<Arc<NearCache>>) -> Self {
+        let state = State {
+            stream: NonZeroU64::MIN,
+            phase: Phase::Closed,
+            lends_all_groups: false,
+            is_renewing: false,
+            is_retired: false,
+        };
+        Self {
+            cache,
+            state: Mutex::new(state),
+            demand: Notify::new(),
+            is_per_key: AtomicBool::new(false),
+        }
+    }
+
+    /// Whether the node is of an older release, which has only [per-key loans](crate::rpc::near_cache::loans).
+    pub(crate) fn is_per_key(&self) -> bool {
+        self.is_per_key.load(Ordering::Relaxed)
+    }
+
+    /// Locks the state to begin any number of fills. Drop the result before sending the calls.
+    pub(crate) fn fills(&self) -> Fills<'_> {
+        Fills {
+            state: self.state.lock(),
+            demand: &self.demand,
+        }
+    }
+
+    /// Stores the reply to the call of `fill`, if it is lent and nothing has revoked it since.
+    pub(crate) fn finish(&self, fill: Fill, key: &Key<'_>, reply: &Reply) {
+        let Some(cache) = &self.cache else {
+            return;
+        };
+        let loan = cache.loan(reply);
+        let state = &mut *self.state.lock();
+        if state.stream == fill.stream
+            && let Phase::Open(holder) = &mut state.phase
+            && holder.finish_fill(fill.fill, key, loan, &cache.store)
+        {
+            cache.fills.increment(1);
+            if !std::mem::replace(&mut state.is_renewing, true) {
+                self.demand.notify_one();
+            }
+        }
+    }
+
+    /// Discards the pipeline's entries and fills.
+    pub(in crate::rpc) fn reset(&self) {
+        self.state.lock().reset();
+    }
+
+    /// As [`reset`](Self::reset), and stores nothing from now on.
+    pub(crate) fn retire(&self) {
+        let mut state = self.state.lock();
+        state.is_retired = true;
+        state.reset();
+    }
+}
+
+/// A locked [`Lessee`].
+pub(crate) struct Fills<'a> {
+    state: MutexGuard<'a, State>,
+    demand: &'a Notify,
+}
+
+impl Fills<'_> {
+    /// Marks `call` as a near-cache fill, if its group is eligible. The call must be sent after this and after `now`.
+    pub(crate) fn begin(
+        &mut self,
+        call: &mut Call,
+        group: &CacheGroup,
+        hash: KeyHash,
+        now: Millis,
+    ) -> Option<Fill> {
+        let state = &mut *self.state;
+        if state.is_retired || !(state.lends_all_groups || group.spec.near_cache) {
+            return None;
+        }
+        match &mut state.phase {
+            Phase::Closed => None,
+            Phase::Offered => {
+                state.phase = Phase::Closed;
+                self.demand.notify_one();
+                None
+            }
+            Phase::Open(holder) => {
+                call.borrow_ms = FILL;
+                etag::request_hash(call);
+                Some(Fill {
+                    stream: state.stream,
+                    fill: holder.begin_fill(hash, now),
+                })
+            }
+        }
+    }
+}

@@ -1,0 +1,168 @@
+//! The frontend's side of per-key loans, the legacy near-cache protocol.
+//!
+//! Loans are stored per pipeline, and thus per core, so requests do not contend across cores. The router checks them
+//! before calling the node. `stream` drops recalled entries, and all entries when the node becomes unreachable.
+//! [`crate::ownership::loans`] has the rules.
+
+use parking_lot::Mutex;
+
+use crate::hash::KeyHash;
+use crate::ids::Millis;
+use crate::ownership::borrowed::{Borrowed, Key, Lent, Look, Question, Room};
+use crate::rpc::proto::{Answer, Detail};
+use crate::rpc::wire::Reply;
+
+/// Larger values are not cached, because their unread bytes are accounted per response.
+const MAX_VALUE_BYTES: usize = 64 << 10;
+
+/// Loan settings for all pipelines of a process. Loans are disabled by default.
+#[derive(Clone, Debug, Default)]
+pub struct Terms {
+    /// Requested loan duration in milliseconds; 0 disables loans.
+    pub borrow_ms: u32,
+    /// The memory budget shared by all pipelines.
+    pub room: Room,
+}
+
+/// The per-key loans of one pipeline.
+pub struct Borrowing {
+    borrow_ms: u32,
+    /// Cached responses with their request times. The lock is uncontended with per-core runtimes.
+    borrowed: Mutex<Borrowed<(Reply, Millis)>>,
+}
+
+/// A pending loan request.
+#[derive(Clone, Copy, Debug)]
+pub struct Wish {
+    request: Question,
+    /// The duration to request in the [`Call`](crate::rpc::proto::Call).
+    pub borrow_ms: u32,
+}
+
+impl Borrowing {
+    pub(in crate::rpc) fn new(terms: &Terms) -> Self {
+        let borrowed = Borrowed::new(terms.borrow_ms.into(), terms.room.clone());
+        Self {
+            borrow_ms: terms.borrow_ms,
+            borrowed: Mutex::new(borrowed),
+        }
+    }
+
+    /// Looks up the cached response for a key at `now`.
+    #[must_use]
+    pub fn look(&self, key: &Key<'_>, now: Millis) -> Look<Reply> {
+        let mut borrowed = self.borrowed.lock();
+        match borrowed.look(key, now) {
+            Look::Borrowed((reply, requested_at)) => {
+                Look::Borrowed(aged(reply.clone(), now.since(*requested_at)))
+            }
+            Look::Hot => Look::Hot,
+            Look::Cold => Look::Cold,
+        }
+    }
+
+    /// Starts a loan request. Must be called before the call is sent, because the term starts at `now`.
+    #[must_use]
+    pub fn wish(&self, now: Millis) -> Wish {
+        Wish {
+            request: self.borrowed.lock().ask(now),
+            borrow_ms: self.borrow_ms,
+        }
+    }
+
+    /// Caches the response to a loan request if the loan was granted.
+    pub fn keep(&self, wish: Wish, key: &Key<'_>, reply: &Reply) {
+        if reply.answer.lent_ms == 0 || reply.value.len() > MAX_VALUE_BYTES {
+            return;
+        }
+        let mut answer = reply.answer.clone();
+        answer.set_detail(Detail::Hot);
+        // Copy the value, because a slice would keep the whole message in memory.
+        let value = bytes::Bytes::copy_from_slice(&reply.value);
+        let lent = Lent {
+            value: (Reply { answer, value }, wish.request.asked_at),
+            bytes: reply.value.len(),
+            term_ms: reply.answer.lent_ms.into(),
+        };
+        self.borrowed.lock().keep(wish.request, key, lent);
+    }
+
+    /// Drops the entry for `hash`, or all entries for `None`.
+    pub(in crate::rpc) fn invalidate(&self, hash: Option<KeyHash>) {
+        self.borrowed.lock().give_back(hash);
+    }
+}
+
+/// Adjusts a response's age and TTL by `ms` milliseconds.
+fn aged(reply: Reply, ms: u64) -> Reply {
+    let Reply { answer, value } = reply;
+    let answer = Answer {
+        age_ms: answer.age_ms + ms,
+        ttl_ms: answer.ttl_ms.saturating_sub_unsigned(ms),
+        ..answer
+    };
+    Reply { answer, value }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::ids::GroupId;
+
+    const GROUP: GroupId = GroupId(1);
+
+    fn key() -> Key<'static> {
+        let key = b"Tom";
+        let hash = KeyHash::of(GROUP, key);
+        Key {
+            group: GROUP,
+            key,
+            hash,
+        }
+    }
+
+    fn reply(lent_ms: u32, bytes: usize) -> Reply {
+        let answer = Answer {
+            lent_ms,
+            age_ms: 1_000,
+            ttl_ms: 5_000,
+            ..Answer::default()
+        };
+        let value = Bytes::from(vec![7; bytes]);
+        Reply { answer, value }
+    }
+
+    fn borrowing() -> Borrowing {
+        Borrowing::new(&Terms {
+            borrow_ms: 500,
+            room: Room::new(1 << 20),
+        })
+    }
+
+    #[test]
+    fn an_answer_on_loan_grows_older_and_says_where_it_is_from() {
+        let borrowing = borrowing();
+        let wish = borrowing.wish(Millis(100));
+        assert_eq!(wish.borrow_ms, 500);
+        borrowing.keep(wish, &key(), &reply(500, 3));
+        let Look::Borrowed(found) = borrowing.look(&key(), Millis(350)) else {
+            panic!("the entry is cached");
+        };
+        let answer = &found.answer;
+        let actual = (answer.age_ms, answer.ttl_ms, answer.detail());
+        assert_eq!(actual, (1_250, 4_750, Detail::Hot));
+        assert_eq!(found.value, reply(0, 3).value);
+    }
+
+    #[test]
+    fn what_is_not_lent_or_too_long_is_not_kept() {
+        let borrowing = borrowing();
+        for reply in [reply(0, 3), reply(500, MAX_VALUE_BYTES + 1)] {
+            let wish = borrowing.wish(Millis(0));
+            borrowing.keep(wish, &key(), &reply);
+            assert!(matches!(borrowing.look(&key(), Millis(1)), Look::Cold));
+        }
+    }
+}

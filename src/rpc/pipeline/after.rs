@@ -1,0 +1,117 @@
+//! The wire format of `Gcache-After` in a pipeline's call: an operation of its own, and a suffix of the key.
+//!
+//! The released `Call` cannot have another field. Only followed groups accept the header, and they exist only once
+//! every node knows this format.
+
+use bytes::{Buf, BufMut, Bytes};
+
+use crate::changes::{After, Lsn, Position};
+use crate::rpc::proto::{Call, Op};
+
+/// The name of the HTTP header, and of the metadata of a unary call.
+pub(crate) const HEADER: &str = "gcache-after";
+
+/// Values of [`Call::op`]. They are not variants, because the released `Op` enum is exhaustive.
+const OP_GET_AFTER: i32 = 4;
+const OP_CACHED_AFTER: i32 = 5;
+
+/// A timeline and an LSN. Timelines start at 1, so 0 stands for [`After::Now`].
+const SUFFIX_BYTES: usize = 12;
+
+/// Why the header of a read is rejected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum AfterError {
+    #[error("invalid Gcache-After: {0}")]
+    Malformed(crate::changes::PositionError),
+    #[error("invalid Gcache-After: the header is repeated; send only the newest token")]
+    Repeated,
+    #[error(
+        "the header Gcache-After requires a group that follows the database; set follow in its definition"
+    )]
+    NotFollowed,
+}
+
+/// Parses the values of the header in a read of a group.
+pub(crate) fn parse<'a>(
+    mut values: impl Iterator<Item = &'a [u8]>,
+    is_followed: bool,
+) -> Result<Option<After>, AfterError> {
+    let Some(value) = values.next() else {
+        return Ok(None);
+    };
+    if values.next().is_some() {
+        return Err(AfterError::Repeated);
+    }
+    let after = After::parse(value).map_err(AfterError::Malformed)?;
+    if !is_followed {
+        return Err(AfterError::NotFollowed);
+    }
+    Ok(Some(after))
+}
+
+/// Adds `after` to a read, and returns the bytes to send as its key.
+pub(crate) fn attach(after: After, call: &mut Call, key: &[u8]) -> Bytes {
+    call.op = match call.op() {
+        Op::Cached => OP_CACHED_AFTER,
+        Op::Get | Op::Delete | Op::Expire => OP_GET_AFTER,
+    };
+    let position = match after {
+        After::Now => Position::default(),
+        After::Position(position) => position,
+    };
+    let mut bytes = Vec::with_capacity(key.len() + SUFFIX_BYTES);
+    bytes.put_slice(key);
+    bytes.put_u32(position.timeline);
+    bytes.put_u64(position.lsn.0);
+    bytes.into()
+}
+
+/// Whether [`attach`] was applied to the call.
+#[inline]
+pub(crate) fn is_attached(call: &Call) -> bool {
+    matches!(call.op, OP_GET_AFTER | OP_CACHED_AFTER)
+}
+
+/// Reverses [`attach`]. If the suffix is incomplete, the key becomes empty and thus invalid.
+pub(crate) fn detach(call: &mut Call, key: &mut Bytes) -> After {
+    let is_cached_only = call.op == OP_CACHED_AFTER;
+    call.set_op(if is_cached_only { Op::Cached } else { Op::Get });
+    let Some(key_bytes) = key.len().checked_sub(SUFFIX_BYTES) else {
+        key.clear();
+        return After::Now;
+    };
+    let mut suffix = key.split_off(key_bytes);
+    match (suffix.get_u32(), Lsn(suffix.get_u64())) {
+        (0, _) => After::Now,
+        (timeline, lsn) => After::Position(Position { timeline, lsn }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_call_and_its_key_survive_the_round_trip() {
+        for text in ["now", "1:0/0", "FFFFFFFF:FFFFFFFF/FFFFFFFF"] {
+            for op in [Op::Get, Op::Cached] {
+                let (after, mut call) = (text.parse().unwrap(), Call::default());
+                call.set_op(op);
+                assert!(!is_attached(&call));
+                let mut key = attach(after, &mut call, b"Tom");
+                assert!(is_attached(&call));
+                assert_eq!(detach(&mut call, &mut key), after);
+                assert_eq!((call.op, &key[..]), (op.into(), &b"Tom"[..]));
+            }
+        }
+    }
+
+    #[test]
+    fn an_incomplete_suffix_leaves_no_key() {
+        for length in 0..=SUFFIX_BYTES {
+            let mut key = Bytes::from(vec![1; length]);
+            detach(&mut Call::default(), &mut key);
+            assert!(key.is_empty());
+        }
+    }
+}

@@ -1,0 +1,226 @@
+//! Encodes the items of an outbox into DATA frames, without an intermediate message.
+
+use std::collections::VecDeque;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll};
+
+use bytes::{BufMut, Bytes, BytesMut};
+use http::{HeaderMap, HeaderValue};
+use hyper::body::{Body, Frame};
+use prost::Message;
+use tonic::Status;
+
+use super::PREFIX_BYTES;
+use crate::rpc::codec::{RECORDS, put_bytes, put_payload_header, records};
+use crate::rpc::pipeline::etag::Validator;
+use crate::rpc::pipeline::outbox::{self, Ahead, Sending};
+use crate::rpc::proto::{PipelineReply, PipelineRequest};
+use crate::rpc::wire::{AnswerItem, CallItem, RECORD_BYTES, short, trace_of};
+
+/// Each DATA frame takes a system call. Messages that are ready share a frame until it has this size, and a value of
+/// this size is worth a frame of its own, which needs no copy.
+pub(super) const CHUNK_BYTES: usize = 64 << 10;
+
+/// The initial size of a stream's buffer. It is reused once its frames are written.
+const BUFFER_BYTES: usize = 16 << 10;
+
+/// Encoded bytes that the transport has not taken yet.
+pub(super) struct Output {
+    /// They precede `buffer`.
+    chunks: VecDeque<Bytes>,
+    buffer: BytesMut,
+}
+
+impl Output {
+    /// Reserves about `bytes` for a message, and returns the offset of its prefix.
+    fn begin(&mut self, bytes: usize) -> usize {
+        self.buffer.reserve(PREFIX_BYTES + RECORD_BYTES + bytes);
+        self.buffer.put_slice(&[0; PREFIX_BYTES]);
+        self.buffer.len() - PREFIX_BYTES
+    }
+
+    /// Completes the message that begins at `start`, except for the `len` bytes of its keys or values, which must
+    /// follow.
+    fn begin_payload(&mut self, start: usize, len: usize) {
+        put_payload_header(len, &mut self.buffer);
+        let total = short(self.buffer.len() - start - PREFIX_BYTES + len);
+        self.buffer[start + 1..start + PREFIX_BYTES].copy_from_slice(&total.to_be_bytes());
+    }
+
+    fn share(&mut self, bytes: Bytes) {
+        if !self.buffer.is_empty() {
+            self.chunks.push_back(self.buffer.split().freeze());
+        }
+        self.chunks.push_back(bytes);
+    }
+}
+
+type Items<E> = VecDeque<<<E as Encode>::Message as outbox::Frame>::Item>;
+
+/// The encoding of one direction of a pipeline.
+pub(super) trait Encode {
+    type Message: outbox::Frame;
+
+    /// Whether the stream ends with a status.
+    const IS_RESPONSE: bool;
+
+    /// Appends a message that decodes to what [`assemble`](outbox::Frame::assemble) returns, and empties `items`.
+    fn encode(&self, ahead: Ahead, items: &mut Items<Self>, output: &mut Output);
+}
+
+/// From a frontend to a node.
+pub(super) struct Calls {
+    /// Whether the node understands a [`Validator`]. Set before the first call is queued.
+    pub(super) has_validators: Arc<AtomicBool>,
+}
+
+impl Encode for Calls {
+    type Message = PipelineRequest;
+
+    const IS_RESPONSE: bool = false;
+
+    fn encode(&self, ahead: Ahead, items: &mut VecDeque<CallItem>, output: &mut Output) {
+        let has_validators = self.has_validators.load(Ordering::Relaxed);
+        let mut fields = PipelineRequest {
+            ping: ahead.ping,
+            returned: ahead.returned,
+            ..PipelineRequest::default()
+        };
+        let calls = items.make_contiguous();
+        let mut key_bytes = 0;
+        for (index, item) in calls.iter_mut().enumerate() {
+            if !has_validators {
+                let mut key = &item.key[..];
+                Validator::detach(&mut item.call, &mut key);
+                item.key.truncate(key.len());
+            }
+            item.call.key_bytes = short(item.key.len());
+            key_bytes += item.key.len();
+            if let Some(context) = item.trace {
+                fields.traces.push(trace_of(index, context));
+            }
+        }
+        let start = output.begin(calls.len() * RECORD_BYTES + key_bytes);
+        let buffer = &mut output.buffer;
+        records::write(RECORDS, calls.iter().map(|item| &item.call), buffer);
+        fields.encode_raw(buffer);
+        output.begin_payload(start, key_bytes);
+        for item in calls {
+            output.buffer.extend_from_slice(&item.key);
+        }
+        items.clear();
+    }
+}
+
+/// From a node to a frontend.
+pub(super) struct Answers;
+
+impl Encode for Answers {
+    type Message = PipelineReply;
+
+    const IS_RESPONSE: bool = true;
+
+    fn encode(&self, ahead: Ahead, items: &mut VecDeque<AnswerItem>, output: &mut Output) {
+        let fields = PipelineReply {
+            pong: ahead.ping,
+            draining: ahead.draining,
+            recall: ahead.recall.number,
+            recalled: ahead.recall.hash,
+            ..PipelineReply::default()
+        };
+        let answers = items.make_contiguous();
+        let (mut value_bytes, mut copied_bytes) = (0, 0);
+        for item in answers.iter_mut() {
+            let len = item.bytes().len();
+            item.answer.value_bytes = short(len);
+            value_bytes += len;
+            if len < CHUNK_BYTES {
+                copied_bytes += len;
+            }
+        }
+        let start = output.begin(answers.len() * RECORD_BYTES + copied_bytes);
+        let buffer = &mut output.buffer;
+        records::write(RECORDS, answers.iter().map(|item| &item.answer), buffer);
+        fields.encode_raw(buffer);
+        output.begin_payload(start, value_bytes);
+        for item in answers.iter() {
+            let value = item.bytes();
+            if value.len() < CHUNK_BYTES {
+                put_bytes(value, &mut output.buffer);
+            } else {
+                output.share(Bytes::from_owner(item.clone()));
+            }
+        }
+        items.clear();
+    }
+}
+
+/// The body that sends an outbox's items.
+pub(super) struct Encoded<E: Encode> {
+    sending: Sending<E::Message>,
+    encoder: E,
+    /// Empty between messages.
+    items: Items<E>,
+    output: Output,
+    has_ended: bool,
+}
+
+// Nothing in it is ever pinned.
+impl<E: Encode> Unpin for Encoded<E> {}
+
+impl<E: Encode> Encoded<E> {
+    pub(super) fn new(sending: Sending<E::Message>, encoder: E) -> Self {
+        let output = Output {
+            chunks: VecDeque::new(),
+            buffer: BytesMut::with_capacity(BUFFER_BYTES),
+        };
+        Self {
+            sending,
+            encoder,
+            items: VecDeque::new(),
+            output,
+            has_ended: false,
+        }
+    }
+
+    fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
+        let output = &mut self.output;
+        while output.chunks.is_empty() && output.buffer.len() < CHUNK_BYTES {
+            match self.sending.poll_batch(cx, &mut self.items) {
+                Poll::Ready(Some(ahead)) => self.encoder.encode(ahead, &mut self.items, output),
+                _ if !output.buffer.is_empty() => break,
+                Poll::Ready(None) => return Poll::Ready(None),
+                Poll::Pending => return Poll::Pending,
+            }
+        }
+        let chunk = output.chunks.pop_front();
+        Poll::Ready(Some(
+            chunk.unwrap_or_else(|| output.buffer.split().freeze()),
+        ))
+    }
+}
+
+impl<E: Encode> Body for Encoded<E> {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let this = self.get_mut();
+        if this.has_ended {
+            return Poll::Ready(None);
+        }
+        this.poll_chunk(cx).map(|chunk| match chunk {
+            Some(chunk) => Some(Ok(Frame::data(chunk))),
+            None => {
+                this.has_ended = true;
+                let status = (Status::GRPC_STATUS, HeaderValue::from_static("0"));
+                E::IS_RESPONSE.then(|| Ok(Frame::trailers(HeaderMap::from_iter([status]))))
+            }
+        })
+    }
+}

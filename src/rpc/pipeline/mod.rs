@@ -1,0 +1,285 @@
+//! The client side of a pipeline: a long-lived stream to one node, shared by all callers.
+//!
+//! A background task maintains and pings the stream. The node is *unreachable* after a refused or reset connection, and
+//! while a ping is outstanding for longer than `ping_timeout`. The task reconnects until the node recovers.
+
+pub(crate) mod after;
+pub(crate) mod behind;
+pub(crate) mod body;
+pub(crate) mod core_balance;
+pub(crate) mod etag;
+pub(crate) mod inbox;
+pub(super) mod liveness;
+pub(crate) mod outbox;
+pub(crate) mod parts;
+pub(super) mod peer_gauges;
+pub(super) mod pending;
+pub(super) mod ping_channel;
+pub(crate) mod replica_read;
+pub(super) mod settings;
+pub(super) mod stream;
+pub(crate) mod unsent;
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+pub use self::inbox::CallError;
+use self::inbox::Inbox;
+pub(crate) use self::pending::MAX_BATCH_CALLS;
+use self::pending::{Mask, Pending, Ticket};
+pub use self::settings::Settings;
+pub use self::stream::Metrics;
+use self::stream::PipelineState;
+pub use super::connect::Target;
+use super::near_cache::lease::{Lessee, NearCache};
+use super::near_cache::loans::Borrowing;
+use super::proto::Call;
+use super::wire::{CallItem, Reply};
+use crate::ids::{GroupId, SpanContext};
+use crate::metrics::Histogram;
+use crate::shutdown::Shutdown;
+
+/// A pipeline to one node. Clones share it; it ends with the shutdown it was opened under.
+#[derive(Clone)]
+pub struct Pipeline {
+    shared: Arc<PipelineState>,
+}
+
+impl Pipeline {
+    /// Starts the connection task. The node counts as unreachable until it connects. A node rejects the pipeline if the
+    /// given cluster ID is not its own, because group IDs and epochs are cluster-specific.
+    #[must_use]
+    pub fn open(
+        destination: (Target, Arc<str>),
+        settings: Settings,
+        metrics: Metrics,
+        shutdown: &Shutdown,
+    ) -> Self {
+        Self::open_with(destination, settings, metrics, None, shutdown)
+    }
+
+    /// As [`open`](Self::open), for a pipeline that may fill `near_cache`.
+    pub(crate) fn open_with(
+        (target, cluster): (Target, Arc<str>),
+        settings: Settings,
+        metrics: Metrics,
+        near_cache: Option<Arc<NearCache>>,
+        shutdown: &Shutdown,
+    ) -> Self {
+        let shared = Arc::new(PipelineState {
+            pending: Arc::new(Pending::new(settings.max_in_flight)),
+            borrowing: Borrowing::new(&settings.borrows),
+            lessee: Lessee::new(near_cache),
+            target,
+            cluster,
+            settings,
+            outbox: Mutex::new(None),
+            refusal: Mutex::new(None),
+            is_silent: AtomicBool::new(false),
+            gauges: metrics.peer_gauges.add_pipeline(),
+            metrics,
+            reconnect_now: Notify::new(),
+        });
+        let connection = stream::run(Arc::clone(&shared), shutdown.clone());
+        shutdown.spawn_critical("pipeline connection", connection);
+        Self { shared }
+    }
+
+    /// Whether the node is reachable, according to recent pings.
+    #[must_use]
+    pub fn is_reachable(&self) -> bool {
+        self.shared.pending.is_open()
+    }
+
+    /// Whether the node is unreachable because pings or connection attempts time out.
+    pub(crate) fn is_silent(&self) -> bool {
+        !self.is_reachable() && self.shared.is_silent.load(Ordering::Relaxed)
+    }
+
+    /// The node's reason, if it refuses this pipeline because it has reached its connection limit.
+    pub(crate) fn refusal(&self) -> Option<Arc<str>> {
+        self.shared.refusal.lock().clone()
+    }
+
+    /// The pipeline's per-key loans, which are valid only while the node is reachable.
+    #[must_use]
+    pub fn borrowing(&self) -> &Borrowing {
+        &self.shared.borrowing
+    }
+
+    /// Fills the near cache from this pipeline.
+    pub(crate) fn lessee(&self) -> &Lessee {
+        &self.shared.lessee
+    }
+
+    /// Skips the reconnect backoff if the node is unreachable.
+    pub fn hurry(&self) {
+        if !self.is_reachable() {
+            self.shared.reconnect_now.notify_one();
+        }
+    }
+
+    /// Whether the first connection attempt has succeeded or failed.
+    #[must_use]
+    pub fn is_judged(&self) -> bool {
+        self.shared.pending.is_judged()
+    }
+
+    /// Sends a call with its deadline and optional trace context, and waits for the response. Assigns `call.id`.
+    ///
+    /// The node receives the time remaining when the call is sent, but this future has no timeout: the caller must
+    /// enforce the deadline. Cancel-safe: a queued call is not sent. A call that was already sent may still be
+    /// executed, and its response is discarded.
+    ///
+    /// # Errors
+    /// [`CallError`].
+    pub async fn call(
+        &self,
+        call: Call,
+        key: Bytes,
+        context: (Instant, Option<SpanContext>),
+    ) -> Result<Reply, CallError> {
+        self.begin(call, key, context)?.await
+    }
+
+    /// Like [`call`](Self::call), but queues the call immediately. Calls queued before the task yields can share a
+    /// message.
+    ///
+    /// # Errors
+    /// [`CallError`]: nothing was sent.
+    pub fn begin(
+        &self,
+        mut call: Call,
+        key: Bytes,
+        (until, trace): (Instant, Option<SpanContext>),
+    ) -> Result<Begun<'_>, CallError> {
+        let ticket = self.shared.pending.enter(GroupId(call.group))?;
+        call.id = ticket.id;
+        let timed = ticket.is_timed.then(Instant::now);
+        let sent = match &*self.shared.outbox.lock() {
+            Some(outbox) => outbox.push(CallItem {
+                call,
+                key,
+                trace,
+                until,
+            }),
+            None => false,
+        };
+        if !sent {
+            return Err(CallError::Unreachable);
+        }
+        Ok(Begun {
+            ticket,
+            timed,
+            times: &self.shared.metrics.calls,
+        })
+    }
+
+    /// Sends between one and [`MAX_BATCH_CALLS`] calls of `group` with one acquisition of each lock; `call.id` is chosen
+    /// here.
+    ///
+    /// The reply or error of the call at index `i`, including a refusal to send it, arrives in `inbox` with the tag
+    /// `first_tag + i`. As with [`call`](Self::call), the caller enforces the deadline. `calls` is consumed under a
+    /// lock.
+    #[inline]
+    pub(crate) fn begin_all(
+        &self,
+        inbox: &Arc<Inbox>,
+        first_tag: u64,
+        group: GroupId,
+        calls: impl ExactSizeIterator<Item = CallItem>,
+    ) -> Batch {
+        let mut batch = Batch {
+            shared: Arc::clone(&self.shared),
+            first_id: None,
+            timed: None,
+        };
+        let pending = &self.shared.pending;
+        let Some(entered) = pending.enter_all(inbox, first_tag, group, calls.len()) else {
+            return batch;
+        };
+        batch.first_id = Some(entered.first_id);
+        batch.timed = (entered.timed != 0).then(|| (entered.timed, Instant::now()));
+        let ids = entered.first_id..entered.first_id + entered.count as u64;
+        let calls = ids.zip(calls).map(|(id, mut item)| {
+            item.call.id = id;
+            item
+        });
+        let is_queued = match &*self.shared.outbox.lock() {
+            Some(outbox) => outbox.push_all(calls),
+            None => false,
+        };
+        if !is_queued {
+            pending.fail_unsent(entered.first_id);
+        }
+        batch
+    }
+}
+
+/// Calls whose results go to an [`Inbox`]. Dropping it cancels those that wait, but removes no delivered result.
+pub(crate) struct Batch {
+    shared: Arc<PipelineState>,
+    /// `None` if no call can be waiting.
+    first_id: Option<u64>,
+    /// The calls that are timed, and when they began.
+    timed: Option<(Mask, Instant)>,
+}
+
+impl Batch {
+    /// The near-cache state of the batch's pipeline.
+    pub(crate) fn lessee(&self) -> &Lessee {
+        &self.shared.lessee
+    }
+
+    /// Records that the node's reply to the call at `index` has been delivered.
+    #[inline]
+    pub(crate) fn answered(&self, index: usize) {
+        if let Some((timed, began)) = self.timed
+            && timed >> index & 1 == 1
+        {
+            self.shared.metrics.calls.record(began.elapsed());
+        }
+    }
+
+    /// Records that all calls have completed, so that there is nothing to cancel.
+    pub(crate) fn complete(&mut self) {
+        self.first_id = None;
+    }
+}
+
+impl Drop for Batch {
+    fn drop(&mut self) {
+        if let Some(first_id) = self.first_id {
+            self.shared.pending.cancel(first_id);
+        }
+    }
+}
+
+/// An in-flight call, which resolves to its response or to [`CallError::Lost`].
+pub struct Begun<'a> {
+    ticket: Ticket<'a>,
+    /// When it began, if it is timed.
+    timed: Option<Instant>,
+    times: &'a Histogram,
+}
+
+impl Future for Begun<'_> {
+    type Output = Result<Reply, CallError>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        let answer = ready!(Pin::new(&mut self.ticket.answer).poll(cx));
+        let mut answer = answer.map_err(|_| CallError::Lost)?;
+        self::body::release_frame(&mut answer.value);
+        if let Some(began) = self.timed {
+            self.times.record(began.elapsed());
+        }
+        Poll::Ready(Ok(answer))
+    }
+}

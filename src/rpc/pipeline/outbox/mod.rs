@@ -1,0 +1,404 @@
+//! The send queue of a pipeline stream, with automatic batching.
+//!
+//! Whenever the stream is writable, queued items are sent in one message. There is no timer: an idle stream sends
+//! immediately, and a busy one accumulates batches.
+//!
+//! Cancellable items are [filtered](Review) before sending, and periodically while queued. During a sustained backlog
+//! the newest are sent first, because the oldest are likely to time out before their response arrives (adaptive LIFO;
+//! Maurer, *Fail at Scale*, ACM Queue 2015).
+//!
+//! Oversized items are queued separately and sent in parts. A message carries as many small items as fit plus one part,
+//! which avoids head-of-line blocking.
+
+mod sending;
+#[cfg(test)]
+mod tests;
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::task::{Poll, Waker};
+use std::time::Duration;
+
+use metrics::Counter;
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, timeout};
+
+pub use self::sending::Sending;
+use super::unsent::Unsent;
+use crate::hash::KeyHash;
+use crate::metrics::Histogram;
+use crate::metrics::catalogue::Kind;
+
+/// A message made of a batch of items.
+pub trait Frame: Sized + Send + 'static {
+    /// The type of the batched items.
+    type Item: Send + 'static;
+
+    /// The approximate encoded size of an item in bytes, used to limit the message size.
+    fn weight(item: &Self::Item) -> usize;
+
+    /// Splits off a first part of about the given size. Returns `None` if the rest fits or the item cannot be split.
+    fn cut(_item: &mut Self::Item, _bytes: usize) -> Option<Self::Item> {
+        None
+    }
+
+    /// Builds a message from control fields and zero or more items.
+    fn assemble(ahead: Ahead, items: Vec<Self::Item>) -> Self;
+}
+
+/// The control fields of a message, which bypass the item queue.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Ahead {
+    /// The sequence number of a ping or pong; 0 if none.
+    pub ping: u64,
+    /// The sender is about to stop.
+    pub draining: bool,
+    /// Forces a message as a heartbeat, even if it is otherwise empty.
+    pub alive: bool,
+    /// The recall of a per-key loan.
+    pub recall: Recall,
+    /// The sequence number of the last recall that the sender has applied; 0 if none.
+    pub returned: u64,
+}
+
+/// The recall of a per-key loan.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Recall {
+    /// The sequence number within the stream, starting at 1; 0 if none.
+    pub number: u64,
+    /// The hash of the key.
+    pub hash: u64,
+}
+
+/// Limits of one message.
+#[derive(Clone, Copy, Debug)]
+pub struct BatchLimits {
+    /// Maximum number of items.
+    pub items: usize,
+    /// Maximum total weight in bytes. A message can always hold one item, and a part of a large item may be twice this
+    /// size.
+    pub bytes: usize,
+}
+
+/// A callback that removes cancelled items from a queue, and sets send-time fields in the others.
+pub type Review<T> = Arc<dyn Fn(&mut VecDeque<T>) + Send + Sync>;
+
+/// The policy that limits queued items.
+pub enum Care<T> {
+    /// Cancelled items are filtered out, and the producer limits the number of live ones.
+    Review(Review<T>),
+    /// Items count against the node's budget for unsent responses.
+    Count {
+        /// The node-wide budget.
+        unsent: Unsent,
+        /// Whether the receiver can reassemble parts.
+        in_parts: bool,
+    },
+}
+
+impl<T> Clone for Care<T> {
+    fn clone(&self) -> Self {
+        match self {
+            Self::Review(review) => Self::Review(Arc::clone(review)),
+            Self::Count { unsent, in_parts } => Self::Count {
+                unsent: unsent.clone(),
+                in_parts: *in_parts,
+            },
+        }
+    }
+}
+
+impl<T> Care<T> {
+    fn review(&self) -> Option<&Review<T>> {
+        match self {
+            Self::Review(review) => Some(review),
+            Self::Count { .. } => None,
+        }
+    }
+
+    fn unsent(&self) -> Option<&Unsent> {
+        match self {
+            Self::Review(_) => None,
+            Self::Count { unsent, .. } => Some(unsent),
+        }
+    }
+}
+
+/// Minimum queue length that triggers filtering. The next threshold is twice the remaining length, which bounds the
+/// queue and amortizes the cost.
+const MIN_REVIEW_LEN: usize = 4_096;
+
+/// Items blocked on a full queue are rejected if the receiver reads no message for this long.
+const READER_TIMEOUT: Duration = Duration::from_secs(1);
+
+struct State<T> {
+    waiting: VecDeque<T>,
+    /// Items sent in parts. They are not interleaved, because the receiver reassembles one at a time.
+    long: VecDeque<T>,
+    /// Total weight of both queues.
+    waiting_bytes: usize,
+    /// Items above this weight are sent in parts.
+    long_above: usize,
+    /// Messages that the stream has taken.
+    messages: u64,
+    /// The queue length that triggers the next filtering.
+    review_at: usize,
+    /// Start of the current backlog; `None` if the last message emptied the queue.
+    backlog_since: Option<Instant>,
+    ahead: Ahead,
+    /// Total number of recalls issued.
+    recalls: u64,
+    closed: bool,
+    sender: Option<Waker>,
+    /// Producers waiting for `waiting_bytes` to fall.
+    drained: Vec<Waker>,
+}
+
+/// The producer side. Clones push to the same stream.
+pub struct Outbox<F: Frame> {
+    state: Arc<Mutex<State<F::Item>>>,
+    policy: Care<F::Item>,
+    /// Serializes blocked producers, so that only one polls for capacity.
+    push_lock: Arc<Semaphore>,
+}
+
+impl<F: Frame> Clone for Outbox<F> {
+    fn clone(&self) -> Self {
+        Self {
+            state: Arc::clone(&self.state),
+            policy: self.policy.clone(),
+            push_lock: Arc::clone(&self.push_lock),
+        }
+    }
+}
+
+/// Metrics of sent messages.
+#[derive(Clone, Debug)]
+pub struct Sent {
+    /// Items per message.
+    pub items: Histogram,
+    /// Total weight of sent items.
+    pub bytes: Counter,
+}
+
+impl Sent {
+    /// Returns metrics that are not exported.
+    #[must_use]
+    pub fn unseen() -> Self {
+        Self {
+            items: Histogram::new(Kind::Batch),
+            bytes: Counter::noop(),
+        }
+    }
+}
+
+/// Creates an outbox and its message stream, which records metrics in `sent`.
+///
+/// The queue itself is unbounded. Either the producer limits its outstanding items and a [`Review`] removes cancelled
+/// ones, or the producer applies backpressure with [`Outbox::room`] or [`Outbox::push_in_turn`].
+pub fn outbox<F: Frame>(
+    limits: BatchLimits,
+    sent: Sent,
+    policy: Care<F::Item>,
+) -> (Outbox<F>, Sending<F>) {
+    let in_parts = matches!(policy, Care::Count { in_parts: true, .. });
+    let state = Arc::new(Mutex::new(State {
+        waiting: VecDeque::new(),
+        long: VecDeque::new(),
+        waiting_bytes: 0,
+        long_above: if in_parts { limits.bytes } else { usize::MAX },
+        messages: 0,
+        review_at: MIN_REVIEW_LEN,
+        backlog_since: None,
+        ahead: Ahead::default(),
+        recalls: 0,
+        closed: false,
+        sender: None,
+        drained: Vec::new(),
+    }));
+    let sending = Sending {
+        state: Arc::clone(&state),
+        policy: policy.clone(),
+        limits,
+        sent,
+    };
+    let push_lock = Arc::new(Semaphore::new(1));
+    (
+        Outbox {
+            state,
+            policy,
+            push_lock,
+        },
+        sending,
+    )
+}
+
+impl<F: Frame> Outbox<F> {
+    /// Queues an item. False if the stream has ended: nothing was queued.
+    pub fn push(&self, item: F::Item) -> bool {
+        self.push_all(std::iter::once(item))
+    }
+
+    /// Queues items under one lock. False if the stream has ended: nothing was queued.
+    pub fn push_all(&self, items: impl IntoIterator<Item = F::Item>) -> bool {
+        let mut state = self.state.lock();
+        if state.closed {
+            return false;
+        }
+        let before = state.waiting_bytes;
+        for item in items {
+            let weight = F::weight(&item);
+            state.waiting_bytes += weight;
+            match weight > state.long_above {
+                true => state.long.push_back(item),
+                false => state.waiting.push_back(item),
+            }
+        }
+        match &self.policy {
+            Care::Review(review) if state.waiting.len() > state.review_at => {
+                review(&mut state.waiting);
+                state.waiting_bytes = state.waiting.iter().map(F::weight).sum();
+                state.review_at = MIN_REVIEW_LEN.max(state.waiting.len() * 2);
+            }
+            Care::Review(_) => {}
+            // Under the lock, so that nothing is taken before it is counted.
+            Care::Count { unsent, .. } => unsent.add(state.waiting_bytes - before),
+        }
+        wake(state);
+        true
+    }
+
+    /// Sends a ping's number, ahead of the items, with the next message. A later one replaces it.
+    pub fn ping(&self, number: u64) {
+        let mut state = self.state.lock();
+        state.ahead.ping = number;
+        wake(state);
+    }
+
+    /// Notifies the peer, once, that this side is about to stop.
+    pub fn drain(&self) {
+        let mut state = self.state.lock();
+        state.ahead.draining = true;
+        wake(state);
+    }
+
+    /// Sends a message as a heartbeat, even if it is empty.
+    pub fn show_life(&self) {
+        let mut state = self.state.lock();
+        state.ahead.alive = true;
+        wake(state);
+    }
+
+    /// Recalls the key's loan with the next message, and returns the recall's sequence number. A later recall replaces
+    /// an unsent one; the peer detects the gap and drops all its loans.
+    pub fn recall(&self, hash: KeyHash) -> u64 {
+        let mut state = self.state.lock();
+        state.recalls += 1;
+        let number = state.recalls;
+        let hash = hash.0;
+        state.ahead.recall = Recall { number, hash };
+        wake(state);
+        number
+    }
+
+    /// Confirms all recalls up to `number`.
+    pub(in crate::rpc) fn returned(&self, number: u64) {
+        let mut state = self.state.lock();
+        state.ahead.returned = number;
+        wake(state);
+    }
+
+    /// Ends the stream once the queued items are sent.
+    pub fn close(&self) {
+        let mut state = self.state.lock();
+        state.closed = true;
+        wake(state);
+    }
+
+    /// Whether the outbox has been closed.
+    pub(in crate::rpc) fn is_closed(&self) -> bool {
+        self.state.lock().closed
+    }
+
+    fn has_capacity(&self, state: &State<F::Item>) -> bool {
+        let allowance = self.policy.unsent().map_or(usize::MAX, Unsent::allowance);
+        state.waiting_bytes < allowance || state.closed
+    }
+
+    /// Resolves once the queue is below its allowance, or the stream has ended. Cancel-safe.
+    ///
+    /// This backpressure keeps a stalled receiver from exhausting memory.
+    pub async fn room(&self) {
+        self.until(|state| self.has_capacity(state)).await;
+    }
+
+    /// Resolves once fewer than `bytes` are queued, or the stream has ended. Cancel-safe.
+    #[deprecated(note = "use `room`")]
+    pub async fn below(&self, bytes: usize) {
+        self.until(|state| state.waiting_bytes < bytes || state.closed)
+            .await;
+    }
+
+    /// The bytes that are queued.
+    #[must_use]
+    pub fn waiting_bytes(&self) -> usize {
+        self.state.lock().waiting_bytes
+    }
+
+    async fn until(&self, is_met: impl Fn(&State<F::Item>) -> bool) {
+        std::future::poll_fn(|cx| {
+            let mut state = self.state.lock();
+            if is_met(&state) {
+                return Poll::Ready(());
+            }
+            // The list is short: the task that reads calls, and the producer that holds the permit.
+            let is_known = |waker: &Waker| waker.will_wake(cx.waker());
+            if !state.drained.iter().any(is_known) {
+                state.drained.push(cx.waker().clone());
+            }
+            Poll::Pending
+        })
+        .await;
+    }
+
+    /// Queues an item once there is capacity, in FIFO order, and accounts for its memory meanwhile. Cancel-safe: the
+    /// item is dropped.
+    ///
+    /// # Errors
+    /// Returns the item if the receiver reads nothing for a second.
+    pub async fn push_in_turn(&self, item: F::Item) -> Result<(), F::Item> {
+        if self.push_lock.available_permits() > 0 && self.has_capacity(&self.state.lock()) {
+            self.push(item);
+            return Ok(());
+        }
+        let unsent = self.policy.unsent();
+        let _held = unsent.map(|unsent| unsent.hold(F::weight(&item)));
+        let mut room = std::pin::pin!(async {
+            let push_lock = self.push_lock.acquire().await;
+            self.room().await;
+            push_lock
+        });
+        let messages = || self.state.lock().messages;
+        loop {
+            let before = messages();
+            match timeout(READER_TIMEOUT, &mut room).await {
+                Ok(_permit) => {
+                    self.push(item);
+                    return Ok(());
+                }
+                Err(_) if messages() == before => return Err(item),
+                Err(_) => {}
+            }
+        }
+    }
+}
+
+fn wake<T>(mut state: parking_lot::MutexGuard<'_, State<T>>) {
+    let waker = state.sender.take();
+    // Unlock first, so that the woken task does not contend for the lock.
+    drop(state);
+    if let Some(waker) = waker {
+        waker.wake();
+    }
+}

@@ -1,0 +1,53 @@
+//! The wire format of a read that a replica served while the primary was unreachable.
+//!
+//! Such a value can predate an acknowledged invalidation. A frontend declares that it marks these reads when it opens
+//! a pipeline. An older one does not, and is never sent one.
+
+use tonic::metadata::{MetadataMap, MetadataValue};
+
+use crate::rpc::proto::{Answer, Via};
+
+/// The value of [`Answer::detail`]. It is not a variant, because the released `Detail` enum is exhaustive.
+const DETAIL_REPLICA: i32 = 5;
+
+/// The request header that declares support for the mark.
+const ACCEPT_HEADER: &str = "gcache-marks-replica-reads";
+
+/// The metadata of a unary response. `NOT_FOUND` has no message that could carry the mark.
+pub(in crate::rpc) const DETAIL_HEADER: &str = "gcache-detail";
+
+/// The name of the mark in `Cache-Status`, multi-get results and gRPC metadata.
+pub(crate) const NAME: &str = "replica";
+
+/// The error for a caller that must not receive such a read.
+pub(crate) const REFUSED: &str = "the database primary is unreachable, and this request does not allow a stale read from a replica";
+
+/// Marks a response. A gRPC client that does not recognize the detail still sees a stale value.
+pub(crate) fn mark(answer: &mut Answer) {
+    answer.detail = DETAIL_REPLICA;
+    answer.set_via(Via::StaleIfError);
+    answer.ttl_ms = -1;
+}
+
+/// Whether a response has the [`mark`].
+#[inline]
+pub(crate) fn is_marked(answer: &Answer) -> bool {
+    answer.detail == DETAIL_REPLICA
+}
+
+/// Repeats the mark of `answer`, if it has one, in the metadata of a unary response.
+pub(crate) fn copy_mark(answer: &Answer, metadata: &mut MetadataMap) {
+    if is_marked(answer) {
+        metadata.insert(DETAIL_HEADER, MetadataValue::from_static(NAME));
+    }
+}
+
+/// Declares in `headers` that this frontend marks such reads.
+pub(in crate::rpc) fn accept(headers: &mut MetadataMap) {
+    headers.insert(ACCEPT_HEADER, MetadataValue::from_static("true"));
+}
+
+/// Whether the frontend supports the mark.
+pub(crate) fn is_accepted(headers: &MetadataMap) -> bool {
+    headers.contains_key(ACCEPT_HEADER)
+}

@@ -1,0 +1,406 @@
+//! A pipeline's connection task: opens, monitors and replaces its stream.
+
+mod listener;
+
+use std::convert::Infallible;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, SystemTime};
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use metrics::Counter;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::{Instant, timeout};
+use tonic::metadata::MetadataMap;
+
+use self::listener::Listener;
+use super::behind;
+use super::body::{self, Replies};
+use super::core_balance::is_crowded;
+use super::outbox::{Care, Outbox, Review, Sent, outbox};
+use super::parts::accept_parts;
+use super::peer_gauges::{PeerGauges, PipelineGauges};
+use super::pending::Pending;
+use super::ping_channel::PingChannel;
+use super::replica_read;
+use super::settings::Settings;
+use crate::metrics::{Histogram, Registry};
+use crate::net::{Expiry, chain, jittered};
+use crate::rpc::connect::{Activity, Target, connect, is_silence};
+use crate::rpc::near_cache::Offer;
+use crate::rpc::near_cache::lease::{Lessee, Session, Ticket};
+use crate::rpc::near_cache::loans::Borrowing;
+use crate::rpc::proto::PipelineRequest;
+use crate::rpc::server::cluster_header::set_cluster_id;
+use crate::rpc::server::connection_limit::{is_refusal, mark_replacement};
+use crate::rpc::wire::CallItem;
+use crate::shutdown::Shutdown;
+
+/// The released name of this module in log filters.
+const LOG_TARGET: &str = "gcache::rpc::stream";
+
+/// Metrics of the pipelines to one peer. The `peer` label is the member's name.
+#[derive(Clone)]
+pub struct Metrics {
+    pub(in crate::rpc) peer_gauges: PeerGauges,
+    pub(in crate::rpc) connects: Counter,
+    pub(in crate::rpc) sent: Sent,
+    pub(in crate::rpc) received_bytes: Counter,
+    /// Call latency.
+    pub(in crate::rpc) calls: Histogram,
+    pings: Histogram,
+    closed: Counter,
+    silent: Counter,
+}
+
+impl Metrics {
+    /// Registers the metrics for `peer`, labeled by whether it is in this process's zone.
+    #[must_use]
+    pub fn register(registry: &Registry, peer: &str, is_same_zone: bool) -> Self {
+        let labels = &[("peer", peer)];
+        let zone = [("zone", if is_same_zone { "same" } else { "other" })];
+        let failed = |reason| {
+            let labels = [("peer", peer), ("reason", reason)];
+            registry.counter("gcache_pipeline_failed_calls_total", &labels)
+        };
+        Self {
+            peer_gauges: PeerGauges::new(
+                registry.gauge("gcache_pipeline_reachable_peers", labels),
+                registry.gauge("gcache_pipeline_in_flight_calls", labels),
+            ),
+            connects: registry.counter("gcache_pipeline_connects_total", labels),
+            sent: Sent {
+                items: registry.histogram("gcache_pipeline_sent_batch_calls", labels),
+                bytes: registry.counter("gcache_pipeline_sent_bytes_total", &zone),
+            },
+            received_bytes: registry.counter("gcache_pipeline_received_bytes_total", &zone),
+            calls: registry.histogram("gcache_pipeline_call_seconds", labels),
+            pings: registry.histogram("gcache_pipeline_ping_seconds", labels),
+            closed: failed("closed"),
+            silent: failed("silent"),
+        }
+    }
+}
+
+/// State shared by a pipeline's callers and its connection task.
+pub(in crate::rpc) struct PipelineState {
+    pub(in crate::rpc) target: Target,
+    /// The ID of the cluster whose topology the calls refer to.
+    pub(in crate::rpc) cluster: Arc<str>,
+    pub(in crate::rpc) settings: Settings,
+    pub(in crate::rpc) pending: Arc<Pending>,
+    /// The per-key loans of a node without stream leases.
+    pub(in crate::rpc) borrowing: Borrowing,
+    pub(in crate::rpc) lessee: Lessee,
+    /// The send queue of the current stream.
+    pub(in crate::rpc) outbox: Mutex<Option<Outbox<PipelineRequest>>>,
+    /// The node's reason, while it refuses this pipeline.
+    pub(in crate::rpc) refusal: Mutex<Option<Arc<str>>>,
+    /// The node times out, as opposed to refusing or closing connections.
+    pub(in crate::rpc) is_silent: AtomicBool,
+    pub(in crate::rpc) metrics: Metrics,
+    /// This pipeline's contribution to the peer's gauges.
+    pub(in crate::rpc) gauges: PipelineGauges,
+    /// Interrupts the reconnect backoff.
+    pub(in crate::rpc) reconnect_now: Notify,
+}
+
+/// How a stream ended.
+struct Ended {
+    reason: String,
+    /// How long it was open; 0 if it never was.
+    lasted: Duration,
+}
+
+impl Ended {
+    fn unopened(reason: impl Into<String>) -> Self {
+        Self {
+            reason: reason.into(),
+            lasted: Duration::ZERO,
+        }
+    }
+}
+
+/// Keeps a stream open until shutdown, reconnecting with exponential backoff.
+pub(in crate::rpc) async fn run(shared: Arc<PipelineState>, shutdown: Shutdown) {
+    let mut pause = shared.settings.reconnect_min;
+    loop {
+        let ended = tokio::select! {
+            ended = run_streams(&shared, &shutdown) => ended,
+            () = when_woken(shutdown.begun()) => Ended::unopened("shutdown"),
+        };
+        // Half-close the stream explicitly. Dropping the outbox would not, because hyper owns the request body.
+        if let Some(outbox) = shared.outbox.lock().take() {
+            outbox.close();
+        }
+        if shutdown.has_begun() {
+            close(&shared, &shared.metrics.closed);
+            return;
+        }
+        fail(&shared, &ended.reason, &shared.metrics.closed);
+        tracing::debug!(target: LOG_TARGET, peer = %shared.target, reason = %ended.reason, "pipeline ended");
+        // Reset the backoff after a long-lived stream.
+        if ended.lasted > shared.settings.reconnect_max {
+            pause = shared.settings.reconnect_min;
+        }
+        tokio::select! {
+            () = tokio::time::sleep(jittered(pause)) => {}
+            () = shared.reconnect_now.notified() => pause = shared.settings.reconnect_min,
+            () = shutdown.begun() => return,
+        }
+        pause = (pause * 2).min(shared.settings.reconnect_max);
+    }
+}
+
+/// Records whether the node refuses this pipeline, and why. Logs it once for all pipelines to the node.
+fn set_refusal(shared: &PipelineState, reason: Option<&str>) {
+    *shared.refusal.lock() = reason.map(Arc::from);
+    if shared.gauges.refused(reason.is_some()) {
+        tracing::warn!(target: LOG_TARGET, peer = %shared.target, reason, "node refused a pipeline");
+    }
+}
+
+fn open(shared: &PipelineState) {
+    if !shared.pending.open() {
+        return;
+    }
+    shared.is_silent.store(false, Ordering::Relaxed);
+    // Log once for all pipelines to the node.
+    if shared.gauges.set_reachable(true) {
+        tracing::info!(target: LOG_TARGET, peer = %shared.target, "node reachable");
+    }
+}
+
+/// Fails and counts all pending calls, and drops the node's near-cache entries, since recalls can no longer arrive.
+/// Returns true if all pipelines could reach the node before.
+fn close(shared: &PipelineState, failed: &Counter) -> bool {
+    let was_reachable = shared.gauges.set_reachable(false);
+    shared.gauges.set_in_flight(0);
+    let closed = shared.pending.close();
+    shared.borrowing.invalidate(None);
+    shared.lessee.reset();
+    failed.increment(closed.failed as u64);
+    was_reachable
+}
+
+fn fail(shared: &PipelineState, reason: &str, failed: &Counter) {
+    if close(shared, failed) {
+        tracing::warn!(target: LOG_TARGET, peer = %shared.target, reason, "node unreachable");
+    }
+}
+
+/// Time for a replaced stream to deliver its outstanding responses.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Connects to the node and runs successive streams until one fails. Returns the reason.
+///
+/// A stream is replaced before its certificates expire, and after its lease stream fails. New calls use the
+/// replacement, while pending calls complete on the old stream. Calls lost with the old stream time out.
+async fn run_streams(shared: &PipelineState, shutdown: &Shutdown) -> Ended {
+    let mut current = match begin(shared, false).await {
+        Ok(stream) => stream,
+        Err(reason) => return Ended::unopened(reason),
+    };
+    let opened = Instant::now();
+    let ping_channel = PingChannel::default();
+    let mut pings = pin!(ping_channel.run(&shared.target));
+    let mut replaced = FuturesUnordered::new();
+    loop {
+        let (
+            outbox,
+            Inbound {
+                replies,
+                activity,
+                lease,
+            },
+        ) = current;
+        let until = activity.until();
+        let listener = Listener::new(shared, ping_channel.clone(), outbox.clone(), activity);
+        let mut listening = Box::pin(listener.run(replies));
+        let lease_failed = Notify::new();
+        let mut leasing = pin!(run_lease(
+            shared,
+            Session::new(&shared.lessee, lease, shutdown),
+            &lease_failed
+        ));
+        let mut next = pin!(next(shared, until, &lease_failed));
+        let upkeep = async {
+            loop {
+                tokio::select! {
+                    never = &mut pings => match never {},
+                    never = &mut leasing => match never {},
+                    Some(_ended) = replaced.next() => {}
+                    next = &mut next => break next,
+                }
+            }
+        };
+        current = tokio::select! {
+            reason = &mut listening => {
+                let lasted = opened.elapsed();
+                return Ended { reason, lasted };
+            }
+            next = when_woken(upkeep) => next,
+        };
+        tracing::debug!(target: LOG_TARGET, peer = %shared.target, "pipeline replaced");
+        outbox.close();
+        replaced.push(timeout(DRAIN_TIMEOUT, listening));
+    }
+}
+
+/// Polls `future` only after its own wakeups. The task of a stream is woken for every message, and would otherwise poll
+/// all its timers and notifications each time.
+async fn when_woken<T>(future: impl Future<Output = T>) -> T {
+    let mut set = FuturesUnordered::from_iter([future]);
+    set.next().await.expect("the set holds one future")
+}
+
+/// Runs the lease stream until this is dropped, and notifies `failed` if it fails.
+async fn run_lease(shared: &PipelineState, session: Session<'_>, failed: &Notify) -> Infallible {
+    let status = session.run().await;
+    // Usually the pipeline stream is ending too, and its last responses arrive meanwhile.
+    tokio::time::sleep(jittered(shared.settings.reconnect_max)).await;
+    tracing::debug!(target: LOG_TARGET, peer = %shared.target, %status, "near-cache lease stream failed");
+    failed.notify_one();
+    std::future::pending().await
+}
+
+/// Opens a replacement stream when certificate renewal is due or the lease stream has failed. `until` is the expiry
+/// time of the node's certificate.
+async fn next(shared: &PipelineState, until: Option<SystemTime>, lease_failed: &Notify) -> Stream {
+    let expiry = Expiry::new(&shared.target.from.security, until);
+    tokio::select! {
+        _ = expiry.due() => {}
+        () = lease_failed.notified() => {}
+    }
+    loop {
+        match begin(shared, true).await {
+            Ok(stream) => return stream,
+            Err(reason) => {
+                tracing::debug!(target: LOG_TARGET, peer = %shared.target, reason, "failed to replace pipeline")
+            }
+        }
+        tokio::time::sleep(jittered(shared.settings.reconnect_max)).await;
+    }
+}
+
+/// Opens a stream and directs new calls to it.
+async fn begin(shared: &PipelineState, is_replacement: bool) -> Result<Stream, String> {
+    let (unused, inbound) = start(shared, is_replacement).await?;
+    let outbox = unused.take();
+    *shared.outbox.lock() = Some(outbox.clone());
+    shared.metrics.connects.increment(1);
+    Ok((outbox, inbound))
+}
+
+/// The outbox of a stream that is not in use yet. Closes the stream on drop, because hyper owns the request body.
+struct Unused(Option<Outbox<PipelineRequest>>);
+
+impl Unused {
+    fn take(mut self) -> Outbox<PipelineRequest> {
+        self.0.take().expect("it is taken once")
+    }
+}
+
+impl Drop for Unused {
+    fn drop(&mut self) {
+        if let Some(outbox) = &self.0 {
+            outbox.close();
+        }
+    }
+}
+
+/// The receiving side of a stream.
+struct Inbound {
+    replies: Replies,
+    activity: Activity,
+    /// `None` for a node of an older release.
+    lease: Option<Ticket>,
+}
+
+/// An open stream that carries no calls yet.
+type Opened = (Unused, Inbound);
+
+type Stream = (Outbox<PipelineRequest>, Inbound);
+
+/// Maximum reconnections to reach a less loaded core of the node.
+const MAX_REBALANCE_ATTEMPTS: usize = 2;
+
+/// Opens a stream, preferably on one of the node's least loaded cores.
+async fn start(shared: &PipelineState, is_replacement: bool) -> Result<Opened, String> {
+    let wait = shared.settings.connect_timeout;
+    let one = async |is_replacement: bool| {
+        let started = timeout(wait * 2, start_one(shared, is_replacement)).await;
+        started.map_err(|_| {
+            shared.is_silent.store(true, Ordering::Relaxed);
+            format!("timed out opening a stream after twice the connect timeout of {wait:?}")
+        })?
+    };
+    let (mut stream, mut is_crowded) = one(is_replacement).await?;
+    for _ in 0..MAX_REBALANCE_ATTEMPTS {
+        if !is_crowded {
+            break;
+        }
+        let Ok(next) = one(true).await else {
+            break;
+        };
+        (stream, is_crowded) = next;
+    }
+    Ok(stream)
+}
+
+/// Connects and waits for the response headers, since a frozen node still accepts TCP connections. Also returns whether
+/// the node has a less loaded core.
+async fn start_one(shared: &PipelineState, is_replacement: bool) -> Result<(Opened, bool), String> {
+    let settings = &shared.settings;
+    let activity = Activity::default();
+    let channel = connect(&shared.target, settings.connect_timeout, &activity)
+        .await
+        .inspect_err(|error| {
+            set_refusal(shared, None);
+            shared.is_silent.store(is_silence(error), Ordering::Relaxed);
+        })
+        .map_err(|error| chain(&error))?;
+    let pending = Arc::clone(&shared.pending);
+    let review: Review<CallItem> = Arc::new(move |calls| pending.review(calls));
+    let sent = shared.metrics.sent.clone();
+    let (outbox, sending) = outbox(settings.batch(), sent, Care::Review(review));
+    let unused = Unused(Some(outbox));
+    let mut metadata = MetadataMap::new();
+    set_cluster_id(&shared.cluster, &mut metadata);
+    accept_parts(&mut metadata);
+    replica_read::accept(&mut metadata);
+    behind::accept(&mut metadata);
+    if is_replacement {
+        mark_replacement(&mut metadata);
+    }
+    let max_bytes = settings.max_message_bytes;
+    let opened = body::open(channel.clone(), metadata, sending, max_bytes).await;
+    match &opened {
+        Ok(_) => set_refusal(shared, None),
+        // A refused replacement leaves the pipeline in use.
+        Err(status) if is_refusal(status) && !is_replacement => {
+            set_refusal(shared, Some(status.message()));
+        }
+        Err(_) => {}
+    }
+    let (metadata, replies) = opened.map_err(|status| status.to_string())?;
+    let is_crowded = is_crowded(&metadata);
+    let lease = Offer::read(&metadata).map(|offer| Ticket {
+        connection: channel,
+        offer,
+    });
+    Ok((
+        (
+            unused,
+            Inbound {
+                replies,
+                activity,
+                lease,
+            },
+        ),
+        is_crowded,
+    ))
+}

@@ -1,0 +1,166 @@
+//! The receive loop of a pipeline stream: delivers responses, sends pings and tracks reachability.
+
+use std::pin::pin;
+use std::sync::atomic::Ordering;
+
+use tokio::time::{MissedTickBehavior, interval};
+
+use super::{PipelineState, fail, open, when_woken};
+use crate::hash::KeyHash;
+use crate::ownership::borrowed::Recalls;
+use crate::rpc::connect::Activity;
+use crate::rpc::pipeline::body::{Received, Replies};
+use crate::rpc::pipeline::liveness::{FailureDetector, Verdict};
+use crate::rpc::pipeline::outbox::Outbox;
+use crate::rpc::pipeline::parts::Reassembler;
+use crate::rpc::pipeline::ping_channel::PingChannel;
+use crate::rpc::proto::PipelineRequest;
+
+/// The released name of this module in log filters.
+const LOG_TARGET: &str = "gcache::rpc::stream::listener";
+
+/// Delivers responses and sends pings until the stream ends or times out.
+pub(super) struct Listener<'a> {
+    shared: &'a PipelineState,
+    detector: FailureDetector,
+    ping_channel: PingChannel,
+    activity: Activity,
+    /// The node is shutting down: it completes pending calls, but is sent no new ones.
+    is_draining: bool,
+    reassembler: Reassembler,
+    /// Tracks the sequence of recalls on this stream.
+    recalls: Recalls,
+    outbox: Outbox<PipelineRequest>,
+}
+
+impl<'a> Listener<'a> {
+    pub(super) fn new(
+        shared: &'a PipelineState,
+        ping_channel: PingChannel,
+        outbox: Outbox<PipelineRequest>,
+        activity: Activity,
+    ) -> Self {
+        Self {
+            shared,
+            ping_channel,
+            detector: FailureDetector::new(&shared.settings),
+            activity,
+            is_draining: false,
+            reassembler: Reassembler::new(shared.settings.max_message_bytes),
+            recalls: Recalls::default(),
+            outbox,
+        }
+    }
+
+    pub(super) async fn run(mut self, mut inbound: Replies) -> String {
+        let mut ticks = interval(self.shared.settings.ping_interval);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            let mut tick = pin!(when_woken(ticks.tick()));
+            loop {
+                let ended = tokio::select! {
+                    // Poll responses first, so that a late tick does not time out a response that has arrived.
+                    biased;
+                    received = inbound.next() => received.and_then(|received| self.receive(received)),
+                    _ = &mut tick => break,
+                };
+                if let Err(reason) = ended {
+                    return reason;
+                }
+            }
+            if let Err(reason) = self.tick() {
+                return reason;
+            }
+        }
+    }
+
+    fn receive(&mut self, received: &mut Received) -> Result<(), String> {
+        let message = &received.fields;
+        self.record_activity();
+        if message.draining {
+            self.is_draining = true;
+            self.shared.pending.drain();
+            self.shared.lessee.reset();
+            self.shared.gauges.set_reachable(false);
+            tracing::info!(target: LOG_TARGET, peer = %self.shared.target, "node is stopping");
+        }
+        if !self.is_draining {
+            open(self.shared);
+        }
+        if message.recall != 0 {
+            let hash = KeyHash(message.recalled);
+            let hash = self.recalls.come(message.recall, hash);
+            self.shared.borrowing.invalidate(hash);
+            self.outbox.returned(message.recall);
+        }
+        let bytes = received.weight();
+        self.shared.metrics.received_bytes.increment(bytes as u64);
+        let has_parts = self.reassembler.has_parts(message);
+        let replies = received
+            .replies()
+            .map_err(|malformed| malformed.to_string())?;
+        match has_parts {
+            false => self.shared.pending.deliver(replies),
+            // Reassemble large values before locking the table of pending calls.
+            true => {
+                let whole = replies.filter_map(|reply| self.reassembler.take(reply).transpose());
+                let whole: Result<Vec<_>, _> = whole.collect();
+                let whole = whole.map_err(|malformed| malformed.to_string())?;
+                self.shared.pending.deliver(whole.into_iter());
+            }
+        }
+        self.end_if_drained();
+        Ok(())
+    }
+
+    /// Records receive activity, and the round-trip time if a ping was outstanding.
+    fn record_activity(&mut self) {
+        if let Some(since) = self.detector.record_activity() {
+            self.shared.metrics.pings.record(since);
+        }
+    }
+
+    /// Half-closes the stream once a draining node has no pending calls, so that it can exit. Pings continue until
+    /// then, since it can still crash.
+    fn end_if_drained(&self) {
+        if self.is_draining && self.shared.pending.len() == 0 {
+            self.outbox.close();
+        }
+    }
+
+    fn tick(&mut self) -> Result<(), String> {
+        if !self.is_draining && self.outbox.is_closed() {
+            // This stream was replaced, and its successor tracks liveness.
+            return Ok(());
+        }
+        let waiting = self.shared.pending.len();
+        self.shared.gauges.set_in_flight(waiting);
+        if self.activity.take_received() {
+            self.record_activity();
+        }
+        let has_pong = self.ping_channel.take_pong();
+        if self.detector.is_ping_outstanding() {
+            if has_pong {
+                self.detector.record_out_of_band_pong();
+            }
+            self.ping_channel.ping();
+        }
+        let verdict = self.detector.tick();
+        if verdict != Verdict::Alive {
+            self.shared.is_silent.store(true, Ordering::Relaxed);
+        }
+        match verdict {
+            Verdict::Alive => {}
+            Verdict::Silent => {
+                let silent = &self.shared.metrics.silent;
+                fail(self.shared, "ping timed out", silent);
+            }
+            Verdict::Dead => return Err("repeated pings timed out".into()),
+        }
+        if self.detector.wants_ping(waiting > 0) {
+            self.outbox.ping(self.detector.ping_sent());
+        }
+        self.end_if_drained();
+        Ok(())
+    }
+}

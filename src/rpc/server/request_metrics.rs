@@ -1,0 +1,140 @@
+//! Per-method gRPC server metrics: request count, time to response headers, and open streams.
+
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use futures_util::future::BoxFuture;
+use http::{Request, Response};
+use http_body_util::BodyExt;
+use metrics::{Counter, Gauge};
+use tokio::time::Instant;
+use tonic::body::Body;
+use tower::{Layer, Service};
+
+use crate::metrics::catalogue::METHODS;
+use crate::metrics::{Histogram, Registry};
+
+struct MethodMetrics {
+    done: Counter,
+    failed: Counter,
+    seconds: Histogram,
+    open: Gauge,
+}
+
+/// A Tower layer that records request metrics.
+#[derive(Clone)]
+pub(in crate::rpc) struct MetricsLayer(Arc<[MethodMetrics]>);
+
+impl MetricsLayer {
+    pub(in crate::rpc) fn register(registry: &Registry) -> Self {
+        let of_method = |method| {
+            let labels = [("method", method)];
+            let result = |result| {
+                let labels = [("method", method), ("result", result)];
+                registry.counter("gcache_grpc_requests_total", &labels)
+            };
+            MethodMetrics {
+                done: result("ok"),
+                failed: result("error"),
+                seconds: registry.histogram("gcache_grpc_request_seconds", &labels),
+                open: registry.gauge("gcache_grpc_open_streams", &labels),
+            }
+        };
+        Self(METHODS.into_iter().map(of_method).collect())
+    }
+}
+
+impl<S> Layer<S> for MetricsLayer {
+    type Service = Instrumented<S>;
+
+    fn layer(&self, inner: S) -> Instrumented<S> {
+        let methods = Arc::clone(&self.0);
+        Instrumented { inner, methods }
+    }
+}
+
+/// A service instrumented with request metrics.
+#[derive(Clone)]
+pub(in crate::rpc) struct Instrumented<S> {
+    inner: S,
+    methods: Arc<[MethodMetrics]>,
+}
+
+/// Counts a response stream as open until dropped.
+struct OpenStream {
+    methods: Arc<[MethodMetrics]>,
+    method: usize,
+}
+
+impl Drop for OpenStream {
+    fn drop(&mut self) {
+        self.methods[self.method].open.decrement(1.0);
+    }
+}
+
+/// The index in [`METHODS`] for a request path of the form `/package.Service/Method`.
+fn method_of(path: &str) -> usize {
+    let name = path
+        .strip_prefix("/gcache.")
+        .and_then(|rest| rest.split('/').nth(1));
+    let known = METHODS.iter().position(|method| Some(*method) == name);
+    known.unwrap_or(METHODS.len() - 1)
+}
+
+impl<S> Service<Request<Body>> for Instrumented<S>
+where
+    S: Service<Request<Body>, Response = Response<Body>>,
+    S::Future: Send + 'static,
+    S::Error: 'static,
+{
+    type Response = Response<Body>;
+    type Error = S::Error;
+    type Future = BoxFuture<'static, Result<Response<Body>, S::Error>>;
+
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
+        self.inner.poll_ready(cx)
+    }
+
+    fn call(&mut self, request: Request<Body>) -> Self::Future {
+        let method = method_of(request.uri().path());
+        let methods = Arc::clone(&self.methods);
+        let (began, response) = (Instant::now(), self.inner.call(request));
+        Box::pin(async move {
+            let response = response.await?;
+            let counts = &methods[method];
+            counts.seconds.record(began.elapsed());
+            // An immediate error has its status in the headers; `0` means OK.
+            let status = response.headers().get("grpc-status");
+            match status.is_none_or(|status| status == "0") {
+                true => counts.done.increment(1),
+                false => counts.failed.increment(1),
+            }
+            counts.open.increment(1.0);
+            let open = OpenStream { methods, method };
+            Ok(response.map(|body| {
+                Body::new(body.map_frame(move |frame| {
+                    // Ties the guard's lifetime to the body.
+                    let _open = &open;
+                    frame
+                }))
+            }))
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_method_is_known_by_its_path() {
+        for (path, method) in [
+            ("/gcache.cache.v1.Cache/Pipeline", "Pipeline"),
+            ("/gcache.control.v1.Control/Renew", "Renew"),
+            ("/grpc.health.v1.Health/Watch", "other"),
+            ("/", "other"),
+        ] {
+            assert_eq!(METHODS[method_of(path)], method, "{path}");
+        }
+    }
+}
