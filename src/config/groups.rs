@@ -20,11 +20,11 @@ use toml::de::DeValue;
 use self::follow::read_follow;
 use self::query::Query;
 use super::ConfigError;
-use super::document::{Document, Fields, describe};
-use super::place::SourceFile;
-use super::report::{ErrorList, quote};
-use super::rule::{Count, DurationRange, FloatRange, Rule, Size, Switch, Text};
-use super::value::{ByteSize, RawValue};
+use super::loader::document::{Document, Fields, describe};
+use super::loader::location::SourceFile;
+use super::loader::report::{ErrorList, quote};
+use super::syntax::rule::{Count, DurationRange, FloatRange, Rule, Size, Switch, Text};
+use super::syntax::value::{ByteSize, RawValue};
 use crate::topology::model::follow::{Consistency, Follow};
 use crate::topology::model::group::{
     Admission, GroupDefinition, GroupSource, GroupValue, MAX_COPIES, MAX_KEY_COLUMNS, OnIsolated,

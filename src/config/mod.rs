@@ -7,89 +7,65 @@
 //! To add a setting, declare it in `sections` and document its default in `default.toml`. docs/development.md has the
 //! steps.
 
-mod addresses;
-mod changes;
-mod checks;
-mod document;
-mod front;
 mod groups;
-mod layers;
-mod log_filter;
-mod memory;
-mod names;
-mod place;
-mod pooler;
+mod loader;
 mod prices;
-mod print;
 mod redact;
-mod replicas;
-mod report;
-mod resp;
-mod rule;
-mod schema;
-mod secret;
 mod sections;
-mod seeds;
-mod settings;
-mod suggest;
-mod tls;
+mod syntax;
 mod token_file;
-mod tokens;
-mod units;
-mod value;
-mod variables;
 
 #[cfg(test)]
 mod tests;
 
-pub use front::AccessLog;
 pub(crate) use groups::{parse_groups, parse_groups_where};
-pub use layers::{Flag, Layers, NAME_VARIABLE, SEEDS_VARIABLE};
-pub use memory::CacheMemory;
-pub use names::{
+pub use loader::layers::{Flag, Layers, NAME_VARIABLE, SEEDS_VARIABLE};
+pub use loader::location::{Place, SourceFile};
+pub use loader::report::{ConfigError, Mistake};
+pub use prices::{Prices, Task as TaskPrices};
+pub use sections::frontend::AccessLog;
+pub use sections::memory::CacheMemory;
+pub use sections::names::{
     Capacity, DEFAULT_ZONE, Host, LogFormat, MayVote, OriginUrl, PostgresUrl, ProcessId,
     ProcessZone, read_cluster_name, read_host,
 };
-pub use place::{Place, SourceFile};
-pub use pooler::Pooler;
-pub use prices::{Prices, Task as TaskPrices};
-pub use replicas::Replica;
-pub use report::{ConfigError, Mistake};
-pub use secret::Secret;
-pub(crate) use secret::secret_region;
-pub use seeds::{NodeAddress, Registered, SEED_PORT, Seed, read_seeds};
-pub use tls::{TextSource, TlsMode};
-pub use tokens::{Access, Scope, Token, TokenSource};
-pub use value::{ByteSize, parse_duration, show_duration};
+pub use sections::pooler::Pooler;
+pub use sections::replicas::Replica;
+pub use sections::secret::Secret;
+pub(crate) use sections::secret::secret_region;
+pub use sections::seeds::{NodeAddress, Registered, SEED_PORT, Seed, read_seeds};
+pub use sections::tls::{TextSource, TlsMode};
+pub use sections::tokens::{Access, Scope, Token, TokenSource};
+pub use syntax::value::{ByteSize, parse_duration, show_duration};
 
-pub(crate) use addresses::{
-    AdvertisedHost, BindHost, is_loopback_host, is_same_host, is_unicast, parse_host_name,
-};
-pub(crate) use checks::warnings;
-pub(crate) use document::from_toml;
+pub(crate) use loader::document::from_toml;
+pub(crate) use loader::variables::Environment;
 pub(crate) use redact::{
     HIDDEN, URL_PARAMETERS, redact, redact_path, redact_rejected, redact_variable,
 };
-pub(crate) use resp::PortChoice;
+pub(crate) use sections::addresses::{
+    AdvertisedHost, BindHost, is_loopback_host, is_same_host, is_unicast, parse_host_name,
+};
+pub(crate) use sections::checks::warnings;
+pub(crate) use sections::resp::PortChoice;
+pub(crate) use sections::seeds::parse_seeds;
 pub(crate) use sections::{
     ChangesConfig, ClusterConfig, FrontendConfig, HotConfig, NodeConfig, OriginConfig,
     PipelineConfig, ProcessConfig, RaftConfig, RuntimeConfig, TlsConfig, TraceConfig,
     TransferConfig,
 };
-pub(crate) use seeds::parse_seeds;
+pub(crate) use syntax::units::read_duration;
+pub(crate) use syntax::value::without_line_ending;
 pub(crate) use token_file::{TokenList, TokenWarning};
-pub(crate) use units::read_duration;
-pub(crate) use value::without_line_ending;
-pub(crate) use variables::Environment;
 
 pub use crate::topology::model::rules::is_name;
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::LazyLock;
 
-use report::ErrorList;
+use loader::report::ErrorList;
+use loader::settings::Settings;
 use sections::SCHEMA;
-use settings::Settings;
 
 #[cfg_attr(test, expect(deprecated, reason = "released path"))]
 pub use crate::compat::config::{
@@ -155,13 +131,13 @@ pub(crate) struct LoadedConfig {
 pub(crate) fn load_layers(layers: &Layers<'_>) -> Result<LoadedConfig, ConfigError> {
     let mut settings = Settings::new(SCHEMA);
     let mut errors = ErrorList::default();
-    layers::apply_all(layers, &mut settings, &mut errors);
+    loader::layers::apply_all(layers, &mut settings, &mut errors);
     let config = RuntimeConfig::read(&settings);
-    checks::check(&config, &settings, &mut errors);
+    sections::checks::check(&config, &settings, &mut errors);
     errors.or(())?;
     Ok(LoadedConfig {
         config,
-        printed: print::print(&settings),
+        printed: loader::print::print(&settings),
     })
 }
 

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use yaml_rust2::{Yaml, YamlLoader};
 
-use super::report::{paste_artifact, quote};
+use super::loader::report::{paste_artifact, quote};
 
 /// The built-in price file.
 const BUILT_IN: &str = include_str!("../../grafana/prometheus/prices.yml");

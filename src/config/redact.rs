@@ -8,7 +8,7 @@ mod tests;
 use std::ops::Range;
 use std::path::Path;
 
-use super::secret::secret_region;
+use super::sections::secret::secret_region;
 
 /// Replaces a credential.
 pub(crate) const HIDDEN: &str = "***";

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use proptest::prelude::*;
 
-use super::layers::DEFAULTS;
+use super::loader::layers::DEFAULTS;
 use super::sections::SCHEMA;
 use super::*;
 

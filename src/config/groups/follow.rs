@@ -2,10 +2,10 @@
 
 use super::query::Mapping;
 use super::{KEY_COLUMNS, TABLE};
-use crate::config::document::Fields;
-use crate::config::report::ErrorList;
-use crate::config::rule::{DurationRange, Rule, Switch, Text};
-use crate::config::value::RawValue;
+use crate::config::loader::document::Fields;
+use crate::config::loader::report::ErrorList;
+use crate::config::syntax::rule::{DurationRange, Rule, Switch, Text};
+use crate::config::syntax::value::RawValue;
 use crate::topology::model::follow::{
     Consistency, Follow, FollowAction, FollowedTable, MAX_FOLLOWED_TABLES, MAX_STALENESS,
     MIN_STALENESS, OnBehind, OnChange,

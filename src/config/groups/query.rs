@@ -1,7 +1,7 @@
 //! Lexical checks of a group's query: its size, its parameters and its terminator. Pure.
 
-use crate::config::rule::Rule;
-use crate::config::value::RawValue;
+use crate::config::syntax::rule::Rule;
+use crate::config::syntax::value::RawValue;
 use crate::sql_lexer::{Kind, tokenize};
 use crate::topology::model::rules::{MAX_STATEMENT_BYTES, is_statement};
 

@@ -1,6 +1,6 @@
 //! Generates the settings reference in docs/configuration.md from the comments in config/default.toml.
 
-use super::super::layers::DEFAULTS;
+use crate::config::loader::layers::DEFAULTS;
 
 /// Separates the hand-written head of the page from the generated part.
 const MARKER: &str = "<!-- generated from config/default.toml -->\n";

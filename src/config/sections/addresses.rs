@@ -5,13 +5,13 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::time::Duration;
 
 use super::names::{HOST, Host};
-use super::rule::{DurationRange, Text};
+use crate::config::syntax::rule::{DurationRange, Text};
 
 /// The limits of DNS for a name and for each of its labels.
 const MAX_NAME_BYTES: usize = 253;
 const MAX_LABEL_BYTES: usize = 63;
 
-pub(super) const RESOLVE_TIMEOUT: DurationRange = DurationRange {
+pub(in crate::config) const RESOLVE_TIMEOUT: DurationRange = DurationRange {
     min: Duration::from_secs(1),
     max: Duration::from_secs(600),
 };
@@ -37,7 +37,7 @@ impl BindHost {
     }
 }
 
-pub(super) const BIND_HOST: Text<BindHost> = Text {
+pub(in crate::config) const BIND_HOST: Text<BindHost> = Text {
     expects: "\"auto\", \"from-task-metadata\", an IP address such as \"127.0.0.1\" or \"::1\", or a host name, \
               without a port",
     read: |text| match (HOST.read)(text).or_else(|| parse_ip(text).map(Host::Literal)) {
@@ -72,7 +72,7 @@ impl fmt::Display for AdvertisedHost {
     }
 }
 
-pub(super) const ADVERTISED_HOST: Text<AdvertisedHost> = Text {
+pub(in crate::config) const ADVERTISED_HOST: Text<AdvertisedHost> = Text {
     expects: "\"from-hostname\", \"\" for none, or a host name or IP address that others can connect to, without a \
               port and not a wildcard",
     read: |text| match (text, parse_ip(text).map(|ip| ip.to_canonical())) {

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use super::rule::{DurationRange, Rule, Text, explain_or_auto};
-use super::value::RawValue;
+use crate::config::syntax::rule::{DurationRange, Rule, Text, explain_or_auto};
+use crate::config::syntax::value::RawValue;
 
 /// The keyword that selects automatic detection.
 const AUTO: &str = "auto";
 
 /// A duration, or `"auto"`, which parses as `None`.
-pub(super) struct AutoDuration(pub(super) DurationRange);
+pub(in crate::config) struct AutoDuration(pub(in crate::config) DurationRange);
 
 impl Rule for AutoDuration {
     type Out = Option<Duration>;
@@ -60,7 +60,7 @@ impl AccessLog {
 }
 
 /// The rule for `frontend.access_log`.
-pub(super) const ACCESS_LOG: Text<AccessLog> = Text {
+pub(in crate::config) const ACCESS_LOG: Text<AccessLog> = Text {
     expects: "\"off\", \"errors\", \"sampled\" or \"all\"",
     read: |text| {
         let known = AccessLog::WORDS.iter().find(|(_, word)| *word == text);

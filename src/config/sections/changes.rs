@@ -1,11 +1,11 @@
 //! Validation rules of the `[changes]` section. Pure.
 
 use super::names::{OriginUrl, PostgresUrl};
-use super::rule::Text;
+use crate::config::syntax::rule::Text;
 use crate::topology::model::rules::is_identifier;
 
 /// A PostgreSQL URL, or none.
-pub(super) const OPTIONAL_POSTGRES_URL: Text<Option<PostgresUrl>> = Text {
+pub(in crate::config) const OPTIONAL_POSTGRES_URL: Text<Option<PostgresUrl>> = Text {
     expects: "\"postgres://…\" or \"postgresql://…\", or \"\" to use origin.url",
     read: |text| match OriginUrl::parse(text) {
         Some(OriginUrl::Postgres(url)) => Some(Some(url)),
@@ -15,7 +15,7 @@ pub(super) const OPTIONAL_POSTGRES_URL: Text<Option<PostgresUrl>> = Text {
 };
 
 /// A publication name that is the same with and without quotes.
-pub(super) const PUBLICATION: Text<String> = Text {
+pub(in crate::config) const PUBLICATION: Text<String> = Text {
     expects: "a name of 1 to 63 characters (a-z, 0-9 and \"_\") that does not start with a digit",
     read: |text| {
         let is_lowercase = !text.bytes().any(|byte| byte.is_ascii_uppercase());

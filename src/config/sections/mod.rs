@@ -3,31 +3,46 @@
 //! One declaration generates the struct, the list of valid names, the validation and the printed form, which keeps them
 //! consistent. `config/default.toml` has each setting's default and documentation; a test compares it with this file.
 
+pub(super) mod addresses;
+pub(super) mod changes;
+pub(super) mod checks;
+pub(super) mod frontend;
+pub(super) mod log_filter;
+pub(super) mod memory;
+pub(super) mod names;
+pub(super) mod pooler;
+pub(super) mod replicas;
+pub(super) mod resp;
+pub(super) mod secret;
+pub(super) mod seeds;
+pub(super) mod tls;
+pub(super) mod tokens;
+
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::addresses::{ADVERTISED_HOST, AdvertisedHost, BIND_HOST, BindHost, RESOLVE_TIMEOUT};
-use super::changes::{OPTIONAL_POSTGRES_URL, PUBLICATION};
-use super::front::{ACCESS_LOG, AccessLog, AutoDuration};
-use super::log_filter::LogFilter;
-use super::memory::{CacheMemory, Memory};
-use super::names::{
+use self::addresses::{ADVERTISED_HOST, AdvertisedHost, BIND_HOST, BindHost, RESOLVE_TIMEOUT};
+use self::changes::{OPTIONAL_POSTGRES_URL, PUBLICATION};
+use self::frontend::{ACCESS_LOG, AccessLog, AutoDuration};
+use self::log_filter::LogFilter;
+use self::memory::{CacheMemory, Memory};
+use self::names::{
     CAPACITY, CLUSTER_NAME, Capacity, LOG_FORMAT, LogFormat, MayVote, OPTIONAL_ADDRESS,
     OPTIONAL_COLLECTOR, OPTIONAL_COMMAND, OPTIONAL_DIRECTORY, OPTIONAL_FILE, OPTIONAL_ORIGIN,
     OPTIONAL_USER, OriginUrl, PROCESS_ID, PROCESS_ZONE, PostgresUrl, ProcessId, ProcessZone, Vote,
 };
-use super::pooler::{POOLER, Pooler};
-use super::replicas::{Replica, Replicas};
-use super::resp::{OptionalPort, PortChoice};
-use super::rule::{Count, DurationRange, Either, FloatRange, Rule, Size, Switch};
-use super::schema::{Key, Schema, Section};
-use super::secret::{OptionalSecret, Secret};
-use super::seeds::{SEED_COUNT, Seed, Seeds};
-use super::settings::Settings;
-use super::tls::{OPTIONAL_SOURCE, TLS_MODE, TextSource, TlsMode};
-use super::tokens::{ACCESS, Access, Token, Tokens};
-use super::value::ByteSize;
+use self::pooler::{POOLER, Pooler};
+use self::replicas::{Replica, Replicas};
+use self::resp::{OptionalPort, PortChoice};
+use self::secret::{OptionalSecret, Secret};
+use self::seeds::{SEED_COUNT, Seed, Seeds};
+use self::tls::{OPTIONAL_SOURCE, TLS_MODE, TextSource, TlsMode};
+use self::tokens::{ACCESS, Access, Token, Tokens};
+use super::loader::schema::{Key, Schema, Section};
+use super::loader::settings::Settings;
+use super::syntax::rule::{Count, DurationRange, Either, FloatRange, Rule, Size, Switch};
+use super::syntax::value::ByteSize;
 use crate::ownership::loans::LOAN_MAX_MS;
 
 /// Declares [`RuntimeConfig`] and its sections: `/// doc` `section: Struct { /// doc` `key: Type = rule; … }`.

@@ -1,6 +1,6 @@
 //! The connection pooler mode (`origin.pooler`).
 
-use super::rule::Text;
+use crate::config::syntax::rule::Text;
 
 /// The kind of connection pooler between a node and the database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,7 +25,7 @@ impl Pooler {
 }
 
 /// The pooler as a setting.
-pub(super) const POOLER: Text<Pooler> = Text {
+pub(in crate::config) const POOLER: Text<Pooler> = Text {
     expects: "\"none\" or \"transaction\"",
     read: |text| {
         let mut all = Pooler::ALL.into_iter();

@@ -7,8 +7,8 @@ use std::ffi::OsString;
 
 use super::layers::{NAME_VARIABLE, PREFIX, SEEDS_VARIABLE};
 use super::report::quote;
-use super::sections::SCHEMA;
 use super::suggest::nearest;
+use crate::config::sections::SCHEMA;
 
 const PRODUCT: &str = "GCACHE";
 
@@ -143,7 +143,7 @@ fn is_service_link(name: &str, value: &str) -> bool {
 }
 
 /// Returns the variable that `name` probably stands for, or several joined by "or".
-pub(super) fn suggestion(name: &str) -> Option<String> {
+pub(in crate::config) fn suggestion(name: &str) -> Option<String> {
     let settings = SCHEMA.sections.iter().flat_map(|section| {
         section.keys.iter().map(|key| {
             let variable = format!("{PREFIX}{}__{}", section.name, key.name);

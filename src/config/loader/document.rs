@@ -8,11 +8,11 @@ use std::collections::HashSet;
 use serde::de::DeserializeOwned;
 use toml::de::{DeTable, DeValue};
 
-use super::place::{Lines, Place, SourceFile};
+use super::location::{Lines, Place, SourceFile};
 use super::report::{ErrorList, paste_artifact, quote};
-use super::rule::Rule;
 use super::suggest::suggest_name;
-use super::value::RawValue;
+use crate::config::syntax::rule::Rule;
+use crate::config::syntax::value::RawValue;
 
 /// The maximum file size. A configuration is a few KiB, but a wrong path can name a file of any size.
 const MAX_TEXT_BYTES: usize = 1 << 18;
@@ -56,17 +56,17 @@ fn is_too_deep(message: &str) -> bool {
 }
 
 /// A parsed document.
-pub(super) struct Document<'a> {
+pub(in crate::config) struct Document<'a> {
     lines: Lines<'a>,
     /// The top-level table.
-    pub(super) root: DeTable<'a>,
+    pub(in crate::config) root: DeTable<'a>,
     /// The lines with a syntax error. Further errors on these lines are suppressed.
     broken: HashSet<usize>,
 }
 
 impl<'a> Document<'a> {
     /// Parses `file`. Returns `None` if its errors prevent further validation.
-    pub(super) fn parse(file: SourceFile<'a>, errors: &mut ErrorList) -> Option<Self> {
+    pub(in crate::config) fn parse(file: SourceFile<'a>, errors: &mut ErrorList) -> Option<Self> {
         let lines = Lines::of(file);
         if file.text.len() > MAX_TEXT_BYTES {
             let problem = format!("the file is too large ({} bytes)", file.text.len());
@@ -123,22 +123,22 @@ impl<'a> Document<'a> {
     }
 
     /// The location of the byte at `offset`.
-    pub(super) fn place(&self, offset: usize) -> Place {
+    pub(in crate::config) fn place(&self, offset: usize) -> Place {
         self.lines.place(offset)
     }
 
     /// The location for errors that concern the whole document, such as a missing section.
-    pub(super) fn whole(&self) -> Place {
+    pub(in crate::config) fn whole(&self) -> Place {
         self.lines.whole()
     }
 
     /// Whether a syntax error was already reported for the line that contains `offset`.
-    pub(super) fn is_broken_at(&self, offset: usize) -> bool {
+    pub(in crate::config) fn is_broken_at(&self, offset: usize) -> bool {
         self.broken.contains(&self.lines.line(offset))
     }
 
     /// Reports every top-level key other than `expected`.
-    pub(super) fn only(&self, expected: &str, remedy: &str, errors: &mut ErrorList) {
+    pub(in crate::config) fn only(&self, expected: &str, remedy: &str, errors: &mut ErrorList) {
         for key in self.root.keys().filter(|key| key.get_ref() != expected) {
             let offset = key.span().start;
             if !self.is_broken_at(offset) {
@@ -174,7 +174,7 @@ fn explain(message: &str) -> (String, &'static str) {
 }
 
 /// Reads the fields of one table, and reports invalid, missing and unknown fields.
-pub(super) struct Fields<'d, 'a> {
+pub(in crate::config) struct Fields<'d, 'a> {
     document: &'d Document<'a>,
     table: &'d DeTable<'a>,
     /// The table's name in messages, such as `groups.scores`.
@@ -187,7 +187,7 @@ pub(super) struct Fields<'d, 'a> {
 
 impl<'d, 'a> Fields<'d, 'a> {
     /// Creates a reader for `table`, which starts at byte offset `start`.
-    pub(super) fn new(
+    pub(in crate::config) fn new(
         document: &'d Document<'a>,
         table: &'d DeTable<'a>,
         name: String,
@@ -203,7 +203,7 @@ impl<'d, 'a> Fields<'d, 'a> {
     }
 
     /// Reads a required field. Returns `None` after reporting an error.
-    pub(super) fn required<R: Rule>(
+    pub(in crate::config) fn required<R: Rule>(
         &mut self,
         key: &'static str,
         rule: &R,
@@ -220,7 +220,7 @@ impl<'d, 'a> Fields<'d, 'a> {
     }
 
     /// Reads a field that has a default. Returns `None` after reporting an error.
-    pub(super) fn optional<R: Rule>(
+    pub(in crate::config) fn optional<R: Rule>(
         &mut self,
         key: &'static str,
         rule: &R,
@@ -236,7 +236,7 @@ impl<'d, 'a> Fields<'d, 'a> {
     }
 
     /// Reads a field without a default. Returns `Some(None)` if it is absent, and `None` after reporting an error.
-    pub(super) fn maybe<R: Rule>(
+    pub(in crate::config) fn maybe<R: Rule>(
         &mut self,
         key: &'static str,
         rule: &R,
@@ -251,7 +251,7 @@ impl<'d, 'a> Fields<'d, 'a> {
     }
 
     /// The elements of a field that is an array of tables; `None` if it is missing or anything else.
-    pub(super) fn entries(&mut self, key: &'static str) -> Option<Vec<Self>> {
+    pub(in crate::config) fn entries(&mut self, key: &'static str) -> Option<Vec<Self>> {
         let DeValue::Array(values) = self.table.get(key)?.get_ref() else {
             return None;
         };
@@ -266,17 +266,17 @@ impl<'d, 'a> Fields<'d, 'a> {
         entries.collect()
     }
 
-    pub(super) fn has(&self, key: &str) -> bool {
+    pub(in crate::config) fn has(&self, key: &str) -> bool {
         self.table.contains_key(key)
     }
 
     /// Registers `key` as a valid field name without reading it.
-    pub(super) fn declare(&mut self, key: &'static str) {
+    pub(in crate::config) fn declare(&mut self, key: &'static str) {
         self.known.push(key);
     }
 
     /// Reports the field, if it is present, as conflicting with another field.
-    pub(super) fn reject_conflict(
+    pub(in crate::config) fn reject_conflict(
         &mut self,
         key: &'static str,
         remedy: &str,
@@ -286,7 +286,7 @@ impl<'d, 'a> Fields<'d, 'a> {
     }
 
     /// Reports the field, if it is present, with `problem` as the end of a sentence about it.
-    pub(super) fn reject(
+    pub(in crate::config) fn reject(
         &mut self,
         key: &'static str,
         problem: &str,
@@ -302,7 +302,12 @@ impl<'d, 'a> Fields<'d, 'a> {
     }
 
     /// Reports that the table has no `field`.
-    pub(super) fn report_missing(&self, field: &str, remedy: &str, errors: &mut ErrorList) {
+    pub(in crate::config) fn report_missing(
+        &self,
+        field: &str,
+        remedy: &str,
+        errors: &mut ErrorList,
+    ) {
         let problem = format!("{} has no {field}", self.name);
         errors.push(self.document.place(self.start), problem, remedy.to_owned());
     }
@@ -322,7 +327,7 @@ impl<'d, 'a> Fields<'d, 'a> {
     }
 
     /// Reports unknown fields. Call it after all valid fields are read or registered.
-    pub(super) fn finish(self, errors: &mut ErrorList) {
+    pub(in crate::config) fn finish(self, errors: &mut ErrorList) {
         for key in self
             .table
             .keys()
@@ -343,6 +348,6 @@ impl<'d, 'a> Fields<'d, 'a> {
 }
 
 /// Describes a value that was found where a table was expected.
-pub(super) fn describe(value: &DeValue<'_>) -> String {
+pub(in crate::config) fn describe(value: &DeValue<'_>) -> String {
     RawValue::of(value).describe()
 }

@@ -6,7 +6,10 @@ use strsim::osa_distance;
 const MAX_COMPARED_CHARS: usize = 64;
 
 /// Returns a suggestion for the unknown `name`: the nearest of `known`, or a list of all of them.
-pub(super) fn suggest_name<'k>(name: &str, known: impl Iterator<Item = &'k str> + Clone) -> String {
+pub(in crate::config) fn suggest_name<'k>(
+    name: &str,
+    known: impl Iterator<Item = &'k str> + Clone,
+) -> String {
     match nearest(name, known.clone()) {
         Some(near) => format!("did you mean {near}?"),
         None => format!("expected one of {}", known.collect::<Vec<_>>().join(", ")),
@@ -14,7 +17,10 @@ pub(super) fn suggest_name<'k>(name: &str, known: impl Iterator<Item = &'k str> 
 }
 
 /// The nearest of `known` whose case-insensitive edit distance from `name` is at most a third of its length.
-pub(super) fn nearest<'k>(name: &str, known: impl Iterator<Item = &'k str>) -> Option<&'k str> {
+pub(in crate::config) fn nearest<'k>(
+    name: &str,
+    known: impl Iterator<Item = &'k str>,
+) -> Option<&'k str> {
     if name.chars().take(MAX_COMPARED_CHARS + 1).count() > MAX_COMPARED_CHARS {
         return None;
     }

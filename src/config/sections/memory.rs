@@ -1,7 +1,7 @@
 //! The cache's memory budget (`node.memory`).
 
-use super::rule::{Rule, Size, explain_or_auto};
-use super::value::{ByteSize, RawValue};
+use crate::config::syntax::rule::{Rule, Size, explain_or_auto};
+use crate::config::syntax::value::{ByteSize, RawValue};
 
 /// The keyword that selects automatic sizing.
 const AUTO: &str = "auto";
@@ -45,7 +45,7 @@ impl CacheMemory {
 }
 
 /// [`CacheMemory`] as a setting.
-pub(super) struct Memory(pub(super) Size);
+pub(in crate::config) struct Memory(pub(in crate::config) Size);
 
 impl Rule for Memory {
     type Out = CacheMemory;

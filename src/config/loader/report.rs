@@ -4,8 +4,8 @@
 
 use std::fmt;
 
-use super::place::Place;
-use super::redact::{HIDDEN, redact_rejected};
+use super::location::Place;
+use crate::config::redact::{HIDDEN, redact_rejected};
 
 /// The maximum number of errors that a report lists. Further errors are only counted.
 const MAX_LISTED: usize = 100;
@@ -67,18 +67,21 @@ impl fmt::Display for ConfigError {
 
 /// Accumulates errors during parsing.
 #[derive(Default)]
-pub(super) struct ErrorList {
+pub(in crate::config) struct ErrorList {
     listed: Vec<Mistake>,
     unlisted: usize,
 }
 
 impl ErrorList {
-    pub(super) fn push(&mut self, place: Place, what: String, right: String) {
+    pub(in crate::config) fn push(&mut self, place: Place, what: String, right: String) {
         self.push_with(|| (place, what, right));
     }
 
     /// Adds an error lazily. Beyond the list's limit the closure is not called, which keeps a large invalid file cheap.
-    pub(super) fn push_with(&mut self, mistake: impl FnOnce() -> (Place, String, String)) {
+    pub(in crate::config) fn push_with(
+        &mut self,
+        mistake: impl FnOnce() -> (Place, String, String),
+    ) {
         if self.listed.len() < MAX_LISTED {
             let (place, what, right) = mistake();
             self.listed.push(Mistake { place, what, right });
@@ -88,7 +91,7 @@ impl ErrorList {
     }
 
     /// Returns `value` if there are no errors, and otherwise the sorted errors.
-    pub(super) fn or<T>(mut self, value: T) -> Result<T, ConfigError> {
+    pub(in crate::config) fn or<T>(mut self, value: T) -> Result<T, ConfigError> {
         if self.listed.is_empty() {
             return Ok(value);
         }
@@ -101,7 +104,7 @@ impl ErrorList {
 }
 
 /// Quotes user input for a message: escaped to one line, truncated and redacted.
-pub(super) fn quote(text: &str) -> String {
+pub(in crate::config) fn quote(text: &str) -> String {
     let text = redact_rejected(text);
     let mut shown: String = text.chars().take(MAX_QUOTED_CHARS).collect();
     if shown.len() < text.len() {
@@ -111,7 +114,7 @@ pub(super) fn quote(text: &str) -> String {
 }
 
 /// Detects characters pasted from a web page or a word processor. Returns their description and the remedy.
-pub(super) fn paste_artifact(line: &str) -> Option<(&'static str, &'static str)> {
+pub(in crate::config) fn paste_artifact(line: &str) -> Option<(&'static str, &'static str)> {
     // These are harmless in a string or a comment, so only the text before the first one counts.
     let syntax = line.split(['"', '\'', '#']).next().unwrap_or(line);
     let is_invisible = |c: char| {
@@ -132,7 +135,7 @@ pub(super) fn paste_artifact(line: &str) -> Option<(&'static str, &'static str)>
 }
 
 /// Quotes `part` of the value `whole`. A part cannot be redacted alone, so it is hidden if `whole` has a credential.
-pub(super) fn quote_part(whole: &str, part: &str) -> String {
+pub(in crate::config) fn quote_part(whole: &str, part: &str) -> String {
     quote(if redact_rejected(whole) == whole {
         part
     } else {

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use toml::de::DeValue;
 
-use super::report::quote;
 use super::units::read_duration;
+use crate::config::loader::report::quote;
 
 /// A number of bytes.
 ///
@@ -97,7 +97,7 @@ pub(crate) fn without_line_ending(text: &str) -> &str {
 ///
 /// Not `Debug`: it may hold credentials. Messages use [`RawValue::describe`].
 #[derive(Clone, PartialEq)]
-pub(super) enum RawValue {
+pub(in crate::config) enum RawValue {
     /// A TOML string.
     Text(String),
     /// A TOML integer.
@@ -118,7 +118,7 @@ pub(super) enum RawValue {
 
 impl RawValue {
     /// Converts a TOML value.
-    pub(super) fn of(value: &DeValue<'_>) -> Self {
+    pub(in crate::config) fn of(value: &DeValue<'_>) -> Self {
         match value {
             DeValue::String(text) => Self::Text(text.to_string()),
             DeValue::Integer(integer) => i128::from_str_radix(integer.as_str(), integer.radix())
@@ -163,7 +163,7 @@ impl RawValue {
     }
 
     /// The value for a string setting. Untyped text is used verbatim.
-    pub(super) fn text(&self) -> Option<&str> {
+    pub(in crate::config) fn text(&self) -> Option<&str> {
         match self {
             Self::Text(text) | Self::Untyped(text) => Some(text),
             _ => None,
@@ -172,7 +172,7 @@ impl RawValue {
 
     /// The value for a non-string setting. Untyped text is parsed as TOML, and as an unquoted string if that fails, so
     /// that `10s` and `"10s"` both work.
-    pub(super) fn scalar(&self) -> Self {
+    pub(in crate::config) fn scalar(&self) -> Self {
         let Self::Untyped(word) = self else {
             return self.clone();
         };
@@ -181,7 +181,7 @@ impl RawValue {
     }
 
     /// The text of a size or a duration, which may be written as a plain number. Empty for other types.
-    pub(super) fn quantity(&self) -> String {
+    pub(in crate::config) fn quantity(&self) -> String {
         match self.scalar() {
             Self::Text(text) => text,
             Self::Integer(integer) => integer.to_string(),
@@ -192,7 +192,7 @@ impl RawValue {
     }
 
     /// Applies [`without_line_ending`] to text.
-    pub(super) fn without_line_ending(self) -> Self {
+    pub(in crate::config) fn without_line_ending(self) -> Self {
         match self {
             Self::Text(text) => Self::Text(without_line_ending(&text).to_owned()),
             Self::Untyped(word) => Self::Untyped(without_line_ending(&word).to_owned()),
@@ -201,7 +201,7 @@ impl RawValue {
     }
 
     /// Describes the value for an error message, as in "… is {}".
-    pub(super) fn describe(&self) -> String {
+    pub(in crate::config) fn describe(&self) -> String {
         match self {
             Self::Text(text) => format!("the string {}", quote(text)),
             Self::Untyped(word) => quote(word),
@@ -220,7 +220,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::config::units::read_size;
+    use crate::config::syntax::units::read_size;
 
     #[test]
     fn a_word_is_read_as_toml_where_the_setting_is_not_text() {

@@ -3,9 +3,9 @@
 use std::fmt;
 use std::path::PathBuf;
 
-use super::redact::{HIDDEN, redact_path, redact_variable};
-use super::rule::Text;
 use super::secret::Secret;
+use crate::config::redact::{HIDDEN, redact_path, redact_variable};
+use crate::config::syntax::rule::Text;
 
 /// Whether connections between processes are encrypted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,7 +36,7 @@ impl TlsMode {
 }
 
 /// The mode as a setting.
-pub(super) const TLS_MODE: Text<TlsMode> = Text {
+pub(in crate::config) const TLS_MODE: Text<TlsMode> = Text {
     expects: "\"auto\", \"off\", \"migrate\" or \"required\"",
     read: |text| TlsMode::ALL.into_iter().find(|mode| mode.word() == text),
     write: |mode| mode.word().to_owned(),
@@ -94,7 +94,7 @@ impl fmt::Debug for TextSource {
 }
 
 /// The rule for `tls.bundle`, which may be empty.
-pub(super) const OPTIONAL_SOURCE: Text<Option<TextSource>> = Text {
+pub(in crate::config) const OPTIONAL_SOURCE: Text<Option<TextSource>> = Text {
     expects: "a file path, \"env:NAME\" for an environment variable, the PEM text of the bundle, or \"\" for none",
     read: |text| match text {
         "" => Some(None),

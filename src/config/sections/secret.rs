@@ -4,16 +4,16 @@
 
 use std::fmt;
 
-use super::redact::HIDDEN;
-use super::rule::Rule;
-use super::value::RawValue;
+use crate::config::redact::HIDDEN;
+use crate::config::syntax::rule::Rule;
+use crate::config::syntax::value::RawValue;
 
 /// A credential. `Debug` hides it.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(String);
 
 impl Secret {
-    pub(super) fn new(text: &str) -> Self {
+    pub(in crate::config) fn new(text: &str) -> Self {
         Self(text.to_owned())
     }
 
@@ -31,7 +31,7 @@ impl fmt::Debug for Secret {
 }
 
 /// A secret, or none.
-pub(super) struct OptionalSecret;
+pub(in crate::config) struct OptionalSecret;
 
 impl Rule for OptionalSecret {
     type Out = Option<Secret>;

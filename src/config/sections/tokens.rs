@@ -3,9 +3,9 @@
 use std::fmt;
 use std::path::PathBuf;
 
-use super::redact::{HIDDEN, redact_path, redact_variable};
-use super::rule::{Rule, Text};
-use super::value::RawValue;
+use crate::config::redact::{HIDDEN, redact_path, redact_variable};
+use crate::config::syntax::rule::{Rule, Text};
+use crate::config::syntax::value::RawValue;
 use crate::topology::model::rules::{is_group_name, is_name};
 
 /// Selects the requests that require a token.
@@ -31,7 +31,7 @@ impl Access {
 }
 
 /// The rule for `frontend.access`.
-pub(super) const ACCESS: Text<Access> = Text {
+pub(in crate::config) const ACCESS: Text<Access> = Text {
     expects: "\"auto\", \"open\", \"delete\" or \"all\"",
     read: |text| {
         let known = Access::ALL.iter().find(|(_, word)| *word == text);
@@ -192,7 +192,7 @@ impl Token {
 }
 
 /// The rule for `frontend.tokens`: an array of tables, or space-separated tokens in the inline form.
-pub(super) struct Tokens;
+pub(in crate::config) struct Tokens;
 
 impl Rule for Tokens {
     type Out = Vec<Token>;

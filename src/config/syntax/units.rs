@@ -8,7 +8,7 @@ mod tests;
 
 use std::time::Duration;
 
-use super::report::quote;
+use crate::config::loader::report::quote;
 
 const NANOS_PER_MILLI: u128 = 1_000_000;
 
@@ -156,7 +156,7 @@ fn time_unit(term: &Term<'_>) -> Result<Duration, String> {
 ///
 /// # Errors
 /// The cause and the remedy, without the text itself.
-pub(super) fn read_size(text: &str) -> Result<u64, String> {
+pub(in crate::config) fn read_size(text: &str) -> Result<u64, String> {
     let too_large = || "the size is too large".to_owned();
     let terms = terms(text);
     let Some([term]) = terms.as_deref() else {

@@ -1,8 +1,8 @@
 //! The value of `resp.port`, and its rule. Pure.
 
-use super::rule::Rule;
-use super::sections::PORT;
-use super::value::RawValue;
+use super::PORT;
+use crate::config::syntax::rule::Rule;
+use crate::config::syntax::value::RawValue;
 
 /// Whether and where a frontend listens for the Redis protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -16,7 +16,7 @@ pub(crate) enum PortChoice {
 }
 
 /// A port number, `"off"` or `"auto"`.
-pub(super) struct OptionalPort;
+pub(in crate::config) struct OptionalPort;
 
 impl Rule for OptionalPort {
     type Out = PortChoice;

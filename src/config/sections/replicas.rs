@@ -4,12 +4,12 @@ use std::fmt;
 use std::path::PathBuf;
 
 use super::names::{OriginUrl, PostgresUrl};
-use super::redact::{redact, redact_path};
-use super::rule::Rule;
-use super::value::RawValue;
+use crate::config::redact::{redact, redact_path};
+use crate::config::syntax::rule::Rule;
+use crate::config::syntax::value::RawValue;
 
 /// The maximum number of replicas. Every node keeps a connection pool for each.
-pub(super) const MAX_REPLICAS: usize = 8;
+pub(in crate::config) const MAX_REPLICAS: usize = 8;
 
 /// A read replica of the origin.
 #[derive(Clone, PartialEq, Eq)]
@@ -29,7 +29,7 @@ impl fmt::Debug for Replica {
 }
 
 /// The rule for `origin.replicas`: space-separated URLs, or an array of URLs or tables.
-pub(super) struct Replicas;
+pub(in crate::config) struct Replicas;
 
 impl Replica {
     fn at(url: &str) -> Option<Self> {

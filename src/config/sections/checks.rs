@@ -1,15 +1,15 @@
 //! Cross-setting validation: detects values that are valid individually but conflict with each other. Pure.
 
-use super::RuntimeConfig;
 use super::names::OriginUrl;
 use super::pooler::Pooler;
-use super::report::ErrorList;
 use super::resp::PortChoice;
-use super::sections::{FrontendConfig, OriginConfig, TlsConfig};
-use super::settings::Settings;
 use super::tls::TlsMode;
 use super::tokens::Access;
-use super::value::show_duration;
+use super::{FrontendConfig, OriginConfig, TlsConfig};
+use crate::config::RuntimeConfig;
+use crate::config::loader::report::ErrorList;
+use crate::config::loader::settings::Settings;
+use crate::config::syntax::value::show_duration;
 
 /// Two conflicting settings.
 struct Conflict {
@@ -21,7 +21,11 @@ struct Conflict {
 }
 
 /// Reports every conflict, except those that involve a setting that already has an error.
-pub(super) fn check(config: &RuntimeConfig, settings: &Settings, errors: &mut ErrorList) {
+pub(in crate::config) fn check(
+    config: &RuntimeConfig,
+    settings: &Settings,
+    errors: &mut ErrorList,
+) {
     for conflict in conflicts(config).into_iter().chain(resp_conflict(config)) {
         let row = |(section, key)| {
             settings
@@ -32,7 +36,7 @@ pub(super) fn check(config: &RuntimeConfig, settings: &Settings, errors: &mut Er
         if first.has_error || second.has_error {
             continue;
         }
-        let place = if first.place == super::Place::Default {
+        let place = if first.place == crate::config::Place::Default {
             &second.place
         } else {
             &first.place

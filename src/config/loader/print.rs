@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 use super::settings::Settings;
 
 /// Writes every setting, in the order of the schema.
-pub(super) fn print(settings: &Settings) -> String {
+pub(in crate::config) fn print(settings: &Settings) -> String {
     let mut out = String::new();
     let mut section = "";
     for row in settings.rows() {

@@ -3,10 +3,10 @@
 //! `tracing-subscriber` takes any word that is not a level for a module name, and logs nothing from other modules.
 //! A misspelled level would therefore turn logging off.
 
-use super::report::quote_part;
-use super::rule::Rule;
-use super::suggest::nearest;
-use super::value::RawValue;
+use crate::config::loader::report::quote_part;
+use crate::config::loader::suggest::nearest;
+use crate::config::syntax::rule::Rule;
+use crate::config::syntax::value::RawValue;
 
 const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
 
@@ -42,7 +42,7 @@ const CRATES: [&str; 15] = [
 ];
 
 /// A log filter as a setting. Directives on spans are left to `telemetry`.
-pub(super) struct LogFilter;
+pub(in crate::config) struct LogFilter;
 
 impl Rule for LogFilter {
     type Out = String;
@@ -61,7 +61,7 @@ impl Rule for LogFilter {
     }
 
     fn show(&self, value: &String) -> String {
-        toml::Value::String(super::redact(value)).to_string()
+        toml::Value::String(crate::config::redact(value)).to_string()
     }
 }
 

@@ -1,23 +1,23 @@
 //! Merges the configuration layers in order of increasing precedence.
 //!
-//! Pure: the caller has read the file and the environment. Called by [`load`](super::load).
+//! Pure: the caller has read the file and the environment. Called by [`load`](crate::config::load).
 
 use std::ffi::{OsStr, OsString};
 
 use toml::de::DeValue;
 
 use super::document::{Document, describe};
-use super::place::{Place, SourceFile};
-use super::redact::HIDDEN;
+use super::location::{Place, SourceFile};
 use super::report::{ErrorList, quote};
-use super::sections::SCHEMA;
 use super::settings::Settings;
 use super::suggest::suggest_name;
-use super::value::{RawValue, without_line_ending};
 use super::variables::suggestion;
+use crate::config::redact::HIDDEN;
+use crate::config::sections::SCHEMA;
+use crate::config::syntax::value::{RawValue, without_line_ending};
 
 /// The prefix of environment variables for settings, and the separator between section and key.
-pub(super) const PREFIX: &str = "GCACHE__";
+pub(in crate::config) const PREFIX: &str = "GCACHE__";
 const SEPARATOR: &str = "__";
 
 /// The variable for the seeds, read by all roles and operator commands. `GCACHE__CLUSTER__SEEDS` overrides it.
@@ -30,7 +30,7 @@ pub const NAME_VARIABLE: &str = "GCACHE_CLUSTER_NAME";
 const SHORT_VARIABLES: [(&str, &str); 2] = [(SEEDS_VARIABLE, "seeds"), (NAME_VARIABLE, "name")];
 
 /// The defaults of every setting.
-pub(super) const DEFAULTS: &str = include_str!("../../config/default.toml");
+pub(in crate::config) const DEFAULTS: &str = include_str!("../../../config/default.toml");
 
 /// The sources that override the defaults, in order of increasing precedence.
 ///
@@ -62,7 +62,11 @@ pub struct Flag {
 }
 
 /// Applies the defaults and then `layers`.
-pub(super) fn apply_all(layers: &Layers<'_>, settings: &mut Settings, errors: &mut ErrorList) {
+pub(in crate::config) fn apply_all(
+    layers: &Layers<'_>,
+    settings: &mut Settings,
+    errors: &mut ErrorList,
+) {
     let defaults = SourceFile {
         name: "config/default.toml",
         text: DEFAULTS,

@@ -14,7 +14,7 @@ pub struct SourceFile<'a> {
 }
 
 /// A source file with a line index, which maps byte offsets to locations without rescanning the text.
-pub(super) struct Lines<'a> {
+pub(in crate::config) struct Lines<'a> {
     file: SourceFile<'a>,
     /// The offset of the first byte of each line. The first is 0.
     starts: Vec<usize>,
@@ -22,7 +22,7 @@ pub(super) struct Lines<'a> {
 
 impl<'a> Lines<'a> {
     /// Indexes `file`.
-    pub(super) fn of(file: SourceFile<'a>) -> Self {
+    pub(in crate::config) fn of(file: SourceFile<'a>) -> Self {
         let after_newlines = file
             .text
             .match_indices('\n')
@@ -34,14 +34,14 @@ impl<'a> Lines<'a> {
     }
 
     /// The zero-based line that contains `offset`, or the last line if `offset` is past the end.
-    pub(super) fn line(&self, offset: usize) -> usize {
+    pub(in crate::config) fn line(&self, offset: usize) -> usize {
         self.starts
             .partition_point(|start| *start <= offset)
             .saturating_sub(1)
     }
 
     /// The text of a line, including its terminator.
-    pub(super) fn text(&self, line: usize) -> &'a str {
+    pub(in crate::config) fn text(&self, line: usize) -> &'a str {
         let end = self
             .starts
             .get(line + 1)
@@ -51,7 +51,7 @@ impl<'a> Lines<'a> {
     }
 
     /// The location of the byte at `offset`.
-    pub(super) fn place(&self, offset: usize) -> Place {
+    pub(in crate::config) fn place(&self, offset: usize) -> Place {
         let line = self.line(offset);
         let text = self.text(line);
         let before = &text[..text.floor_char_boundary(offset - self.starts[line])];
@@ -63,7 +63,7 @@ impl<'a> Lines<'a> {
     }
 
     /// The location for errors that concern the whole file.
-    pub(super) fn whole(&self) -> Place {
+    pub(in crate::config) fn whole(&self) -> Place {
         Place::WholeFile(self.file.name.to_owned())
     }
 }
@@ -94,7 +94,7 @@ pub enum Place {
 
 impl Place {
     /// The sort key: layer precedence, then position in the file.
-    pub(super) fn order(&self) -> (u8, usize, usize) {
+    pub(in crate::config) fn order(&self) -> (u8, usize, usize) {
         match self {
             Self::Default => (0, 0, 0),
             Self::WholeFile(_) => (1, 0, 0),

@@ -1,38 +1,38 @@
 //! Schema types, and errors for unknown setting names. `sections` declares the schema itself.
 
 use super::report::quote;
-use super::rule::AnyRule;
 use super::suggest::suggest_name;
+use crate::config::syntax::rule::AnyRule;
 
 /// Every section, in the order of the declaration.
 #[derive(Clone, Copy)]
-pub(super) struct Schema {
-    pub(super) sections: &'static [Section],
+pub(in crate::config) struct Schema {
+    pub(in crate::config) sections: &'static [Section],
 }
 
 /// The declaration of a section.
-pub(super) struct Section {
+pub(in crate::config) struct Section {
     /// The name in brackets.
-    pub(super) name: &'static str,
+    pub(in crate::config) name: &'static str,
     /// Its settings in the order of the declaration.
-    pub(super) keys: &'static [Key],
+    pub(in crate::config) keys: &'static [Key],
 }
 
 /// The declaration of a setting.
-pub(super) struct Key {
+pub(in crate::config) struct Key {
     /// The name within its section.
-    pub(super) name: &'static str,
-    pub(super) rule: &'static dyn AnyRule,
+    pub(in crate::config) name: &'static str,
+    pub(in crate::config) rule: &'static dyn AnyRule,
 }
 
 impl Schema {
     /// The section called `name`.
-    pub(super) fn section_named(self, name: &str) -> Option<&'static Section> {
+    pub(in crate::config) fn section_named(self, name: &str) -> Option<&'static Section> {
         self.sections.iter().find(|section| section.name == name)
     }
 
     /// Returns the problem and a suggestion for an unknown setting.
-    pub(super) fn unknown(self, section: &str, key: &str) -> (String, String) {
+    pub(in crate::config) fn unknown(self, section: &str, key: &str) -> (String, String) {
         let Some(known) = self.section_named(section) else {
             let problem = format!("unknown section {}", quote(section));
             return (

@@ -5,12 +5,12 @@
 use std::fmt;
 use std::time::Duration;
 
-use super::redact::redact;
 use super::units::{read_duration, read_size};
 use super::value::{ByteSize, RawValue, show_duration};
+use crate::config::redact::redact;
 
 /// The syntax and valid values of a setting.
-pub(super) trait Rule {
+pub(in crate::config) trait Rule {
     /// The parsed type.
     type Out;
 
@@ -48,7 +48,7 @@ pub(super) trait Rule {
 }
 
 /// A type-erased [`Rule`], as stored in the schema.
-pub(super) trait AnyRule: Sync {
+pub(in crate::config) trait AnyRule: Sync {
     /// See [`Rule::expects`].
     #[cfg(test)]
     fn expects(&self) -> String;
@@ -76,9 +76,9 @@ impl<R: Rule + Sync> AnyRule for R {
 }
 
 /// An integer in an inclusive range.
-pub(super) struct Count<T> {
-    pub(super) min: T,
-    pub(super) max: T,
+pub(in crate::config) struct Count<T> {
+    pub(in crate::config) min: T,
+    pub(in crate::config) max: T,
 }
 
 impl<T: Copy + TryFrom<i128> + PartialOrd + fmt::Display> Rule for Count<T> {
@@ -103,7 +103,7 @@ impl<T: Copy + TryFrom<i128> + PartialOrd + fmt::Display> Rule for Count<T> {
 }
 
 /// One of two integers.
-pub(super) struct Either(pub(super) usize, pub(super) usize);
+pub(in crate::config) struct Either(pub(in crate::config) usize, pub(in crate::config) usize);
 
 impl Rule for Either {
     type Out = usize;
@@ -126,9 +126,9 @@ impl Rule for Either {
 }
 
 /// A floating-point number in an inclusive range.
-pub(super) struct FloatRange {
-    pub(super) min: f64,
-    pub(super) max: f64,
+pub(in crate::config) struct FloatRange {
+    pub(in crate::config) min: f64,
+    pub(in crate::config) max: f64,
 }
 
 impl Rule for FloatRange {
@@ -155,7 +155,7 @@ impl Rule for FloatRange {
 }
 
 /// A boolean.
-pub(super) struct Switch;
+pub(in crate::config) struct Switch;
 
 impl Rule for Switch {
     type Out = bool;
@@ -177,9 +177,9 @@ impl Rule for Switch {
 }
 
 /// A duration in an inclusive range, with millisecond precision.
-pub(super) struct DurationRange {
-    pub(super) min: Duration,
-    pub(super) max: Duration,
+pub(in crate::config) struct DurationRange {
+    pub(in crate::config) min: Duration,
+    pub(in crate::config) max: Duration,
 }
 
 impl Rule for DurationRange {
@@ -208,9 +208,9 @@ impl Rule for DurationRange {
 }
 
 /// A size in bytes in an inclusive range.
-pub(super) struct Size {
-    pub(super) min: ByteSize,
-    pub(super) max: ByteSize,
+pub(in crate::config) struct Size {
+    pub(in crate::config) min: ByteSize,
+    pub(in crate::config) max: ByteSize,
 }
 
 impl Rule for Size {
@@ -242,7 +242,7 @@ impl Rule for Size {
 }
 
 /// Explains a value that is neither valid for `rule` nor the word `auto`.
-pub(super) fn explain_or_auto(rule: &impl Rule, raw: &RawValue) -> String {
+pub(in crate::config) fn explain_or_auto(rule: &impl Rule, raw: &RawValue) -> String {
     let cause = rule.explain(raw);
     if cause.starts_with("expected ") {
         format!("{cause}, or \"auto\"")
@@ -252,13 +252,13 @@ pub(super) fn explain_or_auto(rule: &impl Rule, raw: &RawValue) -> String {
 }
 
 /// A string with a custom parser, such as a name, an address, a URL or a keyword.
-pub(super) struct Text<T> {
+pub(in crate::config) struct Text<T> {
     /// A description of the valid values.
-    pub(super) expects: &'static str,
+    pub(in crate::config) expects: &'static str,
     /// Parses the string; `None` if it is invalid.
-    pub(super) read: fn(&str) -> Option<T>,
+    pub(in crate::config) read: fn(&str) -> Option<T>,
     /// Formats a value; the inverse of `read`.
-    pub(super) write: fn(&T) -> String,
+    pub(in crate::config) write: fn(&T) -> String,
 }
 
 impl<T> Rule for Text<T> {

@@ -2,28 +2,28 @@
 //!
 //! `layers` fills this table, and `Config` is built from it.
 
-use super::place::Place;
+use super::location::Place;
 use super::report::ErrorList;
-use super::rule::Rule;
 use super::schema::{Key, Schema};
-use super::value::RawValue;
+use crate::config::syntax::rule::Rule;
+use crate::config::syntax::value::RawValue;
 
 /// Every setting of the schema with its current value.
-pub(super) struct Settings {
+pub(in crate::config) struct Settings {
     schema: Schema,
     rows: Vec<Row>,
 }
 
 /// One setting.
-pub(super) struct Row {
-    pub(super) section: &'static str,
-    pub(super) key: &'static Key,
+pub(in crate::config) struct Row {
+    pub(in crate::config) section: &'static str,
+    pub(in crate::config) key: &'static Key,
     /// The last valid value; `None` until the defaults are applied.
-    pub(super) raw: Option<RawValue>,
+    pub(in crate::config) raw: Option<RawValue>,
     /// The source location of that value.
-    pub(super) place: Place,
+    pub(in crate::config) place: Place,
     /// A later layer had an invalid value, so the current value is not the intended one.
-    pub(super) has_error: bool,
+    pub(in crate::config) has_error: bool,
 }
 
 /// Whether an error may quote `raw`, after redaction, as the rejected value of the setting `key`.
@@ -38,7 +38,7 @@ fn may_quote(key: &str, raw: &RawValue) -> bool {
 
 impl Settings {
     /// Creates an unset entry for every setting of `schema`.
-    pub(super) fn new(schema: Schema) -> Self {
+    pub(in crate::config) fn new(schema: Schema) -> Self {
         let rows = schema
             .sections
             .iter()
@@ -55,19 +55,19 @@ impl Settings {
     }
 
     /// All settings in the order of the schema.
-    pub(super) fn rows(&self) -> &[Row] {
+    pub(in crate::config) fn rows(&self) -> &[Row] {
         &self.rows
     }
 
     /// The setting `section.key`, if the schema has it.
-    pub(super) fn row(&self, section: &str, key: &str) -> Option<&Row> {
+    pub(in crate::config) fn row(&self, section: &str, key: &str) -> Option<&Row> {
         self.rows
             .iter()
             .find(|row| row.section == section && row.key.name == key)
     }
 
     /// Overrides the setting with `raw`, or reports an unknown name or an invalid value.
-    pub(super) fn apply(
+    pub(in crate::config) fn apply(
         &mut self,
         (section, key): (&str, &str),
         raw: RawValue,
@@ -108,7 +108,7 @@ impl Settings {
     }
 
     /// The value of a setting of the schema.
-    pub(super) fn read<R: Rule>(&self, section: &str, key: &str, rule: &R) -> R::Out {
+    pub(in crate::config) fn read<R: Rule>(&self, section: &str, key: &str, rule: &R) -> R::Out {
         self.row(section, key)
             .and_then(|row| row.raw.as_ref())
             .and_then(|raw| rule.read(raw))

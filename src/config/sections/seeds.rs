@@ -2,9 +2,9 @@
 
 use std::fmt;
 
-use super::report::quote_part;
-use super::rule::{Count, Rule};
-use super::value::{RawValue, without_line_ending};
+use crate::config::loader::report::quote_part;
+use crate::config::syntax::rule::{Count, Rule};
+use crate::config::syntax::value::{RawValue, without_line_ending};
 
 /// A node's gRPC address.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,7 +45,7 @@ const CLOUD_MAP: &str = "cloudmap:";
 const MAX_SEEDS: usize = 64;
 
 /// A number of seeds.
-pub(super) const SEED_COUNT: Count<usize> = Count {
+pub(in crate::config) const SEED_COUNT: Count<usize> = Count {
     min: 0,
     max: MAX_SEEDS,
 };
@@ -57,7 +57,7 @@ const SYNTAX: &str =
     "a comma-separated list of seeds (HOST, HOST:PORT or cloudmap:NAMESPACE/SERVICE)";
 
 /// The seeds as a setting: a comma-separated string, which may be empty, or an array of strings.
-pub(super) struct Seeds;
+pub(in crate::config) struct Seeds;
 
 impl Seeds {
     fn parse(raw: &RawValue) -> Option<Result<Vec<Seed>, String>> {
@@ -184,7 +184,7 @@ impl NodeAddress {
         }
     }
 
-    pub(super) fn read(text: &str) -> Option<Self> {
+    pub(in crate::config) fn read(text: &str) -> Option<Self> {
         let (host, port) = match text.strip_prefix('[') {
             Some(rest) => {
                 let (host, rest) = rest.split_once(']')?;

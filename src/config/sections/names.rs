@@ -7,12 +7,12 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::redact::{HIDDEN, redact, redact_path};
-use super::rule::{Rule, Switch, Text};
+use crate::config::redact::{HIDDEN, redact, redact_path};
+use crate::config::syntax::rule::{Rule, Switch, Text};
 // An import cycle: `origin.url` carries the `[changes]` section, which has a URL of its own.
-use super::sections::ChangesConfig;
+use super::ChangesConfig;
 use super::seeds::NodeAddress;
-use super::value::{RawValue, without_line_ending};
+use crate::config::syntax::value::{RawValue, without_line_ending};
 use crate::topology::model::rules::is_name;
 
 /// The prefix reserved for keywords such as `from-hostname`. An unknown ID or zone with this prefix is an error.
@@ -135,7 +135,7 @@ impl fmt::Debug for PostgresUrl {
 }
 
 /// The rule for `process.id`.
-pub(super) const PROCESS_ID: Text<ProcessId> = Text {
+pub(in crate::config) const PROCESS_ID: Text<ProcessId> = Text {
     expects: "\"from-hostname\", \"from-task-metadata\", or a name of 1 to 63 characters (a-z, 0-9, \".\" and \
               \"-\") that starts and ends with a letter or digit and does not start with \"from-\"",
     read: |text| match text {
@@ -152,7 +152,7 @@ pub(super) const PROCESS_ID: Text<ProcessId> = Text {
 };
 
 /// The name of a cluster.
-pub(super) const CLUSTER_NAME: Text<String> = Text {
+pub(in crate::config) const CLUSTER_NAME: Text<String> = Text {
     expects: "a name of 1 to 63 characters (a-z, 0-9, \".\" and \"-\") that starts and ends with a letter or digit",
     read: |text| is_name(text).then(|| text.to_owned()),
     write: String::clone,
@@ -167,7 +167,7 @@ pub fn read_cluster_name(text: &str) -> Result<String, &'static str> {
 }
 
 /// An IP address to bind to, or a keyword for its source.
-pub(super) const HOST: Text<Host> = Text {
+pub(in crate::config) const HOST: Text<Host> = Text {
     expects: "\"auto\", \"from-task-metadata\", or an IP address such as \"127.0.0.1\" or \"::1\"",
     read: |text| match text {
         AUTO => Some(Host::Auto),
@@ -190,7 +190,7 @@ pub fn read_host(text: &str) -> Result<Host, &'static str> {
 }
 
 /// The rule for `process.zone`.
-pub(super) const PROCESS_ZONE: Text<ProcessZone> = Text {
+pub(in crate::config) const PROCESS_ZONE: Text<ProcessZone> = Text {
     expects: "\"from-task-metadata\", \"\" for none, or a name of 1 to 63 characters (a-z, 0-9, \".\" and \"-\") \
               that starts and ends with a letter or digit and does not start with \"from-\"",
     read: |text| match text {
@@ -229,7 +229,7 @@ impl Capacity {
 }
 
 /// The rule for `process.capacity`.
-pub(super) const CAPACITY: Text<Capacity> = Text {
+pub(in crate::config) const CAPACITY: Text<Capacity> = Text {
     expects: "\"auto\", \"on-demand\" or \"spot\"",
     read: |text| match text {
         AUTO => Some(Capacity::Auto),
@@ -254,7 +254,7 @@ pub enum MayVote {
 }
 
 /// [`MayVote`] as a setting.
-pub(super) struct Vote;
+pub(in crate::config) struct Vote;
 
 impl Rule for Vote {
     type Out = MayVote;
@@ -279,14 +279,14 @@ impl Rule for Vote {
 }
 
 /// The name of a database user, or none.
-pub(super) const OPTIONAL_USER: Text<Option<String>> = Text {
+pub(in crate::config) const OPTIONAL_USER: Text<Option<String>> = Text {
     expects: "a user name, or \"\" for none",
     read: |text| (!text.contains('\0')).then(|| (!text.is_empty()).then(|| text.to_owned())),
     write: |user| user.clone().unwrap_or_default(),
 };
 
 /// The rule for `process.log_format`.
-pub(super) const LOG_FORMAT: Text<LogFormat> = Text {
+pub(in crate::config) const LOG_FORMAT: Text<LogFormat> = Text {
     expects: "\"auto\", \"text\" or \"json\"",
     read: |text| match text {
         AUTO => Some(LogFormat::Auto),
@@ -302,7 +302,7 @@ pub(super) const LOG_FORMAT: Text<LogFormat> = Text {
 };
 
 /// An IP address, or none.
-pub(super) const OPTIONAL_ADDRESS: Text<Option<IpAddr>> = Text {
+pub(in crate::config) const OPTIONAL_ADDRESS: Text<Option<IpAddr>> = Text {
     expects: "an IP address, or \"\" for none",
     read: |text| match text {
         "" => Some(None),
@@ -316,21 +316,21 @@ pub(super) const OPTIONAL_ADDRESS: Text<Option<IpAddr>> = Text {
 };
 
 /// A file with a credential or a certificate, or none.
-pub(super) const OPTIONAL_FILE: Text<Option<PathBuf>> = Text {
+pub(in crate::config) const OPTIONAL_FILE: Text<Option<PathBuf>> = Text {
     expects: "a file path, or \"\" for none",
     read: |text| (!text.contains('\0')).then(|| (!text.is_empty()).then(|| PathBuf::from(text))),
     write: |path| path.as_deref().map(redact_path).unwrap_or_default(),
 };
 
 /// A directory, or none.
-pub(super) const OPTIONAL_DIRECTORY: Text<Option<PathBuf>> = Text {
+pub(in crate::config) const OPTIONAL_DIRECTORY: Text<Option<PathBuf>> = Text {
     expects: "a directory path, or \"\" for none",
     write: |path| path.as_deref().map(path_text).unwrap_or_default(),
     ..OPTIONAL_FILE
 };
 
 /// An OpenTelemetry collector, or none. TLS is not supported: the collector is a sidecar or on the same network.
-pub(super) const OPTIONAL_COLLECTOR: Text<Option<String>> = Text {
+pub(in crate::config) const OPTIONAL_COLLECTOR: Text<Option<String>> = Text {
     expects: "an http:// URL with a port, such as \"http://127.0.0.1:4317\", or \"\" for none",
     read: |text| {
         if text.is_empty() {
@@ -346,14 +346,14 @@ pub(super) const OPTIONAL_COLLECTOR: Text<Option<String>> = Text {
 };
 
 /// A shell command, or none. It is never shown, because any word of it may be a credential.
-pub(super) const OPTIONAL_COMMAND: Text<Option<String>> = Text {
+pub(in crate::config) const OPTIONAL_COMMAND: Text<Option<String>> = Text {
     expects: "a shell command, or \"\" for none",
     read: |text| Some((!text.is_empty()).then(|| text.to_owned())),
     write: |command| command.as_ref().map_or("", |_| HIDDEN).to_owned(),
 };
 
 /// The rule for `origin.url`, which may be empty.
-pub(super) const OPTIONAL_ORIGIN: Text<Option<OriginUrl>> = Text {
+pub(in crate::config) const OPTIONAL_ORIGIN: Text<Option<OriginUrl>> = Text {
     expects: "\"memory:FILE\", \"postgres://…\" or \"postgresql://…\", or \"\" for none",
     read: |text| {
         if text.is_empty() {
