@@ -48,8 +48,8 @@
 //    `src/changes/pgoutput/` decodes into keys.
 // 2. `src/changes/reader/`, driven by `src/node/changes/reader/`, holds them until the commit is visible.
 // 3. `src/node/changes/hub.rs` sends them over `src/rpc/changes/mod.rs` to `src/node/changes/subscriber.rs` on their owners.
-// 4. `src/node/request/read/batch.rs` invalidates them in the cache, and `src/node/request/trackers/` in the frontends'
-//    near caches. An explicit delete does the same through `src/node/request/read/delete.rs`.
+// 4. `src/node/request/invalidate/batch.rs` invalidates them in the cache, and `src/node/request/near_cache/trackers/` in the frontends'
+//    near caches. An explicit delete does the same through `src/node/request/invalidate/delete.rs`.
 // 5. Barriers in the same stream record how current each node is (`src/changes/coverage/`).
 //
 // ## A topology change

@@ -1,5 +1,6 @@
 //! The node role: owns partitions, caches their values in memory, and loads misses from the origin.
 
+mod change_tracker;
 mod changes;
 pub mod control;
 mod control_state;
@@ -29,8 +30,9 @@ use self::control_state::ControlState;
 use self::diagnostics::{explain, inspect, metrics, probe, targets};
 use self::maintenance::{compact, groups, pool_maintenance, sweep, view_watcher};
 pub use self::place::Place;
+use self::request::near_cache::trackers;
 use self::request::startup::StartupGate;
-use self::request::{fencing, lending, loader, read, service, trackers};
+use self::request::{fencing, loader, near_cache, read, service};
 use self::settings::{
     cache_limits, lending_settings, loader_settings, max_message, read_settings, service_settings,
 };
@@ -190,10 +192,10 @@ fn data_plane(
     let (gate, all) = (control_state.gate.clone(), (cores, shutdown));
     sweep(&control_state, (&cache, clock), config, group_metrics, all);
     let epoch = view.borrow().epoch();
-    let lending = lending::NearCacheState::new(lending_settings(config), epoch, clock, registry);
+    let lending = near_cache::NearCacheState::new(lending_settings(config), epoch, clock, registry);
     let values = (cache.clone(), lending.clone());
     let explainer = explain::Explainer::new(me.clone(), values.clone(), view.clone(), clock);
-    let tracker = changes::ChangeTracker::new(clock);
+    let tracker = change_tracker::ChangeTracker::new(clock);
     let state = read::NodeState {
         me,
         node_lease: control_state.node_lease.clone(),
@@ -229,7 +231,7 @@ fn data_plane(
 fn lease_service(
     control_state: &ControlState,
     path: &read::ReadPath,
-    changes: changes::ChangeTracker,
+    changes: change_tracker::ChangeTracker,
     stages: &Stages,
 ) -> trackers::LeaseService {
     let trackers = path.trackers().clone();
@@ -248,7 +250,7 @@ fn follow_changes(
     control: Option<&control::Service>,
     path: &read::ReadPath,
     cache: Cache,
-    tracker: changes::ChangeTracker,
+    tracker: change_tracker::ChangeTracker,
     shared: &DataPlaneContext<'_>,
 ) -> changes::Service {
     let hub = changes::Hub::new();
@@ -331,7 +333,7 @@ fn sweep(
 fn watch_views(
     control_state: ControlState,
     moves: Option<moves::Moves>,
-    values: (Cache, lending::NearCacheState),
+    values: (Cache, near_cache::NearCacheState),
     (cores, shutdown): (&Cores, &Shutdown),
 ) {
     let runtimes = cores.everywhere(shutdown);

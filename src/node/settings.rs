@@ -1,6 +1,7 @@
 //! Derives the settings of each part of a node from the configuration.
 
-use super::request::{loader, read, service, trackers};
+use super::request::near_cache::trackers;
+use super::request::{loader, read, service};
 use crate::cache::Limits;
 use crate::config::RuntimeConfig;
 use crate::machine::cache_bytes;

@@ -9,11 +9,11 @@ use metrics::Gauge;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use super::tracker::ChangeTracker;
 use crate::changes::KeyScope;
 use crate::clock::Clock;
 use crate::ids::{GroupId, Millis, Partition};
 use crate::metrics::Registry;
+use crate::node::change_tracker::ChangeTracker;
 use crate::topology::model::group::CacheGroup;
 use crate::topology::view::View;
 

@@ -11,8 +11,6 @@ mod service;
 mod spare;
 mod status;
 mod subscriber;
-mod tracker;
 
 pub(in crate::node) use self::hub::Hub;
 pub(in crate::node) use self::service::Service;
-pub(in crate::node) use self::tracker::ChangeTracker;

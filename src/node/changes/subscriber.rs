@@ -15,11 +15,11 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
-use super::tracker::ChangeTracker;
 use crate::changes::{Applied, Barrier, Recorded};
 use crate::net::{Caller, Expiry, jittered};
+use crate::node::change_tracker::ChangeTracker;
 use crate::node::local_id::LocalId;
-use crate::node::request::read::Invalidator;
+use crate::node::request::invalidate::Invalidator;
 use crate::rpc::changes::wire::changes_client::ChangesClient;
 use crate::rpc::changes::wire::node_message::Message as Upstream;
 use crate::rpc::changes::wire::reader_message::Message as Downstream;

@@ -12,7 +12,7 @@ use crate::clock::Clock;
 use crate::hash::{KeyHash, MAX_KEY_BYTES};
 use crate::ids::{GroupId, Millis};
 use crate::node::local_id::LocalId;
-use crate::node::request::lending::NearCacheState;
+use crate::node::request::near_cache::NearCacheState;
 use crate::rpc::pipeline::behind::STANDING_RETAINED;
 use crate::rpc::proto::{
     CachedEntry, EntryKind, EntryPhase, EntryStanding, ExplainReply, ExplainRequest, Part,

@@ -12,7 +12,7 @@ use crate::cache::{Cache, Retention};
 use crate::ids::Generation;
 use crate::node::control_state::ControlState;
 use crate::node::moves;
-use crate::node::request::lending::NearCacheState;
+use crate::node::request::near_cache::NearCacheState;
 use crate::ownership::streams;
 use crate::shutdown::Shutdown;
 use crate::topology::model::group::{Admission, CacheGroup};

@@ -2,14 +2,12 @@
 //!
 //! A node never forwards a call. Its own view, not the caller's, determines the role in which it may serve a key.
 
-mod context;
+pub(super) mod context;
 mod trace;
 
-mod batch;
-mod delete;
+mod fill;
 mod followed;
 mod hits;
-mod lend;
 mod loaded;
 mod lookup;
 
@@ -22,20 +20,19 @@ use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
-pub(in crate::node) use self::batch::Invalidator;
 use self::context::ReadContext;
+pub(in crate::node) use self::fill::lent;
 use self::followed::{BarrierWait, Requirement};
-pub(in crate::node) use self::lend::lent;
 use self::lookup::{Lookup, Policy};
 use self::trace::record_response;
-use super::lending::NearCacheState;
 use super::loader::Loader;
+use super::near_cache::NearCacheState;
+use super::near_cache::trackers::Trackers;
 use super::responses::{self, Provenance, refusal};
-use super::trackers::Trackers;
 use crate::cache::{Cache, Entry, Lead, Request, Wait};
 use crate::clock::Clock;
 use crate::ids::{Epoch, GroupId, Millis, as_millis};
-use crate::node::changes::ChangeTracker;
+use crate::node::change_tracker::ChangeTracker;
 use crate::node::diagnostics::metrics::ReadMetrics;
 use crate::node::lease::SharedLease;
 use crate::node::local_id::LocalId;
@@ -71,12 +68,12 @@ pub(in crate::node) struct NodeState {
 /// Serves reads and invalidations. Cheap to clone.
 #[derive(Clone)]
 pub(in crate::node) struct ReadPath {
-    shared: Arc<ReadPathState>,
+    pub(super) shared: Arc<ReadPathState>,
 }
 
-struct ReadPathState {
+pub(super) struct ReadPathState {
     parts: ReadContext,
-    loader: Loader,
+    pub(super) loader: Loader,
     settings: Settings,
 }
 
@@ -163,7 +160,7 @@ impl ReadPath {
         }
     }
 
-    fn parts(&self) -> &ReadContext {
+    pub(super) fn parts(&self) -> &ReadContext {
         &self.shared.parts
     }
 

@@ -13,10 +13,10 @@ use tonic::{Code, Request, Response, Status, Streaming};
 
 use self::session::PipelineSession;
 use super::cluster_check::ExpectedCluster;
-use super::lending::Borrower;
+use super::near_cache::Borrower;
+use super::near_cache::trackers::PipelineLease;
 use super::read::{Caller, Dispatch, ReadPath};
 use super::startup::StartupGate;
-use super::trackers::PipelineLease;
 use crate::hash::KeyHash;
 use crate::ids::Epoch;
 use crate::net::{Affinity, Core, Gate as ClusterGate, Whom};

@@ -8,7 +8,7 @@ use futures_util::StreamExt;
 use super::{GROUP, TestNode, call, node_with_max_age, status, view};
 use crate::hash::KeyHash;
 use crate::ids::{Epoch, Millis};
-use crate::node::request::lending::Borrower;
+use crate::node::request::near_cache::Borrower;
 use crate::node::request::read::{Dispatch, lent};
 use crate::rpc::pipeline::outbox::{BatchLimits, Care, Outbox, Sending, Sent, outbox};
 use crate::rpc::pipeline::unsent::Unsent;

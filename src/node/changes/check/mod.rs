@@ -17,15 +17,15 @@ use metrics::Counter;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::ChangeTracker;
 use crate::cache::{Cache, Entry, Kind, LoadError, LoadErrorKind, Phase, Role, Worth};
 use crate::changes::KeyScope;
 use crate::clock::Clock;
 use crate::config::RuntimeConfig;
 use crate::hash::KeyHash;
 use crate::metrics::{ByGroup, Registry};
+use crate::node::change_tracker::ChangeTracker;
 use crate::node::local_id::LocalId;
-use crate::node::request::read::Invalidator;
+use crate::node::request::invalidate::Invalidator;
 use crate::origin::{Backend, load_rows};
 use crate::rpc::changes::ChangedKey;
 use crate::topology::model::group::CacheGroup;

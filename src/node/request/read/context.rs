@@ -11,12 +11,12 @@ use crate::cache::{Cache, Role};
 use crate::clock::Clock;
 use crate::hash::{KeyHash, MAX_KEY_BYTES};
 use crate::ids::{Epoch, GroupId};
-use crate::node::changes::ChangeTracker;
+use crate::node::change_tracker::ChangeTracker;
 use crate::node::diagnostics::metrics::{CallOutcome, ReadMetrics};
 use crate::node::lease::SharedLease;
 use crate::node::local_id::LocalId;
 use crate::node::request::fencing::Fencing;
-use crate::node::request::lending::NearCacheState;
+use crate::node::request::near_cache::NearCacheState;
 use crate::node::request::responses::{self, refusal};
 use crate::ownership::answer::may_answer;
 use crate::rpc::proto::{self, Call, Status};
@@ -25,45 +25,46 @@ use crate::topology::model::group::CacheGroup;
 use crate::topology::view::{Standing, View};
 
 /// Error message of a node without a lease.
-pub(super) const ISOLATED: &str = "the owner is isolated from the Raft quorum and holds no lease";
+pub(in crate::node::request) const ISOLATED: &str =
+    "the owner is isolated from the Raft quorum and holds no lease";
 
 /// The node state needed to validate and serve a call.
-pub(super) struct ReadContext {
-    pub(super) me: LocalId,
-    pub(super) node_lease: SharedLease,
-    pub(super) lending: NearCacheState,
-    pub(super) changes: ChangeTracker,
-    pub(super) cache: Cache,
-    pub(super) view: watch::Receiver<Arc<View>>,
-    pub(super) clock: Clock,
-    pub(super) metrics: ReadMetrics,
+pub(in crate::node::request) struct ReadContext {
+    pub(in crate::node::request) me: LocalId,
+    pub(in crate::node::request) node_lease: SharedLease,
+    pub(in crate::node::request) lending: NearCacheState,
+    pub(in crate::node::request) changes: ChangeTracker,
+    pub(in crate::node::request) cache: Cache,
+    pub(in crate::node::request) view: watch::Receiver<Arc<View>>,
+    pub(in crate::node::request) clock: Clock,
+    pub(in crate::node::request) metrics: ReadMetrics,
     /// Maximum duration of a call, even if its caller allows more.
-    pub(super) max_deadline: Duration,
-    pub(super) fencing: Fencing,
+    pub(in crate::node::request) max_deadline: Duration,
+    pub(in crate::node::request) fencing: Fencing,
 }
 
 /// A call that has been validated against one view.
-pub(super) struct ValidatedCall<'a> {
-    pub(super) group: &'a CacheGroup,
-    pub(super) hash: KeyHash,
-    pub(super) standing: Standing,
-    pub(super) role: Role,
-    pub(super) epoch: Epoch,
+pub(in crate::node::request) struct ValidatedCall<'a> {
+    pub(in crate::node::request) group: &'a CacheGroup,
+    pub(in crate::node::request) hash: KeyHash,
+    pub(in crate::node::request) standing: Standing,
+    pub(in crate::node::request) role: Role,
+    pub(in crate::node::request) epoch: Epoch,
 }
 
 impl ReadContext {
     /// The current view.
-    pub(super) fn view(&self) -> Arc<View> {
+    pub(in crate::node::request) fn view(&self) -> Arc<View> {
         Arc::clone(&self.view.borrow())
     }
 
     /// Subscribes to view changes.
-    pub(super) fn views(&self) -> watch::Receiver<Arc<View>> {
+    pub(in crate::node::request) fn views(&self) -> watch::Receiver<Arc<View>> {
         self.view.clone()
     }
 
     /// The call's deadline.
-    pub(super) fn until(&self, call: &Call) -> Instant {
+    pub(in crate::node::request) fn until(&self, call: &Call) -> Instant {
         let own = self.max_deadline;
         let timeout = match call.deadline_ms {
             0 => own,
@@ -77,7 +78,7 @@ impl ReadContext {
     /// # Errors
     /// The error response, already counted if the group exists.
     #[inline(always)]
-    pub(super) fn validate<'a>(
+    pub(in crate::node::request) fn validate<'a>(
         &self,
         call: &Call,
         key: &Bytes,
@@ -105,7 +106,7 @@ impl ReadContext {
     }
 
     /// Refuses a call of a known group, and counts it.
-    pub(super) fn refuse(
+    pub(in crate::node::request) fn refuse(
         &self,
         call: &Call,
         group: &CacheGroup,
@@ -117,7 +118,12 @@ impl ReadContext {
     }
 
     /// Builds and counts a not-owner response for the view of `epoch`.
-    pub(super) fn not_owner(&self, call: &Call, group: &CacheGroup, epoch: Epoch) -> AnswerItem {
+    pub(in crate::node::request) fn not_owner(
+        &self,
+        call: &Call,
+        group: &CacheGroup,
+        epoch: Epoch,
+    ) -> AnswerItem {
         self.metrics.count(group, CallOutcome::NotOwner);
         responses::not_owner(call.id, epoch)
     }
@@ -125,7 +131,7 @@ impl ReadContext {
 
 /// Converts a call's requested role from its wire type.
 #[inline]
-pub(super) fn requested_role(role: proto::Role) -> Role {
+pub(in crate::node::request) fn requested_role(role: proto::Role) -> Role {
     match role {
         proto::Role::Owner => Role::Owner,
         proto::Role::Standby => Role::Standby,

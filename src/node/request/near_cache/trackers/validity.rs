@@ -10,7 +10,7 @@ use super::Trackers;
 use crate::changes::KeyScope;
 use crate::ids::{Epoch, GroupId, Millis, Partition};
 use crate::near_cache::Validity;
-use crate::node::changes::ChangeTracker;
+use crate::node::change_tracker::ChangeTracker;
 use crate::node::control_state::ControlState;
 use crate::node::lease::SharedLease;
 use crate::node::local_id::LocalId;

@@ -6,6 +6,8 @@
 //! Reads record the keys. A key is recalled before its delete is acknowledged, and all keys are recalled before a new
 //! view is reported as applied.
 
+pub(in crate::node) mod trackers;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,7 +15,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::trackers::{Settings, Trackers};
+use self::trackers::{Settings, Trackers};
 use crate::clock::Clock;
 use crate::hash::KeyHash;
 use crate::ids::{Epoch, Millis, as_millis};

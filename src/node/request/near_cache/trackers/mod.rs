@@ -292,7 +292,7 @@ impl Trackers {
     }
 
     /// Counts recalls that were waited for, also those of per-key loans.
-    pub(super) fn count_recalled(&self, keys: u64, is_confirmed: bool) {
+    pub(in crate::node::request) fn count_recalled(&self, keys: u64, is_confirmed: bool) {
         let counter = if is_confirmed {
             &self.0.confirmed
         } else {

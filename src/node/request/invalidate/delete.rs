@@ -10,12 +10,12 @@ use bytes::Bytes;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use super::context::{ISOLATED, ReadContext, ValidatedCall};
 use crate::cache::{Heard, Receipt, Role, Voided};
 use crate::node::diagnostics::metrics::CallOutcome;
 use crate::node::request::loader::Loader;
+use crate::node::request::near_cache::trackers::Revocations;
+use crate::node::request::read::context::{ISOLATED, ReadContext, ValidatedCall};
 use crate::node::request::responses::{self, refusal};
-use crate::node::request::trackers::Revocations;
 use crate::ownership::settle::{self, AfterDrop, AfterWait, Unsettled};
 use crate::rpc::proto::{Call, Op, Status};
 use crate::rpc::status;
@@ -31,7 +31,7 @@ const UNSETTLED: &str =
     "the partition has a new owner, and not all members have applied the change yet";
 
 /// State shared by the attempts of one delete.
-pub(super) struct Attempts {
+pub(in crate::node::request) struct Attempts {
     views: watch::Receiver<Arc<View>>,
     subscriptions: watch::Receiver<()>,
     /// The deadline, which the first wait sets.
@@ -41,7 +41,7 @@ pub(super) struct Attempts {
 }
 
 impl Attempts {
-    pub(super) fn new(parts: &ReadContext) -> Self {
+    pub(in crate::node::request) fn new(parts: &ReadContext) -> Self {
         Self {
             views: parts.views(),
             subscriptions: parts.cache.tap_changes(),
@@ -51,7 +51,7 @@ impl Attempts {
     }
 
     /// For a caller that recalls the key from the lease streams itself, after the first poll of the first attempt.
-    pub(super) fn deferring_recall(parts: &ReadContext) -> Self {
+    pub(in crate::node::request) fn deferring_recall(parts: &ReadContext) -> Self {
         Self {
             defers_recall: true,
             ..Self::new(parts)
@@ -59,7 +59,7 @@ impl Attempts {
     }
 
     /// The view for the next attempt. Call it before the drop, so that no later change is missed.
-    pub(super) fn next_view(&mut self) -> Arc<View> {
+    pub(in crate::node::request) fn next_view(&mut self) -> Arc<View> {
         self.subscriptions.mark_unchanged();
         Arc::clone(&self.views.borrow_and_update())
     }
@@ -77,7 +77,12 @@ impl ReadContext {
     ///
     /// A key that a read would reject is rejected, but only after it has been invalidated: the key types can be
     /// outdated, and an entry can date from before a column's type changed.
-    pub(super) async fn invalidate(&self, call: &Call, key: &Bytes, loader: &Loader) -> AnswerItem {
+    pub(in crate::node::request) async fn invalidate(
+        &self,
+        call: &Call,
+        key: &Bytes,
+        loader: &Loader,
+    ) -> AnswerItem {
         let mut attempts = Attempts::new(self);
         loop {
             let view = attempts.next_view();
@@ -110,7 +115,7 @@ impl ReadContext {
     }
 
     /// Makes one invalidation attempt on the owner, including its waits. Updates no call metrics. Cancel-safe.
-    pub(super) async fn attempt_delete(
+    pub(in crate::node::request) async fn attempt_delete(
         &self,
         call: &Call,
         key: &[u8],

@@ -15,13 +15,13 @@ use metrics::Counter;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-use super::ReadPath;
-use super::context::ValidatedCall;
 use super::delete::Attempts;
 use crate::cache::{FEED_VOIDS_MAX, Request, Role};
 use crate::hash::{KeyHash, MAX_KEY_BYTES};
 use crate::ids::{GroupId, Millis, as_millis};
 use crate::metrics::{ByGroup, Registry};
+use crate::node::request::read::ReadPath;
+use crate::node::request::read::context::ValidatedCall;
 use crate::overload::queues::Class;
 use crate::ownership::settle::AfterWait;
 use crate::rpc::changes::{Acknowledge, ChangedKey, MAX_BATCH_KEYS};

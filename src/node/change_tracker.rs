@@ -21,7 +21,7 @@ const SAMPLES_PER_BATCH: usize = 8;
 
 /// A node's coverage, and its requests to the reader. Cheap to clone. Without a subscriber, nothing is covered.
 #[derive(Clone)]
-pub(in crate::node) struct ChangeTracker(Arc<TrackerState>);
+pub(super) struct ChangeTracker(Arc<TrackerState>);
 
 struct TrackerState {
     clock: Clock,
@@ -51,7 +51,7 @@ pub(super) struct SpareReport {
 
 impl ChangeTracker {
     /// `clock` must be the one by which reads check the coverage.
-    pub(in crate::node) fn new(clock: Clock) -> Self {
+    pub(super) fn new(clock: Clock) -> Self {
         Self(Arc::new(TrackerState {
             clock,
             // Random, so that no response to an earlier process matches a request of this one.
@@ -69,13 +69,13 @@ impl ChangeTracker {
     }
 
     #[inline]
-    pub(in crate::node) fn coverage(&self) -> &Coverage {
+    pub(super) fn coverage(&self) -> &Coverage {
         &self.0.coverage
     }
 
     /// Returns the number of a barrier request that is sent after this call, as soon as possible. All calls before it
     /// is sent share it.
-    pub(in crate::node) fn request_barrier(&self) -> u64 {
+    pub(super) fn request_barrier(&self) -> u64 {
         let request = self.0.coverage.next_request();
         if self.0.wanted.fetch_max(request, Ordering::SeqCst) < request {
             self.0.demand.notify_one();
@@ -85,7 +85,7 @@ impl ChangeTracker {
 
     /// Waits until `condition` holds, and checks it again after each barrier. Returns false at `deadline`, and at once
     /// if there is no stream to the reader. Cancel-safe.
-    pub(in crate::node) async fn wait_until(
+    pub(super) async fn wait_until(
         &self,
         deadline: Instant,
         mut condition: impl FnMut(&Coverage) -> bool,
@@ -104,7 +104,7 @@ impl ChangeTracker {
 
     /// Waits for the barrier of a periodic request that is sent after this call, which also covers DDL. `scope` returns
     /// the key's scope in the latest view. Fails like [`wait_until`](Self::wait_until).
-    pub(in crate::node) fn periodic_barrier(
+    pub(super) fn periodic_barrier(
         &self,
         scope: impl Fn() -> Option<KeyScope>,
         deadline: Instant,
@@ -116,17 +116,17 @@ impl ChangeTracker {
     }
 
     /// Takes a sample of the keys that this node has invalidated since the last call, oldest first.
-    pub(in crate::node) fn recently_changed(&self) -> Vec<ChangedKey> {
+    pub(super) fn recently_changed(&self) -> Vec<ChangedKey> {
         self.0.recent.lock().drain(..).collect()
     }
 
     /// The latest session that a reader has announced. Its term can be older than the view's.
-    pub(in crate::node) fn sessions(&self) -> watch::Receiver<Option<Session>> {
+    pub(super) fn sessions(&self) -> watch::Receiver<Option<Session>> {
         self.0.session.subscribe()
     }
 
     /// Reports the spare's status to the reader of `term`, now and after each reconnection.
-    pub(in crate::node) fn report_spare(&self, term: u64, status: SpareStatus) {
+    pub(super) fn report_spare(&self, term: u64, status: SpareStatus) {
         let report = Some(SpareReport { term, status });
         self.0.spare.send_replace(report);
     }
