@@ -31,6 +31,7 @@ use bytes::Bytes;
 pub(crate) use self::keys::{check_declared, redacted};
 pub(crate) use self::limit::ValueLimit;
 pub use self::postgres::OpenError;
+pub(crate) use self::postgres::PgError;
 use self::rows::RowsError;
 #[doc(hidden)]
 pub use self::timelines::Timelines;

@@ -4,12 +4,12 @@ use std::path::{Path, PathBuf};
 
 use clap::Args as ClapArgs;
 
-use crate::cache::LoadError;
 use crate::cli::args::common::{Common, flag};
 use crate::cli::failure::Failure;
 use crate::cli::print::write;
 use crate::cli::setup::{Configured, configure, load_groups};
 use crate::config::{OriginUrl, RuntimeConfig};
+use crate::origin::PgError;
 use crate::origin::catalog::Catalog;
 use crate::origin::follow::{Readiness, Setup, SetupOptions};
 use crate::telemetry::complain;
@@ -59,7 +59,7 @@ pub(super) async fn sql(args: &Sql) -> Result<(), Failure> {
         ..SetupOptions::new(&config.changes.publication)
     };
     let failed =
-        |error: LoadError| Failure::Failed(format!("{}: {}", catalog.describe(), error.message));
+        |error: PgError| Failure::Failed(format!("{}: {}", catalog.describe(), error.message));
     if args.undo {
         let specs = groups.is_some().then_some(&specs[..]);
         let script = catalog.follow_undo(specs, &options).await.map_err(failed)?;

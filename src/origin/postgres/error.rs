@@ -7,7 +7,8 @@ use deadpool_postgres::PoolError;
 use tokio_postgres::Error;
 use tokio_postgres::error::{DbError, Severity, SqlState};
 
-use crate::cache::{LoadError, LoadErrorKind};
+pub(super) use super::pg_error::{Cause, PgError};
+use crate::cache::LoadErrorKind;
 
 /// The origin's configuration is invalid. No connection was attempted.
 #[derive(Debug, thiserror::Error)]
@@ -15,33 +16,33 @@ use crate::cache::{LoadError, LoadErrorKind};
 pub struct OpenError(pub(super) String);
 
 /// An error for a server that is currently unavailable.
-pub(super) fn unavailable(message: impl Into<String>) -> LoadError {
-    LoadError::new(LoadErrorKind::Unavailable, message)
+pub(super) fn unavailable(message: impl Into<String>) -> PgError {
+    PgError::new(LoadErrorKind::Unavailable, message)
 }
 
 /// An error in the group's statement.
-pub(super) fn bad_statement(message: impl Into<String>) -> LoadError {
-    LoadError::new(LoadErrorKind::BadStatement, message)
+pub(super) fn bad_statement(message: impl Into<String>) -> PgError {
+    PgError::new(LoadErrorKind::BadStatement, message)
 }
 
 const LOCKED: &str = "another PostgreSQL transaction holds a lock that the query needs (55P03)";
 
 /// Whether a statement gave up waiting for a lock.
-pub(super) fn is_lock_timeout(error: &LoadError) -> bool {
-    error.message.ends_with(LOCKED)
+pub(super) fn is_lock_timeout(error: &PgError) -> bool {
+    error.cause == Cause::LockTimeout
 }
 
 /// The loads of a group are waiting for a lock.
-pub(super) fn blocked(group: &str) -> LoadError {
+pub(super) fn blocked(group: &str) -> PgError {
     let message = format!("group {group:?} is blocked: {LOCKED}");
-    LoadError::new(LoadErrorKind::Timeout, message)
+    PgError::new(LoadErrorKind::Timeout, message).caused_by(Cause::LockTimeout)
 }
 
 /// A failure to obtain a connection.
 #[derive(Clone, Debug)]
 pub(super) struct ConnectError {
     /// The error reported to callers and operators.
-    pub(super) error: LoadError,
+    pub(super) error: PgError,
     /// A connection limit was reached, or the circuit breaker is open. Existing connections may still be usable.
     pub(super) is_full: bool,
     /// The user or the password is wrong.
@@ -52,8 +53,8 @@ pub(super) struct ConnectError {
     pub(super) is_rejected: bool,
 }
 
-impl From<LoadError> for ConnectError {
-    fn from(error: LoadError) -> Self {
+impl From<PgError> for ConnectError {
+    fn from(error: PgError) -> Self {
         Self {
             error,
             is_full: false,
@@ -80,7 +81,7 @@ impl ConnectError {
 
     /// Whether the server itself has reported that it has no free connection slot.
     pub(super) fn is_server_limit(&self) -> bool {
-        self.error.message.ends_with("(53300)")
+        self.error.cause == Cause::TooManyConnections
     }
 
     /// The login cannot succeed until the configuration is changed.
@@ -93,12 +94,15 @@ impl ConnectError {
 
     /// A connection pooler was detected where a direct connection is required.
     pub(super) fn pooled() -> Self {
-        Self::misconfigured(POOLED)
+        Self {
+            is_rejected: true,
+            ..unavailable(POOLED).caused_by(Cause::Pooler).into()
+        }
     }
 
     /// Whether the login has revealed a pooler.
     pub(super) fn is_pooled(&self) -> bool {
-        self.error.message == POOLED
+        self.error.cause == Cause::Pooler
     }
 
     /// The node has reached its own limit of `limit` connections.
@@ -147,10 +151,10 @@ const POOLED: &str = "detected a connection pooler between gcache and PostgreSQL
     \"transaction\" so that gcache does not alter other clients' sessions";
 
 /// Describes a connection error. Its kind is always `Unavailable`.
-fn of_connect(error: &Error) -> LoadError {
+fn of_connect(error: &Error) -> PgError {
     match error.as_db_error() {
         // Poolers accept only a few startup parameters.
-        Some(db_error) if db_error.message().contains("startup parameter") => unavailable(POOLED),
+        Some(db_error) if db_error.message().contains("startup parameter") => unavailable(POOLED).caused_by(Cause::Pooler),
         Some(db_error) if db_error.code().code().starts_with("28") => unavailable(format!(
             "PostgreSQL authentication failed: wrong user or password, or pg_hba.conf does not allow this host ({})",
             db_error.code().code()
@@ -159,7 +163,7 @@ fn of_connect(error: &Error) -> LoadError {
         Some(db_error) if *db_error.code() == SqlState::TOO_MANY_CONNECTIONS => unavailable(
             "PostgreSQL has no free connection slots: max_connections or the connection limit of the database \
              or user has been reached (53300)",
-        ),
+        ).caused_by(Cause::TooManyConnections),
         Some(db_error) => unavailable(describe(db_error)),
         None => unavailable(format!(
             "cannot connect to PostgreSQL: {}",
@@ -184,7 +188,7 @@ pub(super) enum Scope {
 /// The failure of a statement for a batch of keys.
 #[derive(Debug)]
 pub(super) struct Failure {
-    pub(super) error: LoadError,
+    pub(super) error: PgError,
     pub(super) scope: Scope,
     /// The connection is unusable, or none was obtained.
     pub(super) is_lost: bool,
@@ -210,7 +214,7 @@ impl Failure {
         let (code, message) = (db_error.code(), db_error.message());
         let is_bad_key = matches!(keys, [key] if blames_key(code, message, key));
         let error = match is_bad_key {
-            true => LoadError::new(LoadErrorKind::BadKey, describe(db_error)),
+            true => PgError::new(LoadErrorKind::BadKey, describe(db_error)),
             false => of_statement(error),
         };
         let scope = match error.kind {
@@ -228,7 +232,7 @@ impl Failure {
     }
 
     /// A failure that concerns neither the statement nor a row.
-    pub(super) fn of_server(error: LoadError) -> Self {
+    pub(super) fn of_server(error: PgError) -> Self {
         Self {
             error,
             scope: Scope::Server,
@@ -239,7 +243,7 @@ impl Failure {
     }
 
     /// A failure to obtain a connection for the statement.
-    pub(super) fn of_connect_error(error: LoadError) -> Self {
+    pub(super) fn of_connect_error(error: PgError) -> Self {
         Self {
             error,
             scope: Scope::Server,
@@ -250,7 +254,7 @@ impl Failure {
     }
 
     /// A failure because of one row.
-    pub(super) fn of_row(error: LoadError) -> Self {
+    pub(super) fn of_row(error: PgError) -> Self {
         Self {
             error,
             scope: Scope::Row,
@@ -261,7 +265,7 @@ impl Failure {
     }
 
     /// A failure caused by a key whose error has already been delivered.
-    pub(super) fn of_failed_key(error: LoadError) -> Self {
+    pub(super) fn of_failed_key(error: PgError) -> Self {
         Self {
             error,
             scope: Scope::FailedKey,
@@ -272,7 +276,7 @@ impl Failure {
     }
 
     /// A failure because of the statement.
-    pub(super) fn of_statement(error: LoadError) -> Self {
+    pub(super) fn of_statement(error: PgError) -> Self {
         Self {
             error,
             scope: Scope::Statement,
@@ -328,7 +332,7 @@ fn blames_key(code: &SqlState, message: &str, key: &[u8]) -> bool {
 }
 
 /// Converts a statement error.
-pub(super) fn of_statement(error: &Error) -> LoadError {
+pub(super) fn of_statement(error: &Error) -> PgError {
     let Some(db_error) = error.as_db_error() else {
         return unavailable(format!(
             "the connection to PostgreSQL was lost: {}",
@@ -337,7 +341,7 @@ pub(super) fn of_statement(error: &Error) -> LoadError {
     };
     let code = db_error.code();
     match kind_of(db_error) {
-        LoadErrorKind::BadValue => LoadError::new(
+        LoadErrorKind::BadValue => PgError::new(
             LoadErrorKind::BadValue,
             format!(
                 "PostgreSQL failed to produce a value from the row ({})",
@@ -345,26 +349,28 @@ pub(super) fn of_statement(error: &Error) -> LoadError {
             ),
         ),
         LoadErrorKind::Timeout if *code == SqlState::LOCK_NOT_AVAILABLE => {
-            LoadError::new(LoadErrorKind::Timeout, LOCKED)
+            PgError::new(LoadErrorKind::Timeout, LOCKED)
         }
-        LoadErrorKind::Timeout => LoadError::new(
+        LoadErrorKind::Timeout => PgError::new(
             LoadErrorKind::Timeout,
             format!(
                 "PostgreSQL canceled the statement after a timeout ({})",
                 code.code()
             ),
         ),
-        kind => LoadError::new(kind, describe(db_error)),
+        kind => PgError::new(kind, describe(db_error)),
     }
+    .caused_by(Cause::of(error.code()))
 }
 
 /// Converts the error of a catalog query. It is internal, because the group's definition did not cause it.
-pub(super) fn of_catalog(error: &Error) -> LoadError {
+pub(super) fn of_catalog(error: &Error) -> PgError {
     let reason = of_statement(error).message;
-    LoadError::new(
+    PgError::new(
         LoadErrorKind::Internal,
         format!("failed to read the system catalog: {reason}"),
     )
+    .caused_by(Cause::of(error.code()))
 }
 
 /// Classifies a server error. An internal error that does not end the session is attributed to the row: it indicates a

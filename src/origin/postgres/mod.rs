@@ -8,6 +8,7 @@ pub(crate) mod changes;
 mod error;
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) mod fuzz;
+mod pg_error;
 mod pool;
 mod query;
 mod replica;
@@ -21,12 +22,14 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::TryFutureExt;
 use metrics::Counter;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use self::changes::ChangeSource;
 pub use self::error::OpenError;
+pub(crate) use self::pg_error::PgError;
 use self::pool::connections::Connection;
 use self::pool::lanes::LaneSlot;
 use self::pool::reservation::Budget;
@@ -192,7 +195,7 @@ impl OriginState {
         &self,
         server: &Server,
         lane: impl Into<Lane>,
-    ) -> Result<LaneSlot<Connection, GroupId>, LoadError> {
+    ) -> Result<LaneSlot<Connection, GroupId>, PgError> {
         let began = Instant::now();
         let slot = server.acquire(lane).await;
         if let Some(metrics) = self.metrics.get() {
@@ -262,8 +265,8 @@ impl OriginState {
 /// statement would otherwise queue behind one that may never complete.
 async fn discard_on_cancel<T>(
     slot: &LaneSlot<Connection, GroupId>,
-    work: impl Future<Output = Result<T, LoadError>>,
-) -> Result<T, LoadError> {
+    work: impl Future<Output = Result<T, PgError>>,
+) -> Result<T, PgError> {
     let mut guard = DiscardGuard(Some(slot));
     let done = work.await;
     guard.0 = None;
@@ -292,7 +295,7 @@ impl Backend for Postgres {
         keys: &'a [Bytes],
         on_row: &'a mut Land<'_>,
     ) -> BoxFuture<'a, Result<(), LoadError>> {
-        Box::pin(self.shared.load(group, (keys, &[]), on_row))
+        Box::pin(self.shared.load(group, (keys, &[]), on_row).err_into())
     }
 
     fn load_fenced<'a>(
@@ -302,7 +305,7 @@ impl Backend for Postgres {
         needs: &'a [Need],
         on_row: &'a mut Land<'_>,
     ) -> BoxFuture<'a, Result<(), LoadError>> {
-        Box::pin(self.shared.load(group, (keys, needs), on_row))
+        Box::pin(self.shared.load(group, (keys, needs), on_row).err_into())
     }
 
     fn load_with_fallback<'a>(
@@ -310,7 +313,7 @@ impl Backend for Postgres {
         load: FallbackRequest<'a>,
         on_row: &'a mut LandMarked<'_>,
     ) -> BoxFuture<'a, Result<(), LoadError>> {
-        Box::pin(self.shared.load_with_fallback(load, on_row))
+        Box::pin(self.shared.load_with_fallback(load, on_row).err_into())
     }
 
     fn replicas(&self) -> Vec<(String, Result<(), String>)> {
@@ -344,7 +347,7 @@ impl Backend for Postgres {
 
     fn blocked(&self, group: &CacheGroup) -> Option<LoadError> {
         let is_blocked = self.shared.primary.is_blocked(group.id);
-        is_blocked.then(|| error::blocked(&group.name))
+        is_blocked.then(|| error::blocked(&group.name).into())
     }
 
     fn group_warnings(&self, group: GroupId) -> Vec<String> {
@@ -387,7 +390,12 @@ impl Backend for Postgres {
     }
 
     fn position(&self) -> BoxFuture<'_, Result<(i64, Position), LoadError>> {
-        Box::pin(self.shared.replicas.position(&self.shared.primary))
+        Box::pin(
+            self.shared
+                .replicas
+                .position(&self.shared.primary)
+                .err_into(),
+        )
     }
 
     fn timelines(&self) -> Option<Timelines> {
@@ -406,14 +414,14 @@ impl Backend for Postgres {
     }
 
     fn check<'a>(&'a self, group: &'a CacheGroup) -> BoxFuture<'a, Result<(), LoadError>> {
-        Box::pin(self.shared.check(group))
+        Box::pin(self.shared.check(group).err_into())
     }
 
     fn detect_schema_changes<'a>(
         &'a self,
         groups: &'a [GroupId],
     ) -> BoxFuture<'a, Result<Vec<GroupId>, LoadError>> {
-        Box::pin(self.shared.detect_schema_changes(groups))
+        Box::pin(self.shared.detect_schema_changes(groups).err_into())
     }
 
     fn check_key<'a>(
@@ -421,7 +429,7 @@ impl Backend for Postgres {
         group: &'a CacheGroup,
         key: &'a [u8],
     ) -> BoxFuture<'a, Result<(), LoadError>> {
-        Box::pin(self.shared.check_key(group, key))
+        Box::pin(self.shared.check_key(group, key).err_into())
     }
 
     fn inspect<'a>(
@@ -438,7 +446,7 @@ impl Backend for Postgres {
     }
 
     fn prepare(&self) -> BoxFuture<'_, Result<(), LoadError>> {
-        Box::pin(self.shared.primary.prepare())
+        Box::pin(self.shared.primary.prepare().err_into())
     }
 
     fn maintain(&self) -> BoxFuture<'_, Result<(), LoadError>> {
@@ -446,7 +454,7 @@ impl Backend for Postgres {
             let maintained = self.shared.primary.maintain().await;
             self.shared.replicas.maintain().await;
             self.shared.check_server_limits().await;
-            maintained
+            Ok(maintained?)
         })
     }
 

@@ -10,12 +10,11 @@ use tokio::time::timeout;
 use tokio_postgres::Row;
 
 pub(crate) use self::table::{Column, Index, Kind, RowSecurity, Table};
-use super::error::{of_catalog, unavailable};
+use super::error::{PgError, of_catalog, unavailable};
 use super::pool::connections::Connection;
 use super::pool::dial::login_error::unlogged;
 use super::query::one_shot::Parameter;
 use super::{OpenError, Postgres};
-use crate::cache::LoadError;
 use crate::config;
 use crate::ids::{Epoch, Generation, GroupId};
 use crate::origin::Backend;
@@ -65,7 +64,7 @@ impl Catalog {
     ///
     /// # Errors
     /// The database is unreachable or the query failed.
-    pub(crate) async fn tables(&self) -> Result<Vec<Table>, LoadError> {
+    pub(crate) async fn tables(&self) -> Result<Vec<Table>, PgError> {
         let rows = self.rows(include_str!("tables.sql"), &[], CATALOG_TIMEOUT);
         let rows = rows.await?;
         let tables = rows.iter().map(|row| serde_json::from_str(row.get(0)));
@@ -92,7 +91,7 @@ impl Catalog {
         &self,
         tables: &mut [Table],
         views: &[u32],
-    ) -> Result<(), LoadError> {
+    ) -> Result<(), PgError> {
         let parameters: [Parameter<'_>; 1] = [(&views, Type::OID_ARRAY)];
         let rows = self.rows(include_str!("views.sql"), &parameters, CATALOG_TIMEOUT);
         let mut outputs = HashMap::<u32, Vec<ViewColumn>>::new();
@@ -126,7 +125,7 @@ impl Catalog {
     pub(crate) async fn first_error(
         &self,
         spec: &GroupDefinition,
-    ) -> Result<Option<String>, LoadError> {
+    ) -> Result<Option<String>, PgError> {
         let group = CacheGroup {
             id: GroupId(0),
             name: "init".into(),
@@ -144,7 +143,7 @@ impl Catalog {
     ///
     /// # Errors
     /// The database is unreachable, or the statement failed or took more than a second.
-    pub(crate) async fn sample_keys(&self, statement: &str) -> Result<Vec<String>, LoadError> {
+    pub(crate) async fn sample_keys(&self, statement: &str) -> Result<Vec<String>, PgError> {
         let rows = self.rows(statement, &[], SAMPLE_TIMEOUT).await?;
         let keys = rows.iter().filter_map(|row| {
             let parts: Vec<&str> = row.try_get(0).ok()?;
@@ -163,7 +162,7 @@ impl Catalog {
     }
 
     /// Connects to the primary.
-    pub(super) async fn connection(&self) -> Result<Connection, LoadError> {
+    pub(super) async fn connection(&self) -> Result<Connection, PgError> {
         let connecting = unlogged(self.origin.shared.primary.connections.connection());
         let connection = timeout(GRACE, connecting).await;
         let connection = connection.map_err(|_| no_response(GRACE))?;
@@ -176,7 +175,7 @@ impl Catalog {
         text: &str,
         parameters: &[Parameter<'_>],
         limit: Duration,
-    ) -> Result<Vec<Row>, LoadError> {
+    ) -> Result<Vec<Row>, PgError> {
         let query = async {
             let connection = self.connection().await?;
             // JIT compilation would take longer than the catalog query itself.
@@ -193,7 +192,7 @@ impl Catalog {
     }
 }
 
-fn no_response(limit: Duration) -> LoadError {
+fn no_response(limit: Duration) -> PgError {
     unavailable(format!("the database did not respond within {limit:?}"))
 }
 

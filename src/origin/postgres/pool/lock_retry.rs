@@ -12,9 +12,8 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use super::server::{Lane, Server};
-use crate::cache::LoadError;
 use crate::ids::GroupId;
-use crate::origin::postgres::error::{Failure, is_lock_timeout};
+use crate::origin::postgres::error::{Failure, PgError, is_lock_timeout};
 
 /// The first pause between the attempts of one statement. It doubles up to [`BACKOFF_MAX`].
 const BACKOFF_MIN: Duration = Duration::from_millis(25);
@@ -55,7 +54,7 @@ pub(in crate::origin::postgres) trait AttemptError {
     fn is_lock_timeout(&self) -> bool;
 }
 
-impl AttemptError for LoadError {
+impl AttemptError for PgError {
     fn is_lock_timeout(&self) -> bool {
         is_lock_timeout(self)
     }

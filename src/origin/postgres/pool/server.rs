@@ -16,13 +16,12 @@ use super::dial::{Role, WARMING_UP, history};
 use super::lanes::{LaneSlot, Lanes, Limits};
 use super::lock_retry::LockRetries;
 use super::session::with_lock_timeout;
-use crate::cache::LoadError;
 use crate::config::{self, Pooler};
 use crate::ids::GroupId;
 use crate::metrics::Registry;
 use crate::origin::Timelines;
 use crate::origin::postgres::discard_on_cancel;
-use crate::origin::postgres::error::{ConnectError, OpenError, unavailable};
+use crate::origin::postgres::error::{ConnectError, OpenError, PgError, unavailable};
 use crate::origin::postgres::url::{self, TargetRole};
 use crate::topology::model::databases::History;
 
@@ -231,7 +230,7 @@ impl Server {
     ///
     /// # Errors
     /// Returns the first login error.
-    pub(in crate::origin::postgres) async fn prepare(&self) -> Result<(), LoadError> {
+    pub(in crate::origin::postgres) async fn prepare(&self) -> Result<(), PgError> {
         // Hold each connection until all are open, because the pool would reuse an idle one.
         let first = 0..self.connections.initial();
         let logins = join_all(first.map(|_| self.connection()));
@@ -321,8 +320,8 @@ impl Server {
     /// The query failed, or no connection is available.
     pub(in crate::origin::postgres) async fn query_monitor<T>(
         &self,
-        query: impl AsyncFnOnce(&Connection) -> Result<T, LoadError>,
-    ) -> Result<T, LoadError> {
+        query: impl AsyncFnOnce(&Connection) -> Result<T, PgError>,
+    ) -> Result<T, PgError> {
         if self.shares_connection() {
             self.close_excess_monitor();
             let slot = self.acquire(MONITORING).await;
@@ -368,7 +367,7 @@ impl Server {
     ///
     /// # Errors
     /// The connection leads to a former primary. All connections are closed then.
-    pub(in crate::origin::postgres) fn verify(&self, history: History) -> Result<(), LoadError> {
+    pub(in crate::origin::postgres) fn verify(&self, history: History) -> Result<(), PgError> {
         let used = self.timelines().use_primary(history, self.endpoint());
         used.map(drop).map_err(|message| {
             self.retire_older(Instant::now());
@@ -419,7 +418,7 @@ impl Server {
     ///
     /// # Errors
     /// A required connection could not be opened.
-    pub(in crate::origin::postgres) async fn maintain(&self) -> Result<(), LoadError> {
+    pub(in crate::origin::postgres) async fn maintain(&self) -> Result<(), PgError> {
         if !self.connections.role().is_primary {
             return self.maintain_pool().await;
         }
@@ -457,7 +456,7 @@ impl Server {
         }
     }
 
-    async fn maintain_pool(&self) -> Result<(), LoadError> {
+    async fn maintain_pool(&self) -> Result<(), PgError> {
         if self.connections.has_dns_changed().await {
             let server = &self.name;
             tracing::warn!(%server, "database host name resolves to a new address, closing connections to the old one");

@@ -4,8 +4,7 @@ use tokio_postgres::Row;
 
 use super::connections::Connection;
 use super::server::Server;
-use crate::cache::LoadError;
-use crate::origin::postgres::error::of_statement;
+use crate::origin::postgres::error::{PgError, of_statement};
 use crate::topology::model::connections::NAME;
 
 /// The lowest of `max_connections` minus the reserved slots, the role's limit and the database's limit.
@@ -24,7 +23,7 @@ const LIMIT_QUERY: &str = "SELECT least( \
 pub(in crate::origin::postgres) async fn limit_warning(
     server: &Server,
     cluster_limit: u32,
-) -> Result<Option<String>, LoadError> {
+) -> Result<Option<String>, PgError> {
     let server_limit = server.query_monitor(async |connection: &Connection| {
         let rows = connection.rows(LIMIT_QUERY, &[]).await;
         rows.map_err(|error| of_statement(&error))

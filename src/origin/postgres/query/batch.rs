@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::cache::LoadError;
 use crate::origin::keys::bad_key;
+use crate::origin::postgres::error::PgError;
 use crate::origin::{Land, Row};
 use crate::ownership::fences::Need;
 use crate::topology::model::keys::{KeyFormat, check_formats};
@@ -30,9 +30,9 @@ impl<'a, 'b> RowSink<'a, 'b> {
     }
 
     /// Fails each key that has no row yet.
-    pub(in crate::origin::postgres) fn fail_rest(&self, error: &LoadError) {
+    pub(in crate::origin::postgres) fn fail_rest(&self, error: &PgError) {
         for index in 0..self.keys.len() {
-            self.deliver(index, Err(error.clone()));
+            self.deliver(index, Err(error.clone().into()));
         }
     }
 

@@ -3,9 +3,9 @@
 use super::batch::{KeySet, RowSink};
 use super::send::StatementSummary;
 use super::uncastable::{FailedKey, is_conversion_error};
-use crate::cache::{LoadError, LoadErrorKind};
+use crate::cache::LoadErrorKind;
 use crate::origin::ValueLimit;
-use crate::origin::postgres::error::{Failure, Scope, is_lock_timeout};
+use crate::origin::postgres::error::{Failure, PgError, Scope, is_lock_timeout};
 
 /// A failed batch of at most this many keys is retried key by key, which takes fewer statements than bisecting it.
 const SINGLES_MAX: usize = 4;
@@ -64,7 +64,7 @@ impl Work<'_> {
         let mut longer = Vec::new();
         for (key, bytes) in summary.too_long {
             if let Err(error) = self.max_value.check(bytes) {
-                self.key_set.deliver(sink, key, Err(error));
+                self.key_set.deliver(sink, key, Err(error.into()));
             } else {
                 longer.push(key);
             }
@@ -92,7 +92,7 @@ impl Work<'_> {
         sent: usize,
         left: Batch,
         sink: &RowSink<'_, '_>,
-    ) -> Result<(), LoadError> {
+    ) -> Result<(), PgError> {
         let Failure {
             error,
             scope,
@@ -103,7 +103,7 @@ impl Work<'_> {
         if is_slow && self.is_split {
             // The keys of the other statements were not tried.
             for key in left.keys {
-                self.key_set.deliver(sink, key, Err(error.clone()));
+                self.key_set.deliver(sink, key, Err(error.clone().into()));
             }
             return Ok(());
         }
@@ -127,7 +127,7 @@ impl Work<'_> {
                         error,
                     });
                 } else {
-                    self.key_set.deliver(sink, number, Err(error));
+                    self.key_set.deliver(sink, number, Err(error.into()));
                 }
             }
             _ => self.bisect(&left),

@@ -19,8 +19,8 @@ use super::keys::array_types;
 use super::plan::Plan;
 use super::send::{Request, Target};
 use super::uncastable::{FailedKey, uncastable};
-use crate::cache::{LoadError, LoadErrorKind};
-use crate::origin::postgres::error::{Failure, Scope, blocked, is_lock_timeout};
+use crate::cache::LoadErrorKind;
+use crate::origin::postgres::error::{Failure, PgError, Scope, blocked, is_lock_timeout};
 use crate::origin::postgres::replica::Replica;
 use crate::origin::postgres::{GroupState, OriginState, Route, discard_on_cancel};
 use crate::origin::{Land, ValueLimit};
@@ -54,10 +54,10 @@ struct Load<'a, 'keys, 'land> {
 }
 
 /// The error of keys that were not tried on their own. Its kind is never cached.
-fn out_of_time() -> LoadError {
+fn out_of_time() -> PgError {
     let message = "origin.timeout expired before this key's turn, because its batch had to be split into many \
         statements; retry";
-    LoadError::new(LoadErrorKind::Overloaded, message)
+    PgError::new(LoadErrorKind::Overloaded, message)
 }
 
 impl OriginState {
@@ -67,7 +67,7 @@ impl OriginState {
         group: &CacheGroup,
         (keys, needs): (&[Bytes], &[Need]),
         on_row: &mut Land<'_>,
-    ) -> Result<(), LoadError> {
+    ) -> Result<(), PgError> {
         let routing = Routing {
             needs,
             max_silence: None,
@@ -82,13 +82,13 @@ impl OriginState {
         group: &CacheGroup,
         sink: &RowSink<'_, '_>,
         routing: Routing<'_>,
-    ) -> Result<(), LoadError> {
+    ) -> Result<(), PgError> {
         let deadline = self.primary.deadline();
         let make = || async {
             let make = pin!(self.make(&self.primary, group, deadline));
             self.unless_primary_down(routing.max_silence, make).await
         };
-        let name_group = |error: LoadError| {
+        let name_group = |error: PgError| {
             if is_lock_timeout(&error) {
                 blocked(&group.name)
             } else {
@@ -119,7 +119,7 @@ impl OriginState {
         group: &CacheGroup,
         sink: &RowSink<'_, '_>,
         replica: Arc<Replica>,
-    ) -> Result<(), LoadError> {
+    ) -> Result<(), PgError> {
         let deadline = replica.server.deadline();
         let plan = self
             .plan(group, || self.make(&replica.server, group, deadline))
@@ -158,7 +158,7 @@ impl<'a, 'keys, 'land> Load<'a, 'keys, 'land> {
     }
 
     /// Runs until every key has a row or its server has failed.
-    async fn run_all(&self, routing: Routing<'_>) -> Result<(), LoadError> {
+    async fn run_all(&self, routing: Routing<'_>) -> Result<(), PgError> {
         // The parts run concurrently to completion, so that a server delays and fails only its own keys.
         let parts = self.route(routing.needs).into_iter();
         let parts = parts.map(|(keys, target)| self.part(keys, target, routing.max_silence));
@@ -213,7 +213,7 @@ impl<'a, 'keys, 'land> Load<'a, 'keys, 'land> {
         keys: Vec<usize>,
         target: Target,
         max_silence: Option<Duration>,
-    ) -> Result<(), LoadError> {
+    ) -> Result<(), PgError> {
         if matches!(target, Target::Primary) {
             return self.on_primary(&keys, max_silence).await;
         }
@@ -248,7 +248,7 @@ impl<'a, 'keys, 'land> Load<'a, 'keys, 'land> {
         &self,
         keys: &[usize],
         max_silence: Option<Duration>,
-    ) -> Result<(), LoadError> {
+    ) -> Result<(), PgError> {
         if keys.is_empty() {
             return Ok(());
         }
@@ -260,7 +260,7 @@ impl<'a, 'keys, 'land> Load<'a, 'keys, 'land> {
     ///
     /// If one row makes the primary's query fail, the batch is bisected so that the other keys are served. This takes
     /// at most twice as many statements as keys. A replica's first failure is final, unless it stands in for the primary.
-    async fn run(&self, keys: &[usize], target: &Target) -> Result<(), LoadError> {
+    async fn run(&self, keys: &[usize], target: &Target) -> Result<(), PgError> {
         let mut work = Work {
             key_set: &self.key_set,
             batches: Vec::new(),
@@ -290,7 +290,7 @@ impl<'a, 'keys, 'land> Load<'a, 'keys, 'land> {
     }
 
     /// Sends the batches of `work`, and those that their results add.
-    async fn send_all(&self, work: &mut Work<'_>, target: &Target) -> Result<(), LoadError> {
+    async fn send_all(&self, work: &mut Work<'_>, target: &Target) -> Result<(), PgError> {
         let mut is_first = true;
         while let Some(Batch { keys, max_row }) = work.batches.pop() {
             // During a hedged load, the other server may have delivered rows.
@@ -373,7 +373,8 @@ impl<'a, 'keys, 'land> Load<'a, 'keys, 'land> {
             } else {
                 Err(failed_key.error)
             };
-            self.key_set.deliver(self.sink, failed_key.number, row);
+            self.key_set
+                .deliver(self.sink, failed_key.number, row.map_err(Into::into));
         }
     }
 

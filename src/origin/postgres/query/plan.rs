@@ -8,8 +8,8 @@ use postgres_types::{ToSql, Type};
 use super::keys::{Value, array_types};
 use super::one_shot::Parameter;
 use super::table::{Table, TableProperties};
-use crate::cache::{LoadError, LoadErrorKind};
-use crate::origin::postgres::error::bad_statement;
+use crate::cache::LoadErrorKind;
+use crate::origin::postgres::error::{PgError, bad_statement};
 use crate::origin::postgres::pool::connections::Connection;
 use crate::origin::postgres::validate::columns::{Column, columns};
 use crate::origin::postgres::validate::query_check::check_query;
@@ -54,7 +54,7 @@ impl Plan {
     pub(in crate::origin::postgres) async fn of_spec(
         connection: &Connection,
         spec: &GroupDefinition,
-    ) -> Result<Self, LoadError> {
+    ) -> Result<Self, PgError> {
         let base = match &spec.source {
             GroupSource::Table {
                 table,
@@ -114,7 +114,7 @@ impl Plan {
     async fn of_table(
         connection: &Connection,
         table: &Table<'_>,
-    ) -> Result<BaseStatement, LoadError> {
+    ) -> Result<BaseStatement, PgError> {
         let statement = table.statement(connection).await?;
         Ok(BaseStatement {
             statement: statement.text,
@@ -130,7 +130,7 @@ impl Plan {
         connection: &Connection,
         statement: &str,
         key_type: KeyType,
-    ) -> Result<BaseStatement, LoadError> {
+    ) -> Result<BaseStatement, PgError> {
         let key_types = vec![KeyFormat::Plain(key_type)];
         let checked = check_query(connection, statement, &array_types(&key_types)[0]).await?;
         let columns = columns(connection, &checked.plannable, &[], 2).await;
@@ -179,19 +179,17 @@ fn with_types<'a>(arrays: &'a [Value], key_types: &[KeyFormat]) -> Vec<Parameter
 }
 
 /// Adds context to the error of a query that is valid by itself but not as a subquery.
-fn subquery_error(error: LoadError) -> LoadError {
+fn subquery_error(error: PgError) -> PgError {
     match error.kind {
-        LoadErrorKind::BadStatement if error.message.starts_with("PostgreSQL") => {
-            bad_statement(format!(
-                "the query must be a single SELECT that is valid as a subquery: {}",
-                error.message
-            ))
-        }
+        LoadErrorKind::BadStatement if error.cause.is_response() => bad_statement(format!(
+            "the query must be a single SELECT that is valid as a subquery: {}",
+            error.message
+        )),
         _ => error,
     }
 }
 
-fn check_key(key: &Column, key_type: KeyType) -> Result<(), LoadError> {
+fn check_key(key: &Column, key_type: KeyType) -> Result<(), PgError> {
     // Integer types of any width are compatible.
     let matches = |own: KeyType| own == key_type || (own.is_integer() && key_type.is_integer());
     if key.key_type().is_some_and(matches) {

@@ -7,8 +7,9 @@ use tokio::time::Instant;
 
 use super::plan::Plan;
 use super::schema::{self, Schema};
-use crate::cache::{LoadError, LoadErrorKind};
+use crate::cache::LoadErrorKind;
 use crate::ids::{Generation, GroupId};
+use crate::origin::postgres::error::PgError;
 use crate::origin::postgres::pool::server::Server;
 use crate::origin::postgres::{GroupState, OriginState, discard_on_cancel};
 use crate::topology::model::group::{CacheGroup, GroupSource};
@@ -41,9 +42,9 @@ impl OriginState {
         &self,
         group: &CacheGroup,
         make: impl FnOnce() -> F,
-    ) -> Result<Arc<Plan>, LoadError>
+    ) -> Result<Arc<Plan>, PgError>
     where
-        F: Future<Output = Result<CachedPlan, LoadError>>,
+        F: Future<Output = Result<CachedPlan, PgError>>,
     {
         let state = self.group_state(group.id);
         let mut cached_plan = state.cached_plan.lock().await;
@@ -66,7 +67,7 @@ impl OriginState {
         server: &Server,
         group: &CacheGroup,
         deadline: Instant,
-    ) -> Result<CachedPlan, LoadError> {
+    ) -> Result<CachedPlan, PgError> {
         let attempt = |lane| async move {
             let slot = self.acquire_slot(server, lane).await?;
             let make = async {
@@ -88,7 +89,7 @@ impl OriginState {
     pub(in crate::origin::postgres) async fn detect_schema_changes(
         &self,
         groups: &[GroupId],
-    ) -> Result<Vec<GroupId>, LoadError> {
+    ) -> Result<Vec<GroupId>, PgError> {
         let mut watched = Vec::new();
         for &group in groups {
             let schema = Arc::clone(&self.group_state(group).schema.lock());
@@ -116,7 +117,7 @@ impl OriginState {
     pub(in crate::origin::postgres) async fn check(
         &self,
         group: &CacheGroup,
-    ) -> Result<(), LoadError> {
+    ) -> Result<(), PgError> {
         let plan = self
             .make(&self.primary, group, self.primary.deadline())
             .await;

@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use postgres_types::Type;
 
 use super::one_shot::Parameter;
-use crate::cache::{LoadError, LoadErrorKind};
-use crate::origin::postgres::error::of_statement;
+use crate::cache::LoadErrorKind;
+use crate::origin::postgres::error::{PgError, of_statement};
 use crate::origin::postgres::pool::connections::Connection;
 use crate::topology::model::group::GroupSource;
 use crate::topology::model::names::TableName;
@@ -61,7 +61,7 @@ impl Schema {
     pub(super) async fn read(
         connection: &Connection,
         source: &GroupSource,
-    ) -> Result<Self, LoadError> {
+    ) -> Result<Self, PgError> {
         let mut names = candidate_names(source);
         let found = match fingerprints(connection, &[&names]).await {
             Ok(mut found) => found.remove(&0).unwrap_or_default(),
@@ -100,7 +100,7 @@ impl Schema {
 ///
 /// # Errors
 /// The catalog cannot be read.
-pub(super) async fn compare(connection: &Connection, schemas: &[&Schema]) -> Result<(), LoadError> {
+pub(super) async fn compare(connection: &Connection, schemas: &[&Schema]) -> Result<(), PgError> {
     let names: Vec<_> = schemas.iter().map(|schema| &schema.names).collect();
     let found = fingerprints(connection, &names).await?;
     for (position, schema) in (0..).zip(schemas) {
@@ -121,7 +121,7 @@ struct Fingerprint {
 async fn fingerprints(
     connection: &Connection,
     groups: &[&BTreeSet<String>],
-) -> Result<HashMap<i32, Fingerprint>, LoadError> {
+) -> Result<HashMap<i32, Fingerprint>, PgError> {
     let numbered = (0_i32..).zip(groups);
     let pairs =
         numbered.flat_map(|(position, names)| names.iter().map(move |name| (position, &**name)));

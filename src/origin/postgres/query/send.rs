@@ -11,10 +11,10 @@ use super::batch::{KeySet, RowSink};
 use super::plan::Plan;
 use super::row_budget::{Lengths, MemoryPermit};
 use super::statement::{self, KeyOutcome};
-use crate::cache::{LoadError, LoadErrorKind};
+use crate::cache::LoadErrorKind;
 use crate::origin::ValueLimit;
 use crate::origin::postgres::OriginState;
-use crate::origin::postgres::error::Failure;
+use crate::origin::postgres::error::{Failure, PgError};
 use crate::origin::postgres::pool::server::{Lane, Server};
 use crate::origin::postgres::replica::Replica;
 use crate::ownership::fences::Need;
@@ -183,7 +183,7 @@ impl OriginState {
         };
         let ended = running.await.ok().flatten().unwrap_or_else(|| {
             let message = "the statement was abandoned";
-            let error = LoadError::new(LoadErrorKind::Internal, message);
+            let error = PgError::new(LoadErrorKind::Internal, message);
             Err(Failure::of_server(error))
         });
         self.count(group, target, (keys.len(), &summary), began.elapsed());
@@ -204,9 +204,9 @@ impl OriginState {
     }
 }
 
-fn replica_excluded() -> LoadError {
+fn replica_excluded() -> PgError {
     let message = "the read replica is no longer in use";
-    LoadError::new(LoadErrorKind::Unavailable, message)
+    PgError::new(LoadErrorKind::Unavailable, message)
 }
 
 /// Delivers a statement's rows until the channel closes, and collects their sizes.

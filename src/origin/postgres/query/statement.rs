@@ -13,9 +13,9 @@ use tokio_postgres::{Row as Tuple, RowStream};
 use super::keys::arrays;
 use super::one_shot::{Parameter, PendingCommit, Raw, finish};
 use super::plan::Plan;
-use crate::cache::{LoadError, LoadErrorKind};
+use crate::cache::LoadErrorKind;
 use crate::origin::Row;
-use crate::origin::postgres::error::{Failure, Scope, bad_statement, is_outdated};
+use crate::origin::postgres::error::{Failure, PgError, Scope, bad_statement, is_outdated};
 use crate::origin::postgres::pool::connections::Connection;
 use crate::origin::postgres::pool::session::with_lock_timeout;
 use crate::origin::postgres::replica::replayed;
@@ -92,7 +92,7 @@ async fn check_fence(connection: &Connection, needs: &[Need]) -> Result<(), Fail
         return Ok(());
     }
     let message = "the read replica has not replayed the WAL up to the required position";
-    let error = LoadError::new(LoadErrorKind::Unavailable, message);
+    let error = PgError::new(LoadErrorKind::Unavailable, message);
     Err(Failure::of_server(error))
 }
 
@@ -220,7 +220,7 @@ impl<'a> RowReader<'a> {
                 Some((at, first)) if *at == index => first.take(),
                 _ => None,
             };
-            return Ok(unsent.map(|_| (index, KeyOutcome::Row(Err(duplicate_rows())))));
+            return Ok(unsent.map(|_| (index, KeyOutcome::Row(Err(duplicate_rows().into())))));
         }
         let outcome = decode_row(tuple)?;
         self.longest = outcome.bytes().max(self.longest);
@@ -232,9 +232,9 @@ impl<'a> RowReader<'a> {
     }
 }
 
-fn duplicate_rows() -> LoadError {
+fn duplicate_rows() -> PgError {
     let message = "the statement returned more than one row for this key";
-    LoadError::new(LoadErrorKind::BadValue, message)
+    PgError::new(LoadErrorKind::BadValue, message)
 }
 
 /// Decodes a row. The length column distinguishes a NULL value from one that exceeds the limit.
@@ -250,6 +250,6 @@ fn decode_row(tuple: &Tuple) -> Result<KeyOutcome, Failure> {
 fn cell<'a, T: FromSql<'a>>(tuple: &'a Tuple, column: usize) -> Result<Option<T>, Failure> {
     tuple.try_get(column).map_err(|_| {
         let message = "PostgreSQL returned a column of an unexpected type";
-        Failure::of_statement(LoadError::new(LoadErrorKind::Internal, message))
+        Failure::of_statement(PgError::new(LoadErrorKind::Internal, message))
     })
 }

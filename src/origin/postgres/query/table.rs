@@ -4,8 +4,7 @@ use postgres_types::Type;
 
 use super::key_column::{BaseType, KeyColumn, Operands, SUPPORTED};
 use super::one_shot::Parameter;
-use crate::cache::LoadError;
-use crate::origin::postgres::error::{bad_statement, of_statement};
+use crate::origin::postgres::error::{PgError, bad_statement, of_statement};
 use crate::origin::postgres::pool::connections::Connection;
 use crate::origin::postgres::validate::columns::{Column, columns};
 use crate::topology::model::group::GroupValue;
@@ -51,7 +50,7 @@ impl Table<'_> {
     pub(super) async fn statement(
         &self,
         connection: &Connection,
-    ) -> Result<TableStatement, LoadError> {
+    ) -> Result<TableStatement, PgError> {
         let mut properties = self.properties(connection).await?;
         let table = format!("{} AS t", self.name.sql());
         let keys: Vec<_> = self.key_columns.iter().map(|key| qualified(key)).collect();
@@ -103,7 +102,7 @@ impl Table<'_> {
         connection: &Connection,
         index: usize,
         column: &Column,
-    ) -> Result<KeyColumn, LoadError> {
+    ) -> Result<KeyColumn, PgError> {
         // Of a column and its nested domains, only the innermost can have a modifier.
         const TEXT: &str = "WITH RECURSIVE chain (oid, typmod) AS ( \
                SELECT a.atttypid, a.atttypmod FROM pg_catalog.pg_attribute a \
@@ -146,7 +145,7 @@ impl Table<'_> {
         index: usize,
         found: KeyColumn,
         column: &Column,
-    ) -> Result<KeyColumn, LoadError> {
+    ) -> Result<KeyColumn, PgError> {
         let mismatch = |declaration: String| {
             let (name, of) = (&self.key_columns[index], &column.name);
             bad_statement(format!(
@@ -174,7 +173,7 @@ impl Table<'_> {
     }
 
     /// Reads the table's indexes and collations, and checks that the names in a column list exist.
-    async fn properties(&self, connection: &Connection) -> Result<TableProperties, LoadError> {
+    async fn properties(&self, connection: &Connection) -> Result<TableProperties, PgError> {
         // Views and foreign tables have no indexes, and a table's indexes do not cover its inheritance children.
         // Servers before version 12 have no collisdeterministic.
         const TEXT: &str = "SELECT c.relkind IN ('r', 'p', 'm') \

@@ -9,8 +9,7 @@ use bytes::Bytes;
 use postgres_types::Type;
 use tokio_postgres::error::{DbError, SqlState};
 
-use crate::cache::LoadError;
-use crate::origin::postgres::error::of_statement;
+use crate::origin::postgres::error::{PgError, of_statement};
 use crate::origin::postgres::pool::connections::Connection;
 
 /// The error with which the check reports its result, since a `DO` block returns no rows.
@@ -23,7 +22,7 @@ pub(super) struct FailedKey {
     pub(super) number: usize,
     pub(super) key: Bytes,
     pub(super) reported: Box<DbError>,
-    pub(super) error: LoadError,
+    pub(super) error: PgError,
 }
 
 /// Whether a conversion can fail with this state: a data exception, or a domain's check.
@@ -41,7 +40,7 @@ pub(super) async fn uncastable(
     casts: &[String],
     array: &Type,
     failed: &[FailedKey],
-) -> Result<Vec<usize>, LoadError> {
+) -> Result<Vec<usize>, PgError> {
     let errors = failed
         .iter()
         .map(|FailedKey { reported, .. }| [reported.code().code(), reported.message()].concat());

@@ -25,11 +25,11 @@ use self::fallback::Eligibility;
 use self::lag::FlushHistory;
 use self::lineage::{Identity, Lineage, PrimaryWal, ReplicaWal};
 use self::reachability::Reachability;
-use super::error::OpenError;
+use super::error::{OpenError, PgError};
 use super::pool::connections::Connection;
 use super::pool::server::{Login, Server};
 use super::url::TargetRole;
-use crate::cache::{LoadError, LoadErrorKind};
+use crate::cache::LoadErrorKind;
 use crate::config;
 use crate::metrics::Registry;
 use crate::ownership::fences::{Need, Position};
@@ -262,7 +262,7 @@ impl Replicas {
     ///
     /// # Errors
     /// The primary does not respond, or is a former primary.
-    pub(super) async fn position(&self, primary: &Server) -> Result<(i64, Position), LoadError> {
+    pub(super) async fn position(&self, primary: &Server) -> Result<(i64, Position), PgError> {
         let at = Instant::now();
         let previous = self.primary.lock().clone();
         let sample_of = |replica: &Arc<Replica>| replica.status.lock().sample.clone();
@@ -370,7 +370,7 @@ impl Replica {
         }
     }
 
-    async fn sample(&self) -> Result<ReplicaWal, LoadError> {
+    async fn sample(&self) -> Result<ReplicaWal, PgError> {
         let began = Instant::now();
         let has_connection = *self.is_readable.borrow() && !self.server.shares_connection();
         let limit = if has_connection {
@@ -389,7 +389,7 @@ impl Replica {
                 self.server.discard_unresponsive(began);
             }
             let message = format!("the replica did not respond within {limit:?}");
-            Err(LoadError::new(LoadErrorKind::Timeout, message))
+            Err(PgError::new(LoadErrorKind::Timeout, message))
         })
     }
 
@@ -441,6 +441,6 @@ impl Replica {
 }
 
 /// Queries a replica's replay position. Later reads on `connection` are at least that recent.
-pub(super) async fn replayed(connection: &Connection) -> Result<Position, LoadError> {
+pub(super) async fn replayed(connection: &Connection) -> Result<Position, PgError> {
     Ok(wal::replica(connection).await?.replayed)
 }

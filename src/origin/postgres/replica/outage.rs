@@ -9,8 +9,8 @@ use super::fallback::Comparison;
 use super::lineage::PrimaryWal;
 // A cycle with the parent module: this file holds more methods of its types.
 use super::{LOGIN_TIMEOUT, Replica, ReplicaStatus, Replicas, history, wal};
-use crate::cache::{LoadError, LoadErrorKind};
-use crate::origin::postgres::error::unavailable;
+use crate::cache::LoadErrorKind;
+use crate::origin::postgres::error::{PgError, unavailable};
 use crate::origin::postgres::pool::server::Server;
 use crate::origin::postgres::replica::reachability::{Contact, Reachability};
 
@@ -19,7 +19,7 @@ impl Replicas {
     ///
     /// # Errors
     /// The primary does not respond, or is a former primary.
-    pub(super) async fn sample_primary(&self, primary: &Server) -> Result<PrimaryWal, LoadError> {
+    pub(super) async fn sample_primary(&self, primary: &Server) -> Result<PrimaryWal, PgError> {
         let (started, limit) = (Instant::now(), primary.response_timeout(LOGIN_TIMEOUT));
         // A starting node delays its own logins, and a shared connection delays the query behind loads.
         let may_log_in =
@@ -36,7 +36,7 @@ impl Replicas {
         self.reachability.lock().end(started, contact);
         sampled.unwrap_or_else(|_| {
             let message = format!("the primary did not report its WAL position within {limit:?}");
-            Err(LoadError::new(LoadErrorKind::Timeout, message))
+            Err(PgError::new(LoadErrorKind::Timeout, message))
         })
     }
 
@@ -120,7 +120,7 @@ impl Replica {
     }
 }
 
-async fn query(primary: &Server) -> Result<PrimaryWal, LoadError> {
+async fn query(primary: &Server) -> Result<PrimaryWal, PgError> {
     let sample = primary.query_monitor(async |connection| {
         let wal = wal::primary(connection).await?;
         if connection.is_superseded() {

@@ -9,9 +9,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
-use crate::cache::{Fallback, LoadError, LoadErrorKind};
+use crate::cache::{Fallback, LoadErrorKind};
 use crate::origin::postgres::OriginState;
-use crate::origin::postgres::error::unavailable;
+use crate::origin::postgres::error::{PgError, unavailable};
 use crate::origin::postgres::query::batch::RowSink;
 use crate::origin::postgres::query::load::Routing;
 use crate::origin::{FallbackRequest, LandMarked, Row};
@@ -33,7 +33,7 @@ const RETRY_WINDOW: Duration = Duration::from_millis(2_500);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Whether an unreachable server can cause this error.
-fn may_be_outage(error: &LoadError) -> bool {
+fn may_be_outage(error: &PgError) -> bool {
     matches!(
         error.kind,
         LoadErrorKind::Unavailable | LoadErrorKind::Timeout
@@ -46,7 +46,7 @@ impl OriginState {
         self: &Arc<Self>,
         load: FallbackRequest<'_>,
         on_row: &mut LandMarked<'_>,
-    ) -> Result<(), LoadError> {
+    ) -> Result<(), PgError> {
         let routing = Routing {
             needs: load.needs,
             max_silence: Some(load.max_silence),
@@ -95,7 +95,7 @@ impl OriginState {
         self: &Arc<Self>,
         group: &CacheGroup,
         sink: &RowSink<'_, '_>,
-    ) -> Result<(), LoadError> {
+    ) -> Result<(), PgError> {
         let mut error = unavailable("no read replica is usable");
         for replica in self.replicas.fallbacks() {
             match self.load_unfenced(group, sink, replica).await {
@@ -111,8 +111,8 @@ impl OriginState {
     pub(in crate::origin::postgres) async fn unless_primary_down<T>(
         self: &Arc<Self>,
         max_silence: Option<Duration>,
-        work: Pin<&mut impl Future<Output = Result<T, LoadError>>>,
-    ) -> Result<T, LoadError> {
+        work: Pin<&mut impl Future<Output = Result<T, PgError>>>,
+    ) -> Result<T, PgError> {
         let Some(max_silence) = max_silence else {
             return work.await;
         };

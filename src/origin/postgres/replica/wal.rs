@@ -6,8 +6,8 @@ use tokio::time::Instant;
 use tokio_postgres::Row;
 
 use super::lineage::{Identity, PrimaryWal, ReplicaWal};
-use crate::cache::{LoadError, LoadErrorKind};
-use crate::origin::postgres::error::of_statement;
+use crate::cache::LoadErrorKind;
+use crate::origin::postgres::error::{PgError, of_statement};
 use crate::origin::postgres::pool::connections::Connection;
 use crate::origin::postgres::pool::dial::history::STANDBY_TIMELINE;
 use crate::ownership::fences::Position;
@@ -59,7 +59,7 @@ pub(super) fn sampled_at(primary: &PrimaryWal) -> Instant {
     *CLOCK + primary.finished_at
 }
 
-pub(super) async fn primary(connection: &Connection) -> Result<PrimaryWal, LoadError> {
+pub(super) async fn primary(connection: &Connection) -> Result<PrimaryWal, PgError> {
     let columns = query(connection, &PRIMARY).await?;
     Ok(PrimaryWal {
         identity: columns.identity,
@@ -72,7 +72,7 @@ pub(super) async fn primary(connection: &Connection) -> Result<PrimaryWal, LoadE
 
 /// Also records the replay position with the connection: whatever it reads later is at least that recent. This holds
 /// for a connection and not for a server, which may have replayed less after a restart.
-pub(super) async fn replica(connection: &Connection) -> Result<ReplicaWal, LoadError> {
+pub(super) async fn replica(connection: &Connection) -> Result<ReplicaWal, PgError> {
     let started_at = CLOCK.elapsed();
     let columns = query(connection, &REPLICA).await?;
     let mut replayed = columns.position;
@@ -88,13 +88,13 @@ pub(super) async fn replica(connection: &Connection) -> Result<ReplicaWal, LoadE
     })
 }
 
-async fn query(connection: &Connection, text: &str) -> Result<Columns, LoadError> {
+async fn query(connection: &Connection, text: &str) -> Result<Columns, PgError> {
     let rows = connection.rows(text, &[]).await;
     let rows = rows.map_err(|error| of_statement(&error))?;
     rows.first().and_then(columns).ok_or_else(|| {
         let message = "PostgreSQL did not report a WAL position (LSN): check that origin.url points to the \
             primary and origin.replicas to standbys";
-        LoadError::new(LoadErrorKind::Unavailable, message)
+        PgError::new(LoadErrorKind::Unavailable, message)
     })
 }
 

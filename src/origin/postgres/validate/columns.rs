@@ -3,8 +3,8 @@
 use postgres_types::{Kind, Type};
 use tokio_postgres::Row;
 
-use crate::cache::{LoadError, LoadErrorKind};
-use crate::origin::postgres::error::{bad_statement, of_statement};
+use crate::cache::LoadErrorKind;
+use crate::origin::postgres::error::{PgError, bad_statement, of_statement};
 use crate::origin::postgres::pool::connections::Connection;
 use crate::origin::postgres::query::key_column;
 use crate::origin::postgres::query::one_shot::Parameter;
@@ -41,7 +41,7 @@ pub(in crate::origin::postgres) async fn columns(
     statement: &str,
     keys: &[Parameter<'_>],
     count: usize,
-) -> Result<Vec<Column>, LoadError> {
+) -> Result<Vec<Column>, PgError> {
     let names: Vec<_> = (0..count).map(|at| format!("own_column_{at}")).collect();
     let types = names
         .iter()
@@ -77,7 +77,7 @@ pub(in crate::origin::postgres) async fn columns(
     if user_defined.len() != oids.len() {
         // Dropped between the two statements.
         let message = "a column type changed while the statement was being checked";
-        return Err(LoadError::new(LoadErrorKind::Unavailable, message));
+        return Err(PgError::new(LoadErrorKind::Unavailable, message));
     }
     let columns = oids.iter().zip(&user_defined);
     Ok(columns
@@ -116,7 +116,7 @@ impl Column {
     ///
     /// # Errors
     /// The type is not supported as a value.
-    pub(in crate::origin::postgres) fn value_cast(&self) -> Result<&'static str, LoadError> {
+    pub(in crate::origin::postgres) fn value_cast(&self) -> Result<&'static str, PgError> {
         const TEXT_FORM: [Type; 22] = [
             Type::TEXT,
             Type::VARCHAR,

@@ -8,8 +8,8 @@ use serde_json::Value;
 
 use super::expression::{KEYS, placeholder};
 use super::sql_text::replace_parameters;
-use crate::cache::{LoadError, LoadErrorKind};
-use crate::origin::postgres::error::of_statement;
+use crate::cache::LoadErrorKind;
+use crate::origin::postgres::error::{PgError, of_statement};
 use crate::origin::postgres::pool::connections::Connection;
 use crate::origin::postgres::query::one_shot::Raw;
 
@@ -30,7 +30,7 @@ pub(super) struct Explained {
 }
 
 /// Whether PostgreSQL rejected the statement, as opposed to being unavailable.
-pub(super) fn is_rejection(error: &LoadError) -> bool {
+pub(super) fn is_rejection(error: &PgError) -> bool {
     matches!(
         error.kind,
         LoadErrorKind::BadValue | LoadErrorKind::BadStatement
@@ -49,7 +49,7 @@ pub(super) async fn explain(
     settings: &[&str],
     statement: &str,
     types: &[Type],
-) -> Result<Explained, LoadError> {
+) -> Result<Explained, PgError> {
     let visible = without_parameters(statement, types, false);
     let first = match explain_as_written(connection, settings, visible).await {
         Err(error) if is_rejection(&error) => error,
@@ -88,7 +88,7 @@ pub(super) async fn explain_as_written(
     connection: &Connection,
     settings: &[&str],
     statement: String,
-) -> Result<Explained, LoadError> {
+) -> Result<Explained, PgError> {
     let begin = begin(connection, settings);
     let text = format!("EXPLAIN (VERBOSE, FORMAT JSON) {statement}");
     let rows = connection.rows_after(&begin, &text, &[]).await;

@@ -10,8 +10,7 @@ use tokio_postgres::Row;
 
 use super::explain::{begin, is_rejection};
 use super::sql_text::References;
-use crate::cache::LoadError;
-use crate::origin::postgres::error::of_statement;
+use crate::origin::postgres::error::{PgError, of_statement};
 use crate::origin::postgres::pool::connections::Connection;
 use crate::origin::postgres::query::one_shot::Parameter;
 
@@ -44,7 +43,7 @@ impl Names {
         }
     }
 
-    async fn look_up(&self, connection: &Connection) -> Result<Vec<Row>, LoadError> {
+    async fn look_up(&self, connection: &Connection) -> Result<Vec<Row>, PgError> {
         let parameters: [Parameter<'_>; 4] = [
             (&self.is_function, Type::BOOL_ARRAY),
             (&self.schemas, Type::TEXT_ARRAY),
@@ -65,7 +64,7 @@ impl Names {
 pub(in crate::origin::postgres) async fn warnings(
     connection: &Connection,
     statement: &str,
-) -> Result<Vec<String>, LoadError> {
+) -> Result<Vec<String>, PgError> {
     let (mut names, mut warnings) = (Names::default(), BTreeSet::new());
     names.add(statement, 0);
     for _ in 0..=MAX_CALL_DEPTH {

@@ -7,8 +7,7 @@ use postgres_types::Type;
 use super::plan_tree::{Node, PlanTree};
 use super::scans::{Operand, compared_operands, quote, relation, wasted_rows};
 use super::tables::{MAX_NAMED_TABLES, Table, listed};
-use crate::cache::LoadError;
-use crate::origin::postgres::error::of_catalog;
+use crate::origin::postgres::error::{PgError, of_catalog};
 use crate::origin::postgres::pool::connections::Connection;
 use crate::origin::postgres::query::one_shot::Parameter;
 use crate::topology::model::group::GroupSource;
@@ -31,7 +30,7 @@ pub(super) async fn warning(
     source: &GroupSource,
     plan: &PlanTree<'_>,
     tables: &[Table],
-) -> Result<Option<String>, LoadError> {
+) -> Result<Option<String>, PgError> {
     let by_root = full_scans(plan, tables);
     if by_root.is_empty() {
         return Ok(None);
@@ -79,7 +78,7 @@ async fn remedy(
     source: &GroupSource,
     table: &Table,
     operands: &[Operand],
-) -> Result<String, LoadError> {
+) -> Result<String, PgError> {
     let root = &table.root;
     let is_query = matches!(source, GroupSource::Query { .. });
     let (mut steps, mut targets, mut is_indexed) = (Vec::new(), Vec::new(), false);
@@ -140,7 +139,7 @@ struct Column {
     leads_index: bool,
 }
 
-async fn column(connection: &Connection, table: &Table, name: &str) -> Result<Column, LoadError> {
+async fn column(connection: &Connection, table: &Table, name: &str) -> Result<Column, PgError> {
     const TEXT: &str = "SELECT pg_catalog.format_type(b.oid, -1), b.oid IN ('text'::regtype, 'varchar'::regtype), \
            EXISTS (SELECT FROM pg_catalog.pg_index i WHERE i.indrelid = a.attrelid \
              AND i.indkey[0] = a.attnum AND i.indisvalid AND i.indpred IS NULL) \

@@ -9,10 +9,9 @@ use super::plan_tree::PlanTree;
 use super::scans::{self, quote};
 use super::tables::{Table, listed, tables};
 use super::{indexes, spellings};
-use crate::cache::LoadError;
 use crate::ids::GroupId;
 use crate::origin::Finding;
-use crate::origin::postgres::error::{bad_statement, of_catalog};
+use crate::origin::postgres::error::{PgError, bad_statement, of_catalog};
 use crate::origin::postgres::pool::connections::Connection;
 use crate::origin::postgres::query::keys::array_types;
 use crate::origin::postgres::query::plan::Plan;
@@ -29,7 +28,7 @@ impl OriginState {
     pub(in crate::origin::postgres) async fn inspect(
         &self,
         group: &CacheGroup,
-    ) -> Result<Vec<Finding>, LoadError> {
+    ) -> Result<Vec<Finding>, PgError> {
         let _guard = self.inspecting.lock().await;
         let attempt = |lane| async move {
             let slot = self.acquire_slot(&self.primary, lane).await?;
@@ -39,7 +38,7 @@ impl OriginState {
         let inspected = self.primary.retry_locked(INSPECTIONS, deadline, attempt);
         match inspected.await {
             Ok(warnings) => Ok(warnings.into_iter().map(Finding::warning).collect()),
-            Err(error) => Finding::of(Err(error)),
+            Err(error) => error.into_findings(),
         }
     }
 }
@@ -49,7 +48,7 @@ async fn warnings(
     connection: &Connection,
     spec: &GroupDefinition,
     is_read_only: bool,
-) -> Result<Vec<String>, LoadError> {
+) -> Result<Vec<String>, PgError> {
     let plan = Plan::of_spec(connection, spec).await?;
     let mut types = array_types(&plan.key_types);
     types.push(Type::INT8);
@@ -95,7 +94,7 @@ async fn warnings(
 }
 
 /// Returns the warning for a query in which several keys match one row. Fails if `follow` derives keys from columns.
-fn several_spellings(spec: &GroupDefinition, cause: &str) -> Result<String, LoadError> {
+fn several_spellings(spec: &GroupDefinition, cause: &str) -> Result<String, PgError> {
     let problem = format!("{cause}, so different spellings of a key can match the same row, but");
     let mut tables = spec.follow.iter().flat_map(|follow| &follow.tables);
     if tables.any(|table| matches!(table.action, FollowAction::Keys { .. })) {
@@ -124,7 +123,7 @@ fn not_unique(key_columns: &[String]) -> String {
     )
 }
 
-async fn may_write(connection: &Connection, tables: &[Table]) -> Result<Option<String>, LoadError> {
+async fn may_write(connection: &Connection, tables: &[Table]) -> Result<Option<String>, PgError> {
     const TEXT: &str = "SELECT rolsuper FROM pg_catalog.pg_roles WHERE rolname = current_user";
     const REMEDY: &str = "gcache only reads, but a read-only role limits the damage from misuse: grant only \
         SELECT, or set origin.read_only = true to suppress this warning";

@@ -10,10 +10,9 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-use crate::cache::LoadError;
 use crate::origin::keys::{bad_key, check_declared, declared_type, part_count};
 use crate::origin::postgres::OriginState;
-use crate::origin::postgres::error::unavailable;
+use crate::origin::postgres::error::{PgError, unavailable};
 use crate::origin::postgres::query::plan::Plan;
 use crate::topology::model::group::{CacheGroup, GroupSource};
 use crate::topology::model::keys::{KeyFormat, KeyType, check_formats, looks_misspelled};
@@ -62,9 +61,9 @@ impl KeyTypes {
     }
 
     /// Checks a key; none if the types of this source are unknown.
-    fn check(&self, source: &GroupSource, key: &[u8]) -> Option<Result<(), LoadError>> {
+    fn check(&self, source: &GroupSource, key: &[u8]) -> Option<Result<(), PgError>> {
         let (_, types) = self.known.as_ref().filter(|(of, _)| of == source)?;
-        Some(check_formats(types, key).map_err(bad_key))
+        Some(check_formats(types, key).map_err(|error| bad_key(error).into()))
     }
 }
 
@@ -74,10 +73,10 @@ impl OriginState {
         self: &Arc<Self>,
         group: &CacheGroup,
         key: &[u8],
-    ) -> Result<(), LoadError> {
+    ) -> Result<(), PgError> {
         let source = &group.spec.source;
         if declared_type(source).is_some() {
-            return check_declared(source, key);
+            return Ok(check_declared(source, key)?);
         }
         let state = self.group_state(group.id);
         let is_current = !state.schema.lock().has_changed();

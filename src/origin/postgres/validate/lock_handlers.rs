@@ -3,8 +3,7 @@
 use postgres_types::Type;
 
 use super::explain::{begin, is_rejection};
-use crate::cache::LoadError;
-use crate::origin::postgres::error::of_statement;
+use crate::origin::postgres::error::{PgError, of_statement};
 use crate::origin::postgres::pool::connections::Connection;
 use crate::origin::postgres::query::one_shot::Parameter;
 use crate::sql_lexer::{Token, tokenize};
@@ -16,7 +15,7 @@ use crate::sql_lexer::{Token, tokenize};
 pub(in crate::origin::postgres) async fn warning(
     connection: &Connection,
     statement: &str,
-) -> Result<Option<String>, LoadError> {
+) -> Result<Option<String>, PgError> {
     let names: Vec<String> = tokenize(statement)
         .iter()
         .filter_map(Token::identifier)

@@ -7,13 +7,9 @@ use super::explain::{explain, explain_as_written, is_rejection};
 use super::plan_tree::PlanTree;
 use super::scans::relations;
 use super::sql_text::has_locking_clause;
-use crate::cache::LoadError;
-use crate::origin::postgres::error::{bad_statement, of_statement};
+use crate::origin::postgres::error::{Cause, PgError, bad_statement, of_statement};
 use crate::origin::postgres::pool::connections::Connection;
 use crate::origin::postgres::query::one_shot::Parameter;
-
-/// The SQLSTATE `insufficient_privilege`.
-const PERMISSION_DENIED: &str = "42501";
 
 pub(in crate::origin::postgres) struct CheckedQuery {
     /// The query without parameters, for determining its column types.
@@ -31,7 +27,7 @@ pub(in crate::origin::postgres) async fn check_query(
     connection: &Connection,
     query: &str,
     array: &Type,
-) -> Result<CheckedQuery, LoadError> {
+) -> Result<CheckedQuery, PgError> {
     let locks_rows = || {
         bad_statement(
             "the query locks rows, but gcache is read-only: remove FOR UPDATE and FOR SHARE",
@@ -40,7 +36,7 @@ pub(in crate::origin::postgres) async fn check_query(
     // On its own first, so that only a complete statement is later embedded in another.
     let explained = match explain(connection, &[], query, std::slice::from_ref(array)).await {
         // Locking needs the UPDATE privilege, and granting that would not help.
-        Err(error) if error.message.contains(PERMISSION_DENIED) && has_locking_clause(query) => {
+        Err(error) if error.cause == Cause::PermissionDenied && has_locking_clause(query) => {
             return Err(locks_rows());
         }
         result => result?,
@@ -68,7 +64,7 @@ async fn batch_dependence(
     connection: &Connection,
     query: &str,
     array: &Type,
-) -> Result<Option<&'static str>, LoadError> {
+) -> Result<Option<&'static str>, PgError> {
     let Kind::Array(key) = array.kind() else {
         return Ok(Some(OPAQUE_USE));
     };
@@ -81,7 +77,7 @@ async fn batch_dependence(
     }
 }
 
-async fn reads_partitions(connection: &Connection, plan: &PlanTree<'_>) -> Result<bool, LoadError> {
+async fn reads_partitions(connection: &Connection, plan: &PlanTree<'_>) -> Result<bool, PgError> {
     const TEXT: &str = "SELECT coalesce(bool_or(c.relispartition), false) \
          FROM unnest($1, $2) AS t (s, r) JOIN pg_catalog.pg_namespace n ON n.nspname = t.s \
          JOIN pg_catalog.pg_class c ON c.relnamespace = n.oid AND c.relname = t.r";

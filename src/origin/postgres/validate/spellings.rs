@@ -13,8 +13,7 @@ use super::expression::{as_column, column_at, columns, equality, is_keys, type_l
 use super::plan_tree::PlanTree;
 use super::scans::relation;
 use super::sql_text::References;
-use crate::cache::LoadError;
-use crate::origin::postgres::error::of_catalog;
+use crate::origin::postgres::error::{PgError, of_catalog};
 use crate::origin::postgres::pool::connections::Connection;
 use crate::origin::postgres::query::one_shot::Parameter;
 use crate::sql_lexer::Token;
@@ -32,7 +31,7 @@ pub(super) async fn cause(
     query: &str,
     key_type: KeyType,
     explained: &Explained,
-) -> Result<Option<String>, LoadError> {
+) -> Result<Option<String>, PgError> {
     let plan = &PlanTree::of(&explained.plan);
     let mut usage = KeyUsage::of(plan);
     if explained.hides_keys {
@@ -54,7 +53,7 @@ async fn text_cause(
     query: &str,
     plan: &PlanTree<'_>,
     usage: KeyUsage,
-) -> Result<Option<String>, LoadError> {
+) -> Result<Option<String>, PgError> {
     if let Some(name) = lossy_cast(connection, &usage.casts).await? {
         return Ok(Some(format!("the query casts the key to {name}")));
     }
@@ -148,7 +147,7 @@ impl KeyUsage {
 async fn lossy_cast(
     connection: &Connection,
     casts: &BTreeSet<String>,
-) -> Result<Option<String>, LoadError> {
+) -> Result<Option<String>, PgError> {
     const TEXT: &str = "SELECT c.name FROM unnest($1) AS c (name) WHERE NOT EXISTS ( \
            SELECT FROM pg_catalog.pg_type t WHERE t.oid = pg_catalog.to_regtype(c.name) AND (t.typtype = 'e' \
              OR t.typbasetype IN ('text'::regtype, 'varchar'::regtype) AND t.typtypmod = -1 AND t.typcollation = 100))";
@@ -168,7 +167,7 @@ async fn has_inexact_collation(
     query: &str,
     plan: &PlanTree<'_>,
     usage: &KeyUsage,
-) -> Result<bool, LoadError> {
+) -> Result<bool, PgError> {
     const TEXT: &str = "SELECT FROM pg_catalog.pg_collation o WHERE NOT o.collisdeterministic \
          AND (o.collname = ANY ($4) OR o.oid IN (SELECT a.attcollation FROM unnest($1, $2, $3) AS t (s, r, c) \
            JOIN pg_catalog.pg_namespace n ON n.nspname = t.s \

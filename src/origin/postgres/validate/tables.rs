@@ -4,8 +4,7 @@ use postgres_types::Type;
 
 use super::plan_tree::PlanTree;
 use super::scans::relations;
-use crate::cache::LoadError;
-use crate::origin::postgres::error::of_catalog;
+use crate::origin::postgres::error::{PgError, of_catalog};
 use crate::origin::postgres::pool::connections::Connection;
 use crate::origin::postgres::query::one_shot::Parameter;
 
@@ -36,7 +35,7 @@ pub(super) async fn tables(
     connection: &Connection,
     plan: &PlanTree<'_>,
     named: Option<String>,
-) -> Result<Vec<Table>, LoadError> {
+) -> Result<Vec<Table>, PgError> {
     // As in the planner: rows per page at the last ANALYZE, times the current pages. Before that, 100 bytes per row.
     const TEXT: &str = "SELECT c.oid, n.nspname::text, c.relname::text, \
            pg_catalog.format('%I.%I', n.nspname, c.relname), \

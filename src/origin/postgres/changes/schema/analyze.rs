@@ -10,8 +10,7 @@ use super::fingerprint::Watched;
 use super::mapping::Mapping;
 use super::rules::{Definition, Rules};
 use super::session::Session;
-use crate::cache::LoadError;
-use crate::origin::postgres::error::{bad_statement, unavailable};
+use crate::origin::postgres::error::{PgError, bad_statement, unavailable};
 use crate::origin::postgres::query::keys::array_types;
 use crate::origin::postgres::query::one_shot::Parameter;
 use crate::origin::postgres::validate::sql_text::{References, replace_parameters};
@@ -52,7 +51,7 @@ pub(super) async fn analyze(
         let table = &entries[mapping.position].table;
         mapped.push(check_mapping(session, mapping).await.map_err(|error| {
             let message = format!("the keys query of {table}: {}", error.message);
-            LoadError::new(error.kind, message)
+            PgError::new(error.kind, message).caused_by(error.cause)
         })?);
     }
     if !mapped.is_empty() {
@@ -121,7 +120,7 @@ fn without_input(query: &str, array: &Type) -> String {
 /// The OIDs of the relations that `query` reads, also through views and row-level security policies.
 ///
 /// Parsing locks all of them, and the join never runs the query. OIDs below 16384 belong to the system catalog.
-async fn locked_relations(session: Session<'_>, query: &str) -> Result<Vec<u32>, LoadError> {
+async fn locked_relations(session: Session<'_>, query: &str) -> Result<Vec<u32>, PgError> {
     let text = format!(
         "SELECT ARRAY(SELECT DISTINCT l.relation FROM pg_catalog.pg_locks l \
            WHERE l.pid = pg_catalog.pg_backend_pid() AND l.locktype = 'relation' AND l.relation >= 16384) \
@@ -134,7 +133,7 @@ async fn locked_relations(session: Session<'_>, query: &str) -> Result<Vec<u32>,
 }
 
 /// Checks the columns of a mapping query, and returns the relations that it reads.
-async fn check_mapping(session: Session<'_>, mapping: &Mapping) -> Result<Vec<u32>, LoadError> {
+async fn check_mapping(session: Session<'_>, mapping: &Mapping) -> Result<Vec<u32>, PgError> {
     let query = without_input(&mapping.query, &Type::TEXT_ARRAY);
     let text = format!(
         "SELECT (SELECT count(*) FROM pg_catalog.jsonb_object_keys(pg_catalog.to_jsonb(ROW(q.*)))) \
@@ -180,7 +179,7 @@ async fn add_dependencies(
     session: Session<'_>,
     definition: &Definition<'_>,
     watched: &mut BTreeSet<Watched>,
-) -> Result<Vec<String>, LoadError> {
+) -> Result<Vec<String>, PgError> {
     let relations = watched.iter().filter_map(|it| match it {
         Watched::Relation(oid) => Some(*oid),
         _ => None,

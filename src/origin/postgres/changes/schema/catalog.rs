@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::quote::identifier;
 use super::session::Session;
-use crate::cache::LoadError;
+use crate::origin::postgres::error::PgError;
 use crate::origin::postgres::query::key_column::{BaseType, KeyColumn};
 use crate::origin::postgres::query::one_shot::Parameter;
 use crate::topology::model::names::{TableName, spelling};
@@ -197,7 +197,7 @@ impl Relations {
         session: Session<'_>,
         oids: &[u32],
         tables: &[TableName],
-    ) -> Result<Self, LoadError> {
+    ) -> Result<Self, PgError> {
         let schemas = tables.iter().map(|table| table.schema.as_deref());
         let schemas: Vec<&str> = schemas.map(Option::unwrap_or_default).collect();
         let names: Vec<&str> = tables.iter().map(|table| &*table.name).collect();

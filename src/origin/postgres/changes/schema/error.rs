@@ -1,6 +1,7 @@
 //! Distinguishes unsupported group definitions from transient database failures. Pure.
 
-use crate::cache::{LoadError, LoadErrorKind};
+use crate::cache::LoadErrorKind;
+use crate::origin::postgres::error::PgError;
 
 /// Why a group cannot be followed now.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -22,8 +23,8 @@ impl From<Rejection> for FollowError {
     }
 }
 
-impl From<LoadError> for FollowError {
-    fn from(error: LoadError) -> Self {
+impl From<PgError> for FollowError {
+    fn from(error: PgError) -> Self {
         Rejection::from(error).into()
     }
 }
@@ -33,11 +34,11 @@ pub(super) enum Rejection {
     /// The errors in the group's definition.
     Invalid(Vec<String>),
     /// The database is unavailable, or a table is locked.
-    Failed(LoadError),
+    Failed(PgError),
 }
 
-impl From<LoadError> for Rejection {
-    fn from(error: LoadError) -> Self {
+impl From<PgError> for Rejection {
+    fn from(error: PgError) -> Self {
         if is_invalid(&error) {
             Self::Invalid(vec![error.message])
         } else {
@@ -47,7 +48,7 @@ impl From<LoadError> for Rejection {
 }
 
 /// Whether an error is caused by a definition or a setting, so that a retry does not help.
-pub(super) fn is_invalid(error: &LoadError) -> bool {
+pub(super) fn is_invalid(error: &PgError) -> bool {
     matches!(
         error.kind,
         LoadErrorKind::BadStatement | LoadErrorKind::BadValue

@@ -6,8 +6,7 @@ use postgres_types::Type;
 use tokio_postgres::Client;
 
 use super::catalog::QualifiedName;
-use crate::cache::LoadError;
-use crate::origin::postgres::error::{of_statement, unavailable};
+use crate::origin::postgres::error::{PgError, of_statement, unavailable};
 use crate::origin::postgres::query::one_shot::Parameter;
 
 /// An object in a group's fingerprint.
@@ -27,7 +26,7 @@ pub(super) async fn read(
     client: &Client,
     groups: &[&BTreeSet<Watched>],
     publication: &str,
-) -> Result<Vec<u64>, LoadError> {
+) -> Result<Vec<u64>, PgError> {
     let (mut positions, mut kinds, mut oids) = (Vec::new(), Vec::new(), Vec::new());
     let (mut schemas, mut names) = (Vec::new(), Vec::new());
     for (position, objects) in (0_i32..).zip(groups) {

@@ -7,10 +7,9 @@ use super::error::Rejection;
 use super::publish::{Missing, with_remedy};
 use super::server::Server;
 use super::session::Session;
-use crate::cache::LoadError;
 use crate::origin::Finding;
 use crate::origin::postgres::changes::{ChangeError, ChangeErrorKind, ChangeSource};
-use crate::origin::postgres::error::unavailable;
+use crate::origin::postgres::error::{PgError, unavailable};
 use crate::origin::postgres::validate::inspect::INSPECTIONS;
 use crate::origin::postgres::{OriginState, discard_on_cancel};
 use crate::topology::model::group::GroupDefinition;
@@ -24,7 +23,7 @@ impl OriginState {
     pub(in crate::origin::postgres) async fn inspect_follow(
         self: &Arc<Self>,
         spec: &GroupDefinition,
-    ) -> Result<Vec<Finding>, LoadError> {
+    ) -> Result<Vec<Finding>, PgError> {
         let _guard = self.inspecting.lock().await;
         let publication = &self.changes.publication;
         let is_like_loads = self.changes.url.is_none()
@@ -45,7 +44,7 @@ impl OriginState {
     async fn inspect_as_reader(
         self: &Arc<Self>,
         spec: &GroupDefinition,
-    ) -> Result<Vec<Finding>, LoadError> {
+    ) -> Result<Vec<Finding>, PgError> {
         let source = match ChangeSource::new(Arc::clone(self), self.changes.url.as_ref()) {
             Ok(source) => source,
             Err(error) => return Ok(vec![Finding::error(error.0)]),
@@ -69,10 +68,10 @@ async fn findings(
     session: Session<'_>,
     spec: &GroupDefinition,
     publication: &str,
-) -> Result<Vec<Finding>, LoadError> {
+) -> Result<Vec<Finding>, PgError> {
     let server = match Server::read(session, publication, None).await {
         Ok(server) => server,
-        Err(error) => return Finding::of(Err(error)),
+        Err(error) => return error.into_findings(),
     };
     let (mut errors, mut warnings) = (server.errors(), server.warnings());
     if let Some(grant) = server.grant() {

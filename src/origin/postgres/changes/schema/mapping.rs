@@ -7,9 +7,8 @@ use postgres_types::Type;
 
 use super::catalog::Column;
 use super::session::Session;
-use crate::cache::LoadError;
 use crate::hash::MAX_KEY_BYTES;
-use crate::origin::postgres::error::bad_statement;
+use crate::origin::postgres::error::{PgError, bad_statement};
 use crate::origin::postgres::query::key_column::KeyColumn;
 use crate::origin::postgres::query::one_shot::Parameter;
 use crate::origin::postgres::validate::sql_text::{has_locking_clause, replace_parameters};
@@ -97,7 +96,7 @@ impl Mapping {
         &self,
         session: Session<'_>,
         inputs: &[Bytes],
-    ) -> Result<Vec<Bytes>, LoadError> {
+    ) -> Result<Vec<Bytes>, PgError> {
         let inputs = inputs.iter().map(|input| std::str::from_utf8(input));
         let inputs: Result<Vec<&str>, _> = inputs.collect();
         let inputs = inputs.map_err(|_| bad_statement("the input of a keys query is not UTF-8"))?;

@@ -5,8 +5,7 @@ use serde::Deserialize;
 
 use super::quote::identifier;
 use super::session::Session;
-use crate::cache::LoadError;
-use crate::origin::postgres::error::{bad_statement, unavailable};
+use crate::origin::postgres::error::{PgError, bad_statement, unavailable};
 use crate::origin::postgres::query::one_shot::Parameter;
 
 /// The oldest supported `server_version_num`.
@@ -70,7 +69,7 @@ impl Server {
         session: Session<'_>,
         publication: &str,
         role: Option<&str>,
-    ) -> Result<Self, LoadError> {
+    ) -> Result<Self, PgError> {
         let parameters: [Parameter<'_>; 2] = [(&publication, Type::TEXT), (&role, Type::TEXT)];
         let found = session.documents(include_str!("server.sql"), &parameters);
         let found: Option<Self> = found.await?.pop();

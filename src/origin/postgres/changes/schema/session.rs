@@ -7,8 +7,7 @@ use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 use tokio_postgres::{Client, Row};
 
-use crate::cache::LoadError;
-use crate::origin::postgres::error::{of_statement, unavailable};
+use crate::origin::postgres::error::{PgError, of_statement, unavailable};
 use crate::origin::postgres::pool::connections::Connection;
 use crate::origin::postgres::query::one_shot::Parameter;
 
@@ -35,7 +34,7 @@ impl Session<'_> {
         self,
         text: &str,
         parameters: &[Parameter<'_>],
-    ) -> Result<Vec<Row>, LoadError> {
+    ) -> Result<Vec<Row>, PgError> {
         self.rows_within(CHECK_TIMEOUT, text, parameters).await
     }
 
@@ -44,7 +43,7 @@ impl Session<'_> {
         self,
         text: &str,
         parameters: &[Parameter<'_>],
-    ) -> Result<Vec<T>, LoadError> {
+    ) -> Result<Vec<T>, PgError> {
         let rows = self.rows(text, parameters).await?;
         let documents = rows.iter().map(|row| serde_json::from_str(row.get(0)));
         let documents: Result<_, _> = documents.collect();
@@ -57,7 +56,7 @@ impl Session<'_> {
         limit: Duration,
         text: &str,
         parameters: &[Parameter<'_>],
-    ) -> Result<Vec<Row>, LoadError> {
+    ) -> Result<Vec<Row>, PgError> {
         let start = match self {
             Self::Load(connection) | Self::Command(connection) => connection.begin.as_deref(),
             Self::Dedicated(_) => None,

@@ -11,8 +11,8 @@ use super::script;
 use super::server::Server;
 use super::session::Session;
 use super::undo::Undo;
-use crate::cache::LoadError;
 use crate::origin::postgres::catalog::Catalog;
+use crate::origin::postgres::error::PgError;
 use crate::topology::model::group::GroupDefinition;
 use crate::topology::model::names::TableName;
 
@@ -81,7 +81,7 @@ impl Catalog {
         &self,
         specs: &[&GroupDefinition],
         options: &SetupOptions,
-    ) -> Result<Setup, LoadError> {
+    ) -> Result<Setup, PgError> {
         let connection = self.connection().await?;
         let session = Session::Command(&connection);
         let server = match read_server(session, options).await {
@@ -119,7 +119,7 @@ impl Catalog {
         &self,
         specs: Option<&[&GroupDefinition]>,
         options: &SetupOptions,
-    ) -> Result<String, LoadError> {
+    ) -> Result<String, PgError> {
         let connection = self.connection().await?;
         let session = Session::Command(&connection);
         let server = read_server(session, options).await?;
@@ -145,7 +145,7 @@ impl Catalog {
     }
 }
 
-async fn read_server(session: Session<'_>, options: &SetupOptions) -> Result<Server, LoadError> {
+async fn read_server(session: Session<'_>, options: &SetupOptions) -> Result<Server, PgError> {
     Server::read(session, &options.publication, options.role.as_deref()).await
 }
 
@@ -154,7 +154,7 @@ async fn survey(
     server: &Server,
     specs: &[&GroupDefinition],
     options: &SetupOptions,
-) -> Result<Survey, LoadError> {
+) -> Result<Survey, PgError> {
     let prefers_full = options.prefers_full_identity;
     let (mut relations, mut needs) = (Relations::default(), Vec::new());
     let (mut groups, mut warnings) = (Vec::new(), BTreeSet::new());
@@ -211,7 +211,7 @@ async fn survey(
 async fn followed_tables(
     session: Session<'_>,
     specs: &[&GroupDefinition],
-) -> Result<BTreeSet<QualifiedName>, LoadError> {
+) -> Result<BTreeSet<QualifiedName>, PgError> {
     let entries = specs.iter().flat_map(|spec| entries(spec));
     let names: Vec<_> = entries.map(|entry| TableName::of(&entry.table)).collect();
     let relations = Relations::read(session, &[], &names).await?;
