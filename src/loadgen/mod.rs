@@ -15,6 +15,7 @@ mod failover;
 mod failures;
 mod keys;
 mod ledger;
+mod marks;
 mod open;
 mod pace;
 pub mod plan;
@@ -192,7 +193,8 @@ async fn execute(run: Run, progress: Progress) -> anyhow::Result<Outcome> {
         report,
         failures: total.tally.report(client, start_unix_ms),
         start_unix_ms,
-        replica_reads: total.replica_reads,
+        replica_reads: total.marks.get("replica"),
+        marks: total.marks.clone(),
         workload,
         resp_errors: total.resp_errors,
     })

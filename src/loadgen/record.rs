@@ -8,6 +8,7 @@ use tokio::time::Instant;
 
 use super::connection::{AttemptResult, Cause};
 use super::failures::Tally;
+use super::marks::MarkCounts;
 use super::replies::Replies;
 
 /// The histogram's upper limit, to which larger latencies are clamped. It exceeds any request timeout.
@@ -33,8 +34,7 @@ pub(super) struct Record {
     pub(super) resp_errors: BTreeMap<Box<str>, u64>,
     pub(super) tally: Tally,
     pub(super) replies: Replies,
-    /// Responses marked `detail=replica`.
-    pub(super) replica_reads: u64,
+    pub(super) marks: MarkCounts,
     pub(super) body_bytes: u64,
     pub(super) late: u64,
     pub(super) max_lag: Duration,
@@ -59,7 +59,7 @@ impl Record {
             resp_errors: BTreeMap::new(),
             tally: Tally::default(),
             replies: Replies::default(),
-            replica_reads: 0,
+            marks: MarkCounts::default(),
             body_bytes: 0,
             late: 0,
             max_lag: Duration::ZERO,
@@ -88,7 +88,8 @@ impl Record {
                 *self.statuses.entry(reply.status).or_default() += 1;
                 if !reply.omits_cache_status {
                     let cache_status = reply.cache_status.as_ref().map(AsRef::as_ref);
-                    self.replica_reads += u64::from(self.replies.count(cache_status));
+                    self.replies.count(cache_status);
+                    self.marks.count(cache_status.unwrap_or_default());
                 }
                 if let Some(name) = &reply.error {
                     self.count_resp_errors(name, 1);
@@ -123,7 +124,7 @@ impl Record {
         }
         self.tally.add(&other.tally);
         self.replies.add(&other.replies);
-        self.replica_reads += other.replica_reads;
+        self.marks.add(&other.marks);
         self.body_bytes += other.body_bytes;
         self.late += other.late;
         self.max_lag = self.max_lag.max(other.max_lag);

@@ -31,9 +31,8 @@ pub struct Replies {
 }
 
 impl Replies {
-    /// Counts a reply by its `Cache-Status`. Returns whether it is a marked replica read, which has no field here.
-    pub(super) fn count(&mut self, header: Option<&[u8]>) -> bool {
-        let mut is_replica_read = false;
+    /// Counts a response by its `Cache-Status`.
+    pub(super) fn count(&mut self, header: Option<&[u8]>) {
         let (mut is_hit, mut is_miss, mut is_expired, mut is_past_ttl) =
             (false, false, false, false);
         let parts = header.unwrap_or_default().split(|byte| *byte == b';');
@@ -47,7 +46,6 @@ impl Replies {
                 b"detail=standby" => self.standby += 1,
                 b"detail=last-resort" => self.last_resort += 1,
                 b"detail=stale-if-error" => self.stale_if_error += 1,
-                b"detail=replica" => is_replica_read = true,
                 _ => is_past_ttl |= part.starts_with(b"ttl=-"),
             }
         }
@@ -59,7 +57,6 @@ impl Replies {
             _ => &mut self.untold,
         };
         *counter += 1;
-        is_replica_read
     }
 
     /// Adds the counts of `other`.
@@ -133,14 +130,6 @@ mod tests {
             let counted: Vec<_> = counted.map(|(name, _)| *name).collect();
             assert_eq!(counted, expected, "{header}");
         }
-    }
-
-    #[test]
-    fn a_marked_replica_read_is_recognized() {
-        let mut replies = Replies::default();
-        assert!(replies.count(Some(b"gcache; fwd=miss; detail=replica")));
-        assert!(!replies.count(Some(b"gcache; fwd=miss; detail=standby")));
-        assert_eq!(replies.miss, 2);
     }
 
     #[test]

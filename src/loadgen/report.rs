@@ -7,6 +7,7 @@ use serde::Serialize;
 
 use super::connection::Cause;
 use super::failures::Failures;
+use super::marks::MarkCounts;
 use super::plan::{Pacing, Plan};
 use super::record::Record;
 use super::replies::Replies;
@@ -73,6 +74,7 @@ pub(crate) struct Outcome {
     pub(crate) start_unix_ms: u64,
     /// Responses marked `detail=replica`.
     pub(crate) replica_reads: u64,
+    pub(crate) marks: MarkCounts,
     /// `--command` and `--pipeline`, each null unless given, and `--delete-ratio`.
     pub(crate) workload: Workload,
     /// RESP errors by prefix and problem type, such as `TRYAGAIN deadline`. `statuses` includes them.

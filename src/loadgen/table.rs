@@ -5,12 +5,19 @@ use std::fmt::{self, Display, Formatter};
 use bytesize::ByteSize;
 
 use super::failures::FailureCount;
+use super::marks::MarkCounts;
 use super::report::{Latency, Outcome, Planned, Report};
 use super::verify::Verification;
 use super::workload::Workload;
 
 impl Display for Report {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        self.write_table(f, &MarkCounts::default())
+    }
+}
+
+impl Report {
+    fn write_table(&self, f: &mut Formatter<'_>, marks: &MarkCounts) -> fmt::Result {
         writeln!(f, "{}\n", self.plan)?;
         let end = if self.interrupted {
             ", interrupted"
@@ -63,16 +70,11 @@ impl Display for Report {
         }
         line(f, "statuses", counts(self.statuses.iter()))?;
         line(f, "failures", counts(self.failures.iter()))?;
-        line(
-            f,
-            "replies",
-            counts(
-                self.replies
-                    .named()
-                    .iter()
-                    .map(|(name, count)| (name, count)),
-            ),
-        )?;
+        let replies = self.replies.named();
+        let marks = marks
+            .iter()
+            .filter(|(mark, _)| replies.iter().all(|(name, _)| name != mark));
+        line(f, "replies", counts(replies.into_iter().chain(marks)))?;
         if let Some(ratio) = self.hit_ratio {
             line(f, "hit ratio", format_args!("{:.2} %", ratio * 100.0))?;
         }
@@ -86,7 +88,7 @@ impl Display for Report {
 /// used failover.
 impl Display for Outcome {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        self.report.fmt(f)?;
+        self.report.write_table(f, &self.marks)?;
         if !self.resp_errors.is_empty() {
             line(f, "errors", counts(self.resp_errors.iter()))?;
         }
@@ -303,6 +305,7 @@ open loop: 1000 requests/s, even; zipf:0.99 over 1000 keys of scores at http://1
                 failures: tally.report(client, 7000),
                 start_unix_ms: 7000,
                 replica_reads: 0,
+                marks: MarkCounts::default(),
                 workload: Workload::default(),
                 resp_errors: BTreeMap::new(),
             };

@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use serde::Serialize;
 
 use super::failures::{Client, Failures};
+use super::marks::MarkCounts;
 use super::record::Record;
 use super::replies::Replies;
 use super::report::{Latency, failures};
@@ -67,6 +68,7 @@ struct Line {
     failed_starts_unix_ms: Vec<u64>,
     /// Responses marked `detail=replica`.
     replica_reads: u64,
+    marks: MarkCounts,
 }
 
 /// Writes timeline lines to a file or to memory.
@@ -143,7 +145,8 @@ impl Timeline {
             second,
             failures: record.tally.report(self.client, start_unix_ms),
             failed_starts_unix_ms: record.tally.final_starts_unix_ms(start_unix_ms),
-            replica_reads: record.replica_reads,
+            replica_reads: record.marks.get("replica"),
+            marks: record.marks.clone(),
         };
         let line = serde_json::to_string(&line).expect("a second serializes to JSON");
         let (file, path) = match &mut self.sink {
