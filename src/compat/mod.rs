@@ -19,6 +19,8 @@ pub(crate) mod frontend;
 pub(crate) mod group;
 #[cfg_attr(test, deprecated = "use the private successor")]
 pub(crate) mod loadgen;
+#[cfg_attr(test, deprecated = "use the private successor")]
+pub(crate) mod metrics;
 mod mirror;
 #[cfg_attr(test, deprecated = "use the private successor")]
 pub(crate) mod node;

@@ -15,6 +15,9 @@ mod security;
 
 use std::fmt;
 
+#[cfg_attr(test, expect(deprecated, reason = "released path"))]
+pub use crate::compat::metrics::{METHODS, PARTS};
+
 /// The definition of a metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Metric {
@@ -65,19 +68,6 @@ pub enum Values {
     Any(&'static str),
 }
 
-/// The components, in the order of the request path. The array's length is part of the released API, so it lacks the
-/// metrics of followed groups, which [`all`] includes.
-pub const PARTS: [Part; 8] = [
-    frontend::PART,
-    node::PART,
-    cache::PART,
-    origin::PART,
-    consensus::PART,
-    security::PART,
-    process::PART,
-    experiment::PART,
-];
-
 /// The metrics of one component.
 #[derive(Clone, Copy, Debug)]
 pub struct Part {
@@ -88,27 +78,6 @@ pub struct Part {
     /// The metric definitions.
     pub metrics: &'static [Metric],
 }
-
-/// The values of the gRPC `method` label. Unlisted methods, such as health checks, count as `other`.
-pub const METHODS: [&str; 17] = [
-    "CheckGroups",
-    "Commit",
-    "Demand",
-    "Enter",
-    "Explain",
-    "Followers",
-    "Get",
-    "HandOver",
-    "Pipeline",
-    "Reach",
-    "Remove",
-    "Renew",
-    "Settle",
-    "Status",
-    "Transfer",
-    "Watch",
-    "other",
-];
 
 /// The label of per-group metrics.
 const GROUP: Label = any("group", "cache group name");
@@ -162,9 +131,46 @@ const fn batch(name: &'static str, labels: &'static [Label], meaning: &'static s
     metric(Kind::Batch, name, labels, meaning)
 }
 
-/// All components, including those that [`PARTS`] lacks.
+/// The components, roughly in the order of the request path.
+pub(crate) const COMPONENTS: &[Part] = &[
+    frontend::PART,
+    node::PART,
+    cache::PART,
+    origin::PART,
+    consensus::PART,
+    security::PART,
+    process::PART,
+    experiment::PART,
+    changes::PART,
+];
+
+/// The `method` label: every method on the gRPC port, and last `other` for health checks and reflection.
+pub(crate) const GRPC_METHODS: &[&str] = &[
+    "CheckGroups",
+    "Commit",
+    "Demand",
+    "Enter",
+    "Explain",
+    "Followers",
+    "Get",
+    "GetStatus",
+    "HandOver",
+    "Lease",
+    "Pipeline",
+    "Reach",
+    "Remove",
+    "Renew",
+    "Settle",
+    "Status",
+    "Subscribe",
+    "Transfer",
+    "Verify",
+    "Watch",
+    "other",
+];
+
 pub(super) fn parts() -> impl Iterator<Item = &'static Part> {
-    PARTS.iter().chain([&changes::PART])
+    COMPONENTS.iter()
 }
 
 /// All metrics.

@@ -1,13 +1,13 @@
 //! The metrics of nodes: calls, moves, copies, leases, gRPC.
 
 use super::{
-    GROUP, Kind, LOAD_KIND, Label, METHODS, Part, ZONE, batch, counter, gauge, latency, metric,
-    one_of,
+    GROUP, GRPC_METHODS, Kind, LOAD_KIND, Label, Part, ZONE, batch, counter, gauge, latency,
+    metric, one_of,
 };
 
 const DIRECTION: Label = one_of("direction", &["sent", "kept", "passed"]);
 
-const METHOD: Label = one_of("method", &METHODS);
+const METHOD: Label = one_of("method", GRPC_METHODS);
 
 pub(super) const PART: Part = Part {
     title: "Node",

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use tonic::body::Body;
 use tower::{Layer, Service};
 
-use crate::metrics::catalogue::METHODS;
+use crate::metrics::catalogue::GRPC_METHODS;
 use crate::metrics::{Histogram, Registry};
 
 struct MethodMetrics {
@@ -40,7 +40,7 @@ impl MetricsLayer {
                 open: registry.gauge("gcache_grpc_open_streams", &labels),
             }
         };
-        Self(METHODS.into_iter().map(of_method).collect())
+        Self(GRPC_METHODS.iter().copied().map(of_method).collect())
     }
 }
 
@@ -72,13 +72,13 @@ impl Drop for OpenStream {
     }
 }
 
-/// The index in [`METHODS`] for a request path of the form `/package.Service/Method`.
+/// The index in [`GRPC_METHODS`] for a request path of the form `/package.Service/Method`.
 fn method_of(path: &str) -> usize {
     let name = path
         .strip_prefix("/gcache.")
         .and_then(|rest| rest.split('/').nth(1));
-    let known = METHODS.iter().position(|method| Some(*method) == name);
-    known.unwrap_or(METHODS.len() - 1)
+    let known = GRPC_METHODS.iter().position(|method| Some(*method) == name);
+    known.unwrap_or(GRPC_METHODS.len() - 1)
 }
 
 impl<S> Service<Request<Body>> for Instrumented<S>
@@ -134,7 +134,29 @@ mod tests {
             ("/grpc.health.v1.Health/Watch", "other"),
             ("/", "other"),
         ] {
-            assert_eq!(METHODS[method_of(path)], method, "{path}");
+            assert_eq!(GRPC_METHODS[method_of(path)], method, "{path}");
         }
+    }
+
+    #[test]
+    fn every_method_in_the_proto_files_has_a_label() {
+        let mut declared = vec!["other".to_owned()];
+        for file in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/proto")).unwrap() {
+            let path = file.unwrap().path();
+            // Raft has its own port and metrics.
+            if path.extension().is_some_and(|it| it == "proto") && !path.ends_with("raft.proto") {
+                let text = std::fs::read_to_string(path).unwrap();
+                let methods = text
+                    .lines()
+                    .filter_map(|line| line.trim().strip_prefix("rpc ")?.split_once('('));
+                declared.extend(methods.map(|(name, _)| name.trim().to_owned()));
+            }
+        }
+        declared.sort();
+        assert_eq!(declared, GRPC_METHODS);
+        assert!(
+            declared.is_sorted_by(|a, b| a < b),
+            "two services would share a label"
+        );
     }
 }

@@ -40,11 +40,10 @@ async fn changes_arrive_across_a_certificate_renewal_and_a_frontend_may_not_read
         .await;
     };
     cached("old").await;
-    // Only `Subscribe` counts as `other` here.
     let streams = || {
         let (admin, labels) = (
             cluster.node_admin(0),
-            &["method=\"other\"", "result=\"ok\""],
+            &["method=\"Subscribe\"", "result=\"ok\""],
         );
         metrics::sum(admin, "gcache_grpc_requests_total", labels)
     };
