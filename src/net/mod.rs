@@ -8,6 +8,7 @@ mod affinity;
 mod caller;
 mod connect;
 mod cores;
+pub(crate) mod delegate;
 mod expiry;
 mod grpc;
 mod handshake;
