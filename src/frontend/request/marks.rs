@@ -3,8 +3,9 @@
 use bytes::BufMut;
 
 use crate::frontend::route::Routed;
+use crate::rpc::pipeline::kinds::Mark;
 use crate::rpc::pipeline::{behind, replica_read};
-use crate::rpc::proto::{Answer, Detail, Role, Status, Via};
+use crate::rpc::proto::{Answer, Role, Status, Via};
 
 /// The `Cache-Status` parameters that mark a value as possibly outdated.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -51,18 +52,16 @@ pub(in crate::frontend) fn has_cache_status(status: Status) -> bool {
 /// Returns the `detail` parameter of `Cache-Status`. If several apply, the one that best indicates how outdated the
 /// value may be takes precedence.
 pub(super) fn detail(answer: &Answer, role: Role) -> Option<&'static str> {
-    match (answer.detail(), role, answer.via()) {
-        (Detail::None, _, Via::StaleIfError) if replica_read::is_marked(answer) => {
-            Some(replica_read::NAME)
-        }
-        (Detail::None, ..) if behind::is_marked(answer) => Some(behind::NAME),
-        (Detail::Hot, ..) => Some("hot"),
-        (Detail::Isolated, ..) => Some("isolated"),
+    match (answer.mark(), role, answer.via()) {
+        (Mark::Replica, ..) => Some(replica_read::NAME),
+        (Mark::Behind, ..) => Some(behind::NAME),
+        (Mark::NearCache, ..) => Some("hot"),
+        (Mark::Isolated, ..) => Some("isolated"),
         (_, Role::LastResort, _) => Some("last-resort"),
-        (Detail::Standby, ..) | (_, Role::Standby, _) => Some("standby"),
-        (Detail::Peek, ..) => Some("peek"),
-        (Detail::None, Role::Owner, Via::StaleIfError) => Some("stale-if-error"),
-        (Detail::None, Role::Owner, _) => None,
+        (Mark::Standby, ..) | (_, Role::Standby, _) => Some("standby"),
+        (Mark::Peek, ..) => Some("peek"),
+        (Mark::None, Role::Owner, Via::StaleIfError) => Some("stale-if-error"),
+        (Mark::None, Role::Owner, _) => None,
     }
 }
 
@@ -72,7 +71,7 @@ fn ttl_seconds(answer: &Answer) -> i64 {
     match answer.via() {
         Via::Stale | Via::StaleIfError => seconds.min(-1),
         // A row that was loaded for this request is not stale, even if it has no lifetime.
-        Via::Miss | Via::Expired if answer.detail() != Detail::Peek => seconds.max(0),
+        Via::Miss | Via::Expired if answer.mark() != Mark::Peek => seconds.max(0),
         Via::Hit | Via::Miss | Via::Expired => seconds,
     }
 }
@@ -134,7 +133,7 @@ mod tests {
             "gcache; fwd=miss; ttl=59; stored; collapsed; detail=standby"
         );
         assert_eq!(
-            status(Via::Hit, |a| a.set_detail(Detail::Hot), owner),
+            status(Via::Hit, |a| a.detail = Mark::NearCache as i32, owner),
             "gcache; hit; ttl=59; detail=hot"
         );
         assert_eq!(

@@ -4,8 +4,9 @@ use bytes::Bytes;
 
 use crate::changes::After;
 use crate::ids::NodeId;
+use crate::rpc::pipeline::kinds::Mark;
 use crate::rpc::pipeline::{after, behind, replica_read};
-use crate::rpc::proto::{Answer, Call, Detail, Op, Role, Status, Via};
+use crate::rpc::proto::{Answer, Call, Op, Role, Status, Via};
 use crate::rpc::wire::Reply;
 
 /// How one key is read.
@@ -102,8 +103,10 @@ impl ReadMode {
             Self::Normal | Self::CachedOnly | Self::After { .. } => None,
             Self::Reload => {
                 // The `behind` mark can mask both details.
-                let is_degraded = matches!(answer.detail(), Detail::Standby | Detail::Isolated)
-                    || behind::is_marked(answer);
+                let is_degraded = match answer.mark() {
+                    Mark::Standby | Mark::Isolated | Mark::Behind => true,
+                    Mark::None | Mark::Peek | Mark::NearCache | Mark::Replica => false,
+                };
                 (is_degraded || role != Role::Owner).then_some(Self::BYPASS)
             }
             // A node has one open load per key and role, so the next one starts after the one that was joined.
@@ -121,9 +124,9 @@ impl ReadMode {
 mod tests {
     use super::*;
 
-    fn answer(detail: Detail, collapsed: bool) -> Answer {
+    fn answer(detail: Mark, collapsed: bool) -> Answer {
         Answer {
-            detail: detail.into(),
+            detail: detail as i32,
             collapsed,
             ..Answer::default()
         }
@@ -132,12 +135,12 @@ mod tests {
     #[test]
     fn a_reload_accepts_only_an_active_owner() {
         for (role, detail, is_accepted) in [
-            (Role::Owner, Detail::None, true),
-            (Role::Owner, Detail::Peek, true),
-            (Role::Owner, Detail::Standby, false),
-            (Role::Owner, Detail::Isolated, false),
-            (Role::Standby, Detail::None, false),
-            (Role::LastResort, Detail::None, false),
+            (Role::Owner, Mark::None, true),
+            (Role::Owner, Mark::Peek, true),
+            (Role::Owner, Mark::Standby, false),
+            (Role::Owner, Mark::Isolated, false),
+            (Role::Standby, Mark::None, false),
+            (Role::LastResort, Mark::None, false),
         ] {
             let answer = answer(detail, true);
             let next = ReadMode::Reload.repeat(NodeId(1), role, &answer);
@@ -171,7 +174,7 @@ mod tests {
     #[test]
     fn a_bypass_accepts_a_shared_load_only_after_waiting_for_one_at_the_same_node() {
         let repeat = |mode: ReadMode, node, collapsed| {
-            let answer = answer(Detail::None, collapsed);
+            let answer = answer(Mark::None, collapsed);
             mode.repeat(NodeId(node), Role::LastResort, &answer)
         };
         assert_eq!(repeat(ReadMode::BYPASS, 1, false), None);

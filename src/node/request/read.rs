@@ -38,8 +38,8 @@ use crate::node::lease::SharedLease;
 use crate::node::local_id::LocalId;
 use crate::overload::queues::Class;
 use crate::ownership::answer;
-use crate::rpc::pipeline::after;
-use crate::rpc::proto::{Call, Detail, Op, Status};
+use crate::rpc::pipeline::kinds::Operation;
+use crate::rpc::proto::{Call, Detail, Status};
 use crate::rpc::wire::AnswerItem;
 use crate::topology::view::View;
 use crate::trace::Span;
@@ -218,13 +218,13 @@ impl ReadPath {
 
     #[inline(always)]
     fn validate(&self, call: Call, key: Bytes, view: &View, span: &Span) -> Dispatch {
-        if matches!(call.op(), Op::Delete | Op::Expire) {
-            return self.invalidate(call, key);
+        match call.operation() {
+            Operation::Get | Operation::Cached => {
+                self.read(&call, &key, Requirement::None, view, span)
+            }
+            Operation::GetAfter | Operation::CachedAfter => self.read_after(call, key, view, span),
+            Operation::Delete | Operation::Expire => self.invalidate(call, key),
         }
-        if after::is_attached(&call) {
-            return self.read_after(call, key, view, span);
-        }
-        self.read(&call, &key, Requirement::None, view, span)
     }
 
     /// Starts a delete or expiry, which validates the call itself.

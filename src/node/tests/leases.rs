@@ -7,7 +7,8 @@ use crate::ids::{Epoch, GroupId, Millis, NodeId};
 use crate::net::Gate;
 use crate::node::control_state::ControlState;
 use crate::node::maintenance::view_watcher::watch_views;
-use crate::rpc::proto::{Call, Detail, Op, Role, Status, Via};
+use crate::rpc::pipeline::kinds::Mark;
+use crate::rpc::proto::{Call, Op, Role, Status, Via};
 use crate::rpc::wire::AnswerItem;
 use crate::shutdown::Shutdown;
 
@@ -22,9 +23,9 @@ fn of(group: GroupId, op: Op) -> Call {
     }
 }
 
-fn summary(item: &AnswerItem) -> (Status, Via, Detail, bool) {
+fn summary(item: &AnswerItem) -> (Status, Via, Mark, bool) {
     let answer = &item.answer;
-    (status(item), answer.via(), answer.detail(), answer.stored)
+    (status(item), answer.via(), answer.mark(), answer.stored)
 }
 
 /// Expires the lease.
@@ -43,20 +44,17 @@ async fn an_isolated_owner_serves_what_it_has_and_keeps_nothing_new() {
     node.get("Tom").await;
     isolate(&node);
     let hit = node.get("Tom").await;
-    assert_eq!(
-        summary(&hit),
-        (Status::Ok, Via::Hit, Detail::Isolated, false)
-    );
+    assert_eq!(summary(&hit), (Status::Ok, Via::Hit, Mark::Isolated, false));
     for _ in 0..2 {
         let miss = node.get("Ada").await;
-        let expected = (Status::Ok, Via::Miss, Detail::Isolated, false);
+        let expected = (Status::Ok, Via::Miss, Mark::Isolated, false);
         assert_eq!(summary(&miss), expected);
     }
     // After its ttl the value is not served, not even as stale.
     tokio::time::advance(std::time::Duration::from_secs(61)).await;
     assert_eq!(node.get("Tom").await.answer.via(), Via::Miss);
     node.node_lease.set(Millis(u64::MAX), Epoch(u64::MAX));
-    assert_eq!(node.get("Tom").await.answer.detail(), Detail::None);
+    assert_eq!(node.get("Tom").await.answer.mark(), Mark::None);
 }
 
 #[tokio::test(start_paused = true)]
@@ -95,7 +93,7 @@ async fn a_new_owner_is_a_standby_until_its_tenure_is_settled() {
     let first = node.get("Tom").await;
     assert_eq!(
         summary(&first),
-        (Status::Ok, Via::Miss, Detail::Standby, true)
+        (Status::Ok, Via::Miss, Mark::Standby, true)
     );
     assert_eq!(node.get("Tom").await.answer.via(), Via::Hit);
     // The value was kept for two seconds, as by a standby.
@@ -104,7 +102,7 @@ async fn a_new_owner_is_a_standby_until_its_tenure_is_settled() {
     // Once the node acts as the owner, it does not serve values that it kept as a standby.
     node.node_lease.set(Millis(u64::MAX), Epoch(u64::MAX));
     let owned = node.get("Tom").await;
-    assert_eq!(summary(&owned), (Status::Ok, Via::Miss, Detail::None, true));
+    assert_eq!(summary(&owned), (Status::Ok, Via::Miss, Mark::None, true));
 }
 
 #[tokio::test(start_paused = true)]

@@ -151,8 +151,8 @@ mod tests {
             panic!("the entry is cached");
         };
         let answer = &found.answer;
-        let actual = (answer.age_ms, answer.ttl_ms, answer.detail());
-        assert_eq!(actual, (1_250, 4_750, Detail::Hot));
+        let actual = (answer.age_ms, answer.ttl_ms, answer.detail);
+        assert_eq!(actual, (1_250, 4_750, Detail::Hot.into()));
         assert_eq!(found.value, reply(0, 3).value);
     }
 

@@ -5,15 +5,12 @@
 
 use bytes::{Buf, BufMut, Bytes};
 
+use super::kinds::Operation;
 use crate::changes::{After, Lsn, Position};
 use crate::rpc::proto::{Call, Op};
 
 /// The name of the HTTP header, and of the metadata of a unary call.
 pub(crate) const HEADER: &str = "gcache-after";
-
-/// Values of [`Call::op`]. They are not variants, because the released `Op` enum is exhaustive.
-const OP_GET_AFTER: i32 = 4;
-const OP_CACHED_AFTER: i32 = 5;
 
 /// A timeline and an LSN. Timelines start at 1, so 0 stands for [`After::Now`].
 const SUFFIX_BYTES: usize = 12;
@@ -51,10 +48,11 @@ pub(crate) fn parse<'a>(
 
 /// Adds `after` to a read, and returns the bytes to send as its key.
 pub(crate) fn attach(after: After, call: &mut Call, key: &[u8]) -> Bytes {
-    call.op = match call.op() {
-        Op::Cached => OP_CACHED_AFTER,
-        Op::Get | Op::Delete | Op::Expire => OP_GET_AFTER,
-    };
+    call.op = if call.operation() == Operation::Cached {
+        Operation::CachedAfter
+    } else {
+        Operation::GetAfter
+    } as i32;
     let position = match after {
         After::Now => Position::default(),
         After::Position(position) => position,
@@ -69,12 +67,15 @@ pub(crate) fn attach(after: After, call: &mut Call, key: &[u8]) -> Bytes {
 /// Whether [`attach`] was applied to the call.
 #[inline]
 pub(crate) fn is_attached(call: &Call) -> bool {
-    matches!(call.op, OP_GET_AFTER | OP_CACHED_AFTER)
+    matches!(
+        call.operation(),
+        Operation::GetAfter | Operation::CachedAfter
+    )
 }
 
 /// Reverses [`attach`]. If the suffix is incomplete, the key becomes empty and thus invalid.
 pub(crate) fn detach(call: &mut Call, key: &mut Bytes) -> After {
-    let is_cached_only = call.op == OP_CACHED_AFTER;
+    let is_cached_only = call.operation() == Operation::CachedAfter;
     call.set_op(if is_cached_only { Op::Cached } else { Op::Get });
     let Some(key_bytes) = key.len().checked_sub(SUFFIX_BYTES) else {
         key.clear();

@@ -5,13 +5,11 @@
 
 use tonic::metadata::{MetadataMap, MetadataValue};
 
+use super::kinds::Mark;
 use super::replica_read::DETAIL_HEADER;
 use crate::rpc::proto::{Answer, Detail};
 
-/// The value of [`Answer::detail`]. It is not a variant, because the released `Detail` enum is exhaustive.
-const DETAIL_BEHIND: i32 = 6;
-
-/// The `standing` of a retained entry in an explanation. It is not a variant for the same reason.
+/// The `standing` of a retained entry in an explanation. The released enum cannot gain a variant for it.
 pub(crate) const STANDING_RETAINED: i32 = 3;
 
 /// The request header that declares support for the mark.
@@ -22,13 +20,13 @@ pub(crate) const NAME: &str = "behind";
 
 /// Marks a response, replacing any other detail.
 pub(crate) fn mark(answer: &mut Answer) {
-    answer.detail = DETAIL_BEHIND;
+    answer.detail = Mark::Behind as i32;
 }
 
 /// Whether a response has the [`mark`].
 #[inline]
 pub(crate) fn is_marked(answer: &Answer) -> bool {
-    answer.detail == DETAIL_BEHIND
+    answer.mark() == Mark::Behind
 }
 
 /// Replaces the mark, if there is one, with one that an older frontend shows.

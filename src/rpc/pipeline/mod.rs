@@ -9,6 +9,7 @@ pub(crate) mod body;
 pub(crate) mod core_balance;
 pub(crate) mod etag;
 pub(crate) mod inbox;
+pub(crate) mod kinds;
 pub(super) mod liveness;
 pub(crate) mod outbox;
 pub(crate) mod parts;

@@ -5,10 +5,8 @@
 
 use tonic::metadata::{MetadataMap, MetadataValue};
 
+use super::kinds::Mark;
 use crate::rpc::proto::{Answer, Via};
-
-/// The value of [`Answer::detail`]. It is not a variant, because the released `Detail` enum is exhaustive.
-const DETAIL_REPLICA: i32 = 5;
 
 /// The request header that declares support for the mark.
 const ACCEPT_HEADER: &str = "gcache-marks-replica-reads";
@@ -24,7 +22,7 @@ pub(crate) const REFUSED: &str = "the database primary is unreachable, and this 
 
 /// Marks a response. A gRPC client that does not recognize the detail still sees a stale value.
 pub(crate) fn mark(answer: &mut Answer) {
-    answer.detail = DETAIL_REPLICA;
+    answer.detail = Mark::Replica as i32;
     answer.set_via(Via::StaleIfError);
     answer.ttl_ms = -1;
 }
@@ -32,7 +30,7 @@ pub(crate) fn mark(answer: &mut Answer) {
 /// Whether a response has the [`mark`].
 #[inline]
 pub(crate) fn is_marked(answer: &Answer) -> bool {
-    answer.detail == DETAIL_REPLICA
+    answer.mark() == Mark::Replica
 }
 
 /// Repeats the mark of `answer`, if it has one, in the metadata of a unary response.

@@ -26,6 +26,7 @@ use crate::net::{Caller, Cores};
 use crate::rpc::near_cache::lease::NearCache;
 use crate::rpc::near_cache::wire::near_cache_server::NearCacheServer;
 use crate::rpc::near_cache::{LeaseId, Offer};
+use crate::rpc::pipeline::kinds::Mark;
 use crate::rpc::proto::cache_server::{Cache, CacheServer};
 use crate::rpc::proto::{self, Answer, Call, PipelineReply, PipelineRequest};
 use crate::rpc::wire;
@@ -477,7 +478,7 @@ async fn a_hot_key_of_an_older_node_is_borrowed_and_served_at_the_flush() {
         );
         cluster.read(&mut lookups, (0..10).map(|tag| (tag, key.clone())), TIMEOUT);
         let local = lookups.poll(&mut Context::from_waker(Waker::noop()), |_, outcome| {
-            assert_eq!(outcome.unwrap().reply.answer.detail(), proto::Detail::Hot);
+            assert_eq!(outcome.unwrap().reply.answer.mark(), Mark::NearCache);
         });
         if local > 0 {
             assert_eq!((local, cluster.router.gate.taken()), (10, 0));

@@ -17,7 +17,8 @@ use crate::node::request::near_cache::trackers::Revocations;
 use crate::node::request::read::context::{ISOLATED, ReadContext, ValidatedCall};
 use crate::node::request::responses::{self, refusal};
 use crate::ownership::settle::{self, AfterDrop, AfterWait, Unsettled};
-use crate::rpc::proto::{Call, Op, Status};
+use crate::rpc::pipeline::kinds::Operation;
+use crate::rpc::proto::{Call, Status};
 use crate::rpc::status;
 use crate::rpc::wire::AnswerItem;
 use crate::topology::view::View;
@@ -182,9 +183,9 @@ impl ReadContext {
 
     fn drop_value(&self, call: &Call, key: &[u8], validated: &ValidatedCall<'_>) -> Voided {
         let (group, hash) = (validated.group.id, validated.hash);
-        match call.op() {
-            Op::Expire => self.cache.expire(group, key, hash, self.clock.now()),
-            Op::Get | Op::Cached | Op::Delete => self.cache.delete(group, key, hash),
+        match call.operation() {
+            Operation::Expire => self.cache.expire(group, key, hash, self.clock.now()),
+            _ => self.cache.delete(group, key, hash),
         }
     }
 
@@ -201,9 +202,9 @@ impl ReadContext {
 
 /// The metric outcome of a delete or expiry.
 fn outcome_of(call: &Call) -> CallOutcome {
-    match call.op() {
-        Op::Expire => CallOutcome::Expired,
-        Op::Get | Op::Cached | Op::Delete => CallOutcome::Deleted,
+    match call.operation() {
+        Operation::Expire => CallOutcome::Expired,
+        _ => CallOutcome::Deleted,
     }
 }
 

@@ -14,8 +14,10 @@ use crate::node::request::near_cache::Borrower;
 use crate::node::request::near_cache::trackers::LeaseStream;
 use crate::ownership::Duty;
 use crate::ownership::loans::term_ms;
-use crate::rpc::pipeline::{after, behind};
-use crate::rpc::proto::{Call, Detail, Op, Status, Via};
+use crate::rpc::pipeline::after;
+use crate::rpc::pipeline::kinds::Mark;
+use crate::rpc::pipeline::kinds::Operation;
+use crate::rpc::proto::{Call, Status, Via};
 use crate::rpc::wire::AnswerItem;
 use crate::topology::model::follow::Consistency;
 use crate::topology::view::{Role as ViewRole, View};
@@ -31,7 +33,7 @@ impl ReadPath {
         stream: Option<&LeaseStream>,
     ) -> u32 {
         let (parts, trackers, group) = (self.parts(), self.trackers(), GroupId(call.group));
-        let is_plain_read = matches!(call.op(), Op::Get | Op::Cached) && !after::is_attached(call);
+        let is_plain_read = matches!(call.operation(), Operation::Get | Operation::Cached);
         let Some(stream) = stream.filter(|_| is_plain_read && trackers.lends(view, group)) else {
             return 0;
         };
@@ -98,7 +100,7 @@ impl ReadPath {
 pub(in crate::node) fn lent(item: &mut AnswerItem, term_ms: u32) {
     let answer = &mut item.answer;
     let is_value = matches!(answer.status(), Status::Ok | Status::Absent);
-    let is_unmarked = answer.detail() == Detail::None && !behind::is_marked(answer);
+    let is_unmarked = answer.mark() == Mark::None;
     if is_value && is_unmarked && answer.via() == Via::Hit {
         let left_ms = answer.ttl_ms.clamp(0, term_ms.into());
         answer.lent_ms = u32::try_from(left_ms).unwrap_or_default();

@@ -15,7 +15,8 @@ use crate::ids::{GroupId, Millis, Partition, as_millis};
 use crate::node::diagnostics::metrics::FollowedOutcome;
 use crate::ownership::answer::{self, Answer};
 use crate::rpc::pipeline::after;
-use crate::rpc::proto::{Call, Detail, Op, Status};
+use crate::rpc::pipeline::kinds::Operation;
+use crate::rpc::proto::{Call, Detail, Status};
 use crate::topology::model::follow::Consistency;
 use crate::topology::view::View;
 use crate::trace::Span;
@@ -158,7 +159,7 @@ impl ReadPath {
             }
             Answer::LookUp(..) => Detail::None,
         };
-        if lookup.call.op() == Op::Cached {
+        if lookup.call.operation() == Operation::Cached {
             return Dispatch::Now(parts.refuse(lookup.call, lookup.group, Status::NotCached, ""));
         }
         self.count(lookup, FollowedOutcome::Primary);

@@ -10,7 +10,8 @@ use crate::node::diagnostics::metrics::{CallOutcome, FollowedOutcome};
 use crate::node::request::responses::Provenance;
 use crate::overload::queues::Class;
 use crate::ownership::answer::{self, Answer};
-use crate::rpc::proto::{Call, Detail, Op, Status, Via};
+use crate::rpc::pipeline::kinds::Operation;
+use crate::rpc::proto::{Call, Detail, Status, Via};
 use crate::rpc::wire::AnswerItem;
 use crate::topology::model::group::CacheGroup;
 use crate::trace::Span;
@@ -76,7 +77,7 @@ impl ReadPath {
             }
         };
         lookup.request.role = role;
-        if lookup.call.op() == Op::Cached {
+        if lookup.call.operation() == Operation::Cached {
             return Dispatch::Now(self.cached(lookup, detail));
         }
         match parts
@@ -172,7 +173,7 @@ impl ReadPath {
             ..
         } = lookup;
         let is_old = |bound_ms| entry.age_ms(request.now) > bound_ms;
-        let may_load = call.op() != Op::Cached && detail != Detail::Isolated;
+        let may_load = call.operation() != Operation::Cached && detail != Detail::Isolated;
         if may_load
             && (is_retained || policy.behind_bound_ms.is_some_and(is_old))
             && let Some(lead) = self

@@ -210,8 +210,8 @@ async fn every_client_sees_the_mark(f: &Followed) {
     }
     for answer in answers {
         assert_eq!(
-            (answer.detail(), answer.lent_ms),
-            (Detail::Isolated, 0),
+            (answer.detail, answer.lent_ms),
+            (Detail::Isolated.into(), 0),
             "{answer:?}"
         );
     }

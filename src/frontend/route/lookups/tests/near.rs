@@ -7,6 +7,7 @@ use crate::near_cache::{Grant, Update};
 use crate::rpc::near_cache::wire::near_cache_server::NearCache as Service;
 use crate::rpc::near_cache::wire::{LeaseRequest, LeaseUpdate};
 use crate::rpc::near_cache::{FILL, LeaseId, RELEASED};
+use crate::rpc::pipeline::kinds::Mark;
 use crate::trace::Span;
 
 /// Outlasts any test.
@@ -168,7 +169,7 @@ async fn an_entry_is_served_from_its_grant_until_its_recall() {
     let expected = [served(5, Role::Owner, &keys[0])];
     assert_eq!(results(&mut lookups, 0).await, expected);
     let answer = leased.local(&keys[0]).unwrap().reply.answer;
-    assert_eq!(answer.detail(), proto::Detail::Hot);
+    assert_eq!(answer.mark(), Mark::NearCache);
     let lifetime_ms = answer.age_ms.checked_add_signed(answer.ttl_ms);
     assert_eq!(lifetime_ms, Some(7_000 + u64::from(LONG_MS)));
 
