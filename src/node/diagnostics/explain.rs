@@ -77,7 +77,7 @@ impl Explainer {
             }
             Some(held)
         });
-        let loans = self.lending.count(hash) + self.lending.trackers().count(hash);
+        let loans = self.lending.loans().count(hash) + self.lending.trackers().count(hash);
         Ok(ExplainReply {
             epoch: view.epoch().0,
             node: me.0,

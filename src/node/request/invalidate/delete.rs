@@ -136,7 +136,7 @@ impl ReadContext {
         // Fence first, before the key can be reloaded.
         self.fencing.key(validated.hash);
         let invalidated = self.drop_value(call, key, validated);
-        let recalled = self.lending.recall(validated.hash);
+        let recalled = self.lending.loans().recall(validated.hash);
         let duty = (self.node_lease.state()).duty(Role::Owner, &route, self.clock.now());
         let trackers = self.lending.trackers();
         let (is_latest, may_be_held) = {

@@ -1,74 +1,27 @@
 //! Tracks and recalls the entries that frontends hold in their near caches.
 //!
-//! Current frontends hold stream leases, which [`Trackers`] records. Older ones use the per-key loans of
-//! [`crate::ownership::loans`], which are stored here.
+//! Current frontends hold stream leases, which [`Trackers`] records. Older ones use [`LegacyLoans`].
 //!
 //! Reads record the keys. A key is recalled before its delete is acknowledged, and all keys are recalled before a new
 //! view is reported as applied.
 
+mod loans;
 pub(in crate::node) mod trackers;
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use parking_lot::Mutex;
-use tokio::sync::watch;
-use tokio::time::timeout;
-
+pub(in crate::node) use self::loans::Borrower;
+use self::loans::LegacyLoans;
 use self::trackers::{Settings, Trackers};
 use crate::clock::Clock;
-use crate::hash::KeyHash;
-use crate::ids::{Epoch, Millis, as_millis};
+use crate::ids::Epoch;
 use crate::metrics::Registry;
-use crate::ownership::loans::{Loan, Loans, over_at};
-use crate::rpc::pipeline::outbox::Outbox;
-use crate::rpc::proto::PipelineReply;
 
-/// This node's near-cache leases and per-key loans. Clones share them.
+/// This node's record of all near caches. Clones share it.
 #[derive(Clone)]
-pub(in crate::node) struct NearCacheState(Arc<Holders>);
-
-struct Holders {
-    /// Maximum loan duration; 0 disables loans.
-    max_ms: u64,
-    clock: Clock,
+pub(in crate::node) struct NearCacheState {
     trackers: Trackers,
-    loans: Mutex<Loans<Borrower>>,
-}
-
-/// A frontend's pipeline as a holder of per-key loans. Clones share their state.
-#[derive(Clone)]
-pub(in crate::node) struct Borrower(Arc<Stream>);
-
-impl PartialEq for Borrower {
-    fn eq(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.0, &other.0)
-    }
-}
-
-struct Stream {
-    outbox: Outbox<PipelineReply>,
-    /// The sequence number of the last recall that the frontend has confirmed.
-    returned: watch::Sender<u64>,
-}
-
-impl Borrower {
-    /// Creates a borrower whose recalls are sent through `outbox`.
-    pub(in crate::node) fn new(outbox: Outbox<PipelineReply>) -> Self {
-        let returned = watch::Sender::new(0);
-        Self(Arc::new(Stream { outbox, returned }))
-    }
-
-    /// Records the frontend's confirmation of all recalls up to `number`.
-    pub(in crate::node) fn confirm_recalls(&self, number: u64) {
-        self.0.returned.send_replace(number);
-    }
-
-    /// Waits, without a timeout, for the confirmation of recall `number`. Cancel-safe.
-    async fn wait_confirmed(&self, number: u64) {
-        let mut returned = self.0.returned.subscribe();
-        let _closed = returned.wait_for(|returned| *returned >= number).await;
-    }
+    loans: Arc<LegacyLoans>,
 }
 
 impl NearCacheState {
@@ -79,97 +32,23 @@ impl NearCacheState {
         clock: Clock,
         registry: &Registry,
     ) -> Self {
-        Self(Arc::new(Holders {
-            max_ms: as_millis(settings.max_age),
-            clock,
-            trackers: Trackers::new(settings, epoch, clock, registry),
-            loans: Mutex::default(),
-        }))
+        let trackers = Trackers::new(settings, epoch, clock, registry);
+        let loans = Arc::new(LegacyLoans::new(settings.max_age, clock, trackers.clone()));
+        Self { trackers, loans }
     }
 
     pub(in crate::node) fn trackers(&self) -> &Trackers {
-        &self.0.trackers
+        &self.trackers
     }
 
-    /// Maximum loan duration in milliseconds.
-    pub(in crate::node) fn max_ms(&self) -> u64 {
-        self.0.max_ms
-    }
-
-    /// Records a loan of `term_ms` starting at `now`. Must be called before the lookup. Returns false if it is denied.
-    pub(in crate::node) fn record_loan(
-        &self,
-        hash: KeyHash,
-        to: &Borrower,
-        term_ms: u64,
-        now: Millis,
-    ) -> bool {
-        let loan = Loan {
-            hash,
-            to: to.clone(),
-            over_at: over_at(now, term_ms),
-        };
-        self.0.loans.lock().note(loan, now)
-    }
-
-    /// The number of pipelines with a current or recent per-key loan of the key.
-    pub(in crate::node) fn count(&self, hash: KeyHash) -> usize {
-        let now = self.0.clock.now();
-        self.0.loans.lock().of(hash, now).len()
-    }
-
-    /// Recalls a key's per-key loans. Must be called after the entry is removed. Frontends may serve the old value
-    /// until [`Recalled::returned`] resolves.
-    pub(in crate::node) fn recall(&self, hash: KeyHash) -> Recalled<'_> {
-        let loans = match self.0.max_ms {
-            0 => Vec::new(),
-            _ => self.0.loans.lock().of(hash, self.0.clock.now()),
-        };
-        Recalled::new(self, loans)
+    pub(in crate::node) fn loans(&self) -> &LegacyLoans {
+        &self.loans
     }
 
     /// Recalls all keys for the view of `epoch`, and waits until no frontend can serve them.
     pub(in crate::node) async fn recall_all(&self, epoch: Epoch) {
-        let loans = self.0.loans.lock().all(self.0.clock.now());
-        let recalled = Recalled::new(self, loans);
-        self.0.trackers.reset(epoch).await;
+        let recalled = self.loans.recall_all();
+        self.trackers.reset(epoch).await;
         recalled.returned().await;
-    }
-}
-
-/// Loans that are recalled, each with the number of its recall.
-pub(in crate::node) struct Recalled<'a> {
-    lending: &'a NearCacheState,
-    loans: Vec<(Loan<Borrower>, u64)>,
-}
-
-impl<'a> Recalled<'a> {
-    fn new(lending: &'a NearCacheState, loans: Vec<Loan<Borrower>>) -> Self {
-        // Send all recalls before waiting, so that frontends process them concurrently.
-        let loans = loans.into_iter().map(|loan| {
-            let number = loan.to.0.outbox.recall(loan.hash);
-            (loan, number)
-        });
-        Self {
-            lending,
-            loans: loans.collect(),
-        }
-    }
-
-    /// Whether there are no recalls to wait for.
-    pub(in crate::node) fn is_empty(&self) -> bool {
-        self.loans.is_empty()
-    }
-
-    /// Waits until each recall is confirmed or its loan has expired.
-    pub(in crate::node) async fn returned(self) {
-        let Holders {
-            clock, trackers, ..
-        } = &*self.lending.0;
-        for (loan, number) in self.loans {
-            let left = Duration::from_millis(loan.over_at.since(clock.now()));
-            let is_confirmed = timeout(left, loan.to.wait_confirmed(number)).await.is_ok();
-            trackers.count_recalled(1, is_confirmed);
-        }
     }
 }
