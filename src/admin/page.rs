@@ -21,9 +21,10 @@ const HEAD: &str = r#"<!doctype html>
 /// Renders the status page.
 pub(super) fn page(role: &Asked, readiness: &Readiness) -> String {
     let who = escape(&role.who);
-    let (class, state) = match readiness.is_ready() {
-        true => ("well", "ready"),
-        false => ("lacks", "not ready"),
+    let (class, state) = if readiness.is_ready() {
+        ("well", "ready")
+    } else {
+        ("lacks", "not ready")
     };
     let checks: String = readiness.checks.iter().map(row).collect();
     let targets = match role.targets {

@@ -127,9 +127,10 @@ impl Entry {
     /// alive: a 16-byte value must not pin the 64 KiB frame it arrived in.
     #[must_use]
     pub fn new(parts: &EntryParts<'_>) -> Self {
-        let source = match parts.standby {
-            true => FillSource::Standby,
-            false => FillSource::Owner,
+        let source = if parts.standby {
+            FillSource::Standby
+        } else {
+            FillSource::Owner
         };
         Self::filled(parts, source)
     }
@@ -469,9 +470,10 @@ impl fmt::Debug for Entry {
 fn window_ms(window_ms: u32, fresh_ms: u32) -> u32 {
     /// 18.6 hours.
     const STEP: u32 = 1 << 26;
-    match window_ms < u32::MAX - fresh_ms {
-        true => window_ms,
-        false => window_ms - window_ms % STEP,
+    if window_ms < u32::MAX - fresh_ms {
+        window_ms
+    } else {
+        window_ms - window_ms % STEP
     }
 }
 

@@ -187,13 +187,12 @@ impl Shard {
         let Some(entry) = self.entries.evict_for(insertion, self.now) else {
             return false;
         };
-        let cause = match entry.expires_at() <= self.now {
-            true => RemovalCause::Expired,
-            false => {
-                let age_ms = self.now.since(entry.filled_at());
-                self.counts.evicted_ages.record(age_ms);
-                RemovalCause::Evicted
-            }
+        let cause = if entry.expires_at() <= self.now {
+            RemovalCause::Expired
+        } else {
+            let age_ms = self.now.since(entry.filled_at());
+            self.counts.evicted_ages.record(age_ms);
+            RemovalCause::Evicted
         };
         self.account_removal(&entry, cause, budget);
         true

@@ -139,13 +139,15 @@ impl Demand {
         if operator.json {
             return print_json(value);
         }
-        let mut text = match self.silent.is_empty() {
-            true => String::new(),
-            false => format!("no response from {}\n\n", self.silent.join(", ")),
+        let mut text = if self.silent.is_empty() {
+            String::new()
+        } else {
+            format!("no response from {}\n\n", self.silent.join(", "))
         };
-        text.push_str(&match rows.is_empty() {
-            true => "no lookups in the last few minutes\n".to_owned(),
-            false => table(columns, rows),
+        text.push_str(&if rows.is_empty() {
+            "no lookups in the last few minutes\n".to_owned()
+        } else {
+            table(columns, rows)
         });
         write(text.as_bytes(), false)
     }

@@ -212,11 +212,10 @@ fn end(failure: Failure, as_json: bool) -> ExitCode {
         Failure::Failed(text) => (text, 1),
     };
     let text = redact::message(text);
-    crate::telemetry::complain(&match as_json {
-        true => {
-            escape::serialized(&serde_json::json!({ "error": text, "exit_code": code }).to_string())
-        }
-        false => format!("gcache: {text}"),
+    crate::telemetry::complain(&if as_json {
+        escape::serialized(&serde_json::json!({ "error": text, "exit_code": code }).to_string())
+    } else {
+        format!("gcache: {text}")
     });
     ExitCode::from(code)
 }

@@ -24,9 +24,10 @@ pub(super) struct Scrape {
 
 /// Fetches and parses `/metrics` from `process`.
 pub(super) async fn scrape(process: Process) -> Scrape {
-    let host = match process.host.contains(':') {
-        true => format!("[{}]", process.host),
-        false => process.host.clone(),
+    let host = if process.host.contains(':') {
+        format!("[{}]", process.host)
+    } else {
+        process.host.clone()
     };
     let url = format!("http://{host}:{}/metrics", process.admin_port);
     let response = ask_within(Method::GET, &url, LIMITS).await.ok();

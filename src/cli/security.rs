@@ -160,9 +160,10 @@ pub(super) fn check_dev(config: &RuntimeConfig) -> Result<(), Failure> {
         tracing::warn!(reason, "ignoring the HTTPS settings");
     }
     let is_local = host.is_loopback() || host.is_unspecified();
-    match is_local || tls.mode == TlsMode::Off {
-        true => Ok(()),
-        false => Err(SecurityError::Plain(host).into()),
+    if is_local || tls.mode == TlsMode::Off {
+        Ok(())
+    } else {
+        Err(SecurityError::Plain(host).into())
     }
 }
 
@@ -208,9 +209,10 @@ impl Credentials {
         // During a migration to TLS, a command in a node's environment uses the node's mode.
         let is_migrating = variable(MODE_VARIABLE).as_deref() == Some(TlsMode::Migrate.word());
         let tls = TlsConfig {
-            mode: match is_migrating && bundle.is_some() {
-                true => TlsMode::Migrate,
-                false => TlsMode::Auto,
+            mode: if is_migrating && bundle.is_some() {
+                TlsMode::Migrate
+            } else {
+                TlsMode::Auto
             },
             bundle: bundle.transpose()?,
             certificate: self.tls_certificate.clone(),

@@ -144,9 +144,10 @@ impl Requested {
         for change in changes {
             errors.extend(requested.read_one(change).err());
         }
-        match errors.is_empty() {
-            true => Ok(requested),
-            false => Err(errors),
+        if errors.is_empty() {
+            Ok(requested)
+        } else {
+            Err(errors)
         }
     }
 
@@ -174,15 +175,17 @@ impl Requested {
             if let Some(error) = setting.mistake(ms) {
                 return Err(error);
             }
-            let known = match setting.name == LEASE.name {
-                true => &mut self.lease_ms,
-                false => &mut self.down_ms,
+            let known = if setting.name == LEASE.name {
+                &mut self.lease_ms
+            } else {
+                &mut self.down_ms
             };
             known.replace(ms).is_some()
         };
-        match was_given {
-            true => Err(format!("{key} is specified twice")),
-            false => Ok(()),
+        if was_given {
+            Err(format!("{key} is specified twice"))
+        } else {
+            Ok(())
         }
     }
 
@@ -208,9 +211,10 @@ impl Requested {
         }
         let is_same = (lease_ms, down_ms) == (timing.lease_ms, timing.wanted_down_ms());
         let next = Epoch(state.epoch().0 + 1);
-        let timing = match is_same {
-            true => timing,
-            false => timing.set(lease_ms, down_ms, next),
+        let timing = if is_same {
+            timing
+        } else {
+            timing.set(lease_ms, down_ms, next)
         };
         Ok((timing, connections))
     }

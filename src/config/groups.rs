@@ -290,9 +290,10 @@ fn read_group(mut fields: Fields<'_, '_>, errors: &mut ErrorList) -> Option<Grou
         &source,
         Some(GroupSource::Table { value, .. }) if !matches!(value, GroupValue::Column(_))
     );
-    let default_type = match is_json {
-        true => "application/json",
-        false => "application/octet-stream",
+    let default_type = if is_json {
+        "application/json"
+    } else {
+        "application/octet-stream"
     };
     let default_type = default_type.to_owned();
     let content_type = fields.optional("content_type", &CONTENT_TYPE, default_type, errors);

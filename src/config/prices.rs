@@ -105,13 +105,14 @@ impl Prices {
         };
         let (on_demand, spot) = (task("on-demand"), task("spot"));
         let million_loads = price("million_loads", "");
-        match missing.is_empty() {
-            true => Ok(Self {
+        if missing.is_empty() {
+            Ok(Self {
                 on_demand,
                 spot,
                 million_loads,
-            }),
-            false => Err(format!("missing prices: {}", missing.join(", "))),
+            })
+        } else {
+            Err(format!("missing prices: {}", missing.join(", ")))
         }
     }
 

@@ -220,9 +220,10 @@ impl Discovery {
             return Listed::Yes;
         }
         let now = Instant::now();
-        let mut listed = match self.is_fixed() {
-            true => Listed::Unknown,
-            false => Listed::No,
+        let mut listed = if self.is_fixed() {
+            Listed::Unknown
+        } else {
+            Listed::No
         };
         for name in &self.shared.names {
             let name = name.lock();
@@ -278,9 +279,10 @@ impl Discovery {
 
     fn update(&self, name: usize, addresses: Vec<IpAddr>) {
         let mut name = self.shared.names[name].lock();
-        let outcome = match addresses.is_empty() {
-            true => &self.shared.metrics.failed,
-            false => &self.shared.metrics.succeeded,
+        let outcome = if addresses.is_empty() {
+            &self.shared.metrics.failed
+        } else {
+            &self.shared.metrics.succeeded
         };
         outcome.increment(1);
         let is_empty = addresses.is_empty();
@@ -364,9 +366,10 @@ pub async fn find(seeds: &[Seed]) -> Result<Vec<NodeAddress>, String> {
             }
         }
     }
-    match found.is_empty() {
-        true => Err(errors.join("; ")),
-        false => Ok(found),
+    if found.is_empty() {
+        Err(errors.join("; "))
+    } else {
+        Ok(found)
     }
 }
 

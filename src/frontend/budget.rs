@@ -33,9 +33,10 @@ impl Count {
     /// Returns the count, or 0 if its second precedes `since`.
     fn after(&self, since: u64) -> u64 {
         let packed = self.0.load(Ordering::Relaxed);
-        match packed >> COUNT_BITS >= since {
-            true => packed & (u64::MAX >> COUNT_BITS),
-            false => 0,
+        if packed >> COUNT_BITS >= since {
+            packed & (u64::MAX >> COUNT_BITS)
+        } else {
+            0
         }
     }
 }

@@ -161,9 +161,10 @@ where
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
         ready!(self.poll_replacement(cx))?;
-        match self.intercept(buf) {
-            true => Poll::Ready(Ok(buf.len())),
-            false => Pin::new(&mut self.inner).poll_write(cx, buf),
+        if self.intercept(buf) {
+            Poll::Ready(Ok(buf.len()))
+        } else {
+            Pin::new(&mut self.inner).poll_write(cx, buf)
         }
     }
 

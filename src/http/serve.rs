@@ -336,9 +336,10 @@ fn timeouts(limits: &Limits, slot: &ConnectionSlot) -> Timeouts {
     Timeouts {
         head: limits.header_timeout,
         // An idle parked connection must release its slot quickly.
-        idle: match slot.is_parked.load(Ordering::Relaxed) {
-            true => limits.header_timeout,
-            false => limits.idle_timeout,
+        idle: if slot.is_parked.load(Ordering::Relaxed) {
+            limits.header_timeout
+        } else {
+            limits.idle_timeout
         },
         write: limits.write_timeout,
     }

@@ -60,16 +60,17 @@ impl Cgroup {
             let own = path.map(|path| root.join(path));
             own.filter(|own| own.is_dir()).unwrap_or(root)
         };
-        match mount.join("cgroup.controllers").exists() {
-            true => Self::V2 {
+        if mount.join("cgroup.controllers").exists() {
+            Self::V2 {
                 dir: dir(mount.to_owned(), path_of("")),
                 root: mount.to_owned(),
-            },
-            false => Self::V1 {
+            }
+        } else {
+            Self::V1 {
                 memory: dir(mount.join("memory"), path_of("memory")),
                 cpu: dir(mount.join("cpu"), path_of("cpu")),
                 cpu_root: mount.join("cpu"),
-            },
+            }
         }
     }
 

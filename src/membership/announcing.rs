@@ -68,16 +68,17 @@ impl Announcing {
     /// The command to commit: the new incarnation or, once that is applied, the voting preference.
     #[must_use]
     pub fn command(&self, state: &State) -> Command {
-        match self.is_known(state) {
-            false => Command::Resume(Resume {
-                id: self.node,
-                node: self.own.clone(),
-            }),
-            true => Command::SetVoting(SetVoting {
+        if self.is_known(state) {
+            Command::SetVoting(SetVoting {
                 id: self.node,
                 incarnation: self.own.incarnation,
                 votes_last: self.own.votes_last,
-            }),
+            })
+        } else {
+            Command::Resume(Resume {
+                id: self.node,
+                node: self.own.clone(),
+            })
         }
     }
 

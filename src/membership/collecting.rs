@@ -70,10 +70,11 @@ pub fn look(state: &State, directories: &[Lying]) -> Vec<Step> {
 #[must_use]
 pub fn is_removed(state: &State, cluster: ClusterId, node: NodeId) -> bool {
     let is_gone = node < state.next_node() && state.member(node).is_none();
-    match cluster == state.cluster() {
-        true => is_gone,
+    if cluster == state.cluster() {
+        is_gone
+    } else {
         // A recovery removes all members of the previous cluster.
-        false => state.supersedes().contains(&cluster),
+        state.supersedes().contains(&cluster)
     }
 }
 

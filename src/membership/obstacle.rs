@@ -177,17 +177,18 @@ impl Obstacle {
     /// The join was accepted, but the member's Raft log does not show it as up. `address` is its Raft address.
     #[must_use]
     pub fn of_silent_log(address: &str, knows_leader: bool) -> Self {
-        match knows_leader {
-            true => Self::new(
+        if knows_leader {
+            Self::new(
                 Kind::NoLeader,
                 "this node's incarnation is not committed yet",
-            ),
-            false => Self::new(
+            )
+        } else {
+            Self::new(
                 Kind::NoRoute,
                 format!(
                     "no contact with a leader: the other members must be able to reach {address}"
                 ),
-            ),
+            )
         }
     }
 

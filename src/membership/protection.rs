@@ -35,9 +35,10 @@ pub fn hold(state: &State, own: NodeId) -> Option<&'static str> {
 pub fn turn(state: &State, own: NodeId) -> u32 {
     let voters = &state.quorum().voters;
     let before = voters.iter().take_while(|&&id| id != own).count();
-    match voters.contains(&own) {
-        true => u32::try_from(before).unwrap_or_default(),
-        false => 0,
+    if voters.contains(&own) {
+        u32::try_from(before).unwrap_or_default()
+    } else {
+        0
     }
 }
 

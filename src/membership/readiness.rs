@@ -77,9 +77,10 @@ pub fn checks(membership: Membership, stage: Stage, is_isolated: bool) -> [Check
         Stage::Stays => Verdict::Well(None),
         Stage::Leaves | Stage::HasLeft | Stage::GaveUp => Verdict::Unready("leaving".into()),
     };
-    let lease = match is_isolated {
-        true => Verdict::Wrong("none: isolated".into()),
-        false => Verdict::Well(Some("valid".into())),
+    let lease = if is_isolated {
+        Verdict::Wrong("none: isolated".into())
+    } else {
+        Verdict::Well(Some("valid".into()))
     };
     [("raft", raft(membership)), ("ring", ring), ("lease", lease)]
 }

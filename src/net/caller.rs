@@ -183,9 +183,10 @@ impl Gate {
     /// # Errors
     /// The caller belongs to another cluster.
     pub fn check_if_named(&self, headers: &MetadataMap) -> Result<(), Status> {
-        match headers.contains_key(NAME_HEADER) {
-            true => self.check(headers),
-            false => Ok(()),
+        if headers.contains_key(NAME_HEADER) {
+            self.check(headers)
+        } else {
+            Ok(())
         }
     }
 

@@ -130,9 +130,10 @@ pub(crate) async fn load_rows(
     let mut on_row = |index: usize, row| rows[index] = Some(row);
     origin.load(group, keys, &mut on_row).await?;
     let loaded: Vec<Row> = rows.into_iter().flatten().collect();
-    match loaded.len() == keys.len() {
-        true => Ok(loaded),
-        false => Err(incomplete_load(loaded.len(), keys.len())),
+    if loaded.len() == keys.len() {
+        Ok(loaded)
+    } else {
+        Err(incomplete_load(loaded.len(), keys.len()))
     }
 }
 

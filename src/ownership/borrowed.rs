@@ -157,9 +157,10 @@ impl<V> Borrowed<V> {
         {
             return Look::Borrowed(&cached.value);
         }
-        match self.calls.is_hot(requested.hash, now) {
-            true => Look::Hot,
-            false => Look::Cold,
+        if self.calls.is_hot(requested.hash, now) {
+            Look::Hot
+        } else {
+            Look::Cold
         }
     }
 

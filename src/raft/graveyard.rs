@@ -99,16 +99,17 @@ impl Graveyard {
         let path = self.nodes.join(directory);
         let log = path.join("log");
         // Hold the log's lock until the directory has been renamed.
-        let _lock = match log.join("CURRENT").exists() {
-            false => None,
-            true => match RocksDisk::open_now(&log).map(Log::read) {
+        let _lock = if log.join("CURRENT").exists() {
+            match RocksDisk::open_now(&log).map(Log::read) {
                 Ok(Ok(log)) if is_removed(log.ident()) => Some(log),
                 Ok(Err(OpenError::Empty)) => None,
                 Ok(_) | Err(RocksError::Held { .. } | RocksError::Corrupt { .. }) => {
                     return Ok(false);
                 }
                 Err(error) => return Err(io::Error::other(error)),
-            },
+            }
+        } else {
+            None
         };
         let deleting = self.nodes.join(format!("{DELETING_PREFIX}{directory}"));
         fs::rename(&path, &deleting)?;

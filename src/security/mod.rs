@@ -301,9 +301,10 @@ impl Security {
             return true;
         };
         if let Some(metrics) = shared.metrics.get() {
-            match shared.is_migrating {
-                true => metrics.accepted(port, false),
-                false => metrics.refused(port, Refusal::PlainText, stream.peer_addr().ok()),
+            if shared.is_migrating {
+                metrics.accepted(port, false)
+            } else {
+                metrics.refused(port, Refusal::PlainText, stream.peer_addr().ok())
             }
         }
         shared.is_migrating
@@ -323,12 +324,11 @@ impl Security {
             _ = current.changed() => {}
             () = sleep((left - left / 10).min(renewal::MAX_SLEEP)) => {}
         }
-        let spread = match current.borrow().texts == before.texts {
-            true => {
-                (shared.lifetime / RECONNECT_SPREAD_DIVISOR).min(left / RECONNECT_SPREAD_DIVISOR)
-            }
+        let spread = if current.borrow().texts == before.texts {
+            (shared.lifetime / RECONNECT_SPREAD_DIVISOR).min(left / RECONNECT_SPREAD_DIVISOR)
+        } else {
             // The connection's certificates may soon stop being trusted.
-            false => RECONNECT_WINDOW,
+            RECONNECT_WINDOW
         };
         sleep(spread.mul_f64(fastrand::f64())).await;
     }

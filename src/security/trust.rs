@@ -225,9 +225,10 @@ impl RoleVerifier {
             .trust
             .verify(chain, now, usage)
             .map_err(Refusal::error)?;
-        match self.roles.contains(&identity.role) {
-            true => Ok(()),
-            false => Err(Refusal::WrongRole.error()),
+        if self.roles.contains(&identity.role) {
+            Ok(())
+        } else {
+            Err(Refusal::WrongRole.error())
         }
     }
 

@@ -38,9 +38,10 @@ pub fn allowed(state: &State, member: NodeId, has_had_lease: bool) -> Option<u32
     if !state.shares_connections() {
         return None;
     }
-    Some(match has_had_lease {
-        true => record.share.most,
-        false => record.share.most.min(1),
+    Some(if has_had_lease {
+        record.share.most
+    } else {
+        record.share.most.min(1)
     })
 }
 

@@ -78,9 +78,10 @@ fn zones(state: &State, voters: &BTreeSet<NodeId>, is_up: impl Fn(NodeId) -> boo
     let majority = voters.len() / 2 + 1;
     let is_fatal = |in_zone: usize| up.len() - in_zone < majority;
     let fatal = zones.iter().filter(|(_, in_zone)| is_fatal(**in_zone));
-    let line = |(zone, in_zone): (&&str, &usize)| match *in_zone == up.len() {
-        true => format!("all voters are in zone {zone}"),
-        false => {
+    let line = |(zone, in_zone): (&&str, &usize)| {
+        if *in_zone == up.len() {
+            format!("all voters are in zone {zone}")
+        } else {
             let (some, all) = (number(*in_zone), number(voters.len()));
             format!("{some} of {all} voters are in zone {zone}")
         }

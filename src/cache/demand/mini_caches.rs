@@ -179,9 +179,10 @@ impl MiniCache {
             self.remove(hash);
         }
         self.bytes += u64::from(ghost.bytes);
-        let insertion = match ghost.is_lru {
-            true => Insertion::Lru,
-            false => Insertion::Loaded,
+        let insertion = if ghost.is_lru {
+            Insertion::Lru
+        } else {
+            Insertion::Loaded
         };
         let new = (ghost.clone(), expires_at);
         match self.keys.replace(hash, |ghost| ghost.hash == hash, new) {
@@ -338,9 +339,10 @@ impl MiniCaches {
         let ghost = Ghost::of(hash, entry);
         let is_large = self.is_large(&ghost);
         for mini in &mut self.mini {
-            match is_large {
-                true => mini.remove(hash),
-                false => mini.record_insert(&ghost),
+            if is_large {
+                mini.remove(hash)
+            } else {
+                mini.record_insert(&ghost)
             }
         }
         self.fit();

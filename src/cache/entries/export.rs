@@ -42,9 +42,10 @@ impl<V: SlotValue> Entries<V> {
             // The first bits of a hash are its partition.
             let partition = Partition((slot.tag >> 20) as u16);
             let stats = slot.policy.stats();
-            let is_due = match export.is_second_pass {
-                true => !stats.is_very_frequent(),
-                false => stats.is_frequent(),
+            let is_due = if export.is_second_pass {
+                !stats.is_very_frequent()
+            } else {
+                stats.is_frequent()
             };
             if is_due && is_selected(partition) {
                 if visited == entries || !visit(&slot.value, stats.history(self.now)) {

@@ -69,9 +69,12 @@ fn a_member_keeps_what_is_worth_most_of_its_own_and_of_what_another_hands_over()
     let zipf = Zipf::new(KEYS, 0.99).expect("there are keys");
     let mut load = Load(Xoshiro256PlusPlus::seed_from_u64(1), zipf);
     let (sender, receiver, alone) = (member(), member(), member());
-    load.hits(WARM_UP, |partition| match is_moved(partition) {
-        true => sender.under(STAMPS.tenure),
-        false => receiver.under(STAMPS.tenure),
+    load.hits(WARM_UP, |partition| {
+        if is_moved(partition) {
+            sender.under(STAMPS.tenure)
+        } else {
+            receiver.under(STAMPS.tenure)
+        }
     });
     load.hits(WARM_UP, |_| alone.under(STAMPS.tenure));
 
@@ -97,9 +100,12 @@ fn a_member_keeps_what_is_worth_most_of_its_own_and_of_what_another_hands_over()
         }
     }
 
-    let merged = load.hits(20_000, |partition| match is_moved(partition) {
-        true => receiver.under(NEXT),
-        false => receiver.under(STAMPS.tenure),
+    let merged = load.hits(20_000, |partition| {
+        if is_moved(partition) {
+            receiver.under(NEXT)
+        } else {
+            receiver.under(STAMPS.tenure)
+        }
     });
     let always = load.hits(20_000, |_| alone.under(STAMPS.tenure));
     assert!(merged > always - 1.0, "{merged} % in place of {always} %");

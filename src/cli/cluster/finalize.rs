@@ -49,12 +49,13 @@ fn plan(state: &State, own: u32) -> Result<Option<u32>, String> {
     let older: Vec<String> = older
         .map(|member| format!("{} supports up to {}", member.name, member.version))
         .collect();
-    match older.is_empty() {
-        true => Ok(Some(own)),
-        false => Err(format!(
+    if older.is_empty() {
+        Ok(Some(own))
+    } else {
+        Err(format!(
             "not every member supports cluster version {own}: {}; upgrade these nodes first, or remove those that no longer exist",
             older.join(", ")
-        )),
+        ))
     }
 }
 

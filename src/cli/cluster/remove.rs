@@ -38,9 +38,10 @@ pub(super) async fn remove(args: &Remove) -> Result<(), Failure> {
     for done in &removed.done {
         text.push_str(&format!("{done}\n"));
     }
-    text.push_str(&match removed.was_gone {
-        true => format!("{member} was already removed\n"),
-        false => format!("{member} was permanently removed\n"),
+    text.push_str(&if removed.was_gone {
+        format!("{member} was already removed\n")
+    } else {
+        format!("{member} was permanently removed\n")
     });
     write(text.as_bytes(), false)
 }

@@ -42,9 +42,10 @@ pub(super) async fn snapshot(args: &Snapshot) -> Result<(), Failure> {
     if file.symlink_metadata().is_ok() {
         return Err(already_exists(file));
     }
-    let state = match any {
-        true => cluster.newest().await?,
-        false => cluster.state().await?,
+    let state = if *any {
+        cluster.newest().await?
+    } else {
+        cluster.state().await?
     };
     let content = snapshot_file::encode(&state);
     create_atomically(file, &content).map_err(|error| match error.kind() {

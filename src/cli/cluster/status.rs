@@ -75,9 +75,10 @@ pub(super) async fn status(operator: &OperatorArgs) -> Result<(), Failure> {
         "members": members(state, leader, &statuses),
         "split": split(&seeds),
     });
-    let printed = match operator.json {
-        true => print_json(&output),
-        false => write(render(&observed, &output, &losses).as_bytes(), false),
+    let printed = if operator.json {
+        print_json(&output)
+    } else {
+        write(render(&observed, &output, &losses).as_bytes(), false)
     };
     printed?;
     match observed.stale {
@@ -220,9 +221,10 @@ fn members(state: &State, leader: Option<NodeId>, statuses: &[Option<StatusReply
     // Lag is measured from the highest commit index of the responding nodes.
     let commit = statuses.iter().flatten().map(|reply| reply.commit).max();
     let member = |(member, reply): (&MemberRecord, &Option<StatusReply>)| {
-        let role = match leader == Some(member.id) {
-            true => "leader",
-            false => state.quorum().role_of(member.id),
+        let role = if leader == Some(member.id) {
+            "leader"
+        } else {
+            state.quorum().role_of(member.id)
         };
         let lag = reply.as_ref().zip(commit);
         let lag = lag.map(|(reply, commit)| commit.saturating_sub(reply.applied));

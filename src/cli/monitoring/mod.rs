@@ -152,12 +152,11 @@ mod tests {
     fn below(folder: &Path, found: &mut BTreeSet<String>) {
         for entry in std::fs::read_dir(folder).unwrap() {
             let path = entry.unwrap().path();
-            match path.is_dir() {
-                true => below(&path, found),
-                false => {
-                    let root = concat!(env!("CARGO_MANIFEST_DIR"), "/grafana/");
-                    found.insert(path.to_str().unwrap().replace(root, ""));
-                }
+            if path.is_dir() {
+                below(&path, found)
+            } else {
+                let root = concat!(env!("CARGO_MANIFEST_DIR"), "/grafana/");
+                found.insert(path.to_str().unwrap().replace(root, ""));
             }
         }
     }

@@ -121,14 +121,15 @@ pub(in crate::cli) fn find_group<'a>(
     let group = state.cache_groups().find(|group| *group.name == *name);
     group.ok_or_else(|| {
         let known: Vec<_> = state.cache_groups().map(|group| &*group.name).collect();
-        Failure::Failed(match known.is_empty() {
-            true => format!(
+        Failure::Failed(if known.is_empty() {
+            format!(
                 "group {name:?} does not exist; the cluster has no groups: see gcache group apply"
-            ),
-            false => format!(
+            )
+        } else {
+            format!(
                 "group {name:?} does not exist; groups: {}",
                 known.join(", ")
-            ),
+            )
         })
     })
 }

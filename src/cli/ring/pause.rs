@@ -19,14 +19,13 @@ pub(super) async fn set_paused(is_paused: bool, operator: &OperatorArgs) -> Resu
     let cluster = Cluster::of(operator).await?;
     let before = cluster.state().await?;
     let is_unchanged = before.is_paused() == is_paused;
-    let state = match is_unchanged {
-        true => before,
-        false => {
-            cluster
-                .commit(&Command::SetPaused(is_paused).into())
-                .await?;
-            cluster.state().await?
-        }
+    let state = if is_unchanged {
+        before
+    } else {
+        cluster
+            .commit(&Command::SetPaused(is_paused).into())
+            .await?;
+        cluster.state().await?
     };
     let moving = moving(&state);
     if operator.json {

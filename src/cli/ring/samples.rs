@@ -72,9 +72,10 @@ fn rate(first: Sample, second: Sample, seconds: f64) -> Sample {
 
 async fn scrape_all(members: &[&MemberRecord]) -> Vec<Option<Sample>> {
     join_all(members.iter().map(async |member| {
-        let host = match member.host.contains(':') {
-            true => format!("[{}]", member.host),
-            false => member.host.to_string(),
+        let host = if member.host.contains(':') {
+            format!("[{}]", member.host)
+        } else {
+            member.host.to_string()
         };
         let url = format!("http://{host}:{}/metrics", member.admin_port);
         let response = ask_within(Method::GET, &url, LIMITS).await.ok()?;

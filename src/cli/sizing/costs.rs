@@ -41,9 +41,10 @@ pub(super) const NOTE: &str = "TASK MEMORY is what the nodes are priced by: the 
 pub(super) fn costs(prices: &Prices, machines: &[Machine], sizes: &[Size]) -> Vec<Value> {
     let cost = |size: &Size| {
         let nodes = machines.iter().map(|machine| {
-            let task = match machine.is_spot {
-                true => prices.spot,
-                false => prices.on_demand,
+            let task = if machine.is_spot {
+                prices.spot
+            } else {
+                prices.on_demand
             };
             let gib = machine.memory_bytes / f64::from(1 << 30);
             task.core * machine.cores + task.gib * gib * size.times_memory
@@ -74,9 +75,10 @@ pub(super) fn rows(costs: &[Value]) -> Vec<Value> {
         let mut marks = Vec::new();
         marks.extend((number(cost, "times_memory") == 1.0).then_some("now"));
         marks.extend((total <= least).then_some("cheapest"));
-        let marks = match marks.is_empty() {
-            true => String::new(),
-            false => format!(" ({})", marks.join(", ")),
+        let marks = if marks.is_empty() {
+            String::new()
+        } else {
+            format!(" ({})", marks.join(", "))
         };
         json!({
             "task memory": format!("{}{marks}", ByteSize(number(cost, "memory_bytes") as u64)),

@@ -97,12 +97,11 @@ pub(super) async fn sizing(args: Sizing) -> Result<(), Failure> {
         value["costs"] = json!(costs);
     }
     demand.print(&args.operator, &columns, &rows, &value)?;
-    match args.operator.json || costs.is_empty() {
-        true => Ok(()),
-        false => {
-            let table = table(&costs::COLUMNS, &costs::rows(&costs));
-            write(format!("\n{table}\n{}", costs::NOTE).as_bytes(), true)
-        }
+    if args.operator.json || costs.is_empty() {
+        Ok(())
+    } else {
+        let table = table(&costs::COLUMNS, &costs::rows(&costs));
+        write(format!("\n{table}\n{}", costs::NOTE).as_bytes(), true)
     }
 }
 
@@ -137,13 +136,14 @@ async fn machines(demand: &Demand) -> Result<Vec<Machine>, Failure> {
         })
     };
     let found: Vec<Machine> = scrapes.iter().filter_map(machine).collect();
-    match found.len() == scrapes.len() {
-        true => Ok(found),
-        false => Err(Failure::Failed(format!(
+    if found.len() == scrapes.len() {
+        Ok(found)
+    } else {
+        Err(Failure::Failed(format!(
             "--prices: {} of {} nodes did not report their CPU and memory limits: check that their admin port (default 2112) is reachable",
             scrapes.len() - found.len(),
             scrapes.len()
-        ))),
+        )))
     }
 }
 

@@ -142,9 +142,10 @@ impl Service {
         };
         let id = access_log::request_id(&core.log, &head.headers);
         let ctx = (began + core.limits.deadline, &span);
-        let (mut reply, labels, token) = match has_host(&head) {
-            true => self.dispatch(&head, body, ctx).await,
-            false => of_status(RequestOp::Other, Problem::bad_host().reply()),
+        let (mut reply, labels, token) = if has_host(&head) {
+            self.dispatch(&head, body, ctx).await
+        } else {
+            of_status(RequestOp::Other, Problem::bad_host().reply())
         };
         let elapsed = self.finish(&mut reply, id, &labels, began);
         if core.log.wants(reply.status().as_u16()) {

@@ -309,9 +309,10 @@ fn a_process_reserves_time_for_the_agreement() {
     for (timeout, sends_until) in [(90_000, 85_000), (10_000, 5_000), (4_000, 2_000), (1, 1)] {
         let (sends_until, until) = (Millis(7 + sends_until), Millis(7 + timeout));
         let mut stopping = Stopping::begin(Millis(7), timeout, true, false).unwrap();
-        let last = match until > sends_until {
-            true => Wait(until),
-            false => TimeIsUp,
+        let last = if until > sends_until {
+            Wait(until)
+        } else {
+            TimeIsUp
         };
         for (now, next) in [
             (Millis(7), Wait(sends_until)),

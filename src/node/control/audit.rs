@@ -22,9 +22,10 @@ pub(super) fn actor_of(connection: &Extensions) -> String {
 
 /// Wraps the command in an audit record, if the cluster version supports auditing.
 pub(super) fn audited(state: &State, command: &LogCommand, who: &str) -> LogCommand {
-    match state.version() >= AUDIT_VERSION {
-        true => audit_record(who, &describe(state, command), Some(command)),
-        false => command.clone(),
+    if state.version() >= AUDIT_VERSION {
+        audit_record(who, &describe(state, command), Some(command))
+    } else {
+        command.clone()
     }
 }
 

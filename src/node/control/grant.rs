@@ -31,9 +31,8 @@ pub(super) async fn renew(running: &ActiveMember, request: RenewRequest) -> Rene
         },
     };
     let role = running.raft.standing().borrow().role;
-    let outcome = match role.is_leader {
-        false => Outcome::Redirect(running.redirect(role.leader)),
-        true => match running.leader.renew(renewal).await {
+    let outcome = if role.is_leader {
+        match running.leader.renew(renewal).await {
             Answer::Granted(grant) => Outcome::Granted(Granted {
                 epoch: grant.epoch.0,
                 settled: grant.settled.0,
@@ -47,7 +46,9 @@ pub(super) async fn renew(running: &ActiveMember, request: RenewRequest) -> Rene
                 ))
             }
             Answer::NotLeader => Outcome::Redirect(running.redirect(None)),
-        },
+        }
+    } else {
+        Outcome::Redirect(running.redirect(role.leader))
     };
     RenewReply {
         outcome: Some(outcome),

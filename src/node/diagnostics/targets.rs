@@ -34,9 +34,10 @@ fn listed(cluster: &ClusterName, processes: Vec<Process>) -> Value {
         .filter(|process| process.admin_port != 0);
     let mut by_address = BTreeMap::new();
     for process in with_port {
-        let host = match process.host.contains(':') {
-            true => format!("[{}]", process.host),
-            false => process.host.clone(),
+        let host = if process.host.contains(':') {
+            format!("[{}]", process.host)
+        } else {
+            process.host.clone()
         };
         let address = format!("{host}:{}", process.admin_port);
         by_address.entry(address).or_insert(process);

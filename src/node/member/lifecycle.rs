@@ -143,9 +143,10 @@ impl Lifecycle {
     ) -> Result<Ended, Reason> {
         let shared = &self.shared;
         // If other nodes keep running, the transport must stop after the Raft thread, which sends until it exits.
-        let network = match self.hands_over {
-            true => self.shutdown.apart(),
-            false => self.shutdown.child(),
+        let network = if self.hands_over {
+            self.shutdown.apart()
+        } else {
+            self.shutdown.child()
         };
         let tasks = self.shutdown.child();
         let (running, leader, transport) = self.start_raft(driver, listener, &network)?;
@@ -237,9 +238,12 @@ impl Lifecycle {
                 host: own.host.to_string(),
                 port: own.raft_port,
             }),
-            inbox: Arc::new(move |envelope| match inbox.offer(envelope) {
-                true => Ok(()),
-                false => Err(Full),
+            inbox: Arc::new(move |envelope| {
+                if inbox.offer(envelope) {
+                    Ok(())
+                } else {
+                    Err(Full)
+                }
             }),
             report: reporter(raft.inbox()),
             shutdown: network.clone(),

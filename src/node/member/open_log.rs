@@ -219,11 +219,10 @@ fn bootstrap_cluster(root: &Root, disk: &mut RocksDisk, own: Joiner) -> Result<b
     Driver::found(disk, cluster, founder, &state).map_err(reason_of)?;
     let latched = publish(root, cluster)?;
     let keeps = founding::keeps(cluster, latched);
-    match keeps {
-        true => tracing::info!(target: LOG_TARGET, %cluster, "cluster bootstrapped"),
-        false => {
-            tracing::info!(target: LOG_TARGET, cluster = %latched, "cluster already bootstrapped by another node")
-        }
+    if keeps {
+        tracing::info!(target: LOG_TARGET, %cluster, "cluster bootstrapped")
+    } else {
+        tracing::info!(target: LOG_TARGET, cluster = %latched, "cluster already bootstrapped by another node")
     }
     Ok(keeps)
 }

@@ -92,9 +92,10 @@ impl Quota {
         Self {
             share: share.unwrap_or_default(),
             allowed: allowed(state, node, has_had_lease),
-            all: match state.shares_connections() {
-                true => state.connections(),
-                false => 0,
+            all: if state.shares_connections() {
+                state.connections()
+            } else {
+                0
             },
         }
     }

@@ -236,9 +236,10 @@ impl Moves {
     /// The counter of bytes that go to a member's zone.
     fn bytes_to(&self, name: &'static str, view: &View, to: &Member) -> Counter {
         let own = view.member(self.0.parts.me.get());
-        let zone = match own.is_some_and(|own| own.zone == to.zone) {
-            true => "same",
-            false => "other",
+        let zone = if own.is_some_and(|own| own.zone == to.zone) {
+            "same"
+        } else {
+            "other"
         };
         let registry = &self.0.metrics.registry;
         registry.counter(name, &[("zone", zone)])

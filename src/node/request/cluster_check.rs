@@ -25,9 +25,10 @@ impl ExpectedCluster {
         }
         let own = view.cluster();
         let expected_cluster = self.0.get_or_init(|| own.to_owned());
-        match expected_cluster == own {
-            true => Ok(()),
-            false => Err(other(own, expected_cluster)),
+        if expected_cluster == own {
+            Ok(())
+        } else {
+            Err(other(own, expected_cluster))
         }
     }
 }

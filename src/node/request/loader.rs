@@ -323,10 +323,10 @@ impl LoaderState {
             let now = self.clock.now();
             let max = self.settings.max_batch;
             let awaited = |waiting: &PendingLoad| waiting.lead.awaited();
-            let priority: Option<&dyn Fn(&PendingLoad) -> usize> = match self.origin.is_ramping_up()
-            {
-                true => Some(&awaited),
-                false => None,
+            let priority: Option<&dyn Fn(&PendingLoad) -> usize> = if self.origin.is_ramping_up() {
+                Some(&awaited)
+            } else {
+                None
             };
             let taken = self.queues(|queues| queues.take(queue, max, now, priority))?;
             let mut batch = Vec::with_capacity(taken.len());

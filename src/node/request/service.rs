@@ -289,9 +289,10 @@ const OWNER: &str = "gcache-owner";
 fn owner(view: &View, group: &CacheGroup, key: &[u8]) -> Option<MetadataValue<Ascii>> {
     let owner = view.route(KeyHash::of(group.id, key)).owner?;
     let owner = view.at(owner);
-    let host = match owner.host.contains(':') {
-        true => format!("[{}]", owner.host),
-        false => owner.host.to_string(),
+    let host = if owner.host.contains(':') {
+        format!("[{}]", owner.host)
+    } else {
+        owner.host.to_string()
     };
     format!("{host}:{}", owner.grpc_port).parse().ok()
 }

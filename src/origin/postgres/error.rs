@@ -213,9 +213,10 @@ impl Failure {
         };
         let (code, message) = (db_error.code(), db_error.message());
         let is_bad_key = matches!(keys, [key] if blames_key(code, message, key));
-        let error = match is_bad_key {
-            true => PgError::new(LoadErrorKind::BadKey, describe(db_error)),
-            false => of_statement(error),
+        let error = if is_bad_key {
+            PgError::new(LoadErrorKind::BadKey, describe(db_error))
+        } else {
+            of_statement(error)
         };
         let scope = match error.kind {
             LoadErrorKind::BadStatement => Scope::Statement,
@@ -376,9 +377,10 @@ pub(super) fn of_catalog(error: &Error) -> PgError {
 /// Classifies a server error. An internal error that does not end the session is attributed to the row: it indicates a
 /// corrupt value, or an extension that sets no specific SQLSTATE.
 fn kind_of(db_error: &DbError) -> LoadErrorKind {
-    match db_error.code().code().starts_with("XX") && !ends_session(db_error) {
-        true => LoadErrorKind::BadValue,
-        false => kind(db_error.code()),
+    if db_error.code().code().starts_with("XX") && !ends_session(db_error) {
+        LoadErrorKind::BadValue
+    } else {
+        kind(db_error.code())
     }
 }
 

@@ -293,9 +293,10 @@ fn endpoints(parts: &mut Parts, tls: &Tls) -> Result<Vec<Endpoint>, UrlError> {
         return Err(UrlError::TlsOnSocket);
     }
     let endpoint = |(host, port): (&String, u16)| Endpoint {
-        host: match host.starts_with('/') {
-            true => Host::Unix(host.into()),
-            false => Host::Tcp(host.clone()),
+        host: if host.starts_with('/') {
+            Host::Unix(host.into())
+        } else {
+            Host::Tcp(host.clone())
         },
         address: None,
         port,

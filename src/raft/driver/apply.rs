@@ -79,9 +79,10 @@ impl<D: Disk> Driver<D> {
                 let is_applied_twice = self.has_bug(Mistake::AppliedTwice);
                 let is_unchecked = self.has_bug(Mistake::UnknownCommandApplied);
                 let state = Arc::make_mut(&mut self.state);
-                let result = match is_unchecked {
-                    true => state.apply_unchecked(&command),
-                    false => state.apply_entry(&command),
+                let result = if is_unchecked {
+                    state.apply_unchecked(&command)
+                } else {
+                    state.apply_entry(&command)
                 };
                 if is_applied_twice {
                     let _again = state.apply_entry(&command);

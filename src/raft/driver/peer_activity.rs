@@ -56,11 +56,11 @@ impl<D: Disk> Driver<D> {
         let log = self.raw.store();
         let hard = log.hard_state();
         let (first, last) = (self.applied + 1, log.end().index);
-        let entries = match first > last {
-            true => Vec::new(),
-            false => log
-                .entries(first, last + 1, None, GetEntriesContext::empty(false))
-                .map_err(|error| OpenError::Corrupt(error.to_string()))?,
+        let entries = if first > last {
+            Vec::new()
+        } else {
+            log.entries(first, last + 1, None, GetEntriesContext::empty(false))
+                .map_err(|error| OpenError::Corrupt(error.to_string()))?
         };
         let changes =
             |entry: &raft::eraftpb::Entry| entry.get_entry_type() != EntryType::EntryNormal;

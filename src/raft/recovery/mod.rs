@@ -291,10 +291,8 @@ fn names(entries: std::fs::ReadDir, nodes: &Path) -> Result<Vec<String>, Recover
 /// Reads the log of a directory below `nodes`.
 fn read(directory: String, nodes: &Path) -> Result<Found, RecoveryError> {
     let path = nodes.join(&directory).join("log");
-    let (log, is_waiting) = match path.join("CURRENT").exists() {
-        // Opening would create a database.
-        false => (Err("the directory contains no Raft log".into()), false),
-        true => match RocksDisk::open_now(&path) {
+    let (log, is_waiting) = if path.join("CURRENT").exists() {
+        match RocksDisk::open_now(&path) {
             Ok(disk) => (Orphan::read(disk).map_err(|error| error.to_string()), false),
             // A waiting node is harmless: it can join only a cluster that still has a leader, and only while the latch
             // names that cluster.
@@ -306,7 +304,10 @@ fn read(directory: String, nodes: &Path) -> Result<Found, RecoveryError> {
                 return Err(RecoveryError::Running { node, path });
             }
             Err(error) => (Err(error.to_string()), false),
-        },
+        }
+    } else {
+        // Opening would create a database.
+        (Err("the directory contains no Raft log".into()), false)
     };
     Ok(Found {
         directory,

@@ -66,9 +66,10 @@ pub struct Limits {
 
 /// Sets the health status of the cache service and of the whole server (the empty service name).
 async fn set_health<C: Cache>(health: &HealthReporter, is_serving: bool) {
-    let status = match is_serving {
-        true => ServingStatus::Serving,
-        false => ServingStatus::NotServing,
+    let status = if is_serving {
+        ServingStatus::Serving
+    } else {
+        ServingStatus::NotServing
     };
     for name in [<CacheServer<C> as tonic::server::NamedService>::NAME, ""] {
         health.set_service_status(name, status).await;

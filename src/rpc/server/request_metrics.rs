@@ -105,9 +105,10 @@ where
             counts.seconds.record(began.elapsed());
             // An immediate error has its status in the headers; `0` means OK.
             let status = response.headers().get("grpc-status");
-            match status.is_none_or(|status| status == "0") {
-                true => counts.done.increment(1),
-                false => counts.failed.increment(1),
+            if status.is_none_or(|status| status == "0") {
+                counts.done.increment(1)
+            } else {
+                counts.failed.increment(1)
             }
             counts.open.increment(1.0);
             let open = OpenStream { methods, method };

@@ -218,9 +218,10 @@ impl PendingRemoval {
 
     /// Builds the response for a removal interrupted by the loss of leadership.
     fn not_leader(&self, leader: Option<NodeId>) -> Effect {
-        match self.done.is_empty() {
-            true => Effect::Removal(self.caller, Removal::Elsewhere(leader)),
-            false => self.unfinished("this node is no longer the leader"),
+        if self.done.is_empty() {
+            Effect::Removal(self.caller, Removal::Elsewhere(leader))
+        } else {
+            self.unfinished("this node is no longer the leader")
         }
     }
 

@@ -41,9 +41,10 @@ pub(super) enum Step {
 pub(super) fn next(facts: &Facts<'_>, id: NodeId) -> Step {
     let state = facts.state;
     let Some(record) = state.member(id) else {
-        return match state.is_tombstone(id) {
-            true => Step::Gone,
-            false => Step::Refuse(format!("member {id} does not exist")),
+        return if state.is_tombstone(id) {
+            Step::Gone
+        } else {
+            Step::Refuse(format!("member {id} does not exist"))
         };
     };
     if state.is_paused() {
@@ -55,12 +56,13 @@ pub(super) fn next(facts: &Facts<'_>, id: NodeId) -> Step {
     if let Some(step) = check_removable(facts, record) {
         return step;
     }
-    let vote = match state.quorum().is_voter(id) {
-        true => match remove_voter(facts, record) {
+    let vote = if state.quorum().is_voter(id) {
+        match remove_voter(facts, record) {
             step @ Step::ChangeQuorum(..) => Some(step),
             step => return step,
-        },
-        false => None,
+        }
+    } else {
+        None
     };
     if let Some(step) = reassign_partitions(state, record) {
         return step;

@@ -89,9 +89,10 @@ impl Term {
     ) {
         self.moves.reported(renewal.member, renewal.moves);
         if let Err(refusal) = self.leases.arrived(renewal, state) {
-            let response = match state.is_tombstone(renewal.member) {
-                true => Answer::Removed,
-                false => Answer::Refused(refusal),
+            let response = if state.is_tombstone(renewal.member) {
+                Answer::Removed
+            } else {
+                Answer::Refused(refusal)
             };
             return effects.push(Effect::Answer(caller, response));
         }
@@ -123,9 +124,10 @@ impl Term {
             return;
         }
         // Raft confirms a read only after the leader has committed an entry in its own term.
-        let first_commit = match settings.is_injected(Mistake::NoWaitOfNewLeader) {
-            true => Millis(now.0.saturating_sub(state.timing().down_ms)),
-            false => now,
+        let first_commit = if settings.is_injected(Mistake::NoWaitOfNewLeader) {
+            Millis(now.0.saturating_sub(state.timing().down_ms))
+        } else {
+            now
         };
         self.leases.first_committed(first_commit, state);
         for (renewal, response) in self.leases.confirmed(round, now, state) {
@@ -149,9 +151,10 @@ impl Term {
             .partition(|(_, request)| order(request) <= order(renewal));
         *pending_renewals = remaining;
         for (caller, request) in completed {
-            let response = match request == *renewal {
-                true => response.clone(),
-                false => Answer::NotLeader,
+            let response = if request == *renewal {
+                response.clone()
+            } else {
+                Answer::NotLeader
             };
             effects.push(Effect::Answer(caller, response));
         }
@@ -300,9 +303,10 @@ impl Term {
 
     /// Plans the failover of a member that has exceeded the down timeout.
     fn fail_over(&mut self, now: Millis, state: &State, settings: &Settings) -> Option<Command> {
-        let by = match settings.is_injected(Mistake::DownAfterOneSecond) {
-            true => now.plus(state.timing().down_ms - 1_000),
-            false => now,
+        let by = if settings.is_injected(Mistake::DownAfterOneSecond) {
+            now.plus(state.timing().down_ms - 1_000)
+        } else {
+            now
         };
         let down = self.leases.down(by, state)?;
         state.plan_fail_over(down)
@@ -317,13 +321,12 @@ impl Term {
         effects: &mut Vec<Effect>,
     ) -> Option<Command> {
         let settled = self.leases.settled(now, state);
-        let (by, settled) = match settings.is_injected(Mistake::ActivatedUnsettled) {
+        let (by, settled) = if settings.is_injected(Mistake::ActivatedUnsettled) {
             // Activate immediately, as if the move had timed out.
-            true => {
-                let _command = self.moves.next(now, state, Epoch(u64::MAX));
-                (now.plus(MOVE_MAX_MS), Epoch(u64::MAX))
-            }
-            false => (now, settled),
+            let _command = self.moves.next(now, state, Epoch(u64::MAX));
+            (now.plus(MOVE_MAX_MS), Epoch(u64::MAX))
+        } else {
+            (now, settled)
         };
         let command = self.moves.next(by, state, settled)?;
         if let Command::AbortMoves(runs) = &command {

@@ -148,9 +148,10 @@ fn shrink(facts: &Facts<'_>) -> Option<QuorumChange> {
 /// Returns how many of the `departed` voters can be demoted while leaving an odd count.
 fn surplus(voters: usize, departed: usize) -> usize {
     let max_demoted = departed.min(voters.saturating_sub(1));
-    match (voters - max_demoted).is_multiple_of(2) {
-        true => max_demoted.saturating_sub(1),
-        false => max_demoted,
+    if (voters - max_demoted).is_multiple_of(2) {
+        max_demoted.saturating_sub(1)
+    } else {
+        max_demoted
     }
 }
 
@@ -204,9 +205,10 @@ pub fn may_give_vote(state: &State, id: NodeId) -> bool {
 fn role_after_demotion(facts: &Facts<'_>, id: NodeId) -> QuorumRole {
     let record = facts.state.member(id);
     // A replaced member never returns.
-    match record.is_some_and(|record| record.replaced_by.is_some()) {
-        true => QuorumRole::Removed,
-        false => QuorumRole::Learner,
+    if record.is_some_and(|record| record.replaced_by.is_some()) {
+        QuorumRole::Removed
+    } else {
+        QuorumRole::Learner
     }
 }
 
@@ -256,9 +258,12 @@ fn voters_in_zone(facts: &Facts<'_>, voters: &[NodeId], id: NodeId) -> usize {
 /// always be stable, which gives a preferred one time to join, and is promoted only to reach [`SAFE_VOTERS`].
 fn stable_candidate(facts: &Facts<'_>, voters: &[NodeId]) -> Option<NodeId> {
     let is_urgent = facts.state.quorum().voters.len() < SAFE_VOTERS;
-    best_candidate(facts, voters, |id| match votes_last(facts.state, id) {
-        true => voters.len() < SAFE_VOTERS && is_stable(facts, id),
-        false => is_urgent || is_stable(facts, id),
+    best_candidate(facts, voters, |id| {
+        if votes_last(facts.state, id) {
+            voters.len() < SAFE_VOTERS && is_stable(facts, id)
+        } else {
+            is_urgent || is_stable(facts, id)
+        }
     })
 }
 

@@ -184,9 +184,10 @@ impl Lease {
     #[must_use]
     pub fn due(&self) -> Millis {
         let is_urgent = self.has_update || self.settled < self.since;
-        let interval_ms = match is_urgent {
-            true => URGENT_EVERY_MS,
-            false => RENEW_EVERY_MS.min(self.duration_ms / RENEWALS),
+        let interval_ms = if is_urgent {
+            URGENT_EVERY_MS
+        } else {
+            RENEW_EVERY_MS.min(self.duration_ms / RENEWALS)
         };
         self.last_sent
             .map_or(Millis(0), |last_sent| last_sent.plus(interval_ms))

@@ -33,8 +33,9 @@ pub struct Noted {
 /// Truncates `text` to at most `max_bytes` bytes, at a character boundary.
 #[must_use]
 pub fn shortened(text: &str, max_bytes: usize) -> &str {
-    match text.len() <= max_bytes {
-        true => text,
-        false => &text[..text.floor_char_boundary(max_bytes)],
+    if text.len() <= max_bytes {
+        text
+    } else {
+        &text[..text.floor_char_boundary(max_bytes)]
     }
 }

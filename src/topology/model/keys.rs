@@ -348,9 +348,12 @@ pub fn parts(key: &str) -> Option<Vec<Cow<'_, str>>> {
     };
     key.split('/')
         .map(|text| {
-            part(text).then(|| match text.contains('~') {
-                true => text.replace("~1", "/").replace("~0", "~").into(),
-                false => text.into(),
+            part(text).then(|| {
+                if text.contains('~') {
+                    text.replace("~1", "/").replace("~0", "~").into()
+                } else {
+                    text.into()
+                }
             })
         })
         .collect()

@@ -67,12 +67,13 @@ impl Assignment {
     pub(in crate::topology) fn with_copies(self, previous: &Self, at: Epoch, wanted: bool) -> Self {
         let is_same = (previous.owner, previous.standby) == (self.owner, self.standby);
         let are_kept = wanted && self.standby.is_some();
-        let copies = match is_same || !(are_kept || previous.copies.are_kept) {
-            true => previous.copies,
-            false => Copies {
+        let copies = if is_same || !(are_kept || previous.copies.are_kept) {
+            previous.copies
+        } else {
+            Copies {
                 since: at,
                 are_kept,
-            },
+            }
         };
         Self { copies, ..self }
     }

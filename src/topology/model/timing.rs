@@ -161,9 +161,10 @@ pub fn rule() -> String {
 /// Formats milliseconds in the configuration's duration syntax.
 #[must_use]
 pub fn shown(ms: u64) -> String {
-    match ms.is_multiple_of(1_000) {
-        true => format!("{}s", ms / 1_000),
-        false => format!("{ms}ms"),
+    if ms.is_multiple_of(1_000) {
+        format!("{}s", ms / 1_000)
+    } else {
+        format!("{ms}ms")
     }
 }
 

@@ -246,9 +246,10 @@ impl State {
     /// Returns the first violated condition.
     pub fn may_change_quorum(&self, change: &QuorumChange) -> Result<(), Refusal> {
         if change.changes.is_empty() {
-            return match self.quorum.is_joint() {
-                true => Ok(()),
-                false => Err(Refusal::QuorumIsNotChanging),
+            return if self.quorum.is_joint() {
+                Ok(())
+            } else {
+                Err(Refusal::QuorumIsNotChanging)
             };
         }
         if self.quorum.is_joint() {

@@ -80,9 +80,10 @@ pub(in crate::cli) async fn recover(args: &Recover) -> Result<(), Failure> {
     }
     let mut report = bootstrap(args, founder.as_ref(), is_task)?;
     report["runs"] = json!(runs);
-    match args.json {
-        true => print_json(&report)?,
-        false => write(text(&report).as_bytes(), false)?,
+    if args.json {
+        print_json(&report)?
+    } else {
+        write(text(&report).as_bytes(), false)?
     }
     match &report["founder"] {
         Value::String(founder) if runs && !args.dry_run => Err(run(args, founder, is_task)),

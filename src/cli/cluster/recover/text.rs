@@ -44,9 +44,10 @@ fn plan_lines(report: &Value) -> Vec<(&'static str, String)> {
         plain(&report["from"])
     );
     let groups: Vec<_> = list(&continues["groups"]).iter().map(plain).collect();
-    let groups = match groups.is_empty() {
-        true => "none".to_owned(),
-        false => groups.join(", "),
+    let groups = if groups.is_empty() {
+        "none".to_owned()
+    } else {
+        groups.join(", ")
     };
     let mut lines = vec![("restores", from), ("groups", groups)];
     if report["uncommitted"] != 0 {
@@ -90,11 +91,12 @@ fn result_lines(report: &Value) -> Vec<(&'static str, String)> {
     if let Some(aside) = report["set_aside"].as_str() {
         lines.push(("archived", aside.to_owned()));
     }
-    let next = match report["runs"] == true {
-        true => format!(
+    let next = if report["runs"] == true {
+        format!(
             "{node} now runs in this process: once other nodes are voters, stop it like any other node"
-        ),
-        false => format!("start {node}, then the other nodes"),
+        )
+    } else {
+        format!("start {node}, then the other nodes")
     };
     lines.push(("next", next));
     lines

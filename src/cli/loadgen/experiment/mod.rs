@@ -185,9 +185,10 @@ impl Runs {
             self.failures.extend(check(&results).err());
         }
         let failures: Vec<_> = self.failures.into_iter().map(Failure::text).collect();
-        match failures.is_empty() {
-            true => Ok(()),
-            false => Err(Failure::Failed(failures.join("; "))),
+        if failures.is_empty() {
+            Ok(())
+        } else {
+            Err(Failure::Failed(failures.join("; ")))
         }
     }
 }
@@ -203,13 +204,14 @@ async fn send(record: &Results, url: &str) -> Result<(), Failure> {
         ))
     };
     let response = sent.map_err(unsent)?;
-    match response.status.is_success() {
-        true => Ok(()),
-        false => Err(Failure::Failed(format!(
+    if response.status.is_success() {
+        Ok(())
+    } else {
+        Err(Failure::Failed(format!(
             "--upload: {}: {}",
             response.status,
             String::from_utf8_lossy(&response.body)
-        ))),
+        )))
     }
 }
 
@@ -225,9 +227,10 @@ fn scenario(args: &Experiment) -> Result<Spec, Failure> {
         }
     };
     let scenario = scenario.without(&args.without);
-    Ok(match args.quick {
-        true => scenario.quick(),
-        false => scenario,
+    Ok(if args.quick {
+        scenario.quick()
+    } else {
+        scenario
     })
 }
 

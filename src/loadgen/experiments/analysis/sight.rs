@@ -127,9 +127,12 @@ impl Look {
     /// Whether every partition has a live owner, ownership is balanced and no partition is moving.
     #[must_use]
     pub fn has_settled(&self) -> bool {
-        let is_fair = |node: &Node| match node.is_up {
-            true => (node.owned as f64 - node.fair).abs() <= 1.0,
-            false => node.owned == 0,
+        let is_fair = |node: &Node| {
+            if node.is_up {
+                (node.owned as f64 - node.fair).abs() <= 1.0
+            } else {
+                node.owned == 0
+            }
         };
         !self.is_moving && self.up().count() > 0 && self.nodes.iter().all(is_fair)
     }

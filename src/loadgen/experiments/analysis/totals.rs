@@ -46,9 +46,10 @@ pub fn totals<'a, K: Ord + Clone + 'a>(
         for (node, now) in nodes {
             let before = known.insert(node.clone(), *now).unwrap_or_default();
             // A decrease indicates a restart, which resets all counters.
-            let before = match now.calls < before.calls || now.keys < before.keys {
-                true => Counters::default(),
-                false => before,
+            let before = if now.calls < before.calls || now.keys < before.keys {
+                Counters::default()
+            } else {
+                before
             };
             total.calls += now.calls - before.calls;
             total.keys += now.keys - before.keys;

@@ -67,8 +67,9 @@ pub(super) async fn run(words: &[String]) -> Result<(), String> {
     command.process_group(0);
     let output = command.output().await;
     let output = output.map_err(|error| format!("failed to run aws: {error}"))?;
-    match output.status.success() {
-        true => Ok(()),
-        false => Err(String::from_utf8_lossy(&output.stderr).trim().to_owned()),
+    if output.status.success() {
+        Ok(())
+    } else {
+        Err(String::from_utf8_lossy(&output.stderr).trim().to_owned())
     }
 }

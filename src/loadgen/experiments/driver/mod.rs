@@ -161,9 +161,10 @@ impl Driver {
             Kind::Ecs(cluster) => self.on_ecs(cluster, action, &lost_members, sample)?,
             Kind::Manual => {
                 let names: Vec<&str> = lost_members.iter().map(|node| node.name.as_str()).collect();
-                let named = match names.is_empty() {
-                    true => action.to_string(),
-                    false => format!("{action}: {}", names.join(", ")),
+                let named = if names.is_empty() {
+                    action.to_string()
+                } else {
+                    format!("{action}: {}", names.join(", "))
                 };
                 match action {
                     Action::Nodes(count) => self.record_node_count(count, sample),
@@ -218,9 +219,10 @@ impl Driver {
             }
         }
         failures.extend(self.processes.wait_for_restarts().await.err());
-        match failures.is_empty() {
-            true => Ok(()),
-            false => Err(failures.join("; ")),
+        if failures.is_empty() {
+            Ok(())
+        } else {
+            Err(failures.join("; "))
         }
     }
 
@@ -238,12 +240,13 @@ impl Driver {
             }
             self.undo.lock().pop();
         }
-        match failures.is_empty() {
-            true => Ok(()),
-            false => Err(format!(
+        if failures.is_empty() {
+            Ok(())
+        } else {
+            Err(format!(
                 "failed to undo injected faults: {}",
                 failures.join("; ")
-            )),
+            ))
         }
     }
 

@@ -157,9 +157,10 @@ impl Processes {
         self.restarts.wait().await;
         self.restarts.reopen();
         let failures = std::mem::take(&mut *self.failures.lock());
-        match failures.is_empty() {
-            true => Ok(()),
-            false => Err(failures.join("; ")),
+        if failures.is_empty() {
+            Ok(())
+        } else {
+            Err(failures.join("; "))
         }
     }
 }
@@ -238,12 +239,13 @@ async fn restart(launch: Launch) -> Result<(), String> {
         return Ok(());
     }
     launch.start()?;
-    match until(START_TIMEOUT, listens).await {
-        true => Ok(()),
-        false => Err(format!(
+    if until(START_TIMEOUT, listens).await {
+        Ok(())
+    } else {
+        Err(format!(
             "process {} was restarted but is not listening",
             launch.process
-        )),
+        ))
     }
 }
 

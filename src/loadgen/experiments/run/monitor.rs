@@ -182,9 +182,10 @@ impl<'a, C: Cluster> Monitor<'a, C> {
                 }
             }
             Action::Frontends(count) => {
-                let max_wait = match done.is_manual {
-                    true => MANUAL_TIMEOUT,
-                    false => SETTLE_TIMEOUT,
+                let max_wait = if done.is_manual {
+                    MANUAL_TIMEOUT
+                } else {
+                    SETTLE_TIMEOUT
                 };
                 let recovered = self.frontends(count as usize, max_wait).await.map(since);
                 return RecoveryTimes {

@@ -76,9 +76,10 @@ impl ReadPath {
         let is_recorded = parts.lending.loans().record_loan(hash, to, term_ms, now);
         // Applying a newer view recalls only the loans recorded before it.
         let is_latest = Arc::ptr_eq(view, &parts.view());
-        match is_recorded && is_latest {
-            true => u32::try_from(term_ms).unwrap_or(u32::MAX),
-            false => 0,
+        if is_recorded && is_latest {
+            u32::try_from(term_ms).unwrap_or(u32::MAX)
+        } else {
+            0
         }
     }
 

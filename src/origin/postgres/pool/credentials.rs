@@ -206,11 +206,12 @@ async fn run(command: &str, variables: &[(&'static str, String)]) -> Result<Cred
             }
         }
         let status = child.wait().await.map_err(|error| error.to_string())?;
-        match status.success() {
-            true => Ok(text),
-            false => Err(format!(
+        if status.success() {
+            Ok(text)
+        } else {
+            Err(format!(
                 "{status}; to see its stderr, start the command with `exec 2>>FILE;`"
-            )),
+            ))
         }
     };
     let timed_out = |_| Err(format!("timed out after {COMMAND_TIMEOUT:?}"));

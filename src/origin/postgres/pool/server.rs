@@ -468,9 +468,10 @@ impl Server {
             let outcome = outcome.map_err(|refusal| refusal.error)?;
             self.handle_recovery(outcome.has_recovered);
         }
-        match self.connections.maintain() {
-            true => self.prepare().await,
-            false => Ok(()),
+        if self.connections.maintain() {
+            self.prepare().await
+        } else {
+            Ok(())
         }
     }
 

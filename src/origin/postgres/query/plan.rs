@@ -78,9 +78,10 @@ impl Plan {
         };
         let cast = base.value.value_cast()?;
         // Sort bytewise, so that distinct keys never compare as equal.
-        let order = match base.properties.is_unique {
-            true => "",
-            false => " ORDER BY q.k COLLATE \"C\"",
+        let order = if base.properties.is_unique {
+            ""
+        } else {
+            " ORDER BY q.k COLLATE \"C\""
         };
         // The newline ends a trailing comment in the query. OFFSET 0 makes PostgreSQL convert each value to text once,
         // instead of once per outer reference.

@@ -250,9 +250,10 @@ impl<F: Frame> Outbox<F> {
         for item in items {
             let weight = F::weight(&item);
             state.waiting_bytes += weight;
-            match weight > state.long_above {
-                true => state.long.push_back(item),
-                false => state.waiting.push_back(item),
+            if weight > state.long_above {
+                state.long.push_back(item)
+            } else {
+                state.waiting.push_back(item)
             }
         }
         match &self.policy {

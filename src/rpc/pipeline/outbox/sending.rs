@@ -56,9 +56,10 @@ impl<F: Frame> Sending<F> {
                 state.sender = Some(cx.waker().clone());
                 return Poll::Pending;
             }
-            let end = match review.is_some() && state.is_late() {
-                true => End::Back,
-                false => End::Front,
+            let end = if review.is_some() && state.is_late() {
+                End::Back
+            } else {
+                End::Front
             };
             let mut bytes = take::<F>(&mut state, self.limits, end, items);
             if let Some((part, part_bytes)) = next_part::<F>(&mut state, self.limits.bytes, bytes) {
@@ -145,9 +146,10 @@ fn take<F: Frame>(
         End::Back => state.waiting.len() - count,
     };
     taken.extend(state.waiting.drain(first..first + count));
-    state.backlog_since = match state.waiting.is_empty() {
-        true => None,
-        false => state.backlog_since.or_else(|| Some(Instant::now())),
+    state.backlog_since = if state.waiting.is_empty() {
+        None
+    } else {
+        state.backlog_since.or_else(|| Some(Instant::now()))
     };
     bytes
 }

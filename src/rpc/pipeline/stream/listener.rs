@@ -99,15 +99,14 @@ impl<'a> Listener<'a> {
         let replies = received
             .replies()
             .map_err(|malformed| malformed.to_string())?;
-        match has_parts {
-            false => self.shared.pending.deliver(replies),
+        if has_parts {
             // Reassemble large values before locking the table of pending calls.
-            true => {
-                let whole = replies.filter_map(|reply| self.reassembler.take(reply).transpose());
-                let whole: Result<Vec<_>, _> = whole.collect();
-                let whole = whole.map_err(|malformed| malformed.to_string())?;
-                self.shared.pending.deliver(whole.into_iter());
-            }
+            let whole = replies.filter_map(|reply| self.reassembler.take(reply).transpose());
+            let whole: Result<Vec<_>, _> = whole.collect();
+            let whole = whole.map_err(|malformed| malformed.to_string())?;
+            self.shared.pending.deliver(whole.into_iter());
+        } else {
+            self.shared.pending.deliver(replies)
         }
         self.end_if_drained();
         Ok(())

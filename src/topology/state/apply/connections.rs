@@ -60,9 +60,10 @@ pub(super) fn share(state: &mut State, plan: &ShareConnections) -> Result<Change
         *share = Share {
             most: new.most,
             held: new.held.max(new.most),
-            since: match share.most == new.most {
-                true => share.since,
-                false => since,
+            since: if share.most == new.most {
+                share.since
+            } else {
+                since
             },
         };
     }

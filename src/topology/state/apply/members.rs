@@ -94,13 +94,14 @@ pub(in crate::topology) fn check_settings(ours: &Agreed, joiner: &Joiner) -> Res
 
 /// Validates a cluster name.
 pub(in crate::topology) fn check_cluster_name(name: &str) -> Result<(), Refusal> {
-    match is_name(name) {
-        true => Ok(()),
-        false => Err(Refusal::BadField {
+    if is_name(name) {
+        Ok(())
+    } else {
+        Err(Refusal::BadField {
             field: "cluster.name",
             found: name.to_owned(),
             expects: NAME,
-        }),
+        })
     }
 }
 

@@ -82,9 +82,10 @@ impl State {
     /// Fails if a member does not support the version.
     pub fn must_know(&self, needs: u32) -> Result<(), Refusal> {
         let known = self.known_version();
-        match needs > known {
-            true => Err(Refusal::NotKnown { needs, known }),
-            false => Ok(()),
+        if needs > known {
+            Err(Refusal::NotKnown { needs, known })
+        } else {
+            Ok(())
         }
     }
 

@@ -37,8 +37,9 @@ pub(super) fn lower_down(state: &mut State, since: Epoch) -> Result<Change, Refu
 /// Checks that the timing was last set in epoch `expected`.
 fn check_since(state: &State, expected: Epoch) -> Result<(), Refusal> {
     let found = state.timing.since;
-    match expected == found {
-        true => Ok(()),
-        false => Err(Refusal::StaleTiming { expected, found }),
+    if expected == found {
+        Ok(())
+    } else {
+        Err(Refusal::StaleTiming { expected, found })
     }
 }

@@ -76,9 +76,10 @@ pub(super) fn spec(wire: pb::GroupSpec) -> Result<(Arc<str>, GroupDefinition), D
             copies => u8::try_from(copies).map_err(|_| bad("copies"))?,
         },
         max_age: Duration::from_nanos(wire.max_age_ns),
-        admission: match wire.is_lru {
-            true => Admission::Lru,
-            false => Admission::Auto,
+        admission: if wire.is_lru {
+            Admission::Lru
+        } else {
+            Admission::Auto
         },
     };
     check_decodable(&spec)?;

@@ -230,9 +230,10 @@ fn check_version(state: &State) -> Result<(), DecodeError> {
         return Err(bad("the cluster name"));
     }
     let is_newer = name.is_some() || state.members().any(|member| member.votes_last);
-    match is_newer && state.version < 3 {
-        true => Err(bad("a version 3 field")),
-        false => Ok(()),
+    if is_newer && state.version < 3 {
+        Err(bad("a version 3 field"))
+    } else {
+        Ok(())
     }
 }
 
@@ -244,9 +245,10 @@ fn check_audit(state: &State) -> Result<(), DecodeError> {
             && audit_record.what.len() <= MAX_WHAT_BYTES
     };
     let is_consistent = state.audit.len() <= KEPT_CHANGES && state.audit.iter().all(is_valid);
-    match is_consistent && (state.version >= AUDIT_VERSION || state.audit.is_empty()) {
-        true => Ok(()),
-        false => Err(bad("an audit record")),
+    if is_consistent && (state.version >= AUDIT_VERSION || state.audit.is_empty()) {
+        Ok(())
+    } else {
+        Err(bad("an audit record"))
     }
 }
 
@@ -256,9 +258,10 @@ fn check_shares(state: &State) -> Result<(), DecodeError> {
     let mut shares = state.members.values().map(|member| &member.share);
     let is_used = state.connections != CONNECTIONS || shares.clone().any(|share| share.held > 0);
     let is_consistent = state.connections <= CONNECTIONS_MAX && shares.all(is_valid);
-    match is_consistent && (state.shares_connections() || !is_used) {
-        true => Ok(()),
-        false => Err(bad("a share of the origin connections")),
+    if is_consistent && (state.shares_connections() || !is_used) {
+        Ok(())
+    } else {
+        Err(bad("a share of the origin connections"))
     }
 }
 

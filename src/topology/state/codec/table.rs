@@ -24,9 +24,10 @@ pub(super) fn table_to_wire(table: &PartitionTable) -> pb::Table {
         move_to: column(|at| at.move_to.map_or(0, |moving| moving.to.0)),
         move_tenure: column(|at| at.move_to.map_or(0, |moving| moving.tenure.0)),
         // Omitted if it equals the tenure for every partition.
-        since: match table.iter().all(|(_, at)| at.since.0 == at.tenure.0) {
-            true => None,
-            false => column(|at| at.since.0),
+        since: if table.iter().all(|(_, at)| at.since.0 == at.tenure.0) {
+            None
+        } else {
+            column(|at| at.since.0)
         },
         copies_since: column(|at| at.copies.since.0).filter(is_not_all_zero),
         copies_kept: column(|at| at.copies.are_kept.into()).filter(is_not_all_zero),

@@ -42,10 +42,7 @@ pub(super) fn check(state: &State) -> Result<(), DecodeError> {
         && is_lower
         && is_within(timing.down_ms)
         && is_within(timing.wanted_down_ms());
-    match is_valid {
-        true => Ok(()),
-        false => Err(bad("timing")),
-    }
+    if is_valid { Ok(()) } else { Err(bad("timing")) }
 }
 
 #[cfg(test)]

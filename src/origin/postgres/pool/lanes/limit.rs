@@ -57,9 +57,10 @@ impl LaneLimit {
     pub(super) fn configure(&mut self, limit: usize, now: Instant) {
         let is_limited = self.is_limited();
         self.configured = limit.max(1);
-        self.allowed = match is_limited {
-            true => self.allowed.min(self.configured),
-            false => self.configured,
+        self.allowed = if is_limited {
+            self.allowed.min(self.configured)
+        } else {
+            self.configured
         };
         if self.allowed == self.configured {
             (self.next_increase, self.slow_start_until) = (None, None);
@@ -113,9 +114,10 @@ impl LaneLimit {
             Some(_) => &mut self.recent_latency,
             None => &mut self.baseline_latency,
         };
-        *mean = match mean.is_zero() {
-            true => latency,
-            false => *mean - *mean / SMOOTHING + latency / SMOOTHING,
+        *mean = if mean.is_zero() {
+            latency
+        } else {
+            *mean - *mean / SMOOTHING + latency / SMOOTHING
         };
     }
 
