@@ -30,16 +30,16 @@ pub struct Freshness {
 impl Freshness {
     /// The rules of a group. Lifetimes above 49.7 days become 49.7 days.
     #[must_use]
-    pub(crate) fn for_group(spec: &GroupDefinition) -> Self {
+    pub(crate) fn for_group(definition: &GroupDefinition) -> Self {
         Self {
-            ttl_ms: millis(spec.ttl),
+            ttl_ms: millis(definition.ttl),
             // A float cast saturates, and NaN becomes 0.
-            jitter: (spec.ttl_jitter.clamp(0.0, 0.5) * 65_536.0) as u16,
-            stale_ms: millis(spec.stale),
-            stale_if_error_ms: millis(spec.stale_if_error),
-            negative_ttl_ms: millis(spec.negative_ttl),
-            error_ttl_ms: millis(spec.error_ttl),
-            max_value_bytes: spec.max_value_bytes,
+            jitter: (definition.ttl_jitter.clamp(0.0, 0.5) * 65_536.0) as u16,
+            stale_ms: millis(definition.stale),
+            stale_if_error_ms: millis(definition.stale_if_error),
+            negative_ttl_ms: millis(definition.negative_ttl),
+            error_ttl_ms: millis(definition.error_ttl),
+            max_value_bytes: definition.max_value_bytes,
         }
     }
 

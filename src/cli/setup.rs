@@ -106,8 +106,8 @@ pub(super) fn checked_groups(
 
 /// Sets `near_cache` on every group that is not strict.
 pub(super) fn enable_near_cache(groups: &mut [(String, GroupDefinition)]) {
-    for (_, spec) in groups {
-        spec.near_cache = spec.supports_near_cache();
+    for (_, definition) in groups {
+        definition.near_cache = definition.supports_near_cache();
     }
 }
 
@@ -145,12 +145,12 @@ fn check_sizes(
         ("pipeline.max_message", config.pipeline.max_message.0 / 2),
     ];
     let mut errors = Vec::new();
-    for (group, spec) in groups {
+    for (group, definition) in groups {
         for (setting, half) in limits {
-            if spec.max_value_bytes > half {
+            if definition.max_value_bytes > half {
                 errors.push(format!(
                     "{file}: groups.{group}.max_value_bytes is {}; the maximum is {half} bytes, half of {setting}",
-                    spec.max_value_bytes
+                    definition.max_value_bytes
                 ));
             }
         }
@@ -257,7 +257,7 @@ mod tests {
         let name = "groups.toml";
         let mut groups = parse_groups(SourceFile { name, text }).unwrap();
         enable_near_cache(&mut groups);
-        let enabled = groups.iter().map(|(_, spec)| spec.near_cache);
+        let enabled = groups.iter().map(|(_, definition)| definition.near_cache);
         assert!(enabled.eq([true, false]));
     }
 }

@@ -377,7 +377,7 @@ impl From<&Group> for CacheGroup {
             name: group.name.clone(),
             generation: group.generation,
             copies_since: group.copies_since,
-            spec: (&group.spec).into(),
+            definition: (&group.spec).into(),
         }
     }
 }
@@ -389,7 +389,7 @@ impl From<&CacheGroup> for Group {
             name: group.name.clone(),
             generation: group.generation,
             copies_since: group.copies_since,
-            spec: (&group.spec).into(),
+            spec: (&group.definition).into(),
         }
     }
 }

@@ -277,7 +277,7 @@ fn read_document(
             continue;
         };
         let fields = Fields::new(document, table, format!("groups.{shown}"), start);
-        groups.extend(read_group(fields, errors).map(|spec| (name.to_string(), spec)));
+        groups.extend(read_group(fields, errors).map(|definition| (name.to_string(), definition)));
     }
     groups
 }
@@ -514,9 +514,9 @@ mod tests {
             ("table='t', key_column='k', columns=['k']", true),
         ] {
             let groups = read(&format!("groups.a = {{ ttl='1s', {source} }}")).unwrap();
-            let spec = &groups[0].1;
-            assert_eq!(spec.has_extended_syntax, is_extended, "{source}");
-            assert_eq!(crate::topology::model::rules::wrong_field(spec), None);
+            let definition = &groups[0].1;
+            assert_eq!(definition.has_extended_syntax, is_extended, "{source}");
+            assert_eq!(crate::topology::model::rules::wrong_field(definition), None);
         }
     }
 

@@ -251,13 +251,15 @@ fn missing(
     state: &State,
     wanted: &[(String, GroupDefinition)],
 ) -> Vec<(Arc<str>, GroupDefinition)> {
-    let is_current = |name: &str, spec: &GroupDefinition| {
+    let is_current = |name: &str, definition: &GroupDefinition| {
         let mut groups = state.cache_groups();
-        groups.any(|group| *group.name == *name && group.spec == *spec)
+        groups.any(|group| *group.name == *name && group.definition == *definition)
     };
-    let missing = wanted.iter().filter(|(name, spec)| !is_current(name, spec));
+    let missing = wanted
+        .iter()
+        .filter(|(name, definition)| !is_current(name, definition));
     missing
-        .map(|(name, spec)| (name.as_str().into(), spec.clone()))
+        .map(|(name, definition)| (name.as_str().into(), definition.clone()))
         .collect()
 }
 

@@ -20,7 +20,7 @@ use crate::loadgen::plan::{Arrivals, Distribution, Options, Plan};
 use crate::net::Caller;
 use crate::property::{Property, SECRET, assert_hides_secret, password, texts};
 use crate::rpc::pipeline::Target;
-use crate::topology::LogCommand;
+use crate::topology::commands::LogCommand;
 
 const TOML_TOKENS: &str =
     "[ ] [[ ]] { } = , . \" ' \"\"\" \\u0000 # \n true nan inf 1e99 0.5 ms s h KiB GiB auto";
@@ -286,8 +286,8 @@ fn token_file(input: &[u8]) {
 fn groups(input: &[u8]) {
     match parse_groups(source(&String::from_utf8_lossy(input))) {
         Ok(groups) => {
-            for (_, spec) in groups {
-                let command = set_group(0, spec);
+            for (_, definition) in groups {
+                let command = set_group(0, definition);
                 assert_eq!(LogCommand::decode(&command.encode()), Ok(command));
             }
         }
@@ -372,8 +372,8 @@ fn plan(input: &[u8]) {
 
 /// An accepted scenario can be shortened.
 fn scenario(input: &[u8]) {
-    if let Ok(spec) = Spec::read(&String::from_utf8_lossy(input)) {
-        let _ = spec
+    if let Ok(definition) = Spec::read(&String::from_utf8_lossy(input)) {
+        let _ = definition
             .quick()
             .without(&[Operation::IsolateZone])
             .first_group();

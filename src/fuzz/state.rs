@@ -7,17 +7,16 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::ids::{ClusterId, Epoch, GroupId, Incarnation, NodeId, Partition};
 use crate::property::Property;
 use crate::topology::commands::{
-    AuditedCommand, Finalize, FollowCommand, GroupRef, MoveRun, PrepareMoves, ReaderHeader, Resume,
-    SetDefinitions, SetTiming, SetVoting,
+    AuditedCommand, Finalize, FollowCommand, GroupRef, LogCommand, MoveRun, PrepareMoves,
+    ReaderHeader, Resume, SetDefinitions, SetTiming, SetVoting,
 };
 use crate::topology::fixtures::{joiner, status, table_spec};
 use crate::topology::model::changes::{Assignee, Started};
 use crate::topology::model::follow::{Follow, FollowAction, FollowedTable, ResetReason};
+use crate::topology::model::group::GroupDefinition;
 use crate::topology::model::member::MemberStatus;
 use crate::topology::state::snapshot_file;
-use crate::topology::{
-    Agreed, COMMAND_VERSION, Command, Founding, GroupDefinition, Joiner, LogCommand, State,
-};
+use crate::topology::{Agreed, COMMAND_VERSION, Command, Founding, Joiner, State};
 
 pub(super) const PROPERTIES: &[Property] = &[
     Property {

@@ -167,7 +167,7 @@ mod tests {
     fn truth(rows: &str, faults: Faults) -> GroundTruth {
         let text = "[groups.t]\ntable='t'\nkey_column='k'\nvalue_column='v'\nttl='1m'\n";
         let file = SourceFile { name: "g", text };
-        let (name, spec) = parse_groups(file).unwrap().remove(0);
+        let (name, definition) = parse_groups(file).unwrap().remove(0);
         GroundTruth {
             origin: from_csv("t", rows, faults).unwrap(),
             group: CacheGroup {
@@ -175,7 +175,7 @@ mod tests {
                 name: name.into(),
                 generation: Generation(1),
                 copies_since: Epoch(0),
-                spec,
+                definition,
             },
         }
     }

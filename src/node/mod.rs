@@ -34,7 +34,8 @@ use self::request::near_cache::trackers;
 use self::request::startup::StartupGate;
 use self::request::{fencing, loader, near_cache, read, service};
 use self::settings::{
-    cache_limits, lending_settings, loader_settings, max_message, read_settings, service_settings,
+    cache_limits, loader_settings, max_message, near_cache_settings, read_settings,
+    service_settings,
 };
 use crate::admin::{Probe, Targets};
 use crate::cache::Cache;
@@ -192,14 +193,15 @@ fn data_plane(
     let (gate, all) = (control_state.gate.clone(), (cores, shutdown));
     sweep(&control_state, (&cache, clock), config, group_metrics, all);
     let epoch = view.borrow().epoch();
-    let lending = near_cache::NearCacheState::new(lending_settings(config), epoch, clock, registry);
-    let values = (cache.clone(), lending.clone());
+    let near_cache =
+        near_cache::NearCacheState::new(near_cache_settings(config), epoch, clock, registry);
+    let values = (cache.clone(), near_cache.clone());
     let explainer = explain::Explainer::new(me.clone(), values.clone(), view.clone(), clock);
     let tracker = change_tracker::ChangeTracker::new(clock);
     let state = read::NodeState {
         me,
         node_lease: control_state.node_lease.clone(),
-        lending,
+        near_cache,
         changes: tracker.clone(),
     };
     let settings = read_settings(config);

@@ -34,7 +34,7 @@ pub(super) fn cache_limits(config: &RuntimeConfig) -> Limits {
     }
 }
 
-pub(super) fn lending_settings(config: &RuntimeConfig) -> trackers::Settings {
+pub(super) fn near_cache_settings(config: &RuntimeConfig) -> trackers::Settings {
     trackers::Settings {
         max_age: config.hot.max_age,
         tracking_bytes: config.near_cache.tracking_memory.0,

@@ -13,9 +13,9 @@ pub(crate) struct ValueLimit {
 
 impl ValueLimit {
     /// The limit of a group on a node that can send values of up to `transport_bytes`.
-    pub(crate) fn of(spec: &GroupDefinition, transport_bytes: u64) -> Self {
-        let bytes = spec.max_value_bytes;
-        if spec.on_oversize == OnOversize::Refuse && bytes <= transport_bytes {
+    pub(crate) fn of(definition: &GroupDefinition, transport_bytes: u64) -> Self {
+        let bytes = definition.max_value_bytes;
+        if definition.on_oversize == OnOversize::Refuse && bytes <= transport_bytes {
             Self {
                 bytes,
                 source: "the group's max_value_bytes",

@@ -253,10 +253,10 @@ impl Backend for Memory {
         Box::pin(async move {
             self.calls.fetch_add(1, Ordering::Relaxed);
             self.inject_faults().await?;
-            let lookup = self.resolve(&group.spec.source)?;
+            let lookup = self.resolve(&group.definition.source)?;
             let index = self.index(&lookup).await?;
             let row = |key: &Bytes| {
-                check_declared(&group.spec.source, key)?;
+                check_declared(&group.definition.source, key)?;
                 index.get(lookup.table, key, &lookup.projection)
             };
             let rows = keys.iter().map(row).enumerate();
@@ -267,7 +267,7 @@ impl Backend for Memory {
 
     fn check<'a>(&'a self, group: &'a CacheGroup) -> BoxFuture<'a, Result<(), LoadError>> {
         Box::pin(async move {
-            let lookup = self.resolve(&group.spec.source)?;
+            let lookup = self.resolve(&group.definition.source)?;
             self.index(&lookup).await.map(|_| ())
         })
     }
@@ -277,7 +277,7 @@ impl Backend for Memory {
         group: &'a CacheGroup,
     ) -> BoxFuture<'a, Result<Vec<Finding>, LoadError>> {
         Box::pin(async move {
-            let lookup = match self.resolve(&group.spec.source) {
+            let lookup = match self.resolve(&group.definition.source) {
                 Ok(lookup) => lookup,
                 Err(error) => return Finding::of(Err(error)),
             };

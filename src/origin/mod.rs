@@ -1,4 +1,4 @@
-//! The [`Backend`] trait, which loads values on a cache miss, and its PostgreSQL and in-memory implementations.
+//! The `Backend` trait, which loads values on a cache miss, and its PostgreSQL and in-memory implementations.
 //!
 //! A node's loader and the load generator's verification call it with batches of keys. Caching and request coalescing
 //! are the caller's responsibility.
@@ -188,7 +188,7 @@ pub(crate) trait Backend: Send + Sync + std::fmt::Debug {
         group: &'a CacheGroup,
         key: &'a [u8],
     ) -> BoxFuture<'a, Result<(), LoadError>> {
-        Box::pin(async { keys::check_declared(&group.spec.source, key) })
+        Box::pin(async { keys::check_declared(&group.definition.source, key) })
     }
 
     /// Validates a group before it is applied, without reading its rows or retaining any state. The group's ID may be a

@@ -66,7 +66,7 @@ pub enum Unsettled {
 pub(crate) fn effective_route(standing: &Standing, group: Option<&CacheGroup>) -> Route {
     let copied = match group {
         // This group has no copies: those of other groups do not matter.
-        Some(group) if group.spec.copies == 1 => group.copies_since,
+        Some(group) if group.definition.copies == 1 => group.copies_since,
         Some(_) | None => standing.copies.since,
     };
     let route = standing.route;
@@ -92,7 +92,7 @@ pub fn after_drop(duty: Duty, has_other_holders: bool, is_latest: bool) -> After
     }
 }
 
-/// Returns the next step after waiting for receipts. `is_settled` is the current result of [`is_settled`], and
+/// Returns the next step after waiting for receipts. `is_settled` is the current result of `is_settled`, and
 /// `has_timed_out` means that the timeout has expired.
 ///
 /// If a feed has ended, its move has completed, was cancelled or is about to be. Each case ends in a commit, so a retry
@@ -140,14 +140,14 @@ mod tests {
 
     /// A group with `copies` copies since epoch `since`.
     fn group(copies: u8, since: u64) -> CacheGroup {
-        let mut spec = table_spec("t", 60);
-        spec.copies = copies;
+        let mut definition = table_spec("t", 60);
+        definition.copies = copies;
         CacheGroup {
             id: GroupId(1),
             name: "a".into(),
             generation: Generation(1),
             copies_since: Epoch(since),
-            spec,
+            definition,
         }
     }
 

@@ -86,7 +86,9 @@ pub fn copies_out(
     me: NodeId,
     partitions: impl Iterator<Item = Partition>,
 ) -> (Box<[GroupId]>, BTreeMap<NodeId, CopyStamps>) {
-    let copied = view.cache_groups().filter(|group| group.spec.copies > 1);
+    let copied = view
+        .cache_groups()
+        .filter(|group| group.definition.copies > 1);
     let mut groups: Box<[GroupId]> = copied.map(|group| group.id).collect();
     groups.sort_unstable();
     let mut wanted: BTreeMap<NodeId, CopyStamps> = BTreeMap::new();

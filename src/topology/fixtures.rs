@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::ids::{ClusterId, Incarnation, NodeId};
 use crate::topology::commands::{
-    Agreed, COMMAND_VERSION, Change, Command, Joiner, LogCommand, SetDefinitions, SetStatus,
+    Agreed, COMMAND_VERSION, Change, Command, Joiner, SetDefinitions, SetStatus,
 };
 use crate::topology::model::follow::Follow;
 use crate::topology::model::group::{
@@ -135,7 +135,7 @@ pub(super) fn set_groups(
     SetDefinitions {
         expected,
         upserts: upserts
-            .map(|(name, spec)| (Arc::from(*name), spec.clone()))
+            .map(|(name, definition)| (Arc::from(*name), definition.clone()))
             .collect(),
         removed: removed.iter().map(|name| Arc::from(*name)).collect(),
         at_unix_ms: 1_790_000_000_000 + expected,
@@ -153,7 +153,7 @@ pub(crate) fn following(count: u64) -> State {
     state.set_version(COMMAND_VERSION);
     let follow = Follow::default();
     let groups = ["a", "b"].map(|name| (name, table_spec(name, 60).with_follow(Some(&follow))));
-    let set = LogCommand::SetGroups(set_groups(0, &groups, &[]));
+    let set = super::commands::LogCommand::SetGroups(set_groups(0, &groups, &[]));
     state.apply_entry(&set).unwrap();
     state
 }

@@ -44,10 +44,9 @@ pub mod losses;
 pub(crate) mod fixtures;
 
 pub use crate::compat::paths::topology::*;
-pub(crate) use commands::LogCommand;
 pub use commands::refusal::Refusal;
 pub use commands::{Agreed, COMMAND_VERSION, Change, Command, Joiner};
-pub(crate) use model::group::{CacheGroup, GroupDefinition};
+pub(crate) use model::group::CacheGroup;
 pub use model::keys::KeyType;
 pub use model::member::{
     MAX_MEMBERS, MAX_WEIGHT, Member, MemberRecord, MemberStatus, Tombstone, Zone,

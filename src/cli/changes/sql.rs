@@ -51,7 +51,11 @@ pub(super) async fn sql(args: &Sql) -> Result<(), Failure> {
         .as_deref()
         .map(|file| followed_groups(file, args.undo))
         .transpose()?;
-    let specs: Vec<&GroupDefinition> = groups.iter().flatten().map(|(_, spec)| spec).collect();
+    let specs: Vec<&GroupDefinition> = groups
+        .iter()
+        .flatten()
+        .map(|(_, definition)| definition)
+        .collect();
     let catalog = open_catalog(&config)?;
     let options = SetupOptions {
         role: args.role.clone().or_else(|| reader_role(&config)),
@@ -87,7 +91,7 @@ pub(super) async fn sql(args: &Sql) -> Result<(), Failure> {
 
 fn followed_groups(file: &Path, is_undo: bool) -> Result<Vec<(String, GroupDefinition)>, Failure> {
     let mut groups = load_groups(file)?;
-    groups.retain(|(_, spec)| spec.is_followed());
+    groups.retain(|(_, definition)| definition.is_followed());
     if groups.is_empty() {
         let remedy = if is_undo {
             "omit the file to undo the setup of all tables"

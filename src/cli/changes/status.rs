@@ -155,7 +155,7 @@ fn group(
 ) -> Option<Value> {
     use wire::group_status::State as Phase;
     let group = state.cache_groups().find(|group| group.id == id)?;
-    let max_staleness_ms = as_millis(group.spec.follow.as_ref()?.max_staleness);
+    let max_staleness_ms = as_millis(group.definition.follow.as_ref()?.max_staleness);
     let status = reader.and_then(|reader| reader.groups.iter().find(|it| it.group == id.0));
     let phase = match status.map(wire::GroupStatus::state) {
         Some(Phase::Following) => "following",

@@ -71,12 +71,12 @@ fn difference(
         found: Findings::default(),
     };
     let named: BTreeSet<String> = wanted.iter().map(|(name, _)| name.clone()).collect();
-    for (name, spec) in wanted {
+    for (name, definition) in wanted {
         let known = state.cache_groups().find(|group| *group.name == *name);
         let change = match known {
-            Some(group) if group.spec == spec => "same",
-            Some(group) if !group.spec.has_same_source(&spec) => "statement",
-            Some(group) if !group.spec.follows_same_tables(&spec) => "follow",
+            Some(group) if group.definition == definition => "same",
+            Some(group) if !group.definition.has_same_source(&definition) => "statement",
+            Some(group) if !group.definition.follows_same_tables(&definition) => "follow",
             Some(_) => "freshness",
             None => "new",
         };
@@ -84,13 +84,16 @@ fn difference(
             .rows
             .push(json!({ "group": name, "change": change }));
         let name: Arc<str> = name.into();
-        if matches!(change, "new" | "statement") || change == "follow" && spec.is_followed() {
-            difference.unvalidated.push((name.clone(), spec.clone()));
-        } else if known.is_some_and(|it| it.spec.max_value_bytes < spec.max_value_bytes) {
-            difference.enlarged.push((name.clone(), spec.clone()));
+        if matches!(change, "new" | "statement") || change == "follow" && definition.is_followed() {
+            difference
+                .unvalidated
+                .push((name.clone(), definition.clone()));
+        } else if known.is_some_and(|it| it.definition.max_value_bytes < definition.max_value_bytes)
+        {
+            difference.enlarged.push((name.clone(), definition.clone()));
         }
         if change != "same" {
-            difference.upserts.push((name, spec));
+            difference.upserts.push((name, definition));
         }
     }
     for group in state
@@ -112,7 +115,7 @@ pub(super) async fn change(args: &GroupFile, is_applied: bool) -> Result<(), Fai
     let wanted = load_groups(&args.file)?;
     let all = wanted
         .iter()
-        .map(|(name, spec)| (name.as_str().into(), spec.clone()));
+        .map(|(name, definition)| (name.as_str().into(), definition.clone()));
     let all: Vec<(Arc<str>, GroupDefinition)> = all.collect();
     let cluster = Cluster::of(&args.operator).await?;
     let state = cluster.state().await?;
@@ -183,7 +186,7 @@ fn check_accepted(
     if difference
         .unvalidated
         .iter()
-        .any(|(_, spec)| spec.is_followed())
+        .any(|(_, definition)| definition.is_followed())
     {
         check_connections(state)?;
     }
@@ -308,7 +311,8 @@ pub(super) async fn rollback(number: u64, operator: &OperatorArgs) -> Result<(),
         ))
     })?;
     let wanted = revision.groups.iter();
-    let wanted = wanted.map(|(name, spec)| (name.to_string(), GroupDefinition::clone(spec)));
+    let wanted =
+        wanted.map(|(name, definition)| (name.to_string(), GroupDefinition::clone(definition)));
     let difference = difference(&state, wanted.collect(), true);
     let note = format!("back to revision {number}");
     // Validation is skipped: the statements have been in use before, and a rollback is usually urgent.

@@ -16,10 +16,10 @@ pub(super) async fn list(operator: &OperatorArgs) -> Result<(), Failure> {
             "name": &*group.name,
             "id": group.id.0,
             "generation": group.generation.0,
-            "ttl_ms": crate::ids::as_millis(group.spec.ttl),
-            "content_type": group.spec.content_type.as_str(),
-            "follow": group.spec.is_followed(),
-            "near_cache": group.spec.near_cache,
+            "ttl_ms": crate::ids::as_millis(group.definition.ttl),
+            "content_type": group.definition.content_type.as_str(),
+            "follow": group.definition.is_followed(),
+            "near_cache": group.definition.near_cache,
         })
     };
     let groups: Vec<_> = state.cache_groups().map(group).collect();
@@ -32,10 +32,16 @@ pub(super) async fn list(operator: &OperatorArgs) -> Result<(), Failure> {
         }));
     }
     let mut columns = vec!["name", "id", "generation", "ttl_ms", "content_type"];
-    if state.cache_groups().any(|group| group.spec.is_followed()) {
+    if state
+        .cache_groups()
+        .any(|group| group.definition.is_followed())
+    {
         columns.push("follow");
     }
-    if state.cache_groups().any(|group| group.spec.near_cache) {
+    if state
+        .cache_groups()
+        .any(|group| group.definition.near_cache)
+    {
         columns.push("near_cache");
     }
     let text = observed.warning() + &table(&columns, &groups);

@@ -21,29 +21,29 @@ pub(super) async fn show(name: &str, operator: &OperatorArgs) -> Result<(), Fail
     let state = Cluster::of(operator).await?.state().await?;
     let group = state.cache_groups().find(|group| *group.name == *name);
     let group = group.ok_or_else(|| Failure::Failed(format!("group {name:?} does not exist")))?;
-    let follow = group.spec.follow.as_ref();
+    let follow = group.definition.follow.as_ref();
     let report = json!({
         "name": name,
         "id": group.id.0,
         "generation": group.generation.0,
-        "source": source(&group.spec.source),
-        "columns": columns(&group.spec.source),
-        "uuid_columns": uuid_columns(&group.spec),
-        "content_type": group.spec.content_type.as_str(),
-        "ttl": show_duration(group.spec.ttl),
-        "ttl_jitter": group.spec.ttl_jitter,
-        "stale": show_duration(group.spec.stale),
-        "stale_if_error": show_duration(group.spec.stale_if_error),
-        "negative_ttl": show_duration(group.spec.negative_ttl),
-        "error_ttl": show_duration(group.spec.error_ttl),
-        "max_value_bytes": group.spec.max_value_bytes,
-        "on_oversize": group.spec.on_oversize.name(),
-        "on_isolated": group.spec.on_isolated.name(),
-        "on_primary_down": group.spec.on_primary_down.name(),
-        "copies": group.spec.copies,
-        "max_age_ms": crate::ids::as_millis(group.spec.max_age),
-        "admission": group.spec.admission.name(),
-        "near_cache": group.spec.near_cache,
+        "source": source(&group.definition.source),
+        "columns": columns(&group.definition.source),
+        "uuid_columns": uuid_columns(&group.definition),
+        "content_type": group.definition.content_type.as_str(),
+        "ttl": show_duration(group.definition.ttl),
+        "ttl_jitter": group.definition.ttl_jitter,
+        "stale": show_duration(group.definition.stale),
+        "stale_if_error": show_duration(group.definition.stale_if_error),
+        "negative_ttl": show_duration(group.definition.negative_ttl),
+        "error_ttl": show_duration(group.definition.error_ttl),
+        "max_value_bytes": group.definition.max_value_bytes,
+        "on_oversize": group.definition.on_oversize.name(),
+        "on_isolated": group.definition.on_isolated.name(),
+        "on_primary_down": group.definition.on_primary_down.name(),
+        "copies": group.definition.copies,
+        "max_age_ms": crate::ids::as_millis(group.definition.max_age),
+        "admission": group.definition.admission.name(),
+        "near_cache": group.definition.near_cache,
         "follow": follow.map_or(Value::Bool(false), followed_tables),
         "max_staleness": follow.map(|it| show_duration(it.max_staleness)),
         "on_behind": follow.map(|it| it.on_behind.name()),
@@ -58,7 +58,7 @@ pub(super) async fn show(name: &str, operator: &OperatorArgs) -> Result<(), Fail
         // Line breaks and tabs are kept, so that a query can be pasted into psql.
         let lines =
             |text: &str| escape::text(text).replace('\n', &format!("\n{:NAME_WIDTH$} ", ""));
-        let shown = match (&group.spec.source, follow) {
+        let shown = match (&group.definition.source, follow) {
             (GroupSource::Query { statement, .. }, _) if field == "source" => {
                 lines(statement.trim())
             }
@@ -112,11 +112,11 @@ fn columns(source: &GroupSource) -> Option<&[String]> {
 }
 
 /// The group's `uuid_columns` list, if it has one.
-fn uuid_columns(spec: &GroupDefinition) -> Option<Vec<&String>> {
-    let GroupSource::Table { key_columns, .. } = &spec.source else {
+fn uuid_columns(definition: &GroupDefinition) -> Option<Vec<&String>> {
+    let GroupSource::Table { key_columns, .. } = &definition.source else {
         return None;
     };
-    let bits = spec.uuid_columns;
+    let bits = definition.uuid_columns;
     let listed = key_columns.iter().enumerate();
     let listed = listed.filter(|(at, _)| bits & (1 << at) != 0);
     (bits != 0).then(|| listed.map(|(_, name)| name).collect())

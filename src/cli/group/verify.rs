@@ -124,7 +124,7 @@ pub(super) async fn verify(args: &Verify) -> Result<(), Failure> {
         write(text.as_bytes(), false)?;
     }
     if mismatched > 0 {
-        let cause = likely_cause(&group.spec);
+        let cause = likely_cause(&group.definition);
         return Err(Failure::Failed(format!(
             "group {name} had wrong entries, which are now invalidated; {cause}"
         )));
@@ -162,8 +162,8 @@ fn details(tallies: &[Tally]) -> String {
     format!("\n{}\n", lines.join("\n"))
 }
 
-fn likely_cause(spec: &GroupDefinition) -> &'static str {
-    match spec.follow.as_ref() {
+fn likely_cause(definition: &GroupDefinition) -> &'static str {
+    match definition.follow.as_ref() {
         None => "check that every writer sends a DELETE after its commit, or set follow",
         Some(follow)
             if follow

@@ -126,7 +126,7 @@ fn truth(args: &Loadgen) -> Result<Option<GroundTruth>, Failure> {
         names.join(", ")
     );
     let found = groups.into_iter().find(|(name, _)| name == group);
-    let (name, spec) = found.ok_or(Failure::Usage(message))?;
+    let (name, definition) = found.ok_or(Failure::Usage(message))?;
     let origin = open_origin("--verify-with", url, &origin_config()?, "gcache/loadgen")?;
     Ok(Some(GroundTruth {
         origin,
@@ -136,7 +136,7 @@ fn truth(args: &Loadgen) -> Result<Option<GroundTruth>, Failure> {
             name: name.into(),
             generation: Generation(1),
             copies_since: Epoch(0),
-            spec,
+            definition,
         },
     }))
 }

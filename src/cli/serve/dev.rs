@@ -121,7 +121,7 @@ impl GroupArgs {
         let draft = init::generate(&catalog, &request).await?;
         let groups = draft.groups().iter();
         let specs = groups
-            .map(|it| (it.name.clone(), it.spec.clone()))
+            .map(|it| (it.name.clone(), it.definition.clone()))
             .collect();
         Ok(OwnGroups {
             specs: Some(specs),

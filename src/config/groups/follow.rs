@@ -198,7 +198,7 @@ mod tests {
 
     use super::*;
     use crate::config::{SourceFile, parse_groups};
-    use crate::topology::GroupDefinition;
+    use crate::topology::model::group::GroupDefinition;
     use crate::topology::model::rules::wrong_field;
 
     const TABLE_GROUP: &str = "table = 't'\nkey_column = 'k'\nvalue = 'row'";
@@ -210,9 +210,9 @@ mod tests {
             name: "g.toml",
             text,
         });
-        let spec = groups.map_err(|error| error.to_string())?.remove(0).1;
-        assert_eq!(wrong_field(&spec), None, "{options}");
-        Ok(spec)
+        let definition = groups.map_err(|error| error.to_string())?.remove(0).1;
+        assert_eq!(wrong_field(&definition), None, "{options}");
+        Ok(definition)
     }
 
     #[test]
@@ -238,13 +238,13 @@ mod tests {
         ];
         let inline = entries.map(|entry| format!("{{ {} }}", entry.replace("; ", ", ")));
         let inline = format!("{options}\nfollow = [{}]", inline.join(", "));
-        let spec = read(QUERY_GROUP, &inline).unwrap();
+        let definition = read(QUERY_GROUP, &inline).unwrap();
         entries.reverse();
         let headed = entries.map(|it| format!("[[groups.g.follow]]\n{}\n", it.replace("; ", "\n")));
         let headed = format!("{options}\n{}", headed.concat());
-        assert_eq!(read(QUERY_GROUP, &headed).unwrap(), spec);
+        assert_eq!(read(QUERY_GROUP, &headed).unwrap(), definition);
 
-        let follow = spec.follow.as_ref().unwrap();
+        let follow = definition.follow.as_ref().unwrap();
         let kinds: Vec<_> = follow.tables.iter().map(|it| it.action.kind()).collect();
         assert_eq!(kinds, ["keys", "keys", "mapping", "reset", "ignore"]);
         assert_eq!(follow.tables[3].table, "s.\"c;d\"");

@@ -40,7 +40,7 @@ pub(super) async fn handle(
     let mut read = MultiGet {
         operation,
         batch: Batch::new(operation, request.names)?,
-        format: format_for(group.spec.content_type.as_str(), request.format),
+        format: format_for(group.definition.content_type.as_str(), request.format),
         limit: SizeLimit::new(request.max_value_bytes, gate.expected_size(group.id)),
     };
     let result = read.all(mode).await;

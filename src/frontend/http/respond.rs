@@ -79,7 +79,7 @@ pub(super) fn respond(
         headers.insert(header::AGE, age);
     }
     if answer.status() == Status::Ok {
-        let allowed = for_value(max_age(&routed, group.spec.max_age), answer.age_ms);
+        let allowed = for_value(max_age(&routed, group.definition.max_age), answer.age_ms);
         headers.insert(header::CACHE_CONTROL, allowed);
     }
     reply
@@ -113,7 +113,7 @@ fn value(
     let is_not_modified = lists.is_some_and(|lists| lists.iter().any(matches_etag));
     headers.insert(header::ETAG, ascii(etag));
     if !is_not_modified {
-        if let Some(content_type) = content_type(group.spec.content_type.as_str()) {
+        if let Some(content_type) = content_type(group.definition.content_type.as_str()) {
             headers.insert(header::CONTENT_TYPE, content_type);
         }
         if request.is_head {

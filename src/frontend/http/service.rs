@@ -245,7 +245,7 @@ impl Service {
         let (mut reply, outcome) = handled
             .unwrap_or_else(|problem| (problem.reply(), Outcome::of_status(problem.status())));
         self.restrict_caching(&mut reply, scope);
-        if scope == Scope::Read && group.spec.is_followed() {
+        if scope == Scope::Read && group.definition.is_followed() {
             echo_after(head, &group, &mut reply);
         }
         let group = (op == RequestOp::Get).then_some(group);
@@ -355,9 +355,9 @@ impl Service {
         }
         let outcome = operation.record(&routed);
         let is_reusable =
-            !group.spec.max_age.is_zero() && routed.reply.answer.status() == Status::Ok;
+            !group.definition.max_age.is_zero() && routed.reply.answer.status() == Status::Ok;
         let mut reply = respond(routed, group, request, headers, || operation.retry_after());
-        if is_reusable && group.spec.is_followed() {
+        if is_reusable && group.definition.is_followed() {
             let must_be_current = request.has_after || router.is_strict(group);
             caching::restrict_followed(reply.headers_mut(), must_be_current);
         }
@@ -453,8 +453,11 @@ const EXPIRE: &str = "expire";
 /// The commits that a read must reflect, by its `Gcache-After` header.
 fn after_of(head: &Parts, group: &CacheGroup) -> Result<Option<After>, Problem> {
     let values = head.headers.get_all(AFTER).into_iter();
-    after::parse(values.map(HeaderValue::as_bytes), group.spec.is_followed())
-        .map_err(|error| Problem::bad_after(error).with_detail(error.to_string()))
+    after::parse(
+        values.map(HeaderValue::as_bytes),
+        group.definition.is_followed(),
+    )
+    .map_err(|error| Problem::bad_after(error).with_detail(error.to_string()))
 }
 
 /// Echoes a valid `Gcache-After` header in the response, so that a client can verify that it was not ignored.

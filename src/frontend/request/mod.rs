@@ -160,7 +160,7 @@ impl Core {
     /// Returns the normalized form of a valid key, if it differs.
     #[inline]
     pub(super) fn normalized(&self, group: &CacheGroup, key: &[u8]) -> Option<Vec<u8>> {
-        let lowercase = lowercase_uuids(key, || group.spec.uuid_parts());
+        let lowercase = lowercase_uuids(key, || group.definition.uuid_parts());
         lowercase.filter(|_| self.router.routing().view.normalizes_uuids())
     }
 
@@ -170,7 +170,7 @@ impl Core {
         reason = "adapters validate all input through the core"
     )]
     pub(super) fn parse_after(&self, group: &CacheGroup, token: &[u8]) -> Result<After, Problem> {
-        let parsed = after::parse(std::iter::once(token), group.spec.is_followed());
+        let parsed = after::parse(std::iter::once(token), group.definition.is_followed());
         Ok(parsed
             .map_err(Problem::bad_after)?
             .expect("one value was given"))

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use crate::changes::After;
 use crate::ids::NodeId;
 use crate::rpc::pipeline::kinds::Mark;
-use crate::rpc::pipeline::{after, behind, replica_read};
+use crate::rpc::pipeline::{after, replica_read};
 use crate::rpc::proto::{Answer, Call, Op, Role, Status, Via};
 use crate::rpc::wire::Reply;
 
@@ -152,7 +152,7 @@ mod tests {
     #[test]
     fn a_reload_does_not_accept_a_value_that_is_behind() {
         let mut answer = Answer::default();
-        behind::mark(&mut answer);
+        crate::rpc::pipeline::behind::mark(&mut answer);
         let next = ReadMode::Reload.repeat(NodeId(1), Role::Owner, &answer);
         assert_eq!(next, Some(ReadMode::BYPASS));
     }

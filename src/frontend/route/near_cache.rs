@@ -134,14 +134,14 @@ impl Router {
     /// Whether such a read may be served by the near cache, and fill it.
     #[inline]
     pub(in crate::frontend) fn uses_near_cache(&self, mode: ReadMode, group: &CacheGroup) -> bool {
-        let is_enabled =
-            group.spec.near_cache || self.near_cache.covers_all_groups() && !self.is_strict(group);
+        let is_enabled = group.definition.near_cache
+            || self.near_cache.covers_all_groups() && !self.is_strict(group);
         is_enabled && mode.allows_near_cache()
     }
 
     /// Whether the group has `consistency = "strict"`.
     pub(in crate::frontend) fn is_strict(&self, group: &CacheGroup) -> bool {
-        group.spec.is_followed() && {
+        group.definition.is_followed() && {
             let routing = self.routing.borrow();
             let following = routing.view.following(group.id);
             following.is_some_and(|following| following.follow.consistency == Consistency::Strict)

@@ -24,7 +24,7 @@ use crate::topology::view::{Role as ViewRole, View};
 pub(in crate::node) struct Explainer {
     me: LocalId,
     pub(in crate::node) cache: Cache,
-    lending: NearCacheState,
+    near_cache: NearCacheState,
     view: watch::Receiver<Arc<View>>,
     pub(in crate::node) clock: Clock,
 }
@@ -33,14 +33,14 @@ impl Explainer {
     /// Creates an explainer for the cache and near-cache state of member `me`.
     pub(in crate::node) fn new(
         me: LocalId,
-        (cache, lending): (Cache, NearCacheState),
+        (cache, near_cache): (Cache, NearCacheState),
         view: watch::Receiver<Arc<View>>,
         clock: Clock,
     ) -> Self {
         Self {
             me,
             cache,
-            lending,
+            near_cache,
             view,
             clock,
         }
@@ -77,7 +77,7 @@ impl Explainer {
             }
             Some(held)
         });
-        let loans = self.lending.loans().count(hash) + self.lending.trackers().count(hash);
+        let loans = self.near_cache.loans().count(hash) + self.near_cache.trackers().count(hash);
         Ok(ExplainReply {
             epoch: view.epoch().0,
             node: me.0,

@@ -111,10 +111,11 @@ impl Inspector {
             );
             return checked;
         }
-        let lacks_replicas =
-            group.spec.on_primary_down == OnPrimaryDown::Replica && !self.origin.has_replicas();
-        let lacks_changes = group.spec.is_followed() && self.origin.change_source(None).is_none();
-        let max_value_bytes = group.spec.max_value_bytes;
+        let lacks_replicas = group.definition.on_primary_down == OnPrimaryDown::Replica
+            && !self.origin.has_replicas();
+        let lacks_changes =
+            group.definition.is_followed() && self.origin.change_source(None).is_none();
+        let max_value_bytes = group.definition.max_value_bytes;
         match timeout_at(until, self.inspect(group)).await {
             Ok(Ok(findings)) => checked.findings = findings.into_iter().map(to_wire).collect(),
             Ok(Err(error)) => checked.unchecked = error.message,
@@ -182,13 +183,13 @@ fn groups_of(command: &[u8]) -> Result<Vec<CacheGroup>, Status> {
     set.upserts.into_iter().map(group_of).collect()
 }
 
-fn group_of((name, spec): (Arc<str>, GroupDefinition)) -> Result<CacheGroup, Status> {
+fn group_of((name, definition): (Arc<str>, GroupDefinition)) -> Result<CacheGroup, Status> {
     if !is_group_name(&name) {
         return Err(Status::invalid_argument(format!(
             "{name:?} is not a valid group name"
         )));
     }
-    if let Some(field) = wrong_field(&spec) {
+    if let Some(field) = wrong_field(&definition) {
         return Err(Status::invalid_argument(format!(
             "group {name}: {field} is not valid"
         )));
@@ -198,6 +199,6 @@ fn group_of((name, spec): (Arc<str>, GroupDefinition)) -> Result<CacheGroup, Sta
         name,
         generation: Generation(0),
         copies_since: Epoch(0),
-        spec,
+        definition,
     })
 }

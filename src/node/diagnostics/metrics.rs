@@ -133,7 +133,7 @@ impl ReadMetrics {
     /// Registers a group's counters with the value 0.
     pub(in crate::node) fn begin(&self, group: &CacheGroup) {
         self.with_group(group, |_| ());
-        if group.spec.is_followed() {
+        if group.definition.is_followed() {
             self.with_followed(group, |_| ());
         }
     }

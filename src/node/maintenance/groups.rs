@@ -64,7 +64,7 @@ pub(in crate::node) struct Checker {
 /// Whether `group` is new, or has another source than when `checked` was checked.
 fn is_new(checked: &View, group: &CacheGroup) -> bool {
     let known = checked.cache_group(group.id);
-    known.is_none_or(|known| !known.spec.has_same_source(&group.spec))
+    known.is_none_or(|known| !known.definition.has_same_source(&group.definition))
 }
 
 impl Checker {

@@ -33,7 +33,7 @@ fn pause(backoff: Duration) {
 fn list_groups(cache: &Cache, view: &View) {
     let listed = view
         .cache_groups()
-        .filter(|group| group.spec.admission == Admission::Lru);
+        .filter(|group| group.definition.admission == Admission::Lru);
     cache.list_groups(listed.map(|group| group.id));
 }
 
@@ -51,7 +51,7 @@ fn oldest_retained(view: &View, group: &CacheGroup) -> Generation {
 pub(in crate::node) async fn watch_views(
     control_state: ControlState,
     moves: Option<moves::Moves>,
-    (cache, lending): (Cache, NearCacheState),
+    (cache, near_cache): (Cache, NearCacheState),
     (runtimes, shutdown): (Arc<[Shutdown]>, Shutdown),
 ) {
     let ControlState {
@@ -76,9 +76,9 @@ pub(in crate::node) async fn watch_views(
     shutdown.spawn(reclaimer.clone().run(walk, shutdown.clone()));
     let mut before = Arc::clone(&views.borrow_and_update());
     list_groups(&cache, &before);
-    if lending.trackers().epoch() != before.epoch() {
+    if near_cache.trackers().epoch() != before.epoch() {
         // This view came after the node was assembled.
-        lending.recall_all(before.epoch()).await;
+        near_cache.recall_all(before.epoch()).await;
     }
     loop {
         tokio::select! {
@@ -102,7 +102,7 @@ pub(in crate::node) async fn watch_views(
         if let Some(moves) = &moves {
             moves.apply_view(&before, &view);
         }
-        lending.recall_all(view.epoch()).await;
+        near_cache.recall_all(view.epoch()).await;
         if let Some(renewer) = &renewer {
             tokio::select! {
                 biased;

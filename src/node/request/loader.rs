@@ -432,7 +432,7 @@ impl LoaderState {
         let (stamps, freshness) = match view.cache_group(lead.group()) {
             Some(group) => {
                 let stamps = view.stamps_of(lead.hash().partition(), group);
-                (stamps, Freshness::for_group(&group.spec))
+                (stamps, Freshness::for_group(&group.definition))
             }
             None => (Stamps::NOTHING, UNCACHED),
         };

@@ -61,7 +61,7 @@ pub(in crate::node) struct Settings {
 pub(in crate::node) struct NodeState {
     pub(in crate::node) me: LocalId,
     pub(in crate::node) node_lease: SharedLease,
-    pub(in crate::node) lending: NearCacheState,
+    pub(in crate::node) near_cache: NearCacheState,
     pub(in crate::node) changes: ChangeTracker,
 }
 
@@ -141,7 +141,7 @@ impl ReadPath {
         let parts = ReadContext {
             me: state.me,
             node_lease: state.node_lease,
-            lending: state.lending,
+            near_cache: state.near_cache,
             changes: state.changes,
             cache,
             view,
@@ -172,7 +172,7 @@ impl ReadPath {
 
     /// The node's lease streams.
     pub(in crate::node) fn trackers(&self) -> &Trackers {
-        self.parts().lending.trackers()
+        self.parts().near_cache.trackers()
     }
 
     /// Subscribes to view changes.
@@ -263,7 +263,7 @@ impl ReadPath {
             .node_lease
             .state()
             .duty(role, &validated.standing.route, now);
-        let answer = answer::answer(duty, role, group.spec.on_isolated);
+        let answer = answer::answer(duty, role, group.definition.on_isolated);
         let mut lookup = Lookup {
             call,
             key,
@@ -280,7 +280,7 @@ impl ReadPath {
             policy: Policy::UNFOLLOWED,
         };
         let has_requirement = !matches!(requirement, Requirement::None);
-        if group.spec.is_followed() || has_requirement {
+        if group.definition.is_followed() || has_requirement {
             match self.plain_retention(&lookup.request, view) {
                 Some(retention) if !has_requirement => lookup.policy.retention = retention,
                 _ => return self.read_followed(&mut lookup, answer, requirement, view),

@@ -210,7 +210,7 @@ impl Cache for Service {
         let values = metadata.get_all(after::HEADER).iter();
         let after = after::parse(
             values.map(MetadataValue::as_bytes),
-            group.spec.is_followed(),
+            group.definition.is_followed(),
         )
         .map_err(|error| Status::invalid_argument(error.to_string()))?;
         let mut call = Call {

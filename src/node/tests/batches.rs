@@ -70,7 +70,7 @@ async fn a_key_that_waits_for_a_frontend_delays_no_other() {
     let (outbox, _unread) = outbox(limits, Sent::unseen(), care);
     let (hash, lent_at) = (KeyHash::of(GROUP, b"lent"), node.clock.now());
     assert!(
-        node.lending
+        node.near_cache
             .loans()
             .record_loan(hash, &Borrower::new(outbox), 500, lent_at)
     );

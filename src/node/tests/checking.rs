@@ -36,7 +36,7 @@ impl Backend for RecordingOrigin {
     fn check<'a>(&'a self, group: &'a CacheGroup) -> BoxFuture<'a, Result<(), LoadError>> {
         let _sent = self.0.send(group.name.to_string());
         Box::pin(async {
-            match &group.spec.source {
+            match &group.definition.source {
                 GroupSource::Table { table, .. } if table == "hangs" => {
                     std::future::pending().await
                 }
@@ -67,14 +67,14 @@ fn checker(me: u64, origin: Arc<RecordingOrigin>, views: watch::Receiver<Arc<Vie
 /// Builds a view at `epoch` from pairs of group name and table.
 fn view(epoch: u64, names: &[(&str, &str)]) -> Arc<View> {
     let group = |(index, (name, table)): (usize, &(&str, &str))| {
-        let mut spec = groups().remove(0).1;
-        spec.source = GroupSource::table(table, "k", "v");
+        let mut definition = groups().remove(0).1;
+        definition.source = GroupSource::table(table, "k", "v");
         CacheGroup {
             id: GroupId(index as u32 + 1),
             name: (*name).into(),
             generation: Generation(1),
             copies_since: Epoch(0),
-            spec,
+            definition,
         }
     };
     let groups = names.iter().enumerate().map(group).collect();

@@ -13,8 +13,8 @@ use crate::config::{Layers, RuntimeConfig, load_layers};
 use crate::node::diagnostics::inspect::Inspector;
 use crate::origin::{Backend, BoxFuture, Land};
 use crate::rpc::control_proto::CheckGroupsReply;
-use crate::topology::GroupDefinition;
 use crate::topology::commands::{Command, GroupRef, LogCommand, SetDefinitions};
+use crate::topology::model::group::GroupDefinition;
 use crate::topology::model::group::{CacheGroup, GroupSource};
 use crate::topology::model::rules::MAX_GROUPS;
 
@@ -58,7 +58,7 @@ fn inspector() -> (Inspector, Arc<HangingOrigin>) {
     (Inspector::new(dyn_origin, &config()), origin)
 }
 
-fn spec() -> GroupDefinition {
+fn definition() -> GroupDefinition {
     groups().remove(0).1
 }
 
@@ -76,7 +76,7 @@ fn command(upserts: Vec<(Arc<str>, GroupDefinition)>) -> Bytes {
 fn many(count: usize) -> Bytes {
     command(
         (0..count)
-            .map(|i| (format!("g{i}").into(), spec()))
+            .map(|i| (format!("g{i}").into(), definition()))
             .collect(),
     )
 }
@@ -135,12 +135,12 @@ async fn few_requests_may_wait_for_their_turn() {
 #[tokio::test]
 async fn a_group_that_the_log_would_refuse_becomes_no_part_of_a_statement() {
     let (inspector, _) = inspector();
-    let mut injected = spec();
+    let mut injected = definition();
     injected.source = GroupSource::table("t\" WHERE false; DROP TABLE t; --", "k", "v");
     for (command, words) in [
         (command(vec![("g".into(), injected)]), "table"),
         (
-            command(vec![("No Name".into(), spec())]),
+            command(vec![("No Name".into(), definition())]),
             "is not a valid group name",
         ),
         (many(MAX_GROUPS + 1), "exceed the limit of 256"),

@@ -184,7 +184,7 @@ async fn nothing_is_kept_of_a_cluster_that_was_recovered() {
     shutdown.spawn(watch_views(
         control_state,
         None,
-        (node.cache.clone(), node.lending.clone()),
+        (node.cache.clone(), node.near_cache.clone()),
         (runtimes, shutdown.clone()),
     ));
     tokio::task::yield_now().await;

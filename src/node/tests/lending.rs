@@ -125,7 +125,7 @@ async fn a_new_view_recalls_the_loans_and_waits_for_nothing_else() {
         let message = sent.next().await.expect("the stream is open");
         borrower.confirm_recalls(message.recall);
     };
-    tokio::join!(node.lending.recall_all(Epoch(2)), confirms);
+    tokio::join!(node.near_cache.recall_all(Epoch(2)), confirms);
     assert_eq!(node.clock.now(), began);
 }
 

@@ -164,7 +164,7 @@ struct TestNode {
     origin: Arc<MockOrigin>,
     views: watch::Sender<Arc<View>>,
     node_lease: SharedLease,
-    lending: NearCacheState,
+    near_cache: NearCacheState,
     changes: ChangeTracker,
     clock: Clock,
     registry: Registry,
@@ -183,7 +183,7 @@ pub(super) fn members(count: u64) -> Vec<Member> {
     (1..=count).map(member).collect()
 }
 
-pub(super) fn groups() -> Vec<(String, crate::topology::GroupDefinition)> {
+pub(super) fn groups() -> Vec<(String, crate::topology::model::group::GroupDefinition)> {
     parse_groups(SourceFile {
         name: "groups",
         text: GROUPS,
@@ -266,7 +266,7 @@ fn node_with_max_age(
         barrier_wait: Duration::from_millis(100),
     };
     let metrics = ReadMetrics::register(&registry);
-    let lending = NearCacheState::new(
+    let near_cache = NearCacheState::new(
         trackers::Settings {
             max_age,
             tracking_bytes: (MAX_TRACKED_KEYS * Tracker::BYTES_PER_KEY) as u64,
@@ -280,7 +280,7 @@ fn node_with_max_age(
         read::NodeState {
             me: ME.into(),
             node_lease: node_lease.clone(),
-            lending: lending.clone(),
+            near_cache: near_cache.clone(),
             changes: changes.clone(),
         },
         cache.clone(),
@@ -296,7 +296,7 @@ fn node_with_max_age(
         origin,
         views,
         node_lease,
-        lending,
+        near_cache,
         changes,
         clock,
         registry,

@@ -47,13 +47,15 @@ fn inherits() -> Arc<View> {
 
 fn view(assignment: Assignment) -> Arc<View> {
     let table = PartitionTable::from_fn(|_| assignment);
-    let groups = (1..).zip(groups()).map(|(id, (name, spec))| CacheGroup {
-        id: GroupId(id),
-        name: name.into(),
-        generation: Generation(1),
-        copies_since: Epoch(0),
-        spec,
-    });
+    let groups = (1..)
+        .zip(groups())
+        .map(|(id, (name, definition))| CacheGroup {
+            id: GroupId(id),
+            name: name.into(),
+            generation: Generation(1),
+            copies_since: Epoch(0),
+            definition,
+        });
     Arc::new(View::build("test", Epoch(6), members(2), &table, groups.collect()).unwrap())
 }
 

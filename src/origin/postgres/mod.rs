@@ -438,8 +438,8 @@ impl Backend for Postgres {
     ) -> BoxFuture<'a, Result<Vec<Finding>, LoadError>> {
         Box::pin(async {
             let mut findings = self.shared.inspect(group).await?;
-            if group.spec.is_followed() && !findings.iter().any(|finding| finding.is_error) {
-                findings.extend(self.shared.inspect_follow(&group.spec).await?);
+            if group.definition.is_followed() && !findings.iter().any(|finding| finding.is_error) {
+                findings.extend(self.shared.inspect_follow(&group.definition).await?);
             }
             Ok(findings)
         })

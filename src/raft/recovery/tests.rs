@@ -31,7 +31,7 @@ fn three() -> State {
 }
 
 fn groups() -> LogCommand {
-    let spec = GroupDefinition {
+    let definition = GroupDefinition {
         source: GroupSource::Query {
             statement: "SELECT k, v FROM rows WHERE k = ANY($1)".to_owned(),
             key_type: KeyType::Text,
@@ -51,7 +51,7 @@ fn groups() -> LogCommand {
     };
     LogCommand::SetGroups(SetDefinitions {
         expected: 0,
-        upserts: vec![("scores".into(), spec)],
+        upserts: vec![("scores".into(), definition)],
         removed: Vec::new(),
         at_unix_ms: 0,
         note: String::new(),

@@ -217,7 +217,7 @@ pub async fn watch(
     follow(target, request, timeout, stream::empty()).await
 }
 
-/// Like [`watch`], and also reports the epochs that the caller has applied.
+/// Like [`watch()`], and also reports the epochs that the caller has applied.
 ///
 /// # Errors
 /// The request fails or times out.

@@ -8,30 +8,30 @@ use crate::topology::model::group::{
 };
 use crate::topology::model::keys::KeyType;
 
-/// Returns the lowest command version that supports every option in `spec`.
-pub(super) fn version_of(spec: &GroupDefinition) -> u32 {
-    if spec.near_cache {
+/// Returns the lowest command version that supports every option in `definition`.
+pub(super) fn version_of(definition: &GroupDefinition) -> u32 {
+    if definition.near_cache {
         return NEAR_CACHE_VERSION;
     }
-    if spec.is_followed() {
+    if definition.is_followed() {
         return FOLLOW_VERSION;
     }
-    if spec.has_extended_syntax || spec.uuid_columns != 0 {
+    if definition.has_extended_syntax || definition.uuid_columns != 0 {
         return 11;
     }
-    if spec.on_primary_down == OnPrimaryDown::Replica {
+    if definition.on_primary_down == OnPrimaryDown::Replica {
         return 10;
     }
-    if spec.on_oversize == OnOversize::Refuse {
+    if definition.on_oversize == OnOversize::Refuse {
         return 8;
     }
-    if spec.admission != Admission::Auto {
+    if definition.admission != Admission::Auto {
         return 7;
     }
-    if !spec.max_age.is_zero() {
+    if !definition.max_age.is_zero() {
         return AUDIT_VERSION;
     }
-    let key_type = match &spec.source {
+    let key_type = match &definition.source {
         GroupSource::Table {
             key_columns, value, ..
         } if key_columns.len() > 1 || *value == GroupValue::Row => return 4,
@@ -40,7 +40,7 @@ pub(super) fn version_of(spec: &GroupDefinition) -> u32 {
     };
     match key_type {
         Some(KeyType::Smallint | KeyType::Integer | KeyType::Date) => 4,
-        _ if spec.on_isolated != OnIsolated::Serve || spec.copies != 1 => 2,
+        _ if definition.on_isolated != OnIsolated::Serve || definition.copies != 1 => 2,
         _ => 1,
     }
 }

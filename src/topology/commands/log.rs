@@ -55,7 +55,7 @@ impl LogCommand {
             Self::SetGroups(set) => set
                 .upserts
                 .iter()
-                .map(|(_, spec)| version_of(spec))
+                .map(|(_, definition)| version_of(definition))
                 .max()
                 .unwrap_or(1),
             Self::Audited(audited) => audited

@@ -23,7 +23,7 @@ pub(crate) struct CacheGroup {
     /// may still serve copies.
     pub(crate) copies_since: Epoch,
     /// The group's definition.
-    pub(crate) spec: GroupDefinition,
+    pub(crate) definition: GroupDefinition,
 }
 
 /// A group definition. Parsed and validated by `config::groups`.

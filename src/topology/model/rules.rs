@@ -206,44 +206,49 @@ fn wrong_source_field(source: &GroupSource, is_extended: bool) -> Option<&'stati
     }
 }
 
-/// Whether `spec` has no `follow`, or one that fits its source.
-fn is_follow_valid(spec: &GroupDefinition) -> bool {
-    let Some(follow) = spec.follow.as_ref() else {
+/// Whether `definition` has no `follow`, or one that fits its source.
+fn is_follow_valid(definition: &GroupDefinition) -> bool {
+    let Some(follow) = definition.follow.as_ref() else {
         return true;
     };
-    let has_tables = matches!(spec.source, GroupSource::Table { .. }) || !follow.tables.is_empty();
-    has_tables && follow.is_valid(spec.source.key_parts())
+    let has_tables =
+        matches!(definition.source, GroupSource::Table { .. }) || !follow.tables.is_empty();
+    has_tables && follow.is_valid(definition.source.key_parts())
 }
 
-/// The first field of `spec` that the groups file does not allow, if any.
-pub(crate) fn wrong_field(spec: &GroupDefinition) -> Option<&'static str> {
+/// The first field of `definition` that the groups file does not allow, if any.
+pub(crate) fn wrong_field(definition: &GroupDefinition) -> Option<&'static str> {
     let is_window = |window: Duration| window <= MAX_TTL;
     // Reject -0.0: it equals 0.0 but is encoded differently, so equal states would have different bytes.
-    let is_jitter =
-        spec.ttl_jitter.is_sign_positive() && (0.0..=MAX_TTL_JITTER).contains(&spec.ttl_jitter);
-    let is_error_ttl = (MIN_ERROR_TTL..=MAX_ERROR_TTL).contains(&spec.error_ttl);
-    let is_max_value = (1..=MAX_VALUE_BYTES).contains(&spec.max_value_bytes);
-    let composite_parts = match &spec.source {
+    let is_jitter = definition.ttl_jitter.is_sign_positive()
+        && (0.0..=MAX_TTL_JITTER).contains(&definition.ttl_jitter);
+    let is_error_ttl = (MIN_ERROR_TTL..=MAX_ERROR_TTL).contains(&definition.error_ttl);
+    let is_max_value = (1..=MAX_VALUE_BYTES).contains(&definition.max_value_bytes);
+    let composite_parts = match &definition.source {
         GroupSource::Table { key_columns, .. } if key_columns.len() > 1 => key_columns.len(),
         _ => 0,
     };
-    let uuid_span = u8::BITS - spec.uuid_columns.leading_zeros();
-    let is_near_cache = !spec.near_cache || spec.supports_near_cache();
+    let uuid_span = u8::BITS - definition.uuid_columns.leading_zeros();
+    let is_near_cache = !definition.near_cache || definition.supports_near_cache();
     let others = [
         ("uuid_columns", uuid_span as usize <= composite_parts),
-        ("content_type", is_content_type(spec.content_type.as_str())),
-        ("follow", is_follow_valid(spec)),
-        ("ttl", (MIN_TTL..=MAX_TTL).contains(&spec.ttl)),
+        (
+            "content_type",
+            is_content_type(definition.content_type.as_str()),
+        ),
+        ("follow", is_follow_valid(definition)),
+        ("ttl", (MIN_TTL..=MAX_TTL).contains(&definition.ttl)),
         ("ttl_jitter", is_jitter),
-        ("stale", is_window(spec.stale)),
-        ("stale_if_error", is_window(spec.stale_if_error)),
-        ("negative_ttl", is_window(spec.negative_ttl)),
+        ("stale", is_window(definition.stale)),
+        ("stale_if_error", is_window(definition.stale_if_error)),
+        ("negative_ttl", is_window(definition.negative_ttl)),
         ("error_ttl", is_error_ttl),
         ("max_value_bytes", is_max_value),
-        ("copies", (1..=MAX_COPIES).contains(&spec.copies)),
-        ("max_age", spec.max_age <= MAX_TTL),
+        ("copies", (1..=MAX_COPIES).contains(&definition.copies)),
+        ("max_age", definition.max_age <= MAX_TTL),
         ("near_cache", is_near_cache),
     ];
     let wrong = others.into_iter().find(|(_, is_valid)| !is_valid);
-    wrong_source_field(&spec.source, spec.has_extended_syntax).or(wrong.map(|(field, _)| field))
+    wrong_source_field(&definition.source, definition.has_extended_syntax)
+        .or(wrong.map(|(field, _)| field))
 }

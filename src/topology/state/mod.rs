@@ -378,7 +378,9 @@ impl State {
     /// Whether any group has `copies = 2`.
     #[must_use]
     pub fn has_copies(&self) -> bool {
-        self.groups.values().any(|group| group.spec.copies > 1)
+        self.groups
+            .values()
+            .any(|group| group.definition.copies > 1)
     }
 
     /// Up to [`KEPT_REVISIONS`] recent revisions of the groups, oldest first.
@@ -472,31 +474,6 @@ impl State {
         self.members
             .get_mut(&id)
             .expect("the caller has found this member")
-    }
-}
-
-impl Joiner {
-    /// The record of this node as member `id`.
-    pub(super) fn record(&self, id: NodeId, status: MemberStatus) -> MemberRecord {
-        MemberRecord {
-            id,
-            name: self.name.clone(),
-            host: self.host.clone(),
-            raft_port: self.raft_port,
-            grpc_port: self.grpc_port,
-            admin_port: self.admin_port,
-            zone: self.zone.clone(),
-            weight: self.weight,
-            incarnation: self.incarnation,
-            version: self.version,
-            nonce: self.nonce,
-            leaves_on_term: self.leaves_on_term,
-            has_left: false,
-            votes_last: self.votes_last,
-            status,
-            replaced_by: None,
-            share: Share::default(),
-        }
     }
 }
 

@@ -152,7 +152,10 @@ mod tests {
         assert_eq!(new.next_group, old.next_group);
         assert_eq!(new.cache_groups().len(), 1);
         for (before, after) in old.cache_groups().zip(new.cache_groups()) {
-            assert_eq!((before.id, &before.spec), (after.id, &after.spec));
+            assert_eq!(
+                (before.id, &before.definition),
+                (after.id, &after.definition)
+            );
             assert_eq!(after.generation.0, before.generation.0 + 1);
         }
         assert_eq!(new.epoch().0, old.epoch().0 + 1);

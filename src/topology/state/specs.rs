@@ -24,23 +24,25 @@ impl<'a> Pool<'a> {
     pub(super) fn add(
         &mut self,
         name: &'a Arc<str>,
-        spec: &'a Arc<GroupDefinition>,
+        definition: &'a Arc<GroupDefinition>,
     ) -> (usize, bool) {
         let indices = self.indices.entry(name).or_default();
-        let known = indices.iter().find(|index| self.pairs[**index].1 == spec);
+        let known = indices
+            .iter()
+            .find(|index| self.pairs[**index].1 == definition);
         if let Some(&index) = known {
             return (index, false);
         }
         let index = self.pairs.len();
         indices.push(index);
-        self.pairs.push((name, spec));
+        self.pairs.push((name, definition));
         (index, true)
     }
 
     /// The index of this pair, if it was added.
-    pub(super) fn index_of(&self, name: &str, spec: &GroupDefinition) -> Option<usize> {
+    pub(super) fn index_of(&self, name: &str, definition: &GroupDefinition) -> Option<usize> {
         let mut indices = self.indices.get(name)?.iter().copied();
-        indices.find(|index| **self.pairs[*index].1 == *spec)
+        indices.find(|index| **self.pairs[*index].1 == *definition)
     }
 
     /// The pairs, in the order in which they were first added.
@@ -52,8 +54,8 @@ impl<'a> Pool<'a> {
 /// The size of a group, as counted toward the limits on all groups and on their history.
 ///
 /// Every release must compute the same size for the same options, or they would disagree about a log entry.
-pub(super) fn text_bytes(name: &str, spec: &GroupDefinition) -> usize {
-    let source = match &spec.source {
+pub(super) fn text_bytes(name: &str, definition: &GroupDefinition) -> usize {
+    let source = match &definition.source {
         GroupSource::Table {
             table,
             key_columns,
@@ -72,7 +74,10 @@ pub(super) fn text_bytes(name: &str, spec: &GroupDefinition) -> usize {
             key_type: _,
         } => statement.len(),
     };
-    name.len() + source + spec.content_type.len() + spec.follow.as_ref().map_or(0, follow_bytes)
+    name.len()
+        + source
+        + definition.content_type.len()
+        + definition.follow.as_ref().map_or(0, follow_bytes)
 }
 
 fn follow_bytes(follow: &Follow) -> usize {

@@ -255,8 +255,8 @@ fn other_command(state: &State, template: &Template) -> Option<LogCommand> {
             late,
         } => {
             let name = format!("g{name}");
-            let spec = table_spec(&format!("t{table}"), ttl);
-            let upserts = [(name.as_str(), spec)];
+            let definition = table_spec(&format!("t{table}"), ttl);
+            let upserts = [(name.as_str(), definition)];
             let upserts = if is_removed { &[] } else { &upserts[..] };
             let removed = if is_removed {
                 &[name.as_str()]

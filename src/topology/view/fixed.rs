@@ -26,12 +26,14 @@ pub(crate) fn static_view(
     groups: Vec<(String, GroupDefinition)>,
 ) -> Result<View, ViewError> {
     let table = place(&members, None, EPOCH);
-    let groups = (1..).zip(groups).map(|(id, (name, spec))| CacheGroup {
-        id: GroupId(id),
-        name: name.into(),
-        generation: Generation(1),
-        copies_since: Epoch(0),
-        spec,
-    });
+    let groups = (1..)
+        .zip(groups)
+        .map(|(id, (name, definition))| CacheGroup {
+            id: GroupId(id),
+            name: name.into(),
+            generation: Generation(1),
+            copies_since: Epoch(0),
+            definition,
+        });
     View::build(Arc::from(CLUSTER), EPOCH, members, &table, groups.collect())
 }

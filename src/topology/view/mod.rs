@@ -187,7 +187,7 @@ impl View {
     pub fn with_changes(mut self, changes: ChangesState) -> Self {
         let following = changes.groups.iter().filter_map(|(id, progress)| {
             let following = Following {
-                follow: self.cache_group(*id)?.spec.follow.clone()?,
+                follow: self.cache_group(*id)?.definition.follow.clone()?,
                 definition: progress.definition,
                 started: progress.started,
                 retained_from: progress.retained_from,
@@ -222,7 +222,7 @@ impl View {
 
     /// Returns the key of the cache entry for a client's `key`, if that is spelled differently.
     pub(crate) fn normalize_key(&self, group: &CacheGroup, key: &[u8]) -> Option<Vec<u8>> {
-        lowercase_uuids(key, || group.spec.uuid_parts()).filter(|_| self.normalizes_uuids)
+        lowercase_uuids(key, || group.definition.uuid_parts()).filter(|_| self.normalizes_uuids)
     }
 
     /// The cluster ID.

@@ -28,7 +28,7 @@ fn members(ids: &[u64]) -> Vec<Member> {
 
 fn group(id: u32, name: &str) -> CacheGroup {
     let source = GroupSource::table("scores", "name", "score");
-    let spec = GroupDefinition {
+    let definition = GroupDefinition {
         source,
         content_type: "text/plain".into(),
         ttl: Duration::from_secs(60),
@@ -48,7 +48,7 @@ fn group(id: u32, name: &str) -> CacheGroup {
         name: name.into(),
         generation: Generation(1),
         copies_since: Epoch(0),
-        spec,
+        definition,
     }
 }
 

@@ -79,7 +79,7 @@ impl Draft {
             .groups
             .iter()
             .filter_map(|it| it.followed.as_ref().ok());
-        forms.map(|followed| &followed.spec).collect()
+        forms.map(|followed| &followed.definition).collect()
     }
 
     /// Adds `follow` to the groups, as decided for each of the [`followed_specs`](Self::followed_specs).
@@ -90,7 +90,7 @@ impl Draft {
                 Ok(followed) => match decisions.next() {
                     Some(Decision::Follows) => {
                         group.text += &followed.field;
-                        group.spec = followed.spec.clone();
+                        group.definition = followed.definition.clone();
                         None
                     }
                     Some(Decision::Unsupported(reason)) => Some(reason),
@@ -152,7 +152,7 @@ impl Draft {
         let followed = self
             .groups
             .iter()
-            .filter(|it| it.spec.is_followed())
+            .filter(|it| it.definition.is_followed())
             .count();
         if followed > 0 {
             lines.push(format!("`follow` is set on {followed} of them"));

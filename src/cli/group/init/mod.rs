@@ -222,7 +222,7 @@ async fn propose_groups(
         };
         let mut error = None;
         if group.needs_check && can_check && draft.has_room_for(&group) {
-            let checked = Box::pin(catalog.first_error(&group.spec)).await;
+            let checked = Box::pin(catalog.first_error(&group.definition)).await;
             can_check = checked.is_ok();
             error = checked.ok().flatten();
         }

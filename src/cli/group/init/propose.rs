@@ -25,7 +25,7 @@ pub(super) enum Proposal {
 pub(in crate::cli) struct Generated {
     pub(in crate::cli) name: String,
     /// The parsed form of `text`.
-    pub(in crate::cli) spec: GroupDefinition,
+    pub(in crate::cli) definition: GroupDefinition,
     /// Its form with `follow`, or why it has none.
     pub(super) followed: Result<Followed, String>,
     /// The table, with the key unless this is its main group.
@@ -44,7 +44,7 @@ pub(in crate::cli) struct Generated {
 pub(super) struct Followed {
     /// The line to append to its section.
     pub(super) field: String,
-    pub(super) spec: GroupDefinition,
+    pub(super) definition: GroupDefinition,
 }
 
 /// A table or key without a group.
@@ -252,8 +252,8 @@ impl<'a> Proposer<'a> {
             }
         };
         text += &field("ttl", self.options.ttl.as_deref().unwrap_or(DEFAULT_TTL));
-        let spec = match parse(&text) {
-            Ok(spec) => spec,
+        let definition = match parse(&text) {
+            Ok(definition) => definition,
             Err(errors) => return skipped(subject, errors),
         };
         let followed = followed(table, key, &text);
@@ -261,7 +261,7 @@ impl<'a> Proposer<'a> {
         let omitted = secrets.iter().filter(|_| omits_secrets);
         Proposal::Group(Box::new(Generated {
             name,
-            spec,
+            definition,
             followed,
             subject,
             text,
@@ -286,8 +286,8 @@ fn followed(table: &Table, key: &Key<'_>, text: &str) -> Result<Followed, String
         (Role::Foreign, [column]) => follow_list(table, column),
         (Role::Foreign, _) => return Err("a query's key must come from a single column".into()),
     };
-    let spec = parse(&[text, &field].concat())?;
-    Ok(Followed { field, spec })
+    let definition = parse(&[text, &field].concat())?;
+    Ok(Followed { field, definition })
 }
 
 /// Parses a file with one group.

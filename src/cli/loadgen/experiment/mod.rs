@@ -354,7 +354,7 @@ async fn add_groups(
     let state = cluster.state().await?;
     for (name, spec) in &groups {
         let known = state.cache_groups().find(|group| group.name == *name);
-        if known.is_some_and(|group| group.spec != *spec) {
+        if known.is_some_and(|group| group.definition != *spec) {
             return Err(Failure::Failed(format!(
                 "the experiment would replace the existing group {name:?}: pass --group and --key-format"
             )));

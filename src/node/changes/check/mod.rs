@@ -180,7 +180,7 @@ impl ConsistencyChecker {
         different: Vec<Entry>,
         verdicts: &mut Verdicts,
     ) -> Vec<Entry> {
-        let covered = if group.spec.is_followed() {
+        let covered = if group.definition.is_followed() {
             // No barrier covers a group that the reader has stopped.
             let started = self.view().following(group.id).and_then(|it| it.started);
             let wait = started.map_or(Duration::ZERO, |_| BARRIER_TIMEOUT);

@@ -41,7 +41,10 @@ impl ConsistencyChecker {
         let is_used = |view: &Arc<View>| !view.changes().groups.is_empty();
         while views.wait_for(is_used).await.is_ok() {
             let view = self.view();
-            for group in view.cache_groups().filter(|group| group.spec.is_followed()) {
+            for group in view
+                .cache_groups()
+                .filter(|group| group.definition.is_followed())
+            {
                 self.count(group, &Verdicts::default());
             }
             // A database that has just come back has more urgent work.

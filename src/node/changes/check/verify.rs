@@ -90,7 +90,7 @@ impl Verification {
         let Some(group) = self.checker.view().cache_group(self.group.id).cloned() else {
             return failed("the group was removed".to_owned());
         };
-        if !group.spec.has_same_source(&self.group.spec) {
+        if !group.definition.has_same_source(&self.group.definition) {
             return failed("the group's source changed".to_owned());
         }
         self.group = group;

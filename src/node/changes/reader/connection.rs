@@ -105,12 +105,12 @@ impl Database {
 
     pub(super) async fn resolve(
         &self,
-        spec: &GroupDefinition,
+        definition: &GroupDefinition,
         publication: &str,
     ) -> Result<ResolvedGroup, FollowError> {
         let mut idle = self.queries.lock().await;
         let connection = self.take_open(&mut idle).await?;
-        let resolved = follow::resolve(connection.client(), spec, publication);
+        let resolved = follow::resolve(connection.client(), definition, publication);
         let result = timeout(QUERY_TIMEOUT, Box::pin(resolved)).await;
         *idle = result.is_ok().then_some(connection);
         result.unwrap_or_else(|_| Err(timed_out()))

@@ -184,7 +184,9 @@ impl Starter {
         definition: Epoch,
     ) -> Result<(Start, Extraction), FollowError> {
         let (context, shared) = (self.context(), &*self.shared);
-        let resolved = shared.database.resolve(&group.spec, &context.publication);
+        let resolved = shared
+            .database
+            .resolve(&group.definition, &context.publication);
         let resolved = Arc::new(resolved.await?);
         let (response, extraction) = oneshot::channel();
         let begin = Request::Begin {

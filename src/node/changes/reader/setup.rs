@@ -210,7 +210,8 @@ async fn resolve(
     deadline: Instant,
 ) -> Result<ResolvedGroup, FollowError> {
     loop {
-        let resolved = follow::resolve(connection.client(), &group.spec, &context.publication);
+        let resolved =
+            follow::resolve(connection.client(), &group.definition, &context.publication);
         match with_query_timeout(Box::pin(resolved)).await {
             Err(FollowError::Transient(_))
                 if Instant::now() < deadline && !connection.is_closed() => {}

@@ -272,7 +272,7 @@ impl InvalidatorState {
         let parts = self.path.parts();
         // Frontends request a per-key loan only for frequently read keys, and the cache does not see those reads.
         refreshes(view, group.id)
-            && (parts.cache.is_frequently_used(hash) || parts.lending.loans().count(hash) > 0)
+            && (parts.cache.is_frequently_used(hash) || parts.near_cache.loans().count(hash) > 0)
     }
 
     /// Reloads those of the recalled keys that a frontend has reported as hot in its confirmation.

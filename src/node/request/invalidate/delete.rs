@@ -136,9 +136,9 @@ impl ReadContext {
         // Fence first, before the key can be reloaded.
         self.fencing.key(validated.hash);
         let invalidated = self.drop_value(call, key, validated);
-        let recalled = self.lending.loans().recall(validated.hash);
+        let recalled = self.near_cache.loans().recall(validated.hash);
         let duty = (self.node_lease.state()).duty(Role::Owner, &route, self.clock.now());
-        let trackers = self.lending.trackers();
+        let trackers = self.near_cache.trackers();
         let (is_latest, may_be_held) = {
             let latest = self.view.borrow();
             (

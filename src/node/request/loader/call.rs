@@ -41,11 +41,11 @@ pub(super) async fn run(
         .fencing
         .needs(batch.iter().map(|waiting| &waiting.lead));
     let span = query(&group, &batch);
-    let max_silence = (group.spec.on_primary_down == OnPrimaryDown::Replica)
+    let max_silence = (group.definition.on_primary_down == OnPrimaryDown::Replica)
         .then(|| max_silence(&shared.settings, &batch));
     let mut batch: Vec<Option<PendingLoad>> = batch.into_iter().map(Some).collect();
     let mut failed = None;
-    let limit = ValueLimit::of(&group.spec, shared.settings.transport_bytes);
+    let limit = ValueLimit::of(&group.definition, shared.settings.transport_bytes);
     let mut complete = |index: usize, row: Row, fallback: Fallback| {
         let Some(waiting) = batch.get_mut(index).and_then(Option::take) else {
             return;
@@ -66,14 +66,11 @@ pub(super) async fn run(
             return origin.load_with_fallback(load, &mut complete).await;
         }
         let mut complete = |index: usize, row: Row| complete(index, row, Fallback::None);
-        match &needs {
-            Some(needs) => {
-                origin
-                    .load_fenced(&group, &keys, needs, &mut complete)
-                    .await
-            }
-            None => origin.load(&group, &keys, &mut complete).await,
-        }
+        let load = match &needs {
+            Some(needs) => origin.load_fenced(&group, &keys, needs, &mut complete),
+            None => origin.load(&group, &keys, &mut complete),
+        };
+        load.await
     };
     let loaded = shared.unsent.paced(shared.settings.timeout, load).await;
     drop(span);

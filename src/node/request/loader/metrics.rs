@@ -89,7 +89,7 @@ impl GroupMetrics {
 
     /// Counts and logs a value of `bytes` if it is too large to be cached.
     fn record_size(&self, group: &CacheGroup, bytes: u64) {
-        let max_value_bytes = group.spec.max_value_bytes;
+        let max_value_bytes = group.definition.max_value_bytes;
         if bytes <= max_value_bytes {
             return;
         }

@@ -32,7 +32,7 @@ pub(in crate::node::request) const ISOLATED: &str =
 pub(in crate::node::request) struct ReadContext {
     pub(in crate::node::request) me: LocalId,
     pub(in crate::node::request) node_lease: SharedLease,
-    pub(in crate::node::request) lending: NearCacheState,
+    pub(in crate::node::request) near_cache: NearCacheState,
     pub(in crate::node::request) changes: ChangeTracker,
     pub(in crate::node::request) cache: Cache,
     pub(in crate::node::request) view: watch::Receiver<Arc<View>>,

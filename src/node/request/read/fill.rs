@@ -65,7 +65,7 @@ impl ReadPath {
         let (parts, group) = (self.parts(), GroupId(call.group));
         let hash = KeyHash::of(group, key);
         let standing = view.standing(parts.me.get(), hash.partition());
-        let requested_ms = parts.lending.loans().max_ms().min(call.borrow_ms.into());
+        let requested_ms = parts.near_cache.loans().max_ms().min(call.borrow_ms.into());
         let (lease, now) = (parts.node_lease.state(), parts.clock.now());
         let duty = lease.duty(Role::Owner, &standing.route, now);
         let limit_ms = self.loan_limit_ms(view, group, hash.partition(), now);
@@ -73,7 +73,7 @@ impl ReadPath {
         if standing.role != ViewRole::Owner || term_ms == 0 {
             return 0;
         }
-        let is_recorded = parts.lending.loans().record_loan(hash, to, term_ms, now);
+        let is_recorded = parts.near_cache.loans().record_loan(hash, to, term_ms, now);
         // Applying a newer view recalls only the loans recorded before it.
         let is_latest = Arc::ptr_eq(view, &parts.view());
         if is_recorded && is_latest {

@@ -124,7 +124,7 @@ impl<'a, H: Iterator<Item = KeyHash>> Hits<'a, H> {
         let standing = view.standing(me, probe.hash.partition());
         let role = may_answer(requested_role(call.role()), standing.role)?;
         let duty = lease.duty(role, &standing.route, now);
-        let allowed = answer::answer(duty, role, group.spec.on_isolated);
+        let allowed = answer::answer(duty, role, group.definition.on_isolated);
         if allowed != Answer::LookUp(Role::Owner, Detail::Ordinary) {
             return None;
         }
@@ -136,7 +136,7 @@ impl<'a, H: Iterator<Item = KeyHash>> Hits<'a, H> {
             stamps: standing.stamps_of(group),
             now,
         };
-        if group.spec.is_followed() && path.plain_retention(&request, view).is_none() {
+        if group.definition.is_followed() && path.plain_retention(&request, view).is_none() {
             return None;
         }
         let max_bytes = path.shared.settings.max_value_bytes;

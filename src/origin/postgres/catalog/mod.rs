@@ -118,20 +118,20 @@ impl Catalog {
         Ok(())
     }
 
-    /// Returns the first error that `gcache group plan` reports for `spec`, if any.
+    /// Returns the first error that `gcache group plan` reports for `definition`, if any.
     ///
     /// # Errors
     /// The check could not be completed.
     pub(crate) async fn first_error(
         &self,
-        spec: &GroupDefinition,
+        definition: &GroupDefinition,
     ) -> Result<Option<String>, PgError> {
         let group = CacheGroup {
             id: GroupId(0),
             name: "init".into(),
             generation: Generation(0),
             copies_since: Epoch(0),
-            spec: spec.clone(),
+            definition: definition.clone(),
         };
         let findings = timeout(GRACE, self.origin.inspect(&group)).await;
         let findings = findings.map_err(|_| no_response(GRACE))??;

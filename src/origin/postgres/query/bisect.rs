@@ -64,7 +64,7 @@ impl Work<'_> {
         let mut longer = Vec::new();
         for (key, bytes) in summary.too_long {
             if let Err(error) = self.max_value.check(bytes) {
-                self.key_set.deliver(sink, key, Err(error.into()));
+                self.key_set.deliver(sink, key, Err(error));
             } else {
                 longer.push(key);
             }

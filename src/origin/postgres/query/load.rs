@@ -139,10 +139,10 @@ impl<'a, 'keys, 'land> Load<'a, 'keys, 'land> {
         sink: &'a RowSink<'keys, 'land>,
         deadline: Instant,
     ) -> Self {
-        let max_value = ValueLimit::of(&group.spec, shared.transport_bytes);
+        let max_value = ValueLimit::of(&group.definition, shared.transport_bytes);
         let state = shared.group_state(group.id);
         // An oversize row is loaded again and again. Only its own second statement reserves memory for it.
-        let max_cached = group.spec.max_value_bytes.min(max_value.bytes);
+        let max_cached = group.definition.max_value_bytes.min(max_value.bytes);
         Self {
             shared,
             group,
@@ -342,7 +342,7 @@ impl<'a, 'keys, 'land> Load<'a, 'keys, 'land> {
 
     /// Reports keys that the query cannot cast as absent, and fails the others.
     async fn resolve_cast_failures(&self, cast_failures: Vec<FailedKey>, target: &Target) {
-        let casts = match &self.group.spec.source {
+        let casts = match &self.group.definition.source {
             GroupSource::Query { statement, .. } => key_casts(statement),
             GroupSource::Table { .. } => Vec::new(),
         };

@@ -53,9 +53,9 @@ impl Plan {
     /// The table, columns or query are invalid, the role lacks a privilege, or PostgreSQL is unavailable.
     pub(in crate::origin::postgres) async fn of_spec(
         connection: &Connection,
-        spec: &GroupDefinition,
+        definition: &GroupDefinition,
     ) -> Result<Self, PgError> {
-        let base = match &spec.source {
+        let base = match &definition.source {
             GroupSource::Table {
                 table,
                 key_columns,
@@ -67,7 +67,7 @@ impl Plan {
                     key_columns,
                     value,
                     key_type: *key_type,
-                    uuid_parts: spec.uuid_parts(),
+                    uuid_parts: definition.uuid_parts(),
                 };
                 Self::of_table(connection, &table).await?
             }

@@ -50,7 +50,7 @@ impl OriginState {
         let mut cached_plan = state.cached_plan.lock().await;
         // Without a primary, an outdated plan is better than none: replicas can still serve loads with it.
         if let Some(cached) = &*cached_plan
-            && cached.source == group.spec.source
+            && cached.source == group.definition.source
             && (!cached.is_outdated(group) || self.primary.is_unavailable())
         {
             return Ok(Arc::clone(&cached.plan));
@@ -72,10 +72,10 @@ impl OriginState {
             let slot = self.acquire_slot(server, lane).await?;
             let make = async {
                 // Read first, so that a change during planning is detected later.
-                let schema = Schema::read(&slot, &group.spec.source).await?;
+                let schema = Schema::read(&slot, &group.definition.source).await?;
                 Ok(CachedPlan {
-                    plan: Arc::new(Plan::of_spec(&slot, &group.spec).await?),
-                    source: group.spec.source.clone(),
+                    plan: Arc::new(Plan::of_spec(&slot, &group.definition).await?),
+                    source: group.definition.source.clone(),
                     generation: group.generation,
                     schema: Arc::new(schema),
                 })
@@ -147,7 +147,7 @@ fn store_plan(
     cached: CachedPlan,
 ) {
     let plan = &cached.plan;
-    state.key_types.lock().learn(&group.spec.source, plan);
+    state.key_types.lock().learn(&group.definition.source, plan);
     *state.schema.lock() = Arc::clone(&cached.schema);
     let is_known = cached_plan
         .as_ref()

@@ -175,7 +175,7 @@ impl OriginState {
             drop(slot);
             ended
         });
-        let limit = ValueLimit::of(&group.spec, self.transport_bytes);
+        let limit = ValueLimit::of(&group.definition, self.transport_bytes);
         let delivery = deliver_rows(rows, (key_set, sink), keys, limit.bytes);
         let summary = tokio::select! {
             summary = delivery => summary,

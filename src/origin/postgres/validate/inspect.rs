@@ -32,7 +32,7 @@ impl OriginState {
         let _guard = self.inspecting.lock().await;
         let attempt = |lane| async move {
             let slot = self.acquire_slot(&self.primary, lane).await?;
-            discard_on_cancel(&slot, warnings(&slot, &group.spec, self.is_read_only)).await
+            discard_on_cancel(&slot, warnings(&slot, &group.definition, self.is_read_only)).await
         };
         let deadline = self.primary.deadline();
         let inspected = self.primary.retry_locked(INSPECTIONS, deadline, attempt);
@@ -46,10 +46,10 @@ impl OriginState {
 /// Returns the warnings for a usable group, and fails with the reason for any other.
 async fn warnings(
     connection: &Connection,
-    spec: &GroupDefinition,
+    definition: &GroupDefinition,
     is_read_only: bool,
 ) -> Result<Vec<String>, PgError> {
-    let plan = Plan::of_spec(connection, spec).await?;
+    let plan = Plan::of_spec(connection, definition).await?;
     let mut types = array_types(&plan.key_types);
     types.push(Type::INT8);
     let explained = explain(connection, scans::SETTINGS, &plan.text, &types).await?;
@@ -60,16 +60,16 @@ async fn warnings(
              miss rows; to limit rows per key, use DISTINCT ON or a LIMIT in a LATERAL subquery",
         ));
     }
-    let named = match &spec.source {
+    let named = match &definition.source {
         GroupSource::Table { table, .. } => Some(TableName::of(table).sql()),
         GroupSource::Query { .. } => None,
     };
     let tables = tables(connection, &tree, named).await?;
-    let full_scan = indexes::warning(connection, &spec.source, &tree, &tables).await?;
+    let full_scan = indexes::warning(connection, &definition.source, &tree, &tables).await?;
     let is_indexed = full_scan.is_none();
     let mut warnings = plan.warnings.clone();
     warnings.extend(full_scan);
-    match &spec.source {
+    match &definition.source {
         GroupSource::Table { key_columns, .. } => {
             if is_indexed && !plan.is_unique && matches!(&tables[..], [only] if only.has_storage) {
                 warnings.push(not_unique(key_columns));
@@ -83,7 +83,7 @@ async fn warnings(
         } => {
             let cause = spellings::cause(connection, statement, *key_type, &explained).await?;
             if let Some(cause) = cause {
-                warnings.push(several_spellings(spec, &cause)?);
+                warnings.push(several_spellings(definition, &cause)?);
             }
         }
     }
@@ -94,9 +94,9 @@ async fn warnings(
 }
 
 /// Returns the warning for a query in which several keys match one row. Fails if `follow` derives keys from columns.
-fn several_spellings(spec: &GroupDefinition, cause: &str) -> Result<String, PgError> {
+fn several_spellings(definition: &GroupDefinition, cause: &str) -> Result<String, PgError> {
     let problem = format!("{cause}, so different spellings of a key can match the same row, but");
-    let mut tables = spec.follow.iter().flat_map(|follow| &follow.tables);
+    let mut tables = definition.follow.iter().flat_map(|follow| &follow.tables);
     if tables.any(|table| matches!(table.action, FollowAction::Keys { .. })) {
         return Err(bad_statement(format!(
             "{problem} follow invalidates only the spelling in the row; compare the key unchanged and set key_type \

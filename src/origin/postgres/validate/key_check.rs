@@ -74,7 +74,7 @@ impl OriginState {
         group: &CacheGroup,
         key: &[u8],
     ) -> Result<(), PgError> {
-        let source = &group.spec.source;
+        let source = &group.definition.source;
         if declared_type(source).is_some() {
             return Ok(check_declared(source, key)?);
         }

@@ -142,7 +142,7 @@ impl Fills<'_> {
         now: Millis,
     ) -> Option<Fill> {
         let state = &mut *self.state;
-        if state.is_retired || !(state.lends_all_groups || group.spec.near_cache) {
+        if state.is_retired || !(state.lends_all_groups || group.definition.near_cache) {
             return None;
         }
         match &mut state.phase {

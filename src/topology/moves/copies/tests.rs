@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::hash::PARTITIONS;
-use crate::topology::LogCommand;
+use crate::topology::commands::LogCommand;
 use crate::topology::fixtures::{cluster, set_groups, table_spec};
 use crate::topology::model::group::GroupDefinition;
 use crate::topology::model::partitions::Assignment;
@@ -16,11 +16,11 @@ fn applied(state: &mut State, plan: impl FnOnce(&State) -> Option<Command>) {
 /// A three-member cluster with a group that has `copies = 2`.
 fn copied() -> State {
     let mut state = cluster(3);
-    let spec = GroupDefinition {
+    let definition = GroupDefinition {
         copies: 2,
         ..table_spec("t", 60)
     };
-    let set = set_groups(0, &[("a", spec)], &[]);
+    let set = set_groups(0, &[("a", definition)], &[]);
     state.apply_entry(&LogCommand::SetGroups(set)).unwrap();
     state
 }

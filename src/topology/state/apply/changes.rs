@@ -168,7 +168,7 @@ fn start(
     databases::observe(state, &observation)?;
     state.epoch = epoch;
 
-    let serves_behind = serves_behind(&state.groups[&header.group].spec);
+    let serves_behind = serves_behind(&state.groups[&header.group].definition);
     let progress = progress(state, header.group);
     let is_gap = progress.started.replace(started).is_some_and(|before| {
         (before.system_id, before.timeline) == (started.system_id, started.timeline)
@@ -204,7 +204,7 @@ fn serves_behind(spec: &GroupDefinition) -> bool {
 pub(super) fn define(state: &mut State, id: GroupId, before: Option<&GroupDefinition>) {
     let definition = next_epoch(state);
     let group = &state.groups[&id];
-    if !group.spec.is_followed() {
+    if !group.definition.is_followed() {
         state.changes.groups.remove(&id);
         return;
     }
@@ -217,14 +217,14 @@ pub(super) fn define(state: &mut State, id: GroupId, before: Option<&GroupDefini
         resets: Vec::new(),
     });
     let is_same = |before: &GroupDefinition| {
-        before.has_same_source(&group.spec) && before.follows_same_tables(&group.spec)
+        before.has_same_source(&group.definition) && before.follows_same_tables(&group.definition)
     };
     if !before.is_some_and(is_same) {
         progress.definition = definition;
         progress.started = None;
         progress.restart_reason = Some(ResetReason::NewDefinition);
     }
-    if !serves_behind(&group.spec) {
+    if !serves_behind(&group.definition) {
         progress.retained_from = group.generation;
     }
 }

@@ -37,9 +37,9 @@ pub(super) fn set(state: &mut State, set: &SetDefinitions) -> Result<Change, Ref
     for name in &set.removed {
         specs.remove(name);
     }
-    for (name, spec) in &set.upserts {
-        if specs.get(name).is_none_or(|known| **known != *spec) {
-            specs.insert(name.clone(), Arc::new(spec.clone()));
+    for (name, definition) in &set.upserts {
+        if specs.get(name).is_none_or(|known| **known != *definition) {
+            specs.insert(name.clone(), Arc::new(definition.clone()));
         }
     }
     check_set(&specs)?;
@@ -49,7 +49,7 @@ pub(super) fn set(state: &mut State, set: &SetDefinitions) -> Result<Change, Ref
     let upserts: BTreeMap<_, _> = set
         .upserts
         .iter()
-        .map(|(name, spec)| (name, spec))
+        .map(|(name, definition)| (name, definition))
         .collect();
     let copy_counts = copy_counts(state);
     state
@@ -59,8 +59,8 @@ pub(super) fn set(state: &mut State, set: &SetDefinitions) -> Result<Change, Ref
     let followed = &mut state.changes.groups;
     followed.retain(|id, _| remaining.contains_key(id));
     let mut changed = Vec::new();
-    for (name, spec) in upserts {
-        let (id, generation) = upsert(state, name, spec)?;
+    for (name, definition) in upserts {
+        let (id, generation) = upsert(state, name, definition)?;
         changed.push((name.clone(), id, generation));
     }
     let number = set.expected + 1;
@@ -88,7 +88,9 @@ pub(super) fn set(state: &mut State, set: &SetDefinitions) -> Result<Change, Ref
 /// The number of copies of each group.
 fn copy_counts(state: &State) -> BTreeMap<GroupId, u8> {
     let groups = state.groups.values();
-    groups.map(|group| (group.id, group.spec.copies)).collect()
+    groups
+        .map(|group| (group.id, group.definition.copies))
+        .collect()
 }
 
 /// Checks that the command is based on the current revision, is valid, and lists each group once.
@@ -113,8 +115,8 @@ fn check(state: &State, set: &SetDefinitions) -> Result<(), Refusal> {
             return Err(Refusal::GroupNamedTwice(name.clone()));
         }
     }
-    for (name, spec) in &set.upserts {
-        check_spec(name, spec)?;
+    for (name, definition) in &set.upserts {
+        check_spec(name, definition)?;
     }
     for name in &set.removed {
         by_name(state, name)?;
@@ -125,12 +127,12 @@ fn check(state: &State, set: &SetDefinitions) -> Result<(), Refusal> {
 /// Checks the name and the spec of a group.
 pub(in crate::topology) fn check_spec(
     name: &Arc<str>,
-    spec: &GroupDefinition,
+    definition: &GroupDefinition,
 ) -> Result<(), Refusal> {
     if !is_group_name(name) {
         return Err(Refusal::BadGroupName(name.clone()));
     }
-    match wrong_field(spec) {
+    match wrong_field(definition) {
         None => Ok(()),
         Some(field) => Err(Refusal::BadGroup {
             group: name.clone(),
@@ -146,7 +148,7 @@ pub(in crate::topology) fn check_set(specs: &Specs) -> Result<(), Refusal> {
     }
     let found = specs
         .iter()
-        .map(|(name, spec)| text_bytes(name, spec))
+        .map(|(name, definition)| text_bytes(name, definition))
         .sum();
     if found > MAX_SET_BYTES {
         return Err(Refusal::GroupsTooLarge {
@@ -161,7 +163,7 @@ pub(in crate::topology) fn check_set(specs: &Specs) -> Result<(), Refusal> {
 fn upsert(
     state: &mut State,
     name: &Arc<str>,
-    spec: &GroupDefinition,
+    definition: &GroupDefinition,
 ) -> Result<(GroupId, Generation), Refusal> {
     let Ok(id) = by_name(state, name) else {
         let id = state.next_group;
@@ -172,7 +174,7 @@ fn upsert(
             name: name.clone(),
             generation: Generation(1),
             copies_since: Epoch(0),
-            spec: spec.clone(),
+            definition: definition.clone(),
         };
         let generation = group.generation;
         state.groups.insert(id, group);
@@ -180,14 +182,14 @@ fn upsert(
         return Ok((id, generation));
     };
     let at = next_epoch(state);
-    if !state.groups[&id].spec.has_same_source(spec) {
+    if !state.groups[&id].definition.has_same_source(definition) {
         raise_generation(state, id)?;
     }
     let group = group_mut(state, id);
-    if group.spec.copies != spec.copies {
+    if group.definition.copies != definition.copies {
         group.copies_since = at;
     }
-    let before = std::mem::replace(&mut group.spec, spec.clone());
+    let before = std::mem::replace(&mut group.definition, definition.clone());
     let generation = group.generation;
     changes::define(state, id, Some(&before));
     Ok((id, generation))
@@ -246,10 +248,10 @@ fn prune_revisions(revisions: &mut Vec<GroupsRevision>) {
     let mut bytes = 0;
     let mut kept = 0;
     for revision in revisions.iter().rev().take(KEPT_REVISIONS) {
-        for (name, spec) in revision.groups.iter() {
-            let (_, is_new) = pool.add(name, spec);
+        for (name, definition) in revision.groups.iter() {
+            let (_, is_new) = pool.add(name, definition);
             if is_new && kept > 0 {
-                bytes += text_bytes(name, spec);
+                bytes += text_bytes(name, definition);
             }
         }
         if bytes > MAX_HISTORY_BYTES {

@@ -298,3 +298,28 @@ pub(super) fn remove(state: &mut State, id: NodeId) -> Result<Change, Refusal> {
     state.tombstones.drain(..excess);
     Ok(bump(state))
 }
+
+impl Joiner {
+    /// The record of this node as member `id`.
+    pub(in crate::topology) fn record(&self, id: NodeId, status: MemberStatus) -> MemberRecord {
+        MemberRecord {
+            id,
+            name: self.name.clone(),
+            host: self.host.clone(),
+            raft_port: self.raft_port,
+            grpc_port: self.grpc_port,
+            admin_port: self.admin_port,
+            zone: self.zone.clone(),
+            weight: self.weight,
+            incarnation: self.incarnation,
+            version: self.version,
+            nonce: self.nonce,
+            leaves_on_term: self.leaves_on_term,
+            has_left: false,
+            votes_last: self.votes_last,
+            status,
+            replaced_by: None,
+            share: Share::default(),
+        }
+    }
+}

@@ -244,7 +244,7 @@ pub(super) fn check(state: &State) -> Result<(), DecodeError> {
     let changes = &state.changes;
     let followed = state
         .cache_groups()
-        .filter(|group| group.spec.is_followed());
+        .filter(|group| group.definition.is_followed());
     let is_progress = |(id, progress): (&GroupId, &GroupProgress)| {
         let is_start = |it: Started| it.stream <= it.term && it.term <= changes.term;
         progress.definition <= state.epoch

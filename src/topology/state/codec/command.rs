@@ -1,7 +1,7 @@
 //! Protobuf encoding of commands. Pure.
 
 use super::error::{DecodeError, bad, malformed};
-use super::group::{spec, spec_to_wire};
+use super::group::{definition, spec_to_wire};
 use super::member::{joiner, joiner_to_wire, maybe_id, maybe_number, status, status_to_wire};
 use super::pb;
 use super::pb::command_envelope::Command as Wire;
@@ -320,7 +320,7 @@ fn set_groups_to_wire(set: &SetDefinitions) -> pb::SetGroups {
     pb::SetGroups {
         expected_revision: set.expected,
         upserts: upserts
-            .map(|(name, spec)| spec_to_wire(name, spec))
+            .map(|(name, definition)| spec_to_wire(name, definition))
             .collect(),
         removed: set.removed.iter().map(ToString::to_string).collect(),
         at_unix_ms: set.at_unix_ms,
@@ -331,7 +331,7 @@ fn set_groups_to_wire(set: &SetDefinitions) -> pb::SetGroups {
 fn set_groups(wire: pb::SetGroups) -> Result<SetDefinitions, DecodeError> {
     Ok(SetDefinitions {
         expected: wire.expected_revision,
-        upserts: all(wire.upserts, spec)?,
+        upserts: all(wire.upserts, definition)?,
         removed: wire.removed.into_iter().map(Into::into).collect(),
         at_unix_ms: wire.at_unix_ms,
         note: wire.note,

@@ -13,37 +13,37 @@ use crate::topology::model::group::{
 };
 use crate::topology::model::keys::KeyType;
 
-pub(super) fn spec_to_wire(name: &str, spec: &GroupDefinition) -> pb::GroupSpec {
+pub(super) fn spec_to_wire(name: &str, definition: &GroupDefinition) -> pb::GroupSpec {
     // Saturate on overflow. `apply` refuses both the original and the saturated duration.
     let ns = |duration: Duration| u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
     pb::GroupSpec {
         name: name.to_owned(),
-        source: Some(source_to_wire(spec)),
-        content_type: spec.content_type.clone(),
-        ttl_ns: ns(spec.ttl),
-        ttl_jitter_bits: spec.ttl_jitter.to_bits(),
-        stale_ns: ns(spec.stale),
-        stale_if_error_ns: ns(spec.stale_if_error),
-        negative_ttl_ns: ns(spec.negative_ttl),
-        error_ttl_ns: ns(spec.error_ttl),
-        max_value_bytes: spec.max_value_bytes,
-        on_isolated: on_isolated_to_wire(spec.on_isolated),
-        copies: match spec.copies {
+        source: Some(source_to_wire(definition)),
+        content_type: definition.content_type.clone(),
+        ttl_ns: ns(definition.ttl),
+        ttl_jitter_bits: definition.ttl_jitter.to_bits(),
+        stale_ns: ns(definition.stale),
+        stale_if_error_ns: ns(definition.stale_if_error),
+        negative_ttl_ns: ns(definition.negative_ttl),
+        error_ttl_ns: ns(definition.error_ttl),
+        max_value_bytes: definition.max_value_bytes,
+        on_isolated: on_isolated_to_wire(definition.on_isolated),
+        copies: match definition.copies {
             1 => 0,
             copies => copies.into(),
         },
-        max_age_ns: ns(spec.max_age),
-        is_lru: spec.admission == Admission::Lru,
-        refuses_oversize: spec.on_oversize == OnOversize::Refuse,
-        falls_back_to_replica: spec.on_primary_down == OnPrimaryDown::Replica,
-        has_extended_syntax: spec.has_extended_syntax,
-        uuid_columns: spec.uuid_columns.into(),
-        follow: spec.follow.clone().map(changes::follow_to_wire),
-        near_cache: spec.near_cache,
+        max_age_ns: ns(definition.max_age),
+        is_lru: definition.admission == Admission::Lru,
+        refuses_oversize: definition.on_oversize == OnOversize::Refuse,
+        falls_back_to_replica: definition.on_primary_down == OnPrimaryDown::Replica,
+        has_extended_syntax: definition.has_extended_syntax,
+        uuid_columns: definition.uuid_columns.into(),
+        follow: definition.follow.clone().map(changes::follow_to_wire),
+        near_cache: definition.near_cache,
     }
 }
 
-pub(super) fn spec(wire: pb::GroupSpec) -> Result<(Arc<str>, GroupDefinition), DecodeError> {
+pub(super) fn definition(wire: pb::GroupSpec) -> Result<(Arc<str>, GroupDefinition), DecodeError> {
     let on_oversize = if wire.refuses_oversize {
         OnOversize::Refuse
     } else {
@@ -54,7 +54,7 @@ pub(super) fn spec(wire: pb::GroupSpec) -> Result<(Arc<str>, GroupDefinition), D
     } else {
         OnPrimaryDown::Fail
     };
-    let spec = GroupDefinition {
+    let definition = GroupDefinition {
         source: source(wire.source.ok_or_else(|| bad("source"))?)?,
         content_type: wire.content_type,
         ttl: Duration::from_nanos(wire.ttl_ns),
@@ -82,21 +82,23 @@ pub(super) fn spec(wire: pb::GroupSpec) -> Result<(Arc<str>, GroupDefinition), D
             Admission::Auto
         },
     };
-    check_decodable(&spec)?;
-    Ok((wire.name.into(), spec))
+    check_decodable(&definition)?;
+    Ok((wire.name.into(), definition))
 }
 
 /// Rejects the invalid definitions that executables up to command version 13 cannot decode. Leaving them to validation
 /// would let a leader commit an entry that stops its older followers.
-fn check_decodable(spec: &GroupDefinition) -> Result<(), DecodeError> {
-    if spec.max_value_bytes >= 1 << 51 {
+fn check_decodable(definition: &GroupDefinition) -> Result<(), DecodeError> {
+    if definition.max_value_bytes >= 1 << 51 {
         return Err(bad("max_value_bytes"));
     }
     let has_nul = |text: &String| text.contains('\0');
-    if let GroupSource::Table { value, .. } = &spec.source {
+    if let GroupSource::Table { value, .. } = &definition.source {
         let is_invalid = match value {
-            GroupValue::Column(name) => spec.has_extended_syntax && name.starts_with('\0'),
-            GroupValue::Columns(names) => !spec.has_extended_syntax || names.iter().any(has_nul),
+            GroupValue::Column(name) => definition.has_extended_syntax && name.starts_with('\0'),
+            GroupValue::Columns(names) => {
+                !definition.has_extended_syntax || names.iter().any(has_nul)
+            }
             GroupValue::Row => false,
         };
         if is_invalid {
@@ -108,16 +110,16 @@ fn check_decodable(spec: &GroupDefinition) -> Result<(), DecodeError> {
             || action.columns().iter().any(has_nul)
             || action.query().is_some_and(|query| query.contains('\0'))
     };
-    if let Some(follow) = &spec.follow
-        && (has_nul(&spec.content_type) || follow.tables.iter().any(entry_has_nul))
+    if let Some(follow) = &definition.follow
+        && (has_nul(&definition.content_type) || follow.tables.iter().any(entry_has_nul))
     {
         return Err(bad("follow"));
     }
     Ok(())
 }
 
-fn source_to_wire(spec: &GroupDefinition) -> pb::group_spec::Source {
-    match &spec.source {
+fn source_to_wire(definition: &GroupDefinition) -> pb::group_spec::Source {
+    match &definition.source {
         GroupSource::Table {
             table,
             key_columns,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::error::{DecodeError, bad, malformed};
-use super::group::{spec, spec_to_wire};
+use super::group::{definition, spec_to_wire};
 use super::member::{
     agreed, agreed_to_wire, maybe_name, maybe_text, quorum, quorum_to_wire, record, record_to_wire,
     tombstone, tombstone_to_wire,
@@ -34,7 +34,7 @@ pub(super) fn to_wire(state: &State) -> pb::State {
     let mut revisions = Vec::new();
     for revision in &state.revisions {
         let indices = revision.groups.iter();
-        let indices = indices.map(|(name, spec)| pool.add(name, spec).0 as u32);
+        let indices = indices.map(|(name, definition)| pool.add(name, definition).0 as u32);
         revisions.push(pb::Revision {
             number: revision.number,
             at_unix_ms: revision.at_unix_ms,
@@ -47,7 +47,7 @@ pub(super) fn to_wire(state: &State) -> pb::State {
         generation: group.generation.0,
         copies_since: group.copies_since.0,
         spec: pool
-            .index_of(&group.name, &group.spec)
+            .index_of(&group.name, &group.definition)
             .expect("the latest revision has every group") as u32,
     });
     let groups = groups.collect();
@@ -67,7 +67,7 @@ pub(super) fn to_wire(state: &State) -> pb::State {
         specs: pool
             .pairs()
             .iter()
-            .map(|(name, spec)| spec_to_wire(name, spec))
+            .map(|(name, definition)| spec_to_wire(name, definition))
             .collect(),
         groups,
         revisions,
@@ -103,9 +103,9 @@ fn audit_record(wire: pb::Noted) -> Noted {
 }
 
 pub(super) fn from_wire(wire: pb::State) -> Result<State, DecodeError> {
-    let specs = wire.specs.into_iter().map(spec);
+    let specs = wire.specs.into_iter().map(definition);
     let specs = specs
-        .map(|pair| pair.map(|(name, spec)| (name, Arc::new(spec))))
+        .map(|pair| pair.map(|(name, definition)| (name, Arc::new(definition))))
         .collect::<Result<Vec<_>, _>>()?;
     let members = wire.members.into_iter().map(record);
     let members = members.collect::<Result<Vec<_>, _>>()?;
@@ -164,13 +164,13 @@ fn pair(pairs: &Pairs, index: u32) -> Result<&(Arc<str>, Arc<GroupDefinition>), 
 }
 
 fn group(wire: &pb::Group, pairs: &Pairs) -> Result<CacheGroup, DecodeError> {
-    let (name, spec) = pair(pairs, wire.spec)?;
+    let (name, definition) = pair(pairs, wire.spec)?;
     Ok(CacheGroup {
         id: GroupId(wire.id),
         name: name.clone(),
         generation: Generation(wire.generation),
         copies_since: Epoch(wire.copies_since),
-        spec: (**spec).clone(),
+        definition: (**definition).clone(),
     })
 }
 
@@ -276,9 +276,9 @@ fn check_groups(state: &State) -> Result<(), DecodeError> {
             return Err(bad("a revision"));
         }
         check_set(&revision.groups).map_err(malformed)?;
-        for (name, spec) in revision.groups.iter() {
-            check_spec(name, spec).map_err(malformed)?;
-            if spec.near_cache && state.version < NEAR_CACHE_VERSION {
+        for (name, definition) in revision.groups.iter() {
+            check_spec(name, definition).map_err(malformed)?;
+            if definition.near_cache && state.version < NEAR_CACHE_VERSION {
                 return Err(bad("near_cache"));
             }
         }
@@ -288,8 +288,8 @@ fn check_groups(state: &State) -> Result<(), DecodeError> {
         return Err(bad("a group"));
     }
     for group in state.groups.values() {
-        let spec = latest.and_then(|specs| specs.get(&group.name));
-        let is_valid = spec.is_some_and(|spec| **spec == group.spec);
+        let definition = latest.and_then(|specs| specs.get(&group.name));
+        let is_valid = definition.is_some_and(|definition| **definition == group.definition);
         if !is_valid || group.id.0 == 0 || group.id >= state.next_group {
             return Err(bad("a group"));
         }

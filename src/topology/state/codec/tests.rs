@@ -325,13 +325,13 @@ fn a_later_version_stops_and_names_itself() {
 #[test]
 fn a_newer_field_of_a_group_needs_a_newer_version() {
     let group = |on_isolated| {
-        let spec = GroupDefinition {
+        let definition = GroupDefinition {
             on_isolated,
             ..table_spec("scores", 60)
         };
         LogCommand::SetGroups(SetDefinitions {
             expected: 0,
-            upserts: vec![("scores".into(), spec)],
+            upserts: vec![("scores".into(), definition)],
             removed: Vec::new(),
             at_unix_ms: 0,
             note: String::new(),
@@ -355,11 +355,11 @@ fn a_state_keeps_copies_and_since_when() {
     let mut state = state();
     let table = state::to_wire(&state).table.unwrap();
     assert_eq!((table.copies_since, table.copies_kept), (None, None));
-    let spec = GroupDefinition {
+    let definition = GroupDefinition {
         copies: 2,
         ..table_spec("s", 9)
     };
-    let set = LogCommand::SetGroups(set_groups(2, &[("scores", spec)], &[]));
+    let set = LogCommand::SetGroups(set_groups(2, &[("scores", definition)], &[]));
     assert_eq!(set.version(), 2, "older executables cannot apply it");
     state.apply_entry(&set).unwrap();
     let (first, at) = state.table().iter().next().unwrap();

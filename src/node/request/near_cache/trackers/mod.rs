@@ -171,7 +171,7 @@ impl Trackers {
         if self.0.max_age_ms == 0 {
             return view
                 .cache_group(group)
-                .is_some_and(|group| group.spec.near_cache);
+                .is_some_and(|group| group.definition.near_cache);
         }
         view.following(group)
             .is_none_or(|following| following.follow.consistency != Consistency::Strict)

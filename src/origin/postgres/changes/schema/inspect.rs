@@ -22,7 +22,7 @@ impl OriginState {
     /// The database is unavailable, or a table stays locked.
     pub(in crate::origin::postgres) async fn inspect_follow(
         self: &Arc<Self>,
-        spec: &GroupDefinition,
+        definition: &GroupDefinition,
     ) -> Result<Vec<Finding>, PgError> {
         let _guard = self.inspecting.lock().await;
         let publication = &self.changes.publication;
@@ -30,11 +30,15 @@ impl OriginState {
             && !self.is_pooled
             && self.primary.connections.dialer().wants_primary();
         if !is_like_loads {
-            return Box::pin(self.inspect_as_reader(spec)).await;
+            return Box::pin(self.inspect_as_reader(definition)).await;
         }
         let attempt = |lane| async move {
             let slot = self.acquire_slot(&self.primary, lane).await?;
-            discard_on_cancel(&slot, findings(Session::Load(&slot), spec, publication)).await
+            discard_on_cancel(
+                &slot,
+                findings(Session::Load(&slot), definition, publication),
+            )
+            .await
         };
         let deadline = self.primary.deadline();
         Box::pin(self.primary.retry_locked(INSPECTIONS, deadline, attempt)).await
@@ -43,7 +47,7 @@ impl OriginState {
     /// Connects as the reader does, which also checks `changes.url`.
     async fn inspect_as_reader(
         self: &Arc<Self>,
-        spec: &GroupDefinition,
+        definition: &GroupDefinition,
     ) -> Result<Vec<Finding>, PgError> {
         let source = match ChangeSource::new(Arc::clone(self), self.changes.url.as_ref()) {
             Ok(source) => source,
@@ -53,7 +57,7 @@ impl OriginState {
         match source.probe_connection().await {
             Ok(probe) => {
                 let session = Session::Dedicated(probe.client());
-                findings(session, spec, &self.changes.publication).await
+                findings(session, definition, &self.changes.publication).await
             }
             Err(ChangeError {
                 kind: ChangeErrorKind::Prerequisite,
@@ -66,7 +70,7 @@ impl OriginState {
 
 async fn findings(
     session: Session<'_>,
-    spec: &GroupDefinition,
+    definition: &GroupDefinition,
     publication: &str,
 ) -> Result<Vec<Finding>, PgError> {
     let server = match Server::read(session, publication, None).await {
@@ -79,7 +83,7 @@ async fn findings(
         let problem = format!("the role {role} may not use replication");
         errors.push(with_remedy(&problem, &grant));
     }
-    match analyze(session, spec).await {
+    match analyze(session, definition).await {
         Ok(analysis) => {
             let missing = Missing::find(&server, &analysis.relations, &analysis.rules.needs, false);
             errors.extend(missing.problems(&server));

@@ -46,7 +46,7 @@ impl ResolvedGroup {
 /// Why the group cannot be followed, or cannot be checked now.
 pub(crate) async fn resolve(
     client: &Client,
-    spec: &GroupDefinition,
+    definition: &GroupDefinition,
     publication: &str,
 ) -> Result<ResolvedGroup, FollowError> {
     let session = Session::Dedicated(client);
@@ -54,10 +54,10 @@ pub(crate) async fn resolve(
     Server::read(session, publication, None).await?;
     // The fingerprint is taken before the catalog is read for the rules, so that it misses no later change. That takes
     // a first pass to find the objects.
-    let watched = analyze(session, spec).await?.watched;
+    let watched = analyze(session, definition).await?.watched;
     let fingerprint = fingerprint::read(client, &[&watched], publication).await?[0];
     let server = Server::read(session, publication, None).await?;
-    let analysis = analyze(session, spec).await?;
+    let analysis = analyze(session, definition).await?;
     if analysis.watched != watched {
         let reason = "the schema changed while the group was being checked";
         return Err(FollowError::Transient(reason.to_owned()));

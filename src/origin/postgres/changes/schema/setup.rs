@@ -158,8 +158,8 @@ async fn survey(
     let prefers_full = options.prefers_full_identity;
     let (mut relations, mut needs) = (Relations::default(), Vec::new());
     let (mut groups, mut warnings) = (Vec::new(), BTreeSet::new());
-    for spec in specs {
-        let analysis = match analyze(session, spec).await {
+    for definition in specs {
+        let analysis = match analyze(session, definition).await {
             Ok(analysis) => analysis,
             Err(Rejection::Failed(error)) => return Err(error),
             Err(Rejection::Invalid(errors)) => {
@@ -212,7 +212,7 @@ async fn followed_tables(
     session: Session<'_>,
     specs: &[&GroupDefinition],
 ) -> Result<BTreeSet<QualifiedName>, PgError> {
-    let entries = specs.iter().flat_map(|spec| entries(spec));
+    let entries = specs.iter().flat_map(|definition| entries(definition));
     let names: Vec<_> = entries.map(|entry| TableName::of(&entry.table)).collect();
     let relations = Relations::read(session, &[], &names).await?;
     let roots = (0..names.len()).filter_map(|position| relations.named(position));

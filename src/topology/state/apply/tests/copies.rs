@@ -9,7 +9,7 @@ use crate::topology::model::partitions::Copies;
 
 const P: Partition = Partition(100);
 
-fn spec(copies: u8) -> GroupDefinition {
+fn definition(copies: u8) -> GroupDefinition {
     GroupDefinition {
         copies,
         ..table_spec("t", 60)
@@ -44,7 +44,7 @@ fn copied() -> State {
     let mut state = cluster(3);
     assign(&mut state, 3, 1);
     assign(&mut state, 1, 2);
-    set(&mut state, &[("a", spec(2))], &[]);
+    set(&mut state, &[("a", definition(2))], &[]);
     state
 }
 
@@ -63,9 +63,9 @@ fn now(state: &State) -> Copies {
 fn copies_count_from_the_last_change_of_owner_standby_or_copied_groups() {
     let mut state = cluster(3);
     assign(&mut state, 3, 1);
-    set(&mut state, &[("a", spec(1))], &[]);
+    set(&mut state, &[("a", definition(1))], &[]);
     assert_eq!(copies(&state), Copies::default(), "no group has two copies");
-    set(&mut state, &[("a", spec(2))], &[]);
+    set(&mut state, &[("a", definition(2))], &[]);
     assert_eq!(copies(&state), now(&state));
     for (owner, standby) in [(1, 2), (1, 3), (1, 2), (2, 1)] {
         assign(&mut state, owner, standby);
@@ -73,11 +73,15 @@ fn copies_count_from_the_last_change_of_owner_standby_or_copied_groups() {
     }
     let before = copies(&state);
     // Adding or removing a group does not affect the existing copies.
-    set(&mut state, &[("b", spec(2)), ("c", spec(1))], &[]);
+    set(
+        &mut state,
+        &[("b", definition(2)), ("c", definition(1))],
+        &[],
+    );
     assert_eq!(copies(&state), before);
     set(&mut state, &[], &["b"]);
     assert_eq!(copies(&state), before);
-    set(&mut state, &[("c", spec(2))], &[]);
+    set(&mut state, &[("c", definition(2))], &[]);
     assert_eq!(copies(&state), now(&state));
     let since = |state: &State| {
         let mut groups = state.cache_groups();
@@ -86,9 +90,9 @@ fn copies_count_from_the_last_change_of_owner_standby_or_copied_groups() {
     };
     let two = state.epoch();
     assert_eq!(since(&state), two);
-    set(&mut state, &[("d", spec(1))], &[]);
+    set(&mut state, &[("d", definition(1))], &[]);
     assert_eq!(since(&state), two);
-    set(&mut state, &[("c", spec(1))], &["a"]);
+    set(&mut state, &[("c", definition(1))], &["a"]);
     assert_eq!(since(&state), state.epoch());
     let nothing = Copies {
         since: state.epoch(),

@@ -230,8 +230,8 @@ fn a_spec_that_the_groups_file_does_not_allow_is_refused() {
             "max_value_bytes",
         ),
     ];
-    for (spec, field) in cases {
-        let command = LogCommand::SetGroups(set_groups(0, &[("a", spec)], &[]));
+    for (definition, field) in cases {
+        let command = LogCommand::SetGroups(set_groups(0, &[("a", definition)], &[]));
         let group = Arc::from("a");
         assert_eq!(
             refused(&mut state, &command),
@@ -244,10 +244,10 @@ fn a_spec_that_the_groups_file_does_not_allow_is_refused() {
 fn groups_are_bounded_in_number_and_in_text() {
     let mut state = cluster(1);
     let names: Vec<String> = (0..=MAX_GROUPS).map(|n| format!("g{n}")).collect();
-    let many = |spec: &GroupDefinition, count: usize| {
+    let many = |definition: &GroupDefinition, count: usize| {
         let upserts = names[..count]
             .iter()
-            .map(|name| (name.as_str(), spec.clone()));
+            .map(|name| (name.as_str(), definition.clone()));
         LogCommand::SetGroups(set_groups(0, &upserts.collect::<Vec<_>>(), &[]))
     };
     let short = table_spec("t", 60);
@@ -278,14 +278,15 @@ fn groups_are_bounded_in_number_and_in_text() {
 fn revisions_with_much_text_are_forgotten_earlier_and_the_same_everywhere() {
     let mut state = cluster(1);
     let mut other = state.clone();
-    let spec = |round: usize| query_spec(&format!("SELECT $1, {round} {}", "x".repeat(16_000)));
+    let definition =
+        |round: usize| query_spec(&format!("SELECT $1, {round} {}", "x".repeat(16_000)));
     let names: Vec<String> = (0..30).map(|n| format!("g{n}")).collect();
     for round in 0..8 {
         // Every second revision has equal specs, which also share memory after decoding.
-        let spec = spec(round % 2 * round);
+        let definition = definition(round % 2 * round);
         let upserts: Vec<_> = names
             .iter()
-            .map(|name| (name.as_str(), spec.clone()))
+            .map(|name| (name.as_str(), definition.clone()))
             .collect();
         let command = LogCommand::SetGroups(set_groups(state.revision(), &upserts, &[]));
         changed(&mut state, &command);

@@ -60,17 +60,17 @@ fn a_version_that_needs_no_finalizing_is_refused_before_it_is_proposed() {
 
 #[test]
 fn reads_from_a_replica_wait_for_version_10_and_survive_encoding() {
-    let mut spec = crate::topology::fixtures::table_spec("t", 60);
-    spec.max_value_bytes = 1_024;
-    spec.on_oversize = OnOversize::Refuse;
-    spec.on_primary_down = OnPrimaryDown::Replica;
+    let mut definition = crate::topology::fixtures::table_spec("t", 60);
+    definition.max_value_bytes = 1_024;
+    definition.on_oversize = OnOversize::Refuse;
+    definition.on_primary_down = OnPrimaryDown::Replica;
     assert_eq!(
-        (spec.max_value_bytes, spec.on_oversize),
+        (definition.max_value_bytes, definition.on_oversize),
         (1_024, OnOversize::Refuse)
     );
     let command = LogCommand::SetGroups(SetDefinitions {
         expected: 0,
-        upserts: vec![("lenient".into(), spec)],
+        upserts: vec![("lenient".into(), definition)],
         removed: Vec::new(),
         at_unix_ms: 0,
         note: String::new(),
@@ -99,22 +99,22 @@ fn column_lists_and_quoted_names_wait_for_version_11_and_stay_invalid_in_older_e
         (GroupSource::table("t", "größe", "v"), "key_column"),
         (query.source.clone(), "query"),
     ] {
-        let spec = GroupDefinition {
+        let definition = GroupDefinition {
             source,
             ..query.clone()
         };
         let [older, newer] = [false, true].map(|is_extended| {
-            let mut spec = GroupDefinition {
+            let mut definition = GroupDefinition {
                 has_extended_syntax: is_extended,
-                ..spec.clone()
+                ..definition.clone()
             };
             if !is_extended && field == "value_column" {
                 // An older entry has no field for a list.
-                spec.source = GroupSource::table("t", "k", "\0k\0a b");
+                definition.source = GroupSource::table("t", "k", "\0k\0a b");
             }
             let command = LogCommand::SetGroups(SetDefinitions {
                 expected: 0,
-                upserts: vec![("a".into(), spec)],
+                upserts: vec![("a".into(), definition)],
                 removed: Vec::new(),
                 at_unix_ms: 0,
                 note: String::new(),
@@ -141,8 +141,8 @@ fn column_lists_and_quoted_names_wait_for_version_11_and_stay_invalid_in_older_e
 
 #[test]
 fn uuid_columns_wait_for_version_11_and_a_change_invalidates_the_group() {
-    let mut spec = crate::topology::fixtures::table_spec("t", 60);
-    spec.source = GroupSource::Table {
+    let mut definition = crate::topology::fixtures::table_spec("t", 60);
+    definition.source = GroupSource::Table {
         table: "t".into(),
         key_columns: vec!["a".into(), "b".into()],
         value: GroupValue::Row,
@@ -155,7 +155,7 @@ fn uuid_columns_wait_for_version_11_and_a_change_invalidates_the_group() {
                 "a".into(),
                 GroupDefinition {
                     uuid_columns: bits,
-                    ..spec.clone()
+                    ..definition.clone()
                 },
             )],
             removed: Vec::new(),
@@ -177,19 +177,22 @@ fn uuid_columns_wait_for_version_11_and_a_change_invalidates_the_group() {
     state.apply_entry(&set(1, 0b10)).unwrap();
     let state = State::decode(&state.encode()).unwrap();
     let group = state.cache_groups().next().unwrap();
-    assert_eq!((group.spec.uuid_parts(), group.generation.0), (0b10, 2));
-    assert_eq!(group.spec.max_value_bytes, spec.max_value_bytes);
+    assert_eq!(
+        (group.definition.uuid_parts(), group.generation.0),
+        (0b10, 2)
+    );
+    assert_eq!(group.definition.max_value_bytes, definition.max_value_bytes);
 }
 
-fn set_group(expected: u64, spec: GroupDefinition) -> LogCommand {
-    LogCommand::SetGroups(set_groups(expected, &[("a", spec)], &[]))
+fn set_group(expected: u64, definition: GroupDefinition) -> LogCommand {
+    LogCommand::SetGroups(set_groups(expected, &[("a", definition)], &[]))
 }
 
 #[test]
 fn near_cache_waits_for_version_13_and_keeps_the_generation() {
     let set = |expected, is_enabled| {
-        let spec = table_spec("t", 60).with_near_cache(is_enabled);
-        set_group(expected, spec)
+        let definition = table_spec("t", 60).with_near_cache(is_enabled);
+        set_group(expected, definition)
     };
     let mut state = cluster(1);
     resume(&mut state, 1, 13);
@@ -206,7 +209,7 @@ fn near_cache_waits_for_version_13_and_keeps_the_generation() {
         changed(&mut state, &LogCommand::decode(&command.encode()).unwrap());
         assert_eq!(State::decode(&state.encode()).unwrap(), state);
         let group = state.cache_groups().next().unwrap();
-        assert_eq!(group.spec.near_cache, is_enabled);
+        assert_eq!(group.definition.near_cache, is_enabled);
         assert_eq!(group.generation.0, 1);
     }
     state.version = 12;
@@ -218,8 +221,8 @@ fn near_cache_waits_for_version_13_and_keeps_the_generation() {
 #[test]
 fn near_cache_is_encoded_as_field_21_and_only_when_it_is_set() {
     let has_field = |is_enabled| {
-        let spec = table_spec("t", 60).with_near_cache(is_enabled);
-        let bytes = set_group(0, spec).encode();
+        let definition = table_spec("t", 60).with_near_cache(is_enabled);
+        let bytes = set_group(0, definition).encode();
         bytes.windows(2).any(|tag| tag == [0xa8, 0x01])
     };
     assert!(has_field(true) && !has_field(false));
@@ -229,19 +232,19 @@ fn near_cache_is_encoded_as_field_21_and_only_when_it_is_set() {
 fn near_cache_does_not_restart_following_and_is_refused_for_a_strict_group() {
     let mut state = crate::topology::fixtures::following(3);
     let (before, revision) = (state.changes().clone(), state.revision());
-    let spec = state.cache_groups().next().unwrap().spec.clone();
-    let spec = spec.with_near_cache(true);
+    let definition = state.cache_groups().next().unwrap().definition.clone();
+    let definition = definition.with_near_cache(true);
     let strict = Follow {
         consistency: Consistency::Strict,
         ..Follow::default()
     };
-    let strict = spec.clone().with_follow(Some(&strict));
+    let strict = definition.clone().with_follow(Some(&strict));
     let (group, field) = ("a".into(), "near_cache");
     assert_eq!(
         refused(&mut state, &set_group(revision, strict)),
         Refusal::BadGroup { group, field }
     );
-    changed(&mut state, &set_group(revision, spec));
+    changed(&mut state, &set_group(revision, definition));
     assert_eq!(*state.changes(), before);
 }
 
