@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 
+use crate::harness::dev::Dev;
 use crate::harness::fronted::{Fronted, query};
 use crate::harness::metrics::sum;
 use crate::testkit::http::{ask_raw, request};
@@ -177,4 +178,17 @@ async fn an_oversize_value_is_served_uncached_up_to_the_transport_limit() {
     let results = fronted.get_many("sized", &["5000", &beyond, "7"]).await;
     let statuses: Vec<_> = results.iter().map(|result| &result["status"]).collect();
     assert_eq!(statuses, [200, 413, 200]);
+}
+
+#[tokio::test]
+async fn a_log_filter_selects_a_moved_module_by_its_released_name() {
+    let filter = "process.log=off,gcache::node::member::life=info,gcache::frontend::follow=info";
+    let dev = Dev::start(&["--nodes", "1", "--set", filter]).await;
+    until("both modules have logged", async || {
+        let log = dev.process.stderr();
+        (log.contains("running as a cluster member") && log.contains("topology updated"))
+            .then_some(())
+            .ok_or(log)
+    })
+    .await;
 }
