@@ -24,16 +24,25 @@ pub(crate) const GCACHE: &str = match option_env!("GCACHE_TESTED") {
 /// The commit of the oldest release that present nodes must live with.
 pub(crate) const OLDEST_RELEASE: &str = include_str!("../tests/data/oldest-release");
 
-/// The commit of the most recent release.
-pub(crate) const PREVIOUS_RELEASE: &str = include_str!("../tests/data/previous-release");
+/// The last release without `follow` and `near_cache`. Its frontends hold per-key leases.
+pub(crate) const PREVIOUS_RELEASE: &str = "dddd134";
 
-/// The executable of the release at `commit`. It panics where it was not built.
+/// The first release with `follow` and `near_cache`.
+pub(crate) const FOLLOW_RELEASE: &str = "8e120a28";
+
+/// The commits of the releases after the oldest, one per line.
+const LATER_RELEASES: &str = include_str!("../tests/data/previous-release");
+
+/// The executable of the release whose commit starts with `commit`. Panics if it is not listed or not built.
 pub(crate) fn release_executable(commit: &str) -> PathBuf {
+    let mut releases = OLDEST_RELEASE.lines().chain(LATER_RELEASES.lines());
+    let release = releases.find(|release| release.starts_with(commit.trim()));
+    let release = release.expect("tests/data/previous-release lists the commit");
     let target = Path::new(env!("CARGO_BIN_EXE_gcache")).ancestors().nth(2);
     let folder = target
         .expect("it is in a folder of the target folder")
         .join("oldest-release");
-    let executable = folder.join(commit.trim()).join("gcache");
+    let executable = folder.join(release).join("gcache");
     assert!(
         executable.exists(),
         "{} is missing: run `./justw oldest-release`",

@@ -17,7 +17,8 @@ from .resolve import ECS, GIVEN, ORDER, PSEUDO, Stack, environment, resolve
 
 Stacks = dict[str, Stack]
 
-RELEASE = (ECS.parent / "tests/data/previous-release").read_text().strip()
+# The oldest listed release, whose templates differ most from the current ones.
+RELEASE = (ECS.parent / "tests/data/previous-release").read_text().split()[0]
 PRESETS = ["dev", "small", "large"]
 
 # The zones that `Fn::GetAZs` gave the old subnets, which a deployment may pass explicitly.

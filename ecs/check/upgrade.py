@@ -28,8 +28,8 @@ FROM_NODES = ["monitoring", "snapshots", "frontends", "nodes"]
 
 
 def deploy_previous_release(folder: Path) -> None:
-    """Deploys with that release's own tool, templates and executable."""
-    commit = (ROOT / "tests/data/previous-release").read_text().strip()
+    """Deploys with the oldest listed release's own tool, templates and executable."""
+    commit = (ROOT / "tests/data/previous-release").read_text().split()[0]
     gcache = ROOT / os.environ.get("CARGO_TARGET_DIR", "target") / "oldest-release" / commit / "gcache"
     require(gcache.exists(), f"{gcache} not found; build it with './justw oldest-release'")
     archive = subprocess.run(["git", "archive", commit, "ecs"], cwd=ROOT, stdout=subprocess.PIPE, check=True)
