@@ -53,6 +53,8 @@ pub(crate) struct Processes {
     pub(crate) bond: Bond,
     /// What is started: the present executable, or that of another release.
     pub(crate) executable: PathBuf,
+    /// The executable that runs operators' commands.
+    pub(crate) cli: PathBuf,
     folder: Folder,
     pub(crate) place: Place,
 }
@@ -79,6 +81,7 @@ enum Folder {
 /// Where operators' commands go, and where they run: for who gives some whatever else goes on meanwhile.
 #[derive(Clone)]
 pub(crate) struct Operator {
+    cli: PathBuf,
     seeds: String,
     folder: PathBuf,
 }
@@ -86,7 +89,7 @@ pub(crate) struct Operator {
 impl Operator {
     /// Runs a command, and blocks until its end.
     pub(crate) fn run(&self, args: &[&str]) -> std::io::Result<Output> {
-        Command::new(GCACHE)
+        Command::new(&self.cli)
             .args(args)
             .current_dir(&self.folder)
             .env_clear()
@@ -126,6 +129,7 @@ impl Processes {
             zones: None,
             bond: Bond::Group,
             executable: GCACHE.into(),
+            cli: GCACHE.into(),
             folder,
             place,
         };
@@ -278,6 +282,15 @@ impl Processes {
         all.map(Ipv4Addr::to_string).collect::<Vec<_>>().join(",")
     }
 
+    /// Stops a node with SIGTERM, and asserts that it exits with status 0.
+    pub(crate) async fn stop(&mut self, node: usize) -> Ended {
+        let process = self.nodes[node].take().expect("the node runs");
+        process.signal(nix::sys::signal::Signal::SIGTERM);
+        let ended = process.ended().await;
+        assert_eq!(ended.code, Some(0), "{}", ended.stderr);
+        ended
+    }
+
     /// Kills nodes, all of them before any is waited for.
     pub(crate) fn kill(&mut self, nodes: &[usize]) {
         for &node in nodes {
@@ -352,6 +365,7 @@ impl Processes {
     /// Who runs operators' commands against all seeds. Not where those have a name.
     pub(crate) fn operator(&self) -> Operator {
         Operator {
+            cli: self.cli.clone(),
             seeds: self.seeds(),
             folder: self.folder().to_owned(),
         }
@@ -364,7 +378,7 @@ impl Processes {
 
     /// Runs an operator's command against these seeds.
     pub(crate) async fn operate_at(&self, seeds: &str, args: &[&str]) -> Ended {
-        let mut command = Command::new(GCACHE);
+        let mut command = Command::new(&self.cli);
         command.args(args);
         let mut env = vec![("GCACHE_SEEDS", seeds)];
         env.extend(self.bundle.map(|bundle| ("GCACHE_TLS_BUNDLE", bundle)));

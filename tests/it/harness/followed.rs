@@ -1,5 +1,6 @@
 //! A cluster that follows the WAL of a PostgreSQL server of the test's own.
 
+use std::path::Path;
 use std::time::Duration;
 
 use serde_json::Value;
@@ -11,6 +12,7 @@ use super::grown::Grown;
 use super::metrics;
 use crate::testkit::http::{Answer, ask_raw, request};
 use crate::testkit::postgres::Postgres;
+use crate::testkit::process::GCACHE;
 use crate::testkit::wait::{until, until_every};
 
 /// The interval between two runs of `gcache changes status`, each of which starts a process.
@@ -43,6 +45,8 @@ pub(crate) struct Options<'a> {
     pub(crate) set: &'a [&'a str],
     /// PostgreSQL settings in addition to `wal_level=logical` and `synchronous_commit=on`, which they override.
     pub(crate) postgres: &'a [&'a str],
+    /// The executable of all processes and commands.
+    pub(crate) executable: &'a Path,
 }
 
 impl Default for Options<'_> {
@@ -53,6 +57,7 @@ impl Default for Options<'_> {
             groups: "",
             set: &[],
             postgres: &[],
+            executable: Path::new(GCACHE),
         }
     }
 }
@@ -116,6 +121,8 @@ impl Followed {
     ) -> Self {
         let mut cluster = Grown::new(options.nodes);
         cluster.origin = url.to_owned();
+        cluster.executable = options.executable.into();
+        cluster.cli = options.executable.into();
         // The checker deletes wrong entries, which would hide a missed invalidation.
         let set = [&["changes.checks_per_second=0"], options.set].concat();
         cluster.set = set.iter().map(|&set| set.to_owned()).collect();

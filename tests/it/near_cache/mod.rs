@@ -4,6 +4,7 @@
 
 mod fixture;
 mod follow;
+mod follow_upgrade;
 mod hits;
 mod invalidation;
 mod large_values;

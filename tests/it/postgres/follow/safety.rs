@@ -19,6 +19,7 @@ async fn start(nodes: usize, set: &[&str], postgres: &[&str]) -> Followed {
         groups: &followed_table("t", "t", "k", "v"),
         set,
         postgres,
+        ..Options::default()
     })
     .await;
     followed.cached("t", "1", "old").await;
