@@ -69,6 +69,15 @@ async fn the_reader_is_never_a_synchronous_standby_and_does_not_block_a_shutdown
         .await;
     followed.postgres.stop();
     followed.postgres.resume();
+    // The shutdown makes the commit visible, so the old stream may still invalidate the key. The new value is then
+    // served within `max_staleness`, and does not prove that the group has started on a new slot.
+    let has_restarted = |status: &Value| {
+        let group = &status["groups"][0];
+        group["state"] == "following" && group["resets"].as_array().map(Vec::len) >= Some(3)
+    };
+    followed
+        .until_status("the group starts again", has_restarted)
+        .await;
     followed.cached("t", "1", "at the shutdown").await;
     let status = followed.status().await;
     let resets = status["groups"][0]["resets"].as_array().unwrap();
