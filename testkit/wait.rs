@@ -1,6 +1,7 @@
 //! Waiting for a condition, with a deadline: the only way a test here lets time pass.
 
 use std::fmt::Debug;
+use std::ops::RangeBounds;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
@@ -52,4 +53,41 @@ pub(crate) async fn in_time<T>(claim: &str, what: impl Future<Output = T>) -> T 
 )]
 pub(crate) fn pause(time: Duration) {
     std::thread::sleep(time);
+}
+
+/// Polls `read` until it returns `expected`.
+pub(crate) async fn until_eq<T: Debug + PartialEq<U>, U: Debug>(
+    what: &str,
+    expected: U,
+    mut read: impl AsyncFnMut() -> T,
+) {
+    until(&format!("{what} is {expected:?}"), async || {
+        let value = read().await;
+        (value == expected).then_some(()).ok_or(value)
+    })
+    .await;
+}
+
+/// Polls `read` until its value is in `range`, and returns that value.
+pub(crate) async fn until_in<T: Debug + PartialOrd>(
+    what: &str,
+    range: impl RangeBounds<T> + Debug,
+    mut read: impl AsyncFnMut() -> T,
+) -> T {
+    until(&format!("{what} is in {range:?}"), async || {
+        let value = read().await;
+        if range.contains(&value) {
+            Ok(value)
+        } else {
+            Err(value)
+        }
+    })
+    .await
+}
+
+/// Awaits `what` for at most 5 s. Use it where a timeout would satisfy a longer wait and so hide a leak.
+pub(crate) async fn soon<T>(claim: &str, what: impl Future<Output = T>) -> T {
+    const TIMEOUT: Duration = Duration::from_secs(5);
+    let result = tokio::time::timeout(TIMEOUT, what).await;
+    result.unwrap_or_else(|_| panic!("not within {TIMEOUT:?}: {claim}"))
 }

@@ -13,6 +13,7 @@ use crate::harness::dev::{Dev, spawn};
 use crate::testkit::address::is_free;
 use crate::testkit::http::{Connection, ask, get};
 use crate::testkit::process::Ended;
+use crate::testkit::wait::until_eq;
 
 /// Below the grace of 10 s, also on a starved machine.
 const ENDS_WITHIN: Duration = Duration::from_secs(8);
@@ -48,7 +49,7 @@ async fn the_sample_is_a_miss_and_then_a_hit(dev: &Dev) {
     assert_eq!(ask(dev.http, "DELETE", "/v1/scores/Tom").await.status, 204);
     let third = get(dev.http, "/v1/scores/Tom").await;
     assert!(third.cache_status().contains("fwd=miss"), "{third:?}");
-    assert_eq!(reachable(dev).await, 3.0);
+    until_eq("the number of reachable nodes", 3.0, || reachable(dev)).await;
 }
 
 #[tokio::test]

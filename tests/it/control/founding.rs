@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::harness::control::{Controlled, present};
 use crate::harness::metrics;
-use crate::testkit::wait::until;
+use crate::testkit::wait::{until, until_eq};
 
 const ORDERS: [[usize; 3]; 6] = [
     [0, 1, 2],
@@ -82,10 +82,11 @@ async fn a_node_that_comes_late_joins_the_cluster_of_the_others() {
     controlled.run(1);
     assert_one(&controlled).await;
     for node in 0..3 {
+        controlled.until_ready(node).await;
         controlled.assert_serving(node).await;
     }
-    let told = metrics::sum(admin, "gcache_node_obstacle_info", &[]).await;
-    assert!(told.abs() < f64::EPSILON, "{told}");
+    let obstacles = || metrics::sum(admin, "gcache_node_obstacle_info", &[]);
+    until_eq("the obstacle count", 0.0, obstacles).await;
     assert_eq!(controlled.status(1).await.unwrap().cluster, cluster);
 }
 

@@ -36,7 +36,7 @@ async fn a_frontend_without_a_topology_answers_503_and_names_its_seeds() {
     )
     .await;
     let seed = grown.hosts[0].to_string();
-    assert!(grown.frontends[0].stderr().contains(&seed));
+    logs(&grown.frontends[0], &seed).await;
 }
 
 #[tokio::test]

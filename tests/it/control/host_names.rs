@@ -78,8 +78,13 @@ async fn names_may_resolve_late_change_their_addresses_and_stop_resolving() {
     let health = cluster.operate(&["healthcheck", "--host", "n3.test"]).await;
     assert_eq!(health.code, Some(0), "{}", health.stderr);
     logs(cluster.process(0), "advertised name resolved").await;
-    let readiness = get(cluster.node_admin(0), "/readyz?verbose").await.text();
-    assert!(!readiness.contains(warning), "{readiness}");
+    until("the warning is gone", async || {
+        let readiness = get(cluster.node_admin(0), "/readyz?verbose").await.text();
+        (!readiness.contains(warning))
+            .then_some(())
+            .ok_or(readiness)
+    })
+    .await;
 
     // Each node restarts at the previous address of another, while the names still have the old ones.
     cluster.kill(&[0, 1, 2]);

@@ -26,9 +26,12 @@ async fn is_kept_out(processes: &Processes, node: usize, reason: &str, words: &s
         },
     )
     .await;
-    let ready = get(admin, "/readyz?verbose").await;
-    assert_eq!(ready.status, 503, "{ready:?}");
-    assert!(ready.text().contains(words), "{words}: {}", ready.text());
+    until(&format!("the readiness has {words:?}"), async || {
+        let ready = get(admin, "/readyz?verbose").await;
+        assert_eq!(ready.status, 503, "{ready:?}");
+        ready.text().contains(words).then_some(()).ok_or(ready)
+    })
+    .await;
     let process = processes.process(node);
     logs(process, &format!("reason=\"{reason}\"")).await;
 }

@@ -12,7 +12,7 @@ use crate::harness::load::Load;
 use crate::harness::metrics::sum;
 use crate::harness::setup::group;
 use crate::testkit::address::ADMIN;
-use crate::testkit::wait::until;
+use crate::testkit::wait::{until, until_eq};
 
 /// How long a node may take to answer one question.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -107,8 +107,8 @@ async fn who_joins_owns_nothing_who_dies_is_stood_in_for_and_resume_gives_all_th
     }
     assert_eq!(grown.json(&["cluster", "status"]).await["paused"], true);
     for host in &grown.hosts {
-        let told = sum((*host, ADMIN).into(), "gcache_node_ring_paused_info", &[]).await;
-        assert_eq!(told, 1.0, "{host}");
+        let paused = || sum((*host, ADMIN).into(), "gcache_node_ring_paused_info", &[]);
+        until_eq(&format!("the pause gauge of {host}"), 1.0, paused).await;
     }
 
     assert_eq!(members(&grown).await["n4"].1, 0);

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::harness::grown::Grown;
 use crate::harness::setup::{ROWS, group, value};
-use crate::testkit::wait::until;
+use crate::testkit::wait::{until, until_eq};
 
 /// A cluster that has cached every row.
 async fn filled() -> Grown {
@@ -68,11 +68,8 @@ async fn what_is_planned_for_a_join_and_a_leave_is_what_they_move() {
     assert_eq!(plan["silent"], serde_json::json!([]));
     let fourth = grown.another();
     grown.run(fourth);
-    let status = grown.completed(4).await;
-    assert_eq!(
-        of_members(&status, "partitions"),
-        of_members(&plan, "after")
-    );
+    let owned = async || of_members(&grown.completed(4).await, "partitions");
+    until_eq("the placement", of_members(&plan, "after"), owned).await;
 
     let plan = grown
         .json(&["ring", "plan", "--leave", "n2", "--weight", "n1=512"])

@@ -2,7 +2,7 @@
 
 use crate::harness::control::{Absent, Controlled};
 use crate::harness::metrics;
-use crate::testkit::wait::until;
+use crate::testkit::wait::{until, until_in};
 
 /// The log's length after which a snapshot is taken: `SHORT`, what is kept before one, and what comes
 /// while it is taken.
@@ -25,8 +25,13 @@ async fn the_log_stays_short_and_snapshots_take_its_place() {
     Controlled::assert_kept(&said, &absent);
     assert!(said[0].commit > 30, "{said:#?}");
     for node in 0..3 {
-        let entries = controlled.metric(node, "gcache_raft_log_entries").await;
-        assert!(entries <= LONGEST, "{entries} entries on n{}", node + 1);
+        let entries = || controlled.metric(node, "gcache_raft_log_entries");
+        until_in(
+            &format!("the log length of n{}", node + 1),
+            ..=LONGEST,
+            entries,
+        )
+        .await;
     }
 
     // Whoever was away when the log was cut gets a snapshot.

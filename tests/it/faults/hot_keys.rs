@@ -11,7 +11,7 @@ use crate::harness::versions::{Versions, rows};
 use crate::testkit::http::{Connection, ask};
 use crate::testkit::postgres::Postgres;
 use crate::testkit::resp;
-use crate::testkit::wait::until;
+use crate::testkit::wait::{until, until_in};
 
 /// What lets frontends borrow.
 const HOT: &str = "hot.max_age=500ms";
@@ -57,8 +57,8 @@ async fn a_delete_takes_a_hot_key_from_every_core_of_every_frontend(cluster: &Cl
         is_loaded(&mut connections[asked]).await;
     }
     let returned = ["outcome=\"returned\""];
-    let returned = cluster.node_sum("gcache_node_recalled_keys_total", &returned);
-    assert!(returned.await > 0.0);
+    let returned = || cluster.node_sum("gcache_node_recalled_keys_total", &returned);
+    until_in("the count of returned keys", 1.0.., returned).await;
 }
 
 async fn a_frozen_frontend_holds_a_delete_up_for_a_moment_and_forgets_the_value(cluster: &Cluster) {

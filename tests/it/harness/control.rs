@@ -86,6 +86,9 @@ impl Controlled {
             }
         })
         .await;
+        for node in 0..nodes {
+            controlled.until_ready(node).await;
+        }
         controlled
     }
 

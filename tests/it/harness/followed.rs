@@ -13,7 +13,7 @@ use super::metrics;
 use crate::testkit::http::{Answer, ask_raw, request};
 use crate::testkit::postgres::Postgres;
 use crate::testkit::process::GCACHE;
-use crate::testkit::wait::{until, until_every};
+use crate::testkit::wait::{until, until_every, until_in};
 
 /// The interval between two runs of `gcache changes status`, each of which starts a process.
 const STATUS_INTERVAL: Duration = Duration::from_millis(100);
@@ -255,6 +255,15 @@ impl Followed {
         let state = until("the leader responds", agreed).await;
         let found = state.groups().find(|known| *known.name == *group);
         found.expect("the group was applied").generation.0
+    }
+
+    /// The number of resets, once the first start of every group is counted. The reader counts a start
+    /// after the nodes have applied it.
+    pub(crate) async fn resets(&self) -> f64 {
+        let agreed = async || self.cluster.agreed(Duration::from_secs(5)).await;
+        let groups = until("the leader responds", agreed).await.groups().len();
+        let resets = || self.metric("gcache_changes_resets_total", &[]);
+        until_in("the reset count", groups as f64.., resets).await
     }
 
     /// The sum of a metric over all running nodes. Labels are written as `name="value"`.

@@ -3,7 +3,7 @@
 use crate::harness::cluster::Cluster;
 use crate::harness::metrics::sum;
 use crate::testkit::http::{Connection, ask, ask_raw, get, request};
-use crate::testkit::wait::PATIENCE;
+use crate::testkit::wait::{PATIENCE, until_eq};
 
 const TOM: &str = "/v1/scores/Tom";
 
@@ -33,8 +33,8 @@ pub(super) async fn every_process_tells_that_it_lives_and_is_ready(cluster: &Clu
         }
     }
     let first = ["peer=\"n1\""];
-    let reached = sum(frontend, "gcache_pipeline_reachable_peers", &first).await;
-    assert_eq!(reached, 1.0);
+    let reached = || sum(frontend, "gcache_pipeline_reachable_peers", &first);
+    until_eq("the reachability of n1", 1.0, reached).await;
     let openapi = get(http, "/openapi.json").await.json();
     for path in ["/v1/{group}/{key}", "/v1/{group}", "/readyz"] {
         assert!(openapi["paths"][path].is_object(), "{path} in {openapi}");

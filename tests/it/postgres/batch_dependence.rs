@@ -6,8 +6,9 @@ use serde_json::{Value, json};
 use super::group_checks::of;
 use crate::harness::fronted::{Fronted, query, server};
 use crate::harness::grown::Grown;
-use crate::testkit::http::{ask_raw, request};
-use crate::testkit::wait::until;
+use crate::testkit::http::{ask_raw, get, request};
+use crate::testkit::metrics::sum;
+use crate::testkit::wait::{until, until_eq};
 
 const SQL: &str = "create table a (id int primary key, v text); \
     insert into a select n, 'v' || n from generate_series(1, 8) n; \
@@ -106,7 +107,7 @@ async fn load_all(fronted: &Fronted, group: &str, statement: &str) -> f64 {
     let before = fronted.dev.sum("gcache_origin_statements_total").await;
     let served = values(&fronted.get_many(group, &KEYS).await);
     assert_eq!(served, values_alone(fronted, statement), "{statement}");
-    fronted.dev.sum("gcache_origin_statements_total").await - before
+    statements(fronted).await - before
 }
 
 #[tokio::test]
@@ -183,4 +184,19 @@ async fn a_truncating_cast_does_not_let_one_key_find_the_row_of_another() {
     let fronted = Fronted::start(sql, &query("codes", "text", statement), &[]).await;
     let results = fronted.get_many("codes", &["xyz", "xyzw"]).await;
     assert_eq!(results[1]["status"], 404, "{results:?}");
+}
+
+/// The number of statements so far. Each is counted after its rows are served, but before its load ends.
+async fn statements(fronted: &Fronted) -> f64 {
+    until_eq(
+        "the number of served keys in unfinished loads",
+        0.0,
+        async || {
+            let metrics = get(fronted.dev.admin, "/metrics").await.text();
+            sum(&metrics, "gcache_origin_loaded_keys_total", &[])
+                - sum(&metrics, "gcache_origin_load_batch_keys_sum", &[])
+        },
+    )
+    .await;
+    fronted.dev.sum("gcache_origin_statements_total").await
 }

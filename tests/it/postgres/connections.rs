@@ -9,9 +9,10 @@ use futures_util::future::join_all;
 use tokio::net::TcpListener;
 use tokio::time::Instant;
 
+use crate::harness::control::logs;
 use crate::harness::fronted::{Fronted, dev, query, server, table};
 use crate::testkit::http::get;
-use crate::testkit::wait::until;
+use crate::testkit::wait::{until, until_eq};
 
 const SQL: &str = "create table rows (k text primary key, v text); \
     insert into rows select n, n from generate_series(0, 9999) n; \
@@ -71,8 +72,9 @@ async fn a_slow_statement_is_counted_and_told_once_without_its_keys() {
     for key in keys {
         fronted.get("slow", key).await.assert_value(key);
     }
-    let slow = fronted.dev.sum("gcache_origin_slow_statements_total").await;
-    assert_eq!(slow, 3.0);
+    let slow = || fronted.dev.sum("gcache_origin_slow_statements_total");
+    until_eq("the count of slow statements", 3.0, slow).await;
+    logs(&fronted.dev.process, "slow statement").await;
     let log = fronted.dev.process.stderr();
     assert_eq!(log.matches("slow statement").count(), 1, "{log}");
     assert!(

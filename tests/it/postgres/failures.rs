@@ -167,10 +167,16 @@ async fn keys_that_wait_for_a_connection_share_the_next_statement() {
         let answer = call.await.expect("it was answered");
         answer.assert_value(&format!("value of key-{row}"));
     }
-    let statements = fronted.loads();
+    // Both sides count a statement after its rows are sent.
+    let statements = until("both sides count the same statements", async || {
+        let counted = fronted.dev.sum("gcache_origin_statements_total").await;
+        let statements = fronted.loads();
+        let is_equal = statements >= 2 && counted == statements as f64;
+        is_equal.then_some(statements).ok_or((counted, statements))
+    })
+    .await;
     assert!((2..=5).contains(&statements), "{statements} statements");
-    let counted = fronted.dev.sum("gcache_origin_statements_total").await;
-    assert_eq!(counted, statements as f64);
+
     assert_eq!(
         fronted.dev.sum("gcache_origin_loaded_keys_total").await,
         200.0

@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use crate::harness::fronted::{Fronted, query, server, table};
 use crate::harness::grown::Grown;
 use crate::testkit::process::Ended;
+use crate::testkit::wait::{soon, until_eq};
 
 const SQL: &str = "create table good (id int primary key, v text, list int[], day date); \
     insert into good select n, 'value ' || n, '{1}', now() from generate_series(1, 100) n; \
@@ -184,7 +185,8 @@ async fn every_mistake_is_told_and_nothing_is_applied() {
     assert_eq!(grown.json(&["group", "list"]).await["groups"], json!([]));
     assert_eq!(postgres.sql("select count(*) from good"), "100");
     let open = "select count(*) from pg_stat_activity where state like 'idle in transaction%'";
-    assert_eq!(postgres.sql(open), "0");
+    let ended = until_eq(open, "0", async || postgres.sql(open));
+    soon("no transaction is left open", ended).await;
     let text = grown.operate(&["group", "plan", "groups.toml"]).await;
     assert!(text.stdout.contains("\nSEVERITY  GROUP"), "{}", text.stdout);
     assert!(

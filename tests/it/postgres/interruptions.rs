@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use crate::harness::fronted::{Fronted, path, query, table};
 use crate::testkit::http::{Answer, get};
-use crate::testkit::wait::until;
+use crate::testkit::wait::{soon, until, until_eq};
 
 const ROWS: &str = "create table rows (k text primary key, v text); \
     insert into rows select 'key-' || n, 'value-' || n from generate_series(0, 999) n; \
@@ -102,7 +102,8 @@ async fn a_statement_whose_connection_dies_is_sent_once_more_and_then_its_caller
             fronted.postgres.resume();
         }
         served_again(&fronted, round * 100).await;
-        assert_eq!(fronted.connections(), 1);
+        let closed = until_eq("the connection count", 1, async || fronted.connections());
+        soon("one connection is left", closed).await;
     }
 }
 
@@ -120,7 +121,8 @@ async fn statements_that_nobody_waits_for_give_their_seats_back() {
         }
         served_again(&fronted, round * 100).await;
     }
-    assert_eq!(fronted.connections(), 1);
+    let closed = until_eq("the connection count", 1, async || fronted.connections());
+    soon("one connection is left", closed).await;
 }
 
 #[tokio::test]

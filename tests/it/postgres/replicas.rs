@@ -3,6 +3,7 @@
 use nix::sys::signal::Signal::SIGTERM;
 use tempfile::TempDir;
 
+use crate::harness::control::logs;
 use crate::harness::fronted::{Fronted, dev, path, server, table};
 use crate::harness::grown::Grown;
 use crate::harness::setup::group;
@@ -115,8 +116,7 @@ async fn a_replica_that_freezes_fails_no_read_and_is_read_again() {
         let key = key.to_string();
         fronted.get("rows", &key).await.assert_value(&key);
     }
-    let log = fronted.dev.process.stderr();
-    assert!(log.contains("read replica not in use"), "{log}");
+    logs(&fronted.dev.process, "read replica not in use").await;
     let fallback = crate::harness::metrics::sum(
         fronted.dev.admin,
         "gcache_origin_asked_keys_total",

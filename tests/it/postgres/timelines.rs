@@ -11,7 +11,7 @@ use crate::harness::grown::Grown;
 use crate::harness::metrics::sum;
 use crate::testkit::http::{Answer, ask, get};
 use crate::testkit::postgres::Postgres;
-use crate::testkit::wait::until;
+use crate::testkit::wait::{until, until_in};
 
 const ROWS: &str = "create table rows (k text primary key, v text); \
     insert into rows select n, 'old' from generate_series(0, 4999) n; create table writes (v text);";
@@ -189,7 +189,8 @@ async fn a_new_identifier_resets_groups_once_and_a_promotion_needs_no_quorum() {
     for node in [0, second, third] {
         grown.applies(node, "rows", 2).await;
         grown.tells(node, "[+] origin").await;
-        assert!(sum(grown.node_admin(node), CHANGED_AT, &[]).await > 1.0);
+        let changed_at = || sum(grown.node_admin(node), CHANGED_AT, &[]);
+        until_in(CHANGED_AT, 2.0.., changed_at).await;
     }
 
     let log = grown.process(0).stderr();

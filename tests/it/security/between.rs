@@ -9,7 +9,7 @@ use crate::harness::load::Load;
 use crate::harness::metrics;
 use crate::harness::setup::group;
 use crate::testkit::process::Process;
-use crate::testkit::wait::until;
+use crate::testkit::wait::{until, until_in};
 
 /// A life so short that certificates are renewed all the time.
 const SHORT: &str = "tls.lifetime=10s";
@@ -95,7 +95,8 @@ async fn a_cluster_that_requires_tls_renews_its_certificates_and_loses_no_read()
     let plain = grown.operate(&["cluster", "status"]).await;
     assert_eq!(plain.code, Some(1), "{}", plain.stdout);
     assert!(plain.stderr.contains("--tls-bundle"), "{}", plain.stderr);
-    assert!(refused(&grown, 0, "grpc", "plain_text").await >= 1.0);
+    let refusals = || refused(&grown, 0, "grpc", "plain_text");
+    until_in("the refusal count", 1.0.., refusals).await;
 
     // A frontend's bundle is none of a node's, and another cluster's is none of this.
     let mistaken = grown

@@ -128,7 +128,9 @@ async fn a_transaction_beyond_max_pending_resets_its_group_only_if_it_commits() 
         writer.batch_execute(open).await.unwrap();
         followed.sql(&format!("update late set v = '{marker}'"));
         followed.cached("late", "1", marker).await;
-        let pending = followed.status().await["pending_bytes"].as_u64();
+        let status =
+            followed.until_status("the reader responds", |it| it["pending_bytes"].is_u64());
+        let pending = status.await["pending_bytes"].as_u64();
         assert!(pending.unwrap() <= 64 << 10, "{pending:?}");
         assert_eq!(generations().await, before, "before the {end}");
         writer.batch_execute(end).await.unwrap();

@@ -122,8 +122,7 @@ async fn extreme_keys_are_invalidated_in_a_single_byte_encoding_with_unusual_rol
     );
     let groups = names.map(|name| followed_table(name, name, "clé", "v"));
     let (followed, client) = start("WIN1252", 2, &sql, &groups.concat()).await;
-    let resets = || followed.metric("gcache_changes_resets_total", &[]);
-    let resets_before = resets().await;
+    let resets_before = followed.resets().await;
 
     for (group, _, key) in KEYS {
         followed.cached(group, key, "old").await;
@@ -138,7 +137,7 @@ async fn extreme_keys_are_invalidated_in_a_single_byte_encoding_with_unusual_rol
     for (group, _, key) in KEYS {
         followed.cached(group, key, "new").await;
     }
-    assert_eq!(resets().await, resets_before);
+    assert_eq!(followed.resets().await, resets_before);
 
     // This byte has no equivalent in UTF-8, so the server ends the stream here, and that of the spare's copy too.
     followed.spare().await;

@@ -105,8 +105,7 @@ async fn inserts_updates_and_deletes_invalidate_keys_of_every_type() {
     .await;
     let keys = CASES.iter().map(|case| (case.name, case.key));
     let keys: Vec<_> = keys.chain([("pairs", "a~1b~0/7")]).collect();
-    let resets = || followed.metric("gcache_changes_resets_total", &[]);
-    let resets_before = resets().await;
+    let resets_before = followed.resets().await;
 
     for (group, key) in &keys {
         followed.absent(group, key).await;
@@ -143,7 +142,7 @@ async fn inserts_updates_and_deletes_invalidate_keys_of_every_type() {
     followed.cached("moved", "2", "row").await;
     assert!(is_hit(&followed.get("moved", "3").await));
 
-    assert_eq!(resets().await, resets_before);
+    assert_eq!(followed.resets().await, resets_before);
     let invalidated = followed.metric("gcache_changes_keys_total", &[]).await;
     assert!(invalidated >= 3.0 * keys.len() as f64, "{invalidated}");
     let deleted = ["outcome=\"deleted\""];

@@ -34,11 +34,11 @@ async fn status_readiness_and_metrics_show_whether_a_group_is_current_and_why_no
     let group = followed_table("t", "t", "k", "v") + "max_staleness = '2s'\n";
     followed.apply(&group).await;
     let is_healthy = |status: &serde_json::Value| {
-        status["spare_ready"] == true && status["groups"][0]["behind"] == false
+        let group = &status["groups"][0];
+        status["spare_ready"] == true && group["behind"] == false && group["state"] == "following"
     };
     let status = followed.until_status("all is well", is_healthy).await;
     assert_eq!(status["state"], "streaming", "{status}");
-    assert_eq!(status["groups"][0]["state"], "following", "{status}");
     assert_ne!(status["reader"], status["spare"]);
     let slot = status["slot"].as_str().expect("the reader has a slot");
     let active = followed.sql("select slot_name from pg_replication_slots");

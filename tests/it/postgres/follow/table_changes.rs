@@ -37,8 +37,7 @@ async fn toast_partitions_cascades_and_truncation_invalidate_what_they_change() 
         ..Options::default()
     })
     .await;
-    let resets = || followed.metric("gcache_changes_resets_total", &[]);
-    let resets_before = resets().await;
+    let resets_before = followed.resets().await;
 
     let long_key = "k".repeat(400);
     followed.cached("toasted", &long_key, "old").await;
@@ -71,7 +70,7 @@ async fn toast_partitions_cascades_and_truncation_invalidate_what_they_change() 
     followed.absent("children", "1").await;
 
     only_hot_keys_are_reloaded(&followed).await;
-    assert_eq!(resets().await, resets_before);
+    assert_eq!(followed.resets().await, resets_before);
 
     followed.sql("truncate low");
     followed.absent("parts", "1").await;
