@@ -8,6 +8,7 @@ use std::io::{BufRead, BufReader};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, Command, Stdio};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc;
 
 use nix::sys::signal::{Signal, kill};
@@ -24,6 +25,20 @@ const DEFAULT_SETTINGS: [&str; 4] = ["-c", "wal_level=replica", "-c", "synchrono
 
 /// The variable that selects the server's major version. The script inherits it.
 const VERSION: &str = "GCACHE_TEST_POSTGRES";
+
+/// Where the script caches the results of `initdb`.
+const TEMPLATES: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/postgres-templates");
+
+/// A template takes 40 MB, and few tests start more primaries than this.
+const MAX_TEMPLATES: usize = 2;
+
+/// A template that this process has not used, if any is left. Copies of a template share its system identifier, by which
+/// gcache tells databases apart.
+fn unused_template() -> Option<String> {
+    static USED: AtomicUsize = AtomicUsize::new(0);
+    let index = USED.fetch_add(1, Ordering::Relaxed);
+    (index < MAX_TEMPLATES).then(|| format!("{TEMPLATES}/{index}"))
+}
 
 /// The files of a certificate and its key, as PEM. With these the server takes TLS only.
 #[derive(Clone, Debug)]
@@ -189,6 +204,10 @@ impl Postgres {
         command.arg("--dir").arg(&self.dir);
         if let Some(url) = &self.follows {
             command.arg("--follow").arg(url);
+        } else if !self.dir.exists()
+            && let Some(template) = unused_template()
+        {
+            command.arg("--template").arg(template);
         }
         if let Some(Tls { cert, key }) = &self.tls {
             command.arg("--tls-cert").arg(cert);
