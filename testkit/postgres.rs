@@ -58,6 +58,7 @@ pub(crate) struct Postgres {
     running: Option<(Child, ChildStdin)>,
     dir: PathBuf,
     log: PathBuf,
+    psql: PathBuf,
     settings: Vec<String>,
     /// The server that this one follows.
     follows: Option<String>,
@@ -88,15 +89,21 @@ impl Postgres {
             dir: dir.join("postgres"),
             log: dir.join("postgres.stderr"),
             settings: settings.iter().map(|&setting| setting.to_owned()).collect(),
+            psql: "psql".into(),
             follows,
             tls,
             url: String::new(),
             frozen: false,
         };
         server.url = server.spawn("0");
+        let running = std::fs::read_to_string(server.dir.join("data/PG_VERSION"));
+        let running = running.expect("PostgreSQL records its major version");
+        // On Debian, the psql in PATH is a Perl wrapper that costs more than most queries.
+        let psql = PathBuf::from(format!("/usr/lib/postgresql/{}/bin/psql", running.trim()));
+        if psql.exists() {
+            server.psql = psql;
+        }
         if let Some(selected) = std::env::var(VERSION).ok().filter(|it| !it.is_empty()) {
-            let running = std::fs::read_to_string(server.dir.join("data/PG_VERSION"));
-            let running = running.expect("PostgreSQL records its major version");
             assert_eq!(running.trim(), selected, "{VERSION} had no effect");
         }
         server
@@ -126,7 +133,7 @@ impl Postgres {
 
     /// What `text` selects, with `|` between columns. Panics if the server refuses it.
     pub(crate) fn sql(&self, text: &str) -> String {
-        let output = Command::new("psql")
+        let output = Command::new(&self.psql)
             .args(["-XAtq", "-v", "ON_ERROR_STOP=1", "-c", text, &self.url])
             .env("PGCONNECT_TIMEOUT", PATIENCE.as_secs().to_string())
             .stdin(Stdio::null())
