@@ -132,7 +132,7 @@ async fn ring_plan_refuses_names_that_no_node_can_have() {
 #[tokio::test]
 async fn a_markdown_report_shows_markup_as_text() {
     let folder = files();
-    let recorded = include_str!("../../../bench/results/experiments/fault.json");
+    let recorded = include_str!("escaping.json");
     let mut report: Value = serde_json::from_str(recorded).unwrap();
     report["question"] = json!(format!("# <b>{TEXT}"));
     report["verdicts"][0]["hypothesis"] = json!(format!("<b>|{TEXT}"));
