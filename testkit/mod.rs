@@ -5,7 +5,9 @@
 
 pub(crate) mod address;
 pub(crate) mod asked;
+pub(crate) mod builder;
 pub(crate) mod cloud_map;
+pub(crate) mod cluster;
 pub(crate) mod disk;
 pub(crate) mod http;
 pub(crate) mod metrics;

@@ -100,18 +100,12 @@ impl Operator {
 }
 
 impl Processes {
-    /// The files for this many nodes, none of which is started, in a folder that goes away with them.
-    pub(crate) fn new(place: Place, nodes: usize) -> Self {
-        let folder = tempfile::tempdir().expect("the machine has room for files");
-        Self::over(place, nodes, Folder::Own(folder))
-    }
-
-    /// The same, in a folder that stays.
-    pub(crate) fn in_folder(folder: &Path, place: Place, nodes: usize) -> Self {
-        Self::over(place, nodes, Folder::Given(folder.to_owned()))
-    }
-
-    fn over(place: Place, nodes: usize, folder: Folder) -> Self {
+    /// Room for `nodes` nodes, none of which is started. Without a `folder`, their files are temporary.
+    pub(super) fn new(place: Place, nodes: usize, folder: Option<&Path>) -> Self {
+        let folder = match folder {
+            Some(folder) => Folder::Given(folder.to_owned()),
+            None => Folder::Own(tempfile::tempdir().expect("the machine has room for files")),
+        };
         let mut processes = Self {
             nodes: Vec::new(),
             frontends: Vec::new(),
@@ -151,6 +145,11 @@ impl Processes {
     /// Starts a node.
     pub(crate) fn run(&mut self, node: usize) {
         self.run_with(node, &[]);
+    }
+
+    /// Starts every node.
+    pub(crate) fn run_all(&mut self) {
+        (0..self.nodes.len()).for_each(|node| self.run(node));
     }
 
     /// Starts a node with more arguments.
@@ -371,6 +370,18 @@ impl Processes {
         }
     }
 
+    /// Runs an operator's command on a thread without a runtime, and returns its output if it succeeds.
+    pub(crate) fn operate_blocking(&self, args: &[&str]) -> anyhow::Result<String> {
+        let output = self.operator().run(args)?;
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        anyhow::ensure!(
+            output.status.success(),
+            "gcache {} failed: {stderr}",
+            args.join(" ")
+        );
+        Ok(String::from_utf8(output.stdout)?)
+    }
+
     /// Runs an operator's command against all seeds.
     pub(crate) async fn operate(&self, args: &[&str]) -> Ended {
         self.operate_at(&self.seeds(), args).await
@@ -390,6 +401,14 @@ impl Processes {
 /// What the node with this index is called.
 pub(crate) fn name(node: usize) -> String {
     format!("n{}", node + 1)
+}
+
+/// The index of the node with this name; the inverse of [`name`].
+pub(crate) fn index_of(name: &str) -> Option<usize> {
+    name.strip_prefix('n')?
+        .parse::<usize>()
+        .ok()?
+        .checked_sub(1)
 }
 
 fn settings(set: &[String]) -> impl Iterator<Item = &str> {

@@ -4,8 +4,6 @@
 //! client sees it and as the leader does; what the disk takes for a sync alone; what idle nodes use of a
 //! core; and how large the replicated state is.
 
-mod cluster;
-
 use std::fs::File;
 use std::io::Write as _;
 use std::net::Ipv4Addr;
@@ -24,9 +22,13 @@ use gcache::topology::state::{Founding, State};
 use tokio::time::{Instant, sleep};
 use tonic::transport::Channel;
 
-use self::cluster::{NODES, cpu, leader, metrics, start};
+use crate::testkit::builder::Builder;
 use crate::testkit::metrics::sum;
+use crate::testkit::place::Place;
+use crate::testkit::proc::used;
 use crate::testkit::processes::Processes;
+
+const NODES: usize = 3;
 
 /// How long idle processes are watched.
 const IDLE: Duration = Duration::from_secs(20);
@@ -75,14 +77,17 @@ pub(crate) async fn measure(args: Args) -> anyhow::Result<()> {
         &syncs(folder.path())?,
     );
 
-    let nodes = start(folder.path()).await?;
+    let builder = Builder::at(Place::loopback(), NODES, Some(folder.path()));
+    let row_file = "{\"k\":\"a\",\"v\":\"b\"}\n";
+    let nodes = builder.file("rows.jsonl", row_file).start().await;
+    nodes.until_balanced().await;
     let idle = idle(&nodes).await?;
-    let leader = leader(&nodes).await?;
-    let before = syncs_of(&nodes, leader)?;
+    let leader = nodes.leader().await;
+    let before = syncs_of(&nodes, leader).await;
     let took = commit(&nodes, leader, commits).await?;
-    let synced = syncs_of(&nodes, leader)? - before;
+    let synced = syncs_of(&nodes, leader).await - before;
     report += &row("commit, as its client sees it", &took);
-    report += &leaders_view(&metrics(&nodes, leader)?);
+    report += &leaders_view(&nodes.node_metrics(leader).await);
     let after = self::idle(&nodes).await?;
     report += &format!(
         "\n| CPU of one core over {} s, % | n1 | n2 | n3 |\n|---|---|---|---|\n",
@@ -116,9 +121,15 @@ fn syncs(folder: &Path) -> anyhow::Result<Vec<Duration>> {
 }
 
 /// Batches that a node has written to its log and synced so far.
-fn syncs_of(nodes: &Processes, node: usize) -> anyhow::Result<u64> {
-    let text = metrics(nodes, node)?;
-    Ok(sum(&text, "gcache_raft_synced_batches_total", &[]) as u64)
+async fn syncs_of(nodes: &Processes, node: usize) -> u64 {
+    let text = nodes.node_metrics(node).await;
+    sum(&text, "gcache_raft_synced_batches_total", &[]) as u64
+}
+
+/// The CPU time that each node has used so far.
+fn cpu(nodes: &Processes) -> anyhow::Result<Vec<Duration>> {
+    let used = (0..NODES).map(|node| used(nodes.process(node).id()));
+    used.collect::<Option<_>>().context("a node has ended")
 }
 
 /// Commits so many commands through the leader, one after another, on one connection.

@@ -10,10 +10,11 @@ use anyhow::{Context, bail};
 use serde_json::Value;
 use tokio::time::Instant;
 
+use crate::testkit::builder::Builder;
 use crate::testkit::http::ask_blocking;
 use crate::testkit::place::Place;
 use crate::testkit::process::Process;
-use crate::testkit::processes::{Processes, Seeds};
+use crate::testkit::processes::{Processes, Seeds, index_of};
 use crate::testkit::wait::pause;
 
 /// Longer than anything here takes; reached only if it never happens.
@@ -45,8 +46,8 @@ impl DerefMut for Cluster {
 impl Cluster {
     /// So many nodes, none of which is started; the first three are the seeds.
     pub(super) fn new(folder: &Path, nodes: usize) -> Self {
-        let mut processes = Processes::in_folder(folder, Place::loopback(), nodes);
-        processes.seeds = Seeds::First(3);
+        let builder = Builder::at(Place::loopback(), nodes, Some(folder));
+        let processes = builder.seeds(Seeds::First(3)).build();
         let group =
             "[groups.bench]\ntable = 'rows'\nkey_column = 'k'\nvalue_column = 'v'\nttl = '60s'\n";
         processes.write("groups.toml", group);
@@ -55,26 +56,19 @@ impl Cluster {
         Self(processes)
     }
 
-    /// Runs an operator's command that must succeed; what it prints.
-    pub(super) fn must(&self, args: &[&str]) -> anyhow::Result<String> {
-        let output = self.operator().run(args)?;
-        if !output.status.success() {
-            bail!("{args:?}: {}", String::from_utf8_lossy(&output.stderr));
-        }
-        Ok(String::from_utf8(output.stdout)?)
-    }
-
     /// What `cluster status` tells.
     fn standing(&self) -> anyhow::Result<Value> {
-        let told = self.must(&["cluster", "status", "--json"])?;
+        let told = self.operate_blocking(&["cluster", "status", "--json"])?;
         Ok(serde_json::from_str(&told)?)
     }
 
     /// The index of the node that leads.
     pub(super) fn leader(&self) -> anyhow::Result<usize> {
         let status = self.standing()?;
-        let name = status["leader"].as_str().context("somebody leads")?;
-        Ok(name[1..].parse::<usize>()? - 1)
+        status["leader"]
+            .as_str()
+            .and_then(index_of)
+            .context("no leader is elected")
     }
 
     /// Waits until so many members are up and own their share, and three of them vote.

@@ -25,7 +25,7 @@ pub(crate) fn measure(nodes: usize, frontends: usize, folder: &TempDir) -> anyho
     for _ in 0..frontends {
         cluster.front();
     }
-    cluster.must(&["group", "apply", "groups.toml"])?;
+    cluster.operate_blocking(&["group", "apply", "groups.toml"])?;
     for frontend in 0..frontends {
         cluster.serves(frontend)?;
     }
@@ -47,7 +47,7 @@ pub(crate) fn measure(nodes: usize, frontends: usize, folder: &TempDir) -> anyho
 /// How long after a command began all frontends go by what it changed.
 fn told(cluster: &Cluster, frontends: usize) -> anyhow::Result<Duration> {
     let began = Instant::now();
-    let told = cluster.must(&["group", "reset", "bench", "--json"])?;
+    let told = cluster.operate_blocking(&["group", "reset", "bench", "--json"])?;
     let told: serde_json::Value = serde_json::from_str(&told)?;
     let epoch = told["epoch"].as_u64().context("an epoch")?;
     for frontend in 0..frontends {

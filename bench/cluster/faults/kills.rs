@@ -27,7 +27,7 @@ pub(crate) fn measure(kills: usize, folder: &TempDir) -> anyhow::Result<String> 
     }
     cluster.front();
     cluster.complete(3)?;
-    cluster.must(&["group", "apply", "groups.toml"])?;
+    cluster.operate_blocking(&["group", "apply", "groups.toml"])?;
     cluster.serves(0)?;
     let (mut applied, mut deleted, mut reset) = (Vec::new(), Vec::new(), Vec::new());
     let (reads, failed) = (AtomicUsize::new(0), AtomicUsize::new(0));
@@ -114,7 +114,7 @@ fn one(cluster: &mut Cluster, folder: &TempDir, kill: usize) -> anyhow::Result<T
 
 /// How long after `began` a command succeeds.
 fn acknowledged(cluster: &Cluster, args: &[&str], began: Instant) -> anyhow::Result<Duration> {
-    until("a command is done", || cluster.must(args))?;
+    until("a command is done", || cluster.operate_blocking(args))?;
     Ok(began.elapsed())
 }
 
@@ -137,7 +137,7 @@ fn committed(cluster: &Cluster, began: Instant, before: u64) -> anyhow::Result<D
 }
 
 fn revision(cluster: &Cluster) -> anyhow::Result<u64> {
-    let told = cluster.must(&["group", "list", "--json"])?;
+    let told = cluster.operate_blocking(&["group", "list", "--json"])?;
     let told: serde_json::Value = serde_json::from_str(&told)?;
     told["revision"].as_u64().context("a revision")
 }

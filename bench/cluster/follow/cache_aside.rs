@@ -51,7 +51,7 @@ pub(super) async fn measure() -> anyhow::Result<()> {
         ("gcache, `Gcache-After: now`", &[("gcache-after", "now")]),
     ] {
         let database = Database::start()?;
-        let cluster = Cluster::start(database.server.url(), Options::default()).await?;
+        let cluster = Cluster::start(database.server.url(), Options::default()).await;
         let http = cluster.http();
         run(name, &database, Target::Gcache { http, headers }).await?;
     }

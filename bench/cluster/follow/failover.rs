@@ -9,14 +9,14 @@ use crate::testkit::processes::name;
 
 pub(super) async fn measure(rounds: u32) -> anyhow::Result<()> {
     let database = Database::start()?;
-    let mut cluster = Cluster::start(database.server.url(), Options::default()).await?;
-    let generation = cluster.generation().await?;
+    let mut cluster = Cluster::start(database.server.url(), Options::default()).await;
+    let generation = cluster.processes.generation("accounts").await;
     print(
         "\n## Reader failover\n\n| Killed reader | Also Raft leader | Until another node streams, s |\n|---|---|---|\n",
     );
     for _ in 0..rounds {
         let reader = cluster.reader().await;
-        let status = cluster.json(&["cluster", "status"]).await?;
+        let status = cluster.processes.json(&["cluster", "status"]).await;
         let is_leader = status["leader"] == name(reader).as_str();
         let began = Instant::now();
         cluster.processes.kill(&[reader]);
@@ -30,7 +30,7 @@ pub(super) async fn measure(rounds: u32) -> anyhow::Result<()> {
         cluster.processes.run(reader);
         cluster.wait_until_stable().await;
     }
-    let resets = cluster.generation().await? - generation;
+    let resets = cluster.processes.generation("accounts").await - generation;
     print(&format!("\nResets: {resets}.\n"));
     ensure!(resets == 0, "a failover reset the group");
     Ok(())

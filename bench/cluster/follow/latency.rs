@@ -19,7 +19,7 @@ const PAUSE: Duration = Duration::from_millis(2);
 
 pub(super) async fn measure() -> anyhow::Result<()> {
     let database = Database::start()?;
-    let cluster = Cluster::start(database.server.url(), Options::default()).await?;
+    let cluster = Cluster::start(database.server.url(), Options::default()).await;
     let mut control = ControlStream::start(&database).await?;
     let client = connect(database.server.url()).await?;
     let update = |table| {

@@ -38,8 +38,8 @@ const BACKLOGS: [Backlog; 2] = [
 
 pub(super) async fn measure(rounds: u32) -> anyhow::Result<()> {
     let database = Database::start()?;
-    let cluster = Cluster::start(database.server.url(), Options::default()).await?;
-    let generation = cluster.generation().await?;
+    let cluster = Cluster::start(database.server.url(), Options::default()).await;
+    let generation = cluster.processes.generation("accounts").await;
     print(&format!(
         "\n## Rate\n\nMedians of {rounds} interleaved rounds.\n\n\
          | Rows per transaction | gcache, rows/s | `pg_recvlogical`, rows/s | Ratio | Range |\n|---|---|---|---|---|\n"
@@ -63,7 +63,7 @@ pub(super) async fn measure(rounds: u32) -> anyhow::Result<()> {
         ));
     }
     ensure!(
-        cluster.generation().await? == generation,
+        cluster.processes.generation("accounts").await == generation,
         "the group was reset, so not every key was invalidated separately"
     );
     Ok(())

@@ -4,16 +4,16 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
-use serde_json::Value;
+use anyhow::ensure;
+use gcache::topology::state::State;
 use tempfile::TempDir;
 use tokio_postgres::{Client, NoTls};
 
+use crate::testkit::builder::Builder;
 use crate::testkit::http::{Answer, Connection, request, try_ask};
 use crate::testkit::metrics::sum;
-use crate::testkit::place::Place;
 use crate::testkit::postgres::Postgres;
-use crate::testkit::processes::{Processes, Seeds};
+use crate::testkit::processes::Processes;
 use crate::testkit::wait::{in_time, until, until_every};
 
 pub(super) const NODES: usize = 3;
@@ -107,52 +107,32 @@ pub(super) struct Options {
 
 impl Cluster {
     /// Returns once the group is current and the spare is ready.
-    pub(super) async fn start(origin: &str, options: Options) -> anyhow::Result<Self> {
-        let mut processes = Processes::new(Place::loopback(), NODES);
-        processes.seeds = Seeds::First(NODES);
-        processes.zones = Some(NODES);
-        processes.origin = origin.to_owned();
-        processes.set = options.settings;
+    pub(super) async fn start(origin: &str, options: Options) -> Self {
+        let builder = Builder::new(NODES).frontends(1).zones(NODES);
+        let processes = builder.origin(origin).set(&options.settings).start().await;
         let group = "[groups.accounts]\ntable = 'accounts'\nkey_column = 'id'\nvalue_column = 'version'\n\
             ttl = '1h'\nnegative_ttl = '5m'\nfollow = true\n";
-        processes.write("groups.toml", &format!("{group}{}", options.group));
-        (0..NODES).for_each(|node| processes.run(node));
-        processes.front();
+        processes.until_balanced().await;
+        processes.apply(&format!("{group}{}", options.group)).await;
         let cluster = Self { processes };
-        cluster.wait_until_balanced().await;
-        cluster.json(&["group", "apply", "groups.toml"]).await?;
         cluster.wait_until_stable().await;
-        Ok(cluster)
+        cluster
     }
 
     pub(super) fn http(&self) -> SocketAddr {
         self.processes.http(0)
     }
 
-    pub(super) async fn json(&self, args: &[&str]) -> anyhow::Result<Value> {
-        let ended = self.processes.operate(&[args, &["--json"]].concat()).await;
-        ensure!(ended.code == Some(0), "{args:?}: {}", ended.stderr);
-        Ok(serde_json::from_str(&ended.stdout)?)
-    }
-
-    /// The group's generation, which every reset and every gap in the stream raises.
-    pub(super) async fn generation(&self) -> anyhow::Result<u64> {
-        let groups = self.json(&["group", "list"]).await?;
-        let generation = groups["groups"][0]["generation"].as_u64();
-        generation.with_context(|| format!("no generation in {groups}"))
-    }
-
-    /// A node's metrics; empty if it does not respond.
-    pub(super) async fn metrics(&self, node: usize) -> String {
-        let response = try_ask(self.processes.node_admin(node), "GET", "/metrics").await;
-        response.map(|response| response.text()).unwrap_or_default()
-    }
-
     /// Waits until a running node streams, and returns it.
     pub(super) async fn reader(&self) -> usize {
         until_every(SLOW_POLL / 4, "a node streams", async || {
             for node in self.processes.running() {
-                if sum(&self.metrics(node).await, "gcache_changes_stream_up", &[]) > 0.0 {
+                if sum(
+                    &self.processes.node_metrics(node).await,
+                    "gcache_changes_stream_up",
+                    &[],
+                ) > 0.0
+                {
                     return Ok(node);
                 }
             }
@@ -163,11 +143,18 @@ impl Cluster {
 
     /// Waits until the running nodes share the partitions evenly, the spare is ready and no node is behind.
     pub(super) async fn wait_until_stable(&self) {
-        self.wait_until_balanced().await;
+        let has_voters = |state: &State| {
+            let voters = state.quorum().voters.len();
+            (voters == NODES).then_some(()).ok_or(voters.to_string())
+        };
+        self.processes
+            .until_state("three nodes vote", has_voters)
+            .await;
+        self.processes.until_balanced().await;
         until_every(SLOW_POLL, "the group is current", async || {
             let (mut spares, mut lag) = (0.0, 0.0_f64);
             for node in self.processes.running() {
-                let metrics = self.metrics(node).await;
+                let metrics = self.processes.node_metrics(node).await;
                 spares += sum(&metrics, "gcache_changes_spare_ready", &[]);
                 let group = ["group=\"accounts\""];
                 lag = lag.max(sum(&metrics, "gcache_changes_lag_seconds", &group));
@@ -181,23 +168,6 @@ impl Cluster {
                 Ok(it) if it.status == 200 && !it.cache_status().contains("detail") => Ok(()),
                 other => Err(other),
             }
-        })
-        .await;
-    }
-
-    async fn wait_until_balanced(&self) {
-        let nodes = self.processes.running().len();
-        let has_share = |member: &&Value| {
-            let owned = member["partitions"].as_u64().unwrap_or(0);
-            member["status"] == "up" && owned.abs_diff(4096 / nodes as u64) <= 1
-        };
-        until_every(SLOW_POLL, "the ring is balanced", async || {
-            let status = self.json(&["cluster", "status"]).await?;
-            let members = status["members"].as_array().context("no members")?;
-            let voters = members.iter().filter(|member| member["role"] != "learner");
-            let balanced = members.iter().filter(has_share).count();
-            ensure!(balanced == nodes && voters.count() == NODES, "{status}");
-            Ok(())
         })
         .await;
     }

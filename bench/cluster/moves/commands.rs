@@ -211,7 +211,7 @@ impl<'a> Controller<'a> {
             );
             self.testbed.processes.write("long.toml", &group);
             // This fails during an election, and the next attempt follows.
-            let applied = self.testbed.gcache(&["group", "apply", "long.toml"]);
+            let applied = self.testbed.processes.operate_blocking(&["group", "apply", "long.toml"]);
             watch.pause(COMMIT_INTERVAL)?;
             let status = self.testbed.processes.nodes[node].as_mut().and_then(Process::status);
             status.with_context(|| format!("it is still running; last commit: {applied:?}"))

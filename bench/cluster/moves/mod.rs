@@ -182,7 +182,7 @@ impl Run {
         std::fs::write(folder.join("scenario.toml"), scenario.text)?;
         let settings = self.node_settings(args.memory);
         let description = format!("{}; {}", self.variant, settings.join(", "));
-        let testbed = Testbed::start(self.setup, settings, scenario.keys, folder, watch)?;
+        let testbed = Testbed::start(self.setup, &settings, scenario.keys, folder, watch)?;
         let listener = UnixListener::bind(folder.join("control.sock"));
         let listener =
             listener.context("failed to create the control socket: try a shorter --folder")?;

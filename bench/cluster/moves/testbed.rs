@@ -11,11 +11,12 @@ use serde_json::Value;
 use super::catalog::{Needs, Setup};
 use super::contention::{self, reserve_core};
 use super::origin::Origin;
+use crate::testkit::builder::Builder;
 use crate::testkit::disk::Disk;
 use crate::testkit::http::ask_blocking;
 use crate::testkit::place::Place;
 use crate::testkit::process::Bond;
-use crate::testkit::processes::{Processes, Seeds, name};
+use crate::testkit::processes::{Processes, name};
 use crate::watch::Watch;
 
 /// Every process is killed when the scenario's thread ends, however it ends.
@@ -23,9 +24,6 @@ pub(super) const BOND: Bond = Bond::Thread(Signal::SIGKILL);
 
 /// Nodes and frontends are assigned to this many zones in turn.
 pub(super) const ZONES: usize = 3;
-
-/// The first nodes, one per zone, are the seeds.
-const SEEDS: usize = ZONES;
 
 /// How long a process may take to become ready, and the cluster to elect a leader.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -46,7 +44,7 @@ impl<'a> Testbed<'a> {
     /// calling thread's namespaces and CPU affinity permanently.
     pub(super) fn start(
         setup: &Setup,
-        node_settings: Vec<String>,
+        node_settings: &[String],
         keys: u64,
         folder: &Path,
         watch: &'a Watch,
@@ -64,17 +62,16 @@ impl<'a> Testbed<'a> {
             Place::loopback()
         };
         let origin = Origin::start(folder, keys, place.outside())?;
-        let mut processes = Processes::in_folder(folder, place, setup.nodes);
-        processes.origin = origin.url();
-        processes.zones = Some(ZONES);
-        processes.set_nodes = node_settings;
-        processes.seeds = Seeds::First(SEEDS);
-        processes.bond = BOND;
+        let mut builder = Builder::at(place, setup.nodes, Some(folder))
+            .frontends(setup.frontends)
+            .origin(&origin.url())
+            .zones(ZONES)
+            .set_nodes(node_settings)
+            .bond(BOND);
         if disk.is_some() {
-            processes.data[setup.nodes - 1] = small;
+            builder = builder.data_dir(setup.nodes - 1, small);
         }
-        (0..setup.nodes).for_each(|node| processes.run(node));
-        (0..setup.frontends).for_each(|_| processes.front());
+        let processes = builder.spawn();
         let nodes = (0..setup.nodes).map(|node| processes.node_admin(node));
         let frontends = (0..setup.frontends).map(|frontend| processes.frontend_admin(frontend));
         for admin in nodes.chain(frontends) {
@@ -92,18 +89,6 @@ impl<'a> Testbed<'a> {
         })
     }
 
-    /// Runs a `gcache` command that must succeed, and returns its output.
-    pub(super) fn gcache(&self, args: &[&str]) -> anyhow::Result<String> {
-        let output = self.processes.operator().run(args)?;
-        let stderr = String::from_utf8_lossy(&output.stderr);
-        ensure!(
-            output.status.success(),
-            "gcache {} failed: {stderr}",
-            args.join(" ")
-        );
-        Ok(String::from_utf8(output.stdout)?)
-    }
-
     /// The index of the running node with this name.
     pub(super) fn node(&self, wanted: &str) -> anyhow::Result<usize> {
         let found = self
@@ -117,8 +102,11 @@ impl<'a> Testbed<'a> {
     pub(super) fn leader(&self) -> anyhow::Result<usize> {
         self.watch
             .until("the cluster has a leader", READY_TIMEOUT, || {
-                let status: Value =
-                    serde_json::from_str(&self.gcache(&["cluster", "status", "--json"])?)?;
+                let status: Value = serde_json::from_str(
+                    &self
+                        .processes
+                        .operate_blocking(&["cluster", "status", "--json"])?,
+                )?;
                 self.node(status["leader"].as_str().context("no leader is elected")?)
             })
     }

@@ -5,7 +5,6 @@
 
 use std::net::SocketAddr;
 use std::ops::{Deref, DerefMut};
-use std::time::Duration;
 
 use gcache::rpc::control;
 use gcache::topology::model::member::MemberStatus;
@@ -14,20 +13,12 @@ use gcache::topology::state::State;
 use crate::harness::layout::Layout;
 use crate::harness::metrics;
 use crate::harness::setup::Setup;
+use crate::testkit::builder::Builder;
+use crate::testkit::cluster::{RPC_TIMEOUT, STATE_POLL, VOTERS};
 use crate::testkit::http::{get, try_ask};
-use crate::testkit::place::Place;
 use crate::testkit::process::Process;
 use crate::testkit::processes::Processes;
 use crate::testkit::wait::{until, until_every};
-
-/// How long a node may take to answer one question.
-const PATIENCE: Duration = Duration::from_secs(5);
-
-/// Between two looks at what all nodes have agreed on, which costs each of them milliseconds.
-const LOOK_EVERY: Duration = Duration::from_millis(30);
-
-/// Voters that a cluster has once it is large enough for so many.
-const VOTERS: usize = 3;
 
 /// The processes, and who owned what when all of them were last at rest.
 pub(crate) struct Cluster {
@@ -53,17 +44,13 @@ impl Cluster {
     /// Starts all processes and applies the groups; returns once the nodes are one cluster, act for what
     /// they own, and every frontend reaches every node and goes by the latest topology.
     pub(crate) async fn start(setup: Setup) -> Self {
-        let mut processes = Processes::new(Place::loopback(), setup.nodes);
-        processes.set.clone_from(&setup.set);
-        processes.write("groups.toml", &setup.groups);
-        processes.write("rows.jsonl", &setup.all_rows());
-        for node in 0..setup.nodes {
-            let founds: &[&str] = if node == 0 { &["--bootstrap"] } else { &[] };
-            processes.run_with(node, founds);
-        }
-        for _ in 0..setup.frontends {
-            processes.front();
-        }
+        let processes = Builder::new(setup.nodes)
+            .frontends(setup.frontends)
+            .set(&setup.set)
+            .file("groups.toml", &setup.groups)
+            .file("rows.jsonl", &setup.all_rows())
+            .bootstrap()
+            .spawn();
         let mut cluster = Self {
             processes,
             layout: Layout::none(),
@@ -87,17 +74,11 @@ impl Cluster {
         cluster
     }
 
-    /// Runs an operator's command, which must succeed.
-    pub(crate) async fn must(&self, args: &[&str]) {
-        let ended = self.operate(args).await;
-        assert_eq!(ended.code, Some(0), "{args:?}: {}", ended.stderr);
-    }
-
     /// Waits until every node is up, owns its share and acts for it, and every frontend knows; then the
     /// layout is what it is now.
     pub(crate) async fn complete(&mut self) {
         let state = until_every(
-            LOOK_EVERY,
+            STATE_POLL,
             "the nodes are one cluster at rest",
             async || {
                 let state = self.whole().await?;
@@ -114,7 +95,7 @@ impl Cluster {
         let nodes = self.nodes.len();
         let mut states = Vec::new();
         for node in 0..nodes {
-            states.push(self.applied(node, PATIENCE).await?);
+            states.push(self.applied(node, RPC_TIMEOUT).await?);
         }
         let state = states.pop().ok_or("there are no nodes")?;
         let is_up = state
@@ -128,9 +109,11 @@ impl Cluster {
             && !quorum.is_joint()
             && state.plan_assign().is_none()
             && states.iter().all(|other| other.epoch() == state.epoch());
-        is_whole
-            .then_some(state.clone())
-            .ok_or(format!("{state:?}"))
+        if is_whole {
+            Ok(state)
+        } else {
+            Err(format!("{state:?}"))
+        }
     }
 
     /// Whether all that hold a lease, and all frontends, go by this state.
@@ -138,9 +121,9 @@ impl Cluster {
         let (mut is_settled, mut frontends) = (false, 0);
         for node in 0..self.nodes.len() {
             let target = self.target(node);
-            let reply = control::settle(&target, state.epoch(), PATIENCE).await;
+            let reply = control::settle(&target, state.epoch(), RPC_TIMEOUT).await;
             is_settled |= reply.is_ok_and(|reply| reply.redirect.is_none() && reply.is_settled);
-            let reply = control::reach(&target, state.epoch(), PATIENCE).await;
+            let reply = control::reach(&target, state.epoch(), RPC_TIMEOUT).await;
             frontends += reply.map_or(0, |reply| reply.reached);
         }
         // A test may have started more of them.
@@ -180,15 +163,6 @@ impl Cluster {
             })
             .await;
         }
-    }
-
-    /// The sum of a metric over all nodes that live; see [`metrics::sum`].
-    pub(crate) async fn node_sum(&self, name: &str, labels: &[&str]) -> f64 {
-        let mut sum = 0.0;
-        for node in 0..self.nodes.len() {
-            sum += metrics::sum(self.node_admin(node), name, labels).await;
-        }
-        sum
     }
 
     /// How many keys all living nodes have asked of the origin.

@@ -5,7 +5,6 @@
 
 use std::ops::{Deref, DerefMut};
 use std::path::PathBuf;
-use std::time::Duration;
 
 use gcache::ids::Incarnation;
 use gcache::net::DEFAULT_CLUSTER;
@@ -15,26 +14,21 @@ use gcache::rpc::control_proto::{EnterRequest, Member, StatusReply};
 use gcache::topology::commands::{Agreed, COMMAND_VERSION, Command, Joiner, Resume};
 use gcache::topology::model::member::Zone;
 
+use crate::harness::grown::with_rows;
 use crate::harness::metrics;
-use crate::harness::setup::Setup;
 use crate::testkit::address::{ADMIN, GRPC, RAFT};
+use crate::testkit::builder::Builder;
+use crate::testkit::cluster::{RPC_TIMEOUT, VOTERS};
 use crate::testkit::http::{get, try_ask};
-use crate::testkit::place::Place;
 use crate::testkit::process::Process;
 use crate::testkit::processes::{Processes, name};
 use crate::testkit::wait::until;
-
-/// How long a node may take to answer one question.
-const PATIENCE: Duration = Duration::from_secs(5);
 
 /// An address of this machine at which nobody listens.
 pub(crate) const NOWHERE: &str = "127.255.255.1";
 
 /// The name of the member that exists in the log alone.
 const ABSENT: &str = "absent";
-
-/// Voters that a cluster has once it is large enough.
-const VOTERS: usize = 3;
 
 /// The processes.
 pub(crate) struct Controlled(Processes);
@@ -66,10 +60,7 @@ pub(crate) struct Absent {
 impl Controlled {
     /// The files for this many nodes, none of which is started.
     pub(crate) fn new(nodes: usize, set: &[&str]) -> Self {
-        let mut controlled = Self(Processes::new(Place::loopback(), nodes));
-        controlled.set = set.iter().map(|&set| set.to_owned()).collect();
-        controlled.write("rows.jsonl", &Setup::default().all_rows());
-        controlled
+        Self(with_rows(Builder::new(nodes).set(set)).build())
     }
 
     /// This many nodes that have become one cluster.
@@ -79,7 +70,7 @@ impl Controlled {
         controlled.settled().await;
         // The last thing that a leader does for a new cluster: from here on nothing changes by itself.
         until("the partitions are shared out", async || {
-            let state = controlled.applied(0, PATIENCE).await?;
+            let state = controlled.applied(0, RPC_TIMEOUT).await?;
             match state.plan_assign() {
                 None => Ok(()),
                 Some(_) => Err(state.epoch().to_string()),
@@ -104,15 +95,9 @@ impl Controlled {
         }
     }
 
-    pub(crate) fn run_all(&mut self) {
-        for node in 0..self.nodes.len() {
-            self.run(node);
-        }
-    }
-
     /// What a node says of itself.
     pub(crate) async fn status(&self, node: usize) -> Result<StatusReply, String> {
-        self.0.status(node, PATIENCE).await
+        self.0.status(node, RPC_TIMEOUT).await
     }
 
     /// Asks a node for what its service can commit.
@@ -128,7 +113,7 @@ impl Controlled {
             cluster_name: DEFAULT_CLUSTER.to_owned(),
             votes_last: false,
         };
-        let answer = control::enter(&self.target(node), request, PATIENCE).await;
+        let answer = control::enter(&self.target(node), request, RPC_TIMEOUT).await;
         let answer = answer.map_err(|error| error.to_string())?;
         answer.outcome.ok_or_else(|| "no outcome".to_owned())
     }

@@ -9,10 +9,12 @@ use tokio_postgres::{Client, NoTls};
 
 use super::fronted::{path, server, table};
 use super::grown::Grown;
-use super::metrics;
+use crate::testkit::builder::Builder;
+use crate::testkit::cluster::RPC_TIMEOUT;
 use crate::testkit::http::{Answer, ask_raw, request};
 use crate::testkit::postgres::Postgres;
 use crate::testkit::process::GCACHE;
+use crate::testkit::processes::index_of;
 use crate::testkit::wait::{until, until_every, until_in};
 
 /// The interval between two runs of `gcache changes status`, each of which starts a process.
@@ -119,17 +121,14 @@ impl Followed {
         url: &str,
         options: &Options<'_>,
     ) -> Self {
-        let mut cluster = Grown::new(options.nodes);
-        cluster.origin = url.to_owned();
-        cluster.executable = options.executable.into();
-        cluster.cli = options.executable.into();
-        // The checker deletes wrong entries, which would hide a missed invalidation.
-        let set = [&["changes.checks_per_second=0"], options.set].concat();
-        cluster.set = set.iter().map(|&set| set.to_owned()).collect();
-        for node in 0..options.nodes {
-            cluster.run(node);
-        }
-        cluster.front();
+        let builder = Builder::new(options.nodes)
+            .frontends(1)
+            .origin(url)
+            .executable(options.executable)
+            // The checker deletes wrong entries, which would hide a missed invalidation.
+            .set(&["changes.checks_per_second=0"])
+            .set(options.set);
+        let cluster = Grown(builder.spawn());
         if options.nodes == 2 {
             until_both_own_partitions(&cluster).await;
         } else {
@@ -145,9 +144,7 @@ impl Followed {
 
     /// Applies a groups file, which must succeed. The file is `groups.toml` in the cluster's folder.
     pub(crate) async fn apply(&self, groups: &str) {
-        self.cluster.write("groups.toml", groups);
-        let args = ["group", "apply", "groups.toml"];
-        self.cluster.json(&args).await;
+        self.cluster.apply(groups).await;
     }
 
     /// The output of `gcache changes status --json`.
@@ -173,12 +170,10 @@ impl Followed {
 
     /// Waits until every running node has applied the newest epoch and is current for all followed groups.
     pub(crate) async fn current(&self) {
-        const TIMEOUT: Duration = Duration::from_secs(5);
-        let agreed = async || self.cluster.agreed(TIMEOUT).await;
-        let epoch = until("the leader responds", agreed).await.epoch();
+        let epoch = self.cluster.state().await.epoch();
         for node in self.cluster.running() {
             until("the node applies the epoch", async || {
-                let applied = self.cluster.applied(node, TIMEOUT).await?.epoch();
+                let applied = self.cluster.applied(node, RPC_TIMEOUT).await?.epoch();
                 (applied >= epoch).then_some(()).ok_or(applied.to_string())
             })
             .await;
@@ -251,28 +246,20 @@ impl Followed {
 
     /// The group's generation according to the leader. Every reset increases it.
     pub(crate) async fn generation(&self, group: &str) -> u32 {
-        let agreed = async || self.cluster.agreed(Duration::from_secs(5)).await;
-        let state = until("the leader responds", agreed).await;
-        let found = state.groups().find(|known| *known.name == *group);
-        found.expect("the group was applied").generation.0
+        self.cluster.generation(group).await
     }
 
     /// The number of resets, once the first start of every group is counted. The reader counts a start
     /// after the nodes have applied it.
     pub(crate) async fn resets(&self) -> f64 {
-        let agreed = async || self.cluster.agreed(Duration::from_secs(5)).await;
-        let groups = until("the leader responds", agreed).await.groups().len();
+        let groups = self.cluster.state().await.groups().len();
         let resets = || self.metric("gcache_changes_resets_total", &[]);
         until_in("the reset count", groups as f64.., resets).await
     }
 
     /// The sum of a metric over all running nodes. Labels are written as `name="value"`.
     pub(crate) async fn metric(&self, name: &str, labels: &[&str]) -> f64 {
-        let mut sum = 0.0;
-        for node in self.cluster.running() {
-            sum += metrics::sum(self.cluster.node_admin(node), name, labels).await;
-        }
-        sum
+        self.cluster.node_sum(name, labels).await
     }
 }
 
@@ -292,6 +279,7 @@ async fn until_both_own_partitions(cluster: &Grown) {
 }
 
 fn node_index(name: &Value) -> usize {
-    let name = name.as_str().expect("the status names the node");
-    name[1..].parse::<usize>().expect("nodes are numbered") - 1
+    name.as_str()
+        .and_then(index_of)
+        .expect("the status names the node")
 }

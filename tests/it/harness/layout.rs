@@ -5,6 +5,8 @@ use gcache::ids::ClusterId;
 use gcache::topology::state::State;
 use gcache::topology::view::{MemberIndex, View};
 
+use crate::testkit::processes::index_of;
+
 /// The view of a cluster of the tests, as of one moment.
 pub(crate) struct Layout {
     view: View,
@@ -42,11 +44,7 @@ impl Layout {
     /// Nodes become members in any order.
     fn index(&self, member: MemberIndex) -> usize {
         let name = &self.view.members()[member.get()].name;
-        let number = name
-            .strip_prefix('n')
-            .and_then(|number| number.parse().ok());
-        let number: usize = number.expect("the tests name their nodes by number");
-        number - 1
+        index_of(name).expect("the tests name their nodes by number")
     }
 
     fn hash(&self, group: &str, key: &str) -> KeyHash {

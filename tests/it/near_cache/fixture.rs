@@ -3,9 +3,7 @@
 use std::cell::Cell;
 use std::net::SocketAddr;
 use std::ops::Range;
-use std::time::Duration;
 
-use gcache::topology::state::State;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio_postgres::{Client, NoTls};
@@ -13,12 +11,10 @@ use tokio_postgres::{Client, NoTls};
 use crate::harness::fronted::{server, table};
 use crate::harness::grown::Grown;
 use crate::harness::metrics;
-use crate::testkit::asked::is_shared_out;
 use crate::testkit::http::{Answer, ask_raw, request};
 use crate::testkit::network::HUB;
 use crate::testkit::postgres::Postgres;
-use crate::testkit::processes::name;
-use crate::testkit::wait::{until, until_every};
+use crate::testkit::wait::until;
 
 /// The frontend whose near cache is checked.
 pub(super) const HOLDER: usize = 0;
@@ -195,29 +191,7 @@ impl Fixture {
     pub(super) async fn apply(&self, groups: &str) {
         self.cluster.write("groups.toml", groups);
         self.cluster.json(&["group", "apply", "groups.toml"]).await;
-        for frontend in 0..self.cluster.frontends.len() {
-            self.cluster.ready(frontend).await;
-        }
-    }
-
-    /// Waits until the committed state satisfies `condition`, and returns it.
-    pub(super) async fn until_state(
-        &self,
-        claim: &str,
-        condition: impl Fn(&State) -> Result<(), String>,
-    ) -> State {
-        until_every(Duration::from_millis(100), claim, async || {
-            let state = self.cluster.agreed(Duration::from_secs(2)).await?;
-            condition(&state).map(|()| state)
-        })
-        .await
-    }
-
-    /// Waits until the running nodes own equal shares and no partition moves.
-    pub(super) async fn until_balanced(&self) -> State {
-        let names: Vec<_> = self.cluster.running().into_iter().map(name).collect();
-        self.until_state("the ring is balanced", |state| is_shared_out(state, &names))
-            .await
+        self.cluster.frontends_ready().await;
     }
 
     pub(super) fn holder(&self) -> SocketAddr {
@@ -273,19 +247,10 @@ impl Fixture {
         held.changed.until_local(self.holder(), "new").await;
     }
 
-    /// The sum of a metric over all running nodes.
-    pub(super) async fn node_metric(&self, name: &str, labels: &[&str]) -> f64 {
-        let mut sum = 0.0;
-        for node in self.cluster.running() {
-            sum += metrics::sum(self.cluster.node_admin(node), name, labels).await;
-        }
-        sum
-    }
-
     /// The same for the series of one group.
     pub(super) async fn group_metric(&self, name: &str, group: &str) -> f64 {
         let label = format!("group=\"{group}\"");
-        self.node_metric(name, &[&label]).await
+        self.cluster.node_sum(name, &[&label]).await
     }
 
     /// The keys of a group that frontends have requested from nodes.

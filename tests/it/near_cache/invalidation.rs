@@ -97,7 +97,8 @@ async fn every_kind_of_invalidation_reaches_every_connection(f: &Fixture) {
 
 async fn recalls(f: &Fixture, outcome: &str) -> f64 {
     let label = format!("outcome=\"{outcome}\"");
-    f.node_metric("gcache_node_recalled_keys_total", &[&label])
+    f.cluster
+        .node_sum("gcache_node_recalled_keys_total", &[&label])
         .await
 }
 

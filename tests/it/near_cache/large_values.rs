@@ -131,7 +131,7 @@ async fn a_node_validates_large_values_without_sending_them() {
         let joiner = f.cluster.another();
         f.cluster.run(joiner);
     }
-    f.until_balanced().await;
+    f.cluster.until_balanced().await;
     for row in &rows {
         row.assert_whole(&get(f.holder(), &row.key.path()).await);
     }

@@ -61,11 +61,11 @@ async fn keys_beyond_the_tracking_budget_are_recalled(f: &Fixture) {
     for _ in 0..TRACKED_MAX.div_ceil(BATCH) {
         let keys = f.insert("rows", BATCH, "old").await;
         keys.until_local(f.holder(), "old").await;
-        let tracked = f.node_metric(TRACKED, &[]).await;
+        let tracked = f.cluster.node_sum(TRACKED, &[]).await;
         assert!(tracked <= f64::from(TRACKED_MAX), "{tracked}");
         batches.push(keys);
     }
-    assert!(f.node_metric(TRACKED, &[]).await > 0.0);
+    assert!(f.cluster.node_sum(TRACKED, &[]).await > 0.0);
     // The oldest keys are no longer tracked, and the newest still are.
     held.changed.delete(f.writer()).await;
     f.assert_invalidated(&held).await;

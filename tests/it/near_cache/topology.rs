@@ -14,7 +14,7 @@ async fn a_delete_at_the_new_owner_is_never_followed_by_the_old_owners_value() {
     let held = f.hold("rows").await;
     let joiner = f.cluster.another();
     f.cluster.run(joiner);
-    f.until_balanced().await;
+    f.cluster.until_balanced().await;
     held.changed.delete(f.writer()).await;
     f.assert_invalidated(&held).await;
 
@@ -30,14 +30,15 @@ async fn a_delete_at_the_new_owner_is_never_followed_by_the_old_owners_value() {
     let held = f.hold("rows").await;
     let frozen = (f.cluster.leader().await + 1) % 3;
     f.cluster.process(frozen).signal(Signal::SIGSTOP);
-    f.until_state("the frozen node is down", |state| {
-        let member = state.members().find(|it| *it.name == *name(frozen));
-        let status = member.map(|member| member.status);
-        (status == Some(Down))
-            .then_some(())
-            .ok_or(format!("{status:?}"))
-    })
-    .await;
+    f.cluster
+        .until_state("the frozen node is down", |state| {
+            let member = state.members().find(|it| *it.name == *name(frozen));
+            let status = member.map(|member| member.status);
+            (status == Some(Down))
+                .then_some(())
+                .ok_or(format!("{status:?}"))
+        })
+        .await;
     held.changed.delete(f.writer()).await;
     f.cluster.process(frozen).signal(Signal::SIGCONT);
     f.assert_invalidated(&held).await;

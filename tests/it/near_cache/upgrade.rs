@@ -33,7 +33,7 @@ async fn the_previous_release_and_this_one_serve_hot_keys_in_every_combination()
 }
 
 async fn every_node_lends_to_both_frontends(f: &Fixture) {
-    let layout = Layout::of(&f.until_balanced().await);
+    let layout = Layout::of(&f.cluster.until_balanced().await);
     let frontends = [f.holder(), f.writer()];
     for node in 0..NODES {
         for [reader, writer] in [frontends, [frontends[1], frontends[0]]] {

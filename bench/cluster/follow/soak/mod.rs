@@ -79,7 +79,7 @@ pub(super) async fn measure(reads: u64) -> anyhow::Result<()> {
             "changes.checks_per_second=0".into(),
         ],
     };
-    let cluster = Cluster::start(&url, options).await?;
+    let cluster = Cluster::start(&url, options).await;
     let separator = if url.contains('?') { '&' } else { '?' };
     let primary = format!("{url}{separator}target_session_attrs=read-write");
     let frontend = Frontend {
@@ -102,11 +102,14 @@ pub(super) async fn measure(reads: u64) -> anyhow::Result<()> {
         soak.clients
             .wait_for(soak.clients.reads() + reads_between)
             .await;
-        let (began, generation) = (Instant::now(), soak.cluster.generation().await?);
+        let (began, generation) = (
+            Instant::now(),
+            soak.cluster.processes.generation("accounts").await,
+        );
         soak.inject(fault).await;
         let duration = began.elapsed().as_secs_f64();
         soak.cluster.wait_until_stable().await;
-        let generations = soak.cluster.generation().await? - generation;
+        let generations = soak.cluster.processes.generation("accounts").await - generation;
         let recovery = began.elapsed().as_secs_f64() - duration;
         print(&format!(
             "| {fault:?} | {duration:.1} | {recovery:.1} | {generations} |\n"

@@ -38,7 +38,7 @@ impl Cluster {
     pub(super) async fn start(plan: &Plan, report: &Arc<Report>) -> Self {
         let database = Database::start(plan).await;
         let mut grown = Grown::new(NODES + 1);
-        succeed(&grown, &["certs", "new", "certs"]).await;
+        grown.must(&["certs", "new", "certs"]).await;
         configure(&mut grown, plan.features);
         for node in 0..NODES {
             run_node(&mut grown, node, plan.features, &database);
@@ -54,13 +54,13 @@ impl Cluster {
         }
         grown.complete(NODES).await;
         let budget = format!("origin.connections={CONNECTION_BUDGET}");
-        succeed(&grown, &["settings", "set", &budget]).await;
+        grown.must(&["settings", "set", &budget]).await;
         let groups = plan
             .groups
             .iter()
             .map(|group| group.definition(plan.features.copies));
         grown.write("groups.toml", &groups.collect::<String>());
-        succeed(&grown, &["group", "apply", "groups.toml"]).await;
+        grown.must(&["group", "apply", "groups.toml"]).await;
         for frontend in 0..FRONTENDS {
             grown.ready(frontend).await;
         }
@@ -187,9 +187,4 @@ fn run_node(grown: &mut Grown, node: usize, features: Features, database: &Datab
         .flat_map(|it| ["--set", it.as_str()])
         .collect();
     grown.run_with(node, &args);
-}
-
-async fn succeed(grown: &Grown, command: &[&str]) {
-    let ended = grown.operate(command).await;
-    assert_eq!(ended.code, Some(0), "{command:?}: {ended:?}");
 }
