@@ -160,8 +160,7 @@ async fn a_cluster_with_mtls_runs_and_restarts_behind_forwarded_ports() {
     cluster.ready(0).await;
     until_advertised(&cluster, &nodes).await;
 
-    cluster.write("groups.toml", &followed_table("t", "t", "k", "v"));
-    cluster.json(&["group", "apply", "groups.toml"]).await;
+    cluster.apply(&followed_table("t", "t", "k", "v")).await;
     until_cached(&cluster, "old").await;
     postgres.sql("update t set v = 'new'");
     until_cached(&cluster, "new").await;

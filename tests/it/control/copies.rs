@@ -13,9 +13,7 @@ use crate::testkit::wait::until;
 /// Three nodes and a frontend, which serve `scores` with two copies.
 async fn serving() -> Grown {
     let mut grown = Grown::new(3);
-    for node in 0..3 {
-        grown.run(node);
-    }
+    grown.run_all();
     grown.front();
     shared_out(&grown, 3).await;
     apply(&grown, 2).await;
@@ -25,8 +23,7 @@ async fn serving() -> Grown {
 
 async fn apply(grown: &Grown, copies: u8) {
     let more = format!("ttl = '10m'\nttl_jitter = 0.0\ncopies = {copies}");
-    grown.write("groups.toml", &group("scores", &more));
-    grown.json(&["group", "apply", "groups.toml"]).await;
+    grown.apply(&group("scores", &more)).await;
 }
 
 async fn of(grown: &Grown, nodes: &[usize], metric: &str) -> f64 {
@@ -191,10 +188,7 @@ async fn who_owned_before_and_stands_by_now_has_copies_too() {
     shared_out(&grown, 2).await;
     apply(&grown, 2).await;
     grown.ready(0).await;
-    let leaver = grown.nodes[1].take().expect("it runs");
-    leaver.signal(Signal::SIGTERM);
-    let ended = leaver.ended().await;
-    assert_eq!(ended.code, Some(0), "{}", ended.stderr);
+    grown.stop(1).await;
     ask_for_all(&grown).await;
     // Each partition that moves is stood by for by whom it leaves: there is nobody else.
     grown.run(1);

@@ -21,8 +21,7 @@ async fn a_name_is_all_that_a_cluster_and_its_frontend_need() {
     grown.front();
     grown.complete(3).await;
     grown.ready(0).await;
-    grown.write("groups.toml", &group("scores", "ttl = '60s'"));
-    grown.json(&["group", "apply", "groups.toml"]).await;
+    grown.apply(&group("scores", "ttl = '60s'")).await;
     until("the group is served", async || {
         let answer = grown.get(0, "/v1/scores/Tom").await;
         if answer.status == 200 {

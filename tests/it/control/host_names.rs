@@ -70,8 +70,7 @@ async fn names_may_resolve_late_change_their_addresses_and_stop_resolving() {
     cluster.write("hosts", &hosts(&cluster));
     cluster.complete(3).await;
     cluster.ready(0).await;
-    cluster.write("groups.toml", &group("scores", "ttl = '60s'"));
-    cluster.json(&["group", "apply", "groups.toml"]).await;
+    cluster.apply(&group("scores", "ttl = '60s'")).await;
     until_served(&cluster).await;
     let targets = ["n1", "n2", "n3", "f1"].map(|name| format!("{name}.test:2112"));
     until_targets(cluster.node_admin(0), targets.into()).await;

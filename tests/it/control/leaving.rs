@@ -9,16 +9,8 @@ use serde_json::{Value, json};
 
 use crate::harness::grown::Grown;
 use crate::harness::setup::group;
-use crate::testkit::process::{Ended, Process};
+use crate::testkit::process::Process;
 use crate::testkit::wait::until;
-
-async fn stop(grown: &mut Grown, node: usize) -> Ended {
-    let process = grown.nodes[node].take().expect("it runs");
-    process.signal(SIGTERM);
-    let ended = process.ended().await;
-    assert_eq!(ended.code, Some(0), "{}", ended.stderr);
-    ended
-}
 
 async fn members(grown: &Grown) -> Vec<Value> {
     let told = grown.json(&["cluster", "members"]).await;
@@ -28,10 +20,9 @@ async fn members(grown: &Grown) -> Vec<Value> {
 #[tokio::test]
 async fn a_node_that_is_stopped_owns_nothing_by_then_and_has_its_share_when_it_is_back() {
     let mut grown = Grown::start(3, 1).await;
-    grown.write("groups.toml", &group("scores", "ttl = '60s'"));
-    grown.json(&["group", "apply", "groups.toml"]).await;
+    grown.apply(&group("scores", "ttl = '60s'")).await;
     for node in [1, 0] {
-        let ended = stop(&mut grown, node).await;
+        let ended = grown.stop(node).await;
         assert!(ended.stderr.contains("left the ring"), "{}", ended.stderr);
         let ring = grown.json(&["ring", "show"]).await;
         let shares = ring["members"].as_array().cloned().unwrap_or_default();
@@ -55,7 +46,7 @@ const ENDS_WITHIN: Duration = Duration::from_secs(45);
 async fn on_an_idle_cluster_every_node_ends_soon_after_it_is_told_to_alone_and_with_all_others() {
     let mut grown = Grown::start(3, 0).await;
     for node in [0, 1, 2] {
-        let stopped = tokio::time::timeout(ENDS_WITHIN, stop(&mut grown, node)).await;
+        let stopped = tokio::time::timeout(ENDS_WITHIN, grown.stop(node)).await;
         let stopped = stopped.unwrap_or_else(|_| panic!("node {node} has not ended"));
         assert!(stopped.stderr.contains("left the ring"), "{stopped:?}");
         grown.run(node);
@@ -76,8 +67,7 @@ const RESETTERS: usize = 3;
 #[tokio::test]
 async fn a_node_leaves_however_often_the_topology_changes_meanwhile() {
     let mut grown = Grown::start(3, 1).await;
-    grown.write("groups.toml", &group("scores", "ttl = '60s'"));
-    grown.json(&["group", "apply", "groups.toml"]).await;
+    grown.apply(&group("scores", "ttl = '60s'")).await;
     let is_over = Arc::new(AtomicBool::new(false));
     // Each makes an epoch, and waits until all know it: with several there is always one on its way.
     let resets = (0..RESETTERS).map(|_| {
@@ -92,7 +82,7 @@ async fn a_node_leaves_however_often_the_topology_changes_meanwhile() {
     });
     let resets: Vec<_> = resets.collect();
     for node in [1, 2] {
-        let stopped = tokio::time::timeout(ENDS_WITHIN, stop(&mut grown, node)).await;
+        let stopped = tokio::time::timeout(ENDS_WITHIN, grown.stop(node)).await;
         let stopped = stopped.unwrap_or_else(|_| panic!("node {node} has not ended"));
         assert!(stopped.stderr.contains("left the ring"), "{stopped:?}");
         grown.run(node);
@@ -107,7 +97,7 @@ async fn a_node_leaves_however_often_the_topology_changes_meanwhile() {
 #[tokio::test]
 async fn a_lone_node_stops_without_waiting_for_anybody() {
     let mut grown = Grown::start(1, 0).await;
-    stop(&mut grown, 0).await;
+    grown.stop(0).await;
 }
 
 #[tokio::test]
@@ -125,7 +115,7 @@ async fn who_leaves_for_good_is_removed_and_its_vote_is_another_s() {
     let number: usize = name.as_str().expect("a name")[1..]
         .parse()
         .expect("n1 and up");
-    stop(&mut grown, number - 1).await;
+    grown.stop(number - 1).await;
     until(&format!("{name} is gone and three vote"), async || {
         let members = members(&grown).await;
         let voters = members.iter().filter(|member| member["role"] == "voter");

@@ -30,13 +30,10 @@ async fn one_command_recovers_a_cluster_of_tasks_while_new_ones_wait() {
     let mut grown = Grown::named(3);
     grown.set_nodes = vec![LEAVES.into()];
     grown.resolve(&[0, 1, 2]);
-    for node in 0..3 {
-        grown.run(node);
-    }
+    grown.run_all();
     grown.front();
     grown.complete(3).await;
-    grown.write("groups.toml", &group("scores", "ttl = '60s'"));
-    grown.json(&["group", "apply", "groups.toml"]).await;
+    grown.apply(&group("scores", "ttl = '60s'")).await;
     serves(&grown).await;
 
     grown.kill(&[0, 1, 2]);

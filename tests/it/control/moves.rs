@@ -23,16 +23,12 @@ async fn serving(set: &[&str]) -> Grown {
         ..Setup::default()
     };
     grown.write("rows.jsonl", &setup.all_rows());
-    for node in 0..3 {
-        grown.run(node);
-    }
+    grown.run_all();
     grown.front();
     shared_out(&grown, 3).await;
-    grown.write(
-        "groups.toml",
-        &group("scores", "ttl = '10m'\nttl_jitter = 0.0"),
-    );
-    grown.json(&["group", "apply", "groups.toml"]).await;
+    grown
+        .apply(&group("scores", "ttl = '10m'\nttl_jitter = 0.0"))
+        .await;
     grown.ready(0).await;
     grown
 }
@@ -225,10 +221,7 @@ async fn who_leaves_hands_over_all_that_it_keeps_however_long_that_takes() {
     // Two go on, at the lowest rate each: some eight times as much as may be sent in two seconds.
     assert!(own > BIG_ROWS as f64 / 5.0, "{own}");
     let before = loaded(&grown).await - own;
-    let leaver = grown.nodes[1].take().expect("it runs");
-    leaver.signal(Signal::SIGTERM);
-    let ended = leaver.ended().await;
-    assert_eq!(ended.code, Some(0), "{}", ended.stderr);
+    let ended = grown.stop(1).await;
     assert!(ended.stderr.contains("left the ring"), "{}", ended.stderr);
     ask_for_big(&grown).await;
     assert_none_again(&grown, before).await;
@@ -240,10 +233,7 @@ async fn who_has_no_time_to_send_all_leaves_in_time_all_the_same() {
     let mut grown = serving(&["transfer.max_rate=64KiB", "node.leave_timeout=4s"]).await;
     fill(&grown, ask_for_big).await;
     let load = Load::start(&[grown.http(0)]);
-    let leaver = grown.nodes[1].take().expect("it runs");
-    leaver.signal(Signal::SIGTERM);
-    let ended = leaver.ended().await;
-    assert_eq!(ended.code, Some(0), "{}", ended.stderr);
+    let ended = grown.stop(1).await;
     for told in ["not enough time to transfer", "left the ring"] {
         assert!(ended.stderr.contains(told), "{told}: {}", ended.stderr);
     }
@@ -291,9 +281,7 @@ async fn what_was_deleted_stays_deleted_while_partitions_move_to_and_fro() {
     postgres.sql(&rows());
     let mut grown = Grown::new(3);
     grown.origin = postgres.url().to_owned();
-    for node in 0..3 {
-        grown.run(node);
-    }
+    grown.run_all();
     grown.front();
     grown.front();
     shared_out(&grown, 3).await;
@@ -304,10 +292,7 @@ async fn what_was_deleted_stays_deleted_while_partitions_move_to_and_fro() {
         grown.run(fourth);
         shared_out(&grown, 4).await;
         versions.go_on_for(3).await;
-        let leaver = grown.nodes[fourth].take().expect("it runs");
-        leaver.signal(Signal::SIGTERM);
-        let ended = leaver.ended().await;
-        assert_eq!(ended.code, Some(0), "{}", ended.stderr);
+        grown.stop(fourth).await;
         versions.go_on_for(3).await;
     }
     // A member that dies in the middle of it, and one that freezes.

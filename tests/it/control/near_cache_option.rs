@@ -1,7 +1,5 @@
 //! The group option `near_cache`: its cluster version, its storage, and the commands that set and show it.
 
-use nix::sys::signal::Signal::SIGTERM;
-
 use crate::harness::dev::Dev;
 use crate::harness::grown::Grown;
 use crate::harness::setup::group;
@@ -9,9 +7,7 @@ use crate::testkit::process::Start;
 use crate::testkit::wait::until;
 
 async fn restart(grown: &mut Grown) {
-    let node = grown.nodes[0].take().expect("it runs");
-    node.signal(SIGTERM);
-    assert_eq!(node.ended().await.code, Some(0));
+    grown.stop(0).await;
     grown.run(0);
     grown.complete(1).await;
 }

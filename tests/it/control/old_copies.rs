@@ -57,9 +57,7 @@ async fn an_old_copy_of_the_founder_does_not_lead_a_cluster_of_its_own() {
     grown.complete(1).await;
     grown.kill(&[0]);
     let alone = Copied::of(&grown, "n1");
-    for node in 0..3 {
-        grown.run(node);
-    }
+    grown.run_all();
     let before = grown.completed(3).await;
     grown.kill(&[0]);
     alone.put_back();

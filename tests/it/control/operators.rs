@@ -25,8 +25,7 @@ async fn serving(frontends: usize) -> Grown {
 }
 
 async fn apply(grown: &Grown) {
-    grown.write("groups.toml", &group("scores", "ttl = '60s'"));
-    grown.json(&["group", "apply", "groups.toml"]).await;
+    grown.apply(&group("scores", "ttl = '60s'")).await;
 }
 
 /// Waits until a frontend serves Tom's score.

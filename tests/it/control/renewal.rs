@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use nix::sys::signal::Signal;
 use tokio::time::Instant;
 
 use crate::control::moves::{ask_for_all, fill, shared_out};
@@ -52,8 +51,7 @@ async fn serve_with(grown: &mut Grown, copies: u8) {
     grown.front();
     shared_out(grown, 3).await;
     let fields = format!("ttl = '10m'\nttl_jitter = 0.0\ncopies = {copies}");
-    grown.write("groups.toml", &group("scores", &fields));
-    grown.json(&["group", "apply", "groups.toml"]).await;
+    grown.apply(&group("scores", &fields)).await;
     grown.ready(0).await;
 }
 
@@ -146,10 +144,7 @@ async fn a_transfer_that_outlasts_a_certificate_is_completed() {
     })
     .await;
 
-    let leaver = grown.nodes[1].take().expect("it runs");
-    leaver.signal(Signal::SIGTERM);
-    let ended = leaver.ended().await;
-    assert_eq!(ended.code, Some(0), "{}", ended.stderr);
+    let ended = grown.stop(1).await;
     assert!(
         !ended.stderr.contains("transfer failed"),
         "{}",

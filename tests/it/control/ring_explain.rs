@@ -14,11 +14,9 @@ async fn explained(grown: &Grown, key: &str) -> Value {
 /// A cluster that serves the group `scores`, with a frontend.
 async fn serving() -> Grown {
     let grown = Grown::start(3, 1).await;
-    grown.write(
-        "groups.toml",
-        &group("scores", "ttl = '60s'\nttl_jitter = 0.0"),
-    );
-    grown.json(&["group", "apply", "groups.toml"]).await;
+    grown
+        .apply(&group("scores", "ttl = '60s'\nttl_jitter = 0.0"))
+        .await;
     until("the group is served", async || {
         let answer = grown.get(0, "/v1/scores/nobody").await;
         if answer.text().contains("no-such-key") {

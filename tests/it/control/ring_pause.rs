@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use nix::sys::signal::Signal::SIGTERM;
 use serde_json::Value;
 
 use crate::harness::grown::Grown;
@@ -20,8 +19,7 @@ const PATIENCE: Duration = Duration::from_secs(5);
 /// Three nodes and a frontend, which serve `scores` and may not move anything.
 async fn paused() -> Grown {
     let grown = Grown::start(3, 1).await;
-    grown.write("groups.toml", &group("scores", "ttl = '60s'"));
-    grown.json(&["group", "apply", "groups.toml"]).await;
+    grown.apply(&group("scores", "ttl = '60s'")).await;
     owns(&grown, &[("n1", 1366), ("n2", 1365), ("n3", 1365)]).await;
     let told = grown.json(&["ring", "pause"]).await;
     assert_eq!(
@@ -127,10 +125,7 @@ async fn who_joins_owns_nothing_who_dies_is_stood_in_for_and_resume_gives_all_th
 async fn a_node_that_is_stopped_goes_without_handing_over_and_a_pause_outlives_all_nodes() {
     let mut grown = paused().await;
     let load = Load::start(&[grown.http(0)]);
-    let stopped = grown.nodes[1].take().expect("it runs");
-    stopped.signal(SIGTERM);
-    let ended = stopped.ended().await;
-    assert_eq!(ended.code, Some(0), "{}", ended.stderr);
+    let ended = grown.stop(1).await;
     let told = "the ring is paused: skipping partition moves";
     assert!(ended.stderr.contains(told), "{}", ended.stderr);
     is_without(&grown, "n2", "down").await;

@@ -11,8 +11,7 @@ use crate::testkit::wait::{until, until_eq};
 /// A cluster that has cached every row.
 async fn filled() -> Grown {
     let grown = Grown::start(3, 1).await;
-    grown.write("groups.toml", &group("scores", "ttl = '1h'"));
-    grown.json(&["group", "apply", "groups.toml"]).await;
+    grown.apply(&group("scores", "ttl = '1h'")).await;
     for row in 0..ROWS {
         let path = format!("/v1/scores/key-{row}");
         until("the row is served", async || {

@@ -57,9 +57,7 @@ async fn all_voters_are_replaced_within_seconds_and_no_read_fails() {
     let mut grown = Grown::new(NODES);
     grown.origin = postgres.url().to_owned();
     grown.set_nodes = vec!["node.leave_on_term=true".into()];
-    for node in 0..NODES {
-        grown.run(node);
-    }
+    grown.run_all();
     grown.front();
     grown.front();
     grown.complete(NODES).await;

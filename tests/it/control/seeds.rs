@@ -130,8 +130,7 @@ async fn the_leadership_goes_where_an_operator_wants_it() {
 #[tokio::test]
 async fn a_group_that_is_reset_is_loaded_again() {
     let grown = Grown::start(3, 1).await;
-    grown.write("groups.toml", &scores("ttl = '60s'"));
-    grown.json(&["group", "apply", "groups.toml"]).await;
+    grown.apply(&scores("ttl = '60s'")).await;
     served(&grown, 0, "/v1/scores/Tom", 200).await;
     let hit = grown.get(0, "/v1/scores/Tom").await;
     assert!(
@@ -206,8 +205,7 @@ async fn a_frontend_is_not_ready_before_it_holds_a_topology() {
 #[tokio::test]
 async fn a_lost_leader_stops_no_read_and_writes_go_on_under_another() {
     let mut grown = Grown::start(3, 1).await;
-    grown.write("groups.toml", &scores("ttl = '60s'"));
-    grown.json(&["group", "apply", "groups.toml"]).await;
+    grown.apply(&scores("ttl = '60s'")).await;
     served(&grown, 0, "/v1/scores/Tom", 200).await;
     let leader = grown.leader().await;
     grown.kill(&[leader]);
@@ -236,10 +234,7 @@ async fn a_lost_leader_stops_no_read_and_writes_go_on_under_another() {
 async fn a_leader_that_is_stopped_hands_over() {
     let mut grown = Grown::start(3, 0).await;
     let leader = grown.leader().await;
-    let process = grown.nodes[leader].take().expect("it runs");
-    process.signal(nix::sys::signal::Signal::SIGTERM);
-    let ended = process.ended().await;
-    assert_eq!(ended.code, Some(0), "{}", ended.stderr);
+    let ended = grown.stop(leader).await;
     assert!(
         ended.stderr.contains("leadership transferred"),
         "{}",
@@ -255,8 +250,7 @@ async fn a_leader_that_is_stopped_hands_over() {
 #[tokio::test]
 async fn without_a_quorum_nothing_is_written_and_everything_is_read() {
     let mut grown = Grown::start(3, 1).await;
-    grown.write("groups.toml", &scores("ttl = '60s'"));
-    grown.json(&["group", "apply", "groups.toml"]).await;
+    grown.apply(&scores("ttl = '60s'")).await;
     served(&grown, 0, "/v1/scores/Tom", 200).await;
     for node in [0, 1] {
         grown.kill(&[node]);

@@ -69,8 +69,7 @@ async fn serves_scores(grown: &Grown, frontend: usize) {
 async fn start_first(grown: &mut Grown) -> String {
     grown.run_in("one", 0, &["--bootstrap"]);
     let cluster = cluster_of(grown, 0).await;
-    grown.write("groups.toml", &group("scores", "ttl = '60s'"));
-    grown.json(&["group", "apply", "groups.toml"]).await;
+    grown.apply(&group("scores", "ttl = '60s'")).await;
     cluster
 }
 

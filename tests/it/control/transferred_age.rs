@@ -30,11 +30,9 @@ async fn a_move_to_a_new_node_neither_extends_a_ttl_nor_undoes_an_expiry() {
     grown.front();
     grown.complete(1).await;
     let options = "ttl = '10m'\nttl_jitter = 0.0\nstale_if_error = '1h'";
-    grown.write(
-        "groups.toml",
-        &(group("kept", options) + &group("expired", options)),
-    );
-    grown.json(&["group", "apply", "groups.toml"]).await;
+    grown
+        .apply(&(group("kept", options) + &group("expired", options)))
+        .await;
     grown.ready(0).await;
     for name in ["expired", "kept"] {
         for key in 0..KEYS {

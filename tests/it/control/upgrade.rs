@@ -25,9 +25,7 @@ const OLD: (&str, &str) = ("GCACHE_SIMULATED_VERSION", "1");
 async fn what_needs_a_newer_version_waits_until_all_nodes_have_it() {
     let mut grown = Grown::new(3);
     grown.env = vec![OLD];
-    for node in 0..3 {
-        grown.run(node);
-    }
+    grown.run_all();
     grown.front();
     grown.complete(3).await;
     grown.write("old.toml", &group("scores", "ttl = '60s'"));
@@ -53,9 +51,7 @@ async fn what_needs_a_newer_version_waits_until_all_nodes_have_it() {
                 "{refused:?}"
             );
         }
-        let old = grown.nodes[node].take().expect("it runs");
-        old.signal(SIGTERM);
-        assert_eq!(old.ended().await.code, Some(0));
+        grown.stop(node).await;
         let answer = grown.get(0, "/v1/scores/Tom").await;
         answer.assert_value("630");
         grown.env = Vec::new();
@@ -90,9 +86,7 @@ async fn what_needs_a_newer_version_waits_until_all_nodes_have_it() {
     if grown.leader().await == 2 {
         grown.json(&["cluster", "transfer", "n1"]).await;
     }
-    let new = grown.nodes[2].take().expect("it runs");
-    new.signal(SIGTERM);
-    assert_eq!(new.ended().await.code, Some(0));
+    grown.stop(2).await;
     grown.env = vec![OLD];
     grown.run(2);
     until("the leader's log tells of it", async || {
@@ -110,10 +104,7 @@ async fn what_needs_a_newer_version_waits_until_all_nodes_have_it() {
 
 /// Ends a node in order and starts it with this executable.
 async fn start_as(grown: &mut Grown, node: usize, executable: &Path) {
-    let before = grown.nodes[node].take().expect("it runs");
-    before.signal(SIGTERM);
-    let ended = before.ended().await;
-    assert_eq!(ended.code, Some(0), "{}", ended.stderr);
+    grown.stop(node).await;
     grown.executable = executable.into();
     grown.run(node);
     grown.complete(3).await;
@@ -139,9 +130,7 @@ async fn upgrade_from(commit: &str, version: u32) {
     let mut grown = Grown::new(3);
     grown.origin = postgres.url().to_owned();
     grown.executable.clone_from(&old);
-    for node in 0..3 {
-        grown.run(node);
-    }
+    grown.run_all();
     grown.front();
     grown.executable.clone_from(&new);
     grown.front();
@@ -207,9 +196,7 @@ async fn upgrade_from(commit: &str, version: u32) {
     assert_eq!(strict["on_oversize"], "refuse");
 
     // Back again is not possible, and nothing is lost by trying.
-    let newest = grown.nodes[2].take().expect("it runs");
-    newest.signal(SIGTERM);
-    assert_eq!(newest.ended().await.code, Some(0));
+    grown.stop(2).await;
     grown.executable = old;
     grown.run(2);
     let refused = grown.nodes[2].take().expect("it was started");

@@ -34,8 +34,7 @@ async fn serving(data: [&str; 3]) -> Grown {
     }
     grown.front();
     grown.complete(3).await;
-    grown.write("groups.toml", &group("scores", "ttl = '60s'"));
-    grown.json(&["group", "apply", "groups.toml"]).await;
+    grown.apply(&group("scores", "ttl = '60s'")).await;
     grown.ready(0).await;
     grown
 }

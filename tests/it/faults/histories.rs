@@ -97,8 +97,7 @@ impl Stage {
         let near = if copies == 1 { RESET_GROUP } else { "scores" };
         let both = ["scores", RESET_GROUP]
             .map(|name| group(name, &format!("{more}\nnear_cache = {}", name == near)));
-        grown.write("groups.toml", &both.concat());
-        grown.json(&["group", "apply", "groups.toml"]).await;
+        grown.apply(&both.concat()).await;
         for frontend in 0..2 {
             grown.ready(frontend).await;
         }
@@ -121,10 +120,7 @@ impl Stage {
                 owns_partitions(&self.grown, NODES).await;
             }
             Leave => {
-                let leaver = self.grown.nodes[NODES].take().expect("it has joined");
-                leaver.signal(Signal::SIGTERM);
-                let ended = leaver.ended().await;
-                assert_eq!(ended.code, Some(0), "{}", ended.stderr);
+                self.grown.stop(NODES).await;
             }
             KilledNewcomer => {
                 self.grown.run(NODES);

@@ -104,9 +104,7 @@ async fn what_was_deleted_stays_deleted_while_hot_keys_move_and_their_owners_die
     grown.set = vec![HOT.to_owned()];
     grown.set_frontends.push(resp::ENABLE.into());
     grown.origin = postgres.url().to_owned();
-    for node in 0..3 {
-        grown.run(node);
-    }
+    grown.run_all();
     grown.front();
     grown.front();
     grown.complete(3).await;
@@ -118,10 +116,7 @@ async fn what_was_deleted_stays_deleted_while_hot_keys_move_and_their_owners_die
         grown.complete(4).await;
         versions.go_on_for(3).await;
         are_hot(&versions).await;
-        let leaver = grown.nodes[fourth].take().expect("it runs");
-        leaver.signal(Signal::SIGTERM);
-        let ended = leaver.ended().await;
-        assert_eq!(ended.code, Some(0), "{}", ended.stderr);
+        grown.stop(fourth).await;
         versions.go_on_for(3).await;
     }
     // An owner that is back at once, and knows nothing of what it has lent.

@@ -27,8 +27,7 @@ async fn start(deadline: &str) -> (TempDir, Postgres, Grown) {
     (0..3).for_each(|node| grown.run(node));
     grown.front();
     grown.complete(3).await;
-    grown.write("groups.toml", &group("scores", "ttl = '60s'"));
-    grown.json(&["group", "apply", "groups.toml"]).await;
+    grown.apply(&group("scores", "ttl = '60s'")).await;
     for node in 0..3 {
         grown.applies(node, "scores", 1).await;
     }
@@ -118,8 +117,7 @@ async fn held_keys_do_not_keep_the_other_keys_of_a_request_from_being_served() {
     (0..3).for_each(|node| grown.run(node));
     grown.front();
     grown.complete(3).await;
-    grown.write("groups.toml", &group("scores", "ttl = '60s'"));
-    grown.json(&["group", "apply", "groups.toml"]).await;
+    grown.apply(&group("scores", "ttl = '60s'")).await;
     let network = grown.network();
     network.cut(&[network.frontend(0)], &grown.hosts[1..3]);
     until_readiness_is(&grown, 200, "1 of 3 reachable").await;

@@ -21,8 +21,7 @@ fn path(key: impl std::fmt::Display) -> String {
 /// Three nodes and a frontend, which serve `scores`.
 async fn serving() -> Grown {
     let grown = Grown::start(3, 1).await;
-    grown.write("groups.toml", &group("scores", "ttl = '60s'"));
-    grown.json(&["group", "apply", "groups.toml"]).await;
+    grown.apply(&group("scores", "ttl = '60s'")).await;
     grown
 }
 
@@ -83,8 +82,7 @@ async fn deletes_go_on(grown: &Grown) {
 #[tokio::test]
 async fn a_founder_acts_at_once_and_its_answers_are_plain() {
     let grown = Grown::start(1, 1).await;
-    grown.write("groups.toml", &group("scores", "ttl = '60s'"));
-    grown.json(&["group", "apply", "groups.toml"]).await;
+    grown.apply(&group("scores", "ttl = '60s'")).await;
     // The command has returned, so the frontend knows the group.
     let answer = grown.get(0, &path("Tom")).await;
     answer.assert_value("630");

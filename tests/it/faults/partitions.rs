@@ -33,15 +33,12 @@ impl Parted {
         let postgres = Postgres::start(folder.path(), &["listen_addresses=*"], None);
         postgres.sql(rows);
         grown.origin = postgres.url().replace("127.0.0.1", &HUB.to_string());
-        for node in 0..3 {
-            grown.run(node);
-        }
+        grown.run_all();
         for _ in 0..frontends {
             grown.front();
         }
         grown.complete(3).await;
-        grown.write("groups.toml", &group("scores", "ttl = '60s'"));
-        grown.json(&["group", "apply", "groups.toml"]).await;
+        grown.apply(&group("scores", "ttl = '60s'")).await;
         for frontend in 0..frontends {
             grown.ready(frontend).await;
         }
@@ -240,13 +237,10 @@ async fn of_all_frontends_without_a_database_only_one_that_is_cut_off_is_unready
 #[tokio::test]
 async fn a_frontend_that_is_cut_off_with_two_of_six_nodes_fails_no_read() {
     let mut grown = Grown::apart(6, 1);
-    for node in 0..6 {
-        grown.run(node);
-    }
+    grown.run_all();
     grown.front();
     grown.complete(6).await;
-    grown.write("groups.toml", &group("scores", "ttl = '60s'"));
-    grown.json(&["group", "apply", "groups.toml"]).await;
+    grown.apply(&group("scores", "ttl = '60s'")).await;
     grown.ready(0).await;
     let load = Load::start(&[grown.http(0)]);
     load.go_on_for(1_000).await;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use nix::sys::signal::Signal::{SIGCONT, SIGSTOP, SIGTERM};
+use nix::sys::signal::Signal::{SIGCONT, SIGSTOP};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -21,8 +21,7 @@ const FROZEN_BY: &str = "GCACHE_FROZEN_SECONDS";
 /// Three nodes and this many frontends, which serve `scores`.
 async fn serving(frontends: usize) -> Grown {
     let grown = Grown::start(3, frontends).await;
-    grown.write("groups.toml", &group("scores", "ttl = '60s'"));
-    grown.json(&["group", "apply", "groups.toml"]).await;
+    grown.apply(&group("scores", "ttl = '60s'")).await;
     grown
 }
 
@@ -77,10 +76,7 @@ async fn a_rolling_restart_costs_no_read_and_no_group() {
     let load = load(&grown);
     load.go_on_for(500).await;
     for node in 0..3 {
-        let process = grown.nodes[node].take().expect("it runs");
-        process.signal(SIGTERM);
-        let ended = process.ended().await;
-        assert_eq!(ended.code, Some(0), "{}", ended.stderr);
+        grown.stop(node).await;
         load.go_on_for(500).await;
         grown.run(node);
         grown.complete(3).await;

@@ -41,8 +41,7 @@ async fn a_disk_that_hangs_costs_no_read_and_no_commit_and_its_node_comes_back()
     if grown.leader().await == SICK {
         grown.json(&["cluster", "transfer", "n1"]).await;
     }
-    grown.write("groups.toml", &group("scores", "ttl = '60s'"));
-    grown.json(&["group", "apply", "groups.toml"]).await;
+    grown.apply(&group("scores", "ttl = '60s'")).await;
     grown.ready(0).await;
     read_all(&grown).await;
 

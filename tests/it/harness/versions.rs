@@ -134,8 +134,7 @@ impl Versions {
 
     /// The same, where the group has these fields.
     pub(crate) async fn over_group(grown: &Grown, postgres: &Postgres, fields: &str) -> Self {
-        grown.write("groups.toml", &group("scores", fields));
-        grown.json(&["group", "apply", "groups.toml"]).await;
+        grown.apply(&group("scores", fields)).await;
         for frontend in 0..2 {
             grown.ready(frontend).await;
         }

@@ -75,8 +75,7 @@ async fn a_frontend_that_is_stopped_behind_a_load_balancer_fails_no_request() {
     grown.front();
     grown.front();
     grown.complete(1).await;
-    grown.write("groups.toml", &group("scores", "ttl = '60s'"));
-    grown.json(&["group", "apply", "groups.toml"]).await;
+    grown.apply(&group("scores", "ttl = '60s'")).await;
     let (_haproxy, at) = haproxy(&grown, &grown.all_http(), interval);
     until("both frontends serve behind it", async || {
         for _ in 0..4 {

@@ -189,8 +189,7 @@ impl Fixture {
 
     /// Applies a groups file, and waits until the frontends are ready.
     pub(super) async fn apply(&self, groups: &str) {
-        self.cluster.write("groups.toml", groups);
-        self.cluster.json(&["group", "apply", "groups.toml"]).await;
+        self.cluster.apply(groups).await;
         self.cluster.frontends_ready().await;
     }
 

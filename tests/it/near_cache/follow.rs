@@ -168,8 +168,7 @@ async fn a_frozen_frontend_does_not_cause_a_reset(f: &Followed) {
 async fn the_bound_holds_while_the_reader_is_frozen(f: &Followed) {
     let frontend = f.cluster.http(0);
     let reader = f.reader().await;
-    let agreed = async || f.cluster.agreed(Duration::from_secs(5)).await;
-    let layout = Layout::of(&until("the leader responds", agreed).await);
+    let layout = Layout::of(&f.cluster.state().await);
     // The owner keeps running, and so keeps renewing the frontend's lease.
     let id = (10..100).find(|id: &u32| layout.owner("bounded", &id.to_string()) != reader);
     let id = id.unwrap();

@@ -19,10 +19,7 @@ async fn a_delete_at_the_new_owner_is_never_followed_by_the_old_owners_value() {
     f.assert_invalidated(&held).await;
 
     let held = f.hold("rows").await;
-    let leaver = f.cluster.nodes[joiner].take().unwrap();
-    leaver.signal(Signal::SIGTERM);
-    let ended = leaver.ended().await;
-    assert_eq!(ended.code, Some(0), "{ended:?}");
+    f.cluster.stop(joiner).await;
     held.changed.delete(f.writer()).await;
     f.assert_invalidated(&held).await;
 

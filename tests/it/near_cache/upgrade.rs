@@ -1,7 +1,5 @@
 //! `hot.max_age` during a rolling upgrade, between processes with stream leases and a release with per-key leases.
 
-use nix::sys::signal::Signal;
-
 use super::fixture::{Fixture, Keys, is_local, plain_group, settings};
 use crate::harness::grown::Grown;
 use crate::harness::layout::Layout;
@@ -23,10 +21,7 @@ async fn the_previous_release_and_this_one_serve_hot_keys_in_every_combination()
     f.cluster.front();
     f.apply(&plain_group("rows")).await;
     every_node_lends_to_both_frontends(&f).await;
-    let old = f.cluster.nodes[1].take().unwrap();
-    old.signal(Signal::SIGTERM);
-    let ended = old.ended().await;
-    assert_eq!(ended.code, Some(0), "{ended:?}");
+    f.cluster.stop(1).await;
     f.cluster.run(1);
     f.cluster.complete(NODES).await;
     every_node_lends_to_both_frontends(&f).await;

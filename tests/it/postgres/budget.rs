@@ -151,9 +151,7 @@ async fn a_cluster_never_has_more_connections_than_it_may() {
 
     let all: Vec<usize> = (0..nodes).collect();
     grown.kill(&all);
-    for node in 0..nodes {
-        grown.run(node);
-    }
+    grown.run_all();
     grown.complete(nodes).await;
     is_shared(&grown).await;
     let most = most(&postgres);

@@ -27,8 +27,7 @@ async fn two_requests_for_a_thousand_long_rows_leave_memory_and_other_groups_alo
     let long = format!("SELECT k, repeat('v', {ROW_BYTES}) FROM unnest($1) k");
     let groups =
         query("long", "text", &long) + &query("short", "text", "SELECT k, k FROM unnest($1) k");
-    grown.write("groups.toml", &groups);
-    grown.json(&["group", "apply", "groups.toml"]).await;
+    grown.apply(&groups).await;
 
     let ask = async |request: usize| {
         let keys: Vec<_> = (0..1000).map(|key| format!("{request}-{key}")).collect();
@@ -89,8 +88,7 @@ async fn a_crowd_of_values_that_are_longer_than_all_that_may_wait_is_served() {
     grown.ready(0).await;
     let long = "SELECT k, repeat('v', 3000000) FROM unnest($1) k";
     let groups = query("long", "text", long) + "max_value_bytes = '4MiB'\n";
-    grown.write("groups.toml", &groups);
-    grown.json(&["group", "apply", "groups.toml"]).await;
+    grown.apply(&groups).await;
     let ask = async |key: usize| {
         let answer = grown.get(0, &format!("/v1/long/{key}")).await;
         (answer.status, answer.body.len())

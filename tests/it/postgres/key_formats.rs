@@ -174,8 +174,7 @@ async fn every_node_accepts_invalidations_of_the_new_type_after_a_type_change() 
     (0..3).for_each(|node| grown.run(node));
     grown.front();
     grown.complete(3).await;
-    grown.write("groups.toml", &table("numbers", "t", "n", "v"));
-    grown.json(&["group", "apply", "groups.toml"]).await;
+    grown.apply(&table("numbers", "t", "n", "v")).await;
     grown.ready(0).await;
     let http = grown.http(0);
     for key in 100..130 {

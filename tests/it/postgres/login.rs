@@ -82,8 +82,7 @@ async fn abandoned_initial_logins_do_not_open_the_circuit_breaker() {
     postgres.resume();
     assert!(!log.contains("login timed out"), "{log}");
 
-    grown.write("groups.toml", &rows());
-    grown.json(&["group", "apply", "groups.toml"]).await;
+    grown.apply(&rows()).await;
     grown.ready(0).await;
     grown.get(0, "/v1/rows/key-1").await.assert_value("value-1");
 }

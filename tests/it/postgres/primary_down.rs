@@ -53,9 +53,7 @@ impl Setup {
         );
         cluster.set_nodes = settings.iter().map(|&setting| setting.to_owned()).collect();
         cluster.set_nodes.push(replicas);
-        for node in 0..nodes {
-            cluster.run(node);
-        }
+        cluster.run_all();
         cluster.front();
         cluster.complete(nodes).await;
         let groups = [
@@ -63,8 +61,7 @@ impl Setup {
             query("slow", "text", SLOW) + OPTION,
             table("strict", "rows", "k", "v"),
         ];
-        cluster.write("groups.toml", &groups.concat());
-        cluster.json(&["group", "apply", "groups.toml"]).await;
+        cluster.apply(&groups.concat()).await;
         cluster.ready(0).await;
         for node in 0..nodes {
             cluster

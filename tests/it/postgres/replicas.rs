@@ -185,8 +185,7 @@ async fn nobody_is_told_an_older_value_than_promised_whatever_happens_to_nodes_a
     grown.complete(3).await;
     grown.tells(0, "[+] replica: postgres://127.0.0.1").await;
     // So that rows are loaded again and again between two deletes.
-    grown.write("groups.toml", &group("scores", "ttl = '50ms'"));
-    grown.json(&["group", "apply", "groups.toml"]).await;
+    grown.apply(&group("scores", "ttl = '50ms'")).await;
     grown.ready(0).await;
     grown.ready(1).await;
     // No change is lost that was committed: it waits for both replicas.

@@ -117,8 +117,7 @@ async fn multi_gets_stay_within_max_unread_and_one_of_them_completes() {
     );
     let large = "SELECT k, repeat('x', 500000) FROM unnest($1) AS k";
     let groups = query("medium", "integer", &medium) + &query("large", "integer", large);
-    grown.write("groups.toml", &groups);
-    grown.json(&["group", "apply", "groups.toml"]).await;
+    grown.apply(&groups).await;
     for frontend in 0..2 {
         overload(&grown, &postgres, frontend).await;
     }

@@ -61,8 +61,7 @@ async fn a_schema_change_reaches_every_node_while_another_table_is_locked() {
     let (_folder, postgres) = server(BEFORE, &["max_prepared_transactions=1"], None);
     let grown = Grown::start_over(postgres.url(), 3, 1).await;
     let groups = TABLES.map(|name| table(name, name, "k", "v"));
-    grown.write("groups.toml", &groups.concat());
-    grown.json(&["group", "apply", "groups.toml"]).await;
+    grown.apply(&groups.concat()).await;
     for group in TABLES {
         every_key(&grown, "GET", group, |key| (key + 50).to_string(), 200).await;
     }

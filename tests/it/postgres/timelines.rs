@@ -79,8 +79,7 @@ async fn start(origin: &[&Postgres], groups: &str, set: &[&str]) -> Grown {
     grown.run(0);
     grown.front();
     grown.complete(1).await;
-    grown.write("groups.toml", groups);
-    grown.json(&["group", "apply", "groups.toml"]).await;
+    grown.apply(groups).await;
     grown.ready(0).await;
     grown
 }
@@ -140,8 +139,7 @@ async fn other_nodes_serve_the_keys_of_a_node_that_restarts_without_a_leader() {
     grown.run(3);
     grown.front();
     grown.complete(4).await;
-    grown.write("groups.toml", &groups());
-    grown.json(&["group", "apply", "groups.toml"]).await;
+    grown.apply(&groups()).await;
     grown.ready(0).await;
     grown.applies(3, "rows", 1).await;
 

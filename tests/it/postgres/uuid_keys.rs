@@ -5,7 +5,6 @@ use std::net::Ipv4Addr;
 use gcache::net::Caller;
 use gcache::rpc::proto::cache_client::CacheClient;
 use gcache::rpc::proto::{GetRequest, Via};
-use nix::sys::signal::Signal::SIGTERM;
 use serde_json::{Value, json};
 use tonic::transport::Channel;
 
@@ -69,8 +68,7 @@ async fn every_operation_takes_an_uppercase_uuid_for_the_lowercase_one() {
         "[groups.pairs]\ntable = 't'\nkey_columns = ['word', 'u']\nuuid_columns = ['u']\nvalue_column = 'v'\nttl = '60s'\n"
             .to_owned(),
     ];
-    grown.write("groups.toml", &groups.concat());
-    grown.json(&["group", "apply", "groups.toml"]).await;
+    grown.apply(&groups.concat()).await;
     let mut keys = Vec::new();
     for row in 0..ROWS {
         let (lower, upper) = (uuid(row), uuid(row).to_uppercase());
@@ -132,14 +130,10 @@ async fn uppercase_uuids_are_refused_until_the_cluster_is_finalized() {
     grown.env = vec![("GCACHE_SIMULATED_VERSION", "10")];
     grown.run(0);
     grown.complete(1).await;
-    grown.write(
-        "groups.toml",
-        &(table("t", "t", "u", "v") + "key_type = 'uuid'\n"),
-    );
-    grown.json(&["group", "apply", "groups.toml"]).await;
-    let old = grown.nodes[0].take().expect("it runs");
-    old.signal(SIGTERM);
-    assert_eq!(old.ended().await.code, Some(0));
+    grown
+        .apply(&(table("t", "t", "u", "v") + "key_type = 'uuid'\n"))
+        .await;
+    grown.stop(0).await;
     grown.env.clear();
     grown.run(0);
     grown.front();

@@ -138,8 +138,7 @@ async fn a_frontend_reports_loading_at_first_and_closes_connections_when_isolate
     (0..3).for_each(|node| cluster.run(node));
     cluster.complete(3).await;
     until_reply(&cluster, "LOADING no-groups:").await;
-    cluster.write("groups.toml", &group("scores", "ttl = '1h'"));
-    cluster.json(&["group", "apply", "groups.toml"]).await;
+    cluster.apply(&group("scores", "ttl = '1h'")).await;
 
     let signal = |nodes: &[usize], signal| {
         for &node in nodes {

@@ -45,8 +45,7 @@ async fn serve(grown: &mut Grown, frontends: usize) {
     for frontend in 0..frontends {
         grown.ready(frontend).await;
     }
-    grown.write("groups.toml", &group("scores", "ttl = '60s'"));
-    grown.json(&["group", "apply", "groups.toml"]).await;
+    grown.apply(&group("scores", "ttl = '60s'")).await;
 }
 
 async fn refused(grown: &Grown, node: usize, port: &str, reason: &str) -> f64 {

@@ -28,8 +28,7 @@ async fn commands_speak_tls_and_have_a_token() {
     grown.run(0);
     grown.front();
     grown.complete(1).await;
-    grown.write("groups.toml", &group("scores", "ttl = '60s'"));
-    grown.json(&["group", "apply", "groups.toml"]).await;
+    grown.apply(&group("scores", "ttl = '60s'")).await;
     let url = format!("https://{}", grown.http(0));
     let known = ["--url", &url, "--ca", "cert.pem", "--token-file", "token"];
     let get = ["get", "scores", "key-1"];

@@ -59,8 +59,7 @@ impl Cluster {
             .groups
             .iter()
             .map(|group| group.definition(plan.features.copies));
-        grown.write("groups.toml", &groups.collect::<String>());
-        grown.must(&["group", "apply", "groups.toml"]).await;
+        grown.apply(&groups.collect::<String>()).await;
         for frontend in 0..FRONTENDS {
             grown.ready(frontend).await;
         }

@@ -263,8 +263,9 @@ async fn definitions_that_would_miss_changes_are_refused_with_the_reason() {
     );
 
     // Adding `follow` to an existing group is checked like a new group.
-    cluster.write("groups.toml", &table("late", "unpublished", "id", "v"));
-    cluster.json(&["group", "apply", "groups.toml"]).await;
+    cluster
+        .apply(&table("late", "unpublished", "id", "v"))
+        .await;
     cluster.write(
         "groups.toml",
         &followed_table("late", "unpublished", "id", "v"),

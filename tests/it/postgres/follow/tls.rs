@@ -27,8 +27,7 @@ async fn changes_arrive_across_a_certificate_renewal_and_a_frontend_may_not_read
     cluster.front();
     cluster.complete(1).await;
     cluster.ready(0).await;
-    cluster.write("groups.toml", &followed_table("t", "t", "k", "v"));
-    cluster.json(&["group", "apply", "groups.toml"]).await;
+    cluster.apply(&followed_table("t", "t", "k", "v")).await;
     cluster.tells(0, "changes: current").await;
 
     let cached = async |value: &str| {
