@@ -212,6 +212,13 @@ pub(crate) async fn get(server: SocketAddr, path: &str) -> Answer {
     ask(server, "GET", path).await
 }
 
+/// The body of a `GET` on a connection of its own. Any status but 200 is an error.
+pub(crate) async fn get_text(server: SocketAddr, path: &str) -> anyhow::Result<String> {
+    let answer = try_ask(server, "GET", path).await?;
+    anyhow::ensure!(answer.status == 200, "{path} at {server}: {answer:?}");
+    Ok(answer.text())
+}
+
 /// These bytes on a connection of their own.
 pub(crate) async fn ask_raw(server: SocketAddr, bytes: &[u8]) -> Answer {
     let exchange = async {

@@ -1,52 +1,87 @@
-//! Puts rows into memcached and Redis, and asks them about themselves.
+//! Fills servers with rows, and reads the statistics of memcached and Redis.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
 use anyhow::{Context, ensure};
+use futures_util::future::try_join_all;
 
-/// Rows that are sent before their answers are read.
+use crate::testkit::http::{Connection, request};
+use crate::testkit::resp::{Client, Reply, shown};
+use crate::workload::{Data, path};
+
+/// Rows that are stored before their replies are read.
 const BATCH: usize = 1000;
 
-/// A row: its key and its value.
-pub(crate) type Row = (String, String);
+/// HTTP connections that read at once, and the requests in flight on each.
+const READERS: usize = 32;
+const DEPTH: usize = 32;
+
+/// A key and its value.
+type Row = (String, String);
+
+/// Reads every key over HTTP and checks its value. This fills a read-through cache.
+pub(crate) async fn fill_and_check(server: SocketAddr, data: Data) -> anyhow::Result<()> {
+    let reader = async |first| {
+        let mut connection = Connection::open(server).await?;
+        let keys: Vec<_> = (first..=data.keys)
+            .step_by(READERS)
+            .map(|number| data.key(number))
+            .collect();
+        for keys in keys.chunks(DEPTH) {
+            let requests = keys
+                .iter()
+                .flat_map(|key| request("GET", &path(key), &[], b""));
+            connection.send(&requests.collect::<Vec<_>>()).await?;
+            for key in keys {
+                let answer = connection.answer().await?;
+                let is_right = answer.status == 200 && answer.body == data.value(key).as_bytes();
+                ensure!(is_right, "{key} at {server}: {answer:?}");
+            }
+        }
+        Ok(())
+    };
+    try_join_all((0..READERS).map(reader)).await.map(drop)
+}
 
 /// Stores rows in memcached.
 pub(crate) fn memcached(server: SocketAddr, rows: impl Iterator<Item = Row>) -> anyhow::Result<()> {
-    let set = |(key, value): &Row| format!("set {key} 0 0 {}\r\n{value}\r\n", value.len());
-    pipelined(server, rows, set, b"STORED\r\n")
-}
-
-/// Stores rows in Redis.
-pub(crate) fn redis(server: SocketAddr, rows: impl Iterator<Item = Row>) -> anyhow::Result<()> {
-    let set = |(key, value): &Row| {
-        let (keys, values) = (key.len(), value.len());
-        format!("*3\r\n$3\r\nSET\r\n${keys}\r\n{key}\r\n${values}\r\n{value}\r\n")
-    };
-    pipelined(server, rows, set, b"+OK\r\n")
-}
-
-fn pipelined(
-    server: SocketAddr,
-    mut rows: impl Iterator<Item = Row>,
-    set: impl Fn(&Row) -> String,
-    done: &[u8],
-) -> anyhow::Result<()> {
     let mut stream = TcpStream::connect(server)?;
-    loop {
-        let batch: Vec<String> = rows.by_ref().take(BATCH).map(|row| set(&row)).collect();
-        if batch.is_empty() {
-            return Ok(());
-        }
+    let set = |(key, value): Row| format!("set {key} 0 0 {}\r\n{value}\r\n", value.len());
+    for batch in batches(rows.map(set)) {
         stream.write_all(batch.concat().as_bytes())?;
-        let mut answers = vec![0; done.len() * batch.len()];
-        stream.read_exact(&mut answers)?;
+        let expected = b"STORED\r\n".repeat(batch.len());
+        let mut replies = vec![0; expected.len()];
+        stream.read_exact(&mut replies)?;
         ensure!(
-            answers == done.repeat(batch.len()),
-            "{server} refused rows: {:?}",
-            String::from_utf8_lossy(&answers[..done.len()])
+            replies == expected,
+            "{server} refused rows: {}",
+            shown(&replies)
         );
     }
+    Ok(())
+}
+
+/// Stores rows in Redis. They must not contain spaces.
+pub(crate) async fn redis(
+    server: SocketAddr,
+    rows: impl Iterator<Item = Row>,
+) -> anyhow::Result<()> {
+    let mut client = Client::open(server).await?;
+    for batch in batches(rows.map(|(key, value)| format!("SET {key} {value}"))) {
+        for reply in client.pipeline(&batch).await {
+            ensure!(
+                reply == Reply::simple("OK"),
+                "{server} refused a row: {reply:?}"
+            );
+        }
+    }
+    Ok(())
+}
+
+fn batches(mut commands: impl Iterator<Item = String>) -> impl Iterator<Item = Vec<String>> {
+    std::iter::repeat_with(move || commands.by_ref().take(BATCH).collect::<Vec<_>>())
+        .take_while(|batch| !batch.is_empty())
 }
 
 /// A number that `stats` of memcached tells.

@@ -7,7 +7,7 @@ use std::path::Path;
 use anyhow::{Context, ensure};
 use serde::Serialize;
 
-use crate::client::fill_and_check;
+use crate::fill::fill_and_check;
 use crate::place::Place;
 use crate::rounds::{Contest, Ratio, Scale, Setting, note};
 use crate::servers::{self, Server};

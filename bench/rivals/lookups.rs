@@ -15,8 +15,8 @@ use serde::Serialize;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::client::fill_and_check;
 use crate::fill;
+use crate::fill::fill_and_check;
 use crate::node;
 use crate::place::Place;
 use crate::process::{Process, find};
@@ -117,7 +117,7 @@ async fn start(place: &Place) -> anyhow::Result<Vec<Contestant>> {
     }
     for workers in WORKERS {
         let server = servers::redis(place, workers).await?;
-        fill::redis(server.address, ROWS.rows())?;
+        fill::redis(server.address, ROWS.rows()).await?;
         contestants.push(Contestant::new(REDIS, workers, server));
     }
     Ok(contestants)

@@ -4,7 +4,6 @@
 //! Every rival is started here on loopback addresses of its own and ended with this process.
 
 mod ceiling;
-mod client;
 mod fill;
 mod goals;
 mod hits;

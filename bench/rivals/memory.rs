@@ -108,7 +108,7 @@ async fn redis(place: &Place) -> anyhow::Result<Measured> {
     let server = servers::redis(place, 1).await?;
     let counted = || fill::redis_info(server.address, "used_memory");
     let (before, counted_before) = (resident(&server).await?, counted()?);
-    fill::redis(server.address, DATA.rows())?;
+    fill::redis(server.address, DATA.rows()).await?;
     let after = resident(&server).await?;
     Ok(measured(
         "Redis",

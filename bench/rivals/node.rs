@@ -26,6 +26,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use crate::servers::{GROUPS, cores};
+use crate::testkit::http::get_text;
 use crate::testkit::metrics;
 use crate::workload::ROWS;
 
@@ -110,7 +111,7 @@ pub(crate) fn above(address: SocketAddr) -> SocketAddr {
 
 /// The sum of all samples of a metric.
 pub(crate) async fn metric(server: SocketAddr, name: &str) -> anyhow::Result<u64> {
-    let text = crate::client::get(server, "/metrics").await?;
+    let text = get_text(server, "/metrics").await?;
     Ok(metrics::sum(&text, name, &[]) as u64)
 }
 

@@ -10,12 +10,12 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use tokio::time::{sleep, timeout};
 
-use crate::client;
 use crate::fill;
 use crate::place::Place;
 use crate::process::{Process, find};
 use crate::rounds::Setting;
 use crate::testkit::address::{ADMIN, GRPC, HTTP};
+use crate::testkit::http::get_text;
 use crate::workload::{Data, path};
 
 /// The kinds of address in a block. Those of one kind differ by their number of cores.
@@ -212,7 +212,7 @@ pub(crate) fn cluster(place: &Place, host: &str) -> anyhow::Result<String> {
 /// Waits until the frontend of [`gcache`] has reached the node, a moment after it listens.
 pub(crate) async fn is_ready(server: &Server) -> anyhow::Result<()> {
     let asking = async {
-        while client::get(server.address, "/readyz").await.is_err() {
+        while get_text(server.address, "/readyz").await.is_err() {
             sleep(Duration::from_millis(10)).await;
         }
     };

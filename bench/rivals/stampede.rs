@@ -11,11 +11,11 @@ use tokio::sync::{Barrier, Semaphore};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
-use crate::client::{self, Connection};
 use crate::node;
 use crate::place::Place;
 use crate::rounds::{Scale, median, note};
 use crate::servers::{self, cores};
+use crate::testkit::http::{Connection, get_text};
 use crate::workload::{ROWS, path};
 
 /// Callers, each with a connection of its own.
@@ -97,7 +97,7 @@ async fn gcache_loads(place: &Place) -> anyhow::Result<u64> {
 async fn groupcache_loads(place: &Place) -> anyhow::Result<u64> {
     let mut loads = 0;
     for peer in servers::groupcache_peers(place, cores()) {
-        loads += client::get(peer, "/loads").await?.parse::<u64>()?;
+        loads += get_text(peer, "/loads").await?.parse::<u64>()?;
     }
     Ok(loads)
 }
@@ -160,10 +160,12 @@ async fn fire(
         asking.spawn(async move {
             start.wait().await;
             let began = Instant::now();
-            let (status, body) = connection.get(&path(&key)).await?;
+            let answer = connection.ask("GET", &path(&key)).await?;
             let waited = began.elapsed();
-            let said = String::from_utf8_lossy(&body);
-            ensure!(status == 200 && said == ROWS.value(&key), "{status} {said}");
+            ensure!(
+                answer.status == 200 && answer.text() == ROWS.value(&key),
+                "{answer:?}"
+            );
             Ok((connection, waited))
         });
     }

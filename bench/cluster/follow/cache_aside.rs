@@ -13,11 +13,12 @@ use tokio_postgres::{Client, Statement};
 
 use super::millis;
 use super::testbed::{Cluster, Database, Options, ROWS, connect, read};
-use super::valkey::{self, Valkey};
+use super::valkey;
 use super::workload::{SELECT, UPDATE, WRITES_PER_SECOND, draw_id};
 use crate::print;
 use crate::testkit::http::Connection;
 use crate::testkit::place::Place;
+use crate::testkit::resp::{self, Reply};
 
 const SECONDS: u32 = 30;
 const READS_PER_SECOND: u32 = 4_000;
@@ -143,7 +144,7 @@ struct Application {
 }
 
 enum Cache {
-    Valkey(Valkey),
+    Valkey(resp::Client),
     Gcache(Connection, &'static [(&'static str, &'static str)]),
 }
 
@@ -151,7 +152,7 @@ impl Application {
     async fn connect(url: &str, target: Target) -> anyhow::Result<Self> {
         let database = connect(url).await?;
         let cache = match target {
-            Target::Valkey(address) => Cache::Valkey(Valkey::connect(address).await?),
+            Target::Valkey(address) => Cache::Valkey(resp::Client::open(address).await?),
             Target::Gcache { http, headers } => {
                 Cache::Gcache(Connection::open(http).await?, headers)
             }
@@ -172,15 +173,18 @@ impl Application {
                 Ok(response.text().parse()?)
             }
             Cache::Valkey(valkey) => {
-                if let Some(version) = valkey.get(id).await? {
-                    return Ok(version);
+                let cached = valkey.call(&format!("GET {id}")).await;
+                if cached != Reply::Null {
+                    return Ok(cached.text().parse()?);
                 }
                 let row = self
                     .database
                     .query_one(&self.select, &[&(id as i64)])
                     .await?;
-                valkey.set(id, row.get(0)).await?;
-                Ok(row.get(0))
+                let version: i64 = row.get(0);
+                let reply = valkey.call(&format!("SET {id} {version} EX 3600")).await;
+                ensure!(reply == Reply::simple("OK"), "Valkey: {reply:?}");
+                Ok(version)
             }
         }
     }
@@ -191,7 +195,8 @@ impl Application {
             .query_one(&self.update, &[&(id as i64)])
             .await?;
         if let Cache::Valkey(valkey) = &mut self.cache {
-            valkey.delete(id).await?;
+            let reply = valkey.call(&format!("DEL {id}")).await;
+            ensure!(matches!(reply, Reply::Integer(_)), "Valkey: {reply:?}");
         }
         Ok(row.get(0))
     }

@@ -11,11 +11,11 @@ use tokio::time::{sleep, timeout};
 use super::connection::Resp;
 use super::plan::{DEFAULT_WORKERS, Dataset};
 use super::rows::{self, Chooser, Rows};
-use crate::client;
 use crate::place::Place;
 use crate::process::Process;
 use crate::servers::{self, kind};
 use crate::testkit::address::{ADMIN, GRPC, HTTP, RESP};
+use crate::testkit::http::get_text;
 use crate::testkit::metrics;
 use crate::testkit::resp::ENABLE;
 
@@ -121,8 +121,7 @@ impl Cluster {
 
     async fn node_metrics(&self) -> anyhow::Result<Vec<String>> {
         let admin = |number| self.place.address(kind::NODE, number, ADMIN);
-        try_join_all((1..=self.shape.nodes).map(|number| client::get(admin(number), "/metrics")))
-            .await
+        try_join_all((1..=self.shape.nodes).map(|number| get_text(admin(number), "/metrics"))).await
     }
 
     async fn wait_until_ready(&self) -> anyhow::Result<()> {
@@ -137,7 +136,7 @@ impl Cluster {
         }
         for number in 1..=self.shape.frontends {
             let frontend = self.frontend(number, HTTP);
-            while client::get(frontend, "/readyz").await.is_err() {
+            while get_text(frontend, "/readyz").await.is_err() {
                 sleep(Duration::from_millis(10)).await;
             }
         }
@@ -145,7 +144,7 @@ impl Cluster {
     }
 
     pub(super) async fn counters(&self) -> anyhow::Result<Counters> {
-        let frontend = client::get(self.frontend(1, ADMIN), "/metrics").await?;
+        let frontend = get_text(self.frontend(1, ADMIN), "/metrics").await?;
         let total = |name| metrics::sum(&frontend, name, &[]);
         let loaded = |text: &String| metrics::sum(text, "gcache_origin_loaded_keys_total", &[]);
         Ok(Counters {

@@ -303,7 +303,8 @@ async fn filled(place: &Place, program: &'static str, spec: Spec) -> anyhow::Res
     fill::redis(
         server.address,
         rows.map(|(key, value)| (redis_key(&key), value)),
-    )?;
+    )
+    .await?;
     Ok(server)
 }
 

@@ -3,10 +3,11 @@
 
 use anyhow::ensure;
 
-use crate::client::{self, fill_and_check};
+use crate::fill::fill_and_check;
 use crate::place::Place;
 use crate::rounds::WORKERS;
 use crate::servers::{self, Contestant};
+use crate::testkit::http::get_text;
 use crate::workload::{Data, path};
 
 /// A frontend and a node.
@@ -43,7 +44,7 @@ pub(super) async fn start(place: &Place, data: Data) -> anyhow::Result<Vec<Conte
     }
     for workers in WORKERS {
         let server = servers::ceiling(place, data, workers).await?;
-        let said = client::get(server.address, &path("any")).await?;
+        let said = get_text(server.address, &path("any")).await?;
         ensure!(said.len() == data.value_bytes, "{} bytes", said.len());
         all.push(Contestant::new(CEILING, workers, server));
     }
