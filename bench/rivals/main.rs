@@ -7,9 +7,6 @@ mod ceiling;
 mod fill;
 mod goals;
 mod hits;
-mod hot;
-mod http;
-mod lookups;
 mod markdown;
 mod memory;
 mod misses;
@@ -51,8 +48,8 @@ struct Args {
     /// Run only this part
     #[arg(long, value_enum)]
     only: Option<Part>,
-    /// Run only these cases of `--only hits`
-    #[arg(long, value_delimiter = ',', value_parser = PossibleValuesParser::new(hits::case_ids()))]
+    /// Run only these cases of the part `hits`, `http`, `lookups` or `hot`
+    #[arg(long, value_delimiter = ',', value_parser = PossibleValuesParser::new(Part::value_variants().iter().flat_map(|part| part.case_ids())))]
     case: Vec<String>,
     /// Also profile the servers of `--only hits` with perf
     #[arg(long)]
@@ -109,6 +106,26 @@ enum Part {
     Hot,
     /// Cost of hits over HTTP and RESP, with and without the near cache; runs only when named, and has its own report
     Hits,
+}
+
+impl Part {
+    fn cases(self, wrk_threads: usize) -> Vec<hits::Case> {
+        match self {
+            Self::Http => hits::cases::wrk(wrk_threads),
+            Self::Lookups => hits::cases::lookups(),
+            Self::Hot => hits::cases::hot(),
+            Self::Hits => hits::cases::all(),
+            Self::Misses | Self::Memory | Self::Stampede => Vec::new(),
+        }
+    }
+
+    /// The names that `--case` accepts with this part.
+    fn case_ids(self) -> Vec<&'static str> {
+        match self {
+            Self::Hits => hits::cases::ids(),
+            _ => self.cases(1).iter().map(|case| case.id).collect(),
+        }
+    }
 }
 
 /// Servers run in their own directories, so the path is made absolute.
@@ -172,10 +189,16 @@ async fn main() -> anyhow::Result<()> {
     if let Some(listen) = args.serve_node {
         return node::serve(listen).await;
     }
+    let known = args.only.map(Part::case_ids).unwrap_or_default();
+    for case in &args.case {
+        anyhow::ensure!(
+            known.contains(&case.as_str()),
+            "--case {case} requires --only with the part that has this case"
+        );
+    }
     if args.only == Some(Part::Hits) {
         return measure_hits(&args).await;
     }
-    anyhow::ensure!(args.case.is_empty(), "--case requires --only hits");
     anyhow::ensure!(!args.profile, "--profile requires --only hits");
     let report = compare(&args).await?;
     print(&report.markdown());
@@ -212,14 +235,13 @@ async fn measure_hits(args: &Args) -> anyhow::Result<()> {
 }
 
 /// Every program of others that is needed, so that a lack of one is told before anything runs.
-const PROGRAMS: [&str; 9] = [
+const PROGRAMS: [&str; 8] = [
     "setpriv",
     "timeout",
     "wrk",
     "nginx",
     "memcached",
     "redis-server",
-    "redis-benchmark",
     "go",
     "pgbench",
 ];
@@ -232,10 +254,6 @@ async fn compare(args: &Args) -> anyhow::Result<Report> {
     let scale = args.scale();
     let place = Place::claim(&args.gcache)?;
     let mut report = Report::new(scale.clone());
-    if args.wants(Part::Lookups) {
-        let measured = lookups::measure(&place, &scale).await;
-        report.results.lookups = report.taken("look-ups", measured);
-    }
     if args.wants(Part::Memory) {
         let measured = memory::measure(&place).await;
         report.results.memory = report.taken("memory", measured);
@@ -248,19 +266,20 @@ async fn compare(args: &Args) -> anyhow::Result<Report> {
         let measured = stampede::measure(&place, &scale).await;
         report.results.stampede = report.taken("stampede", measured);
     }
-    if args.wants(Part::Hot) {
-        let measured = hot::measure(&place, &scale).await;
-        report.results.hot = report.taken("one hot key", measured);
-    }
-    // It takes the most time, and ends where there is no more.
-    if args.wants(Part::Http) {
-        let found = http::measure(&place, &scale).await;
-        report.results.http = Some(found.comparisons);
-        report.results.pace = found.pace;
-        report.results.many = found.many;
-        report.left_out.extend(found.left_out);
-        report.failures.extend(found.failures);
-    }
+    // HTTP comes last, because it takes the longest and ends when the time is up.
+    let parts = [Part::Lookups, Part::Hot, Part::Http].into_iter();
+    let cases = parts
+        .filter(|part| args.wants(*part))
+        .flat_map(|part| part.cases(args.wrk_threads));
+    let options = hits::Options {
+        gcache: &args.gcache,
+        cases: &args.case,
+        duration: Duration::from_secs(scale.seconds),
+        scale,
+        is_profiled: false,
+    };
+    let compared = hits::compare_all(cases.collect(), &options, &mut report).await;
+    report.taken("hits", compared);
     if args.quick && args.only.is_none() {
         report
             .left_out

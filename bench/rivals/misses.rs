@@ -15,12 +15,13 @@ use rand::distr::Distribution;
 use rand::rngs::SmallRng;
 use serde::Serialize;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use crate::node;
 use crate::place::Place;
-use crate::process::{Process, find};
+use crate::process::find;
 use crate::rounds::{Scale, median, note};
+use crate::servers;
 use crate::testkit::postgres::Postgres;
 
 /// pgbench's scale: a million accounts.
@@ -108,32 +109,12 @@ fn postgres(place: &Place) -> anyhow::Result<Postgres> {
 }
 
 async fn ask(place: &Place, url: &str, set: &[&str], seconds: u64) -> anyhow::Result<Sample> {
-    let address = place.address(11, 1, 8001);
-    let (host, admin) = (address.ip().to_string(), place.address(11, 1, 2112));
-    let groups = place.write("misses-groups.toml", GROUPS)?;
-    let data = tempfile::tempdir_in(place.folder())?.keep();
-    let data = data.display().to_string();
-    let mut args = vec![
-        "node",
-        "--id",
-        "node-1",
-        "--host",
-        &host,
-        "--seeds",
-        &host,
-        "--data-dir",
-        &data,
-        "--origin",
-        url,
-        "--memory",
-        "4GiB",
-    ];
-    args.extend(set.iter().flat_map(|set| ["--set", set]));
-    let mut process = Process::gcache(place, "gcache node", &args);
-    process.listens(address).await?;
-    process.listens(admin).await?;
-    crate::servers::apply(place, &host, &groups)?;
-    let cluster = crate::servers::cluster(place, &host)?;
+    let builder = servers::gcache(place, 1, url)
+        .set(&[servers::AMPLE_MEMORY])
+        .set(set);
+    let gcache = servers::serve(builder, GROUPS).await?;
+    let (address, admin) = (gcache.grpc(0), gcache.node_admin(0));
+    let cluster = gcache.state().await.cluster().to_string();
     let shutdown = Shutdown::new();
     let pipeline = node::connect((address, &cluster), place.client(), &shutdown).await?;
     // The first statements find the plan and open the connections; they are not counted.
@@ -144,9 +125,6 @@ async fn ask(place: &Place, url: &str, set: &[&str], seconds: u64) -> anyhow::Re
     let loads = loaded(admin).await? - loads;
     let statements = sent(admin).await? - statements;
     shutdown.finish(Duration::from_secs(1)).await;
-    drop(process);
-    // Its port is free again once it is gone.
-    sleep(Duration::from_millis(100)).await;
     Ok(Sample {
         loads_per_second: loads as f64 / took,
         keys_per_statement: loads as f64 / statements as f64,

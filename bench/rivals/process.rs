@@ -33,7 +33,7 @@ pub(crate) fn find(name: &str) -> anyhow::Result<PathBuf> {
     candidates.find(|path| path.is_file()).with_context(|| {
         format!(
             "{name} is missing: ./justw bench-rivals installs all on Debian; elsewhere install nginx, memcached, \
-             redis (server and tools), wrk, Go and Debian's golang-github-golang-groupcache-dev, or for \
+             Redis, wrk, Go and Debian's golang-github-golang-groupcache-dev, or for \
              --only hits also Valkey, twemproxy and Node.js"
         )
     })
@@ -55,11 +55,6 @@ impl Process {
         let start = Start::new(name, place.folder()).bond(Bond::Thread(Signal::SIGTERM));
         let process = start.program(command, args);
         Ok(Self { name, process })
-    }
-
-    /// Starts the measured executable. It is killed at the end, because a graceful shutdown takes seconds.
-    pub(crate) fn gcache(place: &Place, name: &'static str, args: &[&str]) -> Self {
-        Self::disposable(place, name, place.gcache(), args)
     }
 
     /// Starts a program without children, which is killed at the end. So it also ends if it is paused then.
@@ -109,11 +104,6 @@ impl Process {
     /// What it wrote.
     fn said(&self) -> String {
         self.process.stdout() + &self.process.stderr()
-    }
-
-    /// The processor time that it and its children have used so far: nginx works in those.
-    pub(crate) fn cpu(&self) -> Duration {
-        self.process.cpu()
     }
 
     /// The memory that it has resident.

@@ -12,7 +12,7 @@ use crate::process::find;
 use crate::results::Results;
 use crate::rounds::{Scale, note};
 use crate::servers::cores;
-use crate::{hot, http, lookups, memory, misses, stampede};
+use crate::{hits, memory, misses, stampede};
 
 /// All results of one run.
 #[derive(Serialize)]
@@ -79,24 +79,12 @@ impl Report {
         Ok(())
     }
 
-    /// As people read it: the goals first, every number of the HTTP comparison last.
+    /// As people read it: the goals first, every contestant of the hit cases last.
     pub(crate) fn markdown(&self) -> String {
         let results = &self.results;
         let parts = [
             self.head(),
             self.told_goals(),
-            results
-                .http
-                .as_deref()
-                .map(http_overview)
-                .unwrap_or_default(),
-            results.pace.iter().map(pace_table).collect(),
-            results.many.iter().map(many_table).collect(),
-            results
-                .lookups
-                .as_deref()
-                .map(lookups_table)
-                .unwrap_or_default(),
             results
                 .misses
                 .as_deref()
@@ -112,8 +100,7 @@ impl Report {
                 .as_deref()
                 .map(stampede_table)
                 .unwrap_or_default(),
-            results.hot.iter().map(hot_table).collect(),
-            results.http.iter().flatten().map(http_table).collect(),
+            results.comparisons.iter().map(hits::details).collect(),
         ];
         parts.concat()
     }
@@ -145,155 +132,6 @@ impl Report {
         });
         format!("## Goals\n\n{}\n", table(&["goal", "measured", ""], rows))
     }
-}
-
-/// The better setting of each rival, a row for each comparison.
-fn http_overview(comparisons: &[http::Comparison]) -> String {
-    let rivals = [http::NGINX, http::GROUPCACHE, http::CEILING];
-    let rows = comparisons.iter().map(|at| {
-        let mut row = vec![at.cell.to_string()];
-        for rival in [http::GCACHE].iter().chain(&rivals) {
-            let best = at.best(rival).map(|it| {
-                let (rate, cpu_us) = (it.requests_per_second, it.servers_cpu_us());
-                format!("{rate:.0}, {cpu_us:.1} µs")
-            });
-            row.push(best.unwrap_or_default());
-        }
-        for rival in rivals {
-            let ratio = at.best(rival).map(|it| it.gcache_over_it.to_string());
-            row.push(ratio.unwrap_or_default());
-        }
-        row
-    });
-    let columns = [
-        "",
-        http::GCACHE,
-        http::NGINX,
-        http::GROUPCACHE,
-        http::CEILING,
-        "gcache over nginx → memcached",
-        "over groupcache",
-        "over the ceiling",
-    ];
-    format!(
-        "## HTTP GET hits\n\nRequests per second, and processor time of the servers per request, each with the number of \
-         cores that serves it best there. Below is all of it.\n\n{}\n",
-        table(&columns, rows)
-    )
-}
-
-fn pace_table(pace: &http::Pace) -> String {
-    let rows = pace.rivals.iter().map(|rival| {
-        let counts = if rival.counts { "" } else { ", does not count" };
-        vec![
-            format!("{}, {}{counts}", rival.setting.name, rival.setting.workers),
-            format!("{:.0}", rival.p50_us),
-            format!("{:.0}", rival.p99_us),
-            rival.over_gcache.to_string(),
-            rival.errors.to_string(),
-        ]
-    });
-    let columns = [
-        "rival, cores of each process",
-        "p50 µs",
-        "p99 µs",
-        "its p99 over that of the better gcache",
-        "errors",
-    ];
-    format!(
-        "## HTTP GET hits at the same rate: {} a second over up to {} connections\n\n{}\n",
-        pace.requests_per_second,
-        pace.connections,
-        table(&columns, rows)
-    )
-}
-
-fn many_table(many: &http::Many) -> String {
-    let rows = many.ways.iter().map(|way| {
-        let name = format!("{}, {}", way.setting.name, way.setting.workers);
-        vec![name, format!("{:.0}", way.keys_per_second)]
-    });
-    format!(
-        "## Many keys in a request to gcache, {} connections\n\n{}\n",
-        many.connections,
-        table(&["way, cores of frontend and node", "keys/s"], rows)
-    )
-}
-
-fn hot_table(hot: &hot::Hot) -> String {
-    let rows = hot.loads.iter().map(|load| {
-        let rate = format!("{:.0}", load.requests_per_second);
-        vec![load.name.to_owned(), rate]
-    });
-    format!(
-        "## One key that everybody asks for, two frontends and three nodes of one core each\n\n{}\n",
-        table(&["load", "requests/s"], rows)
-    )
-}
-
-fn http_table(comparison: &http::Comparison) -> String {
-    let rows = comparison.rivals.iter().map(|rival| {
-        let cpu = rival.cpu_us_per_request.iter();
-        let cpu: Vec<_> = cpu.map(|(name, us)| format!("{name} {us:.1}")).collect();
-        let counts = if rival.counts { "" } else { ", does not count" };
-        vec![
-            format!("{}, {}{counts}", rival.setting.name, rival.setting.workers),
-            format!("{:.0}", rival.requests_per_second),
-            format!("{:.0}", rival.p50_us),
-            format!("{:.0}", rival.p99_us),
-            rival.gcache_over_it.to_string(),
-            rival.errors.to_string(),
-            format!("{:.1}", rival.servers_cpu_us()),
-            cpu.join(", "),
-            format!("{:.2}", rival.strangers_cpu),
-        ]
-    });
-    let columns = [
-        "rival, cores of each process",
-        "requests/s",
-        "p50 µs",
-        "p99 µs",
-        "better gcache over it",
-        "errors",
-        "servers' CPU µs per request",
-        "by process",
-        "cores used by strangers",
-    ];
-    let rounds = comparison.rivals.iter().map(|rival| rival.samples.len());
-    format!(
-        "### {}\n\nMedians of {} rounds; wrk with {} threads.\n\n{}\n",
-        comparison.cell,
-        rounds.min().unwrap_or_default(),
-        comparison.wrk_threads,
-        table(&columns, rows)
-    )
-}
-
-fn lookups_table(comparisons: &[lookups::Comparison]) -> String {
-    let first = comparisons.first().map(|at| at.settings.as_slice());
-    let mut columns = vec!["in flight".to_owned()];
-    for unit in ["per core", "per second"] {
-        for lookups::Measured { setting, .. } in first.unwrap_or_default() {
-            columns.push(format!("{}, {}: {unit}", setting.name, setting.workers));
-        }
-        columns.push("better gcache over better Redis".to_owned());
-    }
-    let columns: Vec<&str> = columns.iter().map(String::as_str).collect();
-    let rows = comparisons.iter().map(|at| {
-        let per_core = at.settings.iter().map(|it| it.per_server_core_second);
-        let per_second = at.settings.iter().map(|it| it.per_second);
-        let mut row = vec![format!("{} × 16", at.connections)];
-        row.extend(per_core.map(|rate| format!("{rate:.0}")));
-        row.push(at.gcache_over_redis_per_core.to_string());
-        row.extend(per_second.map(|rate| format!("{rate:.0}")));
-        row.push(at.gcache_over_redis.to_string());
-        row
-    });
-    format!(
-        "## Look-ups at a node and at Redis, with 1 core and 2\n\n\"Per core\" is per second of the server's processor \
-         time.\n\n{}\n",
-        table(&columns, rows)
-    )
 }
 
 fn misses_table(all: &[misses::Measured]) -> String {

@@ -2,17 +2,14 @@
 
 use serde::Serialize;
 
-use crate::{hot, http, lookups, memory, misses, stampede};
+use crate::{hits, memory, misses, stampede};
 
 /// The parts; one that was not asked for is none.
 #[derive(Default, Serialize)]
 pub(crate) struct Results {
-    pub(crate) http: Option<Vec<http::Comparison>>,
-    pub(crate) pace: Option<http::Pace>,
-    pub(crate) many: Option<http::Many>,
-    pub(crate) lookups: Option<Vec<lookups::Comparison>>,
+    /// The cases of `lookups`, `hot` and `http`.
+    pub(crate) comparisons: Vec<hits::Comparison>,
     pub(crate) misses: Option<Vec<misses::Measured>>,
     pub(crate) memory: Option<Vec<memory::Measured>>,
-    pub(crate) hot: Option<hot::Hot>,
     pub(crate) stampede: Option<Vec<stampede::Measured>>,
 }

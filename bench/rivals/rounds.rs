@@ -100,17 +100,6 @@ impl Contest {
         let better = own.max_by(|a, b| self.median(*a).total_cmp(&self.median(*b)));
         better.expect("whoever is named has a setting")
     }
-
-    /// Whether a setting is the one that counts for its name.
-    pub(crate) fn counts(&self, at: usize) -> bool {
-        self.better(self.settings[at].name) == at
-    }
-
-    /// One setting over another.
-    pub(crate) fn over(&self, one: usize, other: usize) -> Ratio {
-        let rounds = self.numbers[one].iter().zip(&self.numbers[other]);
-        Ratio::of(rounds.map(|(one, other)| one / other))
-    }
 }
 
 impl Ratio {

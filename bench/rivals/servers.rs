@@ -5,23 +5,23 @@ use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use tokio::time::{sleep, timeout};
+use nix::sys::signal::Signal;
+use tokio::time::timeout;
 
 use crate::fill;
 use crate::place::Place;
 use crate::process::{Process, find};
-use crate::rounds::Setting;
-use crate::testkit::address::{ADMIN, GRPC, HTTP};
-use crate::testkit::http::get_text;
+use crate::testkit::address::GRPC;
+use crate::testkit::builder::Builder;
+use crate::testkit::process::Bond;
+use crate::testkit::processes::{Processes, Seeds, name};
+use crate::testkit::wait::PATIENCE;
 use crate::workload::{Data, path};
 
 /// The kinds of address in a block. Those of one kind differ by their number of cores.
 pub(crate) mod kind {
-    pub(crate) const NODE: u8 = 1;
-    pub(crate) const FRONTEND: u8 = 2;
     pub(super) const MEMCACHED: u8 = 3;
     pub(super) const NGINX: u8 = 4;
     pub(super) const GROUPCACHE: u8 = 5;
@@ -29,8 +29,6 @@ pub(crate) mod kind {
     pub(super) const REDIS: u8 = 7;
     pub(super) const MADE_UP: u8 = 8;
     /// 9 is for clients.
-    pub(super) const CLUSTER: u8 = 10;
-    pub(super) const ITS_FRONTENDS: u8 = 11;
     pub(crate) const TWEMPROXY: u8 = 12;
 }
 
@@ -38,23 +36,13 @@ pub(crate) mod kind {
 pub(crate) const GROUPS: &str = "[groups.rows]\ntable = 'rows'\nkey_column = 'k'\nvalue_column = 'v'\n\
                                  content_type = 'text/plain'\nttl = '1h'\n";
 
+/// More memory than any dataset needs.
+pub(crate) const AMPLE_MEMORY: &str = "node.memory=4GiB";
+
 /// A rival that runs: where it is asked, and its processes.
 pub(crate) struct Server {
     pub(crate) address: SocketAddr,
     pub(crate) processes: Vec<Process>,
-}
-
-/// The same among others that it is compared with.
-pub(crate) struct Contestant {
-    pub(crate) setting: Setting,
-    pub(crate) server: Server,
-}
-
-impl Contestant {
-    pub(crate) fn new(name: &'static str, workers: usize, server: Server) -> Self {
-        let setting = Setting { name, workers };
-        Self { setting, server }
-    }
 }
 
 /// How many cores there are.
@@ -67,167 +55,33 @@ fn is_root() -> bool {
     std::fs::metadata("/proc/self").is_ok_and(|own| own.uid() == 0)
 }
 
-/// One frontend and one node, with the defaults but for `set`, their cores, and more room than is needed.
-pub(crate) async fn gcache(
-    place: &Place,
-    rows: &Path,
-    workers: usize,
-    set: &[&str],
-) -> anyhow::Result<Server> {
-    gcache_at(place, rows, workers, workers, set).await
+/// A cluster of the measured executable. It is killed at the end, because a graceful shutdown takes seconds.
+pub(crate) fn gcache(place: &Place, nodes: usize, origin: &str) -> Builder {
+    let builder = Builder::new(nodes)
+        .executable(place.gcache())
+        .origin(origin)
+        .seeds(Seeds::First(1))
+        .bond(Bond::Thread(Signal::SIGKILL));
+    (0..nodes).fold(builder, |builder, node| builder.data_dir(node, name(node)))
 }
 
-/// As [`gcache`], at the addresses with this `number`, so that several with equally many workers can run.
-pub(crate) async fn gcache_at(
-    place: &Place,
-    rows: &Path,
-    number: usize,
-    workers: usize,
-    set: &[&str],
-) -> anyhow::Result<Server> {
-    let groups = place.write("groups.toml", GROUPS)?;
-    let host = place.host(kind::NODE, number).to_string();
-    let cores = format!("process.workers={workers}");
-    let mut common = vec!["--seeds", &host, "--set", &cores];
-    common.extend(set.iter().flat_map(|set| ["--set", set]));
-    let origin = format!("memory:{}", rows.display());
-    // A new cluster each time, so that nothing waits for leases of an earlier one.
-    let data = tempfile::tempdir_in(place.folder())?.keep();
-    let data = data.display().to_string();
-    let own = [
-        "node",
-        "--id",
-        "node-1",
-        "--host",
-        &host,
-        "--origin",
-        &origin,
-        "--data-dir",
-        &data,
-        "--memory",
-        "4GiB",
-    ];
-    let mut node = Process::gcache(place, "gcache node", &[&own[..], &common].concat());
-    node.listens(node_address(place, number)).await?;
-    apply(place, &host, &groups)?;
-    let host = place.host(kind::FRONTEND, number).to_string();
-    let own = ["frontend", "--host", &host];
-    let mut frontend = Process::gcache(place, "gcache frontend", &[&own[..], &common].concat());
-    let address = place.address(kind::FRONTEND, number, HTTP);
-    frontend.listens(address).await?;
-    Ok(Server {
-        address,
-        processes: vec![frontend, node],
-    })
-}
-
-/// Three nodes, each with one core, and frontends.
-pub(crate) struct Cluster<'a> {
-    place: &'a Place,
-    seeds: String,
-    _nodes: Vec<Process>,
-}
-
-impl<'a> Cluster<'a> {
-    /// Starts the nodes with this setting.
-    pub(crate) async fn start(place: &'a Place, rows: &Path, set: &str) -> anyhow::Result<Self> {
-        let hosts = [1, 2, 3].map(|number| place.host(kind::CLUSTER, number).to_string());
-        // It founds the cluster, and the others join it.
-        let seeds = hosts[0].clone();
-        let origin = format!("memory:{}", rows.display());
-        let mut nodes = Vec::new();
-        for (host, number) in hosts.iter().zip(1..) {
-            let data = tempfile::tempdir_in(place.folder())?.keep();
-            let (id, data) = (format!("hot-{number}"), data.display().to_string());
-            let own = ["node", "--id", &id, "--host", host, "--seeds", &seeds];
-            let more = [
-                "--origin",
-                &origin,
-                "--data-dir",
-                &data,
-                "--set",
-                ONE_CORE,
-                "--set",
-                set,
-            ];
-            let args = [&own[..], &more].concat();
-            let mut node = Process::gcache(place, "gcache node", &args);
-            node.listens(place.address(kind::CLUSTER, number, GRPC))
-                .await?;
-            nodes.push(node);
-        }
-        apply(place, &hosts[0], &place.write("groups.toml", GROUPS)?)?;
-        Ok(Self {
-            place,
-            seeds,
-            _nodes: nodes,
-        })
-    }
-
-    /// Two frontends with these settings, the pair with this number.
-    pub(crate) async fn frontends(&self, set: &[&str], pair: usize) -> anyhow::Result<Vec<Server>> {
-        let mut frontends = Vec::new();
-        for number in [2 * pair + 1, 2 * pair + 2] {
-            let host = self.place.host(kind::ITS_FRONTENDS, number).to_string();
-            let mut args = vec!["frontend", "--host", &host, "--seeds", &self.seeds];
-            let set = [ONE_CORE].into_iter().chain(set.iter().copied());
-            args.extend(set.flat_map(|set| ["--set", set]));
-            let mut process = Process::gcache(self.place, "gcache frontend", &args);
-            let address = self.place.address(kind::ITS_FRONTENDS, number, HTTP);
-            process.listens(address).await?;
-            frontends.push(Server {
-                address,
-                processes: vec![process],
-            });
-        }
-        Ok(frontends)
-    }
-}
-
-const ONE_CORE: &str = "process.workers=1";
-
-/// Makes the groups of a cluster with a node at `host` what `file` says, once it has a leader.
-pub(crate) fn apply(place: &Place, host: &str, file: &Path) -> anyhow::Result<()> {
-    let output = Command::new(place.gcache())
-        .args(["group", "apply", "--seeds", host])
-        .arg(file)
-        .output()
-        .context("gcache runs")?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "gcache group apply: {said}");
-    Ok(())
-}
-
-/// The id of the cluster that the node at `host` belongs to.
-pub(crate) fn cluster(place: &Place, host: &str) -> anyhow::Result<String> {
-    let output = Command::new(place.gcache())
-        .args(["cluster", "status", "--json", "--seeds", host])
-        .output()
-        .context("gcache runs")?;
-    let status: serde_json::Value = serde_json::from_slice(&output.stdout)?;
-    let cluster = status["cluster_id"].as_str().context("a cluster's id")?;
-    Ok(cluster.to_owned())
-}
-
-/// Waits until the frontend of [`gcache`] has reached the node, a moment after it listens.
-pub(crate) async fn is_ready(server: &Server) -> anyhow::Result<()> {
-    let asking = async {
-        while get_text(server.address, "/readyz").await.is_err() {
-            sleep(Duration::from_millis(10)).await;
-        }
+/// Starts a cluster and applies `groups`. Returns once the ring is balanced and every frontend is ready.
+pub(crate) async fn serve(builder: Builder, groups: &str) -> anyhow::Result<Processes> {
+    let cluster = builder.file("groups.toml", groups).spawn();
+    let starting = async {
+        cluster.until_balanced().await;
+        cluster.operate_blocking(&["group", "apply", "groups.toml"])?;
+        cluster.frontends_ready().await;
+        anyhow::Ok(())
     };
-    let ready = timeout(Duration::from_secs(10), asking).await;
-    ready.context("the frontend reaches the node")
-}
-
-/// Where the node of [`gcache`] tells its metrics.
-pub(crate) fn node_admin(place: &Place, workers: usize) -> SocketAddr {
-    place.address(kind::NODE, workers, ADMIN)
-}
-
-/// Where the node of [`gcache`] speaks gRPC.
-pub(crate) fn node_address(place: &Place, workers: usize) -> SocketAddr {
-    place.address(kind::NODE, workers, GRPC)
+    // Expires before testkit's waits panic, so that the other cases still run.
+    let started = timeout(PATIENCE.mul_f64(0.9), Box::pin(starting)).await;
+    started.with_context(|| {
+        let processes = cluster.nodes.iter().flatten().chain(&cluster.frontends);
+        let logs: String = processes.map(|process| process.stderr()).collect();
+        format!("the cluster did not become balanced and ready:\n{logs}")
+    })??;
+    Ok(cluster)
 }
 
 /// A node whose rows cost no memory: this executable, with the library's node in it.

@@ -64,15 +64,20 @@ pub(crate) async fn measure(place: &Place, scale: &Scale) -> anyhow::Result<Vec<
     let rows = ROWS.rows_file(place)?;
     let latency = format!("{}ms", LOAD.as_millis());
     let set = format!("origin.memory_latency={latency}");
-    let gcache = servers::gcache(place, &rows, cores(), &[&set]).await?;
-    servers::is_ready(&gcache).await?;
+    let workers = format!("process.workers={}", cores());
+    let builder = servers::gcache(place, 1, &format!("memory:{}", rows.display()))
+        .frontends(1)
+        .set(&[set, workers])
+        .set_nodes(&[servers::AMPLE_MEMORY]);
+    let gcache = servers::serve(builder, servers::GROUPS).await?;
+    let gcache_loads = || node::metric(gcache.node_admin(0), "gcache_origin_loaded_keys_total");
     let groupcache = servers::groupcache(place, &rows, cores(), &latency).await?;
     let (mut ours, mut theirs) = (Vec::new(), Vec::new());
     for round in 1..=scale.repeats {
         let key = ROWS.key(round);
-        let before = gcache_loads(place).await?;
-        let (cold, warm) = both(gcache.address, &key).await?;
-        let loads = gcache_loads(place).await? - before;
+        let before = gcache_loads().await?;
+        let (cold, warm) = both(gcache.http(0), &key).await?;
+        let loads = gcache_loads().await? - before;
         ours.push(Sample { loads, cold, warm });
         let before = groupcache_loads(place).await?;
         let (cold, warm) = both(groupcache.address, &key).await?;
@@ -84,14 +89,6 @@ pub(crate) async fn measure(place: &Place, scale: &Scale) -> anyhow::Result<Vec<
         measured("gcache", ours),
         measured("groupcache", theirs),
     ])
-}
-
-async fn gcache_loads(place: &Place) -> anyhow::Result<u64> {
-    node::metric(
-        servers::node_admin(place, cores()),
-        "gcache_origin_loaded_keys_total",
-    )
-    .await
 }
 
 async fn groupcache_loads(place: &Place) -> anyhow::Result<u64> {

@@ -41,8 +41,7 @@ fn contest() -> Contest {
 fn of_each_the_setting_with_the_higher_median_counts() {
     let contest = contest();
     assert_eq!(contest.better("ours"), 1);
-    let counts: Vec<bool> = (0..3).map(|at| contest.counts(at)).collect();
-    assert_eq!(counts, [false, true, true]);
+    assert_eq!(contest.better("theirs"), 2);
 }
 
 #[test]
@@ -52,7 +51,14 @@ fn a_ratio_is_the_median_of_the_ratios_of_rounds() {
         lowest: 1.0,
         highest: 4.0,
     };
-    assert_eq!(contest().over(1, 2), ratio);
+    let goal = Goal {
+        subject: Role::Gcache,
+        peer: Role::Postgres,
+        measure: Measure::Throughput,
+        minimum: 1.0,
+    };
+    let comparison = compared(goal, &[&[10.0, 10.0, 30.0], &[20.0, 40.0, 30.0]]);
+    assert_eq!(verdict(&comparison).ratio, ratio);
     assert_eq!(ratio.to_string(), "2.00 × (1.00 to 4.00)");
 }
 
@@ -167,7 +173,9 @@ fn all_results() -> Results {
 
 #[test]
 fn every_case_has_its_own_name_and_a_section_in_the_report() {
-    let ids = cases::ids();
+    let mut ids = cases::ids();
+    let others = [cases::wrk(1), cases::lookups(), cases::hot()].concat();
+    ids.extend(others.iter().map(|case| case.id));
     assert_eq!(ids.iter().collect::<HashSet<_>>().len(), ids.len());
     let text = report::full(&all_results());
     for case in cases::all() {

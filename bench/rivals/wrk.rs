@@ -21,7 +21,6 @@ pub(crate) struct Seen {
     pub(crate) duration_us: u64,
     pub(crate) p50_us: u64,
     pub(crate) p99_us: u64,
-    pub(crate) max_us: u64,
     /// Statuses other than 2xx and 3xx, and what went wrong on connections.
     pub(crate) errors: u64,
 }

@@ -1,9 +1,10 @@
 //! The cases and their goals. Neighbors share most of their systems, which saves restarts. Pure.
 
-use super::plan::Measure::{GainKept, ServerCpu, Throughput, TotalCpu};
+use super::plan::Measure::{GainKept, Latency, ServerCpu, Throughput, TotalCpu};
 use super::plan::Role::{
-    FixedWorkers, Gcache, GcacheWithWrites, NearCache, NearCacheHttp, NearCacheWithWrites, Nginx,
-    Node, Postgres, Redis, TenTimesKeys, ThreeNodes, TwelveNodes, Twemproxy, Valkey,
+    AllKeys, Ceiling, FixedNode, FixedWorkers, Gcache, GcacheWithWrites, Groupcache, MultiGet,
+    NearCache, NearCacheHttp, NearCacheWithWrites, Nginx, Node, OneKey, OneKeyLeased, Postgres,
+    Redis, TenTimesKeys, ThreeNodes, TwelveNodes, Twemproxy, Valkey,
 };
 use super::plan::{Case, Client, Dataset, Load, Protocol};
 
@@ -16,12 +17,14 @@ pub(crate) const SMALL: Dataset = Dataset {
     keys: 10_000,
     value_bytes: 100,
     is_zipf: false,
+    is_padded: true,
 };
 
 const LARGE: Dataset = Dataset {
     keys: 256,
     value_bytes: 256 << 10,
     is_zipf: false,
+    is_padded: true,
 };
 
 /// These two have so many keys that a near cache of the default size serves about 90% of the reads.
@@ -43,8 +46,17 @@ const GET: Load = Load {
     connections: 64,
     depth: 1,
     keys_per_command: 1,
+    is_one_key: false,
 };
 const PIPELINED: Load = Load { depth: 16, ..GET };
+const LOOKUPS: Load = Load {
+    dataset: Dataset {
+        keys: 10 * SMALL.keys,
+        ..SMALL
+    },
+    connections: 50,
+    ..PIPELINED
+};
 const MGET: Load = Load {
     keys_per_command: 100,
     ..GET
@@ -54,12 +66,12 @@ const HTTP: Load = Load {
     ..GET
 };
 
-/// All cases, in the order in which they run.
+/// The cases of `--only hits`, in the order in which they run.
 pub(crate) fn all() -> Vec<Case> {
     [http(), resp(), scaling(), near_cache(), large_values()].concat()
 }
 
-/// Every name that `--case` accepts.
+/// Every name that `--case` accepts with `--only hits`.
 pub(crate) fn ids() -> Vec<&'static str> {
     let cases = all().into_iter().map(|case| case.id);
     cases.chain([INVALIDATION, MEMORY]).collect()
@@ -116,18 +128,10 @@ fn resp() -> Vec<Case> {
 
 fn scaling() -> Vec<Case> {
     let sizes = [Gcache, ThreeNodes, TwelveNodes, TenTimesKeys];
-    let node = Load {
-        dataset: Dataset {
-            keys: 10 * SMALL.keys,
-            ..SMALL
-        },
-        connections: 50,
-        ..PIPELINED
-    };
     vec![
         Case::new("scale-get", "RESP GET by cluster size", GET).with(&sizes),
         Case::new("scale-pipelined", "Depth 16 by cluster size", PIPELINED).with(&sizes),
-        Case::new("node", "Node alone, 50 × 16", node).goal(Node, Redis, ServerCpu, 1.2),
+        Case::new("node", "Node alone, 50 × 16", LOOKUPS).goal(Node, Redis, ServerCpu, 1.2),
     ]
 }
 
@@ -159,4 +163,106 @@ fn large_values() -> Vec<Case> {
         case("near-large", "256 KiB values, near cache", LARGE_SKEWED)
             .goal(NearCache, Nginx, ServerCpu, 2.0),
     ]
+}
+
+/// The cases of `--only http`. Each varies one parameter of 64 connections, 10,000 keys and 100 B values.
+pub(crate) fn wrk(threads: usize) -> Vec<Case> {
+    let dataset = Dataset {
+        is_zipf: true,
+        is_padded: false,
+        ..SMALL
+    };
+    let base = Load {
+        dataset,
+        client: Client::Wrk { threads },
+        ..HTTP
+    };
+    let connections = |connections| Load {
+        connections,
+        ..base
+    };
+    let rows = |keys, value_bytes| Load {
+        dataset: Dataset {
+            keys,
+            value_bytes,
+            ..dataset
+        },
+        ..base
+    };
+    // The warm-up determines the rate.
+    let paced = Load {
+        client: Client::Loadgen { rate: 0 },
+        ..base
+    };
+    let one_key = Load {
+        is_one_key: true,
+        ..base
+    };
+    let case = |id, title, load| {
+        Case::new(id, title, load).with(&[FixedWorkers, Nginx, Groupcache, Ceiling])
+    };
+    let judged = |id, title, count, minimum| {
+        case(id, title, connections(count))
+            .goal(FixedWorkers, Nginx, Throughput, minimum)
+            .goal(FixedWorkers, Groupcache, Throughput, minimum)
+    };
+    vec![
+        judged("wrk-16", "HTTP GET, 16 connections", 16, 1.2),
+        judged("wrk-64", "HTTP GET, 64 connections", 64, 1.5).goal(
+            FixedWorkers,
+            Ceiling,
+            Throughput,
+            0.8,
+        ),
+        judged("wrk-256", "HTTP GET, 256 connections", 256, 2.0),
+        Case::new("fixed-rate", "HTTP GET at a fixed rate", paced)
+            .goal(FixedWorkers, Nginx, Latency, 1.0)
+            .goal(FixedWorkers, Groupcache, Latency, 1.0),
+        Case::new("multi-get", "HTTP multi-get", base).goal(
+            MultiGet,
+            FixedWorkers,
+            Throughput,
+            20.0,
+        ),
+        case("wrk-1024", "HTTP GET, 1,024 connections", connections(1024)),
+        case("wrk-one-key", "HTTP GET, one key", one_key),
+        case("wrk-million", "HTTP GET, 1M keys", rows(1_000_000, 100)),
+        case("wrk-1k", "HTTP GET, 1 KiB", rows(10_000, 1 << 10)),
+        case("wrk-16k", "HTTP GET, 16 KiB", rows(10_000, 16 << 10)),
+        case("wrk-256k", "HTTP GET, 256 KiB", rows(256, 256 << 10)),
+    ]
+}
+
+/// The cases of `--only lookups`.
+pub(crate) fn lookups() -> Vec<Case> {
+    let case = |id, title, connections| {
+        let load = Load {
+            connections,
+            ..LOOKUPS
+        };
+        Case::new(id, title, load)
+            .goal(FixedNode, Redis, ServerCpu, 1.0)
+            .goal(FixedNode, Redis, ServerCpu, 1.4)
+    };
+    vec![
+        case("lookups-1", "Node lookups, 1 × 16", 1),
+        case("lookups-4", "Node lookups, 4 × 16", 4),
+        case("lookups-50", "Node lookups, 50 × 16", 50),
+    ]
+}
+
+/// The case of `--only hot`.
+pub(crate) fn hot() -> Vec<Case> {
+    let load = Load {
+        dataset: Dataset {
+            is_padded: false,
+            ..SMALL
+        },
+        client: Client::Wrk { threads: 1 },
+        connections: 32,
+        ..HTTP
+    };
+    let case =
+        Case::new("hot", "Hot key, two frontends and three nodes", load).with(&[AllKeys, OneKey]);
+    vec![case.goal(OneKeyLeased, AllKeys, Throughput, 0.9)]
 }

@@ -1,32 +1,33 @@
 //! Starts a gcache cluster in front of PostgreSQL, warms its cache and reads its metrics.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
 use futures_util::future::try_join_all;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::connection::Resp;
 use super::plan::{DEFAULT_WORKERS, Dataset};
 use super::rows::{self, Chooser, Rows};
+use crate::node;
 use crate::place::Place;
-use crate::process::Process;
-use crate::servers::{self, kind};
-use crate::testkit::address::{ADMIN, GRPC, HTTP, RESP};
+use crate::servers::{self};
 use crate::testkit::http::get_text;
 use crate::testkit::metrics;
+use crate::testkit::processes::Processes;
 use crate::testkit::resp::ENABLE;
 
-/// For rebalancing, and for filling the caches.
+/// For filling the caches.
 const TIMEOUT: Duration = Duration::from_secs(120);
-
-const PARTITIONS: f64 = 4096.0;
 
 /// Connections that fill the caches, and the bytes of values that each asks for at once.
 const FILLERS: usize = 8;
 const FILL_BYTES: usize = 10_000;
+
+/// A dataset above this size, with this overhead per entry, gets more than the default `node.memory`.
+const MAX_DEFAULT_BYTES: usize = 128 << 20;
+const ENTRY_OVERHEAD_BYTES: usize = 200;
 
 /// Passes over all rows, after which the nodes must hold them all.
 const MAX_FILLS: usize = 5;
@@ -39,14 +40,14 @@ pub(super) struct Shape {
     pub(super) nodes: usize,
     pub(super) frontends: usize,
     pub(super) has_near_cache: bool,
+    /// Whether `hot.max_age` lets frontends serve hot keys.
+    pub(super) leases_hot_keys: bool,
 }
 
 pub(super) struct Cluster {
-    pub(super) frontends: Vec<Process>,
-    pub(super) nodes: Vec<Process>,
+    pub(super) processes: Processes,
     pub(super) id: String,
     pub(super) shape: Shape,
-    pub(super) place: Place,
 }
 
 /// Totals since the start, of the first frontend and of all nodes.
@@ -65,93 +66,46 @@ fn groups(dataset: Dataset, has_near_cache: bool) -> String {
 impl Cluster {
     /// Returns once the partitions are balanced and every frontend is ready.
     pub(super) async fn start(
-        place: Place,
+        place: &Place,
         shape: Shape,
         workers: usize,
         origin: &str,
         dataset: Dataset,
     ) -> anyhow::Result<Self> {
-        let seed = place.host(kind::NODE, 1).to_string();
-        let setting = format!("process.workers={workers}");
-        let mut common = vec!["--seeds", &seed];
+        let mut builder = servers::gcache(place, shape.nodes, origin)
+            .frontends(shape.frontends)
+            .set(&[ENABLE]);
         if workers != DEFAULT_WORKERS {
-            common.extend(["--set", &setting]);
+            builder = builder.set(&[format!("process.workers={workers}")]);
         }
-        let mut nodes = Vec::new();
-        for number in 1..=shape.nodes {
-            let host = place.host(kind::NODE, number).to_string();
-            let id = format!("node-{number}");
-            let own = ["node", "--id", &id, "--host", &host, "--data-dir", &id];
-            let args = [&own[..], &["--origin", origin], &common].concat();
-            let mut node = Process::gcache(&place, "gcache node", &args);
-            node.listens(place.address(kind::NODE, number, GRPC))
-                .await?;
-            node.listens(place.address(kind::NODE, number, ADMIN))
-                .await?;
-            nodes.push(node);
+        if shape.leases_hot_keys {
+            builder = builder.set(&["hot.max_age=500ms"]);
         }
-        let groups = place.write("groups.toml", &groups(dataset, shape.has_near_cache))?;
-        servers::apply(&place, &seed, &groups)?;
-        let mut frontends = Vec::new();
-        for number in 1..=shape.frontends {
-            let host = place.host(kind::FRONTEND, number).to_string();
-            let args = [&["frontend", "--host", &host, "--set", ENABLE], &common[..]].concat();
-            let mut frontend = Process::gcache(&place, "gcache frontend", &args);
-            frontend
-                .listens(place.address(kind::FRONTEND, number, RESP))
-                .await?;
-            frontends.push(frontend);
+        if dataset.keys * (dataset.value_bytes + ENTRY_OVERHEAD_BYTES) > MAX_DEFAULT_BYTES {
+            builder = builder.set_nodes(&[servers::AMPLE_MEMORY]);
         }
-        let cluster = Self {
-            frontends,
-            nodes,
-            id: servers::cluster(&place, &seed)?,
+        let processes = servers::serve(builder, &groups(dataset, shape.has_near_cache)).await?;
+        let id = processes.state().await.cluster().to_string();
+        Ok(Self {
+            processes,
+            id,
             shape,
-            place,
-        };
-        let ready = timeout(TIMEOUT, cluster.wait_until_ready()).await;
-        ready.context("the cluster did not become balanced and ready")??;
-        Ok(cluster)
-    }
-
-    /// A port of the frontend with this number, from 1.
-    pub(super) fn frontend(&self, number: usize, port: u16) -> SocketAddr {
-        self.place.address(kind::FRONTEND, number, port)
-    }
-
-    async fn node_metrics(&self) -> anyhow::Result<Vec<String>> {
-        let admin = |number| self.place.address(kind::NODE, number, ADMIN);
-        try_join_all((1..=self.shape.nodes).map(|number| get_text(admin(number), "/metrics"))).await
-    }
-
-    async fn wait_until_ready(&self) -> anyhow::Result<()> {
-        let share = PARTITIONS / self.shape.nodes as f64;
-        let is_balanced = |text: &String| {
-            let owned = metrics::sum(text, "gcache_node_owned_partitions", &[]);
-            let moving = metrics::sum(text, "gcache_node_moving_partitions", &[]);
-            (owned / share - 1.0).abs() < 0.1 && moving == 0.0
-        };
-        while !self.node_metrics().await?.iter().all(is_balanced) {
-            sleep(Duration::from_millis(100)).await;
-        }
-        for number in 1..=self.shape.frontends {
-            let frontend = self.frontend(number, HTTP);
-            while get_text(frontend, "/readyz").await.is_err() {
-                sleep(Duration::from_millis(10)).await;
-            }
-        }
-        Ok(())
+        })
     }
 
     pub(super) async fn counters(&self) -> anyhow::Result<Counters> {
-        let frontend = get_text(self.frontend(1, ADMIN), "/metrics").await?;
+        let frontend = get_text(self.processes.frontend_admin(0), "/metrics").await?;
         let total = |name| metrics::sum(&frontend, name, &[]);
-        let loaded = |text: &String| metrics::sum(text, "gcache_origin_loaded_keys_total", &[]);
+        let mut loaded_keys = 0.0;
+        for index in 0..self.shape.nodes {
+            let admin = self.processes.node_admin(index);
+            loaded_keys += node::metric(admin, "gcache_origin_loaded_keys_total").await? as f64;
+        }
         Ok(Counters {
             local_hits: total("gcache_frontend_hot_answers_total"),
             calls: total("gcache_pipeline_sent_batch_calls_sum"),
             messages: total("gcache_pipeline_sent_batch_calls_count"),
-            loaded_keys: self.node_metrics().await?.iter().map(loaded).sum(),
+            loaded_keys,
         })
     }
 
@@ -176,7 +130,7 @@ impl Cluster {
 
     async fn read(&self, rows: &Rows, chosen: Vec<usize>) -> anyhow::Result<()> {
         let filler = async |chosen: &[usize]| {
-            let mut connection = Resp::open(self.frontend(1, RESP), rows).await?;
+            let mut connection = Resp::open(self.processes.resp(0), rows).await?;
             for chosen in chosen.chunks(FILL_BYTES.div_ceil(rows.dataset.value_bytes)) {
                 connection.queue_read(rows, chosen.iter().copied());
                 connection.exchange().await?;

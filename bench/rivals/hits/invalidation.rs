@@ -15,7 +15,6 @@ use super::results::Invalidation;
 use super::rows::Rows;
 use super::systems::Systems;
 use crate::rounds::Scale;
-use crate::testkit::address::HTTP;
 
 const HOLDERS: [usize; 3] = [0, 2, 20];
 
@@ -23,6 +22,7 @@ const SHAPE: Shape = Shape {
     nodes: 1,
     frontends: 20,
     has_near_cache: true,
+    leases_hot_keys: false,
 };
 
 /// The time that a sample may take beyond its duration.
@@ -36,9 +36,9 @@ pub(super) async fn measure(
     let rows = systems.rows(SMALL)?;
     let cluster = systems.cluster(SHAPE, DEFAULT_WORKERS, SMALL).await?;
     let rounds = scale.in_turns(scale.repeats, HOLDERS.len(), async |index| {
-        let open = |number| Http::open(cluster.frontend(number, HTTP));
-        let holders = try_join_all((1..=HOLDERS[index]).map(open)).await?;
-        let sampling = sample(open(1).await?, holders, &rows, duration);
+        let open = |frontend| Http::open(cluster.processes.http(frontend));
+        let holders = try_join_all((0..HOLDERS[index]).map(open)).await?;
+        let sampling = sample(open(0).await?, holders, &rows, duration);
         let sampled = timeout(duration + TIMEOUT, sampling).await;
         sampled.context("a frontend did not keep a key in its near cache")?
     });

@@ -77,6 +77,7 @@ pub(super) async fn run(turn: Turn) -> anyhow::Result<Outcome> {
                 match turn.load.client {
                     Client::Rust => run_rust(&turn).await,
                     Client::NodeJs => run_node_js(&turn).await,
+                    other => anyhow::bail!("{other:?} is an external tool"),
                 }
             };
             timeout(turn.duration + TIMEOUT, running)
@@ -125,6 +126,7 @@ async fn run_rust(turn: &Turn) -> anyhow::Result<Outcome> {
     let keys_before = shared.keys_read.get();
     sleep(turn.duration).await;
     let p99_us = shared.latencies_us.borrow().value_at_quantile(0.99);
+    let p50_us = Some(shared.latencies_us.borrow().value_at_quantile(0.5) as f64);
     let sample = meter.finish(shared.keys_read.get() - keys_before, p99_us as f64);
     shared.is_stopped.set(true);
     while let Some(ended) = clients.join_next().await {
@@ -132,7 +134,7 @@ async fn run_rust(turn: &Turn) -> anyhow::Result<Outcome> {
     }
     shutdown.finish(Duration::from_secs(1)).await;
     Ok(Outcome {
-        sample: sample?,
+        sample: Sample { p50_us, ..sample? },
         keys_read: shared.keys_read.get(),
     })
 }

@@ -2,7 +2,7 @@
 //!
 //! The main measure is keys per CPU second, which depends less than throughput on how clients and servers share the cores.
 
-mod cases;
+pub(crate) mod cases;
 mod chart;
 mod cluster;
 mod connection;
@@ -16,6 +16,7 @@ mod report;
 mod results;
 mod rows;
 mod systems;
+mod tools;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -23,15 +24,16 @@ use std::time::Duration;
 use anyhow::Context;
 use tokio::time::Instant;
 
-pub(crate) use self::cases::ids as case_ids;
-use self::plan::{Case, Role};
-pub(crate) use self::report::full as markdown;
-use self::results::{Comparison, Memory, Results};
+pub(crate) use self::plan::Case;
+use self::plan::{Client, Load, Measure, Role};
+pub(crate) use self::report::{details, full as markdown};
+pub(crate) use self::results::{Comparison, Verdict};
+use self::results::{Memory, Results};
 use self::systems::Systems;
 use crate::memory;
 use crate::place::Place;
 use crate::process::find;
-use crate::report::said;
+use crate::report::{Report, said};
 use crate::rounds::{Scale, note};
 use crate::servers::cores;
 
@@ -46,6 +48,9 @@ const SAMPLES_PER_RETRY: usize = 6;
 
 /// The duration of the extra sample that is profiled.
 const PROFILE_DURATION: Duration = Duration::from_millis(1_200);
+
+/// A fixed rate is a multiple of this.
+const RATE_STEP: u64 = 1000;
 
 const PROGRAMS: [&str; 7] = [
     "setpriv",
@@ -94,7 +99,9 @@ pub(crate) async fn measure(options: &Options<'_>) -> anyhow::Result<Results> {
     };
     let failures = &mut results.failures;
     for case in cases::all().into_iter().filter(|it| options.wants(it.id)) {
-        let compared = attempt(case.id, failures, compare(&mut systems, case, options)).await;
+        let id = case.id;
+        let comparing = compare(&mut systems, case, options.scale.repeats, options);
+        let compared = attempt(id, failures, comparing).await;
         results.comparisons.extend(compared);
     }
     systems.stop_all();
@@ -107,6 +114,55 @@ pub(crate) async fn measure(options: &Options<'_>) -> anyhow::Result<Results> {
         results.memory = attempt(cases::MEMORY, failures, memory(options.gcache)).await;
     }
     Ok(results)
+}
+
+/// Measures the selected cases of the parts `lookups`, `hot` and `http`, as far as time allows.
+pub(crate) async fn compare_all(
+    mut cases: Vec<Case>,
+    options: &Options<'_>,
+    report: &mut Report,
+) -> anyhow::Result<()> {
+    cases.retain(|case| options.wants(case.id));
+    if cases.is_empty() {
+        return Ok(());
+    }
+    let (scale, mut systems) = (&options.scale, Systems::new(options.gcache)?);
+    for case in cases {
+        let (id, has_goals) = (case.id, !case.goals.is_empty());
+        if scale.is_over() || (scale.is_quick && !has_goals) {
+            report.left_out.push(case.title.into());
+            continue;
+        }
+        let rounds = scale.repeats.div_ceil(if has_goals { 1 } else { 2 });
+        let comparing = compare(&mut systems, case, rounds, options);
+        let compared = attempt(id, &mut report.failures, comparing).await;
+        report.results.comparisons.extend(compared);
+    }
+    Ok(())
+}
+
+/// Runs wrk for a second against each contestant of an external load generator; the other clients warm up in each turn.
+/// Sets a fixed rate to half the throughput of the slowest role, so that none is saturated.
+async fn warm_up(systems: &Systems, case: &mut Case, threads: usize) -> anyhow::Result<()> {
+    if matches!(case.load.client, Client::Rust | Client::NodeJs) {
+        return Ok(());
+    }
+    let load = Load {
+        client: Client::Wrk { threads },
+        ..case.load
+    };
+    let mut samples = Vec::new();
+    for contestant in case.contestants() {
+        let sample = systems.sample(contestant, load, Duration::from_secs(1));
+        samples.push(vec![sample.await.with_context(|| contestant.label())?]);
+    }
+    let warm = Comparison::new(case.clone(), samples);
+    if let Client::Loadgen { rate } = &mut case.load.client {
+        let best = |&role| warm.best(role, Measure::Throughput).samples[0].keys_per_second as u64;
+        let slowest = case.roles.iter().map(best).min().unwrap_or(0);
+        *rate = (slowest / 2 / RATE_STEP).max(1) * RATE_STEP;
+    }
+    Ok(())
 }
 
 async fn attempt<T>(
@@ -126,13 +182,15 @@ async fn attempt<T>(
 
 async fn compare(
     systems: &mut Systems,
-    case: Case,
+    mut case: Case,
+    rounds: usize,
     options: &Options<'_>,
 ) -> anyhow::Result<Comparison> {
     systems.prepare(&case).await?;
+    warm_up(systems, &mut case, options.scale.wrk_threads).await?;
     let (scale, contestants) = (&options.scale, case.contestants());
-    let mut retries = (scale.repeats * contestants.len()).div_ceil(SAMPLES_PER_RETRY);
-    let rounds = scale.in_turns(scale.repeats, contestants.len(), async |index| {
+    let mut retries = (rounds * contestants.len()).div_ceil(SAMPLES_PER_RETRY);
+    let rounds = scale.in_turns(rounds, contestants.len(), async |index| {
         let contestant = contestants[index];
         loop {
             let sample = systems.sample(contestant, case.load, options.duration);

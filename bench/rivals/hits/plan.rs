@@ -14,6 +14,8 @@ pub(crate) struct Dataset {
     pub(crate) value_bytes: usize,
     /// Zipf with exponent 0.99, or else uniform.
     pub(crate) is_zipf: bool,
+    /// Whether zeros pad all keys to one length. The Rust client needs that, and `gcache loadgen` cannot do it.
+    pub(crate) is_padded: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -31,6 +33,10 @@ pub(crate) enum Client {
     Rust,
     /// node-redis or node-postgres.
     NodeJs,
+    /// One wrk for each frontend.
+    Wrk { threads: usize },
+    /// `gcache loadgen` in an open loop, at this many requests per second.
+    Loadgen { rate: u64 },
 }
 
 /// PostgreSQL is never pipelined: it gets `connections` from the Rust client, and `depth` connections from Node.js.
@@ -43,8 +49,10 @@ pub(crate) struct Load {
     pub(crate) connections: usize,
     /// Commands in flight on each connection.
     pub(crate) depth: usize,
-    /// More than one makes the command an MGET.
+    /// More than one makes the command an MGET, or an HTTP multi-get.
     pub(crate) keys_per_command: usize,
+    /// Whether wrk reads only one key of the dataset.
+    pub(crate) is_one_key: bool,
 }
 
 /// What a contestant stands for in a comparison.
@@ -60,6 +68,13 @@ pub(crate) enum Role {
     TwelveNodes,
     TenTimesKeys,
     Node,
+    FixedNode,
+    MultiGet,
+    AllKeys,
+    OneKey,
+    OneKeyLeased,
+    Groupcache,
+    Ceiling,
     Nginx,
     Valkey,
     Twemproxy,
@@ -80,6 +95,13 @@ impl Role {
             Self::TwelveNodes => "gcache, 12 nodes",
             Self::TenTimesKeys => "gcache, ten times the keys",
             Self::Node => "gcache node",
+            Self::FixedNode => "gcache node with fixed workers",
+            Self::MultiGet => "gcache, 100 keys per request",
+            Self::AllKeys => "gcache, all keys",
+            Self::OneKey => "gcache, one key",
+            Self::OneKeyLeased => "gcache, one key with hot.max_age",
+            Self::Groupcache => "groupcache",
+            Self::Ceiling => "ceiling (axum)",
             Self::Nginx => "nginx → memcached",
             Self::Valkey => "Valkey",
             Self::Twemproxy => "twemproxy → Valkey",
@@ -96,9 +118,16 @@ impl Role {
     /// The worker settings that are measured. The better one counts.
     fn workers(self) -> &'static [usize] {
         match self {
-            Self::FixedWorkers | Self::Nginx | Self::Valkey | Self::Twemproxy | Self::Redis => {
-                &crate::rounds::WORKERS
-            }
+            Self::AllKeys | Self::OneKey | Self::OneKeyLeased => &[1],
+            Self::FixedWorkers
+            | Self::FixedNode
+            | Self::MultiGet
+            | Self::Groupcache
+            | Self::Ceiling
+            | Self::Nginx
+            | Self::Valkey
+            | Self::Twemproxy
+            | Self::Redis => &crate::rounds::WORKERS,
             _ => &[DEFAULT_WORKERS],
         }
     }
@@ -130,7 +159,9 @@ impl Contestant {
     pub(crate) fn adapt(self, mut load: Load) -> Load {
         match self.role {
             Role::Nginx | Role::NearCacheHttp => load.protocol = Protocol::Http,
-            Role::Node => load.protocol = Protocol::Pipeline,
+            Role::MultiGet => load.keys_per_command = 100,
+            Role::OneKey | Role::OneKeyLeased => load.is_one_key = true,
+            Role::Node | Role::FixedNode => load.protocol = Protocol::Pipeline,
             Role::Postgres => load.protocol = Protocol::Postgres,
             Role::TenTimesKeys => load.dataset.keys *= 10,
             _ => {}
@@ -150,6 +181,8 @@ pub(crate) enum Measure {
     Throughput,
     /// The relative gain in `ServerCpu` of the subject over the peer, as a share of that of `NearCache` over `Gcache`.
     GainKept,
+    /// The inverse of the p99 latency.
+    Latency,
 }
 
 impl Measure {
@@ -158,6 +191,7 @@ impl Measure {
             Self::ServerCpu => "Keys per CPU second of the servers",
             Self::TotalCpu => "Keys per CPU second of servers and client",
             Self::Throughput => "Throughput",
+            Self::Latency => "Inverse of the p99 latency",
             Self::GainKept => "Share of the near cache's gain that remains with writes",
         }
     }

@@ -224,13 +224,15 @@ fn memory(memory: &Memory, heading: &str) -> String {
     )
 }
 
-fn details(comparison: &Comparison) -> String {
+/// Every contestant of one case.
+pub(crate) fn details(comparison: &Comparison) -> String {
     let columns = [
         "System",
         "Servers, µs per key",
         "Client, µs per key",
         "Origin, µs per key",
         "Thousand keys/s",
+        "p50, ms",
         "p99, ms",
         "Calls per message",
         "Local hits",
@@ -242,6 +244,7 @@ fn details(comparison: &Comparison) -> String {
             figure(series.median(|it| it.client_cpu_us)),
             optional(series, |it| it.origin_cpu_us),
             figure(series.median(|it| it.keys_per_second / 1e3)),
+            optional(series, |it| Some(it.p50_us? / 1e3)),
             figure(series.median(|it| it.p99_us / 1e3)),
             optional(series, |it| it.batch_calls),
             local_share(series),

@@ -15,6 +15,8 @@ pub(crate) struct Sample {
     pub(crate) keys_per_second: f64,
     /// Of a round trip, which carries all commands that a connection has in flight.
     pub(crate) p99_us: f64,
+    /// The Node.js client does not report it.
+    pub(crate) p50_us: Option<f64>,
     /// By kind of server process.
     pub(crate) processes_cpu_us: Vec<(&'static str, f64)>,
     pub(crate) client_cpu_us: f64,
@@ -42,6 +44,7 @@ impl Sample {
             Measure::ServerCpu | Measure::GainKept => 1e6 / self.servers_cpu_us(),
             Measure::TotalCpu => 1e6 / (self.servers_cpu_us() + self.client_cpu_us),
             Measure::Throughput => self.keys_per_second,
+            Measure::Latency => 1.0 / self.p99_us,
         }
     }
 }

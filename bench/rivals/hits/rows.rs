@@ -15,6 +15,13 @@ use crate::workload::{Data, ROWS};
 
 pub(super) const KEY_BYTES: usize = ROWS.start.len() + ROWS.digits;
 
+/// Most of its first 10,000 keys are as long as padded ones.
+const UNPADDED: Data = Data {
+    start: "key-00000000",
+    digits: 1,
+    ..ROWS
+};
+
 /// The length of the Zipf sequence per key. The least popular key is then expected in it several times.
 const DRAWS_PER_KEY: usize = 50;
 
@@ -28,17 +35,19 @@ pub(super) struct Rows {
 
 /// The keys and values of a dataset.
 pub(super) fn data(dataset: Dataset) -> Data {
+    let format = if dataset.is_padded { ROWS } else { UNPADDED };
     Data {
         // It is the number of the last row.
         keys: dataset.keys - 1,
         value_bytes: dataset.value_bytes,
-        ..ROWS
+        ..format
     }
 }
 
 /// The dataset's table in PostgreSQL.
 pub(super) fn table(dataset: Dataset) -> String {
-    format!("rows_{}_{}", dataset.keys, dataset.value_bytes)
+    let digits = data(dataset).digits;
+    format!("rows_{}_{}_{digits}", dataset.keys, dataset.value_bytes)
 }
 
 /// The key under which every RESP server has a row.

@@ -1,6 +1,7 @@
 //! Starts the systems that a case compares, each on its own addresses, and samples one of them under load.
 
 use std::collections::HashMap;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,18 +10,19 @@ use anyhow::{Context, ensure};
 use nix::sys::signal::Signal;
 
 use super::cluster::{Cluster, Shape};
-use super::load::{self, Endpoint, Turn};
+use super::load::{self, Endpoint, Outcome, Turn};
 use super::meter::Processes;
 use super::perf;
-use super::plan::{Case, Contestant, Dataset, Load, Protocol, Role};
+use super::plan::{Case, Client, Contestant, Dataset, Load, Protocol, Role};
 use super::profile::Profile;
 use super::results::Sample;
 use super::rows::{self, Rows, redis_key};
+use super::tools;
 use crate::fill;
 use crate::place::Place;
 use crate::process::Process;
 use crate::servers::{self, Server, kind};
-use crate::testkit::address::{GRPC, HTTP, RESP};
+use crate::testkit::address::RESP;
 use crate::testkit::postgres::Postgres;
 
 /// Room for the connections of all clusters and two samples, and no statistics that a production server may not collect.
@@ -32,6 +34,8 @@ const REDIS: &str = "redis-server";
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Software {
     Gcache(Shape),
+    Groupcache,
+    Ceiling,
     Nginx,
     Valkey,
     Twemproxy,
@@ -54,6 +58,7 @@ impl Spec {
                 nodes,
                 frontends: 1,
                 has_near_cache,
+                leases_hot_keys: false,
             })
         };
         let software = match contestant.role {
@@ -61,7 +66,17 @@ impl Spec {
             | Role::FixedWorkers
             | Role::GcacheWithWrites
             | Role::TenTimesKeys
+            | Role::MultiGet
+            | Role::FixedNode
             | Role::Node => gcache(1, false),
+            Role::AllKeys | Role::OneKey | Role::OneKeyLeased => Software::Gcache(Shape {
+                nodes: 3,
+                frontends: 2,
+                has_near_cache: false,
+                leases_hot_keys: contestant.role == Role::OneKeyLeased,
+            }),
+            Role::Groupcache => Software::Groupcache,
+            Role::Ceiling => Software::Ceiling,
             Role::NearCache | Role::NearCacheHttp | Role::NearCacheWithWrites => gcache(1, true),
             Role::ThreeNodes => gcache(3, false),
             Role::TwelveNodes => gcache(12, false),
@@ -80,7 +95,7 @@ impl Spec {
 }
 
 enum System {
-    Gcache(Cluster),
+    Gcache(Box<Cluster>),
     Peer {
         server: Server,
         _place: Place,
@@ -90,6 +105,15 @@ enum System {
 }
 
 impl System {
+    /// Where an HTTP load generator connects.
+    fn http(&self) -> Vec<SocketAddr> {
+        match self {
+            Self::Gcache(cluster) => cluster.processes.all_http(),
+            Self::Peer { server, .. } => vec![server.address],
+            Self::Postgres => Vec::new(),
+        }
+    }
+
     /// Pauses or resumes Valkey and Redis, whose I/O threads can spin on a whole core long after a load has ended.
     fn signal_spinning(&self, signal: Signal) {
         let Self::Peer { server, .. } = self else {
@@ -106,7 +130,7 @@ impl System {
 pub(super) struct Systems {
     gcache: PathBuf,
     running: Vec<(Spec, System)>,
-    /// The datasets that have a table.
+    /// The client's copies of the padded datasets.
     rows: HashMap<Dataset, Arc<Rows>>,
     postgres: Postgres,
     place: Place,
@@ -138,6 +162,12 @@ impl Systems {
             if self.running.iter().all(|(running, _)| *running != spec) {
                 let started = self.start(spec).await;
                 let system = started.with_context(|| format!("cannot start {spec:?}"))?;
+                // External load generators do not check values. The ceiling has none.
+                if !spec.dataset.is_padded && spec.software != Software::Ceiling {
+                    for server in system.http() {
+                        fill::fill_and_check(server, rows::data(spec.dataset)).await?;
+                    }
+                }
                 system.signal_spinning(Signal::SIGSTOP);
                 self.running.push((spec, system));
             }
@@ -149,49 +179,63 @@ impl Systems {
         self.running.clear();
     }
 
-    /// The rows of a dataset, whose table this creates if needed. A `bigint` key is PostgreSQL's cheapest lookup.
+    /// The rows of a padded dataset, whose table this creates if needed.
     pub(super) fn rows(&mut self, dataset: Dataset) -> anyhow::Result<Arc<Rows>> {
         if let Some(rows) = self.rows.get(&dataset) {
             return Ok(Arc::clone(rows));
         }
-        let (table, data) = (rows::table(dataset), rows::data(dataset));
-        let (prefix, digits, last, bytes) = (data.start, data.digits, data.keys, data.value_bytes);
-        self.postgres.sql(&format!(
-            "CREATE TABLE IF NOT EXISTS {table} (id bigint PRIMARY KEY, k text NOT NULL UNIQUE, v text NOT NULL);
-             INSERT INTO {table} SELECT id, k, rpad('', {bytes}, k)
-             FROM generate_series(0, {last}) id, concat('{prefix}', lpad(id::text, {digits}, '0')) k
-             WHERE NOT EXISTS (SELECT FROM {table})"
-        ));
-        self.postgres
-            .sql(&format!("VACUUM (FREEZE, ANALYZE) {table}"));
+        self.create_table(dataset);
         let rows = Arc::new(Rows::new(dataset)?);
         self.rows.insert(dataset, Arc::clone(&rows));
         Ok(rows)
     }
 
-    /// Starts an empty cluster. [`rows`](Self::rows) must have created the dataset's table.
+    /// A `bigint` key is PostgreSQL's cheapest lookup.
+    fn create_table(&self, dataset: Dataset) {
+        let (table, data) = (rows::table(dataset), rows::data(dataset));
+        let (prefix, digits, last, bytes) = (data.start, data.digits, data.keys, data.value_bytes);
+        self.postgres.sql(&format!(
+            "CREATE TABLE IF NOT EXISTS {table} (id bigint PRIMARY KEY, k text NOT NULL UNIQUE, v text NOT NULL);
+             INSERT INTO {table} SELECT id, k, rpad('', {bytes}, k)
+             FROM generate_series(0, {last}) id, concat('{prefix}', lpad(id::text, greatest({digits}, length(id::text)), '0')) k
+             WHERE NOT EXISTS (SELECT FROM {table})"
+        ));
+        self.postgres
+            .sql(&format!("VACUUM (FREEZE, ANALYZE) {table}"));
+    }
+
+    /// Starts an empty cluster. The dataset's table must exist.
     pub(super) async fn cluster(
         &self,
         shape: Shape,
         workers: usize,
         dataset: Dataset,
     ) -> anyhow::Result<Cluster> {
-        let place = Place::claim(&self.gcache)?;
-        Cluster::start(place, shape, workers, self.postgres.url(), dataset).await
+        Cluster::start(&self.place, shape, workers, self.postgres.url(), dataset).await
     }
 
     async fn start(&mut self, spec: Spec) -> anyhow::Result<System> {
-        let rows = self.rows(spec.dataset)?;
+        if spec.dataset.is_padded {
+            self.rows(spec.dataset)?;
+        } else {
+            self.create_table(spec.dataset);
+        }
+        let data = rows::data(spec.dataset);
         let place = Place::claim(&self.gcache)?;
         let server = match spec.software {
             Software::Gcache(shape) => {
                 let cluster = self.cluster(shape, spec.workers, spec.dataset).await?;
-                cluster.fill(&rows).await?;
-                return Ok(System::Gcache(cluster));
+                if let Some(rows) = self.rows.get(&spec.dataset) {
+                    cluster.fill(rows).await?;
+                }
+                return Ok(System::Gcache(Box::new(cluster)));
             }
             Software::Postgres => return Ok(System::Postgres),
-            Software::Nginx => {
-                servers::nginx(&place, rows::data(spec.dataset), spec.workers).await?
+            Software::Nginx => servers::nginx(&place, data, spec.workers).await?,
+            Software::Ceiling => servers::ceiling(&place, data, spec.workers).await?,
+            Software::Groupcache => {
+                servers::groupcache(&self.place, &data.rows_file(&place)?, spec.workers, "0s")
+                    .await?
             }
             Software::Valkey => filled(&place, VALKEY, spec).await?,
             Software::Redis => filled(&place, REDIS, spec).await?,
@@ -210,25 +254,17 @@ impl Systems {
         load: Load,
         duration: Duration,
     ) -> anyhow::Result<Sample> {
-        let spec = Spec::of(contestant, load);
-        let system = self.system(spec)?;
-        let (load, has_writes) = (contestant.adapt(load), contestant.role.has_writes());
-        let turn = Turn {
-            load,
-            has_writes,
-            rows: Arc::clone(&self.rows[&spec.dataset]),
-            endpoint: self.endpoint(system, load.protocol),
-            processes: self.processes(system, contestant.role),
-            duration,
-        };
+        let system = self.system(Spec::of(contestant, load))?;
+        let has_writes = contestant.role.has_writes();
+        let running = self.run(system, contestant.role, contestant.adapt(load), duration);
         let System::Gcache(cluster) = system else {
             system.signal_spinning(Signal::SIGCONT);
-            let outcome = load::run(turn).await;
+            let outcome = running.await;
             system.signal_spinning(Signal::SIGSTOP);
             return Ok(outcome?.sample);
         };
         let before = cluster.counters().await?;
-        let outcome = load::run(turn).await?;
+        let outcome = running.await?;
         let after = cluster.counters().await?;
         let keys = outcome.keys_read as f64;
         // A key that an earlier sample invalidated may still have to be loaded.
@@ -244,6 +280,37 @@ impl Systems {
             batch_calls: (messages > 0.0).then(|| (after.calls - before.calls) / messages),
             ..outcome.sample
         })
+    }
+
+    async fn run(
+        &self,
+        system: &System,
+        role: Role,
+        load: Load,
+        duration: Duration,
+    ) -> anyhow::Result<Outcome> {
+        let external = || tools::Turn {
+            place: &self.place,
+            load,
+            servers: system.http(),
+            processes: self.processes(system, role),
+            seconds: duration.as_secs(),
+        };
+        match load.client {
+            Client::Wrk { threads } => external().wrk(threads),
+            Client::Loadgen { rate } => external().loadgen(rate),
+            Client::Rust | Client::NodeJs => {
+                let turn = Turn {
+                    load,
+                    has_writes: role.has_writes(),
+                    rows: Arc::clone(&self.rows[&load.dataset]),
+                    endpoint: self.endpoint(system, load.protocol),
+                    processes: self.processes(system, role),
+                    duration,
+                };
+                load::run(turn).await
+            }
+        }
     }
 
     /// Takes a sample under perf.
@@ -265,13 +332,13 @@ impl Systems {
 
     fn endpoint(&self, system: &System, protocol: Protocol) -> Endpoint {
         match (system, protocol) {
-            (System::Gcache(cluster), Protocol::Http) => Endpoint::Http(cluster.frontend(1, HTTP)),
+            (System::Gcache(cluster), Protocol::Http) => Endpoint::Http(cluster.processes.http(0)),
             (System::Gcache(cluster), Protocol::Pipeline) => Endpoint::Pipeline {
-                node: cluster.place.address(kind::NODE, 1, GRPC),
+                node: cluster.processes.grpc(0),
                 cluster_id: cluster.id.clone(),
-                from: cluster.place.client(),
+                from: self.place.client(),
             },
-            (System::Gcache(cluster), _) => Endpoint::Resp(cluster.frontend(1, RESP)),
+            (System::Gcache(cluster), _) => Endpoint::Resp(cluster.processes.resp(0)),
             (System::Peer { server, .. }, Protocol::Http) => Endpoint::Http(server.address),
             (System::Peer { server, .. }, _) => Endpoint::Resp(server.address),
             (System::Postgres, _) => Endpoint::Postgres(self.postgres.url().to_owned()),
@@ -280,13 +347,23 @@ impl Systems {
 
     fn processes(&self, system: &System, role: Role) -> Processes {
         let postgres = self.postgres.server().as_raw().unsigned_abs();
-        let named = |processes: &[Process]| -> Vec<_> {
-            processes.iter().map(|it| (it.name(), it.id())).collect()
-        };
         let servers = match system {
-            System::Gcache(cluster) if role == Role::Node => named(&cluster.nodes),
-            System::Gcache(cluster) => [named(&cluster.frontends), named(&cluster.nodes)].concat(),
-            System::Peer { server, .. } => named(&server.processes),
+            System::Gcache(cluster) => {
+                let nodes = cluster.processes.nodes.iter().flatten();
+                let nodes = nodes.map(|it| ("gcache node", it.id()));
+                let frontends = cluster.processes.frontends.iter();
+                let frontends = frontends.map(|it| ("gcache frontend", it.id()));
+                if matches!(role, Role::Node | Role::FixedNode) {
+                    nodes.collect()
+                } else {
+                    frontends.chain(nodes).collect()
+                }
+            }
+            System::Peer { server, .. } => server
+                .processes
+                .iter()
+                .map(|it| (it.name(), it.id()))
+                .collect(),
             System::Postgres => vec![("postgres", postgres)],
         };
         Processes {
