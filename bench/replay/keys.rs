@@ -57,12 +57,13 @@ pub(crate) fn latest() -> Keys {
 
 /// So many requests of a thousand ask for keys that nobody asks for again.
 pub(crate) fn with_once(popularity: Popularity, per_thousand: u32) -> Keys {
-    Box::new(
-        move |number, random| match random.random_range(0..1_000) < per_thousand {
-            true => KEYS + number,
-            false => popularity.rank(random),
-        },
-    )
+    Box::new(move |number, random| {
+        if random.random_range(0..1_000) < per_thousand {
+            KEYS + number
+        } else {
+            popularity.rank(random)
+        }
+    })
 }
 
 /// From ten seconds to an hour, which is longer than the trace.

@@ -125,9 +125,10 @@ pub(crate) fn metrics_are_counted_once(files: &[File]) -> Vec<String> {
     let mut places: BTreeMap<&str, (usize, Vec<String>)> = BTreeMap::new();
     for (file, literal) in metrics(files) {
         let (declared, counted) = places.entry(&literal.text).or_default();
-        match file.path.starts_with(CATALOGUE) {
-            true => *declared += 1,
-            false => counted.push(file.place(literal.start)),
+        if file.path.starts_with(CATALOGUE) {
+            *declared += 1
+        } else {
+            counted.push(file.place(literal.start))
         }
     }
     let wrong = places.iter().filter_map(|(name, (declared, counted))| {

@@ -52,9 +52,12 @@ const VOTERS: usize = 3;
 
 /// The first state of a service of the tasks 1 to `members`, of which three vote.
 pub(crate) fn service(members: u64, leaves_on_term: bool) -> State {
-    let task = |number| match leaves_on_term {
-        true => task(number),
-        false => joiner(number),
+    let task = |number| {
+        if leaves_on_term {
+            task(number)
+        } else {
+            joiner(number)
+        }
     };
     let mut state = State::found(Founding {
         cluster: CLUSTER,

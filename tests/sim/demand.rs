@@ -26,9 +26,10 @@ impl Load {
 
     fn next(&mut self) -> (GroupId, String, usize) {
         let rank = self.ranks.sample(&mut self.random) as u64;
-        match self.random.random_ratio(1, 4) {
-            true => (BRIEF, format!("brief-{rank}"), 64),
-            false => (WIDE, format!("wide-{rank}"), 100 + rank as usize % 900),
+        if self.random.random_ratio(1, 4) {
+            (BRIEF, format!("brief-{rank}"), 64)
+        } else {
+            (WIDE, format!("wide-{rank}"), 100 + rank as usize % 900)
         }
     }
 }

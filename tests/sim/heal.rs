@@ -27,9 +27,10 @@ impl World {
     /// Heals everything and waits for the nodes to agree, and for one more commit on all of them.
     pub(crate) fn recover(&mut self) -> Checked {
         self.heal();
-        let reopens = match self.is_wild(Fault::Stall) {
-            true => REOPEN_AFTER_MS * MILLISECOND,
-            false => 0,
+        let reopens = if self.is_wild(Fault::Stall) {
+            REOPEN_AFTER_MS * MILLISECOND
+        } else {
+            0
         };
         let until = self.queue.now() + reopens + HEALED_WITHIN;
         let mut proposed: Option<RequestId> = None;

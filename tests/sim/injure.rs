@@ -128,9 +128,10 @@ impl World {
     /// How long something lasts.
     fn a_while(&mut self, range: std::ops::Range<Micros>) -> Micros {
         let drawn = self.dice.within(range);
-        match self.has_leases {
-            true => drawn * LONGER_WITH_LEASES,
-            false => drawn,
+        if self.has_leases {
+            drawn * LONGER_WITH_LEASES
+        } else {
+            drawn
         }
     }
 

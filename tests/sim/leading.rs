@@ -199,9 +199,10 @@ impl World {
 
     /// The leader of a node hears something, if the node still runs.
     pub(crate) fn heard(&mut self, id: u64, start: u64, event: Event) -> Checked {
-        match self.nodes.get(&id).is_some_and(|node| node.start == start) {
-            true => self.lead(id, event),
-            false => Ok(()),
+        if self.nodes.get(&id).is_some_and(|node| node.start == start) {
+            self.lead(id, event)
+        } else {
+            Ok(())
         }
     }
 

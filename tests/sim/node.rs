@@ -176,9 +176,10 @@ impl Node {
             mistake,
             log_bytes: 1 << 20,
         };
-        let mut handle = match self.is_second {
-            true => self.disk.open_unlocked(),
-            false => self.disk.open(),
+        let mut handle = if self.is_second {
+            self.disk.open_unlocked()
+        } else {
+            self.disk.open()
         };
         if mistake == Some(Mistake::SuffixNotTruncated) {
             handle = handle.keep_suffixes();

@@ -24,9 +24,10 @@ const SPARE_MS: u64 = 600;
 
 /// The command that sets times which may be set: short ones or long ones.
 pub(crate) fn command(dice: &mut Dice, state: &State) -> Command {
-    let lease_ms = match dice.chance(500) {
-        true => dice.within(SHORT_MS),
-        false => dice.within(LONG_MS),
+    let lease_ms = if dice.chance(500) {
+        dice.within(SHORT_MS)
+    } else {
+        dice.within(LONG_MS)
     };
     let down_ms = least_down_ms(lease_ms) + dice.within(0..SPARE_MS);
     Command::SetTiming(SetTiming {
@@ -48,9 +49,12 @@ impl World {
     pub(crate) fn times_command(&mut self, state: &State) -> Option<Command> {
         let may_be = self.are_times_set() && state.version() >= COMMAND_VERSION;
         let is_time = may_be && self.dice.chance(CHANCE);
-        is_time.then(|| match self.dice.chance(300) {
-            true => connections::command(&mut self.dice, state),
-            false => command(&mut self.dice, state),
+        is_time.then(|| {
+            if self.dice.chance(300) {
+                connections::command(&mut self.dice, state)
+            } else {
+                command(&mut self.dice, state)
+            }
         })
     }
 }

@@ -52,9 +52,10 @@ fn told(cluster: &Cluster, frontends: usize) -> anyhow::Result<Duration> {
     let epoch = told["epoch"].as_u64().context("an epoch")?;
     for frontend in 0..frontends {
         until("a frontend goes by it", || {
-            match cluster.goes_by(frontend, epoch)? {
-                true => Ok(()),
-                false => bail!("not yet"),
+            if cluster.goes_by(frontend, epoch)? {
+                Ok(())
+            } else {
+                bail!("not yet")
             }
         })?;
     }

@@ -253,9 +253,10 @@ fn soft_max(panel: &Panel) -> Option<f64> {
 
 /// How lines over time are drawn.
 fn lines(panel: &Panel) -> Value {
-    let scale = match panel.logarithmic {
-        true => json!({"type": "log", "log": 10}),
-        false => json!({"type": "linear"}),
+    let scale = if panel.logarithmic {
+        json!({"type": "log", "log": 10})
+    } else {
+        json!({"type": "linear"})
     };
     let (style, opacity) = match (panel.bars, panel.stacked) {
         (true, _) => ("bars", 40),

@@ -43,9 +43,10 @@ async fn loaded(grown: &Grown, nodes: &[usize]) -> f64 {
 async fn copied(grown: &Grown) {
     until("there is a copy of every row", async || {
         let copies = of(grown, &[0, 1, 2], "gcache_cache_group_copied_entries").await;
-        match copies >= ROWS as f64 {
-            true => Ok(()),
-            false => Err(format!("{copies}")),
+        if copies >= ROWS as f64 {
+            Ok(())
+        } else {
+            Err(format!("{copies}"))
         }
     })
     .await;
@@ -170,9 +171,10 @@ async fn all_copied(grown: &Grown, rows: std::ops::Range<usize>) {
             let key = format!("key-{row}");
             let explained = grown.json(&["ring", "explain", "scores", &key]).await;
             let standby = &explained["members"][1];
-            match standby["how"] == "a copy of the owner's" && standby["stamps"] == "valid" {
-                true => Ok(()),
-                false => Err(standby.to_string()),
+            if standby["how"] == "a copy of the owner's" && standby["stamps"] == "valid" {
+                Ok(())
+            } else {
+                Err(standby.to_string())
             }
         })
         .await;

@@ -61,9 +61,10 @@ async fn a_node_alone_opens_its_log_again_once_its_disk_has_space() {
         // Only a write notices that.
         let refused = controlled.enter(0, &[], absent.command(1)).await;
         let log = log(&controlled).expect("it runs");
-        match log.contains("control plane ended") {
-            true => Ok(()),
-            false => Err((refused, log)),
+        if log.contains("control plane ended") {
+            Ok(())
+        } else {
+            Err((refused, log))
         }
     })
     .await;

@@ -65,9 +65,10 @@ async fn without_a_quorum_status_says_so_at_once_and_shows_the_newest_state() {
         let began = Instant::now();
         let ended = grown.operate(&["cluster", "status"]).await;
         let said = ended.stdout.starts_with("no leader: state as of epoch ");
-        match said && ended.code == Some(1) {
-            true => Ok((ended, began.elapsed())),
-            false => Err(format!("{ended:?}")),
+        if said && ended.code == Some(1) {
+            Ok((ended, began.elapsed()))
+        } else {
+            Err(format!("{ended:?}"))
         }
     };
     let (ended, _) = until("status says that there is no leader", leaderless).await;

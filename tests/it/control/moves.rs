@@ -47,9 +47,10 @@ pub(crate) async fn shared_out(grown: &Grown, owners: usize) {
         let fair = 4_096 / owners as u64;
         let owns: Vec<_> = owned.iter().filter(|owned| **owned > 0).collect();
         let is_even = owns.len() == owners && owns.iter().all(|owned| owned.abs_diff(fair) <= 1);
-        match is_even && stood_by.iter().sum::<u64>() == 4_096 {
-            true => Ok(()),
-            false => Err(format!("{owned:?} {stood_by:?} {}", ended.stderr)),
+        if is_even && stood_by.iter().sum::<u64>() == 4_096 {
+            Ok(())
+        } else {
+            Err(format!("{owned:?} {stood_by:?} {}", ended.stderr))
         }
     })
     .await;

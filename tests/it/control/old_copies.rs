@@ -36,9 +36,10 @@ impl Copied {
         let note = PathBuf::from(format!("{}~1/SET-ASIDE", self.own.display()));
         until("the copy is set aside", async || {
             let reason = std::fs::read_to_string(&note).map_err(|error| error.to_string())?;
-            match reason.contains("is an outdated copy: ") {
-                true => Ok(()),
-                false => Err(reason),
+            if reason.contains("is an outdated copy: ") {
+                Ok(())
+            } else {
+                Err(reason)
             }
         })
         .await;

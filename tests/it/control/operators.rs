@@ -178,9 +178,10 @@ async fn a_lost_cluster_is_recovered_and_frontends_follow() {
         let readiness = grown.readiness(0).await?;
         let log = grown.frontends[0].stderr();
         let cluster = told["cluster_id"].as_str().unwrap_or_default();
-        match readiness.status == 200 && log.contains(cluster) {
-            true => Ok(()),
-            false => Err(readiness.text()),
+        if readiness.status == 200 && log.contains(cluster) {
+            Ok(())
+        } else {
+            Err(readiness.text())
         }
     })
     .await;
@@ -251,9 +252,10 @@ async fn nodes_with_directories_of_their_own_follow_a_recovery() {
     grown.run_in("two", 1, &[]);
     until("the founder leads", async || {
         let ended = grown.operate(&["cluster", "status", "--json"]).await;
-        match ended.stdout.contains("\"quorum\": true") {
-            true => Ok(()),
-            false => Err(ended),
+        if ended.stdout.contains("\"quorum\": true") {
+            Ok(())
+        } else {
+            Err(ended)
         }
     })
     .await;

@@ -25,9 +25,10 @@ impl Agent {
             let mut agent = own.0.lock();
             let asked: Value = serde_json::from_str(&body).unwrap_or_default();
             agent.0 = Some(asked.clone());
-            match agent.1 {
-                true => json!({ "protection": asked }).to_string(),
-                false => json!({ "failure": { "Reason": "DEPLOYMENT_BLOCKED" } }).to_string(),
+            if agent.1 {
+                json!({ "protection": asked }).to_string()
+            } else {
+                json!({ "failure": { "Reason": "DEPLOYMENT_BLOCKED" } }).to_string()
             }
         };
         let app = Router::new().route("/api/task-protection/v1/state", put(answer));

@@ -17,9 +17,10 @@ async fn vote(controlled: &Controlled, nodes: &[usize]) {
         let is_led = voters.iter().any(|voter| voter.id == said.leader);
         let is_right =
             voters.len() == names.len() && voters.iter().all(|voter| names.contains(&voter.name));
-        match is_led && is_right {
-            true => Ok(()),
-            false => Err(format!("{said:#?}")),
+        if is_led && is_right {
+            Ok(())
+        } else {
+            Err(format!("{said:#?}"))
         }
     })
     .await;

@@ -169,11 +169,12 @@ async fn upgrade_from(commit: &str, version: u32) {
     }
     until("all have said that they are newer", async || {
         let planned = grown.operate(&["cluster", "finalize", "--dry-run"]).await;
-        match planned.stdout.contains(&format!(
+        if planned.stdout.contains(&format!(
             "every member supports cluster version {COMMAND_VERSION}"
         )) {
-            true => Ok(()),
-            false => Err(planned),
+            Ok(())
+        } else {
+            Err(planned)
         }
     })
     .await;
@@ -204,9 +205,10 @@ async fn upgrade_from(commit: &str, version: u32) {
         let log = refused.stderr();
         let in_use = format!("version {COMMAND_VERSION} is in use");
         let words = [&*in_use, &up_to, "control plane ended"];
-        match words.into_iter().all(|words| log.contains(words)) {
-            true => Ok(()),
-            false => Err(log),
+        if words.into_iter().all(|words| log.contains(words)) {
+            Ok(())
+        } else {
+            Err(log)
         }
     })
     .await;

@@ -103,9 +103,10 @@ async fn goes_on(grown: &mut Grown, incarnation: u64) {
     grown.run_in(OWN[VICTIM], VICTIM, &[]);
     until("its start is known", async || {
         let member = members(grown, "n2").await.remove(0);
-        match member["incarnation"] == incarnation && member["status"] == "up" {
-            true => Ok(()),
-            false => Err(member),
+        if member["incarnation"] == incarnation && member["status"] == "up" {
+            Ok(())
+        } else {
+            Err(member)
         }
     })
     .await;
@@ -175,9 +176,10 @@ async fn a_full_disk_costs_no_read_and_nothing_that_was_acknowledged() {
     // It lives, and others own what it owned.
     until("it is failed over", async || {
         let named = members(&grown, "n2").await;
-        match named[0]["status"] == "down" {
-            true => Ok(()),
-            false => Err(named),
+        if named[0]["status"] == "down" {
+            Ok(())
+        } else {
+            Err(named)
         }
     })
     .await;

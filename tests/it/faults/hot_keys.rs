@@ -23,9 +23,10 @@ async fn heat(connection: &mut Connection) {
     until("the frontend answers by itself", async || {
         let answer = connection.ask("GET", PATH).await.expect("it is answered");
         answer.assert_value("630");
-        match answer.cache_status().ends_with("; detail=hot") {
-            true => Ok(()),
-            false => Err(answer),
+        if answer.cache_status().ends_with("; detail=hot") {
+            Ok(())
+        } else {
+            Err(answer)
         }
     })
     .await;
@@ -86,9 +87,10 @@ async fn are_hot(versions: &Versions) {
         let before = versions.detailed(frontend, "hot");
         let claim = format!("frontend {frontend} answers by itself");
         until(&claim, async || {
-            match versions.detailed(frontend, "hot") > before {
-                true => Ok(()),
-                false => Err(before),
+            if versions.detailed(frontend, "hot") > before {
+                Ok(())
+            } else {
+                Err(before)
             }
         })
         .await;

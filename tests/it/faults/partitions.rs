@@ -99,9 +99,10 @@ async fn a_cut_breaks_no_promise(cut: Cut, is_leader: bool) {
     until("the others fail it over", async || {
         let status = parted.at(&others, &["cluster", "status", "--json"]).await;
         let told: Value = serde_json::from_str(&status.stdout).unwrap_or_default();
-        match told["quorum"] == true && status.stdout.contains("\"down\"") {
-            true => Ok(()),
-            false => Err(status),
+        if told["quorum"] == true && status.stdout.contains("\"down\"") {
+            Ok(())
+        } else {
+            Err(status)
         }
     })
     .await;
@@ -200,9 +201,10 @@ async fn a_minority_with_a_frontend_is_read_and_not_written_and_joins_the_others
     for frontend in [0, APART] {
         until("the owner answers for the new group", async || {
             let answer = grown.get(frontend, "/v1/teams/key-1").await;
-            match answer.status == 200 && !answer.cache_status().contains("detail=") {
-                true => Ok(()),
-                false => Err(answer),
+            if answer.status == 200 && !answer.cache_status().contains("detail=") {
+                Ok(())
+            } else {
+                Err(answer)
             }
         })
         .await;
@@ -222,9 +224,10 @@ async fn of_all_frontends_without_a_database_only_one_that_is_cut_off_is_unready
     );
     until("the frontend that is cut off is unready", async || {
         let answer = grown.readiness(1).await?;
-        match answer.status == 503 && answer.text().contains("origin is unreachable from there") {
-            true => Ok(()),
-            false => Err(answer.text()),
+        if answer.status == 503 && answer.text().contains("origin is unreachable from there") {
+            Ok(())
+        } else {
+            Err(answer.text())
         }
     })
     .await;

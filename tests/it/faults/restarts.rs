@@ -90,9 +90,10 @@ async fn a_rolling_restart_costs_no_read_and_no_group() {
             &format!("{name} has said that it started again"),
             async || {
                 let member = member(&grown, &name).await;
-                match member["incarnation"] == 2 {
-                    true => Ok(()),
-                    false => Err(member),
+                if member["incarnation"] == 2 {
+                    Ok(())
+                } else {
+                    Err(member)
                 }
             },
         )
@@ -150,9 +151,10 @@ async fn nodes_that_are_all_killed_and_start_elsewhere_are_the_same_cluster() {
         let name = format!("n{}", node + 1);
         until(&format!("{name} says where it is"), async || {
             let member = member(&grown, &name).await;
-            match member["host"] == json!(host.to_string()) && member["incarnation"] == 2 {
-                true => Ok(()),
-                false => Err(member),
+            if member["host"] == json!(host.to_string()) && member["incarnation"] == 2 {
+                Ok(())
+            } else {
+                Err(member)
             }
         })
         .await;

@@ -194,9 +194,10 @@ impl Versions {
         let goals: Vec<_> = all().map(|version| version + changes).collect();
         until("changes of every row are acknowledged", async || {
             let is_there = all().zip(&goals).all(|(version, goal)| version >= *goal);
-            match is_there {
-                true => Ok(()),
-                false => Err((all().collect::<Vec<_>>(), goals.clone())),
+            if is_there {
+                Ok(())
+            } else {
+                Err((all().collect::<Vec<_>>(), goals.clone()))
             }
         })
         .await;

@@ -76,9 +76,10 @@ async fn a_server_with_too_little_room_is_told_where_operators_look() {
         .await;
     until("nothing is wrong any more", async || {
         let ready = get(grown.node_admin(0), "/readyz?verbose").await.text();
-        match ready.contains("connections, but origin.connections") {
-            false => Ok(()),
-            true => Err(ready),
+        if ready.contains("connections, but origin.connections") {
+            Err(ready)
+        } else {
+            Ok(())
         }
     })
     .await;

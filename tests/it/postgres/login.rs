@@ -223,9 +223,10 @@ async fn a_secret_may_name_its_user_so_that_two_can_take_turns() {
         let status = get_row(&fronted, row).await;
         let owls = "select count(*) from pg_stat_activity where usename = 'owl'";
         let owls = fronted.postgres.sql(owls);
-        match status == 200 && owls != "0" {
-            true => Ok(()),
-            false => Err((status, owls)),
+        if status == 200 && owls != "0" {
+            Ok(())
+        } else {
+            Err((status, owls))
         }
     })
     .await;

@@ -143,9 +143,10 @@ async fn what_is_no_replica_of_the_database_is_not_read_and_said() {
     until("both are refused", async || {
         let log = fronted.dev.process.stderr();
         let words = ["is not a standby", "different database cluster"];
-        match words.into_iter().all(|words| log.contains(words)) {
-            true => Ok(()),
-            false => Err(log),
+        if words.into_iter().all(|words| log.contains(words)) {
+            Ok(())
+        } else {
+            Err(log)
         }
     })
     .await;

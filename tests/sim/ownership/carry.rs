@@ -139,9 +139,10 @@ impl World {
             since: 0,
             is_warm,
         };
-        let lag = match self.streams[&number].is_slow || self.dice.chance(20) {
-            true => self.dice.within(0..STREAM_PATIENCE),
-            false => self.delay(),
+        let lag = if self.streams[&number].is_slow || self.dice.chance(20) {
+            self.dice.within(0..STREAM_PATIENCE)
+        } else {
+            self.delay()
         };
         let at = (now + lag).max(self.streams[&number].arrives + 1);
         let stream = self.streams.get_mut(&number).expect("it is there");

@@ -29,13 +29,12 @@ impl World {
             5 => self.cut(&[(one, other), (other, one)]),
             6 => {
                 let away: Vec<_> = ids.iter().map(|id| (one, *id)).collect();
-                match self.dice.chance(500) {
-                    true => self.cut(&away),
+                if self.dice.chance(500) {
+                    self.cut(&away)
+                } else {
                     // Others take over meanwhile, and what is on its way comes after that.
-                    false => {
-                        let after = self.dice.within(3_300..5_000) * MILLISECOND;
-                        self.cut_for(&away, after);
-                    }
+                    let after = self.dice.within(3_300..5_000) * MILLISECOND;
+                    self.cut_for(&away, after);
                 }
             }
             7 => {
@@ -59,19 +58,17 @@ impl World {
     /// Operators change how many copies there are: they are seldom off for long.
     fn change_copies(&mut self) {
         let state = self.latest().clone();
-        let chance = match state.has_copies() {
-            true => 150,
-            false => 500,
-        };
+        let chance = if state.has_copies() { 150 } else { 500 };
         if self.is_copied && self.dice.chance(chance) {
             let _done = self.commit(&Self::other_copies(&state));
         }
     }
 
     fn long(&mut self) -> Micros {
-        match self.dice.chance(300) {
-            true => self.dice.within(1_000..6_000) * MILLISECOND,
-            false => self.dice.within(10..800) * MILLISECOND,
+        if self.dice.chance(300) {
+            self.dice.within(1_000..6_000) * MILLISECOND
+        } else {
+            self.dice.within(10..800) * MILLISECOND
         }
     }
 

@@ -226,9 +226,10 @@ impl World {
                 Some(Slip::StartedAtOnce | Slip::RestartDoesNotWait)
             );
         let clock = member.clock(now);
-        let begins_at = match waits {
-            true => over_at(clock, LOAN_MAX_MS),
-            false => clock,
+        let begins_at = if waits {
+            over_at(clock, LOAN_MAX_MS)
+        } else {
+            clock
         };
         recalled.until = *member.lending.begins_at.get_or_insert(begins_at);
         let (start, index) = (member.start, member.index);

@@ -218,9 +218,10 @@ impl World {
         if to != leader && !self.carries(leader, to) {
             return;
         }
-        let late = match self.dice.chance(40) {
-            true => self.dice.within(0..2_000) * MILLISECOND,
-            false => 0,
+        let late = if self.dice.chance(40) {
+            self.dice.within(0..2_000) * MILLISECOND
+        } else {
+            0
         };
         let after = self.delay() + late;
         let grant = Happening::Carried(Carried::Grant(grant));
@@ -240,9 +241,10 @@ impl World {
 
     pub(super) fn round_ended(&mut self, question: Question) {
         if question.term == self.office.term {
-            let outcome = match self.has_quorum(self.office.on) {
-                true => Outcome::Applied,
-                false => Outcome::Unknown,
+            let outcome = if self.has_quorum(self.office.on) {
+                Outcome::Applied
+            } else {
+                Outcome::Unknown
             };
             self.lead(Event::Answered { question, outcome });
         }

@@ -57,9 +57,10 @@ impl World {
         let moves = moves.is_some_and(|partitions| partitions.contains(&partition));
         let gone = member.gone.get(&partition);
         let gone = gone.filter(|gone| (gone.to, gone.there) == (to, peek.tenure));
-        let stamps = match moves {
-            true => Some(member.stamps(partition, self.slip)),
-            false => gone.map(|gone| gone.stamps),
+        let stamps = if moves {
+            Some(member.stamps(partition, self.slip))
+        } else {
+            gone.map(|gone| gone.stamps)
         };
         let entry = stamps.and_then(|stamps| {
             let entry = member

@@ -137,9 +137,10 @@ impl World {
     }
 
     pub(super) fn begin_load(&mut self, load: u64) {
-        let after = match self.dice.chance(50) {
-            true => self.dice.within(0..LOAD_MAX / 2),
-            false => self.dice.within(0..5 * MILLISECOND),
+        let after = if self.dice.chance(50) {
+            self.dice.within(0..LOAD_MAX / 2)
+        } else {
+            self.dice.within(0..5 * MILLISECOND)
         };
         self.queue.push(after, Happening::ReadRow(load));
     }
@@ -160,9 +161,10 @@ impl World {
         };
         if let Some(load) = self.loads.get_mut(&number) {
             load.version = row;
-            let after = match self.dice.chance(50) {
-                true => self.dice.within(0..LOAD_MAX / 2),
-                false => self.dice.within(0..5 * MILLISECOND),
+            let after = if self.dice.chance(50) {
+                self.dice.within(0..LOAD_MAX / 2)
+            } else {
+                self.dice.within(0..5 * MILLISECOND)
             };
             self.queue.push(after, Happening::Loaded(number));
         }

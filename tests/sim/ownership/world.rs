@@ -294,9 +294,10 @@ impl World {
 
     /// How long a message takes.
     pub(super) fn delay(&mut self) -> Micros {
-        match self.dice.chance(50) {
-            true => self.dice.within(1..60) * MILLISECOND,
-            false => self.dice.within(100..3_000),
+        if self.dice.chance(50) {
+            self.dice.within(1..60) * MILLISECOND
+        } else {
+            self.dice.within(100..3_000)
         }
     }
 
@@ -350,9 +351,10 @@ impl World {
         let frontends = self.frontends.keys().map(|id| (Who::Frontend(*id), 0));
         for (who, start) in members.chain(frontends).collect::<Vec<_>>() {
             // Replicas lag, some of them for long.
-            let lag = match self.dice.chance(200) {
-                true => self.dice.within(0..400) * MILLISECOND,
-                false => 0,
+            let lag = if self.dice.chance(200) {
+                self.dice.within(0..400) * MILLISECOND
+            } else {
+                0
             };
             let after = self.delay() + lag;
             self.queue

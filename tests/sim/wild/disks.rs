@@ -38,9 +38,10 @@ impl World {
     /// The next write of one node, or of all, takes long.
     pub(super) fn hang(&mut self, fault: Fault) {
         let all = self.up(|_| true);
-        let victims = match self.dice.chance(ALL_AT_ONCE) {
-            true => all,
-            false => self.dice.pick(&all).into_iter().collect(),
+        let victims = if self.dice.chance(ALL_AT_ONCE) {
+            all
+        } else {
+            self.dice.pick(&all).into_iter().collect()
         };
         let takes = match fault {
             Fault::Hang => self.dice.within(HANG),
@@ -167,9 +168,10 @@ impl World {
         ensure(!is_damaged, Promise::DamageIsReported, || {
             format!("node {id} starts on a damaged disk")
         })?;
-        match self.wild.is_some() && self.mistake.is_none() {
-            true => self.ask_witnesses(id),
-            false => Ok(()),
+        if self.wild.is_some() && self.mistake.is_none() {
+            self.ask_witnesses(id)
+        } else {
+            Ok(())
         }
     }
 

@@ -245,9 +245,10 @@ impl World {
             self.roll_forward(id);
             return Ok(());
         }
-        let told = match sets_aside {
-            true => format!("node {id} sets a log aside that nothing is wrong with: {text}"),
-            false => format!("node {id} refuses its disk: {text}"),
+        let told = if sets_aside {
+            format!("node {id} sets a log aside that nothing is wrong with: {text}")
+        } else {
+            format!("node {id} refuses its disk: {text}")
         };
         Err(Violation::new(Promise::DriversLive, told))
     }

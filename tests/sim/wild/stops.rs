@@ -56,14 +56,16 @@ impl World {
     /// One process is suspended, or all of them.
     pub(super) fn freeze(&mut self) {
         let all = self.up(|_| true);
-        let victims = match self.dice.chance(ALL_AT_ONCE) {
-            true => all,
-            false => self.dice.pick(&all).into_iter().collect(),
+        let victims = if self.dice.chance(ALL_AT_ONCE) {
+            all
+        } else {
+            self.dice.pick(&all).into_iter().collect()
         };
         let now = self.queue.now();
-        let frozen = match self.has_leases {
-            true => FROZEN_WITH_LEASES,
-            false => FROZEN,
+        let frozen = if self.has_leases {
+            FROZEN_WITH_LEASES
+        } else {
+            FROZEN
         };
         let until = now + self.dice.within(frozen);
         // They go on, and have not heard yet what happened meanwhile.

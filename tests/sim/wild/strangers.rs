@@ -127,9 +127,10 @@ impl World {
             return Ok(());
         };
         let is_replay = self.is_wild(Fault::Replay);
-        self.seen.add(match is_replay && envelope.to.0 == to {
-            true => Fault::Replay,
-            false => Fault::Stray,
+        self.seen.add(if is_replay && envelope.to.0 == to {
+            Fault::Replay
+        } else {
+            Fault::Stray
         });
         self.trace.note(&[envelope.from.0, to]);
         self.give(to, start, Event::Receive(envelope))

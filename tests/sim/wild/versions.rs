@@ -26,18 +26,20 @@ const OLD: u64 = 500;
 impl super::Wild {
     /// The version that is in use at first: nobody has finalized an upgrade.
     pub(crate) fn version_in_use(&self) -> u32 {
-        match self.has(Fault::OldVersion) || self.has(Fault::Rollback) {
-            true => OLDER,
-            false => COMMAND_VERSION,
+        if self.has(Fault::OldVersion) || self.has(Fault::Rollback) {
+            OLDER
+        } else {
+            COMMAND_VERSION
         }
     }
 
     /// The version that the node of this number runs at first.
     pub(crate) fn version(&self, number: u64) -> u32 {
         let dice = xxhash_rust::xxh3::xxh3_64_with_seed(&number.to_le_bytes(), self.seed);
-        match self.has(Fault::OldVersion) && dice % 1_000 < OLD {
-            true => OLDER,
-            false => COMMAND_VERSION,
+        if self.has(Fault::OldVersion) && dice % 1_000 < OLD {
+            OLDER
+        } else {
+            COMMAND_VERSION
         }
     }
 }
@@ -52,9 +54,10 @@ impl World {
     /// What the node of this number says of itself when it joins.
     pub(crate) fn joiner(&mut self, number: u64) -> Joiner {
         let is_flawed = self.wild.as_ref().is_some_and(|wild| wild.is_flawed);
-        let version = match is_flawed {
-            true => COMMAND_VERSION,
-            false => self.version(number),
+        let version = if is_flawed {
+            COMMAND_VERSION
+        } else {
+            self.version(number)
         };
         if version < COMMAND_VERSION {
             self.seen.add(Fault::OldVersion);
