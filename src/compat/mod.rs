@@ -27,6 +27,7 @@ pub(crate) mod node;
 #[cfg_attr(test, deprecated = "use the private successor")]
 pub(crate) mod origin;
 pub(crate) mod paths;
+pub(crate) mod scenario;
 #[cfg_attr(test, deprecated = "use the private successor")]
 pub(crate) mod topology;
 

@@ -9,9 +9,8 @@ pub(crate) mod measure;
 pub(crate) mod operation;
 mod parts;
 mod ranges;
-mod released;
 pub(crate) mod run_measure;
 pub(crate) mod spec;
 
 pub use self::parts::{Keys, Price, Stage, Wave, Whose, Workload};
-pub use self::released::{Hypothesis, Load, Phase, Scenario};
+pub use crate::compat::scenario::{Hypothesis, Load, Phase, Scenario};

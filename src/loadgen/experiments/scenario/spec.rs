@@ -366,7 +366,7 @@ impl Spec {
 }
 
 /// The name of the first group in a groups file; empty if there is none.
-pub(super) fn first_group(groups: &str) -> &str {
+pub(crate) fn first_group(groups: &str) -> &str {
     let named = groups.split("[groups.").nth(1);
     named
         .and_then(|rest| rest.split(']').next())

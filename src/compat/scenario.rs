@@ -2,11 +2,13 @@
 
 use serde::Deserialize;
 
-use super::action::Action;
-use super::measure::{Measure, Metric};
-use super::operation::Operation;
-use super::parts::{Price, Stage, Wave, Whose, Workload};
-use super::spec::{ClientSpec, HypothesisSpec, LoadSpec, PhaseSpec, Spec, first_group};
+use crate::loadgen::experiments::scenario::action::Action;
+use crate::loadgen::experiments::scenario::measure::{Measure, Metric};
+use crate::loadgen::experiments::scenario::operation::Operation;
+use crate::loadgen::experiments::scenario::spec::{
+    ClientSpec, HypothesisSpec, LoadSpec, PhaseSpec, Spec, first_group,
+};
+use crate::loadgen::experiments::scenario::{Price, Stage, Wave, Whose, Workload};
 
 /// The built-in scenarios whose load and actions these types can express.
 const NAMES: [&str; 4] = ["scaling", "stampede", "fault", "cost"];
@@ -260,8 +262,8 @@ impl From<Hypothesis> for HypothesisSpec {
 
 #[cfg(test)]
 mod tests {
-    use super::super::spec::tests::MINIMAL;
     use super::*;
+    use crate::loadgen::experiments::scenario::spec::tests::MINIMAL;
 
     #[test]
     fn the_public_types_refuse_a_file_that_they_would_weaken() {
