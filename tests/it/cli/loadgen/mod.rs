@@ -37,3 +37,23 @@ fn number(report: &Value, path: &str) -> u64 {
     let value = report.pointer(path).and_then(Value::as_u64);
     value.unwrap_or_else(|| panic!("{path} in {report:#}"))
 }
+
+#[tokio::test]
+async fn marks_are_counted_in_the_table_and_the_json_report() {
+    let dev = crate::harness::dev::Dev::start(&["--nodes", "1", "--near-cache"]).await;
+    let args = format!(
+        "--url http://{} --group scores --keys 1 --rate 100 --duration 1s --json report.json",
+        dev.http
+    );
+    let (count, table) = crate::testkit::wait::until("the near cache serves the key", async || {
+        let ended = run(dev.folder.path(), &args).await;
+        let report = report(dev.folder.path(), &ended);
+        report["marks"]["hot"]
+            .as_u64()
+            .map(|count| (count, ended.stdout))
+            .ok_or(report)
+    })
+    .await;
+    let replies = table.lines().find(|line| line.contains("replies")).unwrap();
+    assert!(replies.contains(&format!("hot {count}")), "{table}");
+}
