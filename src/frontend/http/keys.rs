@@ -23,6 +23,8 @@ const DRAIN_IDLE_TIMEOUT: Duration = Duration::from_millis(50);
 /// The schema of the request body.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
+// Clients see this name in the error for a body that is not an object.
+#[serde(expecting = "struct Asked")]
 struct KeyList {
     #[serde(default, deserialize_with = "non_null")]
     keys: Option<Vec<Value>>,
