@@ -20,6 +20,7 @@ RELEASES = ROOT / "tests/data/releases"
 
 # The Rust API is frozen at this release.
 SHAPES = RELEASES / "8e120a28/shapes.txt"
+SIMULATION_ONLY = RELEASES / "8e120a28/simulation-only.txt"
 
 SCHEMA = """
 CREATE TABLE dev (name text PRIMARY KEY, score int);
@@ -151,7 +152,10 @@ def main() -> None:
             listing, current = "surface.txt", surface(args.executable.resolve(), ROOT, Path(folder))
         else:
             api = rust_api(ROOT, Path(folder))
-            if changed := differences(set(SHAPES.read_text().splitlines()), api.shapes()):
+            changed = differences(set(SHAPES.read_text().splitlines()), api.shapes())
+            by_default = api.paths() - set(SIMULATION_ONLY.read_text().splitlines())
+            changed = changed or differences(by_default, rust_api(ROOT, Path(folder), features="").paths())
+            if changed:
                 advice = "the public Rust API is frozen: keep new items private (docs/testing.md#compatibility)"
                 sys.exit("\n".join([*changed, advice]))
             listing, current = "rust.txt", api.paths()

@@ -111,7 +111,8 @@ class Api:
         elif kind in ("module", "macro"):
             shape = kind
         else:
-            shape = f"{kind}{generics} {render.type(inner['type']) if inner['type'] else render.bounds(inner['bounds'])}"
+            target = render.type(inner["type"]) if inner["type"] else render.bounds(inner["bounds"])
+            shape = f"{kind}{generics} {target}"
         return f"{name}: {'non_exhaustive ' if 'non_exhaustive' in item['attrs'] else ''}{shape}".rstrip()
 
     def implementations(self, item: Item, name: str) -> Iterator[str]:
@@ -167,8 +168,8 @@ class Api:
         return lines
 
 
-def rust_api(tree: Path, scratch: Path) -> Api:
-    """The API of the package in `tree`, with the feature `simulation`. Fails on any rustdoc warning."""
+def rust_api(tree: Path, scratch: Path, features: str = "simulation") -> Api:
+    """The API of the package in `tree`, with `features` besides the defaults. Fails on any rustdoc warning."""
     # JSON output is unstable. Enabling it for Cargo as well would rebuild dependencies.
     wrapper = scratch / "rustdoc"
     wrapper.write_text('#!/bin/sh\nRUSTC_BOOTSTRAP=1 exec rustdoc "$@"\n')
@@ -180,7 +181,7 @@ def rust_api(tree: Path, scratch: Path) -> Api:
     (target / "doc/gcache/index.html").unlink(missing_ok=True)
     # For --examples, see `shared` in the justfile.
     subprocess.run(
-        ["cargo", "rustdoc", "--locked", "--quiet", "--lib", "--examples", "--features=simulation",
+        ["cargo", "rustdoc", "--locked", "--quiet", "--lib", "--examples", f"--features={features}",
          f"--target-dir={target}", f"--manifest-path={tree}/Cargo.toml", "--", *RUSTDOC_FLAGS, "-Dwarnings"],
         env={**os.environ, "RUSTDOC": str(wrapper)}, check=True,
     )  # fmt: skip

@@ -21,3 +21,18 @@ fn the_program_of_dddd134_runs() {
 fn the_program_of_8e120a28_runs() {
     release_8e120a28::main();
 }
+
+/// Callers spawn these futures. rustdoc does not show whether they are `Send`, so the compiler checks it here.
+const _: fn() = || {
+    fn assert_send(_: impl Send) {}
+    let _ = |config, parts| assert_send(gcache::dev::start(config, parts));
+    let _ = |origin, group| assert_send(gcache::origin::load_all(origin, group, &[]));
+    let _ =
+        |url, section, reader| assert_send(gcache::origin::make_reader(url, section, reader, &[]));
+    let _ = |plan, shutdown| assert_send(gcache::loadgen::run(plan, None, None, shutdown));
+    let _ = |raft, command, timeout| {
+        assert_send(gcache::raft::thread::Handle::propose(
+            raft, command, timeout,
+        ))
+    };
+};
