@@ -18,7 +18,7 @@ tested_executable := target_directory / "tested/gcache"
 dist_profile := env("GCACHE_BUILD_PROFILE", "dist")
 
 # The manual's check needs the production features but not their speed, and optimizing takes minutes.
-dist_flags := if env("MANUAL_CHECK", "") == "" { "" } else { "--config profile.release.package.gcache.opt-level=0" }
+dist_flags := if env("CI_UNOPTIMIZED_GCACHE", "") == "" { "" } else { "--config profile.release.package.gcache.opt-level=0" }
 dist_executable := target_directory / dist_profile / "gcache"
 
 # List the recipes
@@ -67,7 +67,7 @@ pg *ARGS:
 # Run everything that must pass before a push
 [group("everyday")]
 ci:
-    @CARGO_TARGET_DIR="{{ target_directory }}" .ci/run
+    @.ci/run "{{ tested_executable }}"
 
 # Build only the debug executable, target/debug/gcache
 [group("build")]
@@ -145,7 +145,8 @@ foreign-build:
 manual *PAGES:
     @# The pages run without a network.
     cargo fetch --locked --quiet --target host-tuple
-    python3 .ci/manual.py "$@"
+    @# They build an unoptimized executable, which must not stay at the path of the production build.
+    trap 'rm -f "{{ target_directory }}/release/gcache"' EXIT; python3 .ci/manual.py "$@"
 
 # Check N invalidation histories against real processes while injecting faults
 [group("more tests")]

@@ -34,7 +34,7 @@ TIMEOUT = 1200
 INHERITED = ("HOME", "PATH", "RUSTUP_HOME", "CARGO_HOME", "CARGO_INCREMENTAL")
 
 # Optimization would add minutes to the pages that build an image.
-SETTINGS = {"GCACHE_BUILD_PROFILE": "release", "MANUAL_CHECK": "1"}
+SETTINGS = {"GCACHE_BUILD_PROFILE": "release", "CI_UNOPTIMIZED_GCACHE": "1"}
 
 BASH = ["bash", "--noprofile", "--norc", "-e", "-o", "pipefail"]
 TOKEN = re.compile(r"^ *<!-- test: (\S+) ?([^\n]*?) ?-->$|^ *```(\w*)\n(.*?)^ *```$", re.M | re.S)
