@@ -11,6 +11,7 @@ use super::group::{GroupSpec, convert_named};
 use crate::raft::event::Outcome;
 use crate::raft::thread::Handle;
 use crate::topology::commands::{AuditedCommand, LogCommand, SetDefinitions};
+use crate::topology::model::follow::Follow;
 use crate::topology::{Change, Command, DecodeError, Refusal, State};
 
 /// The highest command version of which `Command` can hold everything.
@@ -77,6 +78,29 @@ impl From<Command> for LogCommand {
     }
 }
 
+/// The release encodes a malformed packed `follow` as none. Such an entry decodes only if its version
+/// is the same without it.
+fn to_transmitted(command: &Command) -> LogCommand {
+    let original = LogCommand::from(command);
+    let mut stripped = original.clone();
+    let inner = match &mut stripped {
+        LogCommand::Audited(audited) => audited.command.as_deref_mut(),
+        other => Some(other),
+    };
+    if let Some(LogCommand::SetGroups(set)) = inner {
+        for (_, definition) in &mut set.upserts {
+            definition
+                .follow
+                .take_if(|follow| *follow == Follow::invalid());
+        }
+    }
+    if stripped.version() == original.version() {
+        stripped
+    } else {
+        original
+    }
+}
+
 /// Fails for a later command or group option, as the release does, instead of dropping it.
 fn released(command: LogCommand) -> Result<Command, DecodeError> {
     let (found, known) = (command.version(), RELEASED_VERSION);
@@ -106,7 +130,7 @@ impl Command {
     /// Encodes the command for a Raft log entry.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        LogCommand::from(self).encode()
+        to_transmitted(self).encode()
     }
 
     /// Decodes a Raft log entry.
@@ -140,6 +164,6 @@ impl State {
 impl Handle {
     /// Proposes `command`, and waits up to `timeout` for the outcome. Dropping the future does not cancel the proposal.
     pub async fn propose(&self, command: &Command, timeout: Duration) -> Outcome {
-        self.propose_entry(&command.into(), timeout).await
+        self.propose_entry(&to_transmitted(command), timeout).await
     }
 }

@@ -220,7 +220,7 @@ impl Follow {
     }
 
     /// Options that neither validate nor decode, in place of a packed form that does not parse.
-    fn invalid() -> Self {
+    pub(super) fn invalid() -> Self {
         let table = FollowedTable {
             table: SEPARATOR.into(),
             action: FollowAction::Ignore,
