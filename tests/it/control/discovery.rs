@@ -125,6 +125,10 @@ async fn twelve_nodes_and_fifty_frontends_form_and_heal_by_cloud_map_alone() {
     const NODES: usize = 12;
     const FRONTENDS: usize = 50;
     let (mut grown, cloud_map, _serving) = of_cloud_map(NODES + 3).await;
+    // At the default interval, 600 pipelines send 6,000 pings per second, which alone saturates a busy machine.
+    grown
+        .set_frontends
+        .extend(["pipeline.ping_interval=1s", "pipeline.ping_timeout=3s"].map(Into::into));
     cloud_map.register(at(&grown, 0..NODES));
     for node in 0..NODES {
         grown.run(node);
