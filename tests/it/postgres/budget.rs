@@ -49,14 +49,17 @@ fn most(postgres: &Postgres) -> usize {
 /// Waits until every member has given back what is not its own any more.
 async fn is_shared(grown: &Grown) {
     until("the connections are shared", async || {
-        let shown = grown.json(&["settings", "show"]).await;
+        // A node that is opening its whole pool on a busy machine can miss the command's timeout.
+        let ended = grown.operate(&["settings", "show", "--json"]).await;
+        let shown: serde_json::Value =
+            serde_json::from_str(&ended.stdout).map_err(|_| ended.stderr)?;
         let rows = shown["settings"].as_array().cloned().unwrap_or_default();
         let row = rows
             .into_iter()
             .find(|row| row["setting"] == "origin.connections");
         match row {
             Some(row) if row["pending"].is_null() => Ok(()),
-            other => Err(other),
+            other => Err(format!("{other:?}")),
         }
     })
     .await;

@@ -188,9 +188,14 @@ async fn a_password_file_that_vanishes_is_told_where_operators_look() {
     let words = "origin.password_file: ";
     assert!(!grown.process(0).stderr().contains(words));
     std::fs::remove_file(&file).unwrap();
-    postgres.sql(
-        "select pg_terminate_backend(pid) from pg_stat_activity where application_name like 'gcache/%'",
-    );
+    // A login that has already read the file can complete after one round of terminations.
+    let terminate = "select pg_terminate_backend(pid) from pg_stat_activity where application_name like 'gcache/%'";
+    until("a login needs the file", async || {
+        postgres.sql(terminate);
+        let log = grown.process(0).stderr();
+        log.contains(words).then_some(()).ok_or(log)
+    })
+    .await;
     grown.tells(0, words).await;
     grown.write("groups.toml", &rows());
     let planned = grown.operate(&["group", "plan", "groups.toml"]).await;
