@@ -24,33 +24,37 @@
 //     adapters         rpc, origin, raft, ...: one external dependency each
 //     pure logic       cache, topology, changes, ...: no I/O, clock or tasks, so the simulator runs it unchanged
 //
-// `src/compat/` implements the released Rust API on top of these. The executable uses `RuntimeConfig`,
-// `GroupDefinition`, `LogCommand` and `Backend` instead.
+// `src/compat/` implements the released Rust API on top of these. The executable uses private successors:
+// `RuntimeConfig` for `Config`, `GroupDefinition` for `GroupSpec`, `LogCommand` for `Command`, `Backend` for `Origin`.
+// docs/architecture.md#terms defines the vocabulary.
 //
 // ## A GET
 //
-// 1. `src/frontend/http/service.rs` or `src/frontend/resp/connection.rs` receives the request, and
-//    `src/frontend/request/` authorizes and validates it.
-// 2. `src/frontend/route.rs` tries the near cache, then finds the key's owner in the topology view.
-// 3. `src/rpc/pipeline/mod.rs` batches the call onto that node's gRPC stream, which `src/node/request/service.rs` serves.
-// 4. `src/node/request/read.rs` checks that the node may serve the key (`src/ownership/`), and looks it up in
-//    `src/cache/`. A hit ends here.
-// 5. Concurrent misses share one load (`src/cache/flight.rs`). `src/node/request/loader.rs` batches loads, and
-//    `src/origin/postgres/query/load.rs` runs the query.
-// 6. `src/frontend/request/marks.rs` derives `Cache-Status` from the response.
+// Fast paths serve reads without options such as `Gcache-After`. Each must handle or decline every new option.
 //
-// Plain reads take fast paths, each of which must handle or decline every read option: `src/frontend/http/get.rs`,
-// `src/frontend/resp/schedule/plain.rs`, `src/frontend/route/lookups.rs` and `src/node/request/read/hits.rs`.
+// 1. `src/frontend/http/service.rs` (fast path: `get.rs`) or `src/frontend/resp/connection.rs` (fast path:
+//    `schedule/plain.rs`) receives the request. `src/frontend/request/` authorizes and validates it.
+// 2. `src/frontend/route.rs` tries the near cache, sheds excess load, finds the key's owner in the topology view, and
+//    fails over to its standby. `route/lookups.rs` does that for the batches of multi-get and RESP.
+// 3. `src/rpc/pipeline/` batches the call onto the node's gRPC stream, served by `src/node/request/service/session.rs`.
+// 4. `src/node/request/read.rs` validates the call. `read/lookup.rs` (fast path: `read/hits.rs`) checks that the node
+//    may serve the key (`src/ownership/`), and looks it up in `src/cache/`. A hit ends here.
+// 5. Concurrent misses share one load (`src/cache/flight.rs`). `src/node/request/loader.rs` batches loads, and
+//    `loader/call.rs` passes them to the `Backend`: `src/origin/postgres/mod.rs`, which queries in `query/load.rs`.
+// 6. `src/frontend/request/marks.rs` derives `Cache-Status` from the response.
 //
 // ## A WAL change (groups with `follow`)
 //
-// 1. One node, the reader, receives logical replication (`src/origin/postgres/changes/`), which
-//    `src/changes/pgoutput/` decodes into keys.
-// 2. `src/changes/reader/`, driven by `src/node/changes/reader/`, holds them until the commit is visible.
-// 3. `src/node/changes/hub.rs` sends them over `src/rpc/changes/mod.rs` to `src/node/changes/subscriber.rs` on their owners.
-// 4. `src/node/request/invalidate/batch.rs` invalidates them in the cache, and `src/node/request/near_cache/trackers/` in the frontends'
-//    near caches. An explicit delete does the same through `src/node/request/invalidate/delete.rs`.
-// 5. Barriers in the same stream record how current each node is (`src/changes/coverage/`).
+// 1. `src/node/changes/roles.rs` starts the reader on one node. Its event loop, `reader/driver/mod.rs`, receives logical
+//    replication (`src/origin/postgres/changes/`) and decodes the rows (`src/changes/pgoutput/`).
+// 2. The state machine in `src/changes/reader/` waits until the commit is visible. A row then yields keys, a mapping
+//    query that returns keys, or a reset of the group. `delivery.rs` routes each key to its owner, with retries.
+// 3. Every node's `src/node/changes/subscriber.rs` has a stream (`src/rpc/changes/`) to the reader's `hub.rs`.
+// 4. `src/node/request/invalidate/batch.rs` invalidates the keys in the cache and, through
+//    `src/node/request/near_cache/`, in the frontends. The node acknowledges them, and the reader then confirms the WAL
+//    position to PostgreSQL. A client's delete takes `invalidate/delete.rs` instead.
+// 5. A barrier is a stream message that proves that all earlier commits have been delivered. `src/changes/coverage/`
+//    records them. Without a recent one, `src/node/request/read/followed.rs` marks reads `behind` or reads the primary.
 //
 // ## A topology change
 //
