@@ -9,7 +9,7 @@ use triomphe::ThinArc;
 use super::{Key, Loan};
 use crate::ids::{GroupId, Millis};
 
-/// An entry's share of the table, which is half full on average.
+/// Hash table overhead per entry, at the average load factor of 50%.
 const SLOT_BYTES: usize = 32;
 
 /// The reference count and length that `ThinArc` stores.
@@ -20,7 +20,7 @@ const CACHE_LINE_BYTES: usize = 64;
 /// Covers the header, a key and a value of about 150 bytes together.
 const PREFETCHED_LINES: usize = 4;
 
-/// When the lease of one stream ends for one group, by the frontend's clock.
+/// A stream's lease expiry for one group, on the frontend's clock.
 #[derive(Debug)]
 pub(super) struct Lease(AtomicU64);
 
@@ -41,7 +41,7 @@ impl Lease {
 struct Header<V> {
     group: GroupId,
     key_len: u32,
-    /// The memory that `value` occupies outside itself.
+    /// Heap bytes owned by `value`.
     external_bytes: usize,
     filled_at: Millis,
     fresh_until: Millis,
@@ -87,7 +87,7 @@ impl<V> Entry<V> {
         &self.0.slice[self.header().key_len as usize..]
     }
 
-    /// The memory that it is charged for.
+    /// The entry's accounted size.
     pub(super) fn bytes(&self) -> u64 {
         let requested = PREFIX_BYTES + size_of::<Header<V>>() + self.0.slice.len();
         // jemalloc has four size classes per doubling.
@@ -95,7 +95,7 @@ impl<V> Entry<V> {
         (SLOT_BYTES + allocated + self.header().external_bytes) as u64
     }
 
-    /// Returns the milliseconds since it was requested, if it is for this key and may be served.
+    /// Returns the milliseconds since the entry was requested, if it matches the key and may be served.
     ///
     /// Call it under the shard's lock. Otherwise a recall and the next grant could both pass before the lease is checked.
     #[inline]
@@ -107,7 +107,7 @@ impl<V> Entry<V> {
         is_valid.then(|| now.since(header.filled_at))
     }
 
-    /// Starts loading it into the CPU cache, without reading it.
+    /// Prefetches the entry into the CPU cache.
     #[inline]
     pub(super) fn prefetch(&self) {
         for line in 0..PREFETCHED_LINES {

@@ -33,9 +33,9 @@ pub struct Loan<'a, V> {
     pub value: V,
     /// Bytes that are copied into the entry's own allocation.
     pub inline: &'a [u8],
-    /// The memory that `value` occupies outside itself.
+    /// Heap bytes owned by `value`.
     pub bytes: usize,
-    /// For how long it stays fresh.
+    /// The remaining TTL.
     pub ttl_ms: u64,
 }
 
@@ -49,7 +49,7 @@ pub struct Holder {
     last_fill: u64,
     recalls: u64,
     hot_keys: Vec<KeyHash>,
-    /// When the last of its entries expires.
+    /// The latest expiry time of this stream's entries.
     needed_until: Millis,
 }
 

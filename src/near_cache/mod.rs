@@ -30,7 +30,7 @@ use crate::ids::{GroupId, Millis};
 /// A request to renew a stream's lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Renewal {
-    /// When it was sent, by the frontend's clock. The lease counts from then.
+    /// The send time on the frontend's clock, which is the start of the lease.
     pub sent_at: Millis,
     /// The longest lease that the frontend wants.
     pub term_ms: u64,

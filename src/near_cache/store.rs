@@ -13,7 +13,7 @@ use super::table::{Slot, Table, home};
 use crate::hash::KeyHash;
 use crate::ids::{GroupId, Millis};
 
-/// The smallest shard of a store that has several. A value may fill half of a shard.
+/// Minimum shard size in a multi-shard store. A value may fill half of a shard.
 const SHARD_MIN_BYTES: u64 = 4 << 20;
 const SHARDS_MAX: u64 = 64;
 
@@ -23,7 +23,7 @@ const BYTES_PER_MISS: u64 = 256;
 /// One in this many first misses is admitted anyway.
 const RANDOM_ADMISSION_ODDS: usize = 16;
 
-/// The number of hits from which an entry is hot.
+/// Minimum hit count of a hot entry.
 const HOT_HITS: u8 = 4;
 
 /// With fewer slots in total, the entries stay in the CPU cache and prefetching only costs time.
@@ -50,7 +50,7 @@ pub enum Found<T> {
     Hit(T),
     /// Read the key at its owner, and fill the near cache.
     Wanted,
-    /// Read the key at its owner. It has not been missed recently, and would evict another.
+    /// Read the key from its owner without caching it: the admission policy rejected it.
     Unwanted,
 }
 
@@ -81,7 +81,7 @@ impl<V> Shard<V> {
     }
 }
 
-/// Loads the entries of keys that are about to be read into the CPU cache, so that the waits for memory overlap.
+/// Prefetches the entries of a batch of keys, so that their CPU cache misses overlap.
 pub struct Prefetch<'a, V> {
     store: &'a Store<V>,
     /// The keys whose slots are being loaded.
@@ -90,7 +90,7 @@ pub struct Prefetch<'a, V> {
 }
 
 impl<V> Prefetch<'_, V> {
-    /// Adds a key. Its entry is requested at the latest when this is dropped.
+    /// Adds a key. Its entry is prefetched no later than when `self` is dropped.
     #[inline]
     pub fn push(&mut self, hash: KeyHash) {
         if self.len == PREFETCH_KEYS {
@@ -131,7 +131,7 @@ impl<V> Drop for Prefetch<'_, V> {
 /// The near cache of one frontend. Only a [`Holder`](super::Holder) changes it.
 pub struct Store<V> {
     shards: Box<[Shard<V>]>,
-    /// Odd. Turns a key's hash into its tag.
+    /// Odd multiplier that derives a key's tag from its hash.
     multiplier: u64,
     shard_bytes: u64,
     /// Fingerprints of recently missed keys. A shard that is half full admits a key at its second miss, so that a scan
@@ -205,7 +205,7 @@ impl<V> Store<V> {
         serve_valid(table.get(self.tag(key.hash))?, key, now, serve)
     }
 
-    /// Starts prefetching, unless the store has too few entries for that to pay.
+    /// Starts prefetching, unless the store is too small to benefit.
     #[must_use]
     pub fn prefetch(&self) -> Option<Prefetch<'_, V>> {
         let slots = self.shards[0].slot_count.load(Ordering::Relaxed) * self.shards.len();

@@ -9,14 +9,14 @@ use super::entry::Entry;
 
 const SLOTS_MIN: usize = 16;
 
-/// Counting stops here, so further hits write nothing. An unused entry survives as many turns of the clock.
+/// The hit count saturates here, so further hits write nothing. An unused entry survives up to this many CLOCK sweeps.
 const HITS_MAX: u8 = 7;
 
-/// The clock visits runs of this many slots in a scattered order. In table order it would leave the slots ahead of it
-/// much fuller than those behind, and probes there long.
+/// The CLOCK hand visits runs of this many slots in a scattered order. A sequential sweep would leave the slots ahead
+/// of the hand much fuller than those behind, causing long probe sequences.
 const CLOCK_RUN: usize = 8;
 
-/// The step between two runs. It is odd, so that a turn visits every run.
+/// The stride between runs. Odd, so that a sweep visits every run.
 const CLOCK_STRIDE: usize = 0x9e37_79b9;
 
 pub(super) struct Slot<V> {
@@ -127,7 +127,7 @@ impl<V> Table<V> {
         position & (self.slots.len() - 1)
     }
 
-    /// Visits one slot. It takes a hit from its entry, or evicts an entry that has none.
+    /// Advances the CLOCK hand one slot: decrements the entry's hit count, or evicts the entry if the count is zero.
     fn advance_clock(&mut self) {
         let run = (self.clock / CLOCK_RUN).wrapping_mul(CLOCK_STRIDE);
         let position = self.wrapped(run.wrapping_mul(CLOCK_RUN) + self.clock % CLOCK_RUN);

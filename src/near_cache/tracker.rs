@@ -47,7 +47,7 @@ pub struct Validity {
 /// The state of one stream. Keep it until [`leased_until`](Self::leased_until), even if the stream has ended.
 #[derive(Debug)]
 pub struct Tracker {
-    /// The view by which keys are lent and leases granted.
+    /// The epoch of the view under which keys are lent and leases granted.
     epoch: Epoch,
     /// A tree needs no separate eviction order, frees memory as it shrinks, and never pauses to rehash.
     held: BTreeSet<KeyHash>,
@@ -148,7 +148,7 @@ impl Tracker {
 
     /// Grants a lease with the next update, if `validity` allows one. `now` must be read after the renewal arrived.
     pub fn renew(&mut self, renewal: Renewal, validity: &Validity, now: Millis) {
-        // Half, so that the node can report a view in time although a frontend does not respond.
+        // Use half, so that the node can report a view as applied in time even if a frontend is unresponsive.
         let of_lease = validity.lease.until.since(now) / 2;
         let wanted = renewal.term_ms.min(validity.max_term_ms);
         let term_ms = wanted.min(LOAN_MAX_MS).min(of_lease);

@@ -106,7 +106,7 @@ impl Link {
         })
     }
 
-    /// Stores a value of `bytes` that equals its key.
+    /// Stores the value `id` under key `id`, with an accounted size of `bytes`.
     fn fill(&mut self, id: u64, bytes: usize) -> bool {
         let fill = self.begin_fill(id);
         self.finish_fill(fill, id, response(id, bytes))
@@ -317,7 +317,7 @@ fn a_followed_group_is_served_only_within_its_coverage() {
     link.fill(1, 0);
     link.validity.groups = vec![(GROUP, START.plus(320)), (GroupId(2), Millis(0))];
     link.renew();
-    // 12 ms are the margin for the clocks.
+    // The clock drift margin is 12 ms.
     assert_eq!(get(&link.store, 1, START.plus(307)), Found::Hit(1));
     assert_eq!(get(&link.store, 1, START.plus(308)), Found::Wanted);
 }
@@ -384,7 +384,7 @@ fn the_tracking_limit_displaces_keys_in_turn() {
 #[test]
 fn too_many_outstanding_recalls_become_one_reset() {
     let limit = tracker::OUTSTANDING_MAX as u64;
-    // Recalls pile up unconfirmed while a lease runs, and unsent after it.
+    // Unconfirmed recalls accumulate during a lease, and unsent ones after it expires.
     for (now, is_sent) in [(START, true), (START.plus(10_000), false)] {
         let mut link = Link::new(1 << 20);
         link.fill(u64::MAX, 0);

@@ -185,7 +185,7 @@ impl HubSession {
     pub(in crate::node) fn announce(&mut self, session: Session) {
         let nodes: Vec<NodeId> = self.outboxes.keys().copied().collect();
         for node in nodes {
-            // A node that reconnects gets it then.
+            // A disconnected node receives the session when it reconnects.
             let _sent = self.push(node, session.clone().into());
         }
         self.announced = Some(session);

@@ -20,7 +20,7 @@ use crate::topology::view::View;
 /// The interval between updates of the gauges.
 const UPDATE_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Cheap to clone.
+/// Measures the invalidation lag of followed groups. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Lag {
     pub(super) views: watch::Receiver<Arc<View>>,

@@ -26,7 +26,7 @@ const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
 /// A stream that is idle for this long gets a heartbeat.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Cheap to clone.
+/// The `Changes` gRPC service. Cheap to clone.
 #[derive(Clone)]
 pub(in crate::node) struct Service {
     pub(super) gate: Gate,

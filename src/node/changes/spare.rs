@@ -30,7 +30,7 @@ pub(super) struct HeldCopy {
     pub(super) origin: SlotCopy,
 }
 
-/// Keeps a copy in `held` until it is dropped.
+/// Keeps a recent slot copy in `held` until cancelled.
 pub(super) async fn run(
     context: &Context,
     assignment: &Assignment,
@@ -76,7 +76,7 @@ pub(super) async fn run(
     }
 }
 
-/// Waits until the reader of `term` has announced its slot. It uses no other in that term.
+/// Waits until the reader of `term` has announced its slot, which is fixed for the term.
 async fn announcement(context: &Context, term: u64) -> Session {
     let mut sessions = context.tracker.sessions();
     let is_of_term = |session: &Option<Session>| session.as_ref().is_some_and(|it| it.term == term);

@@ -37,7 +37,7 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 /// A reader that is silent for this long is frozen or unreachable: it sends a heartbeat every second.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The range of pauses between attempts to connect to one reader.
+/// The reconnect backoff range.
 const MIN_BACKOFF: Duration = Duration::from_millis(20);
 const MAX_BACKOFF: Duration = Duration::from_secs(1);
 
@@ -95,7 +95,7 @@ impl From<tonic::Status> for StreamError {
 }
 
 impl Subscriber {
-    /// Runs until it is dropped.
+    /// Runs until cancelled.
     pub(super) async fn run(&self) -> Infallible {
         let mut views = self.views.clone();
         let mut cluster = views.borrow().cluster().to_owned();
@@ -153,7 +153,7 @@ impl Subscriber {
         Target::new(address.to_string(), listening.port(), self.from.clone())
     }
 
-    /// Connects to one reader, again whenever the stream ends.
+    /// Connects to one reader, and reconnects whenever the stream ends.
     async fn subscribe(&self, assignment: &Assignment) -> Infallible {
         let mut backoff = MIN_BACKOFF;
         loop {

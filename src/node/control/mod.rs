@@ -1,7 +1,7 @@
 //! Startup and gRPC interface of a node's control plane.
 //!
-//! `service` handles requests from nodes and operators, and `followers` streams the topology to watchers. `grant`,
-//! `operate` and `remove` are the leader-only handlers. Background tasks are in `member` and `leader`.
+//! `service` handles requests from nodes and operators, and `watchers` streams the topology. `grant`, `operate` and
+//! `remove` are the leader-only handlers. Background tasks are in `member` and `leader`.
 
 mod audit;
 mod departures;

@@ -139,8 +139,8 @@ impl Service {
         }
     }
 
-    /// Lists the members, then their followers, then recently lost followers. A process may appear more than once.
-    /// Followers of a member that does not respond in time are omitted. Empty without cluster state. Cancel-safe.
+    /// Lists the members, then their watchers, then recently lost watchers. A process may appear more than once.
+    /// Watchers of a member that does not respond in time are omitted. Empty without cluster state. Cancel-safe.
     pub(in crate::node) async fn processes(&self) -> Vec<Process> {
         let Some(running) = self.shared.running() else {
             return Vec::new();
@@ -162,12 +162,12 @@ impl Service {
         members.chain(all.followers).chain(all.lost).collect()
     }
 
-    /// The host to list for a follower that advertises none and connects from `source`.
+    /// The host to list for a watcher that advertises none and connects from `source`.
     fn follower_host(&self, source: IpAddr) -> String {
         // A dual-stack listener reports IPv4 peers as IPv4-mapped addresses.
         let source = source.to_canonical();
         let own = &*self.shared.own.host;
-        // The follower is on this node's machine, which others do not reach by loopback.
+        // The watcher is on this node's machine, which others do not reach by loopback.
         if source.is_loopback() && !is_loopback_host(own) {
             own.to_owned()
         } else {

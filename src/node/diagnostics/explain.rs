@@ -19,7 +19,7 @@ use crate::rpc::proto::{
 };
 use crate::topology::view::{Role as ViewRole, View};
 
-/// Explains keys. Cheap to clone.
+/// Handles `Explain` requests. Cheap to clone.
 #[derive(Clone)]
 pub(in crate::node) struct Explainer {
     me: LocalId,

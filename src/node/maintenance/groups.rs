@@ -28,7 +28,7 @@ use crate::topology::view::View;
 /// How often all groups are checked: a repaired table is noticed within this time.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// How often a node polls for schema changes. One poll can time out and a change still arrives within 15 s.
+/// Interval between schema polls. A change is detected within 15 s even if one poll times out.
 const SCHEMA_POLL_INTERVAL: Duration = Duration::from_secs(4);
 
 /// Every node checks all groups once in this many rounds (five minutes).
@@ -41,7 +41,8 @@ const MAX_CONCURRENT_CHECKS: usize = 4;
 const SLOW_CHECK: Duration = Duration::from_millis(100);
 
 /// Pause after a check as a multiple of its duration, for the designated checker and for other nodes. This keeps a
-/// change to hundreds of groups from saturating the database's CPUs. An earlier load plans its query on demand.
+/// change to hundreds of groups from saturating the database's CPUs. A load that arrives before the check plans its
+/// query on demand.
 const PAUSE_FACTORS: [u32; 2] = [1, 9];
 
 /// The origin's reason for each group that it cannot load, by the group's name.
@@ -61,7 +62,7 @@ pub(in crate::node) struct Checker {
     on_change: Notify,
 }
 
-/// Whether `group` is new, or has another source than when `checked` was checked.
+/// Whether `group` is new, or its source differs from that in the view `checked`.
 fn is_new(checked: &View, group: &CacheGroup) -> bool {
     let known = checked.cache_group(group.id);
     known.is_none_or(|known| !known.definition.has_same_source(&group.definition))
@@ -118,8 +119,8 @@ impl Checker {
         }
     }
 
-    /// Has the origin discard outdated plans, and queues their groups for a check. This runs beside the rounds, which
-    /// a locked table can delay.
+    /// Discards outdated query plans, and queues their groups for a check. Runs concurrently with the periodic checks,
+    /// which a locked table can delay.
     async fn poll_schemas(&self) {
         loop {
             sleep(SCHEMA_POLL_INTERVAL).await;
@@ -169,8 +170,8 @@ impl Checker {
         timeout_at(next, found_or_changed).await.ok()
     }
 
-    /// Checks those groups of a view that are `due`, some at once. A group that appears meanwhile takes the next free
-    /// slot. Returns the newest view whose groups were considered.
+    /// Checks the groups that are `due`, with bounded concurrency. A group added meanwhile takes the next free slot.
+    /// Returns the newest view whose groups were considered.
     ///
     /// After [`MAX_CONCURRENT_CHECKS`] consecutive timeouts, the origin is considered unavailable, and the remaining
     /// groups keep their status until the next round. Unusable groups are checked last, because they may hang on a

@@ -8,7 +8,7 @@ use tokio::time::{sleep, timeout};
 use crate::origin::Backend;
 use crate::shutdown::Shutdown;
 
-/// The released name of this module in log filters.
+/// The log target, kept stable for existing log filters.
 const LOG_TARGET: &str = "gcache::node::maintenance::care";
 
 /// Interval between runs, which bounds the time to detect a DNS change.

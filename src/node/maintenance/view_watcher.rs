@@ -18,7 +18,7 @@ use crate::shutdown::Shutdown;
 use crate::topology::model::group::{Admission, CacheGroup};
 use crate::topology::view::View;
 
-/// The released name of this module in log filters.
+/// The log target, kept stable for existing log filters.
 const LOG_TARGET: &str = "gcache::node::maintenance::follow";
 
 /// Time slice after which memory reclamation yields to lookups.

@@ -1,6 +1,6 @@
 //! Garbage-collects the directories of removed members while this node is the leader.
 //!
-//! The rule is in [`crate::membership::collecting`]. Called by `life`, once for each membership.
+//! The rule is in [`crate::membership::collecting`]. Called by `lifecycle`, once for each membership.
 
 use std::io;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
 //! Degraded mode after a Raft log failure: the node keeps serving in isolation until other members own its partitions,
-//! and then stops. If none takes over, `life` reopens the log once the disk is healthy.
+//! and then stops. If none takes over, `lifecycle` reopens the log once the disk is healthy.
 //!
 //! The rules are in [`crate::membership::ending`].
 
@@ -20,7 +20,7 @@ use crate::membership::ending::{self, LOOK_EVERY_MS, Next, Outliving};
 use crate::rpc::control::shown;
 use crate::topology::state::State;
 
-/// The released name of this module in log filters.
+/// The log target, kept stable for existing log filters.
 const LOG_TARGET: &str = "gcache::node::member::outlive";
 
 /// Interval between checks.

@@ -44,7 +44,7 @@ use crate::shutdown::Shutdown;
 use crate::topology::commands::Joiner;
 use crate::topology::leader::Settings;
 
-/// The released name of this module in log filters.
+/// The log target, kept stable for existing log filters.
 const LOG_TARGET: &str = "gcache::node::member::life";
 
 /// How long the Raft thread may take to stop.

@@ -3,16 +3,16 @@
 //! This module performs the I/O for the pure decisions in [`crate::membership`]. The data plane keeps running
 //! regardless of failures here.
 //!
-//! - `life` runs successive memberships, each with its own Raft instance.
-//! - `admission` opens the Raft log, and bootstraps or joins a cluster with `seeds`, `bootstrap` and `enter`.
+//! - `lifecycle` runs successive memberships, each with its own Raft instance.
+//! - `open_log` opens the Raft log, and bootstraps or joins a cluster with `seeds`, `bootstrap` and `enter`.
 //! - `superseded` detects an obsolete Raft log, and `split` detects seeds from different clusters.
 //! - `proposals` commits members' commands on the leader; `proposer` submits those of background tasks.
 //! - `raft_link` connects the Raft thread to the transport and publishes views.
 //! - `renew` renews the lease, and `share` enforces this node's share of the origin connections.
 //! - `timelines` reports database timelines.
-//! - `observe` exports Raft metrics, and `obstacles` reports why the node is not `up`.
+//! - `raft_metrics` exports Raft metrics, and `obstacles` reports why the node is not `up`.
 //! - `collect` deletes the directories of removed members.
-//! - `leave` moves partitions away before shutdown, and `outlive` keeps serving after a Raft log failure.
+//! - `leave` moves partitions away before shutdown, and `degraded` keeps serving after a Raft log failure.
 
 mod bootstrap;
 mod collect;

@@ -30,7 +30,7 @@ use crate::rpc::pipeline::Target;
 use crate::topology::commands::{Command, Joiner};
 use crate::topology::state::{Founding, State};
 
-/// The released name of this module in log filters.
+/// The log target, kept stable for existing log filters.
 const LOG_TARGET: &str = "gcache::node::member::admission";
 
 /// Opens or creates a node's Raft log.

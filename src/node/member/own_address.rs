@@ -14,7 +14,7 @@ use crate::net::{jittered, resolve};
 use crate::shutdown::Shutdown;
 use crate::topology::commands::Joiner;
 
-/// The maximum pause between lookups of the advertised name, and the same until it first resolves.
+/// Maximum intervals between lookups of the advertised name, after and before it first resolves.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -13,7 +13,7 @@ use crate::metrics::Registry;
 use crate::shutdown::Shutdown;
 use crate::topology::model::member::MemberRecord;
 
-/// Ticks without a message for which a voter still counts as active: one second.
+/// A voter is active if it sent a message within this many ticks (one second).
 const MAX_SILENT_TICKS: u64 = 10;
 
 /// Interval between disk usage measurements, which are slow on a network file system.

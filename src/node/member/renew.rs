@@ -63,7 +63,7 @@ struct RenewalState {
     moves: MoveReport,
     /// This node's report on its origin connections.
     connections: Connections,
-    /// When the last near-cache lease of this member's previous start has ended.
+    /// When the previous incarnation's last near-cache lease expires.
     earlier_leases_end: Millis,
 }
 
@@ -123,8 +123,8 @@ impl Renewer {
         lease.map_or(Incarnation(0), Lease::incarnation)
     }
 
-    /// How long frontends may still serve entries under near-cache leases of this member's previous start. This start
-    /// cannot recall them, so it must not report a view before.
+    /// Time remaining on the previous incarnation's near-cache leases. This incarnation cannot recall their entries, so
+    /// it must not report a view as applied until they expire.
     pub(super) fn earlier_leases_remaining(&self) -> Duration {
         let end = self.inner.lock().earlier_leases_end;
         Duration::from_millis(end.since(self.clock.now()))
@@ -239,7 +239,7 @@ impl Renewer {
 }
 
 /// Renews the lease of a running node until it is removed or its Raft ends; true if it was removed. Dropping
-/// the future aborts the renewals under way, and the lease then runs out by itself.
+/// the future aborts the renewals in flight, and the lease then runs out by itself.
 pub(super) async fn renew(shared: Arc<MemberContext>, running: Arc<ActiveMember>) -> bool {
     let renewer = &shared.renewer;
     let client = Arc::new(RenewalClient {
@@ -253,7 +253,7 @@ pub(super) async fn renew(shared: Arc<MemberContext>, running: Arc<ActiveMember>
     let mut standing = client.running.raft.standing();
     let mut leader = standing.borrow().role.leader;
     loop {
-        // A renewal counts as sent once it is made, so none is made that cannot be sent.
+        // Creating a renewal marks it as sent, so create one only if it can be sent.
         let has_capacity = in_flight.len() < MAX_IN_FLIGHT;
         let (renewal, pause) = if has_capacity {
             renewer.renew()

@@ -1,6 +1,6 @@
 //! Queries the status of the seeds.
 //!
-//! Called before this node is a member (`admission`), and while its cluster has no leader (`life`).
+//! Called before this node is a member (`open_log`), and while its cluster has no leader (`lifecycle`).
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! Detects that this member was removed or its cluster superseded, and quarantines the obsolete Raft log.
 //!
-//! The rule is in [`crate::membership::superseded`]. Called while a log is opened (`admission`), and while its
-//! member knows no leader (`life`).
+//! The rule is in [`crate::membership::superseded`]. Called while a log is opened (`open_log`), and while its
+//! member knows no leader (`lifecycle`).
 
 use std::time::Duration;
 

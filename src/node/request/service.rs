@@ -177,7 +177,7 @@ impl Cache for Service {
         let affinity = request.extensions().get::<Affinity>().cloned();
         let running = session.run(request.into_inner());
         match affinity {
-            // It moves to another worker together with its connection.
+            // The pipeline's task migrates between workers with its connection.
             Some(affinity) => affinity.spawn(self.shutdown.track(running)),
             None => drop(self.shutdown.spawn(running)),
         }
@@ -203,7 +203,7 @@ impl Cache for Service {
             return Err(Status::unavailable("this node has no topology yet"));
         }
         let group = view.cache_group_by_name(&group).ok_or_else(|| {
-            // A name longer than any group's is not worth repeating.
+            // Do not echo an overlong group name in full.
             let truncated: String = group.chars().take(64).collect();
             Status::not_found(format!("unknown group {truncated:?}"))
         })?;

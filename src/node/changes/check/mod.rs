@@ -1,6 +1,6 @@
 //! The consistency checker: compares cached entries with the primary, and invalidates those that are wrong.
 //!
-//! A difference alone proves nothing, because its invalidation may be under way. The row was visible before the next
+//! A difference alone proves nothing, because its invalidation may be in flight. The row was visible before the next
 //! barrier was requested, so that barrier covers its commit: an entry that survives the barrier is wrong. This finds
 //! what no check of the definition can, such as a table that is read in a function, or an incomplete mapping.
 
@@ -143,7 +143,7 @@ impl ConsistencyChecker {
         batch
     }
 
-    /// Reads one batch on the primary, and returns the entries that differ. The others get their verdict.
+    /// Compares one batch with the primary. Records the other entries' verdicts and returns the mismatches.
     ///
     /// # Errors
     /// The query failed, and no entry has a verdict.
@@ -173,7 +173,7 @@ impl ConsistencyChecker {
         Ok(different)
     }
 
-    /// Waits until entries that differed should be gone, and returns those that are not. The others get their verdict.
+    /// Waits for pending invalidations. Returns the mismatched entries that survive, and records verdicts for the rest.
     async fn await_invalidation(
         &self,
         group: &CacheGroup,

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-// A cycle with the parent module: this file holds more methods of `ConsistencyChecker`.
+// Import cycle with the parent module: this file holds more methods of `ConsistencyChecker`.
 use super::{ConsistencyChecker, Verdicts};
 use crate::cache::{Entry, LoadError};
 use crate::hash::KeyHash;
@@ -47,7 +47,7 @@ impl ConsistencyChecker {
             {
                 self.count(group, &Verdicts::default());
             }
-            // A database that has just come back has more urgent work.
+            // Avoid adding load to a recovering database.
             if !self.node.origin.is_ramping_up() {
                 self.round(&view).await;
             }

@@ -8,7 +8,7 @@ use futures_util::stream::{self, BoxStream};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::yield_now;
 
-// A cycle with the parent module: this file holds more methods of `ConsistencyChecker`.
+// Import cycle with the parent module: this file holds more methods of `ConsistencyChecker`.
 use super::{ConsistencyChecker, Verdicts};
 use crate::cache::{Entry, LoadError, Scan};
 use crate::ids::GroupId;

@@ -90,7 +90,7 @@ impl Database {
         with_query_timeout(follow::fingerprints(connection.client(), groups)).await
     }
 
-    /// The transactions that write the group's tables; with `earlier`, those of them that are still open.
+    /// Lists the transactions that write to the group's tables. Given `earlier`, returns the subset that is still open.
     pub(super) async fn writers(
         &self,
         group: &ResolvedGroup,
@@ -170,7 +170,7 @@ pub(super) fn observed(history: History, group: &ResolvedGroup, probe: &Probe) -
     }
 }
 
-/// Limits the wait for a server that does not respond.
+/// Applies a timeout to a database request.
 pub(super) async fn with_query_timeout<T>(
     query: impl Future<Output = Result<T, FollowError>>,
 ) -> Result<T, FollowError> {

@@ -83,7 +83,7 @@ pub(super) struct Starter {
 }
 
 impl Starter {
-    /// Runs until it is dropped. `continued` is the group's start in an earlier term, if the slot copy covers it.
+    /// Runs until cancelled. `continued` is the group's start in an earlier term, if the slot copy covers it.
     pub(super) async fn run(self, mut continued: Option<Covered>) -> Infallible {
         let (context, id) = (self.context(), self.id);
         loop {
@@ -200,7 +200,7 @@ impl Starter {
             finished = self.wait_for_writers(&resolved) => finished?,
             _ = &mut extraction.ended => return Err(transient("the schema has changed")),
         }
-        // First the nodes' positions: the WAL would appear to have gone backwards if it were read before them.
+        // Read the nodes' LSNs before the primary's. Otherwise the WAL could appear to have gone backwards.
         let highest = self.node_positions().await;
         let probe = shared.database.probe().await.map_err(transient)?;
         let observed = observed(shared.database.history, &resolved, &probe);

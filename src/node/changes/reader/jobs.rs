@@ -1,4 +1,4 @@
-//! The queries and commands that run beside the driver's loop, so that none delays the stream.
+//! Queries and commands that run concurrently with the driver's loop, so that they do not delay the stream.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::origin::changes::{BlockingTransaction, Health, Probe};
 use crate::origin::follow::{FollowError, ResolvedGroup};
 use crate::topology::model::follow::ResetReason;
 
-/// A job. At most one of each kind is under way, and one reset for each group.
+/// A job. At most one of each kind is in flight, and one reset for each group.
 pub(super) enum Job {
     Probe,
     Health,
@@ -44,7 +44,7 @@ pub(super) enum Outcome {
 /// The current fingerprint of a group's tables.
 pub(super) struct Fingerprint {
     pub(super) group: GroupId,
-    /// The rules that were checked. The group can have others by now.
+    /// The rules that were checked, which may since have been replaced.
     pub(super) resolved: Arc<ResolvedGroup>,
     pub(super) current: u64,
 }

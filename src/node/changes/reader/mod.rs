@@ -36,7 +36,7 @@ use crate::rpc::changes::SpareStatus;
 use crate::topology::model::changes::READER_CONNECTIONS;
 use crate::topology::view::View;
 
-/// The range of pauses between attempts to obtain a slot.
+/// The backoff range for attempts to obtain a slot.
 const MIN_BACKOFF: Duration = Duration::from_millis(200);
 const MAX_BACKOFF: Duration = Duration::from_secs(2);
 

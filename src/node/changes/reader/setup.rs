@@ -49,7 +49,7 @@ pub(super) struct Continued {
     pub(super) resolved: ResolvedGroup,
 }
 
-/// Makes one attempt. `copy` stays if a later attempt can still use it.
+/// Makes one attempt to open the stream. Keeps `copy` if a retry can still use it.
 pub(super) async fn open(
     context: &Context,
     assignment: &Assignment,
@@ -104,7 +104,7 @@ pub(super) async fn open(
     })
 }
 
-/// The groups that `held` can continue. It is of no use if there are none.
+/// Returns the groups that can resume from the slot copy `held`. Without any, the copy is useless.
 async fn continued_groups(
     context: &Context,
     connections: &Connections,

@@ -68,8 +68,8 @@ impl Invalidator {
         }))
     }
 
-    /// Drops the keys' entries before it returns. The stream has an acknowledgment whenever more keys have an outcome,
-    /// so a key that waits for another process delays no other key. Dropping the stream undoes nothing.
+    /// Removes the keys' entries before returning. The stream yields acknowledgments as keys complete, so a key that
+    /// waits for another process delays no other key. Dropping the stream undoes nothing.
     pub(in crate::node) fn invalidate(
         &self,
         batch: u64,

@@ -194,7 +194,8 @@ impl ReadContext {
         let view = self.view();
         let standing = view.standing(self.me.get(), validated.hash.partition());
         let group = view.cache_group(validated.group.id).map(|group| &**group);
-        // If the partition has left and returned, so may the old entry. The echo has removed it, but recalls nothing.
+        // If the partition moved away and back, the old entry may have returned with it. The forwarded delete removes
+        // that entry, but does not recall it from near caches.
         standing.route.since == validated.standing.route.since
             && settle::is_settled(&standing, group, self.node_lease.state(), self.clock.now())
     }

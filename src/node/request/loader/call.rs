@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-// A cycle with the parent module, which queues the batches.
+// Import cycle with the parent module, which queues the batches.
 use super::{LoaderState, PendingLoad, Settings};
 use crate::cache::{Fallback, LoadError, LoadErrorKind};
 use crate::origin::{FallbackRequest, Row, ValueLimit, incomplete_load};

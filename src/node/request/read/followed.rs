@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use tokio::time::Instant;
 
-// A cycle with the parent module: this file holds more methods of its types.
+// Import cycle with the parent module: this file holds more methods of its types.
 use super::lookup::{Lookup, Policy};
 use super::{Deferred, Dispatch, ReadPath, WaitReason};
 use crate::cache::{Request, Retention, Role};
@@ -182,7 +182,7 @@ impl ReadPath {
         Dispatch::Deferred(self.later(*lookup.call, self.parts().until(lookup.call), wait))
     }
 
-    /// Waits for the barrier, and then begins the read again by the latest view. Cancel-safe.
+    /// Waits for the barrier, and then begins the read again with the latest view. Cancel-safe.
     pub(super) async fn after_barrier(
         &self,
         mut call: Call,

@@ -6,7 +6,7 @@
 //! A read may take effect at any moment between its arrival and its response. So a time and a lease that are read after
 //! the message has arrived are as valid for its last key as for its first.
 
-// A cycle with the parent module: this file holds more methods of its types.
+// Import cycle with the parent module: this file holds more methods of its types.
 use super::ReadPath;
 use super::context::requested_role;
 use crate::cache::{PREFETCH_KEYS, Probe, Request, Role};

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-// A cycle with the parent module: this file holds more methods of its types.
+// Import cycle with the parent module: this file holds more methods of its types.
 use super::context::ISOLATED;
 use super::{Dispatch, Load, ReadPath, WaitReason};
 use crate::cache::{Entry, Found, Kind, Phase, Refused, Request, Retention, Role, Worth};

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 use tonic::Streaming;
 
-// A cycle with the parent module, which starts the pipelines and holds their shared state.
+// Import cycle with the parent module, which starts the pipelines and holds their shared state.
 use super::Service;
 use crate::ids::GroupId;
 use crate::net::Carried;
@@ -26,7 +26,7 @@ use crate::rpc::proto::{PipelineReply, PipelineRequest};
 use crate::rpc::wire::AnswerItem;
 use crate::topology::view::View;
 
-/// The released name of this module in log filters.
+/// The log target, kept stable for existing log filters.
 const LOG_TARGET: &str = "gcache::node::request::service::conversation";
 
 /// Time for a frontend to close its side of the stream after the shutdown notice and the last response.

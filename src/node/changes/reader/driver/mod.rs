@@ -45,7 +45,7 @@ const BLOCKING_INTERVAL: Duration = Duration::from_secs(1);
 /// A slot on a busy server normally retains less WAL than this.
 const USUAL_RETAINED_BYTES: u64 = 64 << 20;
 
-/// How long the nodes may take to connect. It exceeds their longest pause between attempts.
+/// Timeout for the nodes to connect. It exceeds their maximum reconnect backoff.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// Maximum node messages processed before the state machine is polled again.
@@ -70,7 +70,7 @@ pub(super) struct Driver {
     spare: watch::Sender<SpareReports>,
     known: Databases,
     is_checking_health: bool,
-    /// `None` while a query for open transactions is under way.
+    /// `None` while a query for open transactions is in flight.
     lists_blocking_at: Option<Instant>,
     status_sent_at: Instant,
     /// From a probe's flush position until the stream reaches it.
@@ -246,7 +246,7 @@ impl Driver {
         }
     }
 
-    /// Takes a node's event, and those that are ready behind it.
+    /// Handles a node event and further events that are already queued.
     fn received(&mut self, first: NodeEvent) {
         let now = self.context.clock.now();
         let ready = std::iter::from_fn(|| self.nodes.try_recv()).take(MAX_BURST);

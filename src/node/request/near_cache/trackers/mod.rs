@@ -32,7 +32,7 @@ use crate::topology::view::View;
 /// Maximum keys remembered as hot. Keys deleted by clients are never consumed, so the set is cleared at this limit.
 const MAX_REPORTED_KEYS: usize = 8 * MAX_HOT_KEYS;
 
-/// The lookups in the streams' trackers after which the recall of a batch yields: about a millisecond of work.
+/// Tracker lookups after which a batch recall yields: about a millisecond of work.
 const LOOKUPS_PER_YIELD: usize = 4_096;
 
 /// The value of `TrackersState::clean_epoch` while a reset is in progress.
@@ -179,7 +179,7 @@ impl Trackers {
 
     /// Whether a frontend may hold a value of `group` that has been dropped before this call.
     ///
-    /// The option can have been set in an earlier or a later view, so `view` alone decides only if it is the clean one.
+    /// Another view may have enabled the near cache, so `view` is conclusive only if its epoch is `clean_epoch`.
     pub(in crate::node) fn may_be_held(&self, view: &View, group: GroupId) -> bool {
         self.0.stream_count.load(Ordering::SeqCst) > 0
             && (self.0.clean_epoch.load(Ordering::SeqCst) != view.epoch().0

@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
-// A cycle with the parent module, which keeps the offers.
+// Import cycle with the parent module, which keeps the offers.
 use super::{LeaseStream, Trackers, ValiditySource};
 use crate::hash::KeyHash;
 use crate::net::{Gate, Whom};
@@ -191,7 +191,8 @@ impl LeaseService {
                     .report_hot(request.hot_keys.iter().copied().map(KeyHash));
             }
             stream.confirm(request.confirmed);
-            // A stopping node releases its Raft log, and the next start counts on no grant after that.
+            // A stopping node unlocks its Raft log, and the next incarnation assumes that no lease was granted
+            // afterwards.
             if let Some(renewal) = request.renewal()
                 && !self.shutdown.has_begun()
             {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-// A cycle with the parent module, which decides which groups are lent.
+// Import cycle with the parent module, which decides which groups are lent.
 use super::Trackers;
 use crate::changes::KeyScope;
 use crate::ids::{Epoch, GroupId, Millis, Partition};
@@ -17,8 +17,7 @@ use crate::node::local_id::LocalId;
 use crate::ownership::loans::LOAN_MAX_MS;
 use crate::topology::view::View;
 
-/// For how long all streams share the limits of the groups. They can take a pass over all partitions, and older limits
-/// are only stricter.
+/// How long per-group limits are cached. Computing them can scan all partitions, and stale limits are only stricter.
 const REUSE_MS: u64 = 25;
 
 /// The source of [`Validity`] for all streams of a node.
@@ -54,7 +53,7 @@ impl ValiditySource {
         }
     }
 
-    /// Call it before the stream is locked.
+    /// Returns the current limits. Call this before locking the stream.
     pub(in crate::node) fn current(&self) -> Validity {
         let view = Arc::clone(&self.views.borrow());
         let max_age_ms = self.trackers.0.max_age_ms;
