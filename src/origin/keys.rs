@@ -4,7 +4,7 @@ use crate::cache::{LoadError, LoadErrorKind};
 use crate::topology::model::group::GroupSource;
 use crate::topology::model::keys::{KeyType, NotAKey, check_part_count};
 
-/// The key type that the group states, if any.
+/// The group's declared key type, if any.
 pub(super) fn declared_type(source: &GroupSource) -> Option<KeyType> {
     match source {
         GroupSource::Table { key_type, .. } => *key_type,
@@ -34,7 +34,7 @@ pub(super) fn bad_key(error: NotAKey) -> LoadError {
     LoadError::new(LoadErrorKind::BadKey, error.to_string())
 }
 
-/// The message of an error for logs and spans, which contain no keys. A bad key's message can suggest one.
+/// An error message for logs and spans, which must not contain keys. A `BadKey` message can include a suggested key.
 pub(crate) fn redacted(error: &LoadError) -> &str {
     match error.kind {
         LoadErrorKind::BadKey => "invalid key",

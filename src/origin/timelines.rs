@@ -63,7 +63,7 @@ impl Timelines {
         self.0.is_held.send_replace(true);
     }
 
-    /// Ends a [`hold`](Self::hold). Returns whether there was one.
+    /// Ends a [`hold`](Self::hold). Returns whether logins were held.
     pub(crate) fn release(&self) -> bool {
         self.0.is_held.send_if_modified(std::mem::take)
     }
@@ -113,7 +113,7 @@ impl Timelines {
         self.0.inner.lock().tracker.is_identified()
     }
 
-    /// Changes whenever [`unreported`](Self::unreported) may have.
+    /// Notifies the receiver when [`unreported`](Self::unreported) may have changed.
     pub(crate) fn subscribe(&self) -> watch::Receiver<()> {
         self.0.observed.subscribe()
     }
@@ -179,7 +179,7 @@ impl Timelines {
         Ok(Instant::now())
     }
 
-    /// The same for a standby that `target_session_attrs` allows.
+    /// Accepts a standby for loads, where `target_session_attrs` allows standbys.
     pub(super) fn use_standby(&self, system_id: i64) -> Instant {
         let mut inner = self.0.inner.lock();
         let change = inner.tracker.use_database(system_id);

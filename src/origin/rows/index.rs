@@ -11,7 +11,7 @@ use crate::topology::model::keys::joined;
 
 /// The columns of a value, by position.
 pub(in crate::origin) enum Projection {
-    /// One column, as it is.
+    /// The raw value of one column.
     Column(usize),
     /// A JSON object with these columns in this order.
     Object(Vec<usize>),

@@ -10,9 +10,9 @@ use super::{LineError, Tables};
 /// The tables read so far.
 #[derive(Default)]
 struct Builders {
-    /// Each with the positions of its columns.
+    /// Each table, with the positions of its columns.
     tables: HashMap<String, (Builder, HashMap<String, usize>)>,
-    /// In all tables. Each table counts as a column too, because it may have none.
+    /// The column count across all tables, plus one per table, because a table may have no columns.
     column_count: usize,
 }
 

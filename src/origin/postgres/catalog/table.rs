@@ -16,7 +16,7 @@ pub(crate) struct Table {
     pub(crate) root: Option<u32>,
     /// Sequential and index scans since the statistics were reset, including those of its partitions.
     pub(crate) scans: u64,
-    /// Whether the `search_path` finds it without a schema.
+    /// Whether the unqualified name resolves through `search_path`.
     pub(crate) is_visible: bool,
     /// The role that read the catalog.
     pub(crate) role: String,
@@ -117,7 +117,7 @@ impl Table {
 }
 
 impl Column {
-    /// The column in a statement that calls its table `t`.
+    /// The column reference, qualified with the table alias `t`.
     pub(crate) fn sql(&self) -> String {
         format!("t.{}", quote_identifier(&self.name))
     }

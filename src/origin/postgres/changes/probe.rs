@@ -92,7 +92,7 @@ struct WalLayout {
 }
 
 impl WalLayout {
-    /// On an empty page the insert position is after the header, where an idle stream never arrives.
+    /// On an empty page, the insert LSN is after the page header. An idle stream never reaches that LSN.
     fn record_end(self, Lsn(insert): Lsn) -> Lsn {
         if insert.checked_rem(self.segment_bytes) == Some(SEGMENT_HEADER_BYTES) {
             Lsn(insert - SEGMENT_HEADER_BYTES)

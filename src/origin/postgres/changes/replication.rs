@@ -26,7 +26,7 @@ const PING_AFTER: Duration = Duration::from_secs(1);
 /// `wal_sender_timeout`.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// 1 January 2000, from which the protocol counts time.
+/// The PostgreSQL epoch, 1 January 2000.
 const POSTGRES_EPOCH_UNIX_MS: u64 = 946_684_800_000;
 
 /// A running stream. Dropping it closes the connection, which drops its slot.
@@ -149,7 +149,7 @@ impl ReplicationStream {
 }
 
 impl Drop for ReplicationStream {
-    /// Ends the session if that needs no wait, so that the server logs no lost connection.
+    /// Sends Terminate if that does not block, so that the server does not log a lost connection.
     fn drop(&mut self) {
         frontend::terminate(&mut self.output);
         let _sent = self.flush().now_or_never();

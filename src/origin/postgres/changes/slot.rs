@@ -23,7 +23,7 @@ const SLOT_TIMEOUT: Duration = STATEMENT_TIMEOUT.saturating_add(Duration::from_s
 const MIN_SERVER_VERSION: u32 = 150_000;
 
 const SETTINGS: [(&str, &str); 3] = [
-    // These two make the server drop the slot of a frozen process: while it streams, and while it does not.
+    // These two timeouts make the server drop a frozen process's slot, whether it is streaming or idle.
     ("wal_sender_timeout", "30s"),
     ("idle_session_timeout", "30s"),
     // Creating a slot waits for transaction locks, and decoding waits for catalog locks.
@@ -187,8 +187,8 @@ impl Slot {
     }
 }
 
-/// An SQL expression for the WAL that the slot with the name `slot`, another expression, retains. It is NULL if the
-/// slot does not exist or is invalidated.
+/// An SQL expression for the WAL retained by a slot, or NULL if the slot is missing or invalidated. `slot` is an SQL
+/// expression for the slot name.
 pub(super) fn retained_bytes_sql(slot: &str) -> String {
     format!(
         "(SELECT greatest(pg_catalog.pg_current_wal_lsn() - restart_lsn, 0)::int8 FROM pg_catalog.pg_replication_slots \

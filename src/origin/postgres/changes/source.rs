@@ -68,7 +68,7 @@ impl ChangeSource {
         Ok(Self { origin, own_dialer })
     }
 
-    /// Takes connections away from loads, which keep at least one. Busy ones close when their statements end.
+    /// Reserves connections, leaving at least one for loads. Busy connections close when their statements complete.
     pub(crate) fn reserve(&self, connections: usize) -> Reservation {
         self.origin
             .update_budget(|budget| budget.reserved += connections);

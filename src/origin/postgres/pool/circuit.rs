@@ -31,7 +31,7 @@ pub(super) struct Circuit {
     open: Option<(ConnectError, Instant)>,
     /// Whether a probe login is in progress (the half-open state).
     is_probing: bool,
-    /// Logins that began before this time had no network.
+    /// Failures of logins that began before this time are ignored, because the node was partitioned.
     reset_at: Option<Instant>,
 }
 

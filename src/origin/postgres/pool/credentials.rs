@@ -65,7 +65,7 @@ impl Credentials {
         }))
     }
 
-    /// Credentials of a file, which is read at once, or of the secret whose ARN `path` is, which the first login reads.
+    /// Credentials from `path`: a file, read immediately, or a secret's ARN, read at the first login.
     ///
     /// # Errors
     /// The file or the ARN is invalid.
@@ -229,7 +229,7 @@ fn read(path: &Path) -> Result<Credential, String> {
     credential(text).map_err(with_context)
 }
 
-/// Reads a password, or Secrets Manager's JSON. No error shows any of it.
+/// Parses a password, or Secrets Manager's JSON. Errors never include the input.
 pub(in crate::origin::postgres) fn credential(mut text: Vec<u8>) -> Result<Credential, String> {
     // Without a byte order mark, a password is bytes in the database's encoding.
     if let [0xef, 0xbb, 0xbf, ..] | [0xff, 0xfe, ..] | [0xfe, 0xff, ..] = text[..] {

@@ -25,7 +25,7 @@ const PACE: Duration = Duration::from_millis(50);
 /// A retry that fails is followed by a pause of this many times its duration, which includes any planning.
 const REST_FACTOR: u32 = 4;
 
-/// A paced retry that runs for this long is probably not blocked, and passes the turn on.
+/// A paced retry that runs for this long is probably not blocked, so the next retry may start.
 const TURN_MAX: Duration = Duration::from_millis(200);
 
 /// How long one statement per server may stay in PostgreSQL's lock queue. Retries alone would rarely get between
@@ -43,7 +43,7 @@ const QUEUED_MIN_LANES: usize = 4;
 pub(super) struct LockRetries {
     /// The earliest start of the next paced retry. The mutex serves waiters in order.
     next: tokio::sync::Mutex<Option<Instant>>,
-    /// Held by the statement in PostgreSQL's lock queue. Has the earliest start of the next one.
+    /// Held by the statement in PostgreSQL's lock queue. Stores the earliest start of the next lock wait.
     queued: tokio::sync::Mutex<Option<Instant>>,
     /// Until when each group counts as blocked, unless a retry succeeds first.
     blocked: Mutex<HashMap<GroupId, Instant>>,
@@ -92,7 +92,7 @@ impl Server {
     {
         let mut result = attempt(Lane::Group(group)).await;
         let mut backoff = BACKOFF_MIN;
-        // An attempt that is still running when the caller times out costs its connection.
+        // If the caller times out during an attempt, the connection is discarded.
         let deadline = deadline
             .checked_sub(self.load_timeout / 20)
             .unwrap_or(deadline);
@@ -129,7 +129,7 @@ impl Server {
     {
         // A pooler may have far fewer sessions than we have connections to it.
         let can_spare = !self.is_pooled && self.lanes.allowed() >= QUEUED_MIN_LANES;
-        // The first retry is not paced, so that a brief lock does not wait behind the groups of a long one.
+        // The first retry is not paced, so that a briefly blocked group does not queue behind long-blocked groups.
         let is_first = backoff == BACKOFF_MIN;
         let due = async {
             // Also spaces the attempts of a query that fails at once, as with NOWAIT.

@@ -17,7 +17,7 @@ pub(in crate::origin::postgres) struct Limits {
 }
 
 impl Budget {
-    /// Reserved connections go first, except that loads keep one.
+    /// Reserved connections take priority, but at least one connection remains for loads.
     pub(in crate::origin::postgres) fn limits(self, max_connections: usize) -> Limits {
         let wanted = max_connections + self.reserved;
         let total = self.share.map_or(wanted, |share| share.min(wanted));

@@ -63,14 +63,14 @@ pub(in crate::origin::postgres) struct Server {
 /// The reserved group ID for monitoring queries.
 const MONITORING: GroupId = GroupId(0);
 
-/// The holder of [`Lane::LockQueue`]: no group has this id.
+/// The reserved group ID for [`Lane::LockQueue`].
 const LOCK_QUEUE: GroupId = GroupId(u32::MAX - 2);
 
 /// Selects the connections that a statement may use.
 #[derive(Clone, Copy)]
 pub(in crate::origin::postgres) enum Lane {
     Group(GroupId),
-    /// A connection of its own, on which it waits this long for a lock.
+    /// A dedicated connection, with this lock timeout.
     LockQueue(Duration),
 }
 
@@ -241,7 +241,7 @@ impl Server {
         })
     }
 
-    /// When a load that starts now must give up to report its own error, before its caller times out.
+    /// The deadline for a load that starts now, early enough to report its error before the caller times out.
     pub(in crate::origin::postgres) fn deadline(&self) -> Instant {
         Instant::now() + statement_timeout(self.load_timeout)
     }
@@ -274,7 +274,7 @@ impl Server {
                     let (server, allowed) = (&self.name, self.lanes.allowed());
                     tracing::warn!(%server, why = %refusal.error, allowed, "continuing with fewer database connections");
                 }
-                // The slots of our closed connections are about to be free. The circuit is open only because they were not.
+                // The circuit is open only because the server has not yet freed our closed connections' slots.
                 Err(refusal)
                     if refusal.is_full
                         && self.had_last_slots()

@@ -49,8 +49,8 @@ const KEEPALIVES: [(&str, u32); 3] = [
 /// How long a statement may occupy its connection while it waits for a lock. It is then retried (`lock_retry`).
 const LOCK_TIMEOUT: Duration = Duration::from_millis(5);
 
-/// The same on a read replica, after which the group moves to the primary. A replayed lock is held until its commit is
-/// replayed, which can be long after the primary has released it.
+/// The lock timeout on a read replica, after which the group falls back to the primary. A replayed lock is held until
+/// its commit is replayed, which can be long after the primary has released it.
 const REPLICA_LOCK_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Begins a transaction like `begin`, with this lock timeout or none.

@@ -137,7 +137,7 @@ impl KeySet {
     }
 }
 
-/// A need that is met only where both are. No replica is on two timelines.
+/// Combines two freshness requirements. No replica can satisfy requirements on different timelines.
 fn strictest(one: Need, other: Need) -> Need {
     match (one, other) {
         (Need::Replayed(one), Need::Replayed(other)) if one.timeline == other.timeline => {

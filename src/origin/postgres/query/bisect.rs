@@ -1,4 +1,4 @@
-//! Decides which keys of a load go in the next statement, so that a bad key or row fails alone.
+//! Bisects failed batches to isolate a bad key or row.
 
 use super::batch::{KeySet, RowSink};
 use super::send::StatementSummary;

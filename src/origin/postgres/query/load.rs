@@ -61,7 +61,7 @@ fn out_of_time() -> PgError {
 }
 
 impl OriginState {
-    /// Loads `keys`, each from a server that meets its need.
+    /// Loads `keys`, each from a server that meets its freshness requirement.
     pub(in crate::origin::postgres) async fn load(
         self: &Arc<Self>,
         group: &CacheGroup,
@@ -141,7 +141,7 @@ impl<'a, 'keys, 'land> Load<'a, 'keys, 'land> {
     ) -> Self {
         let max_value = ValueLimit::of(&group.definition, shared.transport_bytes);
         let state = shared.group_state(group.id);
-        // An oversize row is loaded again and again. Only its own second statement reserves memory for it.
+        // An oversize row is reloaded repeatedly. Only the follow-up statement for that row reserves memory for it.
         let max_cached = group.definition.max_value_bytes.min(max_value.bytes);
         Self {
             shared,
@@ -168,7 +168,7 @@ impl<'a, 'keys, 'land> Load<'a, 'keys, 'land> {
         error.map_or(Ok(()), Err)
     }
 
-    /// Assigns each key to a replica that meets its need, or else to the primary.
+    /// Assigns each key to a replica that meets its freshness requirement, or else to the primary.
     fn route(&self, needs: &[Need]) -> Vec<(Vec<usize>, Target)> {
         let (shared, mut rest) = (self.shared, self.key_set.all());
         if needs.is_empty() || self.state.is_for_primary.load(Ordering::Relaxed) {

@@ -14,7 +14,7 @@ use crate::origin::postgres::pool::server::Server;
 use crate::origin::postgres::{GroupState, OriginState, discard_on_cancel};
 use crate::topology::model::group::{CacheGroup, GroupSource};
 
-/// The lane of the schema watch, which waits behind no group's statements. No group has this id.
+/// The reserved group ID for schema change detection, so that it never queues behind loads.
 const SCHEMA_WATCH: GroupId = GroupId(u32::MAX - 1);
 
 /// A plan, with the inputs that determine whether it is still valid.

@@ -24,7 +24,7 @@ pub(super) struct Comparison {
     pub(super) primary_flushed_lsn: u64,
 }
 
-/// One replica's record as a fallback.
+/// The state that determines a replica's eligibility as a fallback.
 #[derive(Debug, Default)]
 pub(super) struct Eligibility {
     /// When it was last known to follow the current primary.

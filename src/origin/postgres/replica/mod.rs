@@ -54,7 +54,7 @@ pub(super) struct Replica {
     status: Mutex<ReplicaStatus>,
     /// Whether the replica may be read. In-flight statements are abandoned when this becomes false.
     is_readable: watch::Sender<bool>,
-    /// The same for unfenced reads while the primary is unreachable.
+    /// Whether the replica may serve unfenced reads while the primary is unreachable.
     is_fallback: watch::Sender<bool>,
     /// The gauges for readability and lag.
     gauges: OnceLock<[Gauge; 2]>,

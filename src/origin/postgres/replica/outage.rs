@@ -1,4 +1,4 @@
-//! Tracks whether the primary is reachable, and which replicas may stand in for it.
+//! Tracks whether the primary is reachable, and which replicas are eligible as fallbacks.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -66,7 +66,7 @@ impl Replicas {
         usable
     }
 
-    /// Whether any replica was fit for unfenced reads within `window` before `now`.
+    /// Whether any replica was eligible for unfenced reads within `window` before `now`.
     pub(in crate::origin::postgres) fn had_fallback(&self, now: Instant, window: Duration) -> bool {
         let times = self
             .all
@@ -77,7 +77,7 @@ impl Replicas {
             .is_some_and(|at| now.saturating_duration_since(at) < window)
     }
 
-    /// Whether a replica is fit for unfenced reads, by its last sample and the primary's.
+    /// Whether a replica is eligible for unfenced reads, based on the latest replica and primary samples.
     pub(super) fn may_fall_back(&self, replica: &Replica, status: &mut ReplicaStatus) -> bool {
         let primary = self.primary.lock().clone();
         let (Some((wal, at)), Some(primary)) = (&status.sample, primary) else {
@@ -112,7 +112,7 @@ impl Replica {
         }
     }
 
-    /// Waits until it is no longer fit for unfenced reads.
+    /// Waits until the replica is no longer eligible for unfenced reads.
     pub(in crate::origin::postgres) async fn excluded_as_fallback(&self) {
         let mut is_fallback = self.is_fallback.subscribe();
         // The sender lives as long as `self`.

@@ -23,7 +23,8 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 /// The interval at which a failed load polls for the result of a probe.
 const RESULT_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The silence after which old connections are closed. All groups share them, so a short deadline must not lower it.
+/// The timeout after which unresponsive connections are closed. All groups share the connections, so one group's short
+/// deadline must not lower the timeout.
 const CLOSE_AFTER_SILENCE: Duration = Duration::from_secs(2);
 
 /// How long loads wait for a server after the last usable replica was lost. It may have been promoted.
@@ -153,7 +154,7 @@ impl OriginState {
         primary.outage(Instant::now(), max_silence)
     }
 
-    /// Queries the primary in a task of its own, because abandoning the query would cost its connection. One probe runs
+    /// Probes the primary in a separate task, because cancelling the query would close its connection. One probe runs
     /// at a time, and ends within the query's timeout.
     fn probe_primary(self: &Arc<Self>) {
         if self.replicas.reachability().is_silent() || self.is_probing.swap(true, Ordering::AcqRel)

@@ -25,7 +25,7 @@ pub(super) const SETTINGS: &[&str] = &[
     "enable_seqscan = on",
 ];
 
-/// The statement whose plan decides.
+/// The statement that is planned to detect batch dependence.
 pub(super) struct Probe {
     pub(super) statement: String,
     /// The number of times that the query names `$1`.
@@ -157,9 +157,9 @@ fn with_lossy_casts<'t, 'a>(tokens: &'t [Token<'a>]) -> Uncast<'t, 'a> {
     expression
 }
 
-/// Names what most likely kept the condition on the one key from reaching `node`.
+/// Returns the most likely reason why the single-key predicate was not pushed down to `node`.
 fn barrier<'a>(plan: &PlanTree<'a>, node: &Node<'a>) -> &'static str {
-    // The outermost one stops the condition first.
+    // The outermost obstacle blocks the pushdown first.
     let reasons = plan.path(node).filter_map(|node| match node.kind() {
         _ if node.is_subplan() => Some("a subquery reads the rows of all keys"),
         "Limit" => Some("a LIMIT or OFFSET applies to the rows of all keys"),

@@ -23,7 +23,7 @@ pub(in crate::origin::postgres) fn plan_seeds() -> Vec<Vec<u8>> {
     vec![plan.to_string().into()]
 }
 
-/// No plan causes a panic, and one without nodes proves nothing.
+/// No plan causes a panic, and an empty plan never proves batch independence.
 pub(in crate::origin::postgres) fn query_plan(input: &[u8]) {
     let json: Value = serde_json::from_slice(input).unwrap_or_default();
     let plan = PlanTree::of(&json);

@@ -1,7 +1,7 @@
 //! Warns about rows that a statement cannot see: those under row-level security, and unpopulated materialized views.
 //!
-//! The search starts from the names in the statement, because a table that no policy allows is missing from the plan. It
-//! follows views, and the bodies of SQL and PL/pgSQL functions.
+//! The search starts from the names in the statement, because a table with no applicable RLS policy is missing from the
+//! plan. The search descends into views and the bodies of SQL and PL/pgSQL functions.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,7 @@ use crate::origin::postgres::error::{PgError, of_statement};
 use crate::origin::postgres::pool::connections::Connection;
 use crate::origin::postgres::query::one_shot::Parameter;
 
-/// The levels of function calls that are followed.
+/// The maximum function call depth to inspect.
 const MAX_CALL_DEPTH: usize = 3;
 
 /// The maximum number of relations that are reported individually.

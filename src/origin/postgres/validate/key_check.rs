@@ -20,7 +20,7 @@ use crate::topology::model::keys::{KeyFormat, KeyType, check_formats, looks_miss
 /// How long keys wait for the result of a lookup, measured from its start.
 const LOOKUP_WAIT: Duration = Duration::from_millis(500);
 
-/// The same for a key that looks misspelled while the types are unknown, which fails without a result.
+/// The lookup timeout for a key that looks misspelled while the types are unknown. On timeout, the check fails.
 const SUSPECT_LOOKUP_WAIT: Duration = Duration::from_secs(5);
 
 /// The minimum time between two lookups for one group.
@@ -109,7 +109,7 @@ impl OriginState {
         Ok(())
     }
 
-    /// Makes a new plan in a task of its own, because abandoning the attempt would cost its connection.
+    /// Builds a new plan in a separate task, because cancelling the attempt would close its connection.
     fn look_up(self: &Arc<Self>, group: &CacheGroup) -> Lookup {
         let finished = CancellationToken::new();
         let (shared, group, guard) = (

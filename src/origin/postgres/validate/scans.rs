@@ -19,8 +19,8 @@ pub(super) const SETTINGS: &[&str] = &[
     "enable_mergejoin = off",
 ];
 
-/// An index lookup by key is poor if it examines more than this many entries per row that it returns, and also more
-/// than one in this many of the table's rows. The key is then not a leading column of the index.
+/// With this ratio N, an index lookup is inefficient if it examines more than N entries per returned row and more than
+/// 1/N of the table's rows. The key is then not a leading column of the index.
 const POOR_LOOKUP_RATIO: f64 = 10.0;
 
 /// Scans up to this cost are ignored: the planner assumes ten keys, so an index lookup costs up to twenty rows.

@@ -1,4 +1,4 @@
-//! Matches a followed group against the catalog: what it reads, how changes become keys, and what to watch for DDL.
+//! Analyzes a followed group: its tables, its key extraction rules, and the catalog objects to watch for DDL.
 
 use std::collections::BTreeSet;
 

@@ -34,7 +34,7 @@ impl QualifiedName {
     }
 }
 
-/// The spelling of a groups file.
+/// The name as written in a groups file.
 impl fmt::Display for QualifiedName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{}", spelling(&self.schema), spelling(&self.name))
@@ -87,14 +87,14 @@ pub(super) struct Relation {
     pub(super) kind: Kind,
     is_logged: bool,
     pub(super) identity: IdentityKind,
-    /// The positions of the requested names that denote it.
+    /// The positions of the requested names that resolve to this relation.
     named_at: Vec<usize>,
     /// Its direct partitions or inheritance children.
     pub(super) children: Vec<u32>,
-    /// The partitioned tables above it.
+    /// The ancestors in the partition tree.
     pub(super) ancestors: Vec<u32>,
     pub(super) columns: Vec<Column>,
-    /// Only unique ones.
+    /// The unique indexes.
     pub(super) indexes: Vec<Index>,
     pub(super) memberships: Vec<Membership>,
 }
@@ -104,9 +104,9 @@ pub(super) struct Column {
     pub(super) name: String,
     pub(super) is_nullable: bool,
     pub(super) generated: Generated,
-    /// Its collation treats only identical strings as equal.
+    /// Whether the collation is deterministic.
     pub(super) is_deterministic: bool,
-    /// A B-tree index already holds all its values.
+    /// Whether a B-tree index already contains all values of the column.
     pub(super) is_indexed: bool,
     pub(super) base: ColumnType,
 }
@@ -128,7 +128,7 @@ pub(super) struct Index {
     pub(super) name: String,
     pub(super) is_primary: bool,
     pub(super) is_identity: bool,
-    /// It is valid, not deferrable, not partial, and has no expression.
+    /// Whether the index is valid, not deferrable, not partial, and has no expression.
     pub(super) is_usable: bool,
     pub(super) columns: Vec<String>,
 }
@@ -142,7 +142,7 @@ pub(super) struct Membership {
     pub(super) through: Option<u32>,
     pub(super) is_filtered: bool,
     pub(super) has_column_list: bool,
-    /// It publishes UPDATE or DELETE, which then fail without a replica identity.
+    /// Whether the publication includes UPDATE or DELETE, which then fail without a replica identity.
     pub(super) needs_identity: bool,
     pub(super) has_generated_columns: bool,
 }

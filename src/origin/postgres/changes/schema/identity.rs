@@ -16,7 +16,7 @@ const MAX_INDEX_COLUMNS: usize = 32;
 /// which would make the application's writes fail.
 const MAX_INDEXED_TYPMOD: i32 = 260;
 
-/// How much of the table's name starts the name of a new index, which must fit in 63 bytes.
+/// The maximum length of the table name prefix in a new index name, which must fit in 63 bytes.
 const INDEX_PREFIX_BYTES: usize = 40;
 
 /// A table's `REPLICA IDENTITY`.
@@ -35,7 +35,7 @@ impl Identity {
             IdentityKind::Default => Self::Default,
             IdentityKind::Nothing => Self::Nothing,
             IdentityKind::Full => Self::Full,
-            // Without its index, PostgreSQL treats it as NOTHING.
+            // PostgreSQL treats USING INDEX as NOTHING if the index was dropped.
             IdentityKind::Index => {
                 let index = table.indexes.iter().find(|index| index.is_identity);
                 index.map_or(Self::Nothing, |index| Self::Index(index.name.clone()))
@@ -207,7 +207,7 @@ fn is_indexable(column: &Column) -> bool {
     !column.is_nullable && is_bounded && column.key_column().is_some()
 }
 
-/// The same for the same table and columns, so that a repeated script finds its index.
+/// A deterministic index name, so that rerunning the script finds the existing index.
 fn index_name(table: &Relation, columns: &[String]) -> String {
     let name = &table.table.name;
     let hash = xxh3_64(format!("{name}\0{}", columns.join("\0")).as_bytes());

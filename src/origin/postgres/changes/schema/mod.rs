@@ -1,4 +1,4 @@
-//! The catalog side of `follow`: which tables a group reads, what they need in order to be published, and when they change.
+//! Catalog analysis for `follow`: table dependencies, publication prerequisites and schema change detection.
 //!
 //! `analyze` matches a group against the catalog, and `publish` lists what the database lacks. The reader (`resolve`),
 //! `group plan` (`inspect`) and `changes sql` (`setup`) all use these two, so they agree on what can be followed.

@@ -12,7 +12,7 @@ use super::publish::Missing;
 use super::quote::{identifier, literal};
 use super::server::Server;
 
-/// Starts the record's line.
+/// The prefix of the record's line in the comment.
 const MARKER: &str = "gcache changes sql: ";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -32,9 +32,9 @@ pub(super) struct Record {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub(super) struct RecordedIdentity {
     pub(super) table: QualifiedName,
-    /// Before the first change.
+    /// The original replica identity.
     pub(super) original: Identity,
-    /// The indexes that were created for it.
+    /// The indexes created for the replica identity.
     pub(super) indexes: Vec<String>,
 }
 
@@ -99,7 +99,7 @@ impl Record {
         self.identities.iter().find(|it| it.table == *table)
     }
 
-    /// Each table that was changed, once.
+    /// The distinct tables that were changed.
     pub(super) fn tables(&self) -> impl Iterator<Item = &QualifiedName> {
         let identities = self.identities.iter().map(|it| &it.table);
         let tables: BTreeSet<_> = self.published.iter().chain(identities).collect();
@@ -114,7 +114,7 @@ impl Record {
         !self.created_publication && self.roles.is_empty() && !self.has_tables()
     }
 
-    /// The statement that stores it.
+    /// The statement that stores the record.
     pub(super) fn statement(&self, publication: &str) -> String {
         let json = || serde_json::to_string(self).expect("a record has only strings and lists");
         let mut lines: Vec<String> = self.user_comment.iter().cloned().collect();

@@ -16,7 +16,7 @@ use super::writers::Writers;
 use crate::changes::rules::TableRule;
 use crate::topology::model::group::GroupDefinition;
 
-/// A group whose tables are published with everything that it needs.
+/// A group whose publication and replica identity prerequisites are met.
 #[derive(Clone, Debug)]
 pub(crate) struct ResolvedGroup {
     pub(crate) rules: Vec<TableRule>,
@@ -104,7 +104,7 @@ pub(crate) async fn writers(
     Writers::default().with_writers_of(client, &relations).await
 }
 
-/// Returns the distinct keys to which a mapping leads from `inputs`. It uses a transaction, like [`resolve`].
+/// Runs a mapping query for `inputs` and returns the distinct keys. Uses a transaction, like [`resolve`].
 ///
 /// # Errors
 /// The query failed, or exceeded its limit on time, keys or bytes.

@@ -79,7 +79,7 @@ impl Definition<'_> {
     pub(super) fn check_mapping(&self, position: usize, read: &[u32]) -> Vec<String> {
         let name = &self.entries[position].table;
         let mut errors = self.omitted(&format!("the keys query of {name}"), read);
-        // The query runs after the change, when the row no longer leads to its old keys.
+        // The query runs after the change, so it cannot find the row's old keys.
         let direct = self
             .covered(|action| matches!(action, FollowAction::Keys { .. } | FollowAction::Reset));
         let own = self.relations.named(position);
@@ -280,7 +280,7 @@ fn key_part(
     })
 }
 
-/// Whether a value of the format `column` is, as text, the key of the format `key` that equals it.
+/// Whether equal values in the formats `column` and `key` have the same text representation.
 fn is_spelled_alike(column: KeyFormat, key: KeyFormat) -> bool {
     match (column, key) {
         (KeyFormat::Plain(column), KeyFormat::Plain(key)) => {

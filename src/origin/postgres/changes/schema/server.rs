@@ -14,8 +14,8 @@ const MIN_VERSION: u32 = 150_000;
 /// The first `server_version_num` that can publish generated columns.
 const GENERATED_COLUMNS_VERSION: u32 = 180_000;
 
-/// The slots and WAL senders that a cluster can hold at once: the reader's, two of the spare while it replaces its
-/// copy, and that of a former reader that has not timed out yet.
+/// The peak number of slots and WAL senders per cluster: one for the reader, two for the spare while it replaces its
+/// slot copy, and one for a former reader that has not timed out yet.
 const NEEDED_SLOTS: i64 = 4;
 
 /// A row of `server.sql`.

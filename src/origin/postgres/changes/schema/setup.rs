@@ -20,7 +20,7 @@ use crate::topology::model::names::TableName;
 #[derive(Clone, Debug)]
 pub(crate) struct SetupOptions {
     pub(crate) publication: String,
-    /// The nodes' role; `None` for the one that is connected.
+    /// The nodes' role; `None` for the session's role.
     pub(crate) role: Option<String>,
     /// Use `REPLICA IDENTITY FULL` wherever the primary key is not enough, instead of an index.
     pub(crate) prefers_full_identity: bool,
@@ -40,9 +40,9 @@ impl SetupOptions {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Readiness {
     Ready,
-    /// It is ready after [`Setup::script`].
+    /// The group is ready once [`Setup::script`] has run.
     NeedsScript,
-    /// It cannot be followed, for this reason.
+    /// The group cannot be followed, for this reason.
     Unsupported(String),
 }
 

@@ -40,8 +40,8 @@ impl Writers {
         &self.pids
     }
 
-    /// Returns those that are still open. One that has ended is visible to new snapshots, because PostgreSQL releases
-    /// its locks last.
+    /// Returns the transactions that are still open. A completed transaction is visible to new snapshots, because
+    /// PostgreSQL releases its locks last.
     ///
     /// # Errors
     /// The database is unavailable.

@@ -17,12 +17,12 @@ pub(in crate::origin::postgres) const STANDBY_TIMELINE: &str = "greatest( \
      (pg_catalog.pg_control_recovery()).min_recovery_end_timeline, \
      (pg_catalog.pg_control_checkpoint()).timeline_id)::int4";
 
-/// The history that a primary writes; `None` on a standby.
+/// A primary's system identifier and timeline; `None` on a standby.
 pub(in crate::origin::postgres) async fn of_primary(client: &Client) -> Option<History> {
     query(client, PRIMARY).await
 }
 
-/// The history that a standby replays.
+/// A standby's system identifier and timeline.
 pub(super) async fn of_standby(client: &Client) -> Option<History> {
     let text =
         format!("SELECT (pg_catalog.pg_control_system()).system_identifier, {STANDBY_TIMELINE}");
