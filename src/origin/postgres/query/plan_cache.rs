@@ -85,7 +85,7 @@ impl OriginState {
         server.retry_locked(group.id, deadline, attempt).await
     }
 
-    /// Implements [`Origin::detect_schema_changes`](crate::origin::Origin::detect_schema_changes).
+    /// Implements `Backend::detect_schema_changes`.
     pub(in crate::origin::postgres) async fn detect_schema_changes(
         &self,
         groups: &[GroupId],

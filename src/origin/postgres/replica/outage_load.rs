@@ -42,7 +42,7 @@ fn may_be_outage(error: &PgError) -> bool {
 }
 
 impl OriginState {
-    /// Implements [`Origin::load_with_fallback`](crate::origin::Origin::load_with_fallback).
+    /// Implements `Backend::load_with_fallback`.
     pub(in crate::origin::postgres) async fn load_with_fallback(
         self: &Arc<Self>,
         load: FallbackRequest<'_>,

@@ -68,7 +68,7 @@ impl KeyTypes {
 }
 
 impl OriginState {
-    /// Implements [`Origin::check_key`](crate::origin::Origin::check_key).
+    /// Implements `Backend::check_key`.
     pub(in crate::origin::postgres) async fn check_key(
         self: &Arc<Self>,
         group: &CacheGroup,
