@@ -4,7 +4,7 @@
 //! then to the last resort: the reachable member that ranks first for the key. Each is tried once before the read
 //! fails. Only if the last resort is also lost, as when many connections break at once, is the next in rank tried.
 //!
-//! Near-cache hits are served without a request to a member: see `near`.
+//! Near-cache hits are served without a request to a member: see `near_cache`.
 //!
 //! Skipping a member that is known to be unreachable uses no retry budget. Nor does failing over from an owner that is
 //! lost during the request, because the standby coalesces those reads and protects the origin. Any further attempt

@@ -47,7 +47,7 @@ pub const BACKLOG: u32 = 1024;
 pub struct BindError {
     /// The requested address.
     pub address: SocketAddr,
-    /// The port's name in messages to the operator.
+    /// The listener's name in error messages.
     pub purpose: &'static str,
     reason: String,
 }
@@ -82,8 +82,8 @@ pub fn listen(
     TcpListener::from_std(socket.into()).map_err(fail)
 }
 
-/// Raises the soft limit of open files to the hard one: every connection is an open file, and the
-/// soft limit is often 1024 for the sake of programs that use `select`.
+/// Raises the soft `RLIMIT_NOFILE` to the hard limit. Every connection needs a file descriptor, and the soft limit is
+/// often 1024 for compatibility with `select`.
 ///
 /// A failure is only logged, and leaves the limit unchanged.
 pub fn raise_open_files() {

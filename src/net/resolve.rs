@@ -1,7 +1,7 @@
 //! Host name resolution through the system's resolver, with one lookup in flight per name and its last good result.
 //!
 //! A lookup blocks a thread and cannot be canceled. While DNS is slow, reconnecting peers would otherwise each abandon
-//! a thread per attempt. The last result keeps an election during a DNS outage from isolating every node.
+//! a thread per attempt. Cached addresses let nodes reach a newly elected leader during a DNS outage.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -46,7 +46,7 @@ impl Names {
         }
     }
 
-    /// Ends the lookup of `name`, and keeps a successful result. At the limit, the oldest is evicted.
+    /// Completes the lookup of `name` and caches a successful result. A full cache evicts its oldest entry.
     fn finish(&mut self, name: String, result: &io::Result<Vec<SocketAddr>>) {
         self.in_flight.remove(&name);
         let Ok(addresses) = result else { return };
@@ -64,7 +64,7 @@ impl Names {
     }
 }
 
-/// The current addresses of `host`, an IP address or a name, each with `port`. The caller limits the time. Cancel-safe.
+/// Resolves `host`, an IP address or a name, to addresses with `port`. The caller must apply a timeout. Cancel-safe.
 ///
 /// # Errors
 /// The resolver's error.
@@ -81,7 +81,8 @@ pub(crate) async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>
     }
 }
 
-/// As [`resolve`], but returns the last good result if the lookup fails or is slow. A slow one still updates that result.
+/// As [`resolve`], but returns the cached addresses if the lookup fails or is slow. A slow lookup still updates the
+/// cache.
 pub(super) async fn resolve_or_last_known(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     let Some(known) = last_known(host, port) else {
         return resolve(host, port).await;

@@ -87,7 +87,7 @@ fn decode(encoded: &str) -> Result<Cow<'_, [u8]>, BadKey> {
 }
 
 fn hex(digit: u8) -> Option<u8> {
-    // A hexadecimal digit is below 16 and fits.
+    // A hexadecimal digit fits in a `u8`.
     char::from(digit).to_digit(16).map(|value| value as u8)
 }
 

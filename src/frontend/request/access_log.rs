@@ -9,7 +9,7 @@ use crate::topology::model::rules::is_group_name;
 /// The maximum logged length of a client-supplied field.
 pub(in crate::frontend) const MAX_LOGGED_CHARS: usize = 128;
 
-/// The longest key that is logged, with the path around it if there is one.
+/// The maximum logged length of a key, or of an HTTP path containing a key.
 pub(in crate::frontend) const MAX_LOGGED_KEY_CHARS: usize = 4 * MAX_LOGGED_CHARS;
 
 /// The access log settings.
@@ -26,7 +26,7 @@ pub(in crate::frontend) struct LogLine<'a> {
     pub(in crate::frontend) method: &'a str,
     pub(in crate::frontend) group: Option<&'a str>,
     pub(in crate::frontend) key: Option<&'a [u8]>,
-    /// The status that the same result has in HTTP.
+    /// The equivalent HTTP status.
     pub(in crate::frontend) status: u16,
     pub(in crate::frontend) bytes: u64,
     pub(in crate::frontend) elapsed: Duration,
@@ -94,7 +94,7 @@ impl AccessLog {
         );
     }
 
-    /// Text that cannot be a group's name may be part of a key, so it is logged only with keys.
+    /// An invalid group name may be part of a key, so it is logged only if key logging is enabled.
     fn group(&self, group: Option<&str>) -> Option<String> {
         let group = group.filter(|group| self.has_keys || is_group_name(group))?;
         Some(escaped(group.as_bytes(), MAX_LOGGED_CHARS))

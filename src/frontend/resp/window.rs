@@ -6,37 +6,37 @@ use std::hash::BuildHasherDefault;
 use crate::ids::GroupId;
 use crate::overload::shares::NumberHasher;
 
-/// The most keys in flight, and the most commands that wait for their turn to reply.
+/// The maximum number of keys in flight, and of queued replies.
 pub(super) const IN_FLIGHT_MAX: usize = 1_024;
 
-/// The most keys that start without a result or a pause. It limits the bytes that cross a node's stream, ahead of other
-/// clients' replies, before the first large value corrects the estimate.
+/// The maximum number of lookups issued in one burst, which a result or a pause ends. Limits the bytes queued on a
+/// node's stream, ahead of other clients' replies, before the first large value corrects the size estimate.
 const BURST_MAX: usize = 256;
 
 /// The range of the backlog limit, at which a connection stops reading.
 pub(super) const BACKLOG_MIN_BYTES: usize = 64 << 10;
 const BACKLOG_MAX_BYTES: usize = 16 << 20;
 
-/// A connection may fill the free part of `frontend.max_unread` divided by this, which leaves room for the others.
+/// A connection may use 1/N of the unused `frontend.max_unread` budget, which leaves room for other connections.
 const FREE_DIVISOR: u64 = 4;
 
-/// The size assumed for the values of a group at first.
+/// The initial estimate of a group's value size.
 const UNKNOWN_VALUE_BYTES: usize = 128 << 10;
 
-/// The estimate of a group's values falls by this part of the difference with each smaller value.
+/// Exponential decay of the value size estimate: a smaller sample has weight 1/N.
 const DECAY_DIVISOR: usize = 8;
 
-/// The backlog limit of a connection, given the bytes of `frontend.max_unread` that other clients leave.
+/// The backlog limit of a connection, given the bytes of `frontend.max_unread` not used by other clients.
 pub(super) fn backlog_limit(free_bytes: u64) -> usize {
     let share = usize::try_from(free_bytes / FREE_DIVISOR).unwrap_or(usize::MAX);
     share.clamp(BACKLOG_MIN_BYTES, BACKLOG_MAX_BYTES)
 }
 
-/// The keys that have started and have no result.
+/// A connection's in-flight lookups.
 #[derive(Debug, Default)]
 pub(super) struct Window {
     keys: usize,
-    /// The keys that have started since the last result.
+    /// The number of lookups issued in the current burst.
     burst: usize,
     expected_bytes: usize,
 }
@@ -54,17 +54,17 @@ impl Window {
         self.burst >= BURST_MAX
     }
 
-    /// Allows another burst, although no key has had its result.
+    /// Allows another burst before any lookup has completed.
     pub(super) fn end_burst(&mut self) {
         self.burst = 0;
     }
 
-    /// The expected size of their values.
+    /// The estimated total size of the in-flight values.
     pub(super) fn expected_bytes(&self) -> usize {
         self.expected_bytes
     }
 
-    /// Whether `keys` more may start.
+    /// Whether `keys` more lookups fit in the window.
     pub(super) fn has_room(&self, keys: usize) -> bool {
         self.keys + keys <= IN_FLIGHT_MAX && self.burst + keys <= BURST_MAX
     }
@@ -108,7 +108,7 @@ impl Sizes {
         }
     }
 
-    /// Notes the size of a response. The estimate rises at once and falls slowly, also from the assumed size.
+    /// Records a response size. The estimate rises immediately and decays slowly, including from its initial value.
     #[inline]
     pub(super) fn observe(&mut self, group: GroupId, bytes: usize) {
         let estimate = self.expected(group);
