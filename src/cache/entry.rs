@@ -163,8 +163,7 @@ impl Entry {
         };
         let hash = (parts.value.len() > UNHASHED_MAX_BYTES).then(|| content_hash(parts.value));
         let hash = hash.as_ref().map_or(&[][..], |hash| hash);
-        // The crate takes one slice; building it byte by byte through an iterator would cost more
-        // than this second copy.
+        // The constructor takes a single slice. This extra copy is cheaper than a bytewise iterator.
         let bytes = [parts.key, parts.value, hash].concat();
         Self(ThinArc::from_header_and_slice(meta, &bytes))
     }
@@ -465,8 +464,8 @@ impl fmt::Debug for Entry {
     }
 }
 
-/// Rounds a stale window down if it reaches the maximum lifetime. Older releases clamp it to the lifetime that remains
-/// after the TTL, so their entries could otherwise not share metadata.
+/// Rounds a stale window down if it reaches the maximum lifetime. Older releases clamp the window to the lifetime left
+/// after the TTL, so without rounding their entries could not share metadata.
 fn window_ms(window_ms: u32, fresh_ms: u32) -> u32 {
     /// 18.6 hours.
     const STEP: u32 = 1 << 26;

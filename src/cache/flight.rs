@@ -67,7 +67,7 @@ pub(super) struct Flight {
     pub(super) token: Token,
     pub(super) started: Millis,
     pub(super) retention: Retention,
-    /// When the load left its queue for the origin, or `u64::MAX` until then.
+    /// When the load was dequeued to query the origin; `u64::MAX` while it is queued.
     dispatched_at: AtomicU64,
     /// Incremented under the shard lock, so that the limit is exact; decremented without it.
     waiting: AtomicUsize,
@@ -151,7 +151,7 @@ impl Flight {
     /// A flight with newer stamps qualifies, because the caller's view merely lags.
     fn serves(&self, request: &Request<'_>) -> bool {
         let stamps = &request.stamps;
-        // Only an owner closes its flights on a delete, so only an owner's may be joined at any age.
+        // Only an owner closes flights on a delete, so flights in other roles have an age limit.
         let in_time = self.role == Role::Owner || request.now.since(self.started) <= STANDBY_MS;
         let tenure = self.token.tenure;
         in_time
@@ -243,7 +243,7 @@ impl Wait {
         self.completed().await.outcome
     }
 
-    /// As [`outcome`](Self::outcome), with the mark that a response must carry.
+    /// As [`outcome`](Self::outcome), but also returns the fallback status to report in the response.
     pub(crate) async fn completed(self) -> CompletedLoad {
         // Create the future before the check. `notify_waiters` wakes every existing future, polled or not, so a
         // completion between the check and the await is not missed.

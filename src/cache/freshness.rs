@@ -15,9 +15,9 @@ pub struct Freshness {
     pub ttl_ms: u32,
     /// The maximum random reduction of `ttl_ms`, in units of 1/65,536; at most half.
     pub jitter: u16,
-    /// How long after its freshness a value may be served while one refresh runs.
+    /// The stale-while-revalidate window, measured from the end of the TTL.
     pub stale_ms: u32,
-    /// How long after its freshness a value may be served when the origin fails.
+    /// The stale-if-error window, measured from the end of the TTL.
     pub stale_if_error_ms: u32,
     /// The TTL of a negative entry.
     pub negative_ttl_ms: u32,
@@ -46,7 +46,7 @@ impl Freshness {
     /// `ttl_ms` reduced by a uniformly random fraction between 0 and `jitter`.
     fn jittered_ttl_ms(&self, random: u64) -> u32 {
         let max_jitter = (u64::from(self.ttl_ms) * u64::from(self.jitter)) >> 16;
-        // The high half of a product with a 32-bit number maps it to 0..=most without bias.
+        // Multiply-shift range reduction of a 32-bit random number.
         let reduction = ((max_jitter + 1) * (random >> 32)) >> 32;
         self.ttl_ms - saturated(reduction)
     }

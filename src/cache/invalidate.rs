@@ -58,9 +58,8 @@ impl Cache {
         self.invalidate_key((group, key, hash), Verb::Delete, Millis(0), None)
     }
 
-    /// Makes the key's present value stale from `now`: it is served only within its windows, which
-    /// begin now, and is dropped if it has none. Flights are closed as by [`delete`](Self::delete):
-    /// one that read the origin before now must not come back as fresh.
+    /// Marks the key's value stale and starts its stale windows at `now`, or removes it if it has none. Closes flights
+    /// like [`delete`](Self::delete), so that an earlier origin read is not cached as fresh.
     pub fn expire(&self, group: GroupId, key: &[u8], hash: KeyHash, now: Millis) -> Voided {
         self.invalidate_key((group, key, hash), Verb::Expire, now, None)
     }

@@ -121,7 +121,7 @@ impl Lead {
         self.complete(entry, at, true)
     }
 
-    /// Ends the flight with a result for its waiters alone. The key's entry, if there is one, stays as it is.
+    /// Completes the flight without caching the result. Any existing entry is unchanged.
     pub(crate) fn finish_unstored(mut self, loaded: &Loaded<'_>, now: Millis, fallback: Fallback) {
         self.complete_unstored(loaded, now, fallback);
     }

@@ -17,11 +17,12 @@ pub enum Loaded<'a> {
 /// Whether an unreachable primary affected a load. Only the outcome of [`Fallback::None`] may be stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fallback {
-    /// It did not, or the group has no fallback.
+    /// The load was unaffected, or the group has no fallback.
     None,
     /// A replica was read regardless of fences, so the row can predate an acknowledged invalidation.
     Replica,
-    /// The load failed, because this node has never reached the primary and cannot verify a replica. Other nodes may.
+    /// The load failed: this node has never reached the primary, so it cannot verify a replica. Another node may
+    /// succeed.
     Unverified,
 }
 

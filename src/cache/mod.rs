@@ -103,7 +103,7 @@ pub struct Cache {
 
 struct Inner {
     shards: Box<[Mutex<Shard>]>,
-    /// By shard.
+    /// Indexed by shard number.
     index_hints: Box<[IndexHint; SHARDS]>,
     budget: Budget,
     waiters: Arc<Waiters>,
@@ -166,8 +166,8 @@ impl Cache {
         found
     }
 
-    /// The owner's usual case of [`get_or_join`](Self::get_or_join): a fresh value of at most `max_bytes`. In any other
-    /// case it counts nothing and changes no entry, so `get_or_join` can follow.
+    /// Fast path of [`get_or_join`](Self::get_or_join) for an owner: returns a fresh value of at most `max_bytes`.
+    /// Otherwise changes no counter or entry, so the caller can fall back to `get_or_join`.
     #[inline(always)]
     pub(crate) fn get_fresh_value(
         &self,

@@ -16,7 +16,7 @@ pub(crate) const PREFETCH_KEYS: usize = 32;
 /// Smaller batches have too few cache misses to overlap.
 const MIN_PREFETCH_KEYS: usize = 4;
 
-/// A slot number that no entry has.
+/// Sentinel for an unknown slot.
 const NO_SLOT: usize = usize::MAX;
 
 /// A key that is about to be looked up.

@@ -8,7 +8,7 @@ use super::retained::Retention;
 use crate::hash::KeyHash;
 
 impl Cache {
-    /// Whether the key is cached and has been read often. Does not count as a use.
+    /// Whether the key is cached and frequently read. Does not record an access.
     pub(crate) fn is_frequently_used(&self, hash: KeyHash) -> bool {
         self.shard(hash).entries.is_frequently_used(hash)
     }

@@ -1,4 +1,4 @@
-//! Lookups for groups that follow the database: retained entries, background revalidation, and loads from the primary.
+//! Lookups for groups with WAL invalidation: retained entries, background revalidation, and loads from the primary.
 //!
 //! A gap in the change stream raises a group's generation, but may *retain* the entries of earlier generations. Such an
 //! entry can have missed an invalidation. It keeps its generation through moves and copies, so every node recognizes
@@ -24,13 +24,13 @@ pub(crate) struct Retention {
 }
 
 impl Retention {
-    /// For a group that does not follow the database.
+    /// No retention, for a group without WAL invalidation.
     pub(crate) const NONE: Self = Self {
         from: Generation(u32::MAX),
         serves_retained: false,
     };
 
-    /// The retention of a group by `view`, for a lookup that accepts retained entries.
+    /// Returns the group's retention under `view`, for a lookup that accepts retained entries.
     pub(crate) fn of(view: &View, group: GroupId) -> Self {
         view.following(group).map_or(Self::NONE, |following| Self {
             from: following.retained_from,
@@ -38,7 +38,7 @@ impl Retention {
         })
     }
 
-    /// Returns the stamps by which to judge `entry` if it is retained: of an earlier generation that is kept, within
+    /// Returns the stamps to validate `entry` against, if it is retained: from an earlier, retained generation, within
     /// its TTL, and not an error.
     pub(crate) fn stamps_for(self, entry: &Entry, stamps: &Stamps, now: Millis) -> Option<Stamps> {
         let generation = entry.generation();
@@ -66,7 +66,7 @@ impl Cache {
         retention: Retention,
         entry: &Entry,
     ) -> Option<Lead> {
-        // A standby keeps what it loads for two seconds only, so a reload would cost it its copy.
+        // A reload would replace a standby's copy with an entry that expires after two seconds.
         if request.role != Role::Owner || entry.is_in_backoff(request.now) {
             return None;
         }
@@ -78,7 +78,7 @@ impl Cache {
         self.refresh(&mut shard, request, retention)
     }
 
-    /// Joins or opens a last resort's flight whose query starts after `not_before`. The result is never a cached entry.
+    /// Joins or opens a last-resort flight whose query starts after `not_before`. Never returns a cached entry.
     pub(crate) fn join_started_after(&self, request: &Request<'_>, not_before: Millis) -> Found {
         let request = Request {
             role: Role::LastResort,

@@ -1,4 +1,4 @@
-//! Sampling and scanning entries for the consistency checker. Neither counts as a use.
+//! Samples and scans entries for the consistency checker, without recording accesses.
 
 // A cycle with the parent module: this file holds more methods of `Cache`.
 use super::Cache;
@@ -36,7 +36,7 @@ impl Scan {
 }
 
 impl Cache {
-    /// Returns the next entries that `filter` accepts, often none. It runs under one short hold of a shard's lock.
+    /// Returns the next batch of entries that match `filter`, which is often empty. Holds one shard lock briefly.
     pub(crate) fn scan(&self, scan: &mut Scan, filter: impl Fn(&Entry) -> bool) -> Vec<Entry> {
         if scan.is_finished() {
             return Vec::new();
@@ -51,7 +51,7 @@ impl Cache {
         found
     }
 
-    /// Returns a random entry that `filter` accepts. If they are rare, it can miss them.
+    /// Returns a random entry that matches `filter`. May return `None` if matches are rare.
     pub(crate) fn sample(&self, random: usize, filter: impl Fn(&Entry) -> bool) -> Option<Entry> {
         let (before, after) = self.inner.shards.split_at(random % SHARDS);
         let mut effort = 0;

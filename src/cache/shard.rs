@@ -100,8 +100,8 @@ impl Shard {
         }
     }
 
-    /// The fresh value for `request`, if it has at most `max_bytes`. Only then it counts as a use. `hint` is the slot
-    /// that is tried first.
+    /// Returns the fresh value for `request` if its size is at most `max_bytes`. Records an access only on success.
+    /// Tries the slot `hint` first.
     #[inline(always)]
     pub(super) fn fresh_value(
         &mut self,
@@ -120,7 +120,7 @@ impl Shard {
         self.entries.get_near(request.hash, hint, is_hit).cloned()
     }
 
-    /// The key's entry, servable or not. Does not count as a use.
+    /// Returns the key's entry, servable or not, without recording an access.
     pub(super) fn peek(&self, (group, key, hash): Key<'_>) -> Option<&Entry> {
         self.entries.peek(hash, |entry| entry.is_for(group, key))
     }
@@ -130,7 +130,7 @@ impl Shard {
         self.entries.get(hash, |_| true).is_some()
     }
 
-    /// The entry with this hash. Does not count as a use.
+    /// Returns the entry with this hash, without recording an access.
     pub(super) fn peek_hash(&self, hash: KeyHash) -> Option<&Entry> {
         self.entries.peek(hash, |_| true)
     }

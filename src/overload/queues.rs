@@ -13,9 +13,9 @@ use crate::ids::{GroupId, Millis};
 /// The priority class of a load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Class {
-    /// Callers wait for it.
+    /// A cache miss, which blocks its callers.
     Miss,
-    /// No caller waits for it: a stale entry is refreshed.
+    /// A background refresh of a stale entry.
     Refresh,
 }
 

@@ -182,8 +182,8 @@ impl Permits<'_> {
         self.count
     }
 
-    /// Merges these permits into `released`, to be released together. If it holds another group's permits, those are
-    /// released now. Both must come from the same gate.
+    /// Merges these permits into `released` for a batched release. Any permits of another group in `released` are
+    /// released immediately. Both batches must come from the same gate.
     pub(crate) fn release_with(mut self, released: &mut Option<Self>) {
         match released {
             Some(others) if others.group == self.group => {

@@ -1,7 +1,7 @@
 //! Workload estimates: the hottest keys, and the hit ratio at other cache sizes.
 //!
-//! Both use sampling to keep hits cheap: `hot` sees a fraction of all lookups, and `ghosts` sees every lookup of a
-//! fraction of the keys. They share one lock.
+//! Both use sampling to keep hits cheap: `hot` samples a fraction of all lookups, and `mini_caches` simulates every
+//! lookup of a fraction of the keys. The two samples share one lock.
 
 mod hot;
 mod mini_caches;
@@ -25,9 +25,9 @@ use crate::overload::shares::NumberHasher;
 /// Mean number of lookups per sample.
 const MEAN_STRIDE: u32 = 32;
 
-/// A shard whose last stride took this long counts every lookup of the next one. At low rates a sample of one in 32 is
-/// too small for a hit ratio, and the lock is uncontended: about 32,000 lookups/s per node are counted this way at
-/// most.
+/// If a stride (the lookups between two samples) takes this long, the shard counts every lookup of the next stride. At
+/// low rates, 1-in-32 sampling is too noisy for a hit ratio, and the lock is uncontended. At most about 32,000
+/// lookups/s per node are counted this way.
 const SLOW_STRIDE_MS: u64 = 250;
 
 /// Half-life of all counts, so that estimates reflect the last few minutes.
@@ -84,10 +84,10 @@ pub(super) struct Stride {
     is_exact: bool,
 }
 
-/// How one lookup enters the estimates.
+/// The sampling decision for one lookup.
 #[derive(Clone, Copy)]
 pub(super) struct Sampling {
-    /// How many lookups it represents in the hit ratio; 0 if it is not counted.
+    /// The lookup's weight in the hit ratio; 0 if it is not counted.
     weight: u32,
     /// Whether it is in the hot key sample.
     is_key_sampled: bool,

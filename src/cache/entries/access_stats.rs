@@ -24,7 +24,7 @@ const FREQUENT: u8 = 16;
 /// `8 · log2(8)`: the threshold for a very frequently used entry.
 const VERY_FREQUENT: u8 = 24;
 
-/// About `8 · log2(3)`. Four uses in a row always reach it, although a ghost's last use is rounded down.
+/// About `8 · log2(3)`. Four consecutive accesses always reach this threshold, despite rounded ghost access times.
 const RECENTLY_FREQUENT: u8 = 13;
 
 /// `8 · log2(1 + 2^(−x/8))` in 32nds: the increment of a logarithmic counter, indexed by its absolute value.
@@ -122,7 +122,8 @@ impl AccessStats {
         self.frequency >= VERY_FREQUENT
     }
 
-    /// Whether it had about three recent uses when it was last used. The count halves with each [`TICKS_PER_TURNOVER`].
+    /// Whether the recent access count was at least about 3 at the last access. Its half-life is
+    /// [`TICKS_PER_TURNOVER`].
     pub(super) fn is_recently_frequent(self) -> bool {
         self.recent >= RECENTLY_FREQUENT
     }

@@ -35,8 +35,8 @@ impl Default for Index {
     }
 }
 
-/// Where an [`Index`] was in memory when it was last seen, so that a bucket can be prefetched without the shard's lock.
-/// The address is never dereferenced: an outdated or torn hint only prefetches the wrong line.
+/// The last known address of an [`Index`], used to prefetch a bucket without the shard lock. It is never dereferenced:
+/// an outdated or torn hint only prefetches the wrong cache line.
 #[derive(Default)]
 pub(in crate::cache) struct IndexHint {
     buckets: AtomicPtr<[u32; WAYS]>,

@@ -21,7 +21,7 @@ impl LruList {
     }
 
     pub(super) fn touch(&mut self, tag: u32) {
-        // A small shard's window has one entry, and the lookup would hash the tag for nothing.
+        // Skip hashing for a single-entry list, such as a small shard's window.
         if self.0.len() > 1 {
             self.0.get(&tag);
         }

@@ -212,7 +212,7 @@ impl<V: SlotValue> Entries<V> {
         Some(&self.slots[slot].value)
     }
 
-    /// Whether the entry with this hash has been used about four times or more. Does not count as a use.
+    /// Whether the entry with this hash has about four or more accesses. Does not record an access.
     pub(super) fn is_frequently_used(&self, hash: KeyHash) -> bool {
         let slot = self.find(tag(hash), |_| true);
         slot.is_some_and(|slot| self.slots[slot].policy.stats().is_frequent())
@@ -402,7 +402,7 @@ impl<V: SlotValue> Entries<V> {
             && evict::is_training_sample(random)
             && !insertion.has_history()
         {
-            // It would have been a hit.
+            // A ghost hit: the lookup would have hit if the entry were still cached.
             self.hit_rates.record_hit(ghost.class(self.now));
         }
         let before = match insertion {

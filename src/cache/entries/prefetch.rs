@@ -13,7 +13,7 @@ impl IndexHint {
 }
 
 impl<V: SlotValue> Entries<V> {
-    /// Makes `hint` describe the index as it is now.
+    /// Updates `hint` from the current index.
     #[inline]
     pub(in crate::cache) fn update_hint(&self, hint: &IndexHint) {
         self.index.update_hint(hint);

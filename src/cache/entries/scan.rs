@@ -1,4 +1,4 @@
-//! Reading entries in slot order, without counting a use.
+//! Scans entries in slot order without recording accesses.
 
 // A cycle with the parent module: this file holds more methods of `Entries`.
 use super::{Cursor, Entries, SlotValue};
@@ -6,7 +6,7 @@ use super::{Cursor, Entries, SlotValue};
 impl<V: SlotValue> Entries<V> {
     /// Returns up to `max` entries and advances the cursor past them.
     ///
-    /// A scan returns every entry that exists throughout. A removal can make it return one twice.
+    /// A scan returns every entry that exists throughout. Concurrent removals can cause duplicates.
     pub(in crate::cache) fn scan(
         &self,
         cursor: &mut Cursor,

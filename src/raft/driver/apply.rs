@@ -101,8 +101,8 @@ impl<D: Disk> Driver<D> {
         }
     }
 
-    /// Rejects a command of an unknown version if the state lists any member, possibly this one, that does not support
-    /// it: all members then reject it. Returns `None` if other members will apply it.
+    /// Rejects a command of an unknown version if the state lists any member, including this node, without support for
+    /// that version. All members then reject the command. Returns `None` if other members will apply it.
     fn refuse_unknown(&self, error: &DecodeError) -> Option<Option<Result<Change, Refusal>>> {
         let DecodeError::UnknownVersion { found, .. } = *error else {
             return None;

@@ -27,13 +27,13 @@ fn record(payload: &[u8]) -> Vec<u8> {
     .concat()
 }
 
-/// Truncation is not corruption, and a corrupt length before a complete record is.
+/// A truncated WAL is accepted, and a corrupt length before a complete record is detected.
 ///
 /// The input is checked as a WAL, and then provides a position and a payload.
 fn wal(mut input: &[u8]) {
     assert!(damaged_at(input).is_none_or(|offset| offset < input.len()));
     let position = take::<2>(&mut input) as usize;
-    // Text contains no record type. A payload with a complete record in it would count as a later record.
+    // Use text, which has no record type bytes: a record embedded in the payload would look like a later record.
     let payload: Vec<u8> = input.iter().take(256).map(|byte| byte | 0x20).collect();
     let mut log = record(&payload).repeat(3);
     assert_eq!(damaged_at(&log[..position % (log.len() + 1)]), None);

@@ -1,4 +1,4 @@
-//! Properties of Raft envelopes and of the addresses in them.
+//! Fuzz properties for Raft envelopes and addresses.
 
 use prost::Message;
 
@@ -33,7 +33,7 @@ pub(crate) const PROPERTIES: &[Property] = &[
     },
 ];
 
-/// An accepted envelope is the same after encoding, whole or in snapshot chunks.
+/// An accepted envelope round-trips, both whole and as snapshot chunks.
 fn envelope(input: &[u8]) {
     let Ok(Ok(envelope)) = proto::Envelope::decode(input).map(wire::decode) else {
         return;
@@ -52,7 +52,7 @@ fn envelope(input: &[u8]) {
     );
 }
 
-/// An address that is printed parses to the same address.
+/// An address round-trips through formatting and parsing.
 fn address(input: &[u8]) {
     if let Ok(address) = String::from_utf8_lossy(input).parse::<Address>() {
         assert_eq!(address.to_string().parse().ok(), Some(address));

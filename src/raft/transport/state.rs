@@ -17,7 +17,7 @@ use crate::ids::{ClusterId, NodeId};
 use crate::raft::envelope::Lane;
 use crate::shutdown::Shutdown;
 
-/// The released name of this module in log filters.
+/// The log target, kept stable for existing log filters.
 const LOG_TARGET: &str = "gcache::raft::transport::shared";
 
 /// State shared by the transport's handle and its server.
@@ -26,7 +26,7 @@ pub(super) struct TransportState {
     pub(super) node: NodeId,
     pub(super) local: Arc<LocalNode>,
     pub(super) senders: Arc<Senders>,
-    /// Held while `peers` is reconciled with it.
+    /// Stays locked while `peers` is reconciled with the address book.
     pub(super) book: Mutex<AddressBook>,
     /// Node names from the state, which certificates must match.
     pub(super) names: RwLock<BTreeMap<NodeId, Arc<str>>>,
