@@ -54,7 +54,7 @@ impl Routing {
         others.find(|pipeline| pipeline.is_reachable())
     }
 
-    /// Returns how many members are reachable, of how many.
+    /// Returns the reachable and total member counts.
     fn reach(&self) -> (usize, usize) {
         let members = self.pipelines.len();
         let reachable = (0..members).filter_map(|member| self.usable(member));
@@ -105,8 +105,8 @@ impl Routings {
         Arc::clone(&last.borrow().view)
     }
 
-    /// Returns how many members are reachable, of how many, from the core that reaches the fewest; and whether every
-    /// member was found reachable or unreachable at least once from each.
+    /// Returns the reachable and total member counts of the core that reaches the fewest members, and whether every
+    /// core has determined each member's reachability at least once.
     pub(super) fn reach(&self) -> ((usize, usize), bool) {
         let routings = self.0.iter().map(|routing| Arc::clone(&routing.borrow()));
         let reaches = routings.map(|routing| (routing.reach(), routing.is_judged()));

@@ -12,16 +12,16 @@ use parking_lot::Mutex;
 /// The largest finished response that is not counted.
 const UNCOUNTED_MAX: usize = 64 << 10;
 
-/// The spare pool is the limit divided by this.
+/// The spare pool is 1/N of the limit.
 const SPARE_DIVISOR: u64 = 4;
 
-/// A reservation takes at most the spare pool's free bytes divided by this, which leaves room for smaller ones.
+/// A reservation may take 1/N of the spare pool's free bytes, which leaves room for smaller reservations.
 const FREE_DIVISOR: u64 = 4;
 
 /// The largest reservation in the spare pool.
 const SMALL_MAX: u64 = 1 << 20;
 
-/// Estimates may fill the limit divided by this, so that a wrong one leaves room for values that have arrived.
+/// Estimates may use 1/N of the limit, so that an overestimate leaves room for values that have arrived.
 const ESTIMATE_DIVISOR: u64 = 2;
 
 /// Reservations grow in multiples of this, so that small values rarely take the lock.
@@ -164,13 +164,13 @@ impl Reservation {
         self.held.total()
     }
 
-    /// Returns the part of the limit that other reservations leave.
+    /// Returns the budget not used by other reservations.
     pub(super) fn available(&self) -> u64 {
         let others = self.budget.used.lock().minus(self.held);
         self.budget.max.saturating_sub(others.total())
     }
 
-    /// Returns the part of the limit that estimates may fill and that other reservations leave.
+    /// Returns the budget for estimates that is not used by other reservations.
     pub(super) fn available_for_estimates(&self) -> u64 {
         let excluded = self.budget.max - self.budget.max / ESTIMATE_DIVISOR;
         self.available().saturating_sub(excluded)

@@ -262,7 +262,7 @@ fn begins(authority: &Authority) -> Option<SystemTime> {
     validity(&authority.certificate).map(|(begins, _)| begins)
 }
 
-/// The next step for a role that has these CAs. The one that begins last is the new one.
+/// The next rotation step for a role with these CAs. The new CA has the latest start of validity.
 fn step_of(own: &[Authority]) -> Result<Step, SecurityError> {
     let starts: Vec<_> = own.iter().map(begins).collect();
     match starts[..] {

@@ -157,7 +157,7 @@ impl Trust {
         })
     }
 
-    /// When the first role is left without an unexpired CA.
+    /// The earliest time at which all CAs of some role have expired.
     pub(super) fn expires(&self) -> Option<SystemTime> {
         let latest = self.anchors.iter().filter_map(|anchors| anchors.first());
         latest.map(|ca| ca.not_after).min()

@@ -30,7 +30,7 @@ pub(super) struct Fields<'a> {
     pub(super) token: Option<&'a str>,
 }
 
-/// The ID of a request: its own, or a new one if it may be logged. The response repeats it.
+/// The client's request ID, or a generated ID if the request may be logged. The response echoes the ID.
 pub(super) fn request_id(log: &AccessLog, headers: &HeaderMap) -> Option<HeaderValue> {
     match headers.get(REQUEST_ID) {
         Some(own) if own.len() <= MAX_LOGGED_CHARS => Some(own.clone()),

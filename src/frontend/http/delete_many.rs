@@ -11,7 +11,7 @@ use crate::frontend::route::Progress;
 use crate::http::Reply;
 use crate::rpc::proto::Op;
 
-/// The most invalidations of one request that are in flight at once.
+/// The maximum number of concurrent invalidations per request.
 const IN_FLIGHT_MAX: usize = 128;
 
 /// Invalidates the keys.

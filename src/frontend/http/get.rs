@@ -1,7 +1,8 @@
 //! The fast path for a plain `GET` of one key: no query, body, conditional or cache header, trace or access log.
 //!
-//! It runs as soon as the request is parsed and keeps no part of it, so that hyper can reuse its read buffer. A
-//! near-cache hit needs no future, and a remote read no timer of its own. The response is that of the general path.
+//! The fast path runs as soon as the request is parsed and retains none of its bytes, so that hyper can reuse the read
+//! buffer. A near-cache hit needs no future, and a remote read needs no dedicated timer. The response is identical to
+//! the general path's.
 
 use std::sync::Arc;
 

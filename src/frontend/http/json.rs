@@ -38,7 +38,7 @@ pub(super) fn format_for(content_type: &str, requested: Format) -> Format {
 pub(super) enum Value {
     Text {
         text: String,
-        /// Its [`escaped_len`].
+        /// The text's [`escaped_len`].
         escaped_len: usize,
         format: Format,
     },
@@ -69,7 +69,7 @@ impl Value {
         }
     }
 
-    /// Returns an upper bound of the size of its fields.
+    /// Returns an upper bound of the size of the value's JSON fields.
     pub(super) fn encoded_len(&self) -> usize {
         let contents = match self {
             Self::Text {
@@ -83,7 +83,7 @@ impl Value {
         FIELD_NAMES_BYTES + contents
     }
 
-    /// Appends its fields, each after a comma.
+    /// Appends the value's JSON fields, each after a comma.
     pub(super) fn write_fields(&self, out: &mut Vec<u8>) {
         let (text, escaped_len, format) = match self {
             Self::Text {

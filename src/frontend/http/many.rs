@@ -21,7 +21,7 @@ pub(super) struct Request {
     pub(super) format: Format,
     /// For [`ReadMode::Reload`], the keys are invalidated here first.
     pub(super) mode: ReadMode,
-    /// The limit of all values together.
+    /// The maximum total size of the values.
     pub(super) max_value_bytes: u64,
 }
 
@@ -243,7 +243,7 @@ const WINDOW_BYTES_MIN: u64 = 4 << 20;
 /// Bytes of values that are requested at once while `frontend.max_unread` has no room for the expected response.
 const UNRESERVED_WINDOW_BYTES: u64 = 256 << 10;
 
-/// The size assumed for the values of a group that no multi-get has read. It limits the window, and reserves nothing.
+/// The initial estimate of a group's value size. Limits concurrency, but reserves no memory.
 const UNKNOWN_VALUE_BYTES: u64 = 128 << 10;
 
 /// Enforces `frontend.multi_get_max_bytes` for one request.

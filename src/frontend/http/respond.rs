@@ -18,14 +18,14 @@ use crate::rpc::pipeline::etag::Validator;
 use crate::rpc::proto::Status;
 use crate::topology::model::group::CacheGroup;
 
-/// More than the longest `Cache-Status`.
+/// Upper bound of the length of a `Cache-Status` value.
 const CACHE_STATUS_BYTES: usize = 128;
 
 /// The HTTP options of a single-key read. The default is a plain `GET`.
 #[derive(Default)]
 pub(super) struct ValueRequest<'a> {
     pub(super) is_head: bool,
-    /// Whether it has `Gcache-After`.
+    /// Whether the request has a `Gcache-After` header.
     pub(super) has_after: bool,
     pub(super) if_none_match: Option<GetAll<'a, HeaderValue>>,
 }

@@ -28,10 +28,10 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// How often the origin is probed while most nodes are unreachable.
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The most nodes that probe the origin at once.
+/// The maximum number of nodes that probe the origin concurrently.
 const PROBING_NODES_MAX: usize = 3;
 
-/// The current assessment. Clones share it.
+/// The frontend's isolation state, shared between clones.
 #[derive(Clone)]
 pub(super) struct Isolation {
     detector: Arc<Mutex<Detector>>,
@@ -96,7 +96,7 @@ impl Isolation {
             }
             let detector = self.observe(current().live_reachability(), reaches_origin);
             match reaches_origin {
-                // A refused probe ends at once, and two in a row would observe the same moment.
+                // A refused probe fails immediately, so back-to-back probes would not be independent samples.
                 Some(_) if detector.is_undecided() => sleep_until(began + ORIGIN_TIMEOUT).await,
                 Some(_) => sleep(PROBE_INTERVAL).await,
                 None => sleep(CHECK_INTERVAL).await,

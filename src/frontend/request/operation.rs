@@ -15,10 +15,10 @@ use crate::frontend::route::{RequestContext, Routed, Router};
 use crate::rpc::proto::{Answer, Op};
 use crate::topology::model::group::CacheGroup;
 
-/// The longest that a `no-cache` read waits for its invalidation. Near-cache leases can delay one by half of this.
+/// The invalidation timeout of a `no-cache` read. Near-cache leases can delay an invalidation by half this time.
 const INVALIDATION_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The invalidation also gets at most the request's remaining time divided by this; the rest is for the load.
+/// The invalidation may use at most 1/N of the request's remaining time; the rest is for the load.
 const INVALIDATION_DIVISOR: u32 = 3;
 
 /// One authorized request to a group.

@@ -10,7 +10,7 @@ use crate::frontend::unread::Reservation;
 /// Values of this size may be in flight without a reservation.
 const UNRESERVED_BYTES: usize = 256 << 10;
 
-/// A connection may reserve the free room for estimates divided by this.
+/// A connection may reserve 1/N of the unused budget for size estimates.
 const ESTIMATE_DIVISOR: u64 = 2;
 
 pub(super) struct Backlog {
@@ -21,9 +21,9 @@ pub(super) struct Backlog {
     reservation: Reservation,
     /// The last resize of the reservation exceeded the budget.
     is_over_budget: bool,
-    /// The connection's limit, if this wake-up has needed it.
+    /// The connection's backlog limit, computed lazily once per wake-up.
     limit: Option<usize>,
-    /// The same for values in flight.
+    /// The limit on in-flight value bytes, also computed lazily.
     expected_limit: Option<u64>,
 }
 

@@ -12,13 +12,13 @@ use tokio::time::{Instant, sleep};
 
 use crate::shutdown::Shutdown;
 
-/// The part of a drain over which connections are closed. The rest is for busy ones to become idle.
+/// The fraction of the drain period over which closes are spread. The rest lets busy connections become idle.
 const DRAIN_SHARE: f64 = 0.8;
 
-/// The time over which an isolated frontend closes its connections, and that a busy one gets in addition.
+/// The period over which an isolated frontend closes its connections, and the grace period of a busy connection.
 const ISOLATION_SPREAD: Duration = Duration::from_millis(500);
 
-/// The maximum age is shortened by up to this part.
+/// Jitter: the maximum connection age is shortened by up to this fraction.
 const AGE_JITTER: f64 = 0.1;
 
 /// How long a connection past its maximum age may stay busy.
@@ -26,7 +26,7 @@ const AGE_GRACE: Duration = Duration::from_secs(10);
 
 /// Signals a connection to close once it is idle.
 pub(super) struct Close {
-    /// The time after which it stops reading even if it is busy.
+    /// The time after which even a busy connection stops reading.
     pub(super) grace: Option<Duration>,
 }
 

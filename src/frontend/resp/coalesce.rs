@@ -1,4 +1,4 @@
-//! Decides whether encoded replies wait for those of the commands that arrived with them.
+//! Write coalescing: delays replies briefly, so that pipelined commands share one write.
 //!
 //! The commands of a pipeline finish at different times, in the near cache or on different nodes. Each extra write costs
 //! more than several hits, and wakes a client that usually needs all the replies.

@@ -4,7 +4,7 @@ use super::errors::{ErrorReply, excerpt};
 use super::output::Version;
 use super::parser::Args;
 
-/// The length of the longest command name, at least.
+/// Upper bound of the length of a command name.
 const NAME_MAX_BYTES: usize = 16;
 
 /// The longest connection name.

@@ -31,7 +31,7 @@ use crate::http::Limits;
 const ROUNDS_MAX: usize = 4;
 const COMMANDS_PER_ROUND_MAX: usize = 256;
 
-/// The most buffers in one vectored write.
+/// The maximum number of buffers in one vectored write.
 const WRITE_SLICES_MAX: usize = 16;
 
 /// How often a connection with a full socket checks whether other clients have freed memory.
@@ -77,7 +77,7 @@ pub(super) struct Connection<'a, S> {
     abandoned: Option<Abandoned>,
     /// When reading from the socket stops unconditionally.
     stop_at: Option<Instant>,
-    /// When a client that must authenticate and has not is disconnected.
+    /// The authentication deadline.
     login_deadline: Option<Instant>,
     /// When the rest of the current command or transaction must have arrived.
     read_deadline: Option<Instant>,

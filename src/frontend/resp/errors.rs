@@ -4,10 +4,10 @@ use http::StatusCode;
 
 use crate::frontend::request::{Outcome, Problem};
 
-/// The most bytes of a client's text that an error repeats.
+/// The maximum number of bytes of client input that an error quotes.
 const EXCERPT_MAX_BYTES: usize = 64;
 
-/// The most characters of an error's message.
+/// The maximum length of an error message, in characters.
 const MESSAGE_MAX_CHARS: usize = 512;
 
 /// A simple error. Its text has no control characters, so it cannot break the framing.

@@ -1,5 +1,5 @@
-//! Runs the keys that a connection's [`Schedule`] starts: reads through the batch call, and invalidations and traced
-//! reads as a future each.
+//! Executes the operations that a connection's [`Schedule`] issues. Reads are batched; each invalidation or traced read
+//! runs in a separate future.
 
 use std::sync::Arc;
 use std::task::{Context, Poll};

@@ -95,7 +95,7 @@ impl Order {
         self.keys.is_empty()
     }
 
-    /// Notes that an operation has its result, whether it succeeded or not.
+    /// Records that an operation has completed, successfully or not.
     pub(super) fn finish(&mut self, ticket: Ticket) {
         match (ticket.hash, ticket.access) {
             (None, _) => {

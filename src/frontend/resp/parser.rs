@@ -13,7 +13,7 @@ const INLINE_MAX_BYTES: usize = 64 << 10;
 /// The size of an empty bulk string.
 const BULK_MIN_BYTES: usize = "$0\r\n\r\n".len();
 
-/// The most digits of a length. Any such number fits in an `i64`.
+/// The maximum number of digits in a length prefix. Any such number fits in an `i64`.
 const DIGITS_MAX: usize = 18;
 
 /// Parser buffers with more elements are released after their request.

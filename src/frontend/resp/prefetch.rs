@@ -11,7 +11,7 @@ use crate::hash::KeyHash;
 /// Shorter input has too few keys for their memory accesses to overlap.
 const INPUT_MIN_BYTES: usize = 96;
 
-/// The most input that one scan parses.
+/// The maximum number of input bytes that one scan parses.
 const INPUT_MAX_BYTES: usize = 8 << 10;
 
 /// A scan ends with the command that reaches this many keys, so that the entries still are in the CPU cache when needed.

@@ -1,4 +1,4 @@
-//! A command with keys while it is in flight: the results of its keys, and the reply that they make. Pure.
+//! Collects the per-key results of an in-flight command, and encodes its reply. Pure.
 
 use std::sync::Arc;
 
@@ -89,7 +89,7 @@ pub(super) struct Progress {
     /// The connection's version when the command arrived.
     pub(super) version: Version,
     pub(super) keys: usize,
-    /// The keys without a result.
+    /// The number of pending keys.
     pub(super) pending: usize,
     /// The size of the values that its slots hold.
     pub(super) value_bytes: usize,
@@ -112,7 +112,7 @@ impl Progress {
         }
     }
 
-    /// Notes that a key has its result.
+    /// Records that a key's operation has completed.
     pub(super) fn complete(&mut self, outcome: Outcome) {
         self.pending -= 1;
         self.outcome = match op(self.verb, self.keys) {
@@ -121,8 +121,8 @@ impl Progress {
         };
     }
 
-    /// Whether a key's failure with `status` becomes the command's. An invalidation that is worth repeating must not be
-    /// hidden by another key's final error.
+    /// Whether a key's failure with `status` becomes the command's error. A retryable invalidation failure must not be
+    /// hidden by another key's permanent error.
     pub(super) fn reports(&self, status: StatusCode) -> bool {
         self.failure.as_ref().is_none_or(|failure| {
             self.verb.is_invalidation()

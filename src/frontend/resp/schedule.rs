@@ -44,7 +44,7 @@ enum Entry<'a> {
 pub(super) struct Schedule<'a> {
     core: &'a Core,
     recorder: Recorder<'a>,
-    /// Plain reads. It is empty unless `entries` is, and shares its sequence numbers and tags.
+    /// The fast-path queue, used only while `entries` is empty. Both share sequence numbers and tags.
     queue: Queue<'a>,
     /// No successful read is logged or traced, and replies are still sent.
     allows_plain: bool,

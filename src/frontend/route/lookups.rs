@@ -34,7 +34,7 @@ use crate::rpc::wire::Reply;
 use crate::topology::model::group::CacheGroup;
 use crate::topology::view::MemberIndex;
 
-/// The most entries that each buffer keeps allocated while no read is in flight, since idle connections are many.
+/// The capacity that each buffer retains while idle. Bounds the memory of idle connections.
 const IDLE_CAPACITY: usize = 128;
 const IDLE_BATCHES: usize = 32;
 
@@ -398,7 +398,7 @@ impl<'a> Lookups<'a> {
     }
 }
 
-/// Returns the outcome of a read that its owner has settled, or why it must continue on its own.
+/// Returns the outcome of a read if the owner's reply is final, or the reason to fall back to an unbatched read.
 #[inline]
 fn settle(
     router: &Router,

@@ -24,7 +24,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// as running out of file descriptors.
 const RELOAD_GRACE: Duration = Duration::from_secs(60);
 
-/// The most warnings that are reported for one version of a file.
+/// The maximum number of warnings per version of a file.
 const MAX_WARNINGS: usize = 100;
 
 /// The SHA-256 digest of a token.

@@ -14,7 +14,7 @@ use crate::topology::model::group::CacheGroup;
 /// The unused bytes that the buffer may accumulate beyond its live ones, and the capacity that an empty one keeps.
 const SLACK_BYTES: usize = 16 << 10;
 
-/// The most groups that the keys of one queue may have.
+/// The maximum number of distinct groups in one queue.
 const GROUPS_MAX: usize = 16;
 
 /// A `GET` or `MGET`.
@@ -23,7 +23,7 @@ pub(super) struct Command<'a> {
     pub(super) verb: Verb,
     pub(super) version: Version,
     pub(super) keys: usize,
-    /// The keys without a result.
+    /// The number of pending keys.
     pub(super) pending: usize,
     /// The size of the values that it holds.
     pub(super) value_bytes: usize,
@@ -57,7 +57,7 @@ pub(super) struct Queue<'a> {
     /// The positions in `keys` that have not been started.
     pub(super) unsent: Vec<usize>,
     pub(super) bytes: Vec<u8>,
-    /// At most the bytes that keys refer to: those at the last compaction, less those of the keys removed since.
+    /// A lower bound of the live bytes: the size at the last compaction, minus the bytes of keys removed since.
     live_bytes: usize,
     groups: Vec<Arc<CacheGroup>>,
 }

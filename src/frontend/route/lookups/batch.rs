@@ -103,7 +103,7 @@ impl<'a> Batch<'a> {
         }
     }
 
-    /// Notes that the read at `index` has its result, and stores a reply that fills the near cache.
+    /// Marks the read at `index` as complete, and stores a reply that fills the near cache.
     #[inline]
     pub(super) fn answer(&mut self, index: usize, reply: Option<&Reply>) {
         self.pending &= !(1 << index);
