@@ -341,7 +341,7 @@ fn what_was_there_before_takes_no_room_from_what_is_in_use() {
 
 #[test]
 fn a_failed_load_of_a_standby_leaves_its_copy_which_answers_in_its_place() {
-    // In `stale`, and after it.
+    // Within the `stale` window, and after it ends.
     for age in [1_200, 1_600] {
         let mut bench = standby();
         bench.expect_copies("a", STAMP);

@@ -140,7 +140,7 @@ fn what_has_no_windows_is_dropped_by_expire() {
 fn entries_of_an_earlier_ownership_are_void_when_it_comes_back() {
     let mut bench = Bench::new();
     bench.load_value("k", "first ownership");
-    // Another member owned it for one tenure; then it came back.
+    // The partition moved to another member for one tenure, then moved back.
     bench.stamps.tenure.0 += 2;
     let (_lead, _wait) = bench.lead("k");
     assert_eq!(

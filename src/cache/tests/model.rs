@@ -157,7 +157,7 @@ impl World {
         is_seen.then_some((known, phase))
     }
 
-    /// The open flight that a caller joins; one that it must not join is closed.
+    /// Returns the open flight that a caller may join. Closes an outdated flight.
     fn joined(&mut self, key: u8, role: Role) -> Option<u32> {
         let at = self
             .loads
@@ -188,7 +188,7 @@ impl World {
             | Found::Refused { fallback, .. } => fallback.as_ref(),
         };
         if served.is_none() && !self.is_exact {
-            // Evicted, if it was there.
+            // Any entry in the model was evicted from the real cache.
             if self.servable(key, role).is_some() {
                 self.known.remove(&key);
             }
@@ -288,7 +288,7 @@ impl World {
         );
         self.deliver(load.number, &outcome);
         if !self.is_exact && outcome.stored {
-            // Whatever the model would have kept in its place was evicted.
+            // Any entry that the model would have kept instead was evicted.
             self.known.remove(&load.key);
         }
         let flight = (load.key, load.role, load.token, load.started);

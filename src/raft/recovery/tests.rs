@@ -132,7 +132,7 @@ fn assert_recovered(root: &TempDir, context: &str) {
         .cache_groups()
         .map(|group| group.generation.0)
         .collect();
-    // The reset made it 2, the recovery 3.
+    // The reset raised the generation to 2, and the recovery to 3.
     assert_eq!(generations, [3], "{context}");
     let members: Vec<_> = state.members().map(|member| member.id).collect();
     assert_eq!(members, [NodeId(4)], "{context}");
