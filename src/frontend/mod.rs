@@ -279,7 +279,7 @@ fn router(
     route::Router::new(routing, isolation, budget, gate, near_cache, registry)
 }
 
-/// How long the collector may take to accept the last traces.
+/// The timeout for flushing traces to the collector at shutdown.
 const TRACE_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The shutdown stages, in order. Pipelines close last, because requests in flight still need them.
@@ -343,7 +343,7 @@ fn probe(
     })
 }
 
-/// The readiness check for nodes, given how many are reachable, of how many.
+/// The readiness check for nodes, given the reachable and total member counts.
 ///
 /// Only an isolated frontend is unready while it reaches a node. If most nodes or the origin are lost to all frontends,
 /// they serve what they can: with all of them unready, an ALB fails open but ECS replaces them, and other load balancers

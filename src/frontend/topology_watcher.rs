@@ -33,7 +33,7 @@ use crate::shutdown::Shutdown;
 use crate::topology::state::State;
 use crate::topology::view::View;
 
-/// The released name of this module in log filters.
+/// The log target, kept stable for existing log filters.
 const LOG_TARGET: &str = "gcache::frontend::follow";
 
 /// How long a node may take to open a stream.

@@ -56,8 +56,8 @@ pub async fn open(host: &str, port: u16, from: IpAddr) -> io::Result<TcpStream> 
     open_any(addresses, from, |address| open_one(address, from)).await
 }
 
-/// Tries the family of `from` first, which its peers most likely listen on. A firewall may silently drop the packets to
-/// an address, so the next one does not wait for it to fail.
+/// Tries the address family of `from` first, which peers most likely listen on. Attempts overlap, because a firewall
+/// may silently drop packets.
 async fn open_any<T, F: Future<Output = io::Result<T>>>(
     mut addresses: Vec<SocketAddr>,
     from: IpAddr,

@@ -20,7 +20,7 @@ impl std::fmt::Debug for Expiry {
 }
 
 impl Expiry {
-    /// The expiry of a connection that has just been opened to a peer whose certificate is valid `until` then.
+    /// The expiry of a new connection to a peer whose certificate expires at `until`.
     pub(crate) fn new(security: &Security, until: Option<SystemTime>) -> Self {
         let security = security.clone();
         let until = until.map(|until| with_margin(calendar(), until));

@@ -17,7 +17,7 @@ use super::source::{file, pem_error};
 use super::{HANDSHAKE_TIMEOUT, SecurityError, Stream};
 use crate::shutdown::Shutdown;
 
-/// The released name of this module in log filters.
+/// The log target, kept stable for existing log filters.
 const LOG_TARGET: &str = "gcache::security::front";
 
 /// Interval between checks of the files for changes.

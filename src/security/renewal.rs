@@ -12,7 +12,7 @@ use crate::clock::calendar;
 use crate::metrics::Registry;
 use crate::shutdown::Shutdown;
 
-/// The released name of this module in log filters.
+/// The log target, kept stable for existing log filters.
 const LOG_TARGET: &str = "gcache::security::keeper";
 
 /// Maximum interval between checks of the files.

@@ -118,7 +118,7 @@ struct Size {
 pub(super) struct Batch<'a> {
     operation: Operation<'a>,
     results: Vec<KeyResult>,
-    /// The number of keys without a result.
+    /// The number of pending keys.
     pending: usize,
     reservation: Reservation,
     encoded_bytes: usize,
@@ -188,7 +188,7 @@ impl<'a> Batch<'a> {
         self.set(index, Err(problem), Marks::default(), outcome)
     }
 
-    /// Returns the number of keys without a result.
+    /// Returns the number of pending keys.
     pub(super) fn pending(&self) -> usize {
         self.pending
     }

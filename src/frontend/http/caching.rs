@@ -37,7 +37,8 @@ pub(super) const AFTER: HeaderName = HeaderName::from_static(crate::rpc::pipelin
 
 /// Restricts how HTTP caches reuse a value of a followed group that has `max_age`.
 ///
-/// A response to a plain read must not satisfy one with `Gcache-After`. If `must_be_current`, none may be reused.
+/// A cached response to a plain read must not satisfy a request with `Gcache-After`. If `must_be_current`, no response
+/// may be reused.
 pub(super) fn restrict_followed(headers: &mut HeaderMap, must_be_current: bool) {
     headers.append(header::VARY, HeaderValue::from_static("Gcache-After"));
     if must_be_current {

@@ -73,7 +73,7 @@ impl Name {
         }
     }
 
-    /// Appends its JSON field.
+    /// Appends the key as a JSON field.
     pub(super) fn write_field(&self, out: &mut Vec<u8>) {
         match self {
             Self::Plain(value) => {
@@ -153,7 +153,7 @@ async fn drain(mut body: Incoming) {
     }
 }
 
-/// Characters of a JSON error that are shown. It can quote a field name or a string of any length.
+/// The maximum displayed length of a JSON error, which can quote a field name or a string of any length.
 const MAX_ERROR_CHARS: usize = 200;
 
 /// Names the encoding of a body that is not UTF-8 text.

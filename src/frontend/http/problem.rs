@@ -1,4 +1,4 @@
-//! Problems as `application/problem+json` responses (RFC 9457), and those that only HTTP has.
+//! Encodes problems as `application/problem+json` responses (RFC 9457), and defines the HTTP-specific problems.
 
 use http::{HeaderValue, StatusCode, header};
 
@@ -11,7 +11,7 @@ use crate::http::{Reply, why_refused, with_type};
 const FIELD_NAMES_BYTES: usize = 100;
 
 impl Problem {
-    /// Returns an upper bound of its size as a JSON field.
+    /// Returns an upper bound of the problem's size as a JSON field.
     pub(super) fn encoded_len(&self) -> usize {
         FIELD_NAMES_BYTES + self.kind().len() + self.title().len() + escaped_len(self.detail())
     }

@@ -12,7 +12,8 @@ const RECOVERY: Duration = Duration::from_secs(2);
 /// were isolated have retried the origin.
 const HOLD_AFTER_HEALING: Duration = Duration::from_secs(5);
 
-/// How long an unready frontend holds requests. A load balancer that still sends some after that has no better target.
+/// How long an unready frontend holds requests. A load balancer that still routes to it afterwards has no better
+/// target.
 const HOLD_WHILE_UNREADY: Duration = Duration::from_secs(30);
 
 /// The reachability, from one frontend, of the members that are not down.
@@ -83,7 +84,7 @@ impl Detector {
         self.is_isolated || self.reaches_no_node
     }
 
-    /// Whether the last probe failed and the next one decides.
+    /// Whether the last probe failed, and another failure would make the frontend unready.
     pub(super) fn is_undecided(&self) -> bool {
         self.failed_probes > 0 && !self.is_isolated
     }
@@ -200,7 +201,7 @@ mod tests {
         for (reach, reaches_origin, holds) in [
             (PARTITIONED, Some(false), false),
             (of_three(0, 3), None, false),
-            // It is still a target of the load balancer.
+            // The frontend is still a target of the load balancer.
             (PARTITIONED, Some(true), true),
         ] {
             let (detector, now) = after(&[(reach, reaches_origin); 20]);

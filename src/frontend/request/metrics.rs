@@ -117,7 +117,7 @@ impl Outcome {
         }
     }
 
-    /// The outcome of a multi-key request after one more key: that of its worst key.
+    /// Merges a key's outcome into the outcome of a multi-key request. The worst outcome wins.
     pub(in crate::frontend) fn with_key(self, key: Self) -> Self {
         match (self, key) {
             (Self::Failed, _) | (_, Self::Failed) => Self::Failed,

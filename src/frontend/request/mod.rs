@@ -46,7 +46,7 @@ pub(super) struct Limits {
     pub(super) deadline: Duration,
     pub(super) max_body_bytes: u64,
     pub(super) max_keys: usize,
-    /// The limit of all values in one response together.
+    /// The maximum total size of the values in one response.
     pub(super) max_value_bytes: u64,
 }
 
@@ -216,7 +216,7 @@ impl Core {
         (outcome, Ok(routed))
     }
 
-    /// Deletes or expires a key at its owner. A node's refusal, such as that of an invalid key, is final.
+    /// Deletes or expires a key at its owner. A rejection by the node, such as for an invalid key, is final.
     ///
     /// If the future is dropped, the invalidation may or may not be applied.
     pub(super) async fn invalidate(
@@ -271,7 +271,7 @@ impl Core {
         Problem::from_response(answer, &group.name, || self.retry_after(group))
     }
 
-    /// The problem of a key or request that got no response from a node.
+    /// Converts a routing error to a client-facing problem.
     pub(super) fn route_problem(&self, group: &CacheGroup, reason: RouteError) -> Problem {
         Problem::from_route(reason, || self.retry_after(group))
     }

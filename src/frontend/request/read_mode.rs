@@ -16,7 +16,7 @@ pub(in crate::frontend) enum ReadMode {
     Normal,
     /// From the cache only.
     CachedOnly,
-    /// As one of the above, but reflecting these commits. The node enforces that.
+    /// Like the modes above, but the value must reflect the given commits. Enforced by the node.
     After { after: After, cached_only: bool },
     /// After an acknowledged invalidation, which only an active owner is sure to have applied.
     Reload,
@@ -109,7 +109,7 @@ impl ReadMode {
                 };
                 (is_degraded || role != Role::Owner).then_some(Self::BYPASS)
             }
-            // A node has one open load per key and role, so the next one starts after the one that was joined.
+            // A node has one joinable load per key and role, so the next load starts after the joined load.
             Self::Bypass { waited_at } => {
                 let may_be_older = answer.collapsed && waited_at != Some(node);
                 may_be_older.then_some(Self::Bypass {

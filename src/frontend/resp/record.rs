@@ -22,7 +22,7 @@ const OTHER: &str = "other";
 /// The context that is captured when a command starts.
 pub(super) struct Started<'a> {
     pub(super) at: Instant,
-    /// The name of its token, if it needed one.
+    /// The name of the command's token, if a token was required.
     pub(super) token: Option<&'a str>,
     /// Shared with the futures of its keys, if it is traced.
     pub(super) span: Option<Arc<Span>>,
@@ -125,8 +125,7 @@ impl<'a> Recorder<'a> {
     }
 }
 
-/// Counts consecutive commands that were neither logged nor traced. Equal ones are counted together, at the latest when
-/// this is dropped.
+/// Batches metric updates for consecutive commands that were neither logged nor traced. Flushes on drop.
 pub(super) struct Tally<'a> {
     core: &'a Core,
     run: Option<Run>,
@@ -145,7 +144,7 @@ impl<'a> Tally<'a> {
         Self { core, run: None }
     }
 
-    /// Adds a command with a reply of `bytes`. `group` is that of a single read.
+    /// Adds a command with a reply of `bytes`. `group` is set for a single-key read.
     #[inline]
     pub(super) fn add(
         &mut self,

@@ -39,7 +39,7 @@ pub(super) enum Action<'a> {
 /// The commands between `MULTI` and `EXEC`. They stay encoded, so that their limit in bytes also limits their memory.
 struct Transaction {
     commands: Vec<u8>,
-    /// Their share of `frontend.max_unread`; `None` once the transaction is aborted.
+    /// The commands' reservation in `frontend.max_unread`; `None` once the transaction is aborted.
     reservation: Option<Reservation>,
     count: usize,
 }

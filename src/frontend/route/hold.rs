@@ -186,7 +186,7 @@ mod tests {
         })
     }
 
-    /// The result of attempts with these outcomes, of which the last repeats, and whether it took until the deadline.
+    /// Runs attempts with these outcomes, repeating the last. Returns the result, and whether the deadline was reached.
     async fn held(attempts: &[Brief]) -> (Brief, bool) {
         let until = Instant::now() + DEADLINE;
         let later = RefCell::new(attempts[1..].iter());

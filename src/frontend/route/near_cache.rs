@@ -52,7 +52,7 @@ impl From<LocalHit> for Routed {
     }
 }
 
-/// Reads from the near cache alone, at one moment. The hits are counted when it is dropped.
+/// A reader of the near cache only, with a fixed timestamp. Records its hits on drop.
 pub(in crate::frontend) struct LocalReads<'a> {
     router: &'a Router,
     now: Option<Millis>,

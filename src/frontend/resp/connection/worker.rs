@@ -61,10 +61,10 @@ impl<'a> Worker<'a> {
         Executor::new(Recorder { core, client }, self.read_timeout)
     }
 
-    /// Replaces `executor` if the connection has moved and it is idle, and updates [`Self::paused_until`].
+    /// Replaces an idle `executor` if the connection has moved, and updates [`Self::paused_until`].
     ///
-    /// The new executor starts like that of a new connection: it has no backlog, and learns the sizes of values again.
-    /// So the connection must not have discarded any reply.
+    /// The new executor starts with no backlog and no value size estimates. The connection must not have discarded any
+    /// reply.
     pub(super) fn switch(&mut self, executor: &mut Executor<'a>, now: Instant) {
         let number = self.affinity.worker();
         if number != self.number && executor.schedule.is_idle() {

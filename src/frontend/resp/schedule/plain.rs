@@ -35,7 +35,7 @@ const ROUND_GROUPS: usize = 4;
 /// Drop it before reading more input, and before any command that is not a plain read.
 pub(in crate::frontend::resp) struct Round<'a> {
     local_reads: LocalReads<'a>,
-    /// The latest first.
+    /// Most recent first.
     groups: [Option<Allowed>; ROUND_GROUPS],
 }
 
@@ -349,7 +349,7 @@ impl<'a> Schedule<'a> {
     }
 }
 
-/// As much of a response as the reply to a `GET` or `MGET` needs. Only the access log would need more.
+/// Builds a minimal response for a `GET` or `MGET` reply, without the fields that only the access log needs.
 fn response(status: Status, value: Bytes) -> Routed {
     let answer = Answer {
         status: status.into(),
