@@ -4,7 +4,7 @@ use super::{Lsn, Position};
 use crate::topology::model::changes::{Following, Started};
 use crate::topology::model::follow::{OnBehind, ResetReason};
 
-/// The origin of a copied replication slot.
+/// The provenance of a copied replication slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SlotCopy {
     /// The term in which the first slot of the chain of copies was created.
@@ -37,8 +37,8 @@ pub struct Restart {
 
 /// Whether the copy holds every change of the group that is not yet invalidated, so that no reset is needed.
 ///
-/// The reader of an earlier term than the group's start knew nothing of it. It may still be running, and confirm
-/// positions past the group's changes.
+/// A reader from a term before `started.term` does not decode this group's changes. That reader may still be running
+/// and confirm LSNs past them.
 #[must_use]
 pub fn continues(started: &Started, copy: SlotCopy, observed: &Observed) -> bool {
     started.stream == copy.stream
@@ -46,20 +46,20 @@ pub fn continues(started: &Started, copy: SlotCopy, observed: &Observed) -> bool
         && difference(started, observed).is_none()
 }
 
-/// Whether a reader may stream from the copy at all, given the starts of all groups.
+/// Whether a reader may stream from the slot copy, given each group's `Started` record.
 ///
-/// The copy may be past the changes of a group that was started on its stream in a later term. Copies of it would have the
-/// same position under the new reader's term, and a successor would continue that group from them.
+/// The slot may have advanced past changes of a group started on the same stream in a later term. Further copies would
+/// carry the new reader's term, so the next reader would resume the group and miss those changes.
 #[must_use]
 pub fn is_usable(copy: SlotCopy, mut starts: impl Iterator<Item = Started>) -> bool {
     starts.all(|started| started.stream != copy.stream || started.term <= copy.copied_term)
 }
 
-/// Decides how to start a group that is not continued. `highest` has the positions that the nodes reported before
+/// Decides how to restart a group that cannot resume. `highest` holds the positions that the nodes reported before
 /// `observed` was read.
 ///
-/// Entries are retained only after a plain gap. After any other change they may hold rows that never were committed, or
-/// have another shape.
+/// Entries are retained only after a stream gap with unchanged database, timeline and schema. Otherwise they may hold
+/// rows that were never committed, or have an outdated schema.
 #[must_use]
 pub fn restart(
     following: &Following,

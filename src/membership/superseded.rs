@@ -16,9 +16,9 @@ use crate::topology::state::State;
 pub enum Fate {
     /// An operator recovered the cluster under another id.
     Superseded {
-        /// The cluster of the log.
+        /// The cluster ID in the log.
         old: ClusterId,
-        /// The cluster that continues it.
+        /// The cluster ID after recovery.
         new: ClusterId,
     },
     /// The member was removed.

@@ -9,7 +9,7 @@ use parking_lot::RwLock;
 use crate::changes::{PartitionSet, Position};
 use crate::ids::{Millis, Partition};
 
-/// How many barriers with pending partitions are kept, of each kind. Dropping one only loses coverage.
+/// Maximum barriers with pending partitions per series (periodic, immediate). Dropping a barrier only loses coverage.
 const MAX_PARTIAL: usize = 64;
 
 /// The request, position and time that one barrier covers.
@@ -21,17 +21,17 @@ pub(super) struct Progress {
     pub(super) sent_at: Option<Millis>,
 }
 
-/// The barriers for the latest start of a group.
+/// The barriers for a group's current `Started` record.
 #[derive(Debug, Default)]
 pub(super) struct GroupCoverage {
-    /// The ID of the start. Written under the lock, after `complete_time` is cleared.
+    /// The ID of the `Started` record. Written under the lock, after `complete_time` is cleared.
     start: AtomicU64,
-    /// One more than the send time of `Barriers::periodic.complete`, or 0: all that a plain hit reads.
+    /// Send time of `Barriers::periodic.complete` plus 1, or 0 if none. Lets the hit path skip the lock.
     complete_time: AtomicU64,
     barriers: RwLock<Barriers>,
 }
 
-/// The kinds are separate, so that frequent immediate barriers do not displace periodic ones.
+/// Two separate series, so that frequent immediate barriers do not evict periodic barriers.
 #[derive(Debug, Default)]
 struct Barriers {
     periodic: Series,
@@ -76,7 +76,7 @@ impl GroupCoverage {
 
     /// The time up to which all partitions are covered.
     ///
-    /// If a later start is recorded between the two loads, the caller's check of the epoch rejects the result.
+    /// If the group restarts between the two atomic loads, the caller's epoch check rejects the result.
     #[inline]
     pub(super) fn complete_time(&self, start: u64) -> Option<Millis> {
         if self.start.load(SeqCst) != start {

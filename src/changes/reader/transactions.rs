@@ -37,15 +37,16 @@ pub(super) struct Committed {
 
 /// The transactions that are open, or committed and not yet known to be visible.
 ///
-/// Each of those that outlast a probe occupies a backend, so their number does not grow with the backlog.
+/// A transaction still open or invisible after a probe holds a PostgreSQL backend, so the number of such transactions
+/// does not grow with the backlog.
 #[derive(Debug, Default)]
 pub(super) struct Transactions {
     open: BTreeMap<u32, Vec<Share>>,
     open_bytes: usize,
     invisible: Vec<Committed>,
-    /// The last probe's snapshot. It already shows the commits of a stream that lags.
+    /// The last probe's snapshot. If replication lags, newly decoded commits are already visible in it.
     snapshot: Option<Snapshot>,
-    /// The probes that have ended since the last invisible commit.
+    /// Number of probes completed since the last invisible commit.
     probes: u64,
     next_probe_at: Millis,
 }
@@ -88,7 +89,7 @@ impl Transactions {
         if share.reset.is_some() {
             return;
         }
-        // The commit sets the origin.
+        // The LSN is assigned at commit.
         let (origin, before) = (Lsn::default(), share.bytes);
         match work {
             Work::Key { key, .. } => {
@@ -119,7 +120,7 @@ impl Transactions {
         self.close(xid);
     }
 
-    /// Enters the transaction's work in the ledger. Returns it if it is known to be visible.
+    /// Records the transaction's work as pending. Returns the transaction if it is known to be visible.
     pub(super) fn commit(
         &mut self,
         xid: u32,
@@ -156,7 +157,7 @@ impl Transactions {
         None
     }
 
-    /// Removes the transactions that `snapshot` shows, in commit order.
+    /// Removes the transactions visible in `snapshot`, in commit order.
     pub(super) fn take_visible(&mut self, snapshot: Snapshot, now: Millis) -> Vec<Committed> {
         let is_visible = |committed: &mut Committed| snapshot.is_visible(committed.xid);
         let visible = self.invisible.extract_if(.., is_visible).collect();
@@ -180,7 +181,7 @@ impl Transactions {
         self.open_bytes
     }
 
-    /// Replaces the largest share of an open transaction with a reset, if it takes more than `bytes`.
+    /// Replaces the largest per-group change set of any open transaction with a reset, if its size exceeds `bytes`.
     pub(super) fn overflow_open(&mut self, bytes: usize) -> bool {
         let shares = self.open.values_mut().flatten();
         let largest = shares.max_by_key(|share| share.bytes);
