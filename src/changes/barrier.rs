@@ -35,7 +35,7 @@ pub struct Barrier {
 pub struct GroupStart {
     /// The group.
     pub group: GroupId,
-    /// The ID of the start that began the period. Later starts have higher IDs, and none has 0.
+    /// The ID of the period's `Started` record. IDs increase and are never 0.
     pub start: u64,
 }
 
@@ -44,13 +44,13 @@ pub struct GroupStart {
 pub struct PartitionSet(Option<Arc<[u8; PARTITIONS / 8]>>);
 
 impl PartitionSet {
-    /// Whether it has no partition.
+    /// Whether the set is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_none()
     }
 
-    /// Whether it has `partition`.
+    /// Whether the set contains `partition`.
     #[must_use]
     pub fn contains(&self, partition: Partition) -> bool {
         let index = usize::from(partition.0);

@@ -17,10 +17,10 @@ use crate::ids::Millis;
 /// How long a barrier waits for acknowledgments before it is sent with pending partitions.
 const PARTIAL_DELAY_MS: u64 = 20;
 
-/// How long unflushed WAL may delay an immediate barrier before the reader has it flushed.
+/// How long unflushed WAL may delay an immediate barrier before the reader forces a flush.
 const IMMEDIATE_FLUSH_DELAY_MS: u64 = 5;
 
-/// The same for a periodic barrier. With the intervals of requests and checks, it stays below the lowest
+/// The flush timeout for a periodic barrier. Its sum with the request and check intervals is below the minimum
 /// `max_staleness`.
 const PERIODIC_FLUSH_DELAY_MS: u64 = 300;
 
@@ -75,9 +75,9 @@ struct Part {
     awaits_probe: Option<u64>,
     /// Whether the horizon is final, and all mappings that matter have run.
     is_mapped: bool,
-    /// When it is next sent with pending partitions. Set once it waits for keys only.
+    /// When to send the next partial barrier. Set once only key acknowledgments are outstanding.
     partial_at: Option<Millis>,
-    /// The pending partitions that it was last sent with.
+    /// The pending partitions in the last barrier sent.
     sent: Option<PartitionSet>,
 }
 

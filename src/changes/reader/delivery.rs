@@ -22,7 +22,7 @@ const MAX_UNANSWERED_BATCHES: usize = 64;
 /// After this time a batch is sent again. It is longer than an owner waits for an invalidation to settle.
 const BATCH_TIMEOUT_MS: u64 = 6000;
 
-/// The pause of a partition after a failed key. It doubles with each further failure.
+/// Initial backoff of a partition after a failed invalidation. Doubles with each further failure.
 const MIN_PAUSE_MS: u64 = 5;
 const MAX_PAUSE_MS: u64 = 160;
 
@@ -37,9 +37,9 @@ struct Queue {
     keys: VecDeque<Key>,
     /// Whether the partition is in `Delivery::paused`, or in the `ready` list of its owner.
     is_scheduled: bool,
-    /// The pause after the last failure; 0 after a success.
+    /// The current backoff; 0 after a success.
     pause_ms: u64,
-    /// The end of that pause, if it has not been noticed yet.
+    /// The backoff deadline. Cleared once its expiry is processed.
     paused_until: Option<Millis>,
 }
 
@@ -49,7 +49,7 @@ struct Link {
     ready: VecDeque<Partition>,
     keys_in_flight: usize,
     unanswered_batches: usize,
-    /// When it last finished a key.
+    /// When the node last completed an invalidation.
     progress_at: Option<Millis>,
 }
 
