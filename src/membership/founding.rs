@@ -9,11 +9,11 @@ use crate::ids::ClusterId;
 /// A node that has no Raft log yet.
 #[derive(Clone, Debug)]
 pub struct Candidate<'a> {
-    /// Its name.
+    /// The node's name.
     pub name: &'a str,
     /// The ID of its data directory.
     pub root: u128,
-    /// Whether it was started with `--bootstrap`.
+    /// Whether the node was started with `--bootstrap`.
     pub is_founder: bool,
     /// Whether its own address is among those of the seeds.
     pub is_seed: bool,

@@ -24,17 +24,17 @@ pub enum Kind {
     NoLeader,
     /// The join was accepted, but the members cannot reach this node's Raft port.
     NoRoute,
-    /// Its executable is too old for the cluster version.
+    /// The node's executable is too old for the cluster version.
     TooOld,
-    /// Its configuration names another cluster.
+    /// The node's configuration names another cluster.
     OtherName,
-    /// Its data directory and the seeds belong to different clusters.
+    /// The node's data directory and the seeds belong to different clusters.
     OtherCluster,
     /// A member that is not down has its name.
     NameTaken,
     /// The member limit or the origin connection limit is reached.
     Full,
-    /// It was removed or replaced by another member.
+    /// The node was removed or replaced by another member.
     Removed,
     /// A later incarnation of the member exists, so this data directory is an outdated copy.
     StaleCopy,
@@ -42,7 +42,7 @@ pub enum Kind {
     Directory,
     /// A setting that all members share differs.
     OtherSettings,
-    /// It is refused for another reason.
+    /// The node is refused for another reason.
     Refused,
 }
 

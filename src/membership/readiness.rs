@@ -14,28 +14,28 @@ use crate::topology::state::State;
 /// The membership of a node at one moment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Membership {
-    /// It belongs to no cluster, for this reason if one is known.
+    /// The node belongs to no cluster, for this reason if one is known.
     None(Option<Reason>),
-    /// It is a member.
+    /// The node is a member.
     Member {
-        /// Its node ID.
+        /// The node's ID.
         node: NodeId,
-        /// Its cluster.
+        /// The node's cluster.
         cluster: ClusterId,
-        /// Its Raft term.
+        /// The node's Raft term.
         term: u64,
         /// The leader, if it knows one.
         leader: Option<NodeId>,
-        /// Whether it [was up](is_up) at some time since it started.
+        /// Whether the node [was up](is_up) at some time since it started.
         has_been_up: bool,
         /// The reason why it is not up, if known.
         obstacle: Option<Reason>,
     },
-    /// Its control plane has ended.
+    /// The node's control plane has ended.
     Ended {
         /// The cause.
         why: Reason,
-        /// Whether it [was up](is_up) at some time since it started.
+        /// Whether the node [was up](is_up) at some time since it started.
         has_been_up: bool,
     },
 }

@@ -5,15 +5,15 @@ use crate::ids::{ClusterId, Incarnation, NodeId};
 /// The status that a seed reports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SeedStatus {
-    /// Its name.
+    /// The node's name.
     pub name: String,
     /// The ID of its data directory, once opened.
     pub root: Option<u128>,
     /// The cluster that it is a member of.
     pub cluster: Option<ClusterId>,
-    /// Its node ID in that cluster.
+    /// The node's ID in that cluster.
     pub node: NodeId,
-    /// Its incarnation in that cluster.
+    /// The node's incarnation in that cluster.
     pub incarnation: Incarnation,
     /// The host at which it was queried.
     pub host: String,

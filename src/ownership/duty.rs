@@ -18,7 +18,7 @@ pub enum Duty {
     TakesOver,
     /// Owner without a move, and not yet settled. It acts as a standby, because the previous owner may still be active.
     Arrives,
-    /// It holds no lease: another member may own the partition by now.
+    /// The node holds no lease: another member may own the partition by now.
     Isolated,
 }
 

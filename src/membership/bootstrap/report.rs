@@ -28,13 +28,13 @@ impl SeedList {
 /// Whether a node has cluster state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
-    /// It has not yet confirmed that its data directory has no Raft log.
+    /// The node has not yet confirmed that its data directory has no Raft log.
     Starting,
-    /// It has no state, and no request in flight that could give it any.
+    /// The node has no state, and no request in flight that could give it any.
     Empty,
-    /// It is joining or creating a cluster, or has done so.
+    /// The node is joining or creating a cluster, or has done so.
     Joining,
-    /// Its data directory belongs to a cluster.
+    /// The node's data directory belongs to a cluster.
     HasState,
 }
 
@@ -54,11 +54,11 @@ impl Phase {
 /// A node's bootstrap state. It is displayed as `COUNT DIGEST PROCESS PHASE VOTE`, with `-` for no vote.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Report {
-    /// Its seeds.
+    /// The node's seeds.
     pub seeds: SeedList,
     /// Distinguishes this process from other nodes, and from other starts of the same node.
     pub process: u64,
-    /// Whether it has cluster state.
+    /// Whether the node has cluster state.
     pub phase: Phase,
     /// The name of the node that it has durably voted for.
     pub vote: Option<String>,

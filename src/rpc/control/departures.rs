@@ -20,9 +20,9 @@ const STOPPED_HEADER: &str = "gcache-stopped";
 /// A watcher's shutdown notice, sent when it opens a watch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum StopNotice {
-    /// It will announce a graceful shutdown, so any other end of the stream may be a crash.
+    /// The client will announce a graceful shutdown, so any other end of the stream may be a crash.
     Promised,
-    /// It is shutting down gracefully, and wants no topology.
+    /// The client is shutting down gracefully, and wants no topology.
     Stopping,
 }
 

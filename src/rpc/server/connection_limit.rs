@@ -141,11 +141,11 @@ impl Drop for Slot {
 
 /// The classification of a connection.
 enum State {
-    /// It has made no call, or only calls that give no access to the reserve, such as a lookup that was rejected.
+    /// No calls so far, or only calls that give no access to the reserve, such as a rejected lookup.
     Idle,
-    /// It watches the topology without naming a frontend: an operator, or a frontend of an older release.
+    /// The connection watches the topology without naming a frontend: an operator, or a frontend of an older release.
     Watching,
-    /// It has made a call that [uses the reserve](uses_reserve).
+    /// The connection has made a call that [uses the reserve](uses_reserve).
     Exempt,
     Admitted {
         _slot: Slot,
