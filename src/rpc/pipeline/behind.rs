@@ -29,7 +29,7 @@ pub(crate) fn is_marked(answer: &Answer) -> bool {
     answer.mark() == Mark::Behind
 }
 
-/// Replaces the mark, if there is one, with one that an older frontend shows.
+/// Downgrades the `behind` mark, if present, to `isolated` for an older frontend.
 #[inline]
 pub(crate) fn downgrade(answer: &mut Answer) {
     if is_marked(answer) {

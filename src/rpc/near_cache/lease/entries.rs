@@ -90,13 +90,13 @@ impl NearCache {
         }
     }
 
-    /// Whether `hot.max_age` enables it for groups without `near_cache`.
+    /// Whether `hot.max_age` enables the near cache for groups without `near_cache`.
     #[inline]
     pub(crate) fn covers_all_groups(&self) -> bool {
         self.max_age_ms > 0
     }
 
-    /// The memory of its entries.
+    /// Memory used by the entries.
     pub(crate) fn bytes(&self) -> u64 {
         self.store.bytes()
     }

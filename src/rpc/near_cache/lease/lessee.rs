@@ -27,9 +27,9 @@ pub(crate) struct Fill {
 
 /// The lease stream of a pipeline's current stream.
 pub(super) enum Phase {
-    /// There is none, and none can be opened now.
+    /// No lease stream is open, and none can be opened now.
     Closed,
-    /// The first wanted key opens it.
+    /// The lease stream opens on demand, for the first key to be cached.
     Offered,
     Open(Holder),
 }

@@ -24,13 +24,13 @@ use crate::rpc::near_cache::wire::{LeaseRequest, LeaseUpdate};
 use crate::rpc::near_cache::{MAX_HOT_KEYS, Offer, RELEASED};
 use crate::shutdown::Shutdown;
 
-/// A lease survives a late grant, or two.
+/// Renewals are frequent enough for a lease to survive one or two late grants.
 const RENEWALS_PER_TERM: u64 = 4;
 
 /// Limits the messages that a very short `hot.max_age` causes.
 const MIN_RENEWAL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// A node that takes longer to accept a lease stream gets a new pipeline. Reads do not wait for it.
+/// Timeout for opening a lease stream, after which the pipeline reconnects. Reads do not wait for the lease stream.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The connection and parameters for opening a pipeline's lease stream.
@@ -71,7 +71,8 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// Returns when the lease stream has ended. A node accepts one per pipeline stream, so that must be replaced then.
+    /// Returns when the lease stream ends. A node accepts one lease stream per pipeline stream, so the caller must then
+    /// replace the pipeline stream.
     pub(in crate::rpc) async fn run(mut self) -> Status {
         let (Some(ticket), Some(cache)) = (self.ticket.take(), &self.lessee.cache) else {
             return pending().await;
