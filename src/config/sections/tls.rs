@@ -35,7 +35,7 @@ impl TlsMode {
     }
 }
 
-/// The mode as a setting.
+/// Parser and formatter for the TLS mode.
 pub(in crate::config) const TLS_MODE: Text<TlsMode> = Text {
     expects: "\"auto\", \"off\", \"migrate\" or \"required\"",
     read: |text| TlsMode::ALL.into_iter().find(|mode| mode.word() == text),
