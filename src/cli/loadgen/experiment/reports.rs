@@ -1,4 +1,4 @@
-//! Prints and saves the reports of experiments, and implements the commands that read them: `compare`, `render` and `merge`.
+//! Prints and saves experiment reports, and implements the `compare`, `render` and `merge` commands.
 
 use std::path::{Path, PathBuf};
 
@@ -30,7 +30,8 @@ pub(in crate::cli) fn reports(command: Reports) -> Result<(), Failure> {
     }
 }
 
-/// Merges `runs` (non-empty) and prints the report. Saves it in `folder`, and each of several runs in `folder/run-N`.
+/// Merges `runs` (non-empty), prints the report and saves it in `folder`. If there are several runs, also saves each
+/// in `folder/run-N`.
 pub(super) fn publish(runs: &[Results], folder: Option<&Path>) -> Result<Results, Failure> {
     if let Some(folder) = folder.filter(|_| runs.len() > 1) {
         for (number, run) in (1..).zip(runs) {
