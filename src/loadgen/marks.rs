@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-/// The most marks that are counted by name, and the longest name. Any other counts as `other`.
+/// Limits on the number and length of distinct marks. Marks beyond these limits count as `other`.
 const MAX_MARKS: usize = 32;
 const MAX_NAME_BYTES: usize = 32;
 
-/// Responses by mark. No list of marks is built in, so those of a later frontend are counted too.
+/// Response counts by mark. Unknown marks from newer frontends are counted too.
 #[derive(Clone, Debug, Default, Serialize)]
 pub(crate) struct MarkCounts(BTreeMap<Box<str>, u64>);
 

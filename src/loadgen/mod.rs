@@ -91,7 +91,7 @@ const ADDRESSES_MAX: usize = 64;
 /// How long the first connection may take.
 const FIRST_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a RESP port may take to respond to the first `PING`. A silent one does not prevent the run.
+/// The timeout of the initial RESP `PING`. The run proceeds even if it times out.
 const PING_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The inputs of a run.

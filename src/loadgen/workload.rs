@@ -123,7 +123,7 @@ impl Workload {
         }
     }
 
-    /// Returns the request with this number in a stream. It depends only on these and the seed.
+    /// Generates a request deterministically from its stream, its sequence number and the seed.
     pub(super) fn request(&self, keys: &Keys, stream: u64, number: u64) -> Request {
         let index = |number| keys.index(stream, number);
         if self.delete_ratio > 0.0 && keys.fraction(stream, number) < self.delete_ratio {

@@ -19,7 +19,7 @@ const UNDERUSED: f64 = 0.5;
 const CPU_TO_ACTIVATE: f64 = 0.6;
 const CPU_TO_KEEP: f64 = 0.3;
 
-/// The consecutive samples that must call for more workers, and for fewer.
+/// The numbers of consecutive samples required to scale up and to scale down.
 const GROW_SAMPLES: u32 = 2;
 const SHRINK_SAMPLES: u32 = 25;
 
@@ -31,7 +31,7 @@ const REBALANCE_SAMPLES_MAX: u32 = 320;
 /// The measurements of one interval.
 #[derive(Clone, Debug)]
 pub(super) struct Sample {
-    /// For each active worker, the share of the interval in which it had work, from 0 to 1.
+    /// The utilization of each active worker, from 0 to 1.
     pub(super) utilization: Vec<f64>,
     /// `None` if the kernel does not report CPU usage.
     pub(super) cpus: Option<Cpus>,
@@ -41,7 +41,7 @@ pub(super) struct Sample {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Cpus {
     pub(super) count: usize,
-    /// How many of them other processes left unused.
+    /// The CPU capacity not used by other processes.
     pub(super) available: f64,
 }
 

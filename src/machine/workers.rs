@@ -12,7 +12,7 @@ use crate::metrics::Registry;
 use crate::net::{Cores, Placement};
 use crate::shutdown::Shutdown;
 
-/// With this variable set, the number of active workers changes constantly whatever the load, so that tests see moves.
+/// The environment variable that varies the active worker count regardless of load, to test connection migration.
 const ROTATE_VARIABLE: &str = "GCACHE_TEST_ROTATE_WORKERS";
 const ROTATE_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -82,7 +82,7 @@ fn allowed_cpus() -> Vec<usize> {
 /// Cumulative times at one instant.
 struct Reading {
     at: Instant,
-    /// For each worker, the time in which it had work. Unlike CPU time, it includes waiting for a CPU.
+    /// Busy time per worker. Unlike CPU time, it includes run queue delay.
     busy: Vec<Duration>,
     cpus: Option<CpuTimes>,
 }

@@ -131,7 +131,7 @@ impl Tracing {
             |parent| (parent, true),
         );
         let mut span = Span::begin(tracing, parent, "request", SpanKind::Server);
-        // Completion overwrites this status. If the client disconnects, the span is dropped with it.
+        // Completion overwrites this status, so it remains only if the client disconnects.
         span.fail("request canceled");
         span
     }

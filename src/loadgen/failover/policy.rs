@@ -8,7 +8,7 @@ use std::time::Duration;
 /// How long the latest attempt may be pending before the next one starts.
 const HEDGE_DELAY: Duration = Duration::from_millis(250);
 
-/// The pause before a retry grows by this much with each attempt. The first retry is immediate.
+/// The linear backoff increment per attempt. The first retry is immediate.
 const BACKOFF_STEP: Duration = Duration::from_millis(10);
 
 /// Attempts per request. Healthy balancers keep routing to a lost frontend until its health check fails, so
@@ -22,7 +22,7 @@ const AVOID_FOR: Duration = Duration::from_secs(10);
 /// most doubles the load. If a third of all attempts fail, it needs half a token per request.
 const BUDGET_TOKENS: u32 = 100;
 
-/// Tokens that hedges leave for retries: a denied hedge can wait, but a denied retry fails its request.
+/// Tokens reserved for retries: a denied hedge can wait, but a denied retry fails its request.
 const RETRY_RESERVE_TOKENS: u32 = 50;
 
 /// Why an attempt starts.

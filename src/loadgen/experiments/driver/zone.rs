@@ -37,7 +37,7 @@ impl Driver {
         let (mut commands, mut undo) = commands(fault, zone);
         if hits_primary {
             commands.insert(0, words(&["begin-failover", FAILOVER_SECONDS]));
-            // Undone from the end. zone-up also rebuilds the standby.
+            // Undo commands run in reverse order. `zone-up` also rebuilds the standby.
             undo = vec![words(&["zone-up", zone]), words(&["heal"])];
         }
         self.undo.lock().extend(undo);

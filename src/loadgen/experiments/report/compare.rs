@@ -75,7 +75,7 @@ pub(crate) fn compare_results(reports: &[(String, Results)]) -> String {
     table(&headers, &rows.into_iter().map(cells).collect::<Vec<_>>())
 }
 
-/// The verdicts whose claims name the rows of `results`, one for each of its own.
+/// Returns, for each verdict in `results`, the verdict whose claim labels its row.
 ///
 /// Older releases word the built-in hypotheses differently. Their reports, which have no details, take the wording
 /// of a newer report of the same experiment with the same sequence of bounds.

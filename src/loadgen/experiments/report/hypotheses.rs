@@ -170,7 +170,7 @@ pub(super) fn measured(verdict: &Verdict, detail: Option<&Detail>) -> String {
     };
     let text = match worst {
         Some(worst) => format(worst),
-        // JSON cannot hold the infinite duration of something that did not happen.
+        // An event that never occurred has an infinite duration, which JSON cannot represent.
         None if verdict.verdict == Ruling::Refuted => "never".into(),
         None => return NONE.into(),
     };
@@ -190,7 +190,7 @@ fn direct_scope(record: &Record) -> String {
     )
 }
 
-/// The row that keeps readers from taking the throughput of nodes for that of a deployment.
+/// The row that distinguishes direct node throughput from end-to-end throughput.
 fn end_to_end_row(record: &Record) -> Option<Vec<String>> {
     record.stages.iter().find_map(|stage| stage.direct)?;
     let mut scope =

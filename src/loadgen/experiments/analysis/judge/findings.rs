@@ -9,7 +9,7 @@ pub(super) struct Findings {
     pub(super) cases: Vec<(f64, String)>,
     /// Each case that does not count, as `case: reason`.
     pub(super) excluded: Vec<String>,
-    /// The cases that the hypothesis requires and that were not measured. With any, it cannot hold.
+    /// Required cases that were not measured. The hypothesis cannot hold unless this is empty.
     pub(super) missing: Vec<String>,
 }
 

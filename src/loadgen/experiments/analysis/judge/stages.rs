@@ -19,7 +19,7 @@ impl Throughput<'_> {
         self.direct.cores_per_node * self.stage.members as f64 / self.stage.power
     }
 
-    /// Lookups per second for each core that is left for them, if a vCPU provides `cores_per_vcpu`.
+    /// Lookups per second per available core, given `cores_per_vcpu` cores per vCPU.
     ///
     /// Idle CPU is subtracted, because under a small cap it takes a large share, which depends on the node size.
     fn per_available_core(self, cores_per_vcpu: f64) -> f64 {
