@@ -1,4 +1,4 @@
-//! The text that `gcache dev` prints once it serves: its addresses, and commands that work as typed.
+//! The startup banner of `gcache dev`: its addresses and example commands.
 
 use std::fmt::Write as _;
 use std::net::{Ipv4Addr, SocketAddr};

@@ -54,7 +54,7 @@ pub const MAX_NODES: u16 = 32;
 /// The startup timeout. A new cluster takes about a second, and one that was killed also waits for pending disk writes.
 const START_DEADLINE: Duration = Duration::from_secs(30);
 
-/// How long the start waits for followed groups to become current. They serve meanwhile, marked `behind`.
+/// How long startup waits for followed groups to catch up. Until then, their responses are marked `behind`.
 const FOLLOW_WAIT: Duration = Duration::from_secs(5);
 
 /// The simulated zones that members are spread over.
@@ -97,7 +97,7 @@ pub struct Addresses {
     pub nodes: Vec<SocketAddr>,
 }
 
-/// [`Addresses`], and those that it has no field for: adding one would break its struct literals.
+/// Extends [`Addresses`], where a new field would break callers' struct literals.
 pub(crate) struct Endpoints {
     pub(crate) addresses: Addresses,
     /// The frontend's Redis protocol port, unless it is off.

@@ -12,8 +12,8 @@ const DEFAULT_PORT: u16 = 9379;
 
 /// Binds the port, or returns `None` if it is off.
 ///
-/// A port that the user chose must be free. The default gives way to any free port, so that several clusters fit on one
-/// machine. Call this after binding the other ports, which may have been given the default's number.
+/// An explicitly configured port must be free. If the default port is in use, an ephemeral port is bound, so that
+/// several clusters can share a machine. Call this after binding the other listeners, which may use the default port.
 pub(super) fn bind(
     config: &RuntimeConfig,
     host: IpAddr,
@@ -26,7 +26,7 @@ pub(super) fn bind(
     let listener = match choice {
         PortChoice::Off => return Ok(None),
         PortChoice::Number(port) => bind(port),
-        // A cluster on a free HTTP port, such as a test's, leaves the default to the developer's own.
+        // A cluster on an ephemeral HTTP port, as in tests, leaves the default port free for the developer's cluster.
         PortChoice::Auto if config.frontend.port == 0 => bind(0),
         PortChoice::Auto => bind(DEFAULT_PORT).or_else(|error| {
             tracing::warn!(address = %error.address, "the default RESP port is unavailable, using a free port");

@@ -113,8 +113,8 @@ fn misspelled(name: &str, intended: &str) -> String {
     format!("unknown environment variable {name} is ignored; did you mean {intended}?")
 }
 
-/// Names with the prefix of settings count as known, because `load` rejects the invalid ones. So does a plain `GCACHE`,
-/// in which scripts keep the path of the executable.
+/// Names with the `GCACHE__` prefix count as known, because `load` rejects invalid settings. `GCACHE` itself is also
+/// known: scripts use it for the path of the executable.
 fn is_known(name: &str) -> bool {
     let is_tool = |rest: &str| {
         TOOL_VARIABLES
