@@ -2,8 +2,8 @@
 //!
 //! This is controlled rounding (Bacharach 1966; Cox 1987). Such a rounding always exists: the fractions are
 //! themselves a flow from rows to columns within integral bounds, and then there is an integral flow too
-//! (Ford and Fulkerson 1956). Used by `standby` to give every pair of owner and standby, and every standby in
-//! total, its fair count. Pure.
+//! (Ford and Fulkerson 1956). Used by `standby` to compute proportional partition quotas per (owner, standby)
+//! pair and per standby. Pure.
 
 use std::cmp::Reverse;
 use std::collections::VecDeque;
