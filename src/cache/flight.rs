@@ -151,7 +151,7 @@ impl Flight {
     /// A flight with newer stamps qualifies, because the caller's view merely lags.
     fn serves(&self, request: &Request<'_>) -> bool {
         let stamps = &request.stamps;
-        // Only an owner closes flights on a delete, so flights in other roles have an age limit.
+        // Only an owner closes flights on a delete, so flights in other roles are joinable only for a limited time.
         let in_time = self.role == Role::Owner || request.now.since(self.started) <= STANDBY_MS;
         let tenure = self.token.tenure;
         in_time

@@ -46,7 +46,7 @@ impl Freshness {
     /// `ttl_ms` reduced by a uniformly random fraction between 0 and `jitter`.
     fn jittered_ttl_ms(&self, random: u64) -> u32 {
         let max_jitter = (u64::from(self.ttl_ms) * u64::from(self.jitter)) >> 16;
-        // Multiply-shift range reduction of a 32-bit random number.
+        // Multiply-shift range reduction of a 32-bit random number to `0..=max_jitter`.
         let reduction = ((max_jitter + 1) * (random >> 32)) >> 32;
         self.ttl_ms - saturated(reduction)
     }

@@ -54,7 +54,7 @@ pub const MAX_NODES: u16 = 32;
 /// The startup timeout. A new cluster takes about a second, and one that was killed also waits for pending disk writes.
 const START_DEADLINE: Duration = Duration::from_secs(30);
 
-/// How long startup waits for followed groups to catch up. Until then, their responses are marked `behind`.
+/// How long startup waits for followed groups to catch up. While they lag, their responses are marked `behind`.
 const FOLLOW_WAIT: Duration = Duration::from_secs(5);
 
 /// The simulated zones that members are spread over.

@@ -8,7 +8,7 @@ use serde::Serialize;
 const MAX_MARKS: usize = 32;
 const MAX_NAME_BYTES: usize = 32;
 
-/// Response counts by mark. Unknown marks from newer frontends are counted too.
+/// Response counts by mark. There is no fixed list, so marks from newer frontends are counted too.
 #[derive(Clone, Debug, Default, Serialize)]
 pub(crate) struct MarkCounts(BTreeMap<Box<str>, u64>);
 

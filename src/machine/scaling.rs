@@ -41,7 +41,7 @@ pub(super) struct Sample {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Cpus {
     pub(super) count: usize,
-    /// The CPU capacity not used by other processes.
+    /// The CPU capacity not used by other processes, in CPUs.
     pub(super) available: f64,
 }
 

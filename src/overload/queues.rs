@@ -15,7 +15,7 @@ use crate::ids::{GroupId, Millis};
 pub(crate) enum Class {
     /// A cache miss, which blocks its callers.
     Miss,
-    /// A background refresh of a stale entry.
+    /// A background load that starts without waiters, such as the refresh of a stale entry.
     Refresh,
 }
 

@@ -22,7 +22,7 @@ const REASON_FILE: &str = "SET-ASIDE";
 /// Holds the node's join nonce.
 const NONCE_FILE: &str = "NONCE";
 
-/// Holds the bootstrap vote: the name of the node chosen to create the cluster.
+/// Holds this node's bootstrap vote: the name of the node that it allows to create the cluster.
 const VOTE_FILE: &str = "VOTE";
 
 /// Name prefix of a recovery draft directory. Node names cannot start with a dot.

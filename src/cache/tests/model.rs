@@ -188,7 +188,7 @@ impl World {
             | Found::Refused { fallback, .. } => fallback.as_ref(),
         };
         if served.is_none() && !self.is_exact {
-            // Any entry in the model was evicted from the real cache.
+            // If the model has a servable entry for this key, the real cache evicted it.
             if self.servable(key, role).is_some() {
                 self.known.remove(&key);
             }

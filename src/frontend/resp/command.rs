@@ -4,7 +4,7 @@ use super::errors::{ErrorReply, excerpt};
 use super::output::Version;
 use super::parser::Args;
 
-/// Upper bound of the length of a command name.
+/// Upper bound of the length of a known command name.
 const NAME_MAX_BYTES: usize = 16;
 
 /// The longest connection name.

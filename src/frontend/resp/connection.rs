@@ -77,7 +77,7 @@ pub(super) struct Connection<'a, S> {
     abandoned: Option<Abandoned>,
     /// When reading from the socket stops unconditionally.
     stop_at: Option<Instant>,
-    /// The authentication deadline.
+    /// When the connection is closed if the client still needs to authenticate.
     login_deadline: Option<Instant>,
     /// When the rest of the current command or transaction must have arrived.
     read_deadline: Option<Instant>,

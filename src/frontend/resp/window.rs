@@ -6,10 +6,10 @@ use std::hash::BuildHasherDefault;
 use crate::ids::GroupId;
 use crate::overload::shares::NumberHasher;
 
-/// The maximum number of keys in flight, and of queued replies.
+/// The maximum number of keys in flight, and of commands waiting to reply.
 pub(super) const IN_FLIGHT_MAX: usize = 1_024;
 
-/// The maximum number of lookups issued in one burst, which a result or a pause ends. Limits the bytes queued on a
+/// The maximum number of keys admitted in one burst, which a result or a pause ends. Limits the bytes queued on a
 /// node's stream, ahead of other clients' replies, before the first large value corrects the size estimate.
 const BURST_MAX: usize = 256;
 
@@ -32,11 +32,11 @@ pub(super) fn backlog_limit(free_bytes: u64) -> usize {
     share.clamp(BACKLOG_MIN_BYTES, BACKLOG_MAX_BYTES)
 }
 
-/// A connection's in-flight lookups.
+/// A connection's in-flight keys, of both reads and invalidations.
 #[derive(Debug, Default)]
 pub(super) struct Window {
     keys: usize,
-    /// The number of lookups issued in the current burst.
+    /// The number of keys admitted in the current burst.
     burst: usize,
     expected_bytes: usize,
 }
@@ -54,7 +54,7 @@ impl Window {
         self.burst >= BURST_MAX
     }
 
-    /// Allows another burst before any lookup has completed.
+    /// Allows another burst without waiting for a result.
     pub(super) fn end_burst(&mut self) {
         self.burst = 0;
     }
@@ -64,7 +64,7 @@ impl Window {
         self.expected_bytes
     }
 
-    /// Whether `keys` more lookups fit in the window.
+    /// Whether the window has room for `keys` more keys.
     pub(super) fn has_room(&self, keys: usize) -> bool {
         self.keys + keys <= IN_FLIGHT_MAX && self.burst + keys <= BURST_MAX
     }

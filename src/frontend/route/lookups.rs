@@ -34,7 +34,7 @@ use crate::rpc::wire::Reply;
 use crate::topology::model::group::CacheGroup;
 use crate::topology::view::MemberIndex;
 
-/// The capacity that each buffer retains while idle. Bounds the memory of idle connections.
+/// The maximum capacity, in entries, that each buffer retains while idle. Bounds the memory of idle connections.
 const IDLE_CAPACITY: usize = 128;
 const IDLE_BATCHES: usize = 32;
 
