@@ -37,8 +37,8 @@ pub struct Restart {
 
 /// Whether the copy holds every change of the group that is not yet invalidated, so that no reset is needed.
 ///
-/// A reader from a term before `started.term` does not decode this group's changes. That reader may still be running
-/// and confirm LSNs past them.
+/// A reader from a term before `started.term` is unaware of this start of the group. That reader may still be running
+/// and confirm LSNs past the group's changes.
 #[must_use]
 pub fn continues(started: &Started, copy: SlotCopy, observed: &Observed) -> bool {
     started.stream == copy.stream

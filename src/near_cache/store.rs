@@ -50,7 +50,7 @@ pub enum Found<T> {
     Hit(T),
     /// Read the key at its owner, and fill the near cache.
     Wanted,
-    /// Read the key from its owner without caching it: the admission policy rejected it.
+    /// Read the key from its owner without caching it: it has no recent miss, and could evict another entry.
     Unwanted,
 }
 

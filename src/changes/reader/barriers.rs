@@ -20,8 +20,8 @@ const PARTIAL_DELAY_MS: u64 = 20;
 /// How long unflushed WAL may delay an immediate barrier before the reader forces a flush.
 const IMMEDIATE_FLUSH_DELAY_MS: u64 = 5;
 
-/// The flush timeout for a periodic barrier. Its sum with the request and check intervals is below the minimum
-/// `max_staleness`.
+/// How long unflushed WAL may delay a periodic barrier. The sum of this delay and the request and check intervals is
+/// below the minimum `max_staleness`.
 const PERIODIC_FLUSH_DELAY_MS: u64 = 300;
 
 /// Maximum number of unfinished rounds of each kind.

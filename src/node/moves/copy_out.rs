@@ -252,7 +252,7 @@ mod tests {
         copier.keep(&cache, stamps(5), &groups);
         assert!(copier.unheard().is_none() && !copier.can_restart_with(&stamps(6)));
         copier.mark_failed();
-        // The failure has not been reported yet, as when another standby is reported first.
+        // `unheard` has not been called since the failure, as when another standby is reported first.
         assert!(
             !copier.can_restart_with(&stamps(5)),
             "the standby's copies may be out of date"

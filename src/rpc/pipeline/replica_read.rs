@@ -1,7 +1,7 @@
 //! The wire format of a read that a replica served while the primary was unreachable.
 //!
 //! Such a value can predate an acknowledged invalidation. A frontend declares support for marking these reads when it
-//! opens a pipeline. Older frontends never receive replica reads.
+//! opens a pipeline. Older frontends do not, and never receive such a value.
 
 use tonic::metadata::{MetadataMap, MetadataValue};
 

@@ -143,7 +143,7 @@ impl ConsistencyChecker {
         batch
     }
 
-    /// Compares one batch with the primary. Records the other entries' verdicts and returns the mismatches.
+    /// Compares one batch with the primary. Returns the entries that differ, and records verdicts for the rest.
     ///
     /// # Errors
     /// The query failed, and no entry has a verdict.

@@ -31,7 +31,7 @@ pub(super) struct Circuit {
     open: Option<(ConnectError, Instant)>,
     /// Whether a probe login is in progress (the half-open state).
     is_probing: bool,
-    /// Failures of logins that began before this time are ignored, because the node was partitioned.
+    /// The time of the last reset. Failures of logins that began earlier are ignored.
     reset_at: Option<Instant>,
 }
 

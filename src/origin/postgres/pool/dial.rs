@@ -338,7 +338,7 @@ impl DialerState {
         if let Some(fallback) = fallback {
             return Ok(fallback);
         }
-        // A current primary at its connection limit must not be reported as rejected.
+        // If the current primary is only at its connection limit, report that instead of a former primary's error.
         let former = former.filter(|_| !refused.as_ref().is_some_and(|other| other.is_full));
         let unresolved = || unavailable("no PostgreSQL host name resolved to an address").into();
         Err(ConnectError {

@@ -274,7 +274,8 @@ impl Server {
                     let (server, allowed) = (&self.name, self.lanes.allowed());
                     tracing::warn!(%server, why = %refusal.error, allowed, "continuing with fewer database connections");
                 }
-                // The circuit is open only because the server has not yet freed our closed connections' slots.
+                // The server is about to free our closed connections' slots. The circuit is open only because they were
+                // still in use.
                 Err(refusal)
                     if refusal.is_full
                         && self.had_last_slots()

@@ -14,7 +14,7 @@ use crate::origin::postgres::pool::server::Server;
 use crate::origin::postgres::{GroupState, OriginState, discard_on_cancel};
 use crate::topology::model::group::{CacheGroup, GroupSource};
 
-/// The reserved group ID for schema change detection, so that it never queues behind loads.
+/// The reserved group ID that gives schema change detection its own lane, so that it is not pipelined behind loads.
 const SCHEMA_WATCH: GroupId = GroupId(u32::MAX - 1);
 
 /// A plan, with the inputs that determine whether it is still valid.

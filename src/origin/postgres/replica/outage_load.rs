@@ -23,8 +23,8 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 /// The interval at which a failed load polls for the result of a probe.
 const RESULT_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The timeout after which unresponsive connections are closed. All groups share the connections, so one group's short
-/// deadline must not lower the timeout.
+/// How long the primary may be unresponsive before connections that predate the outage are closed. All groups share the
+/// connections, so one group's short deadline must not lower this limit.
 const CLOSE_AFTER_SILENCE: Duration = Duration::from_secs(2);
 
 /// How long loads wait for a server after the last usable replica was lost. It may have been promoted.

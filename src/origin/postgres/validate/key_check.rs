@@ -20,7 +20,7 @@ use crate::topology::model::keys::{KeyFormat, KeyType, check_formats, looks_miss
 /// How long keys wait for the result of a lookup, measured from its start.
 const LOOKUP_WAIT: Duration = Duration::from_millis(500);
 
-/// The lookup timeout for a key that looks misspelled while the types are unknown. On timeout, the check fails.
+/// How long a key that looks misspelled waits for a lookup while the types are unknown. Without a result, it fails.
 const SUSPECT_LOOKUP_WAIT: Duration = Duration::from_secs(5);
 
 /// The minimum time between two lookups for one group.

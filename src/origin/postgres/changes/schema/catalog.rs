@@ -104,7 +104,7 @@ pub(super) struct Column {
     pub(super) name: String,
     pub(super) is_nullable: bool,
     pub(super) generated: Generated,
-    /// Whether the collation is deterministic.
+    /// Whether the collation is deterministic: only identical strings compare equal.
     pub(super) is_deterministic: bool,
     /// Whether a B-tree index already contains all values of the column.
     pub(super) is_indexed: bool,

@@ -280,7 +280,7 @@ fn key_part(
     })
 }
 
-/// Whether equal values in the formats `column` and `key` have the same text representation.
+/// Whether the text of a value in the format `column` is also the text of the equal key in the format `key`.
 fn is_spelled_alike(column: KeyFormat, key: KeyFormat) -> bool {
     match (column, key) {
         (KeyFormat::Plain(column), KeyFormat::Plain(key)) => {
