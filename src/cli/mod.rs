@@ -1,4 +1,4 @@
-//! The command line: one module per command with its arguments; `args` has the command list and shared flags.
+//! The command line: one module per command. `command` lists the commands, and `args` has the shared flags.
 //!
 //! Exit codes: 0 for success, 1 for a runtime failure, 2 for invalid flags or configuration. Only the result goes to
 //! stdout.

@@ -1,6 +1,6 @@
 //! `gcache top`: live statistics of a cluster's processes, cache groups and hot keys.
 //!
-//! `sampler` scrapes the processes in the `roster`. `rates` compares two samples, and `figures` and `groups` aggregate
+//! `sampler` scrapes the processes in the `roster`. `rates` compares two samples, and `stats` and `groups` aggregate
 //! the result. `views` formats it, `layout` fits it to the terminal, and `screen` handles keys and drawing.
 
 pub(super) mod args;
