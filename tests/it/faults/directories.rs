@@ -173,7 +173,7 @@ async fn a_full_disk_costs_no_read_and_nothing_that_was_acknowledged() {
     })
     .await;
     grown.tells(VICTIM, "No space left on device").await;
-    // It lives, and others own what it owned.
+    // It serves until others own its partitions, and then exits.
     until("it is failed over", async || {
         let named = members(&grown, "n2").await;
         if named[0]["status"] == "down" {
@@ -183,8 +183,6 @@ async fn a_full_disk_costs_no_read_and_nothing_that_was_acknowledged() {
         }
     })
     .await;
-    let process = grown.nodes[VICTIM].as_mut().expect("it was started");
-    let _may_have_ended = process.status();
     load.go_on_for(500).await;
     disk.empty();
     grown.kill(&[VICTIM]);
