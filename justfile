@@ -486,13 +486,14 @@ ci-build-tests: && (ci-step "foreign-build") (ci-step "oldest-release")
 [private]
 ci-background: (ci-idle "dist-binary") (ci-idle "simulations")
 
-# `counts` runs beside idle work only: starved of CPU, it would count timeouts and split batches.
+# `counts` runs beside idle work only: starved of CPU, it would count timeouts and split batches. `manual` runs
+# alone, because its stampedes saturate a debug executable, which then misses pings if it has to share the CPU.
 [private]
-ci-rest: (ci-step "counts") ci-cargo-lanes ci-last-lanes
+ci-rest: (ci-step "counts") ci-cargo-lanes ci-last-lanes (ci-step "manual")
 
 # These call Cargo in the debug profile, so they precede the checks that hold its lock for minutes.
 [private, parallel]
-ci-cargo-lanes: ci-processes (ci-step "manual") (ci-idle "lint-scripts")
+ci-cargo-lanes: ci-processes (ci-idle "lint-scripts")
 
 [private]
 ci-processes: && (ci-step "test-postgres-18")
