@@ -19,8 +19,6 @@ pub(crate) mod frontend;
 pub(crate) mod group;
 #[cfg_attr(test, deprecated = "use the private successor")]
 pub(crate) mod loadgen;
-#[cfg_attr(test, deprecated = "use the private successor")]
-pub(crate) mod metrics;
 mod mirror;
 #[cfg_attr(test, deprecated = "use the private successor")]
 pub(crate) mod node;
