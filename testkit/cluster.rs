@@ -84,7 +84,7 @@ impl Processes {
         serde_json::from_str(&output).expect("it is JSON")
     }
 
-    /// Waits until `nodes` members are up and own everything, somebody stands by for everything, and enough
+    /// Waits until `nodes` members are up and own all partitions, each partition has a standby, and enough
     /// of them vote.
     pub(crate) async fn complete(&self, nodes: usize) {
         let claim = format!("{nodes} members are complete");
