@@ -1,6 +1,6 @@
 //! The released `Command` payloads, and the methods that take a `Command` in place of a [`LogCommand`].
 //!
-//! Every `Command` converts without loss, so the product may use the methods that are not deprecated.
+//! Every `Command` converts losslessly, so the rest of the crate may use the methods that are not deprecated.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::topology::commands::{AuditedCommand, LogCommand, SetDefinitions};
 use crate::topology::model::follow::Follow;
 use crate::topology::{Change, Command, DecodeError, Refusal, State};
 
-/// The highest command version of which `Command` can hold everything.
+/// The highest command version that `Command` can fully represent.
 const RELEASED_VERSION: u32 = 13;
 
 /// A new revision of the groups.
@@ -78,8 +78,10 @@ impl From<Command> for LogCommand {
     }
 }
 
-/// The release encodes a malformed packed `follow` as none. Such an entry decodes only if its version
-/// is the same without it.
+/// Converts `command` so that it encodes as in the released version, which omits a malformed packed `follow`.
+///
+/// The options are dropped only if the command version stays the same. Otherwise they are kept, so that the entry fails
+/// to decode, as it does in the released version.
 fn to_transmitted(command: &Command) -> LogCommand {
     let original = LogCommand::from(command);
     let mut stripped = original.clone();
@@ -101,7 +103,8 @@ fn to_transmitted(command: &Command) -> LogCommand {
     }
 }
 
-/// Fails for a later command or group option, as the release does, instead of dropping it.
+/// Converts to the released type. Like the released version, fails on a newer command or group option instead of
+/// dropping it.
 fn released(command: LogCommand) -> Result<Command, DecodeError> {
     let (found, known) = (command.version(), RELEASED_VERSION);
     match command {
@@ -136,7 +139,7 @@ impl Command {
     /// Decodes a Raft log entry.
     ///
     /// # Errors
-    /// The entry is malformed, or of a later version than this type can hold.
+    /// Fails if the entry is malformed, or has a newer version than this type can represent.
     #[cfg_attr(test, deprecated = "use the private successor")]
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         released(LogCommand::decode(bytes)?)
@@ -147,7 +150,7 @@ impl State {
     /// Applies `command` atomically, with the same result on every node.
     ///
     /// # Errors
-    /// The command is refused, and the state is unchanged.
+    /// Returns the reason if the command is refused. The state is then unchanged.
     pub fn apply(&mut self, command: &Command) -> Result<Change, Refusal> {
         self.apply_entry(&command.into())
     }
@@ -155,7 +158,7 @@ impl State {
     /// Checks that the cluster can use the version of `command`.
     ///
     /// # Errors
-    /// A member does not support that version, or it is not finalized.
+    /// Fails if a member does not support that version, or the version is not finalized.
     pub fn may_use(&self, command: &Command) -> Result<(), Refusal> {
         self.check_version(&command.into())
     }

@@ -200,7 +200,7 @@ released_sections! {
     }
 }
 
-/// A configuration, and where each value came from.
+/// A loaded configuration, with the source of each value.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Loaded {
     /// The values.
@@ -215,7 +215,7 @@ pub struct Loaded {
 /// to a PostgreSQL `origin.url`.
 ///
 /// # Errors
-/// Every error of every layer, including those in values that a later layer overrides.
+/// Returns all errors in all layers, including errors in values that a later layer overrides.
 pub fn load(layers: &Layers<'_>) -> Result<Loaded, ConfigError> {
     let LoadedConfig { config, printed } = load_layers(layers)?;
     Ok(Loaded {
@@ -225,7 +225,7 @@ pub fn load(layers: &Layers<'_>) -> Result<Loaded, ConfigError> {
 }
 
 fn attach_changes(config: &mut RuntimeConfig) {
-    // With the defaults, the URL stays equal to one that is parsed from the same text.
+    // Do not attach a default section, so that the URL stays equal to one parsed from the same text.
     if let Some(OriginUrl::Postgres(url)) = &mut config.origin.url
         && config.changes != DEFAULTS.changes
     {
@@ -233,7 +233,7 @@ fn attach_changes(config: &mut RuntimeConfig) {
     }
 }
 
-/// The `[changes]` section that was loaded with this `origin.url`; the defaults for any other URL.
+/// Returns the `[changes]` section that was loaded with `url`, or the defaults if none is attached.
 pub(super) fn attached_changes(url: &PostgresUrl) -> ChangesConfig {
     url.compat_changes
         .as_deref()
@@ -270,7 +270,7 @@ impl Process {
     /// The availability zone.
     ///
     /// # Panics
-    /// As [`Process::address`] does.
+    /// Panics under the same condition as [`Process::address`].
     #[must_use]
     pub fn zone(&self) -> &str {
         self.zone.name()
@@ -281,7 +281,7 @@ impl Raft {
     /// Whether this node becomes a voter only if no other node can.
     ///
     /// # Panics
-    /// As [`Process::address`] does.
+    /// Panics under the same condition as [`Process::address`].
     #[must_use]
     pub fn votes_last(&self) -> bool {
         RaftConfig::from(self).votes_last()

@@ -22,7 +22,7 @@ impl Security {
     /// Like [`open`](Self::open), but the role and name in the credentials override those of `identity`.
     ///
     /// # Errors
-    /// Those of [`open`](Self::open).
+    /// See [`open`](Self::open).
     pub fn open_as_given(
         tls: &Tls,
         identity: Identity,
@@ -33,7 +33,7 @@ impl Security {
 }
 
 impl Access {
-    /// Reads the client tokens that `frontend` names.
+    /// Loads the client tokens configured in `frontend`.
     ///
     /// # Errors
     /// A token source is unreadable or invalid.

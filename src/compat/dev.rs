@@ -1,4 +1,4 @@
-//! The released entry point of a cluster in one process.
+//! The released entry point of a single-process development cluster.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -37,7 +37,7 @@ pub struct Parts {
 /// loaded; or the cluster is not ready within 30 s, in which case the error names the unmet condition.
 pub async fn start(config: &Config, parts: Parts) -> anyhow::Result<Addresses> {
     let mut config = RuntimeConfig::from(config);
-    // `Addresses` could not report the port.
+    // Disable the Redis protocol listener, because `Addresses` has no field for its port.
     config.resp.port = PortChoice::Off;
     let context = DevContext {
         nodes: parts.nodes,

@@ -32,7 +32,7 @@ pub struct Parts {
 
 /// Starts a frontend's tasks.
 ///
-/// It is ready while it holds a view and reaches nodes that can serve, and until shutdown begins.
+/// The frontend is ready while it has a view and can reach serving nodes, until shutdown begins.
 #[must_use]
 pub fn start(config: &Config, parts: Parts) -> Frontend {
     spawn(&config.into(), context(parts, None))

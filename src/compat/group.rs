@@ -1,4 +1,4 @@
-//! The released group types, which pack later options into older fields. Only this file knows that format. Pure.
+//! The released group types, which pack newer options into existing fields. The format is private to this file. Pure.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,7 +47,7 @@ pub struct Group {
 pub struct GroupSpec {
     /// The table or query that supplies the rows.
     pub source: Source,
-    /// The `Content-Type` of a value. In a group with `follow`, a NUL and those options come after it.
+    /// The `Content-Type` of a value. In a group with `follow`, a NUL and the packed `follow` options are appended.
     pub content_type: String,
     /// How long a value is fresh, before jitter.
     pub ttl: Duration,
@@ -131,7 +131,7 @@ impl GroupSpec {
         self
     }
 
-    /// Returns the spec with these `follow` options, or without any.
+    /// Returns the spec with its `follow` options replaced, or removed if `follow` is `None`.
     #[doc(hidden)]
     #[must_use]
     pub fn with_follow(mut self, follow: Option<&Follow>) -> Self {
@@ -158,7 +158,8 @@ impl GroupSpec {
         parts.unwrap_or((&self.content_type, ""))
     }
 
-    /// The definition for a command. Without the extended syntax, a column list is encoded as one invalid name.
+    /// Converts to the definition stored in a Raft command. Without the extended syntax, a column list is encoded as
+    /// one invalid column name.
     pub(super) fn to_logged(&self) -> GroupDefinition {
         let mut definition = GroupDefinition::from(self);
         if let Source::Table {
@@ -219,7 +220,7 @@ impl Follow {
         Some(follow)
     }
 
-    /// Options that neither validate nor decode, in place of a packed form that does not parse.
+    /// The placeholder for a packed form that cannot be parsed. It fails both validation and decoding.
     pub(super) fn invalid() -> Self {
         let table = FollowedTable {
             table: SEPARATOR.into(),
@@ -232,7 +233,7 @@ impl Follow {
     }
 }
 
-/// Options that are later than the released type have their defaults.
+/// Options added after the released type get their defaults.
 impl From<&GroupSpec> for GroupDefinition {
     fn from(spec: &GroupSpec) -> Self {
         let (content_type, follow) = spec.split_content_type();
@@ -270,7 +271,7 @@ impl From<&GroupSpec> for GroupDefinition {
     }
 }
 
-/// Omits options that are later than the released type. Never pack another one.
+/// Omits options added after the released type. Do not pack any further options.
 impl From<&GroupDefinition> for GroupSpec {
     fn from(definition: &GroupDefinition) -> Self {
         let spec = Self {
@@ -405,7 +406,7 @@ pub(super) fn convert_named<'a, N: Clone, A, B: From<&'a A>>(groups: &'a [(N, A)
 /// Parses a groups file, and returns its groups ordered by name.
 ///
 /// # Errors
-/// Every error in the file, including each group with an option that [`GroupSpec`] cannot hold.
+/// Returns all errors in the file, including each group with an option that [`GroupSpec`] cannot represent.
 pub fn read_groups(file: SourceFile<'_>) -> Result<Vec<(String, GroupSpec)>, ConfigError> {
     let is_lossless = |it: &GroupDefinition| GroupDefinition::from(&GroupSpec::from(it)) == *it;
     Ok(convert_named(&parse_groups_where(file, is_lossless)?))

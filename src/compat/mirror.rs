@@ -3,12 +3,12 @@
 use std::sync::{Arc, OnceLock};
 
 use super::group::Group;
-// An import cycle: the methods in that file fill the mirror.
+// An import cycle: the methods in `topology` populate the mirror.
 use super::topology::Revision;
 
 /// The groups of a state or view in their released form, converted on first use.
 ///
-/// A clone is empty, and a state changes its groups only in a fresh clone, so the mirror is never outdated.
+/// Cloning yields an empty mirror, and a state modifies its groups only in a fresh clone, so the mirror is never stale.
 #[derive(Debug, Default)]
 pub(crate) struct Mirror {
     /// Ordered by ID.
@@ -22,7 +22,7 @@ impl Clone for Mirror {
     }
 }
 
-/// Derived data does not distinguish states.
+/// Always equal, because the mirror is derived data and must not affect the comparison of states.
 impl PartialEq for Mirror {
     fn eq(&self, _: &Self) -> bool {
         true

@@ -1,10 +1,11 @@
-//! The released Rust API, as adapters over the product's private types.
+//! The released Rust API, implemented as adapters over the crate's private types.
 //!
-//! When a released type must change, it moves here unchanged, its module re-exports it, and the product gets a private
-//! successor. `./justw api-check` requires that the public API stays exactly as released.
+//! When a released type must change, it moves here unchanged, its original module re-exports it, and the rest of the
+//! crate switches to a private successor. `./justw api-check` verifies that the public API stays exactly as released.
 //!
-//! The product must not use an adapter, which would drop every later option. The adapters are therefore deprecated in
-//! the crate's own test build, where `./justw lint` denies warnings. Other crates have no alternative, and get none.
+//! Internal code must not use the adapters, because they drop all options added since the release. They are therefore
+//! deprecated in the crate's own test build, where `./justw lint` denies warnings. Other crates have no alternative
+//! API, so they get no deprecation warnings.
 
 pub(crate) mod command;
 #[cfg_attr(test, deprecated = "use the private successor")]

@@ -27,7 +27,7 @@ pub struct Parts {
     pub registry: Registry,
     /// The process's clock.
     pub clock: Clock,
-    /// The signal to stop. Every task of the node is tied to it.
+    /// The shutdown token, which owns every task of the node.
     pub shutdown: Shutdown,
 }
 

@@ -10,7 +10,7 @@ use crate::loadgen::experiments::scenario::spec::{
 };
 use crate::loadgen::experiments::scenario::{Price, Stage, Wave, Whose, Workload};
 
-/// The built-in scenarios whose load and actions these types can express.
+/// The built-in scenarios whose load and actions the public types can represent.
 const NAMES: [&str; 4] = ["scaling", "stampede", "fault", "cost"];
 
 /// The definition of an experiment.
@@ -50,7 +50,7 @@ pub struct Scenario {
     pub hypotheses: Vec<Hypothesis>,
 }
 
-/// A steady load, in an open loop.
+/// A constant-rate, open-loop load.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Load {
@@ -79,7 +79,7 @@ pub struct Phase {
     pub is_long: bool,
 }
 
-/// A claim and the threshold that decides it.
+/// A claim and its pass threshold.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Hypothesis {
@@ -89,7 +89,7 @@ pub struct Hypothesis {
     pub of: Whose,
     /// The measured quantity.
     pub measure: Measure,
-    /// The actions whose phases count; all actions if empty.
+    /// Restricts the measurement to the phases of these actions; unrestricted if empty.
     #[serde(default)]
     pub after: Vec<String>,
     /// The inclusive upper limit.
@@ -105,7 +105,7 @@ impl Scenario {
         NAMES.to_vec()
     }
 
-    /// A built-in scenario, without the phases and hypotheses that only `gcache loadgen` supports.
+    /// Returns a built-in scenario, without the phases and hypotheses that only `gcache loadgen` supports.
     #[must_use]
     pub fn ours(name: &str) -> Option<Self> {
         let spec = Spec::built_in(name).filter(|_| NAMES.contains(&name))?;

@@ -1,4 +1,4 @@
-//! Tests of the adapters that need private access. `tests/it/compat/` tests them as another crate.
+//! Adapter tests that need private access. `tests/it/compat/` tests the adapters from an external crate.
 
 use std::sync::Arc;
 

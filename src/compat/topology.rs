@@ -1,4 +1,4 @@
-//! Released functions that take or return a released group. The returned groups omit later options.
+//! Released functions that take or return a released group. The returned groups omit options added since the release.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -143,7 +143,7 @@ pub fn fixed_view(
     static_view(members, convert_named(&groups))
 }
 
-/// The route that decides whether the owner may acknowledge an invalidation in `group`.
+/// Returns the effective route, which determines whether the owner may acknowledge an invalidation in `group`.
 #[must_use]
 pub fn acts_by(standing: &Standing, group: Option<&Group>) -> Route {
     effective_route(standing, group.map(CacheGroup::from).as_ref())
@@ -164,7 +164,7 @@ impl Freshness {
 }
 
 impl<T> ByGroup<T> {
-    /// Calls `record` with the metric handles of `group`, which `create` makes on first use.
+    /// Calls `record` with the metric handles of `group`. On first use, `create` builds the handles.
     pub fn with(&self, group: &Group, create: impl FnOnce(&str) -> T, record: impl FnOnce(&T)) {
         self.with_group(&group.into(), create, record);
     }

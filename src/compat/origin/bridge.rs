@@ -1,4 +1,4 @@
-//! Bridges between the released [`Origin`] and the product's [`Backend`], one in each direction.
+//! Bridges between the released [`Origin`] trait and the internal [`Backend`] trait, one in each direction.
 
 use std::fmt;
 use std::ops::Deref;
@@ -22,16 +22,16 @@ use crate::origin::{
 use crate::ownership::fences::{Need, Position};
 use crate::topology::{CacheGroup, Group};
 
-/// A backend as an [`Origin`].
+/// Adapts a backend to [`Origin`].
 #[derive(Debug)]
 struct Exported(Arc<dyn Backend>);
 
-/// A program's origin as a [`Backend`]. Methods that [`Origin`] lacks have their defaults.
+/// Adapts an externally implemented origin to [`Backend`]. Methods that [`Origin`] lacks use their defaults.
 #[derive(Debug)]
 pub(super) struct Imported<O>(pub(super) O);
 
-/// The results of [`export`]. The frozen trait cannot be downcast, so [`import`] recognizes them by their address, which
-/// a weak reference keeps reserved.
+/// The origins returned by [`export`]. The frozen trait does not support downcasting, so [`import`] identifies them by
+/// address. The weak references prevent those addresses from being reused.
 static EXPORTED: Mutex<Vec<Weak<Exported>>> = Mutex::new(Vec::new());
 
 pub(super) fn export(backend: Arc<dyn Backend>) -> Arc<dyn Origin> {
@@ -42,8 +42,8 @@ pub(super) fn export(backend: Arc<dyn Backend>) -> Arc<dyn Origin> {
     origin
 }
 
-/// Returns the original backend of an exported origin, so that it keeps the methods and group options that [`Origin`]
-/// lacks, and bridges any other origin.
+/// Converts an origin to a backend. An exported origin is unwrapped to its original backend, which preserves the
+/// methods and group options that [`Origin`] lacks. Any other origin is bridged.
 pub(in crate::compat) fn import(origin: Arc<dyn Origin>) -> Arc<dyn Backend> {
     let is_same = |it: &&Weak<Exported>| std::ptr::addr_eq(it.as_ptr(), Arc::as_ptr(&origin));
     let exported = EXPORTED.lock().iter().find(is_same).and_then(Weak::upgrade);
@@ -55,8 +55,8 @@ pub(in crate::compat) fn import(origin: Arc<dyn Origin>) -> Arc<dyn Backend> {
 
 type Pending<'a, T> = BoxFuture<'a, Result<T, LoadError>>;
 
-/// Implements both bridges from pairs of `Origin` and `Backend` methods. Those in `with_group` take a group first, and
-/// return a [`Pending`].
+/// Implements both bridges from pairs of `Origin` and `Backend` methods. The methods in `with_group` take a group as
+/// their first argument and return a [`Pending`].
 macro_rules! bridge {
     (
         with_group<$a:lifetime> { $( $old:ident = $new:ident($($arg:ident: $type:ty),*) -> $output:ty; )* }

@@ -56,8 +56,8 @@ pub trait Origin: Send + Sync + std::fmt::Debug {
     /// The group is invalid, or the origin is unavailable.
     fn check<'a>(&'a self, group: &'a Group) -> BoxFuture<'a, Result<(), LoadError>>;
 
-    /// Returns those of `groups` whose tables have changed since they were planned, each once per change, and discards
-    /// their plans. Does not wait for table locks. Cancel-safe; the caller applies the timeout.
+    /// Returns the `groups` whose tables have changed since their statements were planned, and discards those plans.
+    /// Each change is reported once. Does not wait for table locks. Cancel-safe; the caller applies the timeout.
     ///
     /// # Errors
     /// The origin is unavailable.
@@ -69,8 +69,8 @@ pub trait Origin: Send + Sync + std::fmt::Debug {
         Box::pin(async { Ok(Vec::new()) })
     }
 
-    /// Checks a key that is being invalidated by the rules that [`load`](Self::load) applies to it. A well-formed key
-    /// is accepted promptly, even if the origin is unreachable. Cancel-safe.
+    /// Validates a key that is being invalidated, using the same rules as [`load`](Self::load). A well-formed key is
+    /// accepted promptly, even if the origin is unreachable. Cancel-safe.
     ///
     /// # Errors
     /// [`BadKey`](LoadErrorKind::BadKey) with the accepted form, or [`Unavailable`](LoadErrorKind::Unavailable) if
@@ -120,7 +120,8 @@ pub trait Origin: Send + Sync + std::fmt::Debug {
         self.load(group, keys, on_row)
     }
 
-    /// As [`load_where`](Self::load_where), but while the primary is unreachable, a replica serves the keys that need it.
+    /// Like [`load_where`](Self::load_where), but falls back to a replica for keys that require the primary while the
+    /// primary is unreachable.
     ///
     /// # Errors
     /// See [`load`](Self::load).
@@ -137,7 +138,7 @@ pub trait Origin: Send + Sync + std::fmt::Debug {
         })
     }
 
-    /// Why the loads of `group` are stalled, if a lock in the origin blocks them.
+    /// Returns the reason if a lock in the origin is blocking the loads of `group`.
     #[doc(hidden)]
     fn blocked(&self, _group: &Group) -> Option<LoadError> {
         None
@@ -155,7 +156,8 @@ pub trait Origin: Send + Sync + std::fmt::Debug {
     }
 
     /// Sets the connection limit per server, capped at [`wanted`](Self::wanted), which is also the limit for `None`.
-    /// Excess connections are closed when they become idle. `all` is the cluster-wide limit, or 0 if none is set.
+    /// Excess connections are closed when they become idle. The second argument is the cluster-wide limit, or 0 if none
+    /// is set.
     fn allow(&self, _connections: Option<u32>, _all: u32) {}
 
     /// Waits until the number of open connections is within the limit. Cancel-safe.
@@ -183,7 +185,7 @@ pub trait Origin: Send + Sync + std::fmt::Debug {
         false
     }
 
-    /// Tests within `limit` whether the server that has the current data is reachable.
+    /// Checks, within the timeout, whether the server that has the current data is reachable.
     #[doc(hidden)]
     fn probe(&self, _limit: Duration) -> BoxFuture<'_, bool> {
         Box::pin(std::future::ready(!self.is_away()))
@@ -233,8 +235,8 @@ pub trait Origin: Send + Sync + std::fmt::Debug {
         None
     }
 
-    /// The source of this origin's changes, at `url` or else at the origin's own address. `None` if it has no WAL. Reads
-    /// the files that `url` names, and opens no connection.
+    /// Returns the source of this origin's change stream, at `url` or else at the origin's own address. `None` if the
+    /// origin has no WAL. Reads the files referenced by `url`, but opens no connection.
     #[doc(hidden)]
     fn change_source(
         &self,
@@ -282,7 +284,8 @@ pub fn embedded(table: &str, csv: &str, faults: Faults) -> Result<Arc<dyn Origin
 /// It connects lazily, so an unavailable server is not an error here.
 ///
 /// # Errors
-/// The URL, or a file that it or `section` names, is invalid. The error never contains a credential.
+/// The URL is invalid, or a file referenced by the URL or by `section` is invalid. The error never contains a
+/// credential.
 pub fn open_postgres(
     url: &config::PostgresUrl,
     section: &config::Origin,
