@@ -1,8 +1,8 @@
 //! Allocation of the cluster's per-server origin connection budget to members. Pure.
 //!
-//! The members never exceed the budget in total, even while some join, stop or hang. Each member's [`Share`] has two
-//! numbers: its current limit, and the connections that it may still hold under an earlier limit. The sum of the latter
-//! is never raised above the budget. Connections are therefore reallocated in three steps: a share shrinks; the member
+//! The members' total never exceeds the budget, even while members join, stop or hang. Each member's [`Share`] records
+//! its current limit, and the number of connections that it may still hold under an earlier limit. The total held is
+//! never raised above the budget. Connections are therefore reallocated in three steps: a share shrinks; the member
 //! closes its excess connections and reports the epoch that it complies with ([`Connections`]); another share grows. An
 //! unresponsive member keeps its share until it is removed. A new member gets its initial share in the Raft entry that
 //! adds it.
@@ -64,7 +64,7 @@ impl Allocation {
         let has_complied = reported.is_some_and(|reported| reported.keeps_to >= share.since);
         let is_eligible = match record.status {
             MemberStatus::Joining | MemberStatus::Up => true,
-            // A member that went down before it got a connection needs one to come back up.
+            // A member that went down before it was allocated a connection needs one to recover.
             MemberStatus::Down => share.most == 0 && record.replaced_by.is_none(),
             MemberStatus::Leaving => false,
         };
@@ -163,7 +163,7 @@ fn fair_shares(allocations: &[Allocation], available: u32) -> Vec<u32> {
         targets[*index] = u32::from(has_one);
     }
     let mut remaining = available - base_total;
-    // The reader needs more than the spare, and comes first.
+    // Reserve for the reader first. Its reservation is larger than the spare's.
     claims.sort_by_key(|(_, index)| Reverse(allocations[*index].reserved));
     for (_, index) in &claims {
         let reserved = allocations[*index].reserved.min(remaining);

@@ -109,7 +109,7 @@ fn copies(state: &State) -> Vec<String> {
     lines
 }
 
-/// A small number as a word.
+/// Formats a number, spelling out 0 to 5 as words.
 fn number(number: usize) -> String {
     const WORDS: [&str; 6] = ["no", "one", "two", "three", "four", "five"];
     let word = WORDS.get(number).map(ToString::to_string);

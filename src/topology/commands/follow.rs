@@ -6,27 +6,28 @@ use crate::ids::{Epoch, GroupId, NodeId};
 use crate::topology::model::changes::{Assignee, Started};
 use crate::topology::model::follow::ResetReason;
 
-/// A change to the [`ChangesState`](crate::topology::model::changes::ChangesState). Each is refused in another term.
+/// A change to the [`ChangesState`](crate::topology::model::changes::ChangesState). A command is refused unless its
+/// term is the current term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FollowCommand {
-    /// The leader assigns the roles. A different reader begins a new term.
+    /// Assigns the reader and the spare. Proposed by the leader. Changing the reader starts a new term.
     SetReader {
-        /// The term that the decision was made in.
+        /// The term on which the assignment is based.
         expected_term: u64,
         /// The reader.
         reader: Option<Assignee>,
         /// The spare. Requires a reader on a different node.
         spare: Option<Assignee>,
     },
-    /// The reader ends its term. The spare, or else the same node, is the reader of the next one.
+    /// Ends the reader's term. The spare becomes the next reader; without a spare, the same node does.
     Resign {
         /// The reader.
         node: NodeId,
         /// The reader's term.
         term: u64,
     },
-    /// Raises the generation and marks the group as covered by the stream. Also records the timeline, so that nodes
-    /// stop loading from older ones. Refused on a timeline below the highest known.
+    /// Increments the generation and marks the group as covered by the stream. Also records the timeline, so that nodes
+    /// stop loading from older timelines. Refused if the timeline is below the highest known.
     StartFollowing {
         /// The reader and the group.
         header: ReaderHeader,
@@ -34,15 +35,15 @@ pub enum FollowCommand {
         definition: Epoch,
         /// The position at which coverage starts. Its `term` must match the header's.
         started: Started,
-        /// Retains the entries from before a gap. Ignored unless the group has `on_behind = "serve"` and is started
-        /// with the same system identifier, timeline and fingerprint, at no higher position.
+        /// Retains the entries from before a gap. Ignored unless the group has `on_behind = "serve"`, and its previous
+        /// start has the same system identifier, timeline and fingerprint and no higher WAL position.
         keep_entries: bool,
         /// The reason for the start.
         reason: ResetReason,
         /// The reader's wall-clock time. Informational only; never compared.
         at_unix_ms: u64,
     },
-    /// Marks the group as no longer covered. Its entries stay.
+    /// Marks the group as no longer covered by the stream. Its entries are not invalidated.
     StopFollowing {
         /// The reader and the group.
         header: ReaderHeader,
@@ -58,7 +59,7 @@ pub enum FollowCommand {
     },
 }
 
-/// Identifies a command of the reader for one group.
+/// Identifies a per-group command from the reader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReaderHeader {
     /// The reader.
@@ -67,8 +68,9 @@ pub struct ReaderHeader {
     pub term: u64,
     /// The group.
     pub group: GroupId,
-    /// Increases from 1 within a term. A command that is not above the group's last one has no effect, so it is safe
-    /// to retry. The reader must have at most one command per group outstanding.
+    /// The sequence number, increasing from 1 within a term. A command has no effect unless its number exceeds the
+    /// group's last applied number, so retries are safe. The reader must have at most one command per group
+    /// outstanding.
     pub sequence: u64,
 }
 
@@ -79,7 +81,7 @@ impl From<FollowCommand> for Command {
 }
 
 impl FollowCommand {
-    /// The header of a command for one group.
+    /// Returns the header of a per-group command; `None` for other commands.
     #[must_use]
     pub fn header(&self) -> Option<ReaderHeader> {
         match self {
@@ -90,7 +92,7 @@ impl FollowCommand {
         }
     }
 
-    /// The reader that proposes the command; `None` for the leader's.
+    /// The reader that proposes the command; `None` if the leader proposes it.
     #[must_use]
     pub fn proposer(&self) -> Option<NodeId> {
         match self {

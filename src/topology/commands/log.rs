@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-// An import cycle: `Command` delegates the variants that have successors here.
+// An import cycle: `Command` delegates its `SetGroups` and `Audited` variants to `LogCommand`.
 use super::Command;
 use super::group_version::version_of;
 use crate::topology::model::audit::AUDIT_VERSION;
@@ -11,7 +11,7 @@ use crate::topology::model::group::GroupDefinition;
 /// A change to the replicated state.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum LogCommand {
-    /// A released command. Create it with `From`, which converts the two that have successors below.
+    /// A released command. Construct it with `From`, which maps `SetGroups` and `Audited` to the variants below.
     Cluster(Command),
     /// Creates, changes and removes groups, as one revision.
     SetGroups(SetDefinitions),

@@ -172,7 +172,7 @@ impl Agreed {
 /// The restart of a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Resume {
-    /// The member's id.
+    /// The member's ID.
     pub id: NodeId,
     /// The node's current metadata. The name must not change.
     pub node: Joiner,
@@ -336,7 +336,7 @@ pub struct NewShare {
     pub held: u32,
 }
 
-/// A group, by its name or by its id.
+/// A reference to a group, by name or by ID.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum GroupRef {
     /// The group that currently has this name.

@@ -31,7 +31,7 @@ pub enum Refusal {
         /// The member that has the name.
         holder: NodeId,
     },
-    /// Another member took the name while this one was down.
+    /// Another member took over the member's name while it was down.
     #[error("member {by} took over the name of member {id} while it was down")]
     Replaced {
         /// The member that was down.
@@ -39,7 +39,7 @@ pub enum Refusal {
         /// The member that replaced it.
         by: NodeId,
     },
-    /// A node resumed under another name.
+    /// A node resumed under a different name.
     #[error("member {id} is named {known:?} and cannot resume as {found:?}")]
     Renamed {
         /// The member.
@@ -131,7 +131,7 @@ pub enum Refusal {
         /// The incarnation in the command.
         found: Incarnation,
     },
-    /// The plan was made for another epoch.
+    /// The plan is based on a different epoch.
     #[error("the plan is for epoch {expected}, but the topology is at epoch {found}")]
     StaleEpoch {
         /// The plan's epoch.
@@ -171,7 +171,7 @@ pub enum Refusal {
         /// The member's status.
         status: MemberStatus,
     },
-    /// A new owner would inherit entries that it cannot have copies of.
+    /// The new owner cannot inherit entries, because it was neither a standby with copies nor the move target.
     #[error(
         "member {id} was not the standby of partition {partition} and has no entries to inherit"
     )]
@@ -259,7 +259,7 @@ pub enum Refusal {
     /// No group has this name.
     #[error("group {0:?} does not exist")]
     UnknownGroup(Arc<str>),
-    /// No group has this id.
+    /// No group has this ID.
     #[error("no group has id {0}")]
     UnknownGroupId(GroupId),
     /// The command lists a group twice.

@@ -1,6 +1,6 @@
 //! The autopilot, which chooses the leader's next membership or rebalancing step. Pure and deterministic.
 //!
-//! Steps are sequential: the next starts only after the previous one is applied. `vote` selects voters, and `removal`
+//! Steps are sequential: the next starts only after the previous one is applied. `voters` selects voters, and `removal`
 //! removes members. Each file in tests/data/autopilot is a test case. The design is based on HashiCorp's
 //! raft-autopilot.
 

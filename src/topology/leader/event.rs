@@ -127,7 +127,7 @@ pub enum Answer {
     Granted(Grant),
     /// The lease is refused for this reason.
     Refused(LeaseRefusal),
-    /// The member was removed, and its id is never used again.
+    /// The member was removed. Its ID is never reused.
     Removed,
     /// This node is not the confirmed leader, or a later renewal from the member superseded this one.
     NotLeader,
@@ -162,7 +162,7 @@ pub enum Removal {
         was_gone: bool,
         /// Descriptions of the completed steps.
         done: Vec<String>,
-        /// The epoch of the state afterwards.
+        /// The epoch after the removal.
         epoch: Epoch,
     },
     /// The removal is not currently possible. The message gives the cause and the remedy.

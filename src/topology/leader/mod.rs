@@ -6,10 +6,10 @@
 //! - `event`: events and effects.
 //! - `settings`, `mistake`: settings, and injected bugs for simulations.
 //! - `term`: per-term state.
-//! - `decide`: the autopilot, which chooses the next step using `facts`, `vote` and `removal`.
+//! - `decide`: the autopilot, which chooses the next step using `facts`, `voters` and `removal`.
 //! - `reader`: assignment of the change reader and its spare.
-//! - `removing`: removals requested by operators.
-//! - `heir`: the target of the leadership transfer at shutdown.
+//! - `pending_removals`: removals requested by operators.
+//! - `successor`: the target of the leadership transfer at shutdown.
 //!
 //! Running the production logic in a simulation is modeled on Neon's safekeepers.
 

@@ -25,7 +25,7 @@ struct PendingRemoval {
     caller: Caller,
     member: NodeId,
     started_at: Millis,
-    /// When a quorum confirmed leadership for this request. The leader observes the member from this time.
+    /// When a quorum confirmed leadership for this request. The member's liveness is observed from this time.
     confirmed: Option<Millis>,
     /// Set if the last step was not applied, so that other work runs first at the next tick.
     skips_next_tick: bool,

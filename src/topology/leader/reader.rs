@@ -1,4 +1,4 @@
-//! Chooses the member that reads the database's changes, and its spare. Pure.
+//! Assigns the change reader and its spare. Pure.
 
 use crate::ids::NodeId;
 use crate::topology::commands::{Command, FollowCommand};
@@ -34,7 +34,8 @@ fn choose(state: &State, leader: NodeId) -> (Option<Assignee>, Option<Assignee>)
         })
     };
     let candidates = || state.members().filter(|it| it.status == MemberStatus::Up);
-    // Spot capacity is lost more often. Losing the Raft leader would add an election to the reader's failover.
+    // Avoid non-preferred voters, because Spot capacity is lost more often. Also avoid the Raft leader, whose failure
+    // would add an election to the reader's failover.
     let cost = |member: &MemberRecord| (member.votes_last, member.id == leader);
     let spare = running(state.changes().spare);
     let reader = running(state.changes().reader).or(spare);
@@ -43,7 +44,7 @@ fn choose(state: &State, leader: NodeId) -> (Option<Assignee>, Option<Assignee>)
     };
     let others = candidates().filter(|member| member.id != reader.id);
     let spare = others.min_by_key(|member| {
-        // A leaving reader cannot wait for a spare in another zone to copy its slot.
+        // Prefer another zone, unless the reader is leaving and cannot wait for a new spare to copy its slot.
         let shares_zone = member.zone == reader.zone && reader.status == MemberStatus::Up;
         let is_new = spare.is_none_or(|spare| spare.id != member.id);
         (shares_zone, is_new, cost(member))

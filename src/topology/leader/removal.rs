@@ -13,7 +13,7 @@ use crate::topology::state::State;
 /// A member counts as alive for this many ticks after its last contact: 3 s.
 const ALIVE_TICKS: u64 = 30;
 
-/// The threshold for a member that is marked down but may be recovering: 1 s.
+/// Replaces [`ALIVE_TICKS`] for a member that is marked down but may be recovering: 1 s.
 const DOWN_ALIVE_TICKS: u64 = 10;
 
 /// The minimum number of voters after a removal without a replacement. Two voters are less available than one.
@@ -22,7 +22,7 @@ const MIN_VOTERS: usize = 3;
 /// One step of a removal.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Step {
-    /// The member was removed already.
+    /// The member has already been removed.
     Gone,
     /// The removal is not currently possible. The message gives the cause and the remedy.
     Refuse(String),

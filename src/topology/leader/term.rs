@@ -231,7 +231,7 @@ impl Term {
         Some(step.0)
     }
 
-    /// The next step of a removal or of the autopilot.
+    /// Plans the next removal step or, if there is none, the next autopilot step.
     fn plan(
         &mut self,
         me: NodeId,

@@ -1,4 +1,4 @@
-//! Tests of the leader as a whole: events in, effects out.
+//! Tests that drive the leader state machine with events and check its effects.
 
 mod failing;
 mod timing;
@@ -124,7 +124,7 @@ impl Harness {
         }
     }
 
-    /// Applies a command as Raft would, and reports it.
+    /// Applies a step as Raft would, and reports the outcome to the leader.
     fn commit(&mut self, effect: &Effect) -> Vec<Effect> {
         let Effect::Take(_, step) = effect else {
             panic!("{effect:?} is not a step")

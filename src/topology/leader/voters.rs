@@ -127,8 +127,8 @@ fn votes_last(state: &State, id: NodeId) -> bool {
     state.member(id).is_some_and(|record| record.votes_last)
 }
 
-/// Once a voter has departed, demotes as many lost voters without a replacement as leaves an odd count. Unresponsive
-/// voters are demoted first.
+/// Shrinks the voter set after a voter has departed without a replacement. Demotes as many [lost](is_lost) voters as
+/// possible while keeping the count odd, starting with unresponsive voters.
 fn shrink(facts: &Facts<'_>) -> Option<QuorumChange> {
     let state = facts.state;
     let voters = &state.quorum().voters;

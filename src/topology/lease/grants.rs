@@ -48,7 +48,7 @@ pub struct LeaseBook {
     prior_leases_expired: bool,
     /// When most members became unresponsive.
     frozen_since: Option<Millis>,
-    /// No other node was ever a member, so no other leader has granted a lease.
+    /// Whether no other node was ever a member, in which case no other leader can have granted a lease.
     is_first: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Tests of the member's and the leader's side of leases.
+//! Tests of the member and leader sides of the lease protocol.
 
 mod timing;
 

@@ -11,7 +11,7 @@ pub(crate) const KEPT_RESETS: usize = 8;
 /// The reader's connections to the primary: replication, probes and mapping queries.
 pub const READER_CONNECTIONS: u32 = 3;
 
-/// The spare's connections to the primary: its slot copy and the next one.
+/// The spare's connections to the primary: one for its current slot copy and one for the next copy.
 pub const SPARE_CONNECTIONS: u32 = 2;
 
 /// The minimum `origin.connections` for one load connection per member plus the reader's and spare's connections. A
@@ -31,7 +31,7 @@ pub(crate) fn connections_to_follow(members: usize) -> u32 {
 pub struct Assignee {
     /// The member.
     pub node: NodeId,
-    /// Its incarnation when it was assigned.
+    /// The member's incarnation at the time of the assignment.
     pub incarnation: Incarnation,
 }
 
@@ -51,7 +51,7 @@ pub struct ChangesState {
 /// The progress of a followed group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupProgress {
-    /// The epoch that last changed the group's source, its `follow` list or the database behind it. A start for an
+    /// The epoch that last changed the group's source, its `follow` list or the underlying database. A start for an
     /// earlier definition is refused.
     pub definition: Epoch,
     /// `None` until the reader starts the group, and again after its definition or the timeline changed.
@@ -86,7 +86,7 @@ pub struct Started {
     pub lsn: u64,
 }
 
-/// A new generation that the reader caused.
+/// A record of a group reset issued by the reader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ResetRecord {
     /// The cause of the reset.
@@ -111,7 +111,7 @@ pub struct Following {
 }
 
 impl ChangesState {
-    /// Whether the reader's command with this term and sequence number, or a later one for the group, is applied.
+    /// Whether the reader's command with this term and sequence number, or a later one for the group, has been applied.
     #[must_use]
     pub fn has_applied(&self, term: u64, group: GroupId, sequence: u64) -> bool {
         let progress = self.groups.get(&group);

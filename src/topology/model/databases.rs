@@ -20,9 +20,9 @@ pub(crate) struct History {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Database {
     pub(crate) system_id: i64,
-    /// The highest timeline seen since the last accepted restore; 0 if none was.
+    /// The highest timeline seen since the last accepted restore; 0 if none.
     pub(crate) timeline: u32,
-    /// The highest timeline that an accepted restore has abandoned; 0 if none has.
+    /// The highest timeline abandoned by an accepted restore; 0 if none.
     pub(crate) abandoned: u32,
 }
 
@@ -31,9 +31,9 @@ pub(crate) struct Database {
 pub(crate) struct Databases {
     /// In the order in which they were first seen; at most [`KEPT_DATABASES`].
     pub(crate) known: Vec<Database>,
-    /// The number of accepted restores. An observation is valid only for the number under which it was made.
+    /// The number of accepted restores. An observation is valid only if it was made at the current count.
     pub(crate) restores: u64,
-    /// When the last system identifier after the first was seen, by the reporter's clock; 0 if there was none.
+    /// When the system identifier last changed, by the reporter's clock; 0 if it never changed.
     pub(crate) changed_at_unix_ms: u64,
 }
 

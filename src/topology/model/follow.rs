@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-// An import cycle: a group carries these options, and the rules for a group include those here.
+// An import cycle: a group contains these options, and group validation includes the validation in this file.
 use super::group::MAX_KEY_COLUMNS;
 use super::names::TableName;
 use super::rules::{are_distinct, is_quotable, is_statement_text};
@@ -13,19 +13,19 @@ pub const FOLLOW_VERSION: u32 = 12;
 /// The maximum number of entries in a `follow` list.
 pub(crate) const MAX_FOLLOWED_TABLES: usize = 64;
 
-/// The lowest `max_staleness`: four periodic barriers.
+/// The minimum `max_staleness`: four barrier intervals.
 pub(crate) const MIN_STALENESS: Duration = Duration::from_secs(1);
 
-/// The highest `max_staleness`.
+/// The maximum `max_staleness`.
 pub(crate) const MAX_STALENESS: Duration = Duration::from_hours(1);
 
 /// How a group follows the database's changes. The default is `follow = true` with no other option.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Follow {
-    /// Empty for `follow = true`, which follows a table group's own table by its key columns. A table can have several
-    /// entries, as for a row that refers to two keys.
+    /// The followed tables. Empty for `follow = true`, which follows a table group's own table by its key columns. A
+    /// table can have several entries, for example if a row refers to two keys.
     pub tables: Vec<FollowedTable>,
-    /// A key is behind if it may miss a commit that is older than this. Whole milliseconds.
+    /// The staleness limit, in whole milliseconds. A key is *behind* if it may not reflect a commit older than this.
     pub max_staleness: Duration,
     /// How a key is read while it is behind.
     pub on_behind: OnBehind,
@@ -39,7 +39,7 @@ impl Default for Follow {
     fn default() -> Self {
         Self {
             tables: Vec::new(),
-            // Outlasts the failover of a node.
+            // Longer than a node failover.
             max_staleness: Duration::from_secs(10),
             on_behind: OnBehind::Serve,
             consistency: Consistency::Bounded,
@@ -67,7 +67,7 @@ pub enum FollowAction {
     },
     /// Invalidates the keys that a query returns.
     Mapping {
-        /// The column whose changed values are the array `$1`: exactly one.
+        /// Exactly one column, whose changed values are passed as the array `$1`.
         columns: Vec<String>,
         /// One statement without a terminator, which returns one column for each part of the group's key.
         query: String,
@@ -91,7 +91,7 @@ macro_rules! named {
             /// Every variant.
             pub const ALL: &'static [Self] = &[$( Self::$variant, )*];
 
-            /// The name for users, which is also stored in the replicated state.
+            /// The user-facing name, which is also stored in the replicated state.
             #[must_use]
             pub fn name(self) -> &'static str {
                 match self {
@@ -111,9 +111,9 @@ macro_rules! named {
 named! {
     /// How a key is read while it is behind.
     OnBehind {
-        /// From the cache, marked `behind`.
+        /// Serve it from the cache, marked `behind`.
         Serve = "serve",
-        /// From the primary, or not at all.
+        /// Load it from the primary, and fail if that is not possible.
         Origin = "origin",
     }
 }
@@ -123,7 +123,7 @@ named! {
     Consistency {
         /// The read reflects every commit older than `max_staleness`.
         Bounded = "bounded",
-        /// The read reflects every commit that has returned.
+        /// The read reflects every commit that completed before it started.
         Strict = "strict",
     }
 }
@@ -139,7 +139,7 @@ named! {
 }
 
 named! {
-    /// Why a followed group got a new generation.
+    /// The reason why a followed group was reset.
     ResetReason {
         /// A followed table was truncated.
         Truncate = "truncate",
@@ -183,7 +183,7 @@ impl FollowAction {
         }
     }
 
-    /// The name of the variant, as stored.
+    /// The variant's name in the replicated state.
     pub(crate) fn kind(&self) -> &'static str {
         match self {
             Self::Keys { .. } => "keys",
@@ -193,7 +193,7 @@ impl FollowAction {
         }
     }
 
-    /// The action of this [`kind`](Self::kind). Parts that it does not have are dropped.
+    /// Builds the action of this [`kind`](Self::kind), ignoring any arguments that it does not use.
     pub(crate) fn from_parts(kind: &str, columns: Vec<String>, query: String) -> Option<Self> {
         match kind {
             "keys" => Some(Self::Keys { columns }),

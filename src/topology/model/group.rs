@@ -58,9 +58,9 @@ pub(crate) struct GroupDefinition {
     pub(crate) max_age: Duration,
     /// The cache admission and eviction policy.
     pub(crate) admission: Admission,
-    /// WAL invalidation.
+    /// The options for WAL-based invalidation, if enabled.
     pub(crate) follow: Option<Follow>,
-    /// The option `near_cache`. The setting `hot.max_age` enables the near cache for other groups too.
+    /// Whether the group opts in to the near cache. The setting `hot.max_age` also enables it for other groups.
     pub(crate) near_cache: bool,
     /// For a composite key: bit `i` is set if key column `i` is a UUID.
     pub(crate) uuid_columns: u8,
@@ -89,7 +89,7 @@ impl GroupDefinition {
         self.follow.is_some()
     }
 
-    /// Whether both specs have the same `follow` field, whatever its other options.
+    /// Whether both definitions have the same `follow` list, ignoring the other `follow` options.
     pub(crate) fn follows_same_tables(&self, other: &Self) -> bool {
         let [ours, theirs] =
             [self, other].map(|it| it.follow.as_ref().map(|follow| &follow.tables));
@@ -112,7 +112,7 @@ impl GroupDefinition {
         }
     }
 
-    /// Whether both specs map the same keys to the same values, so that cached entries stay valid.
+    /// Whether both definitions map the same keys to the same values, so that cached entries stay valid.
     pub(crate) fn has_same_source(&self, other: &Self) -> bool {
         self.source == other.source && self.uuid_columns == other.uuid_columns
     }
@@ -123,12 +123,13 @@ impl GroupDefinition {
 pub(crate) enum OnPrimaryDown {
     /// The load fails.
     Fail,
-    /// A read replica serves it, marked and uncached. The row can predate an acknowledged invalidation.
+    /// A read replica serves the key. The response is marked and not cached, because the row can predate an
+    /// acknowledged invalidation.
     Replica,
 }
 
 impl OnPrimaryDown {
-    /// Every choice.
+    /// All variants.
     pub(crate) const ALL: [Self; 2] = [Self::Fail, Self::Replica];
 
     /// The name in the groups file.
@@ -145,12 +146,12 @@ impl OnPrimaryDown {
 pub(crate) enum OnOversize {
     /// Serve it without caching it, up to the transport limit.
     Serve,
-    /// Leave it in the database and respond with 413.
+    /// Do not transfer the value from the database, and respond with 413.
     Refuse,
 }
 
 impl OnOversize {
-    /// Every choice.
+    /// All variants.
     pub(crate) const ALL: [Self; 2] = [Self::Serve, Self::Refuse];
 
     /// The name in the groups file.
@@ -173,10 +174,10 @@ pub enum Admission {
 }
 
 impl Admission {
-    /// Every choice with its name in the groups file.
+    /// All variants, with their names in the groups file.
     pub const ALL: [(Self, &'static str); 2] = [(Self::Auto, "auto"), (Self::Lru, "lru")];
 
-    /// The name of the choice.
+    /// The name in the groups file.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -203,14 +204,14 @@ pub enum OnIsolated {
 }
 
 impl OnIsolated {
-    /// Every choice with its name in the groups file.
+    /// All variants, with their names in the groups file.
     pub const ALL: [(Self, &'static str); 3] = [
         (Self::Serve, "serve"),
         (Self::Origin, "origin"),
         (Self::Refuse, "refuse"),
     ];
 
-    /// The name of the choice.
+    /// The name in the groups file.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {

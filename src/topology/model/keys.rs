@@ -33,7 +33,7 @@ pub struct NotAKey {
     expects: Cow<'static, str>,
 }
 
-/// A longer suggestion is omitted, because error messages are truncated.
+/// The maximum length of a suggested key. Longer suggestions are omitted, because error messages are truncated.
 const MAX_SUGGESTION_BYTES: usize = 256;
 
 impl NotAKey {
@@ -123,7 +123,8 @@ impl KeyType {
     }
 }
 
-/// The accepted spelling of a key, or of one part of it. Unlike a [`KeyType`], it can come from a table's catalog only.
+/// The accepted spelling of a key, or of one part of it. Extends [`KeyType`] with formats that cannot be declared, and
+/// are derived only from a table's catalog entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum KeyFormat {
     /// A type that a group can declare.
@@ -212,7 +213,7 @@ pub fn check_parts(types: &[KeyType], key: &[u8]) -> Result<(), NotAKey> {
     check_formats(types, key)
 }
 
-/// As [`check_parts`], for any formats.
+/// Like [`check_parts`], but accepts any [`KeyFormat`].
 pub(crate) fn check_formats(
     formats: &[impl Into<KeyFormat> + Copy],
     key: &[u8],
@@ -253,7 +254,7 @@ pub(crate) fn check_formats(
 /// How special characters are written in a composite key.
 const ESCAPES: &str = "within a part, write ~1 for / and ~0 for ~";
 
-/// Checks that a key has `count` parts, of whatever types.
+/// Checks that a key has `count` parts, regardless of their types.
 pub(crate) fn check_part_count(count: usize, key: &[u8]) -> Result<(), NotAKey> {
     let found = || std::str::from_utf8(key).ok().and_then(parts);
     if count == 1 || found().is_some_and(|parts| parts.len() == count) {

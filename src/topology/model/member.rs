@@ -126,7 +126,7 @@ pub struct MemberRecord {
     pub votes_last: bool,
     /// Only a member that is up is given partitions.
     pub status: MemberStatus,
-    /// The member that took over this name while this one was down. A replaced member stays down until removed.
+    /// The member that took over this member's name while it was down. A replaced member stays down until removed.
     pub replaced_by: Option<NodeId>,
     /// The member's share of the origin connections. Empty before version 5.
     pub share: Share,

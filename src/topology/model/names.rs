@@ -10,7 +10,7 @@ use super::rules::{is_identifier, is_quotable};
 /// A table's unquoted name, as stored in the catalog.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct TableName {
-    /// `None` leaves the schema to the role's `search_path`.
+    /// If `None`, the schema is resolved through the role's `search_path`.
     pub(crate) schema: Option<String>,
     pub(crate) name: String,
 }
@@ -32,7 +32,7 @@ impl TableName {
         })
     }
 
-    /// The name in the `table` of a table group. Text that does not parse is taken literally.
+    /// Parses the `table` field of a table group. Text that does not parse is taken as a literal table name.
     pub(crate) fn of(table: &str) -> Self {
         Self::parse(table).unwrap_or_else(|| Self {
             schema: None,
@@ -63,7 +63,7 @@ pub(crate) fn quote_identifier(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
 
-/// How a groups file spells `name`: quoted, unless it is a plain ASCII identifier.
+/// Returns `name` as written in a groups file: quoted, unless it is a plain ASCII identifier.
 pub(crate) fn spelling(name: &str) -> String {
     if is_identifier(name) {
         name.to_owned()
@@ -99,7 +99,8 @@ fn split_name(text: &str) -> Option<(String, &str)> {
     }
 }
 
-/// Whether a name needs no quotes. Other punctuation more likely means that the text is an expression or a list.
+/// Whether a name is accepted without quotes. Other punctuation is rejected, because it usually indicates an expression
+/// or a list.
 fn is_bare(name: &str) -> bool {
     let is_allowed = |c: char| {
         c.is_ascii_alphanumeric() || "_$-. ".contains(c) || !(c.is_ascii() || c.is_control())

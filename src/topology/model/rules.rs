@@ -9,7 +9,7 @@ use std::time::Duration;
 use crate::topology::model::group::{
     GroupDefinition, GroupSource, GroupValue, MAX_COPIES, MAX_KEY_COLUMNS,
 };
-// An import cycle: names are parsed within the limits here, and a stored name must parse.
+// An import cycle: `names` parses within the limits defined here, and these rules require stored names to parse.
 use crate::topology::model::names::TableName;
 
 /// The longest name of a process, member or zone: the limit for one label of a DNS name.
@@ -39,7 +39,7 @@ pub(crate) const MAX_STATEMENT_BYTES: usize = 16 << 10;
 /// The maximum TTL or stale window.
 pub(crate) const MAX_TTL: Duration = Duration::from_hours(30 * 24);
 
-/// Below 10 ms a value is stale before it has crossed the network.
+/// The minimum TTL. Below 10 ms, a value would be stale before it has crossed the network.
 pub(crate) const MIN_TTL: Duration = Duration::from_millis(10);
 
 /// The minimum TTL of a cached load error.
@@ -54,8 +54,8 @@ pub(crate) const MAX_TTL_JITTER: f64 = 0.5;
 /// The largest value that a group may store.
 pub(crate) const MAX_VALUE_BYTES: u64 = 64 << 20;
 
-/// Whether `text` may be the name of a process, a member or a zone: 1 to 63 of `a-z 0-9 . -`, first and
-/// last a letter or digit, so that a name can be a directory and a label in any system.
+/// Whether `text` is a valid process, member or zone name: 1 to 63 characters from `a-z 0-9 . -`, starting and ending
+/// with a letter or digit. Such a name is portable as a directory name and as a label.
 #[must_use]
 pub fn is_name(text: &str) -> bool {
     let alphanumeric = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();

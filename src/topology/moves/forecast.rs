@@ -206,7 +206,7 @@ mod tests {
         }
     }
 
-    /// `n1` and `n2` in zone `a`, `n3` in zone `b`, each with its share.
+    /// A balanced cluster with `n1` and `n2` in zone `a`, and `n3` in zone `b`.
     fn state() -> State {
         let mut state = State::found(Founding {
             cluster: ClusterId(1),

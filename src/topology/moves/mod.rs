@@ -27,7 +27,7 @@ use crate::topology::state::apply::epoch::next_epoch;
 /// The maximum number of partitions in one wave of moves, excluding those of leaving members.
 pub const WAVE_MAX: usize = 1_024;
 
-/// How long a move may take to transfer the most valuable entries.
+/// The time limit for a move to transfer its high-priority entries.
 pub const MOVE_MAX_MS: u64 = 2_000;
 
 /// The timeout for moves from a leaving member that never reports its deadline. Equal to the maximum

@@ -4,7 +4,7 @@ use super::*;
 use crate::topology::commands::Joiner;
 use crate::topology::fixtures::{cluster, joiner, status};
 
-/// A cluster of `count` members, and one more that is up and owns nothing.
+/// A cluster of `count` members, plus a new member that is up but owns no partitions.
 fn joined(count: u64) -> State {
     let mut state = cluster(count);
     let next = Joiner {

@@ -49,7 +49,7 @@ use crate::topology::model::partitions::{Assignment, PartitionTable, partitions}
 ///
 /// # Panics
 ///
-/// If two members have the same id.
+/// If two members have the same ID.
 #[must_use]
 pub fn place(members: &[Member], current: Option<&PartitionTable>, at: Epoch) -> PartitionTable {
     let ring = Ring::of(members);

@@ -33,7 +33,7 @@ pub(super) fn apportion(
         shares.push(floor);
     }
     claims.sort_unstable();
-    // The remainders sum to `left` and each is below one, so there are enough claims.
+    // The remainders sum to `remaining` and each is below one, so there are enough claims.
     let left = total - shares.iter().sum::<u64>();
     for (_, _, index) in claims.into_iter().take(left as usize) {
         shares[index] += 1;

@@ -120,8 +120,8 @@ impl Grid {
         }
     }
 
-    /// Raises one more cell of `start`, and keeps the sums of all other rows by raising one of
-    /// their cells for each that it lowers: the shortest augmenting path, found breadth first.
+    /// Raises one more cell in row `start` along the shortest augmenting path, found by breadth-first search. Every
+    /// other row on the path has one cell lowered and one raised, which preserves its sum.
     fn raise_one(&mut self, start: usize) {
         let mut row_from = vec![None; self.cells.len()];
         let mut column_from = vec![None; self.column_needs.len()];

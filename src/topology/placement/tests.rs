@@ -155,8 +155,8 @@ fn pairs(table: &PartitionTable) -> BTreeMap<(NodeId, NodeId), usize> {
     pairs
 }
 
-/// Every standby is allowed, every pair of owner and standby is less than one partition from the
-/// exact share, and so is every standby's sum.
+/// Asserts that every standby is eligible, and that the count for each pair of owner and standby, and each standby's
+/// total, is within one partition of the exact share.
 fn assert_standbys_are_fair(members: &[Member], table: &PartitionTable) {
     let pairs = pairs(table);
     let mut sums: BTreeMap<NodeId, (usize, f64)> = BTreeMap::new();

@@ -109,7 +109,7 @@ pub struct State {
     pub(super) databases: Databases,
     /// The change reader and the followed groups. Empty before version 12.
     pub(super) changes: ChangesState,
-    /// Only for `compat`.
+    /// A lazily built copy of the groups in their released form. Used only by `compat`.
     pub(crate) mirror: Mirror,
 }
 
@@ -164,7 +164,7 @@ impl State {
         }
     }
 
-    /// The state of a node of `cluster` before its first snapshot: no members, and no partition has an owner.
+    /// The placeholder state of a node in `cluster` before its first snapshot, with no members and no partition owners.
     #[must_use]
     pub fn unknown(cluster: ClusterId) -> Self {
         Self {
@@ -272,7 +272,7 @@ impl State {
         Ok(())
     }
 
-    /// The id of the cluster, which never changes.
+    /// The ID of the cluster, which never changes.
     #[must_use]
     pub fn cluster(&self) -> ClusterId {
         self.cluster

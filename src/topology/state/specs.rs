@@ -51,9 +51,10 @@ impl<'a> Pool<'a> {
     }
 }
 
-/// The size of a group, as counted toward the limits on all groups and on their history.
+/// The size of a group, as counted toward the size limits for the current groups and for the revision history.
 ///
-/// Every release must compute the same size for the same options, or they would disagree about a log entry.
+/// Every release must compute the same size for the same options. Otherwise nodes could disagree on whether a Raft
+/// entry is refused.
 pub(super) fn text_bytes(name: &str, definition: &GroupDefinition) -> usize {
     let source = match &definition.source {
         GroupSource::Table {
@@ -100,7 +101,7 @@ fn follow_bytes(follow: &Follow) -> usize {
     list_bytes(&options) + tables.sum::<usize>()
 }
 
-/// Each item counts with one byte of overhead.
+/// The total size of `items`, with one byte of overhead per item.
 fn list_bytes(items: &[impl AsRef<str>]) -> usize {
     items.iter().map(|item| item.as_ref().len() + 1).sum()
 }

@@ -124,7 +124,7 @@ fn any_id(state: &State, which: &Index) -> NodeId {
     NodeId(which.index(state.next_node.0 as usize + 1) as u64)
 }
 
-/// A member's current incarnation, or the previous one if `late`.
+/// A member's current incarnation, or the previous one if `is_stale`.
 fn incarnation_of(state: &State, id: NodeId, late: bool) -> Incarnation {
     let known = state.member(id).map_or(1, |record| record.incarnation.0);
     Incarnation(known - u64::from(late))

@@ -37,7 +37,7 @@ pub enum ViewMistake {
     /// More than [`MAX_MEMBERS`].
     #[error("{0} members exceed the limit of {MAX_MEMBERS}")]
     TooManyMembers(usize),
-    /// Two members share an id.
+    /// Two members share an ID.
     #[error("member id {0} occurs twice")]
     DuplicateMemberId(NodeId),
     /// Two members share a name.
@@ -51,7 +51,7 @@ pub enum ViewMistake {
         /// The invalid weight.
         weight: u32,
     },
-    /// Two groups share an id.
+    /// Two groups share an ID.
     #[error("group id {0} occurs twice")]
     DuplicateGroupId(GroupId),
     /// Two groups share a name.

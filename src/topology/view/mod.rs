@@ -45,7 +45,7 @@ pub struct View {
     changes: ChangesState,
     /// Sorted by group ID.
     following: Box<[(GroupId, Following)]>,
-    /// Only for `compat`.
+    /// A lazily built copy of the groups in their released form. Used only by `compat`.
     pub(crate) mirror: Mirror,
 }
 
@@ -215,12 +215,12 @@ impl View {
         position.ok().map(|position| &self.following[position].1)
     }
 
-    /// Whether a process that takes a key from a client [lowercases its UUIDs](lowercase_uuids) before routing it.
+    /// Whether the [UUIDs in a client's key are lowercased](lowercase_uuids) before routing.
     pub(crate) fn normalizes_uuids(&self) -> bool {
         self.normalizes_uuids
     }
 
-    /// Returns the key of the cache entry for a client's `key`, if that is spelled differently.
+    /// Returns the normalized form of a client's `key`, or `None` if normalization does not change it.
     pub(crate) fn normalize_key(&self, group: &CacheGroup, key: &[u8]) -> Option<Vec<u8>> {
         lowercase_uuids(key, || group.definition.uuid_parts()).filter(|_| self.normalizes_uuids)
     }
@@ -414,8 +414,8 @@ impl View {
     }
 }
 
-/// The index of `id` in `members`, which are sorted by id and at most
-/// [`MAX_MEMBERS`](crate::topology::model::member::MAX_MEMBERS).
+/// Returns the index of `id` in `members`, which must be sorted by ID and have at most
+/// [`MAX_MEMBERS`](crate::topology::model::member::MAX_MEMBERS) elements.
 fn index_of(members: &[Member], id: NodeId) -> Option<MemberIndex> {
     let position = members.binary_search_by_key(&id, |member| member.id).ok()?;
     Some(MemberIndex(

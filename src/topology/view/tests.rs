@@ -305,15 +305,15 @@ fn an_unreachable_last_resort_passes_on_only_its_own_keys_and_evenly() {
             assert_eq!(after, before);
         }
     }
-    // Of 4000 keys, 1000 are expected at each of the others, with a standard deviation of 30.
+    // Each remaining member should receive 1000 of the 4000 keys, with a standard deviation of 30.
     assert_eq!(inherited[3], 0);
     for id in [1, 2, 4, 5] {
         assert!((850..=1150).contains(&inherited[id]), "{inherited:?}");
     }
 }
 
-/// Each line of `tests/data/rendezvous.txt` has a key hash, and the ids in their order as last resorts.
-/// Frozen; written by `GCACHE_BLESS=1 cargo test golden`.
+/// Each line of `tests/data/rendezvous.txt` has a key hash, followed by the member IDs in last-resort order. Frozen;
+/// written by `GCACHE_BLESS=1 cargo test golden`.
 #[test]
 fn golden_last_resorts_hold() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/rendezvous.txt");

@@ -1,4 +1,4 @@
-//! The leader's choice of the reader and its spare, and their connections.
+//! Tests of reader and spare assignment, and of their connection reservations.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use crate::topology::model::changes::{READER_CONNECTIONS, connections_to_follow}
 
 const LEADER: NodeId = NodeId(1);
 
-/// Applies the leader's decision, which must be stable. Returns the ids of the reader and the spare, 0 for none.
+/// Applies the leader's assignment, and asserts that it is stable. Returns the reader's and spare's IDs, 0 for none.
 fn roles(state: &mut State) -> [u64; 2] {
     if let Some(command) = assign(state, LEADER) {
         state.apply(&command).unwrap();
@@ -85,7 +85,7 @@ fn the_spare_is_in_another_zone_when_possible() {
     assert_eq!(roles(&mut state), [2, 4]);
 }
 
-/// Plans shares until they are stable, with every member complying and wanting eight connections for loads.
+/// Applies plans until the shares converge. Every member complies with its share and requests eight load connections.
 fn shares(state: &mut State) -> Vec<u32> {
     for _ in 0..9 {
         let report = Connections {
@@ -116,7 +116,7 @@ fn both_roles_get_their_connections_within_the_budget() {
     state.apply(&resign.into()).unwrap();
     assert_eq!(roles(&mut state), [3, 2]);
     assert_eq!(shares(&mut state), [1, 3, 4]);
-    // The reader comes before the spare.
+    // The reader's reservation takes priority over the spare's.
     state.apply(&Command::SetConnections(6)).unwrap();
     assert_eq!(shares(&mut state), [1, 1, 4]);
 }

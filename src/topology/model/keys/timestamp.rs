@@ -41,7 +41,7 @@ pub(super) fn canonical(text: &str, has_zone: bool) -> Option<String> {
     print(utc.year() + year - in_cycle, utc, has_zone)
 }
 
-/// Prints `at` with `year` in place of its own, if that is within PostgreSQL's range.
+/// Formats `timestamp` with its year replaced by `year`. Returns `None` if the result is outside PostgreSQL's range.
 fn print(year: i32, at: PrimitiveDateTime, has_zone: bool) -> Option<String> {
     let (month, day) = (u8::from(at.month()), at.day());
     if (year, month, day) < FIRST_DAY || year > LAST_YEAR {

@@ -1,4 +1,4 @@
-//! Lowercases the UUIDs in a key, so that every letter case names one cache entry. Pure.
+//! Lowercases the UUIDs in a key, so that all case variants map to one cache entry. Pure.
 
 use super::{UUID_BYTES, is_uuid};
 

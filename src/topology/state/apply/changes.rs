@@ -1,4 +1,4 @@
-//! The effect of commands on the change reader and the followed groups. Pure.
+//! Applies commands that affect the change reader and the followed groups. Pure.
 
 use super::epoch::{bump, next_epoch};
 use super::{databases, groups};
@@ -239,8 +239,8 @@ pub(super) fn restart_all(state: &mut State) {
     }
 }
 
-/// Stops the groups that follow a former primary, which receives no writes and so would look current forever. Returns
-/// whether there were any.
+/// Stops the groups that follow a former primary, which receives no writes and would therefore always appear up to
+/// date. Returns whether any group was stopped.
 pub(super) fn stop_before(state: &mut State, history: History) -> bool {
     let is_former = |started: &mut Started| {
         started.system_id == history.system_id && started.timeline < history.timeline

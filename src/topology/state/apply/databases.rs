@@ -19,8 +19,10 @@ pub(super) fn apply(state: &mut State, command: &DatabaseCommand) -> Result<Chan
     }
 }
 
-/// Only an unknown system identifier resets the groups, so two databases that alternate cause one reset. A timeline is
-/// not part of the topology and does not increment the epoch, unless it stops followed groups.
+/// Records an observed system identifier and timeline.
+///
+/// Only an unknown system identifier resets the groups, so alternating between two databases causes a single reset. A
+/// new timeline is not part of the topology and does not increment the epoch, unless it stops followed groups.
 pub(super) fn observe(state: &mut State, observation: &Observation) -> Result<Change, Refusal> {
     let reporter = state.require_member(observation.reporter)?.name.clone();
     let databases = &mut state.databases;

@@ -170,7 +170,7 @@ fn finalize(state: &mut State, command: &Finalize) -> Result<Change, Refusal> {
         Some(_) if version <= state.version => Ok(Change::Nothing),
         _ => {
             connections::begin(state, version);
-            // The view depends on this version, and only a new epoch replaces a view.
+            // Views depend on this version, and are replaced only at a new epoch.
             if state.version < NORMALIZED_UUIDS_VERSION && version >= NORMALIZED_UUIDS_VERSION {
                 epoch::bump(state);
             }

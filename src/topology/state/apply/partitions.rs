@@ -62,7 +62,7 @@ fn assigned(
     Ok(table)
 }
 
-/// The earlier tenure whose entries the new owner of a partition may serve too.
+/// Returns the earlier tenure whose entries the partition's new owner may also serve, if any.
 fn inherited(
     partition: Partition,
     previous: &Assignment,

@@ -12,7 +12,7 @@ use super::*;
 use crate::ids::{Epoch, Tenure};
 use crate::topology::fixtures::{cluster, joiner, status};
 
-/// Applies a command that must be refused, and checks that it changed nothing at all.
+/// Applies a command that must be refused, and asserts that the state is unchanged.
 fn refused(state: &mut State, command: &(impl Clone + Into<LogCommand>)) -> Refusal {
     let command = &command.clone().into();
     let before = state.encode();

@@ -182,7 +182,7 @@ fn reason(name: &str) -> Result<ResetReason, DecodeError> {
     ResetReason::from_name(name).ok_or_else(|| bad("a reset reason"))
 }
 
-/// Returns no message for the default, which keeps the encoding of earlier versions.
+/// Returns `None` for the default value, which preserves the encoding of earlier versions.
 pub(super) fn to_wire(changes: &ChangesState) -> Option<pb::Changes> {
     let record = |record: &ResetRecord| pb::ResetRecord {
         reason: record.reason.name().to_owned(),

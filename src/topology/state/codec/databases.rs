@@ -36,7 +36,7 @@ pub(super) fn observation(wire: &pb::ObserveDatabase) -> Command {
     }))
 }
 
-/// Returns no message for the default, which keeps the encoding of earlier versions.
+/// Returns `None` for the default value, which preserves the encoding of earlier versions.
 pub(super) fn to_wire(databases: &Databases) -> Option<pb::Databases> {
     let known = databases.known.iter().map(|known| pb::Database {
         system_id: known.system_id,

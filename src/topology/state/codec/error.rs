@@ -10,7 +10,7 @@ pub enum DecodeError {
     /// The data is invalid or corrupt.
     #[error("malformed data: {0}")]
     Malformed(String),
-    /// A newer executable wrote the data, so this one must be upgraded.
+    /// The data was written by a newer version, so this executable must be upgraded.
     #[error("version {found} is in use, but this executable supports versions up to {known}")]
     UnknownVersion {
         /// The version of the data.

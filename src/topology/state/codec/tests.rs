@@ -394,7 +394,8 @@ fn a_state_keeps_whether_it_is_paused() {
 fn unknown_fields_are_not_skipped() {
     let is_malformed =
         |bytes: &[u8]| matches!(LogCommand::decode(bytes), Err(DecodeError::Malformed(_)));
-    // Version 1 with a command of field 100; a known command with a field 100 beside it.
+    // Two cases: a version 1 envelope whose command is the unknown field 100, and a known command with an extra field
+    // 100.
     assert!(is_malformed(&[0x08, 0x01, 0xa2, 0x06, 0x00]));
     let mut bytes = Command::RemoveMember(NodeId(2)).encode().to_vec();
     assert!(LogCommand::decode(&bytes).is_ok());

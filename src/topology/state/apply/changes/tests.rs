@@ -1,4 +1,4 @@
-//! Terms, starts, resets and retained generations of followed groups, and their encoding.
+//! Tests of reader terms, of starts, resets and retained generations of followed groups, and of their encoding.
 
 use std::time::Duration;
 
@@ -37,7 +37,7 @@ impl Cluster {
         let result = self.0.apply_entry(&command);
         assert!(result.is_ok() || self.0 == before);
         assert!(self.0.epoch.0 <= before.epoch.0 + 1);
-        // Only a new epoch replaces a view.
+        // Views are replaced only at a new epoch, so every change must increment it.
         assert!(self.0.changes == before.changes || self.0.epoch > before.epoch);
         assert_eq!(State::decode(&self.0.encode()).unwrap(), self.0);
         result
@@ -387,7 +387,7 @@ fn invalid_options_are_refused() {
         let refusal = cluster.apply(cluster.define(spec)).unwrap_err();
         assert_eq!(refusal.to_string(), "follow of group \"a\" is not valid");
     }
-    // The packed form of `follow` is only an invalid content type, as in earlier versions.
+    // A packed `follow` in the content type is not unpacked. It is an invalid content type, as in earlier versions.
     let unflagged = GroupDefinition {
         content_type: "text/plain\x0010000\0serve\0bounded\0drop".into(),
         follow: None,
