@@ -60,7 +60,7 @@ impl From<Command> for LogCommand {
                 upserts: set
                     .upserts
                     .into_iter()
-                    .map(|(name, spec)| (name, spec.to_logged()))
+                    .map(|(name, spec)| (name, spec.to_log_definition()))
                     .collect(),
                 expected: set.expected,
                 removed: set.removed,
@@ -82,7 +82,7 @@ impl From<Command> for LogCommand {
 ///
 /// The options are dropped only if the command version stays the same. Otherwise they are kept, so that the entry fails
 /// to decode, as it does in the released version.
-fn to_transmitted(command: &Command) -> LogCommand {
+fn to_encodable(command: &Command) -> LogCommand {
     let original = LogCommand::from(command);
     let mut stripped = original.clone();
     let inner = match &mut stripped {
@@ -105,7 +105,7 @@ fn to_transmitted(command: &Command) -> LogCommand {
 
 /// Converts to the released type. Like the released version, fails on a newer command or group option instead of
 /// dropping it.
-fn released(command: LogCommand) -> Result<Command, DecodeError> {
+fn to_released(command: LogCommand) -> Result<Command, DecodeError> {
     let (found, known) = (command.version(), RELEASED_VERSION);
     match command {
         LogCommand::Cluster(command) => Ok(command),
@@ -119,7 +119,7 @@ fn released(command: LogCommand) -> Result<Command, DecodeError> {
         LogCommand::Audited(audited) => Ok(Command::Audited(Audited {
             command: audited
                 .command
-                .map(|inner| released(*inner).map(Box::new))
+                .map(|inner| to_released(*inner).map(Box::new))
                 .transpose()?,
             who: audited.who,
             what: audited.what,
@@ -133,7 +133,7 @@ impl Command {
     /// Encodes the command for a Raft log entry.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        to_transmitted(self).encode()
+        to_encodable(self).encode()
     }
 
     /// Decodes a Raft log entry.
@@ -142,7 +142,7 @@ impl Command {
     /// Fails if the entry is malformed, or has a newer version than this type can represent.
     #[cfg_attr(test, deprecated = "use the private successor")]
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        released(LogCommand::decode(bytes)?)
+        to_released(LogCommand::decode(bytes)?)
     }
 }
 
@@ -167,6 +167,6 @@ impl State {
 impl Handle {
     /// Proposes `command`, and waits up to `timeout` for the outcome. Dropping the future does not cancel the proposal.
     pub async fn propose(&self, command: &Command, timeout: Duration) -> Outcome {
-        self.propose_entry(&to_transmitted(command), timeout).await
+        self.propose_entry(&to_encodable(command), timeout).await
     }
 }

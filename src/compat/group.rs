@@ -145,7 +145,7 @@ impl GroupSpec {
         self
     }
 
-    fn has(&self, bit: u64) -> bool {
+    fn has_flag(&self, bit: u64) -> bool {
         self.max_value_bytes & bit != 0
     }
 
@@ -154,13 +154,13 @@ impl GroupSpec {
         let parts = self
             .content_type
             .split_once(SEPARATOR)
-            .filter(|_| self.has(FOLLOWED));
+            .filter(|_| self.has_flag(FOLLOWED));
         parts.unwrap_or((&self.content_type, ""))
     }
 
     /// Converts to the definition stored in a Raft command. Without the extended syntax, a column list is encoded as
     /// one invalid column name.
-    pub(super) fn to_logged(&self) -> GroupDefinition {
+    pub(super) fn to_log_definition(&self) -> GroupDefinition {
         let mut definition = GroupDefinition::from(self);
         if let Source::Table {
             value: TableValue::Column(text),
@@ -251,22 +251,22 @@ impl From<&GroupSpec> for GroupDefinition {
             max_age: spec.max_age,
             admission: spec.admission,
             max_value_bytes: spec.max_value_bytes & SIZE_MASK,
-            on_oversize: if spec.has(REFUSE_OVERSIZE) {
+            on_oversize: if spec.has_flag(REFUSE_OVERSIZE) {
                 OnOversize::Refuse
             } else {
                 OnOversize::Serve
             },
-            on_primary_down: if spec.has(READ_REPLICA) {
+            on_primary_down: if spec.has_flag(READ_REPLICA) {
                 OnPrimaryDown::Replica
             } else {
                 OnPrimaryDown::Fail
             },
             follow: spec
-                .has(FOLLOWED)
+                .has_flag(FOLLOWED)
                 .then(|| Follow::unpack(follow).unwrap_or_else(Follow::invalid)),
-            near_cache: spec.has(NEAR_CACHE),
+            near_cache: spec.has_flag(NEAR_CACHE),
             uuid_columns: (spec.max_value_bytes >> UUID_COLUMNS_SHIFT).to_le_bytes()[0],
-            has_extended_syntax: spec.has(EXTENDED_SYNTAX),
+            has_extended_syntax: spec.has_flag(EXTENDED_SYNTAX),
         }
     }
 }
@@ -408,6 +408,8 @@ pub(super) fn convert_named<'a, N: Clone, A, B: From<&'a A>>(groups: &'a [(N, A)
 /// # Errors
 /// Returns all errors in the file, including each group with an option that [`GroupSpec`] cannot represent.
 pub fn read_groups(file: SourceFile<'_>) -> Result<Vec<(String, GroupSpec)>, ConfigError> {
-    let is_lossless = |it: &GroupDefinition| GroupDefinition::from(&GroupSpec::from(it)) == *it;
+    let is_lossless = |definition: &GroupDefinition| {
+        GroupDefinition::from(&GroupSpec::from(definition)) == *definition
+    };
     Ok(convert_named(&parse_groups_where(file, is_lossless)?))
 }

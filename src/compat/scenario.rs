@@ -109,7 +109,7 @@ impl Scenario {
     #[must_use]
     pub fn ours(name: &str) -> Option<Self> {
         let spec = Spec::built_in(name).filter(|_| NAMES.contains(&name))?;
-        Some(Self::subset_of(spec))
+        Some(Self::from_spec_lossy(spec))
     }
 
     /// Parses a scenario file.
@@ -118,7 +118,7 @@ impl Scenario {
     /// The file is invalid, or has a load, phase or hypothesis that only `gcache loadgen` supports.
     pub fn read(text: &str) -> Result<Self, String> {
         let spec = Spec::read(text)?;
-        let scenario = Self::subset_of(spec.clone());
+        let scenario = Self::from_spec_lossy(spec.clone());
         let widened = Spec::from(scenario.clone());
         let is_complete = widened.load == spec.load
             && widened.phases == spec.phases
@@ -143,16 +143,16 @@ impl Scenario {
     #[must_use]
     pub fn without(self, actions: &[Action]) -> Self {
         let operations: Vec<_> = actions.iter().copied().map(Operation::from).collect();
-        Self::subset_of(Spec::from(self).without(&operations))
+        Self::from_spec_lossy(Spec::from(self).without(&operations))
     }
 
     /// Removes the long parts and shortens the others.
     #[must_use]
     pub fn quick(self) -> Self {
-        Self::subset_of(Spec::from(self).quick())
+        Self::from_spec_lossy(Spec::from(self).quick())
     }
 
-    fn subset_of(spec: Spec) -> Self {
+    fn from_spec_lossy(spec: Spec) -> Self {
         Self {
             name: spec.name,
             question: spec.question,

@@ -31,11 +31,11 @@ fn a_released_config_keeps_its_settings_and_the_changes_section() {
         url.compat_changes = None;
     }
     assert_eq!(converted, expected);
-    let shown = format!("{released:?}");
-    assert!(shown.contains("miss_queue: 7,"), "{shown}");
+    let debug_output = format!("{released:?}");
+    assert!(debug_output.contains("miss_queue: 7,"), "{debug_output}");
     assert!(
-        !shown.contains("sesame") && !shown.contains("advertise"),
-        "{shown}"
+        !debug_output.contains("sesame") && !debug_output.contains("advertise"),
+        "{debug_output}"
     );
 }
 
@@ -60,11 +60,11 @@ async fn a_built_in_origin_is_unwrapped_instead_of_bridged_twice() {
     let Some(OriginUrl::Postgres(url)) = &config.origin.url else {
         panic!("{config:?}")
     };
-    let [one, other] = ["one", "other"]
+    let [first, second] = ["one", "other"]
         .map(|name| crate::origin::open_postgres(url, &config.origin, name).unwrap());
-    let backend = import(Arc::clone(&one));
-    assert!(Arc::ptr_eq(&backend, &import(one)));
-    assert!(!Arc::ptr_eq(&backend, &import(other)));
+    let backend = import(Arc::clone(&first));
+    assert!(Arc::ptr_eq(&backend, &import(first)));
+    assert!(!Arc::ptr_eq(&backend, &import(second)));
 }
 
 #[test]

@@ -34,7 +34,7 @@ impl From<&GroupsRevision> for Revision {
         let groups = revision
             .groups
             .iter()
-            .map(|(name, it)| (name.clone(), Arc::new(it.as_ref().into())));
+            .map(|(name, definition)| (name.clone(), Arc::new(definition.as_ref().into())));
         Self {
             number: revision.number,
             at_unix_ms: revision.at_unix_ms,
@@ -47,7 +47,11 @@ impl From<&GroupsRevision> for Revision {
 impl State {
     /// Every group, ordered by ID.
     pub fn groups(&self) -> impl ExactSizeIterator<Item = &Group> {
-        let convert = || self.cache_groups().map(|it| Arc::new(it.into())).collect();
+        let convert = || {
+            self.cache_groups()
+                .map(|group| Arc::new(group.into()))
+                .collect()
+        };
         self.mirror
             .groups
             .get_or_init(convert)
@@ -87,7 +91,7 @@ impl View {
     fn mirrored_groups(&self) -> &[Arc<Group>] {
         let convert = || {
             self.cache_groups()
-                .map(|it| Arc::new(it.as_ref().into()))
+                .map(|group| Arc::new(group.as_ref().into()))
                 .collect()
         };
         self.mirror.groups.get_or_init(convert)

@@ -37,7 +37,7 @@ static EXPORTED: Mutex<Vec<Weak<Exported>>> = Mutex::new(Vec::new());
 pub(super) fn export(backend: Arc<dyn Backend>) -> Arc<dyn Origin> {
     let origin = Arc::new(Exported(backend));
     let mut exported = EXPORTED.lock();
-    exported.retain(|it| it.strong_count() > 0);
+    exported.retain(|weak| weak.strong_count() > 0);
     exported.push(Arc::downgrade(&origin));
     origin
 }
@@ -45,7 +45,7 @@ pub(super) fn export(backend: Arc<dyn Backend>) -> Arc<dyn Origin> {
 /// Converts an origin to a backend. An exported origin is unwrapped to its original backend, which preserves the
 /// methods and group options that [`Origin`] lacks. Any other origin is bridged.
 pub(in crate::compat) fn import(origin: Arc<dyn Origin>) -> Arc<dyn Backend> {
-    let is_same = |it: &&Weak<Exported>| std::ptr::addr_eq(it.as_ptr(), Arc::as_ptr(&origin));
+    let is_same = |weak: &&Weak<Exported>| std::ptr::addr_eq(weak.as_ptr(), Arc::as_ptr(&origin));
     let exported = EXPORTED.lock().iter().find(is_same).and_then(Weak::upgrade);
     match exported {
         Some(exported) => Arc::clone(&exported.0),
@@ -53,17 +53,17 @@ pub(in crate::compat) fn import(origin: Arc<dyn Origin>) -> Arc<dyn Backend> {
     }
 }
 
-type Pending<'a, T> = BoxFuture<'a, Result<T, LoadError>>;
+type LoadFuture<'a, T> = BoxFuture<'a, Result<T, LoadError>>;
 
 /// Implements both bridges from pairs of `Origin` and `Backend` methods. The methods in `with_group` take a group as
-/// their first argument and return a [`Pending`].
+/// their first argument and return a [`LoadFuture`].
 macro_rules! bridge {
     (
         with_group<$a:lifetime> { $( $old:ident = $new:ident($($arg:ident: $type:ty),*) -> $output:ty; )* }
         unchanged { $( $plain_old:ident = $plain_new:ident $(<$life:lifetime>)? ($($plain_arg:ident: $plain_type:ty),*) $(-> $plain_output:ty)?; )* }
     ) => {
         impl Origin for Exported {
-            $( fn $old<$a>(&$a self, group: &$a Group, $($arg: $type),*) -> Pending<$a, $output> {
+            $( fn $old<$a>(&$a self, group: &$a Group, $($arg: $type),*) -> LoadFuture<$a, $output> {
                 Box::pin(async move { self.0.$new(&group.into(), $($arg),*).await })
             } )*
 
@@ -71,11 +71,15 @@ macro_rules! bridge {
                 self.0.$plain_new($($plain_arg),*)
             } )*
 
-            fn load_with_fallback<'a>(&'a self, load: FallbackLoad<'a>, land: &'a mut LandMarked<'_>) -> Pending<'a, ()> {
+            fn load_with_fallback<'a>(
+                &'a self,
+                load: FallbackLoad<'a>,
+                on_row: &'a mut LandMarked<'_>,
+            ) -> LoadFuture<'a, ()> {
                 let FallbackLoad { group, keys, needs, max_silence } = load;
                 Box::pin(async move {
                     let load = FallbackRequest { group: &group.into(), keys, needs, max_silence };
-                    self.0.load_with_fallback(load, land).await
+                    self.0.load_with_fallback(load, on_row).await
                 })
             }
 
@@ -85,7 +89,7 @@ macro_rules! bridge {
         }
 
         impl<O: Deref<Target: Origin> + Send + Sync + fmt::Debug> Backend for Imported<O> {
-            $( fn $new<$a>(&$a self, group: &$a CacheGroup, $($arg: $type),*) -> Pending<$a, $output> {
+            $( fn $new<$a>(&$a self, group: &$a CacheGroup, $($arg: $type),*) -> LoadFuture<$a, $output> {
                 Box::pin(async move { self.0.$old(&group.into(), $($arg),*).await })
             } )*
 
@@ -93,11 +97,15 @@ macro_rules! bridge {
                 self.0.$plain_old($($plain_arg),*)
             } )*
 
-            fn load_with_fallback<'a>(&'a self, load: FallbackRequest<'a>, land: &'a mut LandMarked<'_>) -> Pending<'a, ()> {
+            fn load_with_fallback<'a>(
+                &'a self,
+                load: FallbackRequest<'a>,
+                on_row: &'a mut LandMarked<'_>,
+            ) -> LoadFuture<'a, ()> {
                 let FallbackRequest { group, keys, needs, max_silence } = load;
                 Box::pin(async move {
                     let load = FallbackLoad { group: &group.into(), keys, needs, max_silence };
-                    self.0.load_with_fallback(load, land).await
+                    self.0.load_with_fallback(load, on_row).await
                 })
             }
 
@@ -110,15 +118,15 @@ macro_rules! bridge {
 
 bridge! {
     with_group<'a> {
-        load = load(keys: &'a [Bytes], land: &'a mut Land<'_>) -> ();
-        load_where = load_fenced(keys: &'a [Bytes], needs: &'a [Need], land: &'a mut Land<'_>) -> ();
+        load = load(keys: &'a [Bytes], on_row: &'a mut Land<'_>) -> ();
+        load_where = load_fenced(keys: &'a [Bytes], needs: &'a [Need], on_row: &'a mut Land<'_>) -> ();
         check = check() -> ();
         check_key = check_key(key: &'a [u8]) -> ();
         inspect = inspect() -> Vec<Finding>;
     }
     unchanged {
-        detect_schema_changes = detect_schema_changes<'a>(groups: &'a [GroupId]) -> Pending<'a, Vec<GroupId>>;
-        prepare = prepare() -> Pending<'_, ()>;
+        detect_schema_changes = detect_schema_changes<'a>(groups: &'a [GroupId]) -> LoadFuture<'a, Vec<GroupId>>;
+        prepare = prepare() -> LoadFuture<'_, ()>;
         is_scarce = is_ramping_up() -> bool;
         wanted = desired_connections() -> u32;
         allow = limit_connections(connections: Option<u32>, cluster_limit: u32);
@@ -130,9 +138,9 @@ bridge! {
         probe = probe(timeout: Duration) -> BoxFuture<'_, bool>;
         network_restored = network_restored();
         replicas = replicas() -> Vec<(String, Result<(), String>)>;
-        position = position() -> Pending<'_, (i64, Position)>;
+        position = position() -> LoadFuture<'_, (i64, Position)>;
         watch_replicas = watch_replicas() -> BoxFuture<'_, ()>;
-        tend = maintain() -> Pending<'_, ()>;
+        tend = maintain() -> LoadFuture<'_, ()>;
         timelines = timelines() -> Option<Timelines>;
         change_source = change_source(url: Option<&PostgresUrl>) -> Option<Result<ChangeSource, OpenError>>;
         describe = describe() -> String;
@@ -145,16 +153,16 @@ impl Origin for Memory {
         &'a self,
         group: &'a Group,
         keys: &'a [Bytes],
-        land: &'a mut Land<'_>,
-    ) -> Pending<'a, ()> {
-        Box::pin(async move { Backend::load(self, &group.into(), keys, land).await })
+        on_row: &'a mut Land<'_>,
+    ) -> LoadFuture<'a, ()> {
+        Box::pin(async move { Backend::load(self, &group.into(), keys, on_row).await })
     }
 
-    fn check<'a>(&'a self, group: &'a Group) -> Pending<'a, ()> {
+    fn check<'a>(&'a self, group: &'a Group) -> LoadFuture<'a, ()> {
         Box::pin(async move { Backend::check(self, &group.into()).await })
     }
 
-    fn inspect<'a>(&'a self, group: &'a Group) -> Pending<'a, Vec<Finding>> {
+    fn inspect<'a>(&'a self, group: &'a Group) -> LoadFuture<'a, Vec<Finding>> {
         Box::pin(async move { Backend::inspect(self, &group.into()).await })
     }
 

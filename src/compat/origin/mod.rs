@@ -116,7 +116,7 @@ pub trait Origin: Send + Sync + std::fmt::Debug {
         needs: &'a [Need],
         on_row: &'a mut Land<'_>,
     ) -> BoxFuture<'a, Result<(), LoadError>> {
-        let _only_one_server = needs;
+        let _ignored_without_replicas = needs;
         self.load(group, keys, on_row)
     }
 
@@ -158,7 +158,7 @@ pub trait Origin: Send + Sync + std::fmt::Debug {
     /// Sets the connection limit per server, capped at [`wanted`](Self::wanted), which is also the limit for `None`.
     /// Excess connections are closed when they become idle. The second argument is the cluster-wide limit, or 0 if none
     /// is set.
-    fn allow(&self, _connections: Option<u32>, _all: u32) {}
+    fn allow(&self, _connections: Option<u32>, _cluster_limit: u32) {}
 
     /// Waits until the number of open connections is within the limit. Cancel-safe.
     fn are_kept(&self) -> BoxFuture<'_, ()> {
@@ -187,7 +187,7 @@ pub trait Origin: Send + Sync + std::fmt::Debug {
 
     /// Checks, within the timeout, whether the server that has the current data is reachable.
     #[doc(hidden)]
-    fn probe(&self, _limit: Duration) -> BoxFuture<'_, bool> {
+    fn probe(&self, _timeout: Duration) -> BoxFuture<'_, bool> {
         Box::pin(std::future::ready(!self.is_away()))
     }
 
