@@ -44,9 +44,9 @@ impl KeyHash {
     pub fn of(group: GroupId, key: &[u8]) -> Self {
         // Hash a stack copy in one shot, because initializing the streaming state costs more than hashing a typical
         // key. Zeroing a maximum-size buffer is also costly, so try a small buffer first.
-        let short = hash_on_stack::<{ PREFIX + USUAL_KEY_BYTES }>(group, key);
-        let whole = || hash_on_stack::<{ PREFIX + MAX_KEY_BYTES }>(group, key);
-        short.or_else(whole).unwrap_or_else(|| {
+        let short = hash_on_stack::<{ PREFIX_BYTES + SMALL_KEY_BYTES }>(group, key);
+        let hash_long_key = || hash_on_stack::<{ PREFIX_BYTES + MAX_KEY_BYTES }>(group, key);
+        short.or_else(hash_long_key).unwrap_or_else(|| {
             let mut state = xxhash_rust::xxh3::Xxh3Default::new();
             state.update(&group.0.to_le_bytes());
             state.update(key);
@@ -69,18 +69,18 @@ impl KeyHash {
 }
 
 /// The size of the group ID that precedes the key.
-const PREFIX: usize = size_of::<u32>();
+const PREFIX_BYTES: usize = size_of::<u32>();
 
 /// The longest key for the small buffer, which covers most keys.
-const USUAL_KEY_BYTES: usize = 60;
+const SMALL_KEY_BYTES: usize = 60;
 
 /// Hashes the key in a stack buffer of `CAPACITY` bytes. Returns `None` if it does not fit.
 #[inline]
 fn hash_on_stack<const CAPACITY: usize>(group: GroupId, key: &[u8]) -> Option<KeyHash> {
     let mut buffer = [0; CAPACITY];
-    let end = PREFIX + key.len();
-    buffer.get_mut(PREFIX..end)?.copy_from_slice(key);
-    buffer[..PREFIX].copy_from_slice(&group.0.to_le_bytes());
+    let end = PREFIX_BYTES + key.len();
+    buffer.get_mut(PREFIX_BYTES..end)?.copy_from_slice(key);
+    buffer[..PREFIX_BYTES].copy_from_slice(&group.0.to_le_bytes());
     Some(KeyHash(xxhash_rust::xxh3::xxh3_64(&buffer[..end])))
 }
 
@@ -103,9 +103,9 @@ mod tests {
             4000,
         ] {
             let key = vec![b'k'; len];
-            let mut whole = 7u32.to_le_bytes().to_vec();
-            whole.extend_from_slice(&key);
-            let expected = xxhash_rust::xxh3::xxh3_64(&whole);
+            let mut input = 7u32.to_le_bytes().to_vec();
+            input.extend_from_slice(&key);
+            let expected = xxhash_rust::xxh3::xxh3_64(&input);
             assert_eq!(
                 KeyHash::of(GroupId(7), &key).0,
                 expected,
@@ -128,10 +128,10 @@ mod tests {
             let key: Vec<u8> = (0..key_hex.len() / 2)
                 .map(|i| u8::from_str_radix(&key_hex[2 * i + 1..2 * i + 3], 16).unwrap())
                 .collect();
-            let got = KeyHash::of(GroupId(group.parse().unwrap()), &key);
-            assert_eq!(format!("{:016x}", got.0), hash, "{line}");
-            assert_eq!(got.partition().0.to_string(), partition, "{line}");
-            assert_eq!(got.shard().to_string(), shard, "{line}");
+            let actual = KeyHash::of(GroupId(group.parse().unwrap()), &key);
+            assert_eq!(format!("{:016x}", actual.0), hash, "{line}");
+            assert_eq!(actual.partition().0.to_string(), partition, "{line}");
+            assert_eq!(actual.shard().to_string(), shard, "{line}");
             checked += 1;
         }
         assert!(checked >= 40, "only {checked} vectors");
