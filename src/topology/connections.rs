@@ -48,38 +48,38 @@ pub fn allowed(state: &State, member: NodeId, has_had_lease: bool) -> Option<u32
 /// A member's working allocation during planning.
 struct Allocation {
     id: NodeId,
-    before: Share,
+    previous: Share,
     limit: u32,
     held: u32,
     /// The number of connections requested; `None` if the share is fixed.
-    wanted: Option<u32>,
+    requested: Option<u32>,
     /// Additional connections required as the change reader or its spare.
     reserved: u32,
 }
 
 impl Allocation {
-    /// `reported` is the latest report from the member's current incarnation.
-    fn of(record: &MemberRecord, reported: Option<&Connections>, reserved: u32) -> Self {
+    /// `report` is the latest report from the member's current incarnation.
+    fn new(record: &MemberRecord, report: Option<&Connections>, reserved: u32) -> Self {
         let share = record.share;
-        let has_complied = reported.is_some_and(|reported| reported.keeps_to >= share.since);
+        let has_complied = report.is_some_and(|report| report.keeps_to >= share.since);
         let is_eligible = match record.status {
             MemberStatus::Joining | MemberStatus::Up => true,
             // A member that went down before it was allocated a connection needs one to recover.
             MemberStatus::Down => share.most == 0 && record.replaced_by.is_none(),
             MemberStatus::Leaving => false,
         };
-        let wanted = reported.map(|reported| reported.wanted);
+        let requested = report.map(|report| report.wanted);
         Self {
             id: record.id,
-            before: share,
+            previous: share,
             limit: share.most,
             held: if has_complied { share.most } else { share.held },
-            wanted: wanted.filter(|wanted| is_eligible && *wanted > 0),
+            requested: requested.filter(|requested| is_eligible && *requested > 0),
             reserved,
         }
     }
 
-    fn missing(&self, target: u32) -> u32 {
+    fn deficit(&self, target: u32) -> u32 {
         target.saturating_sub(self.limit)
     }
 }
@@ -95,25 +95,25 @@ pub fn plan(state: &State, reports: &BTreeMap<NodeId, Connections>) -> Option<Co
         .members()
         .map(|record| {
             let reserved = state.changes().reserved_connections(record.id);
-            Allocation::of(record, reports.get(&record.id), reserved)
+            Allocation::new(record, reports.get(&record.id), reserved)
         })
         .collect();
     let fixed = allocations
         .iter()
-        .filter(|allocation| allocation.wanted.is_none());
+        .filter(|allocation| allocation.requested.is_none());
     let fixed: u32 = fixed.map(|allocation| allocation.held).sum();
     let targets = fair_shares(&allocations, budget.saturating_sub(fixed));
     let held: u32 = allocations.iter().map(|allocation| allocation.held).sum();
     let free = budget.saturating_sub(held);
-    let missing: u32 = allocations
+    let total_deficit: u32 = allocations
         .iter()
         .zip(&targets)
-        .map(|(allocation, target)| allocation.missing(*target))
+        .map(|(allocation, target)| allocation.deficit(*target))
         .sum();
-    if missing + SPARE > free {
+    if total_deficit + SPARE > free {
         // Shrink shares only if there are too few free connections.
         for (allocation, target) in allocations.iter_mut().zip(&targets) {
-            if allocation.wanted.is_some() && allocation.limit > *target {
+            if allocation.requested.is_some() && allocation.limit > *target {
                 allocation.limit = *target;
             }
         }
@@ -127,12 +127,12 @@ fn grow(allocations: &mut [Allocation], targets: &[u32], mut free: u32) {
     let mut order: Vec<usize> = (0..allocations.len()).collect();
     order.sort_by_key(|index| allocations[*index].limit);
     // Give every member one connection before any gets more.
-    for at_most in [1, u32::MAX] {
+    for cap in [1, u32::MAX] {
         for index in &order {
-            let (allocation, target) = (&mut allocations[*index], targets[*index].min(at_most));
+            let (allocation, target) = (&mut allocations[*index], targets[*index].min(cap));
             // Connections that the member still holds do not come out of `free`.
             let extra = allocation
-                .missing(target)
+                .deficit(target)
                 .min(free + allocation.held - allocation.limit);
             allocation.limit += extra;
             free -= allocation.limit.saturating_sub(allocation.held);
@@ -152,15 +152,16 @@ fn fair_shares(allocations: &[Allocation], available: u32) -> Vec<u32> {
     let mut claims: Vec<(u32, usize)> = allocations
         .iter()
         .enumerate()
-        .filter_map(|(index, allocation)| Some((allocation.wanted?, index)))
+        .filter_map(|(index, allocation)| Some((allocation.requested?, index)))
         .collect();
     claims.sort_by_key(|(_, index)| (allocations[*index].limit == 0, *index));
     let base_total = u32::try_from(claims.len())
         .unwrap_or(u32::MAX)
         .min(available);
-    for (number, (_, index)) in claims.iter().enumerate() {
-        let has_one = (number as u64) < u64::from(base_total) || allocations[*index].limit > 0;
-        targets[*index] = u32::from(has_one);
+    for (position, (_, index)) in claims.iter().enumerate() {
+        let gets_connection =
+            (position as u64) < u64::from(base_total) || allocations[*index].limit > 0;
+        targets[*index] = u32::from(gets_connection);
     }
     let mut remaining = available - base_total;
     // Reserve for the reader first. Its reservation is larger than the spare's.
@@ -172,9 +173,9 @@ fn fair_shares(allocations: &[Allocation], available: u32) -> Vec<u32> {
     }
     remaining = remaining.saturating_sub(SPARE);
     claims.sort_unstable();
-    for (number, (wanted, index)) in claims.iter().enumerate() {
-        let others = u32::try_from(claims.len() - number).unwrap_or(u32::MAX);
-        let extra = (remaining / others).min(wanted - 1);
+    for (position, (requested, index)) in claims.iter().enumerate() {
+        let remaining_claims = u32::try_from(claims.len() - position).unwrap_or(u32::MAX);
+        let extra = (remaining / remaining_claims).min(requested - 1);
         let extra = if targets[*index] > 0 { extra } else { 0 };
         targets[*index] += extra;
         remaining -= extra;
@@ -185,7 +186,7 @@ fn fair_shares(allocations: &[Allocation], available: u32) -> Vec<u32> {
 /// Builds the command for the changed shares; `None` if none changed.
 fn command(state: &State, allocations: &[Allocation]) -> Option<Command> {
     let is_changed = |allocation: &&Allocation| {
-        (allocation.before.most, allocation.before.held) != (allocation.limit, allocation.held)
+        (allocation.previous.most, allocation.previous.held) != (allocation.limit, allocation.held)
     };
     let changed = allocations.iter().filter(is_changed);
     let shares: Vec<NewShare> = changed
@@ -215,11 +216,11 @@ mod tests {
     struct Cluster {
         state: State,
         reports: BTreeMap<NodeId, Connections>,
-        wanted: u32,
+        requested: u32,
     }
 
     impl Cluster {
-        fn of(members: u64, budget: u32, wanted: u32) -> Self {
+        fn new(members: u64, budget: u32, requested: u32) -> Self {
             let mut cluster = Self {
                 state: State::found(Founding {
                     cluster: ClusterId(1),
@@ -228,7 +229,7 @@ mod tests {
                     first: named("n1"),
                 }),
                 reports: BTreeMap::new(),
-                wanted,
+                requested,
             };
             cluster.apply(&Command::SetConnections(budget));
             for id in 2..=members {
@@ -245,25 +246,25 @@ mod tests {
             self.apply(&Command::Join(named(&format!("n{id}"))));
         }
 
-        /// Reports compliance with the current epoch for all members except `silent`.
-        fn comply(&mut self, silent: &[u64]) {
+        /// Reports compliance with the current epoch for all members except `unresponsive`.
+        fn comply(&mut self, unresponsive: &[u64]) {
             let epoch = self.state.epoch();
             for member in self.state.members() {
-                if !silent.contains(&member.id.0) {
-                    let wanted = self.wanted;
+                if !unresponsive.contains(&member.id.0) {
                     let report = Connections {
                         keeps_to: epoch,
-                        wanted,
+                        wanted: self.requested,
                     };
                     self.reports.insert(member.id, report);
                 }
             }
         }
 
-        /// Applies plans until the shares converge, with all members except `silent` complying. Returns the shares.
-        fn settle(&mut self, silent: &[u64]) -> Vec<u32> {
+        /// Applies plans until the shares converge, with all members except `unresponsive` complying. Returns the
+        /// shares.
+        fn converge(&mut self, unresponsive: &[u64]) -> Vec<u32> {
             for _ in 0..9 {
-                self.comply(silent);
+                self.comply(unresponsive);
                 let Some(command) = plan(&self.state, &self.reports) else {
                     return self.shares();
                 };
@@ -286,7 +287,7 @@ mod tests {
 
     #[test]
     fn each_has_what_it_wants_or_as_much_as_the_others() {
-        for (members, budget, wanted, expected) in [
+        for (members, budget, requested, expected) in [
             (1, 80, 8, vec![8]),
             (3, 80, 8, vec![8, 8, 8]),
             (3, 80, 50, vec![26, 26, 26]),
@@ -294,52 +295,56 @@ mod tests {
             (4, 60, 16, vec![14, 14, 15, 15]),
             (12, 60, 8, vec![4, 4, 5, 5, 5, 5, 5, 5, 5, 5, 5, 5]),
         ] {
-            let mut cluster = Cluster::of(members, budget, wanted);
-            assert_eq!(cluster.settle(&[]), expected, "{members} {budget} {wanted}");
+            let mut cluster = Cluster::new(members, budget, requested);
+            assert_eq!(
+                cluster.converge(&[]),
+                expected,
+                "{members} {budget} {requested}"
+            );
         }
     }
 
     #[test]
     fn nobody_grows_before_the_others_have_shrunk() {
-        let mut cluster = Cluster::of(2, 20, 30);
-        assert_eq!(cluster.settle(&[]), [9, 9]);
+        let mut cluster = Cluster::new(2, 20, 30);
+        assert_eq!(cluster.converge(&[]), [9, 9]);
         cluster.join(3);
         // The new member gets one of the two spare connections.
         assert_eq!(cluster.shares(), [9, 9, 1]);
         assert_eq!(
-            cluster.settle(&[1]),
+            cluster.converge(&[1]),
             [6, 6, 5],
             "member 1's connections are not reallocated"
         );
         assert_eq!(cluster.held(), 20);
-        assert_eq!(cluster.settle(&[]), [6, 6, 6]);
+        assert_eq!(cluster.converge(&[]), [6, 6, 6]);
     }
 
     #[test]
     fn what_a_silent_member_has_is_free_only_when_it_is_removed() {
-        let mut cluster = Cluster::of(3, 32, 30);
-        assert_eq!(cluster.settle(&[]), [10, 10, 10]);
+        let mut cluster = Cluster::new(3, 32, 30);
+        assert_eq!(cluster.converge(&[]), [10, 10, 10]);
         let down = Command::SetStatus(SetStatus {
             id: NodeId(3),
             status: MemberStatus::Down,
             incarnation: Incarnation(1),
         });
         cluster.apply(&down);
-        assert_eq!(cluster.settle(&[3]), [10, 10, 10]);
+        assert_eq!(cluster.converge(&[3]), [10, 10, 10]);
         cluster.apply(&Command::RemoveMember(NodeId(3)));
-        assert_eq!(cluster.settle(&[]), [15, 15]);
+        assert_eq!(cluster.converge(&[]), [15, 15]);
     }
 
     #[test]
     fn a_smaller_budget_takes_from_all_and_members_for_whom_there_is_none_wait() {
-        let mut cluster = Cluster::of(4, 50, 30);
-        assert_eq!(cluster.settle(&[]), [12, 12, 12, 12]);
+        let mut cluster = Cluster::new(4, 50, 30);
+        assert_eq!(cluster.converge(&[]), [12, 12, 12, 12]);
         cluster.apply(&Command::SetConnections(6));
-        assert_eq!(cluster.settle(&[]), [1, 1, 1, 1]);
+        assert_eq!(cluster.converge(&[]), [1, 1, 1, 1]);
         for id in 5..=7 {
             cluster.join(id);
         }
-        assert_eq!(cluster.settle(&[]), [1, 1, 1, 1, 1, 1, 0]);
+        assert_eq!(cluster.converge(&[]), [1, 1, 1, 1, 1, 1, 0]);
         // Member 7 is marked down while it waits, and then resumes reporting.
         cluster.apply(&Command::SetStatus(SetStatus {
             id: NodeId(7),
@@ -347,12 +352,12 @@ mod tests {
             incarnation: Incarnation(1),
         }));
         cluster.apply(&Command::SetConnections(9));
-        assert_eq!(cluster.settle(&[]), [1; 7]);
+        assert_eq!(cluster.converge(&[]), [1; 7]);
     }
 
     #[test]
     fn a_process_has_one_connection_until_it_holds_a_lease() {
-        let mut cluster = Cluster::of(2, 80, 30);
+        let mut cluster = Cluster::new(2, 80, 30);
         let allowed = |cluster: &Cluster, id, has_had_lease| {
             allowed(&cluster.state, NodeId(id), has_had_lease)
         };

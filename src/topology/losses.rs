@@ -27,16 +27,16 @@ pub fn losses(state: &State, is_reachable: impl Fn(NodeId) -> bool) -> Losses {
     let voter_sets = voter_sets
         .into_iter()
         .filter(|voter_set| !voter_set.is_empty());
-    let spare = |voter_set: &BTreeSet<NodeId>| {
+    let tolerated_failures = |voter_set: &BTreeSet<NodeId>| {
         let up = voter_set.iter().filter(|id| is_up(**id)).count();
         up.checked_sub(voter_set.len() / 2 + 1)
     };
-    let voters = voter_sets.clone().map(spare).min().flatten();
+    let voters = voter_sets.clone().map(tolerated_failures).min().flatten();
     let mut lines = vec![match voters {
         None => "quorum lost: no changes can be committed".to_owned(),
         Some(0) => "tolerates no voter failures".to_owned(),
         Some(1) => "tolerates one voter failure".to_owned(),
-        Some(more) => format!("tolerates {} voter failures", number(more)),
+        Some(failures) => format!("tolerates {} voter failures", number(failures)),
     }];
     if quorum.is_joint() {
         lines.push("a voter change is in progress".to_owned());
@@ -52,11 +52,11 @@ pub fn losses(state: &State, is_reachable: impl Fn(NodeId) -> bool) -> Losses {
         ));
     }
     let votes_last = |id: &&NodeId| state.member(**id).is_some_and(|member| member.votes_last);
-    let last = quorum.voters.iter().filter(votes_last).count();
-    if last > 0 {
-        let (last, all) = (number(last), number(count));
+    let non_preferred = quorum.voters.iter().filter(votes_last).count();
+    if non_preferred > 0 {
+        let (non_preferred, total) = (number(non_preferred), number(count));
         lines.push(format!(
-            "{last} of {all} voters will be replaced once preferred nodes can vote (raft.may_vote)"
+            "{non_preferred} of {total} voters will be replaced once preferred nodes can vote (raft.may_vote)"
         ));
     }
     // Zone warnings are redundant if no voter failure is tolerated.
@@ -82,8 +82,8 @@ fn zones(state: &State, voters: &BTreeSet<NodeId>, is_up: impl Fn(NodeId) -> boo
         if *in_zone == up.len() {
             format!("all voters are in zone {zone}")
         } else {
-            let (some, all) = (number(*in_zone), number(voters.len()));
-            format!("{some} of {all} voters are in zone {zone}")
+            let (zone_voters, total) = (number(*in_zone), number(voters.len()));
+            format!("{zone_voters} of {total} voters are in zone {zone}")
         }
     };
     fatal.map(line).collect()
@@ -98,11 +98,11 @@ fn copies(state: &State) -> Vec<String> {
     if no_standby > 0 {
         lines.push(format!("{no_standby} partitions have no standby"));
     } else if state.has_copies() {
-        let without = assignments().filter(|assignment| !assignment.copies.are_kept);
-        match without.count() {
+        let without_copies = assignments().filter(|assignment| !assignment.copies.are_kept);
+        match without_copies.count() {
             0 => {}
-            without => lines.push(format!(
-                "{without} partitions have only one copy of their values"
+            without_copies => lines.push(format!(
+                "{without_copies} partitions have only one copy of their values"
             )),
         }
     }
@@ -161,33 +161,43 @@ mod tests {
 
     #[test]
     fn what_may_be_lost_is_said_in_words() {
-        let (one, no) = ("tolerates one voter failure", "tolerates no voter failures");
-        let lost = "quorum lost: no changes can be committed";
+        let (tolerates_one, tolerates_none) =
+            ("tolerates one voter failure", "tolerates no voter failures");
+        let quorum_lost = "quorum lost: no changes can be committed";
         let no_standby = "4096 partitions have no standby";
         let none: &[u64] = &[];
-        for (zones, voters, silent, spare, lines) in [
-            (&["a"][..], 1, none, Some(0), &[no, no_standby][..]),
+        for (zones, voters, unreachable, tolerated_failures, lines) in [
+            (
+                &["a"][..],
+                1,
+                none,
+                Some(0),
+                &[tolerates_none, no_standby][..],
+            ),
             (
                 &["a", "b"],
                 1,
                 &[],
                 Some(0),
-                &[no, "two members are up, but the cluster has only one voter"],
+                &[
+                    tolerates_none,
+                    "two members are up, but the cluster has only one voter",
+                ],
             ),
-            (&["a", "b", "c"], 3, &[], Some(1), &[one]),
+            (&["a", "b", "c"], 3, &[], Some(1), &[tolerates_one]),
             (
                 &["a", "b", "b"],
                 3,
                 &[],
                 Some(1),
-                &[one, "two of three voters are in zone b"],
+                &[tolerates_one, "two of three voters are in zone b"],
             ),
             (
                 &["a", "a", "a"],
                 3,
                 &[],
                 Some(1),
-                &[one, "all voters are in zone a"],
+                &[tolerates_one, "all voters are in zone a"],
             ),
             (
                 &["a", "b", "c", "a", "b"],
@@ -202,18 +212,22 @@ mod tests {
                 &[],
                 Some(1),
                 &[
-                    one,
+                    tolerates_one,
                     "one of three voters will be replaced once preferred nodes can vote (raft.may_vote)",
                 ],
             ),
-            (&["a", "b", "c"], 3, &[3], Some(0), &[no]),
-            (&["a", "b", "c"], 3, &[2, 3], None, &[lost]),
+            (&["a", "b", "c"], 3, &[3], Some(0), &[tolerates_none]),
+            (&["a", "b", "c"], 3, &[2, 3], None, &[quorum_lost]),
         ] {
             let state = members(zones, voters);
-            let found = losses(&state, |id| !silent.contains(&id.0));
+            let actual = losses(&state, |id| !unreachable.contains(&id.0));
             let lines = lines.iter().map(ToString::to_string).collect();
-            let voters = spare;
-            assert_eq!(found, Losses { voters, lines }, "{zones:?} {silent:?}");
+            let voters = tolerated_failures;
+            assert_eq!(
+                actual,
+                Losses { voters, lines },
+                "{zones:?} {unreachable:?}"
+            );
         }
     }
 }

@@ -9,7 +9,7 @@ use crate::topology::model::group::{
 use crate::topology::model::keys::KeyType;
 
 /// Returns the lowest command version that supports every option in `definition`.
-pub(super) fn version_of(definition: &GroupDefinition) -> u32 {
+pub(super) fn required_version(definition: &GroupDefinition) -> u32 {
     if definition.near_cache {
         return NEAR_CACHE_VERSION;
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 // An import cycle: `Command` delegates its `SetGroups` and `Audited` variants to `LogCommand`.
 use super::Command;
-use super::group_version::version_of;
+use super::group_version::required_version;
 use crate::topology::model::audit::AUDIT_VERSION;
 use crate::topology::model::group::GroupDefinition;
 
@@ -55,7 +55,7 @@ impl LogCommand {
             Self::SetGroups(set) => set
                 .upserts
                 .iter()
-                .map(|(_, definition)| version_of(definition))
+                .map(|(_, definition)| required_version(definition))
                 .max()
                 .unwrap_or(1),
             Self::Audited(audited) => audited

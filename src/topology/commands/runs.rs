@@ -28,12 +28,12 @@ mod tests {
     #[test]
     fn a_run_ends_at_a_gap_and_where_the_content_changes() {
         let contents = [(3, 'a'), (4, 'a'), (5, 'b'), (7, 'b'), (8, 'b'), (9, 'a')];
-        let found = runs(contents.map(|(partition, content)| (Partition(partition), content)));
-        let found = found
+        let actual = runs(contents.map(|(partition, content)| (Partition(partition), content)));
+        let actual = actual
             .into_iter()
             .map(|(first, count, content)| (first.0, count, content));
         let expected = [(3, 2, 'a'), (5, 1, 'b'), (7, 2, 'b'), (9, 1, 'a')];
-        assert!(found.eq(expected));
+        assert!(actual.eq(expected));
         assert!(runs::<()>([]).is_empty());
     }
 }

@@ -6,7 +6,7 @@
 
 use super::facts::{Facts, change};
 use super::removal;
-use super::voters::{leadership_transfer_target, vote};
+use super::voters::{leadership_transfer_target, next_voter_change};
 use crate::ids::NodeId;
 use crate::topology::commands::{Command, SetStatus};
 use crate::topology::model::member::{MemberRecord, MemberStatus};
@@ -48,12 +48,12 @@ pub fn decide(facts: &Facts<'_>) -> Next {
     // Add all eligible members to the ring before selecting voters.
     let add_learner = || add_learner(facts).map(Step::ChangeQuorum);
     let enter_ring = || enter_ring(facts).map(Step::Propose);
-    let vote = || vote(facts).map(Step::ChangeQuorum);
+    let next_voter_change = || next_voter_change(facts).map(Step::ChangeQuorum);
     let leadership_transfer_target = || leadership_transfer_target(facts).map(Step::HandOver);
     let remove_departed = || facts.remove_departed();
     match add_learner()
         .or_else(enter_ring)
-        .or_else(vote)
+        .or_else(next_voter_change)
         .or_else(leadership_transfer_target)
         .or_else(remove_departed)
     {
@@ -86,13 +86,13 @@ fn add_learner(facts: &Facts<'_>) -> Option<QuorumChange> {
     let is_eligible =
         |member: &&MemberRecord| member.status != MemberStatus::Down || facts.has_recovered(member);
     let mut members = facts.state.members().filter(is_eligible);
-    let outside = members.find(|member| !quorum.contains(member.id))?;
-    Some(change([(outside.id, QuorumRole::Learner)]))
+    let missing_member = members.find(|member| !quorum.contains(member.id))?;
+    Some(change([(missing_member.id, QuorumRole::Learner)]))
 }
 
 /// Marks a caught-up member as up if it is joining, or is down and renewing again.
 fn enter_ring(facts: &Facts<'_>) -> Option<Command> {
-    let may_enter = |member: &&MemberRecord| match member.status {
+    let is_eligible = |member: &&MemberRecord| match member.status {
         MemberStatus::Joining => {
             facts.has_caught_up(member.id) && facts.has_origin_connections(member)
         }
@@ -103,11 +103,11 @@ fn enter_ring(facts: &Facts<'_>) -> Option<Command> {
         }
         MemberStatus::Up | MemberStatus::Leaving => false,
     };
-    let joining = facts.state.members().find(may_enter)?;
+    let eligible_member = facts.state.members().find(is_eligible)?;
     Some(Command::SetStatus(SetStatus {
-        id: joining.id,
+        id: eligible_member.id,
         status: MemberStatus::Up,
-        incarnation: joining.incarnation,
+        incarnation: eligible_member.incarnation,
     }))
 }
 
@@ -127,7 +127,7 @@ impl Facts<'_> {
     /// Whether rebalancing is delayed after a failover. If the member returns soon, partitions rebalanced in the
     /// meantime would move twice.
     fn is_rebalance_delayed(&self) -> bool {
-        let is_recent = |at| self.noted.now.since(at) < REBALANCE_DELAY_MS;
+        let is_recent = |failed_over_at| self.noted.now.since(failed_over_at) < REBALANCE_DELAY_MS;
         self.noted.failed_over.is_some_and(is_recent)
     }
 
@@ -148,7 +148,9 @@ impl Facts<'_> {
                 Some(Step::Propose(command))
             }
             removal::Step::ChangeQuorum(change, _) => Some(Step::ChangeQuorum(change)),
-            removal::Step::Gone | removal::Step::Refuse(_) | removal::Step::Wait(_) => None,
+            removal::Step::AlreadyRemoved | removal::Step::Refuse(_) | removal::Step::Wait(_) => {
+                None
+            }
         });
         steps.next()
     }

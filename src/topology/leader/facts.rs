@@ -89,10 +89,10 @@ impl Facts<'_> {
     /// Whether a down member is renewing again and has applied the settled epoch.
     pub(super) fn has_recovered(&self, member: &MemberRecord) -> bool {
         let latest = self.noted.heard.get(&member.id);
-        let has_recovered = |(renewal, at): &(Renewal, Millis)| {
+        let has_recovered = |(renewal, received_at): &(Renewal, Millis)| {
             renewal.incarnation == member.incarnation
                 && renewal.epoch >= self.noted.settled
-                && self.noted.now.since(*at) < RECENT_RENEWAL_MS
+                && self.noted.now.since(*received_at) < RECENT_RENEWAL_MS
         };
         member.replaced_by.is_none() && latest.is_some_and(has_recovered)
     }
@@ -104,10 +104,10 @@ impl Facts<'_> {
         let connections = latest.map(|(renewal, _)| renewal.connections);
         let is_ready = connections.is_some_and(|report| report.keeps_to >= member.share.since);
         let needs_none = is_ready && connections.is_some_and(|report| report.wanted == 0);
-        let has_any = member.share.most > 0 || needs_none;
+        let has_share = member.share.most > 0 || needs_none;
         // A joining member opens connections first. A down member has no lease, so it can do so only once it is up.
         let may_open = is_ready || member.status == MemberStatus::Down;
-        !self.state.shares_connections() || (has_any && may_open)
+        !self.state.shares_connections() || (has_share && may_open)
     }
 
     /// Whether most members are unresponsive, which suggests that this node is partitioned from them. Unresponsive
@@ -157,7 +157,7 @@ impl Facts<'_> {
             return true;
         }
         // A restarted peer stays in the probe state until there is a new entry to send.
-        let has_all = |peer: &Progress| peer.matched >= self.last_index;
+        let has_all_entries = |peer: &Progress| peer.matched >= self.last_index;
         let has_low_lag =
             |peer: &Progress| peer.is_replicating && peer.matched + MAX_LAG >= self.last_index;
         let mut peers = self.progress.iter().filter(|peer| peer.node == id);
@@ -165,7 +165,7 @@ impl Facts<'_> {
             let has_recent_contact = peer
                 .silent_ticks
                 .is_some_and(|ticks| ticks <= RESPONSIVE_TICKS);
-            has_recent_contact && (has_all(peer) || has_low_lag(peer))
+            has_recent_contact && (has_all_entries(peer) || has_low_lag(peer))
         })
     }
 }

@@ -82,8 +82,8 @@ impl Leader {
                     effects.push(Effect::Ask(Question { term, about }));
                 } else {
                     let reason = "too many member removals are in progress";
-                    let end = Removal::Unfinished(reason.into());
-                    effects.push(Effect::Removal(caller, end));
+                    let result = Removal::Unfinished(reason.into());
+                    effects.push(Effect::Removal(caller, result));
                 }
             }
             // Ignore results from other terms.
@@ -93,7 +93,7 @@ impl Leader {
             Event::Answered { question, outcome } => match question.about {
                 About::Renewals(round) => {
                     let round = (round, outcome == Outcome::Applied);
-                    term.round_ended(round, (now, state), &self.settings, &mut effects);
+                    term.on_round_completed(round, (now, state), &self.settings, &mut effects);
                     let settled = term.settled(now, state, &self.settings);
                     effects.push(Effect::Publish(settled));
                 }
@@ -102,13 +102,13 @@ impl Leader {
                     should_plan = true;
                 }
                 About::Removal(caller) => {
-                    effects.extend(term.removals.unconfirmed(caller, &outcome));
+                    effects.extend(term.removals.on_check_failed(caller, &outcome));
                 }
             },
             Event::Ended { outcome, .. } => {
                 // An immediate retry of a refused step would fail again, so wait for the next tick.
                 should_plan = outcome == Outcome::Applied;
-                term.step_ended(outcome, (now, state), &mut effects);
+                term.on_step_completed(outcome, (now, state), &mut effects);
             }
         }
         if let Some(round) = term.begin_round() {
@@ -127,14 +127,14 @@ impl Leader {
 
     /// Starts or ends a term to match the Raft status.
     fn sync_term(&mut self, context: &Around<'_>, effects: &mut Vec<Effect>) {
-        let leads = context.standing.leads;
-        if leads == self.term.as_ref().map(|term| term.number) {
+        let leader_term = context.standing.leads;
+        if leader_term == self.term.as_ref().map(|term| term.number) {
             return;
         }
         if let Some(term) = self.term.take() {
             term.end(effects);
         }
-        self.term = leads.map(|number| Term::new(number, context.now));
+        self.term = leader_term.map(|number| Term::new(number, context.now));
         let settled = match &mut self.term {
             Some(term) => term.settled(context.now, context.state, &self.settings),
             None => Settled::default(),

@@ -30,7 +30,7 @@ struct PendingRemoval {
     /// Set if the last step was not applied, so that other work runs first at the next tick.
     skips_next_tick: bool,
     /// Descriptions of the completed steps.
-    done: Vec<String>,
+    completed_steps: Vec<String>,
     /// The reason why the removal is blocked.
     blocked_reason: String,
 }
@@ -55,7 +55,7 @@ impl Removals {
             started_at: now,
             confirmed: None,
             skips_next_tick: false,
-            done: Vec::new(),
+            completed_steps: Vec::new(),
             blocked_reason: "this node's leadership is not confirmed yet".into(),
         });
         true
@@ -69,7 +69,7 @@ impl Removals {
     }
 
     /// Ends a removal whose leadership check failed.
-    pub(super) fn unconfirmed(&mut self, caller: Caller, outcome: &Outcome) -> Option<Effect> {
+    pub(super) fn on_check_failed(&mut self, caller: Caller, outcome: &Outcome) -> Option<Effect> {
         let pending = self.end(caller)?;
         Some(match outcome {
             Outcome::NotLeader(leader) => pending.not_leader(*leader),
@@ -95,11 +95,11 @@ impl Removals {
         let in_flight = in_flight.map(|step| step.caller);
         self.0.retain(|pending| {
             let is_overdue = now.since(pending.started_at) >= REMOVAL_MAX_MS;
-            let ends = is_overdue && in_flight != Some(pending.caller);
-            if ends {
+            let should_end = is_overdue && in_flight != Some(pending.caller);
+            if should_end {
                 effects.push(pending.unfinished(&pending.blocked_reason));
             }
-            !ends
+            !should_end
         });
     }
 
@@ -115,11 +115,11 @@ impl Removals {
         while let Some(pending) = self.0.get_mut(index) {
             index += 1;
             let skips_next_tick = std::mem::take(&mut pending.skips_next_tick);
-            let Some(since) = pending.confirmed.filter(|_| !skips_next_tick) else {
+            let Some(confirmed_at) = pending.confirmed.filter(|_| !skips_next_tick) else {
                 continue;
             };
             let facts = Facts {
-                led_ticks: now.since(since) / TICK_MS,
+                led_ticks: now.since(confirmed_at) / TICK_MS,
                 ..*facts
             };
             let caller = pending.caller;
@@ -127,7 +127,7 @@ impl Removals {
                 caller,
                 description,
             };
-            let end = match removal::next(&facts, pending.member) {
+            let result = match removal::next(&facts, pending.member) {
                 removal::Step::Propose(command, description) => {
                     return Some((Step::Propose(command), step(Some(description))));
                 }
@@ -141,11 +141,11 @@ impl Removals {
                     pending.blocked_reason = reason;
                     continue;
                 }
-                removal::Step::Gone => pending.removed(true, facts.state.epoch()),
+                removal::Step::AlreadyRemoved => pending.removed(true, facts.state.epoch()),
                 removal::Step::Refuse(reason) => Removal::Refused(reason),
             };
             index -= 1;
-            effects.push(Effect::Removal(caller, end));
+            effects.push(Effect::Removal(caller, result));
             self.0.remove(index);
         }
         None
@@ -160,7 +160,7 @@ impl Removals {
     }
 
     /// Records the outcome of a step.
-    pub(super) fn ended(
+    pub(super) fn on_step_completed(
         &mut self,
         step: RemovalStep,
         outcome: &Outcome,
@@ -169,7 +169,7 @@ impl Removals {
         let pending = self.find(step.caller)?;
         let end = match (outcome, step.description) {
             (Outcome::Applied, Some(description)) => {
-                pending.done.push(description);
+                pending.completed_steps.push(description);
                 return None;
             }
             (Outcome::Applied, None) => Effect::Removal(step.caller, pending.removed(false, epoch)),
@@ -192,7 +192,7 @@ impl Removals {
     }
 
     /// Ends all removals after the loss of leadership.
-    pub(super) fn deposed(self) -> impl Iterator<Item = Effect> {
+    pub(super) fn on_leadership_lost(self) -> impl Iterator<Item = Effect> {
         let removals = self.0.into_iter();
         removals.map(|pending| pending.not_leader(None))
     }
@@ -210,15 +210,15 @@ impl Removals {
 impl PendingRemoval {
     fn removed(&mut self, was_gone: bool, epoch: Epoch) -> Removal {
         Removal::Removed {
-            was_gone: was_gone && self.done.is_empty(),
-            done: std::mem::take(&mut self.done),
+            was_gone: was_gone && self.completed_steps.is_empty(),
+            done: std::mem::take(&mut self.completed_steps),
             epoch,
         }
     }
 
     /// Builds the response for a removal interrupted by the loss of leadership.
     fn not_leader(&self, leader: Option<NodeId>) -> Effect {
-        if self.done.is_empty() {
+        if self.completed_steps.is_empty() {
             Effect::Removal(self.caller, Removal::Elsewhere(leader))
         } else {
             self.unfinished("this node is no longer the leader")
@@ -227,11 +227,11 @@ impl PendingRemoval {
 
     /// Builds the response for an incomplete removal, with the cause and the completed steps.
     fn unfinished(&self, reason: &str) -> Effect {
-        let done = match &self.done[..] {
+        let completed_steps = match &self.completed_steps[..] {
             [] => "no steps completed yet".to_owned(),
-            done => format!("completed so far: {}", done.join("; ")),
+            completed_steps => format!("completed so far: {}", completed_steps.join("; ")),
         };
-        let text = format!("{reason}; {done}; run the command again to resume");
-        Effect::Removal(self.caller, Removal::Unfinished(text))
+        let message = format!("{reason}; {completed_steps}; run the command again to resume");
+        Effect::Removal(self.caller, Removal::Unfinished(message))
     }
 }

@@ -33,13 +33,17 @@ fn choose(state: &State, leader: NodeId) -> (Option<Assignee>, Option<Assignee>)
                 && matches!(member.status, MemberStatus::Up | MemberStatus::Leaving)
         })
     };
-    let candidates = || state.members().filter(|it| it.status == MemberStatus::Up);
+    let candidates = || {
+        state
+            .members()
+            .filter(|member| member.status == MemberStatus::Up)
+    };
     // Avoid non-preferred voters, because Spot capacity is lost more often. Also avoid the Raft leader, whose failure
     // would add an election to the reader's failover.
     let cost = |member: &MemberRecord| (member.votes_last, member.id == leader);
     let spare = running(state.changes().spare);
     let reader = running(state.changes().reader).or(spare);
-    let Some(reader) = reader.or_else(|| candidates().min_by_key(|it| cost(it))) else {
+    let Some(reader) = reader.or_else(|| candidates().min_by_key(|member| cost(member))) else {
         return (None, None);
     };
     let others = candidates().filter(|member| member.id != reader.id);

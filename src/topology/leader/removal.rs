@@ -23,7 +23,7 @@ const MIN_VOTERS: usize = 3;
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Step {
     /// The member has already been removed.
-    Gone,
+    AlreadyRemoved,
     /// The removal is not currently possible. The message gives the cause and the remedy.
     Refuse(String),
     /// The removal is blocked by a condition that resolves without operator action.
@@ -42,7 +42,7 @@ pub(super) fn next(facts: &Facts<'_>, id: NodeId) -> Step {
     let state = facts.state;
     let Some(record) = state.member(id) else {
         return if state.is_tombstone(id) {
-            Step::Gone
+            Step::AlreadyRemoved
         } else {
             Step::Refuse(format!("member {id} does not exist"))
         };
@@ -56,7 +56,7 @@ pub(super) fn next(facts: &Facts<'_>, id: NodeId) -> Step {
     if let Some(step) = check_removable(facts, record) {
         return step;
     }
-    let vote = if state.quorum().is_voter(id) {
+    let voter_change = if state.quorum().is_voter(id) {
         match remove_voter(facts, record) {
             step @ Step::ChangeQuorum(..) => Some(step),
             step => return step,
@@ -67,7 +67,7 @@ pub(super) fn next(facts: &Facts<'_>, id: NodeId) -> Step {
     if let Some(step) = reassign_partitions(state, record) {
         return step;
     }
-    if let Some(step) = vote {
+    if let Some(step) = voter_change {
         return step;
     }
     let name = &record.name;
@@ -87,13 +87,13 @@ fn check_removable(facts: &Facts<'_>, record: &MemberRecord) -> Option<Step> {
         )));
     }
     let peer = facts.progress.iter().find(|peer| peer.node == id);
-    let silent_ticks = peer.and_then(|peer| peer.silent_ticks);
+    let ticks_since_contact = peer.and_then(|peer| peer.silent_ticks);
     // A replaced member's process may run indefinitely, so it is removed even if alive, to fence it off.
     let alive_ticks = match record.status {
         MemberStatus::Down => DOWN_ALIVE_TICKS,
         MemberStatus::Up | MemberStatus::Joining | MemberStatus::Leaving => ALIVE_TICKS,
     };
-    let has_recent_contact = silent_ticks.is_some_and(|ticks| ticks <= alive_ticks);
+    let has_recent_contact = ticks_since_contact.is_some_and(|ticks| ticks <= alive_ticks);
     if has_recent_contact && record.replaced_by.is_none() {
         return Some(Step::Refuse(format!(
             "{name} is alive: stop it first; it is marked down {} ms after its last contact",
@@ -102,9 +102,13 @@ fn check_removable(facts: &Facts<'_>, record: &MemberRecord) -> Option<Step> {
     }
     match record.status {
         MemberStatus::Down => None,
-        MemberStatus::Joining if silent_ticks.is_none() && facts.led_ticks <= ALIVE_TICKS => Some(
-            Step::Wait(format!("it is not known yet whether {name} is alive")),
-        ),
+        MemberStatus::Joining
+            if ticks_since_contact.is_none() && facts.led_ticks <= ALIVE_TICKS =>
+        {
+            Some(Step::Wait(format!(
+                "it is not known yet whether {name} is alive"
+            )))
+        }
         MemberStatus::Joining => None,
         MemberStatus::Up | MemberStatus::Leaving => Some(Step::Wait(format!(
             "{name} is unresponsive but still {}: it can be removed once it is marked down",
@@ -131,17 +135,17 @@ fn remove_voter(facts: &Facts<'_>, record: &MemberRecord) -> Step {
             .member(successor)
             .map(|successor| successor.name.to_string());
         let change = change([(successor, QuorumRole::Voter), (id, QuorumRole::Removed)]);
-        let done = format!(
+        let description = format!(
             "{} replaced {name} as a voter",
             successor_name.unwrap_or_default()
         );
-        return Step::ChangeQuorum(change, done);
+        return Step::ChangeQuorum(change, description);
     }
     let has_pending_candidate = facts.state.members().any(|member| {
         let is_voter = quorum.is_voter(member.id);
         let peer = facts.progress.iter().find(|peer| peer.node == member.id);
-        let silent_ticks = peer.and_then(|peer| peer.silent_ticks);
-        !is_voter && silent_ticks.is_some_and(|ticks| ticks <= ALIVE_TICKS)
+        let ticks_since_contact = peer.and_then(|peer| peer.silent_ticks);
+        !is_voter && ticks_since_contact.is_some_and(|ticks| ticks <= ALIVE_TICKS)
     });
     if has_pending_candidate {
         return Step::Wait(format!(
@@ -158,31 +162,34 @@ fn remove_voter(facts: &Facts<'_>, record: &MemberRecord) -> Step {
 /// plans.
 fn reassign_partitions(state: &State, record: &MemberRecord) -> Option<Step> {
     let (id, name) = (record.id, &record.name);
-    let involves_member = |at: &crate::topology::Assignment| {
-        [at.owner, at.standby].contains(&Some(id)) || at.move_to.is_some_and(|to| to.to == id)
+    let involves_member = |assignment: &crate::topology::Assignment| {
+        [assignment.owner, assignment.standby].contains(&Some(id))
+            || assignment.move_to.is_some_and(|moving| moving.to == id)
     };
-    let left = state
+    let partition_count = state
         .table()
         .iter()
-        .filter(|(_, at)| involves_member(at))
+        .filter(|(_, assignment)| involves_member(assignment))
         .count();
     if let Some(command) = state.plan_fail_over(id) {
-        let done = match left {
+        let description = match partition_count {
             0 => format!("{name} is down"),
-            left => format!("{name} is down, its {left} partitions were reassigned"),
+            partition_count => {
+                format!("{name} is down, its {partition_count} partitions were reassigned")
+            }
         };
-        return Some(Step::Propose(command, done));
+        return Some(Step::Propose(command, description));
     }
     let is_any_member_up = state
         .members()
         .any(|member| member.status == MemberStatus::Up);
-    match (left, is_any_member_up) {
+    match (partition_count, is_any_member_up) {
         (0, _) => None,
         (_, true) => Some(Step::Wait(format!(
-            "{left} partitions of {name} are being moved between other members"
+            "{partition_count} partitions of {name} are being moved between other members"
         ))),
         (_, false) => Some(Step::Refuse(format!(
-            "no member is up to take over the {left} partitions of {name}: start a node first"
+            "no member is up to take over the {partition_count} partitions of {name}: start a node first"
         ))),
     }
 }
@@ -236,13 +243,13 @@ mod tests {
         state.apply(&command).unwrap();
     }
 
-    /// The next step for member `id` when all members except `silent` are responsive.
-    fn step(state: &State, silent: &[u64], id: u64) -> Step {
+    /// The next step for member `id` when all members except `unresponsive` are responsive.
+    fn step(state: &State, unresponsive: &[u64], id: u64) -> Step {
         let peer = |id: NodeId| Progress {
             node: id,
             matched: 100,
             is_replicating: true,
-            silent_ticks: Some(if silent.contains(&id.0) { 500 } else { 1 }),
+            silent_ticks: Some(if unresponsive.contains(&id.0) { 500 } else { 1 }),
         };
         let progress: Vec<_> = state.members().map(|member| peer(member.id)).collect();
         let facts = Facts {
@@ -258,13 +265,13 @@ mod tests {
 
     /// Applies steps until none is left. Returns their descriptions and the final step.
     fn steps(state: &mut State, id: u64) -> (Vec<String>, Step) {
-        let mut done = Vec::new();
+        let mut descriptions = Vec::new();
         loop {
-            assert!(done.len() < 9, "{done:?}");
+            assert!(descriptions.len() < 9, "{descriptions:?}");
             match step(state, &[id], id) {
                 Step::Propose(command, description) => {
                     state.apply(&command).unwrap();
-                    done.push(description);
+                    descriptions.push(description);
                 }
                 Step::Remove(command) => {
                     state.apply(&command).unwrap();
@@ -277,14 +284,14 @@ mod tests {
                         quorum.learners.remove(&id);
                     }
                     state.set_quorum(quorum);
-                    done.push(description);
+                    descriptions.push(description);
                 }
-                last => return (done, last),
+                final_step => return (descriptions, final_step),
             }
         }
     }
 
-    fn refused(step: Step, description: &str) {
+    fn assert_refused(step: Step, description: &str) {
         let Step::Refuse(reason) = step else {
             panic!("{step:?}");
         };
@@ -293,78 +300,84 @@ mod tests {
 
     #[test]
     fn a_learner_that_is_down_goes() {
-        let mut four = state(4, 3);
-        down(&mut four, 4);
-        let (done, last) = steps(&mut four, 4);
-        assert_eq!(done, ["n4 no longer receives the Raft log"]);
-        assert_eq!(last, Step::Gone);
-        assert!(four.is_tombstone(NodeId(4)));
+        let mut four_members = state(4, 3);
+        down(&mut four_members, 4);
+        let (descriptions, final_step) = steps(&mut four_members, 4);
+        assert_eq!(descriptions, ["n4 no longer receives the Raft log"]);
+        assert_eq!(final_step, Step::AlreadyRemoved);
+        assert!(four_members.is_tombstone(NodeId(4)));
         // A second request has the same outcome.
-        assert_eq!(step(&four, &[], 4), Step::Gone);
+        assert_eq!(step(&four_members, &[], 4), Step::AlreadyRemoved);
     }
 
     #[test]
     fn a_voters_place_goes_to_a_learner() {
-        let mut four = state(4, 3);
-        down(&mut four, 2);
-        let (done, last) = steps(&mut four, 2);
-        assert_eq!(done, ["n4 replaced n2 as a voter"]);
-        assert_eq!(last, Step::Gone);
-        assert_eq!(four.quorum().voters.len(), 3);
+        let mut four_members = state(4, 3);
+        down(&mut four_members, 2);
+        let (descriptions, final_step) = steps(&mut four_members, 2);
+        assert_eq!(descriptions, ["n4 replaced n2 as a voter"]);
+        assert_eq!(final_step, Step::AlreadyRemoved);
+        assert_eq!(four_members.quorum().voters.len(), 3);
     }
 
     #[test]
     fn a_voter_that_is_needed_stays_and_nothing_is_done() {
-        let mut three = state(3, 3);
-        down(&mut three, 2);
-        refused(step(&three, &[2], 2), "start a replacement node");
+        let mut three_members = state(3, 3);
+        down(&mut three_members, 2);
+        assert_refused(step(&three_members, &[2], 2), "start a replacement node");
         // An unresponsive learner is not a candidate.
-        let mut four = state(4, 3);
-        down(&mut four, 2);
-        refused(step(&four, &[2, 4], 2), "at least 3 voters are required");
+        let mut four_members = state(4, 3);
+        down(&mut four_members, 2);
+        assert_refused(
+            step(&four_members, &[2, 4], 2),
+            "at least 3 voters are required",
+        );
         // The removal waits for a member that is catching up.
-        let mut joining = state(3, 3);
-        down(&mut joining, 2);
-        joining.apply(&Command::Join(named("n4"))).unwrap();
-        assert!(matches!(step(&joining, &[2], 2), Step::Wait(_)));
+        let mut with_joiner = state(3, 3);
+        down(&mut with_joiner, 2);
+        with_joiner.apply(&Command::Join(named("n4"))).unwrap();
+        assert!(matches!(step(&with_joiner, &[2], 2), Step::Wait(_)));
         // With four or five voters, no replacement is needed.
-        let mut more = state(4, 4);
-        down(&mut more, 2);
-        assert_eq!(steps(&mut more, 2).0, ["n2 is no longer a voter"]);
+        let mut four_voters = state(4, 4);
+        down(&mut four_voters, 2);
+        assert_eq!(steps(&mut four_voters, 2).0, ["n2 is no longer a voter"]);
     }
 
     #[test]
     fn no_member_is_removed_while_the_ring_is_paused() {
-        let mut four = state(4, 3);
-        down(&mut four, 4);
-        four.apply(&Command::SetPaused(true)).unwrap();
-        refused(step(&four, &[4], 4), "run gcache ring resume first");
-        four.apply(&Command::SetPaused(false)).unwrap();
-        assert_eq!(steps(&mut four, 4).1, Step::Gone);
+        let mut four_members = state(4, 3);
+        down(&mut four_members, 4);
+        four_members.apply(&Command::SetPaused(true)).unwrap();
+        assert_refused(step(&four_members, &[4], 4), "run gcache ring resume first");
+        four_members.apply(&Command::SetPaused(false)).unwrap();
+        assert_eq!(steps(&mut four_members, 4).1, Step::AlreadyRemoved);
     }
 
     #[test]
     fn a_member_that_leads_or_lives_stays() {
-        let mut four = state(4, 3);
-        refused(step(&four, &[], 1), "gcache cluster transfer");
-        refused(step(&four, &[], 4), "is alive: stop it first");
-        assert!(matches!(step(&four, &[4], 4), Step::Wait(_)));
-        down(&mut four, 4);
-        refused(step(&four, &[], 4), "is alive: stop it first");
-        refused(step(&four, &[], 9), "member 9 does not exist");
+        let mut four_members = state(4, 3);
+        assert_refused(step(&four_members, &[], 1), "gcache cluster transfer");
+        assert_refused(step(&four_members, &[], 4), "is alive: stop it first");
+        assert!(matches!(step(&four_members, &[4], 4), Step::Wait(_)));
+        down(&mut four_members, 4);
+        assert_refused(step(&four_members, &[], 4), "is alive: stop it first");
+        assert_refused(step(&four_members, &[], 9), "member 9 does not exist");
         // A replaced member is removed even if it is alive.
-        four.apply(&Command::Join(named("n4"))).unwrap();
-        assert!(matches!(step(&four, &[], 4), Step::ChangeQuorum(..)));
+        four_members.apply(&Command::Join(named("n4"))).unwrap();
+        assert!(matches!(
+            step(&four_members, &[], 4),
+            Step::ChangeQuorum(..)
+        ));
     }
 
     #[test]
     fn a_silent_joining_member_goes_once_its_silence_is_certain() {
-        let mut four = state(3, 3);
-        four.apply(&Command::Join(named("n4"))).unwrap();
+        let mut four_members = state(3, 3);
+        four_members.apply(&Command::Join(named("n4"))).unwrap();
         let step_without_contact = |led_ticks| {
             let facts = Facts {
                 me: NodeId(1),
-                state: &four,
+                state: &four_members,
                 last_index: 100,
                 progress: &[],
                 led_ticks,
@@ -373,28 +386,32 @@ mod tests {
             next(&facts, NodeId(4))
         };
         assert!(matches!(step_without_contact(ALIVE_TICKS), Step::Wait(_)));
-        let Step::Propose(Command::FailOver(_), done) = step_without_contact(ALIVE_TICKS + 1)
+        let Step::Propose(Command::FailOver(_), description) =
+            step_without_contact(ALIVE_TICKS + 1)
         else {
             panic!("expected a failover first");
         };
-        assert_eq!(done, "n4 is down");
-        assert_eq!(steps(&mut four, 4).1, Step::Gone);
+        assert_eq!(description, "n4 is down");
+        assert_eq!(steps(&mut four_members, 4).1, Step::AlreadyRemoved);
     }
 
     #[test]
     fn the_partitions_of_the_member_are_given_away_first() {
-        let mut four = state(4, 3);
+        let mut four_members = state(4, 3);
         // Marked down without a failover, as an older admin tool might do.
-        four.apply(&status(4, MemberStatus::Down)).unwrap();
-        let (done, last) = steps(&mut four, 4);
-        assert!(done[0].starts_with("n4 is down, its "), "{done:?}");
-        assert_eq!(last, Step::Gone);
-        assert_eq!(four.table().owned_by(NodeId(4)), 0);
-        let mut alone = state(4, 3);
+        four_members.apply(&status(4, MemberStatus::Down)).unwrap();
+        let (descriptions, final_step) = steps(&mut four_members, 4);
+        assert!(
+            descriptions[0].starts_with("n4 is down, its "),
+            "{descriptions:?}"
+        );
+        assert_eq!(final_step, Step::AlreadyRemoved);
+        assert_eq!(four_members.table().owned_by(NodeId(4)), 0);
+        let mut none_up = state(4, 3);
         for n in [1, 2, 3] {
-            alone.apply(&status(n, MemberStatus::Leaving)).unwrap();
+            none_up.apply(&status(n, MemberStatus::Leaving)).unwrap();
         }
-        alone.apply(&status(4, MemberStatus::Down)).unwrap();
-        refused(step(&alone, &[4], 4), "no member is up");
+        none_up.apply(&status(4, MemberStatus::Down)).unwrap();
+        assert_refused(step(&none_up, &[4], 4), "no member is up");
     }
 }

@@ -69,8 +69,8 @@ mod tests {
                     .collect(),
                 ..Standing::default()
             };
-            let found = heir(NodeId(1), &state, &standing);
-            assert_eq!(found, expected.map(NodeId), "{peers:?}");
+            let actual = heir(NodeId(1), &state, &standing);
+            assert_eq!(actual, expected.map(NodeId), "{peers:?}");
             standing.leads = None;
             assert_eq!(heir(NodeId(1), &state, &standing), None);
         }

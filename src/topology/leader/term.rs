@@ -21,7 +21,7 @@ use crate::topology::state::State;
 const MAX_PENDING_RENEWALS: usize = 4;
 
 /// Returns the failover that `step` proposes, if any. Both failure detection and removal propose failovers.
-fn failed_over_by(step: &Step) -> Option<&FailOver> {
+fn proposed_failover(step: &Step) -> Option<&FailOver> {
     match step {
         Step::Propose(Command::FailOver(fail_over)) => Some(fail_over),
         Step::Propose(_) | Step::ChangeQuorum(_) | Step::HandOver(_) => None,
@@ -77,7 +77,7 @@ impl Term {
         let pending_renewals = self.pending_renewals.into_values().flatten();
         effects
             .extend(pending_renewals.map(|(caller, _)| Effect::Answer(caller, Answer::NotLeader)));
-        effects.extend(self.removals.deposed());
+        effects.extend(self.removals.on_leadership_lost());
     }
 
     /// Queues a renewal for the next round.
@@ -110,7 +110,7 @@ impl Term {
     }
 
     /// Responds to the renewals of a completed round.
-    pub(super) fn round_ended(
+    pub(super) fn on_round_completed(
         &mut self,
         (round, is_confirmed): (Round, bool),
         (now, state): (Millis, &State),
@@ -213,16 +213,16 @@ impl Term {
         {
             return None;
         }
-        let due = self.fail_over(now, state, settings);
-        let due = due.or_else(|| reader::assign(state, me));
-        let due = due.or_else(|| self.end_moves(now, state, settings, effects));
-        let due = due.or_else(|| self.lower_down(now, state, settings));
-        let due = due.or_else(|| self.share_connections(state, settings));
-        let step = match due {
+        let command = self.fail_over(now, state, settings);
+        let command = command.or_else(|| reader::assign(state, me));
+        let command = command.or_else(|| self.end_moves(now, state, settings, effects));
+        let command = command.or_else(|| self.lower_down(now, state, settings));
+        let command = command.or_else(|| self.share_connections(state, settings));
+        let step = match command {
             Some(command) => (Step::Propose(command), None),
             None => self.plan(me, context, settings, effects)?,
         };
-        if let Some(fail_over) = failed_over_by(&step.0)
+        if let Some(fail_over) = proposed_failover(&step.0)
             && !settings.is_injected(Mistake::GrantWhileFailing)
         {
             self.leases.failing(fail_over.id, fail_over.expected);
@@ -266,8 +266,8 @@ impl Term {
         let caught_up: BTreeSet<_> = members.filter(|id| facts.has_caught_up(*id)).collect();
         // A member that may hold a lease may still act as an owner, so even a removal must not fail it over.
         let has_lease = |step: &Step| {
-            let fails = failed_over_by(step);
-            fails.is_some_and(|fail_over| self.leases.may_hold(fail_over.id, now, state))
+            let fail_over = proposed_failover(step);
+            fail_over.is_some_and(|fail_over| self.leases.may_hold(fail_over.id, now, state))
         };
         let mut removal = self.removals.next(&facts, effects);
         if let Some((_, removal_step)) = removal.take_if(|(step, _)| has_lease(step)) {
@@ -303,12 +303,12 @@ impl Term {
 
     /// Plans the failover of a member that has exceeded the down timeout.
     fn fail_over(&mut self, now: Millis, state: &State, settings: &Settings) -> Option<Command> {
-        let by = if settings.is_injected(Mistake::DownAfterOneSecond) {
+        let effective_now = if settings.is_injected(Mistake::DownAfterOneSecond) {
             now.plus(state.timing().down_ms - 1_000)
         } else {
             now
         };
-        let down = self.leases.down(by, state)?;
+        let down = self.leases.down(effective_now, state)?;
         state.plan_fail_over(down)
     }
 
@@ -321,17 +321,21 @@ impl Term {
         effects: &mut Vec<Effect>,
     ) -> Option<Command> {
         let settled = self.leases.settled(now, state);
-        let (by, settled) = if settings.is_injected(Mistake::ActivatedUnsettled) {
+        let (effective_now, settled) = if settings.is_injected(Mistake::ActivatedUnsettled) {
             // Activate immediately, as if the move had timed out.
             let _command = self.moves.next(now, state, Epoch(u64::MAX));
             (now.plus(MOVE_MAX_MS), Epoch(u64::MAX))
         } else {
             (now, settled)
         };
-        let command = self.moves.next(by, state, settled)?;
+        let command = self.moves.next(effective_now, state, settled)?;
         if let Command::AbortMoves(runs) = &command {
-            let to = |run: &AbortRun| state.table()[run.first].move_to.map(|moving| moving.to);
-            let is_unreachable = runs.iter().filter_map(to).any(|id| state.is_up(id));
+            let move_target =
+                |run: &AbortRun| state.table()[run.first].move_to.map(|moving| moving.to);
+            let is_unreachable = runs
+                .iter()
+                .filter_map(move_target)
+                .any(|id| state.is_up(id));
             if is_unreachable {
                 // Back off before retrying, because the target may still be unreachable. If the targets are leaving
                 // instead, replan immediately, because leaving members have a deadline.
@@ -369,7 +373,7 @@ impl Term {
     }
 
     /// Records the outcome of the step in flight.
-    pub(super) fn step_ended(
+    pub(super) fn on_step_completed(
         &mut self,
         outcome: Outcome,
         (now, state): (Millis, &State),
@@ -378,7 +382,7 @@ impl Term {
         let Some((step, removal_step)) = self.step.take() else {
             return;
         };
-        let fail_over = failed_over_by(&step);
+        let fail_over = proposed_failover(&step);
         // If the outcome is unknown, keep refusing leases until a later epoch resolves it.
         match (fail_over, &outcome) {
             (Some(fail_over), Outcome::Unknown) => self.leases.unresolved(fail_over.id),
@@ -386,7 +390,10 @@ impl Term {
             (None, _) => {}
         }
         if let Some(removal_step) = removal_step {
-            effects.extend(self.removals.ended(removal_step, &outcome, state.epoch()));
+            effects.extend(
+                self.removals
+                    .on_step_completed(removal_step, &outcome, state.epoch()),
+            );
         } else if let Some(fail_over) = fail_over {
             if outcome == Outcome::Applied {
                 self.failed_over = Some(now);

@@ -27,7 +27,7 @@ struct Harness {
 
 impl Harness {
     /// A leader in term 5, with all members responsive.
-    fn of(members: u64) -> Self {
+    fn new(members: u64) -> Self {
         let mut state = cluster(members);
         state.set_quorum(Quorum {
             voters: (1..=members).map(NodeId).collect(),
@@ -87,16 +87,16 @@ impl Harness {
 
     /// Renews the leases of `members`, with immediately successful leadership checks.
     fn renew(&mut self, members: &[u64]) -> Vec<Effect> {
-        let mut questions = Vec::new();
+        let mut checks = Vec::new();
         for member in members {
             let (caller, renewal) = (self.caller(), self.renewal(*member));
-            questions.extend(self.turn(Event::Renew(caller, renewal)));
+            checks.extend(self.turn(Event::Renew(caller, renewal)));
         }
         let mut responses = Vec::new();
-        while let Some(Effect::Ask(question)) = questions.pop() {
-            for effect in self.confirm(question) {
+        while let Some(Effect::Ask(check)) = checks.pop() {
+            for effect in self.confirm(check) {
                 match effect {
-                    Effect::Ask(_) => questions.push(effect),
+                    Effect::Ask(_) => checks.push(effect),
                     response => responses.push(response),
                 }
             }
@@ -104,9 +104,9 @@ impl Harness {
         responses
     }
 
-    fn confirm(&mut self, question: Question) -> Vec<Effect> {
+    fn confirm(&mut self, check: Question) -> Vec<Effect> {
         self.turn(Event::Answered {
-            question,
+            question: check,
             outcome: Outcome::Applied,
         })
     }
@@ -146,16 +146,16 @@ impl Harness {
 
 #[test]
 fn renewals_are_granted_once_a_quorum_has_confirmed_the_leadership() {
-    let mut harness = Harness::of(3);
+    let mut harness = Harness::new(3);
     let renewal = harness.renewal(2);
-    let requested = harness.turn(Event::Renew(Caller(1), renewal));
-    let [Effect::Ask(question)] = requested[..] else {
-        panic!("{requested:?}")
+    let effects = harness.turn(Event::Renew(Caller(1), renewal));
+    let [Effect::Ask(check)] = effects[..] else {
+        panic!("{effects:?}")
     };
     // Another renewal waits for the next round.
     let later = harness.renewal(3);
     assert_eq!(harness.turn(Event::Renew(Caller(2), later)), []);
-    let confirmed = harness.confirm(question);
+    let confirmed = harness.confirm(check);
     let [
         Effect::Answer(Caller(1), Answer::Granted(grant)),
         Effect::Ask(next),
@@ -167,32 +167,32 @@ fn renewals_are_granted_once_a_quorum_has_confirmed_the_leadership() {
         (grant.renewal, grant.epoch),
         (renewal, harness.state.epoch())
     );
-    let denied = harness.turn(Event::Answered {
+    let failed_round = harness.turn(Event::Answered {
         question: next,
         outcome: Outcome::Unknown,
     });
-    assert_eq!(denied, [Effect::Answer(Caller(2), Answer::NotLeader)]);
+    assert_eq!(failed_round, [Effect::Answer(Caller(2), Answer::NotLeader)]);
 }
 
 #[test]
 fn every_caller_is_answered_when_the_term_ends() {
-    let mut harness = Harness::of(3);
+    let mut harness = Harness::new(3);
     let renewal = harness.renewal(2);
-    let requested = harness.turn(Event::Renew(Caller(1), renewal));
-    assert!(matches!(requested[..], [Effect::Ask(_)]));
-    let _asked = harness.turn(Event::Remove(Caller(2), NodeId(3)));
+    let effects = harness.turn(Event::Renew(Caller(1), renewal));
+    assert!(matches!(effects[..], [Effect::Ask(_)]));
+    let _check = harness.turn(Event::Remove(Caller(2), NodeId(3)));
     harness.standing.leads = Some(6);
-    let ended = harness.turn(Event::Changed);
+    let final_effects = harness.turn(Event::Changed);
     let expected = [
         Effect::Answer(Caller(1), Answer::NotLeader),
         Effect::Removal(Caller(2), Removal::Elsewhere(None)),
     ];
-    assert_eq!(ended, expected);
+    assert_eq!(final_effects, expected);
     // A leadership check from term 5 is ignored in term 6.
-    let [Effect::Ask(question)] = requested[..] else {
-        panic!("{requested:?}")
+    let [Effect::Ask(check)] = effects[..] else {
+        panic!("{effects:?}")
     };
-    assert_eq!(harness.confirm(question), []);
+    assert_eq!(harness.confirm(check), []);
     harness.standing.leads = None;
     let renewal = harness.renewal(2);
     let refused = harness.turn(Event::Renew(Caller(3), renewal));
@@ -204,7 +204,7 @@ fn every_caller_is_answered_when_the_term_ends() {
 
 #[test]
 fn a_silent_member_is_failed_over_and_the_next_step_waits_for_the_end_of_the_last() {
-    let mut harness = Harness::of(3);
+    let mut harness = Harness::new(3);
     let granted = harness.renew(&[1, 2, 3]);
     assert_eq!(granted.len(), 3, "{granted:?}");
     harness.now = harness.now.plus(DOWN_MS);
@@ -234,15 +234,15 @@ fn a_silent_member_is_failed_over_and_the_next_step_waits_for_the_end_of_the_las
         [],
         "no immediate retry"
     );
-    let again = harness.tick();
-    assert_eq!(again, steps);
-    harness.commit(&again[0]);
+    let retry = harness.tick();
+    assert_eq!(retry, steps);
+    harness.commit(&retry[0]);
     assert!(!harness.state.is_up(NodeId(3)));
 }
 
 #[test]
 fn a_fail_over_that_nobody_knows_the_outcome_of_is_taken_again() {
-    let mut harness = Harness::of(3);
+    let mut harness = Harness::new(3);
     harness.renew(&[1, 2, 3]);
     harness.now = harness.now.plus(DOWN_MS);
     harness.renew(&[1, 2]);
@@ -250,28 +250,28 @@ fn a_fail_over_that_nobody_knows_the_outcome_of_is_taken_again() {
     assert!(matches!(first[..], [Effect::Take(5, _)]), "{first:?}");
     // The proposal timed out, and Raft later rejected it.
     harness.end(Outcome::Unknown);
-    let again = harness.tick();
-    assert_eq!(again, first);
-    harness.commit(&again[0]);
+    let retry = harness.tick();
+    assert_eq!(retry, first);
+    harness.commit(&retry[0]);
     assert!(!harness.state.is_up(NodeId(3)));
 }
 
 #[test]
 fn a_removal_takes_its_steps_once_a_quorum_has_confirmed_it() {
-    let mut harness = Harness::of(5);
+    let mut harness = Harness::new(5);
     harness.renew(&[1, 2, 3, 4, 5]);
     harness.disconnect(5);
     harness.now = harness.now.plus(DOWN_MS);
     harness.renew(&[1, 2, 3, 4]);
-    let requested = harness.turn(Event::Remove(Caller(90), NodeId(5)));
-    let [Effect::Ask(question)] = requested[..] else {
-        panic!("{requested:?}")
+    let initial_effects = harness.turn(Event::Remove(Caller(90), NodeId(5)));
+    let [Effect::Ask(check)] = initial_effects[..] else {
+        panic!("{initial_effects:?}")
     };
     let down = harness.tick();
     let after = harness.commit(&down[0]);
     assert_eq!(after, [], "leadership is not confirmed yet");
     // The member is removed from the Raft configuration, and then from the member list.
-    let mut effects = harness.confirm(question);
+    let mut effects = harness.confirm(check);
     let mut steps = 0;
     while let [step @ Effect::Take(..)] = &effects[..] {
         let step = step.clone();
@@ -303,30 +303,30 @@ fn a_removal_takes_its_steps_once_a_quorum_has_confirmed_it() {
 
 #[test]
 fn a_removal_that_cannot_be_says_why() {
-    let mut harness = Harness::of(3);
+    let mut harness = Harness::new(3);
     harness.renew(&[1, 2, 3]);
-    let end = |harness: &mut Harness, id| {
+    let request_removal = |harness: &mut Harness, id| {
         let caller = harness.caller();
-        let requested = harness.turn(Event::Remove(caller, NodeId(id)));
-        let [Effect::Ask(question)] = requested[..] else {
-            panic!("{requested:?}")
+        let effects = harness.turn(Event::Remove(caller, NodeId(id)));
+        let [Effect::Ask(check)] = effects[..] else {
+            panic!("{effects:?}")
         };
-        harness.confirm(question)
+        harness.confirm(check)
     };
     for (id, reason) in [
         (1, "node-1 is the leader"),
         (2, "node-2 is alive"),
         (9, "member 9 does not exist"),
     ] {
-        let ended = end(&mut harness, id);
-        let [Effect::Removal(_, Removal::Refused(text))] = &ended[..] else {
-            panic!("{ended:?}")
+        let result = request_removal(&mut harness, id);
+        let [Effect::Removal(_, Removal::Refused(text))] = &result[..] else {
+            panic!("{result:?}")
         };
         assert!(text.starts_with(reason), "{text}");
     }
     // The member is unresponsive but not yet down, so the removal waits and then times out.
     harness.disconnect(3);
-    assert_eq!(end(&mut harness, 3), []);
+    assert_eq!(request_removal(&mut harness, 3), []);
     harness.now = harness.now.plus(REMOVAL_MAX_MS);
     harness.standing.progress.clear();
     let timed_out = harness.tick();
@@ -340,28 +340,28 @@ fn a_removal_that_cannot_be_says_why() {
 
 #[test]
 fn a_removal_ends_when_its_operator_leaves_and_gives_way_when_its_step_is_refused() {
-    let mut harness = Harness::of(5);
+    let mut harness = Harness::new(5);
     harness.renew(&[1, 2, 3, 4, 5]);
     harness.disconnect(5);
     harness.now = harness.now.plus(DOWN_MS);
     harness.renew(&[1, 2, 3, 4]);
     let down = harness.tick();
     harness.commit(&down[0]);
-    let begin = |harness: &mut Harness| {
+    let begin_removal = |harness: &mut Harness| {
         let caller = harness.caller();
-        let requested = harness.turn(Event::Remove(caller, NodeId(5)));
-        let [Effect::Ask(question)] = requested[..] else {
-            panic!("{requested:?}")
+        let effects = harness.turn(Event::Remove(caller, NodeId(5)));
+        let [Effect::Ask(check)] = effects[..] else {
+            panic!("{effects:?}")
         };
-        (caller, question)
+        (caller, check)
     };
     // A cancelled removal takes no step.
-    let (caller, question) = begin(&mut harness);
+    let (caller, check) = begin_removal(&mut harness);
     assert_eq!(harness.turn(Event::Left(caller)), []);
-    assert_eq!(harness.confirm(question), []);
+    assert_eq!(harness.confirm(check), []);
     // After Raft rejects its step, the removal skips one tick and then retries.
-    let (_, question) = begin(&mut harness);
-    let step = harness.confirm(question);
+    let (_, check) = begin_removal(&mut harness);
+    let step = harness.confirm(check);
     assert!(matches!(step[..], [Effect::Take(..)]), "{step:?}");
     assert_eq!(harness.end(Outcome::Refused("full")), []);
     assert_eq!(harness.tick(), []);
@@ -371,29 +371,29 @@ fn a_removal_ends_when_its_operator_leaves_and_gives_way_when_its_step_is_refuse
     assert_eq!(harness.tick(), []);
     assert_eq!(harness.end(Outcome::Refused("full")), []);
     harness.standing.progress.clear();
-    let ended = harness.tick();
-    let [Effect::Removal(_, Removal::Unfinished(text)), ..] = &ended[..] else {
-        panic!("{ended:?}")
+    let final_effects = harness.tick();
+    let [Effect::Removal(_, Removal::Unfinished(text)), ..] = &final_effects[..] else {
+        panic!("{final_effects:?}")
     };
     assert!(text.starts_with("full; no steps completed yet"), "{text}");
     // Another node is the leader.
-    harness.standing.progress = Harness::of(5).standing.progress;
-    let (caller, question) = begin(&mut harness);
+    harness.standing.progress = Harness::new(5).standing.progress;
+    let (caller, check) = begin_removal(&mut harness);
     let not_leader = harness.turn(Event::Answered {
-        question,
+        question: check,
         outcome: Outcome::NotLeader(Some(NodeId(2))),
     });
-    let end = Removal::Elsewhere(Some(NodeId(2)));
-    assert_eq!(not_leader, [Effect::Removal(caller, end)]);
+    let result = Removal::Elsewhere(Some(NodeId(2)));
+    assert_eq!(not_leader, [Effect::Removal(caller, result)]);
 }
 
 #[test]
 fn more_removals_than_there_is_room_for_are_not_begun() {
-    let mut harness = Harness::of(3);
+    let mut harness = Harness::new(3);
     for _ in 0..REMOVALS_MAX {
         let caller = harness.caller();
-        let requested = harness.turn(Event::Remove(caller, NodeId(3)));
-        assert!(matches!(requested[..], [Effect::Ask(_)]), "{requested:?}");
+        let effects = harness.turn(Event::Remove(caller, NodeId(3)));
+        assert!(matches!(effects[..], [Effect::Ask(_)]), "{effects:?}");
     }
     let refused = harness.turn(Event::Remove(Caller(99), NodeId(3)));
     assert!(

@@ -26,7 +26,7 @@ const REPLACE_AFTER_TICKS: u64 = 300;
 ///
 /// A single joint change keeps the count odd: one to three, three to five, a swap, or two demotions. Nothing changes
 /// without enough candidates.
-pub(super) fn vote(facts: &Facts<'_>) -> Option<QuorumChange> {
+pub(super) fn next_voter_change(facts: &Facts<'_>) -> Option<QuorumChange> {
     let voters = &facts.state.quorum().voters;
     promote_learners(facts)
         .or_else(|| replace(facts))
@@ -70,39 +70,43 @@ fn promote_learners(facts: &Facts<'_>) -> Option<QuorumChange> {
 fn replace(facts: &Facts<'_>) -> Option<QuorumChange> {
     let voters = &facts.state.quorum().voters;
     let others = || voters.iter().copied().filter(|id| *id != facts.me);
-    let swap = |lost: NodeId, next: NodeId| {
+    let swap = |old_voter: NodeId, next: NodeId| {
         change([
             (next, QuorumRole::Voter),
-            (lost, role_after_demotion(facts, lost)),
+            (old_voter, role_after_demotion(facts, old_voter)),
         ])
     };
-    let without = |lost: NodeId| -> Vec<NodeId> {
-        let remaining = voters.iter().copied().filter(|id| *id != lost);
+    let voters_without = |old_voter: NodeId| -> Vec<NodeId> {
+        let remaining = voters.iter().copied().filter(|id| *id != old_voter);
         remaining.collect()
     };
     // A departed voter can stop at any time, so its replacement skips the stabilization period.
     let departed = others().find(|id| has_departed(facts.state, *id));
-    let successor =
-        departed.and_then(|departed| Some((departed, candidate(facts, &without(departed))?)));
+    let successor = departed
+        .and_then(|departed| Some((departed, candidate(facts, &voters_without(departed))?)));
     if let Some((departed, next)) = successor {
         return Some(swap(departed, next));
     }
-    let silent = others().find(|id| facts.ticks_since_contact(*id) >= REPLACE_AFTER_TICKS)?;
-    let next = stable_candidate(facts, &without(silent))?;
-    Some(swap(silent, next))
+    let unresponsive = others().find(|id| facts.ticks_since_contact(*id) >= REPLACE_AFTER_TICKS)?;
+    let next = stable_candidate(facts, &voters_without(unresponsive))?;
+    Some(swap(unresponsive, next))
 }
 
 /// Replaces a non-preferred voter with a preferred one.
 fn replace_non_preferred(facts: &Facts<'_>) -> Option<QuorumChange> {
     let voters = &facts.state.quorum().voters;
     let mut others = voters.iter().copied().filter(|id| *id != facts.me);
-    let last = others.find(|id| votes_last(facts.state, *id))?;
-    let remaining: Vec<NodeId> = voters.iter().copied().filter(|id| *id != last).collect();
+    let non_preferred = others.find(|id| votes_last(facts.state, *id))?;
+    let remaining: Vec<NodeId> = voters
+        .iter()
+        .copied()
+        .filter(|id| *id != non_preferred)
+        .collect();
     let next =
         stable_candidate(facts, &remaining).filter(|next| !votes_last(facts.state, *next))?;
     Some(change([
         (next, QuorumRole::Voter),
-        (last, role_after_demotion(facts, last)),
+        (non_preferred, role_after_demotion(facts, non_preferred)),
     ]))
 }
 
@@ -113,13 +117,19 @@ pub(super) fn leadership_transfer_target(facts: &Facts<'_>) -> Option<NodeId> {
     if !votes_last(facts.state, facts.me) || facts.state.table().is_moving() {
         return None;
     }
-    let may_lead = |id: &NodeId| {
+    let is_eligible_leader = |id: &NodeId| {
         facts.state.is_up(*id)
             && !votes_last(facts.state, *id)
             && facts.has_caught_up(*id)
             && is_stable(facts, *id)
     };
-    facts.state.quorum().voters.iter().copied().find(may_lead)
+    facts
+        .state
+        .quorum()
+        .voters
+        .iter()
+        .copied()
+        .find(is_eligible_leader)
 }
 
 /// Whether a member is a non-preferred voter.
@@ -177,16 +187,16 @@ fn is_lost(state: &State, id: NodeId) -> bool {
 #[must_use]
 pub fn may_give_vote(state: &State, id: NodeId) -> bool {
     let quorum = state.quorum();
-    let leaves = state.member(id).is_some_and(|record| record.leaves_on_term);
-    if !leaves || !quorum.is_voter(id) {
+    let leaves_on_term = state.member(id).is_some_and(|record| record.leaves_on_term);
+    if !leaves_on_term || !quorum.is_voter(id) {
         return false;
     }
-    let stays = |record: &MemberRecord| {
+    let is_staying = |record: &MemberRecord| {
         record.id != id && matches!(record.status, MemberStatus::Up | MemberStatus::Joining)
     };
     let others: Vec<NodeId> = state
         .members()
-        .filter(|record| stays(record))
+        .filter(|record| is_staying(record))
         .map(|record| record.id)
         .collect();
     if others.is_empty() {
@@ -220,16 +230,16 @@ fn demote_surplus(facts: &Facts<'_>) -> Option<QuorumChange> {
     let target = facts.noted.voters.max(SAFE_VOTERS);
     // An even count, as after a removal, tolerates no more failures than the odd count below it.
     let others = voters.iter().filter(|id| **id != facts.me);
-    let last = others.filter(|id| votes_last(facts.state, **id)).count();
+    let non_preferred = others.filter(|id| votes_last(facts.state, **id)).count();
     // A leaving leader may need a non-preferred voter as its successor.
-    let is_surplus = last > 0 && !has_departed(facts.state, facts.me);
-    let wanted = match voters.len() {
+    let is_surplus = non_preferred > 0 && !has_departed(facts.state, facts.me);
+    let demotion_count = match voters.len() {
         even if even.is_multiple_of(2) && (even > SAFE_VOTERS || is_surplus) => 1,
-        many if many >= target + 2 || last >= 2 && many >= SAFE_VOTERS + 2 => 2,
+        count if count >= target + 2 || non_preferred >= 2 && count >= SAFE_VOTERS + 2 => 2,
         _ => return None,
     };
     let mut changes = Vec::new();
-    for _ in 0..wanted {
+    for _ in 0..demotion_count {
         let others = voters.iter().copied().filter(|id| *id != facts.me);
         let order = |id: &NodeId| {
             let zone_rank = usize::MAX - voters_in_zone(facts, &voters, *id);
@@ -240,9 +250,9 @@ fn demote_surplus(facts: &Facts<'_>) -> Option<QuorumChange> {
             )
         };
         // Break ties by demoting the newest member.
-        let last = others.min_by_key(|id| (order(id), u64::MAX - id.0))?;
-        voters.retain(|id| *id != last);
-        changes.push((last, role_after_demotion(facts, last)));
+        let demoted = others.min_by_key(|id| (order(id), u64::MAX - id.0))?;
+        voters.retain(|id| *id != demoted);
+        changes.push((demoted, role_after_demotion(facts, demoted)));
     }
     Some(change(changes))
 }
@@ -250,8 +260,11 @@ fn demote_surplus(facts: &Facts<'_>) -> Option<QuorumChange> {
 /// Counts the `voters` in the zone of `id`.
 fn voters_in_zone(facts: &Facts<'_>, voters: &[NodeId], id: NodeId) -> usize {
     let zone = |id: NodeId| facts.state.member(id).map(|member| &member.zone);
-    let own = zone(id);
-    voters.iter().filter(|voter| zone(**voter) == own).count()
+    let own_zone = zone(id);
+    voters
+        .iter()
+        .filter(|voter| zone(**voter) == own_zone)
+        .count()
 }
 
 /// Like [`candidate`], but requires a stable learner unless there are too few voters. A non-preferred learner must

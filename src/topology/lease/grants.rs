@@ -32,7 +32,7 @@ pub struct LeaseBook {
     first_commit: Option<Millis>,
     members: BTreeMap<NodeId, MemberLease>,
     /// Members with a proposed but unresolved failover.
-    failing: BTreeMap<NodeId, Failing>,
+    failing: BTreeMap<NodeId, PendingFailover>,
     /// Renewals queued for the next round, at most one per member.
     waiting: BTreeMap<NodeId, Renewal>,
     /// The round in progress.
@@ -43,13 +43,13 @@ pub struct LeaseBook {
     /// The epochs of the rounds confirmed within the last down timeout, each with the time of its first round.
     confirmed: VecDeque<(Millis, Epoch)>,
     /// The latest epoch that has aged out of `confirmed`.
-    aged: Epoch,
+    aged_epoch: Epoch,
     /// Whether all leases from previous leaders have expired. Stays true even if the down timeout increases.
     prior_leases_expired: bool,
     /// When most members became unresponsive.
     frozen_since: Option<Millis>,
     /// Whether no other node was ever a member, in which case no other leader can have granted a lease.
-    is_first: bool,
+    is_first_leader: bool,
 }
 
 /// The lease state of one member.
@@ -69,7 +69,7 @@ struct MemberLease {
 
 /// A proposed but unresolved failover.
 #[derive(Clone, Copy, Debug)]
-struct Failing {
+struct PendingFailover {
     /// The epoch of the plan. The failover has no effect in a later epoch.
     expected: Epoch,
     /// Whether a proposal for this epoch had an unknown outcome, and may still be applied.
@@ -88,7 +88,7 @@ impl MemberLease {
         let mut unexpired = self
             .grants
             .iter()
-            .filter(|(at, _)| now.since(*at) < down_ms);
+            .filter(|(granted_at, _)| now.since(*granted_at) < down_ms);
         let granted = unexpired.next().map_or(Epoch(0), |(_, epoch)| *epoch);
         self.epoch.max(granted)
     }
@@ -97,10 +97,11 @@ impl MemberLease {
     fn grant(&mut self, now: Millis, down_ms: u64, epoch: Epoch) {
         self.last_granted = now;
         self.is_granted = true;
-        self.grants.retain(|(at, _)| now.since(*at) < down_ms);
+        self.grants
+            .retain(|(granted_at, _)| now.since(*granted_at) < down_ms);
         let is_full = self.grants.len() >= MAX_EPOCHS;
         match self.grants.back_mut() {
-            Some((at, last)) if *last == epoch || is_full => *at = now,
+            Some((granted_at, last)) if *last == epoch || is_full => *granted_at = now,
             _ => self.grants.push_back((now, epoch)),
         }
     }
@@ -113,7 +114,7 @@ impl LeaseBook {
         if self.first_commit.is_none() {
             self.first_commit = Some(now);
             // The bootstrap node need not wait for leases to expire, because there was no previous leader.
-            self.is_first = state.members().len() == 1 && state.tombstones().is_empty();
+            self.is_first_leader = state.members().len() == 1 && state.tombstones().is_empty();
             self.sync_members(now, state);
         }
     }
@@ -160,7 +161,7 @@ impl LeaseBook {
         };
         self.sync_members(now, state);
         let timing = state.timing();
-        self.age(now, timing.down_ms);
+        self.age_out_rounds(now, timing.down_ms);
         for renewal in renewals.values() {
             if let Some(lease) = self.members.get_mut(&renewal.member) {
                 lease.epoch = lease.epoch.max(renewal.epoch);
@@ -204,10 +205,10 @@ impl LeaseBook {
             return Err(LeaseRefusal::Failing);
         }
         // A joining member owns no partitions, so it may lag indefinitely.
-        let is_behind = renewal.epoch < self.aged && record.status != MemberStatus::Joining;
+        let is_behind = renewal.epoch < self.aged_epoch && record.status != MemberStatus::Joining;
         match record.status {
             MemberStatus::Down => Err(LeaseRefusal::Down),
-            _ if is_behind => Err(LeaseRefusal::Behind(self.aged)),
+            _ if is_behind => Err(LeaseRefusal::Behind(self.aged_epoch)),
             MemberStatus::Up | MemberStatus::Joining | MemberStatus::Leaving => Ok(()),
         }
     }
@@ -234,7 +235,7 @@ impl LeaseBook {
             .iter()
             .filter(|(id, _)| is_active(id))
             .collect();
-        let is_silent = |lease: &MemberLease| now.since(lease.last_granted) >= down_ms;
+        let has_timed_out = |lease: &MemberLease| now.since(lease.last_granted) >= down_ms;
         // Leaving members are expected to stop responding, and are not counted.
         let is_leaving = |id: NodeId| {
             let record = state.member(id);
@@ -242,19 +243,22 @@ impl LeaseBook {
         };
         let responsive = members
             .iter()
-            .filter(|(_, lease)| !is_silent(lease))
+            .filter(|(_, lease)| !has_timed_out(lease))
             .count();
-        let silent = |(id, lease): &&(&NodeId, &MemberLease)| is_silent(lease) && !is_leaving(**id);
-        if members.iter().filter(silent).count() > responsive {
+        let is_unresponsive =
+            |(id, lease): &&(&NodeId, &MemberLease)| has_timed_out(lease) && !is_leaving(**id);
+        if members.iter().filter(is_unresponsive).count() > responsive {
             let since = *self.frozen_since.get_or_insert(now);
-            let is_recent = |at| now.since(at) < CONFIRMED_MS;
+            let is_recent = |confirmed_at| now.since(confirmed_at) < CONFIRMED_MS;
             if now.since(since) < FROZEN_MS || !self.last_confirmed.is_some_and(is_recent) {
                 return None;
             }
         } else {
             self.frozen_since = None;
         }
-        let mut down = members.into_iter().filter(|(_, lease)| is_silent(lease));
+        let mut down = members
+            .into_iter()
+            .filter(|(_, lease)| has_timed_out(lease));
         down.next().map(|(id, _)| *id)
     }
 
@@ -266,17 +270,19 @@ impl LeaseBook {
         if record.is_none_or(|record| record.status == MemberStatus::Down) {
             return false;
         }
-        let by_others = !self.is_first && !self.prior_leases_expired_at(now, down_ms);
+        let may_hold_prior_lease =
+            !self.is_first_leader && !self.prior_leases_expired_at(now, down_ms);
         let lease = self.members.get(&member);
-        by_others || lease.is_some_and(|lease| lease.may_hold(now, down_ms))
+        may_hold_prior_lease || lease.is_some_and(|lease| lease.may_hold(now, down_ms))
     }
 
     /// Records that a failover of `member`, planned for epoch `expected`, is about to be proposed. Blocks further
     /// grants to the member.
     pub fn failing(&mut self, member: NodeId, expected: Epoch) {
         let before = self.failing.get(&member);
-        let is_unknown = before.is_some_and(|it| it.is_unknown && it.expected == expected);
-        let failing = Failing {
+        let is_unknown =
+            before.is_some_and(|previous| previous.is_unknown && previous.expected == expected);
+        let failing = PendingFailover {
             expected,
             is_unknown,
         };
@@ -301,8 +307,8 @@ impl LeaseBook {
     #[must_use]
     pub fn settled(&self, now: Millis, state: &State) -> Epoch {
         let down_ms = state.timing().down_ms;
-        let is_first = self.is_first && self.first_commit.is_some();
-        if !is_first && !self.prior_leases_expired_at(now, down_ms) {
+        let is_first_leader = self.is_first_leader && self.first_commit.is_some();
+        if !is_first_leader && !self.prior_leases_expired_at(now, down_ms) {
             // The previous leader's leases may still be valid.
             return Epoch(0);
         }
@@ -310,7 +316,7 @@ impl LeaseBook {
         let holders = leases.filter(|lease| lease.may_hold(now, down_ms));
         let reported = holders.map(|lease| lease.applied(now, down_ms)).min();
         let reported = reported.unwrap_or(state.epoch()).min(state.epoch());
-        reported.max(self.aged)
+        reported.max(self.aged_epoch)
     }
 
     /// Whether every possible lease holder has been notified that its tenures are settled, and can act as an owner.
@@ -323,11 +329,11 @@ impl LeaseBook {
         ownership_epochs: &BTreeMap<NodeId, Epoch>,
     ) -> bool {
         let down_ms = state.timing().down_ms;
-        let acts = |(id, lease): (&NodeId, &MemberLease)| {
+        let can_act = |(id, lease): (&NodeId, &MemberLease)| {
             let since = ownership_epochs.get(id).copied().unwrap_or_default();
             !lease.may_hold(now, down_ms) || lease.settled_sent >= since
         };
-        self.members.iter().all(acts)
+        self.members.iter().all(can_act)
     }
 
     /// Members that may hold a lease and have not reported the epoch of `state`.
@@ -349,8 +355,8 @@ impl LeaseBook {
         }
         self.sync_members(now, state);
         let timing = state.timing();
-        self.age(now, timing.down_ms);
-        self.prior_leases_expired && self.aged >= timing.since
+        self.age_out_rounds(now, timing.down_ms);
+        self.prior_leases_expired && self.aged_epoch >= timing.since
     }
 
     /// Whether all leases from previous leaders have expired, given this down timeout.
@@ -385,12 +391,12 @@ impl LeaseBook {
         }
     }
 
-    /// Moves rounds older than one down timeout to `aged`. All grants from before those rounds have expired.
-    fn age(&mut self, now: Millis, down_ms: u64) {
-        while let Some((at, epoch)) = self.confirmed.front()
-            && now.since(*at) >= down_ms
+    /// Moves rounds older than one down timeout to `aged_epoch`. All grants from before those rounds have expired.
+    fn age_out_rounds(&mut self, now: Millis, down_ms: u64) {
+        while let Some((confirmed_at, epoch)) = self.confirmed.front()
+            && now.since(*confirmed_at) >= down_ms
         {
-            self.aged = self.aged.max(*epoch);
+            self.aged_epoch = self.aged_epoch.max(*epoch);
             self.confirmed.pop_front();
         }
     }

@@ -221,14 +221,18 @@ impl Lease {
         }
         self.settled = self.settled.max(grant.settled);
         self.duration_ms = grant.lease_ms;
-        let ends = sent_at.plus(grant.lease_ms);
-        match self.pending.iter_mut().find(|(of, _)| *of == grant.epoch) {
-            Some((_, latest)) => *latest = ends.max(*latest),
+        let expires_at = sent_at.plus(grant.lease_ms);
+        match self
+            .pending
+            .iter_mut()
+            .find(|(epoch, _)| *epoch == grant.epoch)
+        {
+            Some((_, latest)) => *latest = expires_at.max(*latest),
             None => {
                 if self.pending.len() >= MAX_PENDING_EPOCHS {
                     self.pending.pop_front();
                 }
-                self.pending.push_back((grant.epoch, ends));
+                self.pending.push_back((grant.epoch, expires_at));
             }
         }
         self.activate_pending();
@@ -271,10 +275,10 @@ impl Lease {
     /// Extends the lease by the pending grants whose epoch is applied.
     fn activate_pending(&mut self) {
         let (applied, until) = (self.applied, &mut self.until);
-        self.pending.retain(|(epoch, ends)| {
+        self.pending.retain(|(epoch, expires_at)| {
             let is_active = *epoch <= applied;
             if is_active {
-                *until = (*until).max(*ends);
+                *until = (*until).max(*expires_at);
             }
             !is_active
         });

@@ -24,7 +24,7 @@ fn renewal(member: u64, sent_at: u64, epoch: Epoch) -> Renewal {
 /// a lease.
 fn round(leases: &mut LeaseBook, now: u64, state: &State, members: &[u64]) -> Vec<u64> {
     for member in members {
-        let _unknown = leases.arrived(renewal(*member, now, state.epoch()), state);
+        let _result = leases.arrived(renewal(*member, now, state.epoch()), state);
     }
     let round = leases.begin().unwrap();
     let responses = leases.confirmed(round, Millis(now), state);
@@ -116,11 +116,11 @@ fn a_renewal_is_due_twice_a_second() {
 fn a_renewal_that_arrives_during_a_round_waits_for_the_next() {
     let state = cluster(3);
     let mut leases = LeaseBook::default();
-    let arrived = leases.arrived(renewal(1, 0, state.epoch()), &state);
-    assert_eq!(arrived, Ok(()));
+    let result = leases.arrived(renewal(1, 0, state.epoch()), &state);
+    assert_eq!(result, Ok(()));
     let first = leases.begin().unwrap();
-    let arrived = leases.arrived(renewal(2, 0, state.epoch()), &state);
-    assert_eq!(arrived, Ok(()));
+    let result = leases.arrived(renewal(2, 0, state.epoch()), &state);
+    assert_eq!(result, Ok(()));
     assert_eq!(leases.begin(), None);
     let responses = leases.confirmed(first, Millis(5), &state);
     assert_eq!(responses.len(), 1);
@@ -239,8 +239,8 @@ fn no_member_is_down_while_most_members_are_silent() {
         if !renewing.is_empty() {
             round(&mut leases, 2_500, &state, renewing);
         }
-        let found = leases.down(Millis(3_100), &state);
-        assert_eq!(found, down.map(NodeId), "{count} {renewing:?}");
+        let actual = leases.down(Millis(3_100), &state);
+        assert_eq!(actual, down.map(NodeId), "{count} {renewing:?}");
     }
 }
 
@@ -266,16 +266,18 @@ fn the_founder_of_a_cluster_waits_for_no_leases_of_others() {
     round(&mut leases, 10, &state, &[1]);
     assert_eq!(leases.settled(Millis(10), &state), state.epoch());
     // A removed member may have been the leader.
-    let mut left = cluster(2);
-    left.apply(&status(2, MemberStatus::Down)).unwrap();
-    if let Some(fail_over) = left.plan_fail_over(NodeId(2)) {
-        left.apply(&fail_over).unwrap();
+    let mut after_removal = cluster(2);
+    after_removal.apply(&status(2, MemberStatus::Down)).unwrap();
+    if let Some(fail_over) = after_removal.plan_fail_over(NodeId(2)) {
+        after_removal.apply(&fail_over).unwrap();
     }
-    left.apply(&Command::RemoveMember(NodeId(2))).unwrap();
+    after_removal
+        .apply(&Command::RemoveMember(NodeId(2)))
+        .unwrap();
     let mut leases = LeaseBook::default();
-    leases.first_committed(Millis(0), &left);
-    round(&mut leases, 10, &left, &[1]);
-    assert_eq!(leases.settled(Millis(10), &left), Epoch(0));
+    leases.first_committed(Millis(0), &after_removal);
+    round(&mut leases, 10, &after_removal, &[1]);
+    assert_eq!(leases.settled(Millis(10), &after_removal), Epoch(0));
 }
 
 #[test]
@@ -395,7 +397,7 @@ fn a_fail_over_without_an_outcome_is_proposed_again_and_nothing_is_granted_meanw
 fn a_member_that_never_applies_anything_does_not_delay_settlement() {
     let mut state = cluster(3);
     let mut leases = leases(&state, &[1, 2]);
-    let joins = |now| Renewal {
+    let joiner_renewal = |now| Renewal {
         moves: MoveReport::default(),
         connections: Connections::default(),
         epoch: Epoch(0),
@@ -405,13 +407,13 @@ fn a_member_that_never_applies_anything_does_not_delay_settlement() {
     for now in [3_100, 3_200] {
         round(&mut leases, now, &state, &[1, 2]);
     }
-    let joined = crate::topology::fixtures::joiner(4);
-    state.apply(&Command::Join(joined)).unwrap();
+    let new_node = crate::topology::fixtures::joiner(4);
+    state.apply(&Command::Join(new_node)).unwrap();
     let member = state.members().last().unwrap().id;
     for now in [4_000, 4_100] {
         let renewal = Renewal {
             member,
-            ..joins(now)
+            ..joiner_renewal(now)
         };
         leases.arrived(renewal, &state).unwrap();
         round(&mut leases, now, &state, &[1, 2]);

@@ -6,7 +6,7 @@ use super::follow::{Follow, ResetReason};
 use crate::ids::{Epoch, Generation, GroupId, Incarnation, NodeId};
 
 /// The number of reset records retained per group.
-pub(crate) const KEPT_RESETS: usize = 8;
+pub(crate) const MAX_RESET_RECORDS: usize = 8;
 
 /// The reader's connections to the primary: replication, probes and mapping queries.
 pub const READER_CONNECTIONS: u32 = 3;

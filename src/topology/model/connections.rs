@@ -35,10 +35,10 @@ impl Share {
     /// joins.
     #[must_use]
     pub fn first(free: u32, since: Epoch) -> Self {
-        let most = free.div_ceil(2).min(MAX_INITIAL_SHARE);
+        let limit = free.div_ceil(2).min(MAX_INITIAL_SHARE);
         Self {
-            most,
-            held: most,
+            most: limit,
+            held: limit,
             since,
         }
     }
@@ -55,15 +55,15 @@ pub fn least(members: usize) -> u32 {
 /// Returns an error message if the budget is out of range for this number of members.
 #[must_use]
 pub fn mistake(connections: u32, members: usize) -> Option<String> {
-    let least = least(members);
-    if connections < least {
+    let min = least(members);
+    if connections < min {
         return Some(format!(
-            "{NAME} {connections} is less than {least}: each member needs one (currently {members}), and {SPARE} \
+            "{NAME} {connections} is less than {min}: each member needs one (currently {members}), and {SPARE} \
              are reserved for new members"
         ));
     }
-    let is_too_many = connections > CONNECTIONS_MAX;
-    is_too_many.then(|| format!("{NAME} {connections} exceeds the maximum of {CONNECTIONS_MAX}"))
+    let exceeds_max = connections > CONNECTIONS_MAX;
+    exceeds_max.then(|| format!("{NAME} {connections} exceeds the maximum of {CONNECTIONS_MAX}"))
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@
 pub(crate) const DATABASES_VERSION: u32 = 9;
 
 /// The maximum number of system identifiers retained. The oldest is dropped first.
-pub(crate) const KEPT_DATABASES: usize = 16;
+pub(crate) const MAX_DATABASES: usize = 16;
 
 /// The WAL history that a server writes or replays.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,7 +29,7 @@ pub(crate) struct Database {
 /// The known system identifiers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Databases {
-    /// In the order in which they were first seen; at most [`KEPT_DATABASES`].
+    /// In the order in which they were first seen; at most [`MAX_DATABASES`].
     pub(crate) known: Vec<Database>,
     /// The number of accepted restores. An observation is valid only if it was made at the current count.
     pub(crate) restores: u64,
@@ -67,7 +67,7 @@ impl Databases {
     pub(crate) fn record(&mut self, history: History) -> &mut Database {
         let system_id = history.system_id;
         if self.get(system_id).is_none() {
-            if self.known.len() == KEPT_DATABASES {
+            if self.known.len() == MAX_DATABASES {
                 self.known.remove(0);
             }
             self.known.push(Database {

@@ -91,9 +91,9 @@ impl GroupDefinition {
 
     /// Whether both definitions have the same `follow` list, ignoring the other `follow` options.
     pub(crate) fn follows_same_tables(&self, other: &Self) -> bool {
-        let [ours, theirs] =
-            [self, other].map(|it| it.follow.as_ref().map(|follow| &follow.tables));
-        ours == theirs
+        let [tables, other_tables] =
+            [self, other].map(|definition| definition.follow.as_ref().map(|follow| &follow.tables));
+        tables == other_tables
     }
 
     /// The parts of a key that are declared as UUIDs, by `key_type` or `uuid_columns`: bit `i` for part `i`.

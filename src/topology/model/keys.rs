@@ -219,22 +219,25 @@ pub(crate) fn check_formats(
     key: &[u8],
 ) -> Result<(), NotAKey> {
     let text = std::str::from_utf8(key).ok();
-    let each = || {
+    let key_formats = || {
         formats
             .iter()
             .map(|format| Into::<KeyFormat>::into(*format))
     };
-    if let [only] = formats {
-        let (only, text): (KeyFormat, _) = ((*only).into(), text.unwrap_or("\0"));
-        if only.accepts(text) {
+    if let [single_format] = formats {
+        let (single_format, text): (KeyFormat, _) = ((*single_format).into(), text.unwrap_or("\0"));
+        if single_format.accepts(text) {
             return Ok(());
         }
-        return Err(NotAKey::new(only.expects(), only.canonical(text)));
+        return Err(NotAKey::new(
+            single_format.expects(),
+            single_format.canonical(text),
+        ));
     }
-    let found = text.and_then(parts);
-    let hint = match found.filter(|parts| parts.len() == formats.len()) {
+    let key_parts = text.and_then(parts);
+    let hint = match key_parts.filter(|parts| parts.len() == formats.len()) {
         Some(parts) => {
-            let mut numbered = (1..).zip(each().zip(parts));
+            let mut numbered = (1..).zip(key_formats().zip(parts));
             match numbered.find(|(_, (format, part))| !format.accepts(part)) {
                 Some((number, (format, _))) => {
                     format!("part {number} must be {}", format.expects())
@@ -244,7 +247,7 @@ pub(crate) fn check_formats(
         }
         None => ESCAPES.to_owned(),
     };
-    let formats: Vec<KeyFormat> = each().collect();
+    let formats: Vec<KeyFormat> = key_formats().collect();
     let names: Vec<_> = formats.iter().map(|format| format.name()).collect();
     let (count, names) = (formats.len(), names.join("/"));
     let expects = format!("{count} parts separated by / ({names}); {hint}");
@@ -256,8 +259,8 @@ const ESCAPES: &str = "within a part, write ~1 for / and ~0 for ~";
 
 /// Checks that a key has `count` parts, regardless of their types.
 pub(crate) fn check_part_count(count: usize, key: &[u8]) -> Result<(), NotAKey> {
-    let found = || std::str::from_utf8(key).ok().and_then(parts);
-    if count == 1 || found().is_some_and(|parts| parts.len() == count) {
+    let key_parts = || std::str::from_utf8(key).ok().and_then(parts);
+    if count == 1 || key_parts().is_some_and(|parts| parts.len() == count) {
         return Ok(());
     }
     let expects = format!("{count} parts separated by /; {ESCAPES}");
@@ -272,9 +275,10 @@ pub(crate) fn looks_misspelled(count: usize, key: &[u8]) -> bool {
     const FORMATS: [KeyFormat; 2] = [KeyFormat::Char, KeyFormat::Numeric(None)];
     let is_misspelled = |part: &str| {
         let mut formats = TYPES.into_iter().map(KeyFormat::from).chain(FORMATS);
-        !TYPES.iter().any(|of| of.is_canonical(part))
-            && formats.any(|of| {
-                of.canonical(part)
+        !TYPES.iter().any(|format| format.is_canonical(part))
+            && formats.any(|format| {
+                format
+                    .canonical(part)
                     .is_some_and(|canonical| canonical != part)
             })
     };
@@ -290,9 +294,9 @@ fn canonical_parts(types: &[KeyFormat], key: &[u8]) -> Option<String> {
     if texts.len() != types.len() {
         return None;
     }
-    let canonical = types.iter().zip(texts).map(|(of, text)| {
+    let canonical = types.iter().zip(texts).map(|(format, text)| {
         let unescaped = parts(text).and_then(|mut parts| parts.pop());
-        of.canonical(unescaped.as_deref().unwrap_or(text))
+        format.canonical(unescaped.as_deref().unwrap_or(text))
     });
     let canonical: Vec<String> = canonical.collect::<Option<_>>()?;
     Some(joined(canonical.iter().map(String::as_str)))
@@ -300,8 +304,8 @@ fn canonical_parts(types: &[KeyFormat], key: &[u8]) -> Option<String> {
 
 /// Accepts a plus sign, leading zeros and a fraction of zero.
 fn canonical_number(text: &str) -> Option<String> {
-    let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
-    let number: i64 = whole.parse().ok()?;
+    let (integer_part, fraction) = text.split_once('.').unwrap_or((text, ""));
+    let number: i64 = integer_part.parse().ok()?;
     fraction
         .bytes()
         .all(|digit| digit == b'0')
@@ -380,7 +384,7 @@ pub fn date(text: &str) -> Option<Date> {
         && text
             .bytes()
             .enumerate()
-            .all(|(at, byte)| is_digit(at, byte));
+            .all(|(index, byte)| is_digit(index, byte));
     if !is_canonical {
         return None;
     }
@@ -460,7 +464,7 @@ mod tests {
 
     #[test]
     fn a_number_has_its_width() {
-        for (of, largest, too_large) in [
+        for (key_type, largest, too_large) in [
             (KeyType::Smallint, "32767", "32768"),
             (KeyType::Integer, "-2147483648", "-2147483649"),
             (
@@ -469,9 +473,9 @@ mod tests {
                 "9223372036854775808",
             ),
         ] {
-            assert!(of.check(largest.as_bytes()).is_ok(), "{largest}");
-            let refused = of.check(too_large.as_bytes()).unwrap_err();
-            assert!(refused.to_string().contains("-bit integer"), "{refused}");
+            assert!(key_type.check(largest.as_bytes()).is_ok(), "{largest}");
+            let error = key_type.check(too_large.as_bytes()).unwrap_err();
+            assert!(error.to_string().contains("-bit integer"), "{error}");
         }
     }
 
@@ -499,15 +503,15 @@ mod tests {
 
     #[test]
     fn a_key_of_several_columns_is_written_in_one_way() {
-        for parts_of in [
+        for key_parts in [
             &["7", "a/b"][..],
             &["", ""],
             &["~1", "~0~"],
             &["only"],
             &["ü", "/~/"],
         ] {
-            let key = joined(parts_of.iter().copied());
-            assert_eq!(parts(&key).unwrap(), parts_of, "{key}");
+            let key = joined(key_parts.iter().copied());
+            assert_eq!(parts(&key).unwrap(), key_parts, "{key}");
             assert_eq!(joined(parts(&key).unwrap().iter().map(|part| &**part)), key);
         }
         assert_eq!(joined(["a/b", "~"]), "a~1b/~0");
@@ -517,10 +521,10 @@ mod tests {
         let types = [KeyType::Integer, KeyType::Text];
         assert!(check_parts(&types, b"7/eu").is_ok());
         for key in ["7", "07/eu", "7/eu/west", "eu/7", "7/a~b"] {
-            let refused = check_parts(&types, key.as_bytes()).unwrap_err().to_string();
+            let error = check_parts(&types, key.as_bytes()).unwrap_err().to_string();
             assert!(
-                refused.contains("2 parts") && refused.contains("integer/text"),
-                "{refused}"
+                error.contains("2 parts") && error.contains("integer/text"),
+                "{error}"
             );
         }
     }

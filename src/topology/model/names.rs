@@ -45,9 +45,12 @@ impl TableName {
         self.join(quote_identifier)
     }
 
-    fn join(&self, spell: fn(&str) -> String) -> String {
+    fn join(&self, format_part: fn(&str) -> String) -> String {
         let parts = self.schema.iter().chain([&self.name]);
-        parts.map(|part| spell(part)).collect::<Vec<_>>().join(".")
+        parts
+            .map(|part| format_part(part))
+            .collect::<Vec<_>>()
+            .join(".")
     }
 }
 

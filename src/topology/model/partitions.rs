@@ -61,18 +61,23 @@ impl Assignment {
         self.since.max(self.copies.since)
     }
 
-    /// Sets `copies` for an assignment that replaces `previous` in epoch `at`. Copies carry over if the owner and
-    /// standby are unchanged. Otherwise they restart if `wanted`, and are disabled if not.
+    /// Sets `copies` for an assignment that replaces `previous` in `epoch`. Copies carry over if the owner and
+    /// standby are unchanged. Otherwise they restart if `needs_copies`, and are disabled if not.
     #[must_use]
-    pub(in crate::topology) fn with_copies(self, previous: &Self, at: Epoch, wanted: bool) -> Self {
+    pub(in crate::topology) fn with_copies(
+        self,
+        previous: &Self,
+        epoch: Epoch,
+        needs_copies: bool,
+    ) -> Self {
         let is_same = (previous.owner, previous.standby) == (self.owner, self.standby);
-        let are_kept = wanted && self.standby.is_some();
-        let copies = if is_same || !(are_kept || previous.copies.are_kept) {
+        let is_enabled = needs_copies && self.standby.is_some();
+        let copies = if is_same || !(is_enabled || previous.copies.are_kept) {
             previous.copies
         } else {
             Copies {
-                since: at,
-                are_kept,
+                since: epoch,
+                are_kept: is_enabled,
             }
         };
         Self { copies, ..self }
@@ -121,7 +126,10 @@ impl PartitionTable {
     /// owns none.
     #[must_use]
     pub fn latest_since(&self, member: NodeId) -> Epoch {
-        let owned = self.0.iter().filter(|at| at.owner == Some(member));
+        let owned = self
+            .0
+            .iter()
+            .filter(|assignment| assignment.owner == Some(member));
         owned.map(Assignment::acts_since).max().unwrap_or_default()
     }
 
@@ -141,7 +149,7 @@ impl PartitionTable {
     /// Whether any partition is moving.
     #[must_use]
     pub fn is_moving(&self) -> bool {
-        self.0.iter().any(|at| at.move_to.is_some())
+        self.0.iter().any(|assignment| assignment.move_to.is_some())
     }
 
     /// The number of partitions that `member` owns.

@@ -60,8 +60,9 @@ impl Quorum {
     /// Whether the `alive` members are a majority of each voter set. False if there are no voters.
     #[must_use]
     pub fn is_quorum(&self, alive: impl Fn(NodeId) -> bool) -> bool {
-        let is_majority =
-            |half: &BTreeSet<NodeId>| half.iter().filter(|id| alive(**id)).count() * 2 > half.len();
+        let is_majority = |voter_set: &BTreeSet<NodeId>| {
+            voter_set.iter().filter(|id| alive(**id)).count() * 2 > voter_set.len()
+        };
         is_majority(&self.voters) && (!self.is_joint() || is_majority(&self.outgoing))
     }
 

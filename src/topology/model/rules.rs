@@ -158,11 +158,11 @@ pub(crate) fn are_distinct<T: Ord>(names: &[T], max: usize) -> bool {
 
 /// Whether `source` is valid only with `has_extended_syntax`.
 pub(crate) fn needs_extended_syntax(source: &GroupSource) -> bool {
-    wrong_source_field(source, false).is_some()
+    invalid_source_field(source, false).is_some()
 }
 
 /// The first invalid field of a source, by the rules of command version 11 if `is_extended`.
-fn wrong_source_field(source: &GroupSource, is_extended: bool) -> Option<&'static str> {
+fn invalid_source_field(source: &GroupSource, is_extended: bool) -> Option<&'static str> {
     let is_column: fn(&str) -> bool = if is_extended {
         is_quotable
     } else {
@@ -230,7 +230,7 @@ pub(crate) fn wrong_field(definition: &GroupDefinition) -> Option<&'static str> 
     };
     let uuid_span = u8::BITS - definition.uuid_columns.leading_zeros();
     let is_near_cache = !definition.near_cache || definition.supports_near_cache();
-    let others = [
+    let checks = [
         ("uuid_columns", uuid_span as usize <= composite_parts),
         (
             "content_type",
@@ -248,7 +248,7 @@ pub(crate) fn wrong_field(definition: &GroupDefinition) -> Option<&'static str> 
         ("max_age", definition.max_age <= MAX_TTL),
         ("near_cache", is_near_cache),
     ];
-    let wrong = others.into_iter().find(|(_, is_valid)| !is_valid);
-    wrong_source_field(&definition.source, definition.has_extended_syntax)
-        .or(wrong.map(|(field, _)| field))
+    let invalid = checks.into_iter().find(|(_, is_valid)| !is_valid);
+    invalid_source_field(&definition.source, definition.has_extended_syntax)
+        .or(invalid.map(|(field, _)| field))
 }

@@ -57,8 +57,8 @@ impl Setting {
     /// Returns an error message if `ms` is out of range.
     #[must_use]
     pub fn mistake(&self, ms: u64) -> Option<String> {
-        let is_within = (self.min_ms..=self.max_ms).contains(&ms);
-        (!is_within).then(|| {
+        let is_in_range = (self.min_ms..=self.max_ms).contains(&ms);
+        (!is_in_range).then(|| {
             format!(
                 "{} {} is not between {} and {}",
                 self.name,
@@ -134,19 +134,19 @@ pub fn least_down_ms(lease_ms: u64) -> u64 {
 /// Validates a timing. Returns one error message per violation.
 #[must_use]
 pub fn mistakes(lease_ms: u64, down_ms: u64) -> Vec<String> {
-    let mut found = Vec::new();
-    found.extend(LEASE.mistake(lease_ms));
-    found.extend(DOWN_AFTER.mistake(down_ms));
-    let least = least_down_ms(lease_ms);
-    if down_ms < least {
-        found.push(format!(
+    let mut errors = Vec::new();
+    errors.extend(LEASE.mistake(lease_ms));
+    errors.extend(DOWN_AFTER.mistake(down_ms));
+    let min_down_ms = least_down_ms(lease_ms);
+    if down_ms < min_down_ms {
+        errors.push(format!(
             "down_after {} is less than {}: {}",
             shown(down_ms),
-            shown(least),
+            shown(min_down_ms),
             rule()
         ));
     }
-    found
+    errors
 }
 
 /// Describes the constraint between the lease duration and the down timeout, for operators.
@@ -189,8 +189,8 @@ mod tests {
             (u64::MAX, u64::MAX, 2),
         ];
         for (lease_ms, down_ms, count) in table {
-            let found = mistakes(lease_ms, down_ms);
-            assert_eq!(found.len(), count, "{lease_ms} {down_ms} {found:?}");
+            let errors = mistakes(lease_ms, down_ms);
+            assert_eq!(errors.len(), count, "{lease_ms} {down_ms} {errors:?}");
         }
         assert_eq!(
             mistakes(5_000, 3_500),
@@ -215,7 +215,7 @@ mod tests {
 
     #[test]
     fn a_longer_down_time_comes_with_the_lease_and_a_shorter_one_after_it() {
-        let at = |lease_ms, down_ms, lowers_to, since| Timing {
+        let timing = |lease_ms, down_ms, lowers_to, since| Timing {
             lease_ms,
             down_ms,
             lowers_to,
@@ -223,15 +223,15 @@ mod tests {
         };
         let first = Timing::default();
         let raised = first.set(10_000, 12_000, Epoch(5));
-        assert_eq!(raised, at(10_000, 12_000, None, 5));
+        assert_eq!(raised, timing(10_000, 12_000, None, 5));
         let lowered = raised.set(1_000, 2_000, Epoch(6));
-        assert_eq!(lowered, at(1_000, 12_000, Some(2_000), 6));
-        assert_eq!(lowered.lowered(), at(1_000, 2_000, None, 6));
+        assert_eq!(lowered, timing(1_000, 12_000, Some(2_000), 6));
+        assert_eq!(lowered.lowered(), timing(1_000, 2_000, None, 6));
         // A second change replaces the pending timeout.
-        let between = lowered.set(3_000, 5_000, Epoch(7));
-        assert_eq!(between, at(3_000, 12_000, Some(5_000), 7));
-        let again = lowered.set(10_000, 13_000, Epoch(8));
-        assert_eq!(again, at(10_000, 13_000, None, 8));
-        assert_eq!(again.lowered(), again);
+        let replaced = lowered.set(3_000, 5_000, Epoch(7));
+        assert_eq!(replaced, timing(3_000, 12_000, Some(5_000), 7));
+        let raised_again = lowered.set(10_000, 13_000, Epoch(8));
+        assert_eq!(raised_again, timing(10_000, 13_000, None, 8));
+        assert_eq!(raised_again.lowered(), raised_again);
     }
 }

@@ -49,11 +49,16 @@ impl CopyBackoff {
             return None;
         }
         let table = state.table().iter();
-        let dropped = table.filter(|(_, at)| {
-            at.copies.are_kept && is_reported(at.owner, at.standby, at.copies.since)
+        let to_disable = table.filter(|(_, assignment)| {
+            assignment.copies.are_kept
+                && is_reported(
+                    assignment.owner,
+                    assignment.standby,
+                    assignment.copies.since,
+                )
         });
         let command = set(
-            dropped.map(|(partition, at)| (partition, at.copies.since)),
+            to_disable.map(|(partition, assignment)| (partition, assignment.copies.since)),
             false,
         )?;
         self.last_failure = Some((now, self.backoff_ms(now)));
@@ -62,16 +67,17 @@ impl CopyBackoff {
 
     /// Re-enables copies once the backoff has elapsed.
     pub(super) fn reenable(&self, now: Millis, state: &State) -> Option<Command> {
-        let is_early = |(at, backoff_ms)| now.since(at) < backoff_ms;
-        if self.last_failure.is_some_and(is_early) || !state.has_copies() {
+        let is_backing_off = |(failed_at, backoff_ms)| now.since(failed_at) < backoff_ms;
+        if self.last_failure.is_some_and(is_backing_off) || !state.has_copies() {
             return None;
         }
         let is_up = |id: Option<NodeId>| id.is_some_and(|id| state.is_up(id));
         let table = state.table().iter();
-        let kept =
-            table.filter(|(_, at)| !at.copies.are_kept && is_up(at.owner) && is_up(at.standby));
+        let to_enable = table.filter(|(_, assignment)| {
+            !assignment.copies.are_kept && is_up(assignment.owner) && is_up(assignment.standby)
+        });
         set(
-            kept.map(|(partition, at)| (partition, at.copies.since)),
+            to_enable.map(|(partition, assignment)| (partition, assignment.copies.since)),
             true,
         )
     }
@@ -80,7 +86,7 @@ impl CopyBackoff {
     fn backoff_ms(&self, now: Millis) -> u64 {
         match self
             .last_failure
-            .map(|(at, backoff_ms)| (now.since(at), backoff_ms))
+            .map(|(failed_at, backoff_ms)| (now.since(failed_at), backoff_ms))
         {
             // Part of the same outage.
             Some((elapsed_ms, backoff_ms)) if elapsed_ms < backoff_ms => backoff_ms,

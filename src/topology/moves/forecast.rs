@@ -82,9 +82,9 @@ impl Forecast {
     /// [`Impossible`], for the first change that cannot be made.
     pub fn of(state: &State, changes: &[Change]) -> Result<Self, Impossible> {
         let mut members: Vec<Member> = state.members().map(MemberRecord::member).collect();
-        let mut next = state.next_node();
+        let mut next_id = state.next_node();
         for change in changes {
-            apply(&mut members, &mut next, change)?;
+            apply(&mut members, &mut next_id, change)?;
         }
         if !members.iter().any(Member::may_own) {
             return Err(Impossible::Nobody);
@@ -126,16 +126,20 @@ impl Forecast {
     }
 }
 
-fn apply(members: &mut Vec<Member>, next: &mut NodeId, change: &Change) -> Result<(), Impossible> {
+fn apply(
+    members: &mut Vec<Member>,
+    next_id: &mut NodeId,
+    change: &Change,
+) -> Result<(), Impossible> {
     match change {
         Change::Join { name, zone, weight } => {
             if members.iter().any(|member| *member.name == **name) {
                 return Err(Impossible::Taken(name.clone()));
             }
             let zone = zone.as_deref().map(Zone::new);
-            let weight = weight.map_or_else(|| Ok(mean_weight(members)), checked)?;
+            let weight = weight.map_or_else(|| Ok(mean_weight(members)), check_weight)?;
             members.push(Member {
-                id: *next,
+                id: *next_id,
                 name: name.as_str().into(),
                 host: "".into(),
                 grpc_port: 0,
@@ -143,30 +147,30 @@ fn apply(members: &mut Vec<Member>, next: &mut NodeId, change: &Change) -> Resul
                 weight,
                 status: MemberStatus::Up,
             });
-            next.0 += 1;
+            next_id.0 += 1;
         }
-        Change::Leave(name) => named(members, name)?.status = MemberStatus::Leaving,
-        Change::Weight(name, weight) => named(members, name)?.weight = checked(*weight)?,
+        Change::Leave(name) => find_member(members, name)?.status = MemberStatus::Leaving,
+        Change::Weight(name, weight) => find_member(members, name)?.weight = check_weight(*weight)?,
     }
     Ok(())
 }
 
-fn checked(weight: u32) -> Result<u32, Impossible> {
+fn check_weight(weight: u32) -> Result<u32, Impossible> {
     match weight {
         1..=MAX_WEIGHT => Ok(weight),
         _ => Err(Impossible::Weight(weight)),
     }
 }
 
-fn named<'a>(members: &'a mut [Member], name: &str) -> Result<&'a mut Member, Impossible> {
+fn find_member<'a>(members: &'a mut [Member], name: &str) -> Result<&'a mut Member, Impossible> {
     let index = members.iter().position(|member| *member.name == *name);
     match index {
         Some(index) => Ok(&mut members[index]),
         None => {
-            let known: Vec<_> = members.iter().map(|member| &*member.name).collect();
+            let names: Vec<_> = members.iter().map(|member| &*member.name).collect();
             Err(Impossible::Unknown {
                 name: name.to_owned(),
-                known: known.join(", "),
+                known: names.join(", "),
             })
         }
     }
@@ -282,12 +286,12 @@ mod tests {
     #[test]
     fn impossible_changes_are_reported() {
         let state = state();
-        let of = |changes: &[Change]| Forecast::of(&state, changes).unwrap_err().to_string();
-        assert_eq!(of(&[join("n1")]), "\"n1\" is already a member");
+        let error_for = |changes: &[Change]| Forecast::of(&state, changes).unwrap_err().to_string();
+        assert_eq!(error_for(&[join("n1")]), "\"n1\" is already a member");
         let unknown = "member \"n9\" does not exist: the members are n1, n2, n3";
-        assert_eq!(of(&[Change::Leave("n9".into())]), unknown);
-        assert!(of(&[Change::Weight("n1".into(), 0)]).contains("from 1 to 1000000"));
+        assert_eq!(error_for(&[Change::Leave("n9".into())]), unknown);
+        assert!(error_for(&[Change::Weight("n1".into(), 0)]).contains("from 1 to 1000000"));
         let all = ["n1", "n2", "n3"].map(|name| Change::Leave(name.into()));
-        assert_eq!(of(&all), "no member would remain up");
+        assert_eq!(error_for(&all), "no member would remain up");
     }
 }

@@ -73,22 +73,22 @@ impl MoveBook {
             let reported = report.unheard.into_iter().flatten();
             reported.map(|standby| (*owner, standby))
         });
-        if let Some(dropped) = self.copies.disable(now, state, standbys.collect()) {
-            return Some(dropped);
+        if let Some(command) = self.copies.disable(now, state, standbys.collect()) {
+            return Some(command);
         }
         let table = state.table();
         let pending = pending(table);
         self.settled_at
             .retain(|tenure, _| pending.keys().any(|(pending, _)| pending == tenure));
-        let (mut broken, mut ready) = (Vec::new(), Vec::new());
+        let (mut to_abort, mut ready) = (Vec::new(), Vec::new());
         for ((tenure, to), partitions) in &pending {
-            let is_broken = |id: &NodeId| {
+            let has_failed = |id: &NodeId| {
                 let report = self.reports.get(id);
                 report.is_some_and(|report| report.broken >= *tenure)
             };
             for (partition, from) in partitions {
-                if is_broken(from) || !state.is_up(*to) {
-                    broken.push((*partition, *tenure));
+                if has_failed(from) || !state.is_up(*to) {
+                    to_abort.push((*partition, *tenure));
                 }
             }
             if tenure.0 > settled.0 {
@@ -99,10 +99,10 @@ impl MoveBook {
             let is_warm = report.warmed >= *tenure;
             let is_ready = |from| is_warm || now.since(since) >= self.timeout_ms(state, from);
             let due = partitions.iter().filter(|(_, from)| is_ready(*from));
-            ready.extend(due.map(|(at, _)| (*at, *to, *tenure)));
+            ready.extend(due.map(|(partition, _)| (*partition, *to, *tenure)));
         }
-        if !broken.is_empty() {
-            return Some(Command::AbortMoves(aborts(&mut broken)));
+        if !to_abort.is_empty() {
+            return Some(Command::AbortMoves(aborts(&mut to_abort)));
         }
         if !ready.is_empty() {
             return Some(Command::ActivateMoves(activations(state, &mut ready)));
@@ -112,7 +112,10 @@ impl MoveBook {
 
     /// The timeout for moves from this member, in milliseconds.
     fn timeout_ms(&self, state: &State, from: NodeId) -> u64 {
-        let stops_soon = self.reports.get(&from).is_some_and(|it| it.stops_soon);
+        let stops_soon = self
+            .reports
+            .get(&from)
+            .is_some_and(|report| report.stops_soon);
         match has_status(state, from, MemberStatus::Leaving) {
             true if stops_soon => 0,
             true => LEAVE_MOVE_MAX_MS,
@@ -127,12 +130,12 @@ fn has_status(state: &State, id: NodeId, status: MemberStatus) -> bool {
 }
 
 /// Moving partitions and their current owners, grouped by tenure and target.
-type Pending = BTreeMap<(Tenure, NodeId), Vec<(Partition, NodeId)>>;
+type PendingMoves = BTreeMap<(Tenure, NodeId), Vec<(Partition, NodeId)>>;
 
-fn pending(table: &PartitionTable) -> Pending {
-    let mut pending = Pending::new();
-    for (partition, at) in table.iter() {
-        if let (Some(from), Some(moving)) = (at.owner, at.move_to) {
+fn pending(table: &PartitionTable) -> PendingMoves {
+    let mut pending = PendingMoves::new();
+    for (partition, assignment) in table.iter() {
+        if let (Some(from), Some(moving)) = (assignment.owner, assignment.move_to) {
             let moves = pending.entry((moving.tenure, moving.to)).or_default();
             moves.push((partition, from));
         }
@@ -140,9 +143,9 @@ fn pending(table: &PartitionTable) -> Pending {
     pending
 }
 
-fn aborts(broken: &mut [(Partition, Tenure)]) -> Vec<AbortRun> {
-    broken.sort_unstable();
-    let runs = runs(broken.iter().copied()).into_iter();
+fn aborts(failed: &mut [(Partition, Tenure)]) -> Vec<AbortRun> {
+    failed.sort_unstable();
+    let runs = runs(failed.iter().copied()).into_iter();
     let run = |(first, count, tenure)| AbortRun {
         first,
         count,
@@ -156,16 +159,16 @@ fn activations(state: &State, ready: &mut [(Partition, NodeId, Tenure)]) -> Vec<
     ready.sort_unstable();
     let mut after = PartitionTable::clone(state.table());
     for (partition, to, _) in ready.iter() {
-        let mut at = after[*partition];
-        at.owner = Some(*to);
-        at.standby = at.standby.filter(|standby| standby != to);
-        after.set(*partition, at);
+        let mut assignment = after[*partition];
+        assignment.owner = Some(*to);
+        assignment.standby = assignment.standby.filter(|standby| standby != to);
+        after.set(*partition, assignment);
     }
     let target = place(&state.ring(), Some(&after), next_epoch(state));
-    let all = ready.iter().map(|(partition, to, tenure)| {
+    let standbys = ready.iter().map(|(partition, to, tenure)| {
         // If placement now selects a different owner, that member becomes the standby.
-        let wanted = [target[*partition].standby, target[*partition].owner];
-        let standby = wanted.into_iter().flatten().find(|id| id != to);
+        let candidates = [target[*partition].standby, target[*partition].owner];
+        let standby = candidates.into_iter().flatten().find(|id| id != to);
         (*partition, (*tenure, standby))
     });
     let run = |(first, count, (tenure, standby))| ActivateRun {
@@ -174,7 +177,7 @@ fn activations(state: &State, ready: &mut [(Partition, NodeId, Tenure)]) -> Vec<
         tenure,
         standby,
     };
-    runs(all).into_iter().map(run).collect()
+    runs(standbys).into_iter().map(run).collect()
 }
 
 impl State {
@@ -194,25 +197,27 @@ impl State {
             let status = self.member(id).map(|member| member.status);
             matches!(status, Some(MemberStatus::Up | MemberStatus::Leaving))
         };
-        let mut all = Vec::new();
+        let mut planned = Vec::new();
         let mut moved = 0;
-        for (partition, at) in table.iter() {
-            let to = target[partition].owner.filter(|to| at.owner != Some(*to));
+        for (partition, assignment) in table.iter() {
+            let to = target[partition]
+                .owner
+                .filter(|to| assignment.owner != Some(*to));
             // A leaving owner has a deadline, so later waves could run out of time.
-            let leaves = at
+            let is_owner_leaving = assignment
                 .owner
                 .is_some_and(|id| has_status(self, id, MemberStatus::Leaving));
-            let Some(to) = to.filter(|_| leaves || moved < max) else {
+            let Some(to) = to.filter(|_| is_owner_leaving || moved < max) else {
                 continue;
             };
-            if !at.owner.is_some_and(can_transfer) {
+            if !assignment.owner.is_some_and(can_transfer) {
                 return None;
             }
-            moved += usize::from(!leaves);
-            all.push((partition, to));
+            moved += usize::from(!is_owner_leaving);
+            planned.push((partition, to));
         }
         let run = |(first, count, to)| MoveRun { first, count, to };
-        let runs: Vec<_> = runs(all).into_iter().map(run).collect();
+        let runs: Vec<_> = runs(planned).into_iter().map(run).collect();
         let expected = self.epoch();
         (!runs.is_empty()).then_some(Command::PrepareMoves(PrepareMoves { expected, runs }))
     }

@@ -18,12 +18,12 @@ use crate::topology::model::partitions::moves;
 const PER_LINE: usize = 32;
 
 fn cases() -> Vec<PathBuf> {
-    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data");
+    let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data");
     let is_case = |path: &PathBuf| {
         let name = path.file_name().unwrap().to_str().unwrap();
         name.starts_with("placement_") && name.ends_with(".txt")
     };
-    let entries = std::fs::read_dir(folder).unwrap();
+    let entries = std::fs::read_dir(directory).unwrap();
     let mut cases: Vec<_> = entries.map(|e| e.unwrap().path()).filter(is_case).collect();
     cases.sort();
     cases

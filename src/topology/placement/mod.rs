@@ -41,8 +41,8 @@ use crate::topology::model::partitions::{Assignment, PartitionTable, partitions}
 ///
 /// # Arguments
 ///
-/// `at` is the epoch of the resulting command, and must be newer than every tenure in `current`. A partition whose
-/// owner changes starts tenure `at` and inherits nothing; the others keep their tenures. Copies are not updated.
+/// `epoch` is the epoch of the resulting command, and must be newer than every tenure in `current`. A partition whose
+/// owner changes starts tenure `epoch` and inherits nothing; the others keep their tenures. Copies are not updated.
 ///
 /// `members` can be in any order. IDs must be unique, and there can be at most
 /// [`MAX_MEMBERS`](crate::topology::model::member::MAX_MEMBERS). If no member is eligible, nothing is assigned.
@@ -51,8 +51,8 @@ use crate::topology::model::partitions::{Assignment, PartitionTable, partitions}
 ///
 /// If two members have the same ID.
 #[must_use]
-pub fn place(members: &[Member], current: Option<&PartitionTable>, at: Epoch) -> PartitionTable {
-    let ring = Ring::of(members);
+pub fn place(members: &[Member], current: Option<&PartitionTable>, epoch: Epoch) -> PartitionTable {
+    let ring = Ring::new(members);
     let owners = place_owners(&ring, current);
     let standbys = place_standbys(&ring, &owners, current);
     PartitionTable::from_fn(|partition| {
@@ -64,8 +64,8 @@ pub fn place(members: &[Member], current: Option<&PartitionTable>, at: Epoch) ->
             _ => Assignment {
                 owner,
                 standby,
-                tenure: Tenure(at.0),
-                since: at,
+                tenure: Tenure(epoch.0),
+                since: epoch,
                 ..Assignment::default()
             },
         }
@@ -124,8 +124,8 @@ fn fill_quotas(
         None => true,
     });
     let mut fill = |ring_index: usize, from: &mut Vec<Partition>| {
-        let wanted = quotas[ring_index] as usize - owned[ring_index].len();
-        owned[ring_index].extend(take_lowest(from, wanted, |partition| {
+        let deficit = quotas[ring_index] as usize - owned[ring_index].len();
+        owned[ring_index].extend(take_lowest(from, deficit, |partition| {
             rank(OWNER, partition, ring.id(ring_index))
         }));
     };

@@ -34,8 +34,8 @@ pub(super) fn apportion(
     }
     claims.sort_unstable();
     // The remainders sum to `remaining` and each is below one, so there are enough claims.
-    let left = total - shares.iter().sum::<u64>();
-    for (_, _, index) in claims.into_iter().take(left as usize) {
+    let remaining = total - shares.iter().sum::<u64>();
+    for (_, _, index) in claims.into_iter().take(remaining as usize) {
         shares[index] += 1;
     }
     shares

@@ -9,7 +9,7 @@ use crate::topology::model::partitions::{Assignment, PartitionTable};
 pub(super) struct Ring<'a>(Vec<&'a Member>);
 
 impl<'a> Ring<'a> {
-    pub(super) fn of(members: &'a [Member]) -> Self {
+    pub(super) fn new(members: &'a [Member]) -> Self {
         let mut ring: Vec<&Member> = members.iter().filter(|member| member.may_own()).collect();
         ring.sort_unstable_by_key(|member| member.id);
         assert!(

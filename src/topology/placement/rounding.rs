@@ -214,8 +214,8 @@ mod tests {
                 .map(|(total, weights)| apportion(total * ONE, weights, |_, _| false))
                 .collect();
             let first = round(&shares, |row, column, _| (row + column) % 2 == 0);
-            let again = round(&shares, |row, column, floor| first[row][column] > floor);
-            prop_assert_eq!(first, again);
+            let second = round(&shares, |row, column, floor| first[row][column] > floor);
+            prop_assert_eq!(first, second);
         }
     }
 

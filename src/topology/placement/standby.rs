@@ -92,16 +92,16 @@ fn rebalance(ring: &Ring<'_>, row: &mut Row, quotas: &[u64]) {
     } = row;
     let by_rank = |ring_index| move |partition| rank(STANDBY, partition, ring.id(ring_index));
     for (ring_index, standby_partitions) in standby_partitions.iter_mut().enumerate() {
-        let kept = take_lowest(
+        let retained = take_lowest(
             standby_partitions,
             quotas[ring_index] as usize,
             by_rank(ring_index),
         );
         unassigned.append(standby_partitions);
-        *standby_partitions = kept;
+        *standby_partitions = retained;
     }
     for (ring_index, standby_partitions) in standby_partitions.iter_mut().enumerate() {
-        let wanted = quotas[ring_index] as usize - standby_partitions.len();
-        standby_partitions.extend(take_lowest(unassigned, wanted, by_rank(ring_index)));
+        let deficit = quotas[ring_index] as usize - standby_partitions.len();
+        standby_partitions.extend(take_lowest(unassigned, deficit, by_rank(ring_index)));
     }
 }

@@ -41,8 +41,8 @@ fn up(members: &[Member]) -> impl Iterator<Item = &Member> + Clone {
 fn any_members() -> impl Strategy<Value = Vec<Member>> {
     (1..=40usize, 1..=5u64, any::<bool>()).prop_flat_map(|(count, zones, equal)| {
         let weight = if equal { 7..=7u32 } else { 1..=100 };
-        let one = (0..zones, weight);
-        (prop::collection::vec(one, count), any::<u64>()).prop_map(|(rows, salt)| {
+        let zone_and_weight = (0..zones, weight);
+        (prop::collection::vec(zone_and_weight, count), any::<u64>()).prop_map(|(rows, salt)| {
             let mut members: Vec<Member> = (1..)
                 .zip(rows)
                 .map(|(id, (zone, weight))| member(id, &format!("zone-{zone}"), weight))
@@ -56,20 +56,20 @@ fn any_members() -> impl Strategy<Value = Vec<Member>> {
 #[derive(Clone, Debug)]
 enum Change {
     Join { zone: u64, weight: u32 },
-    Leave { which: usize },
-    GoDown { which: usize },
-    ComeUp { which: usize },
-    Weigh { which: usize, weight: u32 },
+    Leave { member_index: usize },
+    GoDown { member_index: usize },
+    ComeUp { member_index: usize },
+    SetWeight { member_index: usize, weight: u32 },
 }
 
 fn any_change() -> impl Strategy<Value = Change> {
-    let which = || any::<prop::sample::Index>().prop_map(|index| index.index(1 << 20));
+    let member_index = || any::<prop::sample::Index>().prop_map(|index| index.index(1 << 20));
     prop_oneof![
         3 => (0..5u64, 1..=100u32).prop_map(|(zone, weight)| Change::Join { zone, weight }),
-        2 => which().prop_map(|which| Change::Leave { which }),
-        1 => which().prop_map(|which| Change::GoDown { which }),
-        1 => which().prop_map(|which| Change::ComeUp { which }),
-        2 => (which(), 1..=100u32).prop_map(|(which, weight)| Change::Weigh { which, weight }),
+        2 => member_index().prop_map(|member_index| Change::Leave { member_index }),
+        1 => member_index().prop_map(|member_index| Change::GoDown { member_index }),
+        1 => member_index().prop_map(|member_index| Change::ComeUp { member_index }),
+        2 => (member_index(), 1..=100u32).prop_map(|(member_index, weight)| Change::SetWeight { member_index, weight }),
     ]
 }
 
@@ -80,16 +80,21 @@ fn apply(members: &mut Vec<Member>, change: &Change, id: u64) {
             members.push(member(id, &format!("zone-{zone}"), weight));
         }
         _ if members.is_empty() => {}
-        Change::Leave { which } => {
-            members.swap_remove(which % count);
+        Change::Leave { member_index } => {
+            members.swap_remove(member_index % count);
         }
-        Change::GoDown { which } => members[which % count].status = MemberStatus::Down,
-        Change::ComeUp { which } => members[which % count].status = MemberStatus::Up,
-        Change::Weigh { which, weight } => members[which % count].weight = weight,
+        Change::GoDown { member_index } => {
+            members[member_index % count].status = MemberStatus::Down
+        }
+        Change::ComeUp { member_index } => members[member_index % count].status = MemberStatus::Up,
+        Change::SetWeight {
+            member_index,
+            weight,
+        } => members[member_index % count].weight = weight,
     }
 }
 
-fn weight_of<'a>(members: impl Iterator<Item = &'a Member>) -> u128 {
+fn sum_weights<'a>(members: impl Iterator<Item = &'a Member>) -> u128 {
     members.map(|member| u128::from(member.weight)).sum()
 }
 
@@ -97,8 +102,8 @@ fn weight_of<'a>(members: impl Iterator<Item = &'a Member>) -> u128 {
 ///
 /// A member keeps at most the integer part of its share, plus one if it is rounded up and already has more. The total
 /// determines how many members are rounded up.
-fn fewest_moves(members: &[Member], current: &PartitionTable) -> usize {
-    let total_weight = weight_of(up(members));
+fn min_moves(members: &[Member], current: &PartitionTable) -> usize {
+    let total_weight = sum_weights(up(members));
     if total_weight == 0 {
         return current
             .iter()
@@ -118,14 +123,14 @@ fn fewest_moves(members: &[Member], current: &PartitionTable) -> usize {
 }
 
 fn assert_owners_are_fair(members: &[Member], table: &PartitionTable) {
-    let total_weight = weight_of(up(members));
+    let total_weight = sum_weights(up(members));
     let mut owned = 0;
     for member in up(members) {
         let exact = P * u128::from(member.weight);
         let held = table.owned_by(member.id);
-        let off = (held as u128 * total_weight).abs_diff(exact);
+        let deviation = (held as u128 * total_weight).abs_diff(exact);
         assert!(
-            off < total_weight,
+            deviation < total_weight,
             "member {} owns {held}, exact share {exact}/{total_weight}",
             member.id
         );
@@ -135,7 +140,7 @@ fn assert_owners_are_fair(members: &[Member], table: &PartitionTable) {
     assert_eq!(owned, if total_weight == 0 { 0 } else { PARTITIONS });
 }
 
-fn allowed<'a>(members: &'a [Member], owner: &'a Member) -> Vec<&'a Member> {
+fn eligible_standbys<'a>(members: &'a [Member], owner: &'a Member) -> Vec<&'a Member> {
     let other_zones: Vec<_> = up(members)
         .filter(|member| member.zone != owner.zone)
         .collect();
@@ -163,15 +168,15 @@ fn assert_standbys_are_fair(members: &[Member], table: &PartitionTable) {
     let mut standby_partitions = 0;
     for owner in up(members) {
         let owned = table.owned_by(owner.id);
-        let allowed = allowed(members, owner);
-        let total_weight = weight_of(allowed.iter().copied());
-        for standby in allowed {
+        let eligible_standbys = eligible_standbys(members, owner);
+        let total_weight = sum_weights(eligible_standbys.iter().copied());
+        for standby in eligible_standbys {
             let count = pairs.get(&(owner.id, standby.id)).copied().unwrap_or(0);
             let exact = owned as u128 * u128::from(standby.weight);
-            let off = (count as u128 * total_weight).abs_diff(exact);
+            let deviation = (count as u128 * total_weight).abs_diff(exact);
             let pair = (owner.id, standby.id);
             assert!(
-                off < total_weight,
+                deviation < total_weight,
                 "{pair:?} have {count}, exact share {exact}/{total_weight}"
             );
             let sum = sums.entry(standby.id).or_default();
@@ -198,33 +203,37 @@ fn assert_standbys_are_fair(members: &[Member], table: &PartitionTable) {
 }
 
 /// Asserts that standbys changed only as required by the counts for each pair of owner and standby.
-fn assert_standbys_stay(before: &PartitionTable, after: &PartitionTable) {
-    let mut had: BTreeMap<(NodeId, NodeId), usize> = BTreeMap::new();
-    let mut stayed = 0;
+fn assert_minimal_standby_changes(before: &PartitionTable, after: &PartitionTable) {
+    let mut counts_before: BTreeMap<(NodeId, NodeId), usize> = BTreeMap::new();
+    let mut unchanged = 0;
     for (partition, assignment) in after.iter() {
         let standby = before[partition].standby;
         if let (Some(owner), Some(standby)) = (assignment.owner, standby) {
-            *had.entry((owner, standby)).or_default() += 1;
+            *counts_before.entry((owner, standby)).or_default() += 1;
         }
-        stayed += usize::from(standby.is_some() && standby == assignment.standby);
+        unchanged += usize::from(standby.is_some() && standby == assignment.standby);
     }
-    let have = pairs(after);
-    let may_stay = |(pair, had): (_, &usize)| have.get(pair).copied().unwrap_or(0).min(*had);
-    assert_eq!(stayed, had.iter().map(may_stay).sum::<usize>());
+    let counts_after = pairs(after);
+    let max_unchanged =
+        |(pair, count): (_, &usize)| counts_after.get(pair).copied().unwrap_or(0).min(*count);
+    assert_eq!(
+        unchanged,
+        counts_before.iter().map(max_unchanged).sum::<usize>()
+    );
 }
 
-fn assert_tenures_follow_owners(before: &PartitionTable, after: &PartitionTable, at: Epoch) {
+fn assert_tenures_follow_owners(before: &PartitionTable, after: &PartitionTable, epoch: Epoch) {
     for (partition, assignment) in after.iter() {
-        let kept = before[partition];
-        if kept.owner == assignment.owner {
+        let previous = before[partition];
+        if previous.owner == assignment.owner {
             assert_eq!(
                 (assignment.tenure, assignment.inherits),
-                (kept.tenure, kept.inherits)
+                (previous.tenure, previous.inherits)
             );
         } else {
             assert_eq!(
                 (assignment.tenure, assignment.inherits),
-                (Tenure(at.0), None)
+                (Tenure(epoch.0), None)
             );
         }
     }
@@ -241,15 +250,15 @@ proptest! {
         let mut table = place(&members, None, Epoch(1));
         assert_owners_are_fair(&members, &table);
         assert_standbys_are_fair(&members, &table);
-        for (at, change) in (2..).zip(&changes) {
-            apply(&mut members, change, 1000 + at);
-            let next = place(&members, Some(&table), Epoch(at));
+        for (epoch, change) in (2..).zip(&changes) {
+            apply(&mut members, change, 1000 + epoch);
+            let next = place(&members, Some(&table), Epoch(epoch));
             assert_owners_are_fair(&members, &next);
             assert_standbys_are_fair(&members, &next);
-            prop_assert_eq!(moves(&table, &next).len(), fewest_moves(&members, &table));
-            assert_standbys_stay(&table, &next);
-            assert_tenures_follow_owners(&table, &next, Epoch(at));
-            prop_assert_eq!(&place(&members, Some(&next), Epoch(at + 1)), &next);
+            prop_assert_eq!(moves(&table, &next).len(), min_moves(&members, &table));
+            assert_minimal_standby_changes(&table, &next);
+            assert_tenures_follow_owners(&table, &next, Epoch(epoch));
+            prop_assert_eq!(&place(&members, Some(&next), Epoch(epoch + 1)), &next);
             table = next;
         }
     }
@@ -262,10 +271,10 @@ proptest! {
         };
         let table = place(&members, None, Epoch(1));
         prop_assert_eq!(&table, &place(&sorted(members.clone()), None, Epoch(1)));
-        let mut more = members;
-        more.extend((0..joins).map(|n| member(500 - n, "zone-0", 9)));
-        let next = place(&more, Some(&table), Epoch(2));
-        prop_assert_eq!(next, place(&sorted(more), Some(&table), Epoch(2)));
+        let mut extended = members;
+        extended.extend((0..joins).map(|n| member(500 - n, "zone-0", 9)));
+        let next = place(&extended, Some(&table), Epoch(2));
+        prop_assert_eq!(next, place(&sorted(extended), Some(&table), Epoch(2)));
     }
 
     #[test]
@@ -280,9 +289,9 @@ proptest! {
         members.iter_mut().for_each(|member| member.weight = weight);
         let mut before = place(&members, None, Epoch(1));
         if has_history {
-            let mut more = members.clone();
-            more.extend([member(90, "zone-0", 3), member(91, "zone-1", 77)]);
-            before = place(&members, Some(&place(&more, Some(&before), Epoch(2))), Epoch(3));
+            let mut extended = members.clone();
+            extended.extend([member(90, "zone-0", 3), member(91, "zone-1", 77)]);
+            before = place(&members, Some(&place(&extended, Some(&before), Epoch(2))), Epoch(3));
         }
         members.push(member(99, "zone-0", joiner_weight));
         let after = place(&members, Some(&before), Epoch(4));
@@ -346,9 +355,9 @@ fn with_3_to_12_equal_members_the_worst_is_within_one_and_a_half_percent() {
         let table = place(&members, None, Epoch(1));
         for member in &members {
             let owned = table.owned_by(member.id) as u64;
-            let off_per_mille = (owned * count).abs_diff(4096) * 1000 / 4096;
+            let deviation_per_mille = (owned * count).abs_diff(4096) * 1000 / 4096;
             assert!(
-                off_per_mille <= 15,
+                deviation_per_mille <= 15,
                 "{owned} of {count} members' partitions"
             );
         }
@@ -433,32 +442,32 @@ fn an_id_that_occurs_twice_is_a_bug() {
 }
 
 /// Counts the avoidable standby changes. Each pair of owner and standby can keep at most its exact share, rounded up.
-fn needless_standby_changes(
+fn avoidable_standby_changes(
     members: &[Member],
     before: &PartitionTable,
     after: &PartitionTable,
 ) -> usize {
-    let mut could_stay = 0;
+    let mut max_unchanged = 0;
     for owner in members {
-        let allowed = allowed(members, owner);
-        let total_weight = weight_of(allowed.iter().copied());
-        for standby in allowed {
+        let eligible_standbys = eligible_standbys(members, owner);
+        let total_weight = sum_weights(eligible_standbys.iter().copied());
+        for standby in eligible_standbys {
             let exact = after.owned_by(owner.id) as u128 * u128::from(standby.weight);
-            let had = |(partition, assignment): &(Partition, &Assignment)| {
+            let was_standby = |(partition, assignment): &(Partition, &Assignment)| {
                 assignment.owner == Some(owner.id) && before[*partition].standby == Some(standby.id)
             };
-            could_stay += after
+            max_unchanged += after
                 .iter()
-                .filter(had)
+                .filter(was_standby)
                 .count()
                 .min(exact.div_ceil(total_weight) as usize);
         }
     }
-    let stayed = after
+    let unchanged = after
         .iter()
         .filter(|(p, a)| before[*p].standby == a.standby)
         .count();
-    could_stay - stayed
+    max_unchanged - unchanged
 }
 
 #[test]
@@ -480,7 +489,7 @@ fn hardly_a_standby_changes_that_could_have_stayed() {
         weighted(12, 90),
     ] {
         let table = place(&after, Some(&before), Epoch(2));
-        let needless = needless_standby_changes(&after, &before, &table);
-        assert!(needless <= 8, "{needless} of {} members", after.len());
+        let avoidable = avoidable_standby_changes(&after, &before, &table);
+        assert!(avoidable <= 8, "{avoidable} of {} members", after.len());
     }
 }

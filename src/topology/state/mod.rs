@@ -255,10 +255,10 @@ impl State {
         if self.quorum.is_joint() {
             return Err(Refusal::QuorumIsChanging);
         }
-        let mut named: Vec<NodeId> = change.changes.iter().map(|(id, _)| *id).collect();
-        named.sort_unstable();
-        if let Some(twice) = named.windows(2).find(|pair| pair[0] == pair[1]) {
-            return Err(Refusal::MemberNamedTwice(twice[0]));
+        let mut ids: Vec<NodeId> = change.changes.iter().map(|(id, _)| *id).collect();
+        ids.sort_unstable();
+        if let Some(duplicate) = ids.windows(2).find(|pair| pair[0] == pair[1]) {
+            return Err(Refusal::MemberNamedTwice(duplicate[0]));
         }
         for &(id, role) in &change.changes {
             let record = self.require_member(id)?;

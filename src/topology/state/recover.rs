@@ -40,15 +40,15 @@ impl State {
         let Recovery {
             cluster,
             latched,
-            founder,
+            founder: bootstrap_node,
         } = recovery;
-        crate::topology::state::apply::check_joiner(&founder)?;
-        crate::topology::state::apply::check_settings(&self.settings, &founder)?;
-        let founder = founder.for_version(self.version);
-        if founder.version < self.version {
+        crate::topology::state::apply::check_joiner(&bootstrap_node)?;
+        crate::topology::state::apply::check_settings(&self.settings, &bootstrap_node)?;
+        let bootstrap_node = bootstrap_node.for_version(self.version);
+        if bootstrap_node.version < self.version {
             return Err(Refusal::TooOld {
                 ours: self.version,
-                theirs: founder.version,
+                theirs: bootstrap_node.version,
             });
         }
         let mut supersedes = self.supersedes.clone();
@@ -76,8 +76,8 @@ impl State {
 
         let epoch = Epoch(self.epoch.0 + 1);
         let id = self.next_node;
-        let new_name = founder.cluster_name.clone();
-        let mut record = founder.record(id, MemberStatus::Up);
+        let new_name = bootstrap_node.cluster_name.clone();
+        let mut record = bootstrap_node.record(id, MemberStatus::Up);
         if self.shares_connections() {
             record.share = Share::first(self.connections, epoch);
         }
@@ -120,7 +120,7 @@ mod tests {
 
     fn old() -> State {
         let mut old = cluster(3);
-        let two = [
+        let groups = [
             ("scores", table_spec("scores", 60)),
             (
                 "teams",
@@ -128,7 +128,7 @@ mod tests {
             ),
         ];
         for command in [
-            LogCommand::SetGroups(set_groups(0, &two, &[])),
+            LogCommand::SetGroups(set_groups(0, &groups, &[])),
             LogCommand::SetGroups(set_groups(1, &[], &["teams"])),
         ] {
             old.apply_entry(&command).unwrap();
@@ -201,17 +201,20 @@ mod tests {
         for n in [1, 3] {
             new.apply(&Command::Join(joiner(n))).unwrap();
         }
-        let again = new.recover(recovery(3)).unwrap();
-        assert_eq!(again.supersedes().last(), Some(&NEW));
-        assert_eq!(State::decode(&again.encode()), Ok(again));
+        let second_recovery = new.recover(recovery(3)).unwrap();
+        assert_eq!(second_recovery.supersedes().last(), Some(&NEW));
+        assert_eq!(
+            State::decode(&second_recovery.encode()),
+            Ok(second_recovery)
+        );
     }
 
     #[test]
     fn it_supersedes_all_earlier_clusters_and_the_one_of_the_directory() {
         let old = old();
         let new = old.recover(recovery(1)).unwrap();
-        let wanted = [ClusterId(7), ClusterId(8), old.cluster()];
-        assert_eq!(new.supersedes(), wanted);
+        let expected = [ClusterId(7), ClusterId(8), old.cluster()];
+        assert_eq!(new.supersedes(), expected);
         let latched = |id| {
             let latched = Some(ClusterId(id));
             let recovery = Recovery {
@@ -220,7 +223,7 @@ mod tests {
             };
             old.recover(recovery).unwrap().supersedes().to_vec()
         };
-        assert_eq!(latched(old.cluster().0), wanted);
+        assert_eq!(latched(old.cluster().0), expected);
         assert_eq!(latched(9).last(), Some(&ClusterId(9)));
         let mut many = old.clone();
         many.supersedes = (0..KEPT_SUPERSEDED as u128).map(ClusterId).collect();
@@ -231,9 +234,9 @@ mod tests {
 
     #[test]
     fn a_founder_that_cannot_be_a_member_is_refused() {
-        let mut wrong = recovery(1);
-        wrong.founder.weight = 0;
-        assert_eq!(old().recover(wrong), Err(Refusal::BadWeight(0)));
+        let mut invalid = recovery(1);
+        invalid.founder.weight = 0;
+        assert_eq!(old().recover(invalid), Err(Refusal::BadWeight(0)));
         let mut outdated = recovery(1);
         outdated.founder.version = 0;
         assert!(matches!(

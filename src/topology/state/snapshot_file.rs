@@ -74,9 +74,12 @@ pub fn decode(file: &[u8]) -> Result<State, BadFile> {
     }
     let (length, rest) = rest.split_first_chunk().ok_or(BadFile::Foreign)?;
     let (checksum, state) = rest.split_first_chunk().ok_or(BadFile::Foreign)?;
-    let (wanted, found) = (u64::from_le_bytes(*length), state.len() as u64);
-    if wanted != found {
-        return Err(BadFile::Length { wanted, found });
+    let (expected, found) = (u64::from_le_bytes(*length), state.len() as u64);
+    if expected != found {
+        return Err(BadFile::Length {
+            wanted: expected,
+            found,
+        });
     }
     if xxhash_rust::xxh3::xxh3_64(state) != u64::from_le_bytes(*checksum) {
         return Err(BadFile::Checksum);
@@ -108,8 +111,8 @@ mod tests {
         }
         let mut longer = file.clone();
         longer.push(0);
-        let bad = decode(&longer).unwrap_err();
-        assert!(matches!(bad, BadFile::Length { .. }));
+        let error = decode(&longer).unwrap_err();
+        assert!(matches!(error, BadFile::Length { .. }));
         let mut later = file;
         later[8] = 2;
         assert_eq!(decode(&later), Err(BadFile::Format { found: 2 }));

@@ -27,10 +27,10 @@ impl<'a> Pool<'a> {
         definition: &'a Arc<GroupDefinition>,
     ) -> (usize, bool) {
         let indices = self.indices.entry(name).or_default();
-        let known = indices
+        let existing = indices
             .iter()
             .find(|index| self.pairs[**index].1 == definition);
-        if let Some(&index) = known {
+        if let Some(&index) = existing {
             return (index, false);
         }
         let index = self.pairs.len();

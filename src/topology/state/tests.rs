@@ -25,18 +25,18 @@ enum Template {
         nonce: u64,
     },
     Resume {
-        which: Index,
+        member_index: Index,
         weight: u32,
-        later: u64,
+        incarnation_delta: u64,
     },
     SetStatus {
-        which: Index,
+        member_index: Index,
         status: MemberStatus,
-        late: bool,
+        is_stale: bool,
     },
     Plan,
     FailOver {
-        which: Index,
+        member_index: Index,
     },
     Assign {
         first: u16,
@@ -44,7 +44,7 @@ enum Template {
         owner: Index,
         standby: Index,
         is_inheriting: bool,
-        late: bool,
+        is_stale: bool,
     },
     Prepare {
         first: u16,
@@ -52,27 +52,27 @@ enum Template {
         to: Index,
     },
     Activate {
-        at: Index,
+        move_index: Index,
         standby: Index,
     },
     Abort {
-        at: Index,
+        move_index: Index,
     },
     SetGroups {
         name: u8,
         table: u8,
         ttl: u64,
         is_removed: bool,
-        late: bool,
+        is_stale: bool,
     },
     Reset {
         name: u8,
     },
     Remove {
-        which: Index,
+        member_index: Index,
     },
     Quorum {
-        which: Index,
+        member_index: Index,
         is_member: bool,
     },
 }
@@ -88,55 +88,58 @@ fn any_status() -> impl Strategy<Value = MemberStatus> {
 
 fn any_template() -> impl Strategy<Value = Template> {
     let index = any::<Index>;
-    let late = || prop::bool::weighted(0.1);
+    let is_stale = || prop::bool::weighted(0.1);
     let span = || (0..PARTITIONS as u16 + 20, 0..300u16);
     prop_oneof![
         4 => (1..8u64, 0..3u64).prop_map(|(n, nonce)| Template::Join { n, nonce }),
         2 => (index(), 0..MAX_WEIGHT + 2, 0..3u64)
-            .prop_map(|(which, weight, later)| Template::Resume { which, weight, later }),
-        6 => (index(), any_status(), late())
-            .prop_map(|(which, status, late)| Template::SetStatus { which, status, late }),
+            .prop_map(|(member_index, weight, incarnation_delta)| Template::Resume {
+                member_index, weight, incarnation_delta,
+            }),
+        6 => (index(), any_status(), is_stale())
+            .prop_map(|(member_index, status, is_stale)| Template::SetStatus { member_index, status, is_stale }),
         3 => Just(Template::Plan),
-        1 => index().prop_map(|which| Template::FailOver { which }),
-        3 => (span(), index(), index(), any::<bool>(), late()).prop_map(
-            |((first, count), owner, standby, is_inheriting, late)| Template::Assign {
-                first, count, owner, standby, is_inheriting, late,
+        1 => index().prop_map(|member_index| Template::FailOver { member_index }),
+        3 => (span(), index(), index(), any::<bool>(), is_stale()).prop_map(
+            |((first, count), owner, standby, is_inheriting, is_stale)| Template::Assign {
+                first, count, owner, standby, is_inheriting, is_stale,
             }
         ),
         // Use short runs. Owners are scattered, so the target would already own part of a long run.
         6 => (0..PARTITIONS as u16, 0..3u16, index())
             .prop_map(|(first, count, to)| Template::Prepare { first, count, to }),
-        3 => (index(), index()).prop_map(|(at, standby)| Template::Activate { at, standby }),
-        2 => index().prop_map(|at| Template::Abort { at }),
-        3 => (0..5u8, 0..3u8, 0..4u64, prop::bool::weighted(0.2), late()).prop_map(
-            |(name, table, ttl, is_removed, late)| Template::SetGroups {
-                name, table, ttl, is_removed, late,
+        3 => (index(), index()).prop_map(|(move_index, standby)| Template::Activate { move_index, standby }),
+        2 => index().prop_map(|move_index| Template::Abort { move_index }),
+        3 => (0..5u8, 0..3u8, 0..4u64, prop::bool::weighted(0.2), is_stale()).prop_map(
+            |(name, table, ttl, is_removed, is_stale)| Template::SetGroups {
+                name, table, ttl, is_removed, is_stale,
             }
         ),
         1 => (0..5u8).prop_map(|name| Template::Reset { name }),
-        3 => index().prop_map(|which| Template::Remove { which }),
-        1 => (index(), any::<bool>()).prop_map(|(which, is_member)| Template::Quorum { which, is_member }),
+        3 => index().prop_map(|member_index| Template::Remove { member_index }),
+        1 => (index(), any::<bool>())
+            .prop_map(|(member_index, is_member)| Template::Quorum { member_index, is_member }),
     ]
 }
 
 /// Picks a current or removed member's ID, or occasionally an unassigned one.
-fn any_id(state: &State, which: &Index) -> NodeId {
-    NodeId(which.index(state.next_node.0 as usize + 1) as u64)
+fn any_id(state: &State, member_index: &Index) -> NodeId {
+    NodeId(member_index.index(state.next_node.0 as usize + 1) as u64)
 }
 
 /// A member's current incarnation, or the previous one if `is_stale`.
-fn incarnation_of(state: &State, id: NodeId, late: bool) -> Incarnation {
-    let known = state.member(id).map_or(1, |record| record.incarnation.0);
-    Incarnation(known - u64::from(late))
+fn incarnation_of(state: &State, id: NodeId, is_stale: bool) -> Incarnation {
+    let current = state.member(id).map_or(1, |record| record.incarnation.0);
+    Incarnation(current - u64::from(is_stale))
 }
 
 /// A partition that is moving, with its move's tenure.
-fn moving(state: &State, at: &Index) -> Option<(Partition, Tenure)> {
-    let moves = state.table().iter();
-    let moves: Vec<_> = moves
-        .filter_map(|(partition, at)| Some((partition, at.move_to?.tenure)))
+fn moving(state: &State, move_index: &Index) -> Option<(Partition, Tenure)> {
+    let moves_in_progress = state.table().iter();
+    let moves_in_progress: Vec<_> = moves_in_progress
+        .filter_map(|(partition, assignment)| Some((partition, assignment.move_to?.tenure)))
         .collect();
-    (!moves.is_empty()).then(|| *at.get(&moves))
+    (!moves_in_progress.is_empty()).then(|| *move_index.get(&moves_in_progress))
 }
 
 /// Resolves a membership template to a command, if possible.
@@ -147,15 +150,15 @@ fn member_command(state: &State, template: &Template) -> Option<Command> {
             ..joiner(*n)
         }),
         Template::Resume {
-            which,
+            member_index,
             weight,
-            later,
+            incarnation_delta,
         } => {
-            let id = any_id(state, which);
+            let id = any_id(state, member_index);
             let name = state
                 .member(id)
                 .map_or("node-1".into(), |record| record.name.clone());
-            let incarnation = Incarnation(incarnation_of(state, id, false).0 + later);
+            let incarnation = Incarnation(incarnation_of(state, id, false).0 + incarnation_delta);
             let node = Joiner {
                 name,
                 incarnation,
@@ -165,20 +168,22 @@ fn member_command(state: &State, template: &Template) -> Option<Command> {
             Command::Resume(Resume { id, node })
         }
         Template::SetStatus {
-            which,
+            member_index,
             status,
-            late,
+            is_stale,
         } => {
-            let id = any_id(state, which);
-            let incarnation = incarnation_of(state, id, *late);
+            let id = any_id(state, member_index);
+            let incarnation = incarnation_of(state, id, *is_stale);
             Command::SetStatus(SetStatus {
                 id,
                 status: *status,
                 incarnation,
             })
         }
-        Template::Remove { which } => Command::RemoveMember(any_id(state, which)),
-        Template::FailOver { which } => return state.plan_fail_over(any_id(state, which)),
+        Template::Remove { member_index } => Command::RemoveMember(any_id(state, member_index)),
+        Template::FailOver { member_index } => {
+            return state.plan_fail_over(any_id(state, member_index));
+        }
         Template::Plan => return state.plan_assign(),
         _ => return None,
     })
@@ -186,7 +191,7 @@ fn member_command(state: &State, template: &Template) -> Option<Command> {
 
 /// Resolves any other template to a command, if possible.
 fn other_command(state: &State, template: &Template) -> Option<LogCommand> {
-    let id = |which| Some(any_id(state, which)).filter(|id| id.0 != 0);
+    let id = |member_index| Some(any_id(state, member_index)).filter(|id| id.0 != 0);
     let command = match *template {
         Template::Assign {
             first,
@@ -194,7 +199,7 @@ fn other_command(state: &State, template: &Template) -> Option<LogCommand> {
             ref owner,
             ref standby,
             is_inheriting,
-            late,
+            is_stale,
         } => {
             let (owner, standby) = (id(owner), id(standby));
             let first = Partition(first);
@@ -205,7 +210,7 @@ fn other_command(state: &State, template: &Template) -> Option<LogCommand> {
                 standby,
                 is_inheriting,
             };
-            let expected = Epoch(state.epoch.0 - u64::from(late));
+            let expected = Epoch(state.epoch.0 - u64::from(is_stale));
             Command::Assign(Assign {
                 expected,
                 runs: vec![run],
@@ -227,10 +232,10 @@ fn other_command(state: &State, template: &Template) -> Option<LogCommand> {
             })
         }
         Template::Activate {
-            ref at,
+            ref move_index,
             ref standby,
         } => {
-            let (first, tenure) = moving(state, at)?;
+            let (first, tenure) = moving(state, move_index)?;
             let standby = id(standby);
             Command::ActivateMoves(vec![ActivateRun {
                 first,
@@ -239,8 +244,8 @@ fn other_command(state: &State, template: &Template) -> Option<LogCommand> {
                 standby,
             }])
         }
-        Template::Abort { ref at } => {
-            let (first, tenure) = moving(state, at)?;
+        Template::Abort { ref move_index } => {
+            let (first, tenure) = moving(state, move_index)?;
             Command::AbortMoves(vec![AbortRun {
                 first,
                 count: 1,
@@ -252,7 +257,7 @@ fn other_command(state: &State, template: &Template) -> Option<LogCommand> {
             table,
             ttl,
             is_removed,
-            late,
+            is_stale,
         } => {
             let name = format!("g{name}");
             let definition = table_spec(&format!("t{table}"), ttl);
@@ -263,7 +268,7 @@ fn other_command(state: &State, template: &Template) -> Option<LogCommand> {
             } else {
                 &[][..]
             };
-            let expected = state.revision() + u64::from(late);
+            let expected = state.revision() + u64::from(is_stale);
             return Some(LogCommand::SetGroups(set_groups(
                 expected, upserts, removed,
             )));
@@ -275,8 +280,8 @@ fn other_command(state: &State, template: &Template) -> Option<LogCommand> {
 }
 
 /// Adds or removes one voter as Raft would, if the change is valid.
-fn change_quorum(state: &mut State, which: &Index, is_member: bool) {
-    let id = any_id(state, which);
+fn change_quorum(state: &mut State, member_index: &Index, is_member: bool) {
+    let id = any_id(state, member_index);
     let role = if is_member {
         QuorumRole::Voter
     } else {
@@ -296,12 +301,12 @@ fn change_quorum(state: &mut State, which: &Index, is_member: bool) {
 
 /// Previously observed values, for monotonicity checks.
 #[derive(Default)]
-struct Seen {
+struct MonotonicityChecker {
     generations: BTreeMap<GroupId, Generation>,
     names: BTreeMap<GroupId, Arc<str>>,
 }
 
-impl Seen {
+impl MonotonicityChecker {
     /// Checks the effect of a step.
     fn check(&mut self, before: &State, after: &State, change: &Result<Change, Refusal>) {
         let is_same = before == after;
@@ -322,18 +327,18 @@ impl Seen {
                 "removed id {id} was reused"
             );
         }
-        for ((partition, previous), (_, now)) in before.table.iter().zip(after.table.iter()) {
-            assert!(now.tenure >= previous.tenure, "partition {partition}");
+        for ((partition, previous), (_, current)) in before.table.iter().zip(after.table.iter()) {
+            assert!(current.tenure >= previous.tenure, "partition {partition}");
             assert!(
-                now.owner == previous.owner || now.tenure > previous.tenure,
+                current.owner == previous.owner || current.tenure > previous.tenure,
                 "partition {partition}"
             );
         }
         for group in after.groups.values() {
             let generation = self.generations.insert(group.id, group.generation);
-            assert!(generation.is_none_or(|known| known <= group.generation));
+            assert!(generation.is_none_or(|previous_value| previous_value <= group.generation));
             let name = self.names.insert(group.id, group.name.clone());
-            assert!(name.is_none_or(|known| known == group.name));
+            assert!(name.is_none_or(|previous_value| previous_value == group.name));
         }
         let view = after.view().unwrap();
         assert_eq!(
@@ -351,26 +356,28 @@ proptest! {
         size in 1..6u64,
         templates in prop::collection::vec(any_template(), 1..60),
     ) {
-        let mut one = cluster(size);
-        let mut other = one.clone();
-        let mut seen = Seen::default();
+        let mut in_memory = cluster(size);
+        let mut restored = in_memory.clone();
+        let mut checker = MonotonicityChecker::default();
         for template in &templates {
-            if let Template::Quorum { which, is_member } = template {
-                change_quorum(&mut one, which, *is_member);
-                change_quorum(&mut other, which, *is_member);
+            if let Template::Quorum { member_index, is_member } = template {
+                change_quorum(&mut in_memory, member_index, *is_member);
+                change_quorum(&mut restored, member_index, *is_member);
             }
-            let command = member_command(&one, template).map(LogCommand::from).or_else(|| other_command(&one, template));
+            let command = member_command(&in_memory, template)
+                .map(LogCommand::from)
+                .or_else(|| other_command(&in_memory, template));
             if let Some(command) = command {
-                let before = one.clone();
-                let change = one.apply_entry(&command);
-                seen.check(&before, &one, &change);
-                let read = LogCommand::decode(&command.encode()).unwrap();
-                prop_assert_eq!(&read, &command);
-                prop_assert_eq!(other.apply_entry(&read), change);
+                let before = in_memory.clone();
+                let change = in_memory.apply_entry(&command);
+                checker.check(&before, &in_memory, &change);
+                let decoded = LogCommand::decode(&command.encode()).unwrap();
+                prop_assert_eq!(&decoded, &command);
+                prop_assert_eq!(restored.apply_entry(&decoded), change);
             }
-            other = State::decode(&other.encode()).unwrap();
-            prop_assert_eq!(one.hash(), other.hash());
-            prop_assert!(one == other);
+            restored = State::decode(&restored.encode()).unwrap();
+            prop_assert_eq!(in_memory.hash(), restored.hash());
+            prop_assert!(in_memory == restored);
         }
     }
 }

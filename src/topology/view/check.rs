@@ -158,12 +158,12 @@ pub(super) fn check(
     let ids = members.iter().map(|member| member.id);
     let names = members.iter().map(|member| member.name.clone());
     errors.extend(
-        repeated(ids)
+        duplicates(ids)
             .into_iter()
             .map(ViewMistake::DuplicateMemberId),
     );
     errors.extend(
-        repeated(names)
+        duplicates(names)
             .into_iter()
             .map(ViewMistake::DuplicateMemberName),
     );
@@ -174,9 +174,13 @@ pub(super) fn check(
     }
     let ids = groups.iter().map(|group| group.id);
     let names = groups.iter().map(|group| group.name.clone());
-    errors.extend(repeated(ids).into_iter().map(ViewMistake::DuplicateGroupId));
     errors.extend(
-        repeated(names)
+        duplicates(ids)
+            .into_iter()
+            .map(ViewMistake::DuplicateGroupId),
+    );
+    errors.extend(
+        duplicates(names)
             .into_iter()
             .map(ViewMistake::DuplicateGroupName),
     );
@@ -214,35 +218,35 @@ fn check_partitions(
     let mut unknown = Vec::new();
     for (partition, assignment) in table.iter() {
         let target = assignment.move_to.map(|moving| moving.to);
-        let named = [assignment.owner, assignment.standby, target];
-        for id in named.into_iter().flatten().filter(is_unknown) {
+        let referenced = [assignment.owner, assignment.standby, target];
+        for id in referenced.into_iter().flatten().filter(is_unknown) {
             unknown.push((id, partition));
         }
     }
     unknown.sort_unstable();
     // Count a partition once even if it refers to the same unknown member twice.
     unknown.dedup();
-    for same in unknown.chunk_by(|(a, _), (b, _)| a == b) {
-        let (id, first) = same[0];
+    for occurrences in unknown.chunk_by(|(a, _), (b, _)| a == b) {
+        let (id, first) = occurrences[0];
         errors.push(ViewMistake::UnknownMember {
             id,
             first,
-            others: same.len() - 1,
+            others: occurrences.len() - 1,
         });
     }
 }
 
 /// Returns each duplicated value once, in ascending order.
-fn repeated<T: Ord>(values: impl Iterator<Item = T>) -> Vec<T> {
+fn duplicates<T: Ord>(values: impl Iterator<Item = T>) -> Vec<T> {
     let mut values: Vec<T> = values.collect();
     values.sort_unstable();
-    let mut repeated = Vec::new();
+    let mut duplicates = Vec::new();
     let mut values = values.into_iter().peekable();
     while let Some(value) = values.next() {
         if values.next_if_eq(&value).is_some() {
             while values.next_if_eq(&value).is_some() {}
-            repeated.push(value);
+            duplicates.push(value);
         }
     }
-    repeated
+    duplicates
 }

@@ -333,10 +333,10 @@ impl View {
     /// The move of a partition, if it is moving.
     #[must_use]
     pub fn moving_of(&self, partition: Partition) -> Option<&Moving> {
-        let at = self
+        let position = self
             .moving
             .binary_search_by_key(&partition, |moving| moving.partition);
-        at.ok().map(|at| &self.moving[at])
+        position.ok().map(|position| &self.moving[position])
     }
 
     /// The partitions that are moving, in ascending order.
@@ -353,11 +353,11 @@ impl View {
     /// The latest ownership or copies epoch among the partitions that `node` owns; 0 if it owns none.
     #[must_use]
     pub fn latest_since(&self, node: NodeId) -> Epoch {
-        let Some(own) = self.index_of(node) else {
+        let Some(member_index) = self.index_of(node) else {
             return Epoch::default();
         };
-        let both = self.slots.iter().zip(&self.copies);
-        let owned = both.filter(|(slot, _)| slot.owner == Some(own));
+        let partition_data = self.slots.iter().zip(&self.copies);
+        let owned = partition_data.filter(|(slot, _)| slot.owner == Some(member_index));
         let since = owned.map(|(slot, copies)| slot.since.max(copies.since));
         since.max().unwrap_or_default()
     }
@@ -371,11 +371,11 @@ impl View {
     /// The role of `node` for `partition`; panics as [`route_of`](Self::route_of) does.
     #[must_use]
     pub fn role_of(&self, node: NodeId, partition: Partition) -> Role {
-        self.role_by(node, &self.route_of(partition))
+        self.role_in_route(node, &self.route_of(partition))
     }
 
     #[inline]
-    fn role_by(&self, node: NodeId, route: &Route) -> Role {
+    fn role_in_route(&self, node: NodeId, route: &Route) -> Role {
         let is_node = |index: Option<MemberIndex>| index.is_some_and(|i| self.at(i).id == node);
         if is_node(route.owner) {
             Role::Owner

@@ -68,7 +68,7 @@ impl View {
         Standing {
             route,
             copies: self.copies_of(partition),
-            role: self.role_by(node, &route),
+            role: self.role_in_route(node, &route),
         }
     }
 

@@ -194,8 +194,8 @@ fn a_member_that_is_down_may_still_own_but_is_the_last_of_last_resorts() {
     );
     assert!(hashes(100).all(|hash| view.last_resort(hash, |_| true).unwrap().id == NodeId(2)));
     // The down member is the last resort if no other is reachable.
-    let alone = |id| id == NodeId(1);
-    assert!(hashes(100).all(|hash| view.last_resort(hash, alone).unwrap().id == NodeId(1)));
+    let is_reachable = |id| id == NodeId(1);
+    assert!(hashes(100).all(|hash| view.last_resort(hash, is_reachable).unwrap().id == NodeId(1)));
 }
 
 #[test]

@@ -36,7 +36,7 @@ const NOW: Millis = Millis(1_000_000);
 /// The parsed input of a test file.
 struct Case {
     leader: NodeId,
-    wanted: usize,
+    target_voters: usize,
     state: State,
     progress: Vec<Progress>,
     last_renewals: LastRenewals,
@@ -54,16 +54,16 @@ impl MemberOptions {
         self.0.contains_key(option)
     }
 
-    fn text(&self, option: &str, fallback: &str) -> String {
+    fn text(&self, option: &str, default: &str) -> String {
         self.0
             .get(option)
-            .map_or(fallback, String::as_str)
+            .map_or(default, String::as_str)
             .to_owned()
     }
 
-    fn number(&self, option: &str, fallback: u64) -> u64 {
+    fn number(&self, option: &str, default: u64) -> u64 {
         let text = self.0.get(option);
-        text.map_or(fallback, |text| text.parse().expect("a number"))
+        text.map_or(default, |text| text.parse().expect("a number"))
     }
 }
 
@@ -79,7 +79,8 @@ fn joiner(id: u64, options: &MemberOptions) -> Joiner {
 /// Parses the input section of a test file.
 fn case(text: &str) -> Case {
     let mut members: Vec<MemberOptions> = Vec::new();
-    let (mut leader, mut wanted, mut failed_over, mut is_assigned) = (NodeId(1), 3, None, true);
+    let (mut leader, mut target_voters, mut failed_over, mut is_assigned) =
+        (NodeId(1), 3, None, true);
     let mut is_paused = false;
     for line in text
         .lines()
@@ -88,7 +89,7 @@ fn case(text: &str) -> Case {
         let (keyword, rest) = line.split_once(' ').unwrap_or((line, ""));
         match keyword {
             "leader" => leader = NodeId(rest.parse().expect("an id")),
-            "voters" => wanted = rest.parse().expect("a number"),
+            "voters" => target_voters = rest.parse().expect("a number"),
             "members" => {
                 let count = rest.parse().expect("a number");
                 members = vec![MemberOptions(BTreeMap::new()); count];
@@ -112,11 +113,11 @@ fn case(text: &str) -> Case {
         }
     }
     let mut state = state(&members, is_assigned);
-    let paused = state.apply(&Command::SetPaused(is_paused));
-    paused.expect("a ring can be paused at any time");
+    let result = state.apply(&Command::SetPaused(is_paused));
+    result.expect("a ring can be paused at any time");
     let mut case = Case {
         leader,
-        wanted,
+        target_voters,
         state,
         progress: Vec::new(),
         last_renewals: LastRenewals::new(),
@@ -141,8 +142,8 @@ impl Case {
                 silent_ticks: (!options.has("never")).then(|| options.number("heard", 1)),
             });
         }
-        let stable = options.number("stable", 60_000);
-        self.caught_up.insert(id, Millis(NOW.0 - stable));
+        let stable_ms = options.number("stable", 60_000);
+        self.caught_up.insert(id, Millis(NOW.0 - stable_ms));
         let record = self.state.member(id);
         let is_joining = record.is_some_and(|record| record.status == MemberStatus::Joining);
         if options.has("back") || is_joining {
@@ -178,7 +179,7 @@ impl Case {
             led_ticks: 10_000,
             noted: Noted {
                 is_warm: true,
-                voters: self.wanted,
+                voters: self.target_voters,
                 caught_up: &self.caught_up,
                 unlisted: &self.unlisted,
                 heard: &self.last_renewals,
@@ -195,12 +196,12 @@ impl Case {
     }
 
     /// Completes all moves.
-    fn end_moves(&mut self) {
+    fn complete_moves(&mut self) {
         let mut scheduler = MoveBook::default();
         let _command = scheduler.next(Millis(0), &self.state, self.state.epoch());
         if let Some(command) = scheduler.next(NOW, &self.state, self.state.epoch()) {
-            let ended = self.state.apply(&command);
-            ended.expect("the leader proposes only valid commands");
+            let result = self.state.apply(&command);
+            result.expect("the leader proposes only valid commands");
         }
     }
 
@@ -222,7 +223,7 @@ impl Case {
                 self.state
                     .apply(&command)
                     .expect("the leader proposes only valid commands");
-                self.end_moves();
+                self.complete_moves();
                 text
             }
             Step::ChangeQuorum(change) => {
@@ -339,18 +340,18 @@ fn state(members: &[MemberOptions], is_assigned: bool) -> State {
 
 #[test]
 fn each_case_has_the_steps_in_its_file() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/autopilot");
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/autopilot");
     let mut count = 0;
-    for file in std::fs::read_dir(&folder).expect("the test data directory exists") {
+    for file in std::fs::read_dir(&directory).expect("the test data directory exists") {
         let path = file.expect("a file").path();
         let text = std::fs::read_to_string(&path).expect("a case is text");
-        let (facts, expected) = text.split_once("---\n").unwrap_or((&text, ""));
-        let found = case(facts).steps();
+        let (input, expected) = text.split_once("---\n").unwrap_or((&text, ""));
+        let actual = case(input).steps();
         if std::env::var_os("GCACHE_BLESS").is_some() {
-            let blessed = format!("{}---\n{found}", facts.trim_end().to_owned() + "\n");
+            let blessed = format!("{}---\n{actual}", input.trim_end().to_owned() + "\n");
             std::fs::write(&path, blessed).expect("the case is writable");
         } else {
-            assert_eq!(found, expected, "{}", path.display());
+            assert_eq!(actual, expected, "{}", path.display());
         }
         count += 1;
     }

@@ -18,11 +18,11 @@ fn roles(state: &mut State) -> [u64; 2] {
         state.apply(&command).unwrap();
     }
     assert_eq!(assign(state, LEADER), None);
-    [state.changes().reader, state.changes().spare].map(|it| it.map_or(0, |it| it.node.0))
+    [state.changes().reader, state.changes().spare].map(|role| role.map_or(0, |role| role.node.0))
 }
 
-fn set(state: &mut State, id: u64, to: MemberStatus) {
-    state.apply(&status(id, to)).unwrap();
+fn set_status(state: &mut State, id: u64, new_status: MemberStatus) {
+    state.apply(&status(id, new_status)).unwrap();
 }
 
 #[test]
@@ -51,10 +51,10 @@ fn the_spare_succeeds_a_reader_that_is_down_or_restarted() {
             ..joiner(2)
         },
     });
-    for (loss, spare) in [(status(2, MemberStatus::Down), 4), (restart, 2)] {
+    for (failure, spare) in [(status(2, MemberStatus::Down), 4), (restart, 2)] {
         let mut state = following(4);
         assert_eq!(roles(&mut state), [2, 3]);
-        state.apply(&loss).unwrap();
+        state.apply(&failure).unwrap();
         assert_eq!(roles(&mut state), [3, spare]);
         assert_eq!(state.changes().term, 2);
     }
@@ -64,9 +64,9 @@ fn the_spare_succeeds_a_reader_that_is_down_or_restarted() {
 fn a_leaving_reader_stays_and_a_leaving_spare_is_replaced() {
     let mut state = following(4);
     assert_eq!(roles(&mut state), [2, 3]);
-    set(&mut state, 2, MemberStatus::Leaving);
+    set_status(&mut state, 2, MemberStatus::Leaving);
     assert_eq!(roles(&mut state), [2, 3]);
-    set(&mut state, 3, MemberStatus::Leaving);
+    set_status(&mut state, 3, MemberStatus::Leaving);
     assert_eq!(roles(&mut state), [2, 4]);
     assert_eq!(state.changes().term, 1);
 }
@@ -76,12 +76,12 @@ fn the_spare_is_in_another_zone_when_possible() {
     // Members 2 and 5 share a zone.
     let mut state = following(5);
     for id in [1, 3, 4] {
-        set(&mut state, id, MemberStatus::Down);
+        set_status(&mut state, id, MemberStatus::Down);
     }
     assert_eq!(roles(&mut state), [2, 5]);
-    set(&mut state, 4, MemberStatus::Up);
+    set_status(&mut state, 4, MemberStatus::Up);
     assert_eq!(roles(&mut state), [2, 4]);
-    set(&mut state, 3, MemberStatus::Up);
+    set_status(&mut state, 3, MemberStatus::Up);
     assert_eq!(roles(&mut state), [2, 4]);
 }
 
@@ -92,9 +92,9 @@ fn shares(state: &mut State) -> Vec<u32> {
             keeps_to: state.epoch(),
             wanted: 8,
         };
-        let reports: BTreeMap<_, _> = state.members().map(|it| (it.id, report)).collect();
+        let reports: BTreeMap<_, _> = state.members().map(|member| (member.id, report)).collect();
         let Some(command) = connections::plan(state, &reports) else {
-            let shares: Vec<_> = state.members().map(|it| it.share.most).collect();
+            let shares: Vec<_> = state.members().map(|member| member.share.most).collect();
             assert!(shares.iter().sum::<u32>() <= state.connections());
             return shares;
         };
@@ -125,8 +125,8 @@ fn both_roles_get_their_connections_within_the_budget() {
 fn the_lowest_accepted_budget_has_room_for_the_successor_of_a_dead_reader() {
     for members in 2..=6 {
         let mut state = following(members);
-        let least = connections_to_follow(state.members().len());
-        state.apply(&Command::SetConnections(least)).unwrap();
+        let min_budget = connections_to_follow(state.members().len());
+        state.apply(&Command::SetConnections(min_budget)).unwrap();
         let [reader, _] = roles(&mut state);
         shares(&mut state);
         state.apply(&status(reader, MemberStatus::Down)).unwrap();

@@ -7,43 +7,43 @@ use crate::topology::fixtures::named;
 /// Sets up five members. Member 5 was failed over, has restarted without making Raft contact, and is being removed.
 /// Also returns the removal's pending leadership check.
 fn removal_of_restarted_member() -> (Harness, Question) {
-    let mut harness = Harness::of(5);
+    let mut harness = Harness::new(5);
     harness.renew(&[1, 2, 3, 4, 5]);
     harness.disconnect(5);
     harness.now = harness.now.plus(DOWN_MS);
     harness.renew(&[1, 2, 3, 4]);
     let down = harness.tick();
     harness.commit(&down[0]);
-    let again = Command::Resume(Resume {
+    let resume = Command::Resume(Resume {
         id: NodeId(5),
         node: crate::topology::commands::Joiner {
             incarnation: Incarnation(2),
             ..named("node-5")
         },
     });
-    harness.state.apply(&again).unwrap();
+    harness.state.apply(&resume).unwrap();
     assert_eq!(
         harness.state.member(NodeId(5)).unwrap().status,
         MemberStatus::Joining
     );
-    let requested = harness.turn(Event::Remove(Caller(90), NodeId(5)));
-    let [Effect::Ask(question)] = requested[..] else {
-        panic!("{requested:?}")
+    let effects = harness.turn(Event::Remove(Caller(90), NodeId(5)));
+    let [Effect::Ask(check)] = effects[..] else {
+        panic!("{effects:?}")
     };
-    (harness, question)
+    (harness, check)
 }
 
 /// Renews member 5's lease, with an immediately successful leadership check.
-fn renew_again(harness: &mut Harness) -> Answer {
+fn renew_restarted_member(harness: &mut Harness) -> Answer {
     let renewal = Renewal {
         incarnation: Incarnation(2),
         ..harness.renewal(5)
     };
-    let requested = harness.turn(Event::Renew(Caller(91), renewal));
-    let [Effect::Ask(question)] = requested[..] else {
-        panic!("{requested:?}")
+    let effects = harness.turn(Event::Renew(Caller(91), renewal));
+    let [Effect::Ask(check)] = effects[..] else {
+        panic!("{effects:?}")
     };
-    let responses = harness.confirm(question).into_iter();
+    let responses = harness.confirm(check).into_iter();
     let response = responses.filter_map(|effect| match effect {
         Effect::Answer(Caller(91), response) => Some(response),
         _ => None,
@@ -63,23 +63,23 @@ fn has_failover(effects: &[Effect]) -> bool {
 
 #[test]
 fn a_member_that_a_removal_takes_down_gets_no_lease_meanwhile() {
-    let (mut harness, question) = removal_of_restarted_member();
-    let step = harness.confirm(question);
+    let (mut harness, check) = removal_of_restarted_member();
+    let step = harness.confirm(check);
     assert!(has_failover(&step), "{step:?}");
-    let response = renew_again(&mut harness);
+    let response = renew_restarted_member(&mut harness);
     assert!(matches!(response, Answer::Refused(_)), "{response:?}");
     // The outcome is unknown, so the failover may still be applied.
     harness.end(Outcome::Unknown);
-    let response = renew_again(&mut harness);
+    let response = renew_restarted_member(&mut harness);
     assert!(matches!(response, Answer::Refused(_)), "{response:?}");
 }
 
 #[test]
 fn a_member_that_has_a_lease_is_not_taken_down_by_a_removal() {
-    let (mut harness, question) = removal_of_restarted_member();
-    let response = renew_again(&mut harness);
+    let (mut harness, check) = removal_of_restarted_member();
+    let response = renew_restarted_member(&mut harness);
     assert!(matches!(response, Answer::Granted(_)), "{response:?}");
-    let step = harness.confirm(question);
+    let step = harness.confirm(check);
     assert!(!has_failover(&step), "{step:?}");
     assert!(!has_failover(&harness.tick()));
     // The member stops renewing, and the removal proceeds once its lease expires.
@@ -94,10 +94,10 @@ fn a_member_that_has_a_lease_is_not_taken_down_by_a_removal() {
             Some(step) => harness.commit(&step),
             None => harness.tick(),
         };
-        let removed = |effect: &Effect| {
+        let is_removed = |effect: &Effect| {
             matches!(effect, Effect::Removal(Caller(90), Removal::Removed { .. }))
         };
-        if effects.iter().any(removed) {
+        if effects.iter().any(is_removed) {
             return;
         }
     }
@@ -109,11 +109,11 @@ fn a_new_leader_takes_nobody_down_whom_the_one_before_may_have_given_a_lease() {
     let (mut harness, _) = removal_of_restarted_member();
     harness.standing.leads = Some(6);
     harness.turn(Event::Changed);
-    let requested = harness.turn(Event::Remove(Caller(92), NodeId(5)));
-    let [Effect::Ask(question)] = requested[..] else {
-        panic!("{requested:?}")
+    let effects = harness.turn(Event::Remove(Caller(92), NodeId(5)));
+    let [Effect::Ask(check)] = effects[..] else {
+        panic!("{effects:?}")
     };
-    let step = harness.confirm(question);
+    let step = harness.confirm(check);
     assert!(!has_failover(&step), "{step:?}");
     assert!(!has_failover(&harness.tick()));
 }

@@ -5,7 +5,7 @@ use crate::topology::commands::SetTiming;
 
 /// A leader of a version 3 cluster, which supports timing changes.
 fn harness() -> Harness {
-    let mut harness = Harness::of(3);
+    let mut harness = Harness::new(3);
     harness.state = {
         let mut founding = crate::topology::fixtures::founding();
         founding.first.version = 3;

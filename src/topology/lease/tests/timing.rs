@@ -18,8 +18,8 @@ fn lower_down(state: &mut State) {
 /// Runs a round, and returns the member and lease duration of each grant.
 fn granted(leases: &mut LeaseBook, now: u64, state: &State, members: &[u64]) -> Vec<(u64, u64)> {
     for member in members {
-        let arrived = leases.arrived(renewal(*member, now, state.epoch()), state);
-        assert_eq!(arrived, Ok(()));
+        let result = leases.arrived(renewal(*member, now, state.epoch()), state);
+        assert_eq!(result, Ok(()));
     }
     let round = leases.begin().unwrap();
     let responses = leases.confirmed(round, Millis(now), state);

@@ -13,20 +13,20 @@ pub(super) fn canonical(text: &str, scale: Option<u16>) -> Option<String> {
     if unsigned.eq_ignore_ascii_case("infinity") || unsigned.eq_ignore_ascii_case("inf") {
         return Some(format!("{sign}Infinity"));
     }
-    let (whole, fraction) = unsigned.split_once('.').unwrap_or((unsigned, ""));
-    let mut digits = whole.bytes().chain(fraction.bytes());
-    if whole.len() + fraction.len() == 0 || !digits.all(|byte| byte.is_ascii_digit()) {
+    let (integer, fraction) = unsigned.split_once('.').unwrap_or((unsigned, ""));
+    let mut digits = integer.bytes().chain(fraction.bytes());
+    if integer.len() + fraction.len() == 0 || !digits.all(|byte| byte.is_ascii_digit()) {
         return None;
     }
-    let (whole, fraction) = (
-        whole.trim_start_matches('0'),
+    let (integer, fraction) = (
+        integer.trim_start_matches('0'),
         fraction.trim_end_matches('0'),
     );
-    let is_zero = whole.is_empty() && fraction.is_empty();
+    let is_zero = integer.is_empty() && fraction.is_empty();
     let sign = if is_zero { "" } else { sign };
     let places = scale.map_or(fraction.len(), usize::from);
     let point = if places == 0 { "" } else { "." };
-    (fraction.len() <= places).then(|| format!("{sign}{whole:0>1}{point}{fraction:0<places$}"))
+    (fraction.len() <= places).then(|| format!("{sign}{integer:0>1}{point}{fraction:0<places$}"))
 }
 
 #[cfg(test)]

@@ -38,12 +38,12 @@ pub(super) fn canonical(text: &str, has_zone: bool) -> Option<String> {
     let month = Month::try_from(number::<u8>(month, 1, 2)?).ok()?;
     let date = Date::from_calendar_date(in_cycle, month, number(day, 1, 2)?).ok()?;
     let utc = PrimitiveDateTime::new(date, parse_time(time.trim_end())?).checked_sub(offset)?;
-    print(utc.year() + year - in_cycle, utc, has_zone)
+    format_timestamp(utc.year() + year - in_cycle, utc, has_zone)
 }
 
 /// Formats `timestamp` with its year replaced by `year`. Returns `None` if the result is outside PostgreSQL's range.
-fn print(year: i32, at: PrimitiveDateTime, has_zone: bool) -> Option<String> {
-    let (month, day) = (u8::from(at.month()), at.day());
+fn format_timestamp(year: i32, timestamp: PrimitiveDateTime, has_zone: bool) -> Option<String> {
+    let (month, day) = (u8::from(timestamp.month()), timestamp.day());
     if (year, month, day) < FIRST_DAY || year > LAST_YEAR {
         return None;
     }
@@ -52,7 +52,7 @@ fn print(year: i32, at: PrimitiveDateTime, has_zone: bool) -> Option<String> {
     } else {
         (1 - year, " BC")
     };
-    let (hour, minute, second, micros) = at.as_hms_micro();
+    let (hour, minute, second, micros) = timestamp.as_hms_micro();
     let fraction = format!(".{micros:06}");
     let fraction = fraction.trim_end_matches('0').trim_end_matches('.');
     let zone = if has_zone { "+00:00" } else { "" };

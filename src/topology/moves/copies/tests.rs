@@ -8,13 +8,13 @@ use crate::topology::model::group::GroupDefinition;
 use crate::topology::model::partitions::Assignment;
 use crate::topology::moves::{MoveBook, MoveReport};
 
-fn applied(state: &mut State, plan: impl FnOnce(&State) -> Option<Command>) {
+fn apply_plan(state: &mut State, plan: impl FnOnce(&State) -> Option<Command>) {
     let command = plan(state).expect("a command is planned");
     state.apply(&command).unwrap();
 }
 
 /// A three-member cluster with a group that has `copies = 2`.
-fn copied() -> State {
+fn cluster_with_copies() -> State {
     let mut state = cluster(3);
     let definition = GroupDefinition {
         copies: 2,
@@ -26,11 +26,16 @@ fn copied() -> State {
 }
 
 /// The number of partitions that member 1 owns and member 2 has copies of.
-fn pair(state: &State) -> usize {
-    let is_pair = |at: &Assignment| {
-        (at.owner, at.standby) == (Some(NodeId(1)), Some(NodeId(2))) && at.copies.are_kept
+fn copies_on_pair(state: &State) -> usize {
+    let is_pair = |assignment: &Assignment| {
+        (assignment.owner, assignment.standby) == (Some(NodeId(1)), Some(NodeId(2)))
+            && assignment.copies.are_kept
     };
-    state.table().iter().filter(|(_, at)| is_pair(at)).count()
+    state
+        .table()
+        .iter()
+        .filter(|(_, assignment)| is_pair(assignment))
+        .count()
 }
 
 fn report_member_2(state: &State) -> MoveReport {
@@ -50,52 +55,67 @@ fn report_unresponsive(standbys: &[u64], state: &State) -> MoveReport {
 
 #[test]
 fn all_standbys_of_a_lost_zone_lose_their_copies_in_one_step() {
-    let mut state = copied();
+    let mut state = cluster_with_copies();
     let mut scheduler = MoveBook::default();
     scheduler.reported(NodeId(1), report_unresponsive(&[2, 3], &state));
-    applied(&mut state, |state| {
+    apply_plan(&mut state, |state| {
         scheduler.next(Millis(0), state, state.epoch())
     });
-    let is_kept = |at: &Assignment| at.owner == Some(NodeId(1)) && at.copies.are_kept;
-    assert!(!state.table().iter().any(|(_, at)| is_kept(at)));
+    let has_copies =
+        |assignment: &Assignment| assignment.owner == Some(NodeId(1)) && assignment.copies.are_kept;
+    assert!(
+        !state
+            .table()
+            .iter()
+            .any(|(_, assignment)| has_copies(assignment))
+    );
 }
 
 #[test]
 fn an_unheard_standby_loses_its_copies_of_that_owner_and_no_others() {
-    let mut state = copied();
-    let all = |state: &State| {
-        let kept = state.table().iter().filter(|(_, at)| at.copies.are_kept);
-        kept.count()
+    let mut state = cluster_with_copies();
+    let total_copies = |state: &State| {
+        let with_copies = state
+            .table()
+            .iter()
+            .filter(|(_, assignment)| assignment.copies.are_kept);
+        with_copies.count()
     };
-    let (before, pair_count) = (all(&state), pair(&state));
+    let (before, pair_count) = (total_copies(&state), copies_on_pair(&state));
     assert!(
         before == PARTITIONS && pair_count > 500,
         "{before} {pair_count}"
     );
     let mut scheduler = MoveBook::default();
-    let next = |scheduler: &mut MoveBook, state: &State, at| {
-        scheduler.next(Millis(at), state, state.epoch())
+    let next = |scheduler: &mut MoveBook, state: &State, now_ms| {
+        scheduler.next(Millis(now_ms), state, state.epoch())
     };
     assert_eq!(next(&mut scheduler, &state, 0), None);
     let report = report_member_2(&state);
     scheduler.reported(NodeId(1), report);
-    applied(&mut state, |state| next(&mut scheduler, state, 0));
-    assert_eq!((pair(&state), all(&state)), (0, before - pair_count));
+    apply_plan(&mut state, |state| next(&mut scheduler, state, 0));
+    assert_eq!(
+        (copies_on_pair(&state), total_copies(&state)),
+        (0, before - pair_count)
+    );
     assert_eq!(next(&mut scheduler, &state, 9_999), None);
-    applied(&mut state, |state| next(&mut scheduler, state, 10_000));
-    assert_eq!((pair(&state), all(&state)), (pair_count, before));
+    apply_plan(&mut state, |state| next(&mut scheduler, state, 10_000));
+    assert_eq!(
+        (copies_on_pair(&state), total_copies(&state)),
+        (pair_count, before)
+    );
     // The report refers to an earlier copies epoch, and is ignored.
     assert_eq!(next(&mut scheduler, &state, 10_100), None);
 }
 
 #[test]
 fn a_standby_that_is_unheard_again_gets_no_copies_for_longer() {
-    let mut state = copied();
+    let mut state = cluster_with_copies();
     let mut scheduler = MoveBook::default();
     let mut now = 0;
-    let mut next = |state: &mut State, report: Option<MoveReport>, at| {
+    let mut next = |state: &mut State, report: Option<MoveReport>, now_ms| {
         scheduler.reported(NodeId(1), report.unwrap_or_default());
-        let command = scheduler.next(Millis(at), state, state.epoch());
+        let command = scheduler.next(Millis(now_ms), state, state.epoch());
         command.map(|command| state.apply(&command).unwrap())
     };
     for backoff_ms in [10_000, 20_000, 40_000, 80_000, 160_000, 320_000, 320_000] {
@@ -119,21 +139,24 @@ fn a_standby_that_is_unheard_again_gets_no_copies_for_longer() {
 
 #[test]
 fn a_standby_with_copies_inherits_them_and_one_that_lost_them_does_not() {
-    let mut state = copied();
-    let failed = |state: &State| {
+    let mut state = cluster_with_copies();
+    let inherited_after_failover = |state: &State| {
         let mut state = state.clone();
-        applied(&mut state, |state| state.plan_fail_over(NodeId(1)));
-        let inheriting = state.table().iter().filter(|(_, at)| at.inherits.is_some());
+        apply_plan(&mut state, |state| state.plan_fail_over(NodeId(1)));
+        let inheriting = state
+            .table()
+            .iter()
+            .filter(|(_, assignment)| assignment.inherits.is_some());
         inheriting.count()
     };
     let owned = state.table().owned_by(NodeId(1));
-    assert_eq!(failed(&state), owned);
-    let pair_count = pair(&state);
+    assert_eq!(inherited_after_failover(&state), owned);
+    let pair_count = copies_on_pair(&state);
     let mut scheduler = MoveBook::default();
     let report = report_member_2(&state);
     scheduler.reported(NodeId(1), report);
-    applied(&mut state, |state| {
+    apply_plan(&mut state, |state| {
         scheduler.next(Millis(0), state, state.epoch())
     });
-    assert_eq!(failed(&state), owned - pair_count);
+    assert_eq!(inherited_after_failover(&state), owned - pair_count);
 }

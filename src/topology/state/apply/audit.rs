@@ -44,7 +44,7 @@ pub(super) fn record_membership(state: &mut State, command: &LogCommand, name: O
 }
 
 /// Returns the name of the member that `command` removes. Must be called before the command is applied.
-pub(super) fn removed(state: &State, command: &LogCommand) -> Option<Arc<str>> {
+pub(super) fn removed_member_name(state: &State, command: &LogCommand) -> Option<Arc<str>> {
     match command {
         LogCommand::Cluster(Command::RemoveMember(id)) => name(state, *id),
         _ => None,
@@ -62,11 +62,11 @@ pub(super) fn append(state: &mut State, at_unix_ms: u64, who: Arc<str>, what: Ar
         who,
         what,
     };
-    let all = Arc::make_mut(&mut state.audit);
-    if all.len() >= KEPT_CHANGES {
-        all.drain(..=all.len() - KEPT_CHANGES);
+    let records = Arc::make_mut(&mut state.audit);
+    if records.len() >= KEPT_CHANGES {
+        records.drain(..=records.len() - KEPT_CHANGES);
     }
-    all.push(audit_record);
+    records.push(audit_record);
 }
 
 #[cfg(test)]

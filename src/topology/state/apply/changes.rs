@@ -5,7 +5,9 @@ use super::{databases, groups};
 use crate::ids::{GroupId, NodeId};
 use crate::topology::commands::refusal::Refusal;
 use crate::topology::commands::{Change, FollowCommand, Observation, ReaderHeader};
-use crate::topology::model::changes::{Assignee, GroupProgress, KEPT_RESETS, ResetRecord, Started};
+use crate::topology::model::changes::{
+    Assignee, GroupProgress, MAX_RESET_RECORDS, ResetRecord, Started,
+};
 use crate::topology::model::databases::History;
 use crate::topology::model::follow::{OnBehind, ResetReason};
 use crate::topology::model::group::GroupDefinition;
@@ -187,7 +189,7 @@ fn reset(state: &mut State, group: GroupId, record: ResetRecord) -> Result<Chang
     if record.kept_entries {
         progress.retained_from = retained_from;
     }
-    if progress.resets.len() == KEPT_RESETS {
+    if progress.resets.len() == MAX_RESET_RECORDS {
         progress.resets.remove(0);
     }
     progress.resets.push(record);

@@ -26,27 +26,28 @@ pub(super) fn begin(state: &mut State, version: u32) {
     let members = state.members.len();
     // Every existing member must keep at least one connection.
     state.connections = state.connections.max(least(members));
-    let all = (state.connections - SPARE) as usize;
-    let most = Share::first(u32::MAX, state.epoch).most;
-    let most = u32::try_from(all / members.max(1)).map_or(most, |even| even.min(most));
+    let available = (state.connections - SPARE) as usize;
+    let limit = Share::first(u32::MAX, state.epoch).most;
+    let limit = u32::try_from(available / members.max(1))
+        .map_or(limit, |equal_share| equal_share.min(limit));
     for member in state.members.values_mut() {
         member.share = Share {
-            most,
-            held: most,
+            most: limit,
+            held: limit,
             since: state.epoch,
         };
     }
 }
 
 /// Sets the budget. If the current shares exceed it, the leader shrinks them later.
-pub(super) fn set(state: &mut State, most: u32) -> Result<Change, Refusal> {
-    if let Some(error) = mistake(most, state.members.len()) {
+pub(super) fn set(state: &mut State, budget: u32) -> Result<Change, Refusal> {
+    if let Some(error) = mistake(budget, state.members.len()) {
         return Err(Refusal::BadConnections(error));
     }
-    if state.connections == most {
+    if state.connections == budget {
         return Ok(Change::Nothing);
     }
-    state.connections = most;
+    state.connections = budget;
     Ok(bump(state))
 }
 
@@ -67,9 +68,12 @@ pub(super) fn share(state: &mut State, plan: &ShareConnections) -> Result<Change
             },
         };
     }
-    let (found, most) = (held(state), state.connections);
-    if found > u64::from(most).max(before) {
-        return Err(Refusal::TooManyConnections { found, most });
+    let (total, budget) = (held(state), state.connections);
+    if total > u64::from(budget).max(before) {
+        return Err(Refusal::TooManyConnections {
+            found: total,
+            most: budget,
+        });
     }
     Ok(bump(state))
 }

@@ -12,7 +12,7 @@ use crate::topology::state::State;
 /// Enables or disables standby copies. Either change invalidates the existing copies.
 pub(super) fn set(state: &mut State, runs: &[CopiesRun]) -> Result<Change, Refusal> {
     let mut table = state.table.clone();
-    let wanted = state.has_copies();
+    let needs_copies = state.has_copies();
     let mut seen = SeenPartitions::default();
     for run in runs {
         for partition in seen.run(run.first, run.count)? {
@@ -24,7 +24,7 @@ pub(super) fn set(state: &mut State, runs: &[CopiesRun]) -> Result<Change, Refus
                     found: previous.copies.since,
                 });
             }
-            if run.are_kept && (previous.standby.is_none() || !wanted) {
+            if run.are_kept && (previous.standby.is_none() || !needs_copies) {
                 return Err(Refusal::NobodyCopies(partition));
             }
             let copies = Copies {
@@ -42,12 +42,12 @@ pub(super) fn set(state: &mut State, runs: &[CopiesRun]) -> Result<Change, Refus
 /// Starts a new copies epoch for all partitions, or disables copies if no group has `copies = 2`. A standby has missed
 /// the earlier invalidations of a newly replicated group.
 pub(super) fn renew(state: &mut State) {
-    let (at, wanted) = (next_epoch(state), state.has_copies());
+    let (epoch, needs_copies) = (next_epoch(state), state.has_copies());
     let table = PartitionTable::from_fn(|partition| {
         let previous = state.table[partition];
         let copies = Copies {
-            since: at,
-            are_kept: wanted && previous.standby.is_some(),
+            since: epoch,
+            are_kept: needs_copies && previous.standby.is_some(),
         };
         Assignment { copies, ..previous }
     });

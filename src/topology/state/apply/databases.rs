@@ -41,8 +41,8 @@ pub(super) fn observe(state: &mut State, observation: &Observation) -> Result<Ch
     databases.changed_at_unix_ms = observation.at_unix_ms;
     changes::restart_all(state);
     let change = groups::reset_all(state)?;
-    let what = format!("new database system identifier {system_id}: all groups reset");
-    audit::append(state, observation.at_unix_ms, reporter, what.into());
+    let description = format!("new database system identifier {system_id}: all groups reset");
+    audit::append(state, observation.at_unix_ms, reporter, description.into());
     Ok(change)
 }
 
@@ -52,7 +52,7 @@ mod tests {
     use crate::ids::{ClusterId, NodeId};
     use crate::topology::commands::{Command, Joiner, LogCommand};
     use crate::topology::fixtures::{cluster, joiner, set_groups, table_spec};
-    use crate::topology::model::databases::{DATABASES_VERSION, History, KEPT_DATABASES};
+    use crate::topology::model::databases::{DATABASES_VERSION, History, MAX_DATABASES};
     use crate::topology::state::recover::Recovery;
 
     const ACCEPT_RESTORE: Command = Command::Database(DatabaseCommand::AcceptRestore);
@@ -69,7 +69,7 @@ mod tests {
         state
     }
 
-    fn observed(system_id: i64, timeline: u32, restores: u64) -> Command {
+    fn observe_command(system_id: i64, timeline: u32, restores: u64) -> Command {
         Command::Database(DatabaseCommand::Observe(Observation {
             reporter: NodeId(1),
             history: History {
@@ -93,7 +93,7 @@ mod tests {
         let mut state = state();
         let epoch = state.epoch();
         for timeline in [1, 3, 2] {
-            state.apply(&observed(-5, timeline, 0)).unwrap();
+            state.apply(&observe_command(-5, timeline, 0)).unwrap();
         }
         assert_eq!(state.databases().highest(-5), 3);
         assert_eq!((generations(&state), state.epoch()), (vec![1, 1], epoch));
@@ -104,7 +104,7 @@ mod tests {
     fn a_new_identifier_resets_all_groups_once() {
         let mut state = state();
         for system_id in [1, 2, 2, 1, 2, 1] {
-            state.apply(&observed(system_id, 1, 0)).unwrap();
+            state.apply(&observe_command(system_id, 1, 0)).unwrap();
         }
         assert_eq!(generations(&state), [2, 2]);
         assert_eq!(state.databases().changed_at_unix_ms, 7);
@@ -114,10 +114,10 @@ mod tests {
     #[test]
     fn an_accepted_restore_resets_groups_and_voids_earlier_observations() {
         let mut state = state();
-        state.apply(&observed(1, 3, 0)).unwrap();
+        state.apply(&observe_command(1, 3, 0)).unwrap();
         state.apply(&ACCEPT_RESTORE).unwrap();
-        state.apply(&observed(1, 3, 0)).unwrap();
-        state.apply(&observed(1, 1, 1)).unwrap();
+        state.apply(&observe_command(1, 3, 0)).unwrap();
+        state.apply(&observe_command(1, 1, 1)).unwrap();
         let database = state.databases().get(1).unwrap();
         assert_eq!((database.timeline, database.abandoned), (1, 3));
         assert_eq!(generations(&state), [2, 2]);
@@ -128,9 +128,9 @@ mod tests {
         let mut state = state();
         state.apply(&ACCEPT_RESTORE).unwrap();
         for system_id in 0..40 {
-            state.apply(&observed(system_id, 2, 1)).unwrap();
+            state.apply(&observe_command(system_id, 2, 1)).unwrap();
         }
-        assert_eq!(state.databases().known.len(), KEPT_DATABASES);
+        assert_eq!(state.databases().known.len(), MAX_DATABASES);
         assert_eq!(state.databases().highest(39), 2);
         assert_eq!(State::decode(&state.encode()).unwrap(), state);
         let recovery = Recovery {
@@ -149,13 +149,13 @@ mod tests {
     fn the_commands_round_trip_and_wait_for_finalize() {
         let mut state = state();
         state.set_version(DATABASES_VERSION - 1);
-        for command in [observed(-1, 2, 3), ACCEPT_RESTORE] {
+        for command in [observe_command(-1, 2, 3), ACCEPT_RESTORE] {
             assert_eq!(
                 LogCommand::decode(&command.encode()).unwrap(),
                 (&command).into()
             );
-            let refused = state.apply(&command);
-            assert!(matches!(refused, Err(Refusal::NotFinalized { .. })));
+            let result = state.apply(&command);
+            assert!(matches!(result, Err(Refusal::NotFinalized { .. })));
         }
     }
 }

@@ -38,7 +38,10 @@ pub(super) fn set(state: &mut State, set: &SetDefinitions) -> Result<Change, Ref
         specs.remove(name);
     }
     for (name, definition) in &set.upserts {
-        if specs.get(name).is_none_or(|known| **known != *definition) {
+        if specs
+            .get(name)
+            .is_none_or(|existing| **existing != *definition)
+        {
             specs.insert(name.clone(), Arc::new(definition.clone()));
         }
     }
@@ -181,13 +184,13 @@ fn upsert(
         changes::define(state, id, None);
         return Ok((id, generation));
     };
-    let at = next_epoch(state);
+    let epoch = next_epoch(state);
     if !state.groups[&id].definition.has_same_source(definition) {
         raise_generation(state, id)?;
     }
     let group = group_mut(state, id);
     if group.definition.copies != definition.copies {
-        group.copies_since = at;
+        group.copies_since = epoch;
     }
     let before = std::mem::replace(&mut group.definition, definition.clone());
     let generation = group.generation;
@@ -246,18 +249,18 @@ pub(super) fn raise_generation(state: &mut State, id: GroupId) -> Result<Generat
 fn prune_revisions(revisions: &mut Vec<GroupsRevision>) {
     let mut pool = Pool::default();
     let mut bytes = 0;
-    let mut kept = 0;
+    let mut retained = 0;
     for revision in revisions.iter().rev().take(KEPT_REVISIONS) {
         for (name, definition) in revision.groups.iter() {
             let (_, is_new) = pool.add(name, definition);
-            if is_new && kept > 0 {
+            if is_new && retained > 0 {
                 bytes += text_bytes(name, definition);
             }
         }
         if bytes > MAX_HISTORY_BYTES {
             break;
         }
-        kept += 1;
+        retained += 1;
     }
-    revisions.drain(..revisions.len() - kept);
+    revisions.drain(..revisions.len() - retained);
 }

@@ -279,16 +279,18 @@ pub(super) fn remove(state: &mut State, id: NodeId) -> Result<Change, Refusal> {
     };
     let count = |is_counted: fn(&crate::topology::Assignment, NodeId) -> bool| {
         let table = state.table.iter();
-        table.filter(|(_, at)| is_counted(at, id)).count()
+        table
+            .filter(|(_, assignment)| is_counted(assignment, id))
+            .count()
     };
-    let owned = count(|at, id| at.owner == Some(id));
-    let stood_by = count(|at, id| at.standby == Some(id));
-    let moving = count(|at, id| at.move_to.is_some_and(|moving| moving.to == id));
-    if owned + stood_by + moving > 0 {
+    let owned = count(|assignment, id| assignment.owner == Some(id));
+    let standby_count = count(|assignment, id| assignment.standby == Some(id));
+    let moving = count(|assignment, id| assignment.move_to.is_some_and(|moving| moving.to == id));
+    if owned + standby_count + moving > 0 {
         return Err(Refusal::HasPartitions {
             id,
             owned,
-            stood_by,
+            stood_by: standby_count,
             moving,
         });
     }

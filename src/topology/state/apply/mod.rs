@@ -113,9 +113,9 @@ impl State {
     pub(crate) fn apply_unchecked(&mut self, command: &LogCommand) -> Result<Change, Refusal> {
         // Modify a clone, so that a refusal leaves no partial changes.
         let mut next = self.clone();
-        let removed = audit::removed(&next, command);
+        let removed_name = audit::removed_member_name(&next, command);
         let change = apply_to(&mut next, command)?;
-        audit::record_membership(&mut next, command, removed);
+        audit::record_membership(&mut next, command, removed_name);
         next.version = next.version.max(command.version());
         *self = next;
         Ok(change)
@@ -149,7 +149,7 @@ fn apply_cluster_command(state: &mut State, command: &Command) -> Result<Change,
         Command::SetVoting(set) => members::set_voting(state, set),
         Command::SetTiming(set) => timing::set(state, set),
         Command::LowerDown(since) => timing::lower_down(state, *since),
-        Command::SetConnections(most) => connections::set(state, *most),
+        Command::SetConnections(budget) => connections::set(state, *budget),
         Command::ShareConnections(plan) => connections::share(state, plan),
         Command::SetGroups(_) | Command::Audited(_) => apply_to(state, &command.into()),
         Command::Database(command) => databases::apply(state, command),

@@ -19,17 +19,17 @@ use crate::topology::state::State;
 /// Reassigns owners or standbys immediately.
 pub(super) fn assign(state: &mut State, assign: &Assign) -> Result<Change, Refusal> {
     check_epoch(state, assign.expected)?;
-    let table = assigned(state, &state.table, &assign.runs)?;
+    let table = apply_runs(state, &state.table, &assign.runs)?;
     Ok(install_table(state, table))
 }
 
 /// Returns `before` with `runs` applied.
-fn assigned(
+fn apply_runs(
     state: &State,
     before: &Arc<PartitionTable>,
     runs: &[Run],
 ) -> Result<Arc<PartitionTable>, Refusal> {
-    let (tenure, wanted) = (next_tenure(state), state.has_copies());
+    let (tenure, needs_copies) = (next_tenure(state), state.has_copies());
     let mut table = before.clone();
     let mut seen = SeenPartitions::default();
     for run in runs {
@@ -50,11 +50,11 @@ fn assigned(
                     standby,
                     tenure,
                     since: next_epoch(state),
-                    inherits: inherited(partition, &state.table[partition], run)?,
+                    inherits: inherited_tenure(partition, &state.table[partition], run)?,
                     ..Assignment::default()
                 }
             };
-            let assignment = assignment.with_copies(&previous, next_epoch(state), wanted);
+            let assignment = assignment.with_copies(&previous, next_epoch(state), needs_copies);
             check(state, partition, &previous, &assignment)?;
             set(&mut table, partition, assignment);
         }
@@ -63,7 +63,7 @@ fn assigned(
 }
 
 /// Returns the earlier tenure whose entries the partition's new owner may also serve, if any.
-fn inherited(
+fn inherited_tenure(
     partition: Partition,
     previous: &Assignment,
     run: &Run,
@@ -163,7 +163,7 @@ pub(super) fn prepare(state: &mut State, prepare: &PrepareMoves) -> Result<Chang
 /// Completes moves: each target becomes the owner, with the prepared tenure.
 pub(super) fn activate(state: &mut State, runs: &[ActivateRun]) -> Result<Change, Refusal> {
     let mut table = state.table.clone();
-    let wanted = state.has_copies();
+    let needs_copies = state.has_copies();
     let mut seen = SeenPartitions::default();
     for run in runs {
         for partition in seen.run(run.first, run.count)? {
@@ -176,7 +176,7 @@ pub(super) fn activate(state: &mut State, runs: &[ActivateRun]) -> Result<Change
                 since: next_epoch(state),
                 ..Assignment::default()
             };
-            let assignment = assignment.with_copies(&previous, next_epoch(state), wanted);
+            let assignment = assignment.with_copies(&previous, next_epoch(state), needs_copies);
             check(state, partition, &previous, &assignment)?;
             set(&mut table, partition, assignment);
         }
@@ -247,7 +247,7 @@ pub(super) fn fail_over(state: &mut State, fail_over: &FailOver) -> Result<Chang
             );
         }
     }
-    let table = assigned(state, &table, runs)?;
+    let table = apply_runs(state, &table, runs)?;
     let was_down = state.require_member(id)?.status == MemberStatus::Down;
     state.record_mut(id).status = MemberStatus::Down;
     let change = install_table(state, table);
@@ -291,8 +291,8 @@ impl SeenPartitions {
         let Some(run) = run.filter(|run| !run.is_empty()) else {
             return Err(Refusal::OutOfRange { first, count });
         };
-        if let Some(at) = run.iter().position(|is_seen| *is_seen) {
-            return Err(Refusal::NamedTwice(Partition(first.0 + at as u16)));
+        if let Some(offset) = run.iter().position(|is_seen| *is_seen) {
+            return Err(Refusal::NamedTwice(Partition(first.0 + offset as u16)));
         }
         run.fill(true);
         Ok((first.0..first.0 + count).map(Partition))

@@ -13,7 +13,7 @@ use crate::ids::{Epoch, Tenure};
 use crate::topology::fixtures::{cluster, joiner, status};
 
 /// Applies a command that must be refused, and asserts that the state is unchanged.
-fn refused(state: &mut State, command: &(impl Clone + Into<LogCommand>)) -> Refusal {
+fn apply_refused(state: &mut State, command: &(impl Clone + Into<LogCommand>)) -> Refusal {
     let command = &command.clone().into();
     let before = state.encode();
     let refusal = state.apply_entry(command).unwrap_err();
@@ -22,7 +22,7 @@ fn refused(state: &mut State, command: &(impl Clone + Into<LogCommand>)) -> Refu
 }
 
 /// Applies a command that must increment the epoch.
-fn changed(state: &mut State, command: &(impl Clone + Into<LogCommand>)) -> Change {
+fn apply_change(state: &mut State, command: &(impl Clone + Into<LogCommand>)) -> Change {
     let command = &command.clone().into();
     let before = state.epoch();
     let change = state.apply_entry(command).unwrap();
@@ -32,7 +32,7 @@ fn changed(state: &mut State, command: &(impl Clone + Into<LogCommand>)) -> Chan
 }
 
 /// Applies a command that must be a no-op.
-fn unchanged(state: &mut State, command: &(impl Clone + Into<LogCommand>)) {
+fn apply_noop(state: &mut State, command: &(impl Clone + Into<LogCommand>)) {
     let command = &command.clone().into();
     let before = state.encode();
     assert_eq!(state.apply_entry(command), Ok(Change::Nothing));

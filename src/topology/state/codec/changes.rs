@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use super::error::{DecodeError, bad};
+use super::error::{DecodeError, bad_field};
 use super::pb;
 use super::pb::follow_command::Command as Wire;
 use crate::ids::{Epoch, Generation, GroupId, Incarnation, NodeId, as_millis};
 use crate::topology::commands::{FollowCommand, ReaderHeader};
 use crate::topology::model::changes::{
-    Assignee, ChangesState, GroupProgress, KEPT_RESETS, ResetRecord, Started,
+    Assignee, ChangesState, GroupProgress, MAX_RESET_RECORDS, ResetRecord, Started,
 };
 use crate::topology::model::follow::{
     Consistency, FOLLOW_VERSION, Follow, FollowAction, FollowedTable, OnBehind, OnChange,
@@ -37,15 +37,16 @@ pub(super) fn follow(wire: pb::Follow) -> Result<Follow, DecodeError> {
         let action = FollowAction::from_parts(&entry.action, entry.columns, entry.query);
         Ok(FollowedTable {
             table: entry.table,
-            action: action.ok_or_else(|| bad("follow"))?,
+            action: action.ok_or_else(|| bad_field("follow"))?,
         })
     });
     Ok(Follow {
         tables: tables.collect::<Result<_, DecodeError>>()?,
         max_staleness: Duration::from_millis(wire.max_staleness_ms),
-        on_behind: OnBehind::from_name(&wire.on_behind).ok_or_else(|| bad("on_behind"))?,
-        consistency: Consistency::from_name(&wire.consistency).ok_or_else(|| bad("consistency"))?,
-        on_change: OnChange::from_name(&wire.on_change).ok_or_else(|| bad("on_change"))?,
+        on_behind: OnBehind::from_name(&wire.on_behind).ok_or_else(|| bad_field("on_behind"))?,
+        consistency: Consistency::from_name(&wire.consistency)
+            .ok_or_else(|| bad_field("consistency"))?,
+        on_change: OnChange::from_name(&wire.on_change).ok_or_else(|| bad_field("on_change"))?,
     })
 }
 
@@ -93,7 +94,7 @@ pub(super) fn command_to_wire(command: &FollowCommand) -> pb::FollowCommand {
 }
 
 pub(super) fn command(wire: pb::FollowCommand) -> Result<FollowCommand, DecodeError> {
-    Ok(match wire.command.ok_or_else(|| bad("command"))? {
+    Ok(match wire.command.ok_or_else(|| bad_field("command"))? {
         Wire::SetReader(set) => FollowCommand::SetReader {
             expected_term: set.expected_term,
             reader: set.reader.map(assignee),
@@ -104,9 +105,9 @@ pub(super) fn command(wire: pb::FollowCommand) -> Result<FollowCommand, DecodeEr
             term: resign.term,
         },
         Wire::StartFollowing(start) => FollowCommand::StartFollowing {
-            header: header(start.header.ok_or_else(|| bad("header"))?),
+            header: header(start.header.ok_or_else(|| bad_field("header"))?),
             definition: Epoch(start.definition),
-            started: started(start.started.ok_or_else(|| bad("started"))?),
+            started: started(start.started.ok_or_else(|| bad_field("started"))?),
             keep_entries: start.keep_entries,
             reason: reason(&start.reason)?,
             at_unix_ms: start.at_unix_ms,
@@ -115,7 +116,7 @@ pub(super) fn command(wire: pb::FollowCommand) -> Result<FollowCommand, DecodeEr
             header: header(stop),
         },
         Wire::ResetFollowed(reset) => FollowCommand::ResetFollowed {
-            header: header(reset.header.ok_or_else(|| bad("header"))?),
+            header: header(reset.header.ok_or_else(|| bad_field("header"))?),
             reason: reason(&reset.reason)?,
             at_unix_ms: reset.at_unix_ms,
         },
@@ -179,7 +180,7 @@ fn started(wire: pb::Started) -> Started {
 }
 
 fn reason(name: &str) -> Result<ResetReason, DecodeError> {
-    ResetReason::from_name(name).ok_or_else(|| bad("a reset reason"))
+    ResetReason::from_name(name).ok_or_else(|| bad_field("a reset reason"))
 }
 
 /// Returns `None` for the default value, which preserves the encoding of earlier versions.
@@ -196,7 +197,9 @@ pub(super) fn to_wire(changes: &ChangesState) -> Option<pb::Changes> {
             group: id.0,
             definition: progress.definition.0,
             started: progress.started.map(started_to_wire),
-            restart_reason: progress.restart_reason.map(|it| it.name().to_owned()),
+            restart_reason: progress
+                .restart_reason
+                .map(|reason| reason.name().to_owned()),
             retained_from: progress.retained_from.0,
             sequence: progress.sequence,
             resets: progress.resets.iter().map(record).collect(),
@@ -245,16 +248,21 @@ pub(super) fn check(state: &State) -> Result<(), DecodeError> {
     let followed = state
         .cache_groups()
         .filter(|group| group.definition.is_followed());
-    let is_progress = |(id, progress): (&GroupId, &GroupProgress)| {
-        let is_start = |it: Started| it.stream <= it.term && it.term <= changes.term;
+    let is_valid_progress = |(id, progress): (&GroupId, &GroupProgress)| {
+        let is_valid_start =
+            |started: Started| started.stream <= started.term && started.term <= changes.term;
         progress.definition <= state.epoch
             && progress.retained_from <= state.groups[id].generation
-            && progress.resets.len() <= KEPT_RESETS
-            && progress.started.is_none_or(is_start)
+            && progress.resets.len() <= MAX_RESET_RECORDS
+            && progress.started.is_none_or(is_valid_start)
     };
-    let has_other_reader = |spare: Assignee| changes.reader.is_some_and(|it| it.node != spare.node);
+    let has_other_reader = |spare: Assignee| {
+        changes
+            .reader
+            .is_some_and(|reader| reader.node != spare.node)
+    };
     let is_valid = followed.map(|group| &group.id).eq(changes.groups.keys())
-        && changes.groups.iter().all(is_progress)
+        && changes.groups.iter().all(is_valid_progress)
         && changes.spare.is_none_or(has_other_reader)
         // Each term increments the epoch.
         && changes.term <= state.epoch.0
@@ -262,6 +270,6 @@ pub(super) fn check(state: &State) -> Result<(), DecodeError> {
     if is_valid {
         Ok(())
     } else {
-        Err(bad("the change reader's state"))
+        Err(bad_field("the change reader's state"))
     }
 }

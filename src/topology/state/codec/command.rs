@@ -1,8 +1,10 @@
 //! Protobuf encoding of commands. Pure.
 
-use super::error::{DecodeError, bad, malformed};
+use super::error::{DecodeError, bad_field, malformed};
 use super::group::{definition, spec_to_wire};
-use super::member::{joiner, joiner_to_wire, maybe_id, maybe_number, status, status_to_wire};
+use super::member::{
+    joiner, joiner_to_wire, optional_id, optional_id_to_wire, status, status_to_wire,
+};
 use super::pb;
 use super::pb::command_envelope::Command as Wire;
 use super::pb::reset_group::Group as WireGroup;
@@ -29,7 +31,7 @@ fn audited(wire: pb::Audited) -> Result<LogCommand, DecodeError> {
     let command = command.transpose()?;
     // Reject nested audit records, which would allow unbounded recursion.
     if matches!(command, Some(LogCommand::Audited(_))) {
-        return Err(bad("the command of an audit record"));
+        return Err(bad_field("the command of an audit record"));
     }
     Ok(LogCommand::Audited(AuditedCommand {
         who: wire.who.into(),
@@ -113,7 +115,9 @@ fn cluster_command_to_wire(command: &Command) -> Wire {
             down_ms: set.down_ms,
         }),
         Command::LowerDown(since) => Wire::LowerDown(pb::LowerDown { since: since.0 }),
-        Command::SetConnections(most) => Wire::SetConnections(pb::SetConnections { most: *most }),
+        Command::SetConnections(budget) => {
+            Wire::SetConnections(pb::SetConnections { most: *budget })
+        }
         Command::SetGroups(_) | Command::Audited(_) => payload_to_wire(&command.into()),
         Command::ShareConnections(plan) => Wire::ShareConnections(shares_to_wire(plan)),
         Command::Database(command) => databases::command_to_wire(command),
@@ -129,7 +133,7 @@ pub(super) fn from_wire(envelope: pb::CommandEnvelope) -> Result<LogCommand, Dec
         Wire::Join(node) => Command::Join(joiner(node)?),
         Wire::Resume(resume) => Command::Resume(Resume {
             id: NodeId(resume.id),
-            node: joiner(resume.node.ok_or_else(|| bad("node"))?)?,
+            node: joiner(resume.node.ok_or_else(|| bad_field("node"))?)?,
         }),
         Wire::SetStatus(set) => Command::SetStatus(SetStatus {
             id: NodeId(set.id),
@@ -138,30 +142,32 @@ pub(super) fn from_wire(envelope: pb::CommandEnvelope) -> Result<LogCommand, Dec
         }),
         Wire::Assign(assign) => Command::Assign(Assign {
             expected: Epoch(assign.expected_epoch),
-            runs: all(assign.runs, run)?,
+            runs: decode_all(assign.runs, run)?,
         }),
         Wire::PrepareMoves(prepare) => Command::PrepareMoves(PrepareMoves {
             expected: Epoch(prepare.expected_epoch),
-            runs: all(prepare.runs, move_run)?,
+            runs: decode_all(prepare.runs, move_run)?,
         }),
-        Wire::ActivateMoves(activate) => Command::ActivateMoves(all(activate.runs, activate_run)?),
-        Wire::AbortMoves(abort) => Command::AbortMoves(all(abort.runs, abort_run)?),
+        Wire::ActivateMoves(activate) => {
+            Command::ActivateMoves(decode_all(activate.runs, activate_run)?)
+        }
+        Wire::AbortMoves(abort) => Command::AbortMoves(decode_all(abort.runs, abort_run)?),
         Wire::FailOver(fail_over) => Command::FailOver(FailOver {
             expected: Epoch(fail_over.expected_epoch),
             id: NodeId(fail_over.id),
             incarnation: Incarnation(fail_over.incarnation),
-            runs: all(fail_over.runs, run)?,
+            runs: decode_all(fail_over.runs, run)?,
         }),
         Wire::SetGroups(set) => return set_groups(set).map(LogCommand::SetGroups),
         Wire::ResetGroup(reset) => {
-            Command::ResetGroup(match reset.group.ok_or_else(|| bad("group"))? {
+            Command::ResetGroup(match reset.group.ok_or_else(|| bad_field("group"))? {
                 WireGroup::Name(name) => GroupRef::Name(name.into()),
                 WireGroup::Id(id) => GroupRef::Id(GroupId(id)),
             })
         }
         Wire::RemoveMember(remove) => Command::RemoveMember(NodeId(remove.id)),
         Wire::SetPaused(set) => Command::SetPaused(set.is_paused),
-        Wire::SetCopies(set) => Command::SetCopies(all(set.runs, copies_run)?),
+        Wire::SetCopies(set) => Command::SetCopies(decode_all(set.runs, copies_run)?),
         Wire::Finalize(finalize) => Command::Finalize(Finalize {
             version,
             cluster_name: finalize.cluster_name.into(),
@@ -190,17 +196,17 @@ pub(super) fn from_wire(envelope: pb::CommandEnvelope) -> Result<LogCommand, Dec
 }
 
 /// Decodes all of `wires`, or returns the first error.
-fn all<W, T>(
+fn decode_all<W, T>(
     wires: Vec<W>,
-    read: impl Fn(W) -> Result<T, DecodeError>,
+    decode: impl Fn(W) -> Result<T, DecodeError>,
 ) -> Result<Vec<T>, DecodeError> {
-    wires.into_iter().map(read).collect()
+    wires.into_iter().map(decode).collect()
 }
 
 /// Decodes a run's first partition and length. `apply` validates the range.
 fn span(first: u32, count: u32) -> Result<(Partition, u16), DecodeError> {
-    let first = u16::try_from(first).map_err(|_| bad("partition"))?;
-    let count = u16::try_from(count).map_err(|_| bad("partition"))?;
+    let first = u16::try_from(first).map_err(|_| bad_field("partition"))?;
+    let count = u16::try_from(count).map_err(|_| bad_field("partition"))?;
     Ok((Partition(first), count))
 }
 
@@ -208,8 +214,8 @@ fn run_to_wire(run: &Run) -> pb::Run {
     pb::Run {
         first: run.first.0.into(),
         count: run.count.into(),
-        owner: maybe_number(run.owner),
-        standby: maybe_number(run.standby),
+        owner: optional_id_to_wire(run.owner),
+        standby: optional_id_to_wire(run.standby),
         is_inheriting: run.is_inheriting,
     }
 }
@@ -219,8 +225,8 @@ fn run(wire: pb::Run) -> Result<Run, DecodeError> {
     Ok(Run {
         first,
         count,
-        owner: maybe_id(wire.owner),
-        standby: maybe_id(wire.standby),
+        owner: optional_id(wire.owner),
+        standby: optional_id(wire.standby),
         is_inheriting: wire.is_inheriting,
     })
 }
@@ -244,7 +250,7 @@ fn activate_run_to_wire(run: &ActivateRun) -> pb::ActivateRun {
         first: run.first.0.into(),
         count: run.count.into(),
         tenure: run.tenure.0,
-        standby: maybe_number(run.standby),
+        standby: optional_id_to_wire(run.standby),
     }
 }
 
@@ -254,7 +260,7 @@ fn activate_run(wire: pb::ActivateRun) -> Result<ActivateRun, DecodeError> {
         first,
         count,
         tenure: Tenure(wire.tenure),
-        standby: maybe_id(wire.standby),
+        standby: optional_id(wire.standby),
     })
 }
 
@@ -331,7 +337,7 @@ fn set_groups_to_wire(set: &SetDefinitions) -> pb::SetGroups {
 fn set_groups(wire: pb::SetGroups) -> Result<SetDefinitions, DecodeError> {
     Ok(SetDefinitions {
         expected: wire.expected_revision,
-        upserts: all(wire.upserts, definition)?,
+        upserts: decode_all(wire.upserts, definition)?,
         removed: wire.removed.into_iter().map(Into::into).collect(),
         at_unix_ms: wire.at_unix_ms,
         note: wire.note,

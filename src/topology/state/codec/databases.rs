@@ -1,11 +1,11 @@
 //! Protobuf encoding of system identifiers, timelines and their commands. Pure.
 
-use super::error::{DecodeError, bad};
+use super::error::{DecodeError, bad_field};
 use super::{changes, pb};
 use crate::ids::NodeId;
 use crate::topology::commands::{Command, DatabaseCommand, Observation};
 use crate::topology::model::databases::{
-    DATABASES_VERSION, Database, Databases, History, KEPT_DATABASES,
+    DATABASES_VERSION, Database, Databases, History, MAX_DATABASES,
 };
 use crate::topology::state::State;
 
@@ -72,7 +72,7 @@ pub(super) fn check(state: &State) -> Result<(), DecodeError> {
         let mut earlier = known[..index].iter();
         earlier.any(|other| other.system_id == known[index].system_id)
     };
-    let is_valid = known.len() <= KEPT_DATABASES
+    let is_valid = known.len() <= MAX_DATABASES
         && !(0..known.len()).any(is_repeated)
         // Each accepted restore increments the epoch.
         && databases.restores <= state.epoch.0
@@ -80,7 +80,7 @@ pub(super) fn check(state: &State) -> Result<(), DecodeError> {
     if is_valid {
         Ok(())
     } else {
-        Err(bad("a database timeline"))
+        Err(bad_field("a database timeline"))
     }
 }
 

@@ -25,6 +25,6 @@ pub(super) fn malformed(reason: impl fmt::Display) -> DecodeError {
 }
 
 /// The error for a field that is missing or out of range.
-pub(super) fn bad(field: &str) -> DecodeError {
+pub(super) fn bad_field(field: &str) -> DecodeError {
     malformed(format_args!("{field} is missing or out of range"))
 }

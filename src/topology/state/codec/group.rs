@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::error::{DecodeError, bad};
+use super::error::{DecodeError, bad_field};
 use super::{changes, pb};
 use crate::topology::model::follow::FollowedTable;
 use crate::topology::model::group::{
@@ -55,7 +55,7 @@ pub(super) fn definition(wire: pb::GroupSpec) -> Result<(Arc<str>, GroupDefiniti
         OnPrimaryDown::Fail
     };
     let definition = GroupDefinition {
-        source: source(wire.source.ok_or_else(|| bad("source"))?)?,
+        source: source(wire.source.ok_or_else(|| bad_field("source"))?)?,
         content_type: wire.content_type,
         ttl: Duration::from_nanos(wire.ttl_ns),
         ttl_jitter: f64::from_bits(wire.ttl_jitter_bits),
@@ -68,12 +68,12 @@ pub(super) fn definition(wire: pb::GroupSpec) -> Result<(Arc<str>, GroupDefiniti
         on_primary_down,
         follow: wire.follow.map(changes::follow).transpose()?,
         near_cache: wire.near_cache,
-        uuid_columns: u8::try_from(wire.uuid_columns).map_err(|_| bad("uuid_columns"))?,
+        uuid_columns: u8::try_from(wire.uuid_columns).map_err(|_| bad_field("uuid_columns"))?,
         has_extended_syntax: wire.has_extended_syntax,
         on_isolated: on_isolated(wire.on_isolated)?,
         copies: match wire.copies {
             0 => 1,
-            copies => u8::try_from(copies).map_err(|_| bad("copies"))?,
+            copies => u8::try_from(copies).map_err(|_| bad_field("copies"))?,
         },
         max_age: Duration::from_nanos(wire.max_age_ns),
         admission: if wire.is_lru {
@@ -90,7 +90,7 @@ pub(super) fn definition(wire: pb::GroupSpec) -> Result<(Arc<str>, GroupDefiniti
 /// would let a leader commit an entry that stops its older followers.
 fn check_decodable(definition: &GroupDefinition) -> Result<(), DecodeError> {
     if definition.max_value_bytes >= 1 << 51 {
-        return Err(bad("max_value_bytes"));
+        return Err(bad_field("max_value_bytes"));
     }
     let has_nul = |text: &String| text.contains('\0');
     if let GroupSource::Table { value, .. } = &definition.source {
@@ -102,7 +102,7 @@ fn check_decodable(definition: &GroupDefinition) -> Result<(), DecodeError> {
             GroupValue::Row => false,
         };
         if is_invalid {
-            return Err(bad("columns"));
+            return Err(bad_field("columns"));
         }
     }
     let entry_has_nul = |FollowedTable { table, action }: &FollowedTable| {
@@ -113,7 +113,7 @@ fn check_decodable(definition: &GroupDefinition) -> Result<(), DecodeError> {
     if let Some(follow) = &definition.follow
         && (has_nul(&definition.content_type) || follow.tables.iter().any(entry_has_nul))
     {
-        return Err(bad("follow"));
+        return Err(bad_field("follow"));
     }
     Ok(())
 }
@@ -168,7 +168,7 @@ fn source(wire: pb::group_spec::Source) -> Result<GroupSource, DecodeError> {
             },
         }),
         pb::group_spec::Source::Query(query) => Ok(GroupSource::Query {
-            key_type: key_type(query.key_type)?.ok_or_else(|| bad("key_type"))?,
+            key_type: key_type(query.key_type)?.ok_or_else(|| bad_field("key_type"))?,
             statement: query.statement,
         }),
     }
@@ -188,7 +188,7 @@ fn on_isolated(wire: i32) -> Result<OnIsolated, DecodeError> {
         Ok(pb::OnIsolated::Serve) => Ok(OnIsolated::Serve),
         Ok(pb::OnIsolated::Origin) => Ok(OnIsolated::Origin),
         Ok(pb::OnIsolated::Refuse) => Ok(OnIsolated::Refuse),
-        Err(_) => Err(bad("on_isolated")),
+        Err(_) => Err(bad_field("on_isolated")),
     }
 }
 
@@ -214,6 +214,6 @@ fn key_type(wire: i32) -> Result<Option<KeyType>, DecodeError> {
         Ok(pb::KeyType::Smallint) => Ok(Some(KeyType::Smallint)),
         Ok(pb::KeyType::Integer) => Ok(Some(KeyType::Integer)),
         Ok(pb::KeyType::Date) => Ok(Some(KeyType::Date)),
-        Err(_) => Err(bad("key_type")),
+        Err(_) => Err(bad_field("key_type")),
     }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::error::{DecodeError, bad};
+use super::error::{DecodeError, bad_field};
 use super::pb;
 use crate::ids::{Epoch, Incarnation, NodeId};
 use crate::topology::commands::{Agreed, Joiner};
@@ -11,27 +11,27 @@ use crate::topology::model::member::{MemberRecord, MemberStatus, Tombstone, Zone
 use crate::topology::model::quorum::Quorum;
 
 /// Decodes an optional member ID; 0 means `None`.
-pub(super) fn maybe_id(id: u64) -> Option<NodeId> {
+pub(super) fn optional_id(id: u64) -> Option<NodeId> {
     (id != 0).then_some(NodeId(id))
 }
 
 /// Encodes an optional member ID; `None` becomes 0.
-pub(super) fn maybe_number(id: Option<NodeId>) -> u64 {
+pub(super) fn optional_id_to_wire(id: Option<NodeId>) -> u64 {
     id.map_or(0, |id| id.0)
 }
 
 /// Decodes an optional cluster name; an empty string means `None`.
-pub(super) fn maybe_name(text: String) -> Option<Arc<str>> {
+pub(super) fn optional_name(text: String) -> Option<Arc<str>> {
     (!text.is_empty()).then(|| text.into())
 }
 
 /// Encodes an optional cluster name; `None` becomes an empty string.
-pub(super) fn maybe_text(name: Option<&str>) -> String {
+pub(super) fn optional_name_to_wire(name: Option<&str>) -> String {
     name.unwrap_or_default().to_owned()
 }
 
 fn port(number: u32) -> Result<u16, DecodeError> {
-    u16::try_from(number).map_err(|_| bad("port"))
+    u16::try_from(number).map_err(|_| bad_field("port"))
 }
 
 pub(super) fn agreed_to_wire(agreed: &Agreed) -> pb::Agreed {
@@ -44,7 +44,7 @@ pub(super) fn agreed_to_wire(agreed: &Agreed) -> pb::Agreed {
 }
 
 pub(super) fn agreed(wire: Option<pb::Agreed>) -> Result<Agreed, DecodeError> {
-    let wire = wire.ok_or_else(|| bad("settings"))?;
+    let wire = wire.ok_or_else(|| bad_field("settings"))?;
     Ok(Agreed {
         hash: wire.hash.into(),
         hash_seed: wire.hash_seed,
@@ -67,7 +67,7 @@ pub(super) fn joiner_to_wire(joiner: &Joiner) -> pb::Joiner {
         settings: Some(agreed_to_wire(&joiner.settings)),
         nonce: joiner.nonce,
         leaves_on_term: joiner.leaves_on_term,
-        cluster_name: maybe_text(joiner.cluster_name.as_deref()),
+        cluster_name: optional_name_to_wire(joiner.cluster_name.as_deref()),
         votes_last: joiner.votes_last,
     }
 }
@@ -86,7 +86,7 @@ pub(super) fn joiner(wire: pb::Joiner) -> Result<Joiner, DecodeError> {
         settings: agreed(wire.settings)?,
         nonce: wire.nonce,
         leaves_on_term: wire.leaves_on_term,
-        cluster_name: maybe_name(wire.cluster_name),
+        cluster_name: optional_name(wire.cluster_name),
         votes_last: wire.votes_last,
     })
 }
@@ -107,7 +107,7 @@ pub(super) fn status(wire: i32) -> Result<MemberStatus, DecodeError> {
         Ok(pb::MemberStatus::Up) => Ok(MemberStatus::Up),
         Ok(pb::MemberStatus::Leaving) => Ok(MemberStatus::Leaving),
         Ok(pb::MemberStatus::Down) => Ok(MemberStatus::Down),
-        Ok(pb::MemberStatus::Unspecified) | Err(_) => Err(bad("status")),
+        Ok(pb::MemberStatus::Unspecified) | Err(_) => Err(bad_field("status")),
     }
 }
 
@@ -127,7 +127,7 @@ pub(super) fn record_to_wire(record: &MemberRecord) -> pb::Member {
         leaves_on_term: record.leaves_on_term,
         has_left: record.has_left,
         status: status_to_wire(record.status),
-        replaced_by: maybe_number(record.replaced_by),
+        replaced_by: optional_id_to_wire(record.replaced_by),
         votes_last: record.votes_last,
         share: (record.share != Share::default()).then_some(pb::Share {
             most: record.share.most,
@@ -153,7 +153,7 @@ pub(super) fn record(wire: pb::Member) -> Result<MemberRecord, DecodeError> {
         leaves_on_term: wire.leaves_on_term,
         has_left: wire.has_left,
         status: status(wire.status)?,
-        replaced_by: maybe_id(wire.replaced_by),
+        replaced_by: optional_id(wire.replaced_by),
         votes_last: wire.votes_last,
         share: wire.share.map_or_else(Share::default, |share| Share {
             most: share.most,
@@ -197,7 +197,7 @@ pub(super) fn quorum_to_wire(quorum: &Quorum) -> pb::Quorum {
 }
 
 pub(super) fn quorum(wire: Option<pb::Quorum>) -> Result<Quorum, DecodeError> {
-    let wire = wire.ok_or_else(|| bad("quorum"))?;
+    let wire = wire.ok_or_else(|| bad_field("quorum"))?;
     let [voters, outgoing, learners, learners_next] = [
         wire.voters,
         wire.outgoing,

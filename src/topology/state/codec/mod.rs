@@ -26,8 +26,8 @@ use crate::topology::commands::LogCommand;
 use crate::topology::state::State;
 
 /// Checks that a decoded value re-encodes to the original bytes.
-fn check_canonical(found: &[u8], written: &[u8]) -> Result<(), DecodeError> {
-    if found == written {
+fn check_canonical(original: &[u8], reencoded: &[u8]) -> Result<(), DecodeError> {
+    if original == reencoded {
         Ok(())
     } else {
         Err(malformed(

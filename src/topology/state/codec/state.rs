@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use super::error::{DecodeError, bad, malformed};
+use super::error::{DecodeError, bad_field, malformed};
 use super::group::{definition, spec_to_wire};
 use super::member::{
-    agreed, agreed_to_wire, maybe_name, maybe_text, quorum, quorum_to_wire, record, record_to_wire,
-    tombstone, tombstone_to_wire,
+    agreed, agreed_to_wire, optional_name, optional_name_to_wire, quorum, quorum_to_wire, record,
+    record_to_wire, tombstone, tombstone_to_wire,
 };
 use super::pb;
 use super::table::{table, table_to_wire};
@@ -72,7 +72,7 @@ pub(super) fn to_wire(state: &State) -> pb::State {
         groups,
         revisions,
         is_paused: state.is_paused,
-        cluster_name: maybe_text(state.cluster_name.as_deref()),
+        cluster_name: optional_name_to_wire(state.cluster_name.as_deref()),
         timing: timing::to_wire(&state.timing),
         connections: match state.connections {
             CONNECTIONS => 0,
@@ -137,7 +137,7 @@ pub(super) fn from_wire(wire: pb::State) -> Result<State, DecodeError> {
             .map(|wire| revision(wire, &specs))
             .collect::<Result<_, _>>()?,
         is_paused: wire.is_paused,
-        cluster_name: maybe_name(wire.cluster_name),
+        cluster_name: optional_name(wire.cluster_name),
         timing: timing::from_wire(wire.timing),
         connections: match wire.connections {
             0 => CONNECTIONS,
@@ -150,7 +150,7 @@ pub(super) fn from_wire(wire: pb::State) -> Result<State, DecodeError> {
 }
 
 fn cluster(bytes: &[u8]) -> Result<ClusterId, DecodeError> {
-    let bytes = bytes.try_into().map_err(|_| bad("cluster"))?;
+    let bytes = bytes.try_into().map_err(|_| bad_field("cluster"))?;
     Ok(ClusterId(u128::from_be_bytes(bytes)))
 }
 
@@ -160,7 +160,7 @@ fn pair(pairs: &Pairs, index: u32) -> Result<&(Arc<str>, Arc<GroupDefinition>), 
     let index = usize::try_from(index).ok();
     index
         .and_then(|index| pairs.get(index))
-        .ok_or_else(|| bad("spec"))
+        .ok_or_else(|| bad_field("spec"))
 }
 
 fn group(wire: &pb::Group, pairs: &Pairs) -> Result<CacheGroup, DecodeError> {
@@ -188,7 +188,7 @@ fn revision(wire: pb::Revision, pairs: &Pairs) -> Result<GroupsRevision, DecodeE
 pub(super) fn check(state: &State) -> Result<(), DecodeError> {
     let counters = [state.epoch.0, state.next_node.0, state.revision()];
     if state.epoch.0 == 0 || counters.into_iter().any(|counter| counter >= MAX_COUNTER) {
-        return Err(bad("a counter"));
+        return Err(bad_field("a counter"));
     }
     let is_assigned = |id: NodeId| id.0 > 0 && id < state.next_node;
     for record in state.members.values() {
@@ -196,7 +196,7 @@ pub(super) fn check(state: &State) -> Result<(), DecodeError> {
             is_assigned(by) && by > record.id && record.status == MemberStatus::Down
         });
         if !is_assigned(record.id) || !is_valid {
-            return Err(bad("a member"));
+            return Err(bad_field("a member"));
         }
     }
     let is_removed = |id: NodeId| is_assigned(id) && !state.members.contains_key(&id);
@@ -205,7 +205,7 @@ pub(super) fn check(state: &State) -> Result<(), DecodeError> {
         .iter()
         .all(|tombstone| is_removed(tombstone.id))
     {
-        return Err(bad("a tombstone"));
+        return Err(bad_field("a tombstone"));
     }
     if state.tombstones.len() > KEPT_TOMBSTONES || state.supersedes.len() > KEPT_SUPERSEDED {
         return Err(malformed(
@@ -227,11 +227,11 @@ pub(super) fn check(state: &State) -> Result<(), DecodeError> {
 fn check_version(state: &State) -> Result<(), DecodeError> {
     let name = state.cluster_name.as_deref();
     if name.is_some_and(|name| !is_name(name)) {
-        return Err(bad("the cluster name"));
+        return Err(bad_field("the cluster name"));
     }
     let is_newer = name.is_some() || state.members().any(|member| member.votes_last);
     if is_newer && state.version < 3 {
-        Err(bad("a version 3 field"))
+        Err(bad_field("a version 3 field"))
     } else {
         Ok(())
     }
@@ -248,7 +248,7 @@ fn check_audit(state: &State) -> Result<(), DecodeError> {
     if is_consistent && (state.version >= AUDIT_VERSION || state.audit.is_empty()) {
         Ok(())
     } else {
-        Err(bad("an audit record"))
+        Err(bad_field("an audit record"))
     }
 }
 
@@ -261,7 +261,7 @@ fn check_shares(state: &State) -> Result<(), DecodeError> {
     if is_consistent && (state.shares_connections() || !is_used) {
         Ok(())
     } else {
-        Err(bad("a share of the origin connections"))
+        Err(bad_field("a share of the origin connections"))
     }
 }
 
@@ -269,29 +269,29 @@ fn check_shares(state: &State) -> Result<(), DecodeError> {
 fn check_groups(state: &State) -> Result<(), DecodeError> {
     let numbers = state.revisions.iter().map(|revision| revision.number);
     if state.revisions.len() > KEPT_REVISIONS || !numbers.is_sorted_by(|a, b| a < b) {
-        return Err(bad("a revision"));
+        return Err(bad_field("a revision"));
     }
     for revision in &state.revisions {
         if revision.number == 0 || revision.note.len() > MAX_NOTE_BYTES {
-            return Err(bad("a revision"));
+            return Err(bad_field("a revision"));
         }
         check_set(&revision.groups).map_err(malformed)?;
         for (name, definition) in revision.groups.iter() {
             check_spec(name, definition).map_err(malformed)?;
             if definition.near_cache && state.version < NEAR_CACHE_VERSION {
-                return Err(bad("near_cache"));
+                return Err(bad_field("near_cache"));
             }
         }
     }
     let latest = state.revisions.last().map(|revision| &*revision.groups);
     if latest.map_or(0, Specs::len) != state.groups.len() {
-        return Err(bad("a group"));
+        return Err(bad_field("a group"));
     }
     for group in state.groups.values() {
         let definition = latest.and_then(|specs| specs.get(&group.name));
         let is_valid = definition.is_some_and(|definition| **definition == group.definition);
         if !is_valid || group.id.0 == 0 || group.id >= state.next_group {
-            return Err(bad("a group"));
+            return Err(bad_field("a group"));
         }
     }
     Ok(())

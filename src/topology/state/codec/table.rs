@@ -4,8 +4,8 @@
 //! into the column's distinct values, and takes one byte if there are fewer than 64. A constant column, such as "no
 //! move", is a single run.
 
-use super::error::{DecodeError, bad};
-use super::member::{maybe_id, maybe_number};
+use super::error::{DecodeError, bad_field};
+use super::member::{optional_id, optional_id_to_wire};
 use super::pb;
 use crate::hash::PARTITIONS;
 use crate::ids::{Epoch, Tenure};
@@ -13,29 +13,35 @@ use crate::topology::model::partitions::{Assignment, Copies, PartitionTable, Pen
 
 pub(super) fn table_to_wire(table: &PartitionTable) -> pb::Table {
     let column = |pick: fn(&Assignment) -> u64| {
-        let numbers: Vec<u64> = table.iter().map(|(_, at)| pick(at)).collect();
+        let numbers: Vec<u64> = table
+            .iter()
+            .map(|(_, assignment)| pick(assignment))
+            .collect();
         Some(column_to_wire(&numbers))
     };
     pb::Table {
-        owner: column(|at| maybe_number(at.owner)),
-        standby: column(|at| maybe_number(at.standby)),
-        tenure: column(|at| at.tenure.0),
-        inherits: column(|at| at.inherits.map_or(0, |tenure| tenure.0)),
-        move_to: column(|at| at.move_to.map_or(0, |moving| moving.to.0)),
-        move_tenure: column(|at| at.move_to.map_or(0, |moving| moving.tenure.0)),
+        owner: column(|assignment| optional_id_to_wire(assignment.owner)),
+        standby: column(|assignment| optional_id_to_wire(assignment.standby)),
+        tenure: column(|assignment| assignment.tenure.0),
+        inherits: column(|assignment| assignment.inherits.map_or(0, |tenure| tenure.0)),
+        move_to: column(|assignment| assignment.move_to.map_or(0, |moving| moving.to.0)),
+        move_tenure: column(|assignment| assignment.move_to.map_or(0, |moving| moving.tenure.0)),
         // Omitted if it equals the tenure for every partition.
-        since: if table.iter().all(|(_, at)| at.since.0 == at.tenure.0) {
+        since: if table
+            .iter()
+            .all(|(_, assignment)| assignment.since.0 == assignment.tenure.0)
+        {
             None
         } else {
-            column(|at| at.since.0)
+            column(|assignment| assignment.since.0)
         },
-        copies_since: column(|at| at.copies.since.0).filter(is_not_all_zero),
-        copies_kept: column(|at| at.copies.are_kept.into()).filter(is_not_all_zero),
+        copies_since: column(|assignment| assignment.copies.since.0).filter(is_not_all_zero),
+        copies_kept: column(|assignment| assignment.copies.are_kept.into()).filter(is_not_all_zero),
     }
 }
 
 pub(super) fn table(wire: Option<pb::Table>) -> Result<PartitionTable, DecodeError> {
-    let wire = wire.ok_or_else(|| bad("table"))?;
+    let wire = wire.ok_or_else(|| bad_field("table"))?;
     let owners = column(wire.owner)?;
     let standbys = column(wire.standby)?;
     let tenures = column(wire.tenure)?;
@@ -54,20 +60,20 @@ pub(super) fn table(wire: Option<pb::Table>) -> Result<PartitionTable, DecodeErr
     let copies_since = copies(wire.copies_since)?;
     let copies_kept = copies(wire.copies_kept)?;
     Ok(PartitionTable::from_fn(|partition| {
-        let at = usize::from(partition.0);
+        let index = usize::from(partition.0);
         Assignment {
-            owner: maybe_id(owners[at]),
-            standby: maybe_id(standbys[at]),
-            tenure: Tenure(tenures[at]),
-            since: Epoch(since_epochs[at]),
-            inherits: (inherits[at] != 0).then_some(Tenure(inherits[at])),
-            move_to: maybe_id(targets[at]).map(|to| PendingMove {
+            owner: optional_id(owners[index]),
+            standby: optional_id(standbys[index]),
+            tenure: Tenure(tenures[index]),
+            since: Epoch(since_epochs[index]),
+            inherits: (inherits[index] != 0).then_some(Tenure(inherits[index])),
+            move_to: optional_id(targets[index]).map(|to| PendingMove {
                 to,
-                tenure: Tenure(move_tenures[at]),
+                tenure: Tenure(move_tenures[index]),
             }),
             copies: Copies {
-                since: Epoch(copies_since[at]),
-                are_kept: copies_kept[at] != 0,
+                since: Epoch(copies_since[index]),
+                are_kept: copies_kept[index] != 0,
             },
         }
     }))
@@ -99,24 +105,24 @@ fn column_to_wire(numbers: &[u64]) -> pb::Column {
 
 /// Decodes a column, which must have exactly [`PARTITIONS`] values.
 fn column(wire: Option<pb::Column>) -> Result<Vec<u64>, DecodeError> {
-    let pb::Column { values, cells } = wire.ok_or_else(|| bad("column"))?;
+    let pb::Column { values, cells } = wire.ok_or_else(|| bad_field("column"))?;
     let mut numbers = Vec::with_capacity(PARTITIONS);
     let mut cells = cells.into_iter();
     while let Some(cell) = cells.next() {
-        let index = usize::try_from(cell / 2).map_err(|_| bad("column"))?;
-        let number = *values.get(index).ok_or_else(|| bad("column"))?;
+        let index = usize::try_from(cell / 2).map_err(|_| bad_field("column"))?;
+        let number = *values.get(index).ok_or_else(|| bad_field("column"))?;
         let count = match cell % 2 {
             0 => 1,
-            _ => cells.next().ok_or_else(|| bad("column"))?,
+            _ => cells.next().ok_or_else(|| bad_field("column"))?,
         };
-        let count = usize::try_from(count).map_err(|_| bad("column"))?;
+        let count = usize::try_from(count).map_err(|_| bad_field("column"))?;
         if count > PARTITIONS - numbers.len() {
-            return Err(bad("column"));
+            return Err(bad_field("column"));
         }
         numbers.extend(std::iter::repeat_n(number, count));
     }
     if numbers.len() != PARTITIONS {
-        return Err(bad("column"));
+        return Err(bad_field("column"));
     }
     Ok(numbers)
 }

@@ -38,14 +38,14 @@ fn commands() -> Vec<(&'static str, LogCommand)> {
         &["old", "older"],
     );
     let early = [
-        ("join", Command::Join(of_first_version(2))),
+        ("join", Command::Join(version_1_joiner(2))),
         (
             "resume",
             Command::Resume(Resume {
                 id: NodeId(2),
                 node: Joiner {
                     incarnation: Incarnation(5),
-                    ..of_first_version(2)
+                    ..version_1_joiner(2)
                 },
             }),
         ),
@@ -123,19 +123,19 @@ fn commands() -> Vec<(&'static str, LogCommand)> {
             }]),
         ),
     ];
-    let logged = |(name, command): (_, Command)| (name, command.into());
-    let mut all = Vec::from(early.map(logged));
+    let to_log_command = |(name, command): (_, Command)| (name, command.into());
+    let mut all = Vec::from(early.map(to_log_command));
     all.push(("set_groups", LogCommand::SetGroups(set)));
     all.extend(
         rest.into_iter()
             .chain(databases::example_commands())
-            .map(logged),
+            .map(to_log_command),
     );
     all
 }
 
 /// The metadata of node `n` at command version 1.
-fn of_first_version(n: u64) -> Joiner {
+fn version_1_joiner(n: u64) -> Joiner {
     Joiner {
         version: 1,
         ..joiner(n)
@@ -174,23 +174,22 @@ fn state() -> State {
     let first = state
         .table()
         .iter()
-        .find(|(_, at)| at.owner == Some(NodeId(1)));
-    let (first, at) = first.map(|(partition, at)| (partition, *at)).unwrap();
+        .find(|(_, assignment)| assignment.owner == Some(NodeId(1)));
+    let (first, assignment) = first.map(|(first, entry)| (first, *entry)).unwrap();
     let run = MoveRun {
         first,
         count: 1,
-        to: at.standby.unwrap(),
+        to: assignment.standby.unwrap(),
     };
     let prepare = PrepareMoves {
         expected,
         runs: vec![run],
     };
     let _ = state.apply(&Command::PrepareMoves(prepare));
-    let candidate = state
-        .table()
-        .iter()
-        .find(|(_, at)| at.owner == Some(NodeId(2)) && at.standby == Some(NodeId(1)));
-    let (first, was) = candidate.map(|(first, at)| (first, at.tenure)).unwrap();
+    let candidate = state.table().iter().find(|(_, assignment)| {
+        assignment.owner == Some(NodeId(2)) && assignment.standby == Some(NodeId(1))
+    });
+    let (first, previous) = candidate.map(|(first, entry)| (first, *entry)).unwrap();
     let inherit = Run {
         first,
         count: 1,
@@ -205,7 +204,7 @@ fn state() -> State {
             runs: vec![inherit],
         }))
         .unwrap();
-    let inherits = Some(was);
+    let inherits = Some(previous.tenure);
     let assignment = Assignment {
         inherits,
         ..state.table()[first]
@@ -362,16 +361,19 @@ fn a_state_keeps_copies_and_since_when() {
     let set = LogCommand::SetGroups(set_groups(2, &[("scores", definition)], &[]));
     assert_eq!(set.version(), 2, "older executables cannot apply it");
     state.apply_entry(&set).unwrap();
-    let (first, at) = state.table().iter().next().unwrap();
-    let drop = Command::SetCopies(vec![CopiesRun {
+    let (first, assignment) = state.table().iter().next().unwrap();
+    let disable = Command::SetCopies(vec![CopiesRun {
         first,
         count: 1,
-        since: at.copies.since,
+        since: assignment.copies.since,
         are_kept: false,
     }]);
-    state.apply(&drop).unwrap();
-    let kept = state.table().iter().filter(|(_, at)| at.copies.are_kept);
-    assert!(kept.count() > 1_000 && !state.table()[first].copies.are_kept);
+    state.apply(&disable).unwrap();
+    let with_copies = state
+        .table()
+        .iter()
+        .filter(|(_, assignment)| assignment.copies.are_kept);
+    assert!(with_copies.count() > 1_000 && !state.table()[first].copies.are_kept);
     assert_eq!(State::decode(&state.encode()).unwrap(), state);
 }
 
@@ -467,25 +469,25 @@ proptest! {
 
     #[test]
     fn damaged_commands_are_refused_or_canonical(
-        which in any::<prop::sample::Index>(),
-        at in any::<prop::sample::Index>(),
+        command_index in any::<prop::sample::Index>(),
+        offset in any::<prop::sample::Index>(),
         byte in any::<u8>(),
-        is_cut in any::<bool>(),
+        is_truncated in any::<bool>(),
     ) {
         let commands = commands();
-        let mut bytes = which.get(&commands).1.encode().to_vec();
-        let at = at.index(bytes.len());
-        if is_cut { bytes.truncate(at) } else { bytes[at] = byte }
+        let mut bytes = command_index.get(&commands).1.encode().to_vec();
+        let offset = offset.index(bytes.len());
+        if is_truncated { bytes.truncate(offset) } else { bytes[offset] = byte }
         if let Ok(command) = LogCommand::decode(&bytes) {
             prop_assert_eq!(command.encode(), bytes);
         }
     }
 
     #[test]
-    fn damaged_states_are_refused_or_sound(at in any::<prop::sample::Index>(), byte in any::<u8>()) {
+    fn damaged_states_are_refused_or_sound(offset in any::<prop::sample::Index>(), byte in any::<u8>()) {
         let mut bytes = state().encode().to_vec();
-        let at = at.index(bytes.len());
-        bytes[at] = byte;
+        let offset = offset.index(bytes.len());
+        bytes[offset] = byte;
         if let Ok(state) = State::decode(&bytes) {
             prop_assert_eq!(state.encode(), bytes);
             prop_assert!(state.view().is_ok());

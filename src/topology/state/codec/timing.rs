@@ -2,7 +2,7 @@
 //!
 //! The default timing is omitted, which preserves the encoding of version 2 states.
 
-use super::error::{DecodeError, bad};
+use super::error::{DecodeError, bad_field};
 use super::pb;
 use crate::ids::Epoch;
 use crate::topology::commands::UNFINALIZED_VERSION;
@@ -36,13 +36,17 @@ pub(super) fn check(state: &State) -> Result<(), DecodeError> {
         return Ok(());
     }
     let is_lower = timing.wanted_down_ms() < timing.down_ms || timing.lowers_to.is_none();
-    let is_within = |down_ms| mistakes(timing.lease_ms, down_ms).is_empty();
+    let is_valid_down_timeout = |down_ms| mistakes(timing.lease_ms, down_ms).is_empty();
     let is_valid = state.version > UNFINALIZED_VERSION
         && (1..=state.epoch.0).contains(&timing.since.0)
         && is_lower
-        && is_within(timing.down_ms)
-        && is_within(timing.wanted_down_ms());
-    if is_valid { Ok(()) } else { Err(bad("timing")) }
+        && is_valid_down_timeout(timing.down_ms)
+        && is_valid_down_timeout(timing.wanted_down_ms());
+    if is_valid {
+        Ok(())
+    } else {
+        Err(bad_field("timing"))
+    }
 }
 
 #[cfg(test)]
@@ -101,10 +105,10 @@ mod tests {
                 state.timing.lowers_to = Some(9_001)
             }),
         ];
-        for (what, corrupt) in corrupt {
+        for (description, corrupt) in corrupt {
             let mut state = state();
             corrupt(&mut state);
-            assert!(State::decode(&state.encode()).is_err(), "{what}");
+            assert!(State::decode(&state.encode()).is_err(), "{description}");
         }
     }
 

@@ -34,18 +34,18 @@ mod simulation {
     use super::COMMAND_VERSION;
 
     thread_local! {
-        static KNOWN: Cell<u32> = const { Cell::new(COMMAND_VERSION) };
+        static SUPPORTED_VERSION: Cell<u32> = const { Cell::new(COMMAND_VERSION) };
     }
 
     pub(super) fn known() -> u32 {
-        KNOWN.get()
+        SUPPORTED_VERSION.get()
     }
 
     /// Calls `run` with the supported version capped at `version`. Calls must not be nested.
     pub fn as_version<T>(version: u32, run: impl FnOnce() -> T) -> T {
-        KNOWN.set(version.min(COMMAND_VERSION));
+        SUPPORTED_VERSION.set(version.min(COMMAND_VERSION));
         let result = run();
-        KNOWN.set(COMMAND_VERSION);
+        SUPPORTED_VERSION.set(COMMAND_VERSION);
         result
     }
 }

@@ -150,7 +150,7 @@ fn every_option(follow: &mut Follow) {
     };
 }
 
-fn observed(system_id: i64, timeline: u32) -> LogCommand {
+fn observe_command(system_id: i64, timeline: u32) -> LogCommand {
     Command::Database(DatabaseCommand::Observe(Observation {
         reporter: NodeId(3),
         history: History {
@@ -232,52 +232,58 @@ fn a_retried_command_has_no_second_effect() {
     assert!(cluster.0.changes.has_applied(1, A, sequence));
     assert_eq!(cluster.apply(reset), Ok(Change::Nothing));
     assert_eq!(cluster.generations(A), [3, 3]);
-    for _ in 0..2 * KEPT_RESETS {
+    for _ in 0..2 * MAX_RESET_RECORDS {
         cluster.apply(cluster.reset(A)).unwrap();
     }
-    assert_eq!(cluster.progress(A).resets.len(), KEPT_RESETS);
+    assert_eq!(cluster.progress(A).resets.len(), MAX_RESET_RECORDS);
     cluster.assign(Some(2), None).unwrap();
     assert!(!cluster.0.changes.has_applied(2, A, 1));
 }
 
 #[test]
 fn only_a_gap_in_the_same_history_retains_entries() {
-    let mut gapped = Cluster::started();
+    let mut with_gap = Cluster::started();
     for generation in [3, 4] {
-        gapped.apply(gapped.start(A, true, |_| {})).unwrap();
-        assert_eq!(gapped.generations(A), [2, generation]);
+        with_gap.apply(with_gap.start(A, true, |_| {})).unwrap();
+        assert_eq!(with_gap.generations(A), [2, generation]);
     }
     let commands: [LogCommand; 10] = [
-        gapped.start(A, false, |_| {}).into(),
-        gapped.start(A, true, |it| it.fingerprint = 1).into(),
-        gapped.start(A, true, |it| it.timeline = 3).into(),
-        gapped.start(A, true, |it| it.system_id = 1).into(),
-        gapped.start(A, true, |it| it.lsn = 999).into(),
-        gapped.reset(A).into(),
+        with_gap.start(A, false, |_| {}).into(),
+        with_gap
+            .start(A, true, |started| started.fingerprint = 1)
+            .into(),
+        with_gap
+            .start(A, true, |started| started.timeline = 3)
+            .into(),
+        with_gap
+            .start(A, true, |started| started.system_id = 1)
+            .into(),
+        with_gap.start(A, true, |started| started.lsn = 999).into(),
+        with_gap.reset(A).into(),
         Command::ResetGroup(GroupRef::Id(A)).into(),
         Command::Database(DatabaseCommand::AcceptRestore).into(),
-        observed(1, 1),
-        gapped.define(spec("other", |_| {})),
+        observe_command(1, 1),
+        with_gap.define(spec("other", |_| {})),
     ];
     for command in commands {
-        let mut cluster = gapped.clone();
+        let mut cluster = with_gap.clone();
         cluster.apply(command.clone()).unwrap();
         let [retained_from, current] = cluster.generations(A);
         assert!(retained_from == current && current > 4, "{command:?}");
     }
 
-    let mut stopped = gapped.clone();
+    let mut stopped = with_gap.clone();
     let header = stopped.header(A);
     let stop = FollowCommand::StopFollowing { header };
     stopped.apply(stop).unwrap();
     stopped.apply(stopped.start(A, true, |_| {})).unwrap();
     assert_eq!(stopped.generations(A), [5, 5]);
 
-    let origin = spec("a", |it| it.on_behind = OnBehind::Origin);
-    gapped.apply(gapped.define(origin)).unwrap();
-    assert_eq!(gapped.generations(A), [4, 4]);
-    gapped.apply(gapped.start(A, true, |_| {})).unwrap();
-    assert_eq!(gapped.generations(A), [5, 5]);
+    let origin = spec("a", |follow| follow.on_behind = OnBehind::Origin);
+    with_gap.apply(with_gap.define(origin)).unwrap();
+    assert_eq!(with_gap.generations(A), [4, 4]);
+    with_gap.apply(with_gap.start(A, true, |_| {})).unwrap();
+    assert_eq!(with_gap.generations(A), [5, 5]);
 }
 
 #[test]
@@ -313,8 +319,8 @@ fn a_new_source_or_list_restarts_a_group_and_other_options_do_not() {
         .apply(cluster.define(table_spec("other", 60)))
         .unwrap();
     assert_eq!(cluster.0.view().unwrap().following(A), None);
-    let again = cluster.define(spec("other", every_option));
-    cluster.apply(again).unwrap();
+    let redefine = cluster.define(spec("other", every_option));
+    cluster.apply(redefine).unwrap();
     assert!(cluster.apply(stale).is_err());
     let remove = set_groups(cluster.0.revision(), &[], &["a", "b"]);
     cluster.apply(LogCommand::SetGroups(remove)).unwrap();
@@ -325,15 +331,15 @@ fn a_new_source_or_list_restarts_a_group_and_other_options_do_not() {
 fn a_promotion_or_restore_stops_groups_and_refuses_the_former_primary() {
     let mut cluster = Cluster::started();
     assert_eq!(cluster.0.databases().highest(-7), 2);
-    cluster.apply(observed(-7, 3)).unwrap();
+    cluster.apply(observe_command(-7, 3)).unwrap();
     assert_eq!(cluster.progress(B).started, None);
     assert!(cluster.apply(cluster.start(A, true, |_| {})).is_err());
-    let promoted = cluster.start(A, true, |it| it.timeline = 3);
+    let promoted = cluster.start(A, true, |started| started.timeline = 3);
     cluster.apply(promoted).unwrap();
     let last = cluster.progress(A).resets.last().unwrap();
     assert_eq!(last.reason, ResetReason::NewTimeline);
 
-    let stale = cluster.start(B, true, |it| it.timeline = 3);
+    let stale = cluster.start(B, true, |started| started.timeline = 3);
     let restore = Command::Database(DatabaseCommand::AcceptRestore);
     cluster.apply(restore).unwrap();
     assert_eq!(cluster.progress(A).started, None);
@@ -366,23 +372,27 @@ fn followed_groups_and_the_reader_wait_for_finalize() {
     let mut old = cluster.0.clone();
     old.set_version(FOLLOW_VERSION - 1);
     for command in [cluster.define(spec("c", |_| {})), cluster.reset(A).into()] {
-        let refused = old.apply_entry(&command);
-        assert!(matches!(refused, Err(Refusal::NotFinalized { .. })));
+        let result = old.apply_entry(&command);
+        assert!(matches!(result, Err(Refusal::NotFinalized { .. })));
     }
 }
 
 #[test]
 fn invalid_options_are_refused() {
     let mut cluster = Cluster::started();
-    let listing = |entry| spec("a", |follow| follow.tables = vec![entry]);
+    let with_entry = |entry| spec("a", |follow| follow.tables = vec![entry]);
     for spec in [
-        spec("a", |it| it.max_staleness = Duration::from_millis(999)),
-        spec("a", |it| it.tables = vec![entry("t", "reset", &[], ""); 65]),
+        spec("a", |follow| {
+            follow.max_staleness = Duration::from_millis(999)
+        }),
+        spec("a", |follow| {
+            follow.tables = vec![entry("t", "reset", &[], ""); 65]
+        }),
         query_spec("SELECT $1").with_follow(Some(&Follow::default())),
-        listing(entry("a.b.c", "reset", &[], "")),
-        listing(entry("t", "keys", &[], "")),
-        listing(entry("t", "keys", &["a", "b"], "")),
-        listing(entry("t", "mapping", &["a"], "SELECT 1")),
+        with_entry(entry("a.b.c", "reset", &[], "")),
+        with_entry(entry("t", "keys", &[], "")),
+        with_entry(entry("t", "keys", &["a", "b"], "")),
+        with_entry(entry("t", "mapping", &["a"], "SELECT 1")),
     ] {
         let refusal = cluster.apply(cluster.define(spec)).unwrap_err();
         assert_eq!(refusal.to_string(), "follow of group \"a\" is not valid");

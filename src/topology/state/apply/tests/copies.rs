@@ -18,7 +18,7 @@ fn definition(copies: u8) -> GroupDefinition {
 
 fn set(state: &mut State, upserts: &[(&str, GroupDefinition)], removed: &[&str]) {
     let command = LogCommand::SetGroups(set_groups(state.revision(), upserts, removed));
-    changed(state, &command);
+    apply_change(state, &command);
 }
 
 fn assign_command(state: &mut State, owner: u64, standby: u64, is_inheriting: bool) -> Command {
@@ -36,11 +36,11 @@ fn assign_command(state: &mut State, owner: u64, standby: u64, is_inheriting: bo
 
 fn assign(state: &mut State, owner: u64, standby: u64) {
     let command = assign_command(state, owner, standby, false);
-    changed(state, &command);
+    apply_change(state, &command);
 }
 
 /// Three members and a group with `copies = 2`. Member 1 owns [`P`], and member 2 is its standby.
-fn copied() -> State {
+fn cluster_with_copies() -> State {
     let mut state = cluster(3);
     assign(&mut state, 3, 1);
     assign(&mut state, 1, 2);
@@ -52,7 +52,7 @@ fn copies(state: &State) -> Copies {
     state.table()[P].copies
 }
 
-fn now(state: &State) -> Copies {
+fn fresh_copies(state: &State) -> Copies {
     Copies {
         since: state.epoch(),
         are_kept: true,
@@ -66,10 +66,10 @@ fn copies_count_from_the_last_change_of_owner_standby_or_copied_groups() {
     set(&mut state, &[("a", definition(1))], &[]);
     assert_eq!(copies(&state), Copies::default(), "no group has two copies");
     set(&mut state, &[("a", definition(2))], &[]);
-    assert_eq!(copies(&state), now(&state));
+    assert_eq!(copies(&state), fresh_copies(&state));
     for (owner, standby) in [(1, 2), (1, 3), (1, 2), (2, 1)] {
         assign(&mut state, owner, standby);
-        assert_eq!(copies(&state), now(&state), "{owner} {standby}");
+        assert_eq!(copies(&state), fresh_copies(&state), "{owner} {standby}");
     }
     let before = copies(&state);
     // Adding or removing a group does not affect the existing copies.
@@ -82,65 +82,74 @@ fn copies_count_from_the_last_change_of_owner_standby_or_copied_groups() {
     set(&mut state, &[], &["b"]);
     assert_eq!(copies(&state), before);
     set(&mut state, &[("c", definition(2))], &[]);
-    assert_eq!(copies(&state), now(&state));
+    assert_eq!(copies(&state), fresh_copies(&state));
     let since = |state: &State| {
         let mut groups = state.cache_groups();
         let group = groups.find(|group| group.name.as_ref() == "c");
         group.unwrap().copies_since
     };
-    let two = state.epoch();
-    assert_eq!(since(&state), two);
+    let enabled_epoch = state.epoch();
+    assert_eq!(since(&state), enabled_epoch);
     set(&mut state, &[("d", definition(1))], &[]);
-    assert_eq!(since(&state), two);
+    assert_eq!(since(&state), enabled_epoch);
     set(&mut state, &[("c", definition(1))], &["a"]);
     assert_eq!(since(&state), state.epoch());
-    let nothing = Copies {
+    let disabled = Copies {
         since: state.epoch(),
         are_kept: false,
     };
-    assert_eq!(copies(&state), nothing);
+    assert_eq!(copies(&state), disabled);
     // Without copies, a standby change gives the owner no new epoch to wait for.
     assign(&mut state, 2, 3);
-    assert_eq!(copies(&state), nothing);
+    assert_eq!(copies(&state), disabled);
 }
 
 #[test]
 fn only_a_standby_with_copies_inherits_and_only_its_copies() {
-    let mut state = copied();
+    let mut state = cluster_with_copies();
     let stamp = copies(&state).stamp().unwrap();
     let to_another = assign_command(&mut state, 3, 1, true);
-    let nothing = |id| Refusal::NothingToInherit {
+    let nothing_to_inherit = |id| Refusal::NothingToInherit {
         partition: P,
         id: NodeId(id),
     };
-    assert_eq!(refused(&mut state, &to_another), nothing(3));
+    assert_eq!(
+        apply_refused(&mut state, &to_another),
+        nothing_to_inherit(3)
+    );
     let to_standby = assign_command(&mut state, 2, 3, true);
-    changed(&mut state, &to_standby);
-    let at = state.table()[P];
-    assert_eq!((at.inherits, at.copies), (Some(stamp), now(&state)));
-    assert!(at.tenure > stamp);
+    apply_change(&mut state, &to_standby);
+    let assignment = state.table()[P];
+    assert_eq!(
+        (assignment.inherits, assignment.copies),
+        (Some(stamp), fresh_copies(&state))
+    );
+    assert!(assignment.tenure > stamp);
     let mut single = cluster(3);
     assign(&mut single, 1, 3);
     let to_standby = assign_command(&mut single, 3, 2, true);
-    assert_eq!(refused(&mut single, &to_standby), nothing(3));
+    assert_eq!(
+        apply_refused(&mut single, &to_standby),
+        nothing_to_inherit(3)
+    );
 }
 
 #[test]
 fn a_standby_that_comes_back_inherits_nothing_from_before() {
-    let mut state = copied();
+    let mut state = cluster_with_copies();
     let first = copies(&state).stamp().unwrap();
     assign(&mut state, 1, 3);
     assign(&mut state, 1, 2);
     let plan = state.plan_fail_over(NodeId(1)).unwrap();
-    changed(&mut state, &plan);
-    let at = state.table()[P];
-    assert_eq!(at.owner, Some(NodeId(2)));
-    assert!(at.inherits.is_some_and(|inherits| inherits > first));
+    apply_change(&mut state, &plan);
+    let assignment = state.table()[P];
+    assert_eq!(assignment.owner, Some(NodeId(2)));
+    assert!(assignment.inherits.is_some_and(|inherits| inherits > first));
 }
 
 #[test]
 fn copies_are_taken_away_and_given_back_as_new_ones() {
-    let mut state = copied();
+    let mut state = cluster_with_copies();
     let since = copies(&state).since;
     let run = |since, are_kept| {
         Command::SetCopies(vec![CopiesRun {
@@ -156,22 +165,22 @@ fn copies_are_taken_away_and_given_back_as_new_ones() {
         expected: later,
         found: since,
     };
-    assert_eq!(refused(&mut state, &run(later, false)), other);
-    changed(&mut state, &run(since, false));
-    let taken = copies(&state);
-    assert_eq!((taken.since, taken.stamp()), (state.epoch(), None));
+    assert_eq!(apply_refused(&mut state, &run(later, false)), other);
+    apply_change(&mut state, &run(since, false));
+    let disabled = copies(&state);
+    assert_eq!((disabled.since, disabled.stamp()), (state.epoch(), None));
     let plan = state.plan_fail_over(NodeId(1)).unwrap();
     let mut failed = state.clone();
-    changed(&mut failed, &plan);
+    apply_change(&mut failed, &plan);
     assert_eq!(
         failed.table()[P].inherits,
         None,
         "the standby missed invalidations"
     );
-    unchanged(&mut state, &run(taken.since, false));
-    changed(&mut state, &run(taken.since, true));
+    apply_noop(&mut state, &run(disabled.since, false));
+    apply_change(&mut state, &run(disabled.since, true));
     assert_eq!(copies(&state).stamp(), Some(Tenure(state.epoch().0)));
     let mut single = cluster(3);
     let refusal = Refusal::NobodyCopies(P);
-    assert_eq!(refused(&mut single, &run(Epoch(0), true)), refusal);
+    assert_eq!(apply_refused(&mut single, &run(Epoch(0), true)), refusal);
 }

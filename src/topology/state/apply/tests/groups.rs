@@ -13,7 +13,7 @@ use crate::topology::state::KEPT_REVISIONS;
 
 fn set(state: &mut State, upserts: &[(&str, GroupDefinition)], removed: &[&str]) -> GroupsChange {
     let command = LogCommand::SetGroups(set_groups(state.revision(), upserts, removed));
-    match changed(state, &command) {
+    match apply_change(state, &command) {
         Change::Groups(groups) => groups,
         other => panic!("{other:?}"),
     }
@@ -28,19 +28,19 @@ fn generation(state: &State, name: &str) -> (u32, u32) {
 #[test]
 fn another_source_voids_entries_and_other_freshness_does_not() {
     let mut state = cluster(1);
-    let made = set(
+    let change = set(
         &mut state,
         &[("b", table_spec("t", 60)), ("a", query_spec("SELECT $1"))],
         &[],
     );
-    let identities = made
+    let identities = change
         .groups
         .iter()
         .map(|(name, id, _)| (name.as_ref(), id.0));
     assert_eq!(identities.collect::<Vec<_>>(), [("a", 1), ("b", 2)]);
-    assert_eq!((made.revision, made.epoch), (1, state.epoch()));
-    let fresher = set(&mut state, &[("b", table_spec("t", 30))], &[]);
-    assert_eq!(fresher.groups, [("b".into(), GroupId(2), Generation(1))]);
+    assert_eq!((change.revision, change.epoch), (1, state.epoch()));
+    let ttl_change = set(&mut state, &[("b", table_spec("t", 30))], &[]);
+    assert_eq!(ttl_change.groups, [("b".into(), GroupId(2), Generation(1))]);
     set(&mut state, &[("b", table_spec("u", 30))], &[]);
     assert_eq!(generation(&state, "b"), (2, 2));
     // Reverting the source also increments the generation, so first-generation entries stay invalid.
@@ -48,7 +48,7 @@ fn another_source_voids_entries_and_other_freshness_does_not() {
     assert_eq!(generation(&state, "b"), (2, 3));
     assert_eq!(generation(&state, "a"), (1, 1));
     let same = LogCommand::SetGroups(set_groups(4, &[("b", table_spec("t", 30))], &[]));
-    unchanged(&mut state, &same);
+    apply_noop(&mut state, &same);
 }
 
 #[test]
@@ -61,7 +61,7 @@ fn a_name_that_comes_back_is_another_group() {
     assert_eq!(generation(&state, "a"), (2, 1));
     let by_id = Command::ResetGroup(GroupRef::Id(GroupId(1)));
     assert_eq!(
-        refused(&mut state, &by_id),
+        apply_refused(&mut state, &by_id),
         Refusal::UnknownGroupId(GroupId(1))
     );
 }
@@ -72,18 +72,18 @@ fn a_reset_is_the_next_generation() {
     set(&mut state, &[("a", table_spec("t", 60))], &[]);
     let by_name = Command::ResetGroup(GroupRef::Name("a".into()));
     assert_eq!(
-        changed(&mut state, &by_name),
+        apply_change(&mut state, &by_name),
         Change::Reset(GroupId(1), Generation(2))
     );
     let by_id = Command::ResetGroup(GroupRef::Id(GroupId(1)));
     assert_eq!(
-        changed(&mut state, &by_id),
+        apply_change(&mut state, &by_id),
         Change::Reset(GroupId(1), Generation(3))
     );
     assert_eq!(state.revision(), 1, "a reset creates no revision");
     let unknown = Command::ResetGroup(GroupRef::Name("b".into()));
     assert_eq!(
-        refused(&mut state, &unknown).to_string(),
+        apply_refused(&mut state, &unknown).to_string(),
         "group \"b\" does not exist"
     );
     state.groups.get_mut(&GroupId(1)).unwrap().generation = Generation(u32::MAX);
@@ -116,7 +116,7 @@ fn a_change_for_another_revision_is_refused() {
     set(&mut state, &[("a", table_spec("t", 60))], &[]);
     let stale = LogCommand::SetGroups(set_groups(0, &[("b", table_spec("t", 60))], &[]));
     assert_eq!(
-        refused(&mut state, &stale),
+        apply_refused(&mut state, &stale),
         Refusal::StaleRevision {
             expected: 0,
             found: 1
@@ -128,27 +128,27 @@ fn a_change_for_another_revision_is_refused() {
 fn a_group_that_is_named_wrongly_is_refused() {
     let mut state = cluster(1);
     set(&mut state, &[("a", table_spec("t", 60))], &[]);
-    let good = || table_spec("t", 60);
+    let valid = || table_spec("t", 60);
     let mut refuse = |upserts: &[(&str, GroupDefinition)], removed: &[&str]| {
-        refused(
+        apply_refused(
             &mut state,
             &LogCommand::SetGroups(set_groups(1, upserts, removed)),
         )
     };
     let a = || Arc::from("a");
     assert_eq!(
-        refuse(&[("a", good())], &["a"]),
+        refuse(&[("a", valid())], &["a"]),
         Refusal::GroupNamedTwice(a())
     );
     assert_eq!(
-        refuse(&[("a", good()), ("a", good())], &[]),
+        refuse(&[("a", valid()), ("a", valid())], &[]),
         Refusal::GroupNamedTwice(a())
     );
     assert_eq!(refuse(&[], &["a", "a"]), Refusal::GroupNamedTwice(a()));
     assert_eq!(refuse(&[], &["b"]), Refusal::UnknownGroup("b".into()));
     for name in ["", "A", "9a", "a/b", &"a".repeat(65)] {
         assert_eq!(
-            refuse(&[(name, good())], &[]),
+            refuse(&[(name, valid())], &[]),
             Refusal::BadGroupName(name.into())
         );
     }
@@ -157,7 +157,7 @@ fn a_group_that_is_named_wrongly_is_refused() {
 #[test]
 fn a_spec_that_the_groups_file_does_not_allow_is_refused() {
     let mut state = cluster(1);
-    let good = || table_spec("t", 60);
+    let valid = || table_spec("t", 60);
     let long = format!("SELECT $1 {}", "x".repeat(MAX_STATEMENT_BYTES));
     let month = Duration::from_hours(31 * 24);
     let cases = [
@@ -168,7 +168,7 @@ fn a_spec_that_the_groups_file_does_not_allow_is_refused() {
         (
             GroupDefinition {
                 content_type: "text".into(),
-                ..good()
+                ..valid()
             },
             "content_type",
         ),
@@ -176,56 +176,56 @@ fn a_spec_that_the_groups_file_does_not_allow_is_refused() {
         (
             GroupDefinition {
                 ttl_jitter: f64::NAN,
-                ..good()
+                ..valid()
             },
             "ttl_jitter",
         ),
         (
             GroupDefinition {
                 ttl_jitter: -0.0,
-                ..good()
+                ..valid()
             },
             "ttl_jitter",
         ),
         (
             GroupDefinition {
                 ttl_jitter: 0.51,
-                ..good()
+                ..valid()
             },
             "ttl_jitter",
         ),
         (
             GroupDefinition {
                 stale: month,
-                ..good()
+                ..valid()
             },
             "stale",
         ),
         (
             GroupDefinition {
                 stale_if_error: Duration::MAX,
-                ..good()
+                ..valid()
             },
             "stale_if_error",
         ),
         (
             GroupDefinition {
                 negative_ttl: month,
-                ..good()
+                ..valid()
             },
             "negative_ttl",
         ),
         (
             GroupDefinition {
                 error_ttl: Duration::ZERO,
-                ..good()
+                ..valid()
             },
             "error_ttl",
         ),
         (
             GroupDefinition {
                 max_value_bytes: 0,
-                ..good()
+                ..valid()
             },
             "max_value_bytes",
         ),
@@ -234,7 +234,7 @@ fn a_spec_that_the_groups_file_does_not_allow_is_refused() {
         let command = LogCommand::SetGroups(set_groups(0, &[("a", definition)], &[]));
         let group = Arc::from("a");
         assert_eq!(
-            refused(&mut state, &command),
+            apply_refused(&mut state, &command),
             Refusal::BadGroup { group, field }
         );
     }
@@ -244,7 +244,7 @@ fn a_spec_that_the_groups_file_does_not_allow_is_refused() {
 fn groups_are_bounded_in_number_and_in_text() {
     let mut state = cluster(1);
     let names: Vec<String> = (0..=MAX_GROUPS).map(|n| format!("g{n}")).collect();
-    let many = |definition: &GroupDefinition, count: usize| {
+    let command_with_groups = |definition: &GroupDefinition, count: usize| {
         let upserts = names[..count]
             .iter()
             .map(|name| (name.as_str(), definition.clone()));
@@ -252,16 +252,16 @@ fn groups_are_bounded_in_number_and_in_text() {
     };
     let short = table_spec("t", 60);
     assert_eq!(
-        refused(&mut state, &many(&short, MAX_GROUPS + 1)),
+        apply_refused(&mut state, &command_with_groups(&short, MAX_GROUPS + 1)),
         Refusal::TooManyGroups(MAX_GROUPS + 1)
     );
-    changed(&mut state.clone(), &many(&short, MAX_GROUPS));
+    apply_change(&mut state.clone(), &command_with_groups(&short, MAX_GROUPS));
     let long = query_spec(&format!(
         "SELECT $1 {}",
         "x".repeat(MAX_STATEMENT_BYTES - 10)
     ));
     assert!(matches!(
-        refused(&mut state, &many(&long, 33)),
+        apply_refused(&mut state, &command_with_groups(&long, 33)),
         Refusal::GroupsTooLarge { .. }
     ));
     let note = SetDefinitions {
@@ -269,7 +269,7 @@ fn groups_are_bounded_in_number_and_in_text() {
         ..set_groups(0, &[("a", short)], &[])
     };
     assert!(matches!(
-        refused(&mut state, &LogCommand::SetGroups(note)),
+        apply_refused(&mut state, &LogCommand::SetGroups(note)),
         Refusal::NoteTooLong { .. }
     ));
 }
@@ -289,12 +289,12 @@ fn revisions_with_much_text_are_forgotten_earlier_and_the_same_everywhere() {
             .map(|name| (name.as_str(), definition.clone()))
             .collect();
         let command = LogCommand::SetGroups(set_groups(state.revision(), &upserts, &[]));
-        changed(&mut state, &command);
-        changed(&mut other, &command);
+        apply_change(&mut state, &command);
+        apply_change(&mut other, &command);
         other = State::decode(&other.encode()).unwrap();
         assert_eq!(state.hash(), other.hash());
     }
-    let kept = state.group_revisions().len();
-    assert!((1..8).contains(&kept), "{kept} revisions");
+    let retained = state.group_revisions().len();
+    assert!((1..8).contains(&retained), "{retained} revisions");
     assert!(state.encode().len() < 3 << 20);
 }

@@ -39,26 +39,26 @@ fn an_id_is_never_given_twice() {
     let mut state = cluster(1);
     let before = state.clone();
     assert_eq!(
-        changed(&mut state, &join(joiner(2))),
+        apply_change(&mut state, &join(joiner(2))),
         Change::Joined(NodeId(2))
     );
     assert_eq!(
         state.member(NodeId(2)).unwrap().status,
         MemberStatus::Joining
     );
-    changed(&mut state, &Command::RemoveMember(NodeId(2)));
+    apply_change(&mut state, &Command::RemoveMember(NodeId(2)));
     assert!(state.is_tombstone(NodeId(2)) && !before.is_tombstone(NodeId(2)));
     assert_eq!(state.tombstones()[0].name.as_ref(), "node-2");
     assert_eq!(
-        changed(&mut state, &join(joiner(2))),
+        apply_change(&mut state, &join(joiner(2))),
         Change::Joined(NodeId(3))
     );
     assert_eq!(
-        refused(&mut state, &Command::Resume(resume(2, 9))),
+        apply_refused(&mut state, &Command::Resume(resume(2, 9))),
         Refusal::Removed(NodeId(2))
     );
     assert_eq!(
-        refused(&mut state, &Command::RemoveMember(NodeId(4))),
+        apply_refused(&mut state, &Command::RemoveMember(NodeId(4))),
         Refusal::UnknownMember(NodeId(4))
     );
 }
@@ -68,21 +68,21 @@ fn tombstones_are_bounded_and_the_dead_stay_dead() {
     let mut state = cluster(1);
     let last = KEPT_TOMBSTONES as u64 + 5;
     for id in 2..=last {
-        let again = Joiner {
+        let node = Joiner {
             nonce: id,
             ..joiner(2)
         };
         assert_eq!(
-            changed(&mut state, &join(again)),
+            apply_change(&mut state, &join(node)),
             Change::Joined(NodeId(id))
         );
-        changed(&mut state, &Command::RemoveMember(NodeId(id)));
+        apply_change(&mut state, &Command::RemoveMember(NodeId(id)));
     }
     assert_eq!(state.tombstones().len(), KEPT_TOMBSTONES);
     assert_eq!(state.tombstones().last().unwrap().id, NodeId(last));
     assert!((2..=last).all(|id| state.is_tombstone(NodeId(id))));
     assert_eq!(
-        refused(&mut state, &status(2, MemberStatus::Up)),
+        apply_refused(&mut state, &status(2, MemberStatus::Up)),
         Refusal::Removed(NodeId(2))
     );
 }
@@ -110,7 +110,7 @@ fn a_join_that_is_sent_twice_is_one_join() {
         let holder = NodeId(2);
         let name = other.name.clone();
         assert_eq!(
-            refused(&mut state, &join(other)),
+            apply_refused(&mut state, &join(other)),
             Refusal::NameTaken { name, holder }
         );
     }
@@ -119,23 +119,23 @@ fn a_join_that_is_sent_twice_is_one_join() {
 #[test]
 fn a_join_that_is_sent_again_from_elsewhere_is_the_same_join() {
     let mut state = cluster(1);
-    changed(&mut state, &join(joiner(2)));
+    apply_change(&mut state, &join(joiner(2)));
     let moved = Joiner {
         host: "10.0.0.99".into(),
         weight: 7,
         ..joiner(2)
     };
     assert_eq!(
-        changed(&mut state, &join(moved.clone())),
+        apply_change(&mut state, &join(moved.clone())),
         Change::Joined(NodeId(2))
     );
     let member = state.member(NodeId(2)).unwrap();
     assert_eq!((&*member.host, member.weight), ("10.0.0.99", 7));
     assert_eq!(state.next_node(), NodeId(3));
     // Once the node is in the ring, it reports a new address by resuming.
-    changed(&mut state, &status(2, MemberStatus::Up));
-    let again = refused(&mut state, &join(joiner(2)));
-    assert!(matches!(again, Refusal::NameTaken { .. }), "{again:?}");
+    apply_change(&mut state, &status(2, MemberStatus::Up));
+    let refusal = apply_refused(&mut state, &join(joiner(2)));
+    assert!(matches!(refusal, Refusal::NameTaken { .. }), "{refusal:?}");
 }
 
 #[test]
@@ -145,14 +145,20 @@ fn a_silent_member_loses_its_name_and_a_live_one_does_not() {
         nonce: 77,
         ..joiner(3)
     };
-    changed(&mut state, &status(3, MemberStatus::Down));
-    assert_eq!(changed(&mut state, &join(fresh)), Change::Joined(NodeId(4)));
+    apply_change(&mut state, &status(3, MemberStatus::Down));
+    assert_eq!(
+        apply_change(&mut state, &join(fresh)),
+        Change::Joined(NodeId(4))
+    );
     let (id, by) = (NodeId(3), NodeId(4));
     assert_eq!(state.member(id).unwrap().replaced_by, Some(by));
     let replaced = Refusal::Replaced { id, by };
-    assert_eq!(refused(&mut state, &status(3, MemberStatus::Up)), replaced);
     assert_eq!(
-        refused(&mut state, &Command::Resume(resume(3, 2))),
+        apply_refused(&mut state, &status(3, MemberStatus::Up)),
+        replaced
+    );
+    assert_eq!(
+        apply_refused(&mut state, &Command::Resume(resume(3, 2))),
         replaced
     );
     let names = state.view().unwrap();
@@ -179,13 +185,13 @@ fn a_joiner_with_another_setting_is_refused_with_its_name() {
     let mut state = cluster(1);
     let mut other = joiner(2);
     other.settings.partitions = 1024;
-    let refusal = refused(&mut state, &join(other.clone()));
+    let refusal = apply_refused(&mut state, &join(other.clone()));
     assert_eq!(
         refusal.to_string(),
         "partitions is 1024 on the joining node but 4096 in this cluster"
     );
     other.settings.hash = "crc32".into();
-    let refusal = refused(
+    let refusal = apply_refused(
         &mut state,
         &Command::Resume(Resume {
             id: NodeId(1),
@@ -290,7 +296,7 @@ fn the_fields_of_a_joiner_are_checked() {
         ),
     ];
     for (bad, field) in cases {
-        let refusal = refused(&mut state, &join(bad)).to_string();
+        let refusal = apply_refused(&mut state, &join(bad)).to_string();
         assert!(refusal.contains(field), "{refusal}");
     }
 }
@@ -303,7 +309,7 @@ fn members_are_bounded() {
     }
     state.view().unwrap();
     assert_eq!(
-        refused(&mut state, &join(joiner(999))),
+        apply_refused(&mut state, &join(joiner(999))),
         Refusal::TooManyMembers
     );
 }
@@ -318,14 +324,14 @@ fn a_member_resumes_with_a_later_start_only() {
         Command::Resume(moved)
     };
     assert!(matches!(
-        refused(&mut state, &moved(1)),
+        apply_refused(&mut state, &moved(1)),
         Refusal::OtherIncarnation { .. }
     ));
-    changed(&mut state, &moved(3));
+    apply_change(&mut state, &moved(3));
     let record = state.member(NodeId(2)).unwrap();
     assert_eq!((record.host.as_ref(), record.nonce), ("10.0.0.9", 0x1002));
     assert_eq!(record.status, MemberStatus::Up, "the member stays up");
-    let stale = refused(&mut state, &status(2, MemberStatus::Down));
+    let stale = apply_refused(&mut state, &status(2, MemberStatus::Down));
     assert_eq!(stale.to_string(), "member 2 is at incarnation 3, not 1");
     let set = |status| {
         Command::SetStatus(SetStatus {
@@ -334,9 +340,9 @@ fn a_member_resumes_with_a_later_start_only() {
             incarnation: Incarnation(3),
         })
     };
-    unchanged(&mut state, &set(MemberStatus::Up));
-    changed(&mut state, &set(MemberStatus::Down));
-    changed(&mut state, &moved(4));
+    apply_noop(&mut state, &set(MemberStatus::Up));
+    apply_change(&mut state, &set(MemberStatus::Down));
+    apply_change(&mut state, &moved(4));
     let record = state.member(NodeId(2)).unwrap();
     assert_eq!(
         record.status,
@@ -346,7 +352,7 @@ fn a_member_resumes_with_a_later_start_only() {
     let mut renamed = resume(2, 5);
     renamed.node.name = "node-9".into();
     assert!(matches!(
-        refused(&mut state, &Command::Resume(renamed)),
+        apply_refused(&mut state, &Command::Resume(renamed)),
         Refusal::Renamed { .. }
     ));
 }
@@ -355,7 +361,7 @@ fn a_member_resumes_with_a_later_start_only() {
 fn no_command_sets_a_member_joining() {
     let mut state = cluster(2);
     assert_eq!(
-        refused(&mut state, &status(2, MemberStatus::Joining)),
+        apply_refused(&mut state, &status(2, MemberStatus::Joining)),
         Refusal::CannotBeJoining
     );
 }
@@ -364,14 +370,14 @@ fn no_command_sets_a_member_joining() {
 fn a_member_is_removed_only_when_nothing_names_it() {
     let mut state = cluster(3);
     let remove = Command::RemoveMember(NodeId(3));
-    let has = refused(&mut state, &remove).to_string();
+    let message = apply_refused(&mut state, &remove).to_string();
     assert!(
-        has.starts_with("member 3 still owns 1365 partitions"),
-        "{has}"
+        message.starts_with("member 3 still owns 1365 partitions"),
+        "{message}"
     );
-    changed(&mut state, &status(3, MemberStatus::Leaving));
+    apply_change(&mut state, &status(3, MemberStatus::Leaving));
     let plan = state.plan_assign().unwrap();
-    changed(&mut state, &plan);
+    apply_change(&mut state, &plan);
     assert_eq!(state.table().owned_by(NodeId(3)), 0);
     let epoch = state.epoch();
     state.set_quorum(Quorum {
@@ -383,41 +389,47 @@ fn a_member_is_removed_only_when_nothing_names_it() {
         epoch,
         "the Raft configuration is not part of the topology"
     );
-    assert_eq!(refused(&mut state, &remove), Refusal::InQuorum(NodeId(3)));
+    assert_eq!(
+        apply_refused(&mut state, &remove),
+        Refusal::InQuorum(NodeId(3))
+    );
     state.set_quorum(Quorum {
         voters: [NodeId(1)].into(),
         ..Quorum::default()
     });
-    changed(&mut state, &remove);
+    apply_change(&mut state, &remove);
     assert!(state.member(NodeId(3)).is_none());
 }
 
 #[test]
 fn the_quorum_changes_as_its_members_allow() {
     let mut state = cluster(3);
-    let may = |state: &State, changes: &[(u64, QuorumRole)]| {
+    let validate = |state: &State, changes: &[(u64, QuorumRole)]| {
         let changes = changes.iter().map(|(id, role)| (NodeId(*id), *role));
         state.may_change_quorum(&QuorumChange {
             changes: changes.collect(),
         })
     };
     use QuorumRole::{Learner, Removed, Voter};
-    assert_eq!(may(&state, &[(2, Voter), (3, Voter)]), Ok(()));
-    assert_eq!(may(&state, &[(1, Removed), (2, Voter)]), Ok(()));
-    assert_eq!(may(&state, &[(1, Learner)]), Err(Refusal::NoVoter));
-    assert_eq!(may(&state, &[]), Err(Refusal::QuorumIsNotChanging));
+    assert_eq!(validate(&state, &[(2, Voter), (3, Voter)]), Ok(()));
+    assert_eq!(validate(&state, &[(1, Removed), (2, Voter)]), Ok(()));
+    assert_eq!(validate(&state, &[(1, Learner)]), Err(Refusal::NoVoter));
+    assert_eq!(validate(&state, &[]), Err(Refusal::QuorumIsNotChanging));
     assert_eq!(
-        may(&state, &[(2, Learner), (2, Voter)]),
+        validate(&state, &[(2, Learner), (2, Voter)]),
         Err(Refusal::MemberNamedTwice(NodeId(2)))
     );
     assert_eq!(
-        may(&state, &[(9, Learner)]),
+        validate(&state, &[(9, Learner)]),
         Err(Refusal::UnknownMember(NodeId(9)))
     );
     state.set_quorum(Quorum {
         outgoing: [NodeId(2)].into(),
         ..state.quorum().clone()
     });
-    assert_eq!(may(&state, &[]), Ok(()));
-    assert_eq!(may(&state, &[(3, Voter)]), Err(Refusal::QuorumIsChanging));
+    assert_eq!(validate(&state, &[]), Ok(()));
+    assert_eq!(
+        validate(&state, &[(3, Voter)]),
+        Err(Refusal::QuorumIsChanging)
+    );
 }

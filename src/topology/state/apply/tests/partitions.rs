@@ -59,7 +59,7 @@ fn abort(tenure: Tenure) -> Command {
 }
 
 /// Three members; member 1 owns [`P`] and the next partition, and 2 is their standby.
-fn three() -> State {
+fn three_members() -> State {
     let mut state = cluster(3);
     let command = assign(&state, &[run(P.0, 2, 1, 2)]);
     state.apply(&command).unwrap();
@@ -68,10 +68,10 @@ fn three() -> State {
 
 #[test]
 fn a_new_owner_begins_a_tenure_and_a_new_standby_does_not() {
-    let mut state = three();
+    let mut state = three_members();
     let previous = state.table()[P];
     let command = assign(&state, &[run(P.0, 1, 1, 3)]);
-    changed(&mut state, &command);
+    apply_change(&mut state, &command);
     let standby = Some(NodeId(3));
     assert_eq!(
         state.table()[P],
@@ -81,7 +81,7 @@ fn a_new_owner_begins_a_tenure_and_a_new_standby_does_not() {
         }
     );
     let command = assign(&state, &[run(P.0, 1, 3, 1)]);
-    changed(&mut state, &command);
+    apply_change(&mut state, &command);
     let expected = Assignment {
         owner: Some(NodeId(3)),
         standby: Some(NodeId(1)),
@@ -91,15 +91,15 @@ fn a_new_owner_begins_a_tenure_and_a_new_standby_does_not() {
     };
     assert_eq!(state.table()[P], expected);
     let command = assign(&state, &[run(P.0, 1, 3, 1)]);
-    unchanged(&mut state, &command);
+    apply_noop(&mut state, &command);
 }
 
 #[test]
 fn a_wrong_plan_is_refused_as_a_whole() {
-    let mut state = three();
+    let mut state = three_members();
     state.apply(&Command::Join(joiner(4))).unwrap();
     let id = NodeId;
-    let good = run(7, 1, 2, 3);
+    let valid = run(7, 1, 2, 3);
     let cases = [
         (run(P.0, 1, 9, 1), Refusal::UnknownMember(id(9))),
         (run(P.0, 1, 1, 9), Refusal::UnknownMember(id(9))),
@@ -140,24 +140,24 @@ fn a_wrong_plan_is_refused_as_a_whole() {
         (run(5, 4, 1, 2), Refusal::NamedTwice(Partition(7))),
     ];
     for (bad, refusal) in cases {
-        let command = assign(&state, &[good, bad]);
-        assert_eq!(refused(&mut state, &command), refusal);
+        let command = assign(&state, &[valid, bad]);
+        assert_eq!(apply_refused(&mut state, &command), refusal);
     }
-    let mut stale = three();
-    let command = assign(&stale, &[good]);
+    let mut stale = three_members();
+    let command = assign(&stale, &[valid]);
     stale.apply(&Command::Join(joiner(4))).unwrap();
     assert!(matches!(
-        refused(&mut stale, &command),
+        apply_refused(&mut stale, &command),
         Refusal::StaleEpoch { .. }
     ));
 }
 
 #[test]
 fn a_move_ends_with_the_tenure_that_it_began_with() {
-    let mut state = three();
+    let mut state = three_members();
     let previous = state.table()[P];
     let command = prepare(&state, 3);
-    changed(&mut state, &command);
+    apply_change(&mut state, &command);
     let tenure = Tenure(state.epoch().0);
     let move_to = Some(PendingMove {
         to: NodeId(3),
@@ -172,20 +172,20 @@ fn a_move_ends_with_the_tenure_that_it_began_with() {
     );
     let command = assign(&state, &[run(P.0, 1, 2, 1)]);
     assert!(matches!(
-        refused(&mut state, &command),
+        apply_refused(&mut state, &command),
         Refusal::Moving { .. }
     ));
     let command = prepare(&state, 2);
     assert!(matches!(
-        refused(&mut state, &command),
+        apply_refused(&mut state, &command),
         Refusal::Moving { .. }
     ));
     assert!(matches!(
-        refused(&mut state, &activate(tenure, 3)),
+        apply_refused(&mut state, &activate(tenure, 3)),
         Refusal::OwnStandby { .. }
     ));
-    changed(&mut state, &status(2, MemberStatus::Leaving));
-    changed(&mut state, &activate(tenure, 1));
+    apply_change(&mut state, &status(2, MemberStatus::Leaving));
+    apply_change(&mut state, &activate(tenure, 1));
     let expected = Assignment {
         owner: Some(NodeId(3)),
         standby: Some(NodeId(1)),
@@ -199,29 +199,29 @@ fn a_move_ends_with_the_tenure_that_it_began_with() {
 
 #[test]
 fn the_tenure_of_an_aborted_move_is_never_used() {
-    let mut state = three();
+    let mut state = three_members();
     let previous = state.table()[P];
     let command = prepare(&state, 3);
-    changed(&mut state, &command);
+    apply_change(&mut state, &command);
     let first = Tenure(state.epoch().0);
-    changed(&mut state, &abort(first));
+    apply_change(&mut state, &abort(first));
     assert_eq!(state.table()[P], previous);
     let command = prepare(&state, 3);
-    changed(&mut state, &command);
-    let gone = Refusal::NoSuchMove {
+    apply_change(&mut state, &command);
+    let no_such_move = Refusal::NoSuchMove {
         partition: P,
         tenure: first,
     };
-    assert_eq!(refused(&mut state, &activate(first, 2)), gone);
-    assert_eq!(refused(&mut state, &abort(first)), gone);
+    assert_eq!(apply_refused(&mut state, &activate(first, 2)), no_such_move);
+    assert_eq!(apply_refused(&mut state, &abort(first)), no_such_move);
     let second = Tenure(state.epoch().0);
-    changed(&mut state, &activate(second, 2));
+    apply_change(&mut state, &activate(second, 2));
     assert_eq!(state.table()[P].tenure, second);
 }
 
 #[test]
 fn a_move_goes_from_an_owner_to_another_member_that_is_up() {
-    let mut state = three();
+    let mut state = three_members();
     for (to, refusal) in [
         (
             1,
@@ -233,18 +233,18 @@ fn a_move_goes_from_an_owner_to_another_member_that_is_up() {
         (9, Refusal::UnknownMember(NodeId(9))),
     ] {
         let command = prepare(&state, to);
-        assert_eq!(refused(&mut state, &command), refusal);
+        assert_eq!(apply_refused(&mut state, &command), refusal);
     }
     let command = prepare(&state, 3);
-    changed(&mut state, &command);
+    apply_change(&mut state, &command);
     let tenure = Tenure(state.epoch().0);
-    changed(&mut state, &status(3, MemberStatus::Down));
+    apply_change(&mut state, &status(3, MemberStatus::Down));
     assert!(matches!(
-        refused(&mut state, &activate(tenure, 2)),
+        apply_refused(&mut state, &activate(tenure, 2)),
         Refusal::NotUp { .. }
     ));
     let command = assign(&state, &[run(P.0 + 7, 1, 0, 0)]);
-    changed(&mut state, &command);
+    apply_change(&mut state, &command);
     let orphan = Partition(P.0 + 7);
     let moving = MoveRun {
         first: orphan,
@@ -255,22 +255,25 @@ fn a_move_goes_from_an_owner_to_another_member_that_is_up() {
         expected: state.epoch(),
         runs: vec![moving],
     });
-    assert_eq!(refused(&mut state, &command), Refusal::NoOwner(orphan));
+    assert_eq!(
+        apply_refused(&mut state, &command),
+        Refusal::NoOwner(orphan)
+    );
 }
 
 #[test]
 fn a_failed_member_loses_all_in_one_epoch() {
-    let mut state = three();
+    let mut state = three_members();
     let command = prepare(&state, 3);
-    changed(&mut state, &command);
+    apply_change(&mut state, &command);
     let previous = state.table().clone();
     let Some(plan) = state.plan_fail_over(NodeId(1)) else {
         panic!("member 1 owns partitions");
     };
-    changed(&mut state, &plan);
+    apply_change(&mut state, &plan);
     assert_eq!(state.member(NodeId(1)).unwrap().status, MemberStatus::Down);
     let tenure = Tenure(state.epoch().0);
-    for (partition, now) in state.table().iter() {
+    for (partition, current) in state.table().iter() {
         let previous = previous[partition];
         if previous.owner == Some(NodeId(1)) {
             // The new owner is the target of the move, or else the standby.
@@ -278,34 +281,37 @@ fn a_failed_member_loses_all_in_one_epoch() {
                 .move_to
                 .map(|moving| moving.to)
                 .or(previous.standby);
-            assert_eq!((now.owner, now.tenure), (successor, tenure));
+            assert_eq!((current.owner, current.tenure), (successor, tenure));
         } else {
-            assert_eq!((now.owner, now.tenure), (previous.owner, previous.tenure));
+            assert_eq!(
+                (current.owner, current.tenure),
+                (previous.owner, previous.tenure)
+            );
         }
-        assert!(now.standby.is_some() && now.standby != Some(NodeId(1)));
-        assert_eq!(now.move_to, None);
+        assert!(current.standby.is_some() && current.standby != Some(NodeId(1)));
+        assert_eq!(current.move_to, None);
     }
     assert_eq!(state.plan_fail_over(NodeId(1)), None);
     if let Some(plan) = state.plan_assign() {
-        changed(&mut state, &plan);
+        apply_change(&mut state, &plan);
     }
     assert_eq!(state.table().owned_by(NodeId(2)), 2048);
 }
 
 #[test]
 fn a_move_to_a_failed_member_is_given_up() {
-    let mut state = three();
+    let mut state = three_members();
     let previous = state.table()[P];
     let command = prepare(&state, 3);
-    changed(&mut state, &command);
+    apply_change(&mut state, &command);
     let plan = state.plan_fail_over(NodeId(3)).unwrap();
-    changed(&mut state, &plan);
+    apply_change(&mut state, &plan);
     assert_eq!(state.table()[P], previous);
 }
 
 #[test]
 fn a_failed_member_is_given_nothing() {
-    let mut state = three();
+    let mut state = three_members();
     let fail = |state: &State, incarnation, runs: &[Run]| {
         Command::FailOver(FailOver {
             expected: state.epoch(),
@@ -317,31 +323,31 @@ fn a_failed_member_is_given_nothing() {
     for owner in [(1, 2), (2, 1)] {
         let command = fail(&state, 1, &[run(P.0, 1, owner.0, owner.1)]);
         assert!(matches!(
-            refused(&mut state, &command),
+            apply_refused(&mut state, &command),
             Refusal::FailedOver { .. }
         ));
     }
     let command = fail(&state, 2, &[]);
     assert!(matches!(
-        refused(&mut state, &command),
+        apply_refused(&mut state, &command),
         Refusal::OtherIncarnation { .. }
     ));
     let command = fail(&state, 1, &[]);
-    changed(&mut state, &command);
+    apply_change(&mut state, &command);
     let command = fail(&state, 1, &[]);
-    unchanged(&mut state, &command);
+    apply_noop(&mut state, &command);
 }
 
 #[test]
 fn a_plan_is_made_until_shares_are_even_and_leaves_moves_alone() {
-    let mut state = three();
+    let mut state = three_members();
     let command = prepare(&state, 3);
-    changed(&mut state, &command);
+    apply_change(&mut state, &command);
     let moving = state.table()[P];
     state.apply(&Command::Join(joiner(4))).unwrap();
-    changed(&mut state, &status(4, MemberStatus::Up));
+    apply_change(&mut state, &status(4, MemberStatus::Up));
     let plan = state.plan_assign().unwrap();
-    changed(&mut state, &plan);
+    apply_change(&mut state, &plan);
     assert_eq!(state.table()[P], moving);
     let owned = state.table().owned_by(NodeId(4));
     assert!((1020..=1024).contains(&owned), "{owned}");

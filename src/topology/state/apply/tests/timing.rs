@@ -13,7 +13,7 @@ fn set(expected: u64, lease_ms: u64, down_ms: u64) -> Command {
 }
 
 /// A cluster in which version 3 is in use.
-fn finalized() -> State {
+fn finalized_cluster() -> State {
     let mut state = cluster(1);
     state.version = 3;
     state
@@ -23,68 +23,68 @@ fn finalized() -> State {
     state
 }
 
-fn times(state: &State) -> (u64, u64, Option<u64>) {
+fn timing_values(state: &State) -> (u64, u64, Option<u64>) {
     let timing = state.timing();
     (timing.lease_ms, timing.down_ms, timing.lowers_to)
 }
 
 #[test]
 fn a_lease_changes_at_once_and_a_down_time_is_lowered_by_a_second_command() {
-    let mut state = finalized();
-    changed(&mut state, &set(0, 10_000, 12_000));
-    assert_eq!(times(&state), (10_000, 12_000, None));
+    let mut state = finalized_cluster();
+    apply_change(&mut state, &set(0, 10_000, 12_000));
+    assert_eq!(timing_values(&state), (10_000, 12_000, None));
     let first = state.epoch();
     assert_eq!(state.timing().since, first);
-    changed(&mut state, &set(first.0, 1_000, 2_000));
-    assert_eq!(times(&state), (1_000, 12_000, Some(2_000)));
+    apply_change(&mut state, &set(first.0, 1_000, 2_000));
+    assert_eq!(timing_values(&state), (1_000, 12_000, Some(2_000)));
     let second = state.epoch();
     let stale = Refusal::StaleTiming {
         expected: first,
         found: second,
     };
-    assert_eq!(refused(&mut state, &Command::LowerDown(first)), stale);
-    changed(&mut state, &Command::LowerDown(second));
-    assert_eq!(times(&state), (1_000, 2_000, None));
+    assert_eq!(apply_refused(&mut state, &Command::LowerDown(first)), stale);
+    apply_change(&mut state, &Command::LowerDown(second));
+    assert_eq!(timing_values(&state), (1_000, 2_000, None));
     assert_eq!(state.timing().since, second);
-    unchanged(&mut state, &Command::LowerDown(second));
+    apply_noop(&mut state, &Command::LowerDown(second));
 }
 
 #[test]
 fn times_that_were_set_meanwhile_are_not_overwritten() {
-    let mut state = finalized();
-    changed(&mut state, &set(0, 10_000, 12_000));
+    let mut state = finalized_cluster();
+    apply_change(&mut state, &set(0, 10_000, 12_000));
     let found = state.epoch();
     let stale = Refusal::StaleTiming {
         expected: Epoch(0),
         found,
     };
-    assert_eq!(refused(&mut state, &set(0, 5_000, 6_000)), stale);
+    assert_eq!(apply_refused(&mut state, &set(0, 5_000, 6_000)), stale);
     // A stale `LowerDown` must not apply after the lease duration was raised.
-    changed(&mut state, &set(found.0, 1_000, 2_000));
-    let decided = Command::LowerDown(state.epoch());
+    apply_change(&mut state, &set(found.0, 1_000, 2_000));
+    let lower_down = Command::LowerDown(state.epoch());
     let since = state.timing().since.0;
-    changed(&mut state, &set(since, 11_000, 12_000));
+    apply_change(&mut state, &set(since, 11_000, 12_000));
     let since = state.timing().since.0;
-    changed(&mut state, &set(since, 1_000, 2_000));
-    let refusal = refused(&mut state, &decided);
+    apply_change(&mut state, &set(since, 1_000, 2_000));
+    let refusal = apply_refused(&mut state, &lower_down);
     assert!(matches!(refusal, Refusal::StaleTiming { .. }), "{refusal}");
 }
 
 #[test]
 fn the_same_times_change_nothing() {
-    let mut state = finalized();
-    unchanged(&mut state, &set(0, 2_000, 3_000));
-    changed(&mut state, &set(0, 1_000, 2_000));
+    let mut state = finalized_cluster();
+    apply_noop(&mut state, &set(0, 2_000, 3_000));
+    apply_change(&mut state, &set(0, 1_000, 2_000));
     let since = state.timing().since.0;
-    unchanged(&mut state, &set(since, 1_000, 2_000));
-    changed(&mut state, &set(since, 2_000, 3_000));
-    assert_eq!(times(&state), (2_000, 3_000, None));
+    apply_noop(&mut state, &set(since, 1_000, 2_000));
+    apply_change(&mut state, &set(since, 2_000, 3_000));
+    assert_eq!(timing_values(&state), (2_000, 3_000, None));
 }
 
 #[test]
 fn times_that_cannot_hold_are_refused_with_the_rule() {
-    let mut state = finalized();
-    let refusal = refused(&mut state, &set(0, 70_000, 1_000)).to_string();
+    let mut state = finalized_cluster();
+    let refusal = apply_refused(&mut state, &set(0, 70_000, 1_000)).to_string();
     for part in [
         "lease 70s is not between 1s and 60s",
         "down_after 1s is not between 2s and 120s",
@@ -96,26 +96,26 @@ fn times_that_cannot_hold_are_refused_with_the_rule() {
 
 #[test]
 fn before_the_cluster_is_finalized_they_are_what_they_were() {
-    let mut state = finalized();
+    let mut state = finalized_cluster();
     state.version = 2;
     let (needs, in_use) = (3, 2);
-    let refusal = refused(&mut state, &set(0, 5_000, 6_000));
+    let refusal = apply_refused(&mut state, &set(0, 5_000, 6_000));
     assert_eq!(refusal, Refusal::NotFinalized { needs, in_use });
     assert_eq!(state.timing(), Timing::default());
 }
 
 #[test]
 fn a_recovered_cluster_keeps_them() {
-    let mut state = finalized();
-    changed(&mut state, &set(0, 5_000, 6_000));
-    let founder = crate::topology::commands::Joiner {
+    let mut state = finalized_cluster();
+    apply_change(&mut state, &set(0, 5_000, 6_000));
+    let bootstrap_node = crate::topology::commands::Joiner {
         version: 3,
         ..joiner(2)
     };
     let recovery = crate::topology::state::recover::Recovery {
         cluster: crate::ids::ClusterId(9),
         latched: None,
-        founder,
+        founder: bootstrap_node,
     };
     let new = state.recover(recovery).unwrap();
     assert_eq!(new.timing(), state.timing());

@@ -34,8 +34,8 @@ fn resume(state: &mut State, id: u64, version: u32) {
 fn a_version_comes_into_use_once_every_member_knows_it_and_only_once() {
     let mut state = upgraded();
     let known = state.known_version();
-    let refused = state.apply(&finalize(3, "gcache"));
-    assert_eq!(refused, Err(Refusal::NotKnown { needs: 3, known }));
+    let result = state.apply(&finalize(3, "gcache"));
+    assert_eq!(result, Err(Refusal::NotKnown { needs: 3, known }));
     resume(&mut state, 3, 3);
     let epoch = state.epoch();
     let finalized = state.apply(&finalize(3, "gcache"));
@@ -53,8 +53,8 @@ fn a_version_comes_into_use_once_every_member_knows_it_and_only_once() {
 fn a_version_that_needs_no_finalizing_is_refused_before_it_is_proposed() {
     let state = upgraded();
     for version in [0, 1, 2] {
-        let refused = state.may_use(&finalize(version, "gcache"));
-        assert_eq!(refused, Err(Refusal::NeedsNoFinalizing(version)));
+        let result = state.may_use(&finalize(version, "gcache"));
+        assert_eq!(result, Err(Refusal::NeedsNoFinalizing(version)));
     }
 }
 
@@ -197,16 +197,16 @@ fn near_cache_waits_for_version_13_and_keeps_the_generation() {
     let mut state = cluster(1);
     resume(&mut state, 1, 13);
     state.apply(&finalize(12, "gcache")).unwrap();
-    changed(&mut state, &set(0, false));
+    apply_change(&mut state, &set(0, false));
     let (needs, in_use) = (13, 12);
     assert_eq!(
-        refused(&mut state, &set(1, true)),
+        apply_refused(&mut state, &set(1, true)),
         Refusal::NotFinalized { needs, in_use }
     );
     state.apply(&finalize(13, "gcache")).unwrap();
     for (revision, is_enabled) in [(1, true), (2, false)] {
         let command = set(revision, is_enabled);
-        changed(&mut state, &LogCommand::decode(&command.encode()).unwrap());
+        apply_change(&mut state, &LogCommand::decode(&command.encode()).unwrap());
         assert_eq!(State::decode(&state.encode()).unwrap(), state);
         let group = state.cache_groups().next().unwrap();
         assert_eq!(group.definition.near_cache, is_enabled);
@@ -241,10 +241,10 @@ fn near_cache_does_not_restart_following_and_is_refused_for_a_strict_group() {
     let strict = definition.clone().with_follow(Some(&strict));
     let (group, field) = ("a".into(), "near_cache");
     assert_eq!(
-        refused(&mut state, &set_group(revision, strict)),
+        apply_refused(&mut state, &set_group(revision, strict)),
         Refusal::BadGroup { group, field }
     );
-    changed(&mut state, &set_group(revision, definition));
+    apply_change(&mut state, &set_group(revision, definition));
     assert_eq!(*state.changes(), before);
 }
 
@@ -272,8 +272,8 @@ fn finalizing_names_the_cluster_and_only_nodes_of_that_name_join_then() {
     assert_eq!(state.cluster_name(), None);
     // Commands carry no cluster name before finalization, because the oldest release could not decode it.
     let (needs, in_use) = (3, 2);
-    let refused = state.apply(&join_with_name(Some("east")));
-    assert_eq!(refused, Err(Refusal::NotFinalized { needs, in_use }));
+    let result = state.apply(&join_with_name(Some("east")));
+    assert_eq!(result, Err(Refusal::NotFinalized { needs, in_use }));
     let unnamed = state.clone().apply(&join_with_name(None));
     assert_eq!(unnamed, Ok(Change::Joined(NodeId(4))));
     let bad = state.apply(&finalize(3, "EAST")).unwrap_err();
@@ -288,8 +288,8 @@ fn finalizing_names_the_cluster_and_only_nodes_of_that_name_join_then() {
         (Some("west"), "the caller's cluster.name is \"west\""),
         (None, "the caller's cluster.name is not set"),
     ] {
-        let refused = state.apply(&join_with_name(theirs)).unwrap_err();
-        assert!(refused.to_string().ends_with(text), "{refused}");
+        let refusal = state.apply(&join_with_name(theirs)).unwrap_err();
+        assert!(refusal.to_string().ends_with(text), "{refusal}");
     }
     let renamed = state.apply(&finalize(3, "west"));
     assert!(
@@ -325,10 +325,10 @@ fn a_member_votes_last_from_now_on_or_no_more() {
     let mut state = upgraded();
     resume(&mut state, 3, 3);
     state.apply(&finalize(3, "east")).unwrap();
-    let set = |start, votes_last| {
+    let set = |incarnation, votes_last| {
         Command::SetVoting(SetVoting {
             id: NodeId(2),
-            incarnation: Incarnation(start),
+            incarnation: Incarnation(incarnation),
             votes_last,
         })
     };
@@ -352,6 +352,6 @@ fn a_command_that_a_member_does_not_know_is_refused_when_it_is_applied() {
     state.version = 1;
     state.apply(&Command::Join(old)).unwrap();
     let (needs, known) = (2, 1);
-    let refused = state.apply(&Command::SetPaused(true));
-    assert_eq!(refused, Err(Refusal::NotKnown { needs, known }));
+    let result = state.apply(&Command::SetPaused(true));
+    assert_eq!(result, Err(Refusal::NotKnown { needs, known }));
 }
