@@ -142,7 +142,7 @@ impl Discovery {
         let _late = timeout(STARTUP_TIMEOUT, all).await;
     }
 
-    /// The distinct known addresses, at most [`ADDRESSES_MAX`]. Every host is an IP address.
+    /// Returns the distinct discovered node addresses, at most [`ADDRESSES_MAX`]. Every host is an IP address.
     #[must_use]
     pub fn places(&self) -> Vec<NodeAddress> {
         let mut places = Vec::new();
@@ -181,8 +181,8 @@ impl Discovery {
         unresolved.map(|name| name.seed.clone()).collect()
     }
 
-    /// Describes the resolution status of the seed names. Returns `Err` if the latest lookup of any name failed, and
-    /// `None` if no seed is a name.
+    /// Returns the resolution status of the seed names: `Err` if the latest lookup of any name failed, and `None` if no
+    /// seed is a name.
     #[must_use]
     pub fn heard(&self) -> Option<Result<String, String>> {
         let now = Instant::now();

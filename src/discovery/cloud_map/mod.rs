@@ -129,7 +129,7 @@ fn addresses(instances: &[HttpInstanceSummary]) -> Vec<IpAddr> {
     found.into_iter().map(|(_, address)| address).collect()
 }
 
-/// Creates the client that the process's environment describes.
+/// Creates a client configured from the process's environment.
 async fn client_from_env() -> io::Result<Client> {
     let shared = aws::load(None).await;
     if shared.region().is_none_or(|it| it.as_ref().is_empty()) {
