@@ -29,7 +29,7 @@ pub(crate) fn check_declared(source: &GroupSource, key: &[u8]) -> Result<(), Loa
     checked.map_err(bad_key)
 }
 
-/// The error with which loads and invalidations reject a key.
+/// Converts a key validation error to the error that loads and invalidations return.
 pub(super) fn bad_key(error: NotAKey) -> LoadError {
     LoadError::new(LoadErrorKind::BadKey, error.to_string())
 }

@@ -51,7 +51,7 @@ struct Lookup<'a> {
 pub struct Memory {
     tables: BTreeMap<String, Arc<Table>>,
     faults: Faults,
-    /// By table and key columns. Each is built at its first use.
+    /// The indexes, by table name and key columns. Each is built on first use.
     indexes: Mutex<HashMap<(String, Vec<usize>), SharedIndex>>,
     calls: AtomicU64,
 }
@@ -63,7 +63,7 @@ impl std::fmt::Debug for Memory {
 }
 
 impl Memory {
-    /// An origin with these tables.
+    /// Creates an origin that serves `tables`.
     #[must_use]
     pub fn new(tables: Tables, faults: Faults) -> Self {
         for (name, table) in &tables {
@@ -183,8 +183,8 @@ fn bad_statement(message: String) -> LoadError {
     LoadError::new(LoadErrorKind::BadStatement, message)
 }
 
-/// The only entry whose name differs from `wanted` just in case, punctuation and surrounding spaces, as `My-Rows` does
-/// from `my_rows`.
+/// Returns the entry whose name matches `wanted` ignoring case, punctuation and surrounding spaces, as `My-Rows`
+/// matches `my_rows`. Returns `None` unless exactly one entry matches.
 fn only_similar<'a, T>(
     entries: impl Iterator<Item = (&'a String, T)>,
     wanted: &str,

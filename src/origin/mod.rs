@@ -62,7 +62,7 @@ pub type LandMarked<'a> = dyn FnMut(usize, Row, Fallback) + Send + 'a;
 pub(crate) struct FallbackRequest<'a> {
     pub(crate) group: &'a CacheGroup,
     pub(crate) keys: &'a [Bytes],
-    /// In the order of `keys`.
+    /// The freshness requirement of each key, in the order of `keys`.
     pub(crate) needs: &'a [Need],
     /// The timeout for a probe query, after which the primary is considered unreachable.
     pub(crate) max_silence: Duration,
@@ -165,8 +165,8 @@ pub(crate) trait Backend: Send + Sync + std::fmt::Debug {
     /// The group is invalid, or the origin is unavailable.
     fn check<'a>(&'a self, group: &'a CacheGroup) -> BoxFuture<'a, Result<(), LoadError>>;
 
-    /// Returns those of `groups` whose tables have changed since they were planned, each once per change, and discards
-    /// their plans. Does not wait for table locks. Cancel-safe; the caller applies the timeout.
+    /// Returns the groups whose tables have changed since they were planned, and discards their plans. Each change is
+    /// reported once. Does not wait for table locks. Cancel-safe; the caller applies the timeout.
     ///
     /// # Errors
     /// The origin is unavailable.
@@ -231,7 +231,8 @@ pub(crate) trait Backend: Send + Sync + std::fmt::Debug {
         self.load(group, keys, on_row)
     }
 
-    /// As [`load_fenced`](Self::load_fenced), but while the primary is unreachable, a replica serves the keys that need it.
+    /// Like [`load_fenced`](Self::load_fenced), but while the primary is unreachable, a replica serves the keys that
+    /// require the primary.
     ///
     /// # Errors
     /// See [`load`](Self::load).
@@ -247,7 +248,7 @@ pub(crate) trait Backend: Send + Sync + std::fmt::Debug {
         })
     }
 
-    /// Why the loads of `group` are stalled, if a lock in the origin blocks them.
+    /// Returns the error to report if a lock in the origin is blocking the loads of `group`.
     fn blocked(&self, _group: &CacheGroup) -> Option<LoadError> {
         None
     }
@@ -263,8 +264,9 @@ pub(crate) trait Backend: Send + Sync + std::fmt::Debug {
         0
     }
 
-    /// Sets the connection limit per server, capped at [`desired_connections`](Self::desired_connections), which is also the limit for `None`.
-    /// Excess connections are closed when they become idle. `all` is the cluster-wide limit, or 0 if none is set.
+    /// Sets the connection limit per server, capped at [`desired_connections`](Self::desired_connections), which is
+    /// also the limit for `None`. Excess connections are closed when they become idle. `cluster_limit` is the
+    /// cluster-wide limit, or 0 if none is set.
     fn limit_connections(&self, _connections: Option<u32>, _all: u32) {}
 
     /// Waits until the number of open connections is within the limit. Cancel-safe.
@@ -339,8 +341,8 @@ pub(crate) trait Backend: Send + Sync + std::fmt::Debug {
         None
     }
 
-    /// The source of this origin's changes, at `url` or else at the origin's own address. `None` if it has no WAL. Reads
-    /// the files that `url` names, and opens no connection.
+    /// Returns the source of this origin's changes, which connects to `url` or else to the origin's own address.
+    /// Returns `None` if the origin has no WAL. Reads the files that `url` refers to, but opens no connection.
     fn change_source(
         &self,
         _url: Option<&config::PostgresUrl>,
@@ -359,7 +361,7 @@ pub(crate) trait Backend: Send + Sync + std::fmt::Debug {
 /// one, and it never reads a value above `transport_bytes`.
 ///
 /// # Errors
-/// The URL or a file that it or `config` names is invalid. The error contains no credentials.
+/// The URL is invalid, or so is a file that the URL or `config` refers to. The error contains no credentials.
 pub(crate) fn open_database(
     url: &config::PostgresUrl,
     config: &config::RuntimeConfig,

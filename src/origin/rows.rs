@@ -97,11 +97,11 @@ pub fn read(path: &Path) -> Result<Tables, RowsError> {
     parsed.map_err(|error| error.in_file(&name))
 }
 
-/// Decodes only UTF-16: a value column may hold any bytes.
+/// Reads a CSV or TSV file. Only UTF-16 is transcoded, because a value column may hold arbitrary bytes.
 fn read_delimited(path: &Path) -> std::io::Result<Vec<u8>> {
     let bytes = file::read_bytes(path, MAX_FILE_BYTES)?;
     match bytes.as_slice() {
-        // UTF-16, UTF-32 or gzip. The error names those that cannot be decoded.
+        // UTF-16, UTF-32 or gzip. The error names the format if it cannot be decoded.
         [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [0, ..] | [_, 0, ..] | [0x1f, 0x8b, ..] => {
             file::decode(bytes).map(String::into_bytes)
         }

@@ -1,7 +1,7 @@
-//! Shares a process's knowledge of timelines between its database connections and its control plane.
+//! The timeline state that a process's database connections share with its control plane.
 //!
-//! The rules are in [`crate::ownership::timelines`]. Here their decisions are logged, and invalidate connections and
-//! WAL positions.
+//! The rules are in [`crate::ownership::timelines`]. This module logs their decisions, and invalidates connections and
+//! WAL positions accordingly.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,7 +24,7 @@ pub struct Timelines(Arc<TimelinesState>);
 struct TimelinesState {
     inner: Mutex<Inner>,
     wal_epoch: AtomicU64,
-    /// Signals that there may be something to report to the cluster.
+    /// Signals that there may be a new observation to report to the cluster.
     observed: watch::Sender<()>,
     /// Whether logins to the primary wait for the replicated state.
     is_held: watch::Sender<bool>,
@@ -37,7 +37,7 @@ struct Inner {
     is_finalized: bool,
     /// When this process or the cluster last saw the system identifier change.
     replaced_at_unix_ms: u64,
-    /// When the cluster last saw it change; `None` until the replicated state is known.
+    /// When the cluster last saw the system identifier change; `None` until the replicated state is known.
     cluster_replaced_at_unix_ms: Option<u64>,
 }
 

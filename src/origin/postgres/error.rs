@@ -32,7 +32,7 @@ pub(super) fn is_lock_timeout(error: &PgError) -> bool {
     error.cause == Cause::LockTimeout
 }
 
-/// The loads of a group are waiting for a lock.
+/// The error for a group whose loads are waiting for a lock.
 pub(super) fn blocked(group: &str) -> PgError {
     let message = format!("group {group:?} is blocked: {LOCKED}");
     PgError::new(LoadErrorKind::Timeout, message).caused_by(Cause::LockTimeout)
@@ -84,7 +84,7 @@ impl ConnectError {
         self.error.cause == Cause::TooManyConnections
     }
 
-    /// The login cannot succeed until the configuration is changed.
+    /// An error for a login that cannot succeed until the configuration is changed.
     pub(super) fn misconfigured(message: impl Into<String>) -> Self {
         Self {
             is_rejected: true,
@@ -92,7 +92,7 @@ impl ConnectError {
         }
     }
 
-    /// A connection pooler was detected where a direct connection is required.
+    /// The error for a connection pooler that was detected where a direct connection is required.
     pub(super) fn pooled() -> Self {
         Self {
             is_rejected: true,
@@ -100,12 +100,12 @@ impl ConnectError {
         }
     }
 
-    /// Whether the login has revealed a pooler.
+    /// Whether the login detected a pooler.
     pub(super) fn is_pooled(&self) -> bool {
         self.error.cause == Cause::Pooler
     }
 
-    /// The node has reached its own limit of `limit` connections.
+    /// The error for a node that has reached its own limit of `limit` connections.
     pub(super) fn of_share(limit: usize) -> Self {
         let message = match limit {
             0 => "this node has not been assigned a share of the PostgreSQL connections yet (see gcache settings)"
@@ -254,7 +254,7 @@ impl Failure {
         }
     }
 
-    /// A failure because of one row.
+    /// A failure caused by one row.
     pub(super) fn of_row(error: PgError) -> Self {
         Self {
             error,
@@ -276,7 +276,7 @@ impl Failure {
         }
     }
 
-    /// A failure because of the statement.
+    /// A failure caused by the statement.
     pub(super) fn of_statement(error: PgError) -> Self {
         Self {
             error,

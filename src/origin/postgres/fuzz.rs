@@ -190,7 +190,7 @@ fn is_canonical(key_type: KeyType, text: &str) -> bool {
     printed.is_some_and(|printed| printed == text)
 }
 
-/// An error shows nothing of a password file, and a JSON secret can hold any password.
+/// Errors never reveal the contents of a password file, and a JSON secret can hold any password.
 fn credential(input: &[u8]) {
     let file = String::from_utf8_lossy(input).replace('$', SECRET);
     if let Err(error) = credentials::credential(file.into()) {

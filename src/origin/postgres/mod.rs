@@ -94,7 +94,7 @@ struct OriginState {
     /// The number of connections per server that this process requests.
     wanted: u32,
     budget: Mutex<Budget>,
-    /// The settings and the name with which `changes.url` connects.
+    /// The `[origin]` settings, which connections to `changes.url` also use.
     section: config::OriginConfig,
     changes: config::ChangesConfig,
     application_name: String,
@@ -137,10 +137,10 @@ impl std::fmt::Debug for Postgres {
 }
 
 impl Postgres {
-    /// Opens the origin at `url` with the limits in `section` and the application name `name`. Connects lazily.
+    /// Opens the origin at `url` with the limits in `config` and the application name `name`. Connects lazily.
     ///
     /// # Errors
-    /// The URL, or a file that it or `section` names, is invalid.
+    /// The URL is invalid, or so is a file that the URL or `config` refers to.
     pub(super) fn open(
         url: &config::PostgresUrl,
         config: &config::RuntimeConfig,
@@ -181,7 +181,7 @@ impl OriginState {
         std::iter::once(&self.primary).chain(self.replicas.servers())
     }
 
-    /// Changes the division of the connections to the primary, and applies it.
+    /// Updates the budget of connections to the primary, and applies the resulting limits.
     fn update_budget(&self, update: impl FnOnce(&mut Budget)) {
         let mut budget = self.budget.lock();
         update(&mut budget);

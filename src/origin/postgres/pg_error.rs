@@ -24,9 +24,9 @@ pub(super) enum Cause {
     PermissionDenied,
     /// Any other error response from PostgreSQL.
     OtherResponse,
-    /// The login revealed a connection pooler.
+    /// The login detected a connection pooler.
     Pooler,
-    /// A network failure, or a check of gcache's own.
+    /// A network failure, or a failed check in gcache itself.
     Other,
 }
 

@@ -46,8 +46,8 @@ pub(crate) struct ReaderAccess {
 /// Creates the role or resets its password, and grants it SELECT on the tables of `schemas`. Connects with the
 /// credentials in `url` and `section`.
 ///
-/// Tables that the same owner creates later are readable at once; those of other owners after another call. Returns the
-/// tables that the role cannot read.
+/// Tables that the same owner creates later are readable at once; tables of other owners require another call. Returns
+/// the role's effective privileges.
 ///
 /// # Errors
 /// The cause, without secrets. An existing role that owns objects or can write is refused and left unchanged.
@@ -84,7 +84,8 @@ pub(crate) async fn provision_reader(
         mut access,
     } = applied.map_err(|error| error.to_string())?;
 
-    // Only a login covers pg_hba.conf, VALID UNTIL and CONNECTION LIMIT. Nodes may be allowed where this host is not.
+    // Only a login tests pg_hba.conf, VALID UNTIL and CONNECTION LIMIT. A failure is just a warning, because the server
+    // may accept the nodes but not this host.
     config.user(&reader.name).password(&reader.password);
     config.dbname(&database);
     match connect(&config, &address.endpoints, &tls).await {
@@ -181,7 +182,7 @@ async fn create_or_update(transaction: &Transaction<'_>, reader: &Reader) -> Res
     let role = quote_identifier(&reader.name);
     // Base64, digits and separators: nothing to escape.
     let digest = scram_sha_256(reader.password.as_bytes());
-    // No NOCREATEDB: since PostgreSQL 16, only a role with an attribute may mention it.
+    // NOCREATEDB is omitted: since PostgreSQL 16, only a role that has an attribute may set or clear it.
     let statements = format!(
         "{verb} ROLE {role} LOGIN PASSWORD '{digest}';
          ALTER ROLE {role} SET default_transaction_read_only = on"
@@ -193,8 +194,8 @@ async fn create_or_update(transaction: &Transaction<'_>, reader: &Reader) -> Res
 const TABLES: &str = "FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
     WHERE c.relkind IN ('r', 'p', 'v', 'm', 'f') AND n.nspname::text = ANY($1)";
 
-/// Grants the privileges that the session is allowed to grant. For a database or schema, PostgreSQL only warns
-/// otherwise.
+/// Grants the privileges that the session is allowed to grant. PostgreSQL only warns about a database or schema grant
+/// that is not allowed.
 async fn grant(
     transaction: &Transaction<'_>,
     role: &str,

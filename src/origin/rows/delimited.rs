@@ -15,7 +15,8 @@ const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 /// Ctrl-Z on a line of its own.
 const DOS_END_OF_FILE: &[u8] = b"\n\x1a";
 
-/// Parses a file with a header line. A `sep=` line overrides `delimiter`; without either, the header decides.
+/// Parses a file with a header line. A `sep=` line overrides `delimiter`; without either, the delimiter is detected
+/// from the header.
 pub(super) fn parse(text: &[u8], delimiter: Option<u8>) -> Result<Table, LineError> {
     let text = without_marks(text.strip_suffix(DOS_END_OF_FILE).unwrap_or(text));
     let (declared, text) = split_sep_line(text);
@@ -121,7 +122,7 @@ fn candidates(text: &[u8]) -> Vec<u8> {
     found.map(|(delimiter, _)| delimiter).collect()
 }
 
-/// Converts ascending offsets to line numbers. The `csv` crate's own are off after CR and after empty lines.
+/// Converts ascending offsets to line numbers. The `csv` crate's line numbers are wrong after CR and after empty lines.
 struct Lines<'a> {
     text: &'a [u8],
     offset: usize,
@@ -151,7 +152,7 @@ impl<'a> Lines<'a> {
     }
 }
 
-/// Rejects what the `csv` crate accepts: an unclosed quote, text after a closing quote, and any number of fields.
+/// Rejects input that the `csv` crate would accept: an unclosed quote, text after a closing quote, or too many fields.
 fn check_syntax(text: &[u8], delimiter: u8) -> Result<(), LineError> {
     let fail = |offset: usize, reason: &str| LineError {
         line: Lines::new(text).at(offset),
@@ -163,7 +164,7 @@ fn check_syntax(text: &[u8], delimiter: u8) -> Result<(), LineError> {
     };
     let (mut start, mut fields) = (0, 1);
     while start < text.len() {
-        // Past the quoted part, in which a doubled quote closes and reopens it.
+        // Skip the quoted part, in which a doubled quote closes and reopens the quotation.
         let mut rest = start;
         while text.get(rest) == Some(&b'"') {
             let close = find(rest + 1, &|byte| byte == b'"');

@@ -92,7 +92,7 @@ fn hash(key: &[u8]) -> u32 {
     xxh3_64(key) as u32
 }
 
-/// The keys that find a row. A number has several spellings, and a file never changes, so the extra cache
+/// The keys under which a row is indexed. A number has several spellings, and a file never changes, so the extra cache
 /// entries cannot become stale.
 fn keys<'a>(table: &'a Table, row: RowId, key_columns: &[usize]) -> Vec<Cow<'a, [u8]>> {
     let cells = key_columns.iter().map(|column| table.cell(row, *column));
@@ -153,7 +153,7 @@ fn value(table: &Table, row: RowId, projection: &Projection) -> Option<Bytes> {
     }
 }
 
-/// A field that the row lacks is null.
+/// Renders the row as a JSON object, with null for any missing field.
 fn object(table: &Table, row: RowId, columns: &[usize]) -> String {
     let mut cells = vec![None; table.columns.len()];
     for cell in table.cells(row) {

@@ -27,7 +27,7 @@ const CATALOG_TIMEOUT: Duration = Duration::from_secs(30);
 /// The time limit of a query for sample keys.
 const SAMPLE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Time beyond a statement's limit for connecting, and for the server to report the timeout.
+/// Extra time beyond a statement's timeout, for connecting and for the server to report the timeout.
 const GRACE: Duration = Duration::from_secs(10);
 
 /// Access to a database's catalog, with the credentials, TLS and pooler settings of a node.
@@ -35,7 +35,7 @@ pub(crate) struct Catalog {
     origin: Postgres,
 }
 
-/// An output column of a view that is a column of the view's only table.
+/// A view column that maps directly to a column of the view's only base table.
 struct ViewColumn {
     number: i16,
     table: u32,
@@ -43,10 +43,10 @@ struct ViewColumn {
 }
 
 impl Catalog {
-    /// Connects on first use.
+    /// Creates a catalog client, which connects on first use.
     ///
     /// # Errors
-    /// The URL, or a file that it or `section` names, is invalid.
+    /// The URL is invalid, or so is a file that the URL or `config` refers to.
     pub(crate) fn open(
         url: &config::PostgresUrl,
         config: &config::RuntimeConfig,
@@ -83,7 +83,8 @@ impl Catalog {
         Ok(tables)
     }
 
-    /// Gives each of the `views` that selects from a single table the unique indexes whose columns it exposes.
+    /// For each of `views` that selects from a single table, copies the table's unique indexes whose columns the view
+    /// exposes.
     ///
     /// # Errors
     /// The database is unreachable, or one of the views or their tables is locked.
@@ -155,7 +156,7 @@ impl Catalog {
         Ok(keys.collect())
     }
 
-    /// The user that a valid `url` names.
+    /// Returns the user name in `url`, if the URL is valid and has one.
     pub(crate) fn user_of(url: &config::PostgresUrl) -> Option<String> {
         let address = super::url::parse(url.expose()).ok()?;
         address.config.get_user().map(str::to_owned)

@@ -12,7 +12,7 @@ pub(crate) struct Table {
     pub(crate) schema: String,
     pub(crate) name: String,
     pub(crate) kind: Kind,
-    /// The topmost table of which this is a partition.
+    /// The root of the partition tree, if this table is a partition.
     pub(crate) root: Option<u32>,
     /// Sequential and index scans since the statistics were reset, including those of its partitions.
     pub(crate) scans: u64,

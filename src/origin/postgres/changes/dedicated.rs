@@ -1,4 +1,4 @@
-//! A connection to the primary outside the pool, with the session settings that following changes needs.
+//! A connection to the primary outside the pool, with the session settings required for following changes.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ const SETTINGS: [(&str, &str); 5] = [
     ("default_transaction_isolation", "read committed"),
     // A frozen process must not keep table locks.
     ("idle_in_transaction_session_timeout", "10s"),
-    // A WAL sender decodes each transaction inside one of its own.
+    // A WAL sender opens a transaction of its own to decode each replicated transaction.
     ("transaction_timeout", "0"),
     ("jit", "off"),
     ("standard_conforming_strings", "on"),
@@ -55,8 +55,8 @@ impl Dedicated {
         }
     }
 
-    /// Applies the common settings and `more`, except those that the server's version lacks. Then returns the only
-    /// row of `query`.
+    /// Applies the common settings and `extra_settings`, skipping any that the server's version lacks. Then returns the
+    /// only row of `query`.
     pub(super) async fn configure(
         &self,
         more: &[(&str, &str)],
@@ -78,7 +78,7 @@ impl Dedicated {
         last_row(messages).ok_or_else(|| ChangeError::unexpected_result(name))
     }
 
-    /// Fails if the node has learned of a newer primary or another database since the login.
+    /// Fails if the node has observed a newer primary or a different database since the login.
     pub(super) fn check_current(&self) -> Result<(), ChangeError> {
         let highest = self.timelines.highest(self.history.system_id);
         if self.history.timeline < highest || self.accepted < self.timelines.valid_since() {
@@ -88,7 +88,7 @@ impl Dedicated {
         Ok(())
     }
 
-    /// Stops the task that reads and writes for the client.
+    /// Stops the task that performs the client's I/O.
     pub(super) fn stop_driver(&self) {
         if let Some(driver) = &self.driver {
             driver.abort();
@@ -101,7 +101,8 @@ impl Drop for Dedicated {
         let (Some(mut driver), Ok(runtime)) = (self.driver.take(), Handle::try_current()) else {
             return;
         };
-        // Without its client, the driver ends the session. It would first wait for every outstanding response.
+        // The driver ends the session once its client is dropped, but first waits for all outstanding responses, so it
+        // is aborted after a timeout.
         runtime.spawn(async move {
             let _closed = timeout(CLOSE_TIMEOUT, &mut driver).await;
             driver.abort();

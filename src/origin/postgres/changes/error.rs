@@ -1,4 +1,4 @@
-//! Failures of the connections that follow changes, classified by what the caller can do about them.
+//! Errors of the connections that follow changes, classified by how the caller can recover.
 
 use std::time::Duration;
 
@@ -103,7 +103,7 @@ impl From<DecodeError> for ChangeError {
     }
 }
 
-/// Limits the time of a request, which `name` describes in the error.
+/// Runs `request` with a timeout. `name` identifies the request in the error message.
 pub(super) async fn within<T>(
     limit: Duration,
     name: &str,

@@ -1,7 +1,7 @@
 //! Follows PostgreSQL's changes through logical replication.
 //!
-//! `source` opens connections outside the pool. `slot` and `replication` are the phases of a replication connection, and
-//! `probe` reads snapshots and WAL positions beside it. `schema` reads the catalog.
+//! `source` opens connections outside the pool. `slot` and `replication` are the phases of a replication connection,
+//! and `probe` reads snapshots and WAL positions on a separate connection. `schema` reads the catalog.
 
 mod dedicated;
 mod error;

@@ -16,7 +16,7 @@ const SETTINGS: [(&str, &str); 4] = [
     // A statement that is blocked sending rows to a frozen process can outlast its timeout, with its tables locked.
     ("tcp_user_timeout", "10s"),
     ("idle_session_timeout", "0"),
-    // A message must be flushed, but must not wait for a standby.
+    // Logical decoding messages must be flushed locally, but must not wait for a standby.
     ("synchronous_commit", "local"),
 ];
 
@@ -33,7 +33,7 @@ pub(super) const IS_SYNCHRONOUS_STANDBY: &str = r#"EXISTS (SELECT FROM pg_catalo
     WHERE pg_catalog.lower(coalesce(pg_catalog.replace(m[1], '""', '"'), m[2]) COLLATE "C")
       IN ('*', pg_catalog.lower(pg_catalog.current_setting('application_name') COLLATE "C")))"#;
 
-/// Transactions of every database retain WAL and delay the creation of a slot.
+/// Lists the oldest write transactions of all databases, because each retains WAL and delays slot creation.
 const OLDEST_WRITERS: &str = "SELECT pid, xid::text::int8, \
       extract(epoch FROM pg_catalog.clock_timestamp() - since)::float8, coalesce(application, '') \
     FROM (SELECT pid, backend_xid, xact_start, application_name FROM pg_catalog.pg_stat_activity \
@@ -61,7 +61,7 @@ pub(crate) struct Probe {
     pub(crate) snapshot: Snapshot,
     /// The end of the last WAL record. Every commit that has returned is at or before it.
     pub(crate) position: Position,
-    /// The stream cannot pass this position.
+    /// The WAL flush position, which the stream cannot pass.
     pub(crate) flushed: Lsn,
 }
 
@@ -148,7 +148,7 @@ impl ProbeConnection {
         self.client().is_closed()
     }
 
-    /// Reads the snapshot and the WAL positions in one round trip. Fails once the node knows of a newer primary.
+    /// Reads the snapshot and the WAL positions in one round trip. Fails once the node has observed a newer primary.
     pub(crate) async fn probe(&self) -> Result<Probe, ChangeError> {
         const NAME: &str = "the WAL position query";
         let row = request(NAME, self.client().query_one(&self.probe, &[])).await?;

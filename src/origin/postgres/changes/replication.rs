@@ -31,12 +31,12 @@ const POSTGRES_EPOCH_UNIX_MS: u64 = 946_684_800_000;
 
 /// A running stream. Dropping it closes the connection, which drops its slot.
 ///
-/// It sends no status update by itself, so the server ends the stream of a caller that is stuck for 30 s.
+/// The stream sends no status updates on its own, so the server disconnects if the caller stalls for 30 s.
 pub(crate) struct ReplicationStream {
     transport: Transport,
     extractor: Extractor,
     input: Box<[u8]>,
-    /// The unsent rest of a message, kept here so that a cancelled send does not corrupt the stream.
+    /// The unsent remainder of a message, buffered so that a cancelled send does not corrupt the stream.
     output: BytesMut,
     /// Events that arrived together with the start of the stream.
     early_events: Vec<Event>,

@@ -125,7 +125,7 @@ impl ReplicationConnection {
         .await
     }
 
-    /// Calls a function that makes a slot. `classify` handles the errors that are specific to it.
+    /// Calls an SQL function that creates a slot. `classify` handles the errors that are specific to that function.
     async fn make_slot(
         self,
         name: &str,

@@ -43,7 +43,7 @@ pub struct ChangeSource {
     own_dialer: Option<Dialer>,
 }
 
-/// Connections that loads may not use until this is dropped.
+/// A reservation of connections, which loads cannot use until it is dropped.
 pub(crate) struct Reservation {
     origin: Arc<OriginState>,
     connections: usize,
@@ -58,7 +58,7 @@ impl Drop for Reservation {
 }
 
 impl ChangeSource {
-    /// A source at `url`, or else at `origin.url`. Reads the files that the URL names.
+    /// Creates a source that connects to `url`, or else to `origin.url`. Reads the files that the URL refers to.
     pub(in crate::origin::postgres) fn new(
         origin: Arc<OriginState>,
         url: Option<&config::PostgresUrl>,

@@ -203,7 +203,7 @@ mod tests {
             let query = url.split_once('?').unwrap_or_default().1;
             !url.contains(' ') && query.split('&').all(|pair| pair.matches('=').count() < 2)
         };
-        // Versions before 16 do not know this parameter.
+        // libpq versions before 16 do not support this parameter.
         let is_known = |url: &&str| !url.contains("load_balance_hosts");
         let urls: Vec<&str> = urls
             .filter(|url| parse(url).is_ok())

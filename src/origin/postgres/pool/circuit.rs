@@ -69,12 +69,12 @@ impl Circuit {
         before.failures >= MAX_FAILURES
     }
 
-    /// A login ended without an outcome. If it was the probe, another login may take its place.
+    /// Records a login that ended without an outcome. If it was the probe, another login may probe instead.
     pub(super) fn cancelled(&mut self) {
         self.is_probing = false;
     }
 
-    /// Ends the current backoff, because the cause of the failures may be gone.
+    /// Ends the current backoff, because the cause of the failures may have been resolved.
     pub(super) fn retry_at(&mut self, now: Instant) {
         if let Some((_, next)) = &mut self.open {
             *next = now.min(*next);
@@ -82,14 +82,14 @@ impl Circuit {
     }
 
     /// Closes the circuit, because the failures had a cause on this node's side, such as a network partition. The
-    /// server was not down, so the next login starts no connection ramp. The last failure is reported until then.
+    /// server was not down, so the next login does not trigger slow start. The last failure is reported until then.
     pub(super) fn reset(&mut self, now: Instant) {
         self.failures = 0;
         self.is_probing = false;
         self.reset_at = Some(now);
     }
 
-    /// Whether the failure of a login that began at this time counts.
+    /// Whether the failure of a login that started at `started_at` counts toward opening the circuit.
     pub(super) fn counts(&self, began: Instant) -> bool {
         self.reset_at <= Some(began)
     }

@@ -55,9 +55,9 @@ pub(in crate::origin::postgres) struct Connections {
     inferred: Arc<Mutex<Option<Inferred>>>,
 }
 
-/// The timeline of a replica that cannot report it yet.
+/// The inferred timeline of a replica that cannot report it yet.
 struct Inferred {
-    /// The start time of the postmaster for which it holds.
+    /// The start time of the postmaster to which the timeline applies.
     started: String,
     timeline: u32,
 }
@@ -72,7 +72,7 @@ pub(in crate::origin::postgres) struct Connection {
     /// Released after the connection has returned to the pool.
     _permit: Permit,
     is_discarded: AtomicBool,
-    /// Begins a transaction around each statement: behind a pooler, or to wait longer for a lock.
+    /// The SQL that begins a transaction around each statement. Set behind a pooler, or to wait longer for a lock.
     pub(in crate::origin::postgres) begin: Option<Arc<str>>,
     /// Held while requests are sent, so that those of one transaction are consecutive.
     pub(in crate::origin::postgres) sending: ReentrantMutex<()>,
@@ -87,7 +87,7 @@ pub(in crate::origin::postgres) struct Connection {
     pub(in crate::origin::postgres) is_first: bool,
     /// When the login began.
     began: Instant,
-    /// When its server was accepted as the primary.
+    /// When the connection's server was accepted as the primary.
     accepted: Instant,
     /// None on a replica.
     timelines: Option<Timelines>,
@@ -96,7 +96,7 @@ pub(in crate::origin::postgres) struct Connection {
     inferred: Arc<Mutex<Option<Inferred>>>,
 }
 
-/// The credentials for each host of `address`, if they can change; else `address` has the password.
+/// Returns rotating credentials for each host of `address`. A static password is stored in `address` instead.
 ///
 /// # Errors
 /// The password file is unusable, or a token would be sent to an unverified server.
@@ -334,7 +334,8 @@ impl Connections {
         self.dialer.is_refused()
     }
 
-    /// Whether the last login was rejected, as opposed to reaching no wanted server. None if it succeeded.
+    /// Whether the last login was rejected, as opposed to reaching no server with the target role. `None` if it
+    /// succeeded.
     pub(in crate::origin::postgres) fn is_rejected(&self) -> Option<bool> {
         self.dialer.is_rejected()
     }

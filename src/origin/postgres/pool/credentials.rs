@@ -49,7 +49,7 @@ struct CredentialCache {
     source: Source,
     /// The last credential that was read successfully, and the time of the read.
     last: parking_lot::Mutex<Option<(Credential, Instant)>>,
-    /// Held while the source is read. Has the end time and cause of the last failed read.
+    /// Held while the source is read. Stores the end time and error of the last failed read.
     reading: Mutex<Option<(Instant, String)>>,
     /// The error of the last refresh, if it failed and the cached credential is in use.
     last_error: parking_lot::Mutex<Option<String>>,

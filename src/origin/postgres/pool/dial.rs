@@ -260,7 +260,7 @@ impl DialerState {
         }
     }
 
-    /// Waits until the node knows the cluster's timelines. If they have changed, a refused server is retried at once.
+    /// Waits until the node has received the cluster's timelines. If they have changed, the login backoff ends at once.
     async fn await_timelines(&self) -> Result<(), ConnectError> {
         if !self.role.is_primary {
             return Ok(());
@@ -297,7 +297,7 @@ impl DialerState {
         Ok(endpoints)
     }
 
-    /// Tries the addresses in turn until one has the wanted server.
+    /// Tries the addresses in turn until one reaches a server with the target role.
     async fn open(&self, permit: &Arc<Permit>) -> Result<Opened, ConnectError> {
         let began = Instant::now();
         update_outcome(|outcome| outcome.began = Some(began));

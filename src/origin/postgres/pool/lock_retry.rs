@@ -28,11 +28,11 @@ const REST_FACTOR: u32 = 4;
 /// A paced retry that runs for this long is probably not blocked, so the next retry may start.
 const TURN_MAX: Duration = Duration::from_millis(200);
 
-/// How long one statement per server may stay in PostgreSQL's lock queue. Retries alone would rarely get between
-/// exclusive locks that follow each other without a gap.
+/// How long one statement per server may stay in PostgreSQL's lock queue. Retries alone would rarely acquire a lock
+/// between back-to-back exclusive locks.
 const QUEUED_MAX: Duration = Duration::from_secs(1);
 
-/// The limit when connections are scarce. An unsuccessful wait is then followed by a pause.
+/// The lock queue timeout when connections are scarce. An unsuccessful wait is then followed by a pause.
 const QUEUED_MAX_SCARCE: Duration = Duration::from_millis(250);
 
 /// The minimum lane limit at which one lane can be dedicated to lock waits.
@@ -116,7 +116,7 @@ impl Server {
         blocked.insert(group, self.deadline());
     }
 
-    /// Makes one more attempt when it is due; none if that is after `deadline`.
+    /// Makes one more attempt when it is due. Returns `None` if that would be after `deadline`.
     async fn retry<T, E: AttemptError, F>(
         &self,
         group: GroupId,

@@ -4,7 +4,7 @@
 //!
 //! | Limit | Counts | Set by |
 //! |---|---|---|
-//! | `permits` | Every connection that the server knows, from before its login until the server has closed it | The node's share of `origin.connections`, at most `origin.max_connections` plus those that follow changes |
+//! | `permits` | Every connection to the server, from before its login until the server has closed it | The node's share of `origin.connections`, at most `origin.max_connections` plus those that follow changes |
 //! | `connections` | Usable connections, busy or idle (deadpool). It keeps and reuses them | The same, less those that follow changes (`reservation`) |
 //! | `lanes` | Connections in use by statements | The same, less one for WAL position queries if there are replicas. Lower while the server refuses more, or has just recovered |
 //! | A group's lanes | The connections of one group | Three quarters of the lanes |

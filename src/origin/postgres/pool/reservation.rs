@@ -1,6 +1,6 @@
 //! Divides a node's connections to the primary between loads and following changes. Pure.
 
-/// The inputs of the division.
+/// The inputs from which the connection limits are computed.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::origin::postgres) struct Budget {
     /// The node's share of `origin.connections`, if the cluster has assigned shares.

@@ -48,7 +48,7 @@ pub(in crate::origin::postgres) struct Server {
     is_monitored: bool,
     pub(super) is_pooled: bool,
     pub(super) locks: LockRetries,
-    /// When a connection was last in use; none unless the server has refused us further ones.
+    /// When a connection was last in use; `None` unless the server has refused further connections.
     used_at_limit: Mutex<Option<Instant>>,
     /// The timelines' `valid_since` when superseded connections were last closed.
     valid_since: Mutex<Instant>,
@@ -111,7 +111,7 @@ impl Server {
     /// Creates the pool for `url` with the limits in `section`. `wanted` replaces the default `target_session_attrs`.
     ///
     /// # Errors
-    /// The URL, or a file that it or `login` names, is invalid.
+    /// The URL is invalid, or so is a file that the URL or `login` refers to.
     pub(in crate::origin::postgres) fn open(
         url: &config::PostgresUrl,
         section: &config::OriginConfig,
@@ -211,7 +211,7 @@ impl Server {
         Ok(connection)
     }
 
-    /// Handles the outcome of a login that may show that the server has recovered.
+    /// Begins slow start if a login has shown that the server has recovered.
     fn handle_recovery(&self, has_recovered: bool) {
         let server = &self.name;
         if has_recovered {
@@ -308,7 +308,7 @@ impl Server {
         }
     }
 
-    /// Whether this node has just been using the last connection slots that the server had.
+    /// Whether this node has recently used the server's last free connection slots.
     fn had_last_slots(&self) -> bool {
         let used = *self.used_at_limit.lock();
         used.is_some_and(|used| used.elapsed() < self.load_timeout)
@@ -343,7 +343,7 @@ impl Server {
         // Keep the connection out of the pool, since cancellation would leave a query in flight.
         connection.discard();
         let result = query(&connection).await;
-        // Keep it after a query error too, because a new login would not help.
+        // Retain the connection even after a query error, because a new login would not help.
         let may_stay = self.connections.limit() > 1;
         *monitor = Some(connection).filter(|existing| may_stay && !existing.client().is_closed());
         result
@@ -367,7 +367,7 @@ impl Server {
     /// Checks the `history` that an open connection to the primary has reported.
     ///
     /// # Errors
-    /// The connection leads to a former primary. All connections are closed then.
+    /// The connection leads to a former primary, in which case all connections are closed.
     pub(in crate::origin::postgres) fn verify(&self, history: History) -> Result<(), PgError> {
         let used = self.timelines().use_primary(history, self.endpoint());
         used.map(drop).map_err(|message| {

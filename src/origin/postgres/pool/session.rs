@@ -27,8 +27,8 @@ const OUTPUT_SETTINGS: [(&str, &str); 7] = [
 /// `lc_monetary` also defines what a stored `money` value means: 1000 is ¥1,000 or $10.00.
 const LOCALES: [&str; 3] = ["lc_monetary", "lc_numeric", "lc_time"];
 
-/// The rows `o (name, value)`: each setting that the role overrides, with the database's value, or else `C`. The server's
-/// own value is hidden from a role that overrides it.
+/// A FROM item `o (name, value)` with each setting that the role overrides, and the database's value for it or else
+/// `C`. The server's own value is hidden from a role that overrides it.
 const ROLE_OVERRIDES: &str = "(SELECT split_part(c, '=', 1), coalesce((array_agg(split_part(c, '=', 2) \
        ORDER BY s.setdatabase DESC) FILTER (WHERE s.setrole = 0))[1], 'C') \
      FROM pg_catalog.pg_db_role_setting s, unnest(s.setconfig) c \
@@ -36,7 +36,7 @@ const ROLE_OVERRIDES: &str = "(SELECT split_part(c, '=', 1), coalesce((array_agg
        AND s.setdatabase IN (0, (SELECT oid FROM pg_catalog.pg_database WHERE datname = current_database())) \
      GROUP BY 1 HAVING bool_or(s.setrole <> 0)) AS o (name, value)";
 
-/// A custom setting with a random value. A session that does not report it back is behind a pooler.
+/// The session marker: a custom setting with a random value. A session that does not report it back is behind a pooler.
 const MARK: &str = "gcache.session";
 
 /// Server-side TCP keepalives, so that a dead client holds its connection for 45 seconds instead of two hours.
@@ -53,7 +53,7 @@ const LOCK_TIMEOUT: Duration = Duration::from_millis(5);
 /// its commit is replayed, which can be long after the primary has released it.
 const REPLICA_LOCK_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// Begins a transaction like `begin`, with this lock timeout or none.
+/// Returns SQL that begins a transaction like `begin`, with the lock timeout `limit`. `None` disables the timeout.
 pub(in crate::origin::postgres) fn with_lock_timeout(
     begin: Option<&str>,
     limit: Option<Duration>,
@@ -68,9 +68,10 @@ pub(in crate::origin::postgres) fn with_lock_timeout(
 pub(in crate::origin::postgres) struct Session {
     pooler: Pooler,
     statement_timeout: Duration,
-    /// A server in recovery is a read replica, whose loads can fall back to the primary.
+    /// Whether the origin has read replicas. If so, a server in recovery is a replica, whose loads can fall back to the
+    /// primary.
     has_replicas: bool,
-    /// Begins each transaction behind a pooler. Clones share it, and each login updates it.
+    /// The SQL that begins each transaction behind a pooler. Clones share it, and each login updates it.
     transaction: Arc<Mutex<Option<Arc<str>>>>,
 }
 
@@ -105,7 +106,7 @@ impl Session {
         session
     }
 
-    /// Returns the `options` startup parameter: the operator's `given` options, gcache's settings and the marker.
+    /// Returns the `options` startup parameter: the operator's options, gcache's settings and the marker.
     pub(in crate::origin::postgres) fn options(&self, given: &str, mark: u64) -> String {
         if self.pooler == Pooler::Transaction {
             return given.to_owned();
@@ -127,7 +128,8 @@ impl Session {
         self.transaction.lock().clone()
     }
 
-    /// `locales` are the names and quoted values that replace the role's.
+    /// Rebuilds the SQL that begins a transaction. `locales` are the names and quoted values that replace the role's
+    /// settings.
     fn set_transaction(&self, locales: &[(&str, &str)]) {
         if self.pooler == Pooler::None {
             return;
@@ -137,7 +139,7 @@ impl Session {
             begin += &format!("; SET LOCAL {name} = '{value}'");
         }
         for name in LOCALES {
-            // DEFAULT undoes what another client has set in the session.
+            // DEFAULT overrides any value that another client has set in the session.
             let replaced = locales.iter().find(|(replaced, _)| *replaced == name);
             let value = replaced.map_or("DEFAULT", |(_, value)| *value);
             begin += &format!("; SET LOCAL {name} = {value}");
@@ -155,7 +157,7 @@ impl Session {
         mark: u64,
     ) -> Result<bool, SessionError> {
         let has_mark = format!("coalesce(current_setting('{MARK}', true), '') = '{mark}'");
-        // Nothing is set unless the session has the mark.
+        // Nothing is set unless the session has the marker.
         let (columns, locale) = match self.pooler {
             Pooler::None => (
                 format!(

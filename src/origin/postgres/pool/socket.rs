@@ -36,7 +36,7 @@ pub(super) struct Socket {
 }
 
 impl Socket {
-    /// Connects to `to` with the timeout and TCP options in `config`.
+    /// Connects to `endpoint` with the timeout and TCP options in `config`.
     pub(super) async fn connect(
         to: &url::Endpoint,
         config: &Config,

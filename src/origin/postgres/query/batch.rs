@@ -20,7 +20,7 @@ pub(in crate::origin::postgres) struct RowSink<'a, 'b> {
 }
 
 impl<'a, 'b> RowSink<'a, 'b> {
-    /// A load whose keys have no rows yet.
+    /// Creates a sink in which no key has a row yet.
     pub(in crate::origin::postgres) fn new(keys: &'a [Bytes], on_row: &'a mut Land<'b>) -> Self {
         Self {
             keys,
@@ -113,7 +113,7 @@ impl KeySet {
             .collect()
     }
 
-    /// Returns those of these keys that have no row yet.
+    /// Returns the key numbers in `numbers` that have no row yet.
     pub(in crate::origin::postgres) fn left(
         &self,
         sink: &RowSink<'_, '_>,

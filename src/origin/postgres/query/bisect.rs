@@ -10,7 +10,7 @@ use crate::origin::postgres::error::{Failure, PgError, Scope, is_lock_timeout};
 /// A failed batch of at most this many keys is retried key by key, which takes fewer statements than bisecting it.
 const SINGLES_MAX: usize = 4;
 
-/// Keys of a load that go in one statement, by their numbers.
+/// The keys of one statement, identified by their numbers in the load's key set.
 pub(super) struct Batch {
     pub(super) keys: Vec<usize>,
     /// The maximum size of a value that the statement returns.
@@ -41,7 +41,7 @@ impl Work<'_> {
         self.is_split |= batch.keys.len() > size;
     }
 
-    /// Queues the keys of a batch that has failed in smaller parts.
+    /// Splits a failed batch into smaller batches and queues them.
     pub(super) fn bisect(&mut self, batch: &Batch) {
         let keys = batch.keys.len();
         self.split(
@@ -81,7 +81,7 @@ impl Work<'_> {
         });
     }
 
-    /// Handles a failed statement for `sent` keys. Retries the keys in `left` in smaller batches to isolate the bad
+    /// Handles a failed statement for `sent` keys. Retries the `remaining` keys in smaller batches to isolate the bad
     /// key.
     ///
     /// # Errors
@@ -111,7 +111,7 @@ impl Work<'_> {
             return Err(error);
         }
         match left.keys[..] {
-            // The key that caused the failure has its error already.
+            // The error was already delivered to the key that caused the failure.
             _ if scope == Scope::FailedKey && left.keys.len() < sent => self.batches.push(left),
             [number] if sent == 1 => {
                 if error.kind == LoadErrorKind::BadKey {

@@ -14,10 +14,10 @@ const NESTING_MAX: usize = 8;
 /// The maximum number of tokens in a type name, or in the arguments on one side of a key.
 const RUN_MAX: usize = 16;
 
-/// Words before a parenthesis that end a conversion.
+/// Keywords and functions that consume the keys, so that their parentheses are not part of a conversion.
 const CONSUMERS: &str = "any all some in unnest values";
 
-/// Words before a parenthesis that merely groups.
+/// Keywords after which parentheses only group an expression.
 const KEYWORDS: &str = "select where and or not on when then else";
 
 /// Words that continue a type name.
@@ -77,7 +77,7 @@ impl<'a> Tokens<'a> {
         self.0.get(index).copied().unwrap_or_default()
     }
 
-    /// The token `back` places before an index; empty before the start.
+    /// The token `distance` positions before `index`; empty before the start.
     fn before(&self, index: usize, back: usize) -> &'a str {
         index.checked_sub(back).map_or("", |index| self.at(index))
     }

@@ -37,7 +37,7 @@ fn wire_type(format: KeyFormat) -> KeyType {
     }
 }
 
-/// The type of the array that keys of a format are sent in.
+/// The array type in which keys of `format` are sent.
 fn array_type(format: KeyFormat) -> Type {
     match wire_type(format) {
         KeyType::Text => Type::TEXT_ARRAY,

@@ -30,7 +30,7 @@ use crate::topology::model::group::{CacheGroup, GroupSource};
 /// Which servers a load may use, and how long it waits for the primary.
 #[derive(Clone, Copy)]
 pub(in crate::origin::postgres) struct Routing<'a> {
-    /// In the order of the keys. If empty, all keys need the primary.
+    /// The freshness requirement of each key. If empty, all keys need the primary.
     pub(in crate::origin::postgres) needs: &'a [Need],
     /// If set, keys fail as soon as the primary is unreachable or has been silent for this long.
     pub(in crate::origin::postgres) max_silence: Option<Duration>,
@@ -53,7 +53,7 @@ struct Load<'a, 'keys, 'land> {
     deadline: Instant,
 }
 
-/// The error of keys that were not tried on their own. Its kind is never cached.
+/// The error for keys that were not retried individually before the deadline. Its kind is never cached.
 fn out_of_time() -> PgError {
     let message = "origin.timeout expired before this key's turn, because its batch had to be split into many \
         statements; retry";
@@ -162,7 +162,7 @@ impl<'a, 'keys, 'land> Load<'a, 'keys, 'land> {
         // The parts run concurrently to completion, so that a server delays and fails only its own keys.
         let parts = self.route(routing.needs).into_iter();
         let parts = parts.map(|(keys, target)| self.part(keys, target, routing.max_silence));
-        // A rejected statement comes first: it is retried with a new plan.
+        // Prefer the error of a rejected statement, because it triggers a retry with a new plan.
         let errors = join_all(parts).await.into_iter().filter_map(Result::err);
         let error = errors.min_by_key(|error| error.kind != LoadErrorKind::BadStatement);
         error.map_or(Ok(()), Err)
@@ -259,7 +259,7 @@ impl<'a, 'keys, 'land> Load<'a, 'keys, 'land> {
     /// Queries one server until each of `keys` has its row.
     ///
     /// If one row makes the primary's query fail, the batch is bisected so that the other keys are served. This takes
-    /// at most twice as many statements as keys. A replica's first failure is final, unless it stands in for the primary.
+    /// at most twice as many statements as keys. A replica's first failure is final, unless the load is unfenced.
     async fn run(&self, keys: &[usize], target: &Target) -> Result<(), PgError> {
         let mut work = Work {
             key_set: &self.key_set,
@@ -289,7 +289,7 @@ impl<'a, 'keys, 'land> Load<'a, 'keys, 'land> {
         sent
     }
 
-    /// Sends the batches of `work`, and those that their results add.
+    /// Sends the batches of `work`, including any that are queued as results arrive.
     async fn send_all(&self, work: &mut Work<'_>, target: &Target) -> Result<(), PgError> {
         let mut is_first = true;
         while let Some(Batch { keys, max_row }) = work.batches.pop() {
@@ -309,7 +309,7 @@ impl<'a, 'keys, 'land> Load<'a, 'keys, 'land> {
                 deadline: self.deadline,
             };
             let execute = pin!(self.shared.execute(&request));
-            // The caller's timeout would be cached for keys that were never tried.
+            // Stop before the caller's timeout, whose error would be cached for keys that were never tried.
             let summary = if std::mem::take(&mut is_first) || !work.is_split {
                 execute.await
             } else if Instant::now() < self.deadline {
@@ -378,7 +378,7 @@ impl<'a, 'keys, 'land> Load<'a, 'keys, 'land> {
         }
     }
 
-    /// Keeps later loads from running into the same failure.
+    /// Records a replica's failure, so that later loads avoid it.
     fn replica_failed(&self, replica: &Replica, failure: &Failure) {
         tracing::debug!(error = %failure.error, "read replica query failed, retrying on the primary");
         match failure.scope {

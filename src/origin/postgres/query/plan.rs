@@ -47,7 +47,7 @@ pub(in crate::origin::postgres) struct Plan {
 }
 
 impl Plan {
-    /// Makes the plan of a group on `connection`.
+    /// Builds the plan of a group on `connection`.
     ///
     /// # Errors
     /// The table, columns or query are invalid, the role lacks a privilege, or PostgreSQL is unavailable.

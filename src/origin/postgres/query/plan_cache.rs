@@ -26,7 +26,7 @@ pub(in crate::origin::postgres) struct CachedPlan {
 }
 
 impl CachedPlan {
-    /// Whether the group was reset or its tables have changed since.
+    /// Whether the group was reset or its tables have changed since the plan was built.
     fn is_outdated(&self, group: &CacheGroup) -> bool {
         self.generation < group.generation || self.schema.has_changed()
     }
@@ -37,7 +37,7 @@ impl OriginState {
         Arc::clone(self.plans.lock().entry(group).or_default())
     }
 
-    /// The group's plan, from `make` if there is none for its source or it is outdated.
+    /// Returns the group's cached plan, or calls `build` if it is missing, outdated or for a different source.
     pub(in crate::origin::postgres) async fn plan<F>(
         &self,
         group: &CacheGroup,
@@ -61,7 +61,7 @@ impl OriginState {
         Ok(plan)
     }
 
-    /// Makes a plan from the catalog of `server`, waiting for locks until `deadline`.
+    /// Builds a plan from the catalog of `server`, waiting for locks until `deadline`.
     pub(in crate::origin::postgres) async fn make(
         &self,
         server: &Server,

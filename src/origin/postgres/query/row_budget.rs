@@ -68,7 +68,7 @@ pub(in crate::origin::postgres) struct MemoryPermit(
 #[derive(Default)]
 pub(in crate::origin::postgres) struct GroupBudget {
     free: std::sync::OnceLock<Arc<Semaphore>>,
-    /// Bytes; 0 until the first long row.
+    /// The expected row size in bytes; 0 until the first large row.
     expected: AtomicU64,
 }
 

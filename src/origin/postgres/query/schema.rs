@@ -44,7 +44,7 @@ const FINGERPRINTS: &str = "WITH RECURSIVE used (place, oid, names) AS ( \
        FROM pg_catalog.pg_class c WHERE c.oid = u.oid OFFSET 0) AS c \
      GROUP BY u.place";
 
-/// The state of the relations that a group reads, taken before its plan is made.
+/// A snapshot of the relations that a group reads, taken before its plan is built.
 #[derive(Debug, Default)]
 pub(in crate::origin::postgres) struct Schema {
     /// The names of the relations and their schemas. Empty if there is nothing to watch.
@@ -96,7 +96,7 @@ impl Schema {
     }
 }
 
-/// Marks those of `schemas` that differ from the catalog.
+/// Marks each of `schemas` that differs from the catalog as changed.
 ///
 /// # Errors
 /// The catalog cannot be read.

@@ -81,7 +81,7 @@ pub(in crate::origin::postgres) async fn run(
     read
 }
 
-/// Checks that the statement sent next on `connection` sees everything that `needs` require.
+/// Checks that the next statement on `connection` reads data that satisfies all `needs`.
 async fn check_fence(connection: &Connection, needs: &[Need]) -> Result<(), Failure> {
     if connection.meets(needs) {
         return Ok(());

@@ -207,7 +207,7 @@ impl Table<'_> {
         let Some(row) = rows.first() else {
             return Ok(TableProperties::default());
         };
-        // PostgreSQL would take `t.to_json` for a function call on the whole row.
+        // PostgreSQL would interpret `t.to_json` as a function call on the whole row.
         if let Some(unknown) = row.get::<_, Option<&str>>(4) {
             return Err(bad_statement(format!(
                 "columns lists {unknown:?}, but the table {} has no such column; names are case-sensitive",
@@ -227,7 +227,7 @@ fn qualified(column: &str) -> String {
     format!("t.{}", quote_identifier(column))
 }
 
-/// Returns the value's expression, and what it needs at the end of the FROM clause.
+/// Returns the value's expression, and any join that it requires at the end of the FROM clause.
 fn value_sql(value: &GroupValue) -> (String, String) {
     match value {
         GroupValue::Column(name) => (qualified(name), String::new()),

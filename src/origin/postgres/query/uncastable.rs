@@ -1,6 +1,6 @@
 //! Determines whether a conversion error was caused by the key or by the row.
 //!
-//! PostgreSQL reports both alike: "integer out of range" names no value. A key is to blame if one of the query's
+//! PostgreSQL reports both alike: "integer out of range" names no value. A key is the cause if one of the query's
 //! conversions fails with the same SQLSTATE and message on the key alone. No row can have such a key.
 
 use std::fmt::Write;

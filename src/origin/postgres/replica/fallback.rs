@@ -10,7 +10,7 @@ use tokio::time::Instant;
 /// A replica compared with the last sample of the primary.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Comparison {
-    /// Whether it is a replica of the same database, and has not diverged.
+    /// Whether the replica belongs to the primary's database and has not diverged.
     pub(super) is_sound: bool,
     pub(super) timeline: u32,
     pub(super) primary_timeline: u32,
@@ -27,15 +27,16 @@ pub(super) struct Comparison {
 /// The state that determines a replica's eligibility as a fallback.
 #[derive(Debug, Default)]
 pub(super) struct Eligibility {
-    /// When it was last known to follow the current primary.
+    /// When the replica was last known to follow the current primary.
     current_at: Option<Instant>,
-    /// The LSN that it must replay after excess lag. A restart of the primary resets the measured lag, but not this.
+    /// The LSN that the replica must replay after excess lag. Unlike the measured lag, it survives a restart of the
+    /// primary.
     required_lsn: u64,
 }
 
 impl Eligibility {
-    /// Whether the replica may be read. One that has not followed a change of the primary may be read for `max_lag`,
-    /// because it cannot have missed older writes.
+    /// Updates the state, and returns whether the replica may be read. A replica that has not followed a change of the
+    /// primary may be read for `max_lag`, because it cannot have missed older writes.
     pub(super) fn update(&mut self, replica: Comparison, max_lag: Duration, now: Instant) -> bool {
         let newest = replica.primary_timeline.max(replica.highest_timeline);
         let has_followed = replica.timeline > replica.primary_timeline;

@@ -29,9 +29,9 @@ pub(super) struct Identity {
 #[derive(Clone, Debug)]
 pub(super) struct PrimaryWal {
     pub(super) identity: Identity,
-    /// For fences: an asynchronous commit is visible before it is flushed.
+    /// The insert position, used for fences because an asynchronous commit is visible before it is flushed.
     pub(super) inserted: Position,
-    /// For lag: only flushed WAL is sent to replicas.
+    /// The flush LSN, used for lag because only flushed WAL is sent to replicas.
     pub(super) flushed: u64,
     /// One past the highest completed transaction ID.
     pub(super) next_xid: i64,
@@ -59,7 +59,7 @@ impl PrimaryWal {
             && self.inserted.lsn >= earlier.inserted.lsn
     }
 
-    /// Whether WAL that an `earlier` sample showed as flushed is gone.
+    /// Whether the primary has lost WAL that an `earlier` sample showed as flushed.
     pub(super) fn has_lost_wal(&self, earlier: &Self) -> bool {
         self.identity.system_id == earlier.identity.system_id
             && self.inserted.timeline == earlier.inserted.timeline
@@ -86,11 +86,13 @@ pub(super) struct Lineage {
 }
 
 impl Lineage {
-    /// Compares a sample of the replica with a *later* sample of the primary. `previous` is the primary's sample before.
+    /// Compares a sample of the replica with a *later* sample of the primary. `previous` is the primary's preceding
+    /// sample.
     ///
     /// A replica that was ahead stays diverged when the primary's WAL overtakes it. It recovers when it replays beyond
-    /// its own WAL, which PostgreSQL does only if the records link up, or when its WAL has become shorter and is level
-    /// with the primary's, as after a rebuild. Shorter alone is not enough: a restart replays from the last restartpoint.
+    /// the point of divergence, which PostgreSQL does only if the WAL records are contiguous, or when its WAL has
+    /// become shorter and has caught up with the primary's, as after a rebuild. Shorter WAL alone is not enough,
+    /// because a restart replays from the last restartpoint.
     ///
     /// The replica may have received more WAL from the old primary since its last sample, so only a sample taken after
     /// the restore was noticed shows where its WAL ends.
@@ -131,10 +133,10 @@ impl Lineage {
 
     /// Returns the primary's timeline if the replica follows it but reports a lower one.
     ///
-    /// Without `pg_read_all_stats`, a quiet replica reports its old timeline until the next restartpoint. It is taken to
-    /// follow the primary once both its LSN and its transaction ID have equalled the primary's, before and after a
-    /// write. A replica that is stuck cannot do that, and one that follows another primary would have to receive the
-    /// same number of bytes and transactions twice.
+    /// Without `pg_read_all_stats`, an idle replica reports its old timeline until the next restartpoint. It is assumed
+    /// to follow the primary once both its LSN and its transaction ID have equalled the primary's, before and after a
+    /// write. A stalled replica cannot do that, and a replica of another primary would have to receive the same number
+    /// of bytes and transactions twice.
     pub(super) fn infer_timeline(
         &mut self,
         replica: &ReplicaWal,
@@ -153,7 +155,7 @@ impl Lineage {
         (earlier_timeline == timeline && earlier_xid < primary.next_xid).then_some(timeline)
     }
 
-    /// Whether the replica is of the primary's database and has not diverged, whatever its timeline and lag.
+    /// Whether the replica belongs to the primary's database and has not diverged, regardless of its timeline and lag.
     pub(super) fn is_sound(&self, replica: &ReplicaWal, primary: &PrimaryWal) -> bool {
         let (own, expected) = (&replica.identity, &primary.identity);
         !own.is_aurora

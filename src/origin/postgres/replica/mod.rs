@@ -304,7 +304,7 @@ impl Replicas {
         Ok((wal.identity.system_id, wal.inserted))
     }
 
-    /// Why a replica must not be read, by its last sample. Updates its lag metric.
+    /// Why a replica must not be read, based on its last sample. Updates its lag metric.
     fn exclusion_reason(&self, replica: &Replica, status: &ReplicaStatus) -> Option<String> {
         let (wal, at) = status.sample.as_ref()?;
         let lag = self.flushes.lock().lag(wal.replayed.lsn, *at);
@@ -331,7 +331,7 @@ fn history(identity: &Identity, position: Position) -> History {
     }
 }
 
-/// Why a replica's URL must not be used. `is_duplicate`: an earlier URL leads to the same server.
+/// Why a replica's URL must not be used. `is_duplicate` is set if an earlier URL leads to the same server.
 fn misconfiguration(replica: &Replica, is_duplicate: bool) -> Option<&'static str> {
     if is_reader_endpoint(replica.server.endpoint()) {
         return Some(READER_ENDPOINT);
@@ -381,7 +381,7 @@ impl Replica {
         let sample = async |connection: &Connection| wal::replica(connection).await;
         let sampled = timeout(limit, self.server.query_monitor(sample)).await;
         if let Ok(Err(_)) = sampled {
-            // It may have been promoted. The next login reads its timeline.
+            // The replica may have been promoted. The next login reads its timeline.
             self.server.retire_older(Instant::now());
         }
         sampled.unwrap_or_else(|_| {

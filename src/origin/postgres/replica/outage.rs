@@ -7,7 +7,7 @@ use tokio::time::{Instant, timeout};
 
 use super::fallback::Comparison;
 use super::lineage::PrimaryWal;
-// A cycle with the parent module: this file holds more methods of its types.
+// A cycle: this file adds methods to the parent module's types.
 use super::{LOGIN_TIMEOUT, Replica, ReplicaStatus, Replicas, history, wal};
 use crate::cache::LoadErrorKind;
 use crate::origin::postgres::error::{PgError, unavailable};
@@ -15,7 +15,7 @@ use crate::origin::postgres::pool::server::Server;
 use crate::origin::postgres::replica::reachability::{Contact, Reachability};
 
 impl Replicas {
-    /// Reads the primary's WAL position, and records what the attempt shows about its reachability.
+    /// Reads the primary's WAL position, and updates its reachability from the outcome.
     ///
     /// # Errors
     /// The primary does not respond, or is a former primary.
@@ -40,7 +40,7 @@ impl Replicas {
         })
     }
 
-    /// Updates the [`reachability`](Self::reachability) alone.
+    /// Samples the primary only to update its [`reachability`](Self::reachability).
     pub(in crate::origin::postgres) async fn probe(&self, primary: &Server) {
         let _recorded = self.sample_primary(primary).await;
     }

@@ -27,7 +27,7 @@ const RESULT_INTERVAL: Duration = Duration::from_millis(10);
 /// connections, so one group's short deadline must not lower this limit.
 const CLOSE_AFTER_SILENCE: Duration = Duration::from_secs(2);
 
-/// How long loads wait for a server after the last usable replica was lost. It may have been promoted.
+/// How long loads wait for a server after losing the last usable replica, which may have been promoted.
 const RETRY_WINDOW: Duration = Duration::from_millis(2_500);
 
 /// The interval between attempts within that window.
@@ -124,7 +124,7 @@ impl OriginState {
             }
         });
         tokio::select! {
-            // A login that is started and dropped would use up the circuit breaker's attempt.
+            // Check for an outage first: a login that is started and dropped would waste the circuit breaker's probe.
             biased;
             () = outage => {
                 let cause = self.primary.connections.last_error();

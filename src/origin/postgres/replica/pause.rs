@@ -1,4 +1,4 @@
-//! Keeps a group's loads off the read replicas after one was blocked there.
+//! Stops routing a group's loads to read replicas after a load was blocked on a replica.
 //!
 //! A replica that holds a lock on one table still passes its health check, so each miss would wait for it again.
 
@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The time between two probes. With the default `origin.timeout`, a stalled probe is overtaken before the next starts.
+/// The time between two probes. With the default `origin.timeout`, a stalled probe is hedged on the primary before the
+/// next probe starts.
 const PROBE_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Whether a group's loads may use replicas.

@@ -9,9 +9,9 @@ use tokio::time::Instant;
 /// The outcome of one query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::origin::postgres) enum Contact {
-    /// The primary responded, if only by rejecting the login.
+    /// The primary responded, possibly by rejecting the login.
     Responded,
-    /// The query timed out, or no current primary could be connected to.
+    /// The query timed out, or connecting to the current primary failed.
     Unreachable,
     /// The query failed for another reason, such as a closed connection.
     Inconclusive,
@@ -62,7 +62,7 @@ impl Reachability {
         self.responded >= Some(since)
     }
 
-    /// Whether another query would add nothing, because one is running or has failed.
+    /// Whether a query is in flight or has failed, which makes another query redundant.
     pub(in crate::origin::postgres) fn is_silent(&self) -> bool {
         self.silent_since.is_some()
     }

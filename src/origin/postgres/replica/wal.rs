@@ -24,8 +24,8 @@ const IDENTITY: &str = "pg_catalog.txid_snapshot_xmax(pg_catalog.txid_current_sn
 /// The insert position, the timeline and the flush position, each adjusted to one that a replica can replay.
 ///
 /// On an empty page, the insert position is after the page header: 24 bytes, or 40 at the start of a segment. The WAL
-/// writer flushes whole pages, so a flush position at a page boundary can be inside a record. Two pages before it is
-/// before the start of an ordinary record.
+/// writer flushes whole pages, so a flush position at a page boundary can be inside a record. It is then moved back two
+/// pages, which precedes the start of any ordinary record.
 static PRIMARY: LazyLock<String> = LazyLock::new(|| {
     format!(
         "SELECT l - CASE WHEN (l - 40) % f = 0 THEN 40 WHEN (l - 24) % b = 0 THEN 24 ELSE 0 END, \
@@ -70,8 +70,8 @@ pub(super) async fn primary(connection: &Connection) -> Result<PrimaryWal, PgErr
     })
 }
 
-/// Also records the replay position with the connection: whatever it reads later is at least that recent. This holds
-/// for a connection and not for a server, which may have replayed less after a restart.
+/// Samples a replica, and records the replay position with the connection, whose later reads are at least that recent.
+/// This guarantee is per connection, because a server may have replayed less after a restart.
 pub(super) async fn replica(connection: &Connection) -> Result<ReplicaWal, PgError> {
     let started_at = CLOCK.elapsed();
     let columns = query(connection, &REPLICA).await?;

@@ -31,7 +31,7 @@ impl Session {
 /// Connects to the first of `endpoints` that is not a standby.
 ///
 /// # Errors
-/// The address and the cause for each of them.
+/// The message lists the address and the failure of each endpoint.
 pub(super) async fn connect(
     config: &Config,
     endpoints: &[Endpoint],

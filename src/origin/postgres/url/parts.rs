@@ -123,7 +123,7 @@ impl Parts {
             let (name, value) = pair.split_once('=').ok_or(UrlError::NotPair)?;
             let name = text(decode(name, "a parameter name")?, "a parameter name")?;
             let Some(known) = PARAMETERS.iter().find(|known| **known == name) else {
-                // What follows an unescaped & in a password looks like a parameter.
+                // The text after an unescaped & in a password looks like a parameter.
                 let is_name = name
                     .bytes()
                     .all(|byte| byte.is_ascii_alphabetic() || byte == b'_');

@@ -1,9 +1,9 @@
 //! Decides whether a query's result for one key can depend on the other keys in `$1`. Pure.
 //!
 //! PostgreSQL plans `SELECT * FROM (query) q WHERE q.key = one_key`, and pushes that condition down only where this
-//! preserves the result: through joins and through grouping or windows by the key, but not through a LIMIT. If it arrives
-//! beside every use of `$1`, each use merely tests that `one_key` is in the array, so the other keys cannot matter.
-//! Anything else counts as dependent.
+//! preserves the result: through joins and through grouping or windows by the key, but not through a LIMIT. If the
+//! condition reaches every plan node that uses `$1`, each use merely tests that `one_key` is in the array, so the other
+//! keys cannot matter. Any other query is treated as dependent.
 
 use std::collections::BTreeSet;
 
@@ -86,7 +86,7 @@ fn check_node<'a>(plan: &PlanTree<'a>, node: &Node<'a>) -> Option<&'static str> 
     })
 }
 
-/// Checks that the node that evaluates `unnest($1)` yields only the one key.
+/// Checks that the node that evaluates `unnest($1)` yields only the single key.
 fn check_unnest<'a>(plan: &PlanTree<'a>, node: &Node<'a>) -> Option<&'static str> {
     let scan = match node.kind() {
         "Function Scan" => Some(node),
@@ -111,7 +111,7 @@ pub(super) fn is_text(array_type: &str) -> bool {
     matches!(array_type, "text[]" | "character varying[]")
 }
 
-/// The types that a key array is cast to, if the expression is nothing else.
+/// The types that a key array is cast to, if the expression is only a key array with optional casts.
 fn key_array_types(tokens: &[Token<'_>]) -> Option<Vec<String>> {
     let Uncast { operand, types } = uncast(tokens);
     matches!(operand, [only] if is_keys(only)).then_some(types)
@@ -124,7 +124,7 @@ fn membership_operand<'t, 'a>(condition: &'t [Token<'a>]) -> Option<Uncast<'t, '
     (!left.iter().any(is_keys)).then(|| with_lossy_casts(left))
 }
 
-/// The expressions that the node compares with the one key.
+/// The expressions that the node compares with the single key.
 fn pinned<'t, 'a>(node: &'t Node<'a>) -> Vec<Uncast<'t, 'a>> {
     let is_key =
         |side: &[Token<'_>]| matches!(uncast(side).operand, [only] if only.text == ONE_KEY);

@@ -75,7 +75,7 @@ pub(in crate::origin::postgres) async fn columns(
         .await;
     let user_defined = user_defined.map_err(|error| of_statement(&error))?;
     if user_defined.len() != oids.len() {
-        // Dropped between the two statements.
+        // A type was dropped between the two statements.
         let message = "a column type changed while the statement was being checked";
         return Err(PgError::new(LoadErrorKind::Unavailable, message));
     }

@@ -1,7 +1,7 @@
 //! Runs EXPLAIN on a group's statement without a key.
 //!
-//! No invented key is valid for every cast, and the planner would prune partitions by it. The key arrays are therefore
-//! replaced with placeholders, whose value the planner does not know.
+//! No dummy key is valid for every cast, and the planner would prune partitions by it. The key arrays are therefore
+//! replaced with placeholders, whose value is unknown at planning time.
 
 use postgres_types::{Kind, Type};
 use serde_json::Value;
@@ -25,7 +25,7 @@ pub(super) struct Explained {
     pub(super) plan: Value,
     /// The form of the statement that was planned. It has no parameters, and must not be used to load rows.
     pub(super) statement: String,
-    /// A function rejected a NULL key array, so the plan does not show what happens to the keys.
+    /// A function rejected a NULL key array, so the plan does not show how the keys are used.
     pub(super) hides_keys: bool,
 }
 

@@ -46,7 +46,7 @@ pub(super) fn is_same(a: &[Token<'_>], b: &[Token<'_>]) -> bool {
     texts.eq(b.iter().map(|token| token.text))
 }
 
-/// The positions of the tokens outside all parentheses and brackets, including the outermost of those.
+/// The positions of the tokens outside all parentheses and brackets, including the outermost delimiters themselves.
 fn top_level(tokens: &[Token<'_>]) -> Vec<usize> {
     let (mut positions, mut depth) = (Vec::new(), 0_usize);
     for (at, token) in tokens.iter().enumerate() {
@@ -168,7 +168,7 @@ pub(super) fn columns(tokens: &[Token<'_>]) -> Vec<ColumnRef> {
     positions.filter_map(|at| column_at(tokens, at)).collect()
 }
 
-/// The column, if the expression is nothing else.
+/// Returns the column if the expression is a bare column reference.
 pub(super) fn as_column(tokens: &[Token<'_>]) -> Option<ColumnRef> {
     column_at(tokens, 0).filter(|_| tokens.len() == 3)
 }

@@ -132,7 +132,7 @@ async fn remedy(
 
 #[derive(Default)]
 struct Column {
-    /// Without a length, which would truncate keys.
+    /// The type name without a length modifier, which would truncate keys.
     type_name: String,
     /// A cast to text does not prevent the use of an index.
     is_text: bool,

@@ -43,7 +43,7 @@ impl OriginState {
     }
 }
 
-/// Returns the warnings for a usable group, and fails with the reason for any other.
+/// Returns the warnings for a group, or fails with the reason why the group is unusable.
 async fn warnings(
     connection: &Connection,
     definition: &GroupDefinition,

@@ -33,13 +33,13 @@ const UNVERIFIED: &str = "the key looks like a non-canonical number, UUID, date 
 /// The cached key types of one group.
 #[derive(Default)]
 pub(in crate::origin::postgres) struct KeyTypes {
-    /// From the latest plan, even if that has been discarded.
+    /// The key types from the latest plan, even if that plan has been discarded.
     known: Option<(GroupSource, Vec<KeyFormat>)>,
     /// The latest lookup, and the source that it is for.
     lookup: Option<(GroupSource, Lookup)>,
 }
 
-/// An attempt to make the group's plan, shared by all invalidations.
+/// An attempt to build the group's plan, shared by all invalidations.
 #[derive(Clone)]
 struct Lookup {
     started: Instant,
@@ -60,7 +60,7 @@ impl KeyTypes {
         self.known = Some((source.clone(), plan.key_types.clone()));
     }
 
-    /// Checks a key; none if the types of this source are unknown.
+    /// Checks a key. Returns `None` if the key types of `source` are unknown.
     fn check(&self, source: &GroupSource, key: &[u8]) -> Option<Result<(), PgError>> {
         let (_, types) = self.known.as_ref().filter(|(of, _)| of == source)?;
         Some(check_formats(types, key).map_err(|error| bad_key(error).into()))

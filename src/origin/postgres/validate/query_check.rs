@@ -33,7 +33,7 @@ pub(in crate::origin::postgres) async fn check_query(
             "the query locks rows, but gcache is read-only: remove FOR UPDATE and FOR SHARE",
         )
     };
-    // On its own first, so that only a complete statement is later embedded in another.
+    // Plan the query on its own first, so that only a complete statement is later embedded in another.
     let explained = match explain(connection, &[], query, std::slice::from_ref(array)).await {
         // Locking needs the UPDATE privilege, and granting that would not help.
         Err(error) if error.cause == Cause::PermissionDenied && has_locking_clause(query) => {

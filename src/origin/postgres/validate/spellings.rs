@@ -19,7 +19,7 @@ use crate::origin::postgres::query::one_shot::Parameter;
 use crate::sql_lexer::Token;
 use crate::topology::model::keys::KeyType;
 
-/// Words before a parenthesis that do not convert what is in it.
+/// Keywords and functions that do not convert their parenthesized argument.
 const NOT_CONVERSIONS: [&str; 7] = ["unnest", "any", "all", "and", "or", "not", "coalesce"];
 
 /// Returns the reason why the query can cache one row under several keys, if it can.
@@ -86,7 +86,7 @@ impl KeyUsage {
             let lookups = node
                 .field("Function Call")
                 .filter(|it| it.iter().any(is_keys));
-            // Beside a comparison with the unconverted key, conversions cannot match further spellings.
+            // If the node also compares the unconverted key, conversions cannot match further spellings.
             let mut sides = node
                 .conjuncts()
                 .filter_map(equality)

@@ -7,7 +7,7 @@ use crate::sql_lexer::{Kind, Token, tokenize};
 /// An object name as the catalog stores it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::origin::postgres) struct Name {
-    /// Empty if the search path decides.
+    /// Empty for an unqualified name, which is resolved through the search path.
     pub(in crate::origin::postgres) schema: String,
     pub(in crate::origin::postgres) name: String,
 }

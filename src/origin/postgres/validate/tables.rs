@@ -26,8 +26,8 @@ pub(super) struct Table {
     pub(super) has_storage: bool,
 }
 
-/// Returns the tables that `plan` scans, then the relation that the SQL name `named` denotes, if it is another one: a view
-/// has privileges of its own.
+/// Returns the tables that `plan` scans, followed by the relation with the SQL name `source_table` if it is not among
+/// them. That relation can be a view, which has its own privileges.
 ///
 /// # Errors
 /// The system catalog cannot be read.

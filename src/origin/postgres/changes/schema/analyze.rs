@@ -80,7 +80,7 @@ pub(super) async fn analyze(
     })
 }
 
-/// The group's `follow` list, with `follow = true` spelled out.
+/// The group's `follow` list, with `follow = true` expanded to an explicit entry.
 pub(super) fn entries(spec: &GroupDefinition) -> Vec<FollowedTable> {
     let listed = spec
         .follow
@@ -100,7 +100,7 @@ pub(super) fn entries(spec: &GroupDefinition) -> Vec<FollowedTable> {
     }
 }
 
-/// A query without parameters that reads what `source` reads.
+/// Returns a query without parameters that reads the same relations as `source`.
 fn without_keys(source: &GroupSource) -> String {
     match source {
         GroupSource::Table { table, .. } => format!("SELECT FROM {}", TableName::of(table).sql()),
@@ -111,7 +111,8 @@ fn without_keys(source: &GroupSource) -> String {
     }
 }
 
-/// Replaces `$1` with a subquery, which the planner does not evaluate, so that no function is called with a made-up value.
+/// Replaces `$1` with a subquery, which the planner does not evaluate, so that no function is called with a dummy
+/// value.
 fn without_input(query: &str, array: &Type) -> String {
     let input = format!("((SELECT NULL)::pg_catalog.{})", array.name());
     replace_parameters(query, |number| (number == 1).then(|| input.clone()))
@@ -147,7 +148,7 @@ async fn check_mapping(session: Session<'_>, mapping: &Mapping) -> Result<Vec<u3
             "it returns {returned} columns; expected {parts}, one for each part of the key"
         )));
     }
-    // The whole statement, so that a result that cannot be cast to a key is an error now.
+    // Check the full statement, so that a result that cannot be cast to a key fails here instead of at run time.
     locked_relations(
         session,
         &without_input(&mapping.statement, &Type::TEXT_ARRAY),

@@ -138,7 +138,7 @@ pub(super) struct Index {
 #[expect(clippy::struct_excessive_bools, reason = "independent catalog flags")]
 pub(super) struct Membership {
     pub(super) publication: String,
-    /// The table that the publication lists: this one or an ancestor. `None` for a whole schema or database.
+    /// The table that the publication lists: the relation itself or an ancestor. `None` for a whole schema or database.
     pub(super) through: Option<u32>,
     pub(super) is_filtered: bool,
     pub(super) has_column_list: bool,
@@ -165,7 +165,7 @@ impl Relation {
         self.columns.iter().find(|column| column.name == name)
     }
 
-    /// The primary key, unless it is deferrable and therefore no replica identity.
+    /// The primary key, unless it is deferrable and therefore unusable as a replica identity.
     pub(super) fn primary_key(&self) -> Option<&Index> {
         let mut indexes = self.indexes.iter();
         indexes.find(|index| index.is_primary && index.is_usable)
@@ -192,7 +192,7 @@ impl Relation {
 pub(super) struct Relations(BTreeMap<u32, Relation>);
 
 impl Relations {
-    /// Reads the relations with these OIDs or names. Those that do not exist are left out.
+    /// Reads the relations with these OIDs or names. Nonexistent relations are omitted.
     pub(super) async fn read(
         session: Session<'_>,
         oids: &[u32],

@@ -15,13 +15,13 @@ pub(super) enum Watched {
     Publication,
     /// A table, view or composite type.
     Relation(u32),
-    /// Which relations have this name, in this schema or in the search path.
+    /// The set of relations with this name, in this schema or in the search path.
     Name(QualifiedName),
     Enum(u32),
     Function(u32),
 }
 
-/// Returns the fingerprint of each set of objects. It is one statement, and waits for no lock on a user table.
+/// Returns the fingerprint of each set of objects, using one statement that locks no user table.
 pub(super) async fn read(
     client: &Client,
     groups: &[&BTreeSet<Watched>],

@@ -43,7 +43,8 @@ impl Identity {
         }
     }
 
-    /// The columns that it logs in `table`. `None` if UPDATE and DELETE would fail while the table is published.
+    /// The columns that this identity logs in `table`. `None` if UPDATE and DELETE would fail while the table is
+    /// published.
     pub(super) fn columns<'a>(&self, table: &'a Relation) -> Option<Vec<&'a str>> {
         let index = match self {
             Self::Full => return Some(table.columns.iter().map(|it| &*it.name).collect()),
@@ -86,9 +87,10 @@ pub(super) struct NewIndex {
 }
 
 impl IdentityChange {
-    /// Returns the cheapest identity that logs the `needed` columns, or `None` if the current one does.
+    /// Returns the cheapest identity that logs the `needed` columns, or `None` if the current identity already logs
+    /// them.
     ///
-    /// It keeps the columns of the current identity, on which other subscribers and groups may depend.
+    /// The new identity keeps the columns of the current identity, on which other subscribers and groups may depend.
     pub(super) fn choose(
         table: &Relation,
         needed: &BTreeSet<&str>,

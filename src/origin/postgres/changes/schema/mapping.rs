@@ -38,10 +38,10 @@ pub(super) struct Mapping {
 }
 
 impl Mapping {
-    /// A mapping from values of `input` to keys of the formats `key`.
+    /// Creates a mapping from values of the `input` column to keys whose parts have the formats in `key`.
     ///
     /// # Errors
-    /// Why the query or the column cannot be used.
+    /// The query or the column is unsupported.
     pub(super) fn new(
         position: usize,
         query: &str,

@@ -1,7 +1,8 @@
 //! Catalog analysis for `follow`: table dependencies, publication prerequisites and schema change detection.
 //!
-//! `analyze` matches a group against the catalog, and `publish` lists what the database lacks. The reader (`resolve`),
-//! `group plan` (`inspect`) and `changes sql` (`setup`) all use these two, so they agree on what can be followed.
+//! `analyze` matches a group against the catalog, and `publish` lists the missing prerequisites. The reader
+//! (`resolve`), `group plan` (`inspect`) and `changes sql` (`setup`) all use both modules, so they agree on which
+//! groups can be followed.
 
 mod analyze;
 mod catalog;

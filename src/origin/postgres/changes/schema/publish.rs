@@ -1,4 +1,4 @@
-//! Lists what a database lacks before it publishes the changes of a group's tables. Pure.
+//! Determines the missing prerequisites for publishing the changes of a group's tables. Pure.
 //!
 //! Publishing can make the application's UPDATE and DELETE fail. Each step therefore publishes a table in the same
 //! transaction that gives it a usable replica identity, and a table for which that is impossible is an error.
@@ -20,7 +20,7 @@ const MAX_PROBLEMS: usize = 8;
 
 const OTHER_PUBLICATION: &str = "set changes.publication to a new name";
 
-/// A table whose changes a group needs, with those of its descendants.
+/// A table that must be published for a group, together with its descendants.
 #[derive(Clone, Debug)]
 pub(super) struct Need {
     pub(super) table: u32,
@@ -28,13 +28,13 @@ pub(super) struct Need {
     pub(super) columns: Vec<String>,
 }
 
-/// The changes that a database needs.
+/// The missing prerequisites of a database.
 #[derive(Debug, Default)]
 pub(super) struct Missing {
     /// The statement that creates the publication, if it does not exist.
     pub(super) create_publication: Option<String>,
     pub(super) steps: Vec<Step>,
-    /// Problems that no script solves. If there is one, the steps must not be run.
+    /// Problems that a script cannot fix. If there are any, the steps must not be run.
     pub(super) errors: Vec<String>,
     pub(super) warnings: Vec<String>,
 }
@@ -47,7 +47,7 @@ pub(super) struct Step {
     pub(super) problem: String,
     /// The replica identity changes for the table or its partitions.
     pub(super) identities: Vec<IdentityChange>,
-    /// The statement that adds the table to the publication, unless it is in it.
+    /// The statement that adds the table to the publication, unless it is already published.
     pub(super) publish: Option<String>,
 }
 
@@ -71,7 +71,7 @@ impl Missing {
             .iter()
             .filter_map(|it| relations.get(it.table))
             .collect();
-        // A partitioned table comes before those of its partitions that are followed too.
+        // Order each partitioned table before its partitions, which may also be followed.
         roots.sort_by_cached_key(|root| (Reverse(relations.tree(root.oid).len()), root.oid));
         roots.dedup_by_key(|root| root.oid);
         for root in roots {
@@ -231,7 +231,7 @@ pub(super) fn with_remedy(problem: &str, sql: &str) -> String {
     format!("{problem}; use `gcache changes sql`, or run: {sql}")
 }
 
-/// Warns if each new partition of `root` will need the script again.
+/// Returns a warning if the script must be rerun for each new partition of `root`.
 fn new_partition_warning(
     server: &Server,
     root: &Relation,

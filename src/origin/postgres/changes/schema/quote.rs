@@ -1,7 +1,7 @@
 //! Quotes names and text for SQL that a user copies from a terminal. Pure.
 //!
-//! The result is one line without control characters, which printing would otherwise escape into different SQL. It has
-//! no dollar sign either, so it can stand in a dollar-quoted block.
+//! The result is one line without control characters, which would be escaped when printed and so change the SQL. It
+//! contains no dollar sign either, so it can be embedded in a dollar-quoted block.
 
 use std::fmt::Write as _;
 

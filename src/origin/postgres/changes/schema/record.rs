@@ -1,6 +1,6 @@
-//! The record of what `gcache changes sql` changed, from which `--undo` restores the earlier state. Pure.
+//! The record of the changes made by `gcache changes sql`, from which `--undo` restores the earlier state. Pure.
 //!
-//! It is a line of JSON at the end of the publication's comment, so it follows the database through dumps and restores.
+//! The record is a line of JSON at the end of the publication's comment, so it survives dumps and restores.
 
 use std::collections::BTreeSet;
 
@@ -39,7 +39,7 @@ pub(super) struct RecordedIdentity {
 }
 
 impl Record {
-    /// The record in the server's publication. A comment without a valid one is entirely the user's.
+    /// Reads the record from the publication's comment. A comment without a valid record is kept as the user's comment.
     pub(super) fn of(server: &Server) -> Self {
         let publication = server.publication.as_ref();
         let comment = publication.and_then(|it| it.comment.as_deref());

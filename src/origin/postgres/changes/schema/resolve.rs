@@ -20,7 +20,8 @@ use crate::topology::model::group::GroupDefinition;
 #[derive(Clone, Debug)]
 pub(crate) struct ResolvedGroup {
     pub(crate) rules: Vec<TableRule>,
-    /// The rules hold while [`fingerprints`] returns this. It is the same on every node and on physical replicas.
+    /// The rules are valid while [`fingerprints`] returns this value, which is the same on every node and on physical
+    /// replicas.
     pub(crate) fingerprint: u64,
     mappings: Vec<Mapping>,
     watched: BTreeSet<Watched>,
@@ -28,7 +29,7 @@ pub(crate) struct ResolvedGroup {
 }
 
 impl ResolvedGroup {
-    /// The rules number the mappings from 0.
+    /// The number of mappings. The rules refer to them by zero-based index.
     pub(crate) fn mapping_count(&self) -> usize {
         self.mappings.len()
     }
@@ -43,7 +44,7 @@ impl ResolvedGroup {
 /// Checks a followed group against the catalog. It uses transactions, so nothing else may use `client` meanwhile.
 ///
 /// # Errors
-/// Why the group cannot be followed, or cannot be checked now.
+/// The group cannot be followed, or the check failed transiently.
 pub(crate) async fn resolve(
     client: &Client,
     definition: &GroupDefinition,
@@ -52,8 +53,8 @@ pub(crate) async fn resolve(
     let session = Session::Dedicated(client);
     // Fails early on a server that is too old for the other statements.
     Server::read(session, publication, None).await?;
-    // The fingerprint is taken before the catalog is read for the rules, so that it misses no later change. That takes
-    // a first pass to find the objects.
+    // Take the fingerprint before reading the catalog for the rules, so that any later change is detected. This
+    // requires a first pass to find the objects.
     let watched = analyze(session, definition).await?.watched;
     let fingerprint = fingerprint::read(client, &[&watched], publication).await?[0];
     let server = Server::read(session, publication, None).await?;

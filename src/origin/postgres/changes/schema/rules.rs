@@ -1,4 +1,4 @@
-//! Turns a group's `follow` entries into the extractor's rules, and checks that they cover what the group reads. Pure.
+//! Turns a group's `follow` entries into the extractor's rules, and checks that they cover the tables it reads. Pure.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +16,7 @@ use crate::topology::model::names::spelling;
 pub(super) struct Definition<'a> {
     pub(super) source: &'a GroupSource,
     pub(super) entries: &'a [FollowedTable],
-    /// Named in the order of `entries`, followed by a table group's own table.
+    /// Read by name, in the order of `entries` and then, for a table group, its source table.
     pub(super) relations: &'a Relations,
 }
 
@@ -43,7 +43,8 @@ impl Definition<'_> {
         }
     }
 
-    /// Returns an error for each table that `reader` reads and no entry covers. `read` are the OIDs that it locks.
+    /// Returns an error for each table that `reader` reads and no entry covers. `read_oids` are the relations that it
+    /// locks.
     pub(super) fn omitted(&self, reader: &str, read: &[u32]) -> Vec<String> {
         let covered = self.covered(|_| true);
         let is_omitted = |table: &&Relation| {
@@ -98,7 +99,7 @@ impl Definition<'_> {
         errors
     }
 
-    /// The OIDs of the tables, with descendants, of the entries whose action is selected.
+    /// The OIDs of the tables, including descendants, of the entries whose action satisfies `is_selected`.
     pub(super) fn covered(&self, is_selected: impl Fn(&FollowAction) -> bool) -> BTreeSet<u32> {
         let entries = self.entries.iter().enumerate();
         let selected = entries.filter(|(_, entry)| is_selected(&entry.action));
@@ -129,7 +130,7 @@ impl Definition<'_> {
         }
     }
 
-    /// Checks that a group that follows its own table by columns does so by its key.
+    /// Checks that if a table group follows its source table by columns, these are its key columns.
     fn check_own_key(&self) -> Result<(), String> {
         let Some((table, key)) = self.own_table() else {
             return Ok(());

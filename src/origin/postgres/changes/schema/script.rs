@@ -45,7 +45,7 @@ impl Script {
         self.0.extend([text, "\n"]);
     }
 
-    /// Adds statements that succeed or fail together. A `DO` block does so whatever psql's error handling is.
+    /// Adds statements that succeed or fail together. A `DO` block is atomic regardless of psql's error handling.
     pub(super) fn atomic(&mut self, statements: &[String]) {
         if let [only] = statements
             && let Some(block) = only.strip_suffix("END;")
@@ -137,7 +137,7 @@ fn statements(step: &Step, record: &Record) -> Vec<String> {
         .chain(step.identity_statements())
         .collect();
     for change in &step.identities {
-        // The index of an earlier script is of no further use.
+        // An index that an earlier script created for the previous identity is no longer needed.
         if let Identity::Index(name) = &change.previous
             && (record.identity(&change.table)).is_some_and(|it| it.indexes.contains(name))
         {

@@ -1,4 +1,4 @@
-//! The server's replication settings, the nodes' role and the publication, and what they lack for logical replication.
+//! Checks the server's settings, the nodes' role and the publication for logical replication.
 
 use postgres_types::Type;
 use serde::Deserialize;
@@ -61,7 +61,7 @@ pub(super) struct Publication {
 }
 
 impl Server {
-    /// Reads the settings, and describes `role` or else the session's.
+    /// Reads the settings, with the attributes of `role` or else of the session's role.
     ///
     /// # Errors
     /// The server is too old or unavailable, or the role does not exist.

@@ -25,7 +25,7 @@ pub(super) enum Session<'a> {
 /// The time limit of a catalog query.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Time beyond a statement's limit for the server to report the timeout.
+/// Extra time beyond a statement's timeout, for the server to report the timeout.
 const GRACE: Duration = Duration::from_secs(5);
 
 impl Session<'_> {

@@ -51,7 +51,7 @@ pub(crate) enum Readiness {
 pub(crate) struct Setup {
     /// Settings that prevent following and that the script cannot change, each with its remedy.
     pub(crate) server_errors: Vec<String>,
-    /// In the order of the specs.
+    /// The readiness of each group, in the order of the definitions.
     pub(crate) groups: Vec<Readiness>,
     /// SQL for psql that prepares the supported groups; empty if nothing is missing.
     pub(crate) script: String,
@@ -59,13 +59,13 @@ pub(crate) struct Setup {
 }
 
 impl Setup {
-    /// Whether `group plan` accepts the `follow` of the spec at `index`.
+    /// Whether `group plan` accepts the `follow` of the definition at `index`.
     pub(crate) fn is_ready(&self, index: usize) -> bool {
         self.server_errors.is_empty() && self.groups.get(index) == Some(&Readiness::Ready)
     }
 }
 
-/// The combined needs of several groups.
+/// The combined prerequisites of several groups.
 struct Survey {
     groups: Vec<Readiness>,
     missing: Missing,
@@ -73,7 +73,7 @@ struct Survey {
 }
 
 impl Catalog {
-    /// Finds what the database lacks for these followed groups.
+    /// Determines the missing prerequisites for these followed groups.
     ///
     /// # Errors
     /// The database is unreachable, or a table stays locked.
@@ -110,8 +110,8 @@ impl Catalog {
         })
     }
 
-    /// Returns SQL that reverses the setup of the tables that `specs` follow, or of all tables. With `specs`, it is
-    /// the same before and after their setup script has run. It is empty if there is nothing to reverse.
+    /// Returns SQL that reverses the setup of the tables that `specs` follow, or of all tables. With `specs`, the
+    /// result is the same before and after their setup script has run. The SQL is empty if there is nothing to reverse.
     ///
     /// # Errors
     /// The database is unreachable or too old.

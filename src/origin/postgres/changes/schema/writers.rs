@@ -1,7 +1,7 @@
 //! Finds the transactions that are writing to a group's tables.
 //!
-//! The stream lacks what such a transaction wrote before its table was published or its group was added, so a group can
-//! start only after they have ended.
+//! The stream omits the rows that such a transaction wrote before its table was published or its group was added, so a
+//! group can start only after these transactions have ended.
 
 use postgres_types::Type;
 use tokio_postgres::Client;

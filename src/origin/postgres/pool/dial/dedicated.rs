@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
 use super::opened::Opened;
-// A cycle with the parent module: this file holds more methods of its types.
+// A cycle: this file adds methods to the parent module's types.
 use super::{Dialer, DialerState, login_error};
 use crate::config::Pooler;
 use crate::origin::postgres::error::{ConnectError, unavailable};
@@ -37,8 +37,8 @@ impl Dialer {
         self.0.address.wanted == TargetRole::Primary
     }
 
-    /// Logs in to the primary with one of `permits`, without a pooler. A failure is not logged, and does not count
-    /// against the logins for loads: a role may read tables and lack `REPLICATION`.
+    /// Logs in to the primary with one of `permits`, without a pooler. A failure is not logged and does not affect the
+    /// pool's circuit breaker, because a role that can read tables may lack `REPLICATION`.
     pub(in crate::origin::postgres) async fn open_dedicated(
         &self,
         purpose: Purpose,
@@ -70,8 +70,8 @@ impl Dialer {
 }
 
 impl DialerState {
-    /// Refuses a former primary in `changes.url`, so that the next host is tried. Unlike a host of `origin.url`, such a
-    /// server never decides which database the node serves.
+    /// Rejects a former primary in `changes.url`, so that the next host is tried. Unlike a host of `origin.url`, such a
+    /// server never determines which database the node serves.
     pub(super) fn accept_secondary_url(
         &self,
         history: Option<History>,

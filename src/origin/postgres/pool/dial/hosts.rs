@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use super::resolve::resolved;
-// A cycle with the parent module: this file holds more methods of its types.
+// A cycle: this file adds methods to the parent module's types.
 use super::{Dialer, DialerState};
 use crate::config;
 use crate::origin::Timelines;
@@ -18,7 +18,7 @@ use crate::origin::postgres::url::{self, Address, Endpoint};
 /// How long the first login of a process waits for the other hosts. Later logins do not wait.
 const FIRST_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long a background check waits for them.
+/// How long a background check waits for the other hosts.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The role of a URL in its origin: primary or replica.

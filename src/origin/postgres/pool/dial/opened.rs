@@ -29,7 +29,7 @@ impl Opened {
         (self.client, self.driver.keep())
     }
 
-    /// Ends the session properly, so that the server logs no lost connection.
+    /// Ends the session cleanly, so that the server does not log a lost connection.
     pub(in crate::origin::postgres) async fn close(self) {
         let Self {
             client, mut driver, ..

@@ -34,7 +34,7 @@ const NOT_PERMITTED: &str = "the database role may not open a replication connec
 const NO_WAL_SENDER: &str = "PostgreSQL has no free WAL sender (53300); raise max_wal_senders, \
     which requires a restart, so that 4 are free";
 
-/// A connection's bytes, after TLS if it is encrypted.
+/// A connection's byte stream, above TLS if it is encrypted.
 pub(in crate::origin::postgres) type Transport = Box<dyn TlsStream + Send + Unpin>;
 
 impl TlsStream for Socket {
@@ -127,7 +127,7 @@ fn refusal(error: &Error) -> ConnectError {
     }
 }
 
-/// A TLS connector for a transport whose encryption is already settled.
+/// A no-op TLS connector, for a transport that has already negotiated its encryption.
 struct Negotiated;
 
 impl TlsConnect<Shim> for Negotiated {
@@ -143,7 +143,7 @@ impl TlsConnect<Shim> for Negotiated {
 /// The driver's view of the transport.
 struct Shim {
     handover: Handover,
-    /// The unsent rest of the extended startup message; `None` until the driver has written its own.
+    /// The unsent remainder of the extended startup message; `None` until the driver has written the original message.
     startup: Option<BytesMut>,
 }
 

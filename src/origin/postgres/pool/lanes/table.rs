@@ -28,7 +28,7 @@ pub(in crate::origin::postgres) struct Limits {
 pub(in crate::origin::postgres) struct Counts {
     /// Open lanes.
     pub(in crate::origin::postgres) open: usize,
-    /// Lanes that are being opened, and for a moment those that are being closed.
+    /// Lanes that are being opened. Lanes that are being closed also count briefly.
     pub(in crate::origin::postgres) opening: usize,
     /// Statements that hold a slot.
     pub(in crate::origin::postgres) in_flight: usize,

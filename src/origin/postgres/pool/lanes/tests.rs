@@ -111,7 +111,7 @@ impl TestPool {
         }
     }
 
-    /// Starts a call that cannot be served yet, or has to open.
+    /// Starts a call that must wait, either in the queue or for its `open`.
     fn pending(&self, group: u8) -> Call {
         let mut call = self.call(group);
         assert!(call.poll().is_none(), "the call did not wait");
@@ -286,7 +286,7 @@ fn busy_groups_end_up_with_equal_parts() {
                     None => calls[group].push_back(call),
                 }
             }
-            // Release a slot only after the group has taken all that it can.
+            // Release a slot only after the group has acquired all available slots.
             drop(slots[group].pop_front());
             pool.check_invariants();
         }
