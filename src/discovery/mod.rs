@@ -77,27 +77,32 @@ struct DiscoveryState {
     /// The seeds that are addresses.
     addresses: Vec<NodeAddress>,
     names: Vec<Mutex<Name>>,
-    from: IpAddr,
+    source_ip: IpAddr,
     metrics: Metrics,
 }
 
 impl Discovery {
-    /// Resolves the names among `seeds` periodically until shutdown. `from` is the source address of outgoing
+    /// Resolves the names among `seeds` periodically until shutdown. `source_ip` is the source address of outgoing
     /// connections, and selects the address family of dual-stack names.
     #[must_use]
-    pub fn start(seeds: Vec<Seed>, from: IpAddr, registry: &Registry, shutdown: &Shutdown) -> Self {
+    pub fn start(
+        seeds: Vec<Seed>,
+        source_ip: IpAddr,
+        registry: &Registry,
+        shutdown: &Shutdown,
+    ) -> Self {
         let cloud_map = Arc::new(CloudMap::new(registry));
         let resolve: Resolve = Arc::new(move |seed| {
             let cloud_map = Arc::clone(&cloud_map);
-            Box::pin(async move { look_up(&seed, &cloud_map).await })
+            Box::pin(async move { lookup(&seed, &cloud_map).await })
         });
-        Self::start_with(resolve, seeds, from, registry, shutdown)
+        Self::start_with(resolve, seeds, source_ip, registry, shutdown)
     }
 
     fn start_with(
         resolve: Resolve,
         seeds: Vec<Seed>,
-        from: IpAddr,
+        source_ip: IpAddr,
         registry: &Registry,
         shutdown: &Shutdown,
     ) -> Self {
@@ -108,47 +113,51 @@ impl Discovery {
                 None => names.push(Mutex::new(Name::new(seed))),
             }
         }
-        let (done, pending_names) = watch::channel(names.len());
+        let (pending_sender, pending_names) = watch::channel(names.len());
         let shared = Arc::new(DiscoveryState {
             addresses,
             names,
-            from,
+            source_ip,
             metrics: Metrics::register(registry),
         });
-        let found = Self {
+        let discovery = Self {
             shared,
             pending_names,
         };
-        found.update_gauge();
-        let done = Arc::new(done);
-        for name in 0..found.shared.names.len() {
-            let (found, resolve, done) = (found.clone(), Arc::clone(&resolve), Arc::clone(&done));
+        discovery.update_gauge();
+        let pending_sender = Arc::new(pending_sender);
+        for name in 0..discovery.shared.names.len() {
+            let (discovery, resolve, pending_sender) = (
+                discovery.clone(),
+                Arc::clone(&resolve),
+                Arc::clone(&pending_sender),
+            );
             let stop = shutdown.clone();
             shutdown.spawn_critical("discovery", async move {
                 tokio::select! {
-                    () = found.refresh_loop(name, resolve, done) => {}
+                    () = discovery.refresh_loop(name, resolve, pending_sender) => {}
                     () = stop.begun() => {}
                 }
             });
         }
-        found
+        discovery
     }
 
     /// Waits up to 2 s for the first lookup of every name to succeed or fail. Cancel-safe.
     pub async fn settled(&self) {
         let mut pending_names = self.pending_names.clone();
-        let all = pending_names.wait_for(|pending_names| *pending_names == 0);
+        let attempted = pending_names.wait_for(|pending_names| *pending_names == 0);
         // An unresolved name must not prevent startup.
-        let _late = timeout(STARTUP_TIMEOUT, all).await;
+        let _timed_out = timeout(STARTUP_TIMEOUT, attempted).await;
     }
 
     /// Returns the distinct discovered node addresses, at most [`ADDRESSES_MAX`]. Every host is an IP address.
     #[must_use]
     pub fn places(&self) -> Vec<NodeAddress> {
-        let mut places = Vec::new();
+        let mut addresses = Vec::new();
         let mut add = |node_address: NodeAddress| {
-            if places.len() < ADDRESSES_MAX && !places.contains(&node_address) {
-                places.push(node_address);
+            if addresses.len() < ADDRESSES_MAX && !addresses.contains(&node_address) {
+                addresses.push(node_address);
             }
         };
         self.shared.addresses.iter().cloned().for_each(&mut add);
@@ -159,7 +168,7 @@ impl Discovery {
                 .map(|ip| node_address(ip, port))
                 .for_each(&mut add);
         }
-        places
+        addresses
     }
 
     /// Returns the addresses of `seed` in its latest successful lookup, or `seed` itself if it is an IP address.
@@ -186,16 +195,16 @@ impl Discovery {
     #[must_use]
     pub fn heard(&self) -> Option<Result<String, String>> {
         let now = Instant::now();
-        let each: Vec<_> = self
+        let statuses: Vec<_> = self
             .shared
             .names
             .iter()
             .map(|name| name.lock().status(now))
             .collect();
-        let is_healthy = each.iter().all(Result::is_ok);
-        let texts: Vec<_> = each
+        let is_healthy = statuses.iter().all(Result::is_ok);
+        let texts: Vec<_> = statuses
             .into_iter()
-            .map(|status| status.unwrap_or_else(|why| why))
+            .map(|status| status.unwrap_or_else(|reason| reason))
             .collect();
         let text = texts.join("; ");
         (!text.is_empty()).then_some(if is_healthy { Ok(text) } else { Err(text) })
@@ -227,7 +236,7 @@ impl Discovery {
         };
         for name in &self.shared.names {
             let name = name.lock();
-            if name.seed.port() == port && name.addresses().any(|known| known == address) {
+            if name.seed.port() == port && name.addresses().any(|ip| ip == address) {
                 return Listed::Yes;
             }
             if !name.is_conclusive(now) {
@@ -238,17 +247,22 @@ impl Discovery {
     }
 
     /// Resolves one name periodically.
-    async fn refresh_loop(&self, name: usize, resolve: Resolve, done: Arc<watch::Sender<usize>>) {
+    async fn refresh_loop(
+        &self,
+        name: usize,
+        resolve: Resolve,
+        pending_sender: Arc<watch::Sender<usize>>,
+    ) {
         let seed = self.shared.names[name].lock().seed.clone();
         let mut is_first = true;
         let mut mark_attempted = || {
             if std::mem::take(&mut is_first) {
-                done.send_modify(|pending_names| *pending_names -= 1);
+                pending_sender.send_modify(|pending_names| *pending_names -= 1);
             }
         };
         loop {
             let mut response = pin!(resolve(seed.clone()));
-            let (response, is_late) = match timeout(LOOKUP_TIMEOUT, &mut response).await {
+            let (response, is_timed_out) = match timeout(LOOKUP_TIMEOUT, &mut response).await {
                 Ok(response) => (response, false),
                 Err(_) => {
                     self.fail(name, format!("no response within {LOOKUP_TIMEOUT:?}"));
@@ -260,7 +274,7 @@ impl Discovery {
             match response {
                 Ok(addresses) => self.update(name, addresses),
                 // The timeout was already counted as a failure.
-                Err(_) if is_late => {}
+                Err(_) if is_timed_out => {}
                 Err(error) => {
                     is_throttled = error.kind() == io::ErrorKind::QuotaExceeded;
                     self.fail(name, error.to_string());
@@ -286,28 +300,28 @@ impl Discovery {
         };
         outcome.increment(1);
         let is_empty = addresses.is_empty();
-        let has_changed = name.update(addresses, self.shared.from, Instant::now());
+        let has_changed = name.update(addresses, self.shared.source_ip, Instant::now());
         if has_changed && is_empty {
             tracing::warn!(name = %name.seed, "seed has no address");
         } else if has_changed {
-            let addresses: Vec<_> = name.addresses().map(|it| it.to_string()).collect();
+            let addresses: Vec<_> = name.addresses().map(|ip| ip.to_string()).collect();
             tracing::info!(name = %name.seed, addresses = %addresses.join(","), "seed resolved");
         }
         drop(name);
         self.update_gauge();
     }
 
-    fn fail(&self, name: usize, why: String) {
+    fn fail(&self, name: usize, reason: String) {
         self.shared.metrics.failed.increment(1);
         let mut name = self.shared.names[name].lock();
-        if name.fail(why.clone()) {
-            tracing::warn!(name = %name.seed, why, "failed to resolve seed");
+        if name.fail(reason.clone()) {
+            tracing::warn!(name = %name.seed, why = reason, "failed to resolve seed");
         }
     }
 
     fn update_gauge(&self) {
-        let places = u32::try_from(self.places().len()).unwrap_or(u32::MAX);
-        self.shared.metrics.addresses.set(places);
+        let count = u32::try_from(self.places().len()).unwrap_or(u32::MAX);
+        self.shared.metrics.addresses.set(count);
     }
 }
 
@@ -327,10 +341,10 @@ fn literal(seed: &Seed) -> Option<IpAddr> {
 }
 
 /// Resolves a seed through the system resolver or Cloud Map.
-async fn look_up(seed: &Seed, cloud_map: &CloudMap) -> io::Result<Vec<IpAddr>> {
+async fn lookup(seed: &Seed, cloud_map: &CloudMap) -> io::Result<Vec<IpAddr>> {
     let node_address = match seed {
         Seed::At(node_address) => node_address,
-        Seed::CloudMap(registered) => return cloud_map.look_up(registered).await,
+        Seed::CloudMap(registered) => return cloud_map.lookup(registered).await,
     };
     let addresses =
         tokio::net::lookup_host((node_address.host.as_str(), node_address.port)).await?;
@@ -347,47 +361,45 @@ async fn look_up(seed: &Seed, cloud_map: &CloudMap) -> io::Result<Vec<IpAddr>> {
 /// No address was found. The error gives the reason for each Cloud Map service.
 pub async fn find(seeds: &[Seed]) -> Result<Vec<NodeAddress>, String> {
     let cloud_map = CloudMap::new(&Registry::new());
-    let (mut found, mut errors) = (Vec::new(), Vec::new());
+    let (mut addresses, mut errors) = (Vec::new(), Vec::new());
     for seed in seeds {
         match seed {
-            Seed::At(node_address) => found.push(node_address.clone()),
-            Seed::CloudMap(registered) => {
-                match look_up_with_retries(&cloud_map, registered).await {
-                    Ok(all) if all.is_empty() => {
-                        errors.push(format!("{seed}: no instances are registered"));
-                    }
-                    Ok(all) => found.extend(
-                        all.into_iter()
-                            .rev()
-                            .map(|ip| node_address(ip, seed.port())),
-                    ),
-                    Err(error) => errors.push(format!("{seed}: {error}")),
+            Seed::At(node_address) => addresses.push(node_address.clone()),
+            Seed::CloudMap(registered) => match lookup_with_retries(&cloud_map, registered).await {
+                Ok(ips) if ips.is_empty() => {
+                    errors.push(format!("{seed}: no instances are registered"));
                 }
-            }
+                Ok(ips) => addresses.extend(
+                    ips.into_iter()
+                        .rev()
+                        .map(|ip| node_address(ip, seed.port())),
+                ),
+                Err(error) => errors.push(format!("{seed}: {error}")),
+            },
         }
     }
-    if found.is_empty() {
+    if addresses.is_empty() {
         Err(errors.join("; "))
     } else {
-        Ok(found)
+        Ok(addresses)
     }
 }
 
 /// Looks up a service, and retries errors that may be transient. The client limits the time of each attempt.
-async fn look_up_with_retries(
+async fn lookup_with_retries(
     cloud_map: &CloudMap,
     service: &Registered,
 ) -> io::Result<Vec<IpAddr>> {
     use io::ErrorKind::{NotConnected, Other, QuotaExceeded};
     for pause in RETRY_PAUSES {
-        match cloud_map.look_up(service).await {
+        match cloud_map.lookup(service).await {
             Err(error) if matches!(error.kind(), NotConnected | QuotaExceeded | Other) => {
                 sleep(jittered(pause)).await;
             }
             result => return result,
         }
     }
-    cloud_map.look_up(service).await
+    cloud_map.lookup(service).await
 }
 
 #[derive(Debug)]

@@ -74,10 +74,15 @@ impl Name {
 
     /// Merges a lookup result, keeping at most the first [`ADDRESSES_MAX`] addresses. Returns `true` if the addresses
     /// or the error state changed.
-    pub(super) fn update(&mut self, mut resolved: Vec<IpAddr>, from: IpAddr, now: Instant) -> bool {
+    pub(super) fn update(
+        &mut self,
+        mut resolved: Vec<IpAddr>,
+        source_ip: IpAddr,
+        now: Instant,
+    ) -> bool {
         // Keep only the family of the source address. Otherwise a dual-stack member would appear as two nodes.
-        let is_same_family = |address: &IpAddr| address.is_ipv4() == from.is_ipv4();
-        if !from.is_unspecified() && resolved.iter().any(is_same_family) {
+        let is_same_family = |address: &IpAddr| address.is_ipv4() == source_ip.is_ipv4();
+        if !source_ip.is_unspecified() && resolved.iter().any(is_same_family) {
             resolved.retain(is_same_family);
         }
         let mut seen = BTreeSet::new();
@@ -85,7 +90,7 @@ impl Name {
         if resolved.is_empty() {
             return self.fail("no addresses found".into());
         }
-        let before: BTreeSet<IpAddr> = self.addresses().collect();
+        let previous: BTreeSet<IpAddr> = self.addresses().collect();
         for entry in &mut self.entries {
             entry.missed += 1;
         }
@@ -100,28 +105,28 @@ impl Name {
         self.successes = (self.successes + 1).min(MISSES_MAX);
         self.last_success = Some(now);
         let was_failing = self.last_error.take().is_some();
-        was_failing || before != self.addresses().collect()
+        was_failing || previous != self.addresses().collect()
     }
 
     /// Records a failed lookup. Returns `false` if the previous lookup failed for the same reason.
-    pub(super) fn fail(&mut self, why: String) -> bool {
-        if self.last_error.as_ref() == Some(&why) {
+    pub(super) fn fail(&mut self, reason: String) -> bool {
+        if self.last_error.as_ref() == Some(&reason) {
             return false;
         }
-        self.last_error = Some(why);
+        self.last_error = Some(reason);
         true
     }
 
     /// Describes the resolution status. Returns `Err` if the latest lookup failed.
     pub(super) fn status(&self, now: Instant) -> Result<String, String> {
-        let (seed, known) = (&self.seed, self.entries.len());
+        let (seed, count) = (&self.seed, self.entries.len());
         let age = self.last_success.map(|at| now.duration_since(at).as_secs());
         let last = age.map_or("never resolved".into(), |age| {
             format!("resolved {age} s ago")
         });
-        let summary = format!("{seed} {last}, {known} known");
+        let summary = format!("{seed} {last}, {count} known");
         match &self.last_error {
-            Some(why) => Err(format!("{summary}: {why}")),
+            Some(reason) => Err(format!("{summary}: {reason}")),
             None => Ok(summary),
         }
     }
@@ -149,48 +154,48 @@ mod tests {
         texts.iter().map(|text| text.parse().unwrap()).collect()
     }
 
-    fn known(name: &Name) -> Vec<IpAddr> {
-        let mut known: Vec<_> = name.addresses().collect();
-        known.sort_unstable();
-        known
+    fn sorted_addresses(name: &Name) -> Vec<IpAddr> {
+        let mut addresses: Vec<_> = name.addresses().collect();
+        addresses.sort_unstable();
+        addresses
     }
 
-    const FROM: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, 9));
+    const SOURCE_IP: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, 9));
 
     #[tokio::test(start_paused = true)]
     async fn an_address_is_forgotten_after_many_answers_without_it() {
         let (mut name, now) = (name(), Instant::now());
-        assert!(name.update(ips(&["10.0.0.1", "10.0.0.2"]), FROM, now));
+        assert!(name.update(ips(&["10.0.0.1", "10.0.0.2"]), SOURCE_IP, now));
         for _ in 1..MISSES_MAX {
-            assert!(!name.update(ips(&["10.0.0.1"]), FROM, now));
+            assert!(!name.update(ips(&["10.0.0.1"]), SOURCE_IP, now));
         }
-        assert_eq!(known(&name), ips(&["10.0.0.1", "10.0.0.2"]));
-        assert!(name.update(ips(&["10.0.0.1"]), FROM, now));
-        assert_eq!(known(&name), ips(&["10.0.0.1"]));
+        assert_eq!(sorted_addresses(&name), ips(&["10.0.0.1", "10.0.0.2"]));
+        assert!(name.update(ips(&["10.0.0.1"]), SOURCE_IP, now));
+        assert_eq!(sorted_addresses(&name), ips(&["10.0.0.1"]));
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_random_part_in_each_answer_adds_up_to_all() {
         let (mut name, now) = (name(), Instant::now());
         for last in (1..=9).cycle().take(90) {
-            name.update(ips(&[&format!("10.0.0.{last}")]), FROM, now);
+            name.update(ips(&[&format!("10.0.0.{last}")]), SOURCE_IP, now);
         }
-        assert_eq!(known(&name).len(), 9);
+        assert_eq!(sorted_addresses(&name).len(), 9);
     }
 
     #[tokio::test(start_paused = true)]
     async fn failures_and_empty_answers_forget_nothing_and_are_reported_once() {
         let (mut name, now) = (name(), Instant::now());
-        name.update(ips(&["10.0.0.1"]), FROM, now);
+        name.update(ips(&["10.0.0.1"]), SOURCE_IP, now);
         for _ in 0..MISSES_MAX * 2 {
-            name.update(Vec::new(), FROM, now);
+            name.update(Vec::new(), SOURCE_IP, now);
         }
-        assert!(!name.update(Vec::new(), FROM, now));
+        assert!(!name.update(Vec::new(), SOURCE_IP, now));
         assert!(name.fail("no response".into()));
         assert!(!name.fail("no response".into()));
-        assert_eq!(known(&name), ips(&["10.0.0.1"]));
+        assert_eq!(sorted_addresses(&name), ips(&["10.0.0.1"]));
         assert!(
-            name.update(ips(&["10.0.0.1"]), FROM, now),
+            name.update(ips(&["10.0.0.1"]), SOURCE_IP, now),
             "recovery is reported"
         );
     }
@@ -198,14 +203,14 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_family_that_connections_leave_from_is_taken() {
         let (mut name, now) = (name(), Instant::now());
-        name.update(ips(&["::1", "127.0.0.1"]), FROM, now);
-        assert_eq!(known(&name), ips(&["127.0.0.1"]));
-        let mut only = self::name();
-        only.update(ips(&["::1"]), FROM, now);
-        assert_eq!(known(&only), ips(&["::1"]));
-        let mut any = self::name();
-        any.update(ips(&["::1", "127.0.0.1"]), "::".parse().unwrap(), now);
-        assert_eq!(known(&any).len(), 2);
+        name.update(ips(&["::1", "127.0.0.1"]), SOURCE_IP, now);
+        assert_eq!(sorted_addresses(&name), ips(&["127.0.0.1"]));
+        let mut ipv6_only = self::name();
+        ipv6_only.update(ips(&["::1"]), SOURCE_IP, now);
+        assert_eq!(sorted_addresses(&ipv6_only), ips(&["::1"]));
+        let mut unspecified = self::name();
+        unspecified.update(ips(&["::1", "127.0.0.1"]), "::".parse().unwrap(), now);
+        assert_eq!(sorted_addresses(&unspecified).len(), 2);
     }
 
     #[tokio::test(start_paused = true)]
@@ -215,9 +220,9 @@ mod tests {
             .map(|n| IpAddr::from((0x0a00_0000 + n).to_be_bytes()))
             .collect();
         for _ in 0..MISSES_MAX {
-            name.update(many.clone(), FROM, now);
+            name.update(many.clone(), SOURCE_IP, now);
         }
-        assert_eq!(known(&name).len(), ADDRESSES_MAX);
+        assert_eq!(sorted_addresses(&name).len(), ADDRESSES_MAX);
         assert!(!name.is_conclusive(now));
     }
 }

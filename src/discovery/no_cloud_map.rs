@@ -13,7 +13,7 @@ impl CloudMap {
         Self
     }
 
-    pub(super) async fn look_up(&self, _: &Registered) -> io::Result<Vec<IpAddr>> {
+    pub(super) async fn lookup(&self, _: &Registered) -> io::Result<Vec<IpAddr>> {
         let reason = "this gcache was built without the feature cloud-map";
         Err(io::Error::new(io::ErrorKind::Unsupported, reason))
     }

@@ -39,15 +39,21 @@ impl Dns {
 
     fn start(&self, seeds: &str) -> Discovery {
         let seeds = crate::config::read_seeds(seeds).unwrap();
-        let from = [10, 0, 0, 9].into();
+        let source_ip = [10, 0, 0, 9].into();
         let shutdown = Shutdown::new();
-        Discovery::start_with(self.resolve(), seeds, from, &Registry::new(), &shutdown)
+        Discovery::start_with(
+            self.resolve(),
+            seeds,
+            source_ip,
+            &Registry::new(),
+            &shutdown,
+        )
     }
 }
 
-fn places(discovery: &Discovery) -> String {
-    let places = discovery.places();
-    let texts: Vec<_> = places.iter().map(ToString::to_string).collect();
+fn addresses(discovery: &Discovery) -> String {
+    let addresses = discovery.places();
+    let texts: Vec<_> = addresses.iter().map(ToString::to_string).collect();
     texts.join(" ")
 }
 
@@ -57,15 +63,15 @@ async fn advance(time: Duration) {
 }
 
 /// Long enough for an address to expire.
-const LONG: Duration = REFRESH_INTERVAL.saturating_mul(MISSES_MAX + 1);
+const EXPIRY_TIME: Duration = REFRESH_INTERVAL.saturating_mul(MISSES_MAX + 1);
 
 #[tokio::test(start_paused = true)]
 async fn an_address_among_the_seeds_is_never_asked_for() {
     let dns = Dns::default();
     let discovery = dns.start("10.0.0.1,[::1]:9,10.0.0.1:8001");
     discovery.settled().await;
-    advance(LONG).await;
-    assert_eq!(places(&discovery), "10.0.0.1:8001 [::1]:9");
+    advance(EXPIRY_TIME).await;
+    assert_eq!(addresses(&discovery), "10.0.0.1:8001 [::1]:9");
     assert_eq!(dns.lookups.load(Ordering::Relaxed), 0);
     assert!(discovery.is_fixed());
     assert_eq!(discovery.lists("10.0.0.1", 8001), Listed::Yes);
@@ -79,10 +85,10 @@ async fn a_name_stands_for_all_its_addresses_beside_others() {
     dns.set(&["10.0.0.2", "10.0.0.1"]);
     let discovery = dns.start("10.0.0.1,nodes.test");
     discovery.settled().await;
-    assert_eq!(places(&discovery), "10.0.0.1:8001 10.0.0.2:8001");
+    assert_eq!(addresses(&discovery), "10.0.0.1:8001 10.0.0.2:8001");
     dns.set(&["10.0.0.2", "10.0.0.1", "10.0.0.3"]);
     advance(REFRESH_INTERVAL).await;
-    assert!(places(&discovery).contains("10.0.0.3:8001"));
+    assert!(addresses(&discovery).contains("10.0.0.3:8001"));
     assert!(!discovery.is_fixed() && discovery.unresolved().is_empty());
 }
 
@@ -101,7 +107,7 @@ async fn only_a_minute_of_answers_without_it_denies_an_address() {
     dns.set(&["10.0.0.1"]);
     advance(REFRESH_INTERVAL * 2).await;
     assert_eq!(discovery.lists("10.0.0.2", 8001), Listed::Yes);
-    advance(LONG).await;
+    advance(EXPIRY_TIME).await;
     assert_eq!(discovery.lists("10.0.0.2", 8001), Listed::No);
     assert_eq!(discovery.lists("10.0.0.1", 8002), Listed::No);
     assert_eq!(discovery.lists("n1.test", 8001), Listed::Unknown);
@@ -112,7 +118,7 @@ async fn a_failing_name_keeps_its_addresses_and_denies_nothing() {
     let dns = Dns::default();
     dns.set(&["10.0.0.1"]);
     let discovery = dns.start("nodes.test");
-    advance(LONG).await;
+    advance(EXPIRY_TIME).await;
     assert_eq!(discovery.lists("10.0.0.2", 8001), Listed::No);
     for is_empty in [true, false] {
         if is_empty {
@@ -121,7 +127,7 @@ async fn a_failing_name_keeps_its_addresses_and_denies_nothing() {
             dns.fail();
         }
         advance(MAX_RESULT_AGE + REFRESH_INTERVAL).await;
-        assert_eq!(places(&discovery), "10.0.0.1:8001");
+        assert_eq!(addresses(&discovery), "10.0.0.1:8001");
         assert_eq!(discovery.lists("10.0.0.2", 8001), Listed::Unknown);
         assert_eq!(discovery.lists("10.0.0.1", 8001), Listed::Yes);
     }
@@ -140,20 +146,20 @@ async fn a_name_without_an_address_delays_the_start_for_no_longer_than_it_may() 
     assert_eq!(discovery.unresolved()[0].to_string(), "nodes.test:8001");
     dns.set(&["10.0.0.1"]);
     advance(UNRESOLVED_INTERVAL).await;
-    assert_eq!(places(&discovery), "10.0.0.1:8001");
+    assert_eq!(addresses(&discovery), "10.0.0.1:8001");
 
-    let silent = Dns::default();
-    *silent.hangs.lock() = true;
-    let discovery = silent.start("nodes.test,10.0.0.7");
+    let unresponsive = Dns::default();
+    *unresponsive.hangs.lock() = true;
+    let discovery = unresponsive.start("nodes.test,10.0.0.7");
     let started = Instant::now();
     discovery.settled().await;
     assert_eq!(started.elapsed(), STARTUP_TIMEOUT);
-    advance(LONG).await;
+    advance(EXPIRY_TIME).await;
     assert_eq!(
-        silent.lookups.load(Ordering::Relaxed),
+        unresponsive.lookups.load(Ordering::Relaxed),
         1,
         "a pending lookup is not repeated"
     );
-    assert_eq!(places(&discovery), "10.0.0.7:8001");
+    assert_eq!(addresses(&discovery), "10.0.0.7:8001");
     assert_eq!(discovery.lists("10.0.0.1", 8001), Listed::Unknown);
 }

@@ -3,8 +3,8 @@
 //! Unhealthy instances are included, because ECS reports health late and no node is healthy during bootstrap. Lookups
 //! poll the service's revision, and fetch the instance list only when it changes or once per minute.
 //!
-//! The region and credentials are those of [`aws::load`]. `AWS_ENDPOINT_URL_SERVICEDISCOVERY`, `AWS_ENDPOINT_URL` or the
-//! profile's `endpoint_url` overrides the endpoint.
+//! The region and credentials are those of [`aws::load`]. `AWS_ENDPOINT_URL_SERVICEDISCOVERY`, `AWS_ENDPOINT_URL` or
+//! the profile's `endpoint_url` overrides the endpoint.
 
 use std::collections::HashMap;
 use std::io;
@@ -49,7 +49,7 @@ pub(super) struct CloudMap {
 struct CachedList {
     revision: Option<i64>,
     addresses: Vec<IpAddr>,
-    at: Instant,
+    fetched_at: Instant,
 }
 
 impl CloudMap {
@@ -65,17 +65,17 @@ impl CloudMap {
     ///
     /// # Errors
     /// The request failed. The error kind is `QuotaExceeded` if it was throttled.
-    pub(super) async fn look_up(&self, service: &Registered) -> io::Result<Vec<IpAddr>> {
+    pub(super) async fn lookup(&self, service: &Registered) -> io::Result<Vec<IpAddr>> {
         let client = self.client.get_or_try_init(client_from_env).await?;
-        let before = self.cached.lock().get(service).cloned();
+        let previous = self.cached.lock().get(service).cloned();
         let mut revision = None;
-        if let Some(before) = before {
+        if let Some(previous) = previous {
             // An empty list is refetched without a revision check, because startup is waiting for an address.
-            if !before.addresses.is_empty() {
+            if !previous.addresses.is_empty() {
                 revision = self.revision(client, service).await?;
-                let is_fresh = before.at.elapsed() < LIST_AGE_MAX;
-                if is_fresh && revision.is_some() && revision == before.revision {
-                    return Ok(before.addresses);
+                let is_fresh = previous.fetched_at.elapsed() < LIST_AGE_MAX;
+                if is_fresh && revision.is_some() && revision == previous.revision {
+                    return Ok(previous.addresses);
                 }
             }
         }
@@ -84,7 +84,7 @@ impl CloudMap {
             // Read before the list, so a concurrent change causes another fetch.
             revision,
             addresses: addresses.clone(),
-            at: Instant::now(),
+            fetched_at: Instant::now(),
         };
         self.cached.lock().insert(service.clone(), cached);
         Ok(addresses)
@@ -113,7 +113,7 @@ impl CloudMap {
 
 /// The addresses of the instances, of both families, healthy ones first.
 fn addresses(instances: &[HttpInstanceSummary]) -> Vec<IpAddr> {
-    let both = |instance: &HttpInstanceSummary| {
+    let instance_addresses = |instance: &HttpInstanceSummary| {
         let names = ["AWS_INSTANCE_IPV4", "AWS_INSTANCE_IPV6"];
         let attributes = instance.attributes();
         let texts = names.map(|name| attributes.and_then(|attributes| attributes.get(name)));
@@ -124,15 +124,18 @@ fn addresses(instances: &[HttpInstanceSummary]) -> Vec<IpAddr> {
             .flatten()
             .map(move |address| (is_unhealthy, address))
     };
-    let mut found: Vec<_> = instances.iter().flat_map(both).collect();
-    found.sort_unstable();
-    found.into_iter().map(|(_, address)| address).collect()
+    let mut ranked: Vec<_> = instances.iter().flat_map(instance_addresses).collect();
+    ranked.sort_unstable();
+    ranked.into_iter().map(|(_, address)| address).collect()
 }
 
 /// Creates a client configured from the process's environment.
 async fn client_from_env() -> io::Result<Client> {
     let shared = aws::load(None).await;
-    if shared.region().is_none_or(|it| it.as_ref().is_empty()) {
+    if shared
+        .region()
+        .is_none_or(|region| region.as_ref().is_empty())
+    {
         let reason = "the AWS region is unknown: set AWS_REGION, or a region in the AWS profile";
         return Err(io::Error::new(io::ErrorKind::InvalidInput, reason));
     }
@@ -263,10 +266,10 @@ impl Outcomes {
         };
         counter.increment(1);
         // The message may contain the task's role and account, so log it but keep it out of readiness output.
-        let why = error
+        let detail = error
             .message()
             .map_or_else(|| innermost(&error), str::to_owned);
-        tracing::debug!(code, why, "request to Cloud Map failed");
+        tracing::debug!(code, why = detail, "request to Cloud Map failed");
         Err(io::Error::new(kind, reason))
     }
 }

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use aws_credential_types::Credentials;
 
-use self::scripted::{CloudMap as Scripted, Mood, Serving};
+use self::scripted::{CloudMap as MockCloudMap, Mood, Serving};
 use super::*;
 use crate::config::{Seed, read_seeds};
 
@@ -19,13 +19,14 @@ fn service() -> Registered {
 }
 
 fn ips(numbers: impl IntoIterator<Item = u32>) -> Vec<IpAddr> {
-    let each = numbers.into_iter();
-    each.map(|n| std::net::Ipv4Addr::from(0x0a00_0000 + n).into())
+    let numbers = numbers.into_iter();
+    numbers
+        .map(|n| std::net::Ipv4Addr::from(0x0a00_0000 + n).into())
         .collect()
 }
 
-async fn scripted() -> (Scripted, Serving, CloudMap, u16) {
-    let scripted = Scripted::default();
+async fn start_mock() -> (MockCloudMap, Serving, CloudMap, u16) {
+    let scripted = MockCloudMap::default();
     let (address, serving) = scripted.serve(0).await;
     let key = Credentials::new("key", "secret", None, None, "test");
     let config = Builder::default()
@@ -39,56 +40,59 @@ async fn scripted() -> (Scripted, Serving, CloudMap, u16) {
     (scripted, serving, cloud_map, address.port())
 }
 
-fn counted(scripted: &Scripted) -> (usize, usize) {
+fn call_counts(scripted: &MockCloudMap) -> (usize, usize) {
     let calls = scripted.calls();
-    let of = |operation| calls.get(operation).copied().unwrap_or_default();
-    (of("DiscoverInstancesRevision"), of("DiscoverInstances"))
+    let count = |operation| calls.get(operation).copied().unwrap_or_default();
+    (
+        count("DiscoverInstancesRevision"),
+        count("DiscoverInstances"),
+    )
 }
 
 #[tokio::test]
 async fn the_list_is_asked_for_when_its_revision_is_another() {
-    let (scripted, _serving, cloud_map, _) = scripted().await;
-    let all = async || cloud_map.look_up(&service()).await.unwrap();
+    let (scripted, _serving, cloud_map, _) = start_mock().await;
+    let lookup = async || cloud_map.lookup(&service()).await.unwrap();
     // An empty list is refetched without a revision check.
-    assert_eq!(all().await, ips([]));
-    assert_eq!(all().await, ips([]));
-    assert_eq!(counted(&scripted), (0, 2));
+    assert_eq!(lookup().await, ips([]));
+    assert_eq!(lookup().await, ips([]));
+    assert_eq!(call_counts(&scripted), (0, 2));
     assert!(scripted.authorization().contains("Credential=key/"));
     scripted.register(ips([3, 1, 2]));
-    assert_eq!(all().await, ips([1, 2, 3]));
+    assert_eq!(lookup().await, ips([1, 2, 3]));
     // The first list is cached without a revision.
-    assert_eq!(all().await, ips([1, 2, 3]));
-    assert_eq!(counted(&scripted), (1, 2));
+    assert_eq!(lookup().await, ips([1, 2, 3]));
+    assert_eq!(call_counts(&scripted), (1, 2));
     for _ in 0..5 {
-        assert_eq!(all().await, ips([1, 2, 3]));
+        assert_eq!(lookup().await, ips([1, 2, 3]));
     }
-    assert_eq!(counted(&scripted), (5, 0));
+    assert_eq!(call_counts(&scripted), (5, 0));
     scripted.register(ips([4]));
-    assert_eq!(all().await, ips([4]));
-    assert_eq!(counted(&scripted), (1, 1));
+    assert_eq!(lookup().await, ips([4]));
+    assert_eq!(call_counts(&scripted), (1, 1));
 }
 
 #[tokio::test]
 async fn unhealthy_instances_count_and_come_last() {
-    let (scripted, _serving, cloud_map, _) = scripted().await;
+    let (scripted, _serving, cloud_map, _) = start_mock().await;
     let many = ips(0..1000);
     scripted.set(
         many.iter()
             .enumerate()
             .map(|(n, &address)| (address, n >= 900)),
     );
-    let found = cloud_map.look_up(&service()).await.unwrap();
-    assert_eq!(found.len(), 1000);
-    assert_eq!(found[..100], many[900..]);
+    let addresses = cloud_map.lookup(&service()).await.unwrap();
+    assert_eq!(addresses.len(), 1000);
+    assert_eq!(addresses[..100], many[900..]);
 }
 
 #[tokio::test]
 async fn what_goes_wrong_is_said_in_words_and_by_its_kind() {
-    let (scripted, serving, cloud_map, port) = scripted().await;
+    let (scripted, serving, cloud_map, port) = start_mock().await;
     scripted.register(ips([1]));
     let service = service();
-    cloud_map.look_up(&service).await.unwrap();
-    for (mood, kind, reason) in [
+    cloud_map.lookup(&service).await.unwrap();
+    for (behavior, kind, reason) in [
         (
             Mood::Throttles,
             io::ErrorKind::QuotaExceeded,
@@ -100,22 +104,22 @@ async fn what_goes_wrong_is_said_in_words_and_by_its_kind() {
             "servicediscovery:DiscoverInstances",
         ),
     ] {
-        scripted.is(mood);
-        let error = cloud_map.look_up(&service).await.unwrap_err();
+        scripted.is(behavior);
+        let error = cloud_map.lookup(&service).await.unwrap_err();
         assert_eq!(error.kind(), kind, "{error}");
         assert!(error.to_string().contains(reason), "{error}");
     }
     scripted.is(Mood::Answers);
-    assert_eq!(cloud_map.look_up(&service).await.unwrap(), ips([1]));
+    assert_eq!(cloud_map.lookup(&service).await.unwrap(), ips([1]));
     drop(serving);
     let error = loop {
         // Open connections close shortly after the server is dropped.
-        match cloud_map.look_up(&service).await {
+        match cloud_map.lookup(&service).await {
             Ok(_) => tokio::task::yield_now().await,
             Err(error) => break error,
         }
     };
     assert_eq!(error.kind(), io::ErrorKind::NotConnected, "{error}");
-    let (_, _again) = scripted.serve(port).await;
-    assert_eq!(cloud_map.look_up(&service).await.unwrap(), ips([1]));
+    let (_, _restarted) = scripted.serve(port).await;
+    assert_eq!(cloud_map.lookup(&service).await.unwrap(), ips([1]));
 }
