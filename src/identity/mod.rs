@@ -83,7 +83,7 @@ pub struct Limits {
 pub async fn task(endpoint: &str) -> Result<Task, IdentityError> {
     let url = format!("{}/task", endpoint.trim_end_matches('/'));
     let response: TaskResponse = get(&url).await?;
-    response.read().map_err(|lacks| IdentityError::Lacks {
+    response.validate().map_err(|lacks| IdentityError::Lacks {
         url,
         lacks: lacks.into(),
     })
@@ -98,7 +98,7 @@ pub async fn address(endpoint: &str) -> Result<IpAddr, IdentityError> {
     // Use the container endpoint, because `/task` lists all containers without identifying this one.
     let response: ContainerResponse = get(&url).await?;
     response
-        .read()
+        .validate()
         .map_err(|lacks| IdentityError::Lacks { url, lacks })
 }
 
@@ -111,7 +111,7 @@ async fn get<T: for<'a> Deserialize<'a>>(url: &str) -> Result<T, IdentityError> 
         failure = match ask_within(Method::GET, url, REQUEST_LIMITS).await {
             Ok(response) if response.status == StatusCode::OK => {
                 match serde_json::from_slice(&response.body) {
-                    Ok(read) => return Ok(read),
+                    Ok(parsed) => return Ok(parsed),
                     Err(error) => format!("{url} returned an invalid response: {error}"),
                 }
             }
@@ -147,7 +147,7 @@ impl Task {
 }
 
 impl TaskResponse {
-    fn read(self) -> Result<Task, &'static str> {
+    fn validate(self) -> Result<Task, &'static str> {
         // arn:aws:ecs:REGION:ACCOUNT:task/CLUSTER/ID, and without the cluster on old accounts.
         let name = self.arn.as_deref().and_then(|arn| arn.rsplit_once('/'));
         let name = name.map(|(_, name)| name).filter(|name| !name.is_empty());
@@ -178,19 +178,19 @@ struct Network {
 }
 
 impl ContainerResponse {
-    fn read(self) -> Result<IpAddr, String> {
+    fn validate(self) -> Result<IpAddr, String> {
         let networks = self.networks.unwrap_or_default();
         // In other network modes, the address is reachable only from the same host.
-        let is_own = |network: &&Network| network.mode.as_deref().is_none_or(|m| m == "awsvpc");
+        let is_awsvpc = |network: &&Network| network.mode.as_deref().is_none_or(|m| m == "awsvpc");
         let modes: Vec<_> = networks.iter().filter_map(|n| n.mode.as_deref()).collect();
-        let own: Vec<_> = networks.iter().filter(is_own).collect();
+        let awsvpc: Vec<_> = networks.iter().filter(is_awsvpc).collect();
         let first = |texts: &Option<Vec<String>>| {
             let texts = texts.iter().flatten();
             texts.filter_map(|text| text.parse::<IpAddr>().ok()).next()
         };
-        let v4 = own.iter().find_map(|network| first(&network.v4));
-        let any = v4.or_else(|| own.iter().find_map(|network| first(&network.v6)));
-        any.ok_or_else(|| {
+        let v4 = awsvpc.iter().find_map(|network| first(&network.v4));
+        let address = v4.or_else(|| awsvpc.iter().find_map(|network| first(&network.v6)));
+        address.ok_or_else(|| {
             format!(
                 "address for this container in an awsvpc network (network modes: {}): specify --host IP",
                 modes.join(", ")
@@ -226,26 +226,28 @@ mod tests {
     }"#;
 
     fn task(json: &str) -> Result<Task, &'static str> {
-        serde_json::from_str::<TaskResponse>(json).unwrap().read()
+        serde_json::from_str::<TaskResponse>(json)
+            .unwrap()
+            .validate()
     }
 
     fn container(json: &str) -> Result<IpAddr, String> {
         serde_json::from_str::<ContainerResponse>(json)
             .unwrap()
-            .read()
+            .validate()
     }
 
     #[test]
     fn a_fargate_task_is_understood() {
-        let read = task(TASK).unwrap();
-        assert_eq!(read.name, "e9028f8d5d8e4f258373e7b93ce9a3c3");
-        assert_eq!(read.zone.as_deref(), Some("us-west-2a"));
-        assert_eq!(read.is_on_spot(), None);
+        let parsed = task(TASK).unwrap();
+        assert_eq!(parsed.name, "e9028f8d5d8e4f258373e7b93ce9a3c3");
+        assert_eq!(parsed.zone.as_deref(), Some("us-west-2a"));
+        assert_eq!(parsed.is_on_spot(), None);
         let limits = Limits {
             cores: Some(0.25),
             memory_mib: Some(512),
         };
-        assert_eq!(read.limits, limits);
+        assert_eq!(parsed.limits, limits);
         let address = container(CONTAINER).unwrap();
         assert_eq!(address.to_string(), "192.0.2.3");
     }
@@ -264,13 +266,13 @@ mod tests {
 
     #[test]
     fn a_short_arn_and_a_missing_zone_are_understood() {
-        let read = task(
+        let parsed = task(
             r#"{"TaskARN": "arn:aws:ecs:us-east-1:012345678910:task/9781c248-0edd-4cdb-9a93-f63cb662a5d3",
                 "AvailabilityZone": null, "Novel": [{}]}"#,
         );
-        let read = read.unwrap();
-        assert_eq!(read.name, "9781c248-0edd-4cdb-9a93-f63cb662a5d3");
-        assert_eq!((read.zone, read.limits), (None, Limits::default()));
+        let parsed = parsed.unwrap();
+        assert_eq!(parsed.name, "9781c248-0edd-4cdb-9a93-f63cb662a5d3");
+        assert_eq!((parsed.zone, parsed.limits), (None, Limits::default()));
     }
 
     #[test]
@@ -282,11 +284,12 @@ mod tests {
 
     #[test]
     fn an_address_of_either_family_is_found_and_the_fourth_is_preferred() {
-        let only = r#"{"Networks": [{"NetworkMode": "awsvpc", "IPv6Addresses": ["2001:db8::4"]}]}"#;
-        assert_eq!(container(only).unwrap().to_string(), "2001:db8::4");
-        let both =
+        let ipv6_only =
+            r#"{"Networks": [{"NetworkMode": "awsvpc", "IPv6Addresses": ["2001:db8::4"]}]}"#;
+        assert_eq!(container(ipv6_only).unwrap().to_string(), "2001:db8::4");
+        let dual_stack =
             r#"{"Networks": [{"IPv6Addresses": ["2001:db8::4"], "IPv4Addresses": ["10.0.0.4"]}]}"#;
-        assert_eq!(container(both).unwrap().to_string(), "10.0.0.4");
+        assert_eq!(container(dual_stack).unwrap().to_string(), "10.0.0.4");
     }
 
     #[test]
