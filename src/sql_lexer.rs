@@ -86,8 +86,8 @@ fn next(rest: &str) -> (Option<Kind>, usize) {
             (Some(Kind::Word), run(|c| is_word_char(c) || c == '$'))
         }
         _ if rest.starts_with(is_operator_char) => {
-            let is_part = |at: &usize| {
-                let rest = &rest[*at..];
+            let is_part = |offset: &usize| {
+                let rest = &rest[*offset..];
                 rest.starts_with(is_operator_char)
                     && !rest.starts_with("--")
                     && !rest.starts_with("/*")
@@ -109,13 +109,13 @@ fn is_operator_char(c: char) -> bool {
 /// The length of the text that the first character of `rest` quotes. A doubled quote does not end it.
 fn quoted(rest: &str, has_escapes: bool) -> usize {
     let bytes = rest.as_bytes();
-    let mut at = 1;
-    while at < bytes.len() {
-        let is_quote = bytes[at] == bytes[0];
-        if is_quote && bytes.get(at + 1) != Some(&bytes[0]) {
-            return at + 1;
+    let mut offset = 1;
+    while offset < bytes.len() {
+        let is_quote = bytes[offset] == bytes[0];
+        if is_quote && bytes.get(offset + 1) != Some(&bytes[0]) {
+            return offset + 1;
         }
-        at += 1 + usize::from(is_quote || (has_escapes && bytes[at] == b'\\'));
+        offset += 1 + usize::from(is_quote || (has_escapes && bytes[offset] == b'\\'));
     }
     bytes.len()
 }
@@ -134,15 +134,15 @@ fn dollar_quoted(rest: &str) -> Option<usize> {
 /// The length of a block comment, which may be nested.
 fn block_comment(rest: &str) -> usize {
     let bytes = rest.as_bytes();
-    let (mut at, mut depth) = (2, 1_usize);
-    while at < bytes.len() && depth > 0 {
-        match bytes[at..] {
-            [b'/', b'*', ..] => (at, depth) = (at + 2, depth + 1),
-            [b'*', b'/', ..] => (at, depth) = (at + 2, depth - 1),
-            _ => at += 1,
+    let (mut offset, mut depth) = (2, 1_usize);
+    while offset < bytes.len() && depth > 0 {
+        match bytes[offset..] {
+            [b'/', b'*', ..] => (offset, depth) = (offset + 2, depth + 1),
+            [b'*', b'/', ..] => (offset, depth) = (offset + 2, depth - 1),
+            _ => offset += 1,
         }
     }
-    at
+    offset
 }
 
 #[cfg(test)]
