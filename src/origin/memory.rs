@@ -73,7 +73,9 @@ impl Memory {
         }
         let tables = tables.into_iter();
         Self {
-            tables: tables.map(|(name, it)| (name, Arc::new(it))).collect(),
+            tables: tables
+                .map(|(name, table)| (name, Arc::new(table)))
+                .collect(),
             faults,
             indexes: Mutex::default(),
             calls: AtomicU64::new(0),
@@ -115,7 +117,9 @@ impl Memory {
             GroupValue::Row => {
                 let names = table.columns.iter().map(|column| &column.name);
                 let sorted: BTreeMap<_, usize> = names.zip(0..).collect();
-                let columns = sorted.into_values().map(|at| check_utf8(name, table, at));
+                let columns = sorted
+                    .into_values()
+                    .map(|index| check_utf8(name, table, index));
                 Projection::Object(columns.collect::<Result<_, _>>()?)
             }
         };
@@ -128,17 +132,17 @@ impl Memory {
     }
 
     /// Finds a table by its exact name, or else by [`only_similar`].
-    fn table(&self, wanted: &str) -> Result<(&str, &Arc<Table>), LoadError> {
-        let plain = TableName::of(wanted).name;
+    fn table(&self, requested: &str) -> Result<(&str, &Arc<Table>), LoadError> {
+        let plain = TableName::of(requested).name;
         let similar = || only_similar(self.tables.iter(), &plain);
-        let found = self.tables.get_key_value(wanted);
-        let found = found.or_else(|| self.tables.get_key_value(&plain));
-        let (name, table) = found.or_else(similar).ok_or_else(|| {
-            let known: Vec<_> = self.tables.keys().map(String::as_str).collect();
-            let cause = if known.is_empty() {
+        let entry = self.tables.get_key_value(requested);
+        let entry = entry.or_else(|| self.tables.get_key_value(&plain));
+        let (name, table) = entry.or_else(similar).ok_or_else(|| {
+            let available: Vec<_> = self.tables.keys().map(String::as_str).collect();
+            let cause = if available.is_empty() {
                 "the file is empty".to_owned()
             } else {
-                format!("available tables: {}", known.join(", "))
+                format!("available tables: {}", available.join(", "))
             };
             bad_statement(format!("table {plain:?} does not exist; {cause}"))
         })?;
@@ -149,8 +153,8 @@ impl Memory {
         let id = (lookup.name.to_owned(), lookup.key_columns.clone());
         let mut indexes = self.indexes.lock();
         let index = indexes.entry(id).or_insert_with_key(|(name, key_columns)| {
-            let built = build_index(name.clone(), Arc::clone(lookup.table), key_columns.clone());
-            built.boxed().shared()
+            let future = build_index(name.clone(), Arc::clone(lookup.table), key_columns.clone());
+            future.boxed().shared()
         });
         index.clone()
     }
@@ -183,18 +187,18 @@ fn bad_statement(message: String) -> LoadError {
     LoadError::new(LoadErrorKind::BadStatement, message)
 }
 
-/// Returns the entry whose name matches `wanted` ignoring case, punctuation and surrounding spaces, as `My-Rows`
+/// Returns the entry whose name matches `requested` ignoring case, punctuation and surrounding spaces, as `My-Rows`
 /// matches `my_rows`. Returns `None` unless exactly one entry matches.
 fn only_similar<'a, T>(
     entries: impl Iterator<Item = (&'a String, T)>,
-    wanted: &str,
+    requested: &str,
 ) -> Option<(&'a String, T)> {
     let fold = |name: &str| {
         let name = name.trim().to_lowercase();
-        name.replace(|it: char| !it.is_alphanumeric(), "_")
+        name.replace(|c: char| !c.is_alphanumeric(), "_")
     };
-    let wanted = fold(wanted);
-    let mut similar = entries.filter(|(name, _)| fold(name) == wanted);
+    let requested = fold(requested);
+    let mut similar = entries.filter(|(name, _)| fold(name) == requested);
     let first = similar.next();
     first.filter(|_| similar.next().is_none())
 }
@@ -204,12 +208,16 @@ fn position(name: &str, table: &Table, column: &str) -> Result<usize, LoadError>
     let exact = names().position(|name| name == column);
     let similar = || only_similar(names().zip(0..), column).map(|(_, position)| position);
     exact.or_else(similar).ok_or_else(|| {
-        let known: Vec<_> = names().map(|name| format!("{name:?}")).collect();
+        let available: Vec<_> = names().map(|name| format!("{name:?}")).collect();
         // The warnings come first, because a long message is truncated.
-        let warnings: String = table.warnings.iter().map(|it| format!("{it}; ")).collect();
+        let warnings: String = table
+            .warnings
+            .iter()
+            .map(|warning| format!("{warning}; "))
+            .collect();
         bad_statement(format!(
             "table {name:?} has no column {column:?}; {warnings}available columns: {}",
-            known.join(", ")
+            available.join(", ")
         ))
     })
 }
@@ -234,8 +242,8 @@ async fn build_index(
     let index = if table.row_count <= MAX_INLINE_ROWS {
         Index::build(&table, key_columns)?
     } else {
-        let built = tokio::task::spawn_blocking(move || Index::build(&table, key_columns)).await;
-        built.map_err(|error| LoadError::new(LoadErrorKind::Internal, error.to_string()))??
+        let result = tokio::task::spawn_blocking(move || Index::build(&table, key_columns)).await;
+        result.map_err(|error| LoadError::new(LoadErrorKind::Internal, error.to_string()))??
     };
     if index.has_duplicates {
         tracing::warn!(table = ?name, "origin file has repeated keys");

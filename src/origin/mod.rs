@@ -227,7 +227,7 @@ pub(crate) trait Backend: Send + Sync + std::fmt::Debug {
         needs: &'a [Need],
         on_row: &'a mut Land<'_>,
     ) -> BoxFuture<'a, Result<(), LoadError>> {
-        let _only_one_server = needs;
+        let _ignored = needs;
         self.load(group, keys, on_row)
     }
 
@@ -267,7 +267,7 @@ pub(crate) trait Backend: Send + Sync + std::fmt::Debug {
     /// Sets the connection limit per server, capped at [`desired_connections`](Self::desired_connections), which is
     /// also the limit for `None`. Excess connections are closed when they become idle. `cluster_limit` is the
     /// cluster-wide limit, or 0 if none is set.
-    fn limit_connections(&self, _connections: Option<u32>, _all: u32) {}
+    fn limit_connections(&self, _connections: Option<u32>, _cluster_limit: u32) {}
 
     /// Waits until the number of open connections is within the limit. Cancel-safe.
     fn wait_for_connection_limit(&self) -> BoxFuture<'_, ()> {

@@ -90,7 +90,7 @@ impl Timelines {
             .get_or_insert(databases.changed_at_unix_ms);
         if *logged < databases.changed_at_unix_ms {
             *logged = databases.changed_at_unix_ms;
-            let system_id = databases.known.last().map(|known| known.system_id);
+            let system_id = databases.known.last().map(|history| history.system_id);
             // While logins are held, the node is replaying changes from before it started.
             if self.is_released() {
                 tracing::warn!(
@@ -173,8 +173,9 @@ impl Timelines {
         let mut inner = self.0.inner.lock();
         let change = inner.tracker.observe_primary(history, server);
         self.apply(&mut inner, change);
-        let used = inner.tracker.use_primary(history);
-        let change = used.map_err(|former| refusal(server, &former, inner.is_finalized))?;
+        let result = inner.tracker.use_primary(history);
+        let change =
+            result.map_err(|former| former_primary_error(server, &former, inner.is_finalized))?;
         self.apply(&mut inner, change);
         Ok(Instant::now())
     }
@@ -221,7 +222,7 @@ impl Timelines {
     }
 }
 
-fn refusal(server: &str, former: &FormerPrimary, is_finalized: bool) -> String {
+fn former_primary_error(server: &str, former: &FormerPrimary, is_finalized: bool) -> String {
     let (timeline, highest) = (former.timeline, former.highest);
     let evidence = match &former.witness {
         Some(witness) => format!("{witness} was seen on timeline {highest}"),
@@ -265,9 +266,9 @@ mod tests {
         timelines.use_primary(on(1), "db-1").unwrap();
         timelines.observe_replica(on(2), "db-2");
         assert_eq!(timelines.wal_epoch(), 1);
-        let refusal = timelines.use_primary(on(1), "db-1").unwrap_err();
-        for words in ["db-2 was seen on timeline 2", "finalize", "restart"] {
-            assert!(refusal.contains(words), "{refusal}");
+        let message = timelines.use_primary(on(1), "db-1").unwrap_err();
+        for phrase in ["db-2 was seen on timeline 2", "finalize", "restart"] {
+            assert!(message.contains(phrase), "{message}");
         }
     }
 }

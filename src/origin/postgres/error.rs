@@ -67,9 +67,9 @@ impl From<PgError> for ConnectError {
 
 impl ConnectError {
     /// Classifies a connection error from the driver.
-    pub(super) fn of(error: &Error) -> Self {
+    pub(super) fn from_driver(error: &Error) -> Self {
         Self {
-            error: of_connect(error),
+            error: connect_error(error),
             is_full: error.code() == Some(&SqlState::TOO_MANY_CONNECTIONS),
             is_denied: error
                 .code()
@@ -106,7 +106,7 @@ impl ConnectError {
     }
 
     /// The error for a node that has reached its own limit of `limit` connections.
-    pub(super) fn of_share(limit: usize) -> Self {
+    pub(super) fn share_exhausted(limit: usize) -> Self {
         let message = match limit {
             0 => "this node has not been assigned a share of the PostgreSQL connections yet (see gcache settings)"
                 .to_owned(),
@@ -119,9 +119,9 @@ impl ConnectError {
     }
 
     /// Classifies a pool error for which the login recorded no cause.
-    pub(super) fn of_pool(error: &PoolError) -> Self {
+    pub(super) fn from_pool(error: &PoolError) -> Self {
         match error {
-            PoolError::Backend(error) => Self::of(error),
+            PoolError::Backend(error) => Self::from_driver(error),
             PoolError::Timeout(_) => {
                 unavailable("timed out waiting for a free PostgreSQL connection").into()
             }
@@ -151,7 +151,7 @@ const POOLED: &str = "detected a connection pooler between gcache and PostgreSQL
     \"transaction\" so that gcache does not alter other clients' sessions";
 
 /// Describes a connection error. Its kind is always `Unavailable`.
-fn of_connect(error: &Error) -> PgError {
+fn connect_error(error: &Error) -> PgError {
     match error.as_db_error() {
         // Poolers accept only a few startup parameters.
         Some(db_error) if db_error.message().contains("startup parameter") => unavailable(POOLED).caused_by(Cause::Pooler),
@@ -195,28 +195,28 @@ pub(super) struct Failure {
     /// The statement was sent, so a retry on another connection may succeed.
     pub(super) is_sent: bool,
     /// PostgreSQL's original error. It can quote a row, so it must not reach clients or logs.
-    pub(super) reported: Option<Box<DbError>>,
+    pub(super) db_error: Option<Box<DbError>>,
 }
 
 impl Failure {
     /// Classifies the error of a statement for `keys`. The kind is [`BadKey`](LoadErrorKind::BadKey) if there is a
     /// single key and the query cannot cast it, in which case no row can match.
-    pub(super) fn of(error: &Error, keys: &[Bytes]) -> Self {
+    pub(super) fn from_driver(error: &Error, keys: &[Bytes]) -> Self {
         let Some(db_error) = error.as_db_error() else {
             return Self {
-                error: of_statement(error),
+                error: statement_error(error),
                 scope: Scope::Server,
                 is_lost: true,
                 is_sent: true,
-                reported: None,
+                db_error: None,
             };
         };
         let (code, message) = (db_error.code(), db_error.message());
-        let is_bad_key = matches!(keys, [key] if blames_key(code, message, key));
+        let is_bad_key = matches!(keys, [key] if is_caused_by_key(code, message, key));
         let error = if is_bad_key {
             PgError::new(LoadErrorKind::BadKey, describe(db_error))
         } else {
-            of_statement(error)
+            statement_error(error)
         };
         let scope = match error.kind {
             LoadErrorKind::BadStatement => Scope::Statement,
@@ -228,62 +228,62 @@ impl Failure {
             scope,
             is_lost: ends_session(db_error),
             is_sent: true,
-            reported: Some(Box::new(db_error.clone())),
+            db_error: Some(Box::new(db_error.clone())),
         }
     }
 
     /// A failure that concerns neither the statement nor a row.
-    pub(super) fn of_server(error: PgError) -> Self {
+    pub(super) fn for_server(error: PgError) -> Self {
         Self {
             error,
             scope: Scope::Server,
             is_lost: false,
             is_sent: true,
-            reported: None,
+            db_error: None,
         }
     }
 
     /// A failure to obtain a connection for the statement.
-    pub(super) fn of_connect_error(error: PgError) -> Self {
+    pub(super) fn from_connect_error(error: PgError) -> Self {
         Self {
             error,
             scope: Scope::Server,
             is_lost: true,
             is_sent: false,
-            reported: None,
+            db_error: None,
         }
     }
 
     /// A failure caused by one row.
-    pub(super) fn of_row(error: PgError) -> Self {
+    pub(super) fn for_row(error: PgError) -> Self {
         Self {
             error,
             scope: Scope::Row,
             is_lost: false,
             is_sent: true,
-            reported: None,
+            db_error: None,
         }
     }
 
     /// A failure caused by a key whose error has already been delivered.
-    pub(super) fn of_failed_key(error: PgError) -> Self {
+    pub(super) fn for_failed_key(error: PgError) -> Self {
         Self {
             error,
             scope: Scope::FailedKey,
             is_lost: false,
             is_sent: true,
-            reported: None,
+            db_error: None,
         }
     }
 
     /// A failure caused by the statement.
-    pub(super) fn of_statement(error: PgError) -> Self {
+    pub(super) fn for_statement(error: PgError) -> Self {
         Self {
             error,
             scope: Scope::Statement,
             is_lost: false,
             is_sent: true,
-            reported: None,
+            db_error: None,
         }
     }
 
@@ -310,30 +310,33 @@ const QUOTES: [char; 12] = ['"', '\'', '«', '»', '„', '“', '”', '‹', '
 
 /// Whether the message quotes the key as invalid input, or lists bytes of it that the server's encoding cannot
 /// represent. Otherwise the error concerns the row.
-fn blames_key(code: &SqlState, message: &str, key: &[u8]) -> bool {
+fn is_caused_by_key(code: &SqlState, message: &str, key: &[u8]) -> bool {
     match code.code() {
         "22P02" | "22003" | "22007" | "22008" => {
             let Ok(key) = std::str::from_utf8(key) else {
                 return false;
             };
-            message.match_indices(key).any(|(at, _)| {
-                let (before, after) = (&message[..at], &message[at + key.len()..]);
+            message.match_indices(key).any(|(offset, _)| {
+                let (before, after) = (&message[..offset], &message[offset + key.len()..]);
                 before.ends_with(QUOTES) && (after.starts_with(QUOTES) || after.starts_with('」'))
             })
         }
         "22P05" | "22021" => {
             let hex = message.split("0x").skip(1).filter_map(|byte| byte.get(..2));
-            let named: Vec<u8> = hex
+            let listed_bytes: Vec<u8> = hex
                 .filter_map(|byte| u8::from_str_radix(byte, 16).ok())
                 .collect();
-            !named.is_empty() && key.windows(named.len()).any(|part| part == named)
+            !listed_bytes.is_empty()
+                && key
+                    .windows(listed_bytes.len())
+                    .any(|part| part == listed_bytes)
         }
         _ => false,
     }
 }
 
 /// Converts a statement error.
-pub(super) fn of_statement(error: &Error) -> PgError {
+pub(super) fn statement_error(error: &Error) -> PgError {
     let Some(db_error) = error.as_db_error() else {
         return unavailable(format!(
             "the connection to PostgreSQL was lost: {}",
@@ -341,7 +344,7 @@ pub(super) fn of_statement(error: &Error) -> PgError {
         ));
     };
     let code = db_error.code();
-    match kind_of(db_error) {
+    match classify(db_error) {
         LoadErrorKind::BadValue => PgError::new(
             LoadErrorKind::BadValue,
             format!(
@@ -361,22 +364,22 @@ pub(super) fn of_statement(error: &Error) -> PgError {
         ),
         kind => PgError::new(kind, describe(db_error)),
     }
-    .caused_by(Cause::of(error.code()))
+    .caused_by(Cause::from_code(error.code()))
 }
 
 /// Converts the error of a catalog query. It is internal, because the group's definition did not cause it.
-pub(super) fn of_catalog(error: &Error) -> PgError {
-    let reason = of_statement(error).message;
+pub(super) fn catalog_error(error: &Error) -> PgError {
+    let reason = statement_error(error).message;
     PgError::new(
         LoadErrorKind::Internal,
         format!("failed to read the system catalog: {reason}"),
     )
-    .caused_by(Cause::of(error.code()))
+    .caused_by(Cause::from_code(error.code()))
 }
 
 /// Classifies a server error. An internal error that does not end the session is attributed to the row: it indicates a
 /// corrupt value, or an extension that sets no specific SQLSTATE.
-fn kind_of(db_error: &DbError) -> LoadErrorKind {
+fn classify(db_error: &DbError) -> LoadErrorKind {
     if db_error.code().code().starts_with("XX") && !ends_session(db_error) {
         LoadErrorKind::BadValue
     } else {
@@ -416,10 +419,10 @@ pub(super) fn is_outdated(error: &Error) -> bool {
 }
 
 /// The hint for a query that compares a column with the whole key array. PostgreSQL's own hint suggests a cast.
-const ALL_KEYS: &str = "keys are passed as one array: use = ANY($1) instead of = $1 or IN ($1)";
+const ARRAY_HINT: &str = "keys are passed as one array: use = ANY($1) instead of = $1 or IN ($1)";
 
 /// The hint for a type mismatch between the keys and the column.
-const KEY_TYPE: &str = "key_type sets the type of the keys in $1";
+const KEY_TYPE_HINT: &str = "key_type sets the type of the keys in $1";
 
 /// Returns a hint for an undefined operator, which usually comes from the key comparison.
 fn hint_at_comparison(code: &SqlState, message: &str) -> Option<&'static str> {
@@ -427,9 +430,9 @@ fn hint_at_comparison(code: &SqlState, message: &str) -> Option<&'static str> {
         return None;
     }
     Some(if message.ends_with("[]") {
-        ALL_KEYS
+        ARRAY_HINT
     } else {
-        KEY_TYPE
+        KEY_TYPE_HINT
     })
 }
 
@@ -463,10 +466,14 @@ mod tests {
                 let text = String::from_utf8_lossy(input);
                 let (key, message) = text.split_once('\n').unwrap_or((&text, ""));
                 let bytes = key.as_bytes();
-                let _ = blames_key(&SqlState::UNTRANSLATABLE_CHARACTER, message, bytes);
+                let _ = is_caused_by_key(&SqlState::UNTRANSLATABLE_CHARACTER, message, bytes);
                 let code = SqlState::INVALID_TEXT_REPRESENTATION;
-                let _ = blames_key(&code, message, bytes);
-                assert!(blames_key(&code, &format!("\u{201c}{key}\u{201d}"), bytes));
+                let _ = is_caused_by_key(&code, message, bytes);
+                assert!(is_caused_by_key(
+                    &code,
+                    &format!("\u{201c}{key}\u{201d}"),
+                    bytes
+                ));
             },
             seeds: || texts(&["7x\ninvalid input: «7x»", "é\nsequence 0xc3 0xa9"]),
             tokens: "\" ' « 0x é \n",
@@ -478,16 +485,16 @@ mod tests {
     fn a_comparison_with_the_keys_is_recognised() {
         let undefined = SqlState::UNDEFINED_FUNCTION;
         let hint = |message| hint_at_comparison(&undefined, message);
-        let all = hint("operator does not exist: integer = bigint[]");
-        assert_eq!(all, Some(ALL_KEYS));
-        let one = hint("operator does not exist: bigint = text");
-        assert_eq!(one, Some(KEY_TYPE));
+        let array_hint = hint("operator does not exist: integer = bigint[]");
+        assert_eq!(array_hint, Some(ARRAY_HINT));
+        let type_hint = hint("operator does not exist: bigint = text");
+        assert_eq!(type_hint, Some(KEY_TYPE_HINT));
         assert_eq!(hint("function lower(integer) does not exist"), None);
     }
 
     #[test]
     fn a_key_that_cannot_be_read_is_told_from_a_row_that_cannot() {
-        for (code, message, is_blamed) in [
+        for (code, message, is_key_error) in [
             ("22P02", "invalid input value for enum mood: \"sad\"", true),
             ("22P02", "ungültige Eingabe für Enum mood: »sad«", true),
             ("22P02", "invalid input syntax for type json", false),
@@ -507,7 +514,11 @@ mod tests {
             ("22P05", "\\u0000 cannot be converted to text", false),
         ] {
             let code = SqlState::from_code(code);
-            assert_eq!(blames_key(&code, message, b"sad"), is_blamed, "{message}");
+            assert_eq!(
+                is_caused_by_key(&code, message, b"sad"),
+                is_key_error,
+                "{message}"
+            );
         }
     }
 

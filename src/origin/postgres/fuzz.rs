@@ -95,13 +95,13 @@ const EXAMPLES: [&str; 6] = [
 fn key_seeds() -> Vec<Vec<u8>> {
     let seed =
         |types: &[u8], key: &str| [&[types.len() as u8 - 1][..], types, key.as_bytes()].concat();
-    let each = (0..).zip(EXAMPLES).flat_map(|(index, example)| {
+    let seeds = (0..).zip(EXAMPLES).flat_map(|(index, example)| {
         [
             seed(&[index], example),
             seed(&[0, index], &joined(["~/", example])),
         ]
     });
-    each.collect()
+    seeds.collect()
 }
 
 /// An accepted key is the only spelling of its values, and can be sent to PostgreSQL. A suggested key is accepted.
@@ -198,6 +198,6 @@ fn credential(input: &[u8]) {
     }
     let password = password(input);
     let secret = json!({"username": "app", "password": password}).to_string();
-    let read = credentials::credential(secret.into()).expect("a valid secret");
-    assert_eq!(read.password, password.as_bytes());
+    let parsed = credentials::credential(secret.into()).expect("a valid secret");
+    assert_eq!(parsed.password, password.as_bytes());
 }

@@ -92,7 +92,7 @@ struct OriginState {
     /// Serializes inspections.
     inspecting: tokio::sync::Mutex<()>,
     /// The number of connections per server that this process requests.
-    wanted: u32,
+    desired_connections: u32,
     budget: Mutex<Budget>,
     /// The `[origin]` settings, which connections to `changes.url` also use.
     section: config::OriginConfig,
@@ -120,7 +120,7 @@ struct GroupState {
     /// The latest plan's schema. Separate from `cached_plan`, which stays locked while planning waits for a table lock.
     schema: Mutex<Arc<Schema>>,
     /// Set when a replica rejects the statement, as for an unlogged table. The next successful check clears it.
-    is_for_primary: AtomicBool,
+    is_primary_only: AtomicBool,
     replica_pause: Mutex<ReplicaPause>,
     /// Separate from `cached_plan`, so that an invalidation does not wait while the plan is rebuilt.
     key_types: Mutex<KeyTypes>,
@@ -159,7 +159,7 @@ impl Postgres {
                 transport_bytes,
                 plans: Mutex::default(),
                 inspecting: tokio::sync::Mutex::default(),
-                wanted: u32::try_from(section.max_connections).unwrap_or(u32::MAX),
+                desired_connections: u32::try_from(section.max_connections).unwrap_or(u32::MAX),
                 budget: Mutex::default(),
                 section: section.clone(),
                 changes: config.changes.clone(),
@@ -185,7 +185,7 @@ impl OriginState {
     fn update_budget(&self, update: impl FnOnce(&mut Budget)) {
         let mut budget = self.budget.lock();
         update(&mut budget);
-        let limits = budget.limits(self.wanted as usize);
+        let limits = budget.limits(self.desired_connections as usize);
         self.primary.set_limit(limits.pool);
         self.primary.connections.permits.set_limit(limits.total);
     }
@@ -196,12 +196,12 @@ impl OriginState {
         server: &Server,
         lane: impl Into<Lane>,
     ) -> Result<LaneSlot<Connection, GroupId>, PgError> {
-        let began = Instant::now();
+        let started_at = Instant::now();
         let slot = server.acquire(lane).await;
         if let Some(metrics) = self.metrics.get() {
-            metrics.waits.record(began.elapsed());
+            metrics.waits.record(started_at.elapsed());
         }
-        slot.map_err(|refusal| refusal.error)
+        slot.map_err(|failure| failure.error)
     }
 
     /// Checks that each server allows the cluster-wide connection limit. Runs once per value of that limit.
@@ -212,18 +212,18 @@ impl OriginState {
                 continue;
             }
             // A failed check is repeated on the next call.
-            if let Ok(found) = limit_warning(server, cluster_limit).await {
-                if let Some(why) = &found {
-                    tracing::warn!(%why, "configured connection limit exceeds what the database server allows");
+            if let Ok(warning) = limit_warning(server, cluster_limit).await {
+                if let Some(reason) = &warning {
+                    tracing::warn!(why = %reason, "configured connection limit exceeds what the database server allows");
                 }
-                *server.limit_check.lock() = (cluster_limit, found);
+                *server.limit_check.lock() = (cluster_limit, warning);
             }
         }
     }
 
-    fn count_requested(&self, at: Route, keys: usize) {
+    fn count_requested(&self, route: Route, keys: usize) {
         if let Some(metrics) = self.metrics.get() {
-            metrics.requested_keys[at as usize].increment(keys as u64);
+            metrics.requested_keys[route as usize].increment(keys as u64);
         }
     }
 
@@ -231,10 +231,10 @@ impl OriginState {
     fn count_slow(
         &self,
         group: &CacheGroup,
-        (keys, rows, longest): (usize, usize, u64),
-        took: Duration,
+        (keys, rows, max_row_bytes): (usize, usize, u64),
+        elapsed: Duration,
     ) {
-        if took < self.slow {
+        if elapsed < self.slow {
             return;
         }
         if let Some(metrics) = self.metrics.get() {
@@ -249,14 +249,14 @@ impl OriginState {
         if logged_at.is_none_or(|at: Instant| at.elapsed() >= SLOW_LOG_INTERVAL) {
             *logged_at = Some(Instant::now());
             let name = &group.name;
-            tracing::warn!(group = %name, keys, rows, longest, ?took, "slow statement");
+            tracing::warn!(group = %name, keys, rows, longest = max_row_bytes, took = ?elapsed, "slow statement");
         }
     }
 
-    fn count_statement(&self, took: Duration) {
+    fn count_statement(&self, elapsed: Duration) {
         if let Some(metrics) = self.metrics.get() {
             metrics.statements.increment(1);
-            metrics.seconds.record(took);
+            metrics.seconds.record(elapsed);
         }
     }
 }
@@ -268,12 +268,12 @@ async fn discard_on_cancel<T>(
     work: impl Future<Output = Result<T, PgError>>,
 ) -> Result<T, PgError> {
     let mut guard = DiscardGuard(Some(slot));
-    let done = work.await;
+    let result = work.await;
     guard.0 = None;
     if slot.discard_if_expired() {
         slot.retire();
     }
-    done
+    result
 }
 
 /// Discards the connection when dropped.
@@ -339,7 +339,7 @@ impl Backend for Postgres {
     fn warnings(&self) -> Vec<String> {
         let primary = &self.shared.primary;
         let last_error = primary.connections.last_error();
-        let last_error = last_error.map(|why| format!("{}: {why}", primary.name));
+        let last_error = last_error.map(|error| format!("{}: {error}", primary.name));
         let servers = self.shared.servers();
         let limit_warning = servers.filter_map(|server| server.limit_check.lock().1.clone());
         last_error.into_iter().chain(limit_warning).collect()
@@ -363,15 +363,16 @@ impl Backend for Postgres {
     }
 
     fn desired_connections(&self) -> u32 {
-        self.shared.wanted
+        self.shared.desired_connections
     }
 
     fn limit_connections(&self, connections: Option<u32>, cluster_limit: u32) {
         self.shared
             .cluster_limit
             .store(cluster_limit, Ordering::Relaxed);
-        let wanted = self.shared.wanted;
-        let limit = connections.map_or(wanted, |limit| limit.min(wanted)) as usize;
+        let desired_connections = self.shared.desired_connections;
+        let limit = connections.map_or(desired_connections, |limit| limit.min(desired_connections))
+            as usize;
         let share = connections.map(|share| share as usize);
         self.shared.update_budget(|budget| budget.share = share);
         self.shared.replicas.set_limit(limit);
@@ -451,10 +452,10 @@ impl Backend for Postgres {
 
     fn maintain(&self) -> BoxFuture<'_, Result<(), LoadError>> {
         Box::pin(async {
-            let maintained = self.shared.primary.maintain().await;
+            let result = self.shared.primary.maintain().await;
             self.shared.replicas.maintain().await;
             self.shared.check_server_limits().await;
-            Ok(maintained?)
+            Ok(result?)
         })
     }
 

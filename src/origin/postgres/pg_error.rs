@@ -31,7 +31,7 @@ pub(super) enum Cause {
 }
 
 impl Cause {
-    pub(super) fn of(code: Option<&SqlState>) -> Self {
+    pub(super) fn from_code(code: Option<&SqlState>) -> Self {
         match code {
             Some(&SqlState::LOCK_NOT_AVAILABLE) => Self::LockTimeout,
             Some(&SqlState::TOO_MANY_CONNECTIONS) => Self::TooManyConnections,

@@ -71,18 +71,18 @@ pub(crate) async fn provision_reader(
         config.password(password.expose());
     }
     let mut session = connect(&config, &address.endpoints, &tls).await?;
-    let applied = apply(&mut session.client, reader, schemas);
-    let applied = timeout(STATEMENTS_TIMEOUT, applied).await.map_err(|_| {
+    let changes = apply(&mut session.client, reader, schemas);
+    let result = timeout(STATEMENTS_TIMEOUT, changes).await.map_err(|_| {
         format!(
             "the database did not finish within {STATEMENTS_TIMEOUT:?}, so the outcome is unknown; \
              check for transactions that hold locks, and run the command again"
         )
     })?;
     session.close().await;
-    let Applied {
+    let ApplyOutput {
         database,
         mut access,
-    } = applied.map_err(|error| error.to_string())?;
+    } = result.map_err(|error| error.to_string())?;
 
     // Only a login tests pg_hba.conf, VALID UNTIL and CONNECTION LIMIT. A failure is just a warning, because the server
     // may accept the nodes but not this host.
@@ -98,16 +98,16 @@ pub(crate) async fn provision_reader(
     Ok(access)
 }
 
-fn check_name(what: &str, name: &str) -> Result<(), String> {
+fn check_name(kind: &str, name: &str) -> Result<(), String> {
     if name.is_empty() || name.len() > MAX_NAME_BYTES || name.contains(char::is_control) {
         return Err(format!(
-            "a {what} name must have 1 to {MAX_NAME_BYTES} bytes and no control characters"
+            "a {kind} name must have 1 to {MAX_NAME_BYTES} bytes and no control characters"
         ));
     }
     Ok(())
 }
 
-struct Applied {
+struct ApplyOutput {
     database: String,
     access: ReaderAccess,
 }
@@ -134,7 +134,7 @@ async fn apply(
     client: &mut Client,
     reader: &Reader,
     schemas: &[String],
-) -> Result<Applied, ApplyError> {
+) -> Result<ApplyOutput, ApplyError> {
     let transaction = client.transaction().await?;
     // Compiling these catalog queries takes longer than running them.
     transaction
@@ -160,7 +160,7 @@ async fn apply(
         let role = role.to_owned();
         return Err(ApplyError::NoConnect { database, role });
     }
-    Ok(Applied { database, access })
+    Ok(ApplyOutput { database, access })
 }
 
 /// Runs a query that takes a role's name and returns one text column.

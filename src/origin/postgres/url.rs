@@ -48,7 +48,7 @@ pub(super) struct Address {
     /// Whether the hosts are tried in random order.
     pub(super) is_shuffled: bool,
     /// The required server role.
-    pub(super) wanted: TargetRole,
+    pub(super) target_role: TargetRole,
     /// The TLS options that `config` cannot represent.
     pub(super) tls: Tls,
 }
@@ -147,7 +147,7 @@ pub(super) fn parse(url: &str) -> Result<Address, UrlError> {
             SslMode::Require | SslMode::VerifyCa | SslMode::VerifyFull => config::SslMode::Require,
         });
     let endpoints = endpoints(&mut parts, &tls)?;
-    let wanted = wanted(parts.take("target_session_attrs")?.as_deref())?;
+    let target_role = target_role(parts.take("target_session_attrs")?.as_deref())?;
     let is_shuffled = match parts.take("load_balance_hosts")?.as_deref() {
         None | Some("disable") => false,
         Some("random") => true,
@@ -170,7 +170,7 @@ pub(super) fn parse(url: &str) -> Result<Address, UrlError> {
         config,
         endpoints,
         is_shuffled,
-        wanted,
+        target_role,
         tls,
     })
 }
@@ -193,30 +193,30 @@ impl Address {
 
     /// The URL for display, with only hosts, ports and database.
     pub(super) fn describe(&self) -> String {
-        const SHOWN: &AsciiSet = &NON_ALPHANUMERIC
+        const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
             .remove(b'-')
             .remove(b'.')
             .remove(b'_')
             .remove(b'~');
-        let shown = |Endpoint { host, port, .. }: &Endpoint| match host {
+        let format_endpoint = |Endpoint { host, port, .. }: &Endpoint| match host {
             Host::Tcp(name) => match name.parse() {
                 Ok(IpAddr::V6(address)) => format!("[{address}]:{port}"),
-                _ => format!("{}:{port}", utf8_percent_encode(name, SHOWN)),
+                _ => format!("{}:{port}", utf8_percent_encode(name, ESCAPED)),
             },
             Host::Unix(path) => {
                 let path = path.to_string_lossy();
-                format!("{}:{port}", utf8_percent_encode(&path, SHOWN))
+                format!("{}:{port}", utf8_percent_encode(&path, ESCAPED))
             }
         };
         let hosts = self
             .endpoints
             .iter()
-            .map(shown)
+            .map(format_endpoint)
             .collect::<Vec<_>>()
             .join(",");
         match self.config.get_dbname() {
             Some(database) => {
-                let database = utf8_percent_encode(database, SHOWN);
+                let database = utf8_percent_encode(database, ESCAPED);
                 format!("postgres://{hosts}/{database}")
             }
             None => format!("postgres://{hosts}"),
@@ -272,7 +272,7 @@ fn tls(mode: Option<&str>, root: Option<String>) -> Result<Tls, UrlError> {
 }
 
 /// Parses `target_session_attrs`.
-fn wanted(attributes: Option<&str>) -> Result<TargetRole, UrlError> {
+fn target_role(attributes: Option<&str>) -> Result<TargetRole, UrlError> {
     match attributes {
         None | Some("primary" | "read-write") => Ok(TargetRole::Primary),
         Some("standby" | "read-only") => Ok(TargetRole::Standby),
@@ -305,15 +305,15 @@ fn endpoints(parts: &mut Parts, tls: &Tls) -> Result<Vec<Endpoint>, UrlError> {
     let Some(list) = parts.take("hostaddr")? else {
         return Ok(endpoints);
     };
-    let wrong = UrlError::Value {
+    let invalid = UrlError::Value {
         name: "hostaddr",
         expects: "a list of IP addresses, for hosts that are not Unix sockets",
     };
     if sockets {
-        return Err(wrong);
+        return Err(invalid);
     }
     let addresses: Result<Vec<IpAddr>, _> = list.split(',').map(str::parse).collect();
-    let addresses = addresses.map_err(|_| wrong)?;
+    let addresses = addresses.map_err(|_| invalid)?;
     if addresses.len() != endpoints.len() {
         return Err(UrlError::Count {
             name: "hostaddr",
@@ -329,10 +329,10 @@ fn endpoints(parts: &mut Parts, tls: &Tls) -> Result<Vec<Endpoint>, UrlError> {
 
 /// Applies a parameter that does not depend on any other.
 fn set(config: &mut Config, name: &'static str, value: &str) -> Result<(), UrlError> {
-    let wrong = |expects| UrlError::Value { name, expects };
+    let invalid = |expects| UrlError::Value { name, expects };
     let seconds = || match value.parse::<u32>() {
         Ok(seconds) if seconds > 0 => Ok(Duration::from_secs(seconds.into())),
-        _ => Err(wrong("a positive integer number of seconds")),
+        _ => Err(invalid("a positive integer number of seconds")),
     };
     match name {
         // An empty value is treated as unset, as in libpq.
@@ -345,19 +345,19 @@ fn set(config: &mut Config, name: &'static str, value: &str) -> Result<(), UrlEr
         "keepalives" => config.keepalives(match value {
             "0" => false,
             "1" => true,
-            _ => return Err(wrong("0 or 1")),
+            _ => return Err(invalid("0 or 1")),
         }),
         "keepalives_idle" => config.keepalives_idle(seconds()?),
         "keepalives_interval" => config.keepalives_interval(seconds()?),
         "keepalives_count" => config.keepalives_retries(match value.parse() {
             Ok(count) if count > 0 => count,
-            _ => return Err(wrong("a positive integer")),
+            _ => return Err(invalid("a positive integer")),
         }),
         // Milliseconds as in libpq, where the driver's own parser takes seconds.
         "tcp_user_timeout" => config.tcp_user_timeout(match value.parse::<u32>() {
             Ok(wait_ms) => Duration::from_millis(wait_ms.into()),
             Err(_) => {
-                return Err(wrong(
+                return Err(invalid(
                     "an integer number of milliseconds, or 0 for the system default",
                 ));
             }
@@ -366,7 +366,7 @@ fn set(config: &mut Config, name: &'static str, value: &str) -> Result<(), UrlEr
             "disable" => ChannelBinding::Disable,
             "prefer" => ChannelBinding::Prefer,
             "require" => ChannelBinding::Require,
-            _ => return Err(wrong("disable, prefer or require")),
+            _ => return Err(invalid("disable, prefer or require")),
         }),
         _ => unreachable!("every other parameter was taken before"),
     };

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use csv::ByteRecord;
 
 use super::LineError;
-use super::table::{Builder, Cell, Full, MAX_COLUMNS, Table};
+use super::table::{Builder, CapacityError, Cell, MAX_COLUMNS, Table};
 
 /// The delimiters that a header is searched for.
 const DELIMITERS: [u8; 4] = *b",;\t|";
@@ -18,9 +18,9 @@ const DOS_END_OF_FILE: &[u8] = b"\n\x1a";
 /// Parses a file with a header line. A `sep=` line overrides `delimiter`; without either, the delimiter is detected
 /// from the header.
 pub(super) fn parse(text: &[u8], delimiter: Option<u8>) -> Result<Table, LineError> {
-    let text = without_marks(text.strip_suffix(DOS_END_OF_FILE).unwrap_or(text));
+    let text = strip_boms(text.strip_suffix(DOS_END_OF_FILE).unwrap_or(text));
     let (declared, text) = split_sep_line(text);
-    let text = without_marks(text);
+    let text = strip_boms(text);
     if let Some(delimiter) = declared.or(delimiter) {
         return parse_with(text, delimiter);
     }
@@ -44,13 +44,13 @@ pub(super) fn parse(text: &[u8], delimiter: Option<u8>) -> Result<Table, LineErr
 }
 
 /// Chooses between two delimiters that both fit every line. Only the comma has precedence.
-fn ambiguous(readings: [(u8, Table); 2]) -> Result<Table, LineError> {
-    let [first, second] = [readings[0].0, readings[1].0].map(char::from);
+fn ambiguous(candidates: [(u8, Table); 2]) -> Result<Table, LineError> {
+    let [first, second] = [candidates[0].0, candidates[1].0].map(char::from);
     let reason = format!(
         "the delimiter is ambiguous, because both {first:?} and {second:?} fit every line; \
          declare it in a first line such as sep=;"
     );
-    match readings
+    match candidates
         .into_iter()
         .find(|(delimiter, _)| *delimiter == b',')
     {
@@ -62,7 +62,7 @@ fn ambiguous(readings: [(u8, Table); 2]) -> Result<Table, LineError> {
     }
 }
 
-fn without_marks(mut text: &[u8]) -> &[u8] {
+fn strip_boms(mut text: &[u8]) -> &[u8] {
     while let Some(rest) = text.strip_prefix(BYTE_ORDER_MARK) {
         text = rest;
     }
@@ -118,8 +118,8 @@ fn candidates(text: &[u8]) -> Vec<u8> {
         is_blank &= byte.is_ascii_whitespace();
     }
     counts.sort_by_key(|&(delimiter, count)| (delimiter != b',', std::cmp::Reverse(count)));
-    let found = counts.into_iter().filter(|(_, count)| *count > 0);
-    found.map(|(delimiter, _)| delimiter).collect()
+    let present = counts.into_iter().filter(|(_, count)| *count > 0);
+    present.map(|(delimiter, _)| delimiter).collect()
 }
 
 /// Converts ascending offsets to line numbers. The `csv` crate's line numbers are wrong after CR and after empty lines.
@@ -158,9 +158,9 @@ fn check_syntax(text: &[u8], delimiter: u8) -> Result<(), LineError> {
         line: Lines::new(text).at(offset),
         reason: reason.to_owned(),
     };
-    let find = |from: usize, is_wanted: &dyn Fn(u8) -> bool| {
-        let found = text[from..].iter().position(|byte| is_wanted(*byte));
-        found.map(|distance| from + distance)
+    let find = |from: usize, predicate: &dyn Fn(u8) -> bool| {
+        let distance = text[from..].iter().position(|byte| predicate(*byte));
+        distance.map(|distance| from + distance)
     };
     let (mut start, mut fields) = (0, 1);
     while start < text.len() {
@@ -183,7 +183,7 @@ fn check_syntax(text: &[u8], delimiter: u8) -> Result<(), LineError> {
             1
         };
         if fields > MAX_COLUMNS {
-            return Err(fail(start, &Full::Columns.to_string()));
+            return Err(fail(start, &CapacityError::Columns.to_string()));
         }
         start = end + 1;
     }
@@ -208,7 +208,7 @@ fn parse_with(text: &[u8], delimiter: u8) -> Result<Table, LineError> {
         }
         let width = builder.columns.len();
         if record.len() == width {
-            add_row(&mut builder, &record, line).map_err(|full| fail(full.to_string()))?;
+            add_row(&mut builder, &record, line).map_err(|error| fail(error.to_string()))?;
         } else if record.as_slice().trim_ascii().is_empty() {
             continue;
         } else if width == 0 {
@@ -237,7 +237,7 @@ fn add_header(builder: &mut Builder, record: &ByteRecord) -> Result<(), String> 
     Ok(())
 }
 
-fn add_row(builder: &mut Builder, record: &ByteRecord, line: u64) -> Result<(), Full> {
+fn add_row(builder: &mut Builder, record: &ByteRecord, line: u64) -> Result<(), CapacityError> {
     for (column, bytes) in record.iter().enumerate() {
         if std::str::from_utf8(bytes).is_err() {
             builder.columns[column].invalid_line.get_or_insert(line);
@@ -259,7 +259,10 @@ fn is_whole_decimal(text: &[u8]) -> bool {
 }
 
 fn warnings(table: &Table) -> Vec<String> {
-    let lines = table.columns.iter().filter_map(|it| it.invalid_line);
+    let lines = table
+        .columns
+        .iter()
+        .filter_map(|column| column.invalid_line);
     let invalid = lines.min().map(|line| {
         format!(
             "line {line} is not valid UTF-8; unless that is intended, save the file as UTF-8 text"
@@ -271,7 +274,10 @@ fn warnings(table: &Table) -> Vec<String> {
     let repeated = repeated.map(|name| {
         format!("the header has several columns named {name:?}, and only one is served; rename the others")
     });
-    let is_padded = table.columns.iter().any(|it| it.name.trim() != it.name);
+    let is_padded = table
+        .columns
+        .iter()
+        .any(|column| column.name.trim() != column.name);
     let padded = is_padded.then(|| {
         "the header has spaces around its delimiters; spaces are part of keys and values".to_owned()
     });

@@ -52,7 +52,7 @@ impl Index {
         entries.sort_unstable();
         entries.dedup();
         let has_duplicates = entries.windows(2).any(|pair| {
-            let keys_of = |at: usize| keys(table, pair[at].1, &key_columns);
+            let keys_of = |index: usize| keys(table, pair[index].1, &key_columns);
             pair[0].0 == pair[1].0 && keys_of(0).iter().any(|key| keys_of(1).contains(key))
         });
         Ok(Self {
@@ -72,19 +72,19 @@ impl Index {
         key: &[u8],
         projection: &Projection,
     ) -> Result<Option<Bytes>, LoadError> {
-        let wanted = hash(key);
-        let first = self.entries.partition_point(|(hash, _)| *hash < wanted);
+        let key_hash = hash(key);
+        let first = self.entries.partition_point(|(hash, _)| *hash < key_hash);
         let mut values = self.entries[first..]
             .iter()
-            .take_while(|(hash, _)| *hash == wanted)
+            .take_while(|(hash, _)| *hash == key_hash)
             .filter(|(_, row)| keys(table, *row, &self.key_columns).contains(&Cow::Borrowed(key)))
             .map(|(_, row)| value(table, *row, projection));
-        let found = values.next().flatten();
-        if values.any(|other| other != found) {
+        let first_value = values.next().flatten();
+        if values.any(|other| other != first_value) {
             let message = "the origin's file has more than one row for this key";
             return Err(LoadError::new(LoadErrorKind::BadValue, message));
         }
-        Ok(found)
+        Ok(first_value)
     }
 }
 
@@ -108,7 +108,10 @@ fn keys<'a>(table: &'a Table, row: RowId, key_columns: &[usize]) -> Vec<Cow<'a, 
             return part(only);
         }
         let parts: Vec<_> = cells.iter().map(part).collect();
-        let texts: Vec<_> = parts.iter().map(|it| String::from_utf8_lossy(it)).collect();
+        let texts: Vec<_> = parts
+            .iter()
+            .map(|part| String::from_utf8_lossy(part))
+            .collect();
         Cow::Owned(joined(texts.iter().map(|text| &**text)).into_bytes())
     };
     let mut keys = vec![spell(|_| None)];

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use serde_json::value::RawValue;
 
-use super::table::{Builder, Cell, Full, MAX_COLUMNS};
+use super::table::{Builder, CapacityError, Cell, MAX_COLUMNS};
 use super::{LineError, Tables};
 
 /// The tables read so far.
@@ -61,9 +61,9 @@ impl Builders {
             push(builder, column, value.get())?;
         }
         if self.column_count > MAX_COLUMNS {
-            return Err(Full::Columns.to_string());
+            return Err(CapacityError::Columns.to_string());
         }
-        builder.end_row().map_err(|full| full.to_string())
+        builder.end_row().map_err(|error| error.to_string())
     }
 }
 
@@ -80,5 +80,5 @@ fn push(builder: &mut Builder, column: usize, json: &str) -> Result<(), String> 
         is_json: string.is_none(),
         bytes: string.as_deref().unwrap_or(json).as_bytes(),
     };
-    builder.push(cell).map_err(|full| full.to_string())
+    builder.push(cell).map_err(|error| error.to_string())
 }

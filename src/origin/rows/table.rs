@@ -98,7 +98,7 @@ impl Table {
 
 /// Why a table cannot grow.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Full {
+pub(super) enum CapacityError {
     #[error("out of memory; use a smaller file, or PostgreSQL")]
     Memory,
     #[error("the file exceeds the limit of {MAX_COLUMNS} columns")]
@@ -125,27 +125,29 @@ impl Builder {
     }
 
     /// Adds a cell to the current row.
-    pub(super) fn push(&mut self, cell: Cell<'_>) -> Result<(), Full> {
+    pub(super) fn push(&mut self, cell: Cell<'_>) -> Result<(), CapacityError> {
         self.reserve(MAX_CELL_OVERHEAD_BYTES + cell.bytes.len())?;
         let tag = 1 + cell.column * 2 + usize::from(cell.is_json);
         for number in [tag, cell.bytes.len()] {
-            encode_length_delimiter(number, &mut self.cells).map_err(|_| Full::Memory)?;
+            encode_length_delimiter(number, &mut self.cells).map_err(|_| CapacityError::Memory)?;
         }
         self.cells.extend_from_slice(cell.bytes);
         Ok(())
     }
 
-    pub(super) fn end_row(&mut self) -> Result<(), Full> {
+    pub(super) fn end_row(&mut self) -> Result<(), CapacityError> {
         self.reserve(1)?;
         self.cells.push(END_OF_ROW as u8);
         self.row_count += 1;
         Ok(())
     }
 
-    fn reserve(&mut self, bytes: usize) -> Result<(), Full> {
+    fn reserve(&mut self, bytes: usize) -> Result<(), CapacityError> {
         // A `RowId` has 32 bits.
-        u32::try_from(self.cells.len() + bytes).map_err(|_| Full::Memory)?;
-        self.cells.try_reserve(bytes).map_err(|_| Full::Memory)
+        u32::try_from(self.cells.len() + bytes).map_err(|_| CapacityError::Memory)?;
+        self.cells
+            .try_reserve(bytes)
+            .map_err(|_| CapacityError::Memory)
     }
 
     pub(super) fn finish(self) -> Table {

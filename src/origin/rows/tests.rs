@@ -4,16 +4,16 @@ use serde_json::{Value, json};
 
 use super::*;
 
-fn saved(name: &str, content: impl AsRef<[u8]>) -> Result<Tables, String> {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join(name);
+fn read_as_file(name: &str, content: impl AsRef<[u8]>) -> Result<Tables, String> {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join(name);
     std::fs::write(&path, content).unwrap();
     read(&path).map_err(|error| error.to_string())
 }
 
 /// The row whose column `id` is `key`.
 fn row(table: &Table, key: &str) -> Option<Value> {
-    let id = table.columns.iter().position(|it| it.name == "id");
+    let id = table.columns.iter().position(|column| column.name == "id");
     let index = Index::build(table, vec![id.expect("a column id")]).unwrap();
     let all = Projection::Object((0..table.columns.len()).collect());
     let value = index.get(table, key.as_bytes(), &all).unwrap()?;
@@ -51,7 +51,7 @@ fn delimiters_line_ends_and_encodings_give_the_same_row() {
             utf16(&marked, u16::to_be_bytes),
             marked.into_bytes(),
         ] {
-            let tables = saved(name, content).unwrap();
+            let tables = read_as_file(name, content).unwrap();
             let expected = json!({"id": "1", "v": "é,;"});
             assert_eq!(row(&tables["t"], "1"), Some(expected), "{text:?}");
             assert_eq!(tables["t"].warnings, [""; 0], "{text:?}");
@@ -61,11 +61,11 @@ fn delimiters_line_ends_and_encodings_give_the_same_row() {
 
 #[test]
 fn the_delimiter_is_the_one_that_fits_every_line() {
-    let tables = saved("t.csv", "id;price, EUR\n1;2\n2;2,5\n").unwrap();
+    let tables = read_as_file("t.csv", "id;price, EUR\n1;2\n2;2,5\n").unwrap();
     let expected = json!({"id": "2", "price, EUR": "2,5"});
     assert_eq!(row(&tables["t"], "2"), Some(expected));
 
-    let tables = saved("t.csv", "id,a;b\n1,x;y\n").unwrap();
+    let tables = read_as_file("t.csv", "id,a;b\n1,x;y\n").unwrap();
     assert_eq!(row(&tables["t"], "1").unwrap()["a;b"], "x;y");
     assert!(tables["t"].warnings[0].contains("ambiguous"));
 }
@@ -111,7 +111,7 @@ fn errors_name_the_line_and_the_cause() {
         ("t.xlsx", b"", ".csv, .jsonl or .ndjson"),
     ];
     for (name, content, cause) in cases {
-        let error = saved(name, content).unwrap_err();
+        let error = read_as_file(name, content).unwrap_err();
         assert!(error.contains(cause), "{cause}: {error}");
     }
 }
@@ -144,7 +144,7 @@ fn csv_keys_are_numbers_only_if_all_end_in_point_zero() {
 fn json_lines_may_hold_several_tables_and_uneven_rows() {
     let text =
         "{\"id\":\"a\",\"v\":1}\n\n{\"table\":\"other\",\"id\":true}\n{\"id\":\"b\",\"w\":null}\n";
-    let tables = saved("x.jsonl", text).unwrap();
+    let tables = read_as_file("x.jsonl", text).unwrap();
     let expected = json!({"id": "a", "v": 1, "w": null});
     assert_eq!(row(&tables["x"], "a"), Some(expected));
     assert_eq!(row(&tables["other"], "true"), Some(json!({"id": true})));
@@ -164,7 +164,7 @@ fn a_json_number_is_found_by_its_value_and_a_string_by_its_text() {
         ("12345678901234567890123", &["12345678901234567890123"], "1"),
         ("\"1.0\"", &["1.0"], "1"),
     ] {
-        let tables = saved("t.jsonl", format!("{{\"id\":{id}}}")).unwrap();
+        let tables = read_as_file("t.jsonl", format!("{{\"id\":{id}}}")).unwrap();
         for key in keys {
             assert!(row(&tables["t"], key).is_some(), "{id}: {key}");
         }

@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use tokio_postgres::Row;
 
 pub(crate) use self::table::{Column, Index, Kind, RowSecurity, Table};
-use super::error::{PgError, of_catalog, unavailable};
+use super::error::{PgError, catalog_error, unavailable};
 use super::pool::connections::Connection;
 use super::pool::dial::login_error::unlogged;
 use super::query::one_shot::Parameter;
@@ -28,7 +28,7 @@ const CATALOG_TIMEOUT: Duration = Duration::from_secs(30);
 const SAMPLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Extra time beyond a statement's timeout, for connecting and for the server to report the timeout.
-const GRACE: Duration = Duration::from_secs(10);
+const GRACE_PERIOD: Duration = Duration::from_secs(10);
 
 /// Access to a database's catalog, with the credentials, TLS and pooler settings of a node.
 pub(crate) struct Catalog {
@@ -103,7 +103,8 @@ impl Catalog {
                 table_column: row.get(3),
             });
         }
-        let positions: HashMap<u32, usize> = tables.iter().map(|it| it.oid).zip(0..).collect();
+        let positions: HashMap<u32, usize> =
+            tables.iter().map(|table| table.oid).zip(0..).collect();
         for (view, columns) in outputs {
             if let (Some(&view), Some(&table)) =
                 (positions.get(&view), positions.get(&columns[0].table))
@@ -134,8 +135,8 @@ impl Catalog {
             copies_since: Epoch(0),
             definition: definition.clone(),
         };
-        let findings = timeout(GRACE, self.origin.inspect(&group)).await;
-        let findings = findings.map_err(|_| no_response(GRACE))??;
+        let findings = timeout(GRACE_PERIOD, self.origin.inspect(&group)).await;
+        let findings = findings.map_err(|_| no_response(GRACE_PERIOD))??;
         let error = findings.into_iter().find(|finding| finding.is_error);
         Ok(error.map(|finding| finding.text))
     }
@@ -165,9 +166,9 @@ impl Catalog {
     /// Connects to the primary.
     pub(super) async fn connection(&self) -> Result<Connection, PgError> {
         let connecting = unlogged(self.origin.shared.primary.connections.connection());
-        let connection = timeout(GRACE, connecting).await;
-        let connection = connection.map_err(|_| no_response(GRACE))?;
-        connection.map_err(|refusal| refusal.error)
+        let connection = timeout(GRACE_PERIOD, connecting).await;
+        let connection = connection.map_err(|_| no_response(GRACE_PERIOD))?;
+        connection.map_err(|failure| failure.error)
     }
 
     /// Runs a statement in a read-only transaction that does not queue behind a migration's locks.
@@ -186,10 +187,10 @@ impl Catalog {
                 limit.as_millis()
             );
             let rows = connection.rows_after(&begin, text, parameters).await;
-            rows.map_err(|error| of_catalog(&error))
+            rows.map_err(|error| catalog_error(&error))
         };
-        let rows = timeout(limit + GRACE, query).await;
-        rows.map_err(|_| no_response(limit + GRACE))?
+        let rows = timeout(limit + GRACE_PERIOD, query).await;
+        rows.map_err(|_| no_response(limit + GRACE_PERIOD))?
     }
 }
 

@@ -124,7 +124,7 @@ impl Column {
 
     /// The SQL expression for the accepted spelling of this column as a key, or `None` if its type cannot be a key.
     pub(crate) fn key_text(&self) -> Option<String> {
-        let column = KeyColumn::of(&BaseType {
+        let column = KeyColumn::from_base_type(&BaseType {
             oid: self.type_oid,
             name: &self.type_name,
             schema: &self.type_schema,

@@ -7,7 +7,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 use tokio_postgres::{Client, SimpleQueryMessage, SimpleQueryRow};
 
-use super::error::{ChangeError, ChangeErrorKind, within};
+use super::error::{ChangeError, ChangeErrorKind, with_timeout};
 use crate::origin::Timelines;
 use crate::origin::postgres::pool::dial::dedicated::STATEMENT_TIMEOUT;
 use crate::topology::model::databases::History;
@@ -36,7 +36,7 @@ pub(super) struct Dedicated {
     /// Taken only by `drop`.
     driver: Option<JoinHandle<()>>,
     timelines: Timelines,
-    accepted: Instant,
+    accepted_at: Instant,
 }
 
 impl Dedicated {
@@ -51,7 +51,7 @@ impl Dedicated {
             history,
             driver: Some(driver),
             timelines,
-            accepted: Instant::now(),
+            accepted_at: Instant::now(),
         }
     }
 
@@ -59,10 +59,10 @@ impl Dedicated {
     /// only row of `query`.
     pub(super) async fn configure(
         &self,
-        more: &[(&str, &str)],
+        extra_settings: &[(&str, &str)],
         query: &str,
     ) -> Result<SimpleQueryRow, ChangeError> {
-        let settings = SETTINGS.iter().chain(more);
+        let settings = SETTINGS.iter().chain(extra_settings);
         let values: String = settings
             .map(|(name, value)| format!(", ('{name}', '{value}')"))
             .collect();
@@ -73,15 +73,15 @@ impl Dedicated {
              WHERE pg_catalog.current_setting(name, true) IS NOT NULL; {query}"
         );
         let name = "the session setup";
-        let result = within(REQUEST_TIMEOUT, name, self.client.simple_query(&text)).await?;
-        let messages = result.map_err(|error| ChangeError::of_statement(&error))?;
+        let result = with_timeout(REQUEST_TIMEOUT, name, self.client.simple_query(&text)).await?;
+        let messages = result.map_err(|error| ChangeError::from_statement(&error))?;
         last_row(messages).ok_or_else(|| ChangeError::unexpected_result(name))
     }
 
     /// Fails if the node has observed a newer primary or a different database since the login.
     pub(super) fn check_current(&self) -> Result<(), ChangeError> {
         let highest = self.timelines.highest(self.history.system_id);
-        if self.history.timeline < highest || self.accepted < self.timelines.valid_since() {
+        if self.history.timeline < highest || self.accepted_at < self.timelines.valid_since() {
             let message = "the server of this connection may no longer be the current primary";
             return Err(ChangeErrorKind::Unavailable.with(message));
         }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use crate::changes::pgoutput::DecodeError;
-use crate::origin::postgres::error::{ConnectError, of_statement};
+use crate::origin::postgres::error::{ConnectError, statement_error};
 
 /// A failure with a message for the operator.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -42,17 +42,17 @@ impl ChangeErrorKind {
 }
 
 impl ChangeError {
-    pub(super) fn of_login(refusal: &ConnectError) -> Self {
-        let message = &refusal.error.message;
-        if refusal.is_pooled() {
+    pub(super) fn from_login(failure: &ConnectError) -> Self {
+        let message = &failure.error.message;
+        if failure.is_pooled() {
             return Self::pooled();
         }
-        if refusal.is_rejected && !refusal.is_full {
+        if failure.is_rejected && !failure.is_full {
             return ChangeErrorKind::Prerequisite.with(message.clone());
         }
-        if refusal.is_full && !refusal.is_server_limit() {
-            let fix = "if this lasts, raise origin.connections with gcache settings set";
-            return ChangeErrorKind::Unavailable.with(format!("{message}; {fix}"));
+        if failure.is_full && !failure.is_server_limit() {
+            let remedy = "if this lasts, raise origin.connections with gcache settings set";
+            return ChangeErrorKind::Unavailable.with(format!("{message}; {remedy}"));
         }
         ChangeErrorKind::Unavailable.with(message.clone())
     }
@@ -63,16 +63,16 @@ impl ChangeError {
         )
     }
 
-    pub(super) fn of_statement(error: &tokio_postgres::Error) -> Self {
-        let message = of_statement(error).message;
+    pub(super) fn from_statement(error: &tokio_postgres::Error) -> Self {
+        let message = statement_error(error).message;
         if error.code() == Some(&tokio_postgres::error::SqlState::INSUFFICIENT_PRIVILEGE) {
-            let fix = "GRANT the role EXECUTE on that function, or SELECT on that view";
-            return ChangeErrorKind::Prerequisite.with(format!("{message}; {fix}"));
+            let remedy = "GRANT the role EXECUTE on that function, or SELECT on that view";
+            return ChangeErrorKind::Prerequisite.with(format!("{message}; {remedy}"));
         }
         ChangeErrorKind::Unavailable.with(message)
     }
 
-    pub(super) fn of_io(error: &std::io::Error) -> Self {
+    pub(super) fn from_io(error: &std::io::Error) -> Self {
         ChangeErrorKind::Unavailable.with(format!("the replication connection was lost: {error}"))
     }
 
@@ -104,7 +104,7 @@ impl From<DecodeError> for ChangeError {
 }
 
 /// Runs `request` with a timeout. `name` identifies the request in the error message.
-pub(super) async fn within<T>(
+pub(super) async fn with_timeout<T>(
     limit: Duration,
     name: &str,
     request: impl Future<Output = T>,

@@ -6,7 +6,7 @@ use postgres_types::{ToSql, Type};
 use tokio_postgres::{Client, Row, Statement};
 
 use super::dedicated::{Dedicated, REQUEST_TIMEOUT};
-use super::error::{ChangeError, within};
+use super::error::{ChangeError, with_timeout};
 use super::slot::retained_bytes_sql;
 use crate::changes::{Lsn, Position, Snapshot};
 use crate::topology::model::databases::History;
@@ -210,8 +210,8 @@ async fn request<T>(
     name: &str,
     request: impl Future<Output = Result<T, tokio_postgres::Error>>,
 ) -> Result<T, ChangeError> {
-    let result = within(REQUEST_TIMEOUT, name, request).await?;
-    result.map_err(|error| ChangeError::of_statement(&error))
+    let result = with_timeout(REQUEST_TIMEOUT, name, request).await?;
+    result.map_err(|error| ChangeError::from_statement(&error))
 }
 
 #[cfg(test)]

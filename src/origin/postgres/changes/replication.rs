@@ -10,7 +10,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, timeout_at};
 
 use super::dedicated::REQUEST_TIMEOUT;
-use super::error::{ChangeError, ChangeErrorKind, within};
+use super::error::{ChangeError, ChangeErrorKind, with_timeout};
 use crate::changes::pgoutput::Extractor;
 use crate::changes::{Event, Lsn};
 use crate::clock::unix_ms;
@@ -63,7 +63,8 @@ impl ReplicationStream {
             last_received: Instant::now(),
             reply_deadline: None,
         };
-        frontend::query(command, &mut stream.output).map_err(|error| ChangeError::of_io(&error))?;
+        frontend::query(command, &mut stream.output)
+            .map_err(|error| ChangeError::from_io(&error))?;
         let handshake = async {
             let mut events = Vec::new();
             stream.flush().await?;
@@ -72,7 +73,8 @@ impl ReplicationStream {
             }
             Ok::<_, ChangeError>(events)
         };
-        stream.early_events = within(REQUEST_TIMEOUT, "START_REPLICATION", handshake).await??;
+        stream.early_events =
+            with_timeout(REQUEST_TIMEOUT, "START_REPLICATION", handshake).await??;
         Ok(stream)
     }
 
@@ -116,7 +118,7 @@ impl ReplicationStream {
             }
             self.flush().await
         };
-        within(REQUEST_TIMEOUT, "a replication status update", send).await?
+        with_timeout(REQUEST_TIMEOUT, "a replication status update", send).await?
     }
 
     async fn read(&mut self, events: &mut Vec<Event>) -> Result<(), ChangeError> {
@@ -128,9 +130,9 @@ impl ReplicationStream {
                 ChangeErrorKind::Unavailable.with(message)
             })?,
         };
-        let length = read.map_err(|error| ChangeError::of_io(&error))?;
+        let length = read.map_err(|error| ChangeError::from_io(&error))?;
         if length == 0 {
-            return Err(ChangeError::of_io(&io::ErrorKind::UnexpectedEof.into()));
+            return Err(ChangeError::from_io(&io::ErrorKind::UnexpectedEof.into()));
         }
         self.last_received = Instant::now();
         self.reply_deadline = None;
@@ -144,7 +146,7 @@ impl ReplicationStream {
             self.transport.write_all_buf(&mut self.output).await?;
             self.transport.flush().await
         };
-        write.await.map_err(|error| ChangeError::of_io(&error))
+        write.await.map_err(|error| ChangeError::from_io(&error))
     }
 }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio_postgres::error::SqlState;
 
 use super::dedicated::{Dedicated, REQUEST_TIMEOUT, last_row};
-use super::error::{ChangeError, ChangeErrorKind, within};
+use super::error::{ChangeError, ChangeErrorKind, with_timeout};
 use super::replication::ReplicationStream;
 use crate::changes::Lsn;
 use crate::changes::pgoutput::Extractor;
@@ -78,8 +78,8 @@ impl ReplicationConnection {
         const NAME: &str = "the replication slot query";
         let text = format!("SELECT {}", retained_bytes_sql(&literal(slot)));
         let query = self.connection.client.simple_query(&text);
-        let messages = within(REQUEST_TIMEOUT, NAME, query).await?;
-        let row = last_row(messages.map_err(|error| ChangeError::of_statement(&error))?);
+        let messages = with_timeout(REQUEST_TIMEOUT, NAME, query).await?;
+        let row = last_row(messages.map_err(|error| ChangeError::from_statement(&error))?);
         let bytes = row.and_then(|row| row.get(0).map(str::parse).transpose().ok());
         bytes.ok_or_else(|| ChangeError::unexpected_result(NAME))
     }
@@ -135,7 +135,7 @@ impl ReplicationConnection {
         const REQUEST: &str = "the creation of a replication slot";
         let text = format!("SELECT lsn FROM pg_catalog.{call}");
         let query = self.connection.client.simple_query(&text);
-        let messages = within(SLOT_TIMEOUT, REQUEST, query).await?;
+        let messages = with_timeout(SLOT_TIMEOUT, REQUEST, query).await?;
         let messages = messages.map_err(|error| {
             let specific = error.as_db_error().and_then(|error| match *error.code() {
                 SqlState::CONFIGURATION_LIMIT_EXCEEDED => Some(ChangeErrorKind::Prerequisite.with(
@@ -144,7 +144,7 @@ impl ReplicationConnection {
                 )),
                 _ => classify(error.code(), error.message()),
             });
-            specific.unwrap_or_else(|| ChangeError::of_statement(&error))
+            specific.unwrap_or_else(|| ChangeError::from_statement(&error))
         })?;
         let position = last_row(messages).and_then(|row| row.get(0)?.parse().ok());
         Ok(Slot {

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use tokio_postgres::Client;
 
 use super::dedicated::{Dedicated, REQUEST_TIMEOUT, last_row};
-use super::error::{ChangeError, ChangeErrorKind, within};
+use super::error::{ChangeError, ChangeErrorKind, with_timeout};
 use super::probe::ProbeConnection;
 use super::slot::ReplicationConnection;
 use crate::config::{self, Pooler};
-use crate::origin::postgres::error::{OpenError, of_statement};
+use crate::origin::postgres::error::{OpenError, statement_error};
 use crate::origin::postgres::pool::connections::Connections;
 use crate::origin::postgres::pool::dial::Dialer;
 use crate::origin::postgres::pool::dial::dedicated::{Purpose, STATEMENT_TIMEOUT};
@@ -40,7 +40,7 @@ struct Identity {
 pub struct ChangeSource {
     origin: Arc<OriginState>,
     /// The dialer for `changes.url`, if that is set.
-    own_dialer: Option<Dialer>,
+    changes_dialer: Option<Dialer>,
 }
 
 /// A reservation of connections, which loads cannot use until it is dropped.
@@ -63,9 +63,13 @@ impl ChangeSource {
         origin: Arc<OriginState>,
         url: Option<&config::PostgresUrl>,
     ) -> Result<Self, OpenError> {
-        let own_dialer = url.map(|url| dialer(&origin, url)).transpose();
-        let own_dialer = own_dialer.map_err(|why| OpenError(format!("changes.url: {why}")))?;
-        Ok(Self { origin, own_dialer })
+        let changes_dialer = url.map(|url| dialer(&origin, url)).transpose();
+        let changes_dialer =
+            changes_dialer.map_err(|reason| OpenError(format!("changes.url: {reason}")))?;
+        Ok(Self {
+            origin,
+            changes_dialer,
+        })
     }
 
     /// Reserves connections, leaving at least one for loads. Busy connections close when their statements complete.
@@ -101,13 +105,13 @@ impl ChangeSource {
         if !pool.dialer().wants_primary() {
             return Err(ChangeErrorKind::Prerequisite.with(READS_STANDBY));
         }
-        let dialer = match &self.own_dialer {
+        let dialer = match &self.changes_dialer {
             Some(dialer) => dialer,
             None if self.origin.is_pooled => return Err(ChangeError::pooled()),
             None => pool.dialer(),
         };
         let opened = dialer.open_dedicated(purpose, &pool.permits).await;
-        let mut opened = opened.map_err(|refusal| ChangeError::of_login(&refusal))?;
+        let mut opened = opened.map_err(|error| ChangeError::from_login(&error))?;
         let Some(history) = opened.history else {
             opened.close().await;
             return Err(ChangeErrorKind::Prerequisite.with(NO_HISTORY));
@@ -115,7 +119,7 @@ impl ChangeSource {
         let handover = opened.handover.take();
         let (client, driver) = opened.keep();
         let connection = Dedicated::new(client, driver, history, primary.timelines().clone());
-        if self.own_dialer.is_some() {
+        if self.changes_dialer.is_some() {
             self.check_same_database(&connection).await?;
         }
         Ok((connection, handover))
@@ -125,26 +129,29 @@ impl ChangeSource {
     /// current.
     async fn check_same_database(&self, connection: &Dedicated) -> Result<(), ChangeError> {
         const NAME: &str = "the database identity query";
-        let of_loads = self.origin.primary.query_monitor(async |pooled| {
+        let load_identity = self.origin.primary.query_monitor(async |pooled| {
             let identity = identity(pooled.client()).await;
-            identity.map_err(|error| of_statement(&error))
+            identity.map_err(|error| statement_error(&error))
         });
-        let both = async { tokio::join!(Box::pin(of_loads), identity(&connection.client)) };
-        let (of_loads, own) = within(REQUEST_TIMEOUT, NAME, both).await?;
-        let of_loads =
-            of_loads.map_err(|error| ChangeErrorKind::Unavailable.with(error.message))?;
-        let own = own.map_err(|error| ChangeError::of_statement(&error))?;
-        let (Some(own), Some(of_loads)) = (own, of_loads) else {
+        let identities =
+            async { tokio::join!(Box::pin(load_identity), identity(&connection.client)) };
+        let (load_identity, change_identity) =
+            with_timeout(REQUEST_TIMEOUT, NAME, identities).await?;
+        let load_identity =
+            load_identity.map_err(|error| ChangeErrorKind::Unavailable.with(error.message))?;
+        let change_identity =
+            change_identity.map_err(|error| ChangeError::from_statement(&error))?;
+        let (Some(change_identity), Some(load_identity)) = (change_identity, load_identity) else {
             return Err(ChangeError::unexpected_result(NAME));
         };
-        if own.database != of_loads.database {
+        if change_identity.database != load_identity.database {
             return Err(ChangeErrorKind::Prerequisite.with(OTHER_DATABASE));
         }
-        if own.schemas != of_loads.schemas {
+        if change_identity.schemas != load_identity.schemas {
             return Err(ChangeErrorKind::Prerequisite.with(format!(
                 "changes.url searches the schemas {:?}, but origin.url {:?}, so a name could denote different tables; \
                  give both the same search_path, and their roles USAGE on its schemas",
-                own.schemas, of_loads.schemas
+                change_identity.schemas, load_identity.schemas
             )));
         }
         Ok(())

@@ -45,13 +45,16 @@ fn agrees_with_libpq(input: &[u8]) {
     let Ok(address) = parse(&url) else {
         return;
     };
-    assert_matches(&address, &by_grammar(&url).expect("libpq accepts the URL"));
+    assert_matches(
+        &address,
+        &reference_parse(&url).expect("libpq accepts the URL"),
+    );
     let described = parse(&address.describe()).expect("the description is a URL");
     assert_eq!(described.describe(), address.describe());
 }
 
 /// Parses a connection URI as libpq does. A test compares it with libpq itself.
-fn by_grammar(url: &str) -> Option<Parameters> {
+fn reference_parse(url: &str) -> Option<Parameters> {
     let mut rest = url
         .strip_prefix("postgres://")
         .or(url.strip_prefix("postgresql://"))?;
@@ -177,11 +180,11 @@ fn hides_password(input: &[u8]) {
         }
     }
     for url in valid {
-        let read = parse(&url)
+        let parsed_password = parse(&url)
             .ok()
             .and_then(|address| address.config.get_password().map(<[u8]>::to_vec));
         assert_eq!(
-            read.as_deref(),
+            parsed_password.as_deref(),
             (!password.contains('\0')).then_some(password.as_bytes())
         );
     }
@@ -204,11 +207,11 @@ mod tests {
             !url.contains(' ') && query.split('&').all(|pair| pair.matches('=').count() < 2)
         };
         // libpq versions before 16 do not support this parameter.
-        let is_known = |url: &&str| !url.contains("load_balance_hosts");
+        let is_supported = |url: &&str| !url.contains("load_balance_hosts");
         let urls: Vec<&str> = urls
             .filter(|url| parse(url).is_ok())
             .filter(is_escaped)
-            .filter(is_known)
+            .filter(is_supported)
             .collect();
         assert!(urls.len() > 300, "only {} URLs are accepted", urls.len());
 
@@ -226,7 +229,7 @@ mod tests {
         let parsed: Vec<Option<Parameters>> = serde_json::from_slice(&output.stdout).unwrap();
         assert_eq!(parsed.len(), urls.len());
         for (url, parameters) in urls.into_iter().zip(parsed) {
-            assert_eq!(by_grammar(url), parameters, "{url}");
+            assert_eq!(reference_parse(url), parameters, "{url}");
         }
     }
 }

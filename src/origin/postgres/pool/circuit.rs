@@ -41,7 +41,7 @@ impl Circuit {
     /// # Errors
     /// Returns the last login's error while the circuit is open.
     pub(super) fn enter(&mut self, now: Instant) -> Result<(), ConnectError> {
-        let Some((why, next)) = &self.open else {
+        let Some((error, next)) = &self.open else {
             return Ok(());
         };
         if self.failures < MAX_FAILURES {
@@ -50,7 +50,7 @@ impl Circuit {
         if self.is_probing || now < *next {
             return Err(ConnectError {
                 is_full: true,
-                ..why.clone()
+                ..error.clone()
             });
         }
         self.is_probing = true;
@@ -59,14 +59,14 @@ impl Circuit {
 
     /// The error of the last login, if it failed.
     pub(super) fn failure(&self) -> Option<&ConnectError> {
-        self.open.as_ref().map(|(why, _)| why)
+        self.open.as_ref().map(|(error, _)| error)
     }
 
     /// Records a successful login. Returns whether this closed an open circuit.
     pub(super) fn succeeded(&mut self) -> bool {
-        let before = std::mem::take(self);
-        self.reset_at = before.reset_at;
-        before.failures >= MAX_FAILURES
+        let previous = std::mem::take(self);
+        self.reset_at = previous.reset_at;
+        previous.failures >= MAX_FAILURES
     }
 
     /// Records a login that ended without an outcome. If it was the probe, another login may probe instead.
@@ -90,18 +90,18 @@ impl Circuit {
     }
 
     /// Whether the failure of a login that started at `started_at` counts toward opening the circuit.
-    pub(super) fn counts(&self, began: Instant) -> bool {
-        self.reset_at <= Some(began)
+    pub(super) fn counts(&self, started_at: Instant) -> bool {
+        self.reset_at <= Some(started_at)
     }
 
     /// Records a failed login. `jitter` is a random number from 0 to 1.
-    pub(super) fn failed(&mut self, now: Instant, why: ConnectError, jitter: f64) {
+    pub(super) fn failed(&mut self, now: Instant, error: ConnectError, jitter: f64) {
         self.failures = self.failures.saturating_add(1);
         self.is_probing = false;
         let doublings = self.failures.saturating_sub(MAX_FAILURES).min(16);
-        let longest = (INITIAL_BACKOFF * (1 << doublings)).min(MAX_BACKOFF);
-        let pause = MIN_BACKOFF + (longest - MIN_BACKOFF).mul_f64(jitter);
-        self.open = Some((why, now + pause));
+        let max_pause = (INITIAL_BACKOFF * (1 << doublings)).min(MAX_BACKOFF);
+        let pause = MIN_BACKOFF + (max_pause - MIN_BACKOFF).mul_f64(jitter);
+        self.open = Some((error, now + pause));
     }
 }
 
@@ -110,7 +110,7 @@ mod tests {
     use super::*;
     use crate::origin::postgres::error::unavailable;
 
-    fn refusal() -> ConnectError {
+    fn login_error() -> ConnectError {
         ConnectError::from(unavailable("unavailable"))
     }
 
@@ -121,17 +121,17 @@ mod tests {
             assert!(circuit.enter(now).is_ok(), "the circuit starts closed");
         }
         for _ in 0..8 {
-            circuit.failed(now, refusal(), 1.0);
+            circuit.failed(now, login_error(), 1.0);
         }
         let mut pauses = Vec::new();
         for _ in 0..3 {
-            let began = now;
+            let started_at = now;
             while circuit.enter(now).is_err() {
                 now += Duration::from_millis(100);
             }
             assert!(circuit.enter(now).is_err(), "a probe is in progress");
-            pauses.push((now - began).as_millis());
-            circuit.failed(now, refusal(), 0.5);
+            pauses.push((now - started_at).as_millis());
+            circuit.failed(now, login_error(), 0.5);
         }
         assert_eq!(pauses, [5_000, 2_600, 2_600]);
         now += MAX_BACKOFF;
@@ -146,7 +146,7 @@ mod tests {
     fn a_cancelled_probe_lets_the_next_one_through() {
         let (mut circuit, now) = (Circuit::default(), Instant::now());
         for _ in 0..MAX_FAILURES {
-            circuit.failed(now, refusal(), 0.0);
+            circuit.failed(now, login_error(), 0.0);
         }
         let later = now + MIN_BACKOFF;
         assert!(circuit.enter(later).is_ok());
@@ -157,31 +157,31 @@ mod tests {
 
     #[test]
     fn a_reset_admits_all_logins_and_ignores_those_that_began_before_it() {
-        let (mut circuit, cut) = (Circuit::default(), Instant::now());
+        let (mut circuit, partitioned_at) = (Circuit::default(), Instant::now());
         for _ in 0..8 {
-            circuit.failed(cut, refusal(), 1.0);
+            circuit.failed(partitioned_at, login_error(), 1.0);
         }
-        let healed = cut + MIN_BACKOFF;
-        assert!(circuit.enter(healed).is_err() && circuit.counts(cut));
-        circuit.reset(healed);
-        assert!(circuit.enter(healed).is_ok() && circuit.enter(healed).is_ok());
+        let healed_at = partitioned_at + MIN_BACKOFF;
+        assert!(circuit.enter(healed_at).is_err() && circuit.counts(partitioned_at));
+        circuit.reset(healed_at);
+        assert!(circuit.enter(healed_at).is_ok() && circuit.enter(healed_at).is_ok());
         assert!(circuit.failure().is_some());
         circuit.succeeded();
-        assert!(circuit.counts(healed) && !circuit.counts(cut));
+        assert!(circuit.counts(healed_at) && !circuit.counts(partitioned_at));
         for _ in 0..MAX_FAILURES {
-            circuit.failed(healed, refusal(), 1.0);
+            circuit.failed(healed_at, login_error(), 1.0);
         }
-        assert!(circuit.enter(healed).is_err());
+        assert!(circuit.enter(healed_at).is_err());
     }
 
     #[test]
     fn a_failure_or_two_hold_nobody_up() {
         let (mut circuit, now) = (Circuit::default(), Instant::now());
         for _ in 0..2 {
-            circuit.failed(now, refusal(), 1.0);
+            circuit.failed(now, login_error(), 1.0);
             assert!(circuit.enter(now).is_ok());
         }
-        circuit.failed(now, refusal(), 0.0);
+        circuit.failed(now, login_error(), 0.0);
         assert!(circuit.enter(now).is_err());
         assert!(circuit.enter(now + MIN_BACKOFF).is_ok());
     }

@@ -50,13 +50,13 @@ pub(in crate::origin::postgres) struct Connections {
     /// The reference time for seeding the lifetime jitter.
     epoch: Instant,
     /// Connections opened before this time are retired, because the primary has changed.
-    oldest: Arc<Mutex<Instant>>,
+    retired_before: Arc<Mutex<Instant>>,
     replay_positions: Arc<Mutex<ReplayPositions>>,
-    inferred: Arc<Mutex<Option<Inferred>>>,
+    inferred: Arc<Mutex<Option<InferredTimeline>>>,
 }
 
 /// The inferred timeline of a replica that cannot report it yet.
-struct Inferred {
+struct InferredTimeline {
     /// The start time of the postmaster to which the timeline applies.
     started: String,
     timeline: u32,
@@ -76,24 +76,25 @@ pub(in crate::origin::postgres) struct Connection {
     pub(in crate::origin::postgres) begin: Option<Arc<str>>,
     /// Held while requests are sent, so that those of one transaction are consecutive.
     pub(in crate::origin::postgres) sending: ReentrantMutex<()>,
-    opened: Instant,
+    checked_out_at: Instant,
     /// The number of statements in flight.
     running: AtomicUsize,
-    /// The time of the last response, or of the first statement after an idle period, in milliseconds since `opened`.
+    /// The time of the last response, or of the first statement after an idle period, in milliseconds since
+    /// `checked_out_at`.
     last_activity_ms: AtomicU64,
     /// The end of the connection's lifetime.
     expires_at: Instant,
     /// Whether this is the first connection after an outage.
     pub(in crate::origin::postgres) is_first: bool,
     /// When the login began.
-    began: Instant,
+    started_at: Instant,
     /// When the connection's server was accepted as the primary.
-    accepted: Instant,
+    accepted_at: Instant,
     /// None on a replica.
     timelines: Option<Timelines>,
-    oldest: Arc<Mutex<Instant>>,
+    retired_before: Arc<Mutex<Instant>>,
     replay_positions: Arc<Mutex<ReplayPositions>>,
-    inferred: Arc<Mutex<Option<Inferred>>>,
+    inferred: Arc<Mutex<Option<InferredTimeline>>>,
 }
 
 /// Returns rotating credentials for each host of `address`. A static password is stored in `address` instead.
@@ -105,14 +106,14 @@ fn credentials(
     section: &config::OriginConfig,
     login: &Login,
 ) -> Result<Vec<Credentials>, OpenError> {
-    let own_file = login.password_file.as_ref();
-    if let Some(password) = section.password.as_ref().filter(|_| own_file.is_none()) {
+    let login_file = login.password_file.as_ref();
+    if let Some(password) = section.password.as_ref().filter(|_| login_file.is_none()) {
         address.config.password(password.expose());
     }
-    let file = own_file.or(section.password_file.as_ref());
+    let file = login_file.or(section.password_file.as_ref());
     Ok(match (file, &section.password_command) {
         (Some(file), _) => {
-            let credentials = Credentials::of_file(file.clone()).map_err(OpenError)?;
+            let credentials = Credentials::from_file(file.clone()).map_err(OpenError)?;
             vec![credentials; address.endpoints.len()]
         }
         (None, Some(_)) if address.tls.mode != SslMode::VerifyFull => {
@@ -127,7 +128,7 @@ fn credentials(
             let for_host = |endpoint: &url::Endpoint| {
                 let mut host = address.clone();
                 host.endpoints = vec![endpoint.clone()];
-                Credentials::of_command(command.clone(), host.variables())
+                Credentials::from_command(command.clone(), host.variables())
             };
             address.endpoints.iter().map(for_host).collect()
         }
@@ -193,7 +194,7 @@ impl Connections {
             acquire_timeout: section.connect_timeout,
             session,
             epoch: Instant::now(),
-            oldest: Arc::new(Mutex::new(Instant::now())),
+            retired_before: Arc::new(Mutex::new(Instant::now())),
             replay_positions: Arc::default(),
             inferred: Arc::default(),
         })
@@ -211,7 +212,7 @@ impl Connections {
     /// Sets the timeline of the replica whose postmaster started at `started`.
     pub(in crate::origin::postgres) fn infer_timeline(&self, started: &str, timeline: u32) {
         let started = started.to_owned();
-        *self.inferred.lock() = Some(Inferred { started, timeline });
+        *self.inferred.lock() = Some(InferredTimeline { started, timeline });
     }
 
     /// The number of connections opened at startup.
@@ -250,14 +251,15 @@ impl Connections {
 
     /// Closes idle and expired connections. Returns whether the pool must be refilled to its initial size.
     pub(in crate::origin::postgres) fn maintain(&self) -> bool {
-        let mut left = self.pool.status().size;
+        let mut open_count = self.pool.status().size;
         let closed = self.pool.retain(|client, metrics| {
-            let is_needed = metrics.last_used() < IDLE_TIMEOUT || left <= self.initial();
-            let stays = is_needed && !client.is_closed() && Instant::now() < self.expiry(&metrics);
-            left -= usize::from(!stays);
-            stays
+            let is_needed = metrics.last_used() < IDLE_TIMEOUT || open_count <= self.initial();
+            let should_keep =
+                is_needed && !client.is_closed() && Instant::now() < self.expiry(&metrics);
+            open_count -= usize::from(!should_keep);
+            should_keep
         });
-        !closed.removed.is_empty() && left < self.initial()
+        !closed.removed.is_empty() && open_count < self.initial()
     }
 
     /// Returns an idle connection, or opens a new one.
@@ -272,18 +274,18 @@ impl Connections {
 
     async fn check_out(&self) -> Result<Connection, ConnectError> {
         let permit = timeout(self.acquire_timeout, self.in_use.take()).await;
-        let permit = permit.map_err(|_| ConnectError::of_share(self.permits.limit()))?;
+        let permit = permit.map_err(|_| ConnectError::share_exhausted(self.permits.limit()))?;
         let result = OUTCOME.scope(RefCell::new(LoginOutcome::default()), async {
             let result = self.pool.get().await;
             (result, OUTCOME.with(RefCell::take))
         });
         let (result, outcome) = result.await;
-        let refused = |error| {
+        let to_connect_error = |error| {
             outcome
-                .refusal
-                .unwrap_or_else(|| ConnectError::of_pool(&error))
+                .error
+                .unwrap_or_else(|| ConnectError::from_pool(&error))
         };
-        let object = result.map_err(refused)?;
+        let object = result.map_err(to_connect_error)?;
         let expires_at = self.expiry(Object::metrics(&object));
         let created = Instant::from_std(Object::metrics(&object).created);
         let role = self.role();
@@ -293,17 +295,17 @@ impl Connections {
             is_discarded: AtomicBool::new(false),
             begin: self.session.transaction(),
             sending: ReentrantMutex::new(()),
-            opened: Instant::now(),
+            checked_out_at: Instant::now(),
             running: AtomicUsize::new(0),
             last_activity_ms: AtomicU64::new(0),
             expires_at,
             replay_positions: Arc::clone(&self.replay_positions),
             is_first: outcome.has_recovered,
-            accepted: outcome.accepted.unwrap_or(created),
+            accepted_at: outcome.accepted_at.unwrap_or(created),
             timelines: role.is_primary.then(|| role.timelines.clone()),
             inferred: Arc::clone(&self.inferred),
-            began: outcome.began.unwrap_or(created),
-            oldest: Arc::clone(&self.oldest),
+            started_at: outcome.started_at.unwrap_or(created),
+            retired_before: Arc::clone(&self.retired_before),
         })
     }
 
@@ -321,11 +323,11 @@ impl Connections {
     pub(in crate::origin::postgres) async fn test_login(
         &self,
     ) -> Result<LoginOutcome, ConnectError> {
-        let tried = OUTCOME.scope(RefCell::new(LoginOutcome::default()), async {
+        let attempt = OUTCOME.scope(RefCell::new(LoginOutcome::default()), async {
             let opened = self.dialer.log_in().await;
             (opened, OUTCOME.with(RefCell::take))
         });
-        let (opened, outcome) = tried.await;
+        let (opened, outcome) = attempt.await;
         opened.map(|opened| drop(opened.keep())).map(|()| outcome)
     }
 
@@ -357,26 +359,26 @@ impl Connections {
 
     /// Retires all connections opened before `cutoff`.
     pub(in crate::origin::postgres) fn retire_older(&self, cutoff: Instant) {
-        let mut oldest = self.oldest.lock();
-        *oldest = cutoff.max(*oldest);
-        drop(oldest);
+        let mut retired_before = self.retired_before.lock();
+        *retired_before = cutoff.max(*retired_before);
+        drop(retired_before);
         let is_newer = |metrics: Metrics| Instant::from_std(metrics.created) >= cutoff;
         drop(self.pool.retain(|_, metrics| is_newer(metrics)));
     }
 
     /// Closes idle connections last used before `since`, after another connection has stopped responding.
     pub(in crate::origin::postgres) fn discard_unresponsive(&self, since: Instant) {
-        let ago = since.elapsed();
-        drop(self.pool.retain(|_, metrics| metrics.last_used() < ago));
+        let elapsed = since.elapsed();
+        drop(self.pool.retain(|_, metrics| metrics.last_used() < elapsed));
     }
 
     /// A connection's expiry time. The jitter is seeded by its creation time, so the result is stable.
     fn expiry(&self, metrics: &Metrics) -> Instant {
         let created = Instant::from_std(metrics.created);
         let seed = created.duration_since(self.epoch).as_nanos() as u64;
-        let draw = fastrand::Rng::with_seed(seed).f64();
-        let share = 1.0 + LIFETIME_JITTER * (2.0 * draw - 1.0);
-        created + self.lifetime.mul_f64(share)
+        let random = fastrand::Rng::with_seed(seed).f64();
+        let factor = 1.0 + LIFETIME_JITTER * (2.0 * random - 1.0);
+        created + self.lifetime.mul_f64(factor)
     }
 }
 
@@ -396,21 +398,23 @@ impl Connection {
     /// Whether another server may have become the primary since this connection was opened.
     pub(in crate::origin::postgres) fn is_superseded(&self) -> bool {
         let timelines = self.timelines.as_ref();
-        timelines.is_some_and(|timelines| self.accepted < timelines.valid_since())
+        timelines.is_some_and(|timelines| self.accepted_at < timelines.valid_since())
     }
 
     /// The inferred timeline of the replica whose postmaster started at `started`; 0 if there is none.
     pub(in crate::origin::postgres) fn inferred_timeline(&self, started: &str) -> u32 {
         let inferred = self.inferred.lock();
-        let inferred = inferred.as_ref().filter(|known| known.started == started);
-        inferred.map_or(0, |known| known.timeline)
+        let inferred = inferred
+            .as_ref()
+            .filter(|inferred| inferred.started == started);
+        inferred.map_or(0, |inferred| inferred.timeline)
     }
 
     /// Discards the connection if it is closed, expired, retired or superseded. Returns whether it did.
     pub(in crate::origin::postgres) fn discard_if_expired(&self) -> bool {
         let is_expired = self.client().is_closed()
             || Instant::now() >= self.expires_at
-            || self.began < *self.oldest.lock()
+            || self.started_at < *self.retired_before.lock()
             || self.is_superseded();
         if is_expired {
             self.discard();
@@ -428,23 +432,25 @@ impl Connection {
 
     /// Restarts the timer that detects an unresponsive server.
     pub(in crate::origin::postgres) fn record_activity(&self) {
-        let now = u64::try_from(self.opened.elapsed().as_millis()).unwrap_or(u64::MAX);
+        let now = u64::try_from(self.checked_out_at.elapsed().as_millis()).unwrap_or(u64::MAX);
         self.last_activity_ms.store(now, Ordering::Relaxed);
     }
 
     /// Records the replica's replay position. Later reads on this connection are at least that recent.
     pub(in crate::origin::postgres) fn record_replayed(&self, replayed: Position) {
-        let own = Arc::downgrade(&self.client().statement_cache);
+        let cache_id = Arc::downgrade(&self.client().statement_cache);
         let mut replay_positions = self.replay_positions.lock();
-        replay_positions.retain(|(of, _)| of.strong_count() > 0 && !of.ptr_eq(&own));
-        replay_positions.push((own, replayed));
+        replay_positions.retain(|(cache, _)| cache.strong_count() > 0 && !cache.ptr_eq(&cache_id));
+        replay_positions.push((cache_id, replayed));
     }
 
     /// Whether the replay position recorded for this connection satisfies all `needs`.
     pub(in crate::origin::postgres) fn meets(&self, needs: &[Need]) -> bool {
-        let own = Arc::as_ptr(&self.client().statement_cache);
+        let cache_id = Arc::as_ptr(&self.client().statement_cache);
         let replay_positions = self.replay_positions.lock();
-        let replay_positions = replay_positions.iter().find(|(of, _)| of.as_ptr() == own);
+        let replay_positions = replay_positions
+            .iter()
+            .find(|(cache, _)| cache.as_ptr() == cache_id);
         let is_met =
             |need: &Need| replay_positions.is_some_and(|(_, replayed)| need.is_met(*replayed));
         needs.iter().all(is_met)
@@ -452,7 +458,7 @@ impl Connection {
 
     /// The start of the current period without a response.
     pub(in crate::origin::postgres) fn silent_since(&self) -> Instant {
-        self.opened + Duration::from_millis(self.last_activity_ms.load(Ordering::Relaxed))
+        self.checked_out_at + Duration::from_millis(self.last_activity_ms.load(Ordering::Relaxed))
     }
 }
 

@@ -69,7 +69,7 @@ impl Credentials {
     ///
     /// # Errors
     /// The file or the ARN is invalid.
-    pub(in crate::origin::postgres) fn of_file(path: PathBuf) -> Result<Self, String> {
+    pub(in crate::origin::postgres) fn from_file(path: PathBuf) -> Result<Self, String> {
         let text = path.to_string_lossy();
         if let Some(region) = secret_region(&text) {
             return Ok(Self::new(Source::Secret(Secret::new(&text, region)), None));
@@ -91,7 +91,7 @@ impl Credentials {
 
     /// Credentials from a shell command, which first runs at the first login. `variables` are added to its environment,
     /// because a token may be valid for only one server.
-    pub(in crate::origin::postgres) fn of_command(
+    pub(in crate::origin::postgres) fn from_command(
         command: String,
         variables: Vec<(&'static str, String)>,
     ) -> Self {
@@ -117,9 +117,9 @@ impl Credentials {
     ) -> Result<Credential, String> {
         let (shared, refused) = (Arc::clone(&self.0), refused.cloned());
         let last = shared.last.lock().clone();
-        if let (Source::Secret(_), Some((last, at)), None) = (&shared.source, last, &refused) {
+        if let (Source::Secret(_), Some((last, read_at)), None) = (&shared.source, last, &refused) {
             // Refresh in the background, so that an outage of Secrets Manager delays no login.
-            if at.elapsed() >= CACHE_TTL && self.0.reading.try_lock().is_ok() {
+            if read_at.elapsed() >= CACHE_TTL && self.0.reading.try_lock().is_ok() {
                 tokio::spawn(async move { shared.current(None).await });
             }
             return Ok(last);
@@ -131,12 +131,15 @@ impl Credentials {
 
 impl CredentialCache {
     async fn current(&self, refused: Option<Credential>) -> Result<Credential, String> {
-        let arrived = Instant::now();
+        let requested_at = Instant::now();
         let mut failure = self.reading.lock().await;
         let last = self.last.lock().clone();
         // Logins that waited for a failed read share its result, so that they do not queue up for one timeout each.
-        if let Some((_, why)) = failure.as_ref().filter(|(ended, _)| *ended > arrived) {
-            return last.map(|(known, _)| known).ok_or_else(|| why.clone());
+        if let Some((_, reason)) = failure
+            .as_ref()
+            .filter(|(failed_at, _)| *failed_at > requested_at)
+        {
+            return last.map(|(cached, _)| cached).ok_or_else(|| reason.clone());
         }
         let result = match (&self.source, &last) {
             (Source::File(path), _) => {
@@ -145,7 +148,9 @@ impl CredentialCache {
                 let result = tokio::task::spawn_blocking(move || read(&path)).await;
                 result.unwrap_or_else(|_| Err("the process is shutting down".into()))
             }
-            (_, Some((last, at))) if refused.as_ref() != Some(last) && at.elapsed() < CACHE_TTL => {
+            (_, Some((last, read_at)))
+                if refused.as_ref() != Some(last) && read_at.elapsed() < CACHE_TTL =>
+            {
                 return Ok(last.clone());
             }
             (Source::Secret(secret), _) => fetch(secret, refused.as_ref()).await,
@@ -154,20 +159,20 @@ impl CredentialCache {
         *failure = result
             .as_ref()
             .err()
-            .map(|why| (Instant::now(), why.clone()));
+            .map(|reason| (Instant::now(), reason.clone()));
         match (result, last) {
             (Ok(result), _) => {
                 *self.last.lock() = Some((result.clone(), Instant::now()));
                 *self.last_error.lock() = None;
                 Ok(result)
             }
-            (Err(why), Some((known, _))) => {
-                if self.last_error.lock().replace(why.clone()).as_ref() != Some(&why) {
-                    tracing::warn!(%why, "failed to refresh database credentials, using cached ones");
+            (Err(reason), Some((cached, _))) => {
+                if self.last_error.lock().replace(reason.clone()).as_ref() != Some(&reason) {
+                    tracing::warn!(why = %reason, "failed to refresh database credentials, using cached ones");
                 }
-                Ok(known)
+                Ok(cached)
             }
-            (Err(why), None) => Err(why),
+            (Err(reason), None) => Err(reason),
         }
     }
 }
@@ -178,7 +183,7 @@ impl CredentialCache {
 async fn fetch(secret: &Secret, refused: Option<&Credential>) -> Result<Credential, String> {
     let version = async |stage| credential(secret.read(stage).await?);
     let current = version("AWSCURRENT").await;
-    let current = current.map_err(|why| format!("origin.password_file: {why}"))?;
+    let current = current.map_err(|reason| format!("origin.password_file: {reason}"))?;
     if refused == Some(&current) {
         return Ok(version("AWSPENDING").await.unwrap_or(current));
     }
@@ -187,7 +192,7 @@ async fn fetch(secret: &Secret, refused: Option<&Credential>) -> Result<Credenti
 
 /// Runs a shell command. Its stderr is discarded, because it may quote the command or the password.
 async fn run(command: &str, variables: &[(&'static str, String)]) -> Result<Credential, String> {
-    let with_context = |why: String| format!("origin.password_command: {why}");
+    let with_context = |reason: String| format!("origin.password_command: {reason}");
     let mut child = Command::new("sh")
         .args(["-c", command])
         .envs(variables.iter().map(|(name, value)| (name, value)))
@@ -197,7 +202,7 @@ async fn run(command: &str, variables: &[(&'static str, String)]) -> Result<Cred
         .kill_on_drop(true)
         .spawn()
         .map_err(|error| with_context(error.to_string()))?;
-    let ended = async {
+    let completion = async {
         let mut text = Vec::new();
         if let Some(output) = child.stdout.take() {
             let read = output.take(MAX_BYTES + 1).read_to_end(&mut text).await;
@@ -215,15 +220,15 @@ async fn run(command: &str, variables: &[(&'static str, String)]) -> Result<Cred
         }
     };
     let timed_out = |_| Err(format!("timed out after {COMMAND_TIMEOUT:?}"));
-    let text = timeout(COMMAND_TIMEOUT, ended)
+    let text = timeout(COMMAND_TIMEOUT, completion)
         .await
         .unwrap_or_else(timed_out);
     credential(text.map_err(with_context)?).map_err(with_context)
 }
 
 fn read(path: &Path) -> Result<Credential, String> {
-    let shown = crate::config::redact_path(path);
-    let with_context = |why: String| format!("origin.password_file: {shown}: {why}");
+    let redacted_path = crate::config::redact_path(path);
+    let with_context = |reason: String| format!("origin.password_file: {redacted_path}: {reason}");
     let text =
         file::read_bytes(path, MAX_BYTES).map_err(|error| with_context(error.to_string()))?;
     credential(text).map_err(with_context)
@@ -288,24 +293,24 @@ fn json_credential(secret: &serde_json::Value) -> Result<Credential, String> {
 mod tests {
     use super::*;
 
-    fn of(text: &str) -> Result<(Option<String>, String), String> {
-        let read = credential(text.as_bytes().to_vec())?;
-        let password = String::from_utf8(read.password).unwrap();
-        Ok((read.user, password))
+    fn parse(text: &str) -> Result<(Option<String>, String), String> {
+        let parsed = credential(text.as_bytes().to_vec())?;
+        let password = String::from_utf8(parsed.password).unwrap();
+        Ok((parsed.user, password))
     }
 
     #[test]
     fn a_secret_is_a_password_or_json_with_the_user() {
-        assert_eq!(of("sesame\n"), Ok((None, "sesame".into())));
-        assert_eq!(of("{sesame"), Ok((None, "{sesame".into())));
+        assert_eq!(parse("sesame\n"), Ok((None, "sesame".into())));
+        assert_eq!(parse("{sesame"), Ok((None, "{sesame".into())));
         let json = "{\"username\": \"bookworm\", \"password\": \"sesame\", \"port\": 5432}";
-        assert_eq!(of(json), Ok((Some("bookworm".into()), "sesame".into())));
+        assert_eq!(parse(json), Ok((Some("bookworm".into()), "sesame".into())));
         assert!(
-            of("{\"user\": \"secret\"}")
+            parse("{\"user\": \"secret\"}")
                 .unwrap_err()
                 .contains("has no password field")
         );
-        assert!(of("\n").is_err());
+        assert!(parse("\n").is_err());
     }
 
     #[test]
@@ -318,13 +323,17 @@ mod tests {
             "{“password”: “sesame”}",
             "{\"password\": \"sesame",
         ] {
-            let error = of(text).unwrap_err();
+            let error = parse(text).unwrap_err();
             assert!(error.contains("not valid JSON"), "{text}: {error}");
             assert!(!error.contains("sesame"), "{error}");
         }
-        assert!(of("{\"password\": 1234}").unwrap_err().contains("string"));
+        assert!(
+            parse("{\"password\": 1234}")
+                .unwrap_err()
+                .contains("string")
+        );
         for password in ["{my password}", " {x ", "{a:b}"] {
-            assert_eq!(of(password), Ok((None, password.into())));
+            assert_eq!(parse(password), Ok((None, password.into())));
         }
         let latin1 = credential(b"s\xe9same\r\n".to_vec()).unwrap();
         assert_eq!(latin1.password, b"s\xe9same");
@@ -332,10 +341,10 @@ mod tests {
 
     #[tokio::test]
     async fn concurrent_logins_share_a_failed_read() {
-        let folder = tempfile::tempdir().unwrap();
-        let runs = folder.path().join("runs");
+        let dir = tempfile::tempdir().unwrap();
+        let runs = dir.path().join("runs");
         let command = format!("echo >> {}; exit 1", runs.display());
-        let credentials = Credentials::of_command(command, Vec::new());
+        let credentials = Credentials::from_command(command, Vec::new());
         for expected in ["\n", "\n\n"] {
             let logins = (0..5).map(|_| credentials.current(None));
             let results = futures_util::future::join_all(logins).await;
@@ -346,10 +355,10 @@ mod tests {
 
     #[tokio::test]
     async fn a_command_runs_again_only_when_it_was_denied() {
-        let folder = tempfile::tempdir().unwrap();
-        let count = folder.path().join("count");
+        let dir = tempfile::tempdir().unwrap();
+        let count = dir.path().join("count");
         let command = format!("echo >> {0}; wc -l < {0}", count.display());
-        let credentials = Credentials::of_command(command, Vec::new());
+        let credentials = Credentials::from_command(command, Vec::new());
         let first = credentials.current(None).await.unwrap();
         let mut passwords = Vec::new();
         // The second rejection of `first` arrives after the refresh, so it causes no further run.
@@ -359,13 +368,13 @@ mod tests {
         }
         assert_eq!(passwords, ["1", "2", "2", "2"]);
         let variables = vec![("PGHOST", "db.example".to_owned())];
-        let host = Credentials::of_command("echo $PGHOST".into(), variables);
+        let host = Credentials::from_command("echo $PGHOST".into(), variables);
         assert!(host.current(None).await.unwrap().password == b"db.example");
-        let failing = Credentials::of_command("exit 3".into(), Vec::new());
-        let why = failing.current(None).await.err().unwrap();
+        let failing = Credentials::from_command("exit 3".into(), Vec::new());
+        let reason = failing.current(None).await.err().unwrap();
         assert!(
-            why.contains("origin.password_command") && why.contains('3'),
-            "{why}"
+            reason.contains("origin.password_command") && reason.contains('3'),
+            "{reason}"
         );
     }
 }

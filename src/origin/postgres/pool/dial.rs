@@ -31,7 +31,7 @@ use tokio_postgres_rustls::MakeRustlsConnect;
 use self::dedicated::Purpose;
 pub(in crate::origin::postgres) use self::hosts::Role;
 use self::opened::{Driver, Opened};
-use self::resolve::{describe, resolved, wrong_role};
+use self::resolve::{describe, resolve_endpoints, wrong_role};
 use super::circuit::Circuit;
 use super::credentials::{Credential, Credentials};
 use super::dns_change::Addresses;
@@ -62,7 +62,7 @@ struct DialerState {
     role: Role,
     purpose: Purpose,
     /// The index of the host that was last accepted as the primary, and when.
-    accepted: Mutex<Option<(usize, Instant)>>,
+    accepted_at: Mutex<Option<(usize, Instant)>>,
     /// Set once the timelines of all hosts have been compared.
     first_check: OnceCell<()>,
     first_check_starts: AtomicU32,
@@ -76,13 +76,13 @@ struct DialerState {
 /// The outcome of a login. It is passed to the caller in a task-local, because deadpool carries only driver errors.
 #[derive(Default)]
 pub(in crate::origin::postgres) struct LoginOutcome {
-    pub(in crate::origin::postgres) refusal: Option<ConnectError>,
+    pub(in crate::origin::postgres) error: Option<ConnectError>,
     /// Whether the login ended an outage.
     pub(in crate::origin::postgres) has_recovered: bool,
     /// When the login began; `None` if an idle connection was reused.
-    pub(in crate::origin::postgres) began: Option<Instant>,
+    pub(in crate::origin::postgres) started_at: Option<Instant>,
     /// When the server was accepted as the primary.
-    pub(in crate::origin::postgres) accepted: Option<Instant>,
+    pub(in crate::origin::postgres) accepted_at: Option<Instant>,
 }
 
 /// Updates the current task's login outcome.
@@ -103,7 +103,7 @@ tokio::task_local! {
 /// A login in progress. Cancelling it counts as a timeout, except during warm-up.
 struct LoginAttempt<'a> {
     shared: &'a DialerState,
-    began: Instant,
+    started_at: Instant,
     is_finished: bool,
     is_warm_up: bool,
 }
@@ -122,19 +122,19 @@ impl Drop for LoginAttempt<'_> {
 }
 
 impl LoginAttempt<'_> {
-    fn failed(&mut self, why: ConnectError) {
+    fn failed(&mut self, failure: ConnectError) {
         self.is_finished = true;
-        self.shared.count(usize::from(!why.is_wrong_role));
+        self.shared.count(usize::from(!failure.is_wrong_role));
         let mut circuit = self.shared.circuit.lock();
-        if !circuit.counts(self.began) {
+        if !circuit.counts(self.started_at) {
             return;
         }
-        let before = circuit.failure().map(|why| &why.error.message);
-        if before != Some(&why.error.message) && login_error::is_logged() {
+        let previous = circuit.failure().map(|failure| &failure.error.message);
+        if previous != Some(&failure.error.message) && login_error::is_logged() {
             let server = self.shared.address.describe();
-            tracing::warn!(%server, why = %why.error, "failed to open a database connection");
+            tracing::warn!(%server, why = %failure.error, "failed to open a database connection");
         }
-        circuit.failed(Instant::now(), why, fastrand::f64());
+        circuit.failed(Instant::now(), failure, fastrand::f64());
     }
 
     fn succeeded(&mut self) -> bool {
@@ -170,7 +170,7 @@ impl Dialer {
             valid_since: Mutex::new(role.timelines.valid_since()),
             role,
             purpose: Purpose::Pool,
-            accepted: Mutex::default(),
+            accepted_at: Mutex::default(),
             first_check: OnceCell::new(),
             first_check_starts: AtomicU32::new(0),
             addresses: Mutex::default(),
@@ -198,19 +198,23 @@ impl Dialer {
             .circuit
             .lock()
             .failure()
-            .map(|why| why.error.message.clone());
+            .map(|failure| failure.error.message.clone());
         failed.or_else(|| self.0.credentials.iter().find_map(Credentials::last_error))
     }
 
     /// Whether the last login failed for a reason other than a connection limit.
     pub(in crate::origin::postgres) fn is_refused(&self) -> bool {
         let circuit = self.0.circuit.lock();
-        circuit.failure().is_some_and(|why| !why.is_full)
+        circuit.failure().is_some_and(|failure| !failure.is_full)
     }
 
     /// [`ConnectError::is_rejected`] of the last login, if it failed.
     pub(in crate::origin::postgres) fn is_rejected(&self) -> Option<bool> {
-        self.0.circuit.lock().failure().map(|why| why.is_rejected)
+        self.0
+            .circuit
+            .lock()
+            .failure()
+            .map(|failure| failure.is_rejected)
     }
 
     /// See [`Circuit::reset`].
@@ -220,7 +224,7 @@ impl Dialer {
 
     /// Resolves the host names, and returns whether they now point to a different server.
     pub(in crate::origin::postgres) async fn has_dns_changed(&self) -> bool {
-        let endpoints = resolved(&self.0.address.endpoints)
+        let endpoints = resolve_endpoints(&self.0.address.endpoints)
             .await
             .unwrap_or_default();
         let addresses = endpoints
@@ -235,11 +239,12 @@ impl Dialer {
         self.0.await_timelines().await?;
         // Login attempts count against the connection limit.
         let permit = timeout(self.0.timeout, self.0.permits.take()).await;
-        let permit = Arc::new(permit.map_err(|_| ConnectError::of_share(self.0.permits.limit()))?);
+        let permit =
+            Arc::new(permit.map_err(|_| ConnectError::share_exhausted(self.0.permits.limit()))?);
         self.0.circuit.lock().enter(Instant::now())?;
         let mut attempt = LoginAttempt {
             shared: &self.0,
-            began: Instant::now(),
+            started_at: Instant::now(),
             is_finished: false,
             is_warm_up: WARMING_UP.try_with(|()| ()).is_ok(),
         };
@@ -247,7 +252,7 @@ impl Dialer {
         match &opened {
             Ok(_) if attempt.succeeded() => update_outcome(|outcome| outcome.has_recovered = true),
             Ok(_) => {}
-            Err(why) => attempt.failed(why.clone()),
+            Err(failure) => attempt.failed(failure.clone()),
         }
         opened
     }
@@ -279,17 +284,17 @@ impl DialerState {
 
     /// The index of the host that was last accepted as the primary, unless it has been superseded.
     fn host_in_use(&self) -> Option<usize> {
-        let (host, accepted) = (*self.accepted.lock())?;
-        (accepted >= self.role.timelines.valid_since()).then_some(host)
+        let (host, accepted_at) = (*self.accepted_at.lock())?;
+        (accepted_at >= self.role.timelines.valid_since()).then_some(host)
     }
 
     /// The addresses to try, each with the index of its host.
     async fn candidates(&self) -> Result<Vec<(usize, Endpoint)>, ConnectError> {
-        let endpoints = timeout(self.timeout, resolved(&self.address.endpoints)).await;
+        let endpoints = timeout(self.timeout, resolve_endpoints(&self.address.endpoints)).await;
         let mut endpoints = endpoints.map_err(|_| timeout_error(self.timeout))??;
         if self.address.is_shuffled {
             fastrand::shuffle(&mut endpoints);
-        } else if self.address.wanted == TargetRole::Primary {
+        } else if self.address.target_role == TargetRole::Primary {
             // After a failover, logins do not wait for the failed host.
             let in_use = self.host_in_use();
             endpoints.sort_by_key(|(host, _)| Some(*host) != in_use);
@@ -299,39 +304,44 @@ impl DialerState {
 
     /// Tries the addresses in turn until one reaches a server with the target role.
     async fn open(&self, permit: &Arc<Permit>) -> Result<Opened, ConnectError> {
-        let began = Instant::now();
-        update_outcome(|outcome| outcome.began = Some(began));
+        let started_at = Instant::now();
+        update_outcome(|outcome| outcome.started_at = Some(started_at));
         let endpoints = self.candidates().await?;
-        let mut time_left = self.timeout.saturating_sub(began.elapsed());
-        let (mut refused, mut former): (Option<ConnectError>, Option<ConnectError>) = (None, None);
+        let mut time_left = self.timeout.saturating_sub(started_at.elapsed());
+        let (mut first_error, mut former_primary_error): (
+            Option<ConnectError>,
+            Option<ConnectError>,
+        ) = (None, None);
         // A primary to fall back on under `prefer-standby`.
         let mut fallback = None;
         let mut is_rejected = false;
-        for (at, (host, endpoint)) in endpoints.iter().enumerate() {
-            let left = u32::try_from(endpoints.len() - at).unwrap_or(u32::MAX);
-            let part = (time_left / left).max(MIN_ADDRESS_TIMEOUT.min(time_left));
-            let started = Instant::now();
-            let tried = self.log_in_at(*host, endpoint, permit, part).await;
-            time_left = time_left.saturating_sub(started.elapsed().min(part));
-            match tried {
-                Ok(opened) if self.is_wanted(opened.is_standby) => {
+        for (index, (host, endpoint)) in endpoints.iter().enumerate() {
+            let remaining = u32::try_from(endpoints.len() - index).unwrap_or(u32::MAX);
+            let address_timeout = (time_left / remaining).max(MIN_ADDRESS_TIMEOUT.min(time_left));
+            let attempt_started_at = Instant::now();
+            let result = self
+                .log_in_at(*host, endpoint, permit, address_timeout)
+                .await;
+            time_left = time_left.saturating_sub(attempt_started_at.elapsed().min(address_timeout));
+            match result {
+                Ok(opened) if self.matches_target_role(opened.is_standby) => {
                     match self.accept(*host, endpoint, &opened).await {
                         Ok(()) => return Ok(opened),
-                        Err(refusal) => former = former.or(Some(refusal)),
+                        Err(error) => former_primary_error = former_primary_error.or(Some(error)),
                     }
                 }
-                Ok(opened) if self.address.wanted == TargetRole::PreferStandby => {
+                Ok(opened) if self.address.target_role == TargetRole::PreferStandby => {
                     if self.accept(*host, endpoint, &opened).await.is_ok() {
                         fallback = Some(opened);
                     }
                 }
-                Ok(opened) => refused = Some(wrong_role(endpoint, opened.is_standby)),
+                Ok(opened) => first_error = Some(wrong_role(endpoint, opened.is_standby)),
                 // Report the first host's error, but keep the flags of the others, which determine recovery.
-                Err(refusal) => {
-                    let first = refused.get_or_insert_with(|| refusal.clone());
-                    first.is_denied |= refusal.is_denied;
-                    first.is_full |= refusal.is_full;
-                    is_rejected |= refusal.is_rejected;
+                Err(error) => {
+                    let first = first_error.get_or_insert_with(|| error.clone());
+                    first.is_denied |= error.is_denied;
+                    first.is_full |= error.is_full;
+                    is_rejected |= error.is_rejected;
                 }
             }
         }
@@ -339,11 +349,14 @@ impl DialerState {
             return Ok(fallback);
         }
         // If the current primary is only at its connection limit, report that instead of a former primary's error.
-        let former = former.filter(|_| !refused.as_ref().is_some_and(|other| other.is_full));
+        let former_primary_error = former_primary_error
+            .filter(|_| !first_error.as_ref().is_some_and(|other| other.is_full));
         let unresolved = || unavailable("no PostgreSQL host name resolved to an address").into();
         Err(ConnectError {
             is_rejected,
-            ..former.or(refused).unwrap_or_else(unresolved)
+            ..former_primary_error
+                .or(first_error)
+                .unwrap_or_else(unresolved)
         })
     }
 
@@ -358,17 +371,17 @@ impl DialerState {
             return self.accept_secondary_url(opened.history);
         }
         let timelines = &self.role.timelines;
-        let accepted = match opened.history {
+        let accepted_at = match opened.history {
             None => Instant::now(),
             Some(history) if opened.is_standby => timelines.use_standby(history.system_id),
             Some(history) => {
                 self.check_hosts_once(host).await;
-                let used = timelines.use_primary(history, &describe(endpoint));
-                used.map_err(unavailable)?
+                let result = timelines.use_primary(history, &describe(endpoint));
+                result.map_err(unavailable)?
             }
         };
-        *self.accepted.lock() = Some((host, accepted));
-        update_outcome(|outcome| outcome.accepted = Some(accepted));
+        *self.accepted_at.lock() = Some((host, accepted_at));
+        update_outcome(|outcome| outcome.accepted_at = Some(accepted_at));
         Ok(())
     }
 
@@ -385,7 +398,8 @@ impl DialerState {
         Ok(Some(current.map_err(ConnectError::misconfigured)?))
     }
 
-    /// Logs in at one address within `limit`, and once more if the credential has changed. Records the server's timeline.
+    /// Logs in at one address within `limit`, and once more if the credential has changed. Records the server's
+    /// timeline.
     async fn log_in_at(
         &self,
         host: usize,
@@ -394,15 +408,23 @@ impl DialerState {
         limit: Duration,
     ) -> Result<Opened, ConnectError> {
         let credential = self.credential(host, None).await?;
-        let mut tried = timeout(limit, self.try_one(credential.as_ref(), endpoint, permit)).await;
-        if credential.is_some() && matches!(&tried, Ok(Err(refusal)) if refusal.is_denied) {
+        let mut result = timeout(
+            limit,
+            self.connect_endpoint(credential.as_ref(), endpoint, permit),
+        )
+        .await;
+        if credential.is_some() && matches!(&result, Ok(Err(error)) if error.is_denied) {
             // The password may have been rotated since it was read, or the token may have expired.
             let newer = self.credential(host, credential.as_ref()).await?;
             if newer != credential {
-                tried = timeout(limit, self.try_one(newer.as_ref(), endpoint, permit)).await;
+                result = timeout(
+                    limit,
+                    self.connect_endpoint(newer.as_ref(), endpoint, permit),
+                )
+                .await;
             }
         }
-        let opened = tried.map_err(|_| timeout_error(limit))??;
+        let opened = result.map_err(|_| timeout_error(limit))??;
         if let Some(history) = opened.history {
             let (timelines, server) = (&self.role.timelines, describe(endpoint));
             if !opened.is_standby && self.role.may_be_primary(&self.address.endpoints[host]) {
@@ -415,13 +437,13 @@ impl DialerState {
     }
 
     /// Logs in at one server.
-    async fn try_one(
+    async fn connect_endpoint(
         &self,
         credential: Option<&Credential>,
         endpoint: &Endpoint,
         permit: &Arc<Permit>,
     ) -> Result<Opened, ConnectError> {
-        let mark = fastrand::u64(..);
+        let marker = fastrand::u64(..);
         let mut config = self.address.config.clone();
         if let Some(credential) = credential {
             config.password(&credential.password);
@@ -429,37 +451,37 @@ impl DialerState {
                 config.user(user);
             }
         }
-        let given = config.get_options().unwrap_or_default();
-        let options = self.session.options(given, mark);
+        let url_options = config.get_options().unwrap_or_default();
+        let options = self.session.options(url_options, marker);
         if !options.is_empty() {
             config.options(options);
         }
         let socket = Socket::connect(endpoint, &config, Arc::clone(permit)).await;
-        let cannot =
-            |why: &dyn Display| unavailable(format!("cannot connect to PostgreSQL: {why}"));
-        let socket = socket.map_err(|error| cannot(&error))?;
+        let connect_error =
+            |cause: &dyn Display| unavailable(format!("cannot connect to PostgreSQL: {cause}"));
+        let socket = socket.map_err(|error| connect_error(&error))?;
         let tls =
             MakeTlsConnect::<Socket>::make_tls_connect(&mut self.tls.clone(), endpoint.name());
-        let tls = tls.map_err(|error| cannot(&error))?;
+        let tls = tls.map_err(|error| connect_error(&error))?;
         let (client, driver, handover) = if self.purpose == Purpose::Replication {
             Box::pin(replication::connect(config, socket, tls)).await?
         } else {
             let connected = Box::pin(config.connect_raw(socket, tls)).await;
-            let (client, connection) = connected.map_err(|error| login_error::refusal(&error))?;
+            let (client, connection) = connected.map_err(|error| login_error::classify(&error))?;
             (client, Driver::spawn(connection), None)
         };
-        let (begun, mut history) = tokio::join!(
-            self.session.begin(&client, mark),
-            history::of_primary(&client)
+        let (session_result, mut history) = tokio::join!(
+            self.session.begin(&client, marker),
+            history::read_primary(&client)
         );
-        let is_standby = match begun {
+        let is_standby = match session_result {
             Ok(is_standby) => is_standby,
-            Err(SessionError::Failed(error)) => return Err(ConnectError::of(&error)),
+            Err(SessionError::Failed(error)) => return Err(ConnectError::from_driver(&error)),
             Err(SessionError::Pooled) => return Err(ConnectError::pooled()),
         };
         // The replica monitor reads the timelines of replicas.
         if is_standby && self.role.is_primary {
-            history = history::of_standby(&client).await;
+            history = history::read_standby(&client).await;
         }
         Ok(Opened {
             client,
@@ -470,8 +492,8 @@ impl DialerState {
         })
     }
 
-    fn is_wanted(&self, is_standby: bool) -> bool {
-        match self.address.wanted {
+    fn matches_target_role(&self, is_standby: bool) -> bool {
+        match self.address.target_role {
             TargetRole::Any => true,
             TargetRole::Primary => !is_standby,
             TargetRole::Standby | TargetRole::PreferStandby => is_standby,
@@ -482,17 +504,17 @@ impl DialerState {
 impl Connect for Dialer {
     fn connect(&self, _: &Config) -> BoxFuture<'_, Result<(Client, JoinHandle<()>), Error>> {
         Box::pin(async {
-            self.log_in().await.map(Opened::keep).map_err(|refusal| {
-                let _outside =
-                    OUTCOME.try_with(|outcome| outcome.borrow_mut().refusal = Some(refusal));
-                placeholder()
+            self.log_in().await.map(Opened::keep).map_err(|error| {
+                let _recorded =
+                    OUTCOME.try_with(|outcome| outcome.borrow_mut().error = Some(error));
+                placeholder_error()
             })
         })
     }
 }
 
 /// A dummy driver error, as deadpool requires. The caller reports the real error from the task-local instead.
-fn placeholder() -> Error {
-    let refused = "postgres://localhost?gcache=1".parse::<Config>();
-    refused.expect_err("there is no such parameter")
+fn placeholder_error() -> Error {
+    let result = "postgres://localhost?gcache=1".parse::<Config>();
+    result.expect_err("the parameter is unknown")
 }

@@ -58,10 +58,10 @@ mod tests {
 
     #[test]
     fn a_name_has_moved_if_it_leads_elsewhere_and_not_by_turns() {
-        let (mut addresses, began) = (Addresses::default(), Instant::now());
+        let (mut addresses, started_at) = (Addresses::default(), Instant::now());
         let mut update = |last: &[u8], second: u64| {
             let all = last.iter().map(|last| IpAddr::from([10, 0, 0, *last]));
-            addresses.update(all.collect(), began + Duration::from_secs(second))
+            addresses.update(all.collect(), started_at + Duration::from_secs(second))
         };
         assert!(!update(&[1], 0));
         assert!(!update(&[1, 2], 3), "an address was added");

@@ -1,8 +1,8 @@
 //! Retries statements that hit `lock_timeout`, so that they wait in the node instead of on a connection.
 //!
-//! A statement that waits for a lock in PostgreSQL occupies its connection, and a few blocked groups would occupy all of
-//! them. Sessions therefore give up on a lock almost at once. Retries are paced across all groups, so their cost does
-//! not grow with the number of blocked groups.
+//! A statement that waits for a lock in PostgreSQL occupies its connection, and a few blocked groups would occupy all
+//! of them. Sessions therefore give up on a lock almost at once. Retries are paced across all groups, so their cost
+//! does not grow with the number of blocked groups.
 
 use std::collections::HashMap;
 use std::pin::pin;
@@ -20,13 +20,13 @@ const BACKOFF_MIN: Duration = Duration::from_millis(25);
 const BACKOFF_MAX: Duration = Duration::from_millis(200);
 
 /// The minimum time between the starts of two unsuccessful paced retries on a server.
-const PACE: Duration = Duration::from_millis(50);
+const MIN_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A retry that fails is followed by a pause of this many times its duration, which includes any planning.
-const REST_FACTOR: u32 = 4;
+const PAUSE_FACTOR: u32 = 4;
 
 /// A paced retry that runs for this long is probably not blocked, so the next retry may start.
-const TURN_MAX: Duration = Duration::from_millis(200);
+const PACED_RETRY_MAX: Duration = Duration::from_millis(200);
 
 /// How long one statement per server may stay in PostgreSQL's lock queue. Retries alone would rarely acquire a lock
 /// between back-to-back exclusive locks.
@@ -128,7 +128,7 @@ impl Server {
         F: Future<Output = Result<T, E>>,
     {
         // A pooler may have far fewer sessions than we have connections to it.
-        let can_spare = !self.is_pooled && self.lanes.allowed() >= QUEUED_MIN_LANES;
+        let has_spare_lane = !self.is_pooled && self.lanes.allowed() >= QUEUED_MIN_LANES;
         // The first retry is not paced, so that a briefly blocked group does not queue behind long-blocked groups.
         let is_first = backoff == BACKOFF_MIN;
         let due = async {
@@ -149,26 +149,26 @@ impl Server {
             }
             (None, Some(next))
         };
-        let (queued, turn) = timeout_at(deadline, due).await.ok()?;
-        let left = deadline.checked_duration_since(Instant::now())?;
+        let (queued, pacing_guard) = timeout_at(deadline, due).await.ok()?;
+        let time_left = deadline.checked_duration_since(Instant::now())?;
         if let Some(mut next) = queued {
-            let wait = if can_spare {
+            let wait = if has_spare_lane {
                 QUEUED_MAX
             } else {
                 QUEUED_MAX_SCARCE
             };
-            let result = attempt(Lane::LockQueue(left.min(wait))).await;
-            *next =
-                (!can_spare && is_blocked(&result)).then(|| Instant::now() + wait * REST_FACTOR);
+            let result = attempt(Lane::LockQueue(time_left.min(wait))).await;
+            *next = (!has_spare_lane && is_blocked(&result))
+                .then(|| Instant::now() + wait * PAUSE_FACTOR);
             return Some(result);
         }
         let mut running = pin!(attempt(Lane::Group(group)));
-        if let Some(mut next) = turn {
-            let began = Instant::now();
-            *next = Some(began + PACE);
-            if let Ok(result) = timeout(TURN_MAX, &mut running).await {
-                let period = began.elapsed() * (REST_FACTOR + 1);
-                *next = is_blocked(&result).then(|| began + PACE.max(period));
+        if let Some(mut next) = pacing_guard {
+            let started_at = Instant::now();
+            *next = Some(started_at + MIN_RETRY_INTERVAL);
+            if let Ok(result) = timeout(PACED_RETRY_MAX, &mut running).await {
+                let period = started_at.elapsed() * (PAUSE_FACTOR + 1);
+                *next = is_blocked(&result).then(|| started_at + MIN_RETRY_INTERVAL.max(period));
                 return Some(result);
             }
         }

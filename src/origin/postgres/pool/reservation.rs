@@ -19,8 +19,8 @@ pub(in crate::origin::postgres) struct Limits {
 impl Budget {
     /// Reserved connections take priority, but at least one connection remains for loads.
     pub(in crate::origin::postgres) fn limits(self, max_connections: usize) -> Limits {
-        let wanted = max_connections + self.reserved;
-        let total = self.share.map_or(wanted, |share| share.min(wanted));
+        let desired = max_connections + self.reserved;
+        let total = self.share.map_or(desired, |share| share.min(desired));
         let pool = total.saturating_sub(self.reserved).max(total.min(1));
         Limits { total, pool }
     }

@@ -39,13 +39,13 @@ impl Secret {
             Err(error) => error,
         };
         // The full error includes the response, which could hold the secret if it merely failed to parse.
-        let why = match error.raw_response() {
+        let detail = match error.raw_response() {
             Some(_) => error.message().unwrap_or_default().to_owned(),
             None => DisplayErrorContext(&error).to_string(),
         };
         tracing::debug!(
             code = error.code(),
-            why,
+            why = detail,
             stage,
             "request to Secrets Manager failed"
         );

@@ -108,7 +108,7 @@ impl Login {
 }
 
 impl Server {
-    /// Creates the pool for `url` with the limits in `section`. `wanted` replaces the default `target_session_attrs`.
+    /// Creates the pool for `url` with the limits in `section`. `target_role` is the default `target_session_attrs`.
     ///
     /// # Errors
     /// The URL is invalid, or so is a file that the URL or `login` refers to.
@@ -116,12 +116,12 @@ impl Server {
         url: &config::PostgresUrl,
         section: &config::OriginConfig,
         login: &Login,
-        wanted: TargetRole,
+        target_role: TargetRole,
     ) -> Result<Self, OpenError> {
-        let refuse = |error: url::UrlError| OpenError(error.to_string());
-        let mut address = url::parse(url.expose()).map_err(refuse)?;
-        if address.wanted == TargetRole::default() {
-            address.wanted = wanted;
+        let to_open_error = |error: url::UrlError| OpenError(error.to_string());
+        let mut address = url::parse(url.expose()).map_err(to_open_error)?;
+        if address.target_role == TargetRole::default() {
+            address.target_role = target_role;
         }
         let name = address.describe();
         let connections =
@@ -237,7 +237,7 @@ impl Server {
         let opened = WARMING_UP.scope((), logins).await;
         opened.into_iter().try_for_each(|connection| {
             let opened = connection.map(drop);
-            opened.map_err(|refusal| refusal.error)
+            opened.map_err(|failure| failure.error)
         })
     }
 
@@ -255,7 +255,7 @@ impl Server {
             Lane::Group(group) => (group, None),
             Lane::LockQueue(wait) => (LOCK_QUEUE, Some(wait)),
         };
-        let (mut tries, began) = (0, Instant::now());
+        let (mut tries, started_at) = (0, Instant::now());
         loop {
             let open = || async {
                 let mut connection = self.connection().await?;
@@ -267,26 +267,26 @@ impl Server {
             };
             match self.lanes.acquire(group, open).await {
                 // A connection limit was reached, so wait for a slot on the open connections.
-                Err(refusal) if refusal.is_full && self.lanes.shrink(self.connections.idle()) => {
-                    if refusal.is_server_limit() {
+                Err(failure) if failure.is_full && self.lanes.shrink(self.connections.idle()) => {
+                    if failure.is_server_limit() {
                         *self.used_at_limit.lock() = Some(Instant::now());
                     }
                     let (server, allowed) = (&self.name, self.lanes.allowed());
-                    tracing::warn!(%server, why = %refusal.error, allowed, "continuing with fewer database connections");
+                    tracing::warn!(%server, why = %failure.error, allowed, "continuing with fewer database connections");
                 }
                 // The server is about to free our closed connections' slots. The circuit is open only because they were
                 // still in use.
-                Err(refusal)
-                    if refusal.is_full
-                        && self.had_last_slots()
-                        && began.elapsed() < self.load_timeout / 2 =>
+                Err(failure)
+                    if failure.is_full
+                        && self.was_at_server_limit()
+                        && started_at.elapsed() < self.load_timeout / 2 =>
                 {
                     tokio::time::sleep(RETRY_INTERVAL).await;
                     self.connections.reset_circuit();
                 }
                 // Another login in progress may still succeed.
-                Err(refusal)
-                    if refusal.is_full
+                Err(failure)
+                    if failure.is_full
                         && self.lanes.counts().opening > 0
                         && tries < MAX_RETRIES =>
                 {
@@ -298,20 +298,20 @@ impl Server {
                     slot.retire();
                 }
                 Ok(slot) => {
-                    if let Some(used) = &mut *self.used_at_limit.lock() {
-                        *used = Instant::now();
+                    if let Some(used_at) = &mut *self.used_at_limit.lock() {
+                        *used_at = Instant::now();
                     }
                     return Ok(slot);
                 }
-                Err(refusal) => return Err(refusal),
+                Err(failure) => return Err(failure),
             }
         }
     }
 
     /// Whether this node has recently used the server's last free connection slots.
-    fn had_last_slots(&self) -> bool {
-        let used = *self.used_at_limit.lock();
-        used.is_some_and(|used| used.elapsed() < self.load_timeout)
+    fn was_at_server_limit(&self) -> bool {
+        let used_at = *self.used_at_limit.lock();
+        used_at.is_some_and(|used_at| used_at.elapsed() < self.load_timeout)
     }
 
     /// Runs a monitoring query, on the monitoring connection if there is one. Dropping the future closes the
@@ -326,7 +326,7 @@ impl Server {
         if self.shares_connection() {
             self.close_excess_monitor();
             let slot = self.acquire(MONITORING).await;
-            let slot = slot.map_err(|refusal| refusal.error)?;
+            let slot = slot.map_err(|failure| failure.error)?;
             return discard_on_cancel(&slot, query(&slot)).await;
         }
         let mut monitor = self.monitor.lock().await;
@@ -337,15 +337,15 @@ impl Server {
             Some(existing) => existing,
             None => {
                 let opened = self.connection().await;
-                opened.map_err(|refusal| refusal.error)?
+                opened.map_err(|failure| failure.error)?
             }
         };
         // Keep the connection out of the pool, since cancellation would leave a query in flight.
         connection.discard();
         let result = query(&connection).await;
         // Retain the connection even after a query error, because a new login would not help.
-        let may_stay = self.connections.limit() > 1;
-        *monitor = Some(connection).filter(|existing| may_stay && !existing.client().is_closed());
+        let can_retain = self.connections.limit() > 1;
+        *monitor = Some(connection).filter(|existing| can_retain && !existing.client().is_closed());
         result
     }
 
@@ -369,8 +369,8 @@ impl Server {
     /// # Errors
     /// The connection leads to a former primary, in which case all connections are closed.
     pub(in crate::origin::postgres) fn verify(&self, history: History) -> Result<(), PgError> {
-        let used = self.timelines().use_primary(history, self.endpoint());
-        used.map(drop).map_err(|message| {
+        let result = self.timelines().use_primary(history, self.endpoint());
+        result.map(drop).map_err(|message| {
             self.retire_older(Instant::now());
             unavailable(message)
         })
@@ -427,8 +427,8 @@ impl Server {
             tokio::join!(self.connections.check_other_hosts(), self.check_pooler());
             self.close_superseded().await;
         };
-        let (maintained, ()) = tokio::join!(Box::pin(self.maintain_pool()), Box::pin(checks));
-        maintained
+        let (result, ()) = tokio::join!(Box::pin(self.maintain_pool()), Box::pin(checks));
+        result
     }
 
     /// A pooler keeps client connections open when its server changes, so the check at login is not enough.
@@ -439,7 +439,7 @@ impl Server {
             return;
         }
         let check = self.query_monitor(async |connection| {
-            let history = history::of_primary(connection.client()).await;
+            let history = history::read_primary(connection.client()).await;
             Ok(history.filter(|_| !connection.is_superseded()))
         });
         if let Ok(Ok(Some(history))) = timeout(POOLER_CHECK_TIMEOUT, check).await {
@@ -466,7 +466,7 @@ impl Server {
         if self.connections.is_refused() {
             // Only a login can detect recovery, and there may be no load to trigger one.
             let outcome = self.connections.test_login().await;
-            let outcome = outcome.map_err(|refusal| refusal.error)?;
+            let outcome = outcome.map_err(|failure| failure.error)?;
             self.handle_recovery(outcome.has_recovered);
         }
         if self.connections.maintain() {

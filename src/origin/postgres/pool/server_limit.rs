@@ -4,7 +4,7 @@ use tokio_postgres::Row;
 
 use super::connections::Connection;
 use super::server::Server;
-use crate::origin::postgres::error::{PgError, of_statement};
+use crate::origin::postgres::error::{PgError, statement_error};
 use crate::topology::model::connections::NAME;
 
 /// The lowest of `max_connections` minus the reserved slots, the role's limit and the database's limit.
@@ -26,7 +26,7 @@ pub(in crate::origin::postgres) async fn limit_warning(
 ) -> Result<Option<String>, PgError> {
     let server_limit = server.query_monitor(async |connection: &Connection| {
         let rows = connection.rows(LIMIT_QUERY, &[]).await;
-        rows.map_err(|error| of_statement(&error))
+        rows.map_err(|error| statement_error(&error))
     });
     let server_limit: Option<i64> = server_limit.await?.first().and_then(|row: &Row| row.get(0));
     let too_low = server_limit.filter(|server_limit| *server_limit < i64::from(cluster_limit));

@@ -37,7 +37,7 @@ const ROLE_OVERRIDES: &str = "(SELECT split_part(c, '=', 1), coalesce((array_agg
      GROUP BY 1 HAVING bool_or(s.setrole <> 0)) AS o (name, value)";
 
 /// The session marker: a custom setting with a random value. A session that does not report it back is behind a pooler.
-const MARK: &str = "gcache.session";
+const MARKER: &str = "gcache.session";
 
 /// Server-side TCP keepalives, so that a dead client holds its connection for 45 seconds instead of two hours.
 const KEEPALIVES: [(&str, u32); 3] = [
@@ -107,16 +107,17 @@ impl Session {
     }
 
     /// Returns the `options` startup parameter: the operator's options, gcache's settings and the marker.
-    pub(in crate::origin::postgres) fn options(&self, given: &str, mark: u64) -> String {
+    pub(in crate::origin::postgres) fn options(&self, url_options: &str, marker: u64) -> String {
         if self.pooler == Pooler::Transaction {
-            return given.to_owned();
+            return url_options.to_owned();
         }
         // The last value wins, so the operator can override the keepalives but not the output formats.
         let mut options = String::new();
         for (name, value) in KEEPALIVES {
             options += &format!(" -c {name}={value}");
         }
-        options += &format!(" {given} -c default_transaction_read_only=on -c {MARK}={mark}");
+        options +=
+            &format!(" {url_options} -c default_transaction_read_only=on -c {MARKER}={marker}");
         for (name, value) in OUTPUT_SETTINGS {
             options += &format!(" -c {name}={value}");
         }
@@ -154,17 +155,17 @@ impl Session {
     pub(in crate::origin::postgres) async fn begin(
         &self,
         client: &Client,
-        mark: u64,
+        marker: u64,
     ) -> Result<bool, SessionError> {
-        let has_mark = format!("coalesce(current_setting('{MARK}', true), '') = '{mark}'");
+        let has_marker = format!("coalesce(current_setting('{MARKER}', true), '') = '{marker}'");
         // Nothing is set unless the session has the marker.
         let (columns, locale) = match self.pooler {
             Pooler::None => (
                 format!(
-                    "{has_mark}, CASE WHEN {has_mark} THEN {} END",
+                    "{has_marker}, CASE WHEN {has_marker} THEN {} END",
                     self.timeouts(false)
                 ),
-                format!("CASE WHEN {has_mark} THEN set_config(name, value, false) END"),
+                format!("CASE WHEN {has_marker} THEN set_config(name, value, false) END"),
             ),
             Pooler::Transaction => ("true".to_owned(), "quote_literal(value)".to_owned()),
         };
@@ -208,11 +209,11 @@ impl Session {
 
 /// An SQL expression that sets a timeout, unless the role or the URL sets a shorter one.
 fn lower_timeout(setting: &str, limit: Duration, is_local: bool) -> String {
-    let ours = limit.as_millis().max(1);
-    let given = format!("current_setting('{setting}')");
+    let limit_ms = limit.as_millis().max(1);
+    let current = format!("current_setting('{setting}')");
     format!(
-        "set_config('{setting}', CASE WHEN {given} = '0' OR {given}::interval > '{ours} ms'::interval \
-         THEN '{ours}' ELSE {given} END, {is_local})"
+        "set_config('{setting}', CASE WHEN {current} = '0' OR {current}::interval > '{limit_ms} ms'::interval \
+         THEN '{limit_ms}' ELSE {current} END, {is_local})"
     )
 }
 
@@ -241,8 +242,8 @@ mod tests {
     #[test]
     fn who_is_to_be_asked_whether_he_is_there_the_operator_may_say() {
         let options = session(Pooler::None).options("-c tcp_keepalives_idle=9", 7);
-        let (ours, given) = options.split_once("-c tcp_keepalives_idle=9").unwrap();
-        assert!(ours.contains("tcp_keepalives_idle=30") && !given.contains("keepalives"));
+        let (before, after) = options.split_once("-c tcp_keepalives_idle=9").unwrap();
+        assert!(before.contains("tcp_keepalives_idle=30") && !after.contains("keepalives"));
     }
 
     #[test]

@@ -38,23 +38,23 @@ pub(super) struct Socket {
 impl Socket {
     /// Connects to `endpoint` with the timeout and TCP options in `config`.
     pub(super) async fn connect(
-        to: &url::Endpoint,
+        endpoint: &url::Endpoint,
         config: &Config,
         permit: Arc<Permit>,
     ) -> io::Result<Self> {
         let connecting = async {
-            let stream: Box<dyn Stream> = match (&to.host, to.address) {
+            let stream: Box<dyn Stream> = match (&endpoint.host, endpoint.address) {
                 (_, Some(address)) => {
-                    let stream = TcpStream::connect((address, to.port)).await?;
+                    let stream = TcpStream::connect((address, endpoint.port)).await?;
                     set_tcp_options(&stream, config)?;
                     Box::new(stream)
                 }
                 (Host::Tcp(name), None) => {
-                    let stream = TcpStream::connect((name.as_str(), to.port)).await?;
+                    let stream = TcpStream::connect((name.as_str(), endpoint.port)).await?;
                     set_tcp_options(&stream, config)?;
                     Box::new(stream)
                 }
-                (Host::Unix(folder), None) => Box::new(unix(folder, to.port).await?),
+                (Host::Unix(dir), None) => Box::new(unix(dir, endpoint.port).await?),
             };
             io::Result::Ok(stream)
         };
@@ -74,8 +74,8 @@ impl Socket {
     }
 }
 
-async fn unix(folder: &Path, port: u16) -> io::Result<UnixStream> {
-    UnixStream::connect(folder.join(format!(".s.PGSQL.{port}"))).await
+async fn unix(dir: &Path, port: u16) -> io::Result<UnixStream> {
+    UnixStream::connect(dir.join(format!(".s.PGSQL.{port}"))).await
 }
 
 /// Sets `TCP_NODELAY`, and the keepalives and user timeout that detect a dead server.
@@ -107,7 +107,7 @@ impl Drop for Socket {
                 stream.shutdown().await?;
                 tokio::io::copy(&mut stream.take(MAX_DRAIN_BYTES), &mut tokio::io::sink()).await
             };
-            let _closed_or_gone = timeout(CLOSE_TIMEOUT, closing).await;
+            let _closed = timeout(CLOSE_TIMEOUT, closing).await;
             drop(permit);
         });
     }

@@ -121,12 +121,16 @@ fn read_roots(path: &Path) -> Result<Vec<TrustedCa>, TlsError> {
 }
 
 /// Skips unusable certificates, because the operator does not curate the system trust store.
-fn system_roots(found: CertificateResult) -> Result<Vec<TrustedCa>, TlsError> {
-    let roots: Vec<_> = found.certs.iter().flat_map(TrustedCa::new).collect();
+fn system_roots(native_certs: CertificateResult) -> Result<Vec<TrustedCa>, TlsError> {
+    let roots: Vec<_> = native_certs.certs.iter().flat_map(TrustedCa::new).collect();
     if roots.is_empty() {
-        let errors: Vec<_> = found.errors.iter().map(ToString::to_string).collect();
+        let errors: Vec<_> = native_certs
+            .errors
+            .iter()
+            .map(ToString::to_string)
+            .collect();
         let reason = match errors.as_slice() {
-            [] => format!("found {} unusable certificates", found.certs.len()),
+            [] => format!("found {} unusable certificates", native_certs.certs.len()),
             _ => errors.join(", "),
         };
         return Err(TlsError::NoSystemRoots { reason });

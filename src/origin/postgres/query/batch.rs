@@ -30,7 +30,7 @@ impl<'a, 'b> RowSink<'a, 'b> {
     }
 
     /// Fails each key that has no row yet.
-    pub(in crate::origin::postgres) fn fail_rest(&self, error: &PgError) {
+    pub(in crate::origin::postgres) fn fail_remaining(&self, error: &PgError) {
         for index in 0..self.keys.len() {
             self.deliver(index, Err(error.clone().into()));
         }
@@ -59,8 +59,11 @@ pub(in crate::origin::postgres) struct KeySet {
 
 impl KeySet {
     /// Collects the distinct keys that have no row yet. Keys that are invalid for `key_types` fail immediately.
-    pub(in crate::origin::postgres) fn of(key_types: &[KeyFormat], sink: &RowSink<'_, '_>) -> Self {
-        let mut known = HashMap::with_capacity(sink.keys.len());
+    pub(in crate::origin::postgres) fn new(
+        key_types: &[KeyFormat],
+        sink: &RowSink<'_, '_>,
+    ) -> Self {
+        let mut key_numbers = HashMap::with_capacity(sink.keys.len());
         let mut key_set = Self {
             keys: Vec::with_capacity(sink.keys.len()),
             indexes: Vec::with_capacity(sink.keys.len()),
@@ -73,10 +76,10 @@ impl KeySet {
             let key = &sink.keys[index];
             if let Err(error) = check_formats(key_types, key) {
                 sink.deliver(index, Err(bad_key(error)));
-            } else if let Some(first) = known.get(key) {
+            } else if let Some(first) = key_numbers.get(key) {
                 key_set.duplicates.push((*first, index));
             } else {
-                known.insert(key.clone(), key_set.keys.len());
+                key_numbers.insert(key.clone(), key_set.keys.len());
                 key_set.keys.push(key.clone());
                 key_set.indexes.push(index);
             }
@@ -94,9 +97,11 @@ impl KeySet {
     /// One row serves every flight of the key, and flights can differ in generation, tenure and role, so the strictest
     /// requirement applies.
     pub(in crate::origin::postgres) fn need(&self, number: usize, needs: &[Need]) -> Need {
-        let at = |index: usize| needs.get(index).copied().unwrap_or(Need::Primary);
-        let first = at(self.indexes[number]);
-        self.duplicates_of(number).map(at).fold(first, strictest)
+        let need_at = |index: usize| needs.get(index).copied().unwrap_or(Need::Primary);
+        let first = need_at(self.indexes[number]);
+        self.duplicates_of(number)
+            .map(need_at)
+            .fold(first, strictest)
     }
 
     /// The load indexes of the duplicates of the key with this number.
@@ -114,13 +119,13 @@ impl KeySet {
     }
 
     /// Returns the key numbers in `numbers` that have no row yet.
-    pub(in crate::origin::postgres) fn left(
+    pub(in crate::origin::postgres) fn remaining(
         &self,
         sink: &RowSink<'_, '_>,
         numbers: &[usize],
     ) -> Vec<usize> {
-        let is_left = |number: &usize| !sink.has_row(self.indexes[*number]);
-        numbers.iter().copied().filter(is_left).collect()
+        let is_remaining = |number: &usize| !sink.has_row(self.indexes[*number]);
+        numbers.iter().copied().filter(is_remaining).collect()
     }
 
     /// Delivers the row to the key and its duplicates.
@@ -138,10 +143,10 @@ impl KeySet {
 }
 
 /// Combines two freshness requirements. No replica can satisfy requirements on different timelines.
-fn strictest(one: Need, other: Need) -> Need {
-    match (one, other) {
-        (Need::Replayed(one), Need::Replayed(other)) if one.timeline == other.timeline => {
-            Need::Replayed(one.max(other))
+fn strictest(a: Need, b: Need) -> Need {
+    match (a, b) {
+        (Need::Replayed(a), Need::Replayed(b)) if a.timeline == b.timeline => {
+            Need::Replayed(a.max(b))
         }
         _ => Need::Primary,
     }
@@ -163,7 +168,7 @@ mod tests {
         let at = |timeline, lsn| Need::Replayed(Position { timeline, lsn });
         let keys = keys(&["7", "8", "7", "7"]);
         let mut on_row = |_: usize, _: Row| {};
-        let key_set = KeySet::of(&[KeyType::Bigint.into()], &RowSink::new(&keys, &mut on_row));
+        let key_set = KeySet::new(&[KeyType::Bigint.into()], &RowSink::new(&keys, &mut on_row));
         for ([first, second, third], expected) in [
             ([at(1, 5), at(1, 9), at(1, 7)], at(1, 9)),
             ([at(1, 9), at(1, 5), at(1, 5)], at(1, 9)),
@@ -184,15 +189,15 @@ mod tests {
         let mut rows: Vec<Option<Row>> = vec![None; keys.len()];
         let mut on_row = |index: usize, row| assert!(rows[index].replace(row).is_none());
         let sink = RowSink::new(&keys, &mut on_row);
-        let key_set = KeySet::of(&[KeyType::Bigint.into()], &sink);
+        let key_set = KeySet::new(&[KeyType::Bigint.into()], &sink);
         assert_eq!(key_set.keys(&key_set.all()), ["7", "8"]);
         let seven = Bytes::from("seven");
         key_set.deliver(&sink, 0, Ok(Some(seven.clone())));
-        assert_eq!(key_set.left(&sink, &key_set.all()), [1]);
+        assert_eq!(key_set.remaining(&sink, &key_set.all()), [1]);
         // A second row for a key is ignored.
         key_set.deliver(&sink, 0, Ok(None));
         // A new plan queries only the remaining keys.
-        let key_set = KeySet::of(&[KeyType::Text.into()], &sink);
+        let key_set = KeySet::new(&[KeyType::Text.into()], &sink);
         assert_eq!(key_set.keys(&key_set.all()), ["8"]);
         key_set.deliver(&sink, 0, Ok(None));
         let kind = |row: &Option<Row>| match row.as_ref().unwrap() {

@@ -58,26 +58,26 @@ impl Work<'_> {
     pub(super) fn succeeded(
         &mut self,
         summary: StatementSummary,
-        left: &[usize],
+        remaining: &[usize],
         sink: &RowSink<'_, '_>,
     ) {
-        let mut longer = Vec::new();
+        let mut retry_keys = Vec::new();
         for (key, bytes) in summary.too_long {
             if let Err(error) = self.max_value.check(bytes) {
                 self.key_set.deliver(sink, key, Err(error));
             } else {
-                longer.push(key);
+                retry_keys.push(key);
             }
         }
-        let without = left.iter().filter(|key| !longer.contains(key));
-        let without: Vec<usize> = without.copied().collect();
-        for key in self.key_set.left(sink, &without) {
+        let absent = remaining.iter().filter(|key| !retry_keys.contains(key));
+        let absent: Vec<usize> = absent.copied().collect();
+        for key in self.key_set.remaining(sink, &absent) {
             self.key_set.deliver(sink, key, Ok(None));
         }
-        let (_, longest) = summary.lengths.too_long;
+        let (_, max_bytes) = summary.lengths.too_long;
         self.batches.push(Batch {
-            keys: longer,
-            max_row: longest.min(self.max_value.bytes),
+            keys: retry_keys,
+            max_row: max_bytes.min(self.max_value.bytes),
         });
     }
 
@@ -90,19 +90,19 @@ impl Work<'_> {
         &mut self,
         failure: Failure,
         sent: usize,
-        left: Batch,
+        remaining: Batch,
         sink: &RowSink<'_, '_>,
     ) -> Result<(), PgError> {
         let Failure {
             error,
             scope,
-            reported,
+            db_error,
             ..
         } = failure;
         let is_slow = error.kind == LoadErrorKind::Timeout && !is_lock_timeout(&error);
         if is_slow && self.is_split {
             // The keys of the other statements were not tried.
-            for key in left.keys {
+            for key in remaining.keys {
                 self.key_set.deliver(sink, key, Err(error.clone().into()));
             }
             return Ok(());
@@ -110,27 +110,30 @@ impl Work<'_> {
         if scope == Scope::Server || (scope == Scope::Statement && !self.is_validated) {
             return Err(error);
         }
-        match left.keys[..] {
+        match remaining.keys[..] {
             // The error was already delivered to the key that caused the failure.
-            _ if scope == Scope::FailedKey && left.keys.len() < sent => self.batches.push(left),
+            _ if scope == Scope::FailedKey && remaining.keys.len() < sent => {
+                self.batches.push(remaining)
+            }
             [number] if sent == 1 => {
                 if error.kind == LoadErrorKind::BadKey {
                     // A key that PostgreSQL cannot parse matches no row.
                     self.key_set.deliver(sink, number, Ok(None));
-                } else if let Some(reported) = reported.filter(|it| is_conversion_error(it.code()))
+                } else if let Some(db_error) =
+                    db_error.filter(|db_error| is_conversion_error(db_error.code()))
                 {
                     let key = self.key_set.keys(&[number]).remove(0);
                     self.cast_failures.push(FailedKey {
                         number,
                         key,
-                        reported,
+                        db_error,
                         error,
                     });
                 } else {
                     self.key_set.deliver(sink, number, Err(error.into()));
                 }
             }
-            _ => self.bisect(&left),
+            _ => self.bisect(&remaining),
         }
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! Finds the conversions that a group's query applies to its keys. Pure.
 //!
-//! This reads tokens, not a syntax tree, and only proposes candidates: PostgreSQL evaluates them. They consist of casts,
-//! literals and built-in functions, so that no row of a table can make them fail.
+//! This reads tokens, not a syntax tree, and only proposes candidates: PostgreSQL evaluates them. They consist of
+//! casts, literals and built-in functions, so that no row of a table can make them fail.
 
 use crate::sql_lexer::tokenize;
 
@@ -34,9 +34,9 @@ struct Tokens<'a>(Vec<&'a str>);
 
 /// Returns SQL expressions that convert the one-element array `$1` as `query` converts its keys.
 pub(in crate::origin::postgres) fn key_casts(query: &str) -> Vec<String> {
-    let tokens = Tokens::of(query);
+    let tokens = Tokens::new(query);
     let mut casts = Vec::new();
-    for start in (0..tokens.0.len()).filter(|at| tokens.at(*at) == "$1") {
+    for start in (0..tokens.0.len()).filter(|position| tokens.at(*position) == "$1") {
         let array = Operand {
             start,
             end: start + 1,
@@ -68,7 +68,7 @@ fn is_constant(token: &str) -> bool {
 }
 
 impl<'a> Tokens<'a> {
-    fn of(query: &'a str) -> Self {
+    fn new(query: &'a str) -> Self {
         Self(tokenize(query).iter().map(|token| token.text).collect())
     }
 
@@ -78,8 +78,10 @@ impl<'a> Tokens<'a> {
     }
 
     /// The token `distance` positions before `index`; empty before the start.
-    fn before(&self, index: usize, back: usize) -> &'a str {
-        index.checked_sub(back).map_or("", |index| self.at(index))
+    fn before(&self, index: usize, distance: usize) -> &'a str {
+        index
+            .checked_sub(distance)
+            .map_or("", |index| self.at(index))
     }
 
     /// Whether the token at `index` is inside a `CASE`, where a conversion may not run for every key.
@@ -112,15 +114,15 @@ impl<'a> Tokens<'a> {
 
     /// `operand::type` or `CAST(operand AS type)`.
     fn cast(&self, operand: &Operand) -> Option<Operand> {
-        let is_spelled_out = is_one_of(self.before(operand.start, 2), "cast")
+        let is_cast_call = is_one_of(self.before(operand.start, 2), "cast")
             && self.before(operand.start, 1) == "("
             && is_one_of(self.at(operand.end), "as");
-        if !is_spelled_out && self.at(operand.end) != "::" {
+        if !is_cast_call && self.at(operand.end) != "::" {
             return None;
         }
         let first = operand.end + 1;
         let end = self.type_end(first)?;
-        let parentheses = usize::from(is_spelled_out);
+        let parentheses = usize::from(is_cast_call);
         Some(Operand {
             start: operand.start - 2 * parentheses,
             end: end + parentheses,
@@ -145,14 +147,14 @@ impl<'a> Tokens<'a> {
 
     /// The closing parenthesis at or after `from`, if there are only constants before it.
     fn closing(&self, from: usize) -> Option<usize> {
-        let close = (from..from + RUN_MAX).find(|at| !is_constant(self.at(*at)))?;
+        let close = (from..from + RUN_MAX).find(|position| !is_constant(self.at(*position)))?;
         (self.at(close) == ")").then_some(close)
     }
 
     /// `(operand)`, or a function of `operand` and constants.
     fn call(&self, operand: &Operand) -> Option<Operand> {
         let mut left = (0..operand.start).rev().take(RUN_MAX);
-        let open = left.find(|at| !is_constant(self.at(*at)))?;
+        let open = left.find(|position| !is_constant(self.at(*position)))?;
         let (close, name) = (self.closing(operand.end)?, self.before(open, 1));
         if self.at(open) != "(" || is_one_of(name, CONSUMERS) {
             return None;
@@ -193,15 +195,17 @@ impl<'a> Tokens<'a> {
             declared += 2;
         }
         let column = self.at(declared);
-        let is_use = |at: &usize| *at != declared && self.at(*at).eq_ignore_ascii_case(column);
-        for at in (0..self.0.len()).filter(is_use) {
+        let is_use = |position: &usize| {
+            *position != declared && self.at(*position).eq_ignore_ascii_case(column)
+        };
+        for position in (0..self.0.len()).filter(is_use) {
             if !is_name(column) || elements.len() > CASTS_MAX {
                 break;
             }
-            if self.before(at, 1) != "." {
-                elements.push(element(at, at + 1));
-            } else if self.before(at, 2).eq_ignore_ascii_case(table) {
-                elements.push(element(at - 2, at + 1));
+            if self.before(position, 1) != "." {
+                elements.push(element(position, position + 1));
+            } else if self.before(position, 2).eq_ignore_ascii_case(table) {
+                elements.push(element(position - 2, position + 1));
             }
         }
         elements

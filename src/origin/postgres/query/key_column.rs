@@ -33,7 +33,7 @@ pub(in crate::origin::postgres) enum KeyColumn {
 
 impl KeyColumn {
     /// Returns `None` if the type is not supported as a key.
-    pub(in crate::origin::postgres) fn of(base: &BaseType<'_>) -> Option<Self> {
+    pub(in crate::origin::postgres) fn from_base_type(base: &BaseType<'_>) -> Option<Self> {
         let format = match Type::from_oid(base.oid) {
             Some(Type::DATE) => KeyFormat::Date,
             Some(Type::BPCHAR) => KeyFormat::Char,
@@ -79,7 +79,8 @@ impl KeyColumn {
         }
     }
 
-    /// Returns the condition that matches a row with a key. It can use the column's index, and no valid key makes it fail.
+    /// Returns the condition that matches a row with a key. It can use the column's index, and no valid key makes it
+    /// fail.
     pub(super) fn condition(&self, operands: &Operands<'_>) -> String {
         let Operands {
             table, column, key, ..

@@ -71,11 +71,11 @@ pub(in crate::origin::postgres) fn arrays(key_types: &[KeyFormat], keys: &[Bytes
         .iter()
         .map(|key| parts(key).expect("checked to have parts"))
         .collect();
-    let each = key_types.iter().enumerate().map(|(at, key_type)| {
-        let column: Vec<&str> = parts.iter().map(|parts| &*parts[at]).collect();
+    let part_arrays = key_types.iter().enumerate().map(|(index, key_type)| {
+        let column: Vec<&str> = parts.iter().map(|parts| &*parts[index]).collect();
         array(wire_type(*key_type), &column)
     });
-    each.chain([array(KeyType::Text, &texts)]).collect()
+    part_arrays.chain([array(KeyType::Text, &texts)]).collect()
 }
 
 fn array(key_type: KeyType, texts: &[&str]) -> Value {

@@ -54,7 +54,7 @@ struct Load<'a, 'keys, 'land> {
 }
 
 /// The error for keys that were not retried individually before the deadline. Its kind is never cached.
-fn out_of_time() -> PgError {
+fn deadline_error() -> PgError {
     let message = "origin.timeout expired before this key's turn, because its batch had to be split into many \
         statements; retry";
     PgError::new(LoadErrorKind::Overloaded, message)
@@ -84,9 +84,9 @@ impl OriginState {
         routing: Routing<'_>,
     ) -> Result<(), PgError> {
         let deadline = self.primary.deadline();
-        let make = || async {
-            let make = pin!(self.make(&self.primary, group, deadline));
-            self.unless_primary_down(routing.max_silence, make).await
+        let build = || async {
+            let build = pin!(self.build(&self.primary, group, deadline));
+            self.unless_primary_down(routing.max_silence, build).await
         };
         let name_group = |error: PgError| {
             if is_lock_timeout(&error) {
@@ -95,14 +95,14 @@ impl OriginState {
                 error
             }
         };
-        let plan = self.plan(group, make).await.map_err(name_group)?;
+        let plan = self.plan(group, build).await.map_err(name_group)?;
         let load = Load::new(self, group, &plan, sink, deadline);
         match load.run_all(routing).await {
             Err(error) if error.kind == LoadErrorKind::BadStatement => {}
             first => return first.map_err(name_group),
         }
         self.invalidate_plan(group.id).await;
-        let newer = self.plan(group, make).await.map_err(name_group)?;
+        let newer = self.plan(group, build).await.map_err(name_group)?;
         let mut load = Load::new(self, group, &newer, sink, deadline);
         // The statement has just been planned, so another failure must be caused by a row.
         load.is_validated = true;
@@ -122,7 +122,7 @@ impl OriginState {
     ) -> Result<(), PgError> {
         let deadline = replica.server.deadline();
         let plan = self
-            .plan(group, || self.make(&replica.server, group, deadline))
+            .plan(group, || self.build(&replica.server, group, deadline))
             .await?;
         let load = Load::new(self, group, &plan, sink, deadline);
         let keys = load.key_set.all();
@@ -148,7 +148,7 @@ impl<'a, 'keys, 'land> Load<'a, 'keys, 'land> {
             group,
             plan,
             sink,
-            key_set: KeySet::of(&plan.key_types, sink),
+            key_set: KeySet::new(&plan.key_types, sink),
             max_row: state.share.expected().min(max_cached),
             max_value,
             is_validated: false,
@@ -170,32 +170,32 @@ impl<'a, 'keys, 'land> Load<'a, 'keys, 'land> {
 
     /// Assigns each key to a replica that meets its freshness requirement, or else to the primary.
     fn route(&self, needs: &[Need]) -> Vec<(Vec<usize>, Target)> {
-        let (shared, mut rest) = (self.shared, self.key_set.all());
-        if needs.is_empty() || self.state.is_for_primary.load(Ordering::Relaxed) {
-            shared.count_requested(Route::Primary, rest.len());
-            return vec![(rest, Target::Primary)];
+        let (shared, mut unrouted) = (self.shared, self.key_set.all());
+        if needs.is_empty() || self.state.is_primary_only.load(Ordering::Relaxed) {
+            shared.count_requested(Route::Primary, unrouted.len());
+            return vec![(unrouted, Target::Primary)];
         }
         let need = |key: &usize| self.key_set.need(*key, needs);
         let needs_of = |keys: &[usize]| keys.iter().map(need).collect::<Vec<Need>>();
         let mut parts = Vec::new();
-        while let Some(replica) = shared.replicas.choose(&needs_of(&rest)) {
+        while let Some(replica) = shared.replicas.choose(&needs_of(&unrouted)) {
             if parts.is_empty() && !self.may_use_replicas() {
-                shared.count_requested(Route::Fallback, rest.len());
-                return vec![(rest, Target::Primary)];
+                shared.count_requested(Route::Fallback, unrouted.len());
+                return vec![(unrouted, Target::Primary)];
             }
             let replayed = replica.replayed();
             let is_met = |key: &mut usize| need(key).is_met(replayed);
-            let met: Vec<usize> = rest.extract_if(.., is_met).collect();
-            if met.is_empty() {
+            let satisfied: Vec<usize> = unrouted.extract_if(.., is_met).collect();
+            if satisfied.is_empty() {
                 break;
             }
-            shared.count_requested(Route::Replica, met.len());
-            let target = Target::Replica(replica, needs_of(&met).into());
-            parts.push((met, target));
+            shared.count_requested(Route::Replica, satisfied.len());
+            let target = Target::Replica(replica, needs_of(&satisfied).into());
+            parts.push((satisfied, target));
         }
-        shared.count_requested(Route::Fenced, rest.len());
-        shared.replicas.request_poll_for(rest.iter().map(need));
-        parts.push((rest, Target::Primary));
+        shared.count_requested(Route::Fenced, unrouted.len());
+        shared.replicas.request_poll_for(unrouted.iter().map(need));
+        parts.push((unrouted, Target::Primary));
         parts
     }
 
@@ -220,9 +220,10 @@ impl<'a, 'keys, 'land> Load<'a, 'keys, 'land> {
         // Boxed to keep the future of every load small.
         let mut on_replica = Box::pin(self.run(&keys, &target));
         let mut on_primary = Box::pin(async {
-            let left = self.key_set.left(self.sink, &keys);
-            self.shared.count_requested(Route::Fallback, left.len());
-            self.on_primary(&left, max_silence).await
+            let remaining = self.key_set.remaining(self.sink, &keys);
+            self.shared
+                .count_requested(Route::Fallback, remaining.len());
+            self.on_primary(&remaining, max_silence).await
         });
         let on_replica = match timeout(self.shared.timeout / 2, &mut on_replica).await {
             Ok(result) => result,
@@ -281,12 +282,12 @@ impl<'a, 'keys, 'land> Load<'a, 'keys, 'land> {
         } else {
             work.batches.push(all);
         }
-        let sent = self.send_all(&mut work, target).await;
+        let result = self.send_all(&mut work, target).await;
         if !work.cast_failures.is_empty() {
             // Boxed to keep the future of every load small.
             Box::pin(self.resolve_cast_failures(work.cast_failures, target)).await;
         }
-        sent
+        result
     }
 
     /// Sends the batches of `work`, including any that are queued as results arrive.
@@ -294,7 +295,7 @@ impl<'a, 'keys, 'land> Load<'a, 'keys, 'land> {
         let mut is_first = true;
         while let Some(Batch { keys, max_row }) = work.batches.pop() {
             // During a hedged load, the other server may have delivered rows.
-            let keys = self.key_set.left(self.sink, &keys);
+            let keys = self.key_set.remaining(self.sink, &keys);
             if keys.is_empty() {
                 continue;
             }
@@ -315,21 +316,21 @@ impl<'a, 'keys, 'land> Load<'a, 'keys, 'land> {
             } else if Instant::now() < self.deadline {
                 timeout_at(self.deadline, execute)
                     .await
-                    .map_err(|_| out_of_time())?
+                    .map_err(|_| deadline_error())?
             } else {
-                return Err(out_of_time());
+                return Err(deadline_error());
             };
-            let left = Batch {
-                keys: self.key_set.left(self.sink, &keys),
+            let remaining = Batch {
+                keys: self.key_set.remaining(self.sink, &keys),
                 max_row,
             };
             match (summary, target) {
                 (Ok(summary), _) => {
-                    self.state.share.learn(summary.lengths);
-                    work.succeeded(summary, &left.keys, self.sink);
+                    self.state.share.adapt(summary.lengths);
+                    work.succeeded(summary, &remaining.keys, self.sink);
                 }
                 (Err(failure), Target::Primary | Target::Unfenced(_)) => {
-                    work.failed(failure, keys.len(), left, self.sink)?;
+                    work.failed(failure, keys.len(), remaining, self.sink)?;
                 }
                 (Err(failure), Target::Replica(replica, _)) => {
                     self.replica_failed(replica, &failure);
@@ -355,14 +356,14 @@ impl<'a, 'keys, 'land> Load<'a, 'keys, 'land> {
                 .acquire_slot(target.server(self.shared), self.group.id)
                 .await?;
             let array = array_types(&self.plan.key_types).remove(0);
-            let began = Instant::now();
-            let found =
+            let started_at = Instant::now();
+            let result =
                 discard_on_cancel(&slot, uncastable(&slot, &casts, &array, &cast_failures)).await;
-            self.shared.count_statement(began.elapsed());
-            found
+            self.shared.count_statement(started_at.elapsed());
+            result
         };
         let checked = timeout_at(self.deadline, check).await;
-        let checked = checked.unwrap_or_else(|_| Err(out_of_time()));
+        let checked = checked.unwrap_or_else(|_| Err(deadline_error()));
         let absent = checked.unwrap_or_else(|error| {
             tracing::debug!(%error, "failed to check whether keys can be cast");
             Vec::new()
@@ -386,7 +387,7 @@ impl<'a, 'keys, 'land> Load<'a, 'keys, 'land> {
             Scope::Server if failure.error.kind == LoadErrorKind::Timeout => {
                 self.state.replica_pause.lock().start(Instant::now());
             }
-            Scope::Statement => self.state.is_for_primary.store(true, Ordering::Relaxed),
+            Scope::Statement => self.state.is_primary_only.store(true, Ordering::Relaxed),
             Scope::Server | Scope::Row | Scope::FailedKey => {}
         }
     }

@@ -37,9 +37,9 @@ pub(in crate::origin::postgres) type PendingCommit<'a> =
     Option<Pin<Box<dyn Future<Output = ()> + Send + 'a>>>;
 
 /// Waits for the end of a statement's transaction.
-pub(in crate::origin::postgres) async fn finish(end: PendingCommit<'_>) {
-    if let Some(end) = end {
-        end.await;
+pub(in crate::origin::postgres) async fn finish(commit: PendingCommit<'_>) {
+    if let Some(commit) = commit {
+        commit.await;
     }
 }
 
@@ -84,27 +84,29 @@ impl Connection {
         parameters: &'a [Parameter<'a>],
     ) -> Result<(RowStream, PendingCommit<'a>), Error> {
         let client = self.client();
-        let mut begun = pin!(maybe_done(client.batch_execute(begin)));
+        let mut begin_request = pin!(maybe_done(client.batch_execute(begin)));
         let parameters = parameters.iter().cloned();
         let mut query = pin!(maybe_done(client.query_typed_raw(text, parameters)));
-        let mut end = Box::pin(maybe_done(client.batch_execute("COMMIT")));
+        let mut commit = Box::pin(maybe_done(client.batch_execute("COMMIT")));
         // A request is sent on its first poll, so poll all three before awaiting any.
         poll_fn(|context| {
             let _sending = self.sending.lock();
-            let _sent = begun.as_mut().poll(context);
+            let _sent = begin_request.as_mut().poll(context);
             let _sent = query.as_mut().poll(context);
-            let _sent = end.as_mut().poll(context);
+            let _sent = commit.as_mut().poll(context);
             Poll::Ready(())
         })
         .await;
-        begun.as_mut().await;
+        begin_request.as_mut().await;
         query.as_mut().await;
-        let begun = begun.take_output().expect("the future has completed");
+        let begin_request = begin_request
+            .take_output()
+            .expect("the future has completed");
         let query = query.take_output().expect("the future has completed");
-        match begun.and(query) {
-            Ok(rows) => Ok((rows, Some(end))),
+        match begin_request.and(query) {
+            Ok(rows) => Ok((rows, Some(commit))),
             Err(error) => {
-                end.await;
+                commit.await;
                 Err(error)
             }
         }
@@ -137,8 +139,8 @@ impl Connection {
 }
 
 /// Collects a statement's rows, and waits for the end of its transaction.
-async fn collect_rows((rows, end): (RowStream, PendingCommit<'_>)) -> Result<Vec<Row>, Error> {
+async fn collect_rows((rows, commit): (RowStream, PendingCommit<'_>)) -> Result<Vec<Row>, Error> {
     let rows = rows.try_collect().await;
-    finish(end).await;
+    finish(commit).await;
     rows
 }

@@ -51,7 +51,7 @@ impl Plan {
     ///
     /// # Errors
     /// The table, columns or query are invalid, the role lacks a privilege, or PostgreSQL is unavailable.
-    pub(in crate::origin::postgres) async fn of_spec(
+    pub(in crate::origin::postgres) async fn build(
         connection: &Connection,
         definition: &GroupDefinition,
     ) -> Result<Self, PgError> {
@@ -69,12 +69,12 @@ impl Plan {
                     key_type: *key_type,
                     uuid_parts: definition.uuid_parts(),
                 };
-                Self::of_table(connection, &table).await?
+                Self::for_table(connection, &table).await?
             }
             GroupSource::Query {
                 statement,
                 key_type,
-            } => Self::of_query(connection, statement, *key_type).await?,
+            } => Self::for_query(connection, statement, *key_type).await?,
         };
         let cast = base.value.value_cast()?;
         // Sort bytewise, so that distinct keys never compare as equal.
@@ -112,7 +112,7 @@ impl Plan {
         })
     }
 
-    async fn of_table(
+    async fn for_table(
         connection: &Connection,
         table: &Table<'_>,
     ) -> Result<BaseStatement, PgError> {
@@ -127,7 +127,7 @@ impl Plan {
         })
     }
 
-    async fn of_query(
+    async fn for_query(
         connection: &Connection,
         statement: &str,
         key_type: KeyType,
@@ -192,7 +192,8 @@ fn subquery_error(error: PgError) -> PgError {
 
 fn check_key(key: &Column, key_type: KeyType) -> Result<(), PgError> {
     // Integer types of any width are compatible.
-    let matches = |own: KeyType| own == key_type || (own.is_integer() && key_type.is_integer());
+    let matches =
+        |actual: KeyType| actual == key_type || (actual.is_integer() && key_type.is_integer());
     if key.key_type().is_some_and(matches) {
         return Ok(());
     }

@@ -41,7 +41,7 @@ impl OriginState {
     pub(in crate::origin::postgres) async fn plan<F>(
         &self,
         group: &CacheGroup,
-        make: impl FnOnce() -> F,
+        build: impl FnOnce() -> F,
     ) -> Result<Arc<Plan>, PgError>
     where
         F: Future<Output = Result<CachedPlan, PgError>>,
@@ -55,14 +55,14 @@ impl OriginState {
         {
             return Ok(Arc::clone(&cached.plan));
         }
-        let cached = make().await?;
+        let cached = build().await?;
         let plan = Arc::clone(&cached.plan);
         store_plan(&state, &mut cached_plan, group, cached);
         Ok(plan)
     }
 
     /// Builds a plan from the catalog of `server`, waiting for locks until `deadline`.
-    pub(in crate::origin::postgres) async fn make(
+    pub(in crate::origin::postgres) async fn build(
         &self,
         server: &Server,
         group: &CacheGroup,
@@ -70,17 +70,17 @@ impl OriginState {
     ) -> Result<CachedPlan, PgError> {
         let attempt = |lane| async move {
             let slot = self.acquire_slot(server, lane).await?;
-            let make = async {
+            let build = async {
                 // Read first, so that a change during planning is detected later.
                 let schema = Schema::read(&slot, &group.definition.source).await?;
                 Ok(CachedPlan {
-                    plan: Arc::new(Plan::of_spec(&slot, &group.definition).await?),
+                    plan: Arc::new(Plan::build(&slot, &group.definition).await?),
                     source: group.definition.source.clone(),
                     generation: group.generation,
                     schema: Arc::new(schema),
                 })
             };
-            discard_on_cancel(&slot, make).await
+            discard_on_cancel(&slot, build).await
         };
         server.retry_locked(group.id, deadline, attempt).await
     }
@@ -101,7 +101,7 @@ impl OriginState {
             return Ok(Vec::new());
         }
         let slot = self.primary.acquire(SCHEMA_WATCH).await;
-        let slot = slot.map_err(|refusal| refusal.error)?;
+        let slot = slot.map_err(|failure| failure.error)?;
         let schemas: Vec<&Schema> = watched.iter().map(|(_, schema)| &**schema).collect();
         discard_on_cancel(&slot, schema::compare(&slot, &schemas)).await?;
         watched.retain(|(_, schema)| schema.has_changed());
@@ -119,7 +119,7 @@ impl OriginState {
         group: &CacheGroup,
     ) -> Result<(), PgError> {
         let plan = self
-            .make(&self.primary, group, self.primary.deadline())
+            .build(&self.primary, group, self.primary.deadline())
             .await;
         let state = self.group_state(group.id);
         let plan = match plan {
@@ -133,7 +133,7 @@ impl OriginState {
                 return Err(error);
             }
         };
-        state.is_for_primary.store(false, Ordering::Relaxed);
+        state.is_primary_only.store(false, Ordering::Relaxed);
         store_plan(&state, &mut *state.cached_plan.lock().await, group, plan);
         Ok(())
     }
@@ -147,16 +147,23 @@ fn store_plan(
     cached: CachedPlan,
 ) {
     let plan = &cached.plan;
-    state.key_types.lock().learn(&group.definition.source, plan);
+    state
+        .key_types
+        .lock()
+        .record(&group.definition.source, plan);
     *state.schema.lock() = Arc::clone(&cached.schema);
-    let is_known = cached_plan
+    let is_unchanged = cached_plan
         .as_ref()
-        .is_some_and(|known| known.plan == *plan);
-    if plan.lacks_index && !is_known {
+        .is_some_and(|previous| previous.plan == *plan);
+    if plan.lacks_index && !is_unchanged {
         tracing::warn!(group = %group.name, "no index starts with the key column, every load scans the whole table");
     }
     let mut warnings = state.warnings.lock();
-    for warning in plan.warnings.iter().filter(|it| !warnings.contains(it)) {
+    for warning in plan
+        .warnings
+        .iter()
+        .filter(|warning| !warnings.contains(warning))
+    {
         tracing::warn!(group = %group.name, %warning, "group check found a problem");
     }
     warnings.clone_from(&plan.warnings);

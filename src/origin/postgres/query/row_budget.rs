@@ -21,7 +21,7 @@ const UNIT: u64 = 4 << 10;
 
 /// The row memory budget of one origin.
 pub(in crate::origin::postgres) struct RowBudget {
-    all: Arc<Semaphore>,
+    semaphore: Arc<Semaphore>,
     units: u32,
 }
 
@@ -29,7 +29,7 @@ impl RowBudget {
     pub(in crate::origin::postgres) fn new(bytes: u64) -> Self {
         let units = u32::try_from(bytes / UNIT).unwrap_or(u32::MAX).max(1);
         Self {
-            all: Arc::new(Semaphore::new(units as usize)),
+            semaphore: Arc::new(Semaphore::new(units as usize)),
             units,
         }
     }
@@ -51,10 +51,10 @@ impl RowBudget {
         let free = share
             .free
             .get_or_init(|| Arc::new(Semaphore::new(half as usize)));
-        let own = Arc::clone(free).acquire_many_owned(units.min(half)).await;
-        let of_all = Arc::clone(&self.all).acquire_many_owned(units).await;
+        let group_permit = Arc::clone(free).acquire_many_owned(units.min(half)).await;
+        let total_permit = Arc::clone(&self.semaphore).acquire_many_owned(units).await;
         // The semaphores are never closed, so both acquisitions succeed.
-        MemoryPermit(own.ok().zip(of_all.ok()))
+        MemoryPermit(group_permit.ok().zip(total_permit.ok()))
     }
 }
 
@@ -89,12 +89,12 @@ impl GroupBudget {
 
     /// Adapts the limit: raises it if at least half of the rows exceeded it, and halves it if all rows were much
     /// smaller. An occasional large row is read by a separate statement.
-    pub(in crate::origin::postgres) fn learn(&self, lengths: Lengths) {
+    pub(in crate::origin::postgres) fn adapt(&self, lengths: Lengths) {
         let expected = self.expected();
-        let ((read, longest_read), (too_long, longest)) = (lengths.read, lengths.too_long);
+        let ((read, max_read), (too_long, max_too_long)) = (lengths.read, lengths.too_long);
         let next = if too_long > 0 && too_long >= read {
-            longest
-        } else if read > 0 && longest_read <= expected / 4 {
+            max_too_long
+        } else if read > 0 && max_read <= expected / 4 {
             expected / 2
         } else {
             expected
@@ -135,16 +135,16 @@ mod tests {
     #[test]
     fn the_next_statement_has_room_for_what_most_rows_are() {
         let share = GroupBudget::default();
-        let learn = |read, too_long| {
-            share.learn(Lengths { read, too_long });
+        let adapt = |read, too_long| {
+            share.adapt(Lengths { read, too_long });
             share.expected()
         };
-        assert_eq!(learn((0, 0), (7, MIB)), MIB);
-        assert_eq!(learn((7, MIB), (0, 0)), MIB);
-        assert_eq!(learn((7, MIB), (1, 9 * MIB)), MIB, "an outlier is ignored");
-        assert_eq!(learn((7, 100), (0, 0)), MIB / 2);
+        assert_eq!(adapt((0, 0), (7, MIB)), MIB);
+        assert_eq!(adapt((7, MIB), (0, 0)), MIB);
+        assert_eq!(adapt((7, MIB), (1, 9 * MIB)), MIB, "an outlier is ignored");
+        assert_eq!(adapt((7, 100), (0, 0)), MIB / 2);
         for _ in 0..9 {
-            learn((7, 100), (0, 0));
+            adapt((7, 100), (0, 0));
         }
         assert_eq!(share.expected(), SMALL_ROW);
     }

@@ -9,7 +9,7 @@ use postgres_types::Type;
 
 use super::one_shot::Parameter;
 use crate::cache::LoadErrorKind;
-use crate::origin::postgres::error::{PgError, of_statement};
+use crate::origin::postgres::error::{PgError, statement_error};
 use crate::origin::postgres::pool::connections::Connection;
 use crate::topology::model::group::GroupSource;
 use crate::topology::model::names::TableName;
@@ -63,8 +63,8 @@ impl Schema {
         source: &GroupSource,
     ) -> Result<Self, PgError> {
         let mut names = candidate_names(source);
-        let found = match fingerprints(connection, &[&names]).await {
-            Ok(mut found) => found.remove(&0).unwrap_or_default(),
+        let fingerprint = match fingerprints(connection, &[&names]).await {
+            Ok(mut by_position) => by_position.remove(&0).unwrap_or_default(),
             Err(error)
                 if matches!(
                     error.kind,
@@ -77,10 +77,10 @@ impl Schema {
             }
             Err(error) => return Err(error),
         };
-        names.retain(|name| found.names.contains(name));
+        names.retain(|name| fingerprint.names.contains(name));
         Ok(Self {
             names,
-            fingerprint: found.hash,
+            fingerprint: fingerprint.hash,
             has_changed: AtomicBool::new(false),
         })
     }
@@ -102,9 +102,9 @@ impl Schema {
 /// The catalog cannot be read.
 pub(super) async fn compare(connection: &Connection, schemas: &[&Schema]) -> Result<(), PgError> {
     let names: Vec<_> = schemas.iter().map(|schema| &schema.names).collect();
-    let found = fingerprints(connection, &names).await?;
+    let current = fingerprints(connection, &names).await?;
     for (position, schema) in (0..).zip(schemas) {
-        if found.get(&position).map(|found| &found.hash) != Some(&schema.fingerprint) {
+        if current.get(&position).map(|current| &current.hash) != Some(&schema.fingerprint) {
             schema.has_changed.store(true, Ordering::Relaxed);
         }
     }
@@ -134,12 +134,12 @@ async fn fingerprints(
     let rows = connection
         .rows_after(&begin, FINGERPRINTS, &parameters)
         .await;
-    let rows = rows.map_err(|error| of_statement(&error))?;
-    let found = rows.iter().map(|row| {
+    let rows = rows.map_err(|error| statement_error(&error))?;
+    let entries = rows.iter().map(|row| {
         let (hash, names) = (row.get(1), row.get(2));
         (row.get(0), Fingerprint { hash, names })
     });
-    Ok(found.collect())
+    Ok(entries.collect())
 }
 
 /// Returns every text in `source` that can be the name of a relation or a schema. Surplus names are harmless, so a

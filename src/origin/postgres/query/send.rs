@@ -128,7 +128,7 @@ impl OriginState {
             ..
         } = request;
         // An earlier attempt may have returned some rows.
-        let keys = &key_set.left(sink, request.keys)[..];
+        let keys = &key_set.remaining(sink, request.keys)[..];
         // Always reserve memory first, so that no statement holds a slot while it waits for memory.
         let state = self.group_state(group.id);
         let acquired = async {
@@ -139,18 +139,18 @@ impl OriginState {
             acquired = acquired => acquired,
             () = target.excluded() => Err(replica_excluded()),
         };
-        let (memory, slot) = acquired.map_err(Failure::of_connect_error)?;
-        let began = Instant::now();
+        let (memory, slot) = acquired.map_err(Failure::from_connect_error)?;
+        let started_at = Instant::now();
         let (sender, rows) = mpsc::channel(1);
         let (plan, texts, shared) = (Arc::clone(plan), key_set.keys(keys), Arc::clone(self));
         let server = target.clone();
         let running = tokio::spawn(async move {
             let _memory: MemoryPermit = memory;
-            let ended = {
+            let result = {
                 let run = statement::run(&slot, &plan, (&texts, server.needs()), max_row, &sender);
                 let mut running = std::pin::pin!(run);
                 tokio::select! {
-                    ended = &mut running => Some(ended),
+                    result = &mut running => Some(result),
                     () = sender.closed() => {
                         slot.discard();
                         slot.retire();
@@ -160,8 +160,8 @@ impl OriginState {
                 }
             };
             // A fatal error arrives shortly before the server closes the connection.
-            let must_close = match &ended {
-                Some(Ok(longest)) => *longest > MAX_RETAINED_ROW_BYTES,
+            let must_close = match &result {
+                Some(Ok(max_bytes)) => *max_bytes > MAX_RETAINED_ROW_BYTES,
                 Some(Err(failure)) => failure.is_lost,
                 None => false,
             };
@@ -173,21 +173,21 @@ impl OriginState {
             }
             // Release the slot before the caller resumes, so that its next statement can use it.
             drop(slot);
-            ended
+            result
         });
         let limit = ValueLimit::of(&group.definition, self.transport_bytes);
         let delivery = deliver_rows(rows, (key_set, sink), keys, limit.bytes);
         let summary = tokio::select! {
             summary = delivery => summary,
-            () = target.excluded() => return Err(Failure::of_server(replica_excluded())),
+            () = target.excluded() => return Err(Failure::for_server(replica_excluded())),
         };
-        let ended = running.await.ok().flatten().unwrap_or_else(|| {
+        let result = running.await.ok().flatten().unwrap_or_else(|| {
             let message = "the statement was abandoned";
             let error = PgError::new(LoadErrorKind::Internal, message);
-            Err(Failure::of_server(error))
+            Err(Failure::for_server(error))
         });
-        self.count(group, target, (keys.len(), &summary), began.elapsed());
-        ended.map(|_| summary)
+        self.count(group, target, (keys.len(), &summary), started_at.elapsed());
+        result.map(|_| summary)
     }
 
     fn count(
@@ -195,12 +195,12 @@ impl OriginState {
         group: &CacheGroup,
         target: &Target,
         (keys, summary): (usize, &StatementSummary),
-        took: Duration,
+        elapsed: Duration,
     ) {
-        target.server(self).lanes.record_latency(took);
-        self.count_statement(took);
-        let (read, longest) = summary.lengths.read;
-        self.count_slow(group, (keys, read, longest), took);
+        target.server(self).lanes.record_latency(elapsed);
+        self.count_statement(elapsed);
+        let (read, max_bytes) = summary.lengths.read;
+        self.count_slow(group, (keys, read, max_bytes), elapsed);
     }
 }
 
@@ -245,6 +245,6 @@ async fn deliver_rows(
 }
 
 /// Adds a row to a count and a maximum size.
-fn add_row((rows, longest): (usize, u64), bytes: u64) -> (usize, u64) {
-    (rows + 1, longest.max(bytes))
+fn add_row((rows, max_bytes): (usize, u64), bytes: u64) -> (usize, u64) {
+    (rows + 1, max_bytes.max(bytes))
 }

@@ -63,22 +63,22 @@ pub(in crate::origin::postgres) async fn run(
     // One round trip, with the position query sent first. Both must be polled throughout: the driver stops reading
     // the socket while a response is not consumed.
     let fence = check_fence(connection, needs);
-    let both = pin!(join(fence, begin(connection, plan, &parameters)));
-    let (fence, begun) = connection.between_transactions(both).await;
-    if begun
+    let joined = pin!(join(fence, begin(connection, plan, &parameters)));
+    let (fence, response) = connection.between_transactions(joined).await;
+    if response
         .as_ref()
         .map_or_else(|error| error.as_db_error().is_some(), |_| true)
     {
         connection.record_activity();
     }
-    let (tuples, end) = begun.map_err(|error| Failure::of(&error, keys))?;
+    let (tuples, commit) = response.map_err(|error| Failure::from_driver(&error, keys))?;
     fence?;
     let mut reader = RowReader::new(plan, keys);
-    let read = reader.read_all(connection, tuples, rows).await;
-    if !matches!(&read, Err(failure) if failure.is_lost) {
-        finish(end).await;
+    let result = reader.read_all(connection, tuples, rows).await;
+    if !matches!(&result, Err(failure) if failure.is_lost) {
+        finish(commit).await;
     }
-    read
+    result
 }
 
 /// Checks that the next statement on `connection` reads data that satisfies all `needs`.
@@ -87,13 +87,13 @@ async fn check_fence(connection: &Connection, needs: &[Need]) -> Result<(), Fail
         return Ok(());
     }
     // Only this response counts. The connection may meanwhile record a position that was read after the statement.
-    let replayed = replayed(connection).await.map_err(Failure::of_server)?;
+    let replayed = replayed(connection).await.map_err(Failure::for_server)?;
     if needs.iter().all(|need| need.is_met(replayed)) {
         return Ok(());
     }
     let message = "the read replica has not replayed the WAL up to the required position";
     let error = PgError::new(LoadErrorKind::Unavailable, message);
-    Err(Failure::of_server(error))
+    Err(Failure::for_server(error))
 }
 
 /// Sends the statement. It is prepared once per connection, unless it needs a custom plan or its own transaction, as it
@@ -112,7 +112,10 @@ async fn begin<'a>(
         return connection.execute(&plan.text, parameters).await;
     }
     let client = connection.client();
-    let types: Vec<_> = parameters.iter().map(|(_, of)| of.clone()).collect();
+    let types: Vec<_> = parameters
+        .iter()
+        .map(|(_, parameter_type)| parameter_type.clone())
+        .collect();
     for is_retry in [false, true] {
         let statement = client.prepare_typed_cached(&plan.text, &types).await?;
         let values = parameters.iter().map(|(value, _)| *value as &dyn ToSql);
@@ -121,7 +124,7 @@ async fn begin<'a>(
             result => return result.map(|tuples| (tuples, None)),
         }
     }
-    unreachable!("the second round returns")
+    unreachable!("the retry always returns")
 }
 
 /// Matches the rows of one statement to its keys.
@@ -134,7 +137,7 @@ struct RowReader<'a> {
     /// The key index of the previous row, and its result if that has not been sent yet.
     last: Option<(usize, Option<KeyOutcome>)>,
     surplus: usize,
-    longest: u64,
+    max_value_bytes: u64,
 }
 
 impl<'a> RowReader<'a> {
@@ -147,7 +150,7 @@ impl<'a> RowReader<'a> {
             has_row: vec![false; keys.len()],
             last: None,
             surplus: 0,
-            longest: 0,
+            max_value_bytes: 0,
         }
     }
 
@@ -167,7 +170,9 @@ impl<'a> RowReader<'a> {
             let tuple = match tuple {
                 Ok(tuple) => tuple,
                 Err(error) => {
-                    return Err(pending_failure.unwrap_or_else(|| Failure::of(&error, self.keys)));
+                    return Err(
+                        pending_failure.unwrap_or_else(|| Failure::from_driver(&error, self.keys))
+                    );
                 }
             };
             connection.record_activity();
@@ -183,27 +188,27 @@ impl<'a> RowReader<'a> {
             }
             if self.surplus > MAX_SURPLUS_ROWS {
                 let failure =
-                    pending_failure.unwrap_or_else(|| Failure::of_failed_key(duplicate_rows()));
+                    pending_failure.unwrap_or_else(|| Failure::for_failed_key(duplicate_rows()));
                 return Err(failure.lost());
             }
         }
         if let Some((index, Some(outcome))) = self.last.take() {
             drop(rows.send((index, outcome)).await);
         }
-        pending_failure.map_or(Ok(self.longest), Err)
+        pending_failure.map_or(Ok(self.max_value_bytes), Err)
     }
 
     /// Processes one row, and returns any result that is now final.
     fn take(&mut self, tuple: &Tuple) -> Result<Option<(usize, KeyOutcome)>, Failure> {
         if cell::<u32>(tuple, 2)? != Some(self.plan.value_type) {
             let message = "the type of the value column has changed";
-            return Err(Failure::of_statement(bad_statement(message)));
+            return Err(Failure::for_statement(bad_statement(message)));
         }
         let key = cell::<&str>(tuple, 0)?;
         let index = key.and_then(|key| self.indexes.get(key.as_bytes()).copied());
         let Some(index) = index else {
             self.surplus += 1;
-            return Err(Failure::of_row(bad_statement(
+            return Err(Failure::for_row(bad_statement(
                 "the statement returned a row for a key that was not requested: gcache compares keys byte by \
                  byte, but PostgreSQL may treat different keys as equal",
             )));
@@ -214,21 +219,21 @@ impl<'a> RowReader<'a> {
             // A duplicate of a unique key means that the table has changed since planning.
             if self.plan.is_unique {
                 let message = "the table returned two rows for one key";
-                return Err(Failure::of_statement(bad_statement(message)));
+                return Err(Failure::for_statement(bad_statement(message)));
             }
             let unsent = match &mut self.last {
-                Some((at, first)) if *at == index => first.take(),
+                Some((last_index, first)) if *last_index == index => first.take(),
                 _ => None,
             };
             return Ok(unsent.map(|_| (index, KeyOutcome::Row(Err(duplicate_rows().into())))));
         }
         let outcome = decode_row(tuple)?;
-        self.longest = outcome.bytes().max(self.longest);
+        self.max_value_bytes = outcome.bytes().max(self.max_value_bytes);
         if self.plan.is_unique {
             return Ok(Some((index, outcome)));
         }
-        let before = self.last.replace((index, Some(outcome)));
-        Ok(before.and_then(|(index, outcome)| Some((index, outcome?))))
+        let previous = self.last.replace((index, Some(outcome)));
+        Ok(previous.and_then(|(index, outcome)| Some((index, outcome?))))
     }
 }
 
@@ -250,6 +255,6 @@ fn decode_row(tuple: &Tuple) -> Result<KeyOutcome, Failure> {
 fn cell<'a, T: FromSql<'a>>(tuple: &'a Tuple, column: usize) -> Result<Option<T>, Failure> {
     tuple.try_get(column).map_err(|_| {
         let message = "PostgreSQL returned a column of an unexpected type";
-        Failure::of_statement(PgError::new(LoadErrorKind::Internal, message))
+        Failure::for_statement(PgError::new(LoadErrorKind::Internal, message))
     })
 }

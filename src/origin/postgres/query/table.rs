@@ -4,7 +4,7 @@ use postgres_types::Type;
 
 use super::key_column::{BaseType, KeyColumn, Operands, SUPPORTED};
 use super::one_shot::Parameter;
-use crate::origin::postgres::error::{PgError, bad_statement, of_statement};
+use crate::origin::postgres::error::{PgError, bad_statement, statement_error};
 use crate::origin::postgres::pool::connections::Connection;
 use crate::origin::postgres::validate::columns::{Column, columns};
 use crate::topology::model::group::GroupValue;
@@ -55,13 +55,13 @@ impl Table<'_> {
         let table = format!("{} AS t", self.name.sql());
         let keys: Vec<_> = self.key_columns.iter().map(|key| qualified(key)).collect();
         let (value, lateral) = value_sql(self.value);
-        let all = format!("SELECT {}, {value} FROM {table}{lateral}", keys.join(", "));
-        let mut types = columns(connection, &all, &[], keys.len() + 1).await?;
+        let select = format!("SELECT {}, {value} FROM {table}{lateral}", keys.join(", "));
+        let mut types = columns(connection, &select, &[], keys.len() + 1).await?;
         let value_type = types.pop().expect("the value is the last column");
         let mut key_columns = Vec::new();
         for (index, column) in types.iter().enumerate() {
-            let found = self.key_column(connection, index, column).await?;
-            key_columns.push(self.as_declared(index, found, column)?);
+            let key_column = self.key_column(connection, index, column).await?;
+            key_columns.push(self.as_declared(index, key_column, column)?);
         }
         // A join prunes partitions at run time and returns the key as it was requested. If neither is needed, the first
         // form is about 10% faster.
@@ -69,7 +69,7 @@ impl Table<'_> {
             ([key], [KeyColumn::BuiltIn(KeyFormat::Plain(_) | KeyFormat::Date)])
                 if !properties.is_partitioned && properties.is_exact =>
             {
-                format!("{all} WHERE {key} = ANY($1)")
+                format!("{select} WHERE {key} = ANY($1)")
             }
             _ => {
                 let (unnest, whole) = unnest_sql(keys.len());
@@ -120,9 +120,9 @@ impl Table<'_> {
         let (table, name) = (self.name.sql(), &self.key_columns[index]);
         let parameters: [Parameter<'_>; 2] = [(&table, Type::TEXT), (name, Type::TEXT)];
         let rows = connection.rows(TEXT, &parameters).await;
-        let rows = rows.map_err(|error| of_statement(&error))?;
-        let found = rows.first().and_then(|row| {
-            KeyColumn::of(&BaseType {
+        let rows = rows.map_err(|error| statement_error(&error))?;
+        let key_column = rows.first().and_then(|row| {
+            KeyColumn::from_base_type(&BaseType {
                 oid: row.get(0),
                 name: row.get(1),
                 schema: row.get(2),
@@ -130,7 +130,7 @@ impl Table<'_> {
                 typmod: row.get(4),
             })
         });
-        found.ok_or_else(|| {
+        key_column.ok_or_else(|| {
             bad_statement(format!(
                 "the key column {name:?} has unsupported type {}; keys must be {SUPPORTED}; for other types, \
                  use a query that casts the key to text",
@@ -143,25 +143,25 @@ impl Table<'_> {
     fn as_declared(
         &self,
         index: usize,
-        found: KeyColumn,
+        key_column: KeyColumn,
         column: &Column,
     ) -> Result<KeyColumn, PgError> {
         let mismatch = |declaration: String| {
-            let (name, of) = (&self.key_columns[index], &column.name);
+            let (name, type_name) = (&self.key_columns[index], &column.name);
             bad_statement(format!(
-                "the key column {name:?} has type {of}, but {declaration}"
+                "the key column {name:?} has type {type_name}, but {declaration}"
             ))
         };
-        match (self.key_type, found.format()) {
-            (None, _) if self.uuid_parts & (1 << index) != 0 && !found.is_uuid() => {
+        match (self.key_type, key_column.format()) {
+            (None, _) if self.uuid_parts & (1 << index) != 0 && !key_column.is_uuid() => {
                 Err(mismatch("the group lists it in uuid_columns".to_owned()))
             }
-            (None, _) => Ok(found),
+            (None, _) => Ok(key_column),
             // Invalidations are checked against the declared type, and loads must agree with them.
             (Some(KeyType::Date), KeyFormat::Date) => Ok(KeyColumn::BuiltIn(KeyType::Date.into())),
-            (Some(declared), KeyFormat::Plain(own)) if own == declared => Ok(found),
-            (Some(declared), KeyFormat::Plain(own))
-                if own.is_integer() && declared.is_integer() =>
+            (Some(declared), KeyFormat::Plain(actual)) if actual == declared => Ok(key_column),
+            (Some(declared), KeyFormat::Plain(actual))
+                if actual.is_integer() && declared.is_integer() =>
             {
                 Ok(KeyColumn::BuiltIn(KeyFormat::Plain(declared)))
             }
@@ -202,7 +202,7 @@ impl Table<'_> {
             (&listed, Type::TEXT_ARRAY),
         ];
         let rows = connection.rows(TEXT, &parameters).await;
-        let rows = rows.map_err(|error| of_statement(&error))?;
+        let rows = rows.map_err(|error| statement_error(&error))?;
         // The next statement reports a missing table.
         let Some(row) = rows.first() else {
             return Ok(TableProperties::default());
@@ -247,7 +247,9 @@ fn unnest_sql(parts: usize) -> (String, String) {
     if parts > 1 {
         names.push("whole".to_owned());
     }
-    let parameters: Vec<_> = (1..=names.len()).map(|at| format!("${at}")).collect();
+    let parameters: Vec<_> = (1..=names.len())
+        .map(|number| format!("${number}"))
+        .collect();
     let unnest = format!(
         "unnest({}) AS a ({})",
         parameters.join(", "),

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use postgres_types::Type;
 use tokio_postgres::error::{DbError, SqlState};
 
-use crate::origin::postgres::error::{PgError, of_statement};
+use crate::origin::postgres::error::{PgError, statement_error};
 use crate::origin::postgres::pool::connections::Connection;
 
 /// The error with which the check reports its result, since a `DO` block returns no rows.
@@ -21,7 +21,7 @@ pub(super) struct FailedKey {
     /// Its number in the load.
     pub(super) number: usize,
     pub(super) key: Bytes,
-    pub(super) reported: Box<DbError>,
+    pub(super) db_error: Box<DbError>,
     pub(super) error: PgError,
 }
 
@@ -43,7 +43,7 @@ pub(super) async fn uncastable(
 ) -> Result<Vec<usize>, PgError> {
     let errors = failed
         .iter()
-        .map(|FailedKey { reported, .. }| [reported.code().code(), reported.message()].concat());
+        .map(|FailedKey { db_error, .. }| [db_error.code().code(), db_error.message()].concat());
     let errors: Vec<String> = errors.collect();
     let text = format!(
         "DO $$ DECLARE keys bytea[] := {keys}; errors bytea[] := {errors}; casts bytea[] := {casts}; \
@@ -66,9 +66,9 @@ pub(super) async fn uncastable(
     let positions = error
         .as_db_error()
         .and_then(|result| result.message().strip_prefix(RESULT_PREFIX))
-        .ok_or_else(|| of_statement(&error))?;
+        .ok_or_else(|| statement_error(&error))?;
     let positions = positions.split_whitespace();
-    Ok(positions.filter_map(|at| at.parse().ok()).collect())
+    Ok(positions.filter_map(|text| text.parse().ok()).collect())
 }
 
 /// An SQL array of byte strings. A `DO` block takes no parameters, and hex digits need no quoting.

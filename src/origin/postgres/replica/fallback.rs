@@ -11,7 +11,7 @@ use tokio::time::Instant;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Comparison {
     /// Whether the replica belongs to the primary's database and has not diverged.
-    pub(super) is_sound: bool,
+    pub(super) is_consistent: bool,
     pub(super) timeline: u32,
     pub(super) primary_timeline: u32,
     /// The highest timeline known to this node or its cluster.
@@ -46,7 +46,7 @@ impl Eligibility {
         // A new primary can have less WAL.
         self.required_lsn = self.required_lsn.min(replica.primary_flushed_lsn);
         let is_lagging = replica.lag > max_lag || replica.replayed_lsn < self.required_lsn;
-        if !replica.is_sound || replica.timeline > newest || is_lagging {
+        if !replica.is_consistent || replica.timeline > newest || is_lagging {
             return false;
         }
         if replica.timeline == newest && (has_followed || !replica.is_primary_superseded) {
@@ -62,7 +62,7 @@ mod tests {
 
     const MAX_LAG: Duration = Duration::from_secs(10);
     const HEALTHY: Comparison = Comparison {
-        is_sound: true,
+        is_consistent: true,
         timeline: 2,
         primary_timeline: 2,
         highest_timeline: 2,
@@ -88,25 +88,37 @@ mod tests {
 
     #[test]
     fn an_unsound_lagging_or_abandoned_replica_is_not() {
-        assert_eq!(usable(|it| it.is_sound = false), [false, false]);
-        assert_eq!(usable(|it| it.lag *= 2), [false, false]);
-        assert_eq!(usable(|it| it.timeline = 3), [false, false]);
+        assert_eq!(
+            usable(|replica| replica.is_consistent = false),
+            [false, false]
+        );
+        assert_eq!(usable(|replica| replica.lag *= 2), [false, false]);
+        assert_eq!(usable(|replica| replica.timeline = 3), [false, false]);
     }
 
     #[test]
     fn a_replica_that_follows_a_promotion_before_the_node_stays_usable() {
-        let followed = |it: &mut Comparison| {
-            (it.timeline, it.highest_timeline) = (3, 3);
-            it.is_primary_superseded = true;
+        let followed = |replica: &mut Comparison| {
+            (replica.timeline, replica.highest_timeline) = (3, 3);
+            replica.is_primary_superseded = true;
         };
         assert_eq!(usable(followed), [true, true]);
     }
 
     #[test]
     fn a_replica_that_misses_a_change_of_the_primary_is_usable_within_the_lag_limit() {
-        assert_eq!(usable(|it| it.highest_timeline = 3), [true, false]);
-        assert_eq!(usable(|it| it.primary_timeline = 3), [true, false]);
-        assert_eq!(usable(|it| it.is_primary_superseded = true), [true, false]);
+        assert_eq!(
+            usable(|replica| replica.highest_timeline = 3),
+            [true, false]
+        );
+        assert_eq!(
+            usable(|replica| replica.primary_timeline = 3),
+            [true, false]
+        );
+        assert_eq!(
+            usable(|replica| replica.is_primary_superseded = true),
+            [true, false]
+        );
     }
 
     #[test]

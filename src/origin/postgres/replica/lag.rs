@@ -21,18 +21,19 @@ pub(super) struct FlushHistory {
 }
 
 impl FlushHistory {
-    /// Records the flush position `end`, read just after `at`. A timeline change clears the history, because the new
-    /// timeline can start at a lower LSN.
-    pub(super) fn record(&mut self, at: Instant, end: Position) {
+    /// Records the flush position `end`, read just after `sampled_at`. A timeline change clears the history, because
+    /// the new timeline can start at a lower LSN.
+    pub(super) fn record(&mut self, sampled_at: Instant, end: Position) {
         if std::mem::replace(&mut self.timeline, end.timeline) != end.timeline {
             self.flushes.clear();
         }
         let lsn = end.lsn;
         // If the position has not advanced, keep its earliest sample.
-        let is_new =
-            |(last_at, last): &(Instant, u64)| *last < lsn && at - *last_at >= SAMPLE_INTERVAL;
+        let is_new = |(last_at, last): &(Instant, u64)| {
+            *last < lsn && sampled_at - *last_at >= SAMPLE_INTERVAL
+        };
         if self.flushes.back().is_none_or(is_new) {
-            self.flushes.push_back((at, lsn));
+            self.flushes.push_back((sampled_at, lsn));
         }
         if self.flushes.len() > MAX_SAMPLES {
             self.flushes.pop_front();
@@ -53,8 +54,8 @@ mod tests {
 
     #[test]
     fn a_replica_lags_as_long_as_it_misses_something() {
-        let (mut flushes, began) = (FlushHistory::default(), Instant::now());
-        let at = |second| began + Duration::from_secs(second);
+        let (mut flushes, started_at) = (FlushHistory::default(), Instant::now());
+        let at = |second| started_at + Duration::from_secs(second);
         for (second, lsn) in [(0, 100), (1, 200), (2, 200), (3, 200), (9, 300)] {
             flushes.record(at(second), Position { timeline: 1, lsn });
         }

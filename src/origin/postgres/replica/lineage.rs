@@ -124,8 +124,8 @@ impl Lineage {
             self.diverged_at = self.diverged_at.max(Some(end));
             self.matched = None;
         } else if let (Some(diverged_at), None) = (self.diverged_at, self.suspected) {
-            let is_level = end >= previous.unwrap_or(primary).flush_position();
-            if replica.replayed > diverged_at || (end < diverged_at && is_level) {
+            let has_caught_up = end >= previous.unwrap_or(primary).flush_position();
+            if replica.replayed > diverged_at || (end < diverged_at && has_caught_up) {
                 self.diverged_at = None;
             }
         }
@@ -156,11 +156,11 @@ impl Lineage {
     }
 
     /// Whether the replica belongs to the primary's database and has not diverged, regardless of its timeline and lag.
-    pub(super) fn is_sound(&self, replica: &ReplicaWal, primary: &PrimaryWal) -> bool {
-        let (own, expected) = (&replica.identity, &primary.identity);
-        !own.is_aurora
-            && own.system_id == expected.system_id
-            && own.database == expected.database
+    pub(super) fn is_consistent(&self, replica: &ReplicaWal, primary: &PrimaryWal) -> bool {
+        let (actual, expected) = (&replica.identity, &primary.identity);
+        !actual.is_aurora
+            && actual.system_id == expected.system_id
+            && actual.database == expected.database
             && self.diverged_at.is_none()
             && self.suspected.is_none()
     }
@@ -172,20 +172,20 @@ impl Lineage {
         primary: Option<&PrimaryWal>,
         highest: u32,
     ) -> Option<String> {
-        let (own, timeline) = (&replica.identity, replica.replayed.timeline);
-        if own.is_aurora {
+        let (actual, timeline) = (&replica.identity, replica.replayed.timeline);
+        if actual.is_aurora {
             return Some(AURORA.to_owned());
         }
         let Some(primary) = primary else {
             return Some("the primary (origin.url) has not been reached yet".to_owned());
         };
         let expected = primary.inserted.timeline;
-        if own.system_id != primary.identity.system_id {
+        if actual.system_id != primary.identity.system_id {
             Some("the replica and origin.url are in different database clusters".to_owned())
-        } else if own.database != primary.identity.database {
+        } else if actual.database != primary.identity.database {
             Some(format!(
                 "the replica URL names database {:?}, but origin.url names {:?}",
-                own.database, primary.identity.database
+                actual.database, primary.identity.database
             ))
         } else if timeline > expected {
             Some(format!(
@@ -295,15 +295,15 @@ mod tests {
     #[test]
     fn a_foreign_or_diverged_replica_is_unsound_but_one_on_another_timeline_is_not() {
         let (mut lineage, primary) = (Lineage::default(), primary(2, 300));
-        assert!(lineage.is_sound(&replica(1, 200), &primary));
+        assert!(lineage.is_consistent(&replica(1, 200), &primary));
         let (mut other_cluster, mut other_database) = (replica(2, 300), replica(2, 300));
         other_cluster.identity.system_id += 1;
         other_database.identity.database.push('2');
-        assert!(!lineage.is_sound(&other_cluster, &primary));
-        assert!(!lineage.is_sound(&other_database, &primary));
+        assert!(!lineage.is_consistent(&other_cluster, &primary));
+        assert!(!lineage.is_consistent(&other_database, &primary));
         let ahead = replica(2, 700);
         lineage.compare(&ahead, &primary, None);
-        assert!(!lineage.is_sound(&ahead, &primary));
+        assert!(!lineage.is_consistent(&ahead, &primary));
     }
 
     #[test]
@@ -331,12 +331,12 @@ mod tests {
         let (lineage, primary) = (Lineage::default(), primary(1, 100));
         let mut staging = replica(1, 100);
         staging.identity.database = "staging".into();
-        let why = lineage
+        let reason = lineage
             .exclusion_reason(&staging, Some(&primary), 1)
             .unwrap();
-        assert!(why.contains("\"staging\""), "{why}");
-        let why = lineage.exclusion_reason(&replica(1, 100), Some(&primary), 2);
-        assert!(why.unwrap().contains("has not followed a promotion"));
+        assert!(reason.contains("\"staging\""), "{reason}");
+        let reason = lineage.exclusion_reason(&replica(1, 100), Some(&primary), 2);
+        assert!(reason.unwrap().contains("has not followed a promotion"));
     }
 
     #[test]
@@ -359,8 +359,8 @@ mod tests {
                 next_xid: primary_at.1,
                 ..primary(2, primary_at.0)
             };
-            let found = lineage.infer_timeline(&replica, &primary);
-            assert_eq!(found, inferred, "{replica_at:?} {primary_at:?}");
+            let timeline = lineage.infer_timeline(&replica, &primary);
+            assert_eq!(timeline, inferred, "{replica_at:?} {primary_at:?}");
         }
     }
 

@@ -71,7 +71,7 @@ struct ReplicaStatus {
     /// Connection failures since the last poll.
     failures: u32,
     /// The logged reason for excluding the replica.
-    why: Option<String>,
+    reason: Option<String>,
 }
 
 /// All replicas of one origin.
@@ -104,8 +104,9 @@ impl Replicas {
                 ..Login::named(name)
             };
             let server = Server::open(&replica.url, section, &login, TargetRole::Standby);
-            let with_context =
-                |OpenError(why)| OpenError(format!("origin.replicas: {}: {why}", replica.url));
+            let with_context = |OpenError(reason)| {
+                OpenError(format!("origin.replicas: {}: {reason}", replica.url))
+            };
             Ok(Arc::new(Replica {
                 server: server.map_err(with_context)?,
                 status: Mutex::default(),
@@ -154,11 +155,11 @@ impl Replicas {
     /// Returns each replica's name, with the reason if it is excluded.
     pub(super) fn states(&self) -> Vec<(String, Result<(), String>)> {
         let state = |replica: &Arc<Replica>| {
-            let why = replica.status.lock().why.clone();
+            let reason = replica.status.lock().reason.clone();
             let is_readable = *replica.is_readable.borrow();
-            let why =
-                why.or((!is_readable).then(|| "the replica has not been checked yet".to_owned()));
-            (replica.server.name.clone(), why.map_or(Ok(()), Err))
+            let reason = reason
+                .or((!is_readable).then(|| "the replica has not been checked yet".to_owned()));
+            (replica.server.name.clone(), reason.map_or(Ok(()), Err))
         };
         self.all.iter().map(state).collect()
     }
@@ -220,24 +221,24 @@ impl Replicas {
 
     /// Samples the replicas and then the primary: only a later position of the primary shows that a replica is ahead.
     async fn poll(&self, primary: &Server) {
-        let found = join_all(self.all.iter().map(|replica| replica.poll())).await;
+        let identities = join_all(self.all.iter().map(|replica| replica.poll())).await;
         let responding = || {
             let responding = self
                 .all
                 .iter()
                 .enumerate()
-                .filter(|(at, _)| found[*at].is_some());
-            responding.map(|(at, replica)| {
+                .filter(|(index, _)| identities[*index].is_some());
+            responding.map(|(index, replica)| {
                 (
                     replica,
-                    misconfiguration(replica, found[..at].contains(&found[at])),
+                    misconfiguration(replica, identities[..index].contains(&identities[index])),
                 )
             })
         };
         let update_fallbacks = || {
-            for (replica, why) in responding() {
+            for (replica, reason) in responding() {
                 let mut status = replica.status.lock();
-                let is_fallback = why.is_none() && self.may_fall_back(replica, &mut status);
+                let is_fallback = reason.is_none() && self.may_fall_back(replica, &mut status);
                 replica.set_fallback(&mut status, is_fallback);
             }
         };
@@ -248,12 +249,12 @@ impl Replicas {
         // An unreachable primary is no reason to exclude its replicas.
         let _sampled = self.position(primary).await;
         update_fallbacks();
-        for (replica, why) in responding() {
+        for (replica, reason) in responding() {
             let mut status = replica.status.lock();
-            let why = why
+            let reason = reason
                 .map(str::to_owned)
                 .or_else(|| self.exclusion_reason(replica, &status));
-            replica.set_exclusion(&mut status, why);
+            replica.set_exclusion(&mut status, reason);
         }
     }
 
@@ -263,7 +264,7 @@ impl Replicas {
     /// # Errors
     /// The primary does not respond, or is a former primary.
     pub(super) async fn position(&self, primary: &Server) -> Result<(i64, Position), PgError> {
-        let at = Instant::now();
+        let sampled_at = Instant::now();
         let previous = self.primary.lock().clone();
         let sample_of = |replica: &Arc<Replica>| replica.status.lock().sample.clone();
         let earlier: Vec<_> = self.all.iter().map(sample_of).collect();
@@ -281,7 +282,7 @@ impl Replicas {
                 );
             }
         }
-        self.flushes.lock().record(at, wal.flush_position());
+        self.flushes.lock().record(sampled_at, wal.flush_position());
         *self.primary.lock() = Some(wal.clone());
         for (replica, earlier) in self.all.iter().zip(earlier) {
             let mut status = replica.status.lock();
@@ -297,8 +298,8 @@ impl Replicas {
                 replica.set_fallback(&mut status, false);
             }
             let is_readable = *replica.is_readable.borrow();
-            if is_readable && let Some(why) = self.exclusion_reason(replica, &status) {
-                replica.set_exclusion(&mut status, Some(why));
+            if is_readable && let Some(reason) = self.exclusion_reason(replica, &status) {
+                replica.set_exclusion(&mut status, Some(reason));
             }
         }
         Ok((wal.identity.system_id, wal.inserted))
@@ -306,8 +307,8 @@ impl Replicas {
 
     /// Why a replica must not be read, based on its last sample. Updates its lag metric.
     fn exclusion_reason(&self, replica: &Replica, status: &ReplicaStatus) -> Option<String> {
-        let (wal, at) = status.sample.as_ref()?;
-        let lag = self.flushes.lock().lag(wal.replayed.lsn, *at);
+        let (wal, sampled_at) = status.sample.as_ref()?;
+        let lag = self.flushes.lock().lag(wal.replayed.lsn, *sampled_at);
         if let Some([_, gauge]) = replica.gauges.get() {
             gauge.set(lag.as_secs_f64());
         }
@@ -371,7 +372,7 @@ impl Replica {
     }
 
     async fn sample(&self) -> Result<ReplicaWal, PgError> {
-        let began = Instant::now();
+        let started_at = Instant::now();
         let has_connection = *self.is_readable.borrow() && !self.server.shares_connection();
         let limit = if has_connection {
             SAMPLE_TIMEOUT
@@ -379,33 +380,33 @@ impl Replica {
             self.server.response_timeout(LOGIN_TIMEOUT)
         };
         let sample = async |connection: &Connection| wal::replica(connection).await;
-        let sampled = timeout(limit, self.server.query_monitor(sample)).await;
-        if let Ok(Err(_)) = sampled {
+        let result = timeout(limit, self.server.query_monitor(sample)).await;
+        if let Ok(Err(_)) = result {
             // The replica may have been promoted. The next login reads its timeline.
             self.server.retire_older(Instant::now());
         }
-        sampled.unwrap_or_else(|_| {
+        result.unwrap_or_else(|_| {
             if has_connection {
-                self.server.discard_unresponsive(began);
+                self.server.discard_unresponsive(started_at);
             }
             let message = format!("the replica did not respond within {limit:?}");
             Err(PgError::new(LoadErrorKind::Timeout, message))
         })
     }
 
-    /// Excludes the replica for the reason `why`, or enables it if there is none.
-    fn set_exclusion(&self, status: &mut ReplicaStatus, why: Option<String>) {
+    /// Excludes the replica for `reason`, or enables it if that is `None`.
+    fn set_exclusion(&self, status: &mut ReplicaStatus, reason: Option<String>) {
         let server = &self.server.name;
         status.failures = 0;
-        match &why {
+        match &reason {
             None if !*self.is_readable.borrow() => tracing::info!(%server, "read replica in use"),
-            Some(why) if status.why.as_ref() != Some(why) => {
-                tracing::warn!(%server, %why, "read replica not in use");
+            Some(reason) if status.reason.as_ref() != Some(reason) => {
+                tracing::warn!(%server, why = %reason, "read replica not in use");
             }
             _ => {}
         }
-        self.set_readable(why.is_none());
-        status.why = why;
+        self.set_readable(reason.is_none());
+        status.reason = reason;
     }
 
     fn set_readable(&self, is_readable: bool) {
@@ -413,7 +414,7 @@ impl Replica {
             gauge.set(f64::from(u8::from(is_readable)));
         }
         self.is_readable
-            .send_if_modified(|known| std::mem::replace(known, is_readable) != is_readable);
+            .send_if_modified(|current| std::mem::replace(current, is_readable) != is_readable);
     }
 
     /// Records a lost or refused connection. Repeated failures exclude the replica until the next poll.

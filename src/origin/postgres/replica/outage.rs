@@ -12,7 +12,7 @@ use super::{LOGIN_TIMEOUT, Replica, ReplicaStatus, Replicas, history, wal};
 use crate::cache::LoadErrorKind;
 use crate::origin::postgres::error::{PgError, unavailable};
 use crate::origin::postgres::pool::server::Server;
-use crate::origin::postgres::replica::reachability::{Contact, Reachability};
+use crate::origin::postgres::replica::reachability::{QueryOutcome, Reachability};
 
 impl Replicas {
     /// Reads the primary's WAL position, and updates its reachability from the outcome.
@@ -27,14 +27,14 @@ impl Replicas {
         if may_log_in && limit == LOGIN_TIMEOUT {
             self.reachability.lock().begin(started);
         }
-        let sampled = timeout(limit, query(primary)).await;
-        let contact = match (&sampled, primary.connections.is_rejected()) {
-            (Ok(Ok(_)), _) | (Ok(Err(_)), Some(true)) => Contact::Responded,
-            (Err(_), _) | (Ok(Err(_)), Some(false)) if may_log_in => Contact::Unreachable,
-            _ => Contact::Inconclusive,
+        let result = timeout(limit, query(primary)).await;
+        let outcome = match (&result, primary.connections.is_rejected()) {
+            (Ok(Ok(_)), _) | (Ok(Err(_)), Some(true)) => QueryOutcome::Responded,
+            (Err(_), _) | (Ok(Err(_)), Some(false)) if may_log_in => QueryOutcome::Unreachable,
+            _ => QueryOutcome::Inconclusive,
         };
-        self.reachability.lock().end(started, contact);
-        sampled.unwrap_or_else(|_| {
+        self.reachability.lock().end(started, outcome);
+        result.unwrap_or_else(|_| {
             let message = format!("the primary did not report its WAL position within {limit:?}");
             Err(PgError::new(LoadErrorKind::Timeout, message))
         })
@@ -80,16 +80,16 @@ impl Replicas {
     /// Whether a replica is eligible for unfenced reads, based on the latest replica and primary samples.
     pub(super) fn may_fall_back(&self, replica: &Replica, status: &mut ReplicaStatus) -> bool {
         let primary = self.primary.lock().clone();
-        let (Some((wal, at)), Some(primary)) = (&status.sample, primary) else {
+        let (Some((wal, replica_sampled_at)), Some(primary)) = (&status.sample, primary) else {
             return false;
         };
         let (timelines, sampled_at) = (replica.server.timelines(), wal::sampled_at(&primary));
         let lag = self
             .flushes
             .lock()
-            .lag(wal.replayed.lsn, sampled_at.min(*at));
+            .lag(wal.replayed.lsn, sampled_at.min(*replica_sampled_at));
         let comparison = Comparison {
-            is_sound: status.lineage.is_sound(wal, &primary),
+            is_consistent: status.lineage.is_consistent(wal, &primary),
             timeline: wal.replayed.timeline,
             primary_timeline: primary.inserted.timeline,
             highest_timeline: timelines.highest(wal.identity.system_id),
@@ -116,7 +116,7 @@ impl Replica {
     pub(in crate::origin::postgres) async fn excluded_as_fallback(&self) {
         let mut is_fallback = self.is_fallback.subscribe();
         // The sender lives as long as `self`.
-        let _unfit = is_fallback.wait_for(|is_fallback| !*is_fallback).await;
+        let _excluded = is_fallback.wait_for(|is_fallback| !*is_fallback).await;
     }
 }
 

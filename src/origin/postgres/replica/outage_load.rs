@@ -53,12 +53,12 @@ impl OriginState {
             max_silence: Some(load.max_silence),
         };
         // Attempts do not overlap, so a row belongs to the current one.
-        let mark = Mutex::new(Fallback::None);
-        let mut on_row = |index: usize, row: Row| on_row(index, row, *mark.lock());
+        let fallback = Mutex::new(Fallback::None);
+        let mut on_row = |index: usize, row: Row| on_row(index, row, *fallback.lock());
         let sink = RowSink::new(load.keys, &mut on_row);
         let mut retry_until = None;
         loop {
-            *mark.lock() = Fallback::None;
+            *fallback.lock() = Fallback::None;
             let error = match self.load_into(load.group, &sink, routing).await {
                 Err(error) if may_be_outage(&error) => error,
                 result => return result,
@@ -71,19 +71,19 @@ impl OriginState {
                 self.primary.retire_older(since);
             }
             if !self.replicas.has_seen_primary() {
-                *mark.lock() = Fallback::Unverified;
-                sink.fail_rest(&error);
+                *fallback.lock() = Fallback::Unverified;
+                sink.fail_remaining(&error);
                 return Ok(());
             }
-            *mark.lock() = Fallback::Replica;
+            *fallback.lock() = Fallback::Replica;
             match self.load_from_replicas(load.group, &sink).await {
                 Ok(()) => return Ok(()),
                 Err(cause) if !may_be_outage(&cause) => return Err(error),
                 Err(_) => {}
             }
             let now = Instant::now();
-            let is_late = now >= *retry_until.get_or_insert(now + RETRY_WINDOW);
-            if is_late || !self.replicas.had_fallback(now, RETRY_WINDOW) {
+            let is_timed_out = now >= *retry_until.get_or_insert(now + RETRY_WINDOW);
+            if is_timed_out || !self.replicas.had_fallback(now, RETRY_WINDOW) {
                 return Err(error);
             }
             self.replicas.request_poll();
@@ -140,8 +140,8 @@ impl OriginState {
         loop {
             let (primary, now) = (self.replicas.reachability(), Instant::now());
             let outage = primary.outage(now, max_silence);
-            let is_late = now - failed_at > max_silence + PROBE_INTERVAL;
-            if outage.is_some() || primary.has_responded(failed_at) || is_late {
+            let is_timed_out = now - failed_at > max_silence + PROBE_INTERVAL;
+            if outage.is_some() || primary.has_responded(failed_at) || is_timed_out {
                 return outage;
             }
             self.probe_primary();

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 /// The outcome of one query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::origin::postgres) enum Contact {
+pub(in crate::origin::postgres) enum QueryOutcome {
     /// The primary responded, possibly by rejecting the login.
     Responded,
     /// The query timed out, or connecting to the current primary failed.
@@ -34,14 +34,14 @@ impl Reachability {
     }
 
     /// Records the outcome of the query that began at `started`.
-    pub(in crate::origin::postgres) fn end(&mut self, started: Instant, contact: Contact) {
-        self.is_unreachable = contact == Contact::Unreachable;
+    pub(in crate::origin::postgres) fn end(&mut self, started: Instant, outcome: QueryOutcome) {
+        self.is_unreachable = outcome == QueryOutcome::Unreachable;
         if self.is_unreachable {
             self.begin(started);
         } else {
             self.silent_since = None;
         }
-        if contact == Contact::Responded {
+        if outcome == QueryOutcome::Responded {
             self.responded = self.responded.max(Some(started));
         }
     }
@@ -82,7 +82,7 @@ mod tests {
         primary.begin(start + LIMIT / 2);
         assert_eq!(primary.outage(start + LIMIT / 2, LIMIT), None);
         assert_eq!(primary.outage(start + LIMIT, LIMIT), Some(start));
-        primary.end(start, Contact::Responded);
+        primary.end(start, QueryOutcome::Responded);
         assert_eq!(primary.outage(start + 9 * LIMIT, LIMIT), None);
         assert!(primary.has_responded(start) && !primary.has_responded(start + LIMIT));
     }
@@ -90,7 +90,7 @@ mod tests {
     #[test]
     fn a_failed_connection_is_an_outage_at_once_and_during_the_next_attempt() {
         let (mut primary, start) = (Reachability::default(), Instant::now());
-        primary.end(start, Contact::Unreachable);
+        primary.end(start, QueryOutcome::Unreachable);
         assert_eq!(primary.outage(start, LIMIT), Some(start));
         primary.begin(start + LIMIT / 2);
         assert_eq!(primary.outage(start + LIMIT / 2, LIMIT), Some(start));
@@ -100,7 +100,7 @@ mod tests {
     fn a_closed_connection_is_neither_an_outage_nor_a_response() {
         let (mut primary, start) = (Reachability::default(), Instant::now());
         primary.begin(start);
-        primary.end(start, Contact::Inconclusive);
+        primary.end(start, QueryOutcome::Inconclusive);
         assert_eq!(primary.outage(start + LIMIT, LIMIT), None);
         assert!(!primary.has_responded(start) && !primary.is_silent());
     }

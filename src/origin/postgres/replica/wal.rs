@@ -7,7 +7,7 @@ use tokio_postgres::Row;
 
 use super::lineage::{Identity, PrimaryWal, ReplicaWal};
 use crate::cache::LoadErrorKind;
-use crate::origin::postgres::error::{PgError, of_statement};
+use crate::origin::postgres::error::{PgError, statement_error};
 use crate::origin::postgres::pool::connections::Connection;
 use crate::origin::postgres::pool::dial::history::STANDBY_TIMELINE;
 use crate::ownership::fences::Position;
@@ -90,7 +90,7 @@ pub(super) async fn replica(connection: &Connection) -> Result<ReplicaWal, PgErr
 
 async fn query(connection: &Connection, text: &str) -> Result<Columns, PgError> {
     let rows = connection.rows(text, &[]).await;
-    let rows = rows.map_err(|error| of_statement(&error))?;
+    let rows = rows.map_err(|error| statement_error(&error))?;
     rows.first().and_then(columns).ok_or_else(|| {
         let message = "PostgreSQL did not report a WAL position (LSN): check that origin.url points to the \
             primary and origin.replicas to standbys";

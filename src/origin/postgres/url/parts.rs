@@ -89,9 +89,9 @@ impl Parts {
             ports = list
                 .split(',')
                 .enumerate()
-                .map(|(at, port)| match port {
+                .map(|(index, port)| match port {
                     "" => Ok(PORT),
-                    _ => read_port(port, at + 1),
+                    _ => read_port(port, index + 1),
                 })
                 .collect::<Result<_, _>>()?;
         }
@@ -122,30 +122,30 @@ impl Parts {
         for pair in query.split('&') {
             let (name, value) = pair.split_once('=').ok_or(UrlError::NotPair)?;
             let name = text(decode(name, "a parameter name")?, "a parameter name")?;
-            let Some(known) = PARAMETERS.iter().find(|known| **known == name) else {
+            let Some(parameter) = PARAMETERS.iter().find(|parameter| **parameter == name) else {
                 // The text after an unescaped & in a password looks like a parameter.
                 let is_name = name
                     .bytes()
                     .all(|byte| byte.is_ascii_alphabetic() || byte == b'_');
-                let shown = if is_name && !after_password {
+                let display_name = if is_name && !after_password {
                     &name
                 } else {
                     "***"
                 };
                 return Err(UrlError::Unknown {
-                    name: shown.to_owned(),
+                    name: display_name.to_owned(),
                 });
             };
-            after_password |= *known == "password";
-            self.put(known, value)?;
+            after_password |= *parameter == "password";
+            self.put(parameter, value)?;
         }
         Ok(())
     }
 
     fn put_hosts(&mut self, list: &str) -> Result<(), UrlError> {
         let mut any_port = false;
-        for (at, entry) in list.split(',').enumerate() {
-            let number = at + 1;
+        for (index, entry) in list.split(',').enumerate() {
+            let number = index + 1;
             let (host, port) = match entry.strip_prefix('[') {
                 Some(address) => {
                     let (host, rest) = address

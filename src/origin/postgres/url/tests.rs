@@ -2,11 +2,11 @@
 
 use super::*;
 
-fn good(url: &str) -> Address {
+fn parse_ok(url: &str) -> Address {
     parse(url).unwrap_or_else(|error| panic!("{url}: {error}"))
 }
 
-fn bad(url: &str) -> UrlError {
+fn parse_err(url: &str) -> UrlError {
     match parse(url) {
         Ok(address) => panic!("{url} was read as {address:?}"),
         Err(error) => error,
@@ -15,20 +15,20 @@ fn bad(url: &str) -> UrlError {
 
 /// The hosts and ports of an address.
 fn hosts(address: &Address) -> Vec<(String, u16)> {
-    let shown = |endpoint: &Endpoint| match &endpoint.host {
+    let host_and_port = |endpoint: &Endpoint| match &endpoint.host {
         Host::Tcp(name) => (name.clone(), endpoint.port),
         Host::Unix(path) => (path.display().to_string(), endpoint.port),
     };
-    address.endpoints.iter().map(shown).collect()
+    address.endpoints.iter().map(host_and_port).collect()
 }
 
 fn value(name: &'static str) -> impl Fn(&UrlError) -> bool {
-    move |error| matches!(error, UrlError::Value { name: found, .. } if *found == name)
+    move |error| matches!(error, UrlError::Value { name: actual, .. } if *actual == name)
 }
 
 #[test]
 fn every_part_of_a_url_arrives_decoded() {
-    let address = good(
+    let address = parse_ok(
         "postgresql://us%40er:p%2Fw%3A%25@db.example:6432,[::1],%2Fvar%2Frun:7/my%2Fdb\
          ?application_name=a%20b&options=-c%20work_mem%3D1MB&connect_timeout=3\
          &target_session_attrs=read-only&channel_binding=require&load_balance_hosts=random\
@@ -40,7 +40,7 @@ fn every_part_of_a_url_arrives_decoded() {
         expected.map(|(host, port)| (host.to_owned(), port))
     );
     assert!(matches!(address.endpoints[2].host, Host::Unix(_)));
-    assert_eq!(address.wanted, TargetRole::Standby);
+    assert_eq!(address.target_role, TargetRole::Standby);
     assert!(address.is_shuffled);
     let config = address.config;
     assert_eq!(config.get_user(), Some("us@er"));
@@ -64,10 +64,10 @@ fn every_part_of_a_url_arrives_decoded() {
 
 #[test]
 fn a_silent_url_gets_our_defaults() {
-    let address = good("postgres://h");
+    let address = parse_ok("postgres://h");
     assert_eq!(hosts(&address), [("h".to_owned(), 5432)]);
     assert_eq!(
-        (address.wanted, address.is_shuffled),
+        (address.target_role, address.is_shuffled),
         (TargetRole::Primary, false)
     );
     let Address { config, tls, .. } = address;
@@ -85,23 +85,23 @@ fn a_silent_url_gets_our_defaults() {
         }
     );
     for url in ["postgres://h/", "postgres://@h/?dbname=", "postgres://h?"] {
-        assert_eq!(good(url).config, config, "{url}");
+        assert_eq!(parse_ok(url).config, config, "{url}");
     }
 }
 
 #[test]
 fn parameters_may_stand_for_any_part() {
-    let given = good("postgres:///?host=a,%2Frun&port=1,&user=u&password=%FFp&dbname=d");
-    let mut expected = good("postgres://u@a:1,%2Frun:5432/d");
+    let parsed = parse_ok("postgres:///?host=a,%2Frun&port=1,&user=u&password=%FFp&dbname=d");
+    let mut expected = parse_ok("postgres://u@a:1,%2Frun:5432/d");
     expected.config.password(b"\xFFp");
     assert_eq!(
-        (given.config, given.endpoints),
+        (parsed.config, parsed.endpoints),
         (expected.config, expected.endpoints)
     );
-    let ports: Vec<_> = hosts(&good("postgres://a,b?port=7"));
+    let ports: Vec<_> = hosts(&parse_ok("postgres://a,b?port=7"));
     assert_eq!(ports, [("a".to_owned(), 7), ("b".to_owned(), 7)]);
-    let given = good("postgres://a,b?hostaddr=10.0.0.1,::1").endpoints;
-    let addresses: Vec<_> = given.iter().map(|endpoint| endpoint.address).collect();
+    let parsed = parse_ok("postgres://a,b?hostaddr=10.0.0.1,::1").endpoints;
+    let addresses: Vec<_> = parsed.iter().map(|endpoint| endpoint.address).collect();
     assert_eq!(
         addresses,
         [
@@ -156,7 +156,7 @@ fn each_sslmode_and_root_means_what_libpq_means() {
             Some(Root::System),
         ),
     ] {
-        let Address { config, tls, .. } = good(&format!("postgres://h/d?{query}"));
+        let Address { config, tls, .. } = parse_ok(&format!("postgres://h/d?{query}"));
         assert_eq!(config.get_ssl_mode(), driver, "{query}");
         assert_eq!(tls, Tls { mode, root }, "{query}");
     }
@@ -164,7 +164,7 @@ fn each_sslmode_and_root_means_what_libpq_means() {
 
 #[test]
 fn the_server_that_is_wanted_has_libpqs_names() {
-    for (name, wanted) in [
+    for (name, target_role) in [
         ("read-write", TargetRole::Primary),
         ("primary", TargetRole::Primary),
         ("read-only", TargetRole::Standby),
@@ -172,8 +172,8 @@ fn the_server_that_is_wanted_has_libpqs_names() {
         ("prefer-standby", TargetRole::PreferStandby),
         ("any", TargetRole::Any),
     ] {
-        let address = good(&format!("postgres://h/d?target_session_attrs={name}"));
-        assert_eq!(address.wanted, wanted, "{name}");
+        let address = parse_ok(&format!("postgres://h/d?target_session_attrs={name}"));
+        assert_eq!(address.target_role, target_role, "{name}");
     }
 }
 
@@ -195,19 +195,23 @@ fn contradictions_about_tls_are_refused() {
             UrlError::SystemNeedsName,
         ),
     ] {
-        assert_eq!(bad(&format!("postgres://h/d?{query}")), error, "{query}");
+        assert_eq!(
+            parse_err(&format!("postgres://h/d?{query}")),
+            error,
+            "{query}"
+        );
     }
     for query in ["sslmode=", "sslmode=Require", "sslmode=verify_full"] {
-        let error = bad(&format!("postgres://h/d?{query}"));
+        let error = parse_err(&format!("postgres://h/d?{query}"));
         assert!(value("sslmode")(&error), "{query}: {error}");
         assert!(error.to_string().contains("verify-full"), "{error}");
     }
     for mode in ["require", "verify-ca&sslrootcert=/ca", "verify-full"] {
-        let error = bad(&format!("postgres://h,%2Frun/d?sslmode={mode}"));
+        let error = parse_err(&format!("postgres://h,%2Frun/d?sslmode={mode}"));
         assert_eq!(error, UrlError::TlsOnSocket, "{mode}");
     }
     for mode in ["disable", "prefer"] {
-        good(&format!("postgres://%2Frun/d?sslmode={mode}"));
+        parse_ok(&format!("postgres://%2Frun/d?sslmode={mode}"));
     }
 }
 
@@ -263,7 +267,7 @@ fn a_mistake_is_named() {
             },
         ),
     ] {
-        assert_eq!(bad(url), error, "{url}");
+        assert_eq!(parse_err(url), error, "{url}");
     }
     for (query, name) in [
         ("hostaddr=localhost", "hostaddr"),
@@ -279,17 +283,17 @@ fn a_mistake_is_named() {
         ("load_balance_hosts=on", "load_balance_hosts"),
         ("sslrootcert=", "sslrootcert"),
     ] {
-        let error = bad(&format!("postgres://h/d?{query}"));
+        let error = parse_err(&format!("postgres://h/d?{query}"));
         assert!(value(name)(&error), "{query}: {error}");
     }
 }
 
 #[test]
 fn an_unknown_parameter_is_named_with_the_known_ones() {
-    let error = bad("postgres://u:secret@h/d?sslkey=/key").to_string();
+    let error = parse_err("postgres://u:secret@h/d?sslkey=/key").to_string();
     assert!(error.contains("\"sslkey\""), "{error}");
-    for known in PARAMETERS {
-        assert!(error.contains(known), "{error}");
+    for name in PARAMETERS {
+        assert!(error.contains(name), "{error}");
     }
 }
 
@@ -305,7 +309,7 @@ fn every_known_parameter_can_be_given() {
             _ => "1",
         };
         let host = if name == "host" { "" } else { "h" };
-        good(&format!("postgres://{host}?{name}={value}"));
+        parse_ok(&format!("postgres://{host}?{name}={value}"));
     }
 }
 
@@ -339,11 +343,11 @@ fn no_error_shows_credentials_however_the_url_is_mistyped() {
         "postgres://h/d?user=user9;password=secret",
         "postgres://h/d?password:secret=1",
     ] {
-        let error = bad(url);
-        for shown in [error.to_string(), format!("{error:?}")] {
+        let error = parse_err(url);
+        for message in [error.to_string(), format!("{error:?}")] {
             assert!(
-                !shown.contains("secret") && !shown.contains("user9"),
-                "{url}: {shown}"
+                !message.contains("secret") && !message.contains("user9"),
+                "{url}: {message}"
             );
         }
     }
@@ -351,7 +355,7 @@ fn no_error_shows_credentials_however_the_url_is_mistyped() {
 
 #[test]
 fn a_description_has_hosts_and_database_only() {
-    for (url, shown) in [
+    for (url, expected) in [
         (
             "postgres://u:secret@h/d?options=secret",
             "postgres://h:5432/d",
@@ -365,11 +369,11 @@ fn a_description_has_hosts_and_database_only() {
             "postgres://h:5432/d%0Ab%2Fc",
         ),
     ] {
-        let address = good(url);
-        assert_eq!(address.describe(), shown);
+        let address = parse_ok(url);
+        assert_eq!(address.describe(), expected);
         let debug = format!("{address:?}");
         assert!(
-            debug.contains(shown) && !debug.contains("secret"),
+            debug.contains(expected) && !debug.contains("secret"),
             "{debug}"
         );
     }

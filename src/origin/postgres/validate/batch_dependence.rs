@@ -52,11 +52,14 @@ impl Probe {
         if matches!(&plan.nodes[..], [only] if only.text("One-Time Filter") == "false") {
             return None;
         }
-        let found = plan.nodes.iter().find_map(|node| check_node(plan, node));
+        let reason = plan.nodes.iter().find_map(|node| check_node(plan, node));
         // EXPLAIN omits some expressions, such as LIMIT counts and VALUES lists.
-        let tokens = plan.expressions().flat_map(|it| &it.tokens);
-        let seen: BTreeSet<&str> = tokens.filter(|it| is_keys(it)).map(|it| it.text).collect();
-        found.or((seen.len() != self.uses).then_some(OPAQUE_USE))
+        let tokens = plan.expressions().flat_map(|expression| &expression.tokens);
+        let seen: BTreeSet<&str> = tokens
+            .filter(|token| is_keys(token))
+            .map(|token| token.text)
+            .collect();
+        reason.or((seen.len() != self.uses).then_some(OPAQUE_USE))
     }
 }
 
@@ -66,16 +69,20 @@ fn check_node<'a>(plan: &PlanTree<'a>, node: &Node<'a>) -> Option<&'static str> 
         let Some(member) = membership_operand(conjunct) else {
             return Some(OPAQUE_USE);
         };
-        let is_member =
-            |it: &Uncast<'_, '_>| is_same(it.operand, member.operand) && it.types == member.types;
+        let is_member = |candidate: &Uncast<'_, '_>| {
+            is_same(candidate.operand, member.operand) && candidate.types == member.types
+        };
         if !pinned(node).iter().any(is_member) {
-            return Some(barrier(plan, node));
+            return Some(pushdown_barrier(plan, node));
         }
     }
-    let others = node.expressions.iter().filter(|it| !it.is_condition());
-    let mut uses = others.filter(|it| has_keys(&it.tokens));
-    uses.find_map(|it| {
-        let Some(types) = argument("unnest", &it.tokens).and_then(key_array_types) else {
+    let others = node
+        .expressions
+        .iter()
+        .filter(|expression| !expression.is_condition());
+    let mut uses = others.filter(|expression| has_keys(&expression.tokens));
+    uses.find_map(|expression| {
+        let Some(types) = argument("unnest", &expression.tokens).and_then(key_array_types) else {
             return Some(OPAQUE_USE);
         };
         check_unnest(plan, node).or_else(|| {
@@ -97,11 +104,13 @@ fn check_unnest<'a>(plan: &PlanTree<'a>, node: &Node<'a>) -> Option<&'static str
     let mut exact = scan
         .into_iter()
         .flat_map(pinned)
-        .filter(|it| it.types.is_empty());
-    let Some(key) = exact.find_map(|it| as_column(it.operand)) else {
-        return Some(barrier(plan, node));
+        .filter(|candidate| candidate.types.is_empty());
+    let Some(key) = exact.find_map(|candidate| as_column(candidate.operand)) else {
+        return Some(pushdown_barrier(plan, node));
     };
-    let mut used = plan.expressions().flat_map(|it| columns(&it.tokens));
+    let mut used = plan
+        .expressions()
+        .flat_map(|expression| columns(&expression.tokens));
     used.any(|column| column.alias == key.alias && column != key)
         .then_some("WITH ORDINALITY numbers the keys of a batch")
 }
@@ -158,7 +167,7 @@ fn with_lossy_casts<'t, 'a>(tokens: &'t [Token<'a>]) -> Uncast<'t, 'a> {
 }
 
 /// Returns the most likely reason why the single-key predicate was not pushed down to `node`.
-fn barrier<'a>(plan: &PlanTree<'a>, node: &Node<'a>) -> &'static str {
+fn pushdown_barrier<'a>(plan: &PlanTree<'a>, node: &Node<'a>) -> &'static str {
     // The outermost obstacle blocks the pushdown first.
     let reasons = plan.path(node).filter_map(|node| match node.kind() {
         _ if node.is_subplan() => Some("a subquery reads the rows of all keys"),

@@ -4,7 +4,7 @@ use postgres_types::{Kind, Type};
 use tokio_postgres::Row;
 
 use crate::cache::LoadErrorKind;
-use crate::origin::postgres::error::{PgError, bad_statement, of_statement};
+use crate::origin::postgres::error::{PgError, bad_statement, statement_error};
 use crate::origin::postgres::pool::connections::Connection;
 use crate::origin::postgres::query::key_column;
 use crate::origin::postgres::query::one_shot::Parameter;
@@ -42,7 +42,9 @@ pub(in crate::origin::postgres) async fn columns(
     keys: &[Parameter<'_>],
     count: usize,
 ) -> Result<Vec<Column>, PgError> {
-    let names: Vec<_> = (0..count).map(|at| format!("own_column_{at}")).collect();
+    let names: Vec<_> = (0..count)
+        .map(|index| format!("own_column_{index}"))
+        .collect();
     let types = names
         .iter()
         .map(|name| format!("pg_catalog.pg_typeof(q.{name})::oid"));
@@ -55,14 +57,14 @@ pub(in crate::origin::postgres) async fn columns(
         names.join(", ")
     );
     let rows = connection.rows(&text, keys).await;
-    let rows = rows.map_err(|error| of_statement(&error))?;
+    let rows = rows.map_err(|error| statement_error(&error))?;
     let row = rows
         .first()
         .ok_or_else(|| bad_statement("failed to determine the statement's column types"))?;
-    let returned: i64 = row.get(1);
-    if usize::try_from(returned) != Ok(count) {
+    let column_count: i64 = row.get(1);
+    if usize::try_from(column_count) != Ok(count) {
         return Err(bad_statement(format!(
-            "the query returns {returned} columns; expected two: key and value"
+            "the query returns {column_count} columns; expected two: key and value"
         )));
     }
     let oids: Vec<u32> = row.get(0);
@@ -73,7 +75,7 @@ pub(in crate::origin::postgres) async fn columns(
     let user_defined = connection
         .rows(USER_TYPES, &[(&oids, Type::OID_ARRAY)])
         .await;
-    let user_defined = user_defined.map_err(|error| of_statement(&error))?;
+    let user_defined = user_defined.map_err(|error| statement_error(&error))?;
     if user_defined.len() != oids.len() {
         // A type was dropped between the two statements.
         let message = "a column type changed while the statement was being checked";
@@ -162,7 +164,7 @@ mod tests {
         let cast = |builtin| Column::builtin(builtin).value_cast();
         assert_eq!(cast(Type::BYTEA), Ok(""));
         assert_eq!(cast(Type::TIMESTAMPTZ), Ok("::text"));
-        let refused = cast(Type::INT4_ARRAY).unwrap_err();
-        assert!(refused.message.contains("type int4[];"), "{refused}");
+        let error = cast(Type::INT4_ARRAY).unwrap_err();
+        assert!(error.message.contains("type int4[];"), "{error}");
     }
 }

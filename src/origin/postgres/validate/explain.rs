@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::expression::{KEYS, placeholder};
 use super::sql_text::replace_parameters;
 use crate::cache::LoadErrorKind;
-use crate::origin::postgres::error::{PgError, of_statement};
+use crate::origin::postgres::error::{PgError, statement_error};
 use crate::origin::postgres::pool::connections::Connection;
 use crate::origin::postgres::query::one_shot::Raw;
 
@@ -21,7 +21,7 @@ const SETTINGS: [&str; 4] = [
     "quote_all_identifiers = off",
 ];
 
-pub(super) struct Explained {
+pub(super) struct ExplainOutput {
     pub(super) plan: Value,
     /// The form of the statement that was planned. It has no parameters, and must not be used to load rows.
     pub(super) statement: String,
@@ -49,7 +49,7 @@ pub(super) async fn explain(
     settings: &[&str],
     statement: &str,
     types: &[Type],
-) -> Result<Explained, PgError> {
+) -> Result<ExplainOutput, PgError> {
     let visible = without_parameters(statement, types, false);
     let first = match explain_as_written(connection, settings, visible).await {
         Err(error) if is_rejection(&error) => error,
@@ -59,9 +59,9 @@ pub(super) async fn explain(
     match explain_as_written(connection, settings, hidden).await {
         // An error about the NULL must not mask a real one, such as a missing privilege.
         Err(error) if first.kind != LoadErrorKind::BadValue && is_rejection(&error) => Err(first),
-        result => result.map(|explained| Explained {
+        result => result.map(|explain_output| ExplainOutput {
             hides_keys: true,
-            ..explained
+            ..explain_output
         }),
     }
 }
@@ -88,17 +88,17 @@ pub(super) async fn explain_as_written(
     connection: &Connection,
     settings: &[&str],
     statement: String,
-) -> Result<Explained, PgError> {
+) -> Result<ExplainOutput, PgError> {
     let begin = begin(connection, settings);
     let text = format!("EXPLAIN (VERBOSE, FORMAT JSON) {statement}");
     let rows = connection.rows_after(&begin, &text, &[]).await;
-    let rows = rows.map_err(|error| of_statement(&error))?;
+    let rows = rows.map_err(|error| statement_error(&error))?;
     let json = rows
         .first()
         .and_then(|row| row.try_get::<_, Raw<'_>>(0).ok());
     let json = json.map(|Raw(json)| String::from_utf8_lossy(json));
     let plan = serde_json::from_str(&json.unwrap_or_default()).unwrap_or_default();
-    Ok(Explained {
+    Ok(ExplainOutput {
         plan,
         statement,
         hides_keys: false,

@@ -49,10 +49,10 @@ pub(super) fn is_same(a: &[Token<'_>], b: &[Token<'_>]) -> bool {
 /// The positions of the tokens outside all parentheses and brackets, including the outermost delimiters themselves.
 fn top_level(tokens: &[Token<'_>]) -> Vec<usize> {
     let (mut positions, mut depth) = (Vec::new(), 0_usize);
-    for (at, token) in tokens.iter().enumerate() {
+    for (index, token) in tokens.iter().enumerate() {
         depth = depth.saturating_sub(usize::from(token.is_any(&[")", "]"])));
         if depth == 0 {
-            positions.push(at);
+            positions.push(index);
         }
         depth += usize::from(token.is_any(&["(", "["]));
     }
@@ -73,10 +73,10 @@ fn parenthesized<'t, 'a>(tokens: &'t [Token<'a>]) -> Option<&'t [Token<'a>]> {
 pub(super) fn conjuncts<'t, 'a>(condition: &'t [Token<'a>]) -> Vec<&'t [Token<'a>]> {
     let inner = parenthesized(condition).unwrap_or(condition);
     let (mut parts, mut start) = (Vec::new(), 0);
-    for at in top_level(inner) {
-        if inner[at].is("AND") {
-            parts.push(&inner[start..at]);
-            start = at + 1;
+    for index in top_level(inner) {
+        if inner[index].is("AND") {
+            parts.push(&inner[start..index]);
+            start = index + 1;
         }
     }
     parts.push(&inner[start..]);
@@ -87,8 +87,8 @@ pub(super) fn conjuncts<'t, 'a>(condition: &'t [Token<'a>]) -> Vec<&'t [Token<'a
 pub(super) fn equality<'t, 'a>(condition: &'t [Token<'a>]) -> Option<[&'t [Token<'a>]; 2]> {
     let inner = parenthesized(condition).unwrap_or(condition);
     let mut positions = top_level(inner).into_iter();
-    let at = positions.find(|at| inner[*at].is("="))?;
-    Some([&inner[..at], &inner[at + 1..]])
+    let index = positions.find(|index| inner[*index].is("="))?;
+    Some([&inner[..index], &inner[index + 1..]])
 }
 
 /// The argument of `name(argument)`.
@@ -148,13 +148,13 @@ pub(super) struct ColumnRef {
     pub(super) name: String,
 }
 
-/// The column that starts at position `at`. Qualified functions and types are not columns.
-pub(super) fn column_at(tokens: &[Token<'_>], at: usize) -> Option<ColumnRef> {
-    let [alias, dot, name, rest @ ..] = tokens.get(at..)? else {
+/// The column that starts at position `index`. Qualified functions and types are not columns.
+pub(super) fn column_at(tokens: &[Token<'_>], index: usize) -> Option<ColumnRef> {
+    let [alias, dot, name, rest @ ..] = tokens.get(index..)? else {
         return None;
     };
     let is_call = rest.first().is_some_and(|next| next.is("("));
-    if !dot.is(".") || is_call || (at > 0 && tokens[at - 1].is("::")) {
+    if !dot.is(".") || is_call || (index > 0 && tokens[index - 1].is("::")) {
         return None;
     }
     Some(ColumnRef {
@@ -165,7 +165,9 @@ pub(super) fn column_at(tokens: &[Token<'_>], at: usize) -> Option<ColumnRef> {
 
 pub(super) fn columns(tokens: &[Token<'_>]) -> Vec<ColumnRef> {
     let positions = 0..tokens.len();
-    positions.filter_map(|at| column_at(tokens, at)).collect()
+    positions
+        .filter_map(|index| column_at(tokens, index))
+        .collect()
 }
 
 /// Returns the column if the expression is a bare column reference.
@@ -175,8 +177,10 @@ pub(super) fn as_column(tokens: &[Token<'_>]) -> Option<ColumnRef> {
 
 /// The expression as SQL, with unqualified columns.
 pub(super) fn unqualified(tokens: &[Token<'_>]) -> String {
-    let is_column = |at| column_at(tokens, at).is_some();
-    join(tokens, |at| is_column(at) || (at > 0 && is_column(at - 1)))
+    let is_column = |index| column_at(tokens, index).is_some();
+    join(tokens, |index| {
+        is_column(index) || (index > 0 && is_column(index - 1))
+    })
 }
 
 /// The type name at the start of `tokens`.
@@ -186,11 +190,11 @@ pub(super) fn type_name(tokens: &[Token<'_>]) -> String {
 
 fn join(tokens: &[Token<'_>], is_skipped: impl Fn(usize) -> bool) -> String {
     let mut text = String::new();
-    for (at, token) in tokens.iter().enumerate() {
-        if at > 0 && tokens[at - 1].end() < token.start {
+    for (index, token) in tokens.iter().enumerate() {
+        if index > 0 && tokens[index - 1].end() < token.start {
             text.push(' ');
         }
-        if !is_skipped(at) {
+        if !is_skipped(index) {
             text += token.text;
         }
     }

@@ -26,8 +26,8 @@ pub(in crate::origin::postgres) fn plan_seeds() -> Vec<Vec<u8>> {
 /// No plan causes a panic, and an empty plan never proves batch independence.
 pub(in crate::origin::postgres) fn query_plan(input: &[u8]) {
     let json: Value = serde_json::from_slice(input).unwrap_or_default();
-    let plan = PlanTree::of(&json);
-    let _ = (plan.limits_final_result(), KeyUsage::of(&plan));
+    let plan = PlanTree::from_json(&json);
+    let _ = (plan.limits_final_result(), KeyUsage::from_plan(&plan));
     let dependence = Probe::new("$1", "text").dependence(&plan);
     assert!(dependence.is_some() || !plan.nodes.is_empty());
     for node in &plan.nodes {
@@ -46,6 +46,6 @@ pub(in crate::origin::postgres) fn statement(input: &[u8]) {
         assert_eq!(&sql[token.start..end], token.text);
     }
     assert_eq!(replace_parameters(&sql, |_| None), sql);
-    let _ = (References::of(&sql), has_locking_clause(&sql));
+    let _ = (References::parse(&sql), has_locking_clause(&sql));
     let _ = Probe::new(&sql, "text");
 }

@@ -10,7 +10,7 @@ use tokio_postgres::Row;
 
 use super::explain::{begin, is_rejection};
 use super::sql_text::References;
-use crate::origin::postgres::error::{PgError, of_statement};
+use crate::origin::postgres::error::{PgError, statement_error};
 use crate::origin::postgres::pool::connections::Connection;
 use crate::origin::postgres::query::one_shot::Parameter;
 
@@ -32,8 +32,8 @@ struct Names {
 impl Names {
     /// Adds the names in `sql`, which runs as the role with the OID `caller`, or as the session's role for 0.
     fn add(&mut self, sql: &str, caller: u32) {
-        let found = References::of(sql);
-        for (is_function, names) in [(false, found.relations), (true, found.functions)] {
+        let references = References::parse(sql);
+        for (is_function, names) in [(false, references.relations), (true, references.functions)] {
             for name in names {
                 self.is_function.push(is_function);
                 self.schemas.push(name.schema);
@@ -43,7 +43,7 @@ impl Names {
         }
     }
 
-    async fn look_up(&self, connection: &Connection) -> Result<Vec<Row>, PgError> {
+    async fn lookup(&self, connection: &Connection) -> Result<Vec<Row>, PgError> {
         let parameters: [Parameter<'_>; 4] = [
             (&self.is_function, Type::BOOL_ARRAY),
             (&self.schemas, Type::TEXT_ARRAY),
@@ -53,7 +53,7 @@ impl Names {
         // Without JIT, which the inflated estimates of a recursive query would trigger.
         let begin = begin(connection, &[]);
         let rows = connection.rows_after(&begin, include_str!("hidden_rows.sql"), &parameters);
-        rows.await.map_err(|error| of_statement(&error))
+        rows.await.map_err(|error| statement_error(&error))
     }
 }
 
@@ -71,7 +71,7 @@ pub(in crate::origin::postgres) async fn warnings(
         if names.names.is_empty() {
             break;
         }
-        let rows = match std::mem::take(&mut names).look_up(connection).await {
+        let rows = match std::mem::take(&mut names).lookup(connection).await {
             // A role that may not read these catalogs can still load rows.
             Err(error) if is_rejection(&error) => {
                 let reason = error.message;
@@ -89,10 +89,12 @@ pub(in crate::origin::postgres) async fn warnings(
             }
         }
     }
-    let more = warnings.len().saturating_sub(MAX_WARNINGS);
+    let omitted_count = warnings.len().saturating_sub(MAX_WARNINGS);
     let mut warnings: Vec<String> = warnings.into_iter().take(MAX_WARNINGS).collect();
-    if more > 0 {
-        warnings.push(format!("{more} more relations hide rows from the group"));
+    if omitted_count > 0 {
+        warnings.push(format!(
+            "{omitted_count} more relations hide rows from the group"
+        ));
     }
     Ok(warnings)
 }

@@ -6,8 +6,8 @@ use postgres_types::Type;
 
 use super::plan_tree::{Node, PlanTree};
 use super::scans::{Operand, compared_operands, quote, relation, wasted_rows};
-use super::tables::{MAX_NAMED_TABLES, Table, listed};
-use crate::origin::postgres::error::{PgError, of_catalog};
+use super::tables::{MAX_NAMED_TABLES, Table, format_names};
+use crate::origin::postgres::error::{PgError, catalog_error};
 use crate::origin::postgres::pool::connections::Connection;
 use crate::origin::postgres::query::one_shot::Parameter;
 use crate::topology::model::group::GroupSource;
@@ -46,7 +46,7 @@ pub(super) async fn warning(
     }
     Ok(Some(format!(
         "no usable index for the key, so every load does a full scan of {}; {}",
-        listed(scanned),
+        format_names(scanned),
         remedies.join("; ")
     )))
 }
@@ -70,7 +70,9 @@ fn full_scans<'a>(plan: &'a PlanTree<'a>, tables: &'a [Table]) -> Vec<Vec<FullSc
     }
     let total = |scans: &[FullScan<'_>]| scans.iter().map(|scan| scan.rows).sum::<f64>();
     let groups = by_root.into_values();
-    groups.filter(|it| total(it) > MAX_SCANNED_ROWS).collect()
+    groups
+        .filter(|scans| total(scans) > MAX_SCANNED_ROWS)
+        .collect()
 }
 
 async fn remedy(
@@ -148,7 +150,7 @@ async fn column(connection: &Connection, table: &Table, name: &str) -> Result<Co
          WHERE a.attrelid = $1 AND a.attname = $2";
     let parameters: [Parameter<'_>; 2] = [(&table.oid, Type::OID), (&name, Type::TEXT)];
     let rows = connection.rows(TEXT, &parameters).await;
-    let rows = rows.map_err(|error| of_catalog(&error))?;
+    let rows = rows.map_err(|error| catalog_error(&error))?;
     Ok(rows.first().map_or_else(Column::default, |row| Column {
         type_name: row.get(0),
         is_text: row.get(1),

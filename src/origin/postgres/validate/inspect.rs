@@ -7,11 +7,11 @@ use postgres_types::Type;
 use super::explain::explain;
 use super::plan_tree::PlanTree;
 use super::scans::{self, quote};
-use super::tables::{Table, listed, tables};
+use super::tables::{Table, format_names, tables};
 use super::{indexes, spellings};
 use crate::ids::GroupId;
 use crate::origin::Finding;
-use crate::origin::postgres::error::{PgError, bad_statement, of_catalog};
+use crate::origin::postgres::error::{PgError, bad_statement, catalog_error};
 use crate::origin::postgres::pool::connections::Connection;
 use crate::origin::postgres::query::keys::array_types;
 use crate::origin::postgres::query::plan::Plan;
@@ -49,22 +49,22 @@ async fn warnings(
     definition: &GroupDefinition,
     is_read_only: bool,
 ) -> Result<Vec<String>, PgError> {
-    let plan = Plan::of_spec(connection, definition).await?;
+    let plan = Plan::build(connection, definition).await?;
     let mut types = array_types(&plan.key_types);
     types.push(Type::INT8);
-    let explained = explain(connection, scans::SETTINGS, &plan.text, &types).await?;
-    let tree = PlanTree::of(&explained.plan);
+    let explain_output = explain(connection, scans::SETTINGS, &plan.text, &types).await?;
+    let tree = PlanTree::from_json(&explain_output.plan);
     if plan.is_batch_dependent && tree.limits_final_result() {
         return Err(bad_statement(
             "the query has a LIMIT or OFFSET that applies across all keys, so a load of several keys would \
              miss rows; to limit rows per key, use DISTINCT ON or a LIMIT in a LATERAL subquery",
         ));
     }
-    let named = match &definition.source {
+    let source_table = match &definition.source {
         GroupSource::Table { table, .. } => Some(TableName::of(table).sql()),
         GroupSource::Query { .. } => None,
     };
-    let tables = tables(connection, &tree, named).await?;
+    let tables = tables(connection, &tree, source_table).await?;
     let full_scan = indexes::warning(connection, &definition.source, &tree, &tables).await?;
     let is_indexed = full_scan.is_none();
     let mut warnings = plan.warnings.clone();
@@ -81,7 +81,7 @@ async fn warnings(
             statement,
             key_type,
         } => {
-            let cause = spellings::cause(connection, statement, *key_type, &explained).await?;
+            let cause = spellings::cause(connection, statement, *key_type, &explain_output).await?;
             if let Some(cause) = cause {
                 warnings.push(several_spellings(definition, &cause)?);
             }
@@ -127,9 +127,9 @@ async fn may_write(connection: &Connection, tables: &[Table]) -> Result<Option<S
     const TEXT: &str = "SELECT rolsuper FROM pg_catalog.pg_roles WHERE rolname = current_user";
     const REMEDY: &str = "gcache only reads, but a read-only role limits the damage from misuse: grant only \
         SELECT, or set origin.read_only = true to suppress this warning";
-    let found = connection.rows(TEXT, &[]).await;
-    let found = found.map_err(|error| of_catalog(&error))?;
-    if found.first().is_some_and(|row| row.get(0)) {
+    let rows = connection.rows(TEXT, &[]).await;
+    let rows = rows.map_err(|error| catalog_error(&error))?;
+    if rows.first().is_some_and(|row| row.get(0)) {
         let text = format!("the database role is a superuser and can write to any table; {REMEDY}");
         return Ok(Some(text));
     }
@@ -138,7 +138,7 @@ async fn may_write(connection: &Connection, tables: &[Table]) -> Result<Option<S
     Ok((!writable.is_empty()).then(|| {
         format!(
             "the database role has write privileges on {}; {REMEDY}",
-            listed(writable)
+            format_names(writable)
         )
     }))
 }

@@ -34,7 +34,7 @@ const UNVERIFIED: &str = "the key looks like a non-canonical number, UUID, date 
 #[derive(Default)]
 pub(in crate::origin::postgres) struct KeyTypes {
     /// The key types from the latest plan, even if that plan has been discarded.
-    known: Option<(GroupSource, Vec<KeyFormat>)>,
+    latest_plan: Option<(GroupSource, Vec<KeyFormat>)>,
     /// The latest lookup, and the source that it is for.
     lookup: Option<(GroupSource, Lookup)>,
 }
@@ -55,14 +55,18 @@ impl Lookup {
 
 impl KeyTypes {
     /// Records the key types of a new plan.
-    pub(in crate::origin::postgres) fn learn(&mut self, source: &GroupSource, plan: &Plan) {
-        self.lookup.take_if(|(of, _)| of != source);
-        self.known = Some((source.clone(), plan.key_types.clone()));
+    pub(in crate::origin::postgres) fn record(&mut self, source: &GroupSource, plan: &Plan) {
+        self.lookup
+            .take_if(|(cached_source, _)| cached_source != source);
+        self.latest_plan = Some((source.clone(), plan.key_types.clone()));
     }
 
     /// Checks a key. Returns `None` if the key types of `source` are unknown.
     fn check(&self, source: &GroupSource, key: &[u8]) -> Option<Result<(), PgError>> {
-        let (_, types) = self.known.as_ref().filter(|(of, _)| of == source)?;
+        let (_, types) = self
+            .latest_plan
+            .as_ref()
+            .filter(|(cached_source, _)| cached_source == source)?;
         Some(check_formats(types, key).map_err(|error| bad_key(error).into()))
     }
 }
@@ -87,8 +91,9 @@ impl OriginState {
                 checked => checked.is_some(),
             };
             let latest = &mut types.lookup;
-            latest.take_if(|(of, lookup)| of != source || lookup.has_expired());
-            let (_, lookup) = latest.get_or_insert_with(|| (source.clone(), self.look_up(group)));
+            latest
+                .take_if(|(cached_source, lookup)| cached_source != source || lookup.has_expired());
+            let (_, lookup) = latest.get_or_insert_with(|| (source.clone(), self.lookup(group)));
             (lookup.clone(), is_known)
         };
         let is_suspect = !is_known && looks_misspelled(part_count(source), key);
@@ -110,7 +115,7 @@ impl OriginState {
     }
 
     /// Builds a new plan in a separate task, because cancelling the attempt would close its connection.
-    fn look_up(self: &Arc<Self>, group: &CacheGroup) -> Lookup {
+    fn lookup(self: &Arc<Self>, group: &CacheGroup) -> Lookup {
         let finished = CancellationToken::new();
         let (shared, group, guard) = (
             Arc::clone(self),

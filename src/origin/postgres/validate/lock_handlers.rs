@@ -3,7 +3,7 @@
 use postgres_types::Type;
 
 use super::explain::{begin, is_rejection};
-use crate::origin::postgres::error::{PgError, of_statement};
+use crate::origin::postgres::error::{PgError, statement_error};
 use crate::origin::postgres::pool::connections::Connection;
 use crate::origin::postgres::query::one_shot::Parameter;
 use crate::sql_lexer::{Token, tokenize};
@@ -23,7 +23,7 @@ pub(in crate::origin::postgres) async fn warning(
     let parameters: [Parameter<'_>; 1] = [(&names, Type::TEXT_ARRAY)];
     let begin = begin(connection, &[]);
     let rows = connection.rows_after(&begin, include_str!("lock_handlers.sql"), &parameters);
-    let reason = match rows.await.map_err(|error| of_statement(&error)) {
+    let reason = match rows.await.map_err(|error| statement_error(&error)) {
         Ok(rows) => rows.first().map(|row| {
             let function: &str = row.get(0);
             format!(

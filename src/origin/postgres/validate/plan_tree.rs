@@ -31,8 +31,8 @@ impl Expression<'_> {
 }
 
 impl<'a> PlanTree<'a> {
-    pub(super) fn of(explained: &'a Value) -> Self {
-        let (mut nodes, mut pending) = (Vec::new(), vec![(&explained[0]["Plan"], None)]);
+    pub(super) fn from_json(explain_output: &'a Value) -> Self {
+        let (mut nodes, mut pending) = (Vec::new(), vec![(&explain_output[0]["Plan"], None)]);
         while let Some((fields, parent)) = pending.pop() {
             let Some(properties) = fields.as_object() else {
                 continue;
@@ -78,14 +78,16 @@ impl<'a> PlanTree<'a> {
 
     /// Whether a LIMIT or OFFSET above every join applies to rows that the keys select.
     pub(super) fn limits_final_result(&self) -> bool {
-        let is_on_trunk = |node: &Node<'a>| {
-            let inputs = |parent: &Node<'a>| parent.children().filter(|it| !is_subplan(it)).count();
+        let is_above_all_joins = |node: &Node<'a>| {
+            let inputs =
+                |parent: &Node<'a>| parent.children().filter(|child| !is_subplan(child)).count();
             let mut ancestors = self.path(node).skip(1);
-            !self.path(node).any(Node::is_subplan) && ancestors.all(|it| inputs(it) == 1)
+            !self.path(node).any(Node::is_subplan)
+                && ancestors.all(|ancestor| inputs(ancestor) == 1)
         };
         let users = self.nodes.iter().filter(|node| node.uses_keys());
         let mut above_keys = users.flat_map(|node| self.path(node));
-        above_keys.any(|node| node.kind() == "Limit" && is_on_trunk(node))
+        above_keys.any(|node| node.kind() == "Limit" && is_above_all_joins(node))
     }
 }
 
@@ -126,18 +128,27 @@ impl<'a> Node<'a> {
 
     /// The expressions of one property.
     pub(super) fn field(&self, field: &str) -> impl Iterator<Item = &[Token<'a>]> {
-        let matching = self.expressions.iter().filter(move |it| it.field == field);
-        matching.map(|it| it.tokens.as_slice())
+        let matching = self
+            .expressions
+            .iter()
+            .filter(move |expression| expression.field == field);
+        matching.map(|expression| expression.tokens.as_slice())
     }
 
     /// The conditions that every row of the node meets.
     pub(super) fn conjuncts(&self) -> impl Iterator<Item = &[Token<'a>]> {
-        let conditions = self.expressions.iter().filter(|it| it.is_condition());
-        conditions.flat_map(|it| conjuncts(&it.tokens))
+        let conditions = self
+            .expressions
+            .iter()
+            .filter(|expression| expression.is_condition());
+        conditions.flat_map(|expression| conjuncts(&expression.tokens))
     }
 
     fn uses_keys(&self) -> bool {
-        let mut tokens = self.expressions.iter().flat_map(|it| &it.tokens);
+        let mut tokens = self
+            .expressions
+            .iter()
+            .flat_map(|expression| &expression.tokens);
         tokens.any(is_keys)
     }
 
@@ -178,7 +189,7 @@ mod tests {
             (view, false),
         ] {
             let plan = json!([{ "Plan": plan }]);
-            let tree = PlanTree::of(&plan);
+            let tree = PlanTree::from_json(&plan);
             assert_eq!(tree.limits_final_result(), is_limited, "{plan}");
         }
     }
@@ -191,7 +202,7 @@ mod tests {
             json!({"Plan": 7}),
             json!([{"Plan": 7}]),
         ] {
-            assert!(PlanTree::of(&json).nodes.is_empty(), "{json}");
+            assert!(PlanTree::from_json(&json).nodes.is_empty(), "{json}");
         }
     }
 }

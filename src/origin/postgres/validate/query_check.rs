@@ -7,7 +7,7 @@ use super::explain::{explain, explain_as_written, is_rejection};
 use super::plan_tree::PlanTree;
 use super::scans::relations;
 use super::sql_text::has_locking_clause;
-use crate::origin::postgres::error::{Cause, PgError, bad_statement, of_statement};
+use crate::origin::postgres::error::{Cause, PgError, bad_statement, statement_error};
 use crate::origin::postgres::pool::connections::Connection;
 use crate::origin::postgres::query::one_shot::Parameter;
 
@@ -34,21 +34,21 @@ pub(in crate::origin::postgres) async fn check_query(
         )
     };
     // Plan the query on its own first, so that only a complete statement is later embedded in another.
-    let explained = match explain(connection, &[], query, std::slice::from_ref(array)).await {
+    let explain_output = match explain(connection, &[], query, std::slice::from_ref(array)).await {
         // Locking needs the UPDATE privilege, and granting that would not help.
         Err(error) if error.cause == Cause::PermissionDenied && has_locking_clause(query) => {
             return Err(locks_rows());
         }
         result => result?,
     };
-    let plan = PlanTree::of(&explained.plan);
+    let plan = PlanTree::from_json(&explain_output.plan);
     if plan.locks_rows() {
         return Err(locks_rows());
     }
     let reads_partitions = reads_partitions(connection, &plan).await?;
     let reason = batch_dependence(connection, query, array).await?;
     Ok(CheckedQuery {
-        plannable: explained.statement,
+        plannable: explain_output.statement,
         reads_partitions,
         batch_warning: reason.map(|reason| {
             format!(
@@ -71,7 +71,7 @@ async fn batch_dependence(
     let probe = Probe::new(query, key.name());
     let statement = probe.statement.clone();
     match explain_as_written(connection, batch_dependence::SETTINGS, statement).await {
-        Ok(explained) => Ok(probe.dependence(&PlanTree::of(&explained.plan))),
+        Ok(explain_output) => Ok(probe.dependence(&PlanTree::from_json(&explain_output.plan))),
         Err(error) if is_rejection(&error) => Ok(Some(OPAQUE_USE)),
         Err(error) => Err(error),
     }
@@ -88,6 +88,6 @@ async fn reads_partitions(connection: &Connection, plan: &PlanTree<'_>) -> Resul
     let parameters: [Parameter<'_>; 2] =
         [(&schemas, Type::TEXT_ARRAY), (&tables, Type::TEXT_ARRAY)];
     let rows = connection.rows(TEXT, &parameters).await;
-    let rows = rows.map_err(|error| of_statement(&error))?;
+    let rows = rows.map_err(|error| statement_error(&error))?;
     Ok(rows.first().is_some_and(|row| row.get(0)))
 }

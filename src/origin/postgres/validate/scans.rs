@@ -60,7 +60,7 @@ pub(super) fn wasted_rows<'a>(plan: &PlanTree<'a>, scan: &Node<'a>, table_rows: 
 fn varies(tokens: &[Token<'_>], alias: &str) -> bool {
     let is_input =
         |token: &Token<'_>| token.kind == Kind::Parameter || token.is_any(&["InitPlan", "SubPlan"]);
-    tokens.iter().any(is_input) || columns(tokens).iter().any(|it| it.alias != alias)
+    tokens.iter().any(is_input) || columns(tokens).iter().any(|column| column.alias != alias)
 }
 
 /// A column or expression that a scan would need an index on.
@@ -75,11 +75,12 @@ pub(super) struct Operand {
 
 /// The expressions of a scanned table that are compared with the keys or, failing that, with the nearest joined table.
 pub(super) fn compared_operands<'a>(plan: &PlanTree<'a>, scan: &Node<'a>) -> Vec<Operand> {
-    let own = scan.text("Alias");
+    let scan_alias = scan.text("Alias");
     // A join names a partitioned table `t`, and the scans of its partitions `t_1`, `t_2` and so on.
     let is_partition = plan.path(scan).any(|node| node.kind().ends_with("Append"));
-    let parent = own.rsplit_once('_').filter(|_| is_partition);
-    let is_own = |alias: &str| alias == own || parent.is_some_and(|(parent, _)| alias == parent);
+    let parent = scan_alias.rsplit_once('_').filter(|_| is_partition);
+    let is_scan_alias =
+        |alias: &str| alias == scan_alias || parent.is_some_and(|(parent, _)| alias == parent);
     let key_aliases = plan.key_aliases();
     let (mut by_key, mut by_join) = (Vec::new(), Vec::new());
     for node in plan.path(scan) {
@@ -88,24 +89,27 @@ pub(super) fn compared_operands<'a>(plan: &PlanTree<'a>, scan: &Node<'a>) -> Vec
         for [side, other] in sides.flat_map(|[left, right]| [[left, right], [right, left]]) {
             let (inputs, others) = (columns(side), columns(other));
             let is_indexable = !inputs.is_empty()
-                && inputs.iter().all(|it| is_own(&it.alias))
-                && !side.iter().any(|it| is_keys(it) || it.is("ANY"))
-                && !others.iter().any(|it| is_own(&it.alias));
+                && inputs.iter().all(|column| is_scan_alias(&column.alias))
+                && !side.iter().any(|token| is_keys(token) || token.is("ANY"))
+                && !others.iter().any(|column| is_scan_alias(&column.alias));
             let is_key = other.iter().any(is_keys)
-                || others.iter().any(|it| key_aliases.contains(&&*it.alias));
+                || others
+                    .iter()
+                    .any(|column| key_aliases.contains(&&*column.alias));
             if is_indexable && is_key {
                 by_key.push(operand(side));
-            } else if is_indexable && is_nearest_join && varies(other, own) {
+            } else if is_indexable && is_nearest_join && varies(other, scan_alias) {
                 by_join.push(operand(side));
             }
         }
     }
     let mut candidates = if by_key.is_empty() { by_join } else { by_key };
-    candidates.sort_by_key(|it| it.is_cast);
+    candidates.sort_by_key(|candidate| candidate.is_cast);
     let mut operands: Vec<Operand> = Vec::new();
     for candidate in candidates {
-        let is_repeated = |it: &Operand| {
-            it.sql == candidate.sql || (it.column.is_some() && it.column == candidate.column)
+        let is_repeated = |existing: &Operand| {
+            existing.sql == candidate.sql
+                || (existing.column.is_some() && existing.column == candidate.column)
         };
         if !operands.iter().any(is_repeated) {
             operands.push(candidate);

@@ -1,19 +1,19 @@
 //! Detects queries in which several spellings of a key read the same row.
 //!
-//! gcache compares keys byte by byte, so an invalidation removes only the spelling that it names. This is a heuristic: it
-//! recognizes the common ways to convert or collate the keys.
+//! gcache compares keys byte by byte, so an invalidation removes only the spelling that it names. This is a heuristic:
+//! it recognizes the common ways to convert or collate the keys.
 
 use std::collections::BTreeSet;
 
 use postgres_types::Type;
 
 use super::batch_dependence::is_text;
-use super::explain::Explained;
+use super::explain::ExplainOutput;
 use super::expression::{as_column, column_at, columns, equality, is_keys, type_length, type_name};
 use super::plan_tree::PlanTree;
 use super::scans::relation;
 use super::sql_text::References;
-use crate::origin::postgres::error::{PgError, of_catalog};
+use crate::origin::postgres::error::{PgError, catalog_error};
 use crate::origin::postgres::pool::connections::Connection;
 use crate::origin::postgres::query::one_shot::Parameter;
 use crate::sql_lexer::Token;
@@ -30,11 +30,11 @@ pub(super) async fn cause(
     connection: &Connection,
     query: &str,
     key_type: KeyType,
-    explained: &Explained,
+    explain_output: &ExplainOutput,
 ) -> Result<Option<String>, PgError> {
-    let plan = &PlanTree::of(&explained.plan);
-    let mut usage = KeyUsage::of(plan);
-    if explained.hides_keys {
+    let plan = &PlanTree::from_json(&explain_output.plan);
+    let mut usage = KeyUsage::from_plan(plan);
+    if explain_output.hides_keys {
         usage.functions.insert("a function".into());
     }
     let cause = if key_type == KeyType::Text {
@@ -76,7 +76,7 @@ pub(super) struct KeyUsage {
 }
 
 impl KeyUsage {
-    pub(super) fn of(plan: &PlanTree<'_>) -> Self {
+    pub(super) fn from_plan(plan: &PlanTree<'_>) -> Self {
         let aliases = plan.key_aliases();
         let mut usage = Self::default();
         for node in &plan.nodes {
@@ -85,7 +85,7 @@ impl KeyUsage {
             let outputs = node.field("Output").filter(|_| is_input);
             let lookups = node
                 .field("Function Call")
-                .filter(|it| it.iter().any(is_keys));
+                .filter(|call| call.iter().any(is_keys));
             // If the node also compares the unconverted key, conversions cannot match further spellings.
             let mut sides = node
                 .conjuncts()
@@ -101,16 +101,17 @@ impl KeyUsage {
     }
 
     fn add(&mut self, tokens: &[Token<'_>], key_aliases: &[&str], is_exact: bool) {
-        for at in 0..tokens.len() {
-            let is_key_column =
-                column_at(tokens, at).is_some_and(|it| key_aliases.contains(&&*it.alias));
-            if is_key_column || is_keys(&tokens[at]) {
+        for index in 0..tokens.len() {
+            let is_key_column = column_at(tokens, index)
+                .is_some_and(|column| key_aliases.contains(&&*column.alias));
+            if is_key_column || is_keys(&tokens[index]) {
                 let length = if is_key_column { 3 } else { 1 };
                 if !is_exact {
-                    self.add_conversions(&tokens[..at], &tokens[at + length..]);
+                    self.add_conversions(&tokens[..index], &tokens[index + length..]);
                 }
                 let compared = columns(tokens).into_iter();
-                self.compared.extend(compared.map(|it| (it.alias, it.name)));
+                self.compared
+                    .extend(compared.map(|column| (column.alias, column.name)));
             }
         }
     }
@@ -120,8 +121,8 @@ impl KeyUsage {
         while let [outer @ .., open] = before
             && open.is("(")
         {
-            let word = outer.last().filter(|it| it.identifier().is_some());
-            if let Some(function) = word.filter(|it| !it.is_any(&NOT_CONVERSIONS)) {
+            let word = outer.last().filter(|token| token.identifier().is_some());
+            if let Some(function) = word.filter(|token| !token.is_any(&NOT_CONVERSIONS)) {
                 self.functions.insert(format!("{}()", function.text));
             }
             let [close, rest @ ..] = after else { return };
@@ -137,7 +138,10 @@ impl KeyUsage {
                 after = &target[type_length(target)..];
             }
         }
-        if before.last().is_some_and(|it| it.is_any(&["~~*", "~*"])) {
+        if before
+            .last()
+            .is_some_and(|token| token.is_any(&["~~*", "~*"]))
+        {
             self.functions.insert("a case-insensitive match".into());
         }
     }
@@ -152,12 +156,14 @@ async fn lossy_cast(
            SELECT FROM pg_catalog.pg_type t WHERE t.oid = pg_catalog.to_regtype(c.name) AND (t.typtype = 'e' \
              OR t.typbasetype IN ('text'::regtype, 'varchar'::regtype) AND t.typtypmod = -1 AND t.typcollation = 100))";
     let names = casts.iter().map(|name| name.trim_end_matches("[]"));
-    let names: Vec<&str> = names.filter(|it| !is_text(&format!("{it}[]"))).collect();
+    let names: Vec<&str> = names
+        .filter(|name| !is_text(&format!("{name}[]")))
+        .collect();
     if names.is_empty() {
         return Ok(None);
     }
     let rows = connection.rows(TEXT, &[(&names, Type::TEXT_ARRAY)]).await;
-    let rows = rows.map_err(|error| of_catalog(&error))?;
+    let rows = rows.map_err(|error| catalog_error(&error))?;
     Ok(rows.first().map(|row| row.get(0)))
 }
 
@@ -179,16 +185,21 @@ async fn has_inexact_collation(
             continue;
         };
         // A prefix, because the partitions of `t` have the aliases `t_1`, `t_2` and so on.
-        let own = node.text("Alias");
-        let is_own = |alias: &str| own == alias || own.starts_with(&format!("{alias}_"));
-        for (_, name) in usage.compared.iter().filter(|(alias, _)| is_own(alias)) {
+        let scan_alias = node.text("Alias");
+        let is_scan_alias =
+            |alias: &str| scan_alias == alias || scan_alias.starts_with(&format!("{alias}_"));
+        for (_, name) in usage
+            .compared
+            .iter()
+            .filter(|(alias, _)| is_scan_alias(alias))
+        {
             schemas.push(schema);
             tables.push(table);
             names.push(name.as_str());
         }
     }
-    let collations = References::of(query).collations.into_iter();
-    let collations: Vec<String> = collations.map(|it| it.name).collect();
+    let collations = References::parse(query).collations.into_iter();
+    let collations: Vec<String> = collations.map(|collation| collation.name).collect();
     let parameters: [Parameter<'_>; 4] = [
         (&schemas, Type::TEXT_ARRAY),
         (&tables, Type::TEXT_ARRAY),
@@ -196,5 +207,5 @@ async fn has_inexact_collation(
         (&collations, Type::TEXT_ARRAY),
     ];
     let rows = connection.rows(TEXT, &parameters).await;
-    Ok(!rows.map_err(|error| of_catalog(&error))?.is_empty())
+    Ok(!rows.map_err(|error| catalog_error(&error))?.is_empty())
 }

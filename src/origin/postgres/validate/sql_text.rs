@@ -37,13 +37,13 @@ const CLAUSES: [&str; 9] = [
 ];
 
 impl References {
-    pub(in crate::origin::postgres) fn of(sql: &str) -> Self {
+    pub(in crate::origin::postgres) fn parse(sql: &str) -> Self {
         let tokens = tokenize(sql);
-        let mut found = Self::default();
+        let mut references = Self::default();
         let (mut clause, mut outer) = (Clause::Expression, Vec::new());
         let mut expects_relation = false;
-        for (at, token) in tokens.iter().enumerate() {
-            let follows = |text| at > 0 && tokens[at - 1].is(text);
+        for (index, token) in tokens.iter().enumerate() {
+            let follows = |text| index > 0 && tokens[index - 1].is(text);
             let is_from_item = std::mem::take(&mut expects_relation);
             if token.is("(") {
                 outer.push(clause);
@@ -59,7 +59,7 @@ impl References {
                 clause = Clause::Expression;
             } else if follows(".") {
                 // Part of a qualified name, even if it is spelled like a keyword.
-            } else if token.is_any(&CLAUSES) && !tokens.get(at + 1).is_some_and(is_ordinality) {
+            } else if token.is_any(&CLAUSES) && !tokens.get(index + 1).is_some_and(is_ordinality) {
                 clause = Clause::Other;
             } else if token.is_any(&["join", "table"])
                 || (token.is("from") && clause != Clause::Expression && !follows("distinct"))
@@ -67,17 +67,17 @@ impl References {
                 (clause, expects_relation) = (Clause::From, true);
             } else if token.is_any(&[",", "only"]) {
                 expects_relation = clause == Clause::From;
-            } else if let Some((name, rest)) = qualified_name(&tokens[at..]) {
+            } else if let Some((name, rest)) = qualified_name(&tokens[index..]) {
                 if follows("collate") {
-                    found.collations.insert(name);
+                    references.collations.insert(name);
                 } else if rest.first().is_some_and(|next| next.is("(")) {
-                    found.functions.insert(name);
+                    references.functions.insert(name);
                 } else if is_from_item {
-                    found.relations.insert(name);
+                    references.relations.insert(name);
                 }
             }
         }
-        found
+        references
     }
 }
 
@@ -126,11 +126,11 @@ pub(in crate::origin::postgres) fn replace_parameters(
 pub(super) fn inline_ctes(sql: &str) -> String {
     let tokens = tokenize(sql);
     let (mut result, mut copied) = (String::new(), 0);
-    for (at, token) in tokens.iter().enumerate() {
+    for (index, token) in tokens.iter().enumerate() {
         if !token.is("as") {
             continue;
         }
-        let rest = &tokens[at + 1..];
+        let rest = &tokens[index + 1..];
         let is_materialized = rest.first().is_some_and(|next| next.is("materialized"));
         if let [open, first, ..] = &rest[usize::from(is_materialized)..]
             && open.is("(")
@@ -148,20 +148,22 @@ mod tests {
     use super::*;
 
     fn names(names: &BTreeSet<Name>) -> String {
-        let names = names.iter().map(|it| format!("{}.{}", it.schema, it.name));
+        let names = names
+            .iter()
+            .map(|object| format!("{}.{}", object.schema, object.name));
         names.collect::<Vec<_>>().join(" ")
     }
 
     #[test]
     fn only_from_items_count_as_relations() {
-        let found = References::of(
+        let references = References::parse(
             "SELECT x, extract(year FROM y), (SELECT z, w FROM ONLY A) \
              FROM app.f(x, y) WITH ORDINALITY, \"B\" b, (db.s.c JOIN d ON x IS DISTINCT FROM y AND d.order), e \
              WHERE x IN (y, z) AND 'FROM q' = y COLLATE blind ORDER BY x, y",
         );
-        assert_eq!(names(&found.relations), ".B .a .d .e s.c");
-        assert_eq!(names(&found.functions), ".extract .in app.f");
-        assert_eq!(names(&found.collations), ".blind");
+        assert_eq!(names(&references.relations), ".B .a .d .e s.c");
+        assert_eq!(names(&references.functions), ".extract .in app.f");
+        assert_eq!(names(&references.collations), ".blind");
     }
 
     #[test]

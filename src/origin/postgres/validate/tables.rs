@@ -4,7 +4,7 @@ use postgres_types::Type;
 
 use super::plan_tree::PlanTree;
 use super::scans::relations;
-use crate::origin::postgres::error::{PgError, of_catalog};
+use crate::origin::postgres::error::{PgError, catalog_error};
 use crate::origin::postgres::pool::connections::Connection;
 use crate::origin::postgres::query::one_shot::Parameter;
 
@@ -34,7 +34,7 @@ pub(super) struct Table {
 pub(super) async fn tables(
     connection: &Connection,
     plan: &PlanTree<'_>,
-    named: Option<String>,
+    source_table: Option<String>,
 ) -> Result<Vec<Table>, PgError> {
     // As in the planner: rows per page at the last ANALYZE, times the current pages. Before that, 100 bytes per row.
     const TEXT: &str = "SELECT c.oid, n.nspname::text, c.relname::text, \
@@ -57,10 +57,10 @@ pub(super) async fn tables(
     let parameters: [Parameter<'_>; 3] = [
         (&schemas, Type::TEXT_ARRAY),
         (&names, Type::TEXT_ARRAY),
-        (&named, Type::TEXT),
+        (&source_table, Type::TEXT),
     ];
     let rows = connection.rows(TEXT, &parameters).await;
-    let rows = rows.map_err(|error| of_catalog(&error))?;
+    let rows = rows.map_err(|error| catalog_error(&error))?;
     let table = |row: &tokio_postgres::Row| Table {
         oid: row.get(0),
         schema: row.get(1),
@@ -75,13 +75,13 @@ pub(super) async fn tables(
 }
 
 /// Joins the first few names, and counts the rest.
-pub(super) fn listed(mut names: Vec<String>) -> String {
-    let more = names.len().saturating_sub(MAX_NAMED_TABLES);
+pub(super) fn format_names(mut names: Vec<String>) -> String {
+    let omitted_count = names.len().saturating_sub(MAX_NAMED_TABLES);
     names.truncate(MAX_NAMED_TABLES);
     let text = names.join(", ");
-    match more {
+    match omitted_count {
         0 => text,
-        more => format!("{text} and {more} more"),
+        omitted_count => format!("{text} and {omitted_count} more"),
     }
 }
 
@@ -91,8 +91,8 @@ mod tests {
 
     #[test]
     fn a_warning_names_a_few_tables_and_counts_the_rest() {
-        let names = |count: usize| (0..count).map(|at| format!("t{at}")).collect();
-        assert_eq!(listed(names(3)), "t0, t1, t2");
-        assert_eq!(listed(names(5)), "t0, t1, t2 and 2 more");
+        let names = |count: usize| (0..count).map(|index| format!("t{index}")).collect();
+        assert_eq!(format_names(names(3)), "t0, t1, t2");
+        assert_eq!(format_names(names(5)), "t0, t1, t2 and 2 more");
     }
 }

@@ -33,12 +33,15 @@ pub(super) async fn analyze(
 ) -> Result<Analysis, Rejection> {
     let source = &spec.source;
     let entries = entries(spec);
-    let mut names: Vec<_> = entries.iter().map(|it| TableName::of(&it.table)).collect();
+    let mut names: Vec<_> = entries
+        .iter()
+        .map(|entry| TableName::of(&entry.table))
+        .collect();
     if let GroupSource::Table { table, .. } = source {
         names.push(TableName::of(table));
     }
-    let read = locked_relations(session, &without_keys(source)).await?;
-    let mut relations = Relations::read(session, &read, &names).await?;
+    let read_oids = locked_relations(session, &without_keys(source)).await?;
+    let mut relations = Relations::read(session, &read_oids, &names).await?;
     let rules = Definition {
         source,
         entries: &entries,
@@ -46,26 +49,26 @@ pub(super) async fn analyze(
     }
     .rules();
     let rules = rules.map_err(Rejection::Invalid)?;
-    let mut mapped = Vec::new();
+    let mut mapping_oids = Vec::new();
     for mapping in &rules.mappings {
         let table = &entries[mapping.position].table;
-        mapped.push(check_mapping(session, mapping).await.map_err(|error| {
+        mapping_oids.push(check_mapping(session, mapping).await.map_err(|error| {
             let message = format!("the keys query of {table}: {}", error.message);
             PgError::new(error.kind, message).caused_by(error.cause)
         })?);
     }
-    if !mapped.is_empty() {
-        let all = [read.clone(), mapped.concat()].concat();
-        relations = Relations::read(session, &all, &names).await?;
+    if !mapping_oids.is_empty() {
+        let all_oids = [read_oids.clone(), mapping_oids.concat()].concat();
+        relations = Relations::read(session, &all_oids, &names).await?;
     }
     let definition = Definition {
         source,
         entries: &entries,
         relations: &relations,
     };
-    let mut errors = definition.omitted("the group", &read);
-    for (mapping, read) in rules.mappings.iter().zip(&mapped) {
-        errors.extend(definition.check_mapping(mapping.position, read));
+    let mut errors = definition.omitted("the group", &read_oids);
+    for (mapping, read_oids) in rules.mappings.iter().zip(&mapping_oids) {
+        errors.extend(definition.check_mapping(mapping.position, read_oids));
     }
     if !errors.is_empty() {
         return Err(Rejection::Invalid(errors));
@@ -141,11 +144,11 @@ async fn check_mapping(session: Session<'_>, mapping: &Mapping) -> Result<Vec<u3
          FROM (SELECT) AS one LEFT JOIN (\n{query}\n) AS q ON false"
     );
     let rows = session.rows(&text, &[]).await?;
-    let returned: i64 = rows.first().map_or(0, |row| row.get(0));
-    if usize::try_from(returned) != Ok(mapping.parts) {
+    let column_count: i64 = rows.first().map_or(0, |row| row.get(0));
+    if usize::try_from(column_count) != Ok(mapping.parts) {
         let parts = mapping.parts;
         return Err(bad_statement(format!(
-            "it returns {returned} columns; expected {parts}, one for each part of the key"
+            "it returns {column_count} columns; expected {parts}, one for each part of the key"
         )));
     }
     // Check the full statement, so that a result that cannot be cast to a key fails here instead of at run time.
@@ -161,7 +164,10 @@ fn watched_relations(definition: &Definition<'_>) -> BTreeSet<Watched> {
     let followed = definition.covered(|action| *action != FollowAction::Ignore);
     let ignored = definition.covered(|action| *action == FollowAction::Ignore);
     let relations = definition.relations;
-    let children: BTreeSet<u32> = relations.all().flat_map(|it| it.children.clone()).collect();
+    let children: BTreeSet<u32> = relations
+        .all()
+        .flat_map(|relation| relation.children.clone())
+        .collect();
     let mut watched = BTreeSet::from([Watched::Publication]);
     for relation in relations.all() {
         // A REFRESH or TRUNCATE of an ignored table must not reset the group.
@@ -181,22 +187,23 @@ async fn add_dependencies(
     definition: &Definition<'_>,
     watched: &mut BTreeSet<Watched>,
 ) -> Result<Vec<String>, PgError> {
-    let relations = watched.iter().filter_map(|it| match it {
+    let relations = watched.iter().filter_map(|object| match object {
         Watched::Relation(oid) => Some(*oid),
         _ => None,
     });
     let relations: Vec<u32> = relations.collect();
     let mut queries: Vec<&str> = (definition.entries.iter())
-        .filter_map(|it| it.action.query())
+        .filter_map(|entry| entry.action.query())
         .collect();
     if let GroupSource::Query { statement, .. } = definition.source {
         queries.push(statement);
     }
     let functions = queries
         .iter()
-        .flat_map(|query| References::of(query).functions);
-    let (schemas, names): (Vec<String>, Vec<String>) =
-        functions.map(|it| (it.schema, it.name)).unzip();
+        .flat_map(|query| References::parse(query).functions);
+    let (schemas, names): (Vec<String>, Vec<String>) = functions
+        .map(|function| (function.schema, function.name))
+        .unzip();
     let parameters: [Parameter<'_>; 3] = [
         (&relations, Type::OID_ARRAY),
         (&schemas, Type::TEXT_ARRAY),

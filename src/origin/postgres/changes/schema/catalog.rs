@@ -150,7 +150,7 @@ pub(super) struct Membership {
 impl Column {
     /// `None` if its type is not supported as a key.
     pub(super) fn key_column(&self) -> Option<KeyColumn> {
-        KeyColumn::of(&BaseType {
+        KeyColumn::from_base_type(&BaseType {
             oid: self.base.oid,
             name: &self.base.name,
             schema: &self.base.schema,
@@ -206,9 +206,14 @@ impl Relations {
             (&schemas, Type::TEXT_ARRAY),
             (&names, Type::TEXT_ARRAY),
         ];
-        let found = session.documents(include_str!("relations.sql"), &parameters);
-        let found: Vec<Relation> = found.await?;
-        Ok(Self(found.into_iter().map(|it| (it.oid, it)).collect()))
+        let relations = session.documents(include_str!("relations.sql"), &parameters);
+        let relations: Vec<Relation> = relations.await?;
+        Ok(Self(
+            relations
+                .into_iter()
+                .map(|relation| (relation.oid, relation))
+                .collect(),
+        ))
     }
 
     pub(super) fn get(&self, oid: u32) -> Option<&Relation> {
@@ -221,24 +226,28 @@ impl Relations {
 
     /// The relation with the name at `position` in the call of [`read`](Self::read).
     pub(super) fn named(&self, position: usize) -> Option<&Relation> {
-        self.all().find(|it| it.named_at.contains(&position))
+        self.all()
+            .find(|relation| relation.named_at.contains(&position))
     }
 
     /// A relation and its descendants, by OID.
     pub(super) fn tree(&self, root: u32) -> Vec<&Relation> {
-        let (mut found, mut next) = (BTreeSet::new(), vec![root]);
-        while let Some(oid) = next.pop() {
-            if let Some(relation) = self.get(oid).filter(|_| found.insert(oid)) {
-                next.extend(&relation.children);
+        let (mut visited, mut pending) = (BTreeSet::new(), vec![root]);
+        while let Some(oid) = pending.pop() {
+            if let Some(relation) = self.get(oid).filter(|_| visited.insert(oid)) {
+                pending.extend(&relation.children);
             }
         }
-        found.into_iter().filter_map(|oid| self.get(oid)).collect()
+        visited
+            .into_iter()
+            .filter_map(|oid| self.get(oid))
+            .collect()
     }
 
     /// The relations in a [`tree`](Self::tree) that store rows.
     pub(super) fn leaves(&self, root: u32) -> Vec<&Relation> {
         let mut tree = self.tree(root);
-        tree.retain(|it| !matches!(it.kind, Kind::Partitioned | Kind::View));
+        tree.retain(|relation| !matches!(relation.kind, Kind::Partitioned | Kind::View));
         tree
     }
 

@@ -6,7 +6,7 @@ use postgres_types::Type;
 use tokio_postgres::Client;
 
 use super::catalog::QualifiedName;
-use crate::origin::postgres::error::{PgError, of_statement, unavailable};
+use crate::origin::postgres::error::{PgError, statement_error, unavailable};
 use crate::origin::postgres::query::one_shot::Parameter;
 
 /// An object in a group's fingerprint.
@@ -41,8 +41,8 @@ pub(super) async fn read(
             positions.push(position);
             kinds.push(kind);
             oids.push(oid);
-            schemas.push(name.map(|it| it.schema.as_str()));
-            names.push(name.map(|it| it.name.as_str()));
+            schemas.push(name.map(|name| name.schema.as_str()));
+            names.push(name.map(|name| name.name.as_str()));
         }
     }
     let parameters: [Parameter<'_>; 6] = [
@@ -54,7 +54,7 @@ pub(super) async fn read(
         (&publication, Type::TEXT),
     ];
     let rows = client.query_typed(include_str!("fingerprint.sql"), &parameters);
-    let rows = rows.await.map_err(|error| of_statement(&error))?;
+    let rows = rows.await.map_err(|error| statement_error(&error))?;
     let hashes = rows.iter().map(|row| row.get::<_, &str>(0).parse().ok());
     let hashes: Option<Vec<u64>> = hashes.collect();
     let hashes = hashes.filter(|hashes| hashes.len() == groups.len());

@@ -30,7 +30,7 @@ pub(super) enum Identity {
 }
 
 impl Identity {
-    pub(super) fn of(table: &Relation) -> Self {
+    pub(super) fn for_table(table: &Relation) -> Self {
         match table.identity {
             IdentityKind::Default => Self::Default,
             IdentityKind::Nothing => Self::Nothing,
@@ -47,7 +47,7 @@ impl Identity {
     /// published.
     pub(super) fn columns<'a>(&self, table: &'a Relation) -> Option<Vec<&'a str>> {
         let index = match self {
-            Self::Full => return Some(table.columns.iter().map(|it| &*it.name).collect()),
+            Self::Full => return Some(table.columns.iter().map(|column| &*column.name).collect()),
             Self::Nothing => return None,
             Self::Default => table.primary_key()?,
             Self::Index(name) => candidates(table).find(|index| index.name == *name)?,
@@ -96,9 +96,9 @@ impl IdentityChange {
         needed: &BTreeSet<&str>,
         prefers_full: bool,
     ) -> Option<Self> {
-        let previous = Identity::of(table);
+        let previous = Identity::for_table(table);
         let current = previous.columns(table);
-        let has_needed = |columns: &Vec<&str>| needed.iter().all(|it| columns.contains(it));
+        let has_needed = |columns: &Vec<&str>| needed.iter().all(|name| columns.contains(name));
         if current.as_ref().is_some_and(has_needed) {
             return None;
         }
@@ -106,8 +106,8 @@ impl IdentityChange {
         usable.retain(|index| index.is_primary || !prefers_full);
         usable.sort_by_key(|index| (!index.is_primary, index.columns.len()));
         let covers = |index: &&&Index| {
-            let mut wanted = needed.iter().chain(current.iter().flatten());
-            wanted.all(|name| index.columns.iter().any(|it| it == name))
+            let mut required = needed.iter().chain(current.iter().flatten());
+            required.all(|name| index.columns.iter().any(|column| column == name))
         };
         let (next, columns, new_index) = if let Some(index) = usable.iter().find(covers) {
             let next = if index.is_primary {
@@ -126,7 +126,7 @@ impl IdentityChange {
                 let next = Identity::Index(name.clone());
                 (next, columns, Some(NewIndex { name, is_leftover }))
             } else {
-                let all = table.columns.iter().map(|it| it.name.clone());
+                let all = table.columns.iter().map(|column| column.name.clone());
                 (Identity::Full, all.collect(), None)
             }
         };
@@ -163,7 +163,7 @@ impl IdentityChange {
             let index = self.table.sibling(&index.name).sql();
             statements.push(format!("DROP INDEX CONCURRENTLY IF EXISTS {index};"));
         }
-        let columns: Vec<_> = self.columns.iter().map(|it| identifier(it)).collect();
+        let columns: Vec<_> = self.columns.iter().map(|name| identifier(name)).collect();
         statements.push(format!(
             "CREATE UNIQUE INDEX CONCURRENTLY IF NOT EXISTS {} ON {} ({});",
             identifier(&index.name),
@@ -176,7 +176,7 @@ impl IdentityChange {
 
 /// The indexes that PostgreSQL accepts as a replica identity.
 fn candidates(table: &Relation) -> impl Iterator<Item = &Index> {
-    let is_not_null = |name: &String| table.column(name).is_some_and(|it| !it.is_nullable);
+    let is_not_null = |name: &String| table.column(name).is_some_and(|column| !column.is_nullable);
     let indexes = table.indexes.iter();
     indexes.filter(move |index| index.is_usable && index.columns.iter().all(is_not_null))
 }
@@ -191,7 +191,7 @@ fn extended(table: &Relation, needed: &BTreeSet<&str>, unique: &[&str]) -> Optio
     let is_variable = |name: &&&str| {
         table
             .column(name)
-            .is_some_and(|it| !it.base.is_fixed_length)
+            .is_some_and(|column| !column.base.is_fixed_length)
     };
     let fits = added.len() + unique.len() <= MAX_INDEX_COLUMNS
         && columns.clone().filter(is_variable).count() <= 1

@@ -26,10 +26,10 @@ impl OriginState {
     ) -> Result<Vec<Finding>, PgError> {
         let _guard = self.inspecting.lock().await;
         let publication = &self.changes.publication;
-        let is_like_loads = self.changes.url.is_none()
+        let can_use_pool = self.changes.url.is_none()
             && !self.is_pooled
             && self.primary.connections.dialer().wants_primary();
-        if !is_like_loads {
+        if !can_use_pool {
             return Box::pin(self.inspect_as_reader(definition)).await;
         }
         let attempt = |lane| async move {

@@ -69,7 +69,7 @@ impl Missing {
         }
         let mut roots: Vec<_> = needs
             .iter()
-            .filter_map(|it| relations.get(it.table))
+            .filter_map(|need| relations.get(need.table))
             .collect();
         // Order each partitioned table before its partitions, which may also be followed.
         roots.sort_by_cached_key(|root| (Reverse(relations.tree(root.oid).len()), root.oid));
@@ -101,9 +101,11 @@ impl Missing {
         }
         let mut seen = BTreeSet::new();
         problems.retain(|problem| seen.insert(problem.clone()));
-        let more = problems.len().saturating_sub(MAX_PROBLEMS);
+        let omitted_count = problems.len().saturating_sub(MAX_PROBLEMS);
         problems.truncate(MAX_PROBLEMS);
-        problems.extend((more > 0).then(|| format!("{more} more tables have such problems")));
+        problems.extend(
+            (omitted_count > 0).then(|| format!("{omitted_count} more tables have such problems")),
+        );
         problems
     }
 
@@ -155,11 +157,11 @@ impl Missing {
         if publishes_root {
             let identities = leaves.into_iter().filter_map(|(_, change)| change);
             self.steps
-                .extend(Step::of(server, root, identities.collect()));
+                .extend(Step::for_table(server, root, identities.collect()));
         } else {
             for (leaf, change) in leaves {
                 self.steps
-                    .extend(Step::of(server, leaf, change.into_iter().collect()));
+                    .extend(Step::for_table(server, leaf, change.into_iter().collect()));
             }
         }
     }
@@ -167,7 +169,11 @@ impl Missing {
 
 impl Step {
     /// `None` if there is nothing to do.
-    fn of(server: &Server, table: &Relation, identities: Vec<IdentityChange>) -> Option<Self> {
+    fn for_table(
+        server: &Server,
+        table: &Relation,
+        identities: Vec<IdentityChange>,
+    ) -> Option<Self> {
         let publication = identifier(&server.publication_name);
         let mut problems = Vec::new();
         let mut publish = None;
@@ -179,7 +185,7 @@ impl Step {
             problems.push(format!("is not in the publication {publication}"));
         }
         if !identities.is_empty() {
-            problems.push(match Identity::of(table).columns(table) {
+            problems.push(match Identity::for_table(table).columns(table) {
                 None => "has no usable replica identity".to_owned(),
                 Some(_) => "has a replica identity that omits a followed column".to_owned(),
             });
@@ -205,7 +211,9 @@ impl Step {
 
     pub(super) fn identity_statements(&self) -> Vec<String> {
         let changes = self.identities.iter();
-        changes.map(|it| it.next.statement(&it.table)).collect()
+        changes
+            .map(|change| change.next.statement(&change.table))
+            .collect()
     }
 
     fn message(&self) -> String {
@@ -237,10 +245,10 @@ fn new_partition_warning(
     root: &Relation,
     leaves: &[(&Relation, Option<IdentityChange>)],
 ) -> Option<String> {
-    let is_special = |(leaf, change): &(&Relation, Option<IdentityChange>)| {
+    let has_custom_identity = |(leaf, change): &(&Relation, Option<IdentityChange>)| {
         let identity = change
             .as_ref()
-            .map_or_else(|| Identity::of(leaf), |it| it.next.clone());
+            .map_or_else(|| Identity::for_table(leaf), |change| change.next.clone());
         identity != Identity::Default
     };
     let table = &root.table;
@@ -250,7 +258,7 @@ fn new_partition_warning(
              new partition until it gets a replica identity; publish the partitions instead"
         ));
     }
-    (root.primary_key().is_none() || leaves.iter().any(is_special)).then(|| {
+    (root.primary_key().is_none() || leaves.iter().any(has_custom_identity)).then(|| {
         format!(
             "a new partition of {table} does not inherit the replica identity of the others; run `gcache changes \
              sql` after adding one, or the group is behind"
@@ -268,15 +276,15 @@ fn check_leaf(
     let table = &leaf.table;
     for membership in &leaf.memberships {
         let name = identifier(&membership.publication);
-        let is_ours = membership.publication == server.publication_name;
-        if is_ours && (membership.is_filtered || membership.has_column_list) {
-            let what = if membership.is_filtered {
+        let is_gcache_publication = membership.publication == server.publication_name;
+        if is_gcache_publication && (membership.is_filtered || membership.has_column_list) {
+            let restriction = if membership.is_filtered {
                 "row filter"
             } else {
                 "column list"
             };
             return Err(format!(
-                "the publication {name} has a {what} for {table}, but gcache needs whole tables; \
+                "the publication {name} has a {restriction} for {table}, but gcache needs whole tables; \
                  {OTHER_PUBLICATION}, or drop the table from the publication and use `gcache changes sql`"
             ));
         }
@@ -317,7 +325,7 @@ fn check_generated_identity(
     let table = &leaf.table;
     let identity: Vec<&str> = match change {
         Some(change) => change.columns.iter().map(String::as_str).collect(),
-        None => Identity::of(leaf).columns(leaf).unwrap_or_default(),
+        None => Identity::for_table(leaf).columns(leaf).unwrap_or_default(),
     };
     let find = |kind: Generated| {
         let mut columns = identity.iter().filter_map(|name| leaf.column(name));
@@ -334,15 +342,16 @@ fn check_generated_identity(
     let Some(column) = find(Generated::Stored) else {
         return Ok(());
     };
-    let ours = server
+    let gcache_publication = server
         .publication
         .iter()
-        .filter(|it| !it.has_generated_columns);
+        .filter(|publication| !publication.has_generated_columns);
     let others = leaf.memberships.iter();
-    let others =
-        others.filter(|it| change.is_some() && it.needs_identity && !it.has_generated_columns);
-    let mut names =
-        (ours.map(|_| &server.publication_name)).chain(others.map(|it| &it.publication));
+    let others = others.filter(|membership| {
+        change.is_some() && membership.needs_identity && !membership.has_generated_columns
+    });
+    let mut names = (gcache_publication.map(|_| &server.publication_name))
+        .chain(others.map(|membership| &membership.publication));
     names.next().map(|name| identifier(name)).map_or(Ok(()), |name| {
         Err(format!(
             "the replica identity that {table} needs has the generated column {column}, which the publication {name} \

@@ -40,9 +40,9 @@ pub(super) struct RecordedIdentity {
 
 impl Record {
     /// Reads the record from the publication's comment. A comment without a valid record is kept as the user's comment.
-    pub(super) fn of(server: &Server) -> Self {
+    pub(super) fn from_server(server: &Server) -> Self {
         let publication = server.publication.as_ref();
-        let comment = publication.and_then(|it| it.comment.as_deref());
+        let comment = publication.and_then(|publication| publication.comment.as_deref());
         comment.map(Self::parse).unwrap_or_default()
     }
 
@@ -78,7 +78,7 @@ impl Record {
                 let position = self
                     .identities
                     .iter()
-                    .position(|it| it.table == change.table);
+                    .position(|identity| identity.table == change.table);
                 let position = position.unwrap_or_else(|| {
                     self.identities.push(RecordedIdentity {
                         table: change.table.clone(),
@@ -96,12 +96,14 @@ impl Record {
     }
 
     pub(super) fn identity(&self, table: &QualifiedName) -> Option<&RecordedIdentity> {
-        self.identities.iter().find(|it| it.table == *table)
+        self.identities
+            .iter()
+            .find(|identity| identity.table == *table)
     }
 
     /// The distinct tables that were changed.
     pub(super) fn tables(&self) -> impl Iterator<Item = &QualifiedName> {
-        let identities = self.identities.iter().map(|it| &it.table);
+        let identities = self.identities.iter().map(|identity| &identity.table);
         let tables: BTreeSet<_> = self.published.iter().chain(identities).collect();
         tables.into_iter()
     }

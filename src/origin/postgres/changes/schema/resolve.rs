@@ -102,7 +102,9 @@ pub(crate) async fn writers(
     group: &ResolvedGroup,
 ) -> Result<Writers, FollowError> {
     let relations = group.relations();
-    Writers::default().with_writers_of(client, &relations).await
+    Writers::default()
+        .with_table_writers(client, &relations)
+        .await
 }
 
 /// Runs a mapping query for `inputs` and returns the distinct keys. Uses a transaction, like [`resolve`].
@@ -115,9 +117,11 @@ pub(crate) async fn run_mapping(
     mapping: u16,
     inputs: &[Bytes],
 ) -> Result<Vec<Bytes>, FollowError> {
-    let Some(found) = group.mappings.get(usize::from(mapping)) else {
+    let Some(mapping_query) = group.mappings.get(usize::from(mapping)) else {
         let reason = format!("the group has no mapping {mapping}");
         return Err(FollowError::Unsupported(reason));
     };
-    Ok(found.run(Session::Dedicated(client), inputs).await?)
+    Ok(mapping_query
+        .run(Session::Dedicated(client), inputs)
+        .await?)
 }

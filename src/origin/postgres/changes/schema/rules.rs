@@ -33,9 +33,10 @@ impl Definition<'_> {
     pub(super) fn rules(&self) -> Result<Rules, Vec<String>> {
         let key = self.key_formats().map_err(|error| vec![error])?;
         let mut rules = Rules::default();
-        let errors = (0..self.entries.len()).filter_map(|at| self.add(&mut rules, at, &key).err());
+        let errors =
+            (0..self.entries.len()).filter_map(|index| self.add(&mut rules, index, &key).err());
         let mut errors: Vec<String> = errors.collect();
-        errors.extend(self.check_own_key().err());
+        errors.extend(self.check_source_key().err());
         if errors.is_empty() {
             Ok(rules)
         } else {
@@ -45,7 +46,7 @@ impl Definition<'_> {
 
     /// Returns an error for each table that `reader` reads and no entry covers. `read_oids` are the relations that it
     /// locks.
-    pub(super) fn omitted(&self, reader: &str, read: &[u32]) -> Vec<String> {
+    pub(super) fn omitted(&self, reader: &str, read_oids: &[u32]) -> Vec<String> {
         let covered = self.covered(|_| true);
         let is_omitted = |table: &&Relation| {
             let leaves = self.relations.leaves(table.oid);
@@ -53,9 +54,9 @@ impl Definition<'_> {
             !covered.contains(&table.oid)
                 && (is_empty_root || leaves.iter().any(|leaf| !covered.contains(&leaf.oid)))
         };
-        let tables = read.iter().filter_map(|oid| self.relations.get(*oid));
+        let tables = read_oids.iter().filter_map(|oid| self.relations.get(*oid));
         let omitted: Vec<&Relation> = tables.filter(is_omitted).collect();
-        let children: BTreeSet<&u32> = omitted.iter().flat_map(|it| &it.children).collect();
+        let children: BTreeSet<&u32> = omitted.iter().flat_map(|table| &table.children).collect();
         let roots = omitted
             .iter()
             .filter(|table| !children.contains(&table.oid));
@@ -77,19 +78,19 @@ impl Definition<'_> {
     }
 
     /// Checks the tables that the mapping query of the entry at `position` reads.
-    pub(super) fn check_mapping(&self, position: usize, read: &[u32]) -> Vec<String> {
+    pub(super) fn check_mapping(&self, position: usize, read_oids: &[u32]) -> Vec<String> {
         let name = &self.entries[position].table;
-        let mut errors = self.omitted(&format!("the keys query of {name}"), read);
+        let mut errors = self.omitted(&format!("the keys query of {name}"), read_oids);
         // The query runs after the change, so it cannot find the row's old keys.
         let direct = self
             .covered(|action| matches!(action, FollowAction::Keys { .. } | FollowAction::Reset));
-        let own = self.relations.named(position);
-        let own = own
+        let entry_tables = self.relations.named(position);
+        let entry_tables = entry_tables
             .map(|table| self.relations.tree(table.oid))
             .unwrap_or_default();
-        if own
+        if entry_tables
             .iter()
-            .any(|it| read.contains(&it.oid) && !direct.contains(&it.oid))
+            .any(|table| read_oids.contains(&table.oid) && !direct.contains(&table.oid))
         {
             errors.push(format!(
                 "the keys query of {name} reads {name} itself, so it cannot find the keys of a deleted or changed \
@@ -103,13 +104,13 @@ impl Definition<'_> {
     pub(super) fn covered(&self, is_selected: impl Fn(&FollowAction) -> bool) -> BTreeSet<u32> {
         let entries = self.entries.iter().enumerate();
         let selected = entries.filter(|(_, entry)| is_selected(&entry.action));
-        let tables = selected.filter_map(|(at, _)| self.relations.named(at));
+        let tables = selected.filter_map(|(index, _)| self.relations.named(index));
         let trees = tables.flat_map(|table| self.relations.tree(table.oid));
         trees.map(|table| table.oid).collect()
     }
 
     /// A table group's table or view, and its key columns.
-    fn own_table(&self) -> Option<(&Relation, &[String])> {
+    fn source_table(&self) -> Option<(&Relation, &[String])> {
         let GroupSource::Table { key_columns, .. } = self.source else {
             return None;
         };
@@ -118,7 +119,7 @@ impl Definition<'_> {
 
     /// The format of each part of the group's key.
     fn key_formats(&self) -> Result<Vec<KeyFormat>, String> {
-        match (self.source, self.own_table()) {
+        match (self.source, self.source_table()) {
             (GroupSource::Query { key_type, .. }, _) => Ok(vec![KeyFormat::Plain(*key_type)]),
             (GroupSource::Table { table, .. }, None) => {
                 Err(format!("the table {table} does not exist"))
@@ -131,8 +132,8 @@ impl Definition<'_> {
     }
 
     /// Checks that if a table group follows its source table by columns, these are its key columns.
-    fn check_own_key(&self) -> Result<(), String> {
-        let Some((table, key)) = self.own_table() else {
+    fn check_source_key(&self) -> Result<(), String> {
+        let Some((table, key)) = self.source_table() else {
             return Ok(());
         };
         let by_key = self.covered(|action| match action {
@@ -167,10 +168,12 @@ impl Definition<'_> {
             FollowAction::Ignore => return Ok(()),
             FollowAction::Reset => RuleAction::Reset,
             FollowAction::Keys { columns } => {
-                let own = self.own_table();
-                let is_own = own.is_some_and(|(own, key)| own.oid == table.oid && key == columns);
+                let source = self.source_table();
+                let is_source_key =
+                    source.is_some_and(|(source, key)| source.oid == table.oid && key == columns);
                 let parts = columns.iter().zip(key);
-                let parts = parts.map(|(name, format)| key_part(table, name, *format, is_own));
+                let parts =
+                    parts.map(|(name, format)| key_part(table, name, *format, is_source_key));
                 let columns = parts.collect::<Result<_, _>>()?;
                 RuleAction::Key { columns }
             }
@@ -232,9 +235,9 @@ fn column<'a>(table: &'a Relation, name: &str) -> Result<&'a Column, String> {
 
 fn key_column(table: &Relation, column: &Column) -> Result<KeyColumn, String> {
     column.key_column().ok_or_else(|| {
-        let (table, name, of) = (&table.table, spelling(&column.name), &column.base.name);
+        let (table, name, type_name) = (&table.table, spelling(&column.name), &column.base.name);
         format!(
-            "the column {name} of {table} has type {of}, but a key must be {SUPPORTED}; add a keys query that \
+            "the column {name} of {table} has type {type_name}, but a key must be {SUPPORTED}; add a keys query that \
              converts it"
         )
     })
@@ -248,13 +251,13 @@ fn key_part(
     table: &Relation,
     name: &str,
     key: KeyFormat,
-    is_own: bool,
+    is_source_key: bool,
 ) -> Result<RuleColumn, String> {
     let column = column(table, name)?;
-    let found = key_column(table, column)?;
-    let format = found.format();
+    let key_column_type = key_column(table, column)?;
+    let format = key_column_type.format();
     let subject = format!("the column {} of {}", spelling(name), table.table);
-    let inexact = if matches!(found, KeyColumn::Citext { .. }) {
+    let inexact = if matches!(key_column_type, KeyColumn::Citext { .. }) {
         Some("is citext")
     } else if !column.is_deterministic {
         Some("has a nondeterministic collation")
@@ -262,7 +265,7 @@ fn key_part(
         (format == KeyFormat::Char && key != format)
             .then_some("is char(n), which ignores trailing spaces")
     };
-    if let Some(reason) = inexact.filter(|_| !is_own) {
+    if let Some(reason) = inexact.filter(|_| !is_source_key) {
         return Err(format!(
             "{subject} {reason}, so a change cannot name every spelling of its key; use a table group, or follow \
              the table with reset = true"

@@ -110,7 +110,7 @@ pub(super) fn setup(server: &Server, missing: &Missing) -> String {
     if let Some(create) = &missing.create_publication {
         script.atomic(&[ignoring("duplicate_object", create)]);
     }
-    let record = Record::of(server).after(server, missing);
+    let record = Record::from_server(server).after(server, missing);
     script.line(&record.statement(&server.publication_name));
     let indexes: Vec<_> = missing
         .steps
@@ -139,7 +139,8 @@ fn statements(step: &Step, record: &Record) -> Vec<String> {
     for change in &step.identities {
         // An index that an earlier script created for the previous identity is no longer needed.
         if let Identity::Index(name) = &change.previous
-            && (record.identity(&change.table)).is_some_and(|it| it.indexes.contains(name))
+            && (record.identity(&change.table))
+                .is_some_and(|recorded| recorded.indexes.contains(name))
         {
             let index = change.table.sibling(name).sql();
             statements.push(format!("DROP INDEX IF EXISTS {index};"));
@@ -162,21 +163,21 @@ fn migration_notes(server: &Server, missing: &Missing) -> Vec<String> {
             identifier(&server.publication_name)
         ));
     }
-    if changes().any(|it| matches!(it.next, Identity::Index(_))) {
+    if changes().any(|change| matches!(change.next, Identity::Index(_))) {
         notes.push(
             "dropping an index named in USING INDEX below, or one of its columns, also removes the replica identity. \
              Its columns must stay NOT NULL"
                 .to_owned(),
         );
     }
-    if changes().any(|it| it.new_index.is_some()) {
+    if changes().any(|change| change.new_index.is_some()) {
         notes.push(
             "with an additional unique index, concurrent INSERT ... ON CONFLICT statements for the same new row can \
              fail with a unique violation. --full-identity avoids the index, at the cost of more WAL"
                 .to_owned(),
         );
     }
-    if changes().any(|it| it.next == Identity::Full) {
+    if changes().any(|change| change.next == Identity::Full) {
         notes.push(
             "REPLICA IDENTITY FULL logs the whole old row, which about doubles the WAL of an UPDATE. UPDATE and DELETE \
              fail on such a table if a publication later lists its columns or, from PostgreSQL 18, if it gets a \

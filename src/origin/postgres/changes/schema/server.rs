@@ -71,9 +71,9 @@ impl Server {
         role: Option<&str>,
     ) -> Result<Self, PgError> {
         let parameters: [Parameter<'_>; 2] = [(&publication, Type::TEXT), (&role, Type::TEXT)];
-        let found = session.documents(include_str!("server.sql"), &parameters);
-        let found: Option<Self> = found.await?.pop();
-        let mut server = found.ok_or_else(|| unavailable("the server reported no settings"))?;
+        let documents = session.documents(include_str!("server.sql"), &parameters);
+        let server: Option<Self> = documents.await?.pop();
+        let mut server = server.ok_or_else(|| unavailable("the server reported no settings"))?;
         if server.version < MIN_VERSION {
             return Err(bad_statement(format!(
                 "follow needs PostgreSQL 15 or later, but the server runs version {}",
@@ -123,7 +123,7 @@ impl Server {
                 "wal_level is {level}, but follow needs logical; {remedy}"
             ));
         }
-        for (setting, what, capacity) in [
+        for (setting, resource, capacity) in [
             ("max_replication_slots", "replication slots", &self.slots),
             ("max_wal_senders", "WAL senders", &self.senders),
         ] {
@@ -132,7 +132,7 @@ impl Server {
                 let value = (capacity.used + NEEDED_SLOTS).to_string();
                 let remedy = self.change_setting(setting, &value);
                 errors.push(format!(
-                    "follow needs {NEEDED_SLOTS} free {what}, but the server has {free}; {remedy}"
+                    "follow needs {NEEDED_SLOTS} free {resource}, but the server has {free}; {remedy}"
                 ));
             }
         }
@@ -158,7 +158,7 @@ impl Server {
         if self
             .publication
             .as_ref()
-            .is_some_and(|it| it.has_all_tables)
+            .is_some_and(|publication| publication.has_all_tables)
         {
             warnings.push(format!(
                 "the publication {} is FOR ALL TABLES, so gcache receives every change, and UPDATE and DELETE fail \

@@ -7,7 +7,7 @@ use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 use tokio_postgres::{Client, Row};
 
-use crate::origin::postgres::error::{PgError, of_statement, unavailable};
+use crate::origin::postgres::error::{PgError, statement_error, unavailable};
 use crate::origin::postgres::pool::connections::Connection;
 use crate::origin::postgres::query::one_shot::Parameter;
 
@@ -26,7 +26,7 @@ pub(super) enum Session<'a> {
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Extra time beyond a statement's timeout, for the server to report the timeout.
-const GRACE: Duration = Duration::from_secs(5);
+const GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 impl Session<'_> {
     /// Runs a statement that reads the catalog. Cancel-safe.
@@ -70,9 +70,13 @@ impl Session<'_> {
         if !matches!(self, Self::Load(_)) {
             begin.push_str("; SET LOCAL lock_timeout = '1s'");
         }
-        let rows = timeout(limit + GRACE, self.transaction(&begin, text, parameters)).await;
+        let rows = timeout(
+            limit + GRACE_PERIOD,
+            self.transaction(&begin, text, parameters),
+        )
+        .await;
         let rows = rows.map_err(|_| unavailable("the database did not respond in time"))?;
-        rows.map_err(|error| of_statement(&error))
+        rows.map_err(|error| statement_error(&error))
     }
 
     async fn transaction(
@@ -86,13 +90,15 @@ impl Session<'_> {
                 connection.rows_after(begin, text, parameters).await
             }
             Self::Dedicated(client) => {
-                let (begun, rows, ended) = join3(
+                let (begin_result, rows, commit_result) = join3(
                     client.batch_execute(begin),
                     client.query_typed(text, parameters),
                     client.batch_execute("COMMIT"),
                 )
                 .await;
-                begun.and(rows).and_then(|rows| ended.map(|()| rows))
+                begin_result
+                    .and(rows)
+                    .and_then(|rows| commit_result.map(|()| rows))
             }
         }
     }

@@ -66,7 +66,7 @@ impl Setup {
 }
 
 /// The combined prerequisites of several groups.
-struct Survey {
+struct Prerequisites {
     groups: Vec<Readiness>,
     missing: Missing,
     warnings: BTreeSet<String>,
@@ -123,12 +123,12 @@ impl Catalog {
         let connection = self.connection().await?;
         let session = Session::Command(&connection);
         let server = read_server(session, options).await?;
-        let mut record = Record::of(&server);
-        let mut only = None;
+        let mut record = Record::from_server(&server);
+        let mut selected_tables = None;
         if let Some(specs) = specs {
             let survey = survey(session, &server, specs, options).await?;
             record = record.after(&server, &survey.missing);
-            only = Some(followed_tables(session, specs).await?);
+            selected_tables = Some(followed_tables(session, specs).await?);
         }
         let names = record.tables().map(|table| TableName {
             schema: Some(table.schema.clone()),
@@ -139,7 +139,7 @@ impl Catalog {
             relations: &Relations::read(session, &[], &names).await?,
             server: &server,
             record: &record,
-            only: only.as_ref(),
+            selected_tables: selected_tables.as_ref(),
         };
         Ok(undo.script())
     }
@@ -154,7 +154,7 @@ async fn survey(
     server: &Server,
     specs: &[&GroupDefinition],
     options: &SetupOptions,
-) -> Result<Survey, PgError> {
+) -> Result<Prerequisites, PgError> {
     let prefers_full = options.prefers_full_identity;
     let (mut relations, mut needs) = (Relations::default(), Vec::new());
     let (mut groups, mut warnings) = (Vec::new(), BTreeSet::new());
@@ -194,13 +194,13 @@ async fn survey(
         let reason = missing.problems(server).join("\n");
         for group in groups
             .iter_mut()
-            .filter(|it| **it == Readiness::NeedsScript)
+            .filter(|group| **group == Readiness::NeedsScript)
         {
             *group = Readiness::Unsupported(reason.clone());
         }
         missing = Missing::default();
     }
-    Ok(Survey {
+    Ok(Prerequisites {
         groups,
         missing,
         warnings,
@@ -217,5 +217,5 @@ async fn followed_tables(
     let relations = Relations::read(session, &[], &names).await?;
     let roots = (0..names.len()).filter_map(|position| relations.named(position));
     let tables = roots.flat_map(|root| relations.tree(root.oid));
-    Ok(tables.map(|it| it.table.clone()).collect())
+    Ok(tables.map(|relation| relation.table.clone()).collect())
 }

@@ -16,34 +16,48 @@ pub(super) struct Undo<'a> {
     /// The recorded tables that still exist.
     pub(super) relations: &'a Relations,
     /// Restricts the script to these tables. The publication and the role's grant are removed with the last table.
-    pub(super) only: Option<&'a BTreeSet<QualifiedName>>,
+    pub(super) selected_tables: Option<&'a BTreeSet<QualifiedName>>,
 }
 
 impl Undo<'_> {
     /// The script; empty if there is nothing to reverse.
     pub(super) fn script(&self) -> String {
         let publication = &self.server.publication_name;
-        let existing: BTreeMap<_, _> = self.relations.all().map(|it| (&it.table, it)).collect();
+        let existing: BTreeMap<_, _> = self
+            .relations
+            .all()
+            .map(|relation| (&relation.table, relation))
+            .collect();
         let is_kept = |table: &QualifiedName| {
-            existing.contains_key(table) && self.only.is_some_and(|only| !only.contains(table))
+            existing.contains_key(table)
+                && self
+                    .selected_tables
+                    .is_some_and(|tables| !tables.contains(table))
         };
-        let mut rest = self.record.clone();
-        rest.published.retain(is_kept);
-        rest.identities.retain(|it| is_kept(&it.table));
+        let mut remaining_record = self.record.clone();
+        remaining_record.published.retain(is_kept);
+        remaining_record
+            .identities
+            .retain(|identity| is_kept(&identity.table));
         let unpublished = self.record.published.iter().filter(|table| !is_kept(table));
         let unpublished = unpublished.filter_map(|table| existing.get(table));
-        let mut unpublished: BTreeSet<u32> = unpublished.map(|it| it.oid).collect();
-        let listed = self.server.publication.iter().flat_map(|it| &it.tables);
-        let is_last = !rest.has_tables()
-            && (self.only.is_none() || listed.clone().all(|oid| unpublished.contains(oid)));
+        let mut unpublished: BTreeSet<u32> = unpublished.map(|relation| relation.oid).collect();
+        let listed = self
+            .server
+            .publication
+            .iter()
+            .flat_map(|publication| &publication.tables);
+        let is_last = !remaining_record.has_tables()
+            && (self.selected_tables.is_none()
+                || listed.clone().all(|oid| unpublished.contains(oid)));
         let drops_publication = is_last && self.record.created_publication;
         if drops_publication {
             unpublished.extend(listed);
         }
         if is_last {
-            (rest.created_publication, rest.roles) = (false, Vec::new());
+            (remaining_record.created_publication, remaining_record.roles) = (false, Vec::new());
         }
-        if rest == *self.record {
+        if remaining_record == *self.record {
             return String::new();
         }
         let mut script = Script::default();
@@ -51,14 +65,21 @@ impl Undo<'_> {
             "Reverses `gcache changes sql`. Remove `follow` from the groups first, then run it with psql as the \
              owner of the tables.",
         );
-        for table in self.record.tables().filter(|it| !existing.contains_key(it)) {
+        for table in self
+            .record
+            .tables()
+            .filter(|table| !existing.contains_key(table))
+        {
             script.section(&format!(
                 "Skipped {table}, which no longer exists. If it was renamed, check its publications and replica identity."
             ));
         }
         script.limit_lock_waits();
         // Ancestors first: a partition stays published as long as an ancestor is.
-        let mut tables: Vec<_> = existing.values().filter(|it| !is_kept(&it.table)).collect();
+        let mut tables: Vec<_> = existing
+            .values()
+            .filter(|relation| !is_kept(&relation.table))
+            .collect();
         tables.sort_by_key(|table| table.ancestors.len());
         for table in tables {
             self.restore(&mut script, table, &unpublished);
@@ -68,7 +89,7 @@ impl Undo<'_> {
             let name = identifier(publication);
             script.line(&format!("DROP PUBLICATION IF EXISTS {name};"));
         } else {
-            script.line(&rest.statement(publication));
+            script.line(&remaining_record.statement(publication));
         }
         for role in self.record.roles.iter().filter(|_| is_last) {
             script.section("Skip this if the role still follows another database on this server.");
@@ -99,14 +120,16 @@ impl Undo<'_> {
         }
         if let Some(recorded) = self.record.identity(&table.table) {
             let original = original(table, recorded);
-            let mut remaining = table.memberships.iter().filter(|it| {
-                let is_removed = it.publication == *publication
-                    && it.through.is_some_and(|oid| unpublished.contains(&oid));
-                it.needs_identity && !is_removed
+            let mut remaining = table.memberships.iter().filter(|membership| {
+                let is_removed = membership.publication == *publication
+                    && membership
+                        .through
+                        .is_some_and(|oid| unpublished.contains(&oid));
+                membership.needs_identity && !is_removed
             });
             // A row filter may rely on a column that the original identity lacks.
             let is_usable = original.columns(table).is_some();
-            if let Some(other) = remaining.find(|it| !is_usable || it.is_filtered) {
+            if let Some(other) = remaining.find(|membership| !is_usable || membership.is_filtered) {
                 script.comment(&format!(
                     "{} keeps its replica identity: the publication {} may need it for UPDATE and DELETE.",
                     table.table,

@@ -7,7 +7,7 @@ use postgres_types::Type;
 use tokio_postgres::Client;
 
 use super::error::FollowError;
-use crate::origin::postgres::error::of_statement;
+use crate::origin::postgres::error::statement_error;
 use crate::origin::postgres::query::one_shot::Parameter;
 
 /// The transactions with a write lock on a relation in `$1`, a virtual ID in `$2` or an ID in `$3`. A prepared
@@ -46,10 +46,10 @@ impl Writers {
     /// # Errors
     /// The database is unavailable.
     pub(crate) async fn remaining(&self, client: &Client) -> Result<Self, FollowError> {
-        self.with_writers_of(client, &[]).await
+        self.with_table_writers(client, &[]).await
     }
 
-    pub(super) async fn with_writers_of(
+    pub(super) async fn with_table_writers(
         &self,
         client: &Client,
         relations: &[u32],
@@ -60,7 +60,7 @@ impl Writers {
             (&self.ids, Type::TEXT_ARRAY),
         ];
         let rows = client.query_typed(WRITERS, &parameters).await;
-        let rows = rows.map_err(|error| of_statement(&error))?;
+        let rows = rows.map_err(|error| statement_error(&error))?;
         let writers = rows.first().map(|row| Self {
             virtual_ids: row.get(0),
             ids: row.get(1),

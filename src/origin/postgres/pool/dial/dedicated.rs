@@ -34,7 +34,7 @@ pub(in crate::origin::postgres) enum Purpose {
 impl Dialer {
     /// Whether the URL accepts only a primary.
     pub(in crate::origin::postgres) fn wants_primary(&self) -> bool {
-        self.0.address.wanted == TargetRole::Primary
+        self.0.address.target_role == TargetRole::Primary
     }
 
     /// Logs in to the primary with one of `permits`, without a pooler. A failure is not logged and does not affect the
@@ -46,7 +46,7 @@ impl Dialer {
     ) -> Result<Opened, ConnectError> {
         let pool = &self.0;
         let mut address = pool.address.clone();
-        address.wanted = TargetRole::Primary;
+        address.target_role = TargetRole::Primary;
         let dialer = Self(Arc::new(DialerState {
             address,
             tls: pool.tls.clone(),
@@ -57,7 +57,7 @@ impl Dialer {
             permits: permits.clone(),
             role: pool.role.clone(),
             purpose,
-            accepted: Mutex::new(*pool.accepted.lock()),
+            accepted_at: Mutex::new(*pool.accepted_at.lock()),
             // The pool compares the timelines of the hosts.
             first_check: OnceCell::new_with(Some(())),
             first_check_starts: AtomicU32::new(0),

@@ -18,12 +18,12 @@ pub(in crate::origin::postgres) const STANDBY_TIMELINE: &str = "greatest( \
      (pg_catalog.pg_control_checkpoint()).timeline_id)::int4";
 
 /// A primary's system identifier and timeline; `None` on a standby.
-pub(in crate::origin::postgres) async fn of_primary(client: &Client) -> Option<History> {
+pub(in crate::origin::postgres) async fn read_primary(client: &Client) -> Option<History> {
     query(client, PRIMARY).await
 }
 
 /// A standby's system identifier and timeline.
-pub(super) async fn of_standby(client: &Client) -> Option<History> {
+pub(super) async fn read_standby(client: &Client) -> Option<History> {
     let text =
         format!("SELECT (pg_catalog.pg_control_system()).system_identifier, {STANDBY_TIMELINE}");
     query(client, &text).await

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
-use super::resolve::resolved;
+use super::resolve::resolve_endpoints;
 // A cycle: this file adds methods to the parent module's types.
 use super::{Dialer, DialerState};
 use crate::config;
@@ -101,13 +101,13 @@ impl DialerState {
 
     /// Logs in, which records the timeline, and disconnects. Failures are ignored.
     async fn check_host(&self, host: usize, limit: Duration) {
-        let endpoints = resolved(&self.address.endpoints[host..=host]).await;
+        let endpoints = resolve_endpoints(&self.address.endpoints[host..=host]).await;
         // The node's share applies per server, so this connection uses none of the primary's permits.
         let permit = Arc::new(Permits::new(1).take().await);
         for (_, endpoint) in endpoints.unwrap_or_default() {
             match self.log_in_at(host, &endpoint, &permit, limit).await {
                 Ok(opened) => return opened.close().await,
-                Err(refusal) => tracing::debug!(error = %refusal.error, "timeline check failed"),
+                Err(failure) => tracing::debug!(error = %failure.error, "timeline check failed"),
             }
         }
     }

@@ -32,11 +32,11 @@ pub(in crate::origin::postgres) fn password_advice(error: &Error) -> Option<&'st
 }
 
 /// Classifies an error of the startup handshake.
-pub(super) fn refusal(error: &Error) -> ConnectError {
+pub(super) fn classify(error: &Error) -> ConnectError {
     match password_advice(error) {
         Some(advice) => {
             ConnectError::misconfigured(format!("cannot connect to PostgreSQL: {advice}"))
         }
-        None => ConnectError::of(error),
+        None => ConnectError::from_driver(error),
     }
 }

@@ -9,14 +9,15 @@ use tokio::time::timeout;
 use tokio_postgres::config::Host;
 
 use super::Dialer;
-use super::resolve::resolved;
+use super::resolve::resolve_endpoints;
 use crate::origin::postgres::url::Endpoint;
 
 impl Dialer {
-    /// Whether any host accepts a TCP connection within `limit`. PostgreSQL does not log a connection that sends nothing.
+    /// Whether any host accepts a TCP connection within `limit`. PostgreSQL does not log a connection that sends
+    /// nothing.
     pub(in crate::origin::postgres) async fn probe(&self, limit: Duration) -> bool {
         let any_accepts = async {
-            let endpoints = resolved(&self.0.address.endpoints)
+            let endpoints = resolve_endpoints(&self.0.address.endpoints)
                 .await
                 .unwrap_or_default();
             let attempts: FuturesUnordered<_> = endpoints

@@ -80,7 +80,7 @@ pub(super) async fn connect(
     config.ssl_mode(SslMode::Require);
     config.ssl_negotiation(SslNegotiation::Direct);
     let connected = config.connect_raw(shim, Negotiated).await;
-    let (client, connection) = connected.map_err(|error| refusal(&error))?;
+    let (client, connection) = connected.map_err(|error| classify(&error))?;
     Ok((client, Driver::spawn(connection), Some(handover)))
 }
 
@@ -90,7 +90,8 @@ async fn negotiate(
     mut socket: Socket,
     tls: impl TlsConnect<Socket, Stream: Send + 'static>,
 ) -> Result<Transport, ConnectError> {
-    let cannot = |why: &dyn std::fmt::Display| format!("cannot connect to PostgreSQL: {why}");
+    let error_message =
+        |cause: &dyn std::fmt::Display| format!("cannot connect to PostgreSQL: {cause}");
     if mode == SslMode::Disable {
         return Ok(Box::new(socket));
     }
@@ -103,17 +104,17 @@ async fn negotiate(
     match response.await {
         Ok(b'S') => match tls.connect(socket).await {
             Ok(stream) => Ok(Box::new(stream)),
-            Err(error) => Err(unavailable(cannot(&error.into())).into()),
+            Err(error) => Err(unavailable(error_message(&error.into())).into()),
         },
         Ok(_) if mode == SslMode::Prefer => Ok(Box::new(socket)),
-        Ok(_) => Err(ConnectError::misconfigured(cannot(
+        Ok(_) => Err(ConnectError::misconfigured(error_message(
             &"server does not support TLS",
         ))),
-        Err(error) => Err(unavailable(cannot(&error)).into()),
+        Err(error) => Err(unavailable(error_message(&error)).into()),
     }
 }
 
-fn refusal(error: &Error) -> ConnectError {
+fn classify(error: &Error) -> ConnectError {
     let message = error.as_db_error().map_or("", |error| error.message());
     match error.code() {
         // The same code reports a missing CONNECT privilege, with a quoted database name.
@@ -123,7 +124,7 @@ fn refusal(error: &Error) -> ConnectError {
         Some(&SqlState::TOO_MANY_CONNECTIONS) if message.contains("max_wal_senders") => {
             ConnectError::misconfigured(NO_WAL_SENDER)
         }
-        _ => login_error::refusal(error),
+        _ => login_error::classify(error),
     }
 }
 
@@ -150,7 +151,10 @@ struct Shim {
 impl Shim {
     fn poll_startup(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         while let Some(rest) = self.startup.as_mut().filter(|rest| !rest.is_empty()) {
-            match ready!(self.handover.poll(|to| to.poll_write(context, rest)))? {
+            match ready!(
+                self.handover
+                    .poll(|transport| transport.poll_write(context, rest))
+            )? {
                 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
                 written => rest.advance(written),
             }
@@ -188,7 +192,8 @@ impl AsyncRead for Shim {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        self.handover.poll(|from| from.poll_read(context, buffer))
+        self.handover
+            .poll(|transport| transport.poll_read(context, buffer))
     }
 }
 
@@ -205,15 +210,18 @@ impl AsyncWrite for Shim {
             return Poll::Ready(written.ok_or_else(incomplete));
         }
         ready!(self.poll_startup(context))?;
-        self.handover.poll(|to| to.poll_write(context, bytes))
+        self.handover
+            .poll(|transport| transport.poll_write(context, bytes))
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(self.poll_startup(context))?;
-        self.handover.poll(|to| to.poll_flush(context))
+        self.handover
+            .poll(|transport| transport.poll_flush(context))
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.handover.poll(|to| to.poll_shutdown(context))
+        self.handover
+            .poll(|transport| transport.poll_shutdown(context))
     }
 }

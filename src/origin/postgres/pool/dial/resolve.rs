@@ -8,21 +8,21 @@ use crate::origin::postgres::error::{ConnectError, unavailable};
 use crate::origin::postgres::url::Endpoint;
 
 /// Resolves `endpoints` to one entry per IP address, each with the index of its host.
-pub(super) async fn resolved(
+pub(super) async fn resolve_endpoints(
     endpoints: &[Endpoint],
 ) -> Result<Vec<(usize, Endpoint)>, ConnectError> {
-    let mut found = Vec::with_capacity(endpoints.len());
-    let mut unknown = None;
+    let mut candidates = Vec::with_capacity(endpoints.len());
+    let mut first_error = None;
     for (host, endpoint) in endpoints.iter().enumerate() {
         let (Host::Tcp(name), None) = (&endpoint.host, endpoint.address) else {
-            found.push((host, endpoint.clone()));
+            candidates.push((host, endpoint.clone()));
             continue;
         };
         match tokio::net::lookup_host((name.as_str(), endpoint.port)).await {
             Ok(addresses) => {
                 let mut addresses: Vec<IpAddr> = addresses.map(|address| address.ip()).collect();
                 addresses.dedup();
-                found.extend(addresses.into_iter().map(|address| {
+                candidates.extend(addresses.into_iter().map(|address| {
                     let mut endpoint = endpoint.clone();
                     endpoint.address = Some(address);
                     (host, endpoint)
@@ -30,13 +30,13 @@ pub(super) async fn resolved(
             }
             Err(error) => {
                 let message = format!("cannot connect to PostgreSQL: {name}: {error}");
-                unknown = unknown.or(Some(unavailable(message)));
+                first_error = first_error.or(Some(unavailable(message)));
             }
         }
     }
-    match (found.is_empty(), unknown) {
-        (true, Some(unknown)) => Err(unknown.into()),
-        _ => Ok(found),
+    match (candidates.is_empty(), first_error) {
+        (true, Some(first_error)) => Err(first_error.into()),
+        _ => Ok(candidates),
     }
 }
 

@@ -132,12 +132,12 @@ impl LaneLimit {
             self.next_increase = Some(now + DOUBLING_INTERVAL);
             return false;
         }
-        let (more, pause) = match self.slow_start_until {
+        let (increment, pause) = match self.slow_start_until {
             Some(until) if now >= until => (self.configured, DOUBLING_INTERVAL),
             Some(_) => (self.allowed, DOUBLING_INTERVAL),
             None => (1, INCREASE_INTERVAL),
         };
-        self.allowed = (self.allowed + more).min(self.configured);
+        self.allowed = (self.allowed + increment).min(self.configured);
         self.next_increase = (self.allowed < self.configured).then_some(now + pause);
         self.slow_start_until = self
             .slow_start_until
@@ -152,55 +152,59 @@ mod tests {
 
     #[test]
     fn what_the_server_refuses_is_tried_again_one_by_one() {
-        let (mut bound, now) = (LaneLimit::new(8), Instant::now());
-        assert!(!bound.try_grow(now + INCREASE_INTERVAL));
-        assert!(!bound.shrink(0, now), "no connection is open");
-        assert_eq!((bound.get(), bound.share()), (8, 6));
-        assert!(bound.shrink(6, now) && bound.shrink(7, now));
-        assert_eq!((bound.get(), bound.share()), (6, 4));
-        assert!(!bound.try_grow(now));
+        let (mut lane_limit, now) = (LaneLimit::new(8), Instant::now());
+        assert!(!lane_limit.try_grow(now + INCREASE_INTERVAL));
+        assert!(!lane_limit.shrink(0, now), "no connection is open");
+        assert_eq!((lane_limit.get(), lane_limit.share()), (8, 6));
+        assert!(lane_limit.shrink(6, now) && lane_limit.shrink(7, now));
+        assert_eq!((lane_limit.get(), lane_limit.share()), (6, 4));
+        assert!(!lane_limit.try_grow(now));
         let mut later = now;
         for allowed in [7, 8] {
             later += INCREASE_INTERVAL;
-            assert!(bound.try_grow(later) && !bound.try_grow(later));
-            assert_eq!(bound.get(), allowed);
+            assert!(lane_limit.try_grow(later) && !lane_limit.try_grow(later));
+            assert_eq!(lane_limit.get(), allowed);
         }
         assert!(
-            !bound.try_grow(later + INCREASE_INTERVAL),
+            !lane_limit.try_grow(later + INCREASE_INTERVAL),
             "at the configured limit"
         );
     }
 
     #[test]
     fn another_bound_counts_at_once_and_what_the_server_allows_still_counts() {
-        let (mut bound, now) = (LaneLimit::new(8), Instant::now());
+        let (mut lane_limit, now) = (LaneLimit::new(8), Instant::now());
         for (limit, allowed) in [(3, 3), (6, 6), (0, 1), (8, 8)] {
-            bound.configure(limit, now);
-            assert_eq!(bound.get(), allowed);
+            lane_limit.configure(limit, now);
+            assert_eq!(lane_limit.get(), allowed);
         }
-        bound.shrink(5, now);
+        lane_limit.shrink(5, now);
         for (limit, allowed) in [(6, 5), (4, 4), (7, 7)] {
-            bound.configure(limit, now);
-            assert_eq!(bound.get(), allowed, "{limit}");
+            lane_limit.configure(limit, now);
+            assert_eq!(lane_limit.get(), allowed, "{limit}");
         }
-        bound.shrink(2, now);
-        bound.configure(3, now);
-        assert!(bound.get() == 2 && bound.try_grow(now + INCREASE_INTERVAL) && bound.get() == 3);
+        lane_limit.shrink(2, now);
+        lane_limit.configure(3, now);
+        assert!(
+            lane_limit.get() == 2
+                && lane_limit.try_grow(now + INCREASE_INTERVAL)
+                && lane_limit.get() == 3
+        );
     }
 
     #[test]
     fn a_server_that_has_come_back_gets_twice_as_many_lanes_each_time_unless_it_is_slow() {
-        let (mut bound, mut now) = (LaneLimit::new(12), Instant::now());
-        bound.record_latency(Duration::from_millis(2));
-        bound.begin_slow_start(0, now);
+        let (mut lane_limit, mut now) = (LaneLimit::new(12), Instant::now());
+        lane_limit.record_latency(Duration::from_millis(2));
+        lane_limit.begin_slow_start(0, now);
         let mut grown = Vec::new();
         for latency_ms in [2, 3, 90, 90, 1, 1, 1] {
             for _ in 0..99 {
-                bound.record_latency(Duration::from_millis(latency_ms));
+                lane_limit.record_latency(Duration::from_millis(latency_ms));
             }
             now += DOUBLING_INTERVAL;
-            bound.try_grow(now);
-            grown.push((bound.get(), bound.is_slow_start(now)));
+            lane_limit.try_grow(now);
+            grown.push((lane_limit.get(), lane_limit.is_slow_start(now)));
         }
         let expected = [
             (2, true),
@@ -213,14 +217,14 @@ mod tests {
         ];
         assert_eq!(grown, expected);
 
-        bound.begin_slow_start(0, now);
+        lane_limit.begin_slow_start(0, now);
         for _ in 0..99 {
-            bound.record_latency(Duration::from_secs(1));
+            lane_limit.record_latency(Duration::from_secs(1));
         }
-        assert!(!bound.try_grow(now + DOUBLING_INTERVAL));
-        assert!(!bound.is_slow_start(now + MAX_SLOW_START));
+        assert!(!lane_limit.try_grow(now + DOUBLING_INTERVAL));
+        assert!(!lane_limit.is_slow_start(now + MAX_SLOW_START));
         assert!(
-            bound.try_grow(now + MAX_SLOW_START) && bound.get() == 12,
+            lane_limit.try_grow(now + MAX_SLOW_START) && lane_limit.get() == 12,
             "slow start ends despite high latency"
         );
     }

@@ -24,8 +24,8 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use self::table::{Assignment, Grant, Table};
 pub(in crate::origin::postgres) use self::table::{Counts, Limits};
-use self::table::{Grant, Served, Table};
 
 /// The lanes of one server, for groups identified by `K`. Clones share state.
 pub(in crate::origin::postgres) struct Lanes<C, K: Copy + Eq + Hash> {
@@ -93,7 +93,7 @@ impl<C, K: Copy + Eq + Hash> Lanes<C, K> {
                 let reservation = LaneReservation {
                     shared: Arc::clone(&self.shared),
                     group,
-                    taken: true,
+                    is_held: true,
                 };
                 let connection = open().await?;
                 Ok(reservation.fill(connection))
@@ -116,9 +116,9 @@ impl<C, K: Copy + Eq + Hash> Lanes<C, K> {
     pub(in crate::origin::postgres) fn set_limit(&self, limit: usize) {
         let mut table = self.shared.table.lock();
         table.configure(limit, Instant::now());
-        let served = table.dispatch_all();
+        let assignments = table.dispatch_all();
         drop(table);
-        self.shared.deliver(served);
+        self.shared.deliver(assignments);
     }
 
     /// Whether slow start is in progress.
@@ -160,12 +160,12 @@ pub(in crate::origin::postgres) struct LaneSlot<C, K: Copy + Eq + Hash> {
 impl<C, K: Copy + Eq + Hash> LaneSlot<C, K> {
     /// Stops assigning statements to this lane. The connection is released when its last statement completes.
     pub(in crate::origin::postgres) fn retire(&self) {
-        let served = {
+        let assignments = {
             let mut table = self.shared.table.lock();
             table.retire(self.group, self.lane);
             table.dispatch(self.group)
         };
-        self.shared.deliver(served);
+        self.shared.deliver(assignments);
     }
 }
 
@@ -206,9 +206,9 @@ impl<C, K: Copy + Eq + Hash> LanesState<C, K> {
     fn grow_if_due(&self, group: K) {
         let mut table = self.table.lock();
         if table.try_grow(Instant::now()) {
-            let served = table.dispatch(group);
+            let assignments = table.dispatch(group);
             drop(table);
-            self.deliver(served);
+            self.deliver(assignments);
         }
     }
 
@@ -224,18 +224,18 @@ impl<C, K: Copy + Eq + Hash> LanesState<C, K> {
             group,
             id,
             receiver,
-            served: false,
+            is_served: false,
         })
     }
 
     /// Releases a grant and serves the next waiters.
     fn release(&self, group: K, grant: Grant<C>) {
-        let served = self.reclaim(group, grant);
-        self.deliver(served);
+        let assignments = self.reclaim(group, grant);
+        self.deliver(assignments);
     }
 
     /// Releases a grant, and returns the waiters that can now be served.
-    fn reclaim(&self, group: K, grant: Grant<C>) -> Vec<Served<C, K>> {
+    fn reclaim(&self, group: K, grant: Grant<C>) -> Vec<Assignment<C, K>> {
         if let Grant::Join { lane, connection } = grant {
             // Each slot drops its reference before it leaves the lane, so the last one is the sole owner and drops the
             // connection outside the lock.
@@ -254,11 +254,11 @@ impl<C, K: Copy + Eq + Hash> LanesState<C, K> {
 
     /// Sends grants outside the lock, because sending wakes the receivers. A cancelled waiter's grant passes to the
     /// next waiter. This is iterative, because many may be cancelled at once.
-    fn deliver(&self, served: Vec<Served<C, K>>) {
-        let mut served = VecDeque::from(served);
-        while let Some(next) = served.pop_front() {
+    fn deliver(&self, assignments: Vec<Assignment<C, K>>) {
+        let mut assignments = VecDeque::from(assignments);
+        while let Some(next) = assignments.pop_front() {
             if let Err(grant) = next.waiter.send(next.grant) {
-                served.extend(self.reclaim(next.group, grant));
+                assignments.extend(self.reclaim(next.group, grant));
             }
         }
     }
@@ -270,7 +270,7 @@ struct Ticket<C, K: Copy + Eq + Hash> {
     group: K,
     id: u64,
     receiver: oneshot::Receiver<Grant<C>>,
-    served: bool,
+    is_served: bool,
 }
 
 impl<C, K: Copy + Eq + Hash> Ticket<C, K> {
@@ -278,14 +278,14 @@ impl<C, K: Copy + Eq + Hash> Ticket<C, K> {
         let grant = (&mut self.receiver)
             .await
             .expect("a waiter that is taken off the queue is sent its grant");
-        self.served = true;
+        self.is_served = true;
         grant
     }
 }
 
 impl<C, K: Copy + Eq + Hash> Drop for Ticket<C, K> {
     fn drop(&mut self) {
-        if self.served || self.shared.table.lock().cancel(self.group, self.id) {
+        if self.is_served || self.shared.table.lock().cancel(self.group, self.id) {
             return;
         }
         // The waiter was already dequeued. Either the grant has arrived, or closing the channel makes the sender
@@ -301,14 +301,14 @@ impl<C, K: Copy + Eq + Hash> Drop for Ticket<C, K> {
 struct LaneReservation<C, K: Copy + Eq + Hash> {
     shared: Arc<LanesState<C, K>>,
     group: K,
-    taken: bool,
+    is_held: bool,
 }
 
 impl<C, K: Copy + Eq + Hash> LaneReservation<C, K> {
     fn fill(mut self, connection: C) -> LaneSlot<C, K> {
         let connection = Arc::new(connection);
-        self.taken = false;
-        let (lane, served) = {
+        self.is_held = false;
+        let (lane, assignments) = {
             let mut table = self.shared.table.lock();
             let lane = table.opened(self.group, Arc::clone(&connection));
             (lane, table.dispatch(self.group))
@@ -319,14 +319,14 @@ impl<C, K: Copy + Eq + Hash> LaneReservation<C, K> {
             lane,
             connection: Some(connection),
         };
-        self.shared.deliver(served);
+        self.shared.deliver(assignments);
         slot
     }
 }
 
 impl<C, K: Copy + Eq + Hash> Drop for LaneReservation<C, K> {
     fn drop(&mut self) {
-        if self.taken {
+        if self.is_held {
             self.shared.release(self.group, Grant::Open);
         }
     }

@@ -46,7 +46,7 @@ pub(super) enum Grant<C> {
 }
 
 /// A dequeued waiter whose grant is accounted for but not yet sent.
-pub(super) struct Served<C, K> {
+pub(super) struct Assignment<C, K> {
     pub(super) group: K,
     pub(super) waiter: oneshot::Sender<Grant<C>>,
     pub(super) grant: Grant<C>,
@@ -109,7 +109,7 @@ impl<C> Group<C> {
 
 /// The table of lanes and waiters.
 pub(super) struct Table<C, K> {
-    bound: LaneLimit,
+    lane_limit: LaneLimit,
     /// Statements in flight on one lane.
     depth: usize,
     groups: HashMap<K, Group<C>>,
@@ -125,7 +125,7 @@ impl<C, K: Copy + Eq + Hash> Table<C, K> {
             "lane limits must be positive"
         );
         Self {
-            bound: LaneLimit::new(limits.connections),
+            lane_limit: LaneLimit::new(limits.connections),
             depth: limits.depth,
             groups: HashMap::new(),
             counts: Counts::default(),
@@ -143,7 +143,7 @@ impl<C, K: Copy + Eq + Hash> Table<C, K> {
     pub(super) fn admit(&mut self, group: K) -> Option<Grant<C>> {
         let can_open = self.has_capacity();
         let state = self.groups.entry(group).or_default();
-        if can_open && state.held() < self.bound.share() {
+        if can_open && state.held() < self.lane_limit.share() {
             self.clock += 1;
             state.last_turn = self.clock;
             state.opening += 1;
@@ -176,12 +176,12 @@ impl<C, K: Copy + Eq + Hash> Table<C, K> {
         let Some(state) = self.groups.get_mut(&group) else {
             return false;
         };
-        let waited = state.waiting.remove(&ticket).is_some();
-        if waited {
+        let was_waiting = state.waiting.remove(&ticket).is_some();
+        if was_waiting {
             self.counts.waiting -= 1;
             self.remove_if_idle(group);
         }
-        waited
+        was_waiting
     }
 
     /// Turns a reservation of `group` into a lane on `connection`, with one slot taken by the opener.
@@ -215,17 +215,17 @@ impl<C, K: Copy + Eq + Hash> Table<C, K> {
     pub(super) fn leave(&mut self, group: K, lane: u64) -> Option<Arc<C>> {
         self.counts.in_flight -= 1;
         let state = self.state(group);
-        let left = state.lane(lane);
-        left.in_flight -= 1;
-        if left.in_flight > 0 {
+        let open_lane = state.lane(lane);
+        open_lane.in_flight -= 1;
+        if open_lane.in_flight > 0 {
             return None;
         }
-        let at = state.lanes.iter().position(|other| other.id == lane)?;
-        let gone = state.lanes.swap_remove(at);
+        let index = state.lanes.iter().position(|other| other.id == lane)?;
+        let removed = state.lanes.swap_remove(index);
         state.opening += 1;
         self.counts.open -= 1;
         self.counts.opening += 1;
-        Some(gone.connection)
+        Some(removed.connection)
     }
 
     /// Stops assigning statements to a lane.
@@ -244,22 +244,22 @@ impl<C, K: Copy + Eq + Hash> Table<C, K> {
     /// Lowers the limit to the open lanes plus `idle`. Returns whether any connection is open.
     pub(super) fn shrink(&mut self, idle: usize, now: Instant) -> bool {
         // Lanes that are being opened do not count, because the server may refuse them too.
-        self.bound.shrink(self.counts.open + idle, now)
+        self.lane_limit.shrink(self.counts.open + idle, now)
     }
 
     /// Begins slow start after the server has recovered.
     pub(super) fn begin_slow_start(&mut self, now: Instant) {
         let used = self.counts.open + self.counts.opening;
-        self.bound.begin_slow_start(used, now);
+        self.lane_limit.begin_slow_start(used, now);
     }
 
     /// Sets the lane limit, and drains excess lanes, starting with the largest group.
     pub(super) fn configure(&mut self, limit: usize, now: Instant) {
-        self.bound.configure(limit, now);
+        self.lane_limit.configure(limit, now);
         let lanes = self.groups.values().flat_map(|state| &state.lanes);
         let draining = lanes.filter(|lane| lane.draining).count();
         let mut active = self.counts.open + self.counts.opening - draining;
-        while active > self.bound.get()
+        while active > self.lane_limit.get()
             && let Some((_, (group, lane))) = self.drain_candidate()
         {
             self.retire(group, lane);
@@ -269,57 +269,57 @@ impl<C, K: Copy + Eq + Hash> Table<C, K> {
 
     /// Whether slow start is in progress.
     pub(super) fn is_slow_start(&self, now: Instant) -> bool {
-        self.bound.is_slow_start(now)
+        self.lane_limit.is_slow_start(now)
     }
 
     /// Records a statement's latency.
     pub(super) fn record_latency(&mut self, latency: Duration) {
-        self.bound.record_latency(latency);
+        self.lane_limit.record_latency(latency);
     }
 
     /// Raises a reduced limit if an increase is due. Returns whether it did.
     pub(super) fn try_grow(&mut self, now: Instant) -> bool {
-        self.bound.try_grow(now)
+        self.lane_limit.try_grow(now)
     }
 
     /// The current lane limit.
     pub(super) fn allowed(&self) -> usize {
-        self.bound.get()
+        self.lane_limit.get()
     }
 
     /// Serves the waiters that can proceed after a change in `group`.
-    pub(super) fn dispatch(&mut self, group: K) -> Vec<Served<C, K>> {
-        let mut served = Vec::new();
+    pub(super) fn dispatch(&mut self, group: K) -> Vec<Assignment<C, K>> {
+        let mut assignments = Vec::new();
         if self.counts.waiting == 0 {
-            return served;
+            return assignments;
         }
         // Any group can use a new lane, but only `group` can use a free slot on its own lanes.
         while self.has_capacity()
-            && let Some(one) = self
+            && let Some(assignment) = self
                 .next_group()
                 .and_then(|next_group| self.serve(next_group))
         {
-            served.push(one);
+            assignments.push(assignment);
         }
-        while let Some(one) = self.serve(group) {
-            served.push(one);
+        while let Some(assignment) = self.serve(group) {
+            assignments.push(assignment);
         }
         self.drain_for_starved();
-        served
+        assignments
     }
 
     /// Serves the waiters that can proceed after a change of the limit.
-    pub(super) fn dispatch_all(&mut self) -> Vec<Served<C, K>> {
-        let any = self.groups.keys().next().copied();
-        any.map_or_else(Vec::new, |any| self.dispatch(any))
+    pub(super) fn dispatch_all(&mut self) -> Vec<Assignment<C, K>> {
+        let group = self.groups.keys().next().copied();
+        group.map_or_else(Vec::new, |group| self.dispatch(group))
     }
 
-    fn serve(&mut self, group: K) -> Option<Served<C, K>> {
+    fn serve(&mut self, group: K) -> Option<Assignment<C, K>> {
         self.groups.get(&group)?.waiting.first_key_value()?;
         let grant = self.admit(group)?;
         let (_, waiter) = self.state(group).waiting.pop_first()?;
         self.counts.waiting -= 1;
-        Some(Served {
+        Some(Assignment {
             group,
             waiter,
             grant,
@@ -331,12 +331,12 @@ impl<C, K: Copy + Eq + Hash> Table<C, K> {
     fn next_group(&self) -> Option<K> {
         self.groups
             .iter()
-            .filter(|(_, state)| state.held() < self.bound.share())
+            .filter(|(_, state)| state.held() < self.lane_limit.share())
             .filter_map(|(group, state)| {
                 let (ticket, _) = state.waiting.first_key_value()?;
                 Some(((state.held(), state.last_turn, *ticket), *group))
             })
-            .min_by_key(|(need, _)| *need)
+            .min_by_key(|(rank, _)| *rank)
             .map(|(_, group)| group)
     }
 
@@ -380,7 +380,7 @@ impl<C, K: Copy + Eq + Hash> Table<C, K> {
     }
 
     fn has_capacity(&self) -> bool {
-        self.counts.open + self.counts.opening < self.bound.get()
+        self.counts.open + self.counts.opening < self.lane_limit.get()
     }
 
     fn state(&mut self, group: K) -> &mut Group<C> {
@@ -415,7 +415,7 @@ impl<C, K: Copy + Eq + Hash> Table<C, K> {
 
     /// Asserts the table's invariants.
     pub(super) fn check_invariants(&self) {
-        let mut found = Counts::default();
+        let mut actual = Counts::default();
         for state in self.groups.values() {
             assert!(
                 state.held() > 0 || !state.waiting.is_empty(),
@@ -423,14 +423,14 @@ impl<C, K: Copy + Eq + Hash> Table<C, K> {
             );
             for lane in &state.lanes {
                 assert!((1..=self.depth).contains(&lane.in_flight));
-                found.in_flight += lane.in_flight;
+                actual.in_flight += lane.in_flight;
             }
-            found.open += state.lanes.len();
-            found.opening += state.opening;
-            found.waiting += state.waiting.len();
+            actual.open += state.lanes.len();
+            actual.opening += state.opening;
+            actual.waiting += state.waiting.len();
             if !state.waiting.is_empty() {
                 assert!(
-                    !(self.has_capacity() && state.held() < self.bound.share()),
+                    !(self.has_capacity() && state.held() < self.lane_limit.share()),
                     "a waiter could open a lane"
                 );
                 assert!(
@@ -439,7 +439,7 @@ impl<C, K: Copy + Eq + Hash> Table<C, K> {
                 );
             }
         }
-        assert_eq!(found, self.counts);
-        assert!(found.open + found.opening <= self.bound.configured());
+        assert_eq!(actual, self.counts);
+        assert!(actual.open + actual.opening <= self.lane_limit.configured());
     }
 }

@@ -17,13 +17,13 @@ use tokio::time::timeout;
 use super::*;
 
 /// A fake connection that maintains a count of live connections.
-struct Fake {
+struct FakeConnection {
     id: usize,
     live: Rc<Cell<usize>>,
-    lanes: Weak<LanesState<Fake, u8>>,
+    lanes: Weak<LanesState<FakeConnection, u8>>,
 }
 
-impl Drop for Fake {
+impl Drop for FakeConnection {
     fn drop(&mut self) {
         if let Some(lanes) = self.lanes.upgrade() {
             // This deadlocks if the connection is dropped under the lock.
@@ -38,25 +38,25 @@ impl Drop for Fake {
 }
 
 #[derive(Default)]
-struct Woken(AtomicBool);
+struct WakeFlag(AtomicBool);
 
-impl Wake for Woken {
+impl Wake for WakeFlag {
     fn wake(self: Arc<Self>) {
         self.0.store(true, Ordering::Relaxed);
     }
 }
 
-type FakeSlot = LaneSlot<Fake, u8>;
+type FakeSlot = LaneSlot<FakeConnection, u8>;
 type SlotResult = Result<FakeSlot, &'static str>;
 
 /// A pending `acquire` call, with the channel that completes its `open`.
 struct Call {
     group: u8,
     future: Pin<Box<dyn Future<Output = SlotResult>>>,
-    woken: Arc<Woken>,
+    woken: Arc<WakeFlag>,
     /// Whether the call has invoked `open`.
-    opens: Rc<Cell<bool>>,
-    finish: Option<oneshot::Sender<Result<Fake, &'static str>>>,
+    open_called: Rc<Cell<bool>>,
+    finish: Option<oneshot::Sender<Result<FakeConnection, &'static str>>>,
 }
 
 impl Call {
@@ -75,7 +75,7 @@ impl Call {
 
 /// A test fixture: lanes with fake connections.
 struct TestPool {
-    lanes: Lanes<Fake, u8>,
+    lanes: Lanes<FakeConnection, u8>,
     live: Rc<Cell<usize>>,
     opened: usize,
 }
@@ -96,8 +96,8 @@ impl TestPool {
     /// Starts a call, not yet polled.
     fn call(&self, group: u8) -> Call {
         let (finish, open_result) = oneshot::channel();
-        let opens = Rc::<Cell<bool>>::default();
-        let (lanes, opened) = (self.lanes.clone(), Rc::clone(&opens));
+        let open_called = Rc::<Cell<bool>>::default();
+        let (lanes, opened) = (self.lanes.clone(), Rc::clone(&open_called));
         let open = move || {
             opened.set(true);
             async move { open_result.await.expect("open completes") }
@@ -105,8 +105,8 @@ impl TestPool {
         Call {
             group,
             future: Box::pin(async move { lanes.acquire(group, open).await }),
-            woken: Arc::new(Woken(AtomicBool::new(true))),
-            opens,
+            woken: Arc::new(WakeFlag(AtomicBool::new(true))),
+            open_called,
             finish: Some(finish),
         }
     }
@@ -122,12 +122,12 @@ impl TestPool {
     fn finish(&mut self, call: &mut Call) {
         self.opened += 1;
         self.live.set(self.live.get() + 1);
-        let fake = Fake {
+        let fake = FakeConnection {
             id: self.opened,
             live: Rc::clone(&self.live),
             lanes: Arc::downgrade(&self.lanes.shared),
         };
-        assert!(call.opens.get(), "the call has not invoked open");
+        assert!(call.open_called.get(), "the call has not invoked open");
         let finish = call.finish.take().expect("open completes once");
         assert!(finish.send(Ok(fake)).is_ok());
     }
@@ -152,7 +152,7 @@ impl TestPool {
         slot
     }
 
-    fn drop_seat(&self, slot: FakeSlot) {
+    fn release(&self, slot: FakeSlot) {
         drop(slot);
         self.check_invariants();
     }
@@ -201,7 +201,7 @@ fn a_lane_carries_depth_statements_and_the_emptiest_is_taken_first() {
             waiting: 1
         }
     );
-    pool.drop_seat(slots.swap_remove(0));
+    pool.release(slots.swap_remove(0));
     let served = expect_slot(&mut waiting);
     drop((slots, served, waiting));
     pool.assert_unused();
@@ -213,7 +213,7 @@ fn who_comes_first_is_served_first() {
     let mut slot = pool.acquire(0);
     let mut calls: VecDeque<_> = (0..3).map(|_| pool.pending(0)).collect();
     while let Some(call) = calls.pop_front() {
-        pool.drop_seat(slot);
+        pool.release(slot);
         assert!(calls.iter_mut().all(|later| later.poll().is_none()));
         slot = pool.open(call);
     }
@@ -227,7 +227,7 @@ fn nobody_is_woken_for_whom_there_is_no_place() {
     let first = pool.acquire(0);
     let second = pool.acquire(0);
     let calls: Vec<_> = (0..1000).map(|_| pool.pending(0)).collect();
-    pool.drop_seat(first);
+    pool.release(first);
     let woken = |calls: &[Call]| {
         let woken = calls
             .iter()
@@ -235,7 +235,7 @@ fn nobody_is_woken_for_whom_there_is_no_place() {
         woken.count()
     };
     assert_eq!(woken(&calls), 1);
-    pool.drop_seat(second);
+    pool.release(second);
     assert_eq!(woken(&calls), 2);
     drop(calls);
     pool.assert_unused();
@@ -249,8 +249,8 @@ fn a_waiting_group_gets_a_lane_of_a_busy_one_which_never_pauses() {
     let mut starving = pool.pending(2);
     let mut backlog: VecDeque<_> = (0..20).map(|_| pool.pending(0)).collect();
     let mut served = 0;
-    while !starving.opens.get() {
-        pool.drop_seat(busy.pop_front().expect("the busy group has statements"));
+    while !starving.open_called.get() {
+        pool.release(busy.pop_front().expect("the busy group has statements"));
         assert!(pool.lanes.shared.table.lock().active(0) >= 2);
         let _ = starving.poll();
         while let Some(Ok(slot)) = backlog.front_mut().and_then(Call::poll) {
@@ -282,7 +282,7 @@ fn busy_groups_end_up_with_equal_parts() {
             for mut call in std::mem::take(&mut calls[group]) {
                 match call.poll() {
                     Some(outcome) => slots[group].push_back(outcome.expect("opened")),
-                    None if call.opens.get() => slots[group].push_back(pool.open(call)),
+                    None if call.open_called.get() => slots[group].push_back(pool.open(call)),
                     None => calls[group].push_back(call),
                 }
             }
@@ -316,7 +316,7 @@ fn lanes_go_round_among_more_groups_than_lanes() {
                     turns[usize::from(call.group)] += 1;
                     slots.push_back(outcome.expect("opened"));
                 }
-                None if call.opens.get() => {
+                None if call.open_called.get() => {
                     turns[usize::from(call.group)] += 1;
                     slots.push_back(pool.open(call));
                 }
@@ -326,8 +326,8 @@ fn lanes_go_round_among_more_groups_than_lanes() {
         drop(slots.pop_front());
         pool.check_invariants();
     }
-    let (least, most) = (turns.iter().min().unwrap(), turns.iter().max().unwrap());
-    assert!(*least > 100 && most - least < 20, "{turns:?}");
+    let (min_turns, max_turns) = (turns.iter().min().unwrap(), turns.iter().max().unwrap());
+    assert!(*min_turns > 100 && max_turns - min_turns < 20, "{turns:?}");
 }
 
 #[test]
@@ -336,8 +336,8 @@ fn a_lane_promised_to_a_starving_group_takes_nobody_more() {
     let slot = pool.acquire(0);
     let starving = pool.pending(1);
     let late = pool.pending(0);
-    assert!(!late.opens.get(), "there is one connection only");
-    pool.drop_seat(slot);
+    assert!(!late.open_called.get(), "there is one connection only");
+    pool.release(slot);
     let slot = pool.open(starving);
     drop((late, slot));
     pool.assert_unused();
@@ -364,12 +364,15 @@ fn a_backlog_does_not_go_before_a_group_that_comes_later() {
     let slot = pool.acquire(0);
     let backlog = [pool.pending(0), pool.pending(0)];
     let other = pool.pending(1);
-    pool.drop_seat(slot);
+    pool.release(slot);
     let slot = pool.open(other);
     let again = pool.pending(1);
-    pool.drop_seat(slot);
+    pool.release(slot);
     let [first, second] = backlog;
-    assert!(!again.woken.0.load(Ordering::Relaxed), "it had its turn");
+    assert!(
+        !again.woken.0.load(Ordering::Relaxed),
+        "group 1 was served twice in a row"
+    );
     let slot = pool.open(first);
     drop((slot, second, again));
     pool.assert_unused();
@@ -383,7 +386,7 @@ fn one_starving_group_costs_one_lane_the_oldest() {
     let preempted = pool.pending(0);
     let joined = pool.acquire(1);
     assert_eq!(joined.id, newer.id, "the newer lane stays");
-    pool.drop_seat(older);
+    pool.release(older);
     let slot = pool.open(starving);
     drop((preempted, joined, newer, slot));
     pool.assert_unused();
@@ -395,13 +398,13 @@ fn the_lane_that_is_free_first_is_the_one_to_go() {
     let other = pool.acquire(9);
     let mut slots: Vec<_> = (0..4).map(|_| pool.acquire(0)).collect();
     let (long, short) = (slots[0].id, slots[1].id);
-    let at = slots.iter().position(|slot| slot.id == short);
-    pool.drop_seat(slots.swap_remove(at.expect("the lane has two statements")));
+    let index = slots.iter().position(|slot| slot.id == short);
+    pool.release(slots.swap_remove(index.expect("the lane has two statements")));
     let starving = pool.pending(1);
     let joined = pool.acquire(0);
     assert_eq!(joined.id, long);
-    let at = slots.iter().position(|slot| slot.id == short);
-    pool.drop_seat(slots.swap_remove(at.expect("the lane has one statement")));
+    let index = slots.iter().position(|slot| slot.id == short);
+    pool.release(slots.swap_remove(index.expect("the lane has one statement")));
     let slot = pool.open(starving);
     drop((slots, joined, slot, other));
     pool.assert_unused();
@@ -411,13 +414,13 @@ fn the_lane_that_is_free_first_is_the_one_to_go() {
 fn a_grant_whose_waiter_leaves_before_it_is_sent_goes_to_the_next() {
     let mut pool = TestPool::new(1, 2);
     let mut slots = [pool.acquire(0), pool.acquire(0)];
-    let (gone, mut next) = (pool.pending(0), pool.pending(0));
+    let (cancelled, mut next) = (pool.pending(0), pool.pending(0));
     let connection = slots[0].connection.take().expect("not dropped yet");
     let lane = slots[0].lane;
     let shared = Arc::clone(&pool.lanes.shared);
-    let served = shared.reclaim(0, Grant::Join { lane, connection });
-    drop(gone);
-    shared.deliver(served);
+    let assignments = shared.reclaim(0, Grant::Join { lane, connection });
+    drop(cancelled);
+    shared.deliver(assignments);
     pool.check_invariants();
     let slot = expect_slot(&mut next);
     drop((slots, slot, next));
@@ -432,7 +435,7 @@ fn a_failed_open_fails_its_caller_and_lets_the_next_one_try() {
     assert!(first.finish.take().unwrap().send(Err("refused")).is_ok());
     assert_eq!(first.poll().unwrap().unwrap_err(), "refused");
     pool.check_invariants();
-    assert!(second.poll().is_none() && second.opens.get());
+    assert!(second.poll().is_none() && second.open_called.get());
     let slot = pool.open(second);
     drop(slot);
     pool.assert_unused();
@@ -453,17 +456,17 @@ fn a_call_that_is_dropped_passes_its_place_on_wherever_it_was() {
     drop(waiter);
     drop(next_opener);
     pool.check_invariants();
-    assert!(last.poll().is_none() && last.opens.get());
+    assert!(last.poll().is_none() && last.open_called.get());
     // Cancel between the grant of a slot and the next poll.
-    let (one, two) = (pool.open(last), pool.acquire(0));
-    let (given, mut next) = (pool.pending(0), pool.pending(0));
-    pool.drop_seat(two);
-    assert!(given.woken.0.load(Ordering::Relaxed));
-    drop(given);
+    let (first, second) = (pool.open(last), pool.acquire(0));
+    let (granted, mut next) = (pool.pending(0), pool.pending(0));
+    pool.release(second);
+    assert!(granted.woken.0.load(Ordering::Relaxed));
+    drop(granted);
     pool.check_invariants();
     let slot = expect_slot(&mut next);
     // Cancel between the completion of `open` and the next poll.
-    drop((one, slot));
+    drop((first, slot));
     let mut opened = pool.pending(0);
     pool.finish(&mut opened);
     drop((opened, next));
@@ -473,16 +476,16 @@ fn a_call_that_is_dropped_passes_its_place_on_wherever_it_was() {
 #[test]
 fn a_condemned_lane_takes_nobody_and_goes_with_its_last_statement() {
     let mut pool = TestPool::new(1, 4);
-    let (one, two) = (pool.acquire(0), pool.acquire(0));
-    assert_eq!(one.id, two.id);
-    two.retire();
-    two.retire();
+    let (first, second) = (pool.acquire(0), pool.acquire(0));
+    assert_eq!(first.id, second.id);
+    second.retire();
+    second.retire();
     let mut next = pool.pending(0);
-    pool.drop_seat(two);
-    assert!(next.poll().is_none() && !next.opens.get());
-    assert_eq!(pool.live.get(), 1, "a statement is still on it");
-    let retired = one.id;
-    pool.drop_seat(one);
+    pool.release(second);
+    assert!(next.poll().is_none() && !next.open_called.get());
+    assert_eq!(pool.live.get(), 1, "a statement is still in flight");
+    let retired = first.id;
+    pool.release(first);
     assert_eq!(
         pool.live.get(),
         0,

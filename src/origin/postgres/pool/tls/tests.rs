@@ -34,7 +34,7 @@ struct TestCa {
     issuer: Issuer<'static, KeyPair>,
 }
 
-fn authority_params(name: &str) -> CertificateParams {
+fn ca_params(name: &str) -> CertificateParams {
     let mut params = CertificateParams::new(Vec::new()).unwrap();
     params
         .distinguished_name
@@ -45,7 +45,7 @@ fn authority_params(name: &str) -> CertificateParams {
 
 impl TestCa {
     fn new(name: &str) -> Self {
-        let (params, key) = (authority_params(name), KeyPair::generate().unwrap());
+        let (params, key) = (ca_params(name), KeyPair::generate().unwrap());
         Self {
             certificate: params.self_signed(&key).unwrap(),
             issuer: Issuer::new(params, key),
@@ -54,14 +54,14 @@ impl TestCa {
 
     /// Creates an intermediate CA signed by this one.
     fn intermediate(&self, name: &str) -> Self {
-        let (params, key) = (authority_params(name), KeyPair::generate().unwrap());
+        let (params, key) = (ca_params(name), KeyPair::generate().unwrap());
         Self {
             certificate: params.signed_by(&key, &self.issuer).unwrap(),
             issuer: Issuer::new(params, key),
         }
     }
 
-    fn certify(&self, names: &[&str], expired: bool) -> Identity {
+    fn issue(&self, names: &[&str], expired: bool) -> Identity {
         let names: Vec<_> = names.iter().map(|name| (*name).to_owned()).collect();
         let mut params = CertificateParams::new(names).unwrap();
         if expired {
@@ -182,20 +182,23 @@ async fn connect(tls: Option<Arc<ServerConfig>>, host: &str, query: &str) -> Res
 
 #[tokio::test]
 async fn each_mode_accepts_and_refuses_the_servers_that_it_should() {
-    let (ours, theirs) = (TestCa::new("ours"), TestCa::new("theirs"));
-    let root = ours.file();
+    let (trusted_ca, untrusted_ca) = (TestCa::new("ours"), TestCa::new("theirs"));
+    let root = trusted_ca.file();
     let root = format!("sslrootcert={}", root.path().display());
-    let intermediate_ca = ours.intermediate("between");
-    let mut chained = intermediate_ca.certify(&["db.test"], false);
+    let intermediate_ca = trusted_ca.intermediate("between");
+    let mut chained = intermediate_ca.issue(&["db.test"], false);
     chained
         .chain
         .push(intermediate_ca.certificate.der().clone());
     let servers = [
-        ("good", ours.certify(&["db.test", "127.0.0.1"], false)),
+        ("good", trusted_ca.issue(&["db.test", "127.0.0.1"], false)),
         ("chained", chained),
-        ("misnamed", ours.certify(&["other.test"], false)),
-        ("foreign", theirs.certify(&["db.test", "127.0.0.1"], false)),
-        ("expired", ours.certify(&["db.test", "127.0.0.1"], true)),
+        ("misnamed", trusted_ca.issue(&["other.test"], false)),
+        (
+            "foreign",
+            untrusted_ca.issue(&["db.test", "127.0.0.1"], false),
+        ),
+        ("expired", trusted_ca.issue(&["db.test", "127.0.0.1"], true)),
     ];
     let all_servers = "good chained misnamed foreign expired";
     let chain = "good chained misnamed";
@@ -234,7 +237,7 @@ async fn each_mode_accepts_and_refuses_the_servers_that_it_should() {
 
 #[tokio::test]
 async fn the_systems_authorities_do_not_vouch_for_ours() {
-    let server = TestCa::new("ours").certify(&["db.test"], false);
+    let server = TestCa::new("ours").issue(&["db.test"], false);
     let query = "sslmode=verify-full";
     let tls = url::parse(&format!("postgres://h?{query}")).unwrap().tls;
     if let Err(error) = connector(&tls) {
@@ -262,9 +265,9 @@ async fn only_prefer_goes_on_with_a_server_that_has_no_tls() {
 
 #[tokio::test]
 async fn a_certificate_without_its_key_is_refused_even_where_any_certificate_will_do() {
-    let authority = TestCa::new("ours");
-    let mut mismatched = authority.certify(&["db.test"], false);
-    mismatched.key = authority.certify(&["db.test"], false).key;
+    let ca = TestCa::new("ours");
+    let mut mismatched = ca.issue(&["db.test"], false);
+    mismatched.key = ca.issue(&["db.test"], false).key;
     for version in [&rustls::version::TLS12, &rustls::version::TLS13] {
         for mode in ["prefer", "require"] {
             let config = Some(mismatched.config(&[version]));
@@ -281,20 +284,20 @@ async fn a_certificate_without_its_key_is_refused_even_where_any_certificate_wil
 
 #[tokio::test]
 async fn any_authority_of_a_bundle_vouches() {
-    let authorities: Vec<_> = (0..120)
+    let cas: Vec<_> = (0..120)
         .map(|number| TestCa::new(&number.to_string()))
         .collect();
     let mut bundle = "text that openssl puts in front\n".to_owned();
-    for authority in &authorities {
-        bundle += &authority.certificate.pem();
+    for ca in &cas {
+        bundle += &ca.certificate.pem();
     }
     let bundle = file(&bundle);
     let query = format!(
         "sslmode=verify-full&sslrootcert={}",
         bundle.path().display()
     );
-    for authority in [&authorities[0], &authorities[119]] {
-        let server = authority.certify(&["db.test"], false);
+    for ca in [&cas[0], &cas[119]] {
+        let server = ca.issue(&["db.test"], false);
         let config = server.config(rustls::ALL_VERSIONS);
         connect(Some(config), "db.test", &query).await.unwrap();
     }
@@ -313,8 +316,8 @@ fn failure(path: &Path) -> TlsError {
 #[test]
 fn a_root_that_is_no_root_is_named() {
     let good = TestCa::new("ours").certificate.pem();
-    let folder = tempfile::tempdir().unwrap();
-    for path in [folder.path(), &folder.path().join("absent.pem")] {
+    let dir = tempfile::tempdir().unwrap();
+    for path in [dir.path(), &dir.path().join("absent.pem")] {
         assert!(matches!(failure(path), TlsError::Unreadable { .. }));
     }
     let key = KeyPair::generate().unwrap().serialize_pem();
@@ -325,10 +328,10 @@ fn a_root_that_is_no_root_is_named() {
             "{text}: {error}"
         );
     }
-    let cut = &good[..good.len() / 2];
+    let truncated = &good[..good.len() / 2];
     let garbled = good.replacen("MI", "??", 1);
     let other = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
-    for bad in [cut, &garbled, other] {
+    for bad in [truncated, &garbled, other] {
         let error = failure(file(&format!("{good}{bad}")).path());
         assert!(
             matches!(error, TlsError::Malformed { number: 2, .. }),
@@ -341,10 +344,10 @@ fn a_root_that_is_no_root_is_named() {
 fn a_machine_without_authorities_is_an_error() {
     let error = system_roots(CertificateResult::default()).unwrap_err();
     assert!(matches!(error, TlsError::NoSystemRoots { .. }), "{error}");
-    let mut found = CertificateResult::default();
-    found.certs = vec![
+    let mut native_certs = CertificateResult::default();
+    native_certs.certs = vec![
         CertificateDer::from(vec![0]),
         TestCa::new("ours").certificate.der().clone(),
     ];
-    assert_eq!(system_roots(found).unwrap().len(), 1);
+    assert_eq!(system_roots(native_certs).unwrap().len(), 1);
 }

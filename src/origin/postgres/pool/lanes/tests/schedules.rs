@@ -17,14 +17,14 @@ fn run_schedule(seed: u64) {
         match (action, call, slot) {
             (0..4, _, _) => calls.push(pool.call(random.u8(..groups))),
             (4, Some(call), _) => drop(calls.swap_remove(call)),
-            (5, Some(call), _) if calls[call].opens.get() => {
+            (5, Some(call), _) if calls[call].open_called.get() => {
                 if let Some(finish) = calls[call].finish.take() {
-                    let _left = finish.send(Err("refused"));
+                    let _sent = finish.send(Err("refused"));
                 }
             }
             (6, _, Some(slot)) if random.u8(..8) == 0 => slots[slot].retire(),
             (6 | 7, _, Some(slot)) => drop(slots.swap_remove(slot)),
-            (8, Some(call), _) if calls[call].opens.get() && calls[call].finish.is_some() => {
+            (8, Some(call), _) if calls[call].open_called.get() && calls[call].finish.is_some() => {
                 pool.finish(&mut calls[call]);
             }
             // Poll one call, if it was woken.
@@ -48,7 +48,7 @@ fn drain(pool: &mut TestPool, mut calls: Vec<Call>, mut slots: Vec<FakeSlot>) {
         let before = (calls.len(), slots.len(), pool.opened);
         for mut call in std::mem::take(&mut calls) {
             let mut outcome = call.poll();
-            if outcome.is_none() && call.opens.get() && call.finish.is_some() {
+            if outcome.is_none() && call.open_called.get() && call.finish.is_some() {
                 pool.finish(&mut call);
                 outcome = call.poll();
             }
