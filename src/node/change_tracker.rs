@@ -1,4 +1,4 @@
-//! A node's change-stream state, shared by the subscriber, reads, the checker and the spare.
+//! A node's change-stream state, shared by the subscriber, the read path, the consistency checker and the spare.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ const MAX_RECENT_KEYS: usize = 256;
 /// Maximum keys sampled per batch, so that a large transaction is cheap and does not displace all other keys.
 const SAMPLES_PER_BATCH: usize = 8;
 
-/// A node's coverage, and its requests to the reader. Cheap to clone. Without a subscriber, nothing is covered.
+/// Tracks this node's coverage and its barrier requests. Cheap to clone. Without a subscriber, nothing is covered.
 #[derive(Clone)]
 pub(super) struct ChangeTracker(Arc<TrackerState>);
 
@@ -50,11 +50,11 @@ pub(super) struct SpareReport {
 }
 
 impl ChangeTracker {
-    /// `clock` must be the one by which reads check the coverage.
+    /// `clock` must be the clock that the read path uses to check coverage.
     pub(super) fn new(clock: Clock) -> Self {
         Self(Arc::new(TrackerState {
             clock,
-            // Random, so that no response to an earlier process matches a request of this one.
+            // Random, so that a response to a previous process cannot match a request of this process.
             coverage: Coverage::new(fastrand::u64(1..1 << 62)),
             wanted: AtomicU64::new(0),
             requested: AtomicU64::new(0),
@@ -73,8 +73,8 @@ impl ChangeTracker {
         &self.0.coverage
     }
 
-    /// Returns the number of a barrier request that is sent after this call, as soon as possible. All calls before it
-    /// is sent share it.
+    /// Schedules a barrier request as soon as possible, and returns its number. The request is sent after this call,
+    /// and is shared by all calls made until then.
     pub(super) fn request_barrier(&self) -> u64 {
         let request = self.0.coverage.next_request();
         if self.0.wanted.fetch_max(request, Ordering::SeqCst) < request {
@@ -83,8 +83,8 @@ impl ChangeTracker {
         request
     }
 
-    /// Waits until `condition` holds, and checks it again after each barrier. Returns false at `deadline`, and at once
-    /// if there is no stream to the reader. Cancel-safe.
+    /// Waits until `condition` holds, rechecking after each barrier. Returns false at `deadline`, or immediately if
+    /// there is no stream to the reader. Cancel-safe.
     pub(super) async fn wait_until(
         &self,
         deadline: Instant,
@@ -157,8 +157,8 @@ impl ChangeTracker {
         self.0.progress.notify_waiters();
     }
 
-    /// Waits until a read needs a request that has not begun. A periodic request does not satisfy it, because the
-    /// reader delays those until its next fingerprint check. Cancel-safe.
+    /// Waits until a read needs a barrier request that has not been sent. A periodic request does not count, because
+    /// the reader delays it until the next fingerprint check. Cancel-safe.
     pub(super) async fn demand(&self) {
         while self.0.wanted.load(Ordering::SeqCst) <= self.0.requested.load(Ordering::SeqCst) {
             self.0.demand.notified().await;

@@ -76,7 +76,7 @@ impl SharedLease {
         }
     }
 
-    /// Waits until this node may act as the owner of `route`, or until the deadline. Returns its duty at that time.
+    /// Waits until this node is the active owner of `route`, or until the deadline. Returns its [`Duty`] at that time.
     /// Cancel-safe.
     pub(super) async fn wait_until_acting(
         &self,

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::ids::NodeId;
 
-/// This node's id. It is 0, which no member has, until the node becomes a member.
+/// This node's member ID. It is 0, which is never assigned, until the node becomes a member.
 #[derive(Clone, Debug, Default)]
 pub(super) struct LocalId(Arc<AtomicU64>);
 

@@ -435,7 +435,7 @@ struct Stages {
 }
 
 impl Stages {
-    /// The stages of a node that ends with `shutdown`.
+    /// Creates the stages for a node that stops on `shutdown`.
     fn of(config: &RuntimeConfig, registry: &Registry, shutdown: &Shutdown) -> Self {
         Self {
             // Tasks are spawned on the connection's core.

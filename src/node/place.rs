@@ -18,7 +18,7 @@ use crate::net::Gate;
 use crate::shutdown::Shutdown;
 use crate::topology::view::View;
 
-/// How a node gets its id and its view.
+/// The source of a node's member ID and view.
 pub enum Place {
     /// A fixed ID and an external view, without a lease. For tests and benchmarks of the data plane.
     Fixed {
@@ -31,9 +31,10 @@ pub enum Place {
     Agreed(Box<control::Parts>),
 }
 
-/// Treats the groups that a fixed view shows as started as current at `now`.
+/// Marks the started groups of a fixed view as current at `now`.
 ///
-/// Such a node has no reader, so they are behind `max_staleness` later. Until then, a benchmark can measure their hits.
+/// A node with a fixed view has no reader, so the groups fall behind after `max_staleness`. Until then, a benchmark can
+/// measure their hits.
 pub(super) fn cover_fixed_view(coverage: &Coverage, view: &View, now: Millis) {
     let (term, epoch) = (view.changes().term, view.epoch());
     let groups = view

@@ -1,7 +1,7 @@
 //! The reader's end of the nodes' streams.
 //!
-//! The reader's task polls the streams itself. A message therefore passes through no queue on its way in, and HTTP/2
-//! flow control limits what the nodes can send.
+//! The reader's task polls the streams directly. Incoming messages are therefore not queued, and HTTP/2 flow control
+//! applies backpressure to the nodes.
 
 use std::collections::{HashMap, VecDeque};
 use std::pin::Pin;
@@ -59,7 +59,7 @@ struct Connection {
     outbox: mpsc::Sender<wire::ReaderMessage>,
 }
 
-/// A node that opens a stream.
+/// A node's request to open a stream.
 pub(super) struct Subscription {
     pub(super) node: NodeId,
     pub(super) term: u64,
@@ -152,7 +152,7 @@ pub(in crate::node) struct HubSession {
     accepted: mpsc::Receiver<Connection>,
     inboxes: StreamMap<NodeId, Messages>,
     outboxes: HashMap<NodeId, mpsc::Sender<wire::ReaderMessage>>,
-    /// Changes of connections that the reader has not received yet.
+    /// Connect and disconnect events that the reader has not received yet.
     events: VecDeque<NodeEvent>,
     announced: Option<Session>,
 }
@@ -194,13 +194,14 @@ impl HubSession {
     /// Queues a message without blocking. A full queue closes the connection.
     ///
     /// # Errors
-    /// The node is not connected, as far as [`recv`](Self::recv) has reported. If it was, `Disconnected` follows.
+    /// The node is not connected, according to the events returned by [`recv`](Self::recv). If this call closed the
+    /// connection, `Disconnected` follows.
     pub(in crate::node) fn send(
         &mut self,
         node: NodeId,
         message: ReaderMessage,
     ) -> Result<(), NotConnected> {
-        // Request numbers start again with each process, so a response for one connection must not reach the next.
+        // Request numbers restart with each process, so a response for an old connection must not reach a new one.
         if self.events.iter().any(|event| event.node == node) {
             return Err(NotConnected);
         }

@@ -72,7 +72,7 @@ impl Lag {
         view.cache_groups().filter_map(lag).collect()
     }
 
-    /// Updates the gauges until it is dropped. Sets no timer while no group is followed.
+    /// Updates the gauges until cancelled. Sets no timer while no group is followed.
     pub(super) async fn export(&self, registry: &Registry) -> Infallible {
         let mut views = self.views.clone();
         let mut exported: HashMap<Arc<str>, Gauges> = HashMap::new();

@@ -120,7 +120,7 @@ async fn run(context: &Arc<Context>) -> Infallible {
     }
 }
 
-/// `copy` passes from a term as spare to the next term.
+/// Runs the assigned role. `copy` carries the spare's slot copy into the next term.
 async fn act(
     context: &Arc<Context>,
     assignment: Option<&Assignment>,

@@ -30,7 +30,7 @@ pub(super) struct HeldCopy {
     pub(super) origin: SlotCopy,
 }
 
-/// Keeps a recent slot copy in `held` until cancelled.
+/// Keeps a recent slot copy in `copy` until cancelled.
 pub(super) async fn run(
     context: &Context,
     assignment: &Assignment,
@@ -92,8 +92,8 @@ struct Spare<'a> {
 }
 
 impl Spare<'_> {
-    /// Replaces `held` with a new copy. If the reader's slot is gone, the old copy stays for the takeover, until the
-    /// server drops it as idle.
+    /// Replaces `copy` with a new slot copy. If the reader's slot no longer exists, the old copy is kept for the
+    /// takeover, until the server drops it as idle.
     async fn renew(
         &self,
         name: &str,

@@ -31,7 +31,7 @@ use crate::topology::view::View;
 /// The interval between periodic barrier requests: a quarter of the lowest `max_staleness`.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(250);
 
-/// How long connecting may take, and then the reader's response. The reader can wait a second for its view.
+/// Timeout for connecting, and again for the reader's response. The reader may wait up to a second to apply the view.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A reader that is silent for this long is frozen or unreachable: it sends a heartbeat every second.
@@ -44,7 +44,7 @@ const MAX_BACKOFF: Duration = Duration::from_secs(1);
 /// Maximum messages queued for the reader.
 const MAX_QUEUED_MESSAGES: usize = 256;
 
-/// With this many requests outstanding, waiting reads share the next one instead of causing more.
+/// With this many barrier requests outstanding, new reads share the next request instead of sending more.
 const MAX_PENDING_REQUESTS: u64 = 8;
 
 /// The task yields after this many keys. Buffered messages are always ready, and Raft shares the runtime.
@@ -53,7 +53,7 @@ const KEYS_PER_YIELD: usize = 512;
 /// Maximum barriers buffered until their epoch is applied. The oldest is discarded, which only delays reads.
 const MAX_EARLY_BARRIERS: usize = 64;
 
-/// Keeps a stream open to the reader that the view names.
+/// Keeps a stream open to the reader of the current view.
 pub(super) struct Subscriber {
     pub(super) me: LocalId,
     pub(super) views: watch::Receiver<Arc<View>>,
@@ -143,7 +143,7 @@ impl Subscriber {
         })
     }
 
-    /// This node at its bind address. Behind NAT, a node often cannot connect to its own advertised address.
+    /// The target for this node's own bind address. Behind NAT, a node often cannot connect to its advertised address.
     fn local_target(&self, listening: SocketAddr) -> Target {
         let address = match listening.ip() {
             IpAddr::V4(Ipv4Addr::UNSPECIFIED) => Ipv4Addr::LOCALHOST.into(),
@@ -243,7 +243,7 @@ impl Stream<'_> {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let expiry = self.expiry.clone();
         let mut renewal = pin!(expiry.due());
-        // Counted in ticks, so that a pause of this process is not taken for the reader's silence.
+        // Counted in ticks, so that a pause of this process does not cause a false timeout.
         let mut silence = Duration::ZERO;
         loop {
             let next_request = tracker.coverage().next_request();

@@ -1,4 +1,4 @@
-//! Remembers frontends that recently disconnected, so that monitoring can tell a crash from a scale-in.
+//! Records recently disconnected frontends, so that monitoring can distinguish a crash from a scale-in.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -7,10 +7,10 @@ use tokio::time::Instant;
 
 use crate::rpc::control_proto::Process;
 
-/// Long enough for an alert on `up == 0` to fire, and for an operator to look.
+/// Long enough for an alert on `up == 0` to fire, and for an operator to investigate.
 const RETENTION: Duration = Duration::from_secs(300);
 
-/// The oldest departure is forgotten beyond this count.
+/// Maximum recorded departures. The oldest is evicted first.
 const MAX_DEPARTURES: usize = 256;
 
 /// How a process disconnected.
@@ -43,14 +43,14 @@ impl Departures {
         self.0.push_back(Entry { process, kind, at });
     }
 
-    /// Forgets the departure from the address of `process`.
+    /// Removes the departure recorded for the address of `process`.
     pub(super) fn forget(&mut self, process: &Process) {
         self.0.retain(|entry| {
             entry.process.host != process.host || entry.process.admin_port != process.admin_port
         });
     }
 
-    /// Returns the processes that departed in this way within [`RETENTION`].
+    /// Returns the processes with a departure of this `kind` within [`RETENTION`].
     pub(super) fn recent(&self, kind: Departure, now: Instant) -> Vec<Process> {
         self.0
             .iter()

@@ -12,7 +12,7 @@ use crate::topology::lease::Renewal;
 use crate::topology::moves::copies::Unheard;
 use crate::topology::moves::{MoveReport, UNHEARD_MAX};
 
-/// Renews a member's lease, if this node leads and a quorum confirms that it does. Cancel-safe.
+/// Renews a member's lease, if a quorum confirms that this node is the leader. Cancel-safe.
 pub(super) async fn renew(running: &ActiveMember, request: RenewRequest) -> RenewReply {
     let renewal = Renewal {
         member: NodeId(request.node),

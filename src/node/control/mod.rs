@@ -41,7 +41,7 @@ pub use super::member::Leaver;
 
 /// Settings and resources for starting a node's control plane.
 pub struct Parts {
-    /// This node's description of itself. Its incarnation and nonce come from its directory.
+    /// This node's name, addresses and other member properties. Its incarnation and nonce come from its directory.
     pub own: Joiner,
     /// The data directory, which several nodes may share.
     pub root: PathBuf,
@@ -68,8 +68,8 @@ pub struct Parts {
     pub agent: Option<Agent>,
 }
 
-/// An address of the family that discovery prefers. For a wildcard it would keep both families, and a dual-stack seed
-/// would count as two nodes.
+/// Returns an address of the family that discovery should prefer. Given a wildcard address, discovery would keep both
+/// families, and a dual-stack seed would count as two nodes.
 fn seed_family(bound: IpAddr) -> IpAddr {
     match bound {
         IpAddr::V4(_) => Ipv4Addr::LOCALHOST.into(),

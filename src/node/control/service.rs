@@ -83,7 +83,7 @@ impl Service {
         Proposer::new(Arc::clone(&self.shared))
     }
 
-    /// The handle that makes the node leave.
+    /// The handle that triggers a graceful leave.
     pub(in crate::node) fn leaver(&self) -> Leaver {
         Leaver::new(Some(Arc::clone(&self.shared)))
     }
@@ -167,7 +167,7 @@ impl Service {
         // A dual-stack listener reports IPv4 peers as IPv4-mapped addresses.
         let source = source.to_canonical();
         let own = &*self.shared.own.host;
-        // The watcher is on this node's machine, which others do not reach by loopback.
+        // The watcher runs on this node's machine, and other machines cannot use its loopback address.
         if source.is_loopback() && !is_loopback_host(own) {
             own.to_owned()
         } else {
@@ -385,7 +385,7 @@ impl Control for Service {
         if !operate::is_for_operators(&command) {
             return Err(Status::invalid_argument("not an operator command"));
         }
-        // An error instead would leave it unknown whether this node has done anything.
+        // Redirect instead of failing: after an error, the client could not know whether the command was proposed.
         let outcome = match self.shared.running() {
             Some(running) => operate::commit(&running, &command, &actor).await,
             None => CommitOutcome::Redirect(redirect(None)),
@@ -404,7 +404,7 @@ impl Control for Service {
         advertise(response.metadata_mut(), &self.shared.own.host);
         let is_past =
             |running: Arc<ActiveMember>| is_past_bootstrap(&running.raft.state().borrow());
-        // The report may be omitted only from a response that names a cluster.
+        // The bootstrap report may be omitted only if the response has a cluster ID.
         if let Some(bootstrap) = &self.shared.bootstrap
             && (response.get_ref().cluster.is_empty()
                 || !self.shared.running().is_some_and(is_past))

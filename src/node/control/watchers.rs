@@ -22,13 +22,13 @@ use crate::rpc::control::to_wire;
 use crate::rpc::control_proto::{Process, ReachReply, Redirect, Topology, WatchRequest};
 use crate::topology::state::State;
 
-/// The stream of topologies that a watcher gets.
+/// The stream of topologies sent to a watcher.
 pub(super) type Topologies = Pin<Box<dyn Stream<Item = Result<Topology, Status>> + Send>>;
 
 /// Maximum interval between messages, so that a watcher detects a failed or partitioned node.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Larger process descriptions are ignored. The connection limit bounds their number.
+/// Larger process descriptions are ignored. Their number is capped by the connection limit.
 const MAX_PROCESS_BYTES: usize = 1 << 10;
 
 /// Timeout for watchers to apply a topology that they were sent.
@@ -210,12 +210,12 @@ pub(super) fn topologies(
     let follower = followers.add(first.follower, announces_stop);
     let reports =
         futures_util::stream::unfold((requests, follower), async |(mut requests, follower)| {
-            // A watcher that only receives topologies ends its direction of the stream.
+            // A watcher that sends no reports half-closes the stream.
             let request = requests.message().await.ok()??;
             follower.record_applied(Epoch(request.epoch));
             Some((Item::Report, (requests, follower)))
         });
-    // The stream ends with the topologies, even if the watcher would report more.
+    // End the response when the topology stream ends, even if the watcher is still sending reports.
     let end = futures_util::stream::once(async { Item::End });
     let both = futures_util::stream::select(topologies.map(Item::Next).chain(end), reports);
     let both = both.take_while(|item| std::future::ready(!matches!(item, Item::End)));

@@ -25,7 +25,7 @@ use crate::topology::model::rules::{MAX_GROUPS, is_group_name, wrong_field};
 /// Maximum queued requests; further ones are rejected.
 const MAX_QUEUED: usize = 8;
 
-/// The id of a group while it is inspected. No group of a cluster ever gets it.
+/// The placeholder ID of a group under inspection. It is never assigned to a real group.
 const NO_GROUP: GroupId = GroupId(0);
 
 /// Inspects groups at the origin. Cheap to clone.
@@ -48,8 +48,8 @@ pub(in crate::node) struct Inspector {
 const MAX_DEADLINE: Duration = Duration::from_secs(20);
 
 impl Inspector {
-    /// An inspector of `origin`. One group may take `origin.timeout`, and all groups of a request
-    /// `node.max_deadline` or [`MAX_DEADLINE`], whichever is less.
+    /// Creates an inspector for `origin`. The timeout is `origin.timeout` per group, and the lesser of
+    /// `node.max_deadline` and [`MAX_DEADLINE`] per request.
     pub(in crate::node) fn new(origin: Arc<dyn Backend>, config: &RuntimeConfig) -> Self {
         Self {
             origin,

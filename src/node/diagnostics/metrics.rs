@@ -12,7 +12,7 @@ use crate::rpc::proto::Via;
 use crate::topology::model::group::CacheGroup;
 use crate::topology::view::{MemberIndex, Moving, Route, View};
 
-/// The outcome of a call of a known group: every such call counts as exactly one.
+/// The outcome of a call to an existing group. Each such call has exactly one outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::node) enum CallOutcome {
     /// A fresh cached value.
@@ -25,13 +25,13 @@ pub(in crate::node) enum CallOutcome {
     Stale,
     /// A stale value, because the origin fails or too many callers wait.
     StaleIfError,
-    /// Began a load.
+    /// A miss that started a load.
     Miss,
-    /// Joined a load.
+    /// A miss that joined a load in progress.
     Collapsed,
-    /// Deleted.
+    /// A successful delete.
     Deleted,
-    /// Expired on request.
+    /// A successful expire request.
     Expired,
     /// This node does not serve the key.
     NotOwner,
@@ -78,13 +78,13 @@ impl CallOutcome {
 /// How a read of a followed group was served, unless it was an ordinary one.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::node) enum FollowedOutcome {
-    /// With the mark `behind`.
+    /// Served with the `behind` mark.
     Behind,
-    /// At once, because the stream had passed its token.
+    /// Served immediately, because the change stream had passed the read's token.
     Covered,
-    /// After a barrier.
+    /// Served after waiting for a barrier.
     Waited,
-    /// By an uncached query on the primary.
+    /// Served by an uncached query on the primary.
     Primary,
 }
 
@@ -210,7 +210,7 @@ struct GroupGauges {
     waiters: Gauge,
 }
 
-/// The state of a node's cache, as gauges and counters that are set from its own statistics.
+/// Cache gauges and counters, which are set from the cache's statistics.
 #[derive(Clone)]
 pub(in crate::node) struct CacheMetrics {
     registry: Registry,
@@ -372,7 +372,7 @@ pub(in crate::node) fn isolated(registry: &Registry) -> Gauge {
     registry.gauge("gcache_node_isolated_info", &[])
 }
 
-/// Registers the gauge of the time that is left of the lease.
+/// Registers the gauge of the remaining lease time.
 pub(in crate::node) fn lease_left(registry: &Registry) -> Gauge {
     registry.gauge("gcache_node_lease_left_seconds", &[])
 }

@@ -46,7 +46,7 @@ pub(in crate::node) struct Leader {
     requests: mpsc::Receiver<LeaderRequest>,
     settled: watch::Sender<Settled>,
     discovery: Discovery,
-    /// The term that this node leads, if it leads.
+    /// The current term, if this node is the leader.
     leads: Option<u64>,
     /// The next request ID.
     next: u64,

@@ -25,7 +25,7 @@ use crate::topology::model::group::CacheGroup;
 use crate::topology::model::member::MemberStatus;
 use crate::topology::view::View;
 
-/// How often all groups are checked: a repaired table is noticed within this time.
+/// Interval between checks of all groups. A repaired table is detected within this time.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Interval between schema polls. A change is detected within 15 s even if one poll times out.
@@ -45,7 +45,7 @@ const SLOW_CHECK: Duration = Duration::from_millis(100);
 /// query on demand.
 const PAUSE_FACTORS: [u32; 2] = [1, 9];
 
-/// The origin's reason for each group that it cannot load, by the group's name.
+/// The origin's error for each group that it cannot load, keyed by group name.
 pub(in crate::node) type Unusable = Arc<Mutex<BTreeMap<Arc<str>, String>>>;
 
 /// Checks the groups of the view against the origin.
@@ -62,7 +62,7 @@ pub(in crate::node) struct Checker {
     on_change: Notify,
 }
 
-/// Whether `group` is new, or its source differs from that in the view `checked`.
+/// Whether `group` was added, or its source changed, since `checked_view`.
 fn is_new(checked: &View, group: &CacheGroup) -> bool {
     let known = checked.cache_group(group.id);
     known.is_none_or(|known| !known.definition.has_same_source(&group.definition))
@@ -170,7 +170,7 @@ impl Checker {
         timeout_at(next, found_or_changed).await.ok()
     }
 
-    /// Checks the groups that are `due`, with bounded concurrency. A group added meanwhile takes the next free slot.
+    /// Checks the groups selected by `due`, with limited concurrency. A group added meanwhile takes the next free slot.
     /// Returns the newest view whose groups were considered.
     ///
     /// After [`MAX_CONCURRENT_CHECKS`] consecutive timeouts, the origin is considered unavailable, and the remaining

@@ -1,4 +1,4 @@
-//! Background tasks that keep the cache and the origin in step with the view, and reclaim memory.
+//! Background tasks that apply view changes to the cache and the origin, and reclaim memory.
 
 pub(super) mod compact;
 pub(super) mod groups;

@@ -11,7 +11,7 @@ use crate::shutdown::Shutdown;
 /// The log target, kept stable for existing log filters.
 const LOG_TARGET: &str = "gcache::node::maintenance::care";
 
-/// Interval between runs, which bounds the time to detect a DNS change.
+/// Interval between runs, which limits the time to detect a DNS change.
 const INTERVAL: Duration = Duration::from_secs(3);
 
 /// Timeout for one run.

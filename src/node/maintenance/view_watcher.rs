@@ -77,7 +77,7 @@ pub(in crate::node) async fn watch_views(
     let mut before = Arc::clone(&views.borrow_and_update());
     list_groups(&cache, &before);
     if near_cache.trackers().epoch() != before.epoch() {
-        // This view came after the node was assembled.
+        // The view changed after the near-cache state was created.
         near_cache.recall_all(before.epoch()).await;
     }
     loop {

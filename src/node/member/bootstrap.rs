@@ -20,7 +20,7 @@ use crate::rpc::pipeline::Target;
 /// How long a seed may take to respond.
 const POLL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How a node without a Raft log gets one.
+/// Whether a node without a Raft log creates a cluster or joins one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
     Create,
@@ -34,7 +34,7 @@ pub(in crate::node) struct Bootstrapper {
 }
 
 impl Bootstrapper {
-    /// Returns the state of node `name`. `seeds` are the initial members.
+    /// Creates the bootstrap state of node `name`. `seeds` are the initial members.
     pub(in crate::node) fn new(name: &str, seeds: Vec<NodeAddress>) -> Self {
         let canonical: Vec<_> = seeds.iter().map(NodeAddress::canonical).collect();
         let process = uuid::Uuid::new_v4().as_u64_pair().1;
@@ -68,7 +68,7 @@ impl Bootstrapper {
             };
             let has_cluster = stored.cluster.is_some();
             self.state.lock().begin_round(stored);
-            // A node whose directory names its cluster joins regardless of what the seeds report.
+            // If the data directory already has a cluster ID, the node joins that cluster without polling the seeds.
             let seeds = self.seeds.iter().filter(|_| !has_cluster);
             let polls = join_all(seeds.map(|seed| self.poll_seed(shared, seed))).await;
             let action = self.state.lock().decide(&polls);
@@ -103,7 +103,7 @@ impl Bootstrapper {
         };
         let addresses = shared.discovery.latest_addresses(seed);
         let mut responses = join_all(addresses.into_iter().map(poll_address)).await;
-        // A host's own name may resolve to a loopback address there, or not at all.
+        // On its own host, a hostname may resolve to a loopback address, or not at all.
         if shared.is_own(seed) {
             responses.retain(|response| response.result.is_ok());
             responses.push(Response {

@@ -55,7 +55,8 @@ pub(super) async fn run_degraded(
     let outliving = Outliving::new(clock.now());
     let ends = async {
         let known = running.raft.state().borrow().clone();
-        // A disk may hang for minutes: others may take over meanwhile.
+        // The probe stays pending across iterations: a disk may hang for minutes, and other members may take over
+        // meanwhile.
         let mut probe: Option<BoxFuture<'_, bool>> = None;
         loop {
             let is_relieved = is_relieved(shared, &known, running.ident.node).await;

@@ -17,7 +17,7 @@ use crate::membership::leaving::{
 };
 use crate::node::leader::step_down::step_down;
 
-/// Makes a node leave. Clones belong to the same node.
+/// A handle that triggers a node's graceful leave. Clones refer to the same node.
 #[derive(Clone)]
 pub struct Leaver {
     shared: Option<Arc<MemberContext>>,

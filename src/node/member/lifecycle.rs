@@ -60,7 +60,7 @@ pub(in crate::node) struct Lifecycle {
     pub(in crate::node) settings: DriverSettings,
     pub(in crate::node) voters: usize,
     pub(in crate::node) is_warm: bool,
-    /// Whether the node hands its leadership over before it stops.
+    /// Whether the node transfers leadership before it stops.
     pub(in crate::node) hands_over: bool,
     /// The ECS agent for task protection; `None` outside ECS.
     pub(in crate::node) agent: Option<Agent>,
@@ -69,8 +69,8 @@ pub(in crate::node) struct Lifecycle {
 }
 
 impl Lifecycle {
-    /// Runs until shutdown, or until the node's control plane ends. That is reported and not fatal: the
-    /// values in the node's memory are still worth serving.
+    /// Runs until shutdown, or until the control plane fails. A failure is reported but not fatal, because the node can
+    /// still serve its cached values.
     pub(in crate::node) async fn run(self, listener: TcpListener) {
         let listener = listener.into_std().map_err(reason_of);
         loop {
@@ -135,7 +135,7 @@ impl Lifecycle {
         }
     }
 
-    /// Runs one membership until it ends. When this returns, the log is closed and its lock is free.
+    /// Runs one membership until it ends. On return, the Raft log is closed and unlocked.
     async fn run_membership(
         &self,
         driver: Driver<RocksDisk>,
@@ -272,7 +272,7 @@ impl Lifecycle {
             incarnation: ident.incarnation,
             ..self.shared.own.clone()
         };
-        // The nonce of `own` is not used: the member keeps its directory's.
+        // The nonce in `joiner` is ignored: the member keeps the nonce of its directory.
         let mut announcing = Announcing::new(ident.node, own);
         let began = Instant::now();
         // A reason from before the join must not hide why the member is not up.
@@ -319,7 +319,7 @@ impl Lifecycle {
         }
     }
 
-    /// Reports that this member is not up yet, unless a reason other than `outdated` is already known.
+    /// Reports that this member is not `up` yet, unless a reason other than `outdated` is already recorded.
     fn report_not_up(&self, running: &ActiveMember, outdated: Option<&Reason>) {
         let (shared, own) = (&self.shared, &self.shared.own);
         let latest = shared.obstacles.latest();
@@ -337,7 +337,7 @@ impl Lifecycle {
     }
 }
 
-/// Waits for a random pause, or until another member leads.
+/// Waits for a jittered retry interval, or until the leader changes.
 async fn pause_or_other_leader(running: &ActiveMember) {
     let mut standing = running.raft.standing();
     let leader = standing.borrow_and_update().role.leader;

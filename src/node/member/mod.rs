@@ -74,7 +74,7 @@ pub(super) use self::renew::Renewer;
 
 /// The state that the control plane's tasks and its service share.
 pub(in crate::node) struct MemberContext {
-    /// This node as it announces itself, with its advertised host and ports.
+    /// This node's member properties, including its advertised host and ports.
     pub(in crate::node) own: Joiner,
     pub(in crate::node) own_address: OwnAddress,
     /// Node discovery. The leader uses `lists` to decide whether an unresponsive member may return.
@@ -92,23 +92,23 @@ pub(in crate::node) struct MemberContext {
     pub(in crate::node) origin: Option<Arc<dyn Backend>>,
     /// The timelines of the origin, if it has any.
     pub(in crate::node) timelines: Option<Timelines>,
-    /// This node's id, once it has one.
+    /// This node's member ID, once assigned.
     pub(in crate::node) me: LocalId,
-    /// The topology as this node has applied it.
+    /// The latest view that this node has applied.
     pub(in crate::node) views: watch::Sender<Arc<View>>,
     pub(in crate::node) root: OnceLock<Root>,
     /// The current membership, if any.
     pub(in crate::node) running: RwLock<Option<Arc<ActiveMember>>>,
     /// Renews the node's lease.
     pub(in crate::node) renewer: Arc<Renewer>,
-    /// Whether an operator has paused the ring, as a metric.
+    /// The gauge that shows whether an operator has paused the ring.
     pub(in crate::node) paused: Gauge,
-    /// Directories of removed members that this node has deleted.
+    /// Counts the directories of removed members that this node has deleted.
     pub(in crate::node) collected: Counter,
     /// Progress of a graceful leave.
     pub(in crate::node) stage: watch::Sender<Stage>,
     pub(in crate::node) shutdown: Shutdown,
-    /// Whether this node was up in its cluster at some time since it became a member.
+    /// Whether this node has reached `up` during its current membership.
     pub(in crate::node) has_been_up: watch::Sender<bool>,
     /// Reasons why this node is not `up`.
     pub(in crate::node) obstacles: Obstacles,
@@ -127,14 +127,14 @@ pub(in crate::node) struct ActiveMember {
 }
 
 impl ActiveMember {
-    /// The leader as this member knows it.
+    /// Whether this member, another member or no member is the known leader.
     fn leads(&self) -> Leads {
         self.raft.standing().borrow().role.into()
     }
 }
 
 impl MemberContext {
-    /// The node's membership, if it has one now.
+    /// The current membership, if any.
     pub(in crate::node) fn running(&self) -> Option<Arc<ActiveMember>> {
         self.running.read().clone()
     }
@@ -158,7 +158,7 @@ impl MemberContext {
         self.views.send_replace(Arc::new(empty_view()));
     }
 
-    /// The known addresses of the seeds, without this node's.
+    /// The known addresses of the seeds, excluding this node.
     pub(in crate::node) fn others(&self) -> Vec<Target> {
         let places = self.discovery.places().into_iter();
         let others = places.filter(|endpoint| !self.is_own(endpoint));
@@ -172,7 +172,7 @@ impl MemberContext {
         self.own_address.matches(endpoint)
     }
 
-    /// The addresses of the seeds and of the members in `state`, without this node's.
+    /// The addresses of the seeds and of the members in `state`, excluding this node.
     pub(in crate::node) fn seeds_and_members(&self, state: &State) -> Vec<Target> {
         let mut targets = self.others();
         let members = state
@@ -192,7 +192,7 @@ impl MemberContext {
     }
 }
 
-/// The view of a node that belongs to no cluster yet: no members.
+/// The empty view of a node that has not joined a cluster yet.
 pub(in crate::node) fn empty_view() -> View {
     let empty = State::unknown(ClusterId::default()).view();
     empty.expect("a topology without members is a view")

@@ -11,7 +11,7 @@ use crate::membership::Reason;
 use crate::membership::obstacle::{Kind, Obstacle};
 use crate::metrics::Registry;
 
-/// Maximum reasons remembered for deduplication, so that alternating reasons are each logged once.
+/// Maximum reasons stored for deduplication, so that alternating reasons are each logged once.
 const MAX_LOGGED: usize = 32;
 
 /// The problems that have prevented this node from joining.

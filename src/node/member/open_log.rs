@@ -135,7 +135,7 @@ impl LogOpener<'_> {
             let latched = self.root.cluster().map_err(reason_of)?;
             let (seeds, other_name) = query_seeds(self.shared).await;
             let latched = match cluster_to_join(self.shared, latched, &seeds).await {
-                // The cluster has stopped responding. The rules below must not create another one.
+                // The cluster has stopped responding. Retry, because the rules below could create a second cluster.
                 Ok(None) if self.shared.bootstrap.is_some() => {
                     pause().await;
                     continue;
@@ -197,7 +197,7 @@ impl LogOpener<'_> {
             host: self.shared.own.host.to_string(),
             port: self.shared.own.grpc_port,
         };
-        // Best effort: nodes that list this one as a seed do not need the record.
+        // Best effort: nodes that have this node as a seed do not need the record.
         if let Err(error) = self.root.name_founder(&own.to_string()) {
             tracing::warn!(target: LOG_TARGET, %error, "failed to record the address of the only voter");
         }

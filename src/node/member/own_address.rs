@@ -1,6 +1,6 @@
 //! Recognizes this node's advertised gRPC address among the seeds, and checks that its advertised name resolves.
 //!
-//! The node never waits for the name: only its peers need to resolve it, and they may see a different DNS.
+//! Startup never waits for the lookup: only peers need to resolve the name, and they may use a different DNS server.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -37,7 +37,7 @@ struct Resolution {
 }
 
 impl OwnAddress {
-    /// If `own` advertises a name, resolves it periodically until shutdown. The node listens on `bound`.
+    /// If `joiner` advertises a hostname, resolves it periodically until shutdown. The node listens on `bind_address`.
     pub(in crate::node) fn start(own: &Joiner, bound: IpAddr, shutdown: &Shutdown) -> Self {
         let address = Self {
             advertised: NodeAddress {
@@ -67,7 +67,7 @@ impl OwnAddress {
                 || seed.host.parse().is_ok_and(is_resolved))
     }
 
-    /// Why the advertised name may not lead to this node.
+    /// The reason why the advertised name may not reach this node.
     pub(in crate::node) fn problem(&self) -> Option<String> {
         self.resolution.lock().problem.clone()
     }

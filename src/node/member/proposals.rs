@@ -1,5 +1,5 @@
-//! Commits commands of members through this node's Raft, redirects callers if another node leads, and writes
-//! members in their wire format.
+//! Commits members' commands through this node's Raft instance, redirects callers to the leader, and converts members
+//! to their wire format.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ use crate::topology::state::State;
 /// How long a command may take to be committed before its outcome is unknown.
 pub(in crate::node) const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Maximum rejections remembered, so that a node's retries are logged only once.
+/// Maximum rejections stored for deduplication, so that a node's retries are logged only once.
 const MAX_LOGGED_REFUSALS: usize = 64;
 
 impl ActiveMember {
@@ -31,7 +31,7 @@ impl ActiveMember {
     /// unknown.
     ///
     /// # Errors
-    /// The command is refused: it is not committed.
+    /// The command was rejected and has no effect.
     pub(in crate::node) async fn admit(
         &self,
         command: &Command,
@@ -58,7 +58,7 @@ impl ActiveMember {
         })
     }
 
-    /// Refuses a node, and logs that once for each reason.
+    /// Converts a rejection to an obstacle. A rejected join or resume is logged once per node and reason.
     fn refuse(&self, command: &Command, refusal: &Refusal) -> Obstacle {
         let why = refusal.to_string();
         let obstacle = Obstacle::new(refusal.into(), why.clone());

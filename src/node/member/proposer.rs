@@ -1,4 +1,4 @@
-//! Lets a member's background tasks commit commands, through whichever node leads.
+//! Lets a member's background tasks commit commands through the current leader.
 
 use std::sync::Arc;
 
@@ -33,7 +33,7 @@ impl Proposer {
         Some(state)
     }
 
-    /// Makes one attempt to commit `command`. Success does not mean that it is committed: only the state shows that.
+    /// Makes one attempt to commit `command`. `Ok` does not imply a commit; check the replicated state for that.
     /// Cancel-safe, but the command may still be committed.
     ///
     /// # Errors
@@ -64,7 +64,7 @@ pub(super) async fn propose(
         Leads::Nobody => None,
         Leads::Another => {
             let state = running.raft.state().borrow().clone();
-            // Any other member may be frozen, and would use up a timeout.
+            // Contact only the leader if it is known: another member may be frozen, which would cost a full timeout.
             let leader = running.raft.standing().borrow().role.leader;
             let targets = match leader.and_then(|leader| state.member(leader)) {
                 Some(leader) => vec![shared.target_of(leader)],

@@ -1,4 +1,4 @@
-//! Connects a node's Raft thread with its transport: messages out, reports and addresses in.
+//! Connects the Raft thread to its transport: passes outgoing messages, delivery reports and peer addresses.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -16,10 +16,10 @@ use crate::shutdown::Shutdown;
 use crate::topology::model::member::MemberRecord;
 use crate::topology::state::State;
 
-/// The pause between two attempts to report the end of a snapshot to a full inbox.
+/// Retry interval for reporting a finished snapshot transfer when the inbox is full.
 const REPORT_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Passes the driver's messages to the transport, once there is one.
+/// Passes the driver's messages to the transport, once it has started.
 pub(super) struct RaftLink {
     transport: Arc<OnceLock<Transport>>,
 }
@@ -32,7 +32,7 @@ impl RaftLink {
 
 impl Post for RaftLink {
     fn send(&mut self, lane: Lane, envelope: Envelope) {
-        // Before the transport exists no tick has passed, so there is nothing to send.
+        // The transport starts before the first tick, so there is nothing to send until then.
         if let Some(transport) = self.transport.get() {
             transport.send(lane, envelope);
         }
@@ -89,12 +89,14 @@ pub(super) async fn publish_views(
     let mut published = Epoch(0);
     loop {
         let state = states.borrow_and_update().clone();
-        // Until then the node can have no lease, so it is not ready, and frontends are better served by the standbys.
+        // While earlier near-cache leases run, this node cannot get a lease. It stays unready, so frontends use the
+        // standbys.
         let is_held_back = !shared.renewer.earlier_leases_remaining().is_zero();
         shared.gate.set_named(state.cluster_name().is_some());
         shared.paused.set(f64::from(u8::from(state.is_paused())));
         if let Some(timelines) = &shared.timelines {
-            // Before the view, so that no load of a reset group uses a connection to the previous database.
+            // Update the timelines before the view, so that no load of a reset group uses a connection to the previous
+            // database.
             timelines.learn(&state);
             // A state that includes this incarnation includes everything committed before the restart.
             let own = state.member(ident.node);

@@ -38,7 +38,7 @@ const MAX_IN_FLIGHT: usize = 4;
 /// Minimum sleep of the renewal loop.
 const MIN_SLEEP: Duration = Duration::from_millis(5);
 
-/// The lease of this node, once it is a member.
+/// Holds and renews this node's lease, once it is a member.
 pub(in crate::node) struct Renewer {
     clock: Clock,
     node_lease: SharedLease,
@@ -47,7 +47,7 @@ pub(in crate::node) struct Renewer {
     metrics: Metrics,
 }
 
-/// The metrics of leases.
+/// Lease renewal metrics.
 struct Metrics {
     granted: Counter,
     refused: Counter,
@@ -90,7 +90,7 @@ impl Renewer {
         }
     }
 
-    /// The lease as the read path sees it.
+    /// The lock-free lease handle for the read path.
     pub(in crate::node) fn node_lease(&self) -> SharedLease {
         self.node_lease.clone()
     }
@@ -110,7 +110,7 @@ impl Renewer {
         self.node_lease.first().await;
     }
 
-    /// The epoch that all members with a lease have applied, as far as this node knows.
+    /// The latest known epoch that all members with a lease have applied.
     pub(super) fn settled(&self) -> Epoch {
         let inner = self.inner.lock();
         inner.lease.as_ref().map_or(Epoch(0), Lease::settled)
@@ -138,8 +138,9 @@ impl Renewer {
         }
     }
 
-    /// Begins a lease, since this node is a member from now on. The caller holds the lock of the member's log, so the
-    /// previous start has stopped granting near-cache leases. Its settings and its last view are unknown.
+    /// Initializes the lease state for a new membership. The caller holds the lock on the member's Raft log, so the
+    /// previous incarnation has stopped granting near-cache leases. Its settings and last view are unknown, so the
+    /// maximum term is assumed.
     pub(in crate::node) fn begin(&self, member: NodeId, incarnation: Incarnation) {
         let mut inner = self.inner.lock();
         if incarnation > Incarnation(1) {
@@ -238,8 +239,8 @@ impl Renewer {
     }
 }
 
-/// Renews the lease of a running node until it is removed or its Raft ends; true if it was removed. Dropping
-/// the future aborts the renewals in flight, and the lease then runs out by itself.
+/// Renews the lease until the node is removed or its Raft thread exits. Returns true if it was removed. Dropping the
+/// future aborts the renewals in flight, and the lease then expires.
 pub(super) async fn renew(shared: Arc<MemberContext>, running: Arc<ActiveMember>) -> bool {
     let renewer = &shared.renewer;
     let client = Arc::new(RenewalClient {

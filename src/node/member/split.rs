@@ -1,4 +1,4 @@
-//! A node's handling of seeds that belong to different clusters: it reports them, and joins none of them by chance.
+//! Handles seeds that belong to different clusters: reports the split, and prevents joining an arbitrary cluster.
 
 use std::sync::Arc;
 
@@ -37,8 +37,8 @@ impl MemberContext {
     }
 }
 
-/// The cluster that a node without a Raft log joins: that of its data directory, else that of the `seeds` that just
-/// responded. `None` if neither has one. Cancel-safe.
+/// Selects the cluster for a node without a Raft log: the cluster recorded in its data directory, or else the cluster
+/// of the responding `seeds`. Returns `None` if there is neither. Cancel-safe.
 ///
 /// # Errors
 /// The seeds belong to different clusters, and none is the successor of the others.

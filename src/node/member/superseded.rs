@@ -1,7 +1,7 @@
 //! Detects that this member was removed or its cluster superseded, and quarantines the obsolete Raft log.
 //!
-//! The rule is in [`crate::membership::superseded`]. Called while a log is opened (`open_log`), and while its
-//! member knows no leader (`lifecycle`).
+//! The rule is in [`crate::membership::superseded`]. Called when a Raft log is opened (`open_log`), and while the
+//! member has no known leader (`lifecycle`).
 
 use std::time::Duration;
 

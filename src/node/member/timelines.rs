@@ -1,4 +1,4 @@
-//! Reports the database timelines that this node has seen to the cluster.
+//! Reports this node's observed database timelines to the cluster.
 //!
 //! `raft_link` passes the replicated timelines in the other direction.
 
@@ -16,8 +16,8 @@ use crate::shutdown::Shutdown;
 use crate::topology::commands::{Command, DatabaseCommand, Observation};
 use crate::topology::model::databases::DATABASES_VERSION;
 
-/// How long a starting node waits for a leader before it loads by the timelines in its own Raft log. Reads must not
-/// depend on a quorum.
+/// How long a starting node waits for a leader before it falls back to the timelines in its own Raft log. Reads must
+/// not depend on a quorum.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs until shutdown.
@@ -50,7 +50,7 @@ async fn release_without_leader(timelines: &Timelines, running: &ActiveMember) {
     }
 }
 
-/// Proposes each observation until the state has it. Ends when the Raft thread does.
+/// Proposes each observation until it is in the replicated state. Returns when the Raft thread exits.
 async fn report(timelines: &Timelines, shared: &MemberContext, running: &ActiveMember) {
     let (mut states, mut observed) = (running.raft.state(), timelines.subscribe());
     loop {

@@ -63,7 +63,7 @@ impl Moves {
                 break result;
             }
         };
-        // Received copies stay valid, because the owner acknowledges no delete that this node has not applied.
+        // Received copies stay valid, because the owner acknowledges a delete only after this node has applied it.
         let is_over = |partition, stamp, on| {
             on == stream_id && replica.stamps.get(&partition) == Some(&stamp)
         };
@@ -112,14 +112,14 @@ impl Moves {
         let used: Vec<KeyHash> = batch.used.into_iter().map(KeyHash).collect();
         let missing = parts.cache.used(&used);
         if !missing.is_empty() {
-            // Bounded: at most the keys of one message.
+            // The reply has at most as many keys as one message.
             let hashes = missing.iter().map(|hash| hash.0).collect();
             send_reply(reply_sender, Reply::Missing(HandOverMissing { hashes })).await?;
         }
         Ok(())
     }
 
-    /// Expects copies of these partitions from now on.
+    /// Prepares the cache to accept copies of these partitions with `stamp`.
     fn expect_copies(&self, replica: &mut ReplicaStream, partitions: &[Partition], stamp: Tenure) {
         replica
             .stamps

@@ -84,7 +84,7 @@ struct MovesState {
     /// Permits for incoming transfers.
     transfers: Arc<Semaphore>,
     has_links: AtomicBool,
-    /// The number of streams that this node has begun.
+    /// The number of streams that this node has opened.
     stream_count: AtomicU64,
     /// The link to the sender of each incoming partition.
     links: RwLock<HashMap<Partition, Link>>,
@@ -92,7 +92,7 @@ struct MovesState {
     warm: Mutex<BTreeMap<Tenure, BTreeSet<NodeId>>>,
     report: Mutex<MoveReport>,
     throttle: Throttle,
-    /// The streams of copies, by standby.
+    /// The replication streams, by standby.
     copiers: Mutex<BTreeMap<NodeId, Copier>>,
 }
 
@@ -224,7 +224,7 @@ impl Moves {
 
     /// Reports unresponsive standbys to the leader, up to the capacity of a report.
     fn report_unresponsive(&self) {
-        // In one step under the lock: an older state must not be reported after a newer one.
+        // Read and report under one lock, so that an older state is never reported after a newer one.
         self.report(|report| {
             let copiers = self.0.copiers.lock();
             // Visit every stream, even if the report is full: the call also updates the stream's failed stamp.
@@ -233,7 +233,7 @@ impl Moves {
         });
     }
 
-    /// The counter of bytes that go to a member's zone.
+    /// The counter of bytes sent to `to`, labeled by whether it is in this node's zone.
     fn bytes_to(&self, name: &'static str, view: &View, to: &Member) -> Counter {
         let own = view.member(self.0.parts.me.get());
         let zone = if own.is_some_and(|own| own.zone == to.zone) {

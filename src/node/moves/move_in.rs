@@ -149,7 +149,7 @@ impl Moves {
         Ok(ReceiverStream::new(replies))
     }
 
-    /// Forgets a link that has ended.
+    /// Removes a link that has ended, and stops accepting its entries.
     fn forget(&self, link: &Link, partitions: &[Partition]) {
         let mut links = self.0.links.write();
         for partition in partitions {
@@ -239,7 +239,7 @@ impl Moves {
         }
     }
 
-    /// Applies a batch in its order, then acknowledges its mark.
+    /// Applies a batch's items in order, then acknowledges its mark.
     async fn apply_batch(
         &self,
         from: NodeId,

@@ -78,7 +78,7 @@ impl Source {
         let (to, tenure) = (self.0.to, self.0.tenure);
         match ended {
             Ok(()) => moves.0.metrics.completed.increment(1),
-            // After the end of the move nothing waits for this stream.
+            // The move has already ended, so nothing depends on this stream.
             Err(_) if self.0.moved.lock().is_some() => moves.0.metrics.completed.increment(1),
             Err(why) => {
                 tracing::warn!(%to, %tenure, why, "partition transfer failed");

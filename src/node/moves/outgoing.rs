@@ -8,8 +8,8 @@
 //!    it.
 //! 3. A new stream begins, and continues the same feed with the same marks. Nothing is sent twice.
 //!
-//! Invalidations wait in the feed meanwhile, and are acknowledged only by the receiver, as always. Receivers need no
-//! support for this: they echo any mark, and prefer a sender's later stream to an earlier one.
+//! Invalidations wait in the feed meanwhile, and still require the receiver's acknowledgment. Receivers need no special
+//! support: they echo any mark, and prefer a sender's later stream to an earlier one.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -35,10 +35,10 @@ use crate::rpc::proto::hand_over_reply::What as Reply;
 use crate::rpc::proto::{HandOverBatch, HandOverBegin, HandOverReply};
 use crate::rpc::transfer;
 
-/// The mark of a barrier. No feed reaches it.
+/// The mark of a barrier. A feed's marks never reach this value.
 const BARRIER: u64 = u64::MAX;
 
-/// How long the receiver may take to apply the entries before a barrier. It throttles bulk imports.
+/// How long the receiver, which throttles bulk imports, may take to apply the entries before a barrier.
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An open connection that carries no stream yet.
@@ -189,7 +189,8 @@ impl Outgoing {
     }
 }
 
-/// Opens the next connection, once the previous one expires or after a pause if it failed. Retries until it is dropped.
+/// Opens the next connection when the previous one is due for renewal, or after a backoff if it failed. Retries until
+/// cancelled.
 fn reconnect(
     target: Target,
     previous: Result<Expiry, StreamError>,

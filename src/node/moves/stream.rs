@@ -119,7 +119,7 @@ pub(super) async fn send_batch(
             entry_bytes += entry.key().len() + entry.value().len();
         }
         if bytes > 0 && bytes + weight > MESSAGE_BYTES {
-            // The mark goes with the last part.
+            // Only the last part carries the mark.
             let part = transfer::batch(&items, 0, false, now);
             enqueue(sender, message(What::Batch(part))).await?;
             items.clear();
@@ -203,7 +203,7 @@ impl Scanner {
 }
 
 impl Moves {
-    /// Tests whether an entry is valid or retained for its owner, by the view at the time of this call.
+    /// Returns a predicate for entries that an owner may serve (valid or retained) under the current view.
     pub(super) fn is_owned(&self) -> impl Fn(&Entry) -> bool + use<> {
         let view = Arc::clone(&self.0.parts.view.borrow());
         let now = self.0.parts.clock.now();

@@ -30,8 +30,8 @@ const QUERY_INTERVAL: Duration = Duration::from_millis(50);
 /// Maximum backoff after failed queries.
 const MAX_BACKOFF: Duration = Duration::from_secs(5);
 
-/// The longest wait for a position. The origin detects a silent primary sooner: only it can tell silence from waiting
-/// behind a slow load on a shared connection.
+/// Timeout for a WAL position query. It is long because the origin driver detects an unresponsive primary sooner, and
+/// only the driver can distinguish that from queueing behind a slow load on a shared connection.
 const POSITION_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The state needed to determine this node's partitions.
@@ -84,7 +84,7 @@ struct EpochFences {
 }
 
 impl FencingState {
-    /// Locks the fences. After a promotion, a restore or a change of database they start empty, which fences every key.
+    /// Locks the fences. After a promotion, a restore or a change of database, they are reset, which fences every key.
     fn lock(&self) -> MutexGuard<'_, EpochFences> {
         let mut current = self.fences.lock();
         let wal_epoch = self.timelines.as_ref().map_or(0, Timelines::wal_epoch);
@@ -207,7 +207,7 @@ async fn poll_position(
                     if current.wal_epoch == wal_epoch {
                         current.fences.answered(number, position);
                     } else {
-                        // The number belongs to fences that were discarded.
+                        // The query number refers to fences that were discarded.
                         current.fences.unanswered();
                     }
                     *shared.pending_since.lock() = None;

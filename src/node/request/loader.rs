@@ -156,7 +156,7 @@ struct LoaderState {
 }
 
 impl Loader {
-    /// A loader on `origin` whose loads end with `shutdown`.
+    /// Creates a loader for `origin`. Its loads are aborted on `shutdown`.
     #[must_use]
     pub(in crate::node) fn new(
         (origin, fencing): (Arc<dyn Backend>, Fencing),
@@ -251,7 +251,7 @@ impl Loader {
 async fn work(shared: Arc<LoaderState>, queue: QueueId) {
     // On shutdown, dropped leads wake their waiters with an error.
     while let Some(batch) = shared.take(queue) {
-        // A task of its own, so that a panicking origin fails this batch and not the queue.
+        // Use a separate task, so that a panic in the origin driver fails only this batch.
         let mut call = shared
             .shutdown
             .spawn(run(Arc::clone(&shared), queue, batch));
@@ -282,7 +282,7 @@ async fn watch(shared: Arc<LoaderState>, queue: QueueId) {
 impl LoaderState {
     fn submit(self: &Arc<Self>, waiting: PendingLoad, class: Class, until: Millis) {
         if class == Class::Refresh && self.origin.is_ramping_up() {
-            // There is a stale value. The next reader begins another refresh.
+            // Callers have a stale value, and the next read starts another refresh.
             return self.refuse(waiting, class, Limit::Queue);
         }
         let queue = (waiting.lead.group(), class);
@@ -298,8 +298,8 @@ impl LoaderState {
         }
     }
 
-    /// Whether `group` is blocked by a lock while the node's queue is filling up. Together, blocked groups could
-    /// otherwise take all of it.
+    /// Whether `group` is blocked by a lock while the node's queue is filling up. Without shedding, blocked groups
+    /// could occupy the whole queue.
     fn must_shed(&self, group: GroupId) -> bool {
         if self.queues.lock().misses() <= self.settings.miss_queue / BLOCKED_QUEUE_DIVISOR {
             return false;
@@ -351,7 +351,8 @@ impl LoaderState {
         let (overdue, next) = self.queues(|queues| queues.overdue(queue, now));
         for waiting in overdue {
             if queue.1 == Class::Refresh && waiting.lead.is_awaited() {
-                // The stale entry is gone, so callers that came since wait for this load as for a miss.
+                // The stale entry is no longer available and callers are waiting for this load, so requeue it as a
+                // miss.
                 let timeout_ms = as_millis(self.settings.miss_queue_timeout);
                 self.submit(waiting, Class::Miss, now.plus(timeout_ms));
             } else {
@@ -367,7 +368,7 @@ impl LoaderState {
         drop(self.queues(|queues| queues.abandon(queue)));
     }
 
-    /// Works on the queues, and then updates the gauge of queued misses.
+    /// Runs `update` with the queues locked, and then updates the gauge of queued misses.
     fn queues<T>(&self, work: impl FnOnce(&mut Queues<PendingLoad>) -> T) -> T {
         let mut queues = self.queues.lock();
         let done = work(&mut queues);

@@ -85,7 +85,7 @@ pub(in crate::node) enum Dispatch {
     Deferred(Deferred),
 }
 
-/// A call that waits for one of [`WaitReason`].
+/// A call that is waiting for the event described by its [`WaitReason`].
 pub(in crate::node) struct Deferred {
     path: ReadPath,
     call: Call,
@@ -127,7 +127,7 @@ struct Load {
 }
 
 impl ReadPath {
-    /// A read path for the member of `state`.
+    /// Creates the read path.
     #[must_use]
     pub(in crate::node) fn new(
         state: NodeState,
@@ -356,7 +356,7 @@ impl Deferred {
         };
         let answer = match begun {
             Dispatch::Now(answer) => answer,
-            // A call waits at most once for each: an epoch, a barrier and a load.
+            // The recursion is finite: a call waits at most once each for an epoch, a barrier and a load.
             Dispatch::Deferred(mut later) => {
                 later.span = std::mem::take(&mut span);
                 Box::pin(later.response(caller)).await
@@ -370,7 +370,7 @@ impl Deferred {
 }
 
 impl Dispatch {
-    /// Makes a call part of a trace.
+    /// Attaches a trace span to the call.
     #[cold]
     fn trace(&mut self, mut span: Span) {
         match self {

@@ -73,7 +73,7 @@ pub(in crate::node) struct Service {
 }
 
 impl Service {
-    /// A service whose pipelines end with `shutdown`.
+    /// Creates the service. Its pipelines end on `shutdown`.
     #[must_use]
     pub(in crate::node) fn new(
         gate: ClusterGate,
@@ -223,7 +223,7 @@ impl Cache for Service {
         let key = after.map_or(key, |after| after::attach(after, &mut call, &bare_key));
         let AnswerItem { answer, value } = match self.path.begin(call, key, &view, span) {
             Dispatch::Now(item) => item,
-            // In a tracked task, so that a stop of the node waits for it.
+            // Use a tracked task, so that shutdown waits for the call.
             Dispatch::Deferred(later) => self
                 .shutdown
                 .spawn(later.response(Caller::Client))

@@ -1,7 +1,7 @@
-//! Keeps frontends away from a starting node until it can load from the primary.
+//! Delays pipelines to a starting node until it can load from the primary.
 //!
-//! A restarted node is still an owner by its own Raft log, but its logins wait for the cluster's timelines, which can
-//! take a whole election. While it has no pipeline, frontends keep reading its keys from the standbys.
+//! According to its own Raft log, a restarted node is still an owner. But its database logins wait for the cluster's
+//! timelines, which can take a whole election. Without a pipeline, frontends keep reading its keys from the standbys.
 
 use std::time::Duration;
 
@@ -10,10 +10,10 @@ use tonic::Status;
 
 use crate::origin::Timelines;
 
-/// Covers the usual start, so that frontends connect without a reconnect backoff.
+/// Long enough for a typical startup, so that frontends connect without a reconnect backoff.
 const OPEN_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Open from the start if the origin has no timelines.
+/// Blocks new pipelines until the timelines are released. Always open if the origin has no timelines.
 #[derive(Clone, Default)]
 pub(in crate::node) struct StartupGate(pub(in crate::node) Option<Timelines>);
 
@@ -21,7 +21,7 @@ impl StartupGate {
     /// Waits briefly until the node can log in to the primary.
     ///
     /// # Errors
-    /// `UNAVAILABLE` if it still cannot.
+    /// `UNAVAILABLE` on timeout.
     pub(super) async fn opened(&self) -> Result<(), Status> {
         let Some(timelines) = &self.0 else {
             return Ok(());

@@ -53,7 +53,7 @@ impl Backend for RecordingOrigin {
 /// How long a check may take.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The checker of one of two members.
+/// Creates the checker of member `me` in a two-member cluster.
 fn checker(me: u64, origin: Arc<RecordingOrigin>, views: watch::Receiver<Arc<View>>) -> Checker {
     Checker::new(
         NodeId(me).into(),
@@ -95,7 +95,7 @@ async fn new_groups_are_checked_at_once_and_all_groups_every_ten_seconds() {
 
     views.send_replace(view(2, &[("a", "t")]));
     assert_eq!(next().await, ("a".into(), 0));
-    // Another epoch, another group, and then the first one reads another table.
+    // Change the epoch, then add a group, then change the first group's table.
     views.send_replace(view(3, &[("a", "t")]));
     views.send_replace(view(4, &[("a", "t"), ("b", "t")]));
     assert_eq!(next().await, ("b".into(), 0));

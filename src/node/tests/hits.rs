@@ -116,7 +116,7 @@ async fn an_entry_is_not_served_by_a_view_in_which_it_is_invalid() {
     for key in &keys {
         node.get(key).await;
     }
-    // Another owner with the same tenure, and then the same owner with another tenure.
+    // First a different owner with the same tenure, then the same owner with a different tenure.
     for view in [three, super::view(1, 2)] {
         node.views.send_replace(view);
         for key in &keys {

@@ -1,4 +1,4 @@
-//! Reads and deletes at a node without a lease, and at one whose tenure is not settled.
+//! Reads and deletes on a node that has no lease, or whose tenure is not settled.
 
 use super::{GROUP, ME, TestNode, call, status, test_node, view_of};
 use crate::cache::{End, Feed};
@@ -12,7 +12,7 @@ use crate::rpc::proto::{Call, Op, Role, Status, Via};
 use crate::rpc::wire::AnswerItem;
 use crate::shutdown::Shutdown;
 
-/// The groups in the order of their names, which is also the order of their ids.
+/// Group IDs are assigned in name order.
 const REFUSING: GroupId = GroupId(3);
 const STRICT: GroupId = GroupId(4);
 
@@ -96,10 +96,10 @@ async fn a_new_owner_is_a_standby_until_its_tenure_is_settled() {
         (Status::Ok, Via::Miss, Mark::Standby, true)
     );
     assert_eq!(node.get("Tom").await.answer.via(), Via::Hit);
-    // The value was kept for two seconds, as by a standby.
+    // A standby caches the value for only two seconds.
     tokio::time::advance(std::time::Duration::from_millis(2_001)).await;
     assert_eq!(node.get("Tom").await.answer.via(), Via::Miss);
-    // Once the node acts as the owner, it does not serve values that it kept as a standby.
+    // Once the node is the active owner, it does not serve values that it cached as a standby.
     node.node_lease.set(Millis(u64::MAX), Epoch(u64::MAX));
     let owned = node.get("Tom").await;
     assert_eq!(summary(&owned), (Status::Ok, Via::Miss, Mark::None, true));
@@ -190,7 +190,7 @@ async fn nothing_is_kept_of_a_cluster_that_was_recovered() {
     tokio::task::yield_now().await;
     node.get("Tom").await;
     assert_eq!(node.cache.stats().entries, 1);
-    // The same epoch, tenures and generations, of another cluster.
+    // A different cluster with the same epoch, tenures and generations.
     node.views.send_replace(view_of("recovered", 1, 1));
     let cleared = async {
         while node.cache.stats().entries > 0 {

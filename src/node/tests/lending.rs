@@ -80,7 +80,7 @@ async fn a_delete_waits_no_longer_than_the_loan_for_a_frontend_that_does_not_ans
     let node = with_tom().await;
     let (borrower, _sent) = frontend();
     borrow(&node, &borrower);
-    // The second one waits as well: the first has changed nothing at the frontend.
+    // The second delete also waits, because the frontend has not applied the first recall.
     let began = node.clock.now();
     let delete = || node.request(call(Op::Delete, Role::Owner), "Tom");
     let deleted = tokio::join!(delete(), delete());

@@ -1,4 +1,4 @@
-//! Loads: batches, queues and origins that fail.
+//! Loader tests: batching, queueing and origin failures.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -182,7 +182,7 @@ async fn a_queued_refresh_that_callers_wait_for_is_loaded_as_a_miss() {
         );
     }
     tokio::time::sleep(Duration::from_millis(1_500)).await;
-    // The refresh of the first hangs and that of the second queues behind it.
+    // The refresh of "a" hangs, and the refresh of "b" queues behind it.
     for key in ["a", "b"] {
         assert_eq!(
             node.request(stale_window_call(), key).await.answer.via(),

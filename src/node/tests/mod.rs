@@ -1,4 +1,4 @@
-//! Tests of the read path and the loader, with an origin that a test controls.
+//! Tests of the read path and the loader, with a mock origin.
 
 mod batches;
 mod checking;
@@ -91,7 +91,7 @@ stale = \"1s\"
 const GROUP: GroupId = GroupId(1);
 /// Less than the maximum key length, because the mock origin returns the key as the value.
 const MAX_VALUE_BYTES: usize = 400;
-/// More than the deletes that may wait at once.
+/// Exceeds the limit on concurrently waiting deletes.
 const MAX_TRACKED_KEYS: usize = 40_000;
 const ME: NodeId = NodeId(1);
 

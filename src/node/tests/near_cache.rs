@@ -40,7 +40,7 @@ use crate::trace::Span;
 const ENABLED: &str = "near_cache = true";
 const TERM_MS: u64 = 500;
 
-/// The view of one member and one group with these options. All partitions are owned since `epoch`.
+/// Builds a view with one member, and one group with these options. All partitions are owned since `epoch`.
 pub(super) fn view_with(options: &str, epoch: u64) -> Arc<View> {
     let text = &format!(
         "[groups.g]\ntable = 't'\nkey_column = 'k'\nvalue_column = 'v'\nttl = '60s'\n{options}"
@@ -179,7 +179,7 @@ impl Node {
         item.answer.lent_ms != 0
     }
 
-    /// Deletes a key. Returns the milliseconds until that is acknowledged.
+    /// Deletes a key. Returns the milliseconds until the acknowledgment.
     async fn delete(&self, key: &str) -> u64 {
         let began = self.test_node.clock.now();
         let answer = self
@@ -190,7 +190,7 @@ impl Node {
         self.test_node.clock.now().since(began)
     }
 
-    /// Publishes a view, and resolves when it may be reported.
+    /// Publishes a view, and resolves when it may be reported as applied.
     fn apply(&self, view: Arc<View>) -> impl Future<Output = ()> {
         let epoch = view.epoch();
         self.test_node.views.send_replace(view);
@@ -370,7 +370,7 @@ async fn a_delete_recalls_again_if_its_partition_has_left_and_returned() {
     let mut delete = pin!(node.delete("Tom"));
     assert_eq!((&mut delete).now_or_never(), None);
     tokio::join!(node.apply(view_with(ENABLED, 2)), frontend.confirm_after(0));
-    // The old entry returns with the partition and is lent, and then the echo of the delete removes it.
+    // The old entry returns with the partition and is lent. The forwarded delete then removes it.
     node.test_node.get("Tom").await;
     assert!(node.fill(&frontend.pipeline, "Tom"));
     frontend.renew().await.unwrap();

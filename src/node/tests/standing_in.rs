@@ -1,4 +1,4 @@
-//! A standby with copies while the origin fails, before and after it is the owner.
+//! Serving a standby's copies during an origin failure, before and after the failover.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,7 +34,7 @@ fn standby_view() -> Arc<View> {
     })
 }
 
-/// Member 2 was failed over: this node has inherited its copies.
+/// The view after a failover of member 2: this node is the owner, and inherits the copies.
 fn inherits() -> Arc<View> {
     view(Assignment {
         owner: Some(ME),

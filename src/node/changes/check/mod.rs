@@ -1,8 +1,9 @@
 //! The consistency checker: compares cached entries with the primary, and invalidates those that are wrong.
 //!
 //! A difference alone proves nothing, because its invalidation may be in flight. The row was visible before the next
-//! barrier was requested, so that barrier covers its commit: an entry that survives the barrier is wrong. This finds
-//! what no check of the definition can, such as a table that is read in a function, or an incomplete mapping.
+//! barrier was requested, so that barrier covers its commit: an entry that survives the barrier is wrong. This detects
+//! problems that validating the definition cannot, such as a table that is read in a function, or an incomplete
+//! mapping.
 
 mod sampler;
 mod verify;
@@ -31,7 +32,7 @@ use crate::rpc::changes::ChangedKey;
 use crate::topology::model::group::CacheGroup;
 use crate::topology::view::{self, View};
 
-/// How long a difference waits for a barrier, and a wrong entry for its invalidation.
+/// Timeout for a barrier after a difference is found, and for the invalidation of a wrong entry.
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long an application has to send its DELETE, in a group without `follow`.
@@ -40,7 +41,7 @@ const DELETE_GRACE: Duration = Duration::from_secs(10);
 /// Maximum keys per query.
 const MAX_BATCH_KEYS: usize = 100;
 
-/// A batch is cut once its cached values reach this size.
+/// A batch ends once its cached values reach this size.
 const MAX_BATCH_BYTES: usize = 4 << 20;
 
 /// Maximum query duration, even if `origin.timeout` allows more.
@@ -69,7 +70,7 @@ pub(super) struct ConsistencyChecker {
     verifying: Arc<Semaphore>,
 }
 
-/// The verdicts on some entries of one group.
+/// The check results for some entries of one group.
 #[derive(Debug, Default)]
 struct Verdicts {
     matched: u64,
@@ -77,7 +78,7 @@ struct Verdicts {
     changed: u64,
     /// The keys of wrong entries.
     mismatched: Vec<Bytes>,
-    /// Entries without a verdict.
+    /// Entries that could not be checked.
     errors: u64,
     /// The most recent error.
     error: Option<String>,
@@ -118,7 +119,7 @@ impl ConsistencyChecker {
             && !matches!(entry.kind(), Kind::Error(_))
     }
 
-    /// Whether the result of the same load is still served. Compaction can have moved it to another allocation.
+    /// Whether this node still serves the same load result as `entry`. Compaction may have reallocated it.
     fn survives(&self, entry: &Entry) -> bool {
         let (group, key) = (entry.group(), entry.key());
         let present = self.node.cache.peek(group, key, KeyHash::of(group, key));
@@ -143,10 +144,10 @@ impl ConsistencyChecker {
         batch
     }
 
-    /// Compares one batch with the primary. Returns the entries that differ, and records verdicts for the rest.
+    /// Compares one batch with the primary. Returns the entries that differ, and records results for the rest.
     ///
     /// # Errors
-    /// The query failed, and no entry has a verdict.
+    /// The query failed. No result is recorded.
     async fn compare(
         &self,
         group: &CacheGroup,
@@ -173,7 +174,7 @@ impl ConsistencyChecker {
         Ok(different)
     }
 
-    /// Waits for pending invalidations. Returns the mismatched entries that survive, and records verdicts for the rest.
+    /// Waits for pending invalidations. Returns the mismatched entries that survive, and records results for the rest.
     async fn await_invalidation(
         &self,
         group: &CacheGroup,
@@ -209,10 +210,11 @@ impl ConsistencyChecker {
         survivors
     }
 
-    /// Invalidates a batch of surviving entries if they still differ: a row can have changed back.
+    /// Rechecks a batch of surviving entries, since a row may have changed back, and invalidates the remaining
+    /// mismatches.
     ///
     /// # Errors
-    /// The query failed, and no entry has a verdict.
+    /// The query failed. No result is recorded.
     async fn confirm(
         &self,
         group: &CacheGroup,
@@ -223,7 +225,7 @@ impl ConsistencyChecker {
         if wrong.is_empty() {
             return Ok(());
         }
-        // Keys stay out of the log, because they can be personal data.
+        // Keys are not logged, because they can be personal data.
         tracing::warn!(
             group = %group.name,
             entries = wrong.len(),
@@ -233,13 +235,13 @@ impl ConsistencyChecker {
         verdicts.mismatched.extend(keys.iter().cloned());
         let group = group.id;
         let keys = keys.into_iter().map(|key| ChangedKey { group, key });
-        // The local entries are removed on return. The wait is for standby copies and near caches.
+        // `invalidate` removes the local entries before it returns. The wait is for standby copies and near caches.
         let acknowledgments = self.node.invalidator.invalidate(0, keys.collect());
         let _elapsed = timeout(BARRIER_TIMEOUT, acknowledgments.count()).await;
         Ok(())
     }
 
-    /// Adds to the group's counters, which all exist from the first call.
+    /// Adds the results to the group's counters. The first call registers all of them.
     fn count(&self, group: &CacheGroup, verdicts: &Verdicts) {
         let register = |name: &str| {
             ["match", "changed", "mismatch", "error"].map(|result| {

@@ -20,7 +20,7 @@ use crate::topology::view::View;
 
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Whether a difference in this group is a fault. With an ignored table, it is expected until the TTL ends.
+/// Whether to sample this group. With an ignored table, differences are expected until the TTL expires.
 fn is_sampled(following: &Following) -> bool {
     let mut tables = following.follow.tables.iter();
     following.started.is_some() && tables.all(|table| table.action != FollowAction::Ignore)
@@ -35,7 +35,7 @@ impl ConsistencyChecker {
         }
     }
 
-    /// Ends when the view's sender is gone.
+    /// Returns when the view channel is closed.
     async fn sample_forever(&self) {
         let mut views = self.node.view.clone();
         let is_used = |view: &Arc<View>| !view.changes().groups.is_empty();
@@ -72,7 +72,7 @@ impl ConsistencyChecker {
         }
     }
 
-    /// Gives every entry a verdict, unless a query fails.
+    /// Records a result for every entry, unless a query fails.
     async fn check(
         &self,
         group: &CacheGroup,

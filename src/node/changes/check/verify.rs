@@ -15,16 +15,16 @@ use crate::ids::GroupId;
 use crate::rpc::changes::wire::{VerifyProgress, VerifyRequest};
 use crate::topology::model::group::CacheGroup;
 
-/// Maximum differing entries that wait together for their invalidations.
+/// Maximum differing entries that wait for their invalidations at the same time.
 const MAX_DIFFERENCES: usize = 4_096;
 
-/// Maximum bytes of cached values that those entries keep alive.
+/// Maximum bytes of cached values retained by differing entries.
 const MAX_DIFFERENCE_BYTES: usize = 16 << 20;
 
 /// Maximum chunks scanned per step, so that progress is reported even if the group is a small part of the cache.
 const MAX_CHUNKS_PER_STEP: usize = 4_096;
 
-/// One run. An entry passes through the three lists in order.
+/// The state of one verification. An entry passes through `scanned`, `different` and `survivors` in that order.
 struct Verification {
     checker: Arc<ConsistencyChecker>,
     group: Arc<CacheGroup>,
@@ -135,7 +135,7 @@ impl Verification {
         Ok(())
     }
 
-    /// Scans on until there are entries for a full query.
+    /// Continues the scan until there are enough entries for a full query.
     async fn fill(&mut self) {
         let (checker, view) = (&self.checker, self.checker.view());
         let is_wanted = |it: &Entry| it.group() == self.group.id && checker.is_served(&view, it);

@@ -21,9 +21,9 @@ use crate::topology::view::View;
 /// The pause before a command whose outcome is unknown is proposed again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(400);
 
-/// Commits the commands of one term. A call lasts until this node has applied the command or the leader has refused
-/// it, so without a quorum it lasts until the term is dropped. A cancelled command can still be committed, but not
-/// after the group's next one.
+/// Commits the commands of one term. A call waits until this node has applied the command or the leader has rejected
+/// it. Without a quorum, it waits until the term's task is cancelled. A cancelled command can still be committed, but
+/// not after the group's next command.
 pub(super) struct Committer {
     pub(super) context: Arc<Context>,
     node: NodeId,
@@ -78,7 +78,7 @@ impl Committer {
         Ok(view.epoch())
     }
 
-    /// Stops the group if it is started on `stream`, so that no successor continues it from a copy.
+    /// Stops the group if it is started on `stream`, so that no successor resumes it from a slot copy.
     pub(super) async fn stop(&self, group: GroupId, stream: u64) {
         let view = self.context.view();
         let started = view.following(group).and_then(|it| it.started);
@@ -155,7 +155,8 @@ impl Committer {
         }
     }
 
-    /// Logs and counts the group's last reset. The state can record another reason than the reader gave.
+    /// Logs and counts the group's last reset. The replicated state may record a different reason than the reader
+    /// proposed.
     fn record_reset(&self, view: &View, id: GroupId) {
         let progress = view.changes().groups.get(&id);
         let record = progress.and_then(|progress| progress.resets.last());

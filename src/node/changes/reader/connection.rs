@@ -14,7 +14,7 @@ use crate::origin::follow::{self, FollowError, ResolvedGroup, Writers};
 use crate::topology::model::databases::History;
 use crate::topology::model::group::GroupDefinition;
 
-/// How long a catalog or mapping query may take. It exceeds their timeouts on the server.
+/// Client-side timeout for a catalog or mapping query. It exceeds their server-side timeouts.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The database behind a stream. All methods are cancel-safe.
@@ -28,14 +28,14 @@ pub(super) struct Database {
     queries: Mutex<Option<ProbeConnection>>,
 }
 
-/// The two connections, before there is a slot.
+/// The two connections, before the slot exists.
 pub(super) struct Connections {
     pub(super) probes: ProbeConnection,
     pub(super) queries: ProbeConnection,
 }
 
 impl Database {
-    /// Fails unless both connections see `slot`.
+    /// Fails unless `slot` is visible on both connections.
     pub(super) async fn new(
         source: &ChangeSource,
         slot: &str,
@@ -130,7 +130,8 @@ impl Database {
         result.unwrap_or_else(|_| Err(timed_out()))
     }
 
-    /// The caller puts the connection back once it has a response, so a cancelled or silent one is closed.
+    /// Takes the idle connection, or reconnects. The caller puts it back only after a response, so cancellation or a
+    /// timeout closes it.
     async fn take_open(
         &self,
         idle: &mut Option<ProbeConnection>,
@@ -153,8 +154,8 @@ impl Database {
     }
 }
 
-/// A temporary slot with a unique name identifies one run of one server. Positions and snapshots from any other run do
-/// not apply to the stream.
+/// Checks that the connection reaches the server instance that has `slot`. A uniquely named temporary slot does not
+/// survive a restart, and positions and snapshots from any other instance do not apply to the stream.
 async fn check_server(connection: &ProbeConnection, slot: &str) -> Result<(), ReaderError> {
     let retained = connection.health(slot).await?.retained_bytes;
     retained.map(drop).ok_or(ReaderError::SlotLost)

@@ -3,7 +3,7 @@
 use crate::changes::takeover::exceeds_retention;
 use crate::origin::changes::{ChangeError, ChangeErrorKind, Health};
 
-/// A reason not to stream, with the remedy if there is one.
+/// An error that prevents streaming. Its message includes the remedy, if there is one.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum ReaderError {
     #[error(transparent)]

@@ -1,4 +1,4 @@
-//! Starts one group on the stream, and again whenever its definition or its tables change.
+//! Starts one group on the stream, and restarts it whenever its definition or its tables change.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -26,22 +26,22 @@ use crate::topology::view::View;
 /// The pause after a lock timeout, a lost connection or a refused start.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The pause between attempts for a group that needs an operator.
+/// Retry interval for a group whose error requires operator action.
 const UNSUPPORTED_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The range of pauses between checks for open write transactions. Each briefly blocks the server's lock manager.
+/// Backoff range for checks for open write transactions. Each check briefly blocks the server's lock manager.
 const MIN_WRITERS_PAUSE: Duration = Duration::from_millis(50);
 const MAX_WRITERS_PAUSE: Duration = Duration::from_secs(2);
 
 /// How long a group may stay started on this stream without being extracted. Meanwhile the slot cannot advance.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The connected nodes, with the highest position that each knew when it connected.
+/// The connected nodes, each with the highest WAL position that it reported on connecting.
 pub(super) type NodePositions = BTreeMap<NodeId, Option<Position>>;
 
 /// A request to the driver, which owns the extractor.
 pub(super) enum Request {
-    /// Turn the group's changes into keys from now on.
+    /// Start extracting keys from the group's changes.
     Begin {
         group: GroupId,
         resolved: Arc<ResolvedGroup>,
@@ -106,7 +106,7 @@ impl Starter {
         }
     }
 
-    /// Starts the group if necessary, and returns once it has to start again.
+    /// Starts the group if necessary, and returns when it needs a restart.
     async fn follow(&self, group: &CacheGroup, definition: Epoch, continued: Option<Covered>) {
         let covered = match continued {
             Some(covered) => Some(covered),
@@ -177,7 +177,7 @@ impl Starter {
         }
     }
 
-    /// Begins to extract the group's keys, and returns once every later commit is certain to yield them.
+    /// Starts extracting the group's keys, and returns once extraction is guaranteed to cover every later commit.
     async fn prepare(
         &self,
         group: &CacheGroup,
@@ -225,8 +225,8 @@ impl Starter {
         Ok((start, extraction))
     }
 
-    /// The stream may never deliver what an open transaction has already written, so the new generation must begin
-    /// after its end.
+    /// Waits for open write transactions to end. The stream may never deliver their earlier writes, so the new
+    /// generation must start after them.
     async fn wait_for_writers(&self, resolved: &ResolvedGroup) -> Result<(), FollowError> {
         let database = &self.shared.database;
         let mut writers = database.writers(resolved, None).await?;
@@ -240,7 +240,7 @@ impl Starter {
         Ok(())
     }
 
-    /// The highest positions that the nodes know. They matter only if the group has entries to retain.
+    /// The highest WAL positions that the nodes have reported. They matter only if the group has entries to retain.
     async fn node_positions(&self) -> Vec<Position> {
         let (view, mut nodes) = (self.context().view(), self.shared.nodes.subscribe());
         let following = view.following(self.id);

@@ -11,7 +11,8 @@ use crate::origin::changes::{BlockingTransaction, Health, Probe};
 use crate::origin::follow::{FollowError, ResolvedGroup};
 use crate::topology::model::follow::ResetReason;
 
-/// A job. At most one of each kind is in flight, and one reset for each group.
+/// A background operation. At most one of each kind is in flight, except for resets, which are limited to one per
+/// group.
 pub(super) enum Job {
     Probe,
     Health,

@@ -40,16 +40,18 @@ use crate::topology::view::View;
 const MIN_BACKOFF: Duration = Duration::from_millis(200);
 const MAX_BACKOFF: Duration = Duration::from_secs(2);
 
-/// A reader that cannot reach the database for this long lets the spare try, which may be in a healthier zone.
+/// A reader that cannot reach the database for this long resigns in favor of the spare, which may be in a healthier
+/// zone.
 const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Limits the rate of terms when every stream fails at once.
+/// Minimum term duration, which limits the rate of reader changes when every stream fails immediately.
 const MIN_TERM: Duration = Duration::from_secs(1);
 
 /// The latest report of each node that is or was the spare in this term.
 type SpareReports = BTreeMap<NodeId, SpareStatus>;
 
-/// Acts as the reader of the assignment's term, until it is dropped. `copy` is from this node's time as spare.
+/// Runs the reader for the assignment's term, until cancelled. `copy` is the slot copy that this node made as the
+/// spare.
 pub(super) async fn run(
     context: &Arc<Context>,
     assignment: &Assignment,
@@ -81,7 +83,7 @@ struct Term<'a> {
 }
 
 impl Term<'_> {
-    /// Streams until that fails, and then resigns.
+    /// Streams until an error occurs, and then resigns.
     async fn read(&self, copy: Option<HeldCopy>) {
         let (context, began) = (self.context, Instant::now());
         let source = context.source.as_ref().ok();
@@ -111,7 +113,7 @@ impl Term<'_> {
         self.committer.resign().await;
     }
 
-    /// Retries until there is a stream. Fails only if another node should try.
+    /// Retries until the stream is open. Fails only if another node should take over.
     async fn open(&self, mut copy: Option<HeldCopy>) -> Result<Opened, ReaderError> {
         let context = self.context;
         let (mut backoff, mut reached_at) = (MIN_BACKOFF, Instant::now());
@@ -141,7 +143,7 @@ impl Term<'_> {
         }
     }
 
-    /// Once the node is leaving, resigns as soon as that leaves no gap, or waiting no longer helps.
+    /// During a graceful leave, resigns once the spare has a slot copy, is refused one by the server, or times out.
     async fn hand_over(&self) {
         let context = self.context;
         context.proposer.leaving().await;
@@ -168,7 +170,7 @@ impl Term<'_> {
                 "no spare has a copy of the replication slot, so the stream will have a gap"
             );
         }
-        // Without a spare, this node would succeed itself.
+        // Without a spare, this node would be assigned the role again.
         context.until_view(has_spare).await;
         tracing::info!("handing the change stream over to the spare");
         self.committer.resign().await;

@@ -12,7 +12,7 @@ use crate::origin::changes::BlockingTransaction;
 /// Maximum positions timed concurrently. Further ones are not sampled.
 const MAX_SAMPLES: usize = 1024;
 
-/// Times how long it takes to reach WAL positions.
+/// Measures the time taken to reach WAL positions.
 #[derive(Default)]
 pub(super) struct Stopwatch(VecDeque<(Lsn, Instant)>);
 
@@ -24,7 +24,7 @@ impl Stopwatch {
         }
     }
 
-    /// Reports the time of each position up to `reached`.
+    /// Reports and removes the elapsed time of each position up to `reached`.
     pub(super) fn stop(&mut self, reached: Lsn, mut report: impl FnMut(Duration)) {
         while let Some(&(position, started)) = self.0.front()
             && position <= reached
@@ -34,7 +34,7 @@ impl Stopwatch {
         }
     }
 
-    /// The time of the oldest position that has not been reached.
+    /// The elapsed time of the oldest position that has not been reached.
     pub(super) fn longest(&self) -> Duration {
         let oldest = self.0.front();
         oldest.map_or(Duration::ZERO, |(_, started)| started.elapsed())

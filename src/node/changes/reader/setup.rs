@@ -1,4 +1,4 @@
-//! Obtains the reader's stream: from the copy that the node made as spare, or else from a new slot.
+//! Opens the reader's stream, from the slot copy that the node made as the spare, or else from a new slot.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -22,14 +22,14 @@ use crate::topology::model::changes::Started;
 use crate::topology::model::databases::Databases;
 use crate::topology::model::group::CacheGroup;
 
-/// How long a takeover retries groups whose tables are locked, before it lets them start again. All groups wait for it.
+/// How long a takeover retries groups whose tables are locked before it restarts them. The retries delay all groups.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 const RESOLVE_PAUSE: Duration = Duration::from_millis(200);
 
 /// The interval at which the status lists the transactions that delay a new slot.
 const BLOCKING_INTERVAL: Duration = Duration::from_millis(500);
 
-/// A running stream that no other node knows of yet.
+/// A running stream that has not been announced to other nodes yet.
 pub(super) struct Opened {
     pub(super) stream: ReplicationStream,
     pub(super) session: Session,
@@ -104,7 +104,7 @@ pub(super) async fn open(
     })
 }
 
-/// Returns the groups that can resume from the slot copy `held`. Without any, the copy is useless.
+/// Returns the groups that can resume from `copy`. If there are none, the copy is useless.
 async fn continued_groups(
     context: &Context,
     connections: &Connections,
@@ -174,7 +174,8 @@ async fn create_slot(
     }
 }
 
-/// A slot is useless without a group, and PostgreSQL 15 cannot decode WAL from before the publication existed.
+/// Fails unless at least one group can be followed. A slot is useless otherwise, and PostgreSQL 15 cannot decode WAL
+/// from before the publication existed.
 async fn check_any_group(
     context: &Context,
     connection: &ProbeConnection,

@@ -1,8 +1,7 @@
 //! Invalidates batches of changed keys for the reader, and reloads the hot ones.
 //!
-//! Each key is an ordinary delete, so its acknowledgment covers moves, copies, loans and replicas. Only the recalls
-//! from near caches are made and awaited per batch, so that a frozen frontend does not make each key occupy a waiting
-//! delete.
+//! Each key is an ordinary delete, so its acknowledgment covers moves, copies, loans and replicas. Only near-cache
+//! recalls are sent and awaited per batch, so that a frozen frontend does not cause each key to hold a delete permit.
 
 use std::collections::{BTreeSet, HashSet, VecDeque};
 use std::convert::identity;
@@ -104,8 +103,8 @@ impl Invalidator {
             .boxed()
     }
 
-    /// Recalls dropped keys from the lease streams, and notes in `progress` which must wait. Returns the rest of the
-    /// recall, if there is any. It ends by reloading the keys that frontends report as hot.
+    /// Recalls removed keys from the lease streams, and records in `progress` the keys that must wait. Returns the
+    /// remaining work, if any, whose last step reloads the keys that frontends report as hot.
     fn recall(
         &self,
         keys: Vec<ChangedKey>,
@@ -145,7 +144,7 @@ impl Invalidator {
             progress.recalling = held;
             return wait.map(|wait| wait.into_stream().boxed());
         }
-        // Until all streams are searched, any of the keys may be held.
+        // Until all streams are searched, a frontend may hold any of the keys.
         progress.recalling.extend(candidates);
         let rest = search.map(|(held, wait)| {
             stream::iter([Outcome::Searched { held }]).chain(stream::iter(wait).then(identity))
@@ -160,7 +159,7 @@ enum Outcome {
         index: u32,
         is_done: bool,
     },
-    /// The keys are recalled from all lease streams, and only these must wait.
+    /// The keys have been recalled from all lease streams. Only the keys in `held` must wait for a confirmation.
     Searched {
         held: BTreeSet<u32>,
     },
@@ -207,7 +206,7 @@ fn refreshes(view: &View, group: GroupId) -> bool {
 }
 
 impl InvalidatorState {
-    /// Returns whether no member will serve the key's old value again. The caller recalls it from the lease streams.
+    /// Returns true once no member can serve the key's old value. The caller recalls the key from the lease streams.
     async fn delete(&self, changed: &ChangedKey) -> bool {
         let key = &changed.key[..];
         // No read can have cached such a key.
@@ -275,7 +274,7 @@ impl InvalidatorState {
             && (parts.cache.is_frequently_used(hash) || parts.near_cache.loans().count(hash) > 0)
     }
 
-    /// Reloads those of the recalled keys that a frontend has reported as hot in its confirmation.
+    /// Reloads the recalled keys that a frontend has reported as hot in its confirmation.
     fn reload_reported(&self, recalled: &[ChangedKey]) {
         let view = self.path.view();
         for changed in recalled {
@@ -292,7 +291,7 @@ impl InvalidatorState {
     fn reload(&self, key: &[u8], validated: &ValidatedCall<'_>) {
         let parts = self.path.parts();
         let now = parts.clock.now();
-        // After a wait, the partition can be another node's.
+        // The partition may have moved to another node during a wait.
         let is_latest = parts.view.borrow().epoch() == validated.epoch;
         if !is_latest || !self.reloads.lock().admit(validated.hash, now) {
             return;

@@ -37,7 +37,8 @@ pub(in crate::node::request) struct Attempts {
     subscriptions: watch::Receiver<()>,
     /// The deadline, which the first wait sets.
     until: Option<Instant>,
-    /// The caller recalls the key from the lease streams after the next attempt's drop, and waits for that.
+    /// Whether the caller recalls the key from the lease streams, and waits for the recall, after the next attempt
+    /// removes the entry.
     defers_recall: bool,
 }
 
@@ -59,7 +60,7 @@ impl Attempts {
         }
     }
 
-    /// The view for the next attempt. Call it before the drop, so that no later change is missed.
+    /// Returns the view for the next attempt. Call this before removing the entry, so that no later change is missed.
     pub(in crate::node::request) fn next_view(&mut self) -> Arc<View> {
         self.subscriptions.mark_unchanged();
         Arc::clone(&self.views.borrow_and_update())
@@ -189,7 +190,7 @@ impl ReadContext {
         }
     }
 
-    /// Whether the conditions of the drop still hold.
+    /// Whether the conditions for acknowledging the delete still hold under the latest view and lease.
     fn is_done(&self, validated: &ValidatedCall<'_>) -> bool {
         let view = self.view();
         let standing = view.standing(self.me.get(), validated.hash.partition());
@@ -217,7 +218,8 @@ fn error_message(reason: Unsettled) -> &'static str {
     }
 }
 
-/// Waits until the deadline for members to apply a delete. Returns the status of the first that has not, or `Applied`.
+/// Waits until the deadline for members to apply a delete. Returns the first status other than `Applied`, if there is
+/// one.
 async fn receipt_status(receipts: Vec<Receipt>, until: Instant) -> Heard {
     for mut receipt in receipts {
         match timeout_at(until, receipt.wait()).await {

@@ -97,7 +97,7 @@ fn timed_out(timeout: Duration) -> LoadError {
     LoadError::new(LoadErrorKind::Timeout, message)
 }
 
-/// A row, unless its value exceeds the limit.
+/// Returns the row, or an error if its value exceeds the limit.
 fn check_size(row: Row, limit: ValueLimit) -> Row {
     if let Ok(Some(value)) = &row {
         limit.check(value.len() as u64)?;
@@ -105,8 +105,8 @@ fn check_size(row: Row, limit: ValueLimit) -> Row {
     row
 }
 
-/// How long the primary may be silent before a replica is read. Half of the shortest limit is left for that read, and
-/// for the misses that queue behind it.
+/// How long to wait for the primary before reading from a replica. Half of the shortest timeout is reserved for that
+/// read, and for the misses queued behind it.
 fn max_silence(settings: &Settings, batch: &[PendingLoad]) -> Duration {
     let allowed = batch.iter().map(|waiting| waiting.allowed);
     let limit = allowed.fold(

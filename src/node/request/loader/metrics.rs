@@ -31,7 +31,7 @@ const REASONS: [&str; 5] = ["timeout", "connection", "statement", "row", "other"
 /// The kinds of loads: misses and refreshes.
 const KINDS: [&str; 2] = ["miss", "refresh"];
 
-/// The shortest interval between two warnings about oversize values of one group.
+/// Minimum interval between warnings about oversize values of one group.
 const OVERSIZE_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The metrics of a loader.

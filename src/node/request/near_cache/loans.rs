@@ -116,7 +116,7 @@ impl LegacyLoans {
     }
 }
 
-/// Loans that are recalled, each with the number of its recall.
+/// Recalled loans, each with the sequence number of its recall.
 pub(in crate::node) struct Recalled<'a> {
     lender: &'a LegacyLoans,
     loans: Vec<(Loan<Borrower>, u64)>,

@@ -1,7 +1,7 @@
 //! Lends values to frontends: under a stream's lease, or by a per-key loan to a frontend of an older release.
 //!
-//! [`crate::near_cache`] and [`crate::ownership::loans`] have the rules. The order matters for both: the key is
-//! recorded, the view is checked, and only then the call begins, which looks the value up.
+//! [`crate::near_cache`] and [`crate::ownership::loans`] have the rules. Both require this order: record the key, check
+//! the view, and only then look up the value.
 
 use std::sync::Arc;
 
@@ -83,7 +83,7 @@ impl ReadPath {
         }
     }
 
-    /// The longest loan that ends before the key can exceed its group's `max_staleness`. A strict group allows none.
+    /// The maximum loan term that expires before the key can exceed its group's `max_staleness`. 0 for a strict group.
     fn loan_limit_ms(&self, view: &View, group: GroupId, partition: Partition, now: Millis) -> u64 {
         let Some(following) = view.following(group) else {
             return u64::MAX;

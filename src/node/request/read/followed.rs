@@ -1,7 +1,7 @@
-//! Reads of groups that follow the database: the staleness bound, `Gcache-After` and strict groups.
+//! Reads of groups that follow the database: the staleness limit, `Gcache-After` and strict groups.
 //!
-//! [`Coverage::plan`](crate::changes::Coverage::plan) decides. It runs before the lookup and by the same view, so the
-//! lookup sees every invalidation and reset that the coverage rests on.
+//! [`Coverage::plan`](crate::changes::Coverage::plan) decides how to serve a read. It runs before the lookup and with
+//! the same view, so the lookup observes every invalidation and reset that the coverage depends on.
 
 use bytes::Bytes;
 use tokio::time::Instant;
@@ -43,7 +43,7 @@ pub(super) struct BarrierWait {
 }
 
 impl ReadPath {
-    /// Begins a read that came with `Gcache-After`.
+    /// Starts a read that has a `Gcache-After` token.
     #[cold]
     pub(super) fn read_after(
         &self,
@@ -56,7 +56,8 @@ impl ReadPath {
         self.read(&call, &key, Requirement::After(after), view, span)
     }
 
-    /// How a read without a requirement treats retained entries, if its group needs nothing but an ordinary lookup.
+    /// Returns the retention policy for a read without a requirement, or `None` if an ordinary lookup is not
+    /// sufficient.
     #[inline(always)]
     pub(super) fn plain_retention(&self, request: &Request<'_>, view: &View) -> Option<Retention> {
         let following = view.following(request.group)?;
@@ -73,7 +74,7 @@ impl ReadPath {
         })
     }
 
-    /// Serves a read of a followed group, or one with a requirement. `answer` is the action that the lease permits.
+    /// Serves a read of a followed group, or a read with a requirement. `action` is the action that the lease permits.
     #[inline(never)]
     pub(super) fn read_followed(
         &self,
@@ -117,7 +118,7 @@ impl ReadPath {
             && let latest = self.view()
             && latest.epoch() > view.epoch()
         {
-            // A barrier has overtaken the view, which alone is no reason to degrade the read.
+            // A barrier is newer than `view`. Retry with the latest view instead of degrading the read.
             return self.read(lookup.call, lookup.key, requirement, &latest, lookup.span);
         }
         let bound_ms = as_millis(follow.max_staleness);
@@ -182,7 +183,7 @@ impl ReadPath {
         Dispatch::Deferred(self.later(*lookup.call, self.parts().until(lookup.call), wait))
     }
 
-    /// Waits for the barrier, and then begins the read again with the latest view. Cancel-safe.
+    /// Waits for the barrier, and then restarts the read with the latest view. Cancel-safe.
     pub(super) async fn after_barrier(
         &self,
         mut call: Call,
@@ -193,7 +194,7 @@ impl ReadPath {
         let changes = &self.parts().changes;
         let request = wait.request.unwrap_or_else(|| changes.request_barrier());
         let remaining = || until.saturating_duration_since(Instant::now());
-        // The other half is for the load that follows.
+        // Reserve half of the remaining time for the load that follows.
         let timeout = self.shared.settings.barrier_wait.min(remaining() / 2);
         let group = GroupId(call.group);
         changes
@@ -222,7 +223,8 @@ impl ReadPath {
 }
 
 impl Deferred {
-    /// Lets the reads of one message wait for one barrier. `shared` is `None` until the first of them has requested it.
+    /// Lets the reads of one message share a barrier request. `shared` is `None` until the first read makes the
+    /// request.
     pub(in crate::node) fn share_barrier(&mut self, shared: &mut Option<u64>) {
         if let WaitReason::Barrier(wait) = &mut self.waits_for {
             let changes = &self.path.parts().changes;

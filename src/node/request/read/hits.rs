@@ -1,10 +1,10 @@
 //! The fast path for the ordinary hits of one message: fresh values of keys that this node serves as their owner.
 //!
-//! It reads the clock and the lease once for a run of hits, and counts the run once. It has no effect on a call that it
-//! declines, which [`ReadPath::begin`] then handles.
+//! The clock and the lease are read once per run of consecutive hits, and metrics are updated once per run. Any other
+//! call is declined without side effects, and [`ReadPath::begin`] handles it.
 //!
-//! A read may take effect at any moment between its arrival and its response. So a time and a lease that are read after
-//! the message has arrived are as valid for its last key as for its first.
+//! A read may take effect at any moment between its arrival and its response. A time and lease sampled after the
+//! message arrives are therefore valid for all of its keys.
 
 // Import cycle with the parent module: this file holds more methods of its types.
 use super::ReadPath;
@@ -21,14 +21,14 @@ use crate::rpc::wire::AnswerItem;
 use crate::topology::model::group::CacheGroup;
 use crate::topology::view::View;
 
-/// Serves the hits of one message. Pass every call, in order, to [`serve`](Self::serve) or [`skip`](Self::skip). Its
-/// last hits are counted when it is dropped.
+/// Serves the hits of one message. Pass every call, in order, to [`serve`](Self::serve) or [`skip`](Self::skip).
+/// Uncounted hits are added to the metrics on drop.
 pub(in crate::node) struct Hits<'a, H> {
     path: &'a ReadPath,
     view: &'a View,
     /// Hashes of the keys that have not been prefetched yet.
     hashes: H,
-    /// The prefetched keys, of which `next..end` are still to come.
+    /// The prefetched keys. The range `next..end` has not been consumed yet.
     probes: [Probe; PREFETCH_KEYS],
     next: usize,
     end: usize,
@@ -47,7 +47,7 @@ struct Snapshot {
 }
 
 impl ReadPath {
-    /// The fast path for a message that has arrived, whose keys have these `hashes`.
+    /// Creates the fast path for a received message whose keys have these `hashes`.
     pub(in crate::node) fn hits<'a, H>(&'a self, view: &'a View, hashes: H) -> Hits<'a, H> {
         Hits {
             path: self,
@@ -81,7 +81,8 @@ impl<'a, H: Iterator<Item = KeyHash>> Hits<'a, H> {
         self.end_run();
     }
 
-    /// A declined call may expire a key at a later time than the snapshot's, by which that key would still be fresh.
+    /// Discards the snapshot. A declined call may expire a key after the snapshot's time, at which the key would still
+    /// appear fresh.
     fn end_run(&mut self) {
         self.snapshot = None;
     }

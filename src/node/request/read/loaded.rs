@@ -1,4 +1,4 @@
-//! Waits for a load, and chooses between its outcome, a stale entry and another node.
+//! Waits for a load, then responds with its result or a stale entry, or makes the frontend retry on another node.
 
 use tokio::time::{Instant, timeout_at};
 

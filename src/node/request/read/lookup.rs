@@ -30,7 +30,7 @@ pub(super) struct Lookup<'a> {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Policy {
     pub(super) retention: Retention,
-    /// Set if the key is behind: the result is marked, and an entry older than this is reloaded.
+    /// Set if the key is behind: the result is marked, and an entry older than this limit is reloaded.
     pub(super) behind_bound_ms: Option<u64>,
     /// Whether a replica's row is acceptable while the primary is unreachable.
     pub(super) allows_unfenced: bool,
@@ -55,7 +55,7 @@ impl Lookup<'_> {
 }
 
 impl ReadPath {
-    /// Looks up a key in the way that `answer` permits.
+    /// Looks up a key in the way that `action` permits.
     #[inline(always)]
     pub(super) fn look_up(&self, lookup: &mut Lookup<'_>, answer: Answer) -> Dispatch {
         let parts = self.parts();
@@ -163,7 +163,8 @@ impl ReadPath {
         self.serve(lookup.call, entry, provenance, lookup.request.now)
     }
 
-    /// Reloads in the background an entry that is served as behind, if it is retained or older than the bound.
+    /// Starts a background reload of an entry that is served as `behind`, if it is retained or older than the staleness
+    /// limit.
     #[cold]
     fn revalidate(&self, lookup: &Lookup<'_>, entry: &Entry, detail: Detail, is_retained: bool) {
         let Lookup {

@@ -25,7 +25,7 @@ pub(super) fn record_response(span: &mut Span, item: &AnswerItem) {
         Status::Ok | Status::Absent => {
             span.set("gcache.via", attribute_value(answer.via().as_str_name()))
         }
-        // The message can suggest a key, and spans contain none.
+        // The error message can contain a suggested key, and spans must not contain keys.
         Status::BadKey => {
             span.set("gcache.status", "bad-key");
             span.fail("invalid key");

@@ -32,7 +32,7 @@ const LOG_TARGET: &str = "gcache::node::request::service::conversation";
 /// Time for a frontend to close its side of the stream after the shutdown notice and the last response.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// One pipeline, from its first message to its last.
+/// The state of one pipeline.
 pub(super) struct PipelineSession {
     pub(super) caller: Caller,
     /// Whether the frontend supports the `behind` mark.
@@ -69,7 +69,8 @@ impl PipelineSession {
                 () = self.cluster_changed() => false,
             }
         };
-        // The set polls it only when it was woken. Otherwise each message would take locks that all pipelines share.
+        // `FuturesUnordered` polls the future only when it is woken. Otherwise each message would take locks that all
+        // pipelines share.
         let mut interrupted = FuturesUnordered::from_iter([interrupted]);
         let has_reader = tokio::select! {
             biased;
@@ -107,7 +108,7 @@ impl PipelineSession {
                 Ok(None) => return true,
                 Err(_) => return false,
             };
-            // The pong goes first: it never waits behind the calls of its message.
+            // Respond to the ping first, so that it never waits behind the calls in its message.
             if message.ping != 0 {
                 self.outbox.ping(message.ping);
             }

@@ -1,4 +1,4 @@
-//! The reader's loop: passes the stream, the nodes' messages and query results to the state machine, and carries out
+//! The reader's event loop: passes stream events, node messages and query results to the state machine, and executes
 //! its actions.
 
 mod groups;
@@ -33,13 +33,13 @@ use crate::origin::follow::FollowError;
 use crate::rpc::changes::{ChangedKey, NodeMessage, ReaderMessage, SpareStatus};
 use crate::topology::model::databases::Databases;
 
-/// The interval of health checks. Each that passes is followed by a status update to the server.
+/// Interval between health checks. Each successful check is followed by a status update to the server.
 const HEALTH_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The shortest interval between status updates. A server that is shutting down requests them without pause.
+/// Minimum interval between status updates. A server that is shutting down requests them continuously.
 const MIN_STATUS_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The interval at which open transactions are listed, while they may be delaying something.
+/// Interval between queries for open transactions, while they may be delaying a group's start or retaining WAL.
 const BLOCKING_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A slot on a busy server normally retains less WAL than this.
@@ -73,9 +73,9 @@ pub(super) struct Driver {
     /// `None` while a query for open transactions is in flight.
     lists_blocking_at: Option<Instant>,
     status_sent_at: Instant,
-    /// From a probe's flush position until the stream reaches it.
+    /// Measures the time from a probe until the stream reaches the probe's flush position.
     lag: Stopwatch,
-    /// From a decoded commit until its work is finished.
+    /// Measures the time from decoding a commit until it is fully processed.
     commits: Stopwatch,
 }
 
@@ -136,7 +136,7 @@ impl Driver {
         driver
     }
 
-    /// Runs until the stream has to end, and closes it.
+    /// Runs until an error occurs, then closes the stream.
     pub(super) async fn run(mut self) -> ReaderError {
         let Err(error) = self.stream_changes().await;
         error
@@ -192,13 +192,13 @@ impl Driver {
 
     async fn send_status(&mut self, wants_keepalive: bool) -> Result<(), ReaderError> {
         self.status_sent_at = Instant::now();
-        // A stream from a copy first reports earlier positions, and confirming one could move the slot back.
+        // A stream from a slot copy first reports earlier positions, and confirming one could move the slot back.
         let confirmed = self.machine.confirmed().max(self.start);
         Ok(self.stream.send_status(confirmed, wants_keepalive).await?)
     }
 
     fn execute(&mut self, action: Action) {
-        // The state machine learns of a lost connection from the event that follows.
+        // Send errors are ignored: the state machine receives a `Disconnected` event next.
         match action {
             Action::Invalidate { node, batch, keys } => {
                 let keys = keys.into_iter();
@@ -323,7 +323,7 @@ impl Driver {
         Ok(())
     }
 
-    /// A superseded database receives no writes, and would appear current forever.
+    /// Fails if the database is superseded. Such a database receives no writes, and would appear current forever.
     fn check_database(&self) -> Result<(), ReaderError> {
         let (state, history) = (self.context.proposer.state(), self.shared.database.history);
         if state.is_some_and(|state| state.databases().supersedes(&self.known, history)) {
@@ -357,7 +357,8 @@ impl Driver {
         });
     }
 
-    /// The groups fall behind while their schema cannot be checked, although the stream runs.
+    /// Publishes a failed schema check. The groups fall behind until a check succeeds, even though the stream is
+    /// running.
     fn publish_schema_error(&self, error: Option<&FollowError>) {
         let problem = error
             .map(|error| format!("cannot check the followed tables for schema changes: {error}"));
@@ -371,7 +372,7 @@ impl Driver {
         }
     }
 
-    /// Lists the oldest write transactions while a group is not covered or the slot retains much WAL.
+    /// Lists the oldest write transactions while a group is not covered or the slot retains more WAL than usual.
     fn list_blocking(&mut self, retained: u64) {
         let usual = USUAL_RETAINED_BYTES.min(self.context.max_retained_bytes / 4);
         let is_covered = self.groups.keys().all(|id| self.machine.is_covered(*id));

@@ -29,7 +29,7 @@ use crate::rpc::near_cache::{LeaseId, MAX_HOT_KEYS};
 use crate::topology::model::follow::Consistency;
 use crate::topology::view::View;
 
-/// Maximum keys remembered as hot. Keys deleted by clients are never consumed, so the set is cleared at this limit.
+/// Maximum keys recorded as hot. Keys deleted by clients are never consumed, so the set is cleared at this limit.
 const MAX_REPORTED_KEYS: usize = 8 * MAX_HOT_KEYS;
 
 /// Tracker lookups after which a batch recall yields: about a millisecond of work.
@@ -58,11 +58,11 @@ struct TrackersState {
     streams: RwLock<Streams>,
     /// The length of `Streams::all`.
     stream_count: AtomicUsize,
-    /// The epoch of the only view by which a frontend can hold keys, or [`RESETTING`].
+    /// The epoch of the view under which all keys in near caches were lent, or [`RESETTING`].
     clean_epoch: AtomicU64,
     /// The pipelines that have no lease stream yet.
     offers: Mutex<HashMap<LeaseId, Arc<Slot>>>,
-    /// Recalled keys that a frontend had served often.
+    /// Recalled keys that a frontend has reported as hot.
     hot_keys: Mutex<HashSet<KeyHash>>,
     confirmed: Counter,
     timed_out: Counter,
@@ -72,7 +72,7 @@ struct TrackersState {
 struct Streams {
     /// The epoch of the last reset, at which a new stream starts.
     epoch: Epoch,
-    /// Open streams, and ended ones whose last lease may still run.
+    /// Open streams, and closed streams whose last lease may not have expired.
     all: Vec<Arc<LeaseStream>>,
 }
 
@@ -88,7 +88,7 @@ struct PendingRevocation {
 }
 
 impl PendingRevocation {
-    /// Recalls keys from one stream. Calls `on_wait` with the index of each that must wait.
+    /// Recalls keys from one stream. Calls `on_wait` with the index of each key that must wait.
     fn recall(
         stream: &Arc<LeaseStream>,
         hashes: &[KeyHash],
@@ -155,7 +155,7 @@ impl Trackers {
         Self(shared)
     }
 
-    /// The epoch of the view by which keys are lent.
+    /// The epoch of the view under which keys are lent.
     pub(in crate::node) fn epoch(&self) -> Epoch {
         self.0.streams.read().epoch
     }
@@ -166,7 +166,7 @@ impl Trackers {
         streams.all.iter().map(|stream| stream.tracked_keys()).sum()
     }
 
-    /// Whether keys of `group` are lent by `view`.
+    /// Whether `view` enables the near cache for `group`.
     pub(in crate::node) fn lends(&self, view: &View, group: GroupId) -> bool {
         if self.0.max_age_ms == 0 {
             return view
@@ -177,7 +177,7 @@ impl Trackers {
             .is_none_or(|following| following.follow.consistency != Consistency::Strict)
     }
 
-    /// Whether a frontend may hold a value of `group` that has been dropped before this call.
+    /// Whether a frontend may hold a value of `group` that was removed from the cache before this call.
     ///
     /// Another view may have enabled the near cache, so `view` is conclusive only if its epoch is `clean_epoch`.
     pub(in crate::node) fn may_be_held(&self, view: &View, group: GroupId) -> bool {
@@ -206,7 +206,8 @@ impl Trackers {
         stream
     }
 
-    /// Ends a stream, and forgets it once its frontend can serve nothing. If cancelled, it is never forgotten.
+    /// Closes a stream, and removes it once its frontend can no longer serve its keys. If cancelled, the stream is
+    /// never removed.
     pub(in crate::node) async fn remove(&self, stream: &Arc<LeaseStream>) {
         if let Some(revocation) = stream.close() {
             stream.wait(revocation).await;
@@ -218,7 +219,8 @@ impl Trackers {
             .store(streams.all.len(), Ordering::SeqCst);
     }
 
-    /// Recalls some keys of each stream that exceeds its share of the budget. Returns whether one still does.
+    /// Recalls some keys of each stream that exceeds its share of the budget. Returns whether any stream still exceeds
+    /// it.
     pub(in crate::node) fn shrink(&self) -> bool {
         let streams = self.0.streams.read();
         let max_keys = self.max_keys_per_stream();
@@ -246,7 +248,7 @@ impl Trackers {
         hashes: &[KeyHash],
         mut on_wait: impl FnMut(usize),
     ) -> Revocations {
-        // A stream that opens later cannot be lent a dropped value.
+        // A stream that opens later cannot receive a value that is already removed.
         let streams = self.0.streams.read().all.clone();
         let (mut pending, mut lookups) = (Vec::new(), 0);
         for stream in &streams {
@@ -261,8 +263,8 @@ impl Trackers {
         Revocations(pending)
     }
 
-    /// Recalls everything, and lends by the view of `epoch` from now on. Resolves when no frontend serves what was lent
-    /// before. Calls must not overlap.
+    /// Recalls all keys, and lends under the view of `epoch` from now on. Resolves when no frontend can serve a
+    /// previously lent value. Calls must not overlap.
     pub(in crate::node) async fn reset(&self, epoch: Epoch) {
         self.0.clean_epoch.store(RESETTING, Ordering::SeqCst);
         let streams = {
@@ -291,7 +293,7 @@ impl Trackers {
         }
     }
 
-    /// Counts recalls that were waited for, also those of per-key loans.
+    /// Counts awaited recalls, including recalls of per-key loans.
     pub(in crate::node::request) fn count_recalled(&self, keys: u64, is_confirmed: bool) {
         let counter = if is_confirmed {
             &self.0.confirmed
@@ -311,7 +313,7 @@ impl Trackers {
             .count()
     }
 
-    /// Remembers recalled keys that a frontend had served often. Call it before their confirmation is applied.
+    /// Records recalled keys that a frontend reports as hot. Call this before applying their confirmation.
     pub(in crate::node) fn report_hot(&self, hashes: impl Iterator<Item = KeyHash>) {
         let mut hot_keys = self.0.hot_keys.lock();
         if hot_keys.len() + MAX_HOT_KEYS > MAX_REPORTED_KEYS {

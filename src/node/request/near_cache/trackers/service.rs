@@ -33,7 +33,7 @@ pub(super) struct Slot {
     pipeline_ended: CancellationToken,
 }
 
-/// A pipeline's right to one lease stream. Dropping it ends that stream.
+/// A pipeline's registration for one lease stream. Dropping it closes the stream.
 pub(in crate::node) struct PipelineLease {
     trackers: Trackers,
     id: LeaseId,
@@ -96,7 +96,7 @@ impl NearCache for LeaseService {
 }
 
 impl LeaseService {
-    /// A service that grants and lends nothing once `shutdown` has begun.
+    /// Creates the service. It stops granting leases and lending keys when `shutdown` begins.
     pub(in crate::node) fn new(
         gate: Gate,
         trackers: Trackers,
@@ -115,7 +115,7 @@ impl LeaseService {
     /// Opens the lease stream of a pipeline, and returns its updates.
     ///
     /// # Errors
-    /// The pipeline has ended, or has had a stream.
+    /// The pipeline has ended, or has already opened a lease stream.
     pub(in crate::node) fn open(
         &self,
         id: LeaseId,
@@ -145,7 +145,7 @@ impl LeaseService {
         let mut listening = pin!(self.listen(&stream, requests).fuse());
         let stopping = async {
             self.shutdown.begun().await;
-            // The stream stays open while the pipeline drains, because its end would end the pipeline.
+            // Keep the stream open while the pipeline drains, because closing it would end the pipeline.
             stream.retire();
             pending::<()>().await;
         };
@@ -166,16 +166,16 @@ impl LeaseService {
             pending::<()>().await;
         };
         tokio::select! {
-            // The first poll ends the updates.
+            // Poll `remove` first, because its first poll closes the update stream.
             biased;
             () = self.trackers.remove(&stream) => {}
             () = confirming => {}
-            // Invalidations that are still in progress find the stream, and wait for its lease themselves.
+            // The stream stays registered, so invalidations in progress still wait for its lease to expire.
             () = self.shutdown.begun() => {}
         }
     }
 
-    /// Serves requests until the frontend releases the lease, or its direction ends or fails.
+    /// Serves requests until the frontend releases the lease, or its request stream ends or fails.
     async fn listen(
         &self,
         stream: &LeaseStream,

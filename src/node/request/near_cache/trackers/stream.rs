@@ -16,7 +16,7 @@ use crate::near_cache::{Renewal, Revocation, Tracker, Update, Validity};
 /// Maximum keys recalled per shrink step. Recalling all at once would hold the lock too long and overflow into a reset.
 const SHRINK_STEP_KEYS: usize = 2_048;
 
-/// The node's end of a lease stream. Nothing queues up for a frontend that does not read: the tracker merges updates.
+/// The node's end of a lease stream. The tracker merges updates, so no backlog builds up if the frontend stops reading.
 pub(in crate::node) struct LeaseStream {
     state: Mutex<State>,
     confirmations: Notify,
@@ -30,9 +30,9 @@ struct State {
     epoch: Epoch,
     /// Set once the stream has been reset for the last time.
     retired: Option<Retired>,
-    /// No update follows those that are unsent.
+    /// Whether the stream ends after its unsent updates.
     is_closed: bool,
-    /// An invalidation waits for a recall that may be unsent.
+    /// Whether an invalidation is waiting for a recall that may not have been sent yet.
     is_urgent: bool,
     sender: Option<Waker>,
 }
@@ -113,7 +113,8 @@ impl LeaseStream {
         self.confirmations.notify_waiters();
     }
 
-    /// Recalls keys, and calls `on_wait` with the index of each that must wait. Returns one revocation that covers all.
+    /// Recalls keys, and calls `on_wait` with the index of each key that must wait. Returns one revocation that covers
+    /// all of them.
     pub(super) fn recall(
         &self,
         hashes: &[KeyHash],
@@ -136,7 +137,7 @@ impl LeaseStream {
     /// See [`Tracker::reset`].
     pub(super) fn reset(&self, epoch: Epoch) -> Option<Revocation> {
         self.change(|state| {
-            // Its frontend may be gone, and would not confirm another reset.
+            // The frontend of a retired stream may have disconnected, and would not confirm another reset.
             if let Some(retired) = state.retired {
                 return retired.revocation;
             }
@@ -175,7 +176,7 @@ impl LeaseStream {
         loop {
             // Created before the check, so that no confirmation in between is missed.
             let confirmation = self.confirmations.notified();
-            // No lease has ended at time 0.
+            // No lease is expired at time 0, so this checks only for a confirmation.
             let is_confirmed = self.state.lock().tracker.is_finished(revocation, Millis(0));
             let remaining_ms = revocation.until.since(self.clock.now());
             if is_confirmed || remaining_ms == 0 {
