@@ -7,7 +7,7 @@ use crate::cache::Role;
 use crate::topology::model::group::OnIsolated;
 use crate::topology::view::Role as ViewRole;
 
-/// How to serve a read.
+/// The action to take for a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Answer {
     /// Reject it, because the member is isolated.
@@ -23,14 +23,14 @@ pub enum Answer {
 pub enum Detail {
     /// The member serves normally.
     Ordinary,
-    /// It owns the key, but acts as a standby until its ownership is settled.
+    /// The member owns the key, but acts as a standby until its ownership is settled.
     Standby,
-    /// It holds no lease.
+    /// The member holds no lease.
     Isolated,
 }
 
-/// Returns the role in which to serve a request for role `requested`, given the member's `own` role in its view.
-/// Returns `None` if it must not serve the request.
+/// Returns the role in which to serve a request for role `requested`, given the member's `view_role`. Returns `None` if
+/// the member must not serve the request.
 #[must_use]
 #[inline]
 pub fn may_answer(requested: Role, own: ViewRole) -> Option<Role> {

@@ -80,7 +80,7 @@ impl Drop for Reservation {
 /// A requested key.
 #[derive(Clone, Copy, Debug)]
 pub struct Key<'a> {
-    /// Its group.
+    /// The key's group.
     pub group: GroupId,
     /// The key.
     pub key: &'a [u8],
@@ -128,7 +128,7 @@ struct CachedValue<V> {
     _reservation: Reservation,
 }
 
-/// A frontend's loans from one node. `V` is the response type.
+/// The near cache of values that a frontend holds on loan from one node. `V` is the response type.
 #[derive(Debug)]
 pub struct Borrowed<V> {
     values: HashMap<KeyHash, CachedValue<V>, BuildHasherDefault<NumberHasher>>,

@@ -11,12 +11,13 @@ use crate::topology::view::Route;
 /// A member's authority over a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Duty {
-    /// Fully active in its role. If it is the owner, its ownership is exclusive.
+    /// Active: the member has full authority in its role. If it is the owner, its ownership is exclusive.
     Acts,
-    /// Owner through a move that is not yet settled. The previous owner forwards every delete until it applies the
-    /// change. This member serves reads, but acknowledges no deletes until then.
+    /// Taking over: the member became the owner through a move that is not yet settled. The previous owner forwards
+    /// every delete until it applies the change. This member serves reads, but acknowledges no deletes until then.
     TakesOver,
-    /// Owner without a move, and not yet settled. It acts as a standby, because the previous owner may still be active.
+    /// Unsettled: the member became the owner without a move. It acts as a standby, because the previous owner may
+    /// still be active.
     Arrives,
     /// The node holds no lease: another member may own the partition by now.
     Isolated,

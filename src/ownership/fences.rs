@@ -64,11 +64,11 @@ impl Need {
 /// The key and stamps of a load.
 #[derive(Clone, Copy, Debug)]
 pub struct Loaded {
-    /// The key.
+    /// The hash of the key.
     pub hash: KeyHash,
-    /// The tenure under which its partition is owned.
+    /// The tenure of the key's partition.
     pub tenure: Tenure,
-    /// Its group.
+    /// The key's group.
     pub group: GroupId,
     /// The generation of the group.
     pub generation: Generation,

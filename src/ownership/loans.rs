@@ -60,7 +60,7 @@ pub struct Loan<B> {
     pub over_at: Millis,
 }
 
-/// The loans of one member.
+/// The table of loans that one member has granted.
 #[derive(Debug)]
 pub struct Loans<B> {
     keys: HashMap<KeyHash, Vec<Loan<B>>>,

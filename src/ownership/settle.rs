@@ -20,11 +20,11 @@ use crate::topology::view::{Role as ViewRole, Route, Standing};
 #[cfg_attr(test, expect(deprecated, reason = "released path"))]
 pub use crate::compat::topology::{acts_by, is_done};
 
-/// How long a delete waits for ownership to settle and for other members to apply it. An ownership change settles
+/// Timeout for a delete to wait for ownership to settle and for other members to apply it. An ownership change settles
 /// within 1 s, or 3 s after the loss of the leader.
 pub const ARRIVAL_PATIENCE: Duration = Duration::from_secs(4);
 
-/// How long a delete waits for a lease. Longer than a normal leader election.
+/// Timeout for a delete to wait for a lease. Longer than a normal leader election.
 pub const ISOLATED_PATIENCE: Duration = Duration::from_secs(1);
 
 /// The next step after dropping the value.
@@ -32,7 +32,7 @@ pub const ISOLATED_PATIENCE: Duration = Duration::from_secs(1);
 pub enum AfterDrop {
     /// Acknowledge the delete.
     Acknowledge,
-    /// Wait for the other holders of the key. The timeout applies to members.
+    /// Wait for acknowledgments from the other holders of the key. The timeout applies to members, not to frontends.
     WaitForReceipts(Duration),
     /// Wait, with this timeout, until the member is the active owner.
     WaitToAct(Duration),
@@ -54,7 +54,7 @@ pub enum AfterWait {
 pub enum Unsettled {
     /// The member holds no lease.
     Isolated,
-    /// Its ownership is not yet settled.
+    /// The member's ownership is not yet settled.
     Arriving,
     /// Another member that holds the key has not acknowledged the delete.
     Unheard,
@@ -65,7 +65,7 @@ pub enum Unsettled {
 #[must_use]
 pub(crate) fn effective_route(standing: &Standing, group: Option<&CacheGroup>) -> Route {
     let copied = match group {
-        // This group has no copies: those of other groups do not matter.
+        // This group has no copies, and the copies of other groups do not matter.
         Some(group) if group.definition.copies == 1 => group.copies_since,
         Some(_) | None => standing.copies.since,
     };
@@ -82,12 +82,11 @@ pub(crate) fn effective_route(standing: &Standing, group: Option<&CacheGroup>) -
 #[must_use]
 pub fn after_drop(duty: Duty, has_other_holders: bool, is_latest: bool) -> AfterDrop {
     match duty {
-        // With a view that is not the latest, the drop may have come after the partition was sent to its
-        // new owner.
+        // With an outdated view, the value may have been dropped after the partition was sent to its new owner.
         Duty::Acts if is_latest && !has_other_holders => AfterDrop::Acknowledge,
         Duty::Acts => AfterDrop::WaitForReceipts(ARRIVAL_PATIENCE),
         Duty::Arrives | Duty::TakesOver => AfterDrop::WaitToAct(ARRIVAL_PATIENCE),
-        // The member may have started a moment ago, or its cluster may have lost its leader.
+        // The member may have just started, or its cluster may have lost its leader.
         Duty::Isolated => AfterDrop::WaitToAct(ISOLATED_PATIENCE),
     }
 }
@@ -240,7 +239,7 @@ mod tests {
     fn a_delete_is_done_where_the_member_owns_and_acts_by_now() {
         use ViewRole::{Neither, Owner, Standby};
         let two = group(2, 0);
-        // The role, the group, the epoch that is settled, the time, and whether it is done.
+        // The role, the group, the settled epoch, the time, and the expected result.
         let table = [
             (Owner, Some(&two), 8, 1_999, true),
             (Owner, Some(&two), 7, 1_999, false),

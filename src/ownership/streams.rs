@@ -44,7 +44,7 @@ pub fn is_moving(view: &View, (from, to): (NodeId, NodeId), tenure: Tenure) -> b
     moving.any(|moving| (moving.from, moving.to, moving.tenure) == (from, to, tenure))
 }
 
-/// Whether `to` owns `partition` by the move for `tenure`.
+/// Whether the move for `tenure` has made `to` the owner of `partition`.
 #[must_use]
 pub fn has_moved(view: &View, to: NodeId, tenure: Tenure, partition: Partition) -> bool {
     view.is_owner(to, partition) && view.route_of(partition).tenure == tenure
@@ -166,7 +166,8 @@ mod tests {
     const ME: NodeId = NodeId(1);
     const OTHER: NodeId = NodeId(2);
 
-    /// Returns a two-member view at epoch 5 and each member's first partition. `change` modifies that of `ME`.
+    /// Returns a two-member view at epoch 5 and each member's first partition. `change` modifies the assignment of
+    /// `ME`'s partition.
     fn view(change: impl Fn(&mut Assignment)) -> (View, Partition, Partition) {
         let members: Vec<Member> = cluster(2).members().map(MemberRecord::member).collect();
         let placed = place(&members, None, Epoch(1));

@@ -9,7 +9,7 @@ use crate::topology::model::databases::{Databases, History};
 /// A reason to stop using the existing connections to the primary.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Change {
-    /// A higher timeline was seen than that of the primary in use.
+    /// The primary in use is on a lower timeline than another observed server.
     Superseded(FormerPrimary),
     /// This node has reached a server with another system identifier.
     Replaced { before: i64, after: i64 },
@@ -24,11 +24,11 @@ pub(crate) enum Change {
 pub(crate) struct FormerPrimary {
     pub(crate) timeline: u32,
     pub(crate) highest: u32,
-    /// The server on the highest timeline, if this node has seen it.
+    /// The server on the highest timeline, if this node has observed it.
     pub(crate) witness: Option<String>,
 }
 
-/// One node's knowledge of timelines.
+/// Tracks the timelines that one node has observed or received from the cluster.
 #[derive(Debug, Default)]
 pub(crate) struct Tracker {
     /// The node's own observations, merged with the cluster's.
@@ -40,7 +40,7 @@ pub(crate) struct Tracker {
     serving: Option<i64>,
     /// The primary in use, until it is superseded.
     primary: Option<History>,
-    /// The server that raised a timeline last.
+    /// The server that most recently raised a highest timeline.
     witness: Option<(History, String)>,
 }
 
@@ -83,7 +83,8 @@ impl Tracker {
         history: History,
     ) -> Result<Option<Change>, FormerPrimary> {
         if let Some(former) = self.former(history) {
-            // The evidence against it is reported to the cluster even if no server is usable.
+            // Record the system identifier, so that its higher timeline is reported to the cluster even if no server is
+            // usable.
             self.serving.get_or_insert(history.system_id);
             return Err(former);
         }
@@ -92,7 +93,7 @@ impl Tracker {
         Ok(change)
     }
 
-    /// Notes that loads use a server with this system identifier, which may be a standby.
+    /// Records that loads use a server with this system identifier, which may be a standby.
     pub(crate) fn use_database(&mut self, after: i64) -> Option<Change> {
         let before = self.serving.replace(after);
         let before = before.filter(|before| *before != after)?;

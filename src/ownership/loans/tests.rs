@@ -103,7 +103,7 @@ impl World {
         }
     }
 
-    /// The time that a frontend's clock shows.
+    /// The time on a frontend's clock.
     fn time_of(&self, frontend: usize) -> Millis {
         Millis(self.now - self.now * self.frontends[frontend].slow / 1_000)
     }
