@@ -261,7 +261,7 @@ mod tests {
     const REFRESHES: QueueId = (GROUP, Class::Refresh);
     const NEVER: Millis = Millis(u64::MAX);
 
-    /// One call at a time, queues of eight misses and two refreshes, and one second to wait.
+    /// Limits: one concurrent call, eight queued misses, two queued refreshes, and a one-second timeout.
     fn queues() -> Queues<u64> {
         Queues::new(QueueLimits {
             miss_calls: 1,

@@ -16,9 +16,9 @@ use crate::ids::GroupId;
 /// Permit limits.
 #[derive(Clone, Copy, Debug)]
 pub struct Bounds {
-    /// For all groups together, at least 1.
+    /// The limit for all groups together, at least 1.
     pub in_all: usize,
-    /// For one group.
+    /// The limit for one group.
     pub per_group: usize,
 }
 
