@@ -27,10 +27,10 @@ struct TrackerState {
     clock: Clock,
     coverage: Coverage,
     /// The highest request number that a read waits for.
-    wanted: AtomicU64,
+    awaited_request: AtomicU64,
     /// The number of the last request that was not periodic.
-    requested: AtomicU64,
-    /// Wakes the subscriber when `wanted` rises.
+    last_request: AtomicU64,
+    /// Wakes the subscriber when `awaited_request` rises.
     demand: Notify,
     /// Wakes waiters after a barrier, and when the stream ends.
     progress: Notify,
@@ -56,8 +56,8 @@ impl ChangeTracker {
             clock,
             // Random, so that a response to a previous process cannot match a request of this process.
             coverage: Coverage::new(fastrand::u64(1..1 << 62)),
-            wanted: AtomicU64::new(0),
-            requested: AtomicU64::new(0),
+            awaited_request: AtomicU64::new(0),
+            last_request: AtomicU64::new(0),
             demand: Notify::new(),
             progress: Notify::new(),
             is_connected: AtomicBool::new(false),
@@ -77,7 +77,7 @@ impl ChangeTracker {
     /// and is shared by all calls made until then.
     pub(super) fn request_barrier(&self) -> u64 {
         let request = self.0.coverage.next_request();
-        if self.0.wanted.fetch_max(request, Ordering::SeqCst) < request {
+        if self.0.awaited_request.fetch_max(request, Ordering::SeqCst) < request {
             self.0.demand.notify_one();
         }
         request
@@ -160,7 +160,9 @@ impl ChangeTracker {
     /// Waits until a read needs a barrier request that has not been sent. A periodic request does not count, because
     /// the reader delays it until the next fingerprint check. Cancel-safe.
     pub(super) async fn demand(&self) {
-        while self.0.wanted.load(Ordering::SeqCst) <= self.0.requested.load(Ordering::SeqCst) {
+        while self.0.awaited_request.load(Ordering::SeqCst)
+            <= self.0.last_request.load(Ordering::SeqCst)
+        {
             self.0.demand.notified().await;
         }
     }
@@ -169,7 +171,7 @@ impl ChangeTracker {
     pub(super) fn begin_request(&self, is_periodic: bool) -> u64 {
         let request = self.0.coverage.request(self.0.clock.now(), is_periodic);
         if !is_periodic {
-            self.0.requested.store(request, Ordering::SeqCst);
+            self.0.last_request.store(request, Ordering::SeqCst);
         }
         request
     }

@@ -66,7 +66,7 @@ impl SharedLease {
     }
 
     /// Waits for the first lease. Cancel-safe.
-    pub(super) async fn first(&self) {
+    pub(super) async fn wait_for_first(&self) {
         loop {
             let changed = self.0.changed.notified();
             if self.was_granted() {
@@ -78,11 +78,11 @@ impl SharedLease {
 
     /// Waits until this node is the active owner of `route`, or until the deadline. Returns its [`Duty`] at that time.
     /// Cancel-safe.
-    pub(super) async fn wait_until_acting(
+    pub(super) async fn wait_until_active(
         &self,
         route: &Route,
         clock: Clock,
-        until: Instant,
+        deadline: Instant,
     ) -> Duty {
         let duty = || self.state().duty(Role::Owner, route, clock.now());
         loop {
@@ -91,7 +91,7 @@ impl SharedLease {
             if duty() == Duty::Acts {
                 return Duty::Acts;
             }
-            if timeout_at(until, changed).await.is_err() {
+            if timeout_at(deadline, changed).await.is_err() {
                 return duty();
             }
         }
@@ -129,23 +129,27 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_wait_to_act_ends_with_the_settlement_or_at_its_deadline() {
         let (node_lease, clock) = (SharedLease::default(), Clock::start());
-        let by = |ms| Instant::now() + Duration::from_millis(ms);
+        let deadline_in = |ms| Instant::now() + Duration::from_millis(ms);
         let third = route(3, 3);
         assert_eq!(
-            node_lease.wait_until_acting(&third, clock, by(500)).await,
+            node_lease
+                .wait_until_active(&third, clock, deadline_in(500))
+                .await,
             Duty::Isolated
         );
         node_lease.set(Millis(9_000), Epoch(2));
         assert_eq!(
-            node_lease.wait_until_acting(&third, clock, by(500)).await,
+            node_lease
+                .wait_until_active(&third, clock, deadline_in(500))
+                .await,
             Duty::Arrives
         );
-        let waits = node_lease.wait_until_acting(&third, clock, by(5_000));
-        let settles = async {
+        let wait = node_lease.wait_until_active(&third, clock, deadline_in(5_000));
+        let settle = async {
             tokio::time::sleep(Duration::from_millis(100)).await;
             node_lease.set(Millis(9_000), Epoch(3));
         };
-        let (duty, ()) = tokio::join!(waits, settles);
+        let (duty, ()) = tokio::join!(wait, settle);
         assert!(duty == Duty::Acts && clock.now() < Millis(1_500));
     }
 }

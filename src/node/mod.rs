@@ -106,13 +106,13 @@ pub(crate) fn spawn(config: &RuntimeConfig, parts: NodeContext) -> Node {
     } = parts;
     // Transferred entries can be older than this process, and keep their age.
     let clock = clock.advanced_by(crate::cache::LIFETIME_MAX_MS);
-    let stages = Stages::of(config, &registry, &shutdown);
+    let stages = Stages::new(config, &registry, &shutdown);
     let shutdown = shutdown.on(&Handle::current());
     let inspector = inspect::Inspector::new(Arc::clone(&origin), config);
     let (control, control_state) =
-        place.take(initial_members, clock, &registry, &shutdown, inspector);
+        place.start(initial_members, clock, &registry, &shutdown, inspector);
     let (me, view) = (control_state.me.clone(), control_state.view.clone());
-    let on = (&registry, control_state.from.security.clone());
+    let server_context = (&registry, control_state.from.security.clone());
     let shared = DataPlaneContext {
         config,
         origin: &origin,
@@ -120,14 +120,19 @@ pub(crate) fn spawn(config: &RuntimeConfig, parts: NodeContext) -> Node {
         registry: &registry,
         clock,
         shutdown: &shutdown,
-        listening: listener.local_addr().ok(),
+        bind_address: listener.local_addr().ok(),
     };
     let services = data_plane(control_state, control.as_ref(), &stages, &shared);
     let changes = services.changes.clone();
-    let serving = serve((listener, cores), services, (config, on), &stages.pipelines);
+    let serving = serve(
+        (listener, cores),
+        services,
+        (config, server_context),
+        &stages.pipelines,
+    );
     let server = tokio::spawn(stages.pipelines.supervise("gRPC port", serving));
     let unusable = check_groups(me, &origin, view.clone(), config, (&registry, &shutdown));
-    let ending = stages.end(server, shutdown.clone(), config.process.shutdown_grace);
+    let ending = stages.shut_down(server, shutdown.clone(), config.process.shutdown_grace);
     shutdown.spawn_critical("node shutdown", ending);
     let leaver = control.as_ref().map(control::Service::leaver);
     Node {
@@ -147,7 +152,7 @@ struct DataPlaneContext<'a> {
     clock: Clock,
     shutdown: &'a Shutdown,
     /// The bind address of the gRPC port.
-    listening: Option<std::net::SocketAddr>,
+    bind_address: Option<std::net::SocketAddr>,
 }
 
 /// Starts the cache and its tasks, and returns their gRPC services.
@@ -168,15 +173,15 @@ fn data_plane(
     } = *shared;
     let (me, view) = (control_state.me.clone(), control_state.view.clone());
     let cache = Cache::new(cache_limits(config));
-    let owned = fencing::Ownership::of(&control_state, clock);
-    let fencing = fencing::Fencing::start(origin, owned, registry, shutdown);
-    let ends = (registry, shutdown);
+    let ownership = fencing::Ownership::new(&control_state, clock);
+    let fencing = fencing::Fencing::start(origin, ownership, registry, shutdown);
+    let task_context = (registry, shutdown);
     let moves = moves(
         &control_state,
         (&cache, &fencing, cores),
         clock,
         config,
-        ends,
+        task_context,
     );
     let unsent = unsent(config, registry);
     let loader = loader::Loader::new(
@@ -189,14 +194,14 @@ fn data_plane(
         moves.clone(),
     );
     let reads = metrics::ReadMetrics::register(registry);
-    let group_metrics = (registry, (reads.clone(), loader.clone()));
-    let (gate, all) = (control_state.gate.clone(), (cores, shutdown));
-    sweep(&control_state, (&cache, clock), config, group_metrics, all);
+    let recorders = (registry, (reads.clone(), loader.clone()));
+    let (gate, spawner) = (control_state.gate.clone(), (cores, shutdown));
+    sweep(&control_state, (&cache, clock), config, recorders, spawner);
     let epoch = view.borrow().epoch();
     let near_cache =
         near_cache::NearCacheState::new(near_cache_settings(config), epoch, clock, registry);
-    let values = (cache.clone(), near_cache.clone());
-    let explainer = explain::Explainer::new(me.clone(), values.clone(), view.clone(), clock);
+    let caches = (cache.clone(), near_cache.clone());
+    let explainer = explain::Explainer::new(me.clone(), caches.clone(), view.clone(), clock);
     let tracker = change_tracker::ChangeTracker::new(clock);
     let state = read::NodeState {
         me,
@@ -208,7 +213,7 @@ fn data_plane(
     let path = read::ReadPath::new(state, cache.clone(), loader, view, clock, settings, reads);
     let leases = lease_service(&control_state, &path, tracker.clone(), stages);
     let changes = follow_changes(&control_state, control, &path, cache, tracker, shared);
-    watch_views(control_state, moves.clone(), values, all);
+    watch_views(control_state, moves.clone(), caches, spawner);
     let service = service::Service::new(
         gate,
         path,
@@ -277,7 +282,7 @@ fn follow_changes(
         me: control_state.me.clone(),
         view: control_state.view.clone(),
         from: control_state.from.clone(),
-        listening: shared.listening,
+        bind_address: shared.bind_address,
         gate: control_state.gate.clone(),
         tracker,
         hub,
@@ -323,8 +328,8 @@ fn sweep(
     group_metrics: (&Registry, (metrics::ReadMetrics, loader::Loader)),
     (cores, shutdown): (&Cores, &Shutdown),
 ) {
-    let apart = (cores.everywhere(shutdown), group_metrics.0.clone());
-    let compacting = compact::run(cache.clone(), Heap::read, apart, shutdown.clone());
+    let context = (cores.everywhere(shutdown), group_metrics.0.clone());
+    let compacting = compact::run(cache.clone(), Heap::read, context, shutdown.clone());
     shutdown.spawn_critical("cache compactor", compacting);
     let sweeper = sweep::Sweeper::new(control_state, cache, clock, config, group_metrics);
     let sweeping = sweeper.run(config.node.sweep_interval, shutdown.clone());
@@ -335,12 +340,12 @@ fn sweep(
 fn watch_views(
     control_state: ControlState,
     moves: Option<moves::Moves>,
-    values: (Cache, near_cache::NearCacheState),
+    caches: (Cache, near_cache::NearCacheState),
     (cores, shutdown): (&Cores, &Shutdown),
 ) {
     let runtimes = cores.everywhere(shutdown);
     let watching =
-        view_watcher::watch_views(control_state, moves, values, (runtimes, shutdown.clone()));
+        view_watcher::watch_views(control_state, moves, caches, (runtimes, shutdown.clone()));
     shutdown.spawn_critical("topology view watcher", watching);
 }
 
@@ -410,8 +415,14 @@ fn serve(
         let stop = shutdown.begun();
         let limits = (limits, &registry, security);
         let optional = server::Optional::new(control, changes, leases);
-        let served =
-            server::serve_with(port, |core| cache.on(core), optional, limits, serving, stop);
+        let served = server::serve_with(
+            port,
+            |core| cache.for_core(core),
+            optional,
+            limits,
+            serving,
+            stop,
+        );
         if let Err(error) = Box::pin(served).await {
             tracing::error!(%error, "gRPC server failed");
         }
@@ -436,7 +447,7 @@ struct Stages {
 
 impl Stages {
     /// Creates the stages for a node that stops on `shutdown`.
-    fn of(config: &RuntimeConfig, registry: &Registry, shutdown: &Shutdown) -> Self {
+    fn new(config: &RuntimeConfig, registry: &Registry, shutdown: &Shutdown) -> Self {
         Self {
             // Tasks are spawned on the connection's core.
             pipelines: shutdown.child(),
@@ -445,7 +456,7 @@ impl Stages {
         }
     }
 
-    async fn end(self, mut server: JoinHandle<()>, shutdown: Shutdown, grace: Duration) {
+    async fn shut_down(self, mut server: JoinHandle<()>, shutdown: Shutdown, grace: Duration) {
         shutdown.begun().await;
         self.pipelines.finish(grace).await;
         if timeout(SERVER_STOP_TIMEOUT, &mut server).await.is_err() {

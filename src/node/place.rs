@@ -59,7 +59,7 @@ pub(super) fn cover_fixed_view(coverage: &Coverage, view: &View, now: Millis) {
 
 impl Place {
     /// Starts the control plane, if any. Returns its service and the state that the data plane needs.
-    pub(super) fn take(
+    pub(super) fn start(
         self,
         initial_members: Option<Vec<NodeAddress>>,
         clock: Clock,

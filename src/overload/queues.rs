@@ -45,7 +45,7 @@ const RESERVED_DIVISOR: usize = 4;
 pub(crate) struct Queued<T> {
     pub(crate) item: T,
     /// The first caller's deadline. After it, the miss is loaded only if it has other waiters.
-    pub(crate) until: Millis,
+    pub(crate) deadline: Millis,
     since: Millis,
 }
 
@@ -54,7 +54,7 @@ struct Queue<T> {
     /// Calls in flight.
     running: usize,
     /// Whether a task is enforcing the queue timeout.
-    is_watched: bool,
+    has_timer: bool,
 }
 
 impl<T> Default for Queue<T> {
@@ -62,18 +62,18 @@ impl<T> Default for Queue<T> {
         Self {
             waiting: VecDeque::new(),
             running: 0,
-            is_watched: false,
+            has_timer: false,
         }
     }
 }
 
-/// The caller's next action after [`Queues::enter`].
+/// The caller's next action after [`Queues::enqueue`].
 #[derive(Debug)]
-pub(crate) enum Entered<T> {
+pub(crate) enum EnqueueResult<T> {
     /// A concurrency slot was acquired: call [`Queues::take`] until it returns `None`.
-    Work,
+    StartWorker,
     /// Poll [`Queues::overdue`] until it returns no next deadline.
-    Watch,
+    StartTimer,
     /// No action is needed.
     Wait,
     /// The item was not queued, because the queue is full.
@@ -82,16 +82,16 @@ pub(crate) enum Entered<T> {
 
 /// The queues of one node.
 pub(crate) struct Queues<T> {
-    bounds: QueueLimits,
+    limits: QueueLimits,
     queues: HashMap<QueueId, Queue<T>>,
     /// Queued misses across all groups.
     misses: usize,
 }
 
 impl<T> Queues<T> {
-    pub(crate) fn new(bounds: QueueLimits) -> Self {
+    pub(crate) fn new(limits: QueueLimits) -> Self {
         Self {
-            bounds,
+            limits,
             queues: HashMap::new(),
             misses: 0,
         }
@@ -102,32 +102,32 @@ impl<T> Queues<T> {
         self.misses
     }
 
-    /// Enqueues an item whose caller has the deadline `until`.
-    pub(crate) fn enter(
+    /// Enqueues an item with its caller's `deadline`.
+    pub(crate) fn enqueue(
         &mut self,
         queue: QueueId,
         item: T,
-        until: Millis,
+        deadline: Millis,
         now: Millis,
-    ) -> Entered<T> {
+    ) -> EnqueueResult<T> {
         let has_free_slot = self.running(queue) < self.calls(queue.1);
         if !has_free_slot && self.is_full(queue) {
-            return Entered::Full(item);
+            return EnqueueResult::Full(item);
         }
         let state = self.queues.entry(queue).or_default();
         state.waiting.push_back(Queued {
             item,
-            until,
+            deadline,
             since: now,
         });
         self.misses += usize::from(queue.1 == Class::Miss);
         if has_free_slot {
             state.running += 1;
-            Entered::Work
-        } else if !std::mem::replace(&mut state.is_watched, true) {
-            Entered::Watch
+            EnqueueResult::StartWorker
+        } else if !std::mem::replace(&mut state.has_timer, true) {
+            EnqueueResult::StartTimer
         } else {
-            Entered::Wait
+            EnqueueResult::Wait
         }
     }
 
@@ -152,7 +152,7 @@ impl<T> Queues<T> {
             self.drop_idle(queue);
             return None;
         };
-        let is_late = now.since(oldest.since) * 2 >= as_millis(self.bounds.timeout);
+        let is_late = now.since(oldest.since) * 2 >= as_millis(self.limits.timeout);
         let count = max.min(state.waiting.len());
         if let Some(priority) = priority.filter(|_| count < state.waiting.len()) {
             let all = state.waiting.make_contiguous();
@@ -175,7 +175,7 @@ impl<T> Queues<T> {
 
     /// Removes timed-out items. Also returns the next deadline, or `None` if the queue is empty.
     pub(crate) fn overdue(&mut self, queue: QueueId, now: Millis) -> (Vec<T>, Option<Millis>) {
-        let timeout = as_millis(self.bounds.timeout);
+        let timeout = as_millis(self.limits.timeout);
         let Some(state) = self.queues.get_mut(&queue) else {
             return (Vec::new(), None);
         };
@@ -185,7 +185,7 @@ impl<T> Queues<T> {
         let overdue: Vec<_> = state.waiting.drain(..late).map(|late| late.item).collect();
         let next = state.waiting.front().map(|first| first.since.plus(timeout));
         if next.is_none() {
-            state.is_watched = false;
+            state.has_timer = false;
             self.drop_idle(queue);
         }
         self.record_dequeued(queue, overdue.len());
@@ -215,8 +215,8 @@ impl<T> Queues<T> {
 
     fn calls(&self, class: Class) -> usize {
         match class {
-            Class::Miss => self.bounds.miss_calls,
-            Class::Refresh => self.bounds.refresh_calls,
+            Class::Miss => self.limits.miss_calls,
+            Class::Refresh => self.limits.refresh_calls,
         }
     }
 
@@ -224,7 +224,7 @@ impl<T> Queues<T> {
         let (group, class) = queue;
         match class {
             Class::Miss => {
-                let max = self.bounds.misses;
+                let max = self.limits.misses;
                 let share = max - max / RESERVED_DIVISOR;
                 self.misses >= max || self.waiting(queue) >= share
             }
@@ -232,7 +232,7 @@ impl<T> Queues<T> {
                 let misses = (group, Class::Miss);
                 let misses_queue =
                     self.waiting(misses) > 0 && self.running(misses) >= self.calls(Class::Miss);
-                misses_queue || self.waiting(queue) >= self.bounds.refreshes
+                misses_queue || self.waiting(queue) >= self.limits.refreshes
             }
         }
     }
@@ -246,7 +246,7 @@ impl<T> Queues<T> {
     /// Removes a queue that has no calls in flight and no timeout task.
     fn drop_idle(&mut self, queue: QueueId) {
         let state = self.queues.get(&queue);
-        if state.is_some_and(|state| state.running == 0 && !state.is_watched) {
+        if state.is_some_and(|state| state.running == 0 && !state.has_timer) {
             self.queues.remove(&queue);
         }
     }
@@ -272,8 +272,8 @@ mod tests {
         })
     }
 
-    fn enter(queues: &mut Queues<u64>, queue: QueueId, item: u64, now: u64) -> Entered<u64> {
-        queues.enter(queue, item, NEVER, Millis(now))
+    fn enter(queues: &mut Queues<u64>, queue: QueueId, item: u64, now: u64) -> EnqueueResult<u64> {
+        queues.enqueue(queue, item, NEVER, Millis(now))
     }
 
     fn take(queues: &mut Queues<u64>, queue: QueueId, max: usize, now: u64) -> Option<Vec<u64>> {
@@ -285,8 +285,14 @@ mod tests {
     fn misses_and_refreshes_never_take_the_places_of_each_other() {
         let mut queues = queues();
         for queue in [REFRESHES, MISSES] {
-            assert!(matches!(enter(&mut queues, queue, 1, 0), Entered::Work));
-            assert!(matches!(enter(&mut queues, queue, 2, 0), Entered::Watch));
+            assert!(matches!(
+                enter(&mut queues, queue, 1, 0),
+                EnqueueResult::StartWorker
+            ));
+            assert!(matches!(
+                enter(&mut queues, queue, 2, 0),
+                EnqueueResult::StartTimer
+            ));
         }
         assert_eq!(queues.misses(), 2);
     }
@@ -294,16 +300,22 @@ mod tests {
     #[test]
     fn refreshes_have_a_queue_of_their_own_which_is_closed_while_misses_queue() {
         let mut queues = queues();
-        assert!(matches!(enter(&mut queues, REFRESHES, 0, 0), Entered::Work));
+        assert!(matches!(
+            enter(&mut queues, REFRESHES, 0, 0),
+            EnqueueResult::StartWorker
+        ));
         assert_eq!(take(&mut queues, REFRESHES, 9, 0), Some(vec![0]));
         assert!(matches!(
             enter(&mut queues, REFRESHES, 1, 0),
-            Entered::Watch
+            EnqueueResult::StartTimer
         ));
-        assert!(matches!(enter(&mut queues, REFRESHES, 2, 0), Entered::Wait));
+        assert!(matches!(
+            enter(&mut queues, REFRESHES, 2, 0),
+            EnqueueResult::Wait
+        ));
         assert!(matches!(
             enter(&mut queues, REFRESHES, 3, 0),
-            Entered::Full(3)
+            EnqueueResult::Full(3)
         ));
         assert_eq!(take(&mut queues, REFRESHES, 9, 0), Some(vec![1, 2]));
         for miss in 0..2 {
@@ -311,10 +323,13 @@ mod tests {
         }
         assert!(matches!(
             enter(&mut queues, REFRESHES, 4, 0),
-            Entered::Full(4)
+            EnqueueResult::Full(4)
         ));
         assert_eq!(take(&mut queues, MISSES, 9, 0), Some(vec![0, 1]));
-        assert!(matches!(enter(&mut queues, REFRESHES, 5, 0), Entered::Wait));
+        assert!(matches!(
+            enter(&mut queues, REFRESHES, 5, 0),
+            EnqueueResult::Wait
+        ));
     }
 
     #[test]
@@ -344,7 +359,7 @@ mod tests {
         assert_eq!(queues.misses(), 0);
         assert!(matches!(
             enter(&mut queues, MISSES, 4, 2_000),
-            Entered::Watch
+            EnqueueResult::StartTimer
         ));
     }
 
@@ -355,7 +370,7 @@ mod tests {
         enter(&mut queues, MISSES, 2, 0);
         assert_eq!(take(&mut queues, MISSES, 9, 0), Some(vec![1, 2]));
         assert_eq!(take(&mut queues, MISSES, 9, 0), None);
-        assert_eq!(queues.queues.len(), 1, "it is watched");
+        assert_eq!(queues.queues.len(), 1, "the timeout task is still running");
         assert_eq!(queues.overdue(MISSES, Millis(9)), (vec![], None));
         assert_eq!(queues.queues.len(), 0);
     }

@@ -251,12 +251,12 @@ mod tests {
 
     const NODE: NodeId = NodeId(3);
 
-    type Ends = (
+    type Endpoints = (
         mpsc::Sender<Option<NodeMessage>>,
         mpsc::Receiver<wire::ReaderMessage>,
     );
 
-    async fn subscribe(hub: &Hub, term: u64) -> Option<Ends> {
+    async fn subscribe(hub: &Hub, term: u64) -> Option<Endpoints> {
         let (sender, messages) = mpsc::channel(8);
         let subscription = Subscription {
             node: NODE,
@@ -279,7 +279,7 @@ mod tests {
         let hub = Hub::new();
         assert!(subscribe(&hub, 1).await.is_none());
         let (early, session) = tokio::join!(subscribe(&hub, 1), async { hub.open(1) });
-        assert!(early.is_some(), "it waits for the session");
+        assert!(early.is_some(), "an early connection waits for the session");
         assert!(subscribe(&hub, 2).await.is_none());
         drop(session);
         assert!(subscribe(&hub, 1).await.is_none());

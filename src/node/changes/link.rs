@@ -29,7 +29,7 @@ pub(in crate::node) struct Parts {
     pub(in crate::node) view: watch::Receiver<Arc<View>>,
     pub(in crate::node) from: Caller,
     /// The bind address of the gRPC port.
-    pub(in crate::node) listening: Option<SocketAddr>,
+    pub(in crate::node) bind_address: Option<SocketAddr>,
     pub(in crate::node) gate: Gate,
     pub(in crate::node) tracker: ChangeTracker,
     pub(in crate::node) hub: Hub,
@@ -53,7 +53,7 @@ pub(in crate::node) fn start(
         clock: parts.clock,
     };
     let invalidator = Invalidator::new(parts.path, registry);
-    let checked = CheckerParts {
+    let checker_parts = CheckerParts {
         me: parts.me.clone(),
         cache: parts.cache,
         view: parts.view.clone(),
@@ -63,14 +63,14 @@ pub(in crate::node) fn start(
         invalidator: invalidator.clone(),
         registry: registry.clone(),
     };
-    let checker = ConsistencyChecker::new(checked, config);
-    let checking = Arc::clone(&checker).run(shutdown.clone());
-    shutdown.spawn_critical("consistency checker", checking);
+    let checker = ConsistencyChecker::new(checker_parts, config);
+    let checker_task = Arc::clone(&checker).run(shutdown.clone());
+    shutdown.spawn_critical("consistency checker", checker_task);
     let subscriber = Subscriber {
         me: parts.me,
         views: parts.view.clone(),
         from: parts.from,
-        listening: parts.listening,
+        bind_address: parts.bind_address,
         tracker: parts.tracker.clone(),
         invalidator,
     };

@@ -103,14 +103,14 @@ async fn run(context: &Arc<Context>) -> Infallible {
     let mut copy = None;
     loop {
         let assignment = context.assignment(&context.view());
-        let is_reader = assignment.as_ref().map(|it| it.is_reader);
+        let is_reader = assignment.as_ref().map(|assignment| assignment.is_reader);
         metrics.is_reader.set(u8::from(is_reader == Some(true)));
         metrics.is_spare.set(u8::from(is_reader == Some(false)));
         let is_reassigned = |view: &View| context.assignment(view) != assignment;
         tokio::select! {
             biased;
             _ = context.until_view(is_reassigned) => {}
-            never = act(context, assignment.as_ref(), &mut copy) => return never,
+            never = run_role(context, assignment.as_ref(), &mut copy) => return never,
         }
         if is_reader == Some(true) {
             tracing::info!("this node's term as change reader has ended");
@@ -121,7 +121,7 @@ async fn run(context: &Arc<Context>) -> Infallible {
 }
 
 /// Runs the assigned role. `copy` carries the spare's slot copy into the next term.
-async fn act(
+async fn run_role(
     context: &Arc<Context>,
     assignment: Option<&Assignment>,
     copy: &mut Option<HeldCopy>,
@@ -151,21 +151,21 @@ impl Context {
     /// Waits for a view that satisfies `condition`, which may be the current one. Cancel-safe.
     pub(super) async fn until_view(&self, condition: impl Fn(&View) -> bool) -> Arc<View> {
         let mut views = self.views();
-        let found = views.wait_for(|view| condition(view)).await;
-        let found = found.map(|view| Arc::clone(&view));
-        found.expect("the proposer keeps the sender of the views alive")
+        let result = views.wait_for(|view| condition(view)).await;
+        let result = result.map(|view| Arc::clone(&view));
+        result.expect("the proposer keeps the sender of the views alive")
     }
 
     fn assignment(&self, view: &View) -> Option<Assignment> {
         let (ident, changes) = (self.proposer.ident()?, view.changes());
-        let own = Some(Assignee {
+        let assignee = Some(Assignee {
             node: ident.node,
             incarnation: ident.incarnation,
         });
-        (changes.reader == own || changes.spare == own).then_some(Assignment {
+        (changes.reader == assignee || changes.spare == assignee).then_some(Assignment {
             ident,
             term: changes.term,
-            is_reader: changes.reader == own,
+            is_reader: changes.reader == assignee,
         })
     }
 }

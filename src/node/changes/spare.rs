@@ -34,7 +34,7 @@ pub(super) struct HeldCopy {
 pub(super) async fn run(
     context: &Context,
     assignment: &Assignment,
-    held: &mut Option<HeldCopy>,
+    copy: &mut Option<HeldCopy>,
 ) -> Infallible {
     let term = assignment.term;
     tracing::info!(term, "this node is the spare change reader");
@@ -52,11 +52,11 @@ pub(super) async fn run(
     context.tracker.report_spare(term, reported.clone());
     let spare = Spare {
         source,
-        session: announcement(context, term).await,
+        session: wait_for_session(context, term).await,
         max_retained_bytes: context.max_retained_bytes,
     };
     loop {
-        let (status, pause) = match spare.renew(&assignment.new_slot_name(), held).await {
+        let (status, pause) = match spare.renew(&assignment.new_slot_name(), copy).await {
             Ok(status @ SpareStatus::Ready { .. }) => (status, COPY_INTERVAL),
             Ok(status) => (status, RETRY_INTERVAL),
             Err(ChangeError {
@@ -77,10 +77,11 @@ pub(super) async fn run(
 }
 
 /// Waits until the reader of `term` has announced its slot, which is fixed for the term.
-async fn announcement(context: &Context, term: u64) -> Session {
+async fn wait_for_session(context: &Context, term: u64) -> Session {
     let mut sessions = context.tracker.sessions();
-    let is_of_term = |session: &Option<Session>| session.as_ref().is_some_and(|it| it.term == term);
-    let session = sessions.wait_for(is_of_term).await;
+    let is_current_term =
+        |session: &Option<Session>| session.as_ref().is_some_and(|session| session.term == term);
+    let session = sessions.wait_for(is_current_term).await;
     let session = session.ok().and_then(|session| session.clone());
     session.expect("the tracker outlives its receivers")
 }
@@ -97,17 +98,17 @@ impl Spare<'_> {
     async fn renew(
         &self,
         name: &str,
-        held: &mut Option<HeldCopy>,
+        copy: &mut Option<HeldCopy>,
     ) -> Result<SpareStatus, ChangeError> {
         let Session { term, stream, slot } = &self.session;
         let connection = self.source.replication_connection().await?;
         let is_excessive = |bytes: Option<u64>| {
             bytes.is_some_and(|bytes| exceeds_retention(bytes, self.max_retained_bytes))
         };
-        if let Some(name) = held.as_ref().map(|held| held.slot.name().to_owned())
+        if let Some(name) = copy.as_ref().map(|copy| copy.slot.name().to_owned())
             && is_excessive(connection.retained_bytes(&name).await?)
         {
-            *held = None;
+            *copy = None;
         }
         let retained = connection.retained_bytes(slot).await?;
         if retained.is_none() {
@@ -118,7 +119,7 @@ impl Spare<'_> {
             let reason = "the reader's replication slot exceeds changes.max_retained".to_owned();
             return Ok(SpareStatus::Failed { reason });
         }
-        *held = Some(HeldCopy {
+        *copy = Some(HeldCopy {
             slot: connection.copy_slot(slot, name).await?,
             origin: SlotCopy {
                 stream: *stream,

@@ -59,7 +59,7 @@ pub(super) struct Subscriber {
     pub(super) views: watch::Receiver<Arc<View>>,
     pub(super) from: Caller,
     /// The bind address of this node's gRPC port.
-    pub(super) listening: Option<SocketAddr>,
+    pub(super) bind_address: Option<SocketAddr>,
     pub(super) tracker: ChangeTracker,
     pub(super) invalidator: Invalidator,
 }
@@ -136,21 +136,21 @@ impl Subscriber {
             cluster: view.cluster().to_owned(),
             term: changes.term,
             name: Arc::clone(&reader.name),
-            target: match self.listening {
-                Some(listening) if reader.id == self.me.get() => self.local_target(listening),
+            target: match self.bind_address {
+                Some(bind_address) if reader.id == self.me.get() => self.local_target(bind_address),
                 _ => Target::of(reader, &self.from),
             },
         })
     }
 
     /// The target for this node's own bind address. Behind NAT, a node often cannot connect to its advertised address.
-    fn local_target(&self, listening: SocketAddr) -> Target {
-        let address = match listening.ip() {
+    fn local_target(&self, bind_address: SocketAddr) -> Target {
+        let address = match bind_address.ip() {
             IpAddr::V4(Ipv4Addr::UNSPECIFIED) => Ipv4Addr::LOCALHOST.into(),
             IpAddr::V6(Ipv6Addr::UNSPECIFIED) => Ipv6Addr::LOCALHOST.into(),
             address => address,
         };
-        Target::new(address.to_string(), listening.port(), self.from.clone())
+        Target::new(address.to_string(), bind_address.port(), self.from.clone())
     }
 
     /// Connects to one reader, and reconnects whenever the stream ends.
@@ -160,9 +160,9 @@ impl Subscriber {
             let error = match self.open(assignment).await {
                 Ok(stream) => {
                     self.tracker.connected();
-                    let opened = Instant::now();
+                    let opened_at = Instant::now();
                     let Err(error) = stream.run().await;
-                    if opened.elapsed() >= MAX_BACKOFF {
+                    if opened_at.elapsed() >= MAX_BACKOFF {
                         backoff = MIN_BACKOFF;
                     }
                     error

@@ -10,7 +10,7 @@ use crate::topology::model::timing::shown;
 use crate::topology::state::State;
 
 /// Identifies the peer of a connection by its certificate's role and name, or else by its address.
-pub(super) fn actor_of(connection: &Extensions) -> String {
+pub(super) fn actor_name(connection: &Extensions) -> String {
     let peer = connection.get::<Peer>();
     let identity = peer.and_then(|peer| peer.identity.as_deref());
     match (identity, peer.and_then(|peer| peer.address)) {
@@ -21,19 +21,23 @@ pub(super) fn actor_of(connection: &Extensions) -> String {
 }
 
 /// Wraps the command in an audit record, if the cluster version supports auditing.
-pub(super) fn audited(state: &State, command: &LogCommand, who: &str) -> LogCommand {
+pub(super) fn audited(state: &State, command: &LogCommand, actor: &str) -> LogCommand {
     if state.version() >= AUDIT_VERSION {
-        audit_record(who, &describe(state, command), Some(command))
+        audit_record(actor, &describe(state, command), Some(command))
     } else {
         command.clone()
     }
 }
 
 /// Builds an audit record, optionally wrapping a command.
-pub(super) fn audit_record(who: &str, what: &str, command: Option<&LogCommand>) -> LogCommand {
+pub(super) fn audit_record(
+    actor: &str,
+    description: &str,
+    command: Option<&LogCommand>,
+) -> LogCommand {
     LogCommand::Audited(AuditedCommand {
-        who: shortened(who, MAX_WHO_BYTES).into(),
-        what: shortened(what, MAX_WHAT_BYTES).into(),
+        who: shortened(actor, MAX_WHO_BYTES).into(),
+        what: shortened(description, MAX_WHAT_BYTES).into(),
         at_unix_ms: unix_ms(),
         command: command.cloned().map(Box::new),
     })
@@ -45,8 +49,12 @@ fn describe(state: &State, command: &LogCommand) -> String {
         LogCommand::SetGroups(set) => {
             let changed = set.upserts.iter().map(|(name, _)| format!("{name} set"));
             let removed = set.removed.iter().map(|name| format!("{name} removed"));
-            let all: Vec<_> = changed.chain(removed).collect();
-            format!("groups, revision {}: {}", set.expected + 1, all.join(", "))
+            let changes: Vec<_> = changed.chain(removed).collect();
+            format!(
+                "groups, revision {}: {}",
+                set.expected + 1,
+                changes.join(", ")
+            )
         }
         LogCommand::Cluster(command) => describe_cluster_command(state, command),
         LogCommand::Audited(audited) => audited.what.to_string(),

@@ -36,7 +36,7 @@ pub(super) struct Departures(VecDeque<Entry>);
 impl Departures {
     /// Records a departure, replacing any earlier one from the same address.
     pub(super) fn record(&mut self, process: Process, kind: Departure, at: Instant) {
-        self.forget(&process);
+        self.remove(&process);
         if self.0.len() == MAX_DEPARTURES {
             self.0.pop_front();
         }
@@ -44,7 +44,7 @@ impl Departures {
     }
 
     /// Removes the departure recorded for the address of `process`.
-    pub(super) fn forget(&mut self, process: &Process) {
+    pub(super) fn remove(&mut self, process: &Process) {
         self.0.retain(|entry| {
             entry.process.host != process.host || entry.process.admin_port != process.admin_port
         });

@@ -13,7 +13,7 @@ use crate::topology::moves::copies::Unheard;
 use crate::topology::moves::{MoveReport, UNHEARD_MAX};
 
 /// Renews a member's lease, if a quorum confirms that this node is the leader. Cancel-safe.
-pub(super) async fn renew(running: &ActiveMember, request: RenewRequest) -> RenewReply {
+pub(super) async fn renew(active_member: &ActiveMember, request: RenewRequest) -> RenewReply {
     let renewal = Renewal {
         member: NodeId(request.node),
         incarnation: Incarnation(request.incarnation),
@@ -23,16 +23,16 @@ pub(super) async fn renew(running: &ActiveMember, request: RenewRequest) -> Rene
             warmed: Tenure(request.warmed),
             broken: Tenure(request.broken),
             stops_soon: request.stops_soon,
-            unheard: unheard(&request.unheard),
+            unheard: decode_unresponsive(&request.unheard),
         },
         connections: Connections {
             keeps_to: Epoch(request.keeps_to),
             wanted: request.wanted_connections,
         },
     };
-    let role = running.raft.standing().borrow().role;
+    let role = active_member.raft.standing().borrow().role;
     let outcome = if role.is_leader {
-        match running.leader.renew(renewal).await {
+        match active_member.leader.renew(renewal).await {
             Answer::Granted(grant) => Outcome::Granted(Granted {
                 epoch: grant.epoch.0,
                 settled: grant.settled.0,
@@ -45,10 +45,10 @@ pub(super) async fn renew(running: &ActiveMember, request: RenewRequest) -> Rene
                     "member {id} was removed, and member ids are never reused"
                 ))
             }
-            Answer::NotLeader => Outcome::Redirect(running.redirect(None)),
+            Answer::NotLeader => Outcome::Redirect(active_member.redirect(None)),
         }
     } else {
-        Outcome::Redirect(running.redirect(role.leader))
+        Outcome::Redirect(active_member.redirect(role.leader))
     };
     RenewReply {
         outcome: Some(outcome),
@@ -56,37 +56,37 @@ pub(super) async fn renew(running: &ActiveMember, request: RenewRequest) -> Rene
 }
 
 /// Decodes the standbys that a member reports as unresponsive.
-fn unheard(reported: &[control_proto::Unheard]) -> [Option<Unheard>; UNHEARD_MAX] {
+fn decode_unresponsive(reported: &[control_proto::Unheard]) -> [Option<Unheard>; UNHEARD_MAX] {
     std::array::from_fn(|index| {
-        reported.get(index).map(|unheard| Unheard {
-            standby: NodeId(unheard.standby),
-            since: Epoch(unheard.since),
+        reported.get(index).map(|report| Unheard {
+            standby: NodeId(report.standby),
+            since: Epoch(report.since),
         })
     })
 }
 
 /// On the leader, waits until `epoch` is settled and every member serves its partitions. After [`REQUEST_TIMEOUT`], the
 /// reply lists the lagging members. Cancel-safe.
-pub(super) async fn settle(running: &ActiveMember, epoch: Epoch) -> SettleReply {
-    let role = running.raft.standing().borrow().role;
+pub(super) async fn settle(active_member: &ActiveMember, epoch: Epoch) -> SettleReply {
+    let role = active_member.raft.standing().borrow().role;
     let mut reply = SettleReply::default();
     if !role.is_leader {
-        reply.redirect = Some(running.redirect(role.leader));
+        reply.redirect = Some(active_member.redirect(role.leader));
         return reply;
     }
-    let mut settled = running.leader.settled();
+    let mut settled = active_member.leader.settled();
     let is_done = |settled: &Settled| settled.epoch.is_none() || settled.covers(epoch);
     let last = match tokio::time::timeout(REQUEST_TIMEOUT, settled.wait_for(is_done)).await {
         Ok(Ok(settled)) => settled.clone(),
         Ok(Err(_)) => Settled::default(),
-        Err(_) => running.leader.settled().borrow().clone(),
+        Err(_) => active_member.leader.settled().borrow().clone(),
     };
     match last.epoch {
         // This node has lost leadership, or its leader task has not started the term yet.
-        None => reply.redirect = Some(running.redirect(None)),
+        None => reply.redirect = Some(active_member.redirect(None)),
         Some(_) => reply.is_settled = last.covers(epoch),
     }
-    let state = running.raft.state().borrow().clone();
+    let state = active_member.raft.state().borrow().clone();
     let behind = last.behind.iter().filter_map(|id| state.member(*id));
     reply.behind = behind.map(|member| member.name.to_string()).collect();
     reply

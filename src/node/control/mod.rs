@@ -70,8 +70,8 @@ pub struct Parts {
 
 /// Returns an address of the family that discovery should prefer. Given a wildcard address, discovery would keep both
 /// families, and a dual-stack seed would count as two nodes.
-fn seed_family(bound: IpAddr) -> IpAddr {
-    match bound {
+fn seed_family(bind_address: IpAddr) -> IpAddr {
+    match bind_address {
         IpAddr::V4(_) => Ipv4Addr::LOCALHOST.into(),
         IpAddr::V6(_) => Ipv6Addr::LOCALHOST.into(),
     }
@@ -87,7 +87,7 @@ pub(super) fn start(
     inspector: Inspector,
 ) -> Service {
     let Parts {
-        own,
+        own: joiner,
         root,
         seeds,
         is_founder,
@@ -111,9 +111,9 @@ pub(super) fn start(
         origin.limit_connections(Some(0), 0);
     }
     let shared = Arc::new(MemberContext {
-        bootstrap: initial_members.map(|seeds| Bootstrapper::new(&own.name, seeds)),
-        own_address: OwnAddress::start(&own, from.address, shutdown),
-        own,
+        bootstrap: initial_members.map(|seeds| Bootstrapper::new(&joiner.name, seeds)),
+        own_address: OwnAddress::start(&joiner, from.address, shutdown),
+        joiner,
         origin,
         timelines,
         discovery: Discovery::start(seeds, seed_family(from.address), registry, shutdown),
@@ -124,7 +124,7 @@ pub(super) fn start(
         me: LocalId::default(),
         views: watch::Sender::new(Arc::new(empty_view())),
         root: OnceLock::new(),
-        running: RwLock::new(None),
+        active_member: RwLock::new(None),
         renewer: Arc::new(Renewer::new(clock, registry)),
         paused: crate::node::diagnostics::metrics::paused(registry),
         collected: crate::node::diagnostics::metrics::collected(registry),
@@ -142,7 +142,7 @@ pub(super) fn start(
         settings,
         voters,
         is_warm,
-        hands_over,
+        transfers_leadership: hands_over,
         agent,
         registry: registry.clone(),
         shutdown: shutdown.clone(),

@@ -27,19 +27,19 @@ pub(super) fn is_for_operators(command: &LogCommand) -> bool {
 
 /// On the leader, commits an operator's command with an audit record. If cancelled, the outcome is unknown.
 pub(super) async fn commit(
-    running: &ActiveMember,
+    active_member: &ActiveMember,
     command: &LogCommand,
     actor: &str,
 ) -> CommitOutcome {
-    let state = running.raft.state().borrow().clone();
-    let leads = running.raft.standing().borrow().role.is_leader;
-    if let (true, Err(reason)) = (leads, state.check_members_support(command)) {
+    let state = active_member.raft.state().borrow().clone();
+    let is_leader = active_member.raft.standing().borrow().role.is_leader;
+    if let (true, Err(reason)) = (is_leader, state.check_members_support(command)) {
         return CommitOutcome::Refused(reason);
     }
-    if let (true, Err(refusal)) = (leads, state.check_version(command)) {
+    if let (true, Err(refusal)) = (is_leader, state.check_version(command)) {
         return CommitOutcome::Refused(refusal.to_string());
     }
-    match running
+    match active_member
         .raft
         .propose_entry(&audited(&state, command, actor), REQUEST_TIMEOUT)
         .await
@@ -47,11 +47,11 @@ pub(super) async fn commit(
         Outcome::Applied { index, result } => match result {
             Ok(_) => CommitOutcome::Committed(Committed {
                 index,
-                epoch: running.raft.state().borrow().epoch().0,
+                epoch: active_member.raft.state().borrow().epoch().0,
             }),
             Err(refusal) => CommitOutcome::Refused(refusal.to_string()),
         },
-        Outcome::NotLeader(leader) => CommitOutcome::Redirect(running.redirect(leader)),
+        Outcome::NotLeader(leader) => CommitOutcome::Redirect(active_member.redirect(leader)),
         // Nothing was proposed, so the client can safely retry on any node.
         Outcome::Refused(_) => CommitOutcome::Redirect(redirect(None)),
         Outcome::Unknown | Outcome::Done | Outcome::Readable(_) => CommitOutcome::Unknown(format!(
@@ -61,13 +61,13 @@ pub(super) async fn commit(
 }
 
 /// Transfers leadership to `to` and waits for it to take over. Cancellation does not stop the transfer.
-pub(super) async fn transfer(running: &ActiveMember, to: NodeId) -> TransferReply {
+pub(super) async fn transfer(active_member: &ActiveMember, to: NodeId) -> TransferReply {
     let mut reply = TransferReply::default();
-    match running.raft.transfer(to, REQUEST_TIMEOUT).await {
+    match active_member.raft.transfer(to, REQUEST_TIMEOUT).await {
         Outcome::Done => {
-            let mut standing = running.raft.standing();
-            let arrived = standing.wait_for(|standing| standing.role.leader == Some(to));
-            if tokio::time::timeout(REQUEST_TIMEOUT, arrived)
+            let mut status = active_member.raft.standing();
+            let elected = status.wait_for(|status| status.role.leader == Some(to));
+            if tokio::time::timeout(REQUEST_TIMEOUT, elected)
                 .await
                 .is_err()
             {
@@ -75,8 +75,8 @@ pub(super) async fn transfer(running: &ActiveMember, to: NodeId) -> TransferRepl
                     format!("member {to} did not become leader within {REQUEST_TIMEOUT:?}");
             }
         }
-        Outcome::NotLeader(leader) => reply.redirect = Some(running.redirect(leader)),
-        Outcome::Refused(why) => reply.refused = why.into(),
+        Outcome::NotLeader(leader) => reply.redirect = Some(active_member.redirect(leader)),
+        Outcome::Refused(reason) => reply.refused = reason.into(),
         Outcome::Unknown | Outcome::Applied { .. } | Outcome::Readable(_) => {
             reply.refused =
                 format!("no response to the leadership transfer within {REQUEST_TIMEOUT:?}");

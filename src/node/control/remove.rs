@@ -13,12 +13,12 @@ use crate::topology::model::audit::AUDIT_VERSION;
 /// the time to finish a step in progress.
 ///
 /// Cancellation stops the removal without undoing any step; a second request resumes it.
-pub(super) async fn remove(running: &ActiveMember, id: NodeId, actor: &str) -> Reply {
-    let role = running.raft.standing().borrow().role;
+pub(super) async fn remove(active_member: &ActiveMember, id: NodeId, actor: &str) -> Reply {
+    let role = active_member.raft.standing().borrow().role;
     if !role.is_leader {
-        return Reply::Redirect(running.redirect(role.leader));
+        return Reply::Redirect(active_member.redirect(role.leader));
     }
-    let state = running.raft.state().borrow().clone();
+    let state = active_member.raft.state().borrow().clone();
     if let Some(member) = state
         .member(id)
         .filter(|_| state.version() >= AUDIT_VERSION)
@@ -29,9 +29,12 @@ pub(super) async fn remove(running: &ActiveMember, id: NodeId, actor: &str) -> R
             &format!("member {} to be removed", member.name),
             None,
         );
-        let _outcome = running.raft.propose_entry(&request, REQUEST_TIMEOUT).await;
+        let _outcome = active_member
+            .raft
+            .propose_entry(&request, REQUEST_TIMEOUT)
+            .await;
     }
-    match running.leader.remove(id).await {
+    match active_member.leader.remove(id).await {
         Removal::Removed {
             was_gone,
             done,
@@ -43,8 +46,8 @@ pub(super) async fn remove(running: &ActiveMember, id: NodeId, actor: &str) -> R
         }),
         Removal::Refused(reason) => Reply::Refused(reason),
         Removal::Elsewhere(leader) => {
-            let leader = leader.or_else(|| running.raft.standing().borrow().role.leader);
-            Reply::Redirect(running.redirect(leader))
+            let leader = leader.or_else(|| active_member.raft.standing().borrow().role.leader);
+            Reply::Redirect(active_member.redirect(leader))
         }
         Removal::Unfinished(reason) => Reply::Unfinished(reason),
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tonic::{Extensions, Request, Response, Status, Streaming};
 
-use super::audit::actor_of;
+use super::audit::actor_name;
 use super::watchers::{self, Topologies, Watchers};
 use super::{grant, operate, remove};
 use crate::admin::Readiness;
@@ -21,7 +21,7 @@ use crate::net::{Whom, speaks_for};
 use crate::node::ControlState;
 use crate::node::diagnostics::inspect::Inspector;
 use crate::node::member::proposals::{REQUEST_TIMEOUT, members, redirect};
-use crate::node::member::superseded::promised;
+use crate::node::member::superseded::encode_promises;
 use crate::node::member::{ActiveMember, Leaver, MemberContext, Proposer};
 use crate::rpc::control::bootstrap::write_report;
 use crate::rpc::control::departures::{FollowerList, StopNotice};
@@ -54,7 +54,7 @@ pub(in crate::node) struct Service {
     shared: Arc<MemberContext>,
     inspector: Inspector,
     /// The topology watchers connected to this node.
-    followers: Arc<Watchers>,
+    watchers: Arc<Watchers>,
 }
 
 impl Service {
@@ -62,7 +62,7 @@ impl Service {
         Self {
             shared,
             inspector,
-            followers: Arc::default(),
+            watchers: Arc::default(),
         }
     }
 
@@ -96,7 +96,7 @@ impl Service {
         match self.shared.discovery.heard() {
             None => {}
             Some(Ok(summary)) => readiness.check("seeds", Ok(Some(summary))),
-            Some(Err(why)) => readiness.warn("seeds", why),
+            Some(Err(reason)) => readiness.warn("seeds", reason),
         }
         if let Some(problem) = self.shared.own_address.problem() {
             readiness.warn("address", problem);
@@ -107,8 +107,8 @@ impl Service {
         for (name, verdict) in checks(self.membership(), stage, is_isolated) {
             match verdict {
                 Verdict::Well(note) => readiness.check(name, Ok(note)),
-                Verdict::Wrong(why) => readiness.warn(name, why),
-                Verdict::Unready(why) => readiness.check(name, Err(why)),
+                Verdict::Wrong(reason) => readiness.warn(name, reason),
+                Verdict::Unready(reason) => readiness.check(name, Err(reason)),
             }
         }
     }
@@ -121,17 +121,20 @@ impl Service {
     fn membership(&self) -> Membership {
         let has_been_up = *self.shared.has_been_up.borrow();
         let ended = self.shared.ended.lock().clone();
-        if let Some(why) = ended {
-            return Membership::Ended { why, has_been_up };
+        if let Some(reason) = ended {
+            return Membership::Ended {
+                why: reason,
+                has_been_up,
+            };
         }
         let obstacle = self.shared.obstacles.latest();
-        let Some(running) = self.shared.running() else {
+        let Some(active_member) = self.shared.active_member() else {
             return Membership::None(obstacle);
         };
-        let role = running.raft.standing().borrow().role;
+        let role = active_member.raft.standing().borrow().role;
         Membership::Member {
-            node: running.ident.node,
-            cluster: running.ident.cluster,
+            node: active_member.ident.node,
+            cluster: active_member.ident.cluster,
             term: role.term,
             leader: role.leader,
             has_been_up,
@@ -142,18 +145,18 @@ impl Service {
     /// Lists the members, then their watchers, then recently lost watchers. A process may appear more than once.
     /// Watchers of a member that does not respond in time are omitted. Empty without cluster state. Cancel-safe.
     pub(in crate::node) async fn processes(&self) -> Vec<Process> {
-        let Some(running) = self.shared.running() else {
+        let Some(active_member) = self.shared.active_member() else {
             return Vec::new();
         };
-        let state = running.raft.state().borrow().clone();
+        let state = active_member.raft.state().borrow().clone();
         let queries = state
             .members()
             .filter(|member| member.status != MemberStatus::Down);
         let queries = queries.take(MAX_QUERIED_MEMBERS).map(async |member| {
-            if member.id == running.ident.node {
-                return self.followers.list();
+            if member.id == active_member.ident.node {
+                return self.watchers.list();
             }
-            let target = self.shared.target_of(member);
+            let target = self.shared.target_for(member);
             let followers = list_followers(&target, LIST_WATCHERS_TIMEOUT).await;
             followers.unwrap_or_default()
         });
@@ -163,13 +166,13 @@ impl Service {
     }
 
     /// The host to list for a watcher that advertises none and connects from `source`.
-    fn follower_host(&self, source: IpAddr) -> String {
+    fn watcher_host(&self, source: IpAddr) -> String {
         // A dual-stack listener reports IPv4 peers as IPv4-mapped addresses.
         let source = source.to_canonical();
-        let own = &*self.shared.own.host;
+        let local_host = &*self.shared.joiner.host;
         // The watcher runs on this node's machine, and other machines cannot use its loopback address.
-        if source.is_loopback() && !is_loopback_host(own) {
-            own.to_owned()
+        if source.is_loopback() && !is_loopback_host(local_host) {
+            local_host.to_owned()
         } else {
             source.to_string()
         }
@@ -178,8 +181,8 @@ impl Service {
     fn status(&self) -> StatusReply {
         let shared = &self.shared;
         let mut reply = StatusReply {
-            name: shared.own.name.to_string(),
-            raft_port: shared.own.raft_port.into(),
+            name: shared.joiner.name.to_string(),
+            raft_port: shared.joiner.raft_port.into(),
             ended: shared.ended.lock().clone().unwrap_or_default(),
             tls: shared.from.security.mode().into(),
             ..StatusReply::default()
@@ -187,26 +190,26 @@ impl Service {
         if let Some(root) = shared.root.get() {
             reply.root = to_wire(root.id());
         }
-        if let Some(running) = shared.running() {
-            let standing = running.raft.standing().borrow().clone();
-            let state = running.raft.state().borrow().clone();
-            reply.cluster = to_wire(running.ident.cluster.0);
-            reply.node = running.ident.node.0;
-            reply.incarnation = running.ident.incarnation.0;
-            reply.term = standing.role.term;
-            reply.leader = standing.role.leader.unwrap_or_default().0;
-            reply.commit = standing.commit;
-            reply.applied = standing.applied;
+        if let Some(active_member) = shared.active_member() {
+            let status = active_member.raft.standing().borrow().clone();
+            let state = active_member.raft.state().borrow().clone();
+            reply.cluster = to_wire(active_member.ident.cluster.0);
+            reply.node = active_member.ident.node.0;
+            reply.incarnation = active_member.ident.incarnation.0;
+            reply.term = status.role.term;
+            reply.leader = status.role.leader.unwrap_or_default().0;
+            reply.commit = status.commit;
+            reply.applied = status.applied;
             reply.epoch = state.epoch().0;
             reply.members = members(&state);
-            reply.promised = promised(&standing);
+            reply.promised = encode_promises(&status);
         }
         reply
     }
 
-    fn running(&self) -> Result<Arc<ActiveMember>, Status> {
-        let running = self.shared.running();
-        running.ok_or_else(|| Status::unavailable("this node has not joined a cluster yet"))
+    fn active_member(&self) -> Result<Arc<ActiveMember>, Status> {
+        let active_member = self.shared.active_member();
+        active_member.ok_or_else(|| Status::unavailable("this node has not joined a cluster yet"))
     }
 
     async fn enter(
@@ -214,15 +217,15 @@ impl Service {
         request: EnterRequest,
         connection: &Extensions,
     ) -> Result<Result<Reply, Obstacle>, Status> {
-        let Some(running) = self.shared.running() else {
+        let Some(active_member) = self.shared.active_member() else {
             return Ok(Ok(Reply::Redirect(redirect(None))));
         };
         let expected = from_wire(&request.cluster).map(ClusterId);
         if expected.is_none() && !request.cluster.is_empty() {
             return Err(Status::invalid_argument("a cluster id must be 16 bytes"));
         }
-        if let Err(why) = is_meant(running.ident.cluster, expected) {
-            return Ok(Err(Obstacle::new(Kind::OtherCluster, why)));
+        if let Err(reason) = is_meant(active_member.ident.cluster, expected) {
+            return Ok(Err(Obstacle::new(Kind::OtherCluster, reason)));
         }
         let command = LogCommand::decode(&request.command)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
@@ -236,15 +239,15 @@ impl Service {
             node.cluster_name = (!name.is_empty()).then(|| name.into());
             node.votes_last = request.votes_last;
         }
-        let Some(own) = member_of(&command) else {
+        let Some(member_id) = member_of(&command) else {
             return Err(unsupported());
         };
         if let Some(joiner) = command.joiner_mut() {
             check_name(Some(&*joiner.name), connection)?;
         } else {
-            running.check_name(own, connection)?;
+            active_member.check_name(member_id, connection)?;
         }
-        Ok(running.admit(&command, own).await)
+        Ok(active_member.admit(&command, member_id).await)
     }
 }
 
@@ -293,28 +296,28 @@ impl Control for Service {
         if let (Some(process), Some(from)) = (&mut first.follower, from)
             && process.host.is_empty()
         {
-            process.host = self.follower_host(from.ip());
+            process.host = self.watcher_host(from.ip());
         }
         if is_probe {
-            return Ok(Response::new(watchers::probed(&self.shared).await));
+            return Ok(Response::new(watchers::probe_response(&self.shared).await));
         }
         if notice == Some(StopNotice::Stopping) {
             if let Some(process) = first.follower {
-                self.followers.record_stop(process);
+                self.watchers.record_stop(process);
             }
-            let nothing: Topologies = Box::pin(futures_util::stream::empty());
-            return Ok(Response::new(nothing));
+            let empty: Topologies = Box::pin(futures_util::stream::empty());
+            return Ok(Response::new(empty));
         }
-        let running = self.running()?;
+        let active_member = self.active_member()?;
         if first.linearizable
-            && let Some(redirect) = running.confirm().await?
+            && let Some(redirect) = active_member.confirm().await?
         {
-            return Ok(Response::new(watchers::redirected(redirect)));
+            return Ok(Response::new(watchers::redirect_response(redirect)));
         }
         Ok(Response::new(watchers::topologies(
-            &self.followers,
+            &self.watchers,
             &self.shared,
-            &running,
+            &active_member,
             first,
             requests,
             notice == Some(StopNotice::Promised),
@@ -324,7 +327,7 @@ impl Control for Service {
     async fn reach(&self, request: Request<ReachRequest>) -> Result<Response<ReachReply>, Status> {
         self.shared.gate.admit(&request, Whom::All)?;
         let epoch = Epoch(request.into_inner().epoch);
-        Ok(Response::new(self.followers.reach(epoch).await))
+        Ok(Response::new(self.watchers.reach(epoch).await))
     }
 
     async fn followers(
@@ -332,21 +335,21 @@ impl Control for Service {
         request: Request<FollowersRequest>,
     ) -> Result<Response<FollowersReply>, Status> {
         self.shared.gate.admit(&request, Whom::All)?;
-        Ok(self.followers.list().into_response(request.metadata()))
+        Ok(self.watchers.list().into_response(request.metadata()))
     }
 
     async fn renew(&self, request: Request<RenewRequest>) -> Result<Response<RenewReply>, Status> {
         self.shared.gate.admit(&request, Whom::Nodes)?;
         let (_, connection, request) = request.into_parts();
-        let running = self.running()?;
-        running.check_name(NodeId(request.node), &connection)?;
-        if from_wire(&request.cluster) != Some(running.ident.cluster.0) {
-            let own = running.ident.cluster;
+        let active_member = self.active_member()?;
+        active_member.check_name(NodeId(request.node), &connection)?;
+        if from_wire(&request.cluster) != Some(active_member.ident.cluster.0) {
+            let cluster = active_member.ident.cluster;
             return Err(Status::failed_precondition(format!(
-                "this node belongs to cluster {own}"
+                "this node belongs to cluster {cluster}"
             )));
         }
-        Ok(Response::new(grant::renew(&running, request).await))
+        Ok(Response::new(grant::renew(&active_member, request).await))
     }
 
     async fn settle(
@@ -355,7 +358,9 @@ impl Control for Service {
     ) -> Result<Response<SettleReply>, Status> {
         self.shared.gate.admit(&request, Whom::All)?;
         let epoch = Epoch(request.into_inner().epoch);
-        Ok(Response::new(grant::settle(&*self.running()?, epoch).await))
+        Ok(Response::new(
+            grant::settle(&*self.active_member()?, epoch).await,
+        ))
     }
 
     async fn transfer(
@@ -364,8 +369,8 @@ impl Control for Service {
     ) -> Result<Response<TransferReply>, Status> {
         self.shared.gate.admit(&request, Whom::Operators)?;
         let to = NodeId(request.into_inner().node);
-        let reply = match self.shared.running() {
-            Some(running) => operate::transfer(&running, to).await,
+        let reply = match self.shared.active_member() {
+            Some(active_member) => operate::transfer(&active_member, to).await,
             None => TransferReply {
                 redirect: Some(redirect(None)),
                 ..TransferReply::default()
@@ -379,15 +384,15 @@ impl Control for Service {
         request: Request<CommitRequest>,
     ) -> Result<Response<CommitReply>, Status> {
         self.shared.gate.admit(&request, Whom::Operators)?;
-        let actor = actor_of(request.extensions());
+        let actor = actor_name(request.extensions());
         let command = LogCommand::decode(&request.into_inner().command)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
         if !operate::is_for_operators(&command) {
             return Err(Status::invalid_argument("not an operator command"));
         }
         // Redirect instead of failing: after an error, the client could not know whether the command was proposed.
-        let outcome = match self.shared.running() {
-            Some(running) => operate::commit(&running, &command, &actor).await,
+        let outcome = match self.shared.active_member() {
+            Some(active_member) => operate::commit(&active_member, &command, &actor).await,
             None => CommitOutcome::Redirect(redirect(None)),
         };
         Ok(Response::new(CommitReply {
@@ -401,13 +406,14 @@ impl Control for Service {
     ) -> Result<Response<StatusReply>, Status> {
         self.shared.gate.check_if_named(request.metadata())?;
         let mut response = Response::new(self.status());
-        advertise(response.metadata_mut(), &self.shared.own.host);
-        let is_past =
-            |running: Arc<ActiveMember>| is_past_bootstrap(&running.raft.state().borrow());
+        advertise(response.metadata_mut(), &self.shared.joiner.host);
+        let is_bootstrapped = |active_member: Arc<ActiveMember>| {
+            is_past_bootstrap(&active_member.raft.state().borrow())
+        };
         // The bootstrap report may be omitted only if the response has a cluster ID.
         if let Some(bootstrap) = &self.shared.bootstrap
             && (response.get_ref().cluster.is_empty()
-                || !self.shared.running().is_some_and(is_past))
+                || !self.shared.active_member().is_some_and(is_bootstrapped))
         {
             write_report(&bootstrap.report(), response.metadata_mut());
         }
@@ -437,8 +443,8 @@ impl Control for Service {
         request: Request<CheckGroupsRequest>,
     ) -> Result<Response<CheckGroupsReply>, Status> {
         self.shared.gate.admit(&request, Whom::Operators)?;
-        let checked = self.inspector.check(&request.get_ref().command).await?;
-        Ok(Response::new(checked))
+        let reply = self.inspector.check(&request.get_ref().command).await?;
+        Ok(Response::new(reply))
     }
 
     async fn remove(
@@ -446,10 +452,10 @@ impl Control for Service {
         request: Request<RemoveRequest>,
     ) -> Result<Response<RemoveReply>, Status> {
         self.shared.gate.admit(&request, Whom::Operators)?;
-        let actor = actor_of(request.extensions());
+        let actor = actor_name(request.extensions());
         let id = NodeId(request.into_inner().node);
-        let outcome = match self.shared.running() {
-            Some(running) => remove::remove(&running, id, &actor).await,
+        let outcome = match self.shared.active_member() {
+            Some(active_member) => remove::remove(&active_member, id, &actor).await,
             None => Removal::Redirect(redirect(None)),
         };
         Ok(Response::new(RemoveReply {

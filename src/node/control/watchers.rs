@@ -37,7 +37,7 @@ const APPLY_TIMEOUT: Duration = Duration::from_secs(1);
 /// The topology watchers of this node ("followers" in the protocol), with the epoch that each has applied.
 #[derive(Debug, Default)]
 pub(super) struct Watchers {
-    known: Mutex<WatcherTable>,
+    table: Mutex<WatcherTable>,
     /// Cached encoding of the latest state, shared by all watchers.
     encoded: Mutex<Option<(Arc<State>, Bytes)>>,
     changed: Notify,
@@ -66,11 +66,15 @@ impl Watchers {
     }
 
     fn count(&self, epoch: Epoch) -> ReachReply {
-        let known = self.known.lock();
-        let reached = known.epochs.values().filter(|is| **is >= epoch).count();
+        let table = self.table.lock();
+        let reached = table
+            .epochs
+            .values()
+            .filter(|applied| **applied >= epoch)
+            .count();
         ReachReply {
             reached: reached as u64,
-            behind: (known.epochs.len() - reached) as u64,
+            behind: (table.epochs.len() - reached) as u64,
         }
     }
 
@@ -78,7 +82,7 @@ impl Watchers {
     fn encode(&self, state: &Arc<State>) -> Bytes {
         let mut encoded = self.encoded.lock();
         match &*encoded {
-            Some((known, bytes)) if Arc::ptr_eq(known, state) => bytes.clone(),
+            Some((cached, bytes)) if Arc::ptr_eq(cached, state) => bytes.clone(),
             _ => {
                 let bytes = state.encode();
                 *encoded = Some((Arc::clone(state), bytes.clone()));
@@ -89,11 +93,11 @@ impl Watchers {
 
     /// Lists the watchers that have identified themselves, and those that recently departed.
     pub(super) fn list(&self) -> FollowerList {
-        let (known, now) = (self.known.lock(), Instant::now());
+        let (table, now) = (self.table.lock(), Instant::now());
         FollowerList {
-            followers: known.processes.values().cloned().collect(),
-            lost: known.departures.recent(Departure::Lost, now),
-            stopped: known.departures.recent(Departure::Stopped, now),
+            followers: table.processes.values().cloned().collect(),
+            lost: table.departures.recent(Departure::Lost, now),
+            stopped: table.departures.recent(Departure::Stopped, now),
         }
     }
 
@@ -102,25 +106,25 @@ impl Watchers {
         if process.encoded_len() > MAX_PROCESS_BYTES {
             return;
         }
-        let (mut known, now) = (self.known.lock(), Instant::now());
-        known.processes.retain(|_, other| *other != process);
-        known.departures.record(process, Departure::Stopped, now);
+        let (mut table, now) = (self.table.lock(), Instant::now());
+        table.processes.retain(|_, other| *other != process);
+        table.departures.record(process, Departure::Stopped, now);
     }
 
     /// Registers a watcher, which is counted from its first report until the returned guard is dropped.
     fn add(self: &Arc<Self>, process: Option<Process>, announces_stop: bool) -> WatcherGuard {
-        let mut known = self.known.lock();
-        let id = known.next;
-        known.next += 1;
+        let mut table = self.table.lock();
+        let id = table.next;
+        table.next += 1;
         let process = process.filter(|process| process.encoded_len() <= MAX_PROCESS_BYTES);
         if let Some(process) = process {
-            known.departures.forget(&process);
-            known.processes.insert(id, process);
+            table.departures.remove(&process);
+            table.processes.insert(id, process);
         }
         WatcherGuard {
             id,
             announces_stop,
-            all: Arc::clone(self),
+            watchers: Arc::clone(self),
         }
     }
 }
@@ -130,45 +134,45 @@ struct WatcherGuard {
     id: u64,
     /// Whether a disconnect without notice may be a crash. Older releases never give notice.
     announces_stop: bool,
-    all: Arc<Watchers>,
+    watchers: Arc<Watchers>,
 }
 
 impl WatcherGuard {
     /// Records that this watcher has applied `epoch`.
     fn record_applied(&self, epoch: Epoch) {
-        self.all.known.lock().epochs.insert(self.id, epoch);
-        self.all.changed.notify_waiters();
+        self.watchers.table.lock().epochs.insert(self.id, epoch);
+        self.watchers.changed.notify_waiters();
     }
 }
 
 impl Drop for WatcherGuard {
     fn drop(&mut self) {
-        let mut known = self.all.known.lock();
-        known.epochs.remove(&self.id);
+        let mut table = self.watchers.table.lock();
+        table.epochs.remove(&self.id);
         // A connection that is being renewed overlaps with its replacement.
-        if let Some(process) = known.processes.remove(&self.id)
+        if let Some(process) = table.processes.remove(&self.id)
             && self.announces_stop
-            && !known.processes.values().any(|other| *other == process)
+            && !table.processes.values().any(|other| *other == process)
         {
             let now = Instant::now();
-            known.departures.record(process, Departure::Lost, now);
+            table.departures.record(process, Departure::Lost, now);
         }
-        drop(known);
-        self.all.changed.notify_waiters();
+        drop(table);
+        self.watchers.changed.notify_waiters();
     }
 }
 
 /// Returns a stream whose only message redirects the watcher to another node.
-pub(super) fn redirected(redirect: Redirect) -> Topologies {
-    let only = Topology {
+pub(super) fn redirect_response(redirect: Redirect) -> Topologies {
+    let topology = Topology {
         redirect: Some(redirect),
         ..Topology::default()
     };
-    Box::pin(futures_util::stream::once(async { Ok(only) }))
+    Box::pin(futures_util::stream::once(async { Ok(topology) }))
 }
 
 /// Probes the origin, and returns a stream whose only message has the result.
-pub(super) async fn probed(shared: &MemberContext) -> Topologies {
+pub(super) async fn probe_response(shared: &MemberContext) -> Topologies {
     let lacks_origin = match &shared.origin {
         Some(origin) => {
             !origin
@@ -177,29 +181,29 @@ pub(super) async fn probed(shared: &MemberContext) -> Topologies {
         }
         None => false,
     };
-    let only = Topology {
+    let topology = Topology {
         lacks_origin,
         ..Topology::default()
     };
-    Box::pin(futures_util::stream::once(async { Ok(only) }))
+    Box::pin(futures_util::stream::once(async { Ok(topology) }))
 }
 
 /// Streams each applied topology newer than the epoch in `first`, until the watcher disconnects or the node stops.
 pub(super) fn topologies(
-    followers: &Arc<Watchers>,
+    watchers: &Arc<Watchers>,
     shared: &Arc<MemberContext>,
-    running: &ActiveMember,
+    active_member: &ActiveMember,
     first: WatchRequest,
     requests: Streaming<WatchRequest>,
     announces_stop: bool,
 ) -> Topologies {
     let watcher = Watcher {
         shared: Arc::clone(shared),
-        followers: Arc::clone(followers),
-        raft: running.raft.clone(),
-        cluster: running.ident.cluster,
-        node: running.ident.node,
-        known: Epoch(first.epoch),
+        watchers: Arc::clone(watchers),
+        raft: active_member.raft.clone(),
+        cluster: active_member.ident.cluster,
+        node: active_member.ident.node,
+        last_epoch: Epoch(first.epoch),
         is_first: true,
     };
     let topologies = futures_util::stream::unfold(watcher, async |mut watcher| {
@@ -207,24 +211,23 @@ pub(super) fn topologies(
         Some((Ok(next), watcher))
     });
     // Reports are polled and dropped with the response stream, so a disconnected watcher is unregistered.
-    let follower = followers.add(first.follower, announces_stop);
-    let reports =
-        futures_util::stream::unfold((requests, follower), async |(mut requests, follower)| {
-            // A watcher that sends no reports half-closes the stream.
-            let request = requests.message().await.ok()??;
-            follower.record_applied(Epoch(request.epoch));
-            Some((Item::Report, (requests, follower)))
-        });
+    let guard = watchers.add(first.follower, announces_stop);
+    let reports = futures_util::stream::unfold((requests, guard), async |(mut requests, guard)| {
+        // A watcher that sends no reports half-closes the stream.
+        let request = requests.message().await.ok()??;
+        guard.record_applied(Epoch(request.epoch));
+        Some((Item::Report, (requests, guard)))
+    });
     // End the response when the topology stream ends, even if the watcher is still sending reports.
     let end = futures_util::stream::once(async { Item::End });
-    let both = futures_util::stream::select(topologies.map(Item::Next).chain(end), reports);
-    let both = both.take_while(|item| std::future::ready(!matches!(item, Item::End)));
-    let both = both.filter_map(async |item| match item {
+    let merged = futures_util::stream::select(topologies.map(Item::Next).chain(end), reports);
+    let merged = merged.take_while(|item| std::future::ready(!matches!(item, Item::End)));
+    let merged = merged.filter_map(async |item| match item {
         Item::Next(topology) => Some(topology),
         Item::Report | Item::End => None,
     });
     let stop = shared.shutdown.clone();
-    Box::pin(both.take_until(async move { stop.begun().await }))
+    Box::pin(merged.take_until(async move { stop.begun().await }))
 }
 
 /// An event on a watcher's stream.
@@ -237,20 +240,20 @@ enum Item {
 /// Per-watcher state that determines the next message.
 struct Watcher {
     shared: Arc<MemberContext>,
-    followers: Arc<Watchers>,
+    watchers: Arc<Watchers>,
     raft: Handle,
     cluster: ClusterId,
     node: NodeId,
-    known: Epoch,
+    last_epoch: Epoch,
     is_first: bool,
 }
 
 impl Watcher {
     /// Whether the node has the same membership as when the watch began. If not, the watcher must reconnect.
     fn is_current(&self) -> bool {
-        let running = self.shared.running();
-        running.is_some_and(|running| {
-            running.ident.node == self.node && running.ident.cluster == self.cluster
+        let active_member = self.shared.active_member();
+        active_member.is_some_and(|active_member| {
+            active_member.ident.node == self.node && active_member.ident.cluster == self.cluster
         })
     }
 
@@ -258,8 +261,8 @@ impl Watcher {
     /// this node's membership has changed.
     async fn next(&mut self) -> Option<Topology> {
         let mut states = self.raft.state();
-        let known = self.known;
-        let newer = states.wait_for(|state| state.epoch() > known);
+        let last_epoch = self.last_epoch;
+        let newer = states.wait_for(|state| state.epoch() > last_epoch);
         let wait = if std::mem::take(&mut self.is_first) {
             Duration::ZERO
         } else {
@@ -281,12 +284,12 @@ impl Watcher {
         };
         let is_isolated = self.shared.renewer.is_isolated();
         if let Some(state) = &newer {
-            self.known = state.epoch();
+            self.last_epoch = state.epoch();
         }
         Some(Topology {
             cluster: to_wire(self.cluster.0),
-            epoch: self.known.0,
-            state: newer.map_or_else(Bytes::new, |state| self.followers.encode(&state)),
+            epoch: self.last_epoch.0,
+            state: newer.map_or_else(Bytes::new, |state| self.watchers.encode(&state)),
             is_isolated,
             redirect: None,
             lacks_origin: self.shared.lacks_origin(),
@@ -300,12 +303,12 @@ mod tests {
 
     #[test]
     fn only_a_disconnect_without_the_promised_notice_counts_as_lost() {
-        let followers = Arc::new(Watchers::default());
+        let watchers = Arc::new(Watchers::default());
         let counts = || {
-            let list = followers.list();
+            let list = watchers.list();
             (list.followers.len(), list.lost.len(), list.stopped.len())
         };
-        let connect = |announces_stop| followers.add(Some(Process::default()), announces_stop);
+        let connect = |announces_stop| watchers.add(Some(Process::default()), announces_stop);
         drop(connect(false));
         assert_eq!(counts(), (0, 0, 0));
 
@@ -317,41 +320,41 @@ mod tests {
 
         let restarted = connect(true);
         assert_eq!(counts(), (1, 0, 0));
-        followers.record_stop(Process::default());
+        watchers.record_stop(Process::default());
         drop(restarted);
         assert_eq!(counts(), (0, 0, 1));
 
         // The notice may also arrive after the stream has ended.
         drop(connect(true));
-        followers.record_stop(Process::default());
+        watchers.record_stop(Process::default());
         assert_eq!(counts(), (0, 0, 1));
     }
 
     #[tokio::test(start_paused = true)]
     async fn reach_waits_for_all_followers_but_not_for_ever() {
-        let followers = Arc::new(Watchers::default());
+        let watchers = Arc::new(Watchers::default());
         let count = async |epoch| {
-            let reply = followers.reach(Epoch(epoch)).await;
+            let reply = watchers.reach(Epoch(epoch)).await;
             (reply.reached, reply.behind)
         };
         assert_eq!(count(9).await, (0, 0));
-        let (one, other) = (followers.add(None, false), followers.add(None, false));
-        one.record_applied(Epoch(9));
-        other.record_applied(Epoch(8));
+        let (first, second) = (watchers.add(None, false), watchers.add(None, false));
+        first.record_applied(Epoch(9));
+        second.record_applied(Epoch(8));
         assert_eq!(count(8).await, (2, 0));
-        let began = Instant::now();
+        let started_at = Instant::now();
         assert_eq!(count(9).await, (1, 1));
-        assert_eq!(began.elapsed(), APPLY_TIMEOUT);
-        let applies = async {
+        assert_eq!(started_at.elapsed(), APPLY_TIMEOUT);
+        let apply = async {
             tokio::time::sleep(Duration::from_millis(300)).await;
-            other.record_applied(Epoch(9));
+            second.record_applied(Epoch(9));
         };
-        let (counted, ()) = tokio::join!(count(9), applies);
-        assert_eq!(counted, (2, 0));
-        assert!(began.elapsed() < 2 * APPLY_TIMEOUT);
-        drop(other);
+        let (counts, ()) = tokio::join!(count(9), apply);
+        assert_eq!(counts, (2, 0));
+        assert!(started_at.elapsed() < 2 * APPLY_TIMEOUT);
+        drop(second);
         assert_eq!(count(10).await, (0, 1));
-        drop(one);
+        drop(first);
         assert_eq!(count(10).await, (0, 0));
     }
 }

@@ -16,13 +16,17 @@ impl Explainer {
     /// Returns the workload estimates. Briefly blocks sampled lookups.
     pub(in crate::node) fn demand(&self, request: &DemandRequest) -> DemandReply {
         let now = self.clock.now();
-        let only = request.group.map(GroupId);
+        let group_filter = request.group.map(GroupId);
         let groups = self.cache.estimates(now).into_iter();
-        let groups = groups.filter(|(id, _)| only.is_none_or(|only| only == *id));
+        let groups =
+            groups.filter(|(id, _)| group_filter.is_none_or(|group_filter| group_filter == *id));
         let max = usize::try_from(request.max_keys).unwrap_or(MAX_KEYS);
-        let keys = self.cache.hottest(now, only, max.min(MAX_KEYS)).into_iter();
+        let keys = self
+            .cache
+            .hottest(now, group_filter, max.min(MAX_KEYS))
+            .into_iter();
         DemandReply {
-            groups: groups.map(|(id, found)| group(id, &found)).collect(),
+            groups: groups.map(|(id, estimate)| group(id, &estimate)).collect(),
             keys: keys
                 .map(|hot| HotKey {
                     group: hot.group.0,
@@ -34,17 +38,17 @@ impl Explainer {
     }
 }
 
-fn group(id: GroupId, found: &Estimate) -> GroupDemand {
-    let size = |(times_memory, at): (f64, &AtSize)| SizeEstimate {
+fn group(id: GroupId, estimate: &Estimate) -> GroupDemand {
+    let size = |(times_memory, ratios): (f64, &AtSize)| SizeEstimate {
         times_memory,
-        hit_ratio: at.hit_ratio,
-        load_ratio: at.load_ratio,
+        hit_ratio: ratios.hit_ratio,
+        load_ratio: ratios.load_ratio,
     };
-    let others = SIZES.into_iter().zip(&found.sizes);
+    let others = SIZES.into_iter().zip(&estimate.sizes);
     GroupDemand {
         group: id.0,
-        calls_per_second: found.calls_per_second,
-        sizes: std::iter::once((1.0, &found.present))
+        calls_per_second: estimate.calls_per_second,
+        sizes: std::iter::once((1.0, &estimate.present))
             .chain(others)
             .map(size)
             .collect(),
@@ -89,9 +93,9 @@ impl DemandMetrics {
                 group,
                 |name| SIZES.map(|times| self.size(name, times)),
                 |sizes| {
-                    for (gauges, at) in sizes.iter().zip(estimate.sizes) {
-                        gauges.hits.set(at.hit_ratio);
-                        gauges.loads.set(at.load_ratio);
+                    for (gauges, ratios) in sizes.iter().zip(estimate.sizes) {
+                        gauges.hits.set(ratios.hit_ratio);
+                        gauges.loads.set(ratios.load_ratio);
                     }
                 },
             );

@@ -65,32 +65,32 @@ impl Explainer {
         let me = self.me.get();
         let id = GroupId(request.group);
         let hash = KeyHash::of(id, key);
-        let standing = view.standing(me, hash.partition());
+        let placement = view.standing(me, hash.partition());
         let group = view.cache_group(id);
         let entry = group.and_then(|group| {
             let entry = self.cache.peek(id, key, hash)?;
-            let (stamps, now) = (standing.stamps_of(group), self.clock.now());
+            let (stamps, now) = (placement.stamps_of(group), self.clock.now());
             let retained = Retention::of(&view, id).stamps_for(&entry, &stamps, now);
-            let mut held = describe(&entry, &retained.unwrap_or(stamps), standing.role, now);
-            if retained.is_some() && held.standing() == EntryStanding::Valid {
-                held.standing = STANDING_RETAINED;
+            let mut cached = describe(&entry, &retained.unwrap_or(stamps), placement.role, now);
+            if retained.is_some() && cached.standing() == EntryStanding::Valid {
+                cached.standing = STANDING_RETAINED;
             }
-            Some(held)
+            Some(cached)
         });
         let loans = self.near_cache.loans().count(hash) + self.near_cache.trackers().count(hash);
         Ok(ExplainReply {
             epoch: view.epoch().0,
             node: me.0,
             has_group: group.is_some(),
-            part: part(standing.role).into(),
+            part: part(placement.role).into(),
             entry,
             loans: u32::try_from(loans).unwrap_or(u32::MAX),
         })
     }
 }
 
-fn part(own: ViewRole) -> Part {
-    match own {
+fn part(view_role: ViewRole) -> Part {
+    match view_role {
         ViewRole::Owner => Part::Owner,
         ViewRole::Standby => Part::Standby,
         ViewRole::Neither => Part::Neither,
@@ -98,7 +98,7 @@ fn part(own: ViewRole) -> Part {
 }
 
 /// Describes an entry, without its value.
-fn describe(entry: &Entry, stamps: &Stamps, own: ViewRole, now: Millis) -> CachedEntry {
+fn describe(entry: &Entry, stamps: &Stamps, view_role: ViewRole, now: Millis) -> CachedEntry {
     let (kind, value_bytes) = match entry.kind() {
         Kind::Value => (EntryKind::Value, entry.value().len() as u64),
         Kind::Negative => (EntryKind::Absent, 0),
@@ -110,12 +110,12 @@ fn describe(entry: &Entry, stamps: &Stamps, own: ViewRole, now: Millis) -> Cache
         Phase::StaleOnError => EntryPhase::StaleOnError,
         Phase::Dead => EntryPhase::Ended,
     };
-    let role = match own {
+    let role = match view_role {
         ViewRole::Owner => Some(Role::Owner),
         ViewRole::Standby => Some(Role::Standby),
         ViewRole::Neither => None,
     };
-    let standing = match entry.worth(stamps, role) {
+    let validity = match entry.worth(stamps, role) {
         Worth::Valid => EntryStanding::Valid,
         Worth::Void => EntryStanding::Void,
         Worth::Unused => EntryStanding::Unused,
@@ -129,7 +129,7 @@ fn describe(entry: &Entry, stamps: &Stamps, own: ViewRole, now: Millis) -> Cache
         value_bytes,
         tenure: entry.tenure().0,
         generation: entry.generation().0,
-        standing: standing.into(),
+        standing: validity.into(),
         is_standby: entry.is_standby(),
         is_copy: entry.is_copy(),
     }

@@ -71,20 +71,20 @@ impl Inspector {
     /// # Errors
     /// The command is not a `SetDefinitions`, a group is invalid, or there are too many concurrent requests.
     pub(in crate::node) async fn check(&self, command: &[u8]) -> Result<CheckGroupsReply, Status> {
-        let groups = groups_of(command)?;
+        let groups = decode_groups(command)?;
         let busy = || Status::resource_exhausted("too many concurrent group checks, try again");
         let _permit = self.queue.try_acquire().map_err(|_| busy())?;
         let deadline = Instant::now() + self.deadline;
         let mutex = timeout_at(deadline, self.mutex.lock()).await;
         let _guard = mutex.map_err(|_| busy())?;
-        let mut checked = Vec::with_capacity(groups.len());
+        let mut results = Vec::with_capacity(groups.len());
         for group in groups {
-            let until = deadline.min(Instant::now() + self.group_timeout);
-            checked.push(self.check_one(group, until).await);
+            let group_deadline = deadline.min(Instant::now() + self.group_timeout);
+            results.push(self.check_one(group, group_deadline).await);
         }
         Ok(CheckGroupsReply {
             origin: self.origin.describe(),
-            groups: checked,
+            groups: results,
             warnings: self.warnings(),
         })
     }
@@ -99,37 +99,37 @@ impl Inspector {
         self.origin.warnings().into_iter().chain(unused).collect()
     }
 
-    async fn check_one(&self, group: CacheGroup, until: Instant) -> CheckedGroup {
-        let mut checked = CheckedGroup {
+    async fn check_one(&self, group: CacheGroup, group_deadline: Instant) -> CheckedGroup {
+        let mut result = CheckedGroup {
             group: group.name.to_string(),
             ..CheckedGroup::default()
         };
-        if until <= Instant::now() {
-            checked.unchecked = format!(
+        if group_deadline <= Instant::now() {
+            result.unchecked = format!(
                 "the {:?} timeout for checking all groups expired",
                 self.deadline
             );
-            return checked;
+            return result;
         }
         let lacks_replicas = group.definition.on_primary_down == OnPrimaryDown::Replica
             && !self.origin.has_replicas();
         let lacks_changes =
             group.definition.is_followed() && self.origin.change_source(None).is_none();
         let max_value_bytes = group.definition.max_value_bytes;
-        match timeout_at(until, self.inspect(group)).await {
-            Ok(Ok(findings)) => checked.findings = findings.into_iter().map(to_wire).collect(),
-            Ok(Err(error)) => checked.unchecked = error.message,
-            Err(_) => checked.unchecked = "the origin did not respond in time".into(),
+        match timeout_at(group_deadline, self.inspect(group)).await {
+            Ok(Ok(findings)) => result.findings = findings.into_iter().map(to_wire).collect(),
+            Ok(Err(error)) => result.unchecked = error.message,
+            Err(_) => result.unchecked = "the origin did not respond in time".into(),
         }
         if lacks_changes {
             let text =
                 "follow needs a PostgreSQL origin; remove it from the group, or set origin.url";
-            checked.findings.push(to_wire(Finding::error(text)));
+            result.findings.push(to_wire(Finding::error(text)));
         }
         if lacks_replicas {
             let text =
                 "on_primary_down = \"replica\" has no effect, because origin.replicas is empty";
-            checked.findings.push(to_wire(Finding::warning(text)));
+            result.findings.push(to_wire(Finding::warning(text)));
         }
         if max_value_bytes > self.transport_bytes {
             let text = format!(
@@ -137,19 +137,19 @@ impl Inspector {
                  ones return 413: lower max_value_bytes, or raise pipeline.max_message on all nodes and frontends",
                 self.transport_bytes
             );
-            checked.findings.push(to_wire(Finding::warning(text)));
+            result.findings.push(to_wire(Finding::warning(text)));
         }
-        checked
+        result
     }
 
     /// Runs the origin's inspection on the load runtime. Cancel-safe.
     async fn inspect(&self, group: CacheGroup) -> Result<Vec<Finding>, LoadError> {
         let origin = Arc::clone(&self.origin);
         // Dropping the set aborts the task.
-        let mut inspecting = JoinSet::new();
-        inspecting.spawn_on(async move { origin.inspect(&group).await }, &self.runtime);
-        match inspecting.join_next().await {
-            Some(Ok(inspected)) => inspected,
+        let mut tasks = JoinSet::new();
+        tasks.spawn_on(async move { origin.inspect(&group).await }, &self.runtime);
+        match tasks.join_next().await {
+            Some(Ok(result)) => result,
             _ => Err(LoadError::new(
                 LoadErrorKind::Internal,
                 "the group check was aborted",
@@ -167,7 +167,7 @@ fn to_wire(finding: Finding) -> control_proto::Finding {
 
 /// Decodes and validates a command's groups. Their fields end up in SQL statements, so this applies the same validation
 /// as the replicated state.
-fn groups_of(command: &[u8]) -> Result<Vec<CacheGroup>, Status> {
+fn decode_groups(command: &[u8]) -> Result<Vec<CacheGroup>, Status> {
     let command =
         LogCommand::decode(command).map_err(|error| Status::invalid_argument(error.to_string()))?;
     let LogCommand::SetGroups(set) = command else {
@@ -180,10 +180,10 @@ fn groups_of(command: &[u8]) -> Result<Vec<CacheGroup>, Status> {
         );
         return Err(Status::invalid_argument(message));
     }
-    set.upserts.into_iter().map(group_of).collect()
+    set.upserts.into_iter().map(validate_group).collect()
 }
 
-fn group_of((name, definition): (Arc<str>, GroupDefinition)) -> Result<CacheGroup, Status> {
+fn validate_group((name, definition): (Arc<str>, GroupDefinition)) -> Result<CacheGroup, Status> {
     if !is_group_name(&name) {
         return Err(Status::invalid_argument(format!(
             "{name:?} is not a valid group name"

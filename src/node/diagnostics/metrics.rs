@@ -56,7 +56,7 @@ impl CallOutcome {
 
     /// The outcome for a fresh entry of this kind.
     #[must_use]
-    pub(in crate::node) fn of_fresh(kind: Kind) -> Self {
+    pub(in crate::node) fn for_fresh(kind: Kind) -> Self {
         match kind {
             Kind::Value => Self::Hit,
             Kind::Negative => Self::NegativeHit,
@@ -66,7 +66,7 @@ impl CallOutcome {
 
     /// The outcome for a stale response.
     #[must_use]
-    pub(in crate::node) fn of_stale(via: Via) -> Self {
+    pub(in crate::node) fn for_stale(via: Via) -> Self {
         if via == Via::StaleIfError {
             Self::StaleIfError
         } else {
@@ -131,7 +131,7 @@ impl ReadMetrics {
     }
 
     /// Registers a group's counters with the value 0.
-    pub(in crate::node) fn begin(&self, group: &CacheGroup) {
+    pub(in crate::node) fn register_group(&self, group: &CacheGroup) {
         self.with_group(group, |_| ());
         if group.definition.is_followed() {
             self.with_followed(group, |_| ());
@@ -143,22 +143,22 @@ impl ReadMetrics {
         group: &CacheGroup,
         update: impl FnOnce(&[Counter; FollowedOutcome::LABELS.len()]),
     ) {
-        let make = |name: &str| {
+        let register = |name: &str| {
             FollowedOutcome::LABELS.map(|outcome| {
                 let labels = [("group", name), ("outcome", outcome)];
                 self.registry.counter("gcache_changes_reads_total", &labels)
             })
         };
-        self.followed.with_group(group, make, update);
+        self.followed.with_group(group, register, update);
     }
 
     /// Counts a read of a followed group, in addition to its [`CallOutcome`].
-    pub(in crate::node) fn followed(&self, group: &CacheGroup, outcome: FollowedOutcome) {
+    pub(in crate::node) fn count_followed(&self, group: &CacheGroup, outcome: FollowedOutcome) {
         self.with_followed(group, |counters| counters[outcome as usize].increment(1));
     }
 
     fn with_group(&self, group: &CacheGroup, update: impl FnOnce(&GroupMetrics)) {
-        let make = |name: &str| GroupMetrics {
+        let register = |name: &str| GroupMetrics {
             by_outcome: CallOutcome::ALL.map(|(_, outcome)| {
                 let labels = [("group", name), ("outcome", outcome)];
                 self.registry.counter(NODE_CALLS, &labels)
@@ -169,15 +169,15 @@ impl ReadMetrics {
                 self.registry.counter(name, &labels)
             }),
         };
-        self.groups.with_group(group, make, update);
+        self.groups.with_group(group, register, update);
     }
 
     /// Counts a call of `group` that was rejected by the setting named `limit`.
-    pub(in crate::node) fn limited(&self, group: &CacheGroup, limit: &'static str) {
+    pub(in crate::node) fn count_limited(&self, group: &CacheGroup, limit: &'static str) {
         self.with_group(group, |counters| {
-            let own = LIMITS.iter().position(|known| *known == limit);
-            if let Some(own) = own {
-                counters.refused[own].increment(1);
+            let index = LIMITS.iter().position(|label| *label == limit);
+            if let Some(index) = index {
+                counters.refused[index].increment(1);
             }
         });
     }
@@ -196,8 +196,8 @@ impl ReadMetrics {
     }
 
     /// Records the wait time of a caller that joined a load.
-    pub(in crate::node) fn waited(&self, took: Duration) {
-        self.waiters.record(took);
+    pub(in crate::node) fn record_wait(&self, elapsed: Duration) {
+        self.waiters.record(elapsed);
     }
 }
 
@@ -347,8 +347,8 @@ impl RingMetrics {
         }
         let index = view.index_of(me);
         let count = |role: fn(&Route) -> Option<MemberIndex>| {
-            let own = |route: &Route| index.is_some() && role(route) == index;
-            view.routes().filter(own).count() as f64
+            let is_local = |route: &Route| index.is_some() && role(route) == index;
+            view.routes().filter(is_local).count() as f64
         };
         self.epoch.set(view.epoch().0 as f64);
         self.owned.set(count(|route| route.owner));

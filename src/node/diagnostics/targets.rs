@@ -20,12 +20,12 @@ pub(in crate::node) fn targets(
     let cluster: ClusterName = config.cluster.name.as_str().into();
     Some(Arc::new(move || {
         let (control, cluster) = (control.clone(), cluster.clone());
-        Box::pin(async move { listed(&cluster, control.processes().await) })
+        Box::pin(async move { target_list(&cluster, control.processes().await) })
     }))
 }
 
 /// Returns one target per admin address, labeled after the first process at it; null if no process is known.
-fn listed(cluster: &ClusterName, processes: Vec<Process>) -> Value {
+fn target_list(cluster: &ClusterName, processes: Vec<Process>) -> Value {
     if processes.is_empty() {
         return Value::Null;
     }
@@ -78,12 +78,12 @@ mod tests {
             process("n3", "::1", 2112),
             process("n4", "10.0.0.1", 0),
         ];
-        let listed = listed(&"dev".into(), processes);
+        let target_list = target_list(&"dev".into(), processes);
         let labels = |node| json!({"cluster": "dev", "node": node, "role": "node", "zone": "a"});
         let expected = json!([
             {"targets": ["10.0.0.2:2112"], "labels": labels("n1")},
             {"targets": ["[::1]:2112"], "labels": labels("n3")},
         ]);
-        assert_eq!(listed, expected);
+        assert_eq!(target_list, expected);
     }
 }

@@ -27,10 +27,10 @@ impl LeaderHandle {
     /// Creates a handle, and the task's request receiver and settled-epoch sender.
     pub(super) fn new() -> (Self, mpsc::Receiver<LeaderRequest>, watch::Sender<Settled>) {
         let (sender, requests) = mpsc::channel(MAX_QUEUED_REQUESTS);
-        let (settled, seen) = watch::channel(Settled::default());
+        let (settled, receiver) = watch::channel(Settled::default());
         let handle = Self {
             requests: sender,
-            settled: seen,
+            settled: receiver,
         };
         (handle, requests, settled)
     }
@@ -61,12 +61,12 @@ impl LeaderHandle {
                 "this node is shutting down, or too many requests are queued".into(),
             );
         }
-        let stops = || {
+        let shutting_down = || {
             Removal::Unfinished(
                 "this node is shutting down; run the command again to resume".into(),
             )
         };
-        receiver.await.unwrap_or_else(|_| stops())
+        receiver.await.unwrap_or_else(|_| shutting_down())
     }
 
     /// Subscribes to the settled epoch.

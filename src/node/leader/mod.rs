@@ -47,11 +47,11 @@ pub(in crate::node) struct Leader {
     settled: watch::Sender<Settled>,
     discovery: Discovery,
     /// The current term, if this node is the leader.
-    leads: Option<u64>,
+    leader_term: Option<u64>,
     /// The next request ID.
-    next: u64,
-    renewing: BTreeMap<Caller, oneshot::Sender<Answer>>,
-    removing: BTreeMap<Caller, oneshot::Sender<Removal>>,
+    next_id: u64,
+    pending_renewals: BTreeMap<Caller, oneshot::Sender<Answer>>,
+    pending_removals: BTreeMap<Caller, oneshot::Sender<Removal>>,
     /// At most one renewal round, one step, and one leadership check per removal.
     in_flight: FuturesUnordered<Operation>,
 }
@@ -73,10 +73,10 @@ impl Leader {
             requests,
             settled,
             discovery,
-            leads: None,
-            next: 0,
-            renewing: BTreeMap::new(),
-            removing: BTreeMap::new(),
+            leader_term: None,
+            next_id: 0,
+            pending_renewals: BTreeMap::new(),
+            pending_removals: BTreeMap::new(),
             in_flight: FuturesUnordered::new(),
         };
         (leader, handle)
@@ -86,39 +86,39 @@ impl Leader {
     pub(in crate::node) async fn run(mut self, shutdown: Shutdown) {
         let mut ticks = tokio::time::interval(TICK_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut standings = self.raft.standing();
+        let mut statuses = self.raft.standing();
         loop {
             let event = tokio::select! {
                 _ = ticks.tick() => Event::Look(self.unlisted()),
                 Some(request) = self.requests.recv() => self.register(request),
                 Some(event) = self.in_flight.next() => event,
-                changed = standings.changed() => match changed {
+                changed = statuses.changed() => match changed {
                     Ok(()) => Event::Changed,
                     // The Raft thread has exited, so this node is no longer the leader.
                     Err(_) => return shutdown.begun().await,
                 },
                 () = shutdown.begun() => return,
             };
-            let standing = standings.borrow_and_update().leading();
-            if standing.leads != self.leads {
+            let status = statuses.borrow_and_update().leading();
+            if status.leads != self.leader_term {
                 // Operations from a previous term are obsolete.
                 self.in_flight.clear();
-                self.leads = standing.leads;
+                self.leader_term = status.leads;
             }
             for event in self.cancelled_removals().into_iter().chain([event]) {
-                self.turn(event, &standing);
+                self.handle_event(event, &status);
             }
         }
     }
 
-    fn turn(&mut self, event: Event, standing: &Standing) {
+    fn handle_event(&mut self, event: Event, status: &Standing) {
         let state = self.raft.state().borrow().clone();
-        let around = Around {
+        let context = Around {
             now: self.clock.now(),
             state: &state,
-            standing,
+            standing: status,
         };
-        for effect in self.core.turn(&around, event) {
+        for effect in self.core.turn(&context, event) {
             self.execute(effect, &state);
         }
     }
@@ -126,22 +126,22 @@ impl Leader {
     /// Returns an event for each removal request that its caller has cancelled.
     fn cancelled_removals(&mut self) -> Vec<Event> {
         let closed = self
-            .removing
+            .pending_removals
             .extract_if(.., |_, channel| channel.is_closed());
         closed.map(|(caller, _)| Event::Left(caller)).collect()
     }
 
     /// Assigns an ID to a request and stores its response channel.
     fn register(&mut self, request: LeaderRequest) -> Event {
-        let caller = Caller(self.next);
-        self.next += 1;
+        let caller = Caller(self.next_id);
+        self.next_id += 1;
         match request {
             LeaderRequest::Renew(renewal, response) => {
-                self.renewing.insert(caller, response);
+                self.pending_renewals.insert(caller, response);
                 Event::Renew(caller, renewal)
             }
             LeaderRequest::Remove(member, response) => {
-                self.removing.insert(caller, response);
+                self.pending_removals.insert(caller, response);
                 Event::Remove(caller, member)
             }
         }
@@ -150,26 +150,26 @@ impl Leader {
     fn execute(&mut self, effect: Effect, state: &State) {
         match effect {
             Effect::Answer(caller, response) => {
-                if let Some(channel) = self.renewing.remove(&caller) {
+                if let Some(channel) = self.pending_renewals.remove(&caller) {
                     // The caller may have cancelled.
                     let _cancelled = channel.send(response);
                 }
             }
             Effect::Removal(caller, removal) => {
-                if let Some(channel) = self.removing.remove(&caller) {
+                if let Some(channel) = self.pending_removals.remove(&caller) {
                     let _cancelled = channel.send(removal);
                 }
             }
-            Effect::Ask(question) => self
+            Effect::Ask(check) => self
                 .in_flight
-                .push(confirm_leadership(self.raft.clone(), question)),
+                .push(confirm_leadership(self.raft.clone(), check)),
             Effect::Take(term, step) => {
                 self.in_flight.push(run_step(self.raft.clone(), term, step))
             }
             Effect::Publish(settled) => {
-                self.settled.send_if_modified(|known| {
-                    let is_new = *known != settled;
-                    *known = settled;
+                self.settled.send_if_modified(|current| {
+                    let is_new = *current != settled;
+                    *current = settled;
                     is_new
                 });
             }
@@ -193,10 +193,13 @@ impl Leader {
 }
 
 /// Confirms this node's leadership with a quorum (Raft read index).
-fn confirm_leadership(raft: Handle, question: Question) -> Operation {
+fn confirm_leadership(raft: Handle, check: Question) -> Operation {
     Box::pin(async move {
         let outcome = raft.read(READ_INDEX_TIMEOUT).await.of_question();
-        Event::Answered { question, outcome }
+        Event::Answered {
+            question: check,
+            outcome,
+        }
     })
 }
 
@@ -206,9 +209,9 @@ fn run_step(raft: Handle, term: u64, step: Step) -> Operation {
         let outcome = match step {
             Step::Propose(command) => raft.propose(&command, STEP_TIMEOUT).await.into(),
             Step::ChangeQuorum(change) => raft.change_quorum(change, STEP_TIMEOUT).await.into(),
-            Step::HandOver(heir) => {
+            Step::HandOver(successor) => {
                 // A successful transfer ends the term, which cancels this step.
-                transfer_leadership(&raft, heir).await;
+                transfer_leadership(&raft, successor).await;
                 Outcome::Unknown
             }
         };

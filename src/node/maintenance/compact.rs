@@ -55,8 +55,8 @@ fn is_fragmented(heap: &Heap) -> bool {
 
 /// Returns the pause after a pass, backing off if the pass was ineffective.
 fn next_pause(pause: Duration, before: &Heap, after: &Heap) -> Duration {
-    let has_helped = after.wasted() < before.wasted() / 4 * 3;
-    if has_helped || !is_fragmented(after) {
+    let is_effective = after.wasted() < before.wasted() / 4 * 3;
+    if is_effective || !is_fragmented(after) {
         return CHECK_INTERVAL;
     }
     (pause * 2).min(MAX_BACKOFF)
@@ -90,7 +90,7 @@ pub(in crate::node) async fn run(
         let compact_all = move || compact_all(&cache, &moved, &delay, &stop);
         // Shutdown does not wait for the pass.
         tokio::select! {
-            ended = tokio::task::spawn_blocking(compact_all) => ended.expect("compaction does not panic"),
+            result = tokio::task::spawn_blocking(compact_all) => result.expect("compaction does not panic"),
             () = shutdown.begun() => return,
         }
         drop(permit);
@@ -107,7 +107,7 @@ pub(in crate::node) async fn run(
 /// Reallocates every entry once.
 fn compact_all(cache: &Cache, moved: &Counter, delay: &TimerDelay, stop: &Shutdown) {
     let (mut round, mut retired) = (Round::default(), Vec::<Entry>::new());
-    let (mut retired_bytes, began) = (0, Cell::new(Instant::now()));
+    let (mut retired_bytes, slice_start) = (0, Cell::new(Instant::now()));
     while !round.is_over() && !stop.has_begun() {
         let bytes = cache.compact(&mut round, &mut retired);
         moved.increment(bytes);
@@ -116,10 +116,10 @@ fn compact_all(cache: &Cache, moved: &Counter, delay: &TimerDelay, stop: &Shutdo
             retired.clear();
             retired_bytes = 0;
         }
-        let worked = began.get().elapsed();
-        if worked >= TIME_SLICE {
-            pause(delay.backoff().max(worked * SLEEP_FACTOR).min(MAX_SLEEP));
-            began.set(Instant::now());
+        let elapsed = slice_start.get().elapsed();
+        if elapsed >= TIME_SLICE {
+            pause(delay.backoff().max(elapsed * SLEEP_FACTOR).min(MAX_SLEEP));
+            slice_start.set(Instant::now());
         }
     }
 }
@@ -177,9 +177,9 @@ mod tests {
             registry.render().contains(&line)
         };
         let checks = Arc::new(AtomicU64::new(0));
-        let seen = Arc::clone(&checks);
+        let counter = Arc::clone(&checks);
         // Only the third check reports fragmentation.
-        let read_heap = move || match seen.fetch_add(1, Ordering::Relaxed) {
+        let read_heap = move || match counter.fetch_add(1, Ordering::Relaxed) {
             2 => Some(heap(100, 90)),
             _ => Some(heap(100, 1)),
         };

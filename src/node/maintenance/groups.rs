@@ -63,9 +63,9 @@ pub(in crate::node) struct Checker {
 }
 
 /// Whether `group` was added, or its source changed, since `checked_view`.
-fn is_new(checked: &View, group: &CacheGroup) -> bool {
-    let known = checked.cache_group(group.id);
-    known.is_none_or(|known| !known.definition.has_same_source(&group.definition))
+fn is_new(checked_view: &View, group: &CacheGroup) -> bool {
+    let previous = checked_view.cache_group(group.id);
+    previous.is_none_or(|previous| !previous.definition.has_same_source(&group.definition))
 }
 
 impl Checker {
@@ -95,21 +95,21 @@ impl Checker {
         let rounds = async {
             let mut before = None;
             for round in 0_u64.. {
-                let mut checked = Arc::clone(&self.view.borrow());
-                let is_for_all =
-                    round % FULL_CHECK_ROUNDS == 0 || self.is_designated_checker(&checked);
+                let mut checked_view = Arc::clone(&self.view.borrow());
+                let is_full_check =
+                    round % FULL_CHECK_ROUNDS == 0 || self.is_designated_checker(&checked_view);
                 let unusable = self.unusable.lock().clone();
                 let is_due = |group: &CacheGroup| {
-                    is_for_all
+                    is_full_check
                         || unusable.contains_key(&group.name)
                         || before.as_deref().is_none_or(|before| is_new(before, group))
                 };
-                checked = self.round(checked, is_due).await;
+                checked_view = self.round(checked_view, is_due).await;
                 let next = Instant::now() + CHECK_INTERVAL;
-                while let Some(view) = self.newer(&checked, next).await {
-                    checked = self.round(view, |group| is_new(&checked, group)).await;
+                while let Some(view) = self.wait_for_change(&checked_view, next).await {
+                    checked_view = self.round(view, |group| is_new(&checked_view, group)).await;
                 }
-                before = Some(checked);
+                before = Some(checked_view);
             }
         };
         tokio::select! {
@@ -151,23 +151,24 @@ impl Checker {
     }
 
     /// Waits for a view with a new group, or for a schema change. Returns `None` when the next round is due.
-    async fn newer(&self, checked: &View, next: Instant) -> Option<Arc<View>> {
+    async fn wait_for_change(&self, checked_view: &View, next: Instant) -> Option<Arc<View>> {
         let mut views = self.view.clone();
-        let has_new = |view: &Arc<View>| view.cache_groups().any(|group| is_new(checked, group));
-        let found = async {
+        let has_new =
+            |view: &Arc<View>| view.cache_groups().any(|group| is_new(checked_view, group));
+        let new_view = async {
             if let Ok(view) = views.wait_for(has_new).await {
                 return Arc::clone(&view);
             }
             // The view channel is closed.
             std::future::pending().await
         };
-        let found_or_changed = async {
+        let any_change = async {
             tokio::select! {
-                view = found => view,
+                view = new_view => view,
                 () = self.on_change.notified() => Arc::clone(&self.view.borrow()),
             }
         };
-        timeout_at(next, found_or_changed).await.ok()
+        timeout_at(next, any_change).await.ok()
     }
 
     /// Checks the groups selected by `due`, with limited concurrency. A group added meanwhile takes the next free slot.
@@ -180,27 +181,27 @@ impl Checker {
         let changed = std::mem::take(&mut *self.changed.lock());
         let is_due = |group: &&Arc<CacheGroup>| due(group) || changed.contains(&group.id);
         let mut due: Vec<_> = view.cache_groups().filter(is_due).cloned().collect();
-        let known = self.unusable.lock().clone();
-        due.sort_by_key(|group| known.contains_key(&group.name));
+        let previous = self.unusable.lock().clone();
+        due.sort_by_key(|group| previous.contains_key(&group.name));
         let pause_factor = PAUSE_FACTORS[usize::from(!self.is_designated_checker(&view))];
         let (mut due, mut checks) = (VecDeque::from(due), FuturesUnordered::new());
-        let (mut timeouts, mut began) = (0, Instant::now());
+        let (mut timeouts, mut started_at) = (0, Instant::now());
         // When the next check begins.
-        let mut next = began;
+        let mut next = started_at;
         while !due.is_empty() || !checks.is_empty() {
-            let (group, checked) = tokio::select! {
-                Some(checked) = checks.next() => checked,
+            let (group, result) = tokio::select! {
+                Some(result) = checks.next() => result,
                 () = sleep_until(next), if !due.is_empty() && checks.len() < MAX_CONCURRENT_CHECKS => {
-                    began = Instant::now();
-                    next = began + SLOW_CHECK;
-                    checks.extend(due.pop_front().map(|group| self.checked(group)));
+                    started_at = Instant::now();
+                    next = started_at + SLOW_CHECK;
+                    checks.extend(due.pop_front().map(|group| self.check_owned(group)));
                     continue;
                 }
             };
-            next = Instant::now() + began.elapsed().min(SLOW_CHECK) * pause_factor;
+            next = Instant::now() + started_at.elapsed().min(SLOW_CHECK) * pause_factor;
             let has_responded =
-                !matches!(&checked, Err(error) if error.kind == LoadErrorKind::Timeout);
-            self.record(&group, checked);
+                !matches!(&result, Err(error) if error.kind == LoadErrorKind::Timeout);
+            self.record(&group, result);
             timeouts = if has_responded { 0 } else { timeouts + 1 };
             let latest = Arc::clone(&self.view.borrow());
             for group in latest.cache_groups().filter(|group| is_new(&view, group)) {
@@ -219,9 +220,12 @@ impl Checker {
         view
     }
 
-    async fn checked(&self, group: Arc<CacheGroup>) -> (Arc<CacheGroup>, Result<(), LoadError>) {
-        let checked = self.check(&group).await;
-        (group, checked)
+    async fn check_owned(
+        &self,
+        group: Arc<CacheGroup>,
+    ) -> (Arc<CacheGroup>, Result<(), LoadError>) {
+        let result = self.check(&group).await;
+        (group, result)
     }
 
     async fn check(&self, group: &CacheGroup) -> Result<(), LoadError> {
@@ -233,17 +237,17 @@ impl Checker {
     }
 
     /// Records the result of a check, and logs it if it has changed.
-    fn record(&self, group: &CacheGroup, checked: Result<(), LoadError>) {
+    fn record(&self, group: &CacheGroup, result: Result<(), LoadError>) {
         let mut unusable = self.unusable.lock();
-        match checked {
+        match result {
             Ok(()) => {
                 if unusable.remove(&group.name).is_some() {
                     tracing::info!(group = %group.name, "group usable again");
                 }
             }
             Err(error) => {
-                let known = unusable.insert(Arc::clone(&group.name), error.message.clone());
-                if known.as_ref() != Some(&error.message) {
+                let previous = unusable.insert(Arc::clone(&group.name), error.message.clone());
+                if previous.as_ref() != Some(&error.message) {
                     tracing::error!(group = %group.name, %error, "group cannot be loaded");
                 }
             }

@@ -48,7 +48,7 @@ impl Reclaimer {
             let scan = Arc::clone(&scan);
             // A panic only leaves memory unreclaimed. Shutdown does not wait for the scan.
             tokio::select! {
-                _ended = tokio::task::spawn_blocking(move || scan(&due)) => {}
+                _result = tokio::task::spawn_blocking(move || scan(&due)) => {}
                 () = stop.begun() => return,
             }
         }
@@ -64,29 +64,29 @@ mod tests {
     #[tokio::test]
     async fn many_resets_at_once_are_one_walk_after_the_one_under_way() {
         let (reclaimer, stop) = (Reclaimer::default(), Shutdown::new());
-        let (began, mut begins) = tokio::sync::mpsc::unbounded_channel();
+        let (scan_sender, mut scans) = tokio::sync::mpsc::unbounded_channel();
         let (resume, resumed) = mpsc::channel::<()>();
         let resumed = Mutex::new(resumed);
         let scan = move |due: &Resets| {
-            began.send(due.clone()).unwrap();
+            scan_sender.send(due.clone()).unwrap();
             resumed.lock().recv().unwrap();
         };
         stop.spawn(reclaimer.clone().run(scan, stop.clone()));
         reclaimer.add(GroupId(1), Generation(2));
         assert_eq!(
-            begins.recv().await,
+            scans.recv().await,
             Some([(GroupId(1), Generation(2))].into())
         );
         for group in 1..=200 {
             reclaimer.add(GroupId(group), Generation(3));
         }
         resume.send(()).unwrap();
-        let second = begins.recv().await.expect("a second scan runs");
+        let second = scans.recv().await.expect("a second scan runs");
         assert_eq!(second.len(), 200);
         assert_eq!(second[&GroupId(1)], Generation(3));
         resume.send(()).unwrap();
         stop.begin();
         assert!(stop.finish(std::time::Duration::from_secs(5)).await);
-        assert!(begins.recv().await.is_none(), "no resets remain");
+        assert!(scans.recv().await.is_none(), "no resets remain");
     }
 }

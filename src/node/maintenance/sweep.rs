@@ -82,13 +82,13 @@ impl Sweeper {
             self.cache.sweep_sample(now);
             self.sweep(now).await;
             self.resize().await;
-            let left_ms = self.node_lease.state().until.since(self.clock.now());
-            self.isolated.set(f64::from(u8::from(left_ms == 0)));
-            self.lease_left.set(left_ms as f64 / 1_000.0);
+            let remaining_ms = self.node_lease.state().until.since(self.clock.now());
+            self.isolated.set(f64::from(u8::from(remaining_ms == 0)));
+            self.lease_left.set(remaining_ms as f64 / 1_000.0);
             let view = Arc::clone(&self.view.borrow());
             for group in view.cache_groups() {
-                self.group_metrics.0.begin(group);
-                self.group_metrics.1.begin(group);
+                self.group_metrics.0.register_group(group);
+                self.group_metrics.1.register_group(group);
             }
             self.ring.publish(&view, self.me.get());
             self.metrics

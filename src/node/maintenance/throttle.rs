@@ -44,13 +44,13 @@ impl Throttle {
         let delay = Arc::new(TimerDelay::default());
         *current = Arc::downgrade(&delay);
         for runtime in runtimes {
-            runtime.spawn(watch(Weak::clone(&current)));
+            runtime.spawn(probe_timers(Weak::clone(&current)));
         }
         delay
     }
 }
 
-async fn watch(delay: Weak<TimerDelay>) {
+async fn probe_timers(delay: Weak<TimerDelay>) {
     loop {
         let due = Instant::now() + PROBE_INTERVAL;
         sleep_until(due).await;
@@ -63,16 +63,17 @@ async fn watch(delay: Weak<TimerDelay>) {
 
 impl TimerDelay {
     /// Records a timer's lateness. The value decays gradually, so one punctual timer does not end the backoff.
-    fn record(&self, late: Duration) {
-        let late = u64::try_from(late.as_micros()).unwrap_or(u64::MAX);
+    fn record(&self, lateness: Duration) {
+        let lateness = u64::try_from(lateness.as_micros()).unwrap_or(u64::MAX);
         let before = self.0.load(Ordering::Relaxed);
-        self.0.store(late.max(before / 4 * 3), Ordering::Relaxed);
+        self.0
+            .store(lateness.max(before / 4 * 3), Ordering::Relaxed);
     }
 
     /// Returns the pause before the next unit of work; zero while timers are punctual.
     pub(in crate::node) fn backoff(&self) -> Duration {
-        let late = Duration::from_micros(self.0.load(Ordering::Relaxed));
-        (late.saturating_sub(NORMAL_DELAY) * BACKOFF_FACTOR).min(MAX_BACKOFF)
+        let lateness = Duration::from_micros(self.0.load(Ordering::Relaxed));
+        (lateness.saturating_sub(NORMAL_DELAY) * BACKOFF_FACTOR).min(MAX_BACKOFF)
     }
 }
 
@@ -87,8 +88,8 @@ mod tests {
         let delay = TimerDelay::default();
         let backoffs: Vec<_> = [1, 2, 5, 0, 0, 0, 0, 500, 0]
             .into_iter()
-            .map(|late| {
-                delay.record(Duration::from_millis(late));
+            .map(|lateness| {
+                delay.record(Duration::from_millis(lateness));
                 delay.backoff().as_micros()
             })
             .collect();
@@ -104,7 +105,11 @@ mod tests {
         let first = throttle.measure(slice::from_ref(&shutdown));
         let second = throttle.measure(slice::from_ref(&shutdown));
         assert!(Arc::ptr_eq(&first, &second));
-        assert_eq!(Arc::weak_count(&first), 2, "one for the watch");
+        assert_eq!(
+            Arc::weak_count(&first),
+            2,
+            "the throttle and one probe task"
+        );
         let weak = Arc::downgrade(&first);
         drop((first, second));
         tokio::time::sleep(PROBE_INTERVAL * 2).await;

@@ -31,10 +31,10 @@ fn pause(backoff: Duration) {
 
 /// Registers the groups that use LRU eviction with the cache.
 fn list_groups(cache: &Cache, view: &View) {
-    let listed = view
+    let lru_groups = view
         .cache_groups()
         .filter(|group| group.definition.admission == Admission::Lru);
-    cache.list_groups(listed.map(|group| group.id));
+    cache.list_groups(lru_groups.map(|group| group.id));
 }
 
 /// The oldest generation whose entries can still be served.
@@ -61,19 +61,19 @@ pub(in crate::node) async fn watch_views(
         ..
     } = control_state;
     let reclaimer = Reclaimer::default();
-    let reclaimed = cache.clone();
+    let scanned_cache = cache.clone();
     let throttle = Throttle::default();
-    let walk = move |resets: &_| {
+    let scan = move |resets: &_| {
         let delay = throttle.measure(&runtimes);
         let slice_start = Cell::new(Instant::now());
-        let _reclaimed = reclaimed.reset_in_parts(resets, || {
+        let _reclaimed = scanned_cache.reset_in_parts(resets, || {
             if slice_start.get().elapsed() >= TIME_SLICE {
                 pause(delay.backoff());
                 slice_start.set(Instant::now());
             }
         });
     };
-    shutdown.spawn(reclaimer.clone().run(walk, shutdown.clone()));
+    shutdown.spawn(reclaimer.clone().run(scan, shutdown.clone()));
     let mut before = Arc::clone(&views.borrow_and_update());
     list_groups(&cache, &before);
     if near_cache.trackers().epoch() != before.epoch() {
@@ -109,7 +109,7 @@ pub(in crate::node) async fn watch_views(
                 () = renewer.wait_for_earlier_leases() => {}
                 () = shutdown.begun() => return,
             }
-            renewer.applied(view.epoch(), view.latest_since(me));
+            renewer.record_applied(view.epoch(), view.latest_since(me));
         }
         for group in view.cache_groups() {
             let oldest = oldest_retained(&view, group);

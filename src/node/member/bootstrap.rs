@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 
-use super::{MemberContext, pause, reason_of};
+use super::{MemberContext, pause, to_reason};
 use crate::config::NodeAddress;
 use crate::membership::Reason;
 use crate::membership::bootstrap::{
@@ -63,8 +63,8 @@ impl Bootstrapper {
     ) -> Result<Outcome, Reason> {
         loop {
             let stored = Stored {
-                cluster: root.cluster().map_err(reason_of)?,
-                vote: directory.vote().map_err(reason_of)?,
+                cluster: root.cluster().map_err(to_reason)?,
+                vote: directory.vote().map_err(to_reason)?,
             };
             let has_cluster = stored.cluster.is_some();
             self.state.lock().begin_round(stored);
@@ -76,7 +76,7 @@ impl Bootstrapper {
                 Action::Join(_) => return Ok(Outcome::Join),
                 Action::Create => return Ok(Outcome::Create),
                 Action::Vote(founder) => {
-                    directory.store_vote(&founder).map_err(reason_of)?;
+                    directory.store_vote(&founder).map_err(to_reason)?;
                     tracing::info!(founder, "all initial members have met");
                 }
                 Action::Wait(obstacle) => {
@@ -94,9 +94,9 @@ impl Bootstrapper {
                 port: seed.port,
             };
             // Behind NAT, a node may be unable to connect to its own advertised address.
-            let is_own = shared.is_own(&endpoint);
+            let is_local = shared.is_local_address(&endpoint);
             let result = match poll(&Target::at(endpoint, &shared.from), POLL_TIMEOUT).await {
-                Err(_) if is_own => Ok(self.own(shared)),
+                Err(_) if is_local => Ok(self.local_peer(shared)),
                 result => result,
             };
             Response { address, result }
@@ -104,11 +104,11 @@ impl Bootstrapper {
         let addresses = shared.discovery.latest_addresses(seed);
         let mut responses = join_all(addresses.into_iter().map(poll_address)).await;
         // On its own host, a hostname may resolve to a loopback address, or not at all.
-        if shared.is_own(seed) {
+        if shared.is_local_address(seed) {
             responses.retain(|response| response.result.is_ok());
             responses.push(Response {
                 address: Ipv4Addr::LOCALHOST.into(),
-                result: Ok(self.own(shared)),
+                result: Ok(self.local_peer(shared)),
             });
         }
         SeedPoll {
@@ -117,9 +117,9 @@ impl Bootstrapper {
         }
     }
 
-    fn own(&self, shared: &MemberContext) -> Peer {
+    fn local_peer(&self, shared: &MemberContext) -> Peer {
         Peer {
-            name: shared.own.name.to_string(),
+            name: shared.joiner.name.to_string(),
             cluster: None,
             joined: 0,
             report: Some(self.report()),

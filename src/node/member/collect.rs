@@ -21,7 +21,7 @@ const SCAN_INTERVAL: Duration = Duration::from_mins(10);
 /// Scans periodically until shutdown.
 pub(super) async fn collect(
     shared: Arc<MemberContext>,
-    running: Arc<ActiveMember>,
+    active_member: Arc<ActiveMember>,
     shutdown: Shutdown,
 ) {
     loop {
@@ -32,16 +32,16 @@ pub(super) async fn collect(
         let Some(root) = shared
             .root
             .get()
-            .filter(|_| running.leads() == Leads::Itself)
+            .filter(|_| active_member.leadership() == Leads::Itself)
         else {
             continue;
         };
-        let (graveyard, state) = (
+        let (collector, state) = (
             Graveyard::of(root.path()),
-            running.raft.state().borrow().clone(),
+            active_member.raft.state().borrow().clone(),
         );
-        let swept = tokio::task::spawn_blocking(move || sweep(&graveyard, &state));
-        match swept.await {
+        let scan = tokio::task::spawn_blocking(move || sweep(&collector, &state));
+        match scan.await {
             Ok(Ok(collected)) => shared.collected.increment(collected),
             Ok(Err(error)) => tracing::warn!(%error, "failed to clean up unused node directories"),
             Err(error) => tracing::warn!(%error, "failed to clean up unused node directories"),
@@ -50,19 +50,19 @@ pub(super) async fn collect(
 }
 
 /// Runs one blocking scan. Returns the number of deleted directories.
-fn sweep(graveyard: &Graveyard, state: &State) -> io::Result<u64> {
+fn sweep(collector: &Graveyard, state: &State) -> io::Result<u64> {
     let mut collected = 0;
-    for step in look(state, &graveyard.look()?) {
+    for step in look(state, &collector.look()?) {
         match step {
-            Step::Mark(directory) => graveyard.mark(&directory)?,
-            Step::Unmark(directory) => graveyard.unmark(&directory)?,
+            Step::Mark(directory) => collector.mark(&directory)?,
+            Step::Unmark(directory) => collector.unmark(&directory)?,
             Step::Check(directory) => {
-                let is_gone = |ident: &Ident| is_removed(state, ident.cluster, ident.node);
-                if graveyard.collect(&directory, is_gone)? {
+                let is_obsolete = |ident: &Ident| is_removed(state, ident.cluster, ident.node);
+                if collector.collect(&directory, is_obsolete)? {
                     tracing::info!(directory, "deleted the directory of a removed member");
                     collected += 1;
                 } else {
-                    graveyard.mark(&directory)?;
+                    collector.mark(&directory)?;
                 }
             }
         }
@@ -84,9 +84,11 @@ mod tests {
     #[test]
     fn what_a_removed_member_has_left_goes_after_a_day_and_the_youngest_stay() {
         let mut state = cluster(3);
-        let gone = NodeId(3);
-        state.apply(&state.plan_fail_over(gone).unwrap()).unwrap();
-        state.apply(&Command::RemoveMember(gone)).unwrap();
+        let removed = NodeId(3);
+        state
+            .apply(&state.plan_fail_over(removed).unwrap())
+            .unwrap();
+        state.apply(&Command::RemoveMember(removed)).unwrap();
         let root = tempfile::tempdir().unwrap();
         let nodes = root.path().join("nodes");
         for (name, node) in [("node-1", 1), ("node-3", 3)] {
@@ -95,21 +97,25 @@ mod tests {
             let mut disk = RocksDisk::open_now(&directory.log()).unwrap();
             Driver::join(&mut disk, state.cluster(), NodeId(node)).unwrap();
         }
-        let graveyard = Graveyard::of(root.path());
-        assert_eq!(sweep(&graveyard, &state).unwrap(), 0);
+        let collector = Graveyard::of(root.path());
+        assert_eq!(sweep(&collector, &state).unwrap(), 0);
         let mark = nodes.join("node-3/UNUSED-SINCE");
         assert!(mark.exists() && !nodes.join("node-1/UNUSED-SINCE").exists());
         std::fs::write(&mark, "1000\n").unwrap();
-        assert_eq!(sweep(&graveyard, &state).unwrap(), 0, "it is the last one");
+        assert_eq!(
+            sweep(&collector, &state).unwrap(),
+            0,
+            "the newest unused directories are kept"
+        );
         for n in 0..KEPT_DIRECTORIES {
             std::fs::create_dir_all(nodes.join(format!("new-{n}"))).unwrap();
         }
         assert_eq!(
-            sweep(&graveyard, &state).unwrap(),
+            sweep(&collector, &state).unwrap(),
             0,
-            "those are not marked"
+            "the new directories are not marked yet"
         );
-        assert_eq!(sweep(&graveyard, &state).unwrap(), 1);
+        assert_eq!(sweep(&collector, &state).unwrap(), 1);
         assert!(!nodes.join("node-3").exists() && nodes.join("node-1").exists());
     }
 }

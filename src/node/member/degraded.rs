@@ -39,34 +39,34 @@ const PROBE_FILE: &str = "PROBE";
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum DegradedOutcome {
     /// The process stops.
-    Stops,
+    Stop,
     /// The Raft log should be reopened.
-    Reopens,
+    Reopen,
 }
 
 /// Stops the process once other members own this node's partitions. Returns earlier if the disk at `path` recovers, or
 /// on shutdown. Cancel-safe.
 pub(super) async fn run_degraded(
     shared: &MemberContext,
-    running: &ActiveMember,
+    active_member: &ActiveMember,
     path: &Path,
 ) -> DegradedOutcome {
     let clock = Clock::start();
-    let outliving = Outliving::new(clock.now());
-    let ends = async {
-        let known = running.raft.state().borrow().clone();
+    let degraded = Outliving::new(clock.now());
+    let monitor = async {
+        let last_state = active_member.raft.state().borrow().clone();
         // The probe stays pending across iterations: a disk may hang for minutes, and other members may take over
         // meanwhile.
         let mut probe: Option<BoxFuture<'_, bool>> = None;
         loop {
-            let is_relieved = is_relieved(shared, &known, running.ident.node).await;
-            match outliving.next(clock.now(), is_relieved) {
-                Next::Stops => return DegradedOutcome::Stops,
+            let is_taken_over = is_taken_over(shared, &last_state, active_member.ident.node).await;
+            match degraded.next(clock.now(), is_taken_over) {
+                Next::Stops => return DegradedOutcome::Stop,
                 Next::Probes => {
                     let pending =
                         probe.get_or_insert_with(|| is_disk_healthy(path.to_owned()).boxed());
                     match timeout(CHECK_INTERVAL, pending).await {
-                        Ok(true) => return DegradedOutcome::Reopens,
+                        Ok(true) => return DegradedOutcome::Reopen,
                         Ok(false) => probe = None,
                         Err(_) => {}
                     }
@@ -76,31 +76,31 @@ pub(super) async fn run_degraded(
             tokio::time::sleep(CHECK_INTERVAL).await;
         }
     };
-    let ended = tokio::select! {
-        ended = ends => ended,
-        () = shared.shutdown.begun() => return DegradedOutcome::Stops,
+    let outcome = tokio::select! {
+        outcome = monitor => outcome,
+        () = shared.shutdown.begun() => return DegradedOutcome::Stop,
     };
-    match ended {
-        DegradedOutcome::Stops => {
+    match outcome {
+        DegradedOutcome::Stop => {
             tracing::error!(
                 target: LOG_TARGET,
                 "stopping after a raft log failure: other members have taken over this node's partitions"
             );
             shared.shutdown.begin();
         }
-        DegradedOutcome::Reopens => {
+        DegradedOutcome::Reopen => {
             tracing::warn!(target: LOG_TARGET, "no member took over and the disk is healthy: reopening the raft log")
         }
     }
-    ended
+    outcome
 }
 
 /// Whether another node's topology shows that this node's partitions were taken over.
-async fn is_relieved(shared: &MemberContext, known: &State, own: NodeId) -> bool {
-    let others = shared.seeds_and_members(known);
-    let queries = others.iter().map(|other| shown(other, FETCH_STATE_TIMEOUT));
+async fn is_taken_over(shared: &MemberContext, last_state: &State, node: NodeId) -> bool {
+    let peers = shared.seeds_and_members(last_state);
+    let queries = peers.iter().map(|other| shown(other, FETCH_STATE_TIMEOUT));
     let states = futures_util::future::join_all(queries).await;
-    ending::is_relieved(known, own, states.iter().flatten())
+    ending::is_relieved(last_state, node, states.iter().flatten())
 }
 
 /// Whether a write and fsync in the directory `path` succeed. The probe can hang indefinitely, so it runs on a detached

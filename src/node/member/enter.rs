@@ -20,24 +20,24 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 ///
 /// # Errors
 /// The last refusal, if no node committed the command.
-pub(super) async fn enter(
+pub(super) async fn submit_command(
     shared: &MemberContext,
     cluster: ClusterId,
     command: &Command,
     mut targets: Vec<Target>,
 ) -> Result<Option<Entered>, Obstacle> {
-    let mut refused = None;
+    let mut last_refusal = None;
     let request = EnterRequest {
         cluster: to_wire(cluster.0),
         // Only the leader knows whether the cluster supports a newer command version.
         command: command.clone().for_version(UNFINALIZED_VERSION).encode(),
         cluster_name: shared
-            .own
+            .joiner
             .cluster_name
             .as_deref()
             .unwrap_or_default()
             .to_owned(),
-        votes_last: shared.own.votes_last,
+        votes_last: shared.joiner.votes_last,
     };
     fastrand::shuffle(&mut targets);
     // Allow one redirect per target.
@@ -53,18 +53,18 @@ pub(super) async fn enter(
         };
         match reply.outcome {
             Some(Reply::Entered(entered)) => return Ok(Some(entered)),
-            Some(Reply::Refused(why)) => {
-                let why = format!("rejected by {target}: {why}");
-                refused = Some(Obstacle::new(Kind::of_label(&reply.kind), why));
+            Some(Reply::Refused(reason)) => {
+                let reason = format!("rejected by {target}: {reason}");
+                last_refusal = Some(Obstacle::new(Kind::of_label(&reply.kind), reason));
             }
             Some(Reply::Redirect(redirect)) => {
                 search.follow(&redirect);
             }
-            Some(Reply::Unknown(why)) => {
-                tracing::debug!(%target, why, "outcome of membership request unknown")
+            Some(Reply::Unknown(reason)) => {
+                tracing::debug!(%target, why = reason, "outcome of membership request unknown")
             }
             None => tracing::debug!(%target, "unrecognized response to membership request"),
         }
     }
-    refused.map_or(Ok(None), Err)
+    last_refusal.map_or(Ok(None), Err)
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
-use super::enter::enter;
+use super::enter::submit_command;
 use super::{ActiveMember, MemberContext};
 use crate::clock::Clock;
 use crate::ids::as_millis;
@@ -47,7 +47,7 @@ impl Leaver {
             return;
         };
         let clock = Clock::start();
-        let is_member = shared.running().is_some();
+        let is_member = shared.active_member().is_some();
         let has_ended = shared.ended.lock().is_some();
         let grace_ms = as_millis(grace_period);
         let stopping = Stopping::begin(clock.now(), grace_ms, is_member, has_ended);
@@ -57,8 +57,8 @@ impl Leaver {
         shared.stage.send_replace(Stage::Leaves);
         let mut stage = shared.stage.subscribe();
         loop {
-            let (now, seen) = (clock.now(), *stage.borrow_and_update());
-            match stopping.next(now, seen) {
+            let (now, current_stage) = (clock.now(), *stage.borrow_and_update());
+            match stopping.next(now, current_stage) {
                 StopNext::Wait(until) => tokio::select! {
                     _ = stage.changed() => {}
                     () = sleep(Duration::from_millis(until.since(now))) => {}
@@ -69,11 +69,11 @@ impl Leaver {
                         "not enough time to transfer all entries before shutdown, the rest will be reloaded from \
                          the origin"
                     );
-                    shared.renewer.stops_soon();
+                    shared.renewer.report_stopping();
                 }
                 StopNext::HasLeft => {
-                    let took = Duration::from_millis(now.0);
-                    return tracing::info!(?took, "left the ring");
+                    let elapsed = Duration::from_millis(now.0);
+                    return tracing::info!(took = ?elapsed, "left the ring");
                 }
                 StopNext::GaveUp => {
                     return tracing::info!("stopping without leaving the ring");
@@ -90,7 +90,7 @@ impl Leaver {
 }
 
 /// Leaves the ring on request. Never returns, because the requester controls the shutdown.
-pub(super) async fn leave_on_request(shared: &MemberContext, running: &ActiveMember) {
+pub(super) async fn leave_on_request(shared: &MemberContext, active_member: &ActiveMember) {
     let stage = &shared.stage;
     let is_requested = stage
         .subscribe()
@@ -98,47 +98,48 @@ pub(super) async fn leave_on_request(shared: &MemberContext, running: &ActiveMem
         .await
         .is_ok();
     if is_requested {
-        stage.send_replace(leave(shared, running).await);
+        stage.send_replace(leave(shared, active_member).await);
     }
     std::future::pending().await
 }
 
 /// Hands this node's partitions to other members. Returns the final stage.
-async fn leave(shared: &MemberContext, running: &ActiveMember) -> Stage {
-    let ident = &running.ident;
+async fn leave(shared: &MemberContext, active_member: &ActiveMember) -> Stage {
+    let ident = &active_member.ident;
     let clock = Clock::start();
     let mut leaving = Leaving::new(ident.node, ident.incarnation, clock.now());
     loop {
-        let state = running.raft.state().borrow().clone();
-        let seen = Seen {
+        let state = active_member.raft.state().borrow().clone();
+        let snapshot = Seen {
             state: &state,
             settled: shared.renewer.settled(),
-            leads: running.leads(),
+            leads: active_member.leadership(),
         };
-        match leaving.next(clock.now(), &seen) {
-            Next::CommitHere => drop(running.admit(&leaving.command(), ident.node).await),
+        match leaving.next(clock.now(), &snapshot) {
+            Next::CommitHere => drop(active_member.admit(&leaving.command(), ident.node).await),
             Next::AskOthers => {
                 let targets = shared.seeds_and_members(&state);
                 let command = leaving.command();
-                if let Err(why) = enter(shared, ident.cluster, &command, targets).await {
-                    tracing::warn!(%why, "failed to announce that this node is leaving");
+                if let Err(reason) = submit_command(shared, ident.cluster, &command, targets).await
+                {
+                    tracing::warn!(why = %reason, "failed to announce that this node is leaving");
                 }
             }
             Next::Wait => {}
-            Next::HandOver => step_down(ident.node, &running.raft).await,
+            Next::HandOver => step_down(ident.node, &active_member.raft).await,
             Next::HasLeft => return Stage::HasLeft,
             Next::GiveUp(obstacle) => {
-                report(obstacle);
+                log_obstacle(obstacle);
                 return Stage::GaveUp;
             }
         }
-        let mut states = running.raft.state();
+        let mut states = active_member.raft.state();
         states.borrow_and_update();
-        let _either = timeout(Duration::from_millis(SAY_EVERY_MS), states.changed()).await;
+        let _timed_out = timeout(Duration::from_millis(SAY_EVERY_MS), states.changed()).await;
     }
 }
 
-fn report(obstacle: Obstacle) {
+fn log_obstacle(obstacle: Obstacle) {
     match obstacle {
         Obstacle::NobodyElse => {
             tracing::info!("no other member is up to take over this node's partitions")

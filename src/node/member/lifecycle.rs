@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::collect::collect;
 use super::degraded::{DegradedOutcome, run_degraded};
-use super::enter::enter;
+use super::enter::submit_command;
 use super::leave::leave_on_request;
 use super::open_log::LogOpener;
 use super::protect::protect;
@@ -20,7 +20,7 @@ use super::raft_metrics::{measure, observe};
 use super::renew::renew;
 use super::seeds::discover_peers;
 use super::superseded::{check_superseded, quarantine_log};
-use super::{ActiveMember, MemberContext, pause, reason_of, share, timelines};
+use super::{ActiveMember, MemberContext, pause, share, timelines, to_reason};
 use crate::clock::Clock;
 use crate::identity::protection::Agent;
 use crate::membership::Reason;
@@ -61,7 +61,7 @@ pub(in crate::node) struct Lifecycle {
     pub(in crate::node) voters: usize,
     pub(in crate::node) is_warm: bool,
     /// Whether the node transfers leadership before it stops.
-    pub(in crate::node) hands_over: bool,
+    pub(in crate::node) transfers_leadership: bool,
     /// The ECS agent for task protection; `None` outside ECS.
     pub(in crate::node) agent: Option<Agent>,
     pub(in crate::node) registry: Registry,
@@ -72,7 +72,7 @@ impl Lifecycle {
     /// Runs until shutdown, or until the control plane fails. A failure is reported but not fatal, because the node can
     /// still serve its cached values.
     pub(in crate::node) async fn run(self, listener: TcpListener) {
-        let listener = listener.into_std().map_err(reason_of);
+        let listener = listener.into_std().map_err(to_reason);
         loop {
             let result = match &listener {
                 Ok(listener) => self.run_memberships(listener).await,
@@ -83,19 +83,20 @@ impl Lifecycle {
             };
             tracing::error!(target: LOG_TARGET, error = %reason, "control plane ended");
             *self.shared.ended.lock() = Some(reason);
-            let outcome = match after(self.shared.running()) {
-                After::ServesOn(running) => {
+            let outcome = match after(self.shared.active_member()) {
+                After::ServesOn(active_member) => {
                     // Probe the node's own directory, since nodes that share the root may probe concurrently.
-                    let own = Directory::new(&self.path, &self.shared.own.name);
-                    let path = own.map_or_else(|_| self.path.clone(), |own| own.path());
-                    run_degraded(&self.shared, &running, &path).await
+                    let directory = Directory::new(&self.path, &self.shared.joiner.name);
+                    let path =
+                        directory.map_or_else(|_| self.path.clone(), |directory| directory.path());
+                    run_degraded(&self.shared, &active_member, &path).await
                 }
                 After::Stops => {
                     self.shutdown.begin();
-                    DegradedOutcome::Stops
+                    DegradedOutcome::Stop
                 }
             };
-            if outcome == DegradedOutcome::Stops {
+            if outcome == DegradedOutcome::Stop {
                 break;
             }
         }
@@ -104,8 +105,8 @@ impl Lifecycle {
     }
 
     async fn run_memberships(&self, listener: &std::net::TcpListener) -> Result<(), Reason> {
-        let root = Root::open(&self.path).map_err(reason_of)?;
-        let directory = Directory::new(&self.path, &self.shared.own.name).map_err(reason_of)?;
+        let root = Root::open(&self.path).map_err(to_reason)?;
+        let directory = Directory::new(&self.path, &self.shared.joiner.name).map_err(to_reason)?;
         let root = self.shared.root.get_or_init(|| root);
         let opener = LogOpener {
             shared: &self.shared,
@@ -118,18 +119,21 @@ impl Lifecycle {
                 return Ok(());
             };
             // After a Raft log failure, the old membership stays visible until this point.
-            if self.shared.running().is_some() {
-                self.shared.forget();
+            if self.shared.active_member().is_some() {
+                self.shared.clear_membership();
                 *self.shared.ended.lock() = None;
             }
             // The Raft port stays bound from one membership to the next.
-            let own = listener.try_clone().and_then(TcpListener::from_std);
-            match self.run_membership(driver, own.map_err(reason_of)?).await? {
+            let raft_listener = listener.try_clone().and_then(TcpListener::from_std);
+            match self
+                .run_membership(driver, raft_listener.map_err(to_reason)?)
+                .await?
+            {
                 Ended::Stopped => return Ok(()),
                 Ended::Failed(reason) => return Err(reason),
-                Ended::Sealed(fate) => {
-                    self.shared.obstacles.record((&fate).into());
-                    quarantine_log(root, &directory, fate)?;
+                Ended::Sealed(cause) => {
+                    self.shared.obstacles.record((&cause).into());
+                    quarantine_log(root, &directory, cause)?;
                 }
             }
         }
@@ -143,19 +147,19 @@ impl Lifecycle {
     ) -> Result<Ended, Reason> {
         let shared = &self.shared;
         // If other nodes keep running, the transport must stop after the Raft thread, which sends until it exits.
-        let network = if self.hands_over {
+        let network = if self.transfers_leadership {
             self.shutdown.apart()
         } else {
             self.shutdown.child()
         };
         let tasks = self.shutdown.child();
-        let (running, leader, transport) = self.start_raft(driver, listener, &network)?;
-        let (ident, raft) = (&running.ident, &running.raft);
+        let (member, leader, transport) = self.start_raft(driver, listener, &network)?;
+        let (ident, raft) = (&member.ident, &member.raft);
         tracing::info!(target: LOG_TARGET, node = %ident.node, cluster = %ident.cluster, "running as a cluster member");
         shared.me.set(ident.node);
         shared.renewer.begin(ident.node, ident.incarnation);
-        *shared.running.write() = Some(Arc::clone(&running));
-        observe(&self.registry, &running);
+        *shared.active_member.write() = Some(Arc::clone(&member));
+        observe(&self.registry, &member);
         let addresses = watch_addresses(raft.clone(), transport.clone(), tasks.clone());
         tasks.spawn_critical("peer address watcher", addresses);
         let publishing = publish_views(
@@ -166,37 +170,37 @@ impl Lifecycle {
         );
         tasks.spawn_critical("cluster state watcher", publishing);
         tasks.spawn_critical("leader", leader.run(tasks.clone()));
-        let enforcing = share::enforce(Arc::clone(shared), Arc::clone(&running), tasks.clone());
+        let enforcing = share::enforce(Arc::clone(shared), Arc::clone(&member), tasks.clone());
         tasks.spawn_critical("origin connection share manager", enforcing);
-        self.report_timelines(&running, &tasks);
-        let collecting = collect(Arc::clone(shared), Arc::clone(&running), tasks.clone());
+        self.report_timelines(&member, &tasks);
+        let collecting = collect(Arc::clone(shared), Arc::clone(&member), tasks.clone());
         tasks.spawn_critical("node directory cleanup", collecting);
         if let Some(agent) = self.agent.clone() {
             let registry = self.registry.clone();
-            let protecting = protect(agent, Arc::clone(&running), registry, tasks.clone());
+            let protecting = protect(agent, Arc::clone(&member), registry, tasks.clone());
             tasks.spawn_critical("ECS task protection", protecting);
         }
-        if let Ok(own) = Directory::new(&self.path, &shared.own.name) {
-            tasks.spawn(measure(self.registry.clone(), own.path(), tasks.clone()));
+        if let Ok(dir) = Directory::new(&self.path, &shared.joiner.name) {
+            tasks.spawn(measure(self.registry.clone(), dir.path(), tasks.clone()));
         }
         let mut end = raft.end();
         let ended = tokio::select! {
             () = self.shutdown.begun() => Ended::Stopped,
-            true = renew(Arc::clone(shared), Arc::clone(&running)) => {
+            true = renew(Arc::clone(shared), Arc::clone(&member)) => {
                 Ended::Sealed(Fate::Removed(ident.node))
             }
             end = async { end.wait_for(Option::is_some).await.map(|end| end.clone()) } => {
                 let end = end.ok().flatten();
                 Ended::Failed(end.map_or("the raft thread exited".into(), |end| end.to_string()))
             }
-            fate = self.announce(&running, &transport) => fate.into(),
-            () = Box::pin(leave_on_request(&self.shared, &running)) => Ended::Stopped,
+            cause = self.announce(&member, &transport) => cause.into(),
+            () = Box::pin(leave_on_request(&self.shared, &member)) => Ended::Stopped,
         };
         match ended {
             Ended::Failed(_) => {}
-            Ended::Stopped if self.hands_over => step_down(ident.node, raft).await,
+            Ended::Stopped if self.transfers_leadership => step_down(ident.node, raft).await,
             Ended::Stopped => {}
-            Ended::Sealed(_) => shared.forget(),
+            Ended::Sealed(_) => shared.clear_membership(),
         }
         raft.stop(STOP_TIMEOUT).await;
         tasks.finish(STOP_TIMEOUT).await;
@@ -204,10 +208,10 @@ impl Lifecycle {
         Ok(ended)
     }
 
-    fn report_timelines(&self, running: &Arc<ActiveMember>, tasks: &Shutdown) {
-        if let Some(known) = self.shared.timelines.clone() {
-            let (shared, running) = (Arc::clone(&self.shared), Arc::clone(running));
-            let reporting = timelines::run(known, shared, running, tasks.clone());
+    fn report_timelines(&self, active_member: &Arc<ActiveMember>, tasks: &Shutdown) {
+        if let Some(tracker) = self.shared.timelines.clone() {
+            let (shared, active_member) = (Arc::clone(&self.shared), Arc::clone(active_member));
+            let reporting = timelines::run(tracker, shared, active_member, tasks.clone());
             tasks.spawn_critical("database timeline reporter", reporting);
         }
     }
@@ -221,22 +225,22 @@ impl Lifecycle {
     ) -> Result<(Arc<ActiveMember>, Leader, Transport), Reason> {
         let ident = driver.ident().clone();
         let link = Arc::new(OnceLock::new());
-        let post = RaftLink::new(Arc::clone(&link));
-        let raft = thread::start(driver, &self.registry, post).map_err(reason_of)?;
-        let own = &self.shared.own;
+        let sender = RaftLink::new(Arc::clone(&link));
+        let raft = thread::start(driver, &self.registry, sender).map_err(to_reason)?;
+        let joiner = &self.shared.joiner;
         let inbox = raft.inbox();
         let parts = transport::Parts {
             cluster: ident.cluster,
             node: ident.node,
             from: Caller {
-                address: listener.local_addr().map_err(reason_of)?.ip(),
+                address: listener.local_addr().map_err(to_reason)?.ip(),
                 ..self.shared.from.clone()
             },
             gate: self.shared.gate.clone(),
             listener,
             address: Some(Address {
-                host: own.host.to_string(),
-                port: own.raft_port,
+                host: joiner.host.to_string(),
+                port: joiner.raft_port,
             }),
             inbox: Arc::new(move |envelope| {
                 if inbox.offer(envelope) {
@@ -256,52 +260,53 @@ impl Lifecycle {
         let settings = Settings::new(self.voters, self.is_warm);
         let (leader, handle) =
             Leader::new(ident.node, raft.clone(), self.clock, settings, discovery);
-        let running = Arc::new(ActiveMember {
+        let active_member = Arc::new(ActiveMember {
             ident,
             raft,
             leader: handle,
-            refused: Mutex::default(),
+            logged_refusals: Mutex::default(),
         });
-        Ok((running, leader, transport))
+        Ok((active_member, leader, transport))
     }
 
     /// Announces this node's restart and addresses. Returns only if its membership turns out to be obsolete.
-    async fn announce(&self, running: &ActiveMember, transport: &Transport) -> Fate {
-        let ident = &running.ident;
-        let own = Joiner {
+    async fn announce(&self, active_member: &ActiveMember, transport: &Transport) -> Fate {
+        let ident = &active_member.ident;
+        let joiner = Joiner {
             incarnation: ident.incarnation,
-            ..self.shared.own.clone()
+            ..self.shared.joiner.clone()
         };
         // The nonce in `joiner` is ignored: the member keeps the nonce of its directory.
-        let mut announcing = Announcing::new(ident.node, own);
-        let began = Instant::now();
+        let mut announcing = Announcing::new(ident.node, joiner);
+        let started_at = Instant::now();
         // A reason from before the join must not hide why the member is not up.
         let mut outdated = self.shared.obstacles.latest();
         loop {
-            let state = running.raft.state().borrow().clone();
-            let refused = match announcing.next(&state, running.leads()) {
+            let state = active_member.raft.state().borrow().clone();
+            let refusal = match announcing.next(&state, active_member.leadership()) {
                 Next::LookForPeers => {
-                    discover_peers(&self.shared, running, transport).await;
+                    discover_peers(&self.shared, active_member, transport).await;
                     None
                 }
                 Next::AskFate => {
-                    if let Some(fate) = check_superseded(&self.shared, ident).await {
-                        return fate;
+                    if let Some(cause) = check_superseded(&self.shared, ident).await {
+                        return cause;
                     }
                     None
                 }
                 Next::CommitHere => {
                     let command = announcing.command(&state);
-                    running.admit(&command, ident.node).await.err()
+                    active_member.admit(&command, ident.node).await.err()
                 }
                 Next::AskOthers => {
                     let targets = self.shared.seeds_and_members(&state);
                     let command = announcing.command(&state);
-                    let response = enter(&self.shared, ident.cluster, &command, targets).await;
+                    let response =
+                        submit_command(&self.shared, ident.cluster, &command, targets).await;
                     response.err()
                 }
                 Next::Pause => {
-                    pause_or_other_leader(running).await;
+                    pause_until_leader_change(active_member).await;
                     None
                 }
                 Next::Wait(ms) => {
@@ -309,41 +314,41 @@ impl Lifecycle {
                     None
                 }
             };
-            if let Some(obstacle) = refused {
+            if let Some(obstacle) = refusal {
                 announcing.refused();
                 outdated = None;
                 self.shared.obstacles.record(obstacle);
-            } else if began.elapsed() >= UP_TIMEOUT {
-                self.report_not_up(running, outdated.as_ref());
+            } else if started_at.elapsed() >= UP_TIMEOUT {
+                self.report_not_up(active_member, outdated.as_ref());
             }
         }
     }
 
     /// Reports that this member is not `up` yet, unless a reason other than `outdated` is already recorded.
-    fn report_not_up(&self, running: &ActiveMember, outdated: Option<&Reason>) {
-        let (shared, own) = (&self.shared, &self.shared.own);
+    fn report_not_up(&self, active_member: &ActiveMember, outdated: Option<&Reason>) {
+        let (shared, joiner) = (&self.shared, &self.shared.joiner);
         let latest = shared.obstacles.latest();
         let is_explained = latest.is_some() && latest.as_ref() != outdated;
         if !*shared.has_been_up.borrow() && !is_explained {
             let endpoint = Address {
-                host: own.host.to_string(),
-                port: own.raft_port,
+                host: joiner.host.to_string(),
+                port: joiner.raft_port,
             };
-            let knows_leader = running.leads() != Leads::Nobody;
+            let has_leader = active_member.leadership() != Leads::Nobody;
             shared
                 .obstacles
-                .record(Obstacle::of_silent_log(&endpoint.to_string(), knows_leader));
+                .record(Obstacle::of_silent_log(&endpoint.to_string(), has_leader));
         }
     }
 }
 
 /// Waits for a jittered retry interval, or until the leader changes.
-async fn pause_or_other_leader(running: &ActiveMember) {
-    let mut standing = running.raft.standing();
-    let leader = standing.borrow_and_update().role.leader;
-    let is_other = |standing: &Standing| standing.role.leader != leader;
+async fn pause_until_leader_change(active_member: &ActiveMember) {
+    let mut status = active_member.raft.standing();
+    let leader = status.borrow_and_update().role.leader;
+    let has_changed = |status: &Standing| status.role.leader != leader;
     tokio::select! {
         () = pause() => {}
-        _ = standing.wait_for(is_other) => {}
+        _ = status.wait_for(has_changed) => {}
     }
 }

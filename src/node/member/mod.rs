@@ -75,7 +75,7 @@ pub(super) use self::renew::Renewer;
 /// The state that the control plane's tasks and its service share.
 pub(in crate::node) struct MemberContext {
     /// This node's member properties, including its advertised host and ports.
-    pub(in crate::node) own: Joiner,
+    pub(in crate::node) joiner: Joiner,
     pub(in crate::node) own_address: OwnAddress,
     /// Node discovery. The leader uses `lists` to decide whether an unresponsive member may return.
     pub(in crate::node) discovery: Discovery,
@@ -98,7 +98,7 @@ pub(in crate::node) struct MemberContext {
     pub(in crate::node) views: watch::Sender<Arc<View>>,
     pub(in crate::node) root: OnceLock<Root>,
     /// The current membership, if any.
-    pub(in crate::node) running: RwLock<Option<Arc<ActiveMember>>>,
+    pub(in crate::node) active_member: RwLock<Option<Arc<ActiveMember>>>,
     /// Renews the node's lease.
     pub(in crate::node) renewer: Arc<Renewer>,
     /// The gauge that shows whether an operator has paused the ring.
@@ -123,20 +123,20 @@ pub(in crate::node) struct ActiveMember {
     /// Handle to this node's leader task.
     pub(in crate::node) leader: LeaderHandle,
     /// Recently rejected node names and reasons, oldest first. Limited to `proposals::MAX_LOGGED_REFUSALS`.
-    pub(in crate::node) refused: Mutex<VecDeque<(String, String)>>,
+    pub(in crate::node) logged_refusals: Mutex<VecDeque<(String, String)>>,
 }
 
 impl ActiveMember {
     /// Whether this member, another member or no member is the known leader.
-    fn leads(&self) -> Leads {
+    fn leadership(&self) -> Leads {
         self.raft.standing().borrow().role.into()
     }
 }
 
 impl MemberContext {
     /// The current membership, if any.
-    pub(in crate::node) fn running(&self) -> Option<Arc<ActiveMember>> {
-        self.running.read().clone()
+    pub(in crate::node) fn active_member(&self) -> Option<Arc<ActiveMember>> {
+        self.active_member.read().clone()
     }
 
     /// Whether the origin is unreachable.
@@ -146,8 +146,8 @@ impl MemberContext {
     }
 
     /// Clears this node's membership: its ID, lease and topology.
-    pub(in crate::node) fn forget(&self) {
-        *self.running.write() = None;
+    pub(in crate::node) fn clear_membership(&self) {
+        *self.active_member.write() = None;
         self.renewer.end();
         if let Some(origin) = &self.origin {
             origin.limit_connections(Some(0), 0);
@@ -159,26 +159,26 @@ impl MemberContext {
     }
 
     /// The known addresses of the seeds, excluding this node.
-    pub(in crate::node) fn others(&self) -> Vec<Target> {
-        let places = self.discovery.places().into_iter();
-        let others = places.filter(|endpoint| !self.is_own(endpoint));
+    pub(in crate::node) fn other_seeds(&self) -> Vec<Target> {
+        let endpoints = self.discovery.places().into_iter();
+        let others = endpoints.filter(|endpoint| !self.is_local_address(endpoint));
         others
             .map(|endpoint| Target::at(endpoint, &self.from))
             .collect()
     }
 
     /// Whether `endpoint` is this node's advertised address, as written or as resolved.
-    pub(in crate::node) fn is_own(&self, endpoint: &NodeAddress) -> bool {
+    pub(in crate::node) fn is_local_address(&self, endpoint: &NodeAddress) -> bool {
         self.own_address.matches(endpoint)
     }
 
     /// The addresses of the seeds and of the members in `state`, excluding this node.
     pub(in crate::node) fn seeds_and_members(&self, state: &State) -> Vec<Target> {
-        let mut targets = self.others();
+        let mut targets = self.other_seeds();
         let members = state
             .members()
-            .filter(|member| member.name != self.own.name);
-        for target in members.map(|member| self.target_of(member)) {
+            .filter(|member| member.name != self.joiner.name);
+        for target in members.map(|member| self.target_for(member)) {
             if !targets.contains(&target) {
                 targets.push(target);
             }
@@ -187,7 +187,7 @@ impl MemberContext {
     }
 
     /// The gRPC target for a member's recorded address.
-    pub(in crate::node) fn target_of(&self, member: &MemberRecord) -> Target {
+    pub(in crate::node) fn target_for(&self, member: &MemberRecord) -> Target {
         Target::of(&member.member(), &self.from)
     }
 }
@@ -207,6 +207,6 @@ async fn pause() {
 }
 
 /// Converts an error to a displayable reason.
-fn reason_of(error: impl std::fmt::Display) -> Reason {
+fn to_reason(error: impl std::fmt::Display) -> Reason {
     error.to_string()
 }

@@ -42,19 +42,23 @@ impl Obstacles {
     }
 
     /// Records a problem, and logs it if it is new.
-    pub(in crate::node) fn record(&self, Obstacle { kind, why }: Obstacle) {
+    pub(in crate::node) fn record(&self, Obstacle { kind, why: reason }: Obstacle) {
         for (other, gauge) in &self.gauges {
             gauge.set(f64::from(u8::from(*other == kind)));
         }
         let mut history = self.history.lock();
-        if !history.logged.contains(&why) {
-            tracing::warn!(reason = kind.label(), why, "not admitted to the cluster");
+        if !history.logged.contains(&reason) {
+            tracing::warn!(
+                reason = kind.label(),
+                why = reason,
+                "not admitted to the cluster"
+            );
             if history.logged.len() == MAX_LOGGED {
                 history.logged.pop_front();
             }
-            history.logged.push_back(why.clone());
+            history.logged.push_back(reason.clone());
         }
-        history.latest = Some(why);
+        history.latest = Some(reason);
     }
 
     /// Clears all recorded problems.

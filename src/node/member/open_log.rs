@@ -7,11 +7,11 @@
 //! link(2).
 
 use super::bootstrap::Outcome;
-use super::enter::enter;
+use super::enter::submit_command;
 use super::seeds::{candidate, query_seeds};
 use super::split::cluster_to_join;
 use super::superseded::{check_before_start, quarantine_log};
-use super::{MemberContext, pause, reason_of};
+use super::{MemberContext, pause, to_reason};
 use crate::config::NodeAddress;
 use crate::ids::{ClusterId, NodeId};
 use crate::membership::joining::Beginning;
@@ -49,41 +49,41 @@ impl LogOpener<'_> {
     pub(super) async fn open(&self) -> Result<Option<Driver<RocksDisk>>, Reason> {
         let shutdown = &self.shared.shutdown;
         loop {
-            self.directory.create().map_err(reason_of)?;
-            let Some(found) = self.inspect().await? else {
+            self.directory.create().map_err(to_reason)?;
+            let Some(contents) = self.inspect().await? else {
                 return Ok(None);
             };
-            match opening::open(found, &self.shared.own, &self.directory.path()) {
+            match opening::open(contents, &self.shared.joiner, &self.directory.path()) {
                 Opening::Begin => {
                     let disk = RocksDisk::open(&self.directory.log(), shutdown).await;
-                    let keeps = tokio::select! {
-                        result = self.begin(disk.map_err(reason_of)?) => result?,
+                    let keep_log = tokio::select! {
+                        result = self.initialize(disk.map_err(to_reason)?) => result?,
                         () = shutdown.begun() => return Ok(None),
                     };
-                    if !keeps {
-                        self.directory.discard().map_err(reason_of)?;
+                    if !keep_log {
+                        self.directory.discard().map_err(to_reason)?;
                     }
                 }
                 Opening::SetAside(reason) => {
-                    self.directory.set_aside(&reason).map_err(reason_of)?;
+                    self.directory.set_aside(&reason).map_err(to_reason)?;
                 }
                 Opening::Refuse(obstacle) => {
                     self.shared.obstacles.record(obstacle.clone());
                     return Err(obstacle.why);
                 }
                 Opening::AskFate(driver) => {
-                    let own = driver.own_log().map_err(reason_of)?;
-                    let fate = tokio::select! {
-                        fate = check_before_start(self.shared, &own, driver.state()) => fate,
+                    let log = driver.own_log().map_err(to_reason)?;
+                    let cause = tokio::select! {
+                        cause = check_before_start(self.shared, &log, driver.state()) => cause,
                         () = shutdown.begun() => return Ok(None),
                     };
-                    let Some(fate) = fate else {
-                        self.name_founder(&own);
+                    let Some(cause) = cause else {
+                        self.record_sole_voter(&log);
                         return Ok(Some(driver));
                     };
                     drop(driver);
-                    self.shared.obstacles.record((&fate).into());
-                    quarantine_log(self.root, self.directory, fate)?;
+                    self.shared.obstacles.record((&cause).into());
+                    quarantine_log(self.root, self.directory, cause)?;
                 }
             }
         }
@@ -118,23 +118,23 @@ impl LogOpener<'_> {
     }
 
     /// Bootstraps or joins a cluster on an empty disk. Returns whether to keep the new Raft log.
-    async fn begin(&self, mut disk: RocksDisk) -> Result<bool, Reason> {
-        let nonce = self.directory.nonce().map_err(reason_of)?;
-        let own = Joiner {
+    async fn initialize(&self, mut disk: RocksDisk) -> Result<bool, Reason> {
+        let nonce = self.directory.nonce().map_err(to_reason)?;
+        let joiner = Joiner {
             nonce,
-            ..self.shared.own.clone()
+            ..self.shared.joiner.clone()
         };
         self.shared.discovery.settled().await;
         loop {
             if let Some(bootstrap) = &self.shared.bootstrap {
                 let outcome = bootstrap.wait(self.shared, self.root, self.directory);
                 if outcome.await? == Outcome::Create {
-                    return bootstrap_cluster(self.root, &mut disk, own);
+                    return bootstrap_cluster(self.root, &mut disk, joiner);
                 }
             }
-            let latched = self.root.cluster().map_err(reason_of)?;
-            let (seeds, other_name) = query_seeds(self.shared).await;
-            let latched = match cluster_to_join(self.shared, latched, &seeds).await {
+            let stored_cluster = self.root.cluster().map_err(to_reason)?;
+            let (seeds, name_mismatch) = query_seeds(self.shared).await;
+            let cluster = match cluster_to_join(self.shared, stored_cluster, &seeds).await {
                 // The cluster has stopped responding. Retry, because the rules below could create a second cluster.
                 Ok(None) if self.shared.bootstrap.is_some() => {
                     pause().await;
@@ -149,21 +149,23 @@ impl LogOpener<'_> {
             };
             let others = self.targets();
             let addresses: Vec<_> = others.iter().map(ToString::to_string).collect();
-            let obstacle = match joining::begin(latched, &seeds, &candidate(self.shared, self.root))
+            let obstacle = match joining::begin(cluster, &seeds, &candidate(self.shared, self.root))
             {
                 // A seed with a different cluster name indicates a misconfiguration, so do not bootstrap.
-                Beginning::Found if other_name.is_some() => Obstacle::before_founding(
+                Beginning::Found if name_mismatch.is_some() => Obstacle::before_founding(
                     "cluster not bootstrapped".into(),
                     &addresses,
                     seeds.len(),
                 ),
-                Beginning::Found => return bootstrap_cluster(self.root, &mut disk, own),
-                Beginning::Wait(why) => Obstacle::before_founding(why, &addresses, seeds.len()),
+                Beginning::Found => return bootstrap_cluster(self.root, &mut disk, joiner),
+                Beginning::Wait(reason) => {
+                    Obstacle::before_founding(reason, &addresses, seeds.len())
+                }
                 Beginning::Enter(cluster) => {
-                    let (join, targets) = (Command::Join(own.clone()), others);
-                    match enter(self.shared, cluster, &join, targets).await {
+                    let (join, targets) = (Command::Join(joiner.clone()), others);
+                    match submit_command(self.shared, cluster, &join, targets).await {
                         Ok(Some(entered)) => {
-                            begin_log(self.root, &mut disk, &entered)?;
+                            initialize_log(self.root, &mut disk, &entered)?;
                             return Ok(true);
                         }
                         Ok(None) => Obstacle::before_entering(cluster, &addresses, seeds.len()),
@@ -173,7 +175,9 @@ impl LogOpener<'_> {
                     }
                 }
             };
-            self.shared.obstacles.record(other_name.unwrap_or(obstacle));
+            self.shared
+                .obstacles
+                .record(name_mismatch.unwrap_or(obstacle));
             pause().await;
         }
     }
@@ -181,7 +185,7 @@ impl LogOpener<'_> {
     /// Returns the seeds and the recorded address of the sole voter. That voter may not be a seed: an ECS task that
     /// recovered the cluster belongs to no service.
     fn targets(&self) -> Vec<Target> {
-        let mut targets = self.shared.others();
+        let mut targets = self.shared.other_seeds();
         let founder = self.root.founder().ok().flatten();
         let founder = founder.and_then(|founder| Target::parse(&founder, &self.shared.from));
         targets.extend(founder.filter(|founder| !targets.contains(founder)));
@@ -189,55 +193,55 @@ impl LogOpener<'_> {
     }
 
     /// If this node is the sole voter, records its address in the data directory so that others can join.
-    fn name_founder(&self, log: &OwnLog) {
+    fn record_sole_voter(&self, log: &OwnLog) {
         if !log.is_alone {
             return;
         }
-        let own = NodeAddress {
-            host: self.shared.own.host.to_string(),
-            port: self.shared.own.grpc_port,
+        let address = NodeAddress {
+            host: self.shared.joiner.host.to_string(),
+            port: self.shared.joiner.grpc_port,
         };
         // Best effort: nodes that have this node as a seed do not need the record.
-        if let Err(error) = self.root.name_founder(&own.to_string()) {
+        if let Err(error) = self.root.name_founder(&address.to_string()) {
             tracing::warn!(target: LOG_TARGET, %error, "failed to record the address of the only voter");
         }
     }
 }
 
 /// Bootstraps a cluster on `disk` and publishes it. Returns false if another node won the race.
-fn bootstrap_cluster(root: &Root, disk: &mut RocksDisk, own: Joiner) -> Result<bool, Reason> {
+fn bootstrap_cluster(root: &Root, disk: &mut RocksDisk, joiner: Joiner) -> Result<bool, Reason> {
     let cluster = ClusterId(uuid::Uuid::new_v4().as_u128());
     let founding = Founding {
         cluster,
         supersedes: Vec::new(),
-        settings: own.settings.clone(),
-        first: own,
+        settings: joiner.settings.clone(),
+        first: joiner,
     };
-    founding.check().map_err(reason_of)?;
+    founding.check().map_err(to_reason)?;
     let state = State::found(founding);
     let founder = state.members().next().map_or(NodeId(1), |member| member.id);
-    Driver::found(disk, cluster, founder, &state).map_err(reason_of)?;
-    let latched = publish(root, cluster)?;
-    let keeps = founding::keeps(cluster, latched);
-    if keeps {
+    Driver::found(disk, cluster, founder, &state).map_err(to_reason)?;
+    let stored_cluster = publish(root, cluster)?;
+    let keep_log = founding::keeps(cluster, stored_cluster);
+    if keep_log {
         tracing::info!(target: LOG_TARGET, %cluster, "cluster bootstrapped")
     } else {
-        tracing::info!(target: LOG_TARGET, cluster = %latched, "cluster already bootstrapped by another node")
+        tracing::info!(target: LOG_TARGET, cluster = %stored_cluster, "cluster already bootstrapped by another node")
     }
-    Ok(keeps)
+    Ok(keep_log)
 }
 
 /// Initializes the Raft log after a successful join request.
-fn begin_log(root: &Root, disk: &mut RocksDisk, entered: &Entered) -> Result<(), Reason> {
+fn initialize_log(root: &Root, disk: &mut RocksDisk, entered: &Entered) -> Result<(), Reason> {
     let cluster = from_wire(&entered.cluster).map(ClusterId);
     let cluster = cluster.ok_or("the leader's response contains no cluster id")?;
     joining::may_begin_in(cluster, publish(root, cluster)?)?;
-    Driver::join(disk, cluster, NodeId(entered.node)).map_err(reason_of)
+    Driver::join(disk, cluster, NodeId(entered.node)).map_err(to_reason)
 }
 
 /// Assigns the data directory to `cluster` unless it is already assigned. Returns the directory's cluster.
 fn publish(root: &Root, cluster: ClusterId) -> Result<ClusterId, Reason> {
-    let published = root.publish(cluster).map_err(reason_of)?;
+    let published = root.publish(cluster).map_err(to_reason)?;
     Ok(match published {
         Published::Won => cluster,
         Published::Lost(other) => other,

@@ -25,7 +25,7 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Clone)]
 pub(in crate::node) struct OwnAddress {
     advertised: NodeAddress,
-    bound: IpAddr,
+    bind_address: IpAddr,
     resolution: Arc<Mutex<Resolution>>,
 }
 
@@ -38,16 +38,20 @@ struct Resolution {
 
 impl OwnAddress {
     /// If `joiner` advertises a hostname, resolves it periodically until shutdown. The node listens on `bind_address`.
-    pub(in crate::node) fn start(own: &Joiner, bound: IpAddr, shutdown: &Shutdown) -> Self {
+    pub(in crate::node) fn start(
+        joiner: &Joiner,
+        bind_address: IpAddr,
+        shutdown: &Shutdown,
+    ) -> Self {
         let address = Self {
             advertised: NodeAddress {
-                host: own.host.to_string(),
-                port: own.grpc_port,
+                host: joiner.host.to_string(),
+                port: joiner.grpc_port,
             },
-            bound,
+            bind_address,
             resolution: Arc::default(),
         };
-        if own.host.parse::<IpAddr>().is_err() {
+        if joiner.host.parse::<IpAddr>().is_err() {
             let (address, stop) = (address.clone(), shutdown.clone());
             shutdown.spawn_critical("advertised name resolver", async move {
                 tokio::select! {
@@ -76,7 +80,7 @@ impl OwnAddress {
         loop {
             let lookup = timeout(LOOKUP_TIMEOUT, resolve(&self.advertised.host, 0)).await;
             self.record(match lookup {
-                Ok(Ok(found)) => Ok(found.iter().map(SocketAddr::ip).collect()),
+                Ok(Ok(addresses)) => Ok(addresses.iter().map(SocketAddr::ip).collect()),
                 Ok(Err(error)) => Err(error.to_string()),
                 Err(_) => Err(format!("no response within {LOOKUP_TIMEOUT:?}")),
             });
@@ -91,29 +95,31 @@ impl OwnAddress {
     }
 
     fn record(&self, lookup: Result<Vec<IpAddr>, String>) {
-        let (name, bound) = (&self.advertised.host, self.bound);
-        let listens_on_loopback = bound.is_loopback() || bound.is_unspecified();
+        let (name, bind_address) = (&self.advertised.host, self.bind_address);
+        let listens_on_loopback = bind_address.is_loopback() || bind_address.is_unspecified();
         let problem = match &lookup {
             Err(error) => Some(format!(
                 "the advertised name {name} does not resolve on this machine: {error}"
             )),
-            Ok(found) if !listens_on_loopback && found.iter().all(IpAddr::is_loopback) => {
+            Ok(addresses) if !listens_on_loopback && addresses.iter().all(IpAddr::is_loopback) => {
                 Some(format!(
                     "the advertised name {name} resolves to loopback on this machine (see /etc/hosts), but the node \
-                     listens on {bound}, so local frontends and commands may not reach it: pass --host 0.0.0.0"
+                     listens on {bind_address}, so local frontends and commands may not reach it: pass --host 0.0.0.0"
                 ))
             }
-            Ok(found) if bound.is_loopback() && !found.iter().any(IpAddr::is_loopback) => {
+            Ok(addresses)
+                if bind_address.is_loopback() && !addresses.iter().any(IpAddr::is_loopback) =>
+            {
                 Some(format!(
-                    "the advertised name {name} is not a loopback address, but the node listens on {bound}, which \
-                     can neither reach other machines nor be reached from them: pass --host 0.0.0.0"
+                    "the advertised name {name} is not a loopback address, but the node listens on {bind_address}, \
+                     which can neither reach other machines nor be reached from them: pass --host 0.0.0.0"
                 ))
             }
             Ok(_) => None,
         };
         let mut resolution = self.resolution.lock();
-        if let Ok(found) = lookup {
-            resolution.addresses = found;
+        if let Ok(addresses) = lookup {
+            resolution.addresses = addresses;
         }
         if resolution.problem != problem {
             if let Some(problem) = &problem {
@@ -135,40 +141,40 @@ mod tests {
         NodeAddress { host, port }
     }
 
-    fn bound_to(bound: [u8; 4]) -> OwnAddress {
+    fn bound_to(bind_address: [u8; 4]) -> OwnAddress {
         OwnAddress {
             advertised: at("cache-1.test", 8001),
-            bound: bound.into(),
+            bind_address: bind_address.into(),
             resolution: Arc::default(),
         }
     }
 
     #[test]
     fn a_seed_matches_by_name_or_by_the_latest_address() {
-        let own = bound_to([0; 4]);
-        assert!(own.matches(&at("Cache-1.test.", 8001)));
-        assert!(!own.matches(&at("cache-1.test", 8002)));
-        own.record(Ok(vec![[10, 0, 0, 1].into()]));
-        own.record(Err("timed out".into()));
-        assert!(own.matches(&at("10.0.0.1", 8001)));
-        assert!(own.problem().unwrap().contains("does not resolve"));
-        own.record(Ok(vec![[10, 0, 0, 2].into()]));
-        assert!(own.matches(&at("10.0.0.2", 8001)) && !own.matches(&at("10.0.0.1", 8001)));
-        assert_eq!(own.problem(), None);
+        let address = bound_to([0; 4]);
+        assert!(address.matches(&at("Cache-1.test.", 8001)));
+        assert!(!address.matches(&at("cache-1.test", 8002)));
+        address.record(Ok(vec![[10, 0, 0, 1].into()]));
+        address.record(Err("timed out".into()));
+        assert!(address.matches(&at("10.0.0.1", 8001)));
+        assert!(address.problem().unwrap().contains("does not resolve"));
+        address.record(Ok(vec![[10, 0, 0, 2].into()]));
+        assert!(address.matches(&at("10.0.0.2", 8001)) && !address.matches(&at("10.0.0.1", 8001)));
+        assert_eq!(address.problem(), None);
     }
 
     #[test]
     fn loopback_on_only_one_side_is_a_problem() {
         let (loopback, private) = ([127, 0, 1, 1], [10, 0, 0, 1]);
-        for (bound, resolved, is_problem) in [
+        for (bind_address, resolved, is_problem) in [
             (private, loopback, true),
             (loopback, private, true),
             (loopback, loopback, false),
             ([0; 4], loopback, false),
         ] {
-            let own = bound_to(bound);
-            own.record(Ok(vec![resolved.into()]));
-            assert_eq!(own.problem().is_some(), is_problem);
+            let address = bound_to(bind_address);
+            address.record(Ok(vec![resolved.into()]));
+            assert_eq!(address.problem().is_some(), is_problem);
         }
     }
 }

@@ -37,9 +37,9 @@ impl ActiveMember {
         command: &Command,
         node: NodeId,
     ) -> Result<Reply, Obstacle> {
-        let leads = self.leads() == Leads::Itself;
+        let is_leader = self.leadership() == Leads::Itself;
         let state = self.raft.state().borrow().clone();
-        let command = &match admit(&state, command, leads) {
+        let command = &match admit(&state, command, is_leader) {
             Admission::Known => return Ok(self.entered(node)),
             Admission::Refused(refusal) => return Err(self.refuse(command, &refusal)),
             Admission::Propose(command) => command,
@@ -51,7 +51,7 @@ impl ActiveMember {
                 Err(refusal) => return Err(self.refuse(command, &refusal)),
             },
             Outcome::NotLeader(leader) => Reply::Redirect(self.redirect(leader)),
-            Outcome::Refused(why) => Reply::Unknown(why.into()),
+            Outcome::Refused(reason) => Reply::Unknown(reason.into()),
             Outcome::Unknown | Outcome::Done | Outcome::Readable(_) => Reply::Unknown(format!(
                 "the membership change was not committed within {REQUEST_TIMEOUT:?}"
             )),
@@ -60,16 +60,16 @@ impl ActiveMember {
 
     /// Converts a rejection to an obstacle. A rejected join or resume is logged once per node and reason.
     fn refuse(&self, command: &Command, refusal: &Refusal) -> Obstacle {
-        let why = refusal.to_string();
-        let obstacle = Obstacle::new(refusal.into(), why.clone());
+        let reason = refusal.to_string();
+        let obstacle = Obstacle::new(refusal.into(), reason.clone());
         let (name, host) = match command {
             Command::Join(node) | Command::Resume(Resume { node, .. }) => (&node.name, &node.host),
             _ => return obstacle,
         };
-        let refusal = (name.to_string(), why.clone());
-        let mut refused = self.refused.lock();
+        let refusal = (name.to_string(), reason.clone());
+        let mut refused = self.logged_refusals.lock();
         if !refused.contains(&refusal) {
-            tracing::warn!(%name, %host, why, "rejected a join or resume request");
+            tracing::warn!(%name, %host, why = reason, "rejected a join or resume request");
             if refused.len() == MAX_LOGGED_REFUSALS {
                 refused.pop_front();
             }
@@ -87,7 +87,7 @@ impl ActiveMember {
         match self.raft.read(REQUEST_TIMEOUT).await {
             Outcome::Readable(_) => Ok(None),
             Outcome::NotLeader(leader) => Ok(Some(self.redirect(leader))),
-            Outcome::Refused(why) => Err(Status::unavailable(why)),
+            Outcome::Refused(reason) => Err(Status::unavailable(reason)),
             Outcome::Unknown | Outcome::Done | Outcome::Applied { .. } => Err(Status::unavailable(
                 format!("no quorum within {REQUEST_TIMEOUT:?}"),
             )),
@@ -112,8 +112,8 @@ impl ActiveMember {
 /// The redirect to `leader`; empty if no leader is known.
 pub(in crate::node) fn redirect(leader: Option<&MemberRecord>) -> Redirect {
     let leader = leader.map(|leader| {
-        let anywhere = std::net::Ipv4Addr::UNSPECIFIED;
-        Target::new(&*leader.host, leader.grpc_port, anywhere).to_string()
+        let unspecified = std::net::Ipv4Addr::UNSPECIFIED;
+        Target::new(&*leader.host, leader.grpc_port, unspecified).to_string()
     });
     Redirect {
         leader: leader.unwrap_or_default(),

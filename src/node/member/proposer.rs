@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::enter::enter;
+use super::enter::submit_command;
 use super::{ActiveMember, MemberContext};
 use crate::membership::Reason;
 use crate::membership::leaving::Stage;
@@ -23,12 +23,12 @@ impl Proposer {
 
     /// The node's identity, while it is a member.
     pub(in crate::node) fn ident(&self) -> Option<Ident> {
-        Some(self.0.running()?.ident.clone())
+        Some(self.0.active_member()?.ident.clone())
     }
 
     /// The state that the node has applied, while it is a member.
     pub(in crate::node) fn state(&self) -> Option<Arc<State>> {
-        let states = self.0.running()?.raft.state();
+        let states = self.0.active_member()?.raft.state();
         let state = states.borrow().clone();
         Some(state)
     }
@@ -39,38 +39,41 @@ impl Proposer {
     /// # Errors
     /// The leader refused the command.
     pub(in crate::node) async fn propose(&self, command: &Command) -> Result<(), Reason> {
-        let Some(running) = self.0.running() else {
+        let Some(active_member) = self.0.active_member() else {
             return Ok(());
         };
-        let refusal = propose(&self.0, &running, command).await;
+        let refusal = propose(&self.0, &active_member, command).await;
         refusal.map_or(Ok(()), |refusal| Err(refusal.why))
     }
 
     /// Resolves once a graceful leave has been requested. Cancel-safe.
     pub(in crate::node) async fn leaving(&self) {
         let mut stage = self.0.stage.subscribe();
-        let _sender_is_ours = stage.wait_for(|stage| *stage != Stage::Stays).await;
+        let _never_closed = stage.wait_for(|stage| *stage != Stage::Stays).await;
     }
 }
 
 /// Makes one attempt to commit `command`, and returns the refusal if there is one.
 pub(super) async fn propose(
     shared: &MemberContext,
-    running: &ActiveMember,
+    active_member: &ActiveMember,
     command: &Command,
 ) -> Option<Obstacle> {
-    match running.leads() {
-        Leads::Itself => running.admit(command, running.ident.node).await.err(),
+    match active_member.leadership() {
+        Leads::Itself => active_member
+            .admit(command, active_member.ident.node)
+            .await
+            .err(),
         Leads::Nobody => None,
         Leads::Another => {
-            let state = running.raft.state().borrow().clone();
+            let state = active_member.raft.state().borrow().clone();
             // Contact only the leader if it is known: another member may be frozen, which would cost a full timeout.
-            let leader = running.raft.standing().borrow().role.leader;
+            let leader = active_member.raft.standing().borrow().role.leader;
             let targets = match leader.and_then(|leader| state.member(leader)) {
-                Some(leader) => vec![shared.target_of(leader)],
+                Some(leader) => vec![shared.target_for(leader)],
                 None => shared.seeds_and_members(&state),
             };
-            let response = enter(shared, running.ident.cluster, command, targets);
+            let response = submit_command(shared, active_member.ident.cluster, command, targets);
             response.await.err()
         }
     }

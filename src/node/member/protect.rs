@@ -55,7 +55,7 @@ impl Metrics {
 /// Protects the task whenever necessary, until shutdown.
 pub(super) async fn protect(
     agent: Agent,
-    running: Arc<ActiveMember>,
+    active_member: Arc<ActiveMember>,
     registry: Registry,
     shutdown: Shutdown,
 ) {
@@ -67,7 +67,7 @@ pub(super) async fn protect(
         failed: None,
     };
     tokio::select! {
-        () = protection.run(&running) => {}
+        () = protection.run(&active_member) => {}
         () = shutdown.begun() => {}
     }
     // The task is stopping, so protection no longer applies.
@@ -86,16 +86,16 @@ struct Protection {
 }
 
 impl Protection {
-    async fn run(&mut self, running: &ActiveMember) {
-        let mut states = running.raft.state();
-        let own = running.ident.node;
+    async fn run(&mut self, active_member: &ActiveMember) {
+        let mut states = active_member.raft.state();
+        let node = active_member.ident.node;
         loop {
-            let reason = hold(&states.borrow_and_update(), own);
-            let is_old = self
+            let reason = hold(&states.borrow_and_update(), node);
+            let is_overdue = self
                 .since
                 .is_some_and(|since| since.elapsed() >= MAX_PROTECTION);
             match reason {
-                Some(why) if !is_old => {
+                Some(cause) if !is_overdue => {
                     let interval = match self.failed {
                         None => RENEW_INTERVAL,
                         Some(_) => RETRY_INTERVAL,
@@ -104,17 +104,20 @@ impl Protection {
                         .last_request
                         .map(|last_request| last_request + interval);
                     if self.since.is_none() || due.is_none_or(|due| due <= Instant::now()) {
-                        self.update(Some(why)).await;
+                        self.update(Some(cause)).await;
                         continue;
                     }
                     // Only a state change can end the need for protection.
                     let _due = timeout_at(due.unwrap_or_else(Instant::now), states.changed()).await;
                 }
-                Some(why) => {
-                    tracing::warn!(why, "releasing ECS task protection: held for too long");
+                Some(cause) => {
+                    tracing::warn!(
+                        why = cause,
+                        "releasing ECS task protection: held for too long"
+                    );
                     self.update(None).await;
                     // Do not protect the task again until the cluster has been stable once.
-                    let stable = states.wait_for(|state| hold(state, own).is_none());
+                    let stable = states.wait_for(|state| hold(state, node).is_none());
                     let is_closed = stable.await.is_err();
                     if is_closed {
                         return std::future::pending().await;
@@ -122,9 +125,9 @@ impl Protection {
                 }
                 None => {
                     if self.since.is_some() {
-                        let delay = RELEASE_DELAY + STAGGER_DELAY * turn(&states.borrow(), own);
-                        let again = states.wait_for(|state| hold(state, own).is_some());
-                        if timeout(delay, again).await.is_err() {
+                        let delay = RELEASE_DELAY + STAGGER_DELAY * turn(&states.borrow(), node);
+                        let needed_again = states.wait_for(|state| hold(state, node).is_some());
+                        if timeout(delay, needed_again).await.is_err() {
                             self.update(None).await;
                         }
                         continue;
@@ -138,12 +141,12 @@ impl Protection {
     }
 
     /// Enables protection for the given reason, or releases it for `None`. Failures are logged and counted.
-    async fn update(&mut self, why: Option<&'static str>) {
+    async fn update(&mut self, cause: Option<&'static str>) {
         let was_held = self.since.is_some();
-        self.since = why.map(|_| self.since.unwrap_or_else(Instant::now));
-        let result = self.agent.protect(why.map(|_| EXPIRES_MINUTES)).await;
+        self.since = cause.map(|_| self.since.unwrap_or_else(Instant::now));
+        let result = self.agent.protect(cause.map(|_| EXPIRES_MINUTES)).await;
         self.last_request = Some(Instant::now());
-        self.metrics.held.set(if why.is_some() && result.is_ok() {
+        self.metrics.held.set(if cause.is_some() && result.is_ok() {
             1.0
         } else {
             0.0
@@ -152,9 +155,9 @@ impl Protection {
             Ok(()) => {
                 self.metrics.done.increment(1);
                 self.failed = None;
-                if was_held != why.is_some() {
+                if was_held != cause.is_some() {
                     tracing::info!(
-                        why = why.unwrap_or("no longer needed"),
+                        why = cause.unwrap_or("no longer needed"),
                         "ECS task protection changed"
                     );
                 }

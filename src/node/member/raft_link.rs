@@ -91,7 +91,7 @@ pub(super) async fn publish_views(
         let state = states.borrow_and_update().clone();
         // While earlier near-cache leases run, this node cannot get a lease. It stays unready, so frontends use the
         // standbys.
-        let is_held_back = !shared.renewer.earlier_leases_remaining().is_zero();
+        let is_delayed = !shared.renewer.earlier_leases_remaining().is_zero();
         shared.gate.set_named(state.cluster_name().is_some());
         shared.paused.set(f64::from(u8::from(state.is_paused())));
         if let Some(timelines) = &shared.timelines {
@@ -99,12 +99,12 @@ pub(super) async fn publish_views(
             // database.
             timelines.learn(&state);
             // A state that includes this incarnation includes everything committed before the restart.
-            let own = state.member(ident.node);
-            if !is_held_back && own.is_some_and(|own| own.incarnation >= ident.incarnation) {
+            let member = state.member(ident.node);
+            if !is_delayed && member.is_some_and(|member| member.incarnation >= ident.incarnation) {
                 timelines.release();
             }
         }
-        if !is_held_back
+        if !is_delayed
             && is_up(&state, ident.node, ident.incarnation)
             && !shared.has_been_up.send_replace(true)
         {
@@ -125,7 +125,7 @@ pub(super) async fn publish_views(
                 // The Raft thread has exited, so there are no further updates.
                 return shutdown.begun().await;
             },
-            () = shared.renewer.wait_for_earlier_leases(), if is_held_back => {}
+            () = shared.renewer.wait_for_earlier_leases(), if is_delayed => {}
             () = shutdown.begun() => return,
         }
     }

@@ -19,11 +19,11 @@ const MAX_SILENT_TICKS: u64 = 10;
 /// Interval between disk usage measurements, which are slow on a network file system.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Exports the metrics of `running` on each scrape until it is dropped.
-pub(super) fn observe(registry: &Registry, running: &Arc<ActiveMember>) {
+/// Exports the metrics of `active_member` on each scrape until it is dropped.
+pub(super) fn observe(registry: &Registry, active_member: &Arc<ActiveMember>) {
     let raft_gauges = RaftGauges {
         registry: registry.clone(),
-        running: Arc::downgrade(running),
+        active_member: Arc::downgrade(active_member),
         voters: registry.gauge("gcache_raft_voters", &[]),
         learners: registry.gauge("gcache_raft_learners", &[]),
         active: registry.gauge("gcache_raft_active_voters", &[]),
@@ -36,7 +36,7 @@ pub(super) fn observe(registry: &Registry, running: &Arc<ActiveMember>) {
 
 struct RaftGauges {
     registry: Registry,
-    running: Weak<ActiveMember>,
+    active_member: Weak<ActiveMember>,
     voters: Gauge,
     learners: Gauge,
     active: Gauge,
@@ -48,9 +48,9 @@ struct RaftGauges {
 
 impl RaftGauges {
     fn publish(&self) -> Option<()> {
-        let running = self.running.upgrade()?;
-        let standing = running.raft.standing().borrow().clone();
-        let state = running.raft.state().borrow().clone();
+        let active_member = self.active_member.upgrade()?;
+        let status = active_member.raft.standing().borrow().clone();
+        let state = active_member.raft.state().borrow().clone();
         let voters = &state.quorum().voters;
         self.voters.set(voters.len() as f64);
         self.learners.set(state.quorum().learners.len() as f64);
@@ -59,23 +59,23 @@ impl RaftGauges {
         self.largest_zone.set(largest.unwrap_or(0) as f64);
         let up = state.members().filter(|member| state.is_up(member.id));
         self.zones.set(count_by_zone(up).len() as f64);
-        let leads = standing.role.is_leader;
-        let active_peers = standing.progress.iter().filter(|peer| {
+        let is_leader = status.role.is_leader;
+        let active_peers = status.progress.iter().filter(|peer| {
             let silent = peer.silent_ticks.unwrap_or(u64::MAX);
             voters.contains(&peer.node)
-                && peer.node != running.ident.node
+                && peer.node != active_member.ident.node
                 && silent <= MAX_SILENT_TICKS
         });
-        let itself = usize::from(voters.contains(&running.ident.node));
-        let active = if leads {
-            active_peers.count() + itself
+        let local_voter = usize::from(voters.contains(&active_member.ident.node));
+        let active = if is_leader {
+            active_peers.count() + local_voter
         } else {
             0
         };
         self.active.set(active as f64);
         let mut lags = self.lags.lock();
         lags.values().for_each(|lag| lag.set(0.0));
-        for peer in standing.progress.iter().filter(|_| leads) {
+        for peer in status.progress.iter().filter(|_| is_leader) {
             let Some(member) = state.member(peer.node) else {
                 continue;
             };
@@ -83,7 +83,7 @@ impl RaftGauges {
                 let labels = [("peer", &*member.name)];
                 self.registry.gauge("gcache_raft_peer_lag_entries", &labels)
             });
-            lag.set(standing.commit.saturating_sub(peer.matched) as f64);
+            lag.set(status.commit.saturating_sub(peer.matched) as f64);
         }
         Some(())
     }
@@ -98,7 +98,7 @@ fn count_by_zone<'a>(members: impl Iterator<Item = &'a MemberRecord>) -> BTreeMa
 }
 
 /// Periodically measures the disk usage of the node's directory, until shutdown.
-pub(super) async fn measure(registry: Registry, folder: PathBuf, shutdown: Shutdown) {
+pub(super) async fn measure(registry: Registry, directory: PathBuf, shutdown: Shutdown) {
     let gauge = |kind| registry.gauge("gcache_raft_disk_bytes", &[("kind", kind)]);
     let gauges = ["log", "tables", "other"].map(gauge);
     let mut ticks = tokio::time::interval(MEASURE_INTERVAL);
@@ -107,25 +107,26 @@ pub(super) async fn measure(registry: Registry, folder: PathBuf, shutdown: Shutd
             _ = ticks.tick() => {}
             () = shutdown.begun() => return,
         }
-        let folder = folder.clone();
-        let measured = tokio::task::spawn_blocking(move || sizes(&folder)).await;
+        let directory = directory.clone();
+        let measured = tokio::task::spawn_blocking(move || sizes(&directory)).await;
         for (gauge, bytes) in gauges.iter().zip(measured.unwrap_or_default()) {
             gauge.set(bytes as f64);
         }
     }
 }
 
-/// Returns the bytes in RocksDB WAL files, SST files and other files under `folder`. Skips concurrently deleted files.
-fn sizes(folder: &Path) -> [u64; 3] {
+/// Returns the bytes in RocksDB WAL files, SST files and other files under `directory`. Skips concurrently deleted
+/// files.
+fn sizes(directory: &Path) -> [u64; 3] {
     let mut sizes = [0; 3];
-    for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
+    for entry in std::fs::read_dir(directory).into_iter().flatten().flatten() {
         let path = entry.path();
         let Ok(metadata) = entry.metadata() else {
             continue;
         };
         if metadata.is_dir() {
-            for (all, more) in sizes.iter_mut().zip(self::sizes(&path)) {
-                *all += more;
+            for (total, bytes) in sizes.iter_mut().zip(self::sizes(&path)) {
+                *total += bytes;
             }
             continue;
         }
@@ -145,12 +146,12 @@ mod tests {
 
     #[test]
     fn files_are_measured_by_kind_in_all_folders() {
-        let folder = tempfile::tempdir().unwrap();
-        std::fs::create_dir(folder.path().join("log")).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        std::fs::create_dir(directory.path().join("log")).unwrap();
         for (name, bytes) in [("log/000004.log", 5), ("log/000008.sst", 7), ("IDENT", 2)] {
-            std::fs::write(folder.path().join(name), vec![0; bytes]).unwrap();
+            std::fs::write(directory.path().join(name), vec![0; bytes]).unwrap();
         }
-        assert_eq!(sizes(folder.path()), [5, 7, 2]);
+        assert_eq!(sizes(directory.path()), [5, 7, 2]);
         assert_eq!(sizes(Path::new("/nowhere")), [0; 3]);
     }
 }

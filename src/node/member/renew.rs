@@ -107,7 +107,7 @@ impl Renewer {
 
     /// Waits for the first lease. Cancel-safe.
     pub(super) async fn first_lease(&self) {
-        self.node_lease.first().await;
+        self.node_lease.wait_for_first().await;
     }
 
     /// The latest known epoch that all members with a lease have applied.
@@ -117,7 +117,7 @@ impl Renewer {
     }
 
     /// The node's incarnation; 0 before it is a member.
-    pub(in crate::node) fn start(&self) -> Incarnation {
+    pub(in crate::node) fn incarnation(&self) -> Incarnation {
         let inner = self.inner.lock();
         let lease = inner.lease.as_ref();
         lease.map_or(Incarnation(0), Lease::incarnation)
@@ -162,16 +162,16 @@ impl Renewer {
 
     /// Records that the data plane has applied `epoch`. `since` is the epoch in which the node last acquired a
     /// partition.
-    pub(in crate::node) fn applied(&self, epoch: Epoch, since: Epoch) {
+    pub(in crate::node) fn record_applied(&self, epoch: Epoch, since: Epoch) {
         let mut inner = self.inner.lock();
         inner.applied = (epoch, since);
-        self.change(&mut inner, |lease| lease.applied(epoch, since));
+        self.update_lease(&mut inner, |lease| lease.applied(epoch, since));
         drop(inner);
         self.wakeup.notify_one();
     }
 
     /// Sets the report on this node's partition moves, preserving its `stops_soon` flag.
-    pub(in crate::node) fn reports(&self, mut moves: MoveReport) {
+    pub(in crate::node) fn report_moves(&self, mut moves: MoveReport) {
         self.report(|inner| {
             moves.stops_soon = inner.stops_soon;
             *inner = moves;
@@ -179,7 +179,7 @@ impl Renewer {
     }
 
     /// Reports that this node is about to stop, so the leader should not wait for its transfers.
-    pub(super) fn stops_soon(&self) {
+    pub(super) fn report_stopping(&self) {
         self.report(|inner| inner.stops_soon = true);
     }
 
@@ -187,32 +187,32 @@ impl Renewer {
         let mut inner = self.inner.lock();
         change(&mut inner.moves);
         let moves = inner.moves;
-        self.change(&mut inner, |lease| lease.reports(moves));
+        self.update_lease(&mut inner, |lease| lease.reports(moves));
         drop(inner);
         self.wakeup.notify_one();
     }
 
     /// Sets the report on this node's connections to the origin.
-    pub(in crate::node) fn connects(&self, connections: Connections) {
+    pub(in crate::node) fn report_connections(&self, connections: Connections) {
         let mut inner = self.inner.lock();
         inner.connections = connections;
-        self.change(&mut inner, |lease| lease.connects(connections));
+        self.update_lease(&mut inner, |lease| lease.connects(connections));
         drop(inner);
         self.wakeup.notify_one();
     }
 
-    fn granted(&self, grant: &Grant) {
+    fn record_grant(&self, grant: &Grant) {
         let now = self.clock.now();
-        self.change(&mut self.inner.lock(), |lease| lease.granted(grant, now));
+        self.update_lease(&mut self.inner.lock(), |lease| lease.granted(grant, now));
     }
 
     /// Triggers an immediate renewal, since a new leader has no reports from this node yet.
-    fn hurry(&self) {
-        self.change(&mut self.inner.lock(), Lease::hurry);
+    fn renew_now(&self) {
+        self.update_lease(&mut self.inner.lock(), Lease::hurry);
         self.wakeup.notify_one();
     }
 
-    fn change(&self, inner: &mut RenewalState, change: impl FnOnce(&mut Lease)) {
+    fn update_lease(&self, inner: &mut RenewalState, change: impl FnOnce(&mut Lease)) {
         if let Some(lease) = &mut inner.lease {
             change(lease);
             self.node_lease.set(lease.until(), lease.settled());
@@ -241,18 +241,18 @@ impl Renewer {
 
 /// Renews the lease until the node is removed or its Raft thread exits. Returns true if it was removed. Dropping the
 /// future aborts the renewals in flight, and the lease then expires.
-pub(super) async fn renew(shared: Arc<MemberContext>, running: Arc<ActiveMember>) -> bool {
+pub(super) async fn renew(shared: Arc<MemberContext>, active_member: Arc<ActiveMember>) -> bool {
     let renewer = &shared.renewer;
     let client = Arc::new(RenewalClient {
         client: KeptClient::default(),
         hint: Mutex::default(),
         removed: Notify::new(),
         shared: Arc::clone(&shared),
-        running,
+        active_member,
     });
     let mut in_flight = JoinSet::new();
-    let mut standing = client.running.raft.standing();
-    let mut leader = standing.borrow().role.leader;
+    let mut status = client.active_member.raft.standing();
+    let mut leader = status.borrow().role.leader;
     loop {
         // Creating a renewal marks it as sent, so create one only if it can be sent.
         let has_capacity = in_flight.len() < MAX_IN_FLIGHT;
@@ -269,18 +269,18 @@ pub(super) async fn renew(shared: Arc<MemberContext>, running: Arc<ActiveMember>
             () = tokio::time::sleep(pause) => {}
             () = renewer.wakeup.notified() => {}
             () = client.removed.notified() => return true,
-            changed = standing.changed() => {
+            changed = status.changed() => {
                 if changed.is_err() {
                     return false;
                 }
-                let now = standing.borrow_and_update().role.leader;
-                if now != leader && now.is_some() {
+                let new_leader = status.borrow_and_update().role.leader;
+                if new_leader != leader && new_leader.is_some() {
                     // The previous leader will not respond.
                     in_flight.abort_all();
                     *client.hint.lock() = None;
-                    renewer.hurry();
+                    renewer.renew_now();
                 }
-                leader = now;
+                leader = new_leader;
             }
         }
     }
@@ -289,7 +289,7 @@ pub(super) async fn renew(shared: Arc<MemberContext>, running: Arc<ActiveMember>
 /// State shared by in-flight renewals.
 struct RenewalClient {
     shared: Arc<MemberContext>,
-    running: Arc<ActiveMember>,
+    active_member: Arc<ActiveMember>,
     client: KeptClient,
     /// The presumed leader: the source of the last grant, or the target of a redirect.
     hint: Mutex<Option<Target>>,
@@ -300,7 +300,7 @@ impl RenewalClient {
     async fn send(self: Arc<Self>, renewal: Renewal) {
         let timeout = self.shared.renewer.timeout();
         let attempt = async {
-            if self.running.raft.standing().borrow().role.is_leader {
+            if self.active_member.raft.standing().borrow().role.is_leader {
                 self.renew_locally(renewal).await
             } else {
                 self.renew_remotely(renewal, timeout).await
@@ -321,27 +321,27 @@ impl RenewalClient {
 
     /// Extends the lease. After a lapse, the node serves its partitions again at once, so it must not still be backing
     /// off from a database that only it could not reach.
-    fn granted(&self, grant: &Grant) {
+    fn record_grant(&self, grant: &Grant) {
         let renewer = &self.shared.renewer;
         let had_lapsed = renewer.has_had_lease() && renewer.is_isolated();
         if had_lapsed && let Some(origin) = &self.shared.origin {
             origin.network_restored();
         }
-        renewer.granted(grant);
+        renewer.record_grant(grant);
     }
 
     /// Renews with the local leader task. Returns whether the lease was granted; `None` without a decision.
     async fn renew_locally(&self, renewal: Renewal) -> Option<bool> {
-        let leader: &LeaderHandle = &self.running.leader;
+        let leader: &LeaderHandle = &self.active_member.leader;
         match leader.renew(renewal).await {
             Answer::Granted(grant) => {
-                self.granted(&grant);
+                self.record_grant(&grant);
                 return Some(true);
             }
             Answer::Refused(refusal) => tracing::debug!(%refusal, "failed to renew lease"),
             Answer::Removed => self.removed.notify_one(),
             Answer::NotLeader => {
-                self.shared.renewer.hurry();
+                self.shared.renewer.renew_now();
                 return None;
             }
         }
@@ -352,14 +352,14 @@ impl RenewalClient {
     async fn renew_remotely(&self, renewal: Renewal, timeout: Duration) -> Option<bool> {
         let target = self.target()?;
         let request = RenewRequest {
-            cluster: to_wire(self.running.ident.cluster.0),
+            cluster: to_wire(self.active_member.ident.cluster.0),
             node: renewal.member.0,
             incarnation: renewal.incarnation.0,
             sent_at_ms: renewal.sent_at.0,
             warmed: renewal.moves.warmed.0,
             broken: renewal.moves.broken.0,
             stops_soon: renewal.moves.stops_soon,
-            unheard: unheard(&renewal.moves),
+            unheard: encode_unresponsive(&renewal.moves),
             epoch: renewal.epoch.0,
             keeps_to: renewal.connections.keeps_to.0,
             wanted_connections: renewal.connections.wanted,
@@ -375,7 +375,7 @@ impl RenewalClient {
         match reply.outcome {
             Some(Outcome::Granted(granted)) => {
                 *self.hint.lock() = Some(target);
-                self.granted(&Grant {
+                self.record_grant(&Grant {
                     renewal,
                     epoch: Epoch(granted.epoch),
                     settled: Epoch(granted.settled),
@@ -392,15 +392,17 @@ impl RenewalClient {
                 let is_known = leader.is_some();
                 *self.hint.lock() = leader.filter(|leader| *leader != target);
                 if is_known {
-                    self.shared.renewer.hurry();
+                    self.shared.renewer.renew_now();
                 }
                 return None;
             }
-            Some(Outcome::Removed(why)) => {
-                tracing::warn!(why, "this node was removed from the cluster");
+            Some(Outcome::Removed(reason)) => {
+                tracing::warn!(why = reason, "this node was removed from the cluster");
                 self.removed.notify_one();
             }
-            Some(Outcome::Refused(why)) => tracing::debug!(why, "failed to renew lease"),
+            Some(Outcome::Refused(reason)) => {
+                tracing::debug!(why = reason, "failed to renew lease")
+            }
             None => tracing::debug!(%target, "unrecognized response to lease renewal"),
         }
         Some(false)
@@ -411,21 +413,21 @@ impl RenewalClient {
         if let Some(hint) = self.hint.lock().clone() {
             return Some(hint);
         }
-        let leader = self.running.raft.standing().borrow().role.leader;
-        let state = self.running.raft.state().borrow().clone();
+        let leader = self.active_member.raft.standing().borrow().role.leader;
+        let state = self.active_member.raft.state().borrow().clone();
         if let Some(leader) = leader.and_then(|leader| state.member(leader)) {
-            return Some(self.shared.target_of(leader));
+            return Some(self.shared.target_for(leader));
         }
         fastrand::choice(self.shared.seeds_and_members(&state))
     }
 }
 
 /// Encodes the unresponsive standbys of a report.
-fn unheard(moves: &MoveReport) -> Vec<Unheard> {
-    let named = moves.unheard.iter().flatten();
-    let named = named.map(|unheard| Unheard {
-        standby: unheard.standby.0,
-        since: unheard.since.0,
+fn encode_unresponsive(moves: &MoveReport) -> Vec<Unheard> {
+    let standbys = moves.unheard.iter().flatten();
+    let standbys = standbys.map(|report| Unheard {
+        standby: report.standby.0,
+        since: report.since.0,
     });
-    named.collect()
+    standbys.collect()
 }

@@ -20,7 +20,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// Queries all other seeds, omitting those that do not respond. Also returns an obstacle if a seed rejects this node's
 /// cluster name. Cancel-safe.
 pub(super) async fn query_seeds(shared: &MemberContext) -> (Vec<SeedStatus>, Option<Obstacle>) {
-    let others = shared.others().into_iter().map(|target| async move {
+    let queries = shared.other_seeds().into_iter().map(|target| async move {
         let (status, host) = match status_and_host(&target, STATUS_TIMEOUT).await {
             Ok(response) => response,
             Err(error) => {
@@ -38,27 +38,29 @@ pub(super) async fn query_seeds(shared: &MemberContext) -> (Vec<SeedStatus>, Opt
             raft_port: u16::try_from(status.raft_port).unwrap_or_default(),
         })
     });
-    let results = futures_util::future::join_all(others).await;
-    let (mut seeds, mut other) = (Vec::new(), None);
+    let results = futures_util::future::join_all(queries).await;
+    let (mut seeds, mut name_mismatch) = (Vec::new(), None);
     for result in results {
         match result {
             Ok(seed) => seeds.push(seed),
-            Err(obstacle) => other = other.or(obstacle),
+            Err(obstacle) => name_mismatch = name_mismatch.or(obstacle),
         }
     }
-    (seeds, other)
+    (seeds, name_mismatch)
 }
 
 /// Describes this node as a bootstrap candidate, based on the current discovery results.
 pub(super) fn candidate<'a>(shared: &'a MemberContext, root: &Root) -> Candidate<'a> {
     let discovery = &shared.discovery;
-    let (places, unresolved) = (discovery.places(), discovery.unresolved());
+    let (endpoints, unresolved) = (discovery.places(), discovery.unresolved());
     Candidate {
-        name: &shared.own.name,
+        name: &shared.joiner.name,
         root: root.id(),
         is_founder: shared.is_founder,
-        is_seed: places.iter().any(|endpoint| shared.is_own(endpoint)),
-        places: places.len(),
+        is_seed: endpoints
+            .iter()
+            .any(|endpoint| shared.is_local_address(endpoint)),
+        places: endpoints.len(),
         unresolved: unresolved.iter().map(ToString::to_string).collect(),
         is_fixed: discovery.is_fixed(),
     }
@@ -67,13 +69,13 @@ pub(super) fn candidate<'a>(shared: &'a MemberContext, root: &Root) -> Candidate
 /// Queries the seeds for their Raft addresses, and passes those of peers to the transport. Cancel-safe.
 pub(super) async fn discover_peers(
     shared: &MemberContext,
-    running: &ActiveMember,
+    active_member: &ActiveMember,
     transport: &Transport,
 ) {
-    let own = &running.ident;
+    let ident = &active_member.ident;
     let (seeds, _) = query_seeds(shared).await;
     for seed in seeds {
-        if seed.is_peer_of(own.cluster, own.node) {
+        if seed.is_peer_of(ident.cluster, ident.node) {
             transport.learn_address(Listing {
                 node: seed.node,
                 incarnation: seed.incarnation,

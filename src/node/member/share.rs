@@ -25,25 +25,25 @@ const SHARE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Enforces the share until shutdown.
 pub(super) async fn enforce(
     shared: Arc<MemberContext>,
-    running: Arc<ActiveMember>,
+    active_member: Arc<ActiveMember>,
     shutdown: Shutdown,
 ) {
-    let (origin, node) = (shared.origin.as_ref(), running.ident.node);
-    let mut states = running.raft.state();
+    let (origin, node) = (shared.origin.as_ref(), active_member.ident.node);
+    let mut states = active_member.raft.state();
     let (mut reported, mut is_ready, mut has_warned) = (None, false, false);
     let wanted = origin.map_or(0, |origin| origin.desired_connections());
-    shared.renewer.connects(Connections {
+    shared.renewer.report_connections(Connections {
         keeps_to: Epoch(0),
         wanted,
     });
     loop {
         // Read the lease first: a state that predates it may have a larger share.
         let has_had_lease = shared.renewer.has_had_lease();
-        let quota = Quota::of(&states.borrow_and_update(), node, has_had_lease);
+        let quota = Quota::new(&states.borrow_and_update(), node, has_had_lease);
         if let Some(origin) = origin {
-            origin.limit_connections(quota.allowed, quota.all);
+            origin.limit_connections(quota.allowed, quota.cluster_limit);
         }
-        let complies = async {
+        let enforce_limit = async {
             if let Some(origin) = origin {
                 origin.wait_for_connection_limit().await;
                 if quota.allowed != Some(0) && !is_ready {
@@ -52,25 +52,25 @@ pub(super) async fn enforce(
             }
         };
         tokio::select! {
-            () = complies, if has_had_lease && reported != Some(quota.share) => {
+            () = enforce_limit, if has_had_lease && reported != Some(quota.share) => {
                 reported = Some(quota.share);
                 is_ready |= quota.allowed != Some(0);
-                shared.renewer.connects(Connections {
+                shared.renewer.report_connections(Connections {
                     keeps_to: quota.share.since,
                     wanted,
                 });
             }
             // Unrelated state changes must not interrupt a login.
             is_closed = async {
-                let is_other = |state: &Arc<State>| Quota::of(state, node, has_had_lease) != quota;
-                states.wait_for(is_other).await.is_err()
+                let has_changed = |state: &Arc<State>| Quota::new(state, node, has_had_lease) != quota;
+                states.wait_for(has_changed).await.is_err()
             } => if is_closed {
                 return shutdown.begun().await;
             },
             () = shared.renewer.first_lease(), if !has_had_lease => {}
             () = sleep(SHARE_TIMEOUT), if quota.is_zero() && !has_warned => {
                 has_warned = true;
-                shared.obstacles.record(Obstacle::of_no_share(quota.all));
+                shared.obstacles.record(Obstacle::of_no_share(quota.cluster_limit));
             }
             () = shutdown.begun() => return,
         }
@@ -83,16 +83,16 @@ struct Quota {
     share: Share,
     allowed: Option<u32>,
     /// The cluster-wide limit; 0 if there is none.
-    all: u32,
+    cluster_limit: u32,
 }
 
 impl Quota {
-    fn of(state: &State, node: NodeId, has_had_lease: bool) -> Self {
+    fn new(state: &State, node: NodeId, has_had_lease: bool) -> Self {
         let share = state.member(node).map(|record| record.share);
         Self {
             share: share.unwrap_or_default(),
             allowed: allowed(state, node, has_had_lease),
-            all: if state.shares_connections() {
+            cluster_limit: if state.shares_connections() {
                 state.connections()
             } else {
                 0

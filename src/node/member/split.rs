@@ -16,7 +16,7 @@ impl MemberContext {
         let (shared, gauge) = (Arc::clone(self), SeedMonitor::gauge(registry));
         self.shutdown.spawn(async move {
             let round = || Round {
-                seeds: shared.others(),
+                seeds: shared.other_seeds(),
                 own: shared.cluster(),
                 view: Arc::clone(&shared.views.borrow()),
             };
@@ -33,7 +33,8 @@ impl MemberContext {
     }
 
     fn cluster(&self) -> Option<ClusterId> {
-        self.running().map(|running| running.ident.cluster)
+        self.active_member()
+            .map(|active_member| active_member.ident.cluster)
     }
 }
 
@@ -44,11 +45,11 @@ impl MemberContext {
 /// The seeds belong to different clusters, and none is the successor of the others.
 pub(super) async fn cluster_to_join(
     shared: &MemberContext,
-    latched: Option<ClusterId>,
+    stored_cluster: Option<ClusterId>,
     seeds: &[SeedStatus],
 ) -> Result<Option<ClusterId>, Obstacle> {
-    if latched.is_some() || seeds.iter().all(|seed| seed.cluster.is_none()) {
-        return Ok(latched);
+    if stored_cluster.is_some() || seeds.iter().all(|seed| seed.cluster.is_none()) {
+        return Ok(stored_cluster);
     }
     let monitor = &shared.seed_monitor;
     let mut clusters = monitor.known().clusters(None);
@@ -56,7 +57,7 @@ pub(super) async fn cluster_to_join(
     if clusters.len() == 1 {
         return Ok(clusters.pop_first());
     }
-    monitor.refresh(&shared.others()).await;
+    monitor.refresh(&shared.other_seeds()).await;
     match monitor.known().select() {
         Selection::One(cluster) => Ok(Some(cluster)),
         Selection::Ambiguous(split) => Err(Obstacle::new(Kind::OtherCluster, split.to_string())),

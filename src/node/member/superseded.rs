@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use super::{MemberContext, reason_of};
+use super::{MemberContext, to_reason};
 use crate::ids::{ClusterId, Incarnation, NodeId};
 use crate::membership::Reason;
 use crate::membership::promises::{OwnLog, Promised, Witness, stale};
@@ -23,52 +23,54 @@ const FETCH_STATE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Checks with the seeds whether this membership is obsolete. Returns `None` if no response shows that. Cancel-safe.
 pub(super) async fn check_superseded(shared: &MemberContext, ident: &Ident) -> Option<Fate> {
-    let others = shared.others();
-    let queries = others.iter().map(|seed| shown(seed, FETCH_STATE_TIMEOUT));
+    let peers = shared.other_seeds();
+    let queries = peers.iter().map(|seed| shown(seed, FETCH_STATE_TIMEOUT));
     let states = futures_util::future::join_all(queries).await;
-    let own = (ident.node, ident.incarnation);
-    fate(ident.cluster, own, states.iter().flatten())
+    let member = (ident.node, ident.incarnation);
+    fate(ident.cluster, member, states.iter().flatten())
 }
 
 /// Before Raft starts, checks with the seeds and the voters in `state` whether the membership is obsolete or the Raft
 /// log was rolled back. Returns `None` if no response shows either. Cancel-safe.
 pub(super) async fn check_before_start(
     shared: &MemberContext,
-    own: &OwnLog,
+    log: &OwnLog,
     state: &State,
 ) -> Option<Fate> {
     // DNS seeds are unknown until the first lookup completes.
     shared.discovery.settled().await;
-    let mut others = shared.others();
+    let mut peers = shared.other_seeds();
     let voters = state
         .members()
-        .filter(|member| member.id != own.node && state.quorum().is_voter(member.id));
-    for voter in voters.map(|voter| shared.target_of(voter)) {
-        if !others.contains(&voter) {
-            others.push(voter);
+        .filter(|member| member.id != log.node && state.quorum().is_voter(member.id));
+    for voter in voters.map(|voter| shared.target_for(voter)) {
+        if !peers.contains(&voter) {
+            peers.push(voter);
         }
     }
-    let queries = others.iter().map(|seed| async {
+    let queries = peers.iter().map(|seed| async {
         let state = shown(seed, FETCH_STATE_TIMEOUT);
         let status = status(seed, FETCH_STATE_TIMEOUT);
         let (state, status) = tokio::join!(state, status);
         (
             state.ok(),
-            status.ok().and_then(|it| witness(&it, own.node)),
+            status
+                .ok()
+                .and_then(|reply| decode_witness(&reply, log.node)),
         )
     });
     let responses = futures_util::future::join_all(queries).await;
     let (states, witnesses): (Vec<_>, Vec<_>) = responses.into_iter().unzip();
     let witnesses: Vec<_> = witnesses.into_iter().flatten().collect();
     let states = states.iter().flatten();
-    let fate = fate(own.cluster, (own.node, own.incarnation), states.clone());
-    fate.or_else(|| stale(own, &witnesses, states))
+    let cause = fate(log.cluster, (log.node, log.incarnation), states.clone());
+    cause.or_else(|| stale(log, &witnesses, states))
 }
 
 /// Encodes the votes and log positions that peers have acknowledged, which a restarting member uses to detect a
 /// rollback.
-pub(in crate::node) fn promised(standing: &Standing) -> Vec<WirePromised> {
-    let promised = standing.promised.iter();
+pub(in crate::node) fn encode_promises(status: &Standing) -> Vec<WirePromised> {
+    let promised = status.promised.iter();
     let promised = promised.map(|(node, promised)| WirePromised {
         node: node.0,
         incarnation: promised.incarnation.0,
@@ -80,7 +82,7 @@ pub(in crate::node) fn promised(standing: &Standing) -> Vec<WirePromised> {
 }
 
 /// Extracts a seed's Raft status and its record of member `node`. Returns `None` if the seed is not a member.
-fn witness(status: &StatusReply, node: NodeId) -> Option<Witness> {
+fn decode_witness(status: &StatusReply, node: NodeId) -> Option<Witness> {
     let mut promised = status.promised.iter();
     let promised = promised.find(|promised| promised.node == node.0);
     Some(Witness {
@@ -89,20 +91,24 @@ fn witness(status: &StatusReply, node: NodeId) -> Option<Witness> {
         incarnation: Incarnation(status.incarnation),
         term: status.term,
         commit: status.commit,
-        promised: promised.map_or_else(Promised::default, |it| Promised {
-            incarnation: Incarnation(it.incarnation),
-            term: it.term,
-            index: it.index,
-            has_voted: it.has_voted,
+        promised: promised.map_or_else(Promised::default, |record| Promised {
+            incarnation: Incarnation(record.incarnation),
+            term: record.term,
+            index: record.index,
+            has_voted: record.has_voted,
         }),
     })
 }
 
 /// Assigns the data directory to the successor cluster, if any, and quarantines the Raft log, which must be closed.
-pub(super) fn quarantine_log(root: &Root, directory: &Directory, fate: Fate) -> Result<(), Reason> {
-    if let Some(successor) = fate.successor() {
-        root.replace(successor).map_err(reason_of)?;
+pub(super) fn quarantine_log(
+    root: &Root,
+    directory: &Directory,
+    cause: Fate,
+) -> Result<(), Reason> {
+    if let Some(successor) = cause.successor() {
+        root.replace(successor).map_err(to_reason)?;
     }
-    directory.set_aside(&fate.to_string()).map_err(reason_of)?;
+    directory.set_aside(&cause.to_string()).map_err(to_reason)?;
     Ok(())
 }

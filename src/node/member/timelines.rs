@@ -24,13 +24,13 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) async fn run(
     timelines: Timelines,
     shared: Arc<MemberContext>,
-    running: Arc<ActiveMember>,
+    active_member: Arc<ActiveMember>,
     shutdown: Shutdown,
 ) {
     let work = async {
         tokio::join!(
-            report(&timelines, &shared, &running),
-            release_without_leader(&timelines, &running)
+            report(&timelines, &shared, &active_member),
+            release_without_leader(&timelines, &active_member)
         );
     };
     tokio::select! {
@@ -39,10 +39,10 @@ pub(super) async fn run(
     }
 }
 
-async fn release_without_leader(timelines: &Timelines, running: &ActiveMember) {
+async fn release_without_leader(timelines: &Timelines, active_member: &ActiveMember) {
     while !timelines.is_released() {
         sleep(LEADER_TIMEOUT).await;
-        if running.leads() == Leads::Nobody && timelines.release() {
+        if active_member.leadership() == Leads::Nobody && timelines.release() {
             tracing::warn!(
                 "no raft leader, using the database timelines in this node's own raft log"
             );
@@ -51,19 +51,19 @@ async fn release_without_leader(timelines: &Timelines, running: &ActiveMember) {
 }
 
 /// Proposes each observation until it is in the replicated state. Returns when the Raft thread exits.
-async fn report(timelines: &Timelines, shared: &MemberContext, running: &ActiveMember) {
-    let (mut states, mut observed) = (running.raft.state(), timelines.subscribe());
+async fn report(timelines: &Timelines, shared: &MemberContext, active_member: &ActiveMember) {
+    let (mut states, mut observed) = (active_member.raft.state(), timelines.subscribe());
     loop {
         let state = states.borrow_and_update().clone();
         let unreported = timelines.unreported(state.databases());
         if let Some(history) = unreported.filter(|_| state.version() >= DATABASES_VERSION) {
             let command = Command::Database(DatabaseCommand::Observe(Observation {
-                reporter: running.ident.node,
+                reporter: active_member.ident.node,
                 history,
                 restores: state.databases().restores,
                 at_unix_ms: unix_ms(),
             }));
-            if let Some(refusal) = propose(shared, running, &command).await {
+            if let Some(refusal) = propose(shared, active_member, &command).await {
                 tracing::debug!(why = %refusal.why, "database timeline report rejected");
             }
             pause().await;

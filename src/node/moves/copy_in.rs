@@ -43,7 +43,7 @@ impl Moves {
             stamps: HashMap::new(),
         };
         let mut bulk = None;
-        let ended = loop {
+        let outcome = loop {
             let Some(message) = messages.next().await else {
                 break Ok(());
             };
@@ -64,11 +64,11 @@ impl Moves {
             }
         };
         // Received copies stay valid, because the owner acknowledges a delete only after this node has applied it.
-        let is_over = |partition, stamp, on| {
-            on == stream_id && replica.stamps.get(&partition) == Some(&stamp)
+        let should_stop = |partition, stamp, stream| {
+            stream == stream_id && replica.stamps.get(&partition) == Some(&stamp)
         };
-        self.0.parts.cache.expect_no_more_copies(is_over);
-        ended
+        self.0.parts.cache.expect_no_more_copies(should_stop);
+        outcome
     }
 
     async fn apply_copy_batch(
@@ -95,8 +95,8 @@ impl Moves {
                     let stamp = replica.stamps.get(&entry.partition()).copied();
                     let is_stored = stamp.is_some_and(|stamp| {
                         let copy = entry.parts(now, stamp);
-                        let how = (replica.stream_id, entry.usage());
-                        parts.cache.import_copy(&copy, how, now)
+                        let source = (replica.stream_id, entry.usage());
+                        parts.cache.import_copy(&copy, source, now)
                     });
                     stored += u64::from(is_stored);
                     discarded += u64::from(!is_stored);
@@ -133,8 +133,10 @@ impl Moves {
     }
 }
 
-async fn send_reply(reply_sender: &ReplySender, what: Reply) -> Result<(), String> {
-    let reply = HandOverReply { what: Some(what) };
+async fn send_reply(reply_sender: &ReplySender, content: Reply) -> Result<(), String> {
+    let reply = HandOverReply {
+        what: Some(content),
+    };
     let sent = reply_sender.send(Ok(reply)).await;
     sent.map_err(|_| "the owner disconnected".to_owned())
 }

@@ -65,7 +65,7 @@ impl Copier {
     }
 
     /// Sets the partitions and groups to replicate. `groups` must be sorted.
-    pub(super) fn keep(&self, cache: &Cache, stamps: CopyStamps, groups: &[GroupId]) {
+    pub(super) fn assign(&self, cache: &Cache, stamps: CopyStamps, groups: &[GroupId]) {
         let (feed, mut state) = (&self.0.feed, self.0.state.lock());
         if (&state.stamps, &*state.groups) == (&stamps, groups) {
             return;
@@ -112,26 +112,26 @@ impl Copier {
     }
 
     /// Returns the report for the leader if the stream has failed.
-    pub(super) fn unheard(&self) -> Option<Unheard> {
+    pub(super) fn failure_report(&self) -> Option<Unheard> {
         let mut state = self.0.state.lock();
-        let unheard = unheard(self.0.to, state.broken?, &state.stamps);
-        state.broken = Some(Tenure(unheard.since.0));
-        Some(unheard)
+        let report = unheard(self.0.to, state.broken?, &state.stamps);
+        state.broken = Some(Tenure(report.since.0));
+        Some(report)
     }
 
     /// Sends until replication ends or fails, or the node stops.
     pub(super) async fn run(self, moves: Moves, target: Target, sent: SentCounters) {
         let shutdown = moves.0.parts.shutdown.clone();
-        let ended = tokio::select! {
-            ended = self.send(&moves, &target, &sent) => ended,
+        let result = tokio::select! {
+            result = self.send(&moves, &target, &sent) => result,
             () = shutdown.begun() => {
                 // The standby has applied everything that was acknowledged, and is about to become the owner.
                 self.0.feed.finish(End::Broken);
                 return;
             }
         };
-        let Err(why) = ended else { return };
-        tracing::warn!(standby = %self.0.to, why, "replication to standby failed");
+        let Err(reason) = result else { return };
+        tracing::warn!(standby = %self.0.to, why = reason, "replication to standby failed");
         self.mark_failed();
         moves.0.metrics.copies_broken.increment(1);
         moves.report_unresponsive();
@@ -149,14 +149,14 @@ impl Copier {
             from: moves.0.parts.me.get().0,
             to: self.0.to.0,
             is_copying: true,
-            start: moves.0.parts.renewer.start().0,
+            start: moves.0.parts.renewer.incarnation().0,
             ..HandOverBegin::default()
         };
         let feed = &self.0.feed;
         let mut stream = Outgoing::open(moves, target, feed, message).await?;
-        let mut walk = self.next_scan(moves);
+        let mut scan = self.next_scan(moves);
         let mut ticks = tokio::time::interval(ACCESS_REPORT_INTERVAL);
-        let mut reports_used = false;
+        let mut is_report_due = false;
         loop {
             match feed.end() {
                 Some(End::Over) => return Ok(()),
@@ -165,21 +165,21 @@ impl Copier {
                 }
                 None => {}
             }
-            if let Some(scanner) = &mut walk {
+            if let Some(scanner) = &mut scan {
                 scanner.advance(moves, feed, |entry| self.is_copied(entry));
             }
-            if walk.as_ref().is_none_or(|scanner| scanner.walk.is_over()) {
-                walk = self.next_scan(moves);
+            if scan.as_ref().is_none_or(|scanner| scanner.walk.is_over()) {
+                scan = self.next_scan(moves);
             }
-            let next = walk.as_ref().map(|scanner| scanner.next);
-            reports_used &= feed.has_used();
+            let next = scan.as_ref().map(|scanner| scanner.next);
+            is_report_due &= feed.has_used();
             let (mut event, mut is_filled) = (None, false);
             tokio::select! {
                 biased;
                 next = stream.event() => event = Some(next?),
                 filled = feed.filled() => is_filled = filled,
-                () = std::future::ready(()), if reports_used => is_filled = true,
-                _ = ticks.tick() => reports_used = true,
+                () = std::future::ready(()), if is_report_due => is_filled = true,
+                _ = ticks.tick() => is_report_due = true,
                 () = self.0.changed.notified() => {}
                 () = sleep_until(next.unwrap_or_else(Instant::now)), if next.is_some() => {}
             }
@@ -249,19 +249,19 @@ mod tests {
     fn a_broken_stream_begins_anew_for_later_copies_only() {
         let (cache, groups) = (cache(), [GroupId(1)]);
         let copier = Copier::new(NodeId(2));
-        copier.keep(&cache, stamps(5), &groups);
-        assert!(copier.unheard().is_none() && !copier.can_restart_with(&stamps(6)));
+        copier.assign(&cache, stamps(5), &groups);
+        assert!(copier.failure_report().is_none() && !copier.can_restart_with(&stamps(6)));
         copier.mark_failed();
-        // `unheard` has not been called since the failure, as when another standby is reported first.
+        // `failure_report` has not been called since the failure, as when another standby is reported first.
         assert!(
             !copier.can_restart_with(&stamps(5)),
             "the standby's copies may be out of date"
         );
         assert!(copier.can_restart_with(&stamps(6)));
-        let since = |copier: &Copier| copier.unheard().map(|unheard| unheard.since);
+        let since = |copier: &Copier| copier.failure_report().map(|report| report.since);
         assert_eq!(since(&copier), Some(Epoch(5)));
         // The failure also covers copies that are assigned later.
-        copier.keep(&cache, stamps(8), &groups);
+        copier.assign(&cache, stamps(8), &groups);
         assert_eq!(since(&copier), Some(Epoch(8)));
         assert!(!copier.can_restart_with(&stamps(8)));
     }

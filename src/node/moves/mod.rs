@@ -170,24 +170,25 @@ impl Moves {
     /// Only then may the node report the view as applied.
     pub(super) fn apply_view(&self, before: &View, view: &View) {
         if view.cluster() != before.cluster() {
-            self.forget_cluster();
+            self.reset_cluster_state();
         }
-        self.begin(view);
-        self.end(before, view);
+        self.start_transfers(view);
+        self.end_transfers(before, view);
         let me = self.0.parts.me.get();
-        let is_over = |partition, tenure, _| !streams::expects(view, me, partition, tenure);
-        self.0.parts.cache.expect_no_more(is_over);
-        self.copy(view);
+        let should_stop = |partition, tenure, _| !streams::expects(view, me, partition, tenure);
+        self.0.parts.cache.expect_no_more(should_stop);
+        self.update_replication(view);
         self.report_if_warm(view);
     }
 
     /// Replicates to the current standbys, and stops accepting copies of partitions for which this node is not the
     /// standby.
-    fn copy(&self, view: &View) {
+    fn update_replication(&self, view: &View) {
         let shared = &self.0;
         let (me, cache) = (shared.parts.me.get(), &shared.parts.cache);
-        let is_over = |partition, stamp, _| !streams::expects_copies(view, me, partition, stamp);
-        cache.expect_no_more_copies(is_over);
+        let should_stop =
+            |partition, stamp, _| !streams::expects_copies(view, me, partition, stamp);
+        cache.expect_no_more_copies(should_stop);
         let (groups, wanted) = streams::copies_out(view, me, partitions());
         let mut copiers = shared.copiers.lock();
         copiers.retain(|to, copier| {
@@ -216,7 +217,7 @@ impl Moves {
                 shared.parts.shutdown.spawn(run);
                 copier
             });
-            copier.keep(cache, stamps, &groups);
+            copier.assign(cache, stamps, &groups);
         }
         drop(copiers);
         self.report_unresponsive();
@@ -228,15 +229,18 @@ impl Moves {
         self.report(|report| {
             let copiers = self.0.copiers.lock();
             // Visit every stream, even if the report is full: the call also updates the stream's failed stamp.
-            let unheard: Vec<_> = copiers.values().filter_map(Copier::unheard).collect();
-            report.unheard = std::array::from_fn(|index| unheard.get(index).copied());
+            let failures: Vec<_> = copiers
+                .values()
+                .filter_map(Copier::failure_report)
+                .collect();
+            report.unheard = std::array::from_fn(|index| failures.get(index).copied());
         });
     }
 
     /// The counter of bytes sent to `to`, labeled by whether it is in this node's zone.
     fn bytes_to(&self, name: &'static str, view: &View, to: &Member) -> Counter {
-        let own = view.member(self.0.parts.me.get());
-        let zone = if own.is_some_and(|own| own.zone == to.zone) {
+        let local = view.member(self.0.parts.me.get());
+        let zone = if local.is_some_and(|local| local.zone == to.zone) {
             "same"
         } else {
             "other"
@@ -251,7 +255,7 @@ impl Moves {
     }
 
     /// Discards all state of the previous cluster, because a recovered cluster may reuse its tenures.
-    fn forget_cluster(&self) {
+    fn reset_cluster_state(&self) {
         let shared = &self.0;
         for (_, source) in std::mem::take(&mut *shared.sources.lock()) {
             source.end(MovedPartitions::default());
@@ -267,7 +271,7 @@ impl Moves {
     }
 
     /// Begins transfers of the partitions that move away from this node.
-    fn begin(&self, view: &View) {
+    fn start_transfers(&self, view: &View) {
         let shared = &self.0;
         let me = shared.parts.me.get();
         for ((to, tenure), partitions) in streams::moves_out(view, me) {
@@ -295,7 +299,7 @@ impl Moves {
     }
 
     /// Ends the transfers of completed or aborted moves.
-    fn end(&self, before: &View, view: &View) {
+    fn end_transfers(&self, before: &View, view: &View) {
         let shared = &self.0;
         let me = shared.parts.me.get();
         let mut sources = shared.sources.lock();
@@ -317,18 +321,18 @@ impl Moves {
     }
 
     /// Reports that the transfer for `tenure` has failed on this side.
-    fn broken(&self, tenure: Tenure) {
+    fn report_failure(&self, tenure: Tenure) {
         self.report(|report| report.broken = report.broken.max(tenure));
     }
 
     fn report(&self, change: impl FnOnce(&mut MoveReport)) {
         let mut report = self.0.report.lock();
         change(&mut report);
-        self.0.parts.renewer.reports(*report);
+        self.0.parts.renewer.report_moves(*report);
     }
 
     /// Records that `from` has completed its initial scan for `tenure`.
-    fn warmed(&self, from: NodeId, tenure: Tenure) {
+    fn record_warmed(&self, from: NodeId, tenure: Tenure) {
         let mut warm = self.0.warm.lock();
         warm.entry(tenure).or_default().insert(from);
         drop(warm);

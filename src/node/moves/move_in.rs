@@ -105,14 +105,14 @@ impl Moves {
             start: Incarnation(begin.start),
             number: begin.line,
         };
-        let partitions = self.expect(&begin, stream_id)?;
+        let partitions = self.prepare_import(&begin, stream_id)?;
         if begin.is_copying {
             let (moves, shutdown) = (self.clone(), self.0.parts.shutdown.clone());
             self.0.parts.shutdown.spawn(async move {
                 tokio::select! {
-                    ended = moves.receive_copies((NodeId(begin.from), stream_id), &sender, messages) => if let Err(why) = ended {
-                        tracing::debug!(from = begin.from, why, "replication from owner ended");
-                        let _gone = sender.try_send(Err(Status::aborted(why)));
+                    ended = moves.receive_copies((NodeId(begin.from), stream_id), &sender, messages) => if let Err(reason) = ended {
+                        tracing::debug!(from = begin.from, why = reason, "replication from owner ended");
+                        let _closed = sender.try_send(Err(Status::aborted(reason)));
                     },
                     () = shutdown.begun() => {}
                 }
@@ -137,38 +137,42 @@ impl Moves {
         self.0.parts.shutdown.spawn(async move {
             let from = NodeId(begin.from);
             tokio::select! {
-                ended = moves.receive_transfer(from, &link, messages) => if let Err(why) = ended {
-                    tracing::debug!(%from, why, "incoming partition transfer ended");
-                    let _gone = link.0.sender.try_send(Err(Status::aborted(why)));
+                result = moves.receive_transfer(from, &link, messages) => if let Err(reason) = result {
+                    tracing::debug!(%from, why = reason, "incoming partition transfer ended");
+                    let _closed = link.0.sender.try_send(Err(Status::aborted(reason)));
                 },
                 () = shutdown.begun() => {}
             }
-            moves.forget(&link, &partitions);
+            moves.remove_link(&link, &partitions);
             drop(permit);
         });
         Ok(ReceiverStream::new(replies))
     }
 
     /// Removes a link that has ended, and stops accepting its entries.
-    fn forget(&self, link: &Link, partitions: &[Partition]) {
+    fn remove_link(&self, link: &Link, partitions: &[Partition]) {
         let mut links = self.0.links.write();
         for partition in partitions {
-            let is_it = |known: &Link| Arc::ptr_eq(&known.0, &link.0);
-            if links.get(partition).is_some_and(is_it) {
+            let is_same_link = |existing: &Link| Arc::ptr_eq(&existing.0, &link.0);
+            if links.get(partition).is_some_and(is_same_link) {
                 links.remove(partition);
             }
         }
         self.set_has_links(&links);
         drop(links);
         let (tenure, stream_id) = (link.0.tenure, link.0.stream_id);
-        let is_over = |partition, known, on| {
-            (known, on) == (tenure, stream_id) && partitions.contains(&partition)
+        let should_stop = |partition, existing, stream| {
+            (existing, stream) == (tenure, stream_id) && partitions.contains(&partition)
         };
-        self.0.parts.cache.expect_no_more(is_over);
+        self.0.parts.cache.expect_no_more(should_stop);
     }
 
     /// Validates a transfer's first message, and prepares the cache to import its partitions. Returns the partitions.
-    fn expect(&self, begin: &HandOverBegin, stream_id: StreamId) -> Result<Vec<Partition>, Status> {
+    fn prepare_import(
+        &self,
+        begin: &HandOverBegin,
+        stream_id: StreamId,
+    ) -> Result<Vec<Partition>, Status> {
         let parts = &self.0.parts;
         let view = parts.view.clone();
         let me = parts.me.get();
@@ -178,23 +182,23 @@ impl Moves {
                 "wrong transfer target: this node is member {me} of cluster {cluster}"
             )));
         }
-        let all: Option<Vec<Partition>> = begin
+        let partitions: Option<Vec<Partition>> = begin
             .partitions
             .iter()
             .copied()
             .map(parse_partition)
             .collect();
-        let all =
-            all.ok_or_else(|| Status::invalid_argument("the transfer names an unknown partition"))?;
+        let partitions = partitions
+            .ok_or_else(|| Status::invalid_argument("the transfer names an unknown partition"))?;
         // Checked against the latest view under the cache's lock, so this node cannot already have handled a delete as
         // the owner.
         let tenure = Tenure(begin.tenure);
         let may_expect = |partition| streams::may_expect(&view.borrow(), me, partition, tenure);
-        let expected = all.iter().copied();
+        let expected = partitions.iter().copied();
         parts
             .cache
             .expect(expected, (tenure, stream_id), may_expect);
-        Ok(all)
+        Ok(partitions)
     }
 
     async fn receive_transfer(
@@ -215,7 +219,7 @@ impl Moves {
                 Some(What::Found(found)) => {
                     let pending = link.0.pending.lock().remove(&found.id);
                     if let Some(pending) = pending {
-                        let _late = pending.send(transfer::came(found));
+                        let _timed_out = pending.send(transfer::came(found));
                     }
                 }
                 Some(What::Begin(_)) | None => {
@@ -256,7 +260,7 @@ impl Moves {
         for item in items {
             match item {
                 Came::Void(invalidation) => {
-                    parts.fencing.key(invalidation.hash);
+                    parts.fencing.fence_key(invalidation.hash);
                     receipts.extend(parts.cache.apply_void(&invalidation, from, now));
                 }
                 Came::Keep(..) => {
@@ -265,8 +269,8 @@ impl Moves {
                 Came::Entry(entry) => {
                     let (tenure, stream_id) = (link.0.tenure, link.0.stream_id);
                     let is_stored = {
-                        let how = (stream_id, entry.usage().history);
-                        parts.cache.import(&entry.parts(now, tenure), how, now)
+                        let source = (stream_id, entry.usage().history);
+                        parts.cache.import(&entry.parts(now, tenure), source, now)
                     };
                     stored += u64::from(is_stored);
                     discarded += u64::from(!is_stored);
@@ -284,7 +288,7 @@ impl Moves {
             sent.map_err(|_| "the sending member disconnected")?;
         }
         if is_warm {
-            self.warmed(from, link.0.tenure);
+            self.record_warmed(from, link.0.tenure);
         }
         Ok(())
     }
@@ -346,16 +350,16 @@ impl Peek {
             pending.insert(id, sender);
         }
         let _guard = PeekGuard { link, id };
-        let fetch = HandOverAsk {
+        let request = HandOverAsk {
             id,
             group: group.0,
             generation: generation.0,
             key,
         };
-        let fetch = HandOverReply {
-            what: Some(Reply::Ask(fetch)),
+        let message = HandOverReply {
+            what: Some(Reply::Ask(request)),
         };
-        if link.sender.try_send(Ok(fetch)).is_err() {
+        if link.sender.try_send(Ok(message)).is_err() {
             metrics.late.increment(1);
             return None;
         }

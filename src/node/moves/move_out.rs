@@ -36,7 +36,7 @@ struct Inner {
     feed: Feed,
     /// Set once the move has completed or been aborted.
     moved: Mutex<Option<MovedPartitions>>,
-    is_over: Notify,
+    ended: Notify,
 }
 
 impl Source {
@@ -47,7 +47,7 @@ impl Source {
             partitions,
             feed: Feed::new(),
             moved: Mutex::new(None),
-            is_over: Notify::new(),
+            ended: Notify::new(),
         }))
     }
 
@@ -64,27 +64,27 @@ impl Source {
         // Finish the feed first, so that the sending task sees the count of skipped entries and keeps serving lookups.
         self.0.feed.finish(End::Over);
         *self.0.moved.lock() = Some(moved);
-        self.0.is_over.notify_one();
+        self.0.ended.notify_one();
     }
 
     /// Sends until the move ends, then serves lookups. If the receiver does not acknowledge, the feed fails, and no
     /// delete in these partitions is acknowledged until the leader aborts the move.
     pub(super) async fn run(self, moves: Moves, target: Target, sent: SentCounters) {
         let shutdown = moves.0.parts.shutdown.clone();
-        let ended = tokio::select! {
-            ended = self.send(&moves, &target, &sent) => ended,
+        let result = tokio::select! {
+            result = self.send(&moves, &target, &sent) => result,
             () = shutdown.begun() => Err("this node is shutting down".into()),
         };
         let (to, tenure) = (self.0.to, self.0.tenure);
-        match ended {
+        match result {
             Ok(()) => moves.0.metrics.completed.increment(1),
             // The move has already ended, so nothing depends on this stream.
             Err(_) if self.0.moved.lock().is_some() => moves.0.metrics.completed.increment(1),
-            Err(why) => {
-                tracing::warn!(%to, %tenure, why, "partition transfer failed");
+            Err(reason) => {
+                tracing::warn!(%to, %tenure, why = reason, "partition transfer failed");
                 self.0.feed.finish(End::Broken);
                 moves.0.metrics.broken.increment(1);
-                moves.broken(tenure);
+                moves.report_failure(tenure);
             }
         }
     }
@@ -96,21 +96,21 @@ impl Source {
         sent: &SentCounters,
     ) -> Result<(), StreamError> {
         let mut stream = self.begin(moves, target).await?;
-        let all = Walk::over(self.0.partitions.clone());
-        let mut walk = Scanner::new(moves, all);
+        let walk = Walk::over(self.0.partitions.clone());
+        let mut scanner = Scanner::new(moves, walk);
         let mut is_warm = false;
         loop {
             if self.0.moved.lock().is_some() {
                 break;
             }
-            walk.advance(moves, &self.0.feed, |_| true);
-            let has_sent_all = walk.walk.is_over() && !is_warm;
+            scanner.advance(moves, &self.0.feed, |_| true);
+            let has_sent_all = scanner.walk.is_over() && !is_warm;
             let (mut event, mut is_filled) = (None, false);
             tokio::select! {
-                () = self.0.is_over.notified() => break,
+                () = self.0.ended.notified() => break,
                 next = stream.event() => event = Some(next?),
                 filled = self.0.feed.filled() => is_filled = filled,
-                () = sleep_until(walk.next), if !walk.walk.is_over() => {}
+                () = sleep_until(scanner.next), if !scanner.walk.is_over() => {}
                 () = std::future::ready(()), if has_sent_all => {}
             }
             if let Some(event) = event {
@@ -153,7 +153,7 @@ impl Source {
             tenure: self.0.tenure.0,
             partitions: partitions.map(|partition| partition.0.into()).collect(),
             is_copying: false,
-            start: moves.0.parts.renewer.start().0,
+            start: moves.0.parts.renewer.incarnation().0,
             ..HandOverBegin::default()
         };
         Outgoing::open(moves, target, &self.0.feed, message).await

@@ -80,7 +80,7 @@ impl Outgoing {
     ) -> Result<Self, StreamError> {
         let open = async {
             let opened = renewal::open(target, BEGIN_TIMEOUT).await;
-            let (connection, expiry) = opened.map_err(|why| format!("{target}: {why}"))?;
+            let (connection, expiry) = opened.map_err(|reason| format!("{target}: {reason}"))?;
             Ok::<_, StreamError>((begin(moves, connection, &first).await?, expiry))
         };
         let opened = timeout(BEGIN_TIMEOUT, open).await;
@@ -122,7 +122,7 @@ impl Outgoing {
     fn receive(&mut self, reply: Reply) -> Reply {
         if let Reply::Done(mark) = reply {
             self.feed.acknowledge(mark);
-            self.ack_timer.done(mark);
+            self.ack_timer.record_ack(mark);
         }
         reply
     }
@@ -140,7 +140,7 @@ impl Outgoing {
         let announced = &mut self.announced;
         let (mark, is_last) =
             send_batch(moves, feed, sender, announced, is_scan_done, sent).await?;
-        self.ack_timer.sent(mark);
+        self.ack_timer.record_sent(mark);
         Ok(is_last)
     }
 
@@ -157,11 +157,11 @@ impl Outgoing {
         let (connection, expiry) = *replacement;
         let drained = timeout(BARRIER_TIMEOUT, self.drain()).await;
         drained.map_err(|_| no_acknowledgment(&self.target))??;
-        let begun = timeout(BEGIN_TIMEOUT, begin(&self.moves, connection, &self.begin)).await;
-        match begun.map_err(|_| no_response(&self.target)).flatten() {
+        let result = timeout(BEGIN_TIMEOUT, begin(&self.moves, connection, &self.begin)).await;
+        match result.map_err(|_| no_response(&self.target)).flatten() {
             Ok(stream) => (self.sender, self.replies) = stream,
-            Err(why) => {
-                self.replacement = reconnect(self.target.clone(), Err(why));
+            Err(reason) => {
+                self.replacement = reconnect(self.target.clone(), Err(reason));
                 return Ok(());
             }
         }
@@ -198,12 +198,12 @@ fn reconnect(
     Box::pin(async move {
         match previous {
             Ok(expiry) => expiry.due().await,
-            Err(why) => renewal::back_off(&target, &why).await,
+            Err(reason) => renewal::back_off(&target, &reason).await,
         }
         loop {
             match renewal::open(&target, BEGIN_TIMEOUT).await {
                 Ok(opened) => return Box::new(opened),
-                Err(why) => renewal::back_off(&target, &why).await,
+                Err(reason) => renewal::back_off(&target, &reason).await,
             }
         }
     })
@@ -242,7 +242,7 @@ mod tests {
         let stamps = |pairs: &[(u16, u64)]| -> CopyStamps {
             let pairs = pairs.iter();
             pairs
-                .map(|(at, stamp)| (Partition(*at), Tenure(*stamp)))
+                .map(|(partition, stamp)| (Partition(*partition), Tenure(*stamp)))
                 .collect()
         };
         // Partition 3 has a later stamp that is still in the feed, 4 is no longer replicated, and 5 is new.

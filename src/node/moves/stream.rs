@@ -78,7 +78,9 @@ pub(super) fn decode_reply(
     reply: Option<Result<HandOverReply, tonic::Status>>,
 ) -> Result<Reply, StreamError> {
     match reply {
-        Some(Ok(HandOverReply { what: Some(what) })) => Ok(what),
+        Some(Ok(HandOverReply {
+            what: Some(content),
+        })) => Ok(content),
         Some(Ok(_)) => Err("unrecognized response from the receiving member".into()),
         Some(Err(status)) => Err(status.message().to_owned()),
         None => Err("the receiving member closed the stream".into()),
@@ -148,8 +150,10 @@ pub(super) async fn enqueue(sender: &Sender, message: HandOverMessage) -> Result
     }
 }
 
-pub(super) fn message(what: What) -> HandOverMessage {
-    HandOverMessage { what: Some(what) }
+pub(super) fn message(content: What) -> HandOverMessage {
+    HandOverMessage {
+        what: Some(content),
+    }
 }
 
 /// Scans existing entries into a feed, subject to the rate limit and to CPU throttling.
@@ -191,9 +195,9 @@ impl Scanner {
             .cache
             .walk_batch(&mut self.walk, feed, parts.clock.now(), is_selected);
         let cost = Duration::from_secs_f64(bytes as f64 / self.rate as f64);
-        let is_stuck = !feed.has_room();
+        let is_full = !feed.has_room();
         // Retry shortly if the feed is full.
-        let pause = if is_stuck { BURST / 10 } else { cost };
+        let pause = if is_full { BURST / 10 } else { cost };
         let backoff = self.delay.as_ref().map(|delay| delay.backoff());
         self.next = (self.next.max(now - BURST) + pause).max(now + backoff.unwrap_or_default());
         if self.walk.is_over() {
@@ -223,7 +227,7 @@ pub(super) struct AckTimer(Option<(u64, Instant)>);
 
 impl AckTimer {
     /// Records that everything up to `mark` was sent.
-    pub(super) fn sent(&mut self, mark: u64) {
+    pub(super) fn record_sent(&mut self, mark: u64) {
         if self.0.is_none_or(|(last, _)| last < mark) && mark > 0 {
             let since = self.0.map_or_else(Instant::now, |(_, since)| since);
             self.0 = Some((mark, since));
@@ -231,7 +235,7 @@ impl AckTimer {
     }
 
     /// Records that the receiver has applied everything up to `mark`.
-    pub(super) fn done(&mut self, mark: u64) {
+    pub(super) fn record_ack(&mut self, mark: u64) {
         let pending = self.0.filter(|(last, _)| *last > mark);
         self.0 = pending.map(|(last, _)| (last, Instant::now()));
     }

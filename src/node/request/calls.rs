@@ -99,9 +99,9 @@ mod tests {
         let calls = Calls::new(&message).unwrap();
         let hashes = sent.map(|(key, ..)| KeyHash::of(GroupId(0), key.as_bytes()));
         assert_eq!(calls.hashes().collect::<Vec<_>>(), hashes);
-        let received = calls.map(|it| {
-            let key = str::from_utf8(it.key).unwrap();
-            (key, it.validator, it.trace.is_some())
+        let received = calls.map(|incoming| {
+            let key = str::from_utf8(incoming.key).unwrap();
+            (key, incoming.validator, incoming.trace.is_some())
         });
         assert_eq!(received.collect::<Vec<_>>(), sent);
 

@@ -23,12 +23,12 @@ impl ExpectedCluster {
         if view.epoch() == Epoch(0) {
             return Ok(());
         }
-        let own = view.cluster();
-        let expected_cluster = self.0.get_or_init(|| own.to_owned());
-        if expected_cluster == own {
+        let actual = view.cluster();
+        let expected_cluster = self.0.get_or_init(|| actual.to_owned());
+        if expected_cluster == actual {
             Ok(())
         } else {
-            Err(other(own, expected_cluster))
+            Err(other(actual, expected_cluster))
         }
     }
 }

@@ -43,7 +43,7 @@ pub(in crate::node) struct Ownership {
 }
 
 impl Ownership {
-    pub(in crate::node) fn of(control_state: &ControlState, clock: Clock) -> Self {
+    pub(in crate::node) fn new(control_state: &ControlState, clock: Clock) -> Self {
         Self {
             me: control_state.me.clone(),
             view: control_state.view.clone(),
@@ -56,10 +56,10 @@ impl Ownership {
     fn partitions(&self) -> Vec<(Partition, Tenure)> {
         let (me, view) = (self.me.get(), Arc::clone(&self.view.borrow()));
         let (lease, now) = (self.node_lease.state(), self.clock.now());
-        let acts = |route: &Route| {
+        let is_active = |route: &Route| {
             view.is_owner(me, route.partition) && lease.duty(Role::Owner, route, now) == Duty::Acts
         };
-        let owned = view.routes().filter(acts);
+        let owned = view.routes().filter(is_active);
         owned.map(|route| (route.partition, route.tenure)).collect()
     }
 }
@@ -103,7 +103,7 @@ impl Fencing {
     /// Starts the fencing tasks if `origin` has replicas.
     pub(in crate::node) fn start(
         origin: &Arc<dyn Backend>,
-        owned: Ownership,
+        ownership: Ownership,
         registry: &Registry,
         shutdown: &Shutdown,
     ) -> Self {
@@ -119,28 +119,28 @@ impl Fencing {
             position_needed: Notify::new(),
             pending_since: Mutex::default(),
         });
-        let fenced = registry.gauge("gcache_origin_fenced_keys", &[]);
-        let waited = registry.gauge("gcache_origin_fence_wait_seconds", &[]);
+        let fenced_keys = registry.gauge("gcache_origin_fenced_keys", &[]);
+        let wait_seconds = registry.gauge("gcache_origin_fence_wait_seconds", &[]);
         let weak = Arc::downgrade(&shared);
         registry.on_scrape(move || {
             let Some(shared) = weak.upgrade() else {
                 return false;
             };
-            fenced.set(shared.fences().keys() as f64);
+            fenced_keys.set(shared.fences().keys() as f64);
             let since = *shared.pending_since.lock();
-            waited.set(since.map_or(0.0, |since| since.elapsed().as_secs_f64()));
+            wait_seconds.set(since.map_or(0.0, |since| since.elapsed().as_secs_f64()));
             true
         });
-        let context = (Arc::clone(&shared), owned);
+        let context = (Arc::clone(&shared), ownership);
         let polling = poll_position(context, Arc::clone(origin), shutdown.clone());
         shutdown.spawn_critical("primary WAL position poller", polling);
-        let watching = watch(Arc::clone(origin), shutdown.clone());
+        let watching = monitor_replicas(Arc::clone(origin), shutdown.clone());
         shutdown.spawn_critical("read replica monitor", watching);
         Self(Some(shared))
     }
 
     /// Fences a key. Must be called before its invalidation is acknowledged.
-    pub(in crate::node) fn key(&self, hash: KeyHash) {
+    pub(in crate::node) fn fence_key(&self, hash: KeyHash) {
         if let Some(shared) = &self.0 {
             shared.fences().key(hash);
             shared.position_needed.notify_one();
@@ -179,7 +179,7 @@ impl Fencing {
 
 /// Queries the primary's WAL position whenever a fence needs one.
 async fn poll_position(
-    (shared, owned): (Arc<FencingState>, Ownership),
+    (shared, ownership): (Arc<FencingState>, Ownership),
     origin: Arc<dyn Backend>,
     shutdown: Shutdown,
 ) {
@@ -190,9 +190,9 @@ async fn poll_position(
                 shared.position_needed.notified().await;
                 continue;
             }
-            let began = Instant::now();
-            shared.pending_since.lock().get_or_insert(began);
-            let partitions = owned.partitions();
+            let started_at = Instant::now();
+            shared.pending_since.lock().get_or_insert(started_at);
+            let partitions = ownership.partitions();
             let (number, wal_epoch) = {
                 let mut current = shared.lock();
                 for (partition, tenure) in partitions {
@@ -218,7 +218,7 @@ async fn poll_position(
                     pause = (pause * 2).min(MAX_BACKOFF);
                 }
             }
-            sleep_until(began + pause).await;
+            sleep_until(started_at + pause).await;
         }
     };
     tokio::select! {
@@ -227,7 +227,7 @@ async fn poll_position(
     }
 }
 
-async fn watch(origin: Arc<dyn Backend>, shutdown: Shutdown) {
+async fn monitor_replicas(origin: Arc<dyn Backend>, shutdown: Shutdown) {
     let watching = async {
         loop {
             origin.watch_replicas().await;

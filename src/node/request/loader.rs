@@ -27,7 +27,7 @@ use crate::ids::{GroupId, Millis, as_millis};
 use crate::metrics::Registry;
 use crate::node::moves::{Moves, Peek};
 use crate::origin::{Backend, Row, redacted};
-use crate::overload::queues::{Class, Entered, QueueId, QueueLimits, Queued, Queues};
+use crate::overload::queues::{Class, EnqueueResult, QueueId, QueueLimits, Queued, Queues};
 use crate::rpc::pipeline::unsent::Unsent;
 use crate::rpc::transfer::CameEntry;
 use crate::shutdown::Shutdown;
@@ -60,7 +60,7 @@ pub(in crate::node) struct Settings {
 }
 
 impl Settings {
-    fn bounds(&self) -> QueueLimits {
+    fn queue_limits(&self) -> QueueLimits {
         QueueLimits {
             miss_calls: self.max_concurrent_loads,
             refresh_calls: self.max_concurrent_refreshes,
@@ -75,9 +75,9 @@ impl Settings {
 struct PendingLoad {
     lead: Lead,
     /// When it was submitted.
-    began: Instant,
+    submitted_at: Instant,
     /// The first caller's remaining time at submission.
-    allowed: Duration,
+    time_budget: Duration,
     /// Ends with the load.
     span: Span,
 }
@@ -173,7 +173,7 @@ impl Loader {
             view,
             clock,
             settings,
-            queues: Mutex::new(Queues::new(settings.bounds())),
+            queues: Mutex::new(Queues::new(settings.queue_limits())),
             metrics: Metrics::register(registry),
             unsent,
             shutdown,
@@ -199,14 +199,14 @@ impl Loader {
     }
 
     /// Registers a group's counters with the value 0.
-    pub(in crate::node) fn begin(&self, group: &CacheGroup) {
-        self.shared.metrics.begin(group);
+    pub(in crate::node) fn register_group(&self, group: &CacheGroup) {
+        self.shared.metrics.register_group(group);
     }
 
     /// Loads the lead's key in the background, as soon as its group's concurrency limit allows.
     ///
-    /// Never blocks. The load fails as overloaded if the queue is full or its timeout expires. `until` is the caller's
-    /// deadline: a load that is still queued then also fails, unless another caller is waiting for it.
+    /// Never blocks. The load fails as overloaded if the queue is full or its timeout expires. `deadline` comes from
+    /// the caller: a load that is still queued then also fails, unless another caller is waiting for it.
     ///
     /// A miss in a recently moved partition tries the previous owner first. A refresh does not, because that node's
     /// entry is no newer.
@@ -214,41 +214,41 @@ impl Loader {
         &self,
         mut lead: Lead,
         class: Class,
-        until: Millis,
+        deadline: Millis,
         parent: &Span,
     ) {
         let peek = (class == Class::Miss).then(|| self.shared.peek(&lead));
-        let began = Instant::now();
+        let submitted_at = Instant::now();
         let span = parent.part("load", SpanKind::Internal);
         lead.traced_as(span.context());
-        let allowed = Duration::from_millis(until.since(self.shared.clock.now()));
-        let mut waiting = PendingLoad {
+        let time_budget = Duration::from_millis(deadline.since(self.shared.clock.now()));
+        let mut pending = PendingLoad {
             lead,
-            began,
-            allowed,
+            submitted_at,
+            time_budget,
             span,
         };
         let Some(peek) = peek.flatten() else {
-            return self.shared.submit(waiting, class, until);
+            return self.shared.submit(pending, class, deadline);
         };
         let shared = Arc::clone(&self.shared);
         self.shared.shutdown.spawn(async move {
-            let lead = &waiting.lead;
+            let lead = &pending.lead;
             let key = Bytes::copy_from_slice(lead.key());
             let generation = lead.token().generation;
             match peek.fetch(lead.group(), generation, key).await {
                 Some(entry) => {
-                    waiting.span.set("gcache.from", "the owner before");
-                    shared.finish_peeked(waiting.lead, &entry);
+                    pending.span.set("gcache.from", "the owner before");
+                    shared.finish_peeked(pending.lead, &entry);
                 }
-                None => shared.submit(waiting, class, until),
+                None => shared.submit(pending, class, deadline),
             }
         });
     }
 }
 
 /// Runs batches until the queue is empty.
-async fn work(shared: Arc<LoaderState>, queue: QueueId) {
+async fn run_batches(shared: Arc<LoaderState>, queue: QueueId) {
     // On shutdown, dropped leads wake their waiters with an error.
     while let Some(batch) = shared.take(queue) {
         // Use a separate task, so that a panic in the origin driver fails only this batch.
@@ -269,7 +269,7 @@ async fn work(shared: Arc<LoaderState>, queue: QueueId) {
 }
 
 /// Enforces the queue timeout until the queue is empty.
-async fn watch(shared: Arc<LoaderState>, queue: QueueId) {
+async fn enforce_timeout(shared: Arc<LoaderState>, queue: QueueId) {
     while let Some(next) = shared.fail_overdue(queue) {
         let wait = next.since(shared.clock.now());
         tokio::select! {
@@ -280,21 +280,26 @@ async fn watch(shared: Arc<LoaderState>, queue: QueueId) {
 }
 
 impl LoaderState {
-    fn submit(self: &Arc<Self>, waiting: PendingLoad, class: Class, until: Millis) {
+    fn submit(self: &Arc<Self>, pending: PendingLoad, class: Class, deadline: Millis) {
         if class == Class::Refresh && self.origin.is_ramping_up() {
             // Callers have a stale value, and the next read starts another refresh.
-            return self.refuse(waiting, class, Limit::Queue);
+            return self.refuse(pending, class, Limit::Queue);
         }
-        let queue = (waiting.lead.group(), class);
+        let queue = (pending.lead.group(), class);
         if self.must_shed(queue.0) {
-            return self.refuse(waiting, class, Limit::Queue);
+            return self.refuse(pending, class, Limit::Queue);
         }
         let now = self.clock.now();
-        match self.queues(|queues| queues.enter(queue, waiting, until, now)) {
-            Entered::Work => drop(self.shutdown.spawn(work(Arc::clone(self), queue))),
-            Entered::Watch => drop(self.shutdown.spawn(watch(Arc::clone(self), queue))),
-            Entered::Wait => {}
-            Entered::Full(waiting) => self.refuse(waiting, class, Limit::Queue),
+        match self.queues(|queues| queues.enqueue(queue, pending, deadline, now)) {
+            EnqueueResult::StartWorker => {
+                drop(self.shutdown.spawn(run_batches(Arc::clone(self), queue)))
+            }
+            EnqueueResult::StartTimer => drop(
+                self.shutdown
+                    .spawn(enforce_timeout(Arc::clone(self), queue)),
+            ),
+            EnqueueResult::Wait => {}
+            EnqueueResult::Full(pending) => self.refuse(pending, class, Limit::Queue),
         }
     }
 
@@ -322,7 +327,7 @@ impl LoaderState {
         loop {
             let now = self.clock.now();
             let max = self.settings.max_batch;
-            let awaited = |waiting: &PendingLoad| waiting.lead.awaited();
+            let awaited = |pending: &PendingLoad| pending.lead.awaited();
             let priority: Option<&dyn Fn(&PendingLoad) -> usize> = if self.origin.is_ramping_up() {
                 Some(&awaited)
             } else {
@@ -330,8 +335,8 @@ impl LoaderState {
             };
             let taken = self.queues(|queues| queues.take(queue, max, now, priority))?;
             let mut batch = Vec::with_capacity(taken.len());
-            for Queued { item, until, .. } in taken {
-                if now < until || item.lead.is_awaited() {
+            for Queued { item, deadline, .. } in taken {
+                if now < deadline || item.lead.is_awaited() {
                     self.metrics.taken(&item, queue.1);
                     item.lead.dispatch(now);
                     batch.push(item);
@@ -349,14 +354,14 @@ impl LoaderState {
     fn fail_overdue(self: &Arc<Self>, queue: QueueId) -> Option<Millis> {
         let now = self.clock.now();
         let (overdue, next) = self.queues(|queues| queues.overdue(queue, now));
-        for waiting in overdue {
-            if queue.1 == Class::Refresh && waiting.lead.is_awaited() {
+        for pending in overdue {
+            if queue.1 == Class::Refresh && pending.lead.is_awaited() {
                 // The stale entry is no longer available and callers are waiting for this load, so requeue it as a
                 // miss.
                 let timeout_ms = as_millis(self.settings.miss_queue_timeout);
-                self.submit(waiting, Class::Miss, now.plus(timeout_ms));
+                self.submit(pending, Class::Miss, now.plus(timeout_ms));
             } else {
-                self.refuse(waiting, queue.1, Limit::Timeout);
+                self.refuse(pending, queue.1, Limit::Timeout);
             }
         }
         next
@@ -369,44 +374,44 @@ impl LoaderState {
     }
 
     /// Runs `update` with the queues locked, and then updates the gauge of queued misses.
-    fn queues<T>(&self, work: impl FnOnce(&mut Queues<PendingLoad>) -> T) -> T {
+    fn queues<T>(&self, update: impl FnOnce(&mut Queues<PendingLoad>) -> T) -> T {
         let mut queues = self.queues.lock();
-        let done = work(&mut queues);
+        let result = update(&mut queues);
         self.metrics.queued.set(queues.misses() as f64);
-        done
+        result
     }
 
     /// Fails a lead because of `limit`, and counts it.
-    fn refuse(&self, mut waiting: PendingLoad, class: Class, limit: Limit) {
+    fn refuse(&self, mut pending: PendingLoad, class: Class, limit: Limit) {
         let mut refused = Err(limit.error());
-        if let Some(group) = self.view.borrow().cache_group(waiting.lead.group()) {
+        if let Some(group) = self.view.borrow().cache_group(pending.lead.group()) {
             refused = refused.map_err(|error| self.explain(group, error));
             self.metrics.refused(group, limit.label(class));
-            if waiting.span.is_traced() {
-                waiting.record_in_span(group, &refused);
+            if pending.span.is_traced() {
+                pending.record_in_span(group, &refused);
             }
         }
-        self.finish(waiting.lead, &refused, self.clock.now());
+        self.finish(pending.lead, &refused, self.clock.now());
     }
 
     /// Completes a load with its row or error.
     fn complete(
         &self,
         (group, class): (&CacheGroup, Class),
-        mut waiting: PendingLoad,
+        mut pending: PendingLoad,
         row: &Row,
         started: Millis,
         fallback: Fallback,
     ) {
-        self.metrics.record_flight((group, class), &waiting, row);
-        if waiting.span.is_traced() {
-            waiting.record_in_span(group, row);
+        self.metrics.record_flight((group, class), &pending, row);
+        if pending.span.is_traced() {
+            pending.record_in_span(group, row);
         }
         if fallback == Fallback::None {
-            self.finish(waiting.lead, row, started);
+            self.finish(pending.lead, row, started);
         } else {
             let now = self.clock.now();
-            waiting.lead.finish_unstored(&loaded(row), now, fallback);
+            pending.lead.finish_unstored(&loaded(row), now, fallback);
         }
     }
 

@@ -21,7 +21,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
 use self::context::ReadContext;
-pub(in crate::node) use self::fill::lent;
+pub(in crate::node) use self::fill::mark_lent;
 use self::followed::{BarrierWait, Requirement};
 use self::lookup::{Lookup, Policy};
 use self::trace::record_response;
@@ -89,7 +89,7 @@ pub(in crate::node) enum Dispatch {
 pub(in crate::node) struct Deferred {
     path: ReadPath,
     call: Call,
-    until: Instant,
+    deadline: Instant,
     waits_for: WaitReason,
     span: Span,
 }
@@ -119,7 +119,7 @@ enum WaitReason {
 struct Load {
     wait: Wait,
     fallback: Option<Entry>,
-    leads: bool,
+    is_leader: bool,
     detail: Detail,
     is_behind: bool,
     /// Whether a replica's row is acceptable while the primary is unreachable.
@@ -181,17 +181,17 @@ impl ReadPath {
     }
 
     /// Rejects and counts a call that exceeds its pipeline's `limit`.
-    pub(in crate::node) fn limited(
+    pub(in crate::node) fn reject_over_limit(
         &self,
         (id, group): (u64, GroupId),
         view: &View,
         limit: &'static str,
-        why: &str,
+        reason: &str,
     ) -> AnswerItem {
         if let Some(group) = view.cache_group(group) {
-            self.parts().metrics.limited(group, limit);
+            self.parts().metrics.count_limited(group, limit);
         }
-        refusal(id, Status::Overloaded, why)
+        refusal(id, Status::Overloaded, reason)
     }
 
     /// Starts a call, whose `span` ends with the response. Never blocks: hits, rejections and deletes that need no wait
@@ -204,16 +204,16 @@ impl ReadPath {
         view: &View,
         span: Span,
     ) -> Dispatch {
-        let mut begun = if call.epoch > view.epoch().0 {
-            let until = self.parts().until(&call);
-            Dispatch::Deferred(self.later(call, until, WaitReason::Epoch(key)))
+        let mut dispatch = if call.epoch > view.epoch().0 {
+            let deadline = self.parts().deadline(&call);
+            Dispatch::Deferred(self.defer(call, deadline, WaitReason::Epoch(key)))
         } else {
             self.validate(call, key, view, &span)
         };
         if span.is_traced() {
-            begun.trace(span);
+            dispatch.trace(span);
         }
-        begun
+        dispatch
     }
 
     #[inline(always)]
@@ -236,10 +236,10 @@ impl ReadPath {
         };
         let mut invalidation = invalidation.boxed();
         match (&mut invalidation).now_or_never() {
-            Some(answer) => Dispatch::Now(answer),
+            Some(response) => Dispatch::Now(response),
             None => {
-                let until = self.parts().until(&call);
-                Dispatch::Deferred(self.later(call, until, WaitReason::Delete(invalidation)))
+                let deadline = self.parts().deadline(&call);
+                Dispatch::Deferred(self.defer(call, deadline, WaitReason::Delete(invalidation)))
             }
         }
     }
@@ -262,8 +262,8 @@ impl ReadPath {
         let duty = parts
             .node_lease
             .state()
-            .duty(role, &validated.standing.route, now);
-        let answer = answer::answer(duty, role, group.definition.on_isolated);
+            .duty(role, &validated.placement.route, now);
+        let action = answer::answer(duty, role, group.definition.on_isolated);
         let mut lookup = Lookup {
             call,
             key,
@@ -274,7 +274,7 @@ impl ReadPath {
                 key,
                 hash: validated.hash,
                 role,
-                stamps: validated.standing.stamps_of(group),
+                stamps: validated.placement.stamps_of(group),
                 now,
             },
             policy: Policy::UNFOLLOWED,
@@ -283,26 +283,26 @@ impl ReadPath {
         if group.definition.is_followed() || has_requirement {
             match self.plain_retention(&lookup.request, view) {
                 Some(retention) if !has_requirement => lookup.policy.retention = retention,
-                _ => return self.read_followed(&mut lookup, answer, requirement, view),
+                _ => return self.read_followed(&mut lookup, action, requirement, view),
             }
         }
-        self.look_up(&mut lookup, answer)
+        self.look_up(&mut lookup, action)
     }
 
     fn submit(&self, lead: Lead, class: Class, call: &Call, span: &Span) {
-        let left = self
+        let remaining = self
             .parts()
-            .until(call)
+            .deadline(call)
             .saturating_duration_since(Instant::now());
-        let until = self.parts().clock.now().plus(as_millis(left));
-        self.shared.loader.submit(lead, class, until, span);
+        let deadline = self.parts().clock.now().plus(as_millis(remaining));
+        self.shared.loader.submit(lead, class, deadline, span);
     }
 
-    fn later(&self, call: Call, until: Instant, waits_for: WaitReason) -> Deferred {
+    fn defer(&self, call: Call, deadline: Instant, waits_for: WaitReason) -> Deferred {
         Deferred {
             path: self.clone(),
             call,
-            until,
+            deadline,
             waits_for,
             span: Span::default(),
         }
@@ -319,7 +319,7 @@ impl ReadPath {
             );
             return refusal(call.id, Status::TooLarge, &message);
         }
-        responses::of_entry(call.id, entry, provenance, now)
+        responses::for_entry(call.id, entry, provenance, now)
     }
 }
 
@@ -329,21 +329,22 @@ impl Deferred {
         let Self {
             path,
             call,
-            until,
+            deadline,
             waits_for,
             mut span,
         } = self;
-        let begun = match waits_for {
-            WaitReason::Load(load) => {
-                Dispatch::Now(path.loaded(&call, caller, load, until, &mut span).await)
-            }
+        let dispatch = match waits_for {
+            WaitReason::Load(load) => Dispatch::Now(
+                path.await_load(&call, caller, load, deadline, &mut span)
+                    .await,
+            ),
             WaitReason::Delete(invalidation) => Dispatch::Now(invalidation.await),
-            WaitReason::Barrier(wait) => path.after_barrier(call, wait, until, &span).await,
+            WaitReason::Barrier(wait) => path.after_barrier(call, wait, deadline, &span).await,
             WaitReason::Epoch(key) => {
                 let epoch_deadline = Instant::now() + path.shared.settings.epoch_wait;
                 let mut views = path.parts().view.clone();
                 let newer = views.wait_for(|view| view.epoch() >= Epoch(call.epoch));
-                let newer = timeout_at(until.min(epoch_deadline), newer).await;
+                let newer = timeout_at(deadline.min(epoch_deadline), newer).await;
                 let view = newer
                     .ok()
                     .and_then(Result::ok)
@@ -354,18 +355,18 @@ impl Deferred {
                 }
             }
         };
-        let answer = match begun {
-            Dispatch::Now(answer) => answer,
+        let response = match dispatch {
+            Dispatch::Now(response) => response,
             // The recursion is finite: a call waits at most once each for an epoch, a barrier and a load.
-            Dispatch::Deferred(mut later) => {
-                later.span = std::mem::take(&mut span);
-                Box::pin(later.response(caller)).await
+            Dispatch::Deferred(mut deferred) => {
+                deferred.span = std::mem::take(&mut span);
+                Box::pin(deferred.response(caller)).await
             }
         };
         if span.is_traced() {
-            record_response(&mut span, &answer);
+            record_response(&mut span, &response);
         }
-        answer
+        response
     }
 }
 
@@ -374,8 +375,8 @@ impl Dispatch {
     #[cold]
     fn trace(&mut self, mut span: Span) {
         match self {
-            Self::Now(answer) => record_response(&mut span, answer),
-            Self::Deferred(later) => later.span = span,
+            Self::Now(response) => record_response(&mut span, response),
+            Self::Deferred(deferred) => deferred.span = span,
         }
     }
 }

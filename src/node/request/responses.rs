@@ -45,7 +45,7 @@ pub(in crate::node) struct Provenance {
 
 impl Provenance {
     /// The provenance of a value from the cache.
-    pub(in crate::node) fn of(via: Via, detail: Detail) -> Self {
+    pub(in crate::node) fn new(via: Via, detail: Detail) -> Self {
         Self {
             via,
             stored: false,
@@ -56,9 +56,9 @@ impl Provenance {
     }
 }
 
-/// [`of_entry`] for a fresh value without a mark.
+/// [`for_entry`] for a fresh value without a mark.
 #[inline(always)]
-pub(in crate::node) fn of_hit(id: u64, entry: Entry, now: Millis) -> AnswerItem {
+pub(in crate::node) fn for_hit(id: u64, entry: Entry, now: Millis) -> AnswerItem {
     let answer = Answer {
         id,
         status: Status::Ok.into(),
@@ -72,7 +72,7 @@ pub(in crate::node) fn of_hit(id: u64, entry: Entry, now: Millis) -> AnswerItem 
 }
 
 /// Builds the response for an entry: a value, an absence or a load error.
-pub(in crate::node) fn of_entry(
+pub(in crate::node) fn for_entry(
     id: u64,
     entry: Entry,
     provenance: Provenance,

@@ -107,7 +107,7 @@ impl Service {
     }
 
     /// Clones the service for another core.
-    pub(in crate::node) fn on(&self, core: &Core) -> Self {
+    pub(in crate::node) fn for_core(&self, core: &Core) -> Self {
         Self {
             core: core.clone(),
             ..self.clone()
@@ -136,8 +136,8 @@ impl Cache for Service {
                 "this node does not accept partition transfers",
             ));
         };
-        let done = moves.receive(request.into_inner()).await?;
-        Ok(Response::new(Box::pin(done)))
+        let replies = moves.receive(request.into_inner()).await?;
+        Ok(Response::new(Box::pin(replies)))
     }
 
     async fn pipeline(
@@ -149,12 +149,12 @@ impl Cache for Service {
         expected_cluster.check(&self.path.view())?;
         Ticket::of(&request).admit(Purpose::Lookups)?;
         self.startup.opened().await?;
-        let care = Care::Count {
+        let accounting = Care::Count {
             unsent: self.unsent.clone(),
             in_parts: takes_parts(request.metadata()),
         };
         let (outbox, sending): (Outbox<PipelineReply>, Sending<PipelineReply>) =
-            outbox(self.settings.batch, self.batches.sent.clone(), care);
+            outbox(self.settings.batch, self.batches.sent.clone(), accounting);
         let caller = if replica_read::is_accepted(request.metadata()) {
             Caller::Frontend
         } else {
@@ -175,11 +175,11 @@ impl Cache for Service {
             _core_guard: self.core.pipeline(),
         };
         let affinity = request.extensions().get::<Affinity>().cloned();
-        let running = session.run(request.into_inner());
+        let task = session.run(request.into_inner());
         match affinity {
             // The pipeline's task migrates between workers with its connection.
-            Some(affinity) => affinity.spawn(self.shutdown.track(running)),
-            None => drop(self.shutdown.spawn(running)),
+            Some(affinity) => affinity.spawn(self.shutdown.track(task)),
+            None => drop(self.shutdown.spawn(task)),
         }
         let mut response = body::respond(sending);
         offer.write(response.metadata_mut());
@@ -224,9 +224,9 @@ impl Cache for Service {
         let AnswerItem { answer, value } = match self.path.begin(call, key, &view, span) {
             Dispatch::Now(item) => item,
             // Use a tracked task, so that shutdown waits for the call.
-            Dispatch::Deferred(later) => self
+            Dispatch::Deferred(deferred) => self
                 .shutdown
-                .spawn(later.response(Caller::Client))
+                .spawn(deferred.response(Caller::Client))
                 .await
                 .map_err(|_| Status::internal("the request was aborted"))?,
         };
@@ -257,10 +257,8 @@ impl Cache for Service {
         request: Request<ExplainRequest>,
     ) -> Result<Response<ExplainReply>, Status> {
         self.gate.admit(&request, Whom::All)?;
-        let explained = self.explainer.explain(request.get_ref());
-        explained
-            .map(Response::new)
-            .map_err(Status::invalid_argument)
+        let result = self.explainer.explain(request.get_ref());
+        result.map(Response::new).map_err(Status::invalid_argument)
     }
 
     async fn demand(

@@ -44,14 +44,14 @@ fn is_cached(node: &TestNode, key: &str) -> bool {
 #[tokio::test(start_paused = true)]
 async fn keys_of_other_owners_and_unknown_groups_fail_and_uncacheable_ones_do_not() {
     let node = test_node(3, 10);
-    let own = key_where(&node.path.view(), Role::Owner);
+    let owned = key_where(&node.path.view(), Role::Owner);
     let other = key_where(&node.path.view(), Role::Standby);
-    node.get(&own).await;
-    assert!(is_cached(&node, &own));
-    let mut batch = keys(&[&own, &other, "", &"k".repeat(MAX_KEY_BYTES + 1), &own]);
+    node.get(&owned).await;
+    assert!(is_cached(&node, &owned));
+    let mut batch = keys(&[&owned, &other, "", &"k".repeat(MAX_KEY_BYTES + 1), &owned]);
     batch[4].group = GroupId(99);
     let acknowledgments = invalidator(&node).invalidate(7, batch);
-    assert!(!is_cached(&node, &own));
+    assert!(!is_cached(&node, &owned));
     let acknowledgments = acknowledgments.collect::<Vec<_>>().now_or_never();
     assert_eq!(acknowledgments, Some(vec![acknowledge(&[1, 4], &[])]));
 }
@@ -63,11 +63,11 @@ async fn a_key_that_waits_for_a_frontend_delays_no_other() {
         items: 10,
         bytes: 1 << 20,
     };
-    let care = Care::Count {
+    let accounting = Care::Count {
         unsent: Unsent::new(1 << 20),
         in_parts: false,
     };
-    let (outbox, _unread) = outbox(limits, Sent::unseen(), care);
+    let (outbox, _unread) = outbox(limits, Sent::unseen(), accounting);
     let (hash, lent_at) = (KeyHash::of(GROUP, b"lent"), node.clock.now());
     assert!(
         node.near_cache

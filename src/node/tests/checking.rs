@@ -89,9 +89,14 @@ async fn new_groups_are_checked_at_once_and_all_groups_every_ten_seconds() {
     let (views, view_receiver) = watch::channel(view(1, &[]));
     let origin = Arc::new(RecordingOrigin(sender));
     let checker = checker(1, origin, view_receiver);
-    let (shutdown, began) = (Shutdown::new(), Instant::now());
-    let running = tokio::spawn(checker.run(shutdown.clone()));
-    let mut next = async || (checked.recv().await.unwrap(), began.elapsed().as_secs());
+    let (shutdown, started_at) = (Shutdown::new(), Instant::now());
+    let task = tokio::spawn(checker.run(shutdown.clone()));
+    let mut next = async || {
+        (
+            checked.recv().await.unwrap(),
+            started_at.elapsed().as_secs(),
+        )
+    };
 
     views.send_replace(view(2, &[("a", "t")]));
     assert_eq!(next().await, ("a".into(), 0));
@@ -107,7 +112,7 @@ async fn new_groups_are_checked_at_once_and_all_groups_every_ten_seconds() {
     drop(views);
     assert_eq!(next().await, ("a".into(), 20));
     shutdown.begin();
-    running.await.unwrap();
+    task.await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
@@ -115,16 +120,21 @@ async fn a_node_that_another_checks_for_looks_at_new_groups_and_rarely_at_all() 
     let (sender, mut checked) = mpsc::unbounded_channel();
     let (views, view_receiver) = watch::channel(view(1, &[("a", "t")]));
     let checker = checker(2, Arc::new(RecordingOrigin(sender)), view_receiver);
-    let (shutdown, began) = (Shutdown::new(), Instant::now());
-    let running = tokio::spawn(checker.run(shutdown.clone()));
-    let mut next = async || (checked.recv().await.unwrap(), began.elapsed().as_secs());
+    let (shutdown, started_at) = (Shutdown::new(), Instant::now());
+    let task = tokio::spawn(checker.run(shutdown.clone()));
+    let mut next = async || {
+        (
+            checked.recv().await.unwrap(),
+            started_at.elapsed().as_secs(),
+        )
+    };
     assert_eq!(next().await, ("a".into(), 0));
     views.send_replace(view(2, &[("a", "t"), ("b", "t")]));
     assert_eq!(next().await, ("b".into(), 0));
     assert_eq!(next().await, ("a".into(), 300));
     assert_eq!(next().await, ("b".into(), 300));
     shutdown.begin();
-    running.await.unwrap();
+    task.await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
@@ -135,13 +145,13 @@ async fn a_new_group_waits_for_one_check_and_not_for_those_of_all_others() {
     let (views, view_receiver) = watch::channel(view(1, &all));
     let origin = Arc::new(RecordingOrigin(sender));
     let checker = checker(1, origin, view_receiver);
-    let (shutdown, began) = (Shutdown::new(), Instant::now());
-    let running = tokio::spawn(checker.run(shutdown.clone()));
+    let (shutdown, started_at) = (Shutdown::new(), Instant::now());
+    let task = tokio::spawn(checker.run(shutdown.clone()));
     assert_eq!(checked.recv().await.as_deref(), Some("group-0"));
     all.push(("new", "t"));
     views.send_replace(view(2, &all));
     while checked.recv().await.as_deref() != Some("new") {}
-    assert_eq!(began.elapsed(), CHECK_TIMEOUT);
+    assert_eq!(started_at.elapsed(), CHECK_TIMEOUT);
     shutdown.begin();
-    running.await.unwrap();
+    task.await.unwrap();
 }

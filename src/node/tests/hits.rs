@@ -41,10 +41,10 @@ fn is_served(node: &TestNode, call: Call, key: &str) -> bool {
     serve(node, &[(call, key)])[0].is_some()
 }
 
-fn counted_hits(node: &TestNode, group: &str) -> u64 {
+fn hit_count(node: &TestNode, group: &str) -> u64 {
     let (text, group) = (node.registry.render(), format!("group=\"{group}\""));
-    let is_it = |line: &&str| line.contains(&group) && line.contains("outcome=\"hit\"");
-    let line = text.lines().find(is_it).unwrap();
+    let is_match = |line: &&str| line.contains(&group) && line.contains("outcome=\"hit\"");
+    let line = text.lines().find(is_match).unwrap();
     line.rsplit(' ').next().unwrap().parse().unwrap()
 }
 
@@ -66,14 +66,14 @@ async fn a_long_mixed_message_gets_the_general_paths_answers_and_counts() {
     advance(Duration::from_millis(1_234)).await;
     let summary = |item: AnswerItem| (item.answer, item.value.unwrap().value().to_vec());
     let served = serve(&node, &message);
-    let counts = [counted_hits(&node, "g"), counted_hits(&node, "other")];
+    let counts = [hit_count(&node, "g"), hit_count(&node, "other")];
     assert_eq!(counts, [70, 20]);
     for (call, key) in &message {
         let is_cached = call.id % 10 != 3;
-        let answer = node.request(*call, key).await;
-        expected.push(is_cached.then(|| summary(answer)));
+        let response = node.request(*call, key).await;
+        expected.push(is_cached.then(|| summary(response)));
     }
-    let served: Vec<_> = served.into_iter().map(|it| it.map(summary)).collect();
+    let served: Vec<_> = served.into_iter().map(|item| item.map(summary)).collect();
     assert_eq!(served, expected);
 }
 
@@ -105,14 +105,15 @@ async fn only_an_acting_owners_fresh_value_is_served() {
     }
     node.node_lease.set(Millis(u64::MAX), Epoch(0));
     assert!(!is_served(&node, plain, "Tom"), "not settled");
-    assert_eq!(counted_hits(&node, "g"), 1);
+    assert_eq!(hit_count(&node, "g"), 1);
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_entry_is_not_served_by_a_view_in_which_it_is_invalid() {
     let node = test_node(1, 10);
     let three = super::view(3, 1);
-    let keys = [topology::Role::Standby, topology::Role::Neither].map(|it| key_where(&three, it));
+    let keys =
+        [topology::Role::Standby, topology::Role::Neither].map(|role| key_where(&three, role));
     for key in &keys {
         node.get(key).await;
     }

@@ -73,7 +73,7 @@ fn command(upserts: Vec<(Arc<str>, GroupDefinition)>) -> Bytes {
     command.encode()
 }
 
-fn many(count: usize) -> Bytes {
+fn command_with_groups(count: usize) -> Bytes {
     command(
         (0..count)
             .map(|i| (format!("g{i}").into(), definition()))
@@ -89,25 +89,25 @@ fn unchecked(reply: &CheckGroupsReply) -> Vec<&str> {
 #[tokio::test(start_paused = true)]
 async fn a_silent_origin_costs_no_more_than_the_deadline() {
     let (inspector, _) = inspector();
-    let began = tokio::time::Instant::now();
-    let reply = inspector.check(&many(5)).await.unwrap();
+    let started_at = tokio::time::Instant::now();
+    let reply = inspector.check(&command_with_groups(5)).await.unwrap();
     assert!(
-        began.elapsed() <= Duration::from_millis(10_100),
+        started_at.elapsed() <= Duration::from_millis(10_100),
         "{:?}",
-        began.elapsed()
+        started_at.elapsed()
     );
     let reasons = unchecked(&reply);
     assert_eq!(reasons.len(), 5);
     assert!(
         reasons[..3]
             .iter()
-            .all(|reasons| reasons.contains("did not respond in time")),
+            .all(|reason| reason.contains("did not respond in time")),
         "{reasons:?}"
     );
     assert!(
         reasons[3..]
             .iter()
-            .all(|reasons| reasons.contains("the 10s timeout for checking all groups")),
+            .all(|reason| reason.contains("the 10s timeout for checking all groups")),
         "{reasons:?}"
     );
 }
@@ -115,21 +115,24 @@ async fn a_silent_origin_costs_no_more_than_the_deadline() {
 #[tokio::test(start_paused = true)]
 async fn few_requests_may_wait_for_their_turn() {
     let (inspector, origin) = inspector();
-    let one = many(1);
+    let single = command_with_groups(1);
     let requests: Vec<_> = (0..9)
         .map(|_| {
-            let (inspector, one) = (inspector.clone(), one.clone());
-            tokio::spawn(async move { inspector.check(&one).await })
+            let (inspector, single) = (inspector.clone(), single.clone());
+            tokio::spawn(async move { inspector.check(&single).await })
         })
         .collect();
     origin.called.notified().await;
     tokio::task::yield_now().await;
-    let refused = inspector.check(&one).await.unwrap_err();
-    assert_eq!(refused.code(), Code::ResourceExhausted);
+    let error = inspector.check(&single).await.unwrap_err();
+    assert_eq!(error.code(), Code::ResourceExhausted);
     for request in requests {
         let _result = request.await.unwrap();
     }
-    inspector.check(&one).await.expect("the queue has drained");
+    inspector
+        .check(&single)
+        .await
+        .expect("the queue has drained");
 }
 
 #[tokio::test]
@@ -137,21 +140,24 @@ async fn a_group_that_the_log_would_refuse_becomes_no_part_of_a_statement() {
     let (inspector, _) = inspector();
     let mut injected = definition();
     injected.source = GroupSource::table("t\" WHERE false; DROP TABLE t; --", "k", "v");
-    for (command, words) in [
+    for (command, expected) in [
         (command(vec![("g".into(), injected)]), "table"),
         (
             command(vec![("No Name".into(), definition())]),
             "is not a valid group name",
         ),
-        (many(MAX_GROUPS + 1), "exceed the limit of 256"),
+        (
+            command_with_groups(MAX_GROUPS + 1),
+            "exceed the limit of 256",
+        ),
         (
             Command::ResetGroup(GroupRef::Name("g".into())).encode(),
             "only groups",
         ),
         (Bytes::from_static(b"\xff"), "malformed"),
     ] {
-        let refused = inspector.check(&command).await.unwrap_err();
-        assert_eq!(refused.code(), Code::InvalidArgument);
-        assert!(refused.message().contains(words), "{refused}");
+        let error = inspector.check(&command).await.unwrap_err();
+        assert_eq!(error.code(), Code::InvalidArgument);
+        assert!(error.message().contains(expected), "{error}");
     }
 }

@@ -1,6 +1,6 @@
 //! Reads and deletes on a node that has no lease, or whose tenure is not settled.
 
-use super::{GROUP, ME, TestNode, call, status, test_node, view_of};
+use super::{GROUP, ME, TestNode, call, cluster_view, status, test_node};
 use crate::cache::{End, Feed};
 use crate::hash::KeyHash;
 use crate::ids::{Epoch, GroupId, Millis, NodeId};
@@ -16,7 +16,7 @@ use crate::shutdown::Shutdown;
 const REFUSING: GroupId = GroupId(3);
 const STRICT: GroupId = GroupId(4);
 
-fn of(group: GroupId, op: Op) -> Call {
+fn group_call(group: GroupId, op: Op) -> Call {
     Call {
         group: group.0,
         ..call(op, Role::Owner)
@@ -24,8 +24,13 @@ fn of(group: GroupId, op: Op) -> Call {
 }
 
 fn summary(item: &AnswerItem) -> (Status, Via, Mark, bool) {
-    let answer = &item.answer;
-    (status(item), answer.via(), answer.mark(), answer.stored)
+    let response = &item.answer;
+    (
+        status(item),
+        response.via(),
+        response.mark(),
+        response.stored,
+    )
 }
 
 /// Expires the lease.
@@ -61,29 +66,29 @@ async fn an_isolated_owner_serves_what_it_has_and_keeps_nothing_new() {
 async fn the_setting_of_a_group_decides_what_an_isolated_owner_answers() {
     let node = test_node(1, 10);
     for group in [GROUP, REFUSING, STRICT] {
-        node.request(of(group, Op::Get), "Tom").await;
+        node.request(group_call(group, Op::Get), "Tom").await;
     }
     isolate(&node);
-    let mut answers = Vec::new();
+    let mut results = Vec::new();
     for group in [GROUP, REFUSING, STRICT] {
-        let answer = node.request(of(group, Op::Get), "Tom").await;
-        answers.push((status(&answer), answer.answer.via()));
+        let response = node.request(group_call(group, Op::Get), "Tom").await;
+        results.push((status(&response), response.answer.via()));
     }
     let refused = (Status::Isolated, Via::Hit);
     let expected = [(Status::Ok, Via::Hit), refused, (Status::Ok, Via::Miss)];
-    assert_eq!(answers, expected);
+    assert_eq!(results, expected);
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_isolated_owner_acknowledges_no_delete_and_does_not_wait_for_ever() {
     let node = test_node(1, 10);
     isolate(&node);
-    let began = node.clock.now();
+    let started_at = node.clock.now();
     for op in [Op::Delete, Op::Expire] {
-        let refused = node.request(of(GROUP, op), "Tom").await;
+        let refused = node.request(group_call(GROUP, op), "Tom").await;
         assert_eq!(status(&refused), Status::Isolated);
     }
-    assert!(node.clock.now().since(began) <= 2_100);
+    assert!(node.clock.now().since(started_at) <= 2_100);
 }
 
 #[tokio::test(start_paused = true)]
@@ -109,7 +114,7 @@ async fn a_new_owner_is_a_standby_until_its_tenure_is_settled() {
 async fn a_delete_waits_until_all_members_know_the_new_owner() {
     let node = test_node(1, 10);
     unsettle(&node);
-    let delete = node.request(of(GROUP, Op::Delete), "Tom");
+    let delete = node.request(group_call(GROUP, Op::Delete), "Tom");
     let settle = async {
         tokio::time::sleep(std::time::Duration::from_millis(700)).await;
         node.node_lease.set(Millis(u64::MAX), Epoch(1));
@@ -119,7 +124,7 @@ async fn a_delete_waits_until_all_members_know_the_new_owner() {
     assert!(node.clock.now() >= Millis(700));
     // The wait has a timeout.
     unsettle(&node);
-    let refused = node.request(of(GROUP, Op::Delete), "Tom").await;
+    let refused = node.request(group_call(GROUP, Op::Delete), "Tom").await;
     assert_eq!(status(&refused), Status::Isolated);
 }
 
@@ -135,7 +140,7 @@ async fn a_delete_waits_until_the_next_owner_of_the_key_has_applied_it() {
     let node = test_node(1, 10);
     let feed = Feed::new();
     subscribe(&node, &feed);
-    let delete = node.request(of(GROUP, Op::Delete), "Tom");
+    let delete = node.request(group_call(GROUP, Op::Delete), "Tom");
     let receiver = async {
         assert!(feed.filled().await);
         let mark = feed.take(1).mark;
@@ -154,11 +159,11 @@ async fn a_delete_that_does_not_reach_the_next_owner_is_tried_until_its_deadline
     let feed = Feed::new();
     feed.finish(End::Broken);
     subscribe(&node, &feed);
-    let refused = node.request(of(GROUP, Op::Delete), "Tom").await;
+    let refused = node.request(group_call(GROUP, Op::Delete), "Tom").await;
     assert_eq!(status(&refused), Status::Isolated);
     assert!(node.clock.now() >= Millis(4_000));
     // Once the move is aborted, the delete completes immediately.
-    let delete = node.request(of(GROUP, Op::Delete), "Tom");
+    let delete = node.request(group_call(GROUP, Op::Delete), "Tom");
     let aborted = async {
         tokio::time::sleep(std::time::Duration::from_millis(500)).await;
         node.cache.untap(&feed);
@@ -191,7 +196,7 @@ async fn nothing_is_kept_of_a_cluster_that_was_recovered() {
     node.get("Tom").await;
     assert_eq!(node.cache.stats().entries, 1);
     // A different cluster with the same epoch, tenures and generations.
-    node.views.send_replace(view_of("recovered", 1, 1));
+    node.views.send_replace(cluster_view("recovered", 1, 1));
     let cleared = async {
         while node.cache.stats().entries > 0 {
             tokio::task::yield_now().await;

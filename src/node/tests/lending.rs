@@ -9,7 +9,7 @@ use super::{GROUP, TestNode, call, node_with_max_age, status, view};
 use crate::hash::KeyHash;
 use crate::ids::{Epoch, Millis};
 use crate::node::request::near_cache::Borrower;
-use crate::node::request::read::{Dispatch, lent};
+use crate::node::request::read::{Dispatch, mark_lent};
 use crate::rpc::pipeline::outbox::{BatchLimits, Care, Outbox, Sending, Sent, outbox};
 use crate::rpc::pipeline::unsent::Unsent;
 use crate::rpc::proto::{Call, Op, PipelineReply, Role, Status, Via};
@@ -30,11 +30,11 @@ fn frontend() -> (Borrower, Sending<PipelineReply>) {
         items: 10,
         bytes: 1 << 20,
     };
-    let care = Care::Count {
+    let accounting = Care::Count {
         unsent: Unsent::new(1 << 20),
         in_parts: false,
     };
-    let (outbox, sending): (Outbox<PipelineReply>, _) = outbox(limits, Sent::unseen(), care);
+    let (outbox, sending): (Outbox<PipelineReply>, _) = outbox(limits, Sent::unseen(), accounting);
     (Borrower::new(outbox), sending)
 }
 
@@ -45,10 +45,10 @@ fn borrow(node: &TestNode, frontend: &Borrower) -> u32 {
         ..call(Op::Get, Role::Owner)
     };
     let (key, view) = (Bytes::from_static(b"Tom"), node.path.view());
-    let term_ms = node.path.lends(&call, &key, &view, frontend);
+    let term_ms = node.path.grant_loan(&call, &key, &view, frontend);
     match node.path.begin(call, key, &view, Span::default()) {
         Dispatch::Now(mut item) => {
-            lent(&mut item, term_ms);
+            mark_lent(&mut item, term_ms);
             item.answer.lent_ms
         }
         Dispatch::Deferred(_) => 0,
@@ -60,19 +60,19 @@ async fn a_delete_waits_until_the_frontend_has_given_the_value_back() {
     let node = with_tom().await;
     let (borrower, mut sent) = frontend();
     assert_eq!(borrow(&node, &borrower), 500);
-    let began = node.clock.now();
+    let started_at = node.clock.now();
     let delete = node.request(call(Op::Delete, Role::Owner), "Tom");
-    let confirms = async {
+    let confirm = async {
         let message = sent.next().await.expect("the stream is open");
         let hash = KeyHash::of(GROUP, b"Tom");
         assert_eq!((message.recall, message.recalled), (1, hash.0));
         tokio::time::sleep(Duration::from_millis(100)).await;
         borrower.confirm_recalls(message.recall);
     };
-    let (deleted, ()) = tokio::join!(delete, confirms);
+    let (deleted, ()) = tokio::join!(delete, confirm);
     assert_eq!(status(&deleted), Status::Ok);
-    let took = node.clock.now().since(began);
-    assert!((100..110).contains(&took), "{took} ms");
+    let elapsed = node.clock.now().since(started_at);
+    assert!((100..110).contains(&elapsed), "{elapsed} ms");
 }
 
 #[tokio::test(start_paused = true)]
@@ -81,19 +81,19 @@ async fn a_delete_waits_no_longer_than_the_loan_for_a_frontend_that_does_not_ans
     let (borrower, _sent) = frontend();
     borrow(&node, &borrower);
     // The second delete also waits, because the frontend has not applied the first recall.
-    let began = node.clock.now();
+    let started_at = node.clock.now();
     let delete = || node.request(call(Op::Delete, Role::Owner), "Tom");
     let deleted = tokio::join!(delete(), delete());
     assert_eq!(
         (status(&deleted.0), status(&deleted.1)),
         (Status::Ok, Status::Ok)
     );
-    let took = node.clock.now().since(began);
-    assert!((500..530).contains(&took), "{took} ms");
+    let elapsed = node.clock.now().since(started_at);
+    assert!((500..530).contains(&elapsed), "{elapsed} ms");
     // A key without a loan is deleted immediately.
-    let began = node.clock.now();
+    let started_at = node.clock.now();
     node.request(call(Op::Delete, Role::Owner), "Ada").await;
-    assert_eq!(node.clock.now(), began);
+    assert_eq!(node.clock.now(), started_at);
 }
 
 #[tokio::test(start_paused = true)]
@@ -105,12 +105,12 @@ async fn what_comes_back_while_a_delete_waits_for_a_frontend_is_dropped_too() {
     // Other members may still act for the key and transfer their entry.
     node.node_lease.set(Millis(u64::MAX), Epoch(0));
     let delete = node.request(call(Op::Delete, Role::Owner), "Tom");
-    let reimports = async {
+    let reimport = async {
         tokio::time::sleep(Duration::from_millis(100)).await;
         assert!(node.cache.put(&older));
         node.node_lease.set(Millis(u64::MAX), Epoch(1));
     };
-    let (deleted, ()) = tokio::join!(delete, reimports);
+    let (deleted, ()) = tokio::join!(delete, reimport);
     assert_eq!(status(&deleted), Status::Ok);
     assert_eq!(node.get("Tom").await.answer.via(), Via::Miss);
 }
@@ -120,13 +120,13 @@ async fn a_new_view_recalls_the_loans_and_waits_for_nothing_else() {
     let node = with_tom().await;
     let (borrower, mut sent) = frontend();
     borrow(&node, &borrower);
-    let began = node.clock.now();
-    let confirms = async {
+    let started_at = node.clock.now();
+    let confirm = async {
         let message = sent.next().await.expect("the stream is open");
         borrower.confirm_recalls(message.recall);
     };
-    tokio::join!(node.near_cache.recall_all(Epoch(2)), confirms);
-    assert_eq!(node.clock.now(), began);
+    tokio::join!(node.near_cache.recall_all(Epoch(2)), confirm);
+    assert_eq!(node.clock.now(), started_at);
 }
 
 #[tokio::test(start_paused = true)]
@@ -151,5 +151,5 @@ async fn nothing_is_lent_without_the_right_to_acknowledge_deletes() {
         borrow_ms: 500,
         ..call(Op::Get, Role::Owner)
     };
-    assert_eq!(node.path.lends(&call, &key, &before, &borrower), 0);
+    assert_eq!(node.path.grant_loan(&call, &key, &before, &borrower), 0);
 }

@@ -48,7 +48,7 @@ async fn a_hanging_origin_is_given_up_and_then_left_alone_for_a_moment() {
     assert_eq!(
         node.origin.calls.lock().len(),
         1,
-        "the second came within error_ttl"
+        "the error is cached for error_ttl"
     );
     tokio::time::sleep(Duration::from_millis(600)).await;
     node.origin.permits.add_permits(1);
@@ -104,7 +104,7 @@ async fn a_full_queue_of_one_group_does_not_refuse_another() {
         group: 2,
         ..call(Op::Get, Role::Owner)
     };
-    let behind = async {
+    let queued = async {
         node.origin.called.notified().await;
         let slow = join_all(["b", "c", "d", "e", "f", "g", "h", "i"].map(|key| node.get(key)));
         // "x" loads immediately, since its group is below its limit. "y" is queued although "i" was rejected.
@@ -115,7 +115,7 @@ async fn a_full_queue_of_one_group_does_not_refuse_another() {
         };
         tokio::join!(slow, others)
     };
-    let (_, (slow, others)) = tokio::join!(node.get("a"), behind);
+    let (_, (slow, others)) = tokio::join!(node.get("a"), queued);
     let refused = slow
         .iter()
         .filter(|item| status(item) == Status::Overloaded)
@@ -134,13 +134,13 @@ async fn a_queued_miss_that_no_caller_waits_for_any_more_is_not_loaded() {
         deadline_ms: 50,
         ..call(Op::Get, Role::Owner)
     };
-    let behind = async {
+    let queued = async {
         node.origin.called.notified().await;
         let long_deadline = async {
             let long_deadline = node.get("awaited");
             tokio::pin!(long_deadline);
             let early = tokio::time::timeout(Duration::from_secs(1), &mut long_deadline).await;
-            assert!(early.is_err(), "it waits behind the first");
+            assert!(early.is_err(), "the miss is queued behind the first load");
             node.origin.permits.add_permits(2);
             long_deadline.await
         };
@@ -150,9 +150,9 @@ async fn a_queued_miss_that_no_caller_waits_for_any_more_is_not_loaded() {
             long_deadline
         )
     };
-    let (first, (late, left, long_deadline)) = tokio::join!(node.get("first"), behind);
+    let (first, (late, abandoned, long_deadline)) = tokio::join!(node.get("first"), queued);
     assert_eq!(
-        (status(&late), status(&left)),
+        (status(&late), status(&abandoned)),
         (Status::Deadline, Status::Deadline)
     );
     assert_eq!(
@@ -192,16 +192,16 @@ async fn a_queued_refresh_that_callers_wait_for_is_loaded_as_a_miss() {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     tokio::time::sleep(Duration::from_secs(1)).await;
-    let waits = node.request(stale_window_call(), "b");
-    let begins = async {
+    let read = node.request(stale_window_call(), "b");
+    let unblock = async {
         while node.origin.calls.lock().len() < 4 {
             node.origin.called.notified().await;
         }
         node.origin.permits.add_permits(2);
     };
-    let (answer, ()) = tokio::join!(waits, begins);
+    let (response, ()) = tokio::join!(read, unblock);
     assert_eq!(
-        (status(&answer), answer.answer.via()),
+        (status(&response), response.answer.via()),
         (Status::Ok, Via::Miss)
     );
     assert_eq!(node.origin.calls.lock().concat(), ["a", "b", "a", "b"]);
@@ -248,13 +248,13 @@ async fn a_miss_that_queued_too_long_fails_long_before_its_deadline() {
         settings.max_concurrent_loads = 1;
         settings.miss_queue_timeout = Duration::from_millis(100);
     });
-    let began = Instant::now();
-    let behind = async {
+    let started_at = Instant::now();
+    let queued = async {
         node.origin.called.notified().await;
-        let answer = node.get("b").await;
-        assert_eq!(status(&answer), Status::Overloaded);
-        assert_eq!(began.elapsed().as_millis(), 100, "the clock is paused");
+        let response = node.get("b").await;
+        assert_eq!(status(&response), Status::Overloaded);
+        assert_eq!(started_at.elapsed().as_millis(), 100, "the clock is paused");
         node.origin.permits.add_permits(1);
     };
-    assert_eq!(status(&tokio::join!(node.get("a"), behind).0), Status::Ok);
+    assert_eq!(status(&tokio::join!(node.get("a"), queued).0), Status::Ok);
 }

@@ -193,10 +193,10 @@ pub(super) fn groups() -> Vec<(String, crate::topology::model::group::GroupDefin
 
 /// The view of `count` members at `epoch`, with all partitions assigned in that epoch.
 fn view(count: u64, epoch: u64) -> Arc<View> {
-    view_of("test", count, epoch)
+    cluster_view("test", count, epoch)
 }
 
-fn view_of(cluster: &str, count: u64, epoch: u64) -> Arc<View> {
+fn cluster_view(cluster: &str, count: u64, epoch: u64) -> Arc<View> {
     let first = static_view(members(count), groups()).unwrap();
     let table = place(&members(count), None, Epoch(epoch));
     let groups = first
@@ -259,7 +259,7 @@ fn node_with_max_age(
         Shutdown::new(),
         None,
     );
-    let bounds = read::Settings {
+    let read_settings = read::Settings {
         epoch_wait: Duration::from_millis(200),
         max_deadline: Duration::from_secs(10),
         max_value_bytes: MAX_VALUE_BYTES,
@@ -287,7 +287,7 @@ fn node_with_max_age(
         loader,
         view,
         clock,
-        bounds,
+        read_settings,
         metrics,
     );
     TestNode {
@@ -312,7 +312,7 @@ impl TestNode {
             Span::default(),
         ) {
             Dispatch::Now(item) => item,
-            Dispatch::Deferred(later) => later.response(Caller::Frontend).await,
+            Dispatch::Deferred(deferred) => deferred.response(Caller::Frontend).await,
         }
     }
 

@@ -24,7 +24,7 @@ use crate::node::member::Renewer;
 use crate::node::place::cover_fixed_view;
 use crate::node::request::invalidate::Invalidator;
 use crate::node::request::near_cache::trackers::{LeaseService, PipelineLease, ValiditySource};
-use crate::node::request::read::{Dispatch, lent};
+use crate::node::request::read::{Dispatch, mark_lent};
 use crate::rpc::changes::{ChangedKey, MAX_BATCH_KEYS};
 use crate::rpc::near_cache::wire::{LeaseRequest, LeaseUpdate};
 use crate::rpc::near_cache::{FILL, RELEASED};
@@ -175,19 +175,19 @@ impl Node {
         let Dispatch::Now(mut item) = path.begin(call, key, &path.view(), Span::default()) else {
             return false;
         };
-        lent(&mut item, term_ms);
+        mark_lent(&mut item, term_ms);
         item.answer.lent_ms != 0
     }
 
     /// Deletes a key. Returns the milliseconds until the acknowledgment.
     async fn delete(&self, key: &str) -> u64 {
-        let began = self.test_node.clock.now();
-        let answer = self
+        let started_at = self.test_node.clock.now();
+        let response = self
             .test_node
             .request(call(Op::Delete, Role::Owner), key)
             .await;
-        assert_eq!(status(&answer), Status::Ok);
-        self.test_node.clock.now().since(began)
+        assert_eq!(status(&response), Status::Ok);
+        self.test_node.clock.now().since(started_at)
     }
 
     /// Publishes a view, and resolves when it may be reported as applied.
@@ -241,12 +241,12 @@ async fn a_delete_waits_for_every_holder_and_for_no_other_key() {
     let (mut quick, mut slow) = (node.holder().await, node.holder().await);
     assert_eq!(node.test_node.path.trackers().count(hash("Tom")), 2);
     assert_eq!(node.delete("Ada").now_or_never(), Some(0));
-    let (took_ms, first, second) = tokio::join!(
+    let (elapsed_ms, first, second) = tokio::join!(
         node.delete("Tom"),
         quick.confirm_after(10),
         slow.confirm_after(100)
     );
-    assert!((100..110).contains(&took_ms), "{took_ms} ms");
+    assert!((100..110).contains(&elapsed_ms), "{elapsed_ms} ms");
     assert_eq!([first.keys, second.keys], [[hash("Tom")]; 2]);
     assert_eq!(node.test_node.path.trackers().count(hash("Tom")), 0);
     assert_eq!(node.delete("Tom").now_or_never(), Some(0));
@@ -347,8 +347,8 @@ async fn deletes_wait_for_the_reset_of_a_view_that_disables_the_near_cache() {
     let mut frontend = node.holder().await;
     let applying = node.apply(view_with("", 2));
     assert_eq!(frontend.renew().await, None, "a grant before the reset");
-    let began = node.test_node.clock.now();
-    let applying = applying.map(|()| node.test_node.clock.now().since(began));
+    let started_at = node.test_node.clock.now();
+    let applying = applying.map(|()| node.test_node.clock.now().since(started_at));
     let (delete_ms, report_ms, update) =
         tokio::join!(node.delete("Tom"), applying, frontend.confirm_after(100));
     assert!(update.is_reset);
@@ -401,7 +401,7 @@ async fn a_bulk_change_waits_for_a_frozen_frontend_without_failing_a_key() {
     for key in &keys {
         node.fill(&frontend.pipeline, key);
     }
-    let (invalidator, began) = (node.invalidator(), node.test_node.clock.now());
+    let (invalidator, started_at) = (node.invalidator(), node.test_node.clock.now());
     let mut batches = Vec::new();
     for keys in keys.chunks(MAX_BATCH_KEYS) {
         let mut batch = invalidator.invalidate(7, keys.iter().map(|key| changed(key)).collect());
@@ -410,9 +410,9 @@ async fn a_bulk_change_waits_for_a_frozen_frontend_without_failing_a_key() {
         batches.push(batch);
     }
     for batch in batches {
-        let rest: Vec<_> = batch.map(|it| (it.failed, it.late)).collect().await;
+        let rest: Vec<_> = batch.map(|ack| (ack.failed, ack.late)).collect().await;
         assert_eq!(rest, [(vec![], vec![])]);
-        assert!(is_one_term(node.test_node.clock.now().since(began)));
+        assert!(is_one_term(node.test_node.clock.now().since(started_at)));
     }
 }
 
@@ -428,7 +428,7 @@ async fn a_bulk_change_yields_between_many_streams_and_acknowledges_nothing_earl
     assert_eq!(batch.next().await.unwrap().late.len(), MAX_BATCH_KEYS);
     assert_eq!(batch.next().await.unwrap().late, [0]);
     assert_eq!(last.confirm_after(10).await.keys, [hash("Tom")]);
-    let rest: Vec<_> = batch.map(|it| (it.failed, it.late)).collect().await;
+    let rest: Vec<_> = batch.map(|ack| (ack.failed, ack.late)).collect().await;
     assert_eq!(rest, [(vec![], vec![])]);
 }
 
@@ -490,8 +490,8 @@ async fn only_a_restarted_member_waits_for_the_leases_of_an_earlier_start() {
         renewer.begin(ME, Incarnation(incarnation));
         // The election counts toward the wait.
         sleep(Duration::from_millis(200)).await;
-        let began = clock.now();
+        let started_at = clock.now();
         renewer.wait_for_earlier_leases().await;
-        assert!(expected_ms.contains(&clock.now().since(began)));
+        assert!(expected_ms.contains(&clock.now().since(started_at)));
     }
 }

@@ -26,10 +26,11 @@ async fn a_miss_is_loaded_and_then_a_hit() {
 
 #[tokio::test]
 async fn each_role_is_answered_only_by_the_member_that_has_it() {
-    use crate::topology::Role as Own;
+    use crate::topology::Role as ViewRole;
     let node = test_node(3, 100);
     let view = node.path.view();
-    let keys = [Own::Owner, Own::Standby, Own::Neither].map(|own| key_where(&view, own));
+    let keys =
+        [ViewRole::Owner, ViewRole::Standby, ViewRole::Neither].map(|role| key_where(&view, role));
     let mut table = Vec::new();
     for role in [Role::Owner, Role::Standby, Role::LastResort] {
         for key in &keys {

@@ -35,7 +35,7 @@ fn standby_view() -> Arc<View> {
 }
 
 /// The view after a failover of member 2: this node is the owner, and inherits the copies.
-fn inherits() -> Arc<View> {
+fn failover_view() -> Arc<View> {
     view(Assignment {
         owner: Some(ME),
         tenure: Tenure(6),
@@ -120,7 +120,7 @@ async fn a_copy_answers_for_a_failing_origin_at_the_standby_and_at_the_heir() {
     // Within `error_ttl` the origin is not queried again, even after the failover.
     let again = request(&node, Role::Standby).await;
     assert_eq!(summary(&node, &again), (Status::Ok, Via::StaleIfError, 1));
-    node.views.send_replace(inherits());
+    node.views.send_replace(failover_view());
     let new_owner = request(&node, Role::Owner).await;
     assert_eq!(
         summary(&node, &new_owner),
@@ -143,7 +143,7 @@ async fn a_copy_that_comes_during_a_standbys_load_stays() {
     };
     let (loaded, ()) = tokio::join!(request(&node, Role::Standby), copied);
     assert_eq!(summary(&node, &loaded), (Status::Ok, Via::Miss, 1));
-    node.views.send_replace(inherits());
+    node.views.send_replace(failover_view());
     let new_owner = request(&node, Role::Owner).await;
     assert_eq!(summary(&node, &new_owner), (Status::Ok, Via::Hit, 1));
 }

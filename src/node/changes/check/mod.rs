@@ -72,7 +72,7 @@ pub(super) struct ConsistencyChecker {
 
 /// The check results for some entries of one group.
 #[derive(Debug, Default)]
-struct Verdicts {
+struct CheckResults {
     matched: u64,
     /// Entries that differed only briefly.
     changed: u64,
@@ -84,7 +84,7 @@ struct Verdicts {
     error: Option<String>,
 }
 
-impl Verdicts {
+impl CheckResults {
     fn fail(&mut self, cause: &str) {
         self.errors += 1;
         self.error = Some(cause.to_owned());
@@ -109,11 +109,11 @@ impl ConsistencyChecker {
 
     /// Whether this node would serve `entry` as a fresh value or absence. That excludes copies and retained entries.
     fn is_served(&self, view: &View, entry: &Entry) -> bool {
-        let standing = view.standing(self.node.me.get(), entry.partition());
+        let placement = view.standing(self.node.me.get(), entry.partition());
         let is_valid = |group: &Arc<CacheGroup>| {
-            entry.worth(&standing.stamps_of(group), Some(Role::Owner)) == Worth::Valid
+            entry.worth(&placement.stamps_of(group), Some(Role::Owner)) == Worth::Valid
         };
-        standing.role == view::Role::Owner
+        placement.role == view::Role::Owner
             && view.cache_group(entry.group()).is_some_and(is_valid)
             && entry.phase(self.node.clock.now()) == Phase::Fresh
             && !matches!(entry.kind(), Kind::Error(_))
@@ -122,12 +122,12 @@ impl ConsistencyChecker {
     /// Whether this node still serves the same load result as `entry`. Compaction may have reallocated it.
     fn survives(&self, entry: &Entry) -> bool {
         let (group, key) = (entry.group(), entry.key());
-        let present = self.node.cache.peek(group, key, KeyHash::of(group, key));
-        present.is_some_and(|present| {
-            present.filled_at() == entry.filled_at()
-                && present.generation() == entry.generation()
-                && content(&present) == content(entry)
-                && self.is_served(&self.view(), &present)
+        let current = self.node.cache.peek(group, key, KeyHash::of(group, key));
+        current.is_some_and(|current| {
+            current.filled_at() == entry.filled_at()
+                && current.generation() == entry.generation()
+                && content(&current) == content(entry)
+                && self.is_served(&self.view(), &current)
         })
     }
 
@@ -152,9 +152,9 @@ impl ConsistencyChecker {
         &self,
         group: &CacheGroup,
         batch: Vec<Entry>,
-        verdicts: &mut Verdicts,
+        results: &mut CheckResults,
     ) -> Result<Vec<Entry>, LoadError> {
-        let keys: Vec<Bytes> = batch.iter().map(key_of).collect();
+        let keys: Vec<Bytes> = batch.iter().map(copy_key).collect();
         let load = load_rows(&*self.node.origin, group, &keys);
         let rows = timeout(self.query_timeout, load).await.map_err(|_| {
             let message = format!(
@@ -166,9 +166,9 @@ impl ConsistencyChecker {
         let mut different = Vec::new();
         for (entry, row) in batch.into_iter().zip(rows) {
             match row {
-                Ok(row) if row.as_deref() == content(&entry) => verdicts.matched += 1,
+                Ok(row) if row.as_deref() == content(&entry) => results.matched += 1,
                 Ok(_) => different.push(entry),
-                Err(error) => verdicts.fail(&error.message),
+                Err(error) => results.fail(&error.message),
             }
         }
         Ok(different)
@@ -179,11 +179,14 @@ impl ConsistencyChecker {
         &self,
         group: &CacheGroup,
         different: Vec<Entry>,
-        verdicts: &mut Verdicts,
+        results: &mut CheckResults,
     ) -> Vec<Entry> {
         let covered = if group.definition.is_followed() {
             // No barrier covers a group that the reader has stopped.
-            let started = self.view().following(group.id).and_then(|it| it.started);
+            let started = self
+                .view()
+                .following(group.id)
+                .and_then(|following| following.started);
             let wait = started.map_or(Duration::ZERO, |_| BARRIER_TIMEOUT);
             let (tracker, deadline) = (&self.node.tracker, Instant::now() + wait);
             let partitions = different.iter().map(Entry::partition);
@@ -200,11 +203,11 @@ impl ConsistencyChecker {
         let mut survivors = Vec::new();
         for (entry, is_covered) in different.into_iter().zip(covered) {
             if !self.survives(&entry) {
-                verdicts.changed += 1;
+                results.changed += 1;
             } else if is_covered {
                 survivors.push(entry);
             } else {
-                verdicts.fail("the change stream is behind; see gcache changes status");
+                results.fail("the change stream is behind; see gcache changes status");
             }
         }
         survivors
@@ -219,20 +222,20 @@ impl ConsistencyChecker {
         &self,
         group: &CacheGroup,
         batch: Vec<Entry>,
-        verdicts: &mut Verdicts,
+        results: &mut CheckResults,
     ) -> Result<(), LoadError> {
-        let wrong = self.compare(group, batch, verdicts).await?;
-        if wrong.is_empty() {
+        let mismatched = self.compare(group, batch, results).await?;
+        if mismatched.is_empty() {
             return Ok(());
         }
         // Keys are not logged, because they can be personal data.
         tracing::warn!(
             group = %group.name,
-            entries = wrong.len(),
+            entries = mismatched.len(),
             "cached entries differ from the primary and no change invalidated them; deleting them"
         );
-        let keys: Vec<Bytes> = wrong.iter().map(key_of).collect();
-        verdicts.mismatched.extend(keys.iter().cloned());
+        let keys: Vec<Bytes> = mismatched.iter().map(copy_key).collect();
+        results.mismatched.extend(keys.iter().cloned());
         let group = group.id;
         let keys = keys.into_iter().map(|key| ChangedKey { group, key });
         // `invalidate` removes the local entries before it returns. The wait is for standby copies and near caches.
@@ -242,7 +245,7 @@ impl ConsistencyChecker {
     }
 
     /// Adds the results to the group's counters. The first call registers all of them.
-    fn count(&self, group: &CacheGroup, verdicts: &Verdicts) {
+    fn count(&self, group: &CacheGroup, results: &CheckResults) {
         let register = |name: &str| {
             ["match", "changed", "mismatch", "error"].map(|result| {
                 let labels = [("group", name), ("result", result)];
@@ -252,15 +255,15 @@ impl ConsistencyChecker {
         };
         self.counters.with_group(group, register, |counters| {
             let [matched, changed, mismatched, errors] = counters;
-            matched.increment(verdicts.matched);
-            changed.increment(verdicts.changed);
-            mismatched.increment(verdicts.mismatched.len() as u64);
-            errors.increment(verdicts.errors);
+            matched.increment(results.matched);
+            changed.increment(results.changed);
+            mismatched.increment(results.mismatched.len() as u64);
+            errors.increment(results.errors);
         });
     }
 }
 
-fn key_of(entry: &Entry) -> Bytes {
+fn copy_key(entry: &Entry) -> Bytes {
     Bytes::copy_from_slice(entry.key())
 }
 

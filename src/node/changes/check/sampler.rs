@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 // Import cycle with the parent module: this file holds more methods of `ConsistencyChecker`.
-use super::{ConsistencyChecker, Verdicts};
+use super::{CheckResults, ConsistencyChecker};
 use crate::cache::{Entry, LoadError};
 use crate::hash::KeyHash;
 use crate::ids::GroupId;
@@ -45,7 +45,7 @@ impl ConsistencyChecker {
                 .cache_groups()
                 .filter(|group| group.definition.is_followed())
             {
-                self.count(group, &Verdicts::default());
+                self.count(group, &CheckResults::default());
             }
             // Avoid adding load to a recovering database.
             if !self.node.origin.is_ramping_up() {
@@ -60,15 +60,14 @@ impl ConsistencyChecker {
             let Some(group) = view.cache_group(id) else {
                 continue;
             };
-            let (mut verdicts, sampled) = (Verdicts::default(), entries.len() as u64);
-            if let Err(error) = self.check(group, entries, &mut verdicts).await {
+            let (mut results, sampled) = (CheckResults::default(), entries.len() as u64);
+            if let Err(error) = self.check(group, entries, &mut results).await {
                 let error = redacted(&error);
                 tracing::debug!(group = %group.name, %error, "consistency check failed");
-                let checked =
-                    verdicts.matched + verdicts.changed + verdicts.mismatched.len() as u64;
-                verdicts.errors = sampled - checked;
+                let checked = results.matched + results.changed + results.mismatched.len() as u64;
+                results.errors = sampled - checked;
             }
-            self.count(group, &verdicts);
+            self.count(group, &results);
         }
     }
 
@@ -77,17 +76,17 @@ impl ConsistencyChecker {
         &self,
         group: &CacheGroup,
         mut entries: Vec<Entry>,
-        verdicts: &mut Verdicts,
+        results: &mut CheckResults,
     ) -> Result<(), LoadError> {
         let mut different = Vec::new();
         while !entries.is_empty() {
             let batch = self.take_batch(&mut entries);
-            different.extend(self.compare(group, batch, verdicts).await?);
+            different.extend(self.compare(group, batch, results).await?);
         }
-        let mut survivors = self.await_invalidation(group, different, verdicts).await;
+        let mut survivors = self.await_invalidation(group, different, results).await;
         while !survivors.is_empty() {
             let batch = self.take_batch(&mut survivors);
-            self.confirm(group, batch, verdicts).await?;
+            self.confirm(group, batch, results).await?;
         }
         Ok(())
     }
@@ -97,7 +96,8 @@ impl ConsistencyChecker {
         let groups = view.changes().groups.keys().copied();
         let groups = groups.filter(|id| view.following(*id).is_some_and(is_sampled));
         let groups: BTreeSet<GroupId> = groups.collect();
-        let is_eligible = |it: &Entry| groups.contains(&it.group()) && self.is_served(view, it);
+        let is_eligible =
+            |entry: &Entry| groups.contains(&entry.group()) && self.is_served(view, entry);
         let cache = &self.node.cache;
         let recent = self.node.tracker.recently_changed().into_iter().rev();
         let recent = recent.filter_map(|changed| {

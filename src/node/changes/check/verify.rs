@@ -9,7 +9,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::yield_now;
 
 // Import cycle with the parent module: this file holds more methods of `ConsistencyChecker`.
-use super::{ConsistencyChecker, Verdicts};
+use super::{CheckResults, ConsistencyChecker};
 use crate::cache::{Entry, LoadError, Scan};
 use crate::ids::GroupId;
 use crate::rpc::changes::wire::{VerifyProgress, VerifyRequest};
@@ -46,7 +46,7 @@ impl ConsistencyChecker {
         self: &Arc<Self>,
         request: VerifyRequest,
     ) -> BoxStream<'static, VerifyProgress> {
-        let first = self.begin(request);
+        let first = self.start_verification(request);
         let progress = stream::unfold(Some(first), async |run| {
             let mut run = match run? {
                 Ok(run) => run,
@@ -59,7 +59,10 @@ impl ConsistencyChecker {
         progress.boxed()
     }
 
-    fn begin(self: &Arc<Self>, request: VerifyRequest) -> Result<Verification, &'static str> {
+    fn start_verification(
+        self: &Arc<Self>,
+        request: VerifyRequest,
+    ) -> Result<Verification, &'static str> {
         let group = self.view().cache_group(GroupId(request.group)).cloned();
         let permit = Arc::clone(&self.verifying).try_acquire_owned();
         Ok(Verification {
@@ -94,16 +97,16 @@ impl Verification {
             return failed("the group's source changed".to_owned());
         }
         self.group = group;
-        let mut verdicts = Verdicts::default();
-        let failure = self.advance(&mut verdicts).await.err();
-        self.checker.count(&self.group, &verdicts);
+        let mut results = CheckResults::default();
+        let failure = self.advance(&mut results).await.err();
+        self.checker.count(&self.group, &results);
         let is_done = self.is_scanned() && self.different.is_empty() && self.survivors.is_empty();
         VerifyProgress {
-            matched: verdicts.matched,
-            changed: verdicts.changed,
-            mismatched_keys: verdicts.mismatched,
-            errors: verdicts.errors,
-            error: verdicts.error,
+            matched: results.matched,
+            changed: results.changed,
+            mismatched_keys: results.mismatched,
+            errors: results.errors,
+            error: results.error,
             is_truncated: self.is_truncated,
             is_final: is_done || failure.is_some(),
             failure: failure.map(|error| error.message),
@@ -111,25 +114,23 @@ impl Verification {
     }
 
     /// Runs one query or one wait.
-    async fn advance(&mut self, verdicts: &mut Verdicts) -> Result<(), LoadError> {
+    async fn advance(&mut self, results: &mut CheckResults) -> Result<(), LoadError> {
         let (checker, group) = (Arc::clone(&self.checker), Arc::clone(&self.group));
         if !self.survivors.is_empty() {
             let batch = checker.take_batch(&mut self.survivors);
-            return checker.confirm(&group, batch, verdicts).await;
+            return checker.confirm(&group, batch, results).await;
         }
-        let bytes: usize = self.different.iter().map(|it| it.value().len()).sum();
+        let bytes: usize = self.different.iter().map(|entry| entry.value().len()).sum();
         let is_full = self.different.len() >= MAX_DIFFERENCES || bytes >= MAX_DIFFERENCE_BYTES;
         if is_full || self.is_scanned() {
             let different = take(&mut self.different);
-            self.survivors = checker
-                .await_invalidation(&group, different, verdicts)
-                .await;
+            self.survivors = checker.await_invalidation(&group, different, results).await;
             return Ok(());
         }
         self.fill().await;
         let batch = checker.take_batch(&mut self.scanned);
         if !batch.is_empty() {
-            let different = checker.compare(&group, batch, verdicts).await?;
+            let different = checker.compare(&group, batch, results).await?;
             self.different.extend(different);
         }
         Ok(())
@@ -138,17 +139,18 @@ impl Verification {
     /// Continues the scan until there are enough entries for a full query.
     async fn fill(&mut self) {
         let (checker, view) = (&self.checker, self.checker.view());
-        let is_wanted = |it: &Entry| it.group() == self.group.id && checker.is_served(&view, it);
+        let is_eligible =
+            |entry: &Entry| entry.group() == self.group.id && checker.is_served(&view, entry);
         for _ in 0..MAX_CHUNKS_PER_STEP {
             let has_batch = self.scanned.len() >= checker.batch_keys;
             if has_batch || self.is_truncated || self.scan.is_finished() {
                 return;
             }
-            let mut found = checker.node.cache.scan(&mut self.scan, is_wanted);
-            self.is_truncated = found.len() > self.remaining;
-            found.truncate(self.remaining);
-            self.remaining -= found.len();
-            self.scanned.extend(found);
+            let mut entries = checker.node.cache.scan(&mut self.scan, is_eligible);
+            self.is_truncated = entries.len() > self.remaining;
+            entries.truncate(self.remaining);
+            self.remaining -= entries.len();
+            self.scanned.extend(entries);
             yield_now().await;
         }
     }

@@ -81,7 +81,9 @@ impl Committer {
     /// Stops the group if it is started on `stream`, so that no successor resumes it from a slot copy.
     pub(super) async fn stop(&self, group: GroupId, stream: u64) {
         let view = self.context.view();
-        let started = view.following(group).and_then(|it| it.started);
+        let started = view
+            .following(group)
+            .and_then(|following| following.started);
         if started.is_none_or(|started| started.stream != stream) {
             return;
         }
@@ -140,7 +142,7 @@ impl Committer {
         is_applied: impl Fn(&View) -> bool,
     ) -> Result<Arc<View>, Reason> {
         let command = Command::from(command);
-        let refused = async {
+        let rejection = async {
             loop {
                 if let Err(reason) = Box::pin(self.context.proposer.propose(&command)).await {
                     return reason;
@@ -151,7 +153,7 @@ impl Committer {
         tokio::select! {
             biased;
             view = self.context.until_view(is_applied) => Ok(view),
-            reason = refused => Err(reason),
+            reason = rejection => Err(reason),
         }
     }
 

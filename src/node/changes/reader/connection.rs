@@ -75,8 +75,8 @@ impl Database {
     /// The connection for short statements.
     pub(super) async fn probes(&self) -> Result<Arc<ProbeConnection>, ReaderError> {
         let mut current = self.probes.lock().await;
-        let connection = match current.take().filter(|open| !open.is_closed()) {
-            Some(open) => open,
+        let connection = match current.take().filter(|connection| !connection.is_closed()) {
+            Some(connection) => connection,
             None => Arc::new(self.reconnect().await?),
         };
         Ok(Arc::clone(current.insert(connection)))
@@ -109,7 +109,7 @@ impl Database {
         publication: &str,
     ) -> Result<ResolvedGroup, FollowError> {
         let mut idle = self.queries.lock().await;
-        let connection = self.take_open(&mut idle).await?;
+        let connection = self.take_or_reconnect(&mut idle).await?;
         let resolved = follow::resolve(connection.client(), definition, publication);
         let result = timeout(QUERY_TIMEOUT, Box::pin(resolved)).await;
         *idle = result.is_ok().then_some(connection);
@@ -123,7 +123,7 @@ impl Database {
         inputs: &[Bytes],
     ) -> Result<Vec<Bytes>, FollowError> {
         let mut idle = self.queries.lock().await;
-        let connection = self.take_open(&mut idle).await?;
+        let connection = self.take_or_reconnect(&mut idle).await?;
         let keys = follow::run_mapping(connection.client(), group, mapping, inputs);
         let result = timeout(QUERY_TIMEOUT, Box::pin(keys)).await;
         *idle = result.is_ok().then_some(connection);
@@ -132,12 +132,12 @@ impl Database {
 
     /// Takes the idle connection, or reconnects. The caller puts it back only after a response, so cancellation or a
     /// timeout closes it.
-    async fn take_open(
+    async fn take_or_reconnect(
         &self,
         idle: &mut Option<ProbeConnection>,
     ) -> Result<ProbeConnection, FollowError> {
-        match idle.take().filter(|open| !open.is_closed()) {
-            Some(open) => Ok(open),
+        match idle.take().filter(|connection| !connection.is_closed()) {
+            Some(connection) => Ok(connection),
             None => self.reconnect().await.map_err(transient),
         }
     }

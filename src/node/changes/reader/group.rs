@@ -60,7 +60,7 @@ pub(super) struct Extraction {
 }
 
 /// A group that the stream covers.
-pub(super) struct Covered {
+pub(super) struct CoveredGroup {
     pub(super) started: Started,
     pub(super) extraction: Extraction,
 }
@@ -77,14 +77,14 @@ pub(super) struct StreamContext {
 }
 
 /// Keeps one group started.
-pub(super) struct Starter {
+pub(super) struct GroupStarter {
     pub(super) shared: Arc<StreamContext>,
     pub(super) id: GroupId,
 }
 
-impl Starter {
+impl GroupStarter {
     /// Runs until cancelled. `continued` is the group's start in an earlier term, if the slot copy covers it.
-    pub(super) async fn run(self, mut continued: Option<Covered>) -> Infallible {
+    pub(super) async fn run(self, mut continued: Option<CoveredGroup>) -> Infallible {
         let (context, id) = (self.context(), self.id);
         loop {
             let is_followed = |view: &View| view.following(id).is_some();
@@ -107,12 +107,12 @@ impl Starter {
     }
 
     /// Starts the group if necessary, and returns when it needs a restart.
-    async fn follow(&self, group: &CacheGroup, definition: Epoch, continued: Option<Covered>) {
+    async fn follow(&self, group: &CacheGroup, definition: Epoch, continued: Option<CoveredGroup>) {
         let covered = match continued {
             Some(covered) => Some(covered),
             None => self.start(group, definition).await,
         };
-        let Some(Covered {
+        let Some(CoveredGroup {
             started,
             extraction,
         }) = covered
@@ -128,7 +128,7 @@ impl Starter {
         }
     }
 
-    async fn start(&self, group: &CacheGroup, definition: Epoch) -> Option<Covered> {
+    async fn start(&self, group: &CacheGroup, definition: Epoch) -> Option<CoveredGroup> {
         self.publish_waiting("its tables to be checked".to_owned());
         let (start, extraction) = tokio::select! {
             prepared = self.prepare_until_done(group, definition) => prepared,
@@ -141,7 +141,7 @@ impl Starter {
             self.publish_group_status(GroupStatus::Failed { reason });
             return None;
         }
-        Some(Covered {
+        Some(CoveredGroup {
             started,
             extraction,
         })
@@ -152,7 +152,7 @@ impl Starter {
         group: &CacheGroup,
         definition: Epoch,
     ) -> (Start, Extraction) {
-        let mut logged = String::new();
+        let mut last_logged = String::new();
         loop {
             let error = match Box::pin(self.prepare(group, definition)).await {
                 Ok(prepared) => return prepared,
@@ -165,9 +165,9 @@ impl Starter {
                     sleep(RETRY_INTERVAL).await;
                 }
                 FollowError::Unsupported(reason) => {
-                    if reason != logged {
+                    if reason != last_logged {
                         tracing::warn!(group = &*group.name, reason, "cannot follow a group");
-                        logged.clone_from(&reason);
+                        last_logged.clone_from(&reason);
                     }
                     self.publish_group_status(GroupStatus::Failed { reason });
                     self.stop().await;
@@ -247,10 +247,12 @@ impl Starter {
         if following.is_some_and(|following| following.started.is_some()) {
             let has_all = |nodes: &NodePositions| {
                 let mut members = view.members().iter();
-                members.all(|it| it.status != MemberStatus::Up || nodes.contains_key(&it.id))
+                members.all(|member| {
+                    member.status != MemberStatus::Up || nodes.contains_key(&member.id)
+                })
             };
             let connected = async { drop(nodes.wait_for(has_all).await) };
-            let _some_are_missing = timeout_at(self.shared.connect_deadline, connected).await;
+            let _timed_out = timeout_at(self.shared.connect_deadline, connected).await;
         }
         let nodes = nodes.borrow();
         nodes.values().flatten().copied().collect()
@@ -275,7 +277,7 @@ impl Starter {
     }
 
     async fn send(&self, request: Request) {
-        let _driver_has_ended = self.shared.requests.send(request).await;
+        let _receiver_dropped = self.shared.requests.send(request).await;
     }
 
     fn publish_waiting(&self, waits_for: String) {
@@ -294,8 +296,8 @@ impl Starter {
 }
 
 fn describe(writers: &Writers) -> String {
-    const SHOWN: usize = 8;
-    let pids = writers.pids().iter().take(SHOWN);
+    const MAX_PIDS: usize = 8;
+    let pids = writers.pids().iter().take(MAX_PIDS);
     let pids: Vec<String> = pids.map(i32::to_string).collect();
     if pids.is_empty() {
         return "prepared transactions that wrote to its tables".to_owned();

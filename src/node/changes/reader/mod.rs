@@ -24,7 +24,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use self::commit::Committer;
 use self::driver::Driver;
 use self::error::ReaderError;
-use self::setup::Opened;
+use self::setup::OpenedStream;
 use super::roles::{Assignment, Context};
 use super::spare::HeldCopy;
 use super::status::Phase;
@@ -85,7 +85,7 @@ struct Term<'a> {
 impl Term<'_> {
     /// Streams until an error occurs, and then resigns.
     async fn read(&self, copy: Option<HeldCopy>) {
-        let (context, began) = (self.context, Instant::now());
+        let (context, started_at) = (self.context, Instant::now());
         let source = context.source.as_ref().ok();
         let _reserved = source.map(|source| source.reserve(READER_CONNECTIONS as usize));
         let error = match self.open(copy).await {
@@ -109,15 +109,15 @@ impl Term<'_> {
             status.problem = Some(error.to_string());
             status.slot = None;
         });
-        sleep_until(began + MIN_TERM).await;
+        sleep_until(started_at + MIN_TERM).await;
         self.committer.resign().await;
     }
 
     /// Retries until the stream is open. Fails only if another node should take over.
-    async fn open(&self, mut copy: Option<HeldCopy>) -> Result<Opened, ReaderError> {
+    async fn open(&self, mut copy: Option<HeldCopy>) -> Result<OpenedStream, ReaderError> {
         let context = self.context;
         let (mut backoff, mut reached_at) = (MIN_BACKOFF, Instant::now());
-        let mut logged = String::new();
+        let mut last_logged = String::new();
         loop {
             let error = match Box::pin(setup::open(context, self.assignment, &mut copy)).await {
                 Ok(opened) => return Ok(opened),
@@ -130,9 +130,9 @@ impl Term<'_> {
                 return Err(error);
             }
             let problem = error.to_string();
-            if problem != logged {
+            if problem != last_logged {
                 tracing::warn!(%error, "failed to start the change stream");
-                logged.clone_from(&problem);
+                last_logged.clone_from(&problem);
             }
             context.hub.update_status(|status| {
                 status.phase = Phase::Connecting;

@@ -35,7 +35,7 @@ impl Stopwatch {
     }
 
     /// The elapsed time of the oldest position that has not been reached.
-    pub(super) fn longest(&self) -> Duration {
+    pub(super) fn max_elapsed(&self) -> Duration {
         let oldest = self.0.front();
         oldest.map_or(Duration::ZERO, |(_, started)| started.elapsed())
     }
@@ -58,11 +58,11 @@ mod tests {
             stopwatch.start(Lsn(position));
             tokio::time::advance(SECOND).await;
         }
-        assert_eq!(stopwatch.longest(), 3 * SECOND);
+        assert_eq!(stopwatch.max_elapsed(), 3 * SECOND);
         let mut times = Vec::new();
         stopwatch.stop(Lsn(19), |time| times.push(time));
-        assert_eq!((times, stopwatch.longest()), (vec![3 * SECOND], SECOND));
+        assert_eq!((times, stopwatch.max_elapsed()), (vec![3 * SECOND], SECOND));
         stopwatch.stop(Lsn(20), drop);
-        assert_eq!(stopwatch.longest(), Duration::ZERO);
+        assert_eq!(stopwatch.max_elapsed(), Duration::ZERO);
     }
 }

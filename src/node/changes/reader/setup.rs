@@ -30,20 +30,20 @@ const RESOLVE_PAUSE: Duration = Duration::from_millis(200);
 const BLOCKING_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A running stream that has not been announced to other nodes yet.
-pub(super) struct Opened {
+pub(super) struct OpenedStream {
     pub(super) stream: ReplicationStream,
     pub(super) session: Session,
     /// The slot's confirmed position.
     pub(super) position: Lsn,
     pub(super) database: Database,
     /// The cluster's database timelines before the connections were opened.
-    pub(super) known: Databases,
+    pub(super) known_databases: Databases,
     /// The groups that continue without a reset. The extractor has their rules.
-    pub(super) continued: Vec<Continued>,
+    pub(super) continued: Vec<ContinuedGroup>,
 }
 
 /// A group that the slot copy covers without a gap.
-pub(super) struct Continued {
+pub(super) struct ContinuedGroup {
     pub(super) group: GroupId,
     pub(super) started: Started,
     pub(super) resolved: ResolvedGroup,
@@ -54,21 +54,21 @@ pub(super) async fn open(
     context: &Context,
     assignment: &Assignment,
     copy: &mut Option<HeldCopy>,
-) -> Result<Opened, ReaderError> {
+) -> Result<OpenedStream, ReaderError> {
     let source = context.source.as_ref();
     let source = source.map_err(|reason| ReaderError::NoSource(reason.clone()))?;
     let state = context.proposer.state();
-    let known = state.map(|state| state.databases().clone());
+    let known_databases = state.map(|state| state.databases().clone());
     let connections = Connections {
         probes: source.probe_connection().await?,
         queries: source.probe_connection().await?,
     };
     let mut continued = Vec::new();
-    if let Some(held) = copy.as_mut() {
-        continued = continued_groups(context, &connections, held).await?;
+    if let Some(slot_copy) = copy.as_mut() {
+        continued = continued_groups(context, &connections, slot_copy).await?;
     }
     let (slot, stream) = match copy.take().filter(|_| !continued.is_empty()) {
-        Some(held) => (held.slot, held.origin.stream),
+        Some(slot_copy) => (slot_copy.slot, slot_copy.origin.stream),
         None => {
             let name = assignment.new_slot_name();
             let slot = create_slot(context, source, &connections, &name).await?;
@@ -94,12 +94,12 @@ pub(super) async fn open(
         continued_groups = continued.len(),
         "started the change stream"
     );
-    Ok(Opened {
+    Ok(OpenedStream {
         stream,
         session,
         position,
         database,
-        known: known.unwrap_or_default(),
+        known_databases: known_databases.unwrap_or_default(),
         continued,
     })
 }
@@ -108,9 +108,9 @@ pub(super) async fn open(
 async fn continued_groups(
     context: &Context,
     connections: &Connections,
-    held: &mut HeldCopy,
-) -> Result<Vec<Continued>, ReaderError> {
-    let (name, origin) = (held.slot.name().to_owned(), held.origin);
+    copy: &mut HeldCopy,
+) -> Result<Vec<ContinuedGroup>, ReaderError> {
+    let (name, origin) = (copy.slot.name().to_owned(), copy.origin);
     let probes = &connections.probes;
     if let Err(error) = check_health(probes.health(&name).await?, context.max_retained_bytes) {
         tracing::warn!(%error, "discarding this node's copy of the replication slot");
@@ -138,7 +138,7 @@ async fn continued_groups(
             origin,
             &observed(probes.history(), &resolved, &probe),
         ) {
-            continued.push(Continued {
+            continued.push(ContinuedGroup {
                 group: id,
                 started,
                 resolved,
@@ -181,7 +181,7 @@ async fn check_any_group(
     connection: &ProbeConnection,
 ) -> Result<(), ReaderError> {
     let view = context.view();
-    let mut first = None;
+    let mut first_error = None;
     context.hub.update_status(|status| {
         status.groups.retain(|id, _| view.following(*id).is_some());
     });
@@ -194,12 +194,12 @@ async fn check_any_group(
             return Ok(());
         };
         let reason = error.to_string();
-        first.get_or_insert_with(|| format!("group {}: {reason}", group.name));
+        first_error.get_or_insert_with(|| format!("group {}: {reason}", group.name));
         context.hub.update_status(|status| {
             status.groups.insert(*id, GroupStatus::Failed { reason });
         });
     }
-    let reason = first.unwrap_or_else(|| "no group has follow".to_owned());
+    let reason = first_error.unwrap_or_else(|| "no group has follow".to_owned());
     Err(ReaderError::NoGroup(reason))
 }
 

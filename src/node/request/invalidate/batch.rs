@@ -130,7 +130,7 @@ impl Invalidator {
                 .filter_map(|(index, must_wait)| must_wait.then_some(index))
                 .collect();
             let refreshed: Vec<ChangedKey> = (held.iter().map(|index| &keys[*index as usize]))
-                .filter(|changed| refreshes(&view, changed.group))
+                .filter(|changed| is_refresh_enabled(&view, changed.group))
                 .cloned()
                 .collect();
             let wait = (!revocations.is_empty()).then_some(async move {
@@ -200,7 +200,7 @@ impl Progress {
 }
 
 /// Whether the group has `on_change = "refresh"`.
-fn refreshes(view: &View, group: GroupId) -> bool {
+fn is_refresh_enabled(view: &View, group: GroupId) -> bool {
     view.following(group)
         .is_some_and(|following| following.follow.on_change == OnChange::Refresh)
 }
@@ -231,7 +231,7 @@ impl InvalidatorState {
                 return false;
             };
             let group = validated.group;
-            is_hot = is_hot || self.is_worth_reloading(&view, group, hash);
+            is_hot = is_hot || self.should_reload(&view, group, hash);
             let attempt = parts.attempt_delete(&call, key, &validated, &mut attempts);
             match attempt.await {
                 AfterWait::Acknowledge => {
@@ -261,16 +261,16 @@ impl InvalidatorState {
         Some(ValidatedCall {
             group,
             hash,
-            standing: view.standing(me, hash.partition()),
+            placement: view.standing(me, hash.partition()),
             role: Role::Owner,
             epoch: view.epoch(),
         })
     }
 
-    fn is_worth_reloading(&self, view: &View, group: &CacheGroup, hash: KeyHash) -> bool {
+    fn should_reload(&self, view: &View, group: &CacheGroup, hash: KeyHash) -> bool {
         let parts = self.path.parts();
         // Frontends request a per-key loan only for frequently read keys, and the cache does not see those reads.
-        refreshes(view, group.id)
+        is_refresh_enabled(view, group.id)
             && (parts.cache.is_frequently_used(hash) || parts.near_cache.loans().count(hash) > 0)
     }
 
@@ -301,14 +301,14 @@ impl InvalidatorState {
             key,
             hash: validated.hash,
             role: Role::Owner,
-            stamps: validated.standing.stamps_of(validated.group),
+            stamps: validated.placement.stamps_of(validated.group),
             now,
         };
         if let Some(lead) = parts.cache.reload(&request) {
             self.count(validated.group, |counters| &counters.reloads);
-            let until = now.plus(as_millis(parts.max_deadline));
+            let deadline = now.plus(as_millis(parts.max_deadline));
             let loader = &self.path.shared.loader;
-            loader.submit(lead, Class::Refresh, until, &Span::default());
+            loader.submit(lead, Class::Refresh, deadline, &Span::default());
         }
     }
 

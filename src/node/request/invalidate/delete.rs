@@ -36,7 +36,7 @@ pub(in crate::node::request) struct Attempts {
     views: watch::Receiver<Arc<View>>,
     subscriptions: watch::Receiver<()>,
     /// The deadline, which the first wait sets.
-    until: Option<Instant>,
+    deadline: Option<Instant>,
     /// Whether the caller recalls the key from the lease streams, and waits for the recall, after the next attempt
     /// removes the entry.
     defers_recall: bool,
@@ -47,7 +47,7 @@ impl Attempts {
         Self {
             views: parts.views(),
             subscriptions: parts.cache.tap_changes(),
-            until: None,
+            deadline: None,
             defers_recall: false,
         }
     }
@@ -105,7 +105,7 @@ impl ReadContext {
                         let status = status::of_load(error.kind);
                         return self.refuse(call, validated.group, status, &error.message);
                     }
-                    self.metrics.count(validated.group, outcome_of(call));
+                    self.metrics.count(validated.group, call_outcome(call));
                     return responses::done(call.id);
                 }
                 AfterWait::GiveUp(reason) => {
@@ -127,15 +127,15 @@ impl ReadContext {
         let Attempts {
             views,
             subscriptions,
-            until,
+            deadline,
             defers_recall,
         } = attempts;
         let mut deadline_after = |wait: Duration| {
-            *until.get_or_insert_with(|| self.until(call).min(Instant::now() + wait))
+            *deadline.get_or_insert_with(|| self.deadline(call).min(Instant::now() + wait))
         };
-        let route = settle::effective_route(&validated.standing, Some(validated.group));
+        let route = settle::effective_route(&validated.placement, Some(validated.group));
         // Fence first, before the key can be reloaded.
-        self.fencing.key(validated.hash);
+        self.fencing.fence_key(validated.hash);
         let invalidated = self.drop_value(call, key, validated);
         let recalled = self.near_cache.loans().recall(validated.hash);
         let duty = (self.node_lease.state()).duty(Role::Owner, &route, self.clock.now());
@@ -157,27 +157,27 @@ impl ReadContext {
         match settle::after_drop(duty, has_remote_copies, is_latest) {
             AfterDrop::Acknowledge => AfterWait::Acknowledge,
             AfterDrop::WaitForReceipts(wait) => {
-                let until = deadline_after(wait);
+                let deadline = deadline_after(wait);
                 // These waits ignore the caller's deadline, because loans and leases are short.
-                recalled.returned().await;
+                recalled.wait().await;
                 trackers.wait(revocations).await;
-                let receipt_status = receipt_status(invalidated.receipts, until).await;
+                let receipt_status = receipt_status(invalidated.receipts, deadline).await;
                 if let Heard::Ended(_) = receipt_status {
                     // The member's feed has ended. A retry can succeed only with a new view or a new feed.
                     tokio::select! {
                         _ = views.changed() => {}
                         _ = subscriptions.changed() => {}
-                        () = sleep_until(until) => {}
+                        () = sleep_until(deadline) => {}
                     }
                 }
-                let is_timed_out = Instant::now() >= until;
+                let is_timed_out = Instant::now() >= deadline;
                 settle::after_receipts(receipt_status, self.is_done(validated), is_timed_out)
             }
             AfterDrop::WaitToAct(wait) => {
-                let wait_until_acting =
+                let wait_until_active =
                     self.node_lease
-                        .wait_until_acting(&route, self.clock, deadline_after(wait));
-                settle::after_arrival(wait_until_acting.await)
+                        .wait_until_active(&route, self.clock, deadline_after(wait));
+                settle::after_arrival(wait_until_active.await)
             }
         }
     }
@@ -193,17 +193,17 @@ impl ReadContext {
     /// Whether the conditions for acknowledging the delete still hold under the latest view and lease.
     fn is_done(&self, validated: &ValidatedCall<'_>) -> bool {
         let view = self.view();
-        let standing = view.standing(self.me.get(), validated.hash.partition());
+        let placement = view.standing(self.me.get(), validated.hash.partition());
         let group = view.cache_group(validated.group.id).map(|group| &**group);
         // If the partition moved away and back, the old entry may have returned with it. The forwarded delete removes
         // that entry, but does not recall it from near caches.
-        standing.route.since == validated.standing.route.since
-            && settle::is_settled(&standing, group, self.node_lease.state(), self.clock.now())
+        placement.route.since == validated.placement.route.since
+            && settle::is_settled(&placement, group, self.node_lease.state(), self.clock.now())
     }
 }
 
 /// The metric outcome of a delete or expiry.
-fn outcome_of(call: &Call) -> CallOutcome {
+fn call_outcome(call: &Call) -> CallOutcome {
     match call.operation() {
         Operation::Expire => CallOutcome::Expired,
         _ => CallOutcome::Deleted,
@@ -220,9 +220,9 @@ fn error_message(reason: Unsettled) -> &'static str {
 
 /// Waits until the deadline for members to apply a delete. Returns the first status other than `Applied`, if there is
 /// one.
-async fn receipt_status(receipts: Vec<Receipt>, until: Instant) -> Heard {
+async fn receipt_status(receipts: Vec<Receipt>, deadline: Instant) -> Heard {
     for mut receipt in receipts {
-        match timeout_at(until, receipt.wait()).await {
+        match timeout_at(deadline, receipt.wait()).await {
             Ok(Heard::Applied) => {}
             Ok(receipt_status) => return receipt_status,
             Err(_) => return Heard::Waits,

@@ -24,22 +24,22 @@ pub(super) async fn run(
     batch: Vec<PendingLoad>,
 ) {
     let started = shared.clock.now();
-    let began = Instant::now();
+    let call_start = Instant::now();
     let view = Arc::clone(&shared.view.borrow());
     let Some(group) = view.cache_group(group).cloned() else {
         let message = "the group no longer exists";
-        let gone = Err(LoadError::new(LoadErrorKind::Internal, message));
+        let error = Err(LoadError::new(LoadErrorKind::Internal, message));
         return batch
             .into_iter()
-            .for_each(|waiting| shared.finish(waiting.lead, &gone, started));
+            .for_each(|pending| shared.finish(pending.lead, &error, started));
     };
     let keys: Vec<Bytes> = batch
         .iter()
-        .map(|waiting| Bytes::copy_from_slice(waiting.lead.key()))
+        .map(|pending| Bytes::copy_from_slice(pending.lead.key()))
         .collect();
     let needs = shared
         .fencing
-        .needs(batch.iter().map(|waiting| &waiting.lead));
+        .needs(batch.iter().map(|pending| &pending.lead));
     let span = query(&group, &batch);
     let max_silence = (group.definition.on_primary_down == OnPrimaryDown::Replica)
         .then(|| max_silence(&shared.settings, &batch));
@@ -47,12 +47,12 @@ pub(super) async fn run(
     let mut failed = None;
     let limit = ValueLimit::of(&group.definition, shared.settings.transport_bytes);
     let mut complete = |index: usize, row: Row, fallback: Fallback| {
-        let Some(waiting) = batch.get_mut(index).and_then(Option::take) else {
+        let Some(pending) = batch.get_mut(index).and_then(Option::take) else {
             return;
         };
         let row = check_size(row, limit);
         failed = failed.or(row.as_ref().err().map(|error| error.kind));
-        shared.complete((&group, class), waiting, &row, started, fallback);
+        shared.complete((&group, class), pending, &row, started, fallback);
     };
     let origin = &shared.origin;
     let load = async {
@@ -84,11 +84,11 @@ pub(super) async fn run(
         // A batch-level error takes precedence over a row's error.
         failed = Some(error.kind);
     }
-    let load = (keys.len(), began.elapsed());
+    let load = (keys.len(), call_start.elapsed());
     shared.metrics.record_call((&group, class), failed, load);
     let error = Err(error);
-    for waiting in remaining {
-        shared.complete((&group, class), waiting, &error, started, Fallback::None);
+    for pending in remaining {
+        shared.complete((&group, class), pending, &error, started, Fallback::None);
     }
 }
 
@@ -108,8 +108,8 @@ fn check_size(row: Row, limit: ValueLimit) -> Row {
 /// How long to wait for the primary before reading from a replica. Half of the shortest timeout is reserved for that
 /// read, and for the misses queued behind it.
 fn max_silence(settings: &Settings, batch: &[PendingLoad]) -> Duration {
-    let allowed = batch.iter().map(|waiting| waiting.allowed);
-    let limit = allowed.fold(
+    let time_budget = batch.iter().map(|pending| pending.time_budget);
+    let limit = time_budget.fold(
         settings.timeout.min(settings.miss_queue_timeout),
         Duration::min,
     );
@@ -118,7 +118,7 @@ fn max_silence(settings: &Settings, batch: &[PendingLoad]) -> Duration {
 
 /// Creates the span of a batch query: a child of the first traced load, linked to the others.
 fn query(group: &CacheGroup, batch: &[PendingLoad]) -> Span {
-    let mut traced = batch.iter().filter(|waiting| waiting.span.is_traced());
+    let mut traced = batch.iter().filter(|pending| pending.span.is_traced());
     let Some(first) = traced.next() else {
         return Span::default();
     };
@@ -128,7 +128,7 @@ fn query(group: &CacheGroup, batch: &[PendingLoad]) -> Span {
     let keys = i64::try_from(batch.len()).unwrap_or(i64::MAX);
     span.set("db.operation.batch.size", keys);
     span.set("gcache.group", group.name.to_string());
-    let others = traced.filter_map(|waiting| waiting.span.context());
+    let others = traced.filter_map(|pending| pending.span.context());
     others.for_each(|other| span.link(other));
     span
 }

@@ -117,7 +117,7 @@ fn failure_index(failure: LoadErrorKind) -> usize {
 
 impl Metrics {
     pub(super) fn register(registry: &Registry) -> Self {
-        let of_kind =
+        let by_kind =
             |name: &'static str| KINDS.map(|kind| registry.histogram(name, &[("kind", kind)]));
         let seconds = |kind| {
             ["ok", "failed"].map(|outcome| {
@@ -130,8 +130,8 @@ impl Metrics {
             queued: registry.gauge("gcache_origin_queued_keys", &[]),
             batch: registry.histogram("gcache_origin_load_batch_keys", &[]),
             seconds: KINDS.map(seconds),
-            queueing: of_kind("gcache_origin_queue_seconds"),
-            flights: of_kind("gcache_node_flight_seconds"),
+            queueing: by_kind("gcache_origin_queue_seconds"),
+            flights: by_kind("gcache_node_flight_seconds"),
             waiters: registry.histogram("gcache_node_flight_waiters", &[]),
             received_bytes: registry.counter("gcache_origin_received_bytes_total", &[]),
             groups: ByGroup::default(),
@@ -139,26 +139,26 @@ impl Metrics {
     }
 
     /// Registers a group's counters with the value 0.
-    pub(super) fn begin(&self, group: &CacheGroup) {
+    pub(super) fn register_group(&self, group: &CacheGroup) {
         self.with_group(group, |_| ());
     }
 
     fn with_group(&self, group: &CacheGroup, update: impl FnOnce(&GroupMetrics)) {
-        let make = |name: &str| GroupMetrics::register(&self.registry, name);
-        self.groups.with_group(group, make, update);
+        let register = |name: &str| GroupMetrics::register(&self.registry, name);
+        self.groups.with_group(group, register, update);
     }
 
     /// Records the queue time of a key that was added to a batch.
-    pub(super) fn taken(&self, waiting: &PendingLoad, class: Class) {
-        self.queueing[index(class)].record(waiting.began.elapsed());
+    pub(super) fn taken(&self, pending: &PendingLoad, class: Class) {
+        self.queueing[index(class)].record(pending.submitted_at.elapsed());
     }
 
     /// Counts a key that was rejected by `limit`.
     pub(super) fn refused(&self, group: &CacheGroup, limit: &str) {
         self.with_group(group, |counters| {
-            let own = Limit::LIMITS.iter().position(|known| *known == limit);
-            if let Some(own) = own {
-                counters.refused[own].increment(1);
+            let index = Limit::LIMITS.iter().position(|label| *label == limit);
+            if let Some(index) = index {
+                counters.refused[index].increment(1);
             }
         });
     }
@@ -167,11 +167,11 @@ impl Metrics {
     pub(super) fn record_flight(
         &self,
         (group, class): (&CacheGroup, Class),
-        waiting: &PendingLoad,
+        pending: &PendingLoad,
         row: &Row,
     ) {
-        self.flights[index(class)].record(waiting.began.elapsed());
-        self.waiters.record(waiting.lead.awaited());
+        self.flights[index(class)].record(pending.submitted_at.elapsed());
+        self.waiters.record(pending.lead.awaited());
         self.with_group(group, |counters| match row {
             Ok(Some(value)) => {
                 counters.found.increment(1);
@@ -188,12 +188,12 @@ impl Metrics {
         &self,
         (group, class): (&CacheGroup, Class),
         failed: Option<LoadErrorKind>,
-        (keys, took): (usize, Duration),
+        (keys, elapsed): (usize, Duration),
     ) {
         self.batch.record(keys);
-        self.seconds[index(class)][usize::from(failed.is_some())].record(took);
+        self.seconds[index(class)][usize::from(failed.is_some())].record(elapsed);
         self.with_group(group, |counters| {
-            counters.seconds.record(took);
+            counters.seconds.record(elapsed);
             if let Some(failed) = failed {
                 counters.calls[FAILURES[failure_index(failed)].2].increment(1);
             }
@@ -217,8 +217,8 @@ mod tests {
             LoadErrorKind::Overloaded,
             LoadErrorKind::Internal,
         ] {
-            let (known, _, reason) = FAILURES[failure_index(kind)];
-            assert!(known == kind && reason < REASONS.len());
+            let (listed, _, reason) = FAILURES[failure_index(kind)];
+            assert!(listed == kind && reason < REASONS.len());
         }
     }
 }

@@ -40,25 +40,25 @@ impl PartialEq for Borrower {
 struct Stream {
     outbox: Outbox<PipelineReply>,
     /// The sequence number of the last recall that the frontend has confirmed.
-    returned: watch::Sender<u64>,
+    confirmed: watch::Sender<u64>,
 }
 
 impl Borrower {
     /// Creates a borrower whose recalls are sent through `outbox`.
     pub(in crate::node) fn new(outbox: Outbox<PipelineReply>) -> Self {
-        let returned = watch::Sender::new(0);
-        Self(Arc::new(Stream { outbox, returned }))
+        let confirmed = watch::Sender::new(0);
+        Self(Arc::new(Stream { outbox, confirmed }))
     }
 
     /// Records the frontend's confirmation of all recalls up to `number`.
     pub(in crate::node) fn confirm_recalls(&self, number: u64) {
-        self.0.returned.send_replace(number);
+        self.0.confirmed.send_replace(number);
     }
 
     /// Waits, without a timeout, for the confirmation of recall `number`. Cancel-safe.
     async fn wait_confirmed(&self, number: u64) {
-        let mut returned = self.0.returned.subscribe();
-        let _closed = returned.wait_for(|returned| *returned >= number).await;
+        let mut confirmed = self.0.confirmed.subscribe();
+        let _closed = confirmed.wait_for(|confirmed| *confirmed >= number).await;
     }
 }
 
@@ -100,29 +100,29 @@ impl LegacyLoans {
     }
 
     /// Recalls a key's per-key loans. Must be called after the entry is removed. Frontends may serve the old value
-    /// until [`Recalled::returned`] resolves.
-    pub(in crate::node) fn recall(&self, hash: KeyHash) -> Recalled<'_> {
+    /// until [`PendingRecalls::wait`] resolves.
+    pub(in crate::node) fn recall(&self, hash: KeyHash) -> PendingRecalls<'_> {
         let loans = match self.max_ms {
             0 => Vec::new(),
             _ => self.loans.lock().of(hash, self.clock.now()),
         };
-        Recalled::new(self, loans)
+        PendingRecalls::new(self, loans)
     }
 
     /// Recalls every loan.
-    pub(super) fn recall_all(&self) -> Recalled<'_> {
+    pub(super) fn recall_all(&self) -> PendingRecalls<'_> {
         let loans = self.loans.lock().all(self.clock.now());
-        Recalled::new(self, loans)
+        PendingRecalls::new(self, loans)
     }
 }
 
 /// Recalled loans, each with the sequence number of its recall.
-pub(in crate::node) struct Recalled<'a> {
+pub(in crate::node) struct PendingRecalls<'a> {
     lender: &'a LegacyLoans,
     loans: Vec<(Loan<Borrower>, u64)>,
 }
 
-impl<'a> Recalled<'a> {
+impl<'a> PendingRecalls<'a> {
     fn new(lender: &'a LegacyLoans, loans: Vec<Loan<Borrower>>) -> Self {
         // Send all recalls before waiting, so that frontends process them concurrently.
         let loans = loans.into_iter().map(|loan| {
@@ -141,13 +141,15 @@ impl<'a> Recalled<'a> {
     }
 
     /// Waits until each recall is confirmed or its loan has expired.
-    pub(in crate::node) async fn returned(self) {
+    pub(in crate::node) async fn wait(self) {
         let LegacyLoans {
             clock, trackers, ..
         } = self.lender;
         for (loan, number) in self.loans {
-            let left = Duration::from_millis(loan.over_at.since(clock.now()));
-            let is_confirmed = timeout(left, loan.to.wait_confirmed(number)).await.is_ok();
+            let remaining = Duration::from_millis(loan.over_at.since(clock.now()));
+            let is_confirmed = timeout(remaining, loan.to.wait_confirmed(number))
+                .await
+                .is_ok();
             trackers.count_recalled(1, is_confirmed);
         }
     }

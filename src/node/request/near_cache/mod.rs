@@ -49,6 +49,6 @@ impl NearCacheState {
     pub(in crate::node) async fn recall_all(&self, epoch: Epoch) {
         let recalled = self.loans.recall_all();
         self.trackers.reset(epoch).await;
-        recalled.returned().await;
+        recalled.wait().await;
     }
 }

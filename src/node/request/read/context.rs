@@ -47,7 +47,7 @@ pub(in crate::node::request) struct ReadContext {
 pub(in crate::node::request) struct ValidatedCall<'a> {
     pub(in crate::node::request) group: &'a CacheGroup,
     pub(in crate::node::request) hash: KeyHash,
-    pub(in crate::node::request) standing: Standing,
+    pub(in crate::node::request) placement: Standing,
     pub(in crate::node::request) role: Role,
     pub(in crate::node::request) epoch: Epoch,
 }
@@ -64,11 +64,11 @@ impl ReadContext {
     }
 
     /// The call's deadline.
-    pub(in crate::node::request) fn until(&self, call: &Call) -> Instant {
-        let own = self.max_deadline;
+    pub(in crate::node::request) fn deadline(&self, call: &Call) -> Instant {
+        let max = self.max_deadline;
         let timeout = match call.deadline_ms {
-            0 => own,
-            ms => Duration::from_millis(ms.into()).min(own),
+            0 => max,
+            ms => Duration::from_millis(ms.into()).min(max),
         };
         Instant::now() + timeout
     }
@@ -91,15 +91,15 @@ impl ReadContext {
             return Err(self.refuse(call, group, Status::BadKey, "a key must be 1 to 512 bytes"));
         }
         let hash = KeyHash::of(group.id, key);
-        let standing = view.standing(self.me.get(), hash.partition());
+        let placement = view.standing(self.me.get(), hash.partition());
         let epoch = view.epoch();
-        let Some(role) = may_answer(requested_role(call.role()), standing.role) else {
+        let Some(role) = may_answer(requested_role(call.role()), placement.role) else {
             return Err(self.not_owner(call, group, epoch));
         };
         Ok(ValidatedCall {
             group,
             hash,
-            standing,
+            placement,
             role,
             epoch,
         })

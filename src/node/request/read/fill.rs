@@ -24,7 +24,7 @@ use crate::topology::view::{Role as ViewRole, View};
 
 impl ReadPath {
     /// Tracks the key of a near-cache fill, if permitted. Must be called before the lookup, with the same `view`.
-    /// Returns the term for [`lent`]: 0 if denied, otherwise unlimited, because the stream's lease limits it.
+    /// Returns the term for [`mark_lent`]: 0 if denied, otherwise unlimited, because the stream's lease limits it.
     pub(in crate::node) fn track(
         &self,
         call: &Call,
@@ -34,25 +34,26 @@ impl ReadPath {
     ) -> u32 {
         let (parts, trackers, group) = (self.parts(), self.trackers(), GroupId(call.group));
         let is_plain_read = matches!(call.operation(), Operation::Get | Operation::Cached);
-        let Some(stream) = stream.filter(|_| is_plain_read && trackers.lends(view, group)) else {
+        let Some(stream) = stream.filter(|_| is_plain_read && trackers.is_enabled_for(view, group))
+        else {
             return 0;
         };
         let (hash, now) = (KeyHash::of(group, key), parts.clock.now());
-        let standing = view.standing(parts.me.get(), hash.partition());
-        let is_tracked = standing.role == ViewRole::Owner
+        let placement = view.standing(parts.me.get(), hash.partition());
+        let is_tracked = placement.role == ViewRole::Owner
             && parts
                 .node_lease
                 .state()
-                .duty(Role::Owner, &standing.route, now)
+                .duty(Role::Owner, &placement.route, now)
                 == Duty::Acts
             && stream.lend(hash, view.epoch(), trackers.max_keys_per_stream(), now);
         if is_tracked { u32::MAX } else { 0 }
     }
 
     /// Records a requested per-key loan, if permitted. Must be called before the lookup, with the same `view`. Returns
-    /// the term for [`lent`] in milliseconds; 0 if denied.
+    /// the term for [`mark_lent`] in milliseconds; 0 if denied.
     #[cold]
-    pub(in crate::node) fn lends(
+    pub(in crate::node) fn grant_loan(
         &self,
         call: &Call,
         key: &[u8],
@@ -64,13 +65,13 @@ impl ReadPath {
         }
         let (parts, group) = (self.parts(), GroupId(call.group));
         let hash = KeyHash::of(group, key);
-        let standing = view.standing(parts.me.get(), hash.partition());
+        let placement = view.standing(parts.me.get(), hash.partition());
         let requested_ms = parts.near_cache.loans().max_ms().min(call.borrow_ms.into());
         let (lease, now) = (parts.node_lease.state(), parts.clock.now());
-        let duty = lease.duty(Role::Owner, &standing.route, now);
+        let duty = lease.duty(Role::Owner, &placement.route, now);
         let limit_ms = self.loan_limit_ms(view, group, hash.partition(), now);
         let term_ms = term_ms(requested_ms, duty, lease, now).min(limit_ms);
-        if standing.role != ViewRole::Owner || term_ms == 0 {
+        if placement.role != ViewRole::Owner || term_ms == 0 {
             return 0;
         }
         let is_recorded = parts.near_cache.loans().record_loan(hash, to, term_ms, now);
@@ -98,12 +99,12 @@ impl ReadPath {
 }
 
 /// Marks an ordinary hit as cacheable by the frontend for `term_ms`, capped at its remaining TTL.
-pub(in crate::node) fn lent(item: &mut AnswerItem, term_ms: u32) {
-    let answer = &mut item.answer;
-    let is_value = matches!(answer.status(), Status::Ok | Status::Absent);
-    let is_unmarked = answer.mark() == Mark::None;
-    if is_value && is_unmarked && answer.via() == Via::Hit {
-        let left_ms = answer.ttl_ms.clamp(0, term_ms.into());
-        answer.lent_ms = u32::try_from(left_ms).unwrap_or_default();
+pub(in crate::node) fn mark_lent(item: &mut AnswerItem, term_ms: u32) {
+    let response = &mut item.answer;
+    let is_value = matches!(response.status(), Status::Ok | Status::Absent);
+    let is_unmarked = response.mark() == Mark::None;
+    if is_value && is_unmarked && response.via() == Via::Hit {
+        let remaining_ms = response.ttl_ms.clamp(0, term_ms.into());
+        response.lent_ms = u32::try_from(remaining_ms).unwrap_or_default();
     }
 }

@@ -28,7 +28,7 @@ pub(super) enum Requirement {
     After(After),
     /// The read has already waited for the barrier of `request`, successfully or not.
     Waited {
-        arrived: Millis,
+        arrived_at: Millis,
         request: u64,
     },
 }
@@ -37,7 +37,7 @@ pub(super) enum Requirement {
 pub(super) struct BarrierWait {
     key: Bytes,
     partition: Partition,
-    arrived: Millis,
+    arrived_at: Millis,
     /// The number of the barrier request, once there is one.
     request: Option<u64>,
 }
@@ -79,19 +79,19 @@ impl ReadPath {
     pub(super) fn read_followed(
         &self,
         lookup: &mut Lookup<'_>,
-        answer: Answer,
+        action: Answer,
         requirement: Requirement,
         view: &View,
     ) -> Dispatch {
         let (group, now) = (lookup.group, lookup.request.now);
         let Some(following) = view.following(group.id) else {
             // The frontend's view still had `follow`.
-            return self.read_primary(lookup, answer, now);
+            return self.read_primary(lookup, action, now);
         };
         let partition = lookup.request.hash.partition();
         let scope = KeyScope::new(view.epoch(), group.id, following, partition);
         let coverage = self.parts().changes.coverage();
-        let is_owner = answer == Answer::LookUp(Role::Owner, answer::Detail::Ordinary);
+        let is_owner = action == Answer::LookUp(Role::Owner, answer::Detail::Ordinary);
         let plan = |after| coverage.plan(&scope, Read { after, is_owner }, now);
         let plan = match requirement {
             Requirement::None => plan(None),
@@ -112,7 +112,7 @@ impl ReadPath {
                 Requirement::After(_) => self.count(lookup, FollowedOutcome::Covered),
                 Requirement::Waited { .. } => self.count(lookup, FollowedOutcome::Waited),
             }
-            return self.look_up(lookup, answer);
+            return self.look_up(lookup, action);
         }
         if coverage.epoch() > view.epoch()
             && let latest = self.view()
@@ -121,27 +121,36 @@ impl ReadPath {
             // A barrier is newer than `view`. Retry with the latest view instead of degrading the read.
             return self.read(lookup.call, lookup.key, requirement, &latest, lookup.span);
         }
-        let bound_ms = as_millis(follow.max_staleness);
+        let max_staleness_ms = as_millis(follow.max_staleness);
         match (plan, requirement) {
-            (ReadPlan::Behind, _) => self.read_behind(lookup, answer, bound_ms),
+            (ReadPlan::Behind, _) => self.read_behind(lookup, action, max_staleness_ms),
             (ReadPlan::AwaitBarrier, _) => self.await_barrier(lookup),
-            (_, Requirement::Waited { arrived, .. }) => self.read_primary(lookup, answer, arrived),
-            _ if is_plain => {
-                self.read_primary(lookup, answer, Millis(now.0.saturating_sub(bound_ms)))
+            (_, Requirement::Waited { arrived_at, .. }) => {
+                self.read_primary(lookup, action, arrived_at)
             }
-            _ => self.read_primary(lookup, answer, now),
+            _ if is_plain => self.read_primary(
+                lookup,
+                action,
+                Millis(now.0.saturating_sub(max_staleness_ms)),
+            ),
+            _ => self.read_primary(lookup, action, now),
         }
     }
 
     #[cold]
-    fn read_behind(&self, lookup: &mut Lookup<'_>, answer: Answer, bound_ms: u64) -> Dispatch {
+    fn read_behind(
+        &self,
+        lookup: &mut Lookup<'_>,
+        action: Answer,
+        max_staleness_ms: u64,
+    ) -> Dispatch {
         lookup.policy.retention.serves_retained = true;
         // A last resort reads the primary, and `isolated` already implies unbounded staleness.
-        if let Answer::LookUp(Role::Owner | Role::Standby, _) = answer {
-            lookup.policy.behind_bound_ms = Some(bound_ms);
+        if let Answer::LookUp(Role::Owner | Role::Standby, _) = action {
+            lookup.policy.behind_max_age_ms = Some(max_staleness_ms);
             self.count(lookup, FollowedOutcome::Behind);
         }
-        self.look_up(lookup, answer)
+        self.look_up(lookup, action)
     }
 
     /// Loads the key from the primary by a query that starts after `not_before`, and caches nothing.
@@ -149,12 +158,12 @@ impl ReadPath {
     fn read_primary(
         &self,
         lookup: &mut Lookup<'_>,
-        answer: Answer,
+        action: Answer,
         not_before: Millis,
     ) -> Dispatch {
         let parts = self.parts();
-        let detail = match answer {
-            Answer::Refusal => return self.look_up(lookup, answer),
+        let detail = match action {
+            Answer::Refusal => return self.look_up(lookup, action),
             Answer::CachedOrLastResort(_) | Answer::LookUp(_, answer::Detail::Isolated) => {
                 Detail::Isolated
             }
@@ -166,21 +175,21 @@ impl ReadPath {
         self.count(lookup, FollowedOutcome::Primary);
         lookup.policy = Policy {
             retention: Retention::NONE,
-            behind_bound_ms: None,
+            behind_max_age_ms: None,
             allows_unfenced: false,
         };
-        let found = parts.cache.join_started_after(&lookup.request, not_before);
-        self.respond(lookup, found, detail)
+        let result = parts.cache.join_started_after(&lookup.request, not_before);
+        self.respond(lookup, result, detail)
     }
 
     fn await_barrier(&self, lookup: &Lookup<'_>) -> Dispatch {
         let wait = WaitReason::Barrier(BarrierWait {
             key: lookup.key.clone(),
             partition: lookup.request.hash.partition(),
-            arrived: lookup.request.now,
+            arrived_at: lookup.request.now,
             request: None,
         });
-        Dispatch::Deferred(self.later(*lookup.call, self.parts().until(lookup.call), wait))
+        Dispatch::Deferred(self.defer(*lookup.call, self.parts().deadline(lookup.call), wait))
     }
 
     /// Waits for the barrier, and then restarts the read with the latest view. Cancel-safe.
@@ -188,12 +197,12 @@ impl ReadPath {
         &self,
         mut call: Call,
         wait: BarrierWait,
-        until: Instant,
+        deadline: Instant,
         span: &Span,
     ) -> Dispatch {
         let changes = &self.parts().changes;
         let request = wait.request.unwrap_or_else(|| changes.request_barrier());
-        let remaining = || until.saturating_duration_since(Instant::now());
+        let remaining = || deadline.saturating_duration_since(Instant::now());
         // Reserve half of the remaining time for the load that follows.
         let timeout = self.shared.settings.barrier_wait.min(remaining() / 2);
         let group = GroupId(call.group);
@@ -207,18 +216,21 @@ impl ReadPath {
         call.deadline_ms = u32::try_from(remaining().as_millis())
             .unwrap_or(u32::MAX)
             .max(1);
-        let arrived = wait.arrived;
+        let arrived_at = wait.arrived_at;
         self.read(
             &call,
             &wait.key,
-            Requirement::Waited { arrived, request },
+            Requirement::Waited {
+                arrived_at,
+                request,
+            },
             &self.view(),
             span,
         )
     }
 
     fn count(&self, lookup: &Lookup<'_>, outcome: FollowedOutcome) {
-        self.parts().metrics.followed(lookup.group, outcome);
+        self.parts().metrics.count_followed(lookup.group, outcome);
     }
 }
 

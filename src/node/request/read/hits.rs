@@ -122,9 +122,9 @@ impl<'a, H: Iterator<Item = KeyHash>> Hits<'a, H> {
             now: parts.clock.now(),
             lease: parts.node_lease.state(),
         });
-        let standing = view.standing(me, probe.hash.partition());
-        let role = may_answer(requested_role(call.role()), standing.role)?;
-        let duty = lease.duty(role, &standing.route, now);
+        let placement = view.standing(me, probe.hash.partition());
+        let role = may_answer(requested_role(call.role()), placement.role)?;
+        let duty = lease.duty(role, &placement.route, now);
         let allowed = answer::answer(duty, role, group.definition.on_isolated);
         if allowed != Answer::LookUp(Role::Owner, Detail::Ordinary) {
             return None;
@@ -134,7 +134,7 @@ impl<'a, H: Iterator<Item = KeyHash>> Hits<'a, H> {
             key,
             hash: probe.hash,
             role: Role::Owner,
-            stamps: standing.stamps_of(group),
+            stamps: placement.stamps_of(group),
             now,
         };
         if group.definition.is_followed() && path.plain_retention(&request, view).is_none() {
@@ -143,7 +143,7 @@ impl<'a, H: Iterator<Item = KeyHash>> Hits<'a, H> {
         let max_bytes = path.shared.settings.max_value_bytes;
         let entry = parts.cache.get_fresh_value(&request, probe, max_bytes)?;
         self.uncounted += 1;
-        Some(responses::of_hit(call.id, entry, now))
+        Some(responses::for_hit(call.id, entry, now))
     }
 
     #[inline(always)]

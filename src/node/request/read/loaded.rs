@@ -14,18 +14,18 @@ use crate::topology::model::member::MemberStatus;
 use crate::trace::Span;
 
 impl ReadPath {
-    pub(super) async fn loaded(
+    pub(super) async fn await_load(
         &self,
         call: &Call,
         caller: Caller,
         load: Load,
-        until: Instant,
+        deadline: Instant,
         span: &mut Span,
     ) -> AnswerItem {
-        let (collapsed, began) = (!load.leads, Instant::now());
-        let completed = timeout_at(until, load.wait.completed()).await.ok();
+        let (collapsed, started_at) = (!load.is_leader, Instant::now());
+        let completed = timeout_at(deadline, load.wait.completed()).await.ok();
         if collapsed {
-            self.parts().metrics.waited(began.elapsed());
+            self.parts().metrics.record_wait(started_at.elapsed());
             // The load belongs to the trace of the call that started it. Other waiters link to its span.
             if let Some(load) = completed
                 .as_ref()
@@ -43,7 +43,7 @@ impl ReadPath {
         let mut provenance = Provenance {
             collapsed,
             is_behind: load.is_behind,
-            ..Provenance::of(via, load.detail)
+            ..Provenance::new(via, load.detail)
         };
         let is_error =
             |completed: &CompletedLoad| matches!(completed.outcome.entry.kind(), Kind::Error(_));
@@ -54,7 +54,7 @@ impl ReadPath {
         let is_withheld = |completed: &CompletedLoad| is_unfenced(completed) && !allows_unfenced;
         let has_failed = completed
             .as_ref()
-            .is_none_or(|it| is_error(it) || is_withheld(it));
+            .is_none_or(|completed| is_error(completed) || is_withheld(completed));
         if has_failed && let Some(entry) = load.fallback.filter(|entry| entry.serves_on_error(now))
         {
             provenance.via = Via::StaleIfError;

@@ -31,7 +31,7 @@ pub(super) struct Lookup<'a> {
 pub(super) struct Policy {
     pub(super) retention: Retention,
     /// Set if the key is behind: the result is marked, and an entry older than this limit is reloaded.
-    pub(super) behind_bound_ms: Option<u64>,
+    pub(super) behind_max_age_ms: Option<u64>,
     /// Whether a replica's row is acceptable while the primary is unreachable.
     pub(super) allows_unfenced: bool,
 }
@@ -40,7 +40,7 @@ impl Policy {
     /// For a group that does not follow the database.
     pub(super) const UNFOLLOWED: Self = Self {
         retention: Retention::NONE,
-        behind_bound_ms: None,
+        behind_max_age_ms: None,
         allows_unfenced: true,
     };
 }
@@ -48,8 +48,8 @@ impl Policy {
 impl Lookup<'_> {
     fn provenance(&self, via: Via, detail: Detail) -> Provenance {
         Provenance {
-            is_behind: self.policy.behind_bound_ms.is_some(),
-            ..Provenance::of(via, detail)
+            is_behind: self.policy.behind_max_age_ms.is_some(),
+            ..Provenance::new(via, detail)
         }
     }
 }
@@ -57,9 +57,9 @@ impl Lookup<'_> {
 impl ReadPath {
     /// Looks up a key in the way that `action` permits.
     #[inline(always)]
-    pub(super) fn look_up(&self, lookup: &mut Lookup<'_>, answer: Answer) -> Dispatch {
+    pub(super) fn look_up(&self, lookup: &mut Lookup<'_>, action: Answer) -> Dispatch {
         let parts = self.parts();
-        let (role, detail) = match answer {
+        let (role, detail) = match action {
             Answer::LookUp(role, detail) => (role, wire(detail)),
             Answer::Refusal => {
                 let refusal = parts.refuse(lookup.call, lookup.group, Status::Isolated, ISOLATED);
@@ -85,21 +85,21 @@ impl ReadPath {
             .get_or_join_with(&lookup.request, lookup.policy.retention)
         {
             Found::Fresh(entry) => Dispatch::Now(self.hit(lookup, entry, detail)),
-            found => self.respond(lookup, found, detail),
+            result => self.respond(lookup, result, detail),
         }
     }
 
     /// Serves a lookup result, or waits for its load.
-    pub(super) fn respond(&self, lookup: &Lookup<'_>, found: Found, detail: Detail) -> Dispatch {
+    pub(super) fn respond(&self, lookup: &Lookup<'_>, result: Found, detail: Detail) -> Dispatch {
         let (parts, now) = (self.parts(), lookup.request.now);
         let Lookup {
             call, group, span, ..
         } = *lookup;
         let stale = |entry, via| {
-            parts.metrics.count(group, CallOutcome::of_stale(via));
+            parts.metrics.count(group, CallOutcome::for_stale(via));
             Dispatch::Now(self.serve(call, entry, lookup.provenance(via, detail), now))
         };
-        let (wait, fallback, leads) = match found {
+        let (wait, fallback, is_leader) = match result {
             Found::Fresh(entry) => return Dispatch::Now(self.hit(lookup, entry, detail)),
             Found::Stale { entry, refresh } => {
                 if let Some(lead) = refresh {
@@ -112,7 +112,7 @@ impl ReadPath {
                 return stale(entry, via);
             }
             Found::Refused { reason, fallback } => {
-                parts.metrics.limited(group, limit_of(reason));
+                parts.metrics.count_limited(group, limit_label(reason));
                 if let Some(entry) = fallback.filter(|entry| entry.serves_on_error(now)) {
                     return stale(entry, Via::StaleIfError);
                 }
@@ -136,18 +136,18 @@ impl ReadPath {
         let load = WaitReason::Load(Load {
             wait,
             fallback,
-            leads,
+            is_leader,
             detail,
-            is_behind: lookup.policy.behind_bound_ms.is_some(),
+            is_behind: lookup.policy.behind_max_age_ms.is_some(),
             allows_unfenced: lookup.policy.allows_unfenced,
         });
-        Dispatch::Deferred(self.later(*call, parts.until(call), load))
+        Dispatch::Deferred(self.defer(*call, parts.deadline(call), load))
     }
 
     /// Serves an entry that is within its TTL.
     #[inline(always)]
     fn hit(&self, lookup: &Lookup<'_>, entry: Entry, detail: Detail) -> AnswerItem {
-        let outcome = CallOutcome::of_fresh(entry.kind());
+        let outcome = CallOutcome::for_fresh(entry.kind());
         self.parts().metrics.count(lookup.group, outcome);
         let mut provenance = lookup.provenance(Via::Hit, detail);
         let is_retained = entry.generation() < lookup.request.stamps.generation;
@@ -155,7 +155,7 @@ impl ReadPath {
             if !provenance.is_behind {
                 self.parts()
                     .metrics
-                    .followed(lookup.group, FollowedOutcome::Behind);
+                    .count_followed(lookup.group, FollowedOutcome::Behind);
             }
             provenance.is_behind = true;
             self.revalidate(lookup, &entry, detail, is_retained);
@@ -173,10 +173,10 @@ impl ReadPath {
             policy,
             ..
         } = lookup;
-        let is_old = |bound_ms| entry.age_ms(request.now) > bound_ms;
+        let is_old = |max_staleness_ms| entry.age_ms(request.now) > max_staleness_ms;
         let may_load = call.operation() != Operation::Cached && detail != Detail::Isolated;
         if may_load
-            && (is_retained || policy.behind_bound_ms.is_some_and(is_old))
+            && (is_retained || policy.behind_max_age_ms.is_some_and(is_old))
             && let Some(lead) = self
                 .parts()
                 .cache
@@ -217,7 +217,7 @@ impl ReadPath {
 }
 
 /// The metric label of the setting that rejected a caller.
-fn limit_of(reason: Refused) -> &'static str {
+fn limit_label(reason: Refused) -> &'static str {
     match reason {
         Refused::PerKey => "max_waiters_per_key",
         Refused::PerGroup => "max_waiters_per_group",

@@ -7,23 +7,21 @@ use crate::trace::Span;
 
 /// Converts a protobuf enum name to an attribute value: `VIA_STALE_IF_ERROR` becomes `stale-if-error`.
 fn attribute_value(name: &str) -> String {
-    let attribute_value = name
-        .split_once('_')
-        .map_or(name, |(_, attribute_value)| attribute_value);
-    attribute_value.to_lowercase().replace('_', "-")
+    let suffix = name.split_once('_').map_or(name, |(_, suffix)| suffix);
+    suffix.to_lowercase().replace('_', "-")
 }
 
 /// Sets the span's status and attributes from a response.
 #[cold]
 pub(super) fn record_response(span: &mut Span, item: &AnswerItem) {
-    let answer = &item.answer;
+    let response = &item.answer;
     span.done();
-    match answer.status() {
-        Status::Ok | Status::Absent if replica_read::is_marked(answer) => {
+    match response.status() {
+        Status::Ok | Status::Absent if replica_read::is_marked(response) => {
             span.set("gcache.via", replica_read::NAME);
         }
         Status::Ok | Status::Absent => {
-            span.set("gcache.via", attribute_value(answer.via().as_str_name()))
+            span.set("gcache.via", attribute_value(response.via().as_str_name()))
         }
         // The error message can contain a suggested key, and spans must not contain keys.
         Status::BadKey => {
@@ -32,13 +30,13 @@ pub(super) fn record_response(span: &mut Span, item: &AnswerItem) {
         }
         status => {
             span.set("gcache.status", attribute_value(status.as_str_name()));
-            span.fail(answer.message.clone());
+            span.fail(response.message.clone());
         }
     }
-    if behind::is_marked(answer) {
+    if behind::is_marked(response) {
         span.set("gcache.behind", true);
     }
-    if answer.collapsed {
+    if response.collapsed {
         span.set("gcache.collapsed", true);
     }
 }

@@ -17,7 +17,7 @@ use crate::node::request::calls::{Calls, Incoming};
 use crate::node::request::cluster_check::ExpectedCluster;
 use crate::node::request::near_cache::Borrower;
 use crate::node::request::near_cache::trackers::PipelineLease;
-use crate::node::request::read::{Caller, Deferred, Dispatch, lent};
+use crate::node::request::read::{Caller, Deferred, Dispatch, mark_lent};
 use crate::overload::shares::{Full, Gate, Place};
 use crate::rpc::near_cache::FILL;
 use crate::rpc::pipeline::behind;
@@ -65,7 +65,7 @@ impl PipelineSession {
         };
         let interrupted = async {
             tokio::select! {
-                left = drained => left,
+                has_reader = drained => has_reader,
                 () = self.cluster_changed() => false,
             }
         };
@@ -134,7 +134,7 @@ impl PipelineSession {
     }
 
     fn serve_message(&self, view: &Arc<View>, message: &PipelineRequest, calls: Calls<'_>) {
-        let (path, began) = (&self.service.path, Instant::now());
+        let (path, started_at) = (&self.service.path, Instant::now());
         let mut ready = Vec::with_capacity(message.calls.len());
         let mut hits = path.hits(view, calls.hashes());
         let mut barrier = None;
@@ -143,7 +143,7 @@ impl PipelineSession {
             let term_ms = match call.borrow_ms {
                 0 => 0,
                 FILL => path.track(&call, key, view, self.lease.stream()),
-                _ => path.lends(&call, key, view, &self.borrower),
+                _ => path.grant_loan(&call, key, view, &self.borrower),
             };
             let hit = if incoming.trace.is_none() {
                 hits.serve(&call, key)
@@ -161,7 +161,7 @@ impl PipelineSession {
             // Modify in place, because moving a response costs more than these updates.
             let item = ready.last_mut().expect("a response was pushed");
             if term_ms > 0 {
-                lent(item, term_ms);
+                mark_lent(item, term_ms);
             }
             incoming.validator.apply(item);
         }
@@ -173,7 +173,7 @@ impl PipelineSession {
             self.outbox.show_life();
         }
         self.outbox.push_all(ready);
-        self.service.batches.served.record(began.elapsed());
+        self.service.batches.served.record(started_at.elapsed());
     }
 
     /// Starts a call that is not an ordinary hit. Returns its response, or `None` if a task will send it later.
@@ -194,21 +194,26 @@ impl PipelineSession {
                 }
                 Some(item)
             }
-            Dispatch::Deferred(mut later) => match self.slots.enter(GroupId(call.group)) {
+            Dispatch::Deferred(mut deferred) => match self.slots.enter(GroupId(call.group)) {
                 Ok(slot) => {
-                    later.share_barrier(barrier);
-                    self.wait_for(&incoming, later, slot);
+                    deferred.share_barrier(barrier);
+                    self.wait_for(&incoming, deferred, slot);
                     None
                 }
                 Err(full) => {
-                    let (limit, detail) = limit_of(full);
-                    Some(path.limited((call.id, GroupId(call.group)), view, limit, detail))
+                    let (limit, detail) = describe_limit(full);
+                    Some(path.reject_over_limit(
+                        (call.id, GroupId(call.group)),
+                        view,
+                        limit,
+                        detail,
+                    ))
                 }
             },
         }
     }
 
-    fn wait_for(&self, incoming: &Incoming<'_>, later: Deferred, slot: Place) {
+    fn wait_for(&self, incoming: &Incoming<'_>, deferred: Deferred, slot: Place) {
         let Incoming {
             call, validator, ..
         } = *incoming;
@@ -217,7 +222,7 @@ impl PipelineSession {
         let call = (call.id, GroupId(call.group));
         let (caller, supports_behind) = (self.caller, self.supports_behind);
         let waiting = async move {
-            let mut item = later.response(caller).await;
+            let mut item = deferred.response(caller).await;
             if !supports_behind {
                 behind::downgrade(&mut item.answer);
             }
@@ -225,7 +230,7 @@ impl PipelineSession {
             // Loads complete even if the frontend stops reading, so their buffered values are limited here.
             if outbox.push_in_turn(item).await.is_err() {
                 let detail = "the frontend is not reading its responses (node.max_unsent)";
-                outbox.push(path.limited(call, &path.view(), "max_unsent", detail));
+                outbox.push(path.reject_over_limit(call, &path.view(), "max_unsent", detail));
             }
             drop(slot);
         };
@@ -234,7 +239,7 @@ impl PipelineSession {
 }
 
 /// Returns the metric label and the error message for an exceeded limit.
-fn limit_of(full: Full) -> (&'static str, &'static str) {
+fn describe_limit(full: Full) -> (&'static str, &'static str) {
     match full {
         Full::InAll => (
             "max_in_flight",

@@ -12,9 +12,9 @@ use crate::changes::GroupStart;
 use crate::changes::reader::ReaderView;
 use crate::ids::GroupId;
 use crate::node::changes::reader::error::ReaderError;
-use crate::node::changes::reader::group::{Covered, Extraction, Request, Starter};
+use crate::node::changes::reader::group::{CoveredGroup, Extraction, GroupStarter, Request};
 use crate::node::changes::reader::jobs::Fingerprint;
-use crate::node::changes::reader::setup::Continued;
+use crate::node::changes::reader::setup::ContinuedGroup;
 use crate::origin::follow::ResolvedGroup;
 use crate::topology::view::View;
 
@@ -51,7 +51,7 @@ impl Driver {
         }
     }
 
-    pub(super) fn resume(&mut self, continued: Continued) {
+    pub(super) fn resume(&mut self, continued: ContinuedGroup) {
         let (group, started) = (continued.group, continued.started);
         let start = GroupStart {
             group,
@@ -59,21 +59,21 @@ impl Driver {
         };
         (self.machine).resume_group(start, mapping_count(&continued.resolved));
         let (rules, extraction) = Rules::new(Arc::new(continued.resolved), started.id);
-        let covered = Covered {
+        let covered = CoveredGroup {
             started,
             extraction,
         };
         self.add_group(group, Some(rules), Some(covered));
     }
 
-    fn add_group(&mut self, id: GroupId, rules: Option<Rules>, covered: Option<Covered>) {
+    fn add_group(&mut self, id: GroupId, rules: Option<Rules>, covered: Option<CoveredGroup>) {
         let shared = Arc::clone(&self.shared);
-        let (running, starter) = abortable(Starter { shared, id }.run(covered));
-        self.starters.push(running.map(drop).boxed());
+        let (task, starter) = abortable(GroupStarter { shared, id }.run(covered));
+        self.starters.push(task.map(drop).boxed());
         self.groups.insert(id, FollowedGroup { starter, rules });
     }
 
-    pub(super) fn requested(&mut self, request: Request) -> Result<(), ReaderError> {
+    pub(super) fn handle_request(&mut self, request: Request) -> Result<(), ReaderError> {
         match request {
             Request::End(group) => self.remove_rules(group),
             Request::Begin {
@@ -87,7 +87,7 @@ impl Driver {
                     let id = self.machine.begin_group(group, mapping_count(&resolved));
                     let (rules, extraction) = Rules::new(resolved, id);
                     followed.rules = Some(rules);
-                    let _starter_has_moved_on = response.send(extraction);
+                    let _receiver_dropped = response.send(extraction);
                 }
             }
         }
@@ -109,15 +109,15 @@ impl Driver {
 
     pub(super) fn compare(&mut self, fingerprints: Vec<Fingerprint>) {
         let mut unchanged = Vec::with_capacity(fingerprints.len());
-        for found in fingerprints {
-            let resolved = self.resolved(found.group);
-            if !resolved.is_some_and(|resolved| Arc::ptr_eq(resolved, &found.resolved)) {
+        for fingerprint in fingerprints {
+            let resolved = self.resolved(fingerprint.group);
+            if !resolved.is_some_and(|resolved| Arc::ptr_eq(resolved, &fingerprint.resolved)) {
                 continue;
             }
-            if found.current == found.resolved.fingerprint {
-                unchanged.push(found.group);
+            if fingerprint.current == fingerprint.resolved.fingerprint {
+                unchanged.push(fingerprint.group);
             } else {
-                self.remove_rules(found.group);
+                self.remove_rules(fingerprint.group);
             }
         }
         self.machine.fingerprints_checked(&unchanged);

@@ -20,7 +20,7 @@ use super::error::{ReaderError, check_health};
 use super::group::{Request, StreamContext};
 use super::jobs::{Job, Mapping, Outcome};
 use super::progress::{Stopwatch, publish_blocking};
-use super::setup::Opened;
+use super::setup::OpenedStream;
 use super::{SpareReports, spare_status};
 use crate::changes::reader::{Action, ProbeResult, Reader, ReaderSettings, ReaderView};
 use crate::changes::{Event, Lsn};
@@ -43,7 +43,7 @@ const MIN_STATUS_INTERVAL: Duration = Duration::from_millis(10);
 const BLOCKING_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A slot on a busy server normally retains less WAL than this.
-const USUAL_RETAINED_BYTES: u64 = 64 << 20;
+const NORMAL_RETAINED_BYTES: u64 = 64 << 20;
 
 /// Timeout for the nodes to connect. It exceeds their maximum reconnect backoff.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -68,10 +68,10 @@ pub(super) struct Driver {
     starters: FuturesUnordered<BoxFuture<'static, ()>>,
     groups: BTreeMap<GroupId, FollowedGroup>,
     spare: watch::Sender<SpareReports>,
-    known: Databases,
+    known_databases: Databases,
     is_checking_health: bool,
     /// `None` while a query for open transactions is in flight.
-    lists_blocking_at: Option<Instant>,
+    next_blocking_query: Option<Instant>,
     status_sent_at: Instant,
     /// Measures the time from a probe until the stream reaches the probe's flush position.
     lag: Stopwatch,
@@ -82,7 +82,7 @@ pub(super) struct Driver {
 impl Driver {
     /// Accepts the nodes' streams, and announces the slot to them.
     pub(super) fn new(
-        opened: Opened,
+        opened: OpenedStream,
         committer: Arc<Committer>,
         spare: watch::Sender<SpareReports>,
     ) -> Self {
@@ -123,9 +123,9 @@ impl Driver {
             starters: FuturesUnordered::new(),
             groups: BTreeMap::new(),
             spare,
-            known: opened.known,
+            known_databases: opened.known_databases,
             is_checking_health: false,
-            lists_blocking_at: Some(Instant::now()),
+            next_blocking_query: Some(Instant::now()),
             status_sent_at: Instant::now(),
             lag: Stopwatch::default(),
             commits: Stopwatch::default(),
@@ -153,16 +153,16 @@ impl Driver {
             for action in self.machine.poll(now) {
                 self.execute(action);
             }
-            self.time_progress();
+            self.record_latency();
             let (wake_at, is_congested) = (self.wake_at(now), self.machine.is_congested(now));
             tokio::select! {
                 read = self.stream.next(&mut events), if !is_congested => {
                     read?;
-                    self.decoded(&mut events);
+                    self.handle_stream_events(&mut events);
                 }
-                event = self.nodes.recv() => self.received(event),
-                Some(outcome) = self.jobs.next() => self.finished(outcome).await?,
-                Some(request) = self.requests.recv() => self.requested(request)?,
+                event = self.nodes.recv() => self.handle_node_event(event),
+                Some(outcome) = self.jobs.next() => self.handle_outcome(outcome).await?,
+                Some(request) = self.requests.recv() => self.handle_request(request)?,
                 Some(()) = self.starters.next() => {}
                 Ok(()) = views.changed() => {
                     let view = Arc::clone(&views.borrow_and_update());
@@ -209,13 +209,13 @@ impl Driver {
             Action::Barrier { node, barrier } => {
                 let _not_connected = self.nodes.send(node, ReaderMessage::Barrier(barrier));
             }
-            Action::Probe => self.begin(Job::Probe),
-            Action::Flush => self.begin(Job::Flush),
-            Action::Reset { group, reason } => self.begin(Job::Reset(group, reason)),
+            Action::Probe => self.start_job(Job::Probe),
+            Action::Flush => self.start_job(Job::Flush),
+            Action::Reset { group, reason } => self.start_job(Job::Reset(group, reason)),
             Action::CheckFingerprints => {
                 let resolved = |group: &GroupId| Some((*group, Arc::clone(self.resolved(*group)?)));
                 let groups = self.groups.keys().filter_map(resolved).collect();
-                self.begin(Job::Fingerprints(groups));
+                self.start_job(Job::Fingerprints(groups));
             }
             Action::Map {
                 group,
@@ -223,7 +223,7 @@ impl Driver {
                 inputs,
             } => {
                 let resolved = self.resolved(group).cloned();
-                self.begin(Job::Map(Mapping {
+                self.start_job(Job::Map(Mapping {
                     group,
                     resolved: resolved.expect("the state machine has only groups with rules"),
                     index: mapping,
@@ -233,11 +233,11 @@ impl Driver {
         }
     }
 
-    fn begin(&mut self, job: Job) {
+    fn start_job(&mut self, job: Job) {
         self.jobs.push(job.run(Arc::clone(&self.shared)).boxed());
     }
 
-    fn decoded(&mut self, events: &mut Vec<Event>) {
+    fn handle_stream_events(&mut self, events: &mut Vec<Event>) {
         for event in events.drain(..) {
             if let Event::Commit { end, .. } = &event {
                 self.commits.start(*end);
@@ -247,7 +247,7 @@ impl Driver {
     }
 
     /// Handles a node event and further events that are already queued.
-    fn received(&mut self, first: NodeEvent) {
+    fn handle_node_event(&mut self, first: NodeEvent) {
         let now = self.context.clock.now();
         let ready = std::iter::from_fn(|| self.nodes.try_recv()).take(MAX_BURST);
         for NodeEvent { node, message } in std::iter::once(first).chain(ready) {
@@ -278,7 +278,7 @@ impl Driver {
         }
     }
 
-    async fn finished(&mut self, outcome: Outcome) -> Result<(), ReaderError> {
+    async fn handle_outcome(&mut self, outcome: Outcome) -> Result<(), ReaderError> {
         let now = self.context.clock.now();
         match outcome {
             Outcome::Probe(probe) => {
@@ -300,7 +300,7 @@ impl Driver {
                 self.list_blocking(retained);
             }
             Outcome::ListBlocking(transactions) => {
-                self.lists_blocking_at = Some(Instant::now() + BLOCKING_INTERVAL);
+                self.next_blocking_query = Some(Instant::now() + BLOCKING_INTERVAL);
                 publish_blocking(&self.context.hub, transactions);
             }
             Outcome::Flush { is_ok } => self.machine.flushed(now, is_ok),
@@ -318,7 +318,7 @@ impl Driver {
         self.check_database()?;
         if !self.is_checking_health {
             self.is_checking_health = true;
-            self.begin(Job::Health);
+            self.start_job(Job::Health);
         }
         Ok(())
     }
@@ -326,13 +326,13 @@ impl Driver {
     /// Fails if the database is superseded. Such a database receives no writes, and would appear current forever.
     fn check_database(&self) -> Result<(), ReaderError> {
         let (state, history) = (self.context.proposer.state(), self.shared.database.history);
-        if state.is_some_and(|state| state.databases().supersedes(&self.known, history)) {
+        if state.is_some_and(|state| state.databases().supersedes(&self.known_databases, history)) {
             return Err(ReaderError::Superseded);
         }
         Ok(())
     }
 
-    fn time_progress(&mut self) {
+    fn record_latency(&mut self) {
         self.lag.stop(self.machine.received(), drop);
         let histogram = &self.context.metrics.invalidation;
         (self.commits).stop(self.machine.confirmed(), |time| histogram.record(time));
@@ -346,7 +346,7 @@ impl Driver {
         context.metrics.retained_bytes.set(retained as f64);
         context.metrics.pending_bytes.set(pending as f64);
         let (received, confirmed) = (self.machine.received(), self.machine.confirmed());
-        let lag = self.lag.longest();
+        let lag = self.lag.max_elapsed();
         context.hub.update_status(|status| {
             status.received = (received.0 > 0).then_some(received);
             status.confirmed = (confirmed.0 > 0).then_some(confirmed);
@@ -374,12 +374,16 @@ impl Driver {
 
     /// Lists the oldest write transactions while a group is not covered or the slot retains more WAL than usual.
     fn list_blocking(&mut self, retained: u64) {
-        let usual = USUAL_RETAINED_BYTES.min(self.context.max_retained_bytes / 4);
+        let threshold = NORMAL_RETAINED_BYTES.min(self.context.max_retained_bytes / 4);
         let is_covered = self.groups.keys().all(|id| self.machine.is_covered(*id));
-        if is_covered && retained <= usual {
+        if is_covered && retained <= threshold {
             publish_blocking(&self.context.hub, Vec::new());
-        } else if (self.lists_blocking_at.take_if(|due| *due <= Instant::now())).is_some() {
-            self.begin(Job::ListBlocking);
+        } else if (self
+            .next_blocking_query
+            .take_if(|due| *due <= Instant::now()))
+        .is_some()
+        {
+            self.start_job(Job::ListBlocking);
         }
     }
 }

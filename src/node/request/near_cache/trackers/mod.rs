@@ -167,7 +167,7 @@ impl Trackers {
     }
 
     /// Whether `view` enables the near cache for `group`.
-    pub(in crate::node) fn lends(&self, view: &View, group: GroupId) -> bool {
+    pub(in crate::node) fn is_enabled_for(&self, view: &View, group: GroupId) -> bool {
         if self.0.max_age_ms == 0 {
             return view
                 .cache_group(group)
@@ -183,7 +183,7 @@ impl Trackers {
     pub(in crate::node) fn may_be_held(&self, view: &View, group: GroupId) -> bool {
         self.0.stream_count.load(Ordering::SeqCst) > 0
             && (self.0.clean_epoch.load(Ordering::SeqCst) != view.epoch().0
-                || self.lends(view, group))
+                || self.is_enabled_for(view, group))
     }
 
     /// Each stream's share of the budget.
@@ -309,7 +309,7 @@ impl Trackers {
         streams
             .all
             .iter()
-            .filter(|stream| stream.serves(hash))
+            .filter(|stream| stream.may_serve(hash))
             .count()
     }
 

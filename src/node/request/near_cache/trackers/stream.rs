@@ -208,7 +208,7 @@ impl LeaseStream {
     }
 
     /// Whether the frontend may serve this key now.
-    pub(super) fn serves(&self, hash: KeyHash) -> bool {
+    pub(super) fn may_serve(&self, hash: KeyHash) -> bool {
         let tracker = &self.state.lock().tracker;
         tracker.holds(hash) && self.clock.now() < tracker.leased_until()
     }

@@ -75,7 +75,7 @@ impl ValiditySource {
         if last.epoch != view.epoch() || now >= last.reusable_until {
             let lent = view
                 .cache_groups()
-                .filter(|group| self.trackers.lends(view, group.id));
+                .filter(|group| self.trackers.is_enabled_for(view, group.id));
             let groups = lent.filter_map(|group| Some((group.id, self.limit(view, group.id)?)));
             *last = GroupLimits {
                 epoch: view.epoch(),
