@@ -34,15 +34,15 @@ pub enum Full {
 /// Permit counts, in total and per group.
 #[derive(Debug)]
 pub(crate) struct Shares {
-    bounds: Bounds,
+    limits: Bounds,
     taken: usize,
     by_group: HashMap<u64, usize, BuildHasherDefault<NumberHasher>>,
 }
 
 impl Shares {
-    pub(crate) fn new(bounds: Bounds) -> Self {
+    pub(crate) fn new(limits: Bounds) -> Self {
         Self {
-            bounds,
+            limits,
             taken: 0,
             by_group: HashMap::default(),
         }
@@ -57,22 +57,22 @@ impl Shares {
     #[inline]
     pub(crate) fn enter_up_to(&mut self, group: GroupId, wanted: usize) -> Result<usize, Full> {
         debug_assert!(wanted > 0);
-        let own = self.by_group.entry(group.0.into()).or_default();
-        let free = self.bounds.in_all - self.taken;
-        let full = if *own >= self.bounds.per_group {
+        let held = self.by_group.entry(group.0.into()).or_default();
+        let free = self.limits.in_all - self.taken;
+        let full = if *held >= self.limits.per_group {
             Full::PerGroup
-        } else if *own >= free {
+        } else if *held >= free {
             Full::InAll
         } else {
             // Each permit narrows the gap between the free count and the group's count by two.
             let granted = wanted
-                .min(self.bounds.per_group - *own)
-                .min((free - *own).div_ceil(2));
-            *own += granted;
+                .min(self.limits.per_group - *held)
+                .min((free - *held).div_ceil(2));
+            *held += granted;
             self.taken += granted;
             return Ok(granted);
         };
-        if *own == 0 {
+        if *held == 0 {
             self.by_group.remove(&group.0.into());
         }
         Err(full)
@@ -86,11 +86,11 @@ impl Shares {
     /// Releases `count` of the group's permits.
     #[inline]
     pub(crate) fn leave_many(&mut self, group: GroupId, count: usize) {
-        let own = self.by_group.get_mut(&group.0.into());
-        let own = own.expect("a group that leaves has entered");
-        *own -= count;
+        let held = self.by_group.get_mut(&group.0.into());
+        let held = held.expect("the group holds the permits that it releases");
+        *held -= count;
         self.taken -= count;
-        if *own == 0 {
+        if *held == 0 {
             self.by_group.remove(&group.0.into());
         }
     }
@@ -113,9 +113,9 @@ pub struct Place {
 impl Gate {
     /// Creates a gate with all permits available.
     #[must_use]
-    pub fn new(bounds: Bounds) -> Self {
+    pub fn new(limits: Bounds) -> Self {
         Self {
-            shares: Arc::new(Mutex::new(Shares::new(bounds))),
+            shares: Arc::new(Mutex::new(Shares::new(limits))),
         }
     }
 
@@ -231,12 +231,12 @@ mod tests {
     use super::*;
 
     /// Acquires permits until the group is rejected. Returns their number and the limit reached.
-    fn greedy(shares: &mut Shares, group: u32) -> (usize, Full) {
-        let mut got = 0;
+    fn acquire_all(shares: &mut Shares, group: u32) -> (usize, Full) {
+        let mut acquired = 0;
         loop {
             match shares.enter(GroupId(group)) {
-                Ok(()) => got += 1,
-                Err(full) => return (got, full),
+                Ok(()) => acquired += 1,
+                Err(full) => return (acquired, full),
             }
         }
     }
@@ -247,10 +247,10 @@ mod tests {
             in_all: 100,
             per_group: 10,
         });
-        assert_eq!(greedy(&mut shares, 1), (10, Full::PerGroup));
-        assert_eq!(greedy(&mut shares, 2), (10, Full::PerGroup));
+        assert_eq!(acquire_all(&mut shares, 1), (10, Full::PerGroup));
+        assert_eq!(acquire_all(&mut shares, 2), (10, Full::PerGroup));
         shares.leave(GroupId(1));
-        assert_eq!(greedy(&mut shares, 1), (1, Full::PerGroup));
+        assert_eq!(acquire_all(&mut shares, 1), (1, Full::PerGroup));
     }
 
     #[test]
@@ -260,8 +260,8 @@ mod tests {
             per_group: 1024,
         });
         for group in 1..=9 {
-            let (got, full) = greedy(&mut shares, group);
-            assert_eq!((got, full), (1 << (10 - group), Full::InAll));
+            let (acquired, full) = acquire_all(&mut shares, group);
+            assert_eq!((acquired, full), (1 << (10 - group), Full::InAll));
         }
     }
 
@@ -269,13 +269,13 @@ mod tests {
     fn a_batch_gets_as_many_places_as_single_calls_would() {
         for in_all in 1..12 {
             for per_group in 1..8 {
-                let bounds = Bounds { in_all, per_group };
-                let (mut batched, mut single) = (Shares::new(bounds), Shares::new(bounds));
+                let limits = Bounds { in_all, per_group };
+                let (mut batched, mut single) = (Shares::new(limits), Shares::new(limits));
                 for (group, wanted) in [(1, 2), (2, 3), (1, 9), (3, 1), (2, 9), (1, 1)] {
                     let group = GroupId(group);
                     let results: Vec<_> = (0..wanted).map(|_| single.enter(group)).collect();
                     let expected = results[0].map(|()| results.iter().flatten().count());
-                    assert_eq!(batched.enter_up_to(group, wanted), expected, "{bounds:?}");
+                    assert_eq!(batched.enter_up_to(group, wanted), expected, "{limits:?}");
                 }
             }
         }
