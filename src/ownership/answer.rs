@@ -33,8 +33,8 @@ pub enum Detail {
 /// the member must not serve the request.
 #[must_use]
 #[inline]
-pub fn may_answer(requested: Role, own: ViewRole) -> Option<Role> {
-    match (requested, own) {
+pub fn may_answer(requested: Role, view_role: ViewRole) -> Option<Role> {
+    match (requested, view_role) {
         // A caller that is failing over may address the current owner as a standby.
         (Role::Owner | Role::Standby, ViewRole::Owner) => Some(Role::Owner),
         (Role::Standby, ViewRole::Standby) => Some(Role::Standby),
@@ -73,8 +73,8 @@ mod tests {
         ];
         for (requested, expected) in table {
             let roles = [ViewRole::Owner, ViewRole::Standby, ViewRole::Neither];
-            let found = roles.map(|own| may_answer(requested, own));
-            assert_eq!(found, expected, "{requested:?}");
+            let actual = roles.map(|view_role| may_answer(requested, view_role));
+            assert_eq!(actual, expected, "{requested:?}");
         }
     }
 
@@ -108,8 +108,8 @@ mod tests {
             ),
         ];
         for (duty, role, expected) in table {
-            let found = [Serve, Origin, Refuse].map(|wanted| answer(duty, role, wanted));
-            assert_eq!(found, expected, "{duty:?} {role:?}");
+            let actual = [Serve, Origin, Refuse].map(|setting| answer(duty, role, setting));
+            assert_eq!(actual, expected, "{duty:?} {role:?}");
         }
     }
 }

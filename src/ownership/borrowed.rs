@@ -58,15 +58,15 @@ impl Room {
     }
 
     fn reserve(&self, bytes: usize) -> Option<Reservation> {
-        let more = bytes as u64;
-        let fits = |used: u64| (used + more <= self.0.max).then_some(used + more);
+        let amount = bytes as u64;
+        let fits = |used: u64| (used + amount <= self.0.max).then_some(used + amount);
         let used = &self.0.bytes;
         used.try_update(Ordering::Relaxed, Ordering::Relaxed, fits)
             .ok()?;
         let budget = self.clone();
         Some(Reservation {
             budget,
-            bytes: more,
+            bytes: amount,
         })
     }
 }
@@ -327,8 +327,8 @@ mod tests {
     #[test]
     fn a_recall_that_was_missed_takes_everything_with_it() {
         let (mut recalls, hash) = (Recalls::default(), KeyHash(5));
-        let come = [1, 2, 4, 5].map(|number| recalls.come(number, hash));
-        assert_eq!(come, [Some(hash), Some(hash), None, Some(hash)]);
+        let results = [1, 2, 4, 5].map(|number| recalls.come(number, hash));
+        assert_eq!(results, [Some(hash), Some(hash), None, Some(hash)]);
     }
 
     #[test]

@@ -102,8 +102,8 @@ mod tests {
                 inherits: None,
                 since: Epoch(since),
             };
-            let found = lease.duty(role, &route, Millis(now));
-            assert_eq!(found, duty, "{role:?} {tenure} {since} {now}");
+            let actual = lease.duty(role, &route, Millis(now));
+            assert_eq!(actual, duty, "{role:?} {tenure} {since} {now}");
         }
     }
 }

@@ -141,18 +141,21 @@ impl Fences {
     }
 
     /// Returns the requirement for an owner's load that starts now.
-    pub fn need(&mut self, loaded: &Loaded) -> Need {
-        let of_partition = self.acts(loaded.hash.partition(), loaded.tenure);
+    pub fn need(&mut self, load: &Loaded) -> Need {
+        let partition_fence = self.acts(load.hash.partition(), load.tenure);
         let next = self.last_query + 1;
-        let of_group = self
+        let group_fence = self
             .groups
-            .entry(loaded.group)
-            .or_insert((loaded.generation, next));
-        if of_group.0 != loaded.generation {
-            *of_group = (loaded.generation, next);
+            .entry(load.group)
+            .or_insert((load.generation, next));
+        if group_fence.0 != load.generation {
+            *group_fence = (load.generation, next);
         }
-        let of_key = self.keys.get(&loaded.hash).copied().unwrap_or(0);
-        let fence = of_partition.max(of_group.1).max(of_key).max(self.floor);
+        let key_fence = self.keys.get(&load.hash).copied().unwrap_or(0);
+        let fence = partition_fence
+            .max(group_fence.1)
+            .max(key_fence)
+            .max(self.floor);
         self.required_query = self.required_query.max(fence);
         // The results are sorted, so the first match has the lowest sufficient LSN.
         let result = self.results.iter().find(|(number, _)| *number >= fence);
@@ -247,39 +250,43 @@ mod tests {
     #[test]
     fn what_was_deleted_is_read_where_the_delete_has_been_replayed() {
         let mut fences = Fences::new(9);
-        let (one, other) = (load(1, 1, 1), load(2, 1, 1));
+        let (first, second) = (load(1, 1, 1), load(2, 1, 1));
         assert_eq!(
-            fences.need(&one),
+            fences.need(&first),
             Need::Primary,
-            "the partition is new here"
+            "the partition is newly acquired"
         );
         settle(&mut fences, at(1, 100));
-        assert_eq!(fences.need(&one), Need::Replayed(at(1, 100)));
+        assert_eq!(fences.need(&first), Need::Replayed(at(1, 100)));
         assert!(!fences.has_question());
 
         let before = fences.ask();
         fences.key(KeyHash(1));
         fences.answered(before, at(1, 200));
         assert_eq!(
-            fences.need(&one),
+            fences.need(&first),
             Need::Primary,
             "the query started before the delete"
         );
-        assert_eq!(fences.need(&other), Need::Replayed(at(1, 100)));
+        assert_eq!(fences.need(&second), Need::Replayed(at(1, 100)));
         settle(&mut fences, at(1, 300));
-        let need = fences.need(&one);
+        let need = fences.need(&first);
         assert!(need.is_met(at(1, 300)) && !need.is_met(at(1, 299)));
     }
 
     #[test]
     fn one_answer_does_for_all_partitions_that_are_owned_when_it_is_asked_for() {
         let mut fences = Fences::new(9);
-        let [one, other, later] = [1 << 61, 1 << 62, 1 << 63].map(|key| load(key, 1, 1));
-        fences.need(&one);
-        fences.acts(other.hash.partition(), Tenure(1));
+        let [first, second, later] = [1 << 61, 1 << 62, 1 << 63].map(|key| load(key, 1, 1));
+        fences.need(&first);
+        fences.acts(second.hash.partition(), Tenure(1));
         settle(&mut fences, at(1, 100));
-        assert_eq!(fences.need(&other), Need::Replayed(at(1, 100)));
-        assert_eq!(fences.need(&later), Need::Primary, "owned since then");
+        assert_eq!(fences.need(&second), Need::Replayed(at(1, 100)));
+        assert_eq!(
+            fences.need(&later),
+            Need::Primary,
+            "acquired after the query"
+        );
     }
 
     #[test]
@@ -317,32 +324,32 @@ mod tests {
     #[test]
     fn after_a_promotion_only_replicas_of_the_new_timeline_will_do() {
         let mut fences = Fences::new(9);
-        let one = load(1, 1, 1);
-        fences.need(&one);
+        let first = load(1, 1, 1);
+        fences.need(&first);
         settle(&mut fences, at(1, 100));
         fences.key(KeyHash(2));
         settle(&mut fences, at(2, 150));
-        let need = fences.need(&one);
+        let need = fences.need(&first);
         assert!(need.is_met(at(2, 150)) && !need.is_met(at(1, 999)));
         // The former primary still responds.
         let number = fences.ask();
         fences.answered(number, at(1, 500));
         assert!(fences.has_question());
-        assert_eq!(fences.need(&one), need);
+        assert_eq!(fences.need(&first), need);
     }
 
     #[test]
     fn fences_before_the_oldest_answer_wait_for_that_one() {
         let mut fences = Fences::new(9);
-        let one = load(1, 1, 1);
-        fences.need(&one);
+        let first = load(1, 1, 1);
+        fences.need(&first);
         for lsn in 0..200 {
             fences.key(KeyHash(7));
             settle(&mut fences, at(1, lsn));
         }
         assert_eq!(fences.results.len(), MAX_RESULTS);
         assert_eq!(
-            fences.need(&one),
+            fences.need(&first),
             Need::Replayed(at(1, 200 - MAX_RESULTS as u64))
         );
     }

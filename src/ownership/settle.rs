@@ -63,14 +63,14 @@ pub enum Unsettled {
 /// Returns the route used to check a delete. Its `since` is the epoch that must be settled to rule out a former owner
 /// or a former standby with copies of the group.
 #[must_use]
-pub(crate) fn effective_route(standing: &Standing, group: Option<&CacheGroup>) -> Route {
-    let copied = match group {
+pub(crate) fn effective_route(placement: &Standing, group: Option<&CacheGroup>) -> Route {
+    let copies_since = match group {
         // This group has no copies, and the copies of other groups do not matter.
         Some(group) if group.definition.copies == 1 => group.copies_since,
-        Some(_) | None => standing.copies.since,
+        Some(_) | None => placement.copies.since,
     };
-    let route = standing.route;
-    let since = route.since.max(copied);
+    let route = placement.route;
+    let since = route.since.max(copies_since);
     Route { since, ..route }
 }
 
@@ -120,13 +120,13 @@ pub fn after_arrival(duty: Duty) -> AfterWait {
 /// applied the delete. `group` is `None` if the group has been removed.
 #[must_use]
 pub(crate) fn is_settled(
-    standing: &Standing,
+    placement: &Standing,
     group: Option<&CacheGroup>,
     lease: LeaseState,
     now: Millis,
 ) -> bool {
-    let duty = lease.duty(Role::Owner, &effective_route(standing, group), now);
-    standing.role == ViewRole::Owner && duty == Duty::Acts
+    let duty = lease.duty(Role::Owner, &effective_route(placement, group), now);
+    placement.role == ViewRole::Owner && duty == Duty::Acts
 }
 
 #[cfg(test)]
@@ -151,7 +151,7 @@ mod tests {
     }
 
     /// An owner since epoch 5, of a partition with copies since epoch 8.
-    fn standing(role: ViewRole) -> Standing {
+    fn placement(role: ViewRole) -> Standing {
         Standing {
             route: Route {
                 partition: Partition(7),
@@ -171,14 +171,14 @@ mod tests {
 
     #[test]
     fn a_delete_waits_for_a_change_of_the_owner_and_of_the_copies_of_its_group() {
-        let standing = standing(ViewRole::Owner);
+        let placement = placement(ViewRole::Owner);
         // The group's copies, the epoch of that setting, and the epoch that must be settled.
         for (copies, since, expected) in [(2, 0, 8), (2, 7, 8), (1, 0, 5), (1, 7, 7), (1, 3, 5)] {
             let group = group(copies, since);
-            let found = effective_route(&standing, Some(&group));
-            assert_eq!(found.since, Epoch(expected), "{copies} since {since}");
+            let actual = effective_route(&placement, Some(&group));
+            assert_eq!(actual.since, Epoch(expected), "{copies} since {since}");
         }
-        assert_eq!(effective_route(&standing, None).since, Epoch(8));
+        assert_eq!(effective_route(&placement, None).since, Epoch(8));
     }
 
     #[test]
@@ -198,8 +198,8 @@ mod tests {
             (Duty::Isolated, true, false, isolated),
         ];
         for (duty, has_other_holders, is_latest, expected) in table {
-            let found = after_drop(duty, has_other_holders, is_latest);
-            assert_eq!(found, expected, "{duty:?} {has_other_holders} {is_latest}");
+            let actual = after_drop(duty, has_other_holders, is_latest);
+            assert_eq!(actual, expected, "{duty:?} {has_other_holders} {is_latest}");
         }
     }
 
@@ -217,8 +217,8 @@ mod tests {
             (Heard::Waits, true, true, unacknowledged),
         ];
         for (status, is_settled, has_timed_out, expected) in table {
-            let found = after_receipts(status, is_settled, has_timed_out);
-            assert_eq!(found, expected, "{status:?} {is_settled} {has_timed_out}");
+            let actual = after_receipts(status, is_settled, has_timed_out);
+            assert_eq!(actual, expected, "{status:?} {is_settled} {has_timed_out}");
         }
     }
 
@@ -254,8 +254,8 @@ mod tests {
                 until: Millis(2_000),
                 settled: Epoch(settled),
             };
-            let found = is_settled(&standing(role), group, lease, Millis(now));
-            assert_eq!(found, expected, "{role:?} {settled} {now}");
+            let actual = is_settled(&placement(role), group, lease, Millis(now));
+            assert_eq!(actual, expected, "{role:?} {settled} {now}");
         }
     }
 }

@@ -66,9 +66,9 @@ pub fn expects(view: &View, me: NodeId, partition: Partition, tenure: Tenure) ->
 /// stamp.
 #[must_use]
 pub fn expects_copies(view: &View, me: NodeId, partition: Partition, stamp: Tenure) -> bool {
-    let is_mine = view.role_of(me, partition) == Role::Standby
+    let is_standby = view.role_of(me, partition) == Role::Standby
         && view.copies_of(partition).stamp() == Some(stamp);
-    is_mine || view.epoch().0 < stamp.0
+    is_standby || view.epoch().0 < stamp.0
 }
 
 /// Whether `me` may start accepting copies with `stamp`. The owner may not, unless its view predates the stamp, in
@@ -91,19 +91,19 @@ pub fn copies_out(
         .filter(|group| group.definition.copies > 1);
     let mut groups: Box<[GroupId]> = copied.map(|group| group.id).collect();
     groups.sort_unstable();
-    let mut wanted: BTreeMap<NodeId, CopyStamps> = BTreeMap::new();
-    let Some(own) = view.index_of(me).filter(|_| !groups.is_empty()) else {
-        return (groups, wanted);
+    let mut by_standby: BTreeMap<NodeId, CopyStamps> = BTreeMap::new();
+    let Some(local_index) = view.index_of(me).filter(|_| !groups.is_empty()) else {
+        return (groups, by_standby);
     };
     let routes = partitions.map(|partition| view.route_of(partition));
-    for route in routes.filter(|route| route.owner == Some(own)) {
+    for route in routes.filter(|route| route.owner == Some(local_index)) {
         let stamp = view.copies_of(route.partition).stamp();
         if let (Some(standby), Some(stamp)) = (route.standby, stamp) {
-            let stamps = wanted.entry(view.at(standby).id).or_default();
+            let stamps = by_standby.entry(view.at(standby).id).or_default();
             stamps.insert(route.partition, stamp);
         }
     }
-    (groups, wanted)
+    (groups, by_standby)
 }
 
 /// Whether a broken copy stream may restart. All `stamps` must be later than `broken`, up to which the standby may have
@@ -132,12 +132,12 @@ pub fn may_give(
     generation: Generation,
     now: Millis,
 ) -> bool {
-    let is_ours = entry.tenure() == tenure || Some(entry.tenure()) == inherits;
-    let is_same = entry.generation() == generation;
+    let has_valid_tenure = entry.tenure() == tenure || Some(entry.tenure()) == inherits;
+    let is_same_generation = entry.generation() == generation;
     // An entry that is due for a refresh would still be due at the new owner.
     let is_fresh = entry.phase(now) == Phase::Fresh;
     let is_transferable = !entry.is_standby() && entry.error().is_none();
-    is_ours && is_same && is_fresh && is_transferable
+    has_valid_tenure && is_same_generation && is_fresh && is_transferable
 }
 
 /// Whether `me` may start accepting a transfer of `partition` for `tenure`.
@@ -172,87 +172,90 @@ mod tests {
         let members: Vec<Member> = cluster(2).members().map(MemberRecord::member).collect();
         let placed = place(&members, None, Epoch(1));
         let first = |owner| {
-            let mut owned = placed.iter().filter(|(_, at)| at.owner == Some(owner));
+            let mut owned = placed
+                .iter()
+                .filter(|(_, assignment)| assignment.owner == Some(owner));
             owned.next().unwrap().0
         };
-        let (mine, theirs) = (first(ME), first(OTHER));
+        let (local, remote) = (first(ME), first(OTHER));
         let table = PartitionTable::from_fn(|partition| {
-            let mut at = placed[partition];
-            at.copies = Copies {
+            let mut assignment = placed[partition];
+            assignment.copies = Copies {
                 since: Epoch(3),
                 are_kept: true,
             };
-            if partition == mine {
-                change(&mut at);
+            if partition == local {
+                change(&mut assignment);
             }
-            at
+            assignment
         });
         let view = View::build("test", Epoch(5), members, &table, vec![]).unwrap();
-        (view, mine, theirs)
+        (view, local, remote)
     }
 
     #[test]
     fn what_moves_is_sent_and_expected_until_the_move_is_over() {
-        let (moving, mine, theirs) = view(|at| {
-            at.move_to = Some(PendingMove {
+        let (moving, local, remote) = view(|assignment| {
+            assignment.move_to = Some(PendingMove {
                 to: OTHER,
                 tenure: Tenure(5),
             });
         });
         let out = moves_out(&moving, ME);
-        assert_eq!(out[&(OTHER, Tenure(5))], BTreeSet::from([mine]));
+        assert_eq!(out[&(OTHER, Tenure(5))], BTreeSet::from([local]));
         assert_eq!(moves_in(&moving, OTHER)[&Tenure(5)], BTreeSet::from([ME]));
         assert!(moves_out(&moving, OTHER).is_empty() && moves_in(&moving, ME).is_empty());
         assert!(is_moving(&moving, (ME, OTHER), Tenure(5)));
         assert!(!is_moving(&moving, (ME, OTHER), Tenure(4)));
-        assert!(!has_moved(&moving, OTHER, Tenure(5), mine));
-        let (moved, ..) = view(|at| {
-            at.owner = Some(OTHER);
-            at.standby = Some(ME);
-            at.tenure = Tenure(5);
-            at.since = Epoch(5);
+        assert!(!has_moved(&moving, OTHER, Tenure(5), local));
+        let (moved, ..) = view(|assignment| {
+            assignment.owner = Some(OTHER);
+            assignment.standby = Some(ME);
+            assignment.tenure = Tenure(5);
+            assignment.since = Epoch(5);
         });
         assert!(
-            has_moved(&moved, OTHER, Tenure(5), mine) && !is_moving(&moved, (ME, OTHER), Tenure(5))
+            has_moved(&moved, OTHER, Tenure(5), local)
+                && !is_moving(&moved, (ME, OTHER), Tenure(5))
         );
-        assert!(is_lost(&moving, &moved, ME, mine) && !is_lost(&moving, &moved, ME, theirs));
-        let (still, ..) = view(|_| {});
+        assert!(is_lost(&moving, &moved, ME, local) && !is_lost(&moving, &moved, ME, remote));
+        let (idle, ..) = view(|_| {});
         // The view, the tenure, and whether the next owner expects entries.
         for (view, tenure, expected) in [
             (&moving, 5, true),
             (&moved, 5, true),
-            (&still, 5, false),
-            (&still, 6, true),
+            (&idle, 5, false),
+            (&idle, 6, true),
         ] {
-            let found = expects(view, OTHER, mine, Tenure(tenure));
-            assert_eq!(found, expected, "{tenure}");
+            let actual = expects(view, OTHER, local, Tenure(tenure));
+            assert_eq!(actual, expected, "{tenure}");
         }
     }
 
     #[test]
     fn a_standby_expects_copies_of_its_stamp_and_of_later_ones() {
-        let (view, mine, theirs) = view(|_| {});
+        let (view, local, remote) = view(|_| {});
         // The member, the partition, the stamp, and whether it expects copies.
         let table = [
-            (OTHER, mine, 3, true),
-            (OTHER, mine, 4, false),
-            (OTHER, mine, 6, true),
-            (ME, mine, 3, false),
-            (ME, theirs, 3, true),
+            (OTHER, local, 3, true),
+            (OTHER, local, 4, false),
+            (OTHER, local, 6, true),
+            (ME, local, 3, false),
+            (ME, remote, 3, true),
         ];
         for (me, partition, stamp, expected) in table {
-            let found = expects_copies(&view, me, partition, Tenure(stamp));
-            assert_eq!(found, expected, "{me} {partition} {stamp}");
+            let actual = expects_copies(&view, me, partition, Tenure(stamp));
+            assert_eq!(actual, expected, "{me} {partition} {stamp}");
         }
     }
 
     #[test]
     fn an_owner_by_an_older_view_may_keep_copies_as_the_standby_it_becomes() {
-        let (view, mine, _) = view(|_| {});
+        let (view, local, _) = view(|_| {});
         // The member, the copies' stamp, and whether it may keep them.
         for (me, stamp, expected) in [(ME, 5, false), (ME, 6, true), (OTHER, 5, true)] {
-            let may = may_keep_copies(&view, me, mine, Tenure(stamp));
-            assert_eq!(may, expected, "{me} {stamp}");
+            let actual = may_keep_copies(&view, me, local, Tenure(stamp));
+            assert_eq!(actual, expected, "{me} {stamp}");
         }
     }
 
@@ -264,8 +267,8 @@ mod tests {
             [(5, 5, false, 5), (5, 6, true, 6), (5, 4, false, 5)]
         {
             assert_eq!(may_begin_anew(Tenure(broken), &stamps(now)), may_restart);
-            let found = unheard(OTHER, Tenure(broken), &stamps(now));
-            assert_eq!((found.standby, found.since), (OTHER, Epoch(since)));
+            let actual = unheard(OTHER, Tenure(broken), &stamps(now));
+            assert_eq!((actual.standby, actual.since), (OTHER, Epoch(since)));
         }
     }
 }

@@ -117,13 +117,14 @@ impl Tracker {
             return self.serving.map(|_| Change::RestoreAccepted);
         }
         for database in &replicated.known {
-            let own = self.known.record(History {
+            let local = self.known.record(History {
                 system_id: database.system_id,
                 timeline: database.timeline,
             });
-            own.abandoned = database.abandoned;
+            local.abandoned = database.abandoned;
         }
-        let is_new = |id: &i64| previous != newest && self.serving.is_some_and(|own| own != *id);
+        let is_new =
+            |id: &i64| previous != newest && self.serving.is_some_and(|local| local != *id);
         let elsewhere = newest.filter(is_new).map(Change::ReplacedElsewhere);
         self.check_primary().or(elsewhere)
     }
@@ -144,7 +145,10 @@ impl Tracker {
             timeline: self.highest(history.system_id),
             ..history
         };
-        let witness = self.witness.as_ref().filter(|(seen, _)| *seen == highest);
+        let witness = self
+            .witness
+            .as_ref()
+            .filter(|(observed, _)| *observed == highest);
         (history.timeline < highest.timeline).then(|| FormerPrimary {
             timeline: history.timeline,
             highest: highest.timeline,

@@ -29,7 +29,7 @@ enum Message {
     /// A grant: the key, the request, the version and the term.
     Lent(usize, Question, u64, u64),
     Recall(u64, KeyHash),
-    Returned(u64),
+    Confirm(u64),
 }
 
 /// A pending delete: the key, the new version, and the recalls with their loans' expiry times.
@@ -40,9 +40,9 @@ struct Frontend {
     recalls: Recalls,
     /// The numbers of the last recall sent and the last one confirmed.
     sent: u64,
-    returned: u64,
+    confirmed: u64,
     /// Clock slowdown, in parts per thousand.
-    slow: u64,
+    slowdown: u64,
     /// Messages are dropped until this time.
     partitioned_until: u64,
 }
@@ -83,8 +83,8 @@ impl World {
             borrowed: Borrowed::new(LOAN_MAX_MS, Room::new(1 << 20)),
             recalls: Recalls::default(),
             sent: 0,
-            returned: 0,
-            slow: random.u64(0..=10),
+            confirmed: 0,
+            slowdown: random.u64(0..=10),
             partitioned_until: 0,
         });
         let frontends = frontends.collect();
@@ -104,27 +104,27 @@ impl World {
     }
 
     /// The time on a frontend's clock.
-    fn time_of(&self, frontend: usize) -> Millis {
-        Millis(self.now - self.now * self.frontends[frontend].slow / 1_000)
+    fn frontend_time(&self, frontend: usize) -> Millis {
+        Millis(self.now - self.now * self.frontends[frontend].slowdown / 1_000)
     }
 
     /// The time on the owner's clock, which runs 1% fast.
-    fn own_time(&self) -> Millis {
+    fn owner_time(&self) -> Millis {
         Millis(self.now + self.now / 100)
     }
 
     fn send(&mut self, frontend: usize, message: Message) {
-        let after = match self.random.u8(..4) {
+        let delay = match self.random.u8(..4) {
             0 => self.random.u64(0..200),
             _ => self.random.u64(0..5),
         };
         if self.frontends[frontend].partitioned_until <= self.now {
-            self.messages.push((self.now + after, frontend, message));
+            self.messages.push((self.now + delay, frontend, message));
         }
     }
 
     fn read(&mut self, frontend: usize, index: usize) -> Result<(), String> {
-        let now = self.time_of(frontend);
+        let now = self.frontend_time(frontend);
         let borrowed = &mut self.frontends[frontend].borrowed;
         match borrowed.look(&key(index), now) {
             Look::Borrowed(version) => {
@@ -145,7 +145,7 @@ impl World {
 
     fn delete(&mut self, index: usize) {
         self.versions[index] += 1;
-        let now = self.own_time();
+        let now = self.owner_time();
         let loans = self.loans.of(key(index).hash, now);
         let mut waits_for = Vec::new();
         for loan in loans {
@@ -164,17 +164,17 @@ impl World {
 
     /// Acknowledges deletes whose recalls are all confirmed or expired.
     fn acknowledge(&mut self) {
-        let now = self.own_time();
+        let now = self.owner_time();
         let (frontends, floors) = (&self.frontends, &mut self.floors);
         self.deletes.retain(|(index, version, waits_for)| {
             let mut waits_for = waits_for.iter();
-            let waits = waits_for.any(|(frontend, number, over_at)| {
-                frontends[*frontend].returned < *number && now < *over_at
+            let is_waiting = waits_for.any(|(frontend, number, over_at)| {
+                frontends[*frontend].confirmed < *number && now < *over_at
             });
-            if !waits {
+            if !is_waiting {
                 floors[*index] = floors[*index].max(*version);
             }
-            waits
+            is_waiting
         });
     }
 
@@ -182,7 +182,7 @@ impl World {
         match message {
             Message::Request(index, request) => self.lend(frontend, index, request),
             Message::Lent(index, request, version, term_ms) => {
-                let now = self.time_of(frontend);
+                let now = self.frontend_time(frontend);
                 let borrowed = &mut self.frontends[frontend].borrowed;
                 let request = match self.bug {
                     InjectedBug::StartedLate => borrowed.ask(now),
@@ -196,20 +196,20 @@ impl World {
                 borrowed.keep(request, &key(index), lent);
             }
             Message::Recall(number, hash) => {
-                let frontend_at = &mut self.frontends[frontend];
-                let hash = frontend_at.recalls.come(number, hash);
-                frontend_at.borrowed.give_back(hash);
-                self.send(frontend, Message::Returned(number));
+                let state = &mut self.frontends[frontend];
+                let hash = state.recalls.come(number, hash);
+                state.borrowed.give_back(hash);
+                self.send(frontend, Message::Confirm(number));
             }
-            Message::Returned(number) => {
-                let returned = &mut self.frontends[frontend].returned;
-                *returned = number.max(*returned);
+            Message::Confirm(number) => {
+                let confirmed = &mut self.frontends[frontend].confirmed;
+                *confirmed = number.max(*confirmed);
             }
         }
     }
 
     fn lend(&mut self, frontend: usize, index: usize, request: Question) {
-        let now = self.own_time();
+        let now = self.owner_time();
         let loan = Loan {
             hash: key(index).hash,
             to: frontend,
@@ -236,12 +236,12 @@ impl World {
                 self.deliver(frontend, message);
             }
         }
-        let own_time = self.own_time();
+        let owner_time = self.owner_time();
         let late = std::mem::take(&mut self.late).into_iter();
         let (recorded, late): (Vec<_>, Vec<_>) = late.partition(|(at, _)| *at <= now);
         self.late = late;
         for (_, loan) in recorded {
-            assert!(self.loans.note(loan, own_time));
+            assert!(self.loans.note(loan, owner_time));
         }
         self.acknowledge();
         self.now += 1;
@@ -312,8 +312,8 @@ fn a_member_lends_while_it_acts_and_for_half_of_its_lease_at_most() {
         (300, Duty::Arrives, 5_000, 0),
         (300, Duty::Isolated, 5_000, 0),
     ] {
-        let found = term_ms(requested_ms, duty, lease(until), Millis(1_000));
-        assert_eq!(found, term, "{requested_ms} {duty:?} {until}");
+        let actual = term_ms(requested_ms, duty, lease(until), Millis(1_000));
+        assert_eq!(actual, term, "{requested_ms} {duty:?} {until}");
     }
 }
 
@@ -352,6 +352,6 @@ fn who_borrows_a_key_again_has_one_loan_of_it_which_lasts_as_long_as_the_longest
         };
         assert!(loans.note(loan, Millis(0)));
     }
-    let running = |now| loans.of(KeyHash(7), Millis(now)).len();
-    assert_eq!([499, 599, 699, 700].map(running), [2, 2, 1, 0]);
+    let active = |now| loans.of(KeyHash(7), Millis(now)).len();
+    assert_eq!([499, 599, 699, 700].map(active), [2, 2, 1, 0]);
 }
