@@ -29,7 +29,7 @@ async fn run_connection(share: Rc<WorkerState>, number: usize) {
     let mut connection = Connection::new(route);
     let depth = work.workload.pipeline.unwrap_or(1);
     let mut requests = Vec::with_capacity(depth);
-    // Each connection has its own sequence of keys, whichever worker it belongs to.
+    // Each connection has its own key sequence, independent of the worker that runs it.
     let mut sequence = (0..).map(|request| work.request(number as u64, request));
     loop {
         let at = work.start.elapsed();

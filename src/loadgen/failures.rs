@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 /// The resolution at which the starts of final failures are kept.
 const START_BUCKET_MS: u128 = 100;
 
-/// How many buckets a tally keeps: the latest, which cover at least a minute.
+/// The number of buckets that a tally keeps. It keeps the latest ones, which cover at least a minute.
 const MAX_START_BUCKETS: usize = 600;
 
 /// How a run handles slow and failed requests.
@@ -40,7 +40,7 @@ pub(crate) struct Failures {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FailureCount {
     pub(crate) requests: u64,
-    /// The latest start among them; in an open loop, the scheduled send time.
+    /// The latest start time of a failed request. In an open loop, the start is the scheduled send time.
     pub(crate) last_start_unix_ms: Option<u64>,
 }
 

@@ -48,7 +48,7 @@ fn avoid_sentinels(hash: u64) -> u64 {
 }
 
 impl Ledger {
-    /// Creates a ledger for the key indexes from 1 to `keys`.
+    /// Creates an empty table for the key indexes from 1 to `keys`.
     pub(super) fn new(keys: u64) -> Self {
         let keys = usize::try_from(keys).expect("a bounded number of keys");
         Self {

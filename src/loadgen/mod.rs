@@ -73,7 +73,7 @@ use crate::shutdown::Shutdown;
 #[cfg_attr(test, expect(deprecated, reason = "released path"))]
 pub use crate::compat::loadgen::{Truth, run};
 
-/// More worker threads would only compete for CPU.
+/// The maximum number of worker threads. More would only compete for CPU.
 const MAX_WORKERS: usize = 4;
 
 /// The open-loop rate that one worker sustains with headroom. Higher rates use more workers.
@@ -109,7 +109,7 @@ pub(crate) struct Run {
 }
 
 impl Run {
-    /// Like [`run`], for either client.
+    /// Like [`run`], but also supports the failover client.
     pub(crate) async fn execute(self) -> anyhow::Result<Outcome> {
         let progress = Progress::new(self.plan.end());
         execute(self, progress).await
@@ -267,7 +267,7 @@ async fn collect(
     mut timeline: Option<&mut Timeline>,
 ) -> Record {
     let (mut total, mut rest) = (Record::new(), Record::new());
-    // Seconds that not every worker has reported yet, from `first` on.
+    // The seconds that some workers have not reported yet, starting with second `first`.
     let mut first = 1;
     let mut seconds: VecDeque<(usize, Record)> = VecDeque::new();
     while let Some(Snapshot { second, record }) = collected.recv().await {
@@ -291,7 +291,7 @@ async fn collect(
     }
     progress.end();
     if let Some(timeline) = timeline {
-        // Some workers ended within a second that others reported.
+        // The remaining seconds are incomplete, because some workers exited before reporting them.
         seconds.iter().for_each(|(_, partial)| rest.add(partial));
         timeline.end(&rest);
     }

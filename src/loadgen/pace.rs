@@ -39,7 +39,7 @@ impl Pace {
         }
     }
 
-    /// The schedule of worker `first` of `stride`: every `stride`th request.
+    /// The part of the schedule for worker `first` out of `stride` workers: every `stride`th request.
     pub(super) fn share(self, first: usize, stride: usize) -> impl Iterator<Item = Due> {
         self.skip(first).step_by(stride)
     }

@@ -303,13 +303,14 @@ fn target(url: &str) -> Option<Target> {
         "rediss" => (true, REDIS_PORT),
         _ => return None,
     };
-    // Reports show the URL, so it must hold no password. Its path selects the database, and gcache has only 0.
+    // Reports show the URL, so it must not contain a password. The path of a Redis URL selects the database, and gcache
+    // has only database 0.
     let is_plain = !url.contains('@') && matches!(uri.path(), "" | "/" | "/0");
     if uri.query().is_some() || is_resp_url(url) && !is_plain {
         return None;
     }
     let host = uri.host().filter(|host| !host.is_empty())?;
-    // `Uri` reports an invalid port as none, which would select the default port.
+    // `Uri` returns `None` for an invalid port, which would select the default port.
     let port = match uri
         .authority()?
         .as_str()

@@ -73,7 +73,7 @@ impl Replies {
         self.stale_if_error += other.stale_if_error;
     }
 
-    /// The share of replies that did not wait for the origin; none without replies.
+    /// The fraction of replies that did not wait for the origin; `None` without replies.
     pub(super) fn hit_ratio(&self) -> Option<f64> {
         let from_cache = self.hit + self.stale;
         let replies = from_cache + self.miss + self.expired + self.untold;

@@ -65,7 +65,7 @@ pub struct Difference {
     pub key: String,
     /// The length of the last response body; `None` if the key was reported as missing.
     pub served_bytes: Option<u64>,
-    /// The length of the value; none if the origin has no such key.
+    /// The length of the value; `None` if the origin has no such key.
     pub origin_bytes: Option<u64>,
 }
 

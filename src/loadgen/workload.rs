@@ -71,7 +71,7 @@ pub(super) enum Request {
     Delete(u64),
 }
 
-/// The default is one read of one key at a time, with its `Cache-Status`.
+/// The operations of a run. The default reads one key at a time, with its `Cache-Status`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub(crate) struct Workload {
     pub(crate) command: Option<ReadCommand>,

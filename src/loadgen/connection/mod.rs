@@ -196,7 +196,7 @@ impl Connection {
         result.expect("every request has a result")
     }
 
-    /// Sends the requests, over RESP all at once, and passes each result to `on_result`, in order. They share one
+    /// Sends the requests and passes each result to `on_result`, in order. RESP sends them all at once. They share one
     /// timeout, and a connection failure fails all outstanding requests. Not cancel-safe.
     pub(super) async fn pipeline(
         &mut self,

@@ -1,8 +1,8 @@
 //! The open and the closed loop of `--failover`.
 //!
-//! A request is not tied to a connection here, so the plan's connection count limits the requests in flight. Each
-//! attempt takes an idle connection or opens one, so attempts that hang cannot keep another request from hedging. The
-//! attempt limit and the retry budget bound their number, and they are closed when their request ends.
+//! With failover, a request is not tied to a connection, so the plan's connection count limits the requests in flight.
+//! Each attempt takes an idle connection or opens one, so hung attempts cannot prevent another request from hedging.
+//! The attempt limit and the retry budget cap the number of attempts, which are closed when their request ends.
 
 mod client;
 mod policy;
@@ -90,7 +90,7 @@ async fn closed_loop(client: Rc<FailoverClient>, caller: u64) {
     }
 }
 
-/// Sends and counts a request that started or was due `at`. Returns the cause if it got no response.
+/// Sends and records a request with the start or due time `at`. Returns the cause if it got no response.
 async fn send(client: &FailoverClient, request: &Request, at: Duration) -> Option<Cause> {
     let share = &client.share;
     let plan = &share.work.plan;

@@ -18,8 +18,8 @@ const MAX_ATTEMPTS: usize = 16;
 /// How long a failing address is avoided before one request probes it.
 const AVOID_FOR: Duration = Duration::from_secs(10);
 
-/// Capacity of the retry budget. Each request adds one token and each further attempt takes one, so failover at
-/// most doubles the load. If a third of all attempts fail, it needs half a token per request.
+/// Capacity of the retry budget. Each request adds one token and each further attempt takes one, so failover at most
+/// doubles the load. If a third of all attempts fail, failover needs half a token per request.
 const BUDGET_TOKENS: u32 = 100;
 
 /// Tokens reserved for retries: a denied hedge can wait, but a denied retry fails its request.
@@ -42,7 +42,7 @@ pub(super) struct Start {
     pub(super) number: usize,
     pub(super) address: usize,
     pub(super) reason: Reason,
-    /// Whether it probes an avoided address, whose idle connections are probably dead.
+    /// Whether the attempt probes an avoided address, whose idle connections are probably dead.
     pub(super) is_probe: bool,
 }
 
@@ -184,8 +184,8 @@ impl Policy {
         }
     }
 
-    /// Avoids the address of a failed or slow attempt, unless it has served another request meanwhile: then the fault
-    /// lies behind the balancer.
+    /// Marks the address of a failed or slow attempt as avoided. If the address has served another request meanwhile,
+    /// the fault is behind the load balancer, and the address is not marked.
     fn suspect(&mut self, attempt: Attempt, now: Duration) {
         let health = &mut self.addresses[attempt.address];
         if health.last_success <= Some(attempt.started) {

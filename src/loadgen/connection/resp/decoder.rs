@@ -8,10 +8,10 @@ use crate::loadgen::connection::Reply;
 use crate::loadgen::ledger::Digest;
 use crate::topology::model::rules::MAX_VALUE_BYTES;
 
-/// The longest header, simple string or error.
+/// The maximum length of a header, simple string or error.
 const MAX_LINE_BYTES: usize = 64 << 10;
 
-/// The longest name of an error in a report.
+/// The maximum length of an error name in a report.
 const MAX_ERROR_NAME_BYTES: usize = 48;
 
 /// The reply that a command expects, unless it fails.
@@ -51,7 +51,7 @@ pub(super) struct Decoder {
 }
 
 impl Decoder {
-    /// Values are hashed only if `hashes` is set.
+    /// Creates a decoder, which hashes values only if `hash_bodies` is set.
     pub(super) fn new(shape: Shape, hashes: bool) -> Self {
         Self {
             shape,

@@ -104,7 +104,8 @@ pub(in crate::loadgen) async fn is_other_protocol(route: &Route) -> bool {
 }
 
 impl Socket {
-    /// A rejected token is not an error here: as with HTTP, the frontend may serve reads without one.
+    /// Connects and authenticates. A rejected token is not an error: as with HTTP, the frontend may serve reads without
+    /// a token.
     async fn open(route: &Route) -> Result<Self, Cause> {
         let (stream, writer) = split(route.connect().await?);
         let mut socket = Self {
@@ -161,7 +162,7 @@ async fn write_while<T>(
     read: impl Future<Output = T>,
 ) -> T {
     let write = async {
-        // After a failed write, `read` finds the server's last error or the close.
+        // After a failed write, `read` returns the server's last error or reports the closed connection.
         if writer.write_all(output).await.is_ok() {
             let _closed = writer.flush().await;
         }

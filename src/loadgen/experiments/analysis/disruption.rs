@@ -21,7 +21,8 @@ const AFTERMATH_SECONDS: f64 = 5.0;
 /// How long after the first command latency must have recovered.
 const RECOVERY_SECONDS: f64 = 5.0;
 
-/// The second in which the first command is sent starts after this time, and counts as affected.
+/// The start of the affected period, in seconds relative to the first command. It is negative in order to include the
+/// second in which that command is sent.
 const FIRST_SECOND: f64 = -1.0;
 
 /// A slower response counts as failed, as it does with the default `--timeout` of `gcache loadgen`.
@@ -67,7 +68,7 @@ impl Moves {
     }
 }
 
-/// Whether exactly `members` are up, each owns its share to less than one partition, and no partition is moving.
+/// Whether exactly `members` are up, each is less than one partition from its fair share, and no partition is moving.
 pub(crate) fn is_converged(sample: &Look, members: &BTreeSet<String>) -> bool {
     let up: BTreeSet<&String> = sample.up().map(|node| &node.name).collect();
     let is_balanced = sample
@@ -158,7 +159,8 @@ impl Disruption {
         }
     }
 
-    /// A measure's value and the figures behind it; `None` if the run lacks the requests, baseline or command for it.
+    /// Returns a measure's value and a description of its inputs. Returns `None` if the run lacks the required
+    /// requests, baseline or command.
     pub(crate) fn measure(&self, measure: RunMeasure) -> Option<(f64, String)> {
         let found = match measure {
             RunMeasure::FailedPercent => {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::record::Join;
 use super::sight::{Look, Node};
 
-/// Returns the timelines of the nodes that joined between `began` and `ended`, in milliseconds of Unix time.
+/// Returns the timelines of the nodes that joined between `start_ms` and `end_ms`, in Unix time.
 pub(super) fn joins(samples: &[Look], began: f64, ended: f64) -> Vec<Join> {
     let before = samples.iter().rev().find(|sample| sample.unix_ms < began);
     let names = |sample: &Look| -> BTreeSet<String> {

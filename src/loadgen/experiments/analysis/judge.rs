@@ -1,4 +1,4 @@
-//! Decides each hypothesis by the worst of its cases. Pure.
+//! Evaluates each hypothesis against its worst case. Pure.
 
 mod findings;
 mod phases;
@@ -39,7 +39,7 @@ fn find(hypothesis: &HypothesisSpec, spec: &Spec, results: &Results) -> Findings
     }
     if let Metric::Basic(measure) = hypothesis.measure {
         findings.add(waves::findings(measure, results));
-        // A stage's workloads follow no action.
+        // Stage workloads do not follow an action, so a failure hypothesis with `after` does not cover them.
         if measure != Measure::FailedPercent || hypothesis.after.is_empty() {
             findings.add(stages::findings(measure, results));
         }

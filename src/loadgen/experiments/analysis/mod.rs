@@ -1,4 +1,4 @@
-//! Turns the load's timeline and samples of the cluster into a record, and judges hypotheses against it. Pure.
+//! Turns the load's timeline and the cluster samples into a record, and evaluates hypotheses against it. Pure.
 
 pub(super) mod disruption;
 mod joins;

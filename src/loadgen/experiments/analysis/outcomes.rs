@@ -1,4 +1,5 @@
-//! Per-phase figures that need more than [`Second`] has: first-attempt failures, replica reads and recovery time. Pure.
+//! Per-phase statistics from timeline fields that [`Second`] lacks: first-attempt failures, replica reads and recovery
+//! time. Pure.
 
 use std::ops::Range;
 
@@ -14,7 +15,7 @@ const ALB_INTERVAL_SECONDS: f64 = 5.0;
 const ALB_TIMEOUT_SECONDS: f64 = 2.0;
 const ALB_FAILED_CHECKS: f64 = 2.0;
 
-/// The rest of a line of the load's timeline, which covers the requests that ended in one second.
+/// The fields of a timeline line that [`Second`] lacks. A line covers the requests that ended in one second.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct Outcome {
@@ -32,7 +33,7 @@ struct Count {
     last_start_unix_ms: Option<u64>,
 }
 
-/// Fills in the figures of `step`. `outcomes` and `seconds` are the same timeline lines.
+/// Fills in these statistics of `step`. `outcomes` and `seconds` are parsed from the same timeline lines.
 pub(crate) fn annotate(
     step: &mut Step,
     events: &PhaseEvents,
@@ -52,7 +53,7 @@ pub(crate) fn annotate(
     }
     step.first_attempt_failed = Some(first_attempt_failed);
     step.replica_reads = Some(replica_reads);
-    // A request that hangs fails in a later line, possibly after the phase.
+    // A request that hangs is recorded in a later line, possibly after the end of the phase.
     let starts = lines().filter_map(|(second, outcome)| {
         last_failed_start(second, outcome, events.began..events.ended)
     });
@@ -61,7 +62,7 @@ pub(crate) fn annotate(
     step.recovery_seconds = Some(recovery / 1e3);
 }
 
-/// Responses that fail an experiment although the client accepts them, such as 404 for a key that exists.
+/// Counts the responses that the client accepts but an experiment treats as failures, such as 404 for an existing key.
 fn rejected(second: &Second, outcome: &Outcome) -> u64 {
     let succeeded = second.statuses.get(&200).copied().unwrap_or(0);
     let requests = second.answered_requests + second.failed_requests + second.unsent_requests;
@@ -70,7 +71,7 @@ fn rejected(second: &Second, outcome: &Outcome) -> u64 {
 
 /// The latest start within `phase` among the failed requests of one line, in milliseconds of Unix time.
 fn last_failed_start(second: &Second, outcome: &Outcome, phase: Range<f64>) -> Option<f64> {
-    // Rejected responses have no recorded start, so the end of their second stands in as an upper bound.
+    // Rejected responses have no recorded start time, so the end of their second serves as an upper bound.
     let bound = (rejected(second, outcome) > 0).then_some(second.ended_unix_ms);
     let starts = outcome.failed_starts_unix_ms.iter().copied();
     let starts = starts
@@ -104,7 +105,7 @@ mod tests {
 
     use super::*;
 
-    /// A timeline line of 100 requests, of which those with these start times failed.
+    /// A timeline line of 100 requests, with one failure for each start time in `starts`.
     fn line(second: u64, starts: &[u64]) -> Value {
         let failures = json!({"requests": starts.len(), "last_start_unix_ms": starts.iter().max()});
         json!({
@@ -135,7 +136,7 @@ mod tests {
 
     #[test]
     fn recovery_ends_with_the_start_of_the_last_failed_request_of_the_phase() {
-        // The last line has one request that hung since the fault and one that started during the healing.
+        // The last line has one request that hung since the fault, and one that started while the partition healed.
         let lines = [
             line(11, &[10_400]),
             line(18, &[12_250]),

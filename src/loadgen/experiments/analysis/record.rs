@@ -140,7 +140,7 @@ pub struct Afterwards {
     pub unfinished: f64,
     /// The growth of the nodes' total memory since the first wave, in percent.
     pub memory_growth_percent: f64,
-    /// Why the memory growth was not measured; none if it was.
+    /// The reason that memory growth was not measured; `None` if it was measured.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) memory_unmeasured: Option<String>,
 }
@@ -193,7 +193,7 @@ pub struct Step {
     pub joins: Vec<Join>,
     /// The load's client: `no-retries` or `failover`.
     pub client: Option<String>,
-    /// The zone that the fault hit.
+    /// The zone in which the fault was injected.
     pub zone: Option<String>,
     /// Requests of `since` whose first attempt failed. `since.failed` counts those that failed for the caller.
     pub first_attempt_failed: Option<u64>,
@@ -336,7 +336,7 @@ pub struct Series {
 const DEBUG_BUILD: (&str, &str) = ("build", "debug");
 
 impl Record {
-    /// Notes that the cluster or the load generator is a debug build, whose latency is not judged.
+    /// Records that the cluster or the load generator is a debug build, for which latency hypotheses are not evaluated.
     pub(crate) fn mark_debug_build(&mut self) {
         self.environment
             .push((DEBUG_BUILD.0.into(), DEBUG_BUILD.1.into()));

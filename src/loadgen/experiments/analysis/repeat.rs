@@ -14,7 +14,7 @@ pub fn merge(runs: Vec<Record>) -> Record {
     merge_results(&runs).record
 }
 
-/// Like [`merge`], and merges the details too.
+/// Like [`merge`], but also merges the details.
 pub(crate) fn merge_results(runs: &[Results]) -> Results {
     let mut merged = runs.last().expect("at least one run").clone();
     if runs.len() == 1 {
@@ -57,7 +57,7 @@ fn severity(ruling: Ruling) -> u8 {
     }
 }
 
-/// Orders values from best to worst. `None` is infinite.
+/// Maps a value to a sort key that is higher for worse values. `None` stands for infinity.
 fn badness(value: Option<f64>, lower_is_better: bool) -> f64 {
     let value = value.unwrap_or(f64::INFINITY);
     if lower_is_better { value } else { -value }
@@ -108,7 +108,7 @@ fn merge_details(all: &[&Detail]) -> Detail {
     merged
 }
 
-/// The distinct lines of all runs. A line that some runs lack gets the numbers of those that have it.
+/// Returns the distinct lines of all runs. A line that occurs in only some runs is suffixed with their run numbers.
 fn union<'a>(runs: impl Iterator<Item = &'a Vec<String>>) -> Vec<String> {
     let runs: Vec<_> = runs.collect();
     let mut lines = Vec::new();
@@ -136,7 +136,7 @@ mod tests {
     use crate::loadgen::experiments::scenario::spec::Spec;
     use crate::loadgen::experiments::scenario::spec::tests::MINIMAL;
 
-    /// A run in which this many of 1,000 requests failed, or in which the only phase was skipped.
+    /// A run in which `failed` of 1,000 requests failed. With `None`, the only phase was skipped.
     fn run(failed: Option<u64>) -> Results {
         let spec = Spec::read(&format!("{MINIMAL}after=['cut-zone']\nstretch=0.1"))
             .expect("a valid scenario");

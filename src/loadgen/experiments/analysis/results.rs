@@ -7,13 +7,13 @@ use serde::{Deserialize, Serialize};
 use super::disruption::Disruption;
 use super::record::{Record, Ruling, Step};
 
-/// The results of an experiment. A report of an earlier release has only the record.
+/// The results of an experiment. Reports from earlier releases contain only the record.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Results {
     #[serde(flatten)]
     pub(crate) record: Record,
-    /// One for each of the record's verdicts, in the same order.
+    /// The details of each verdict in the record, in the same order.
     pub(crate) details: Vec<Detail>,
     /// The runs that were merged; empty for a single run.
     #[serde(skip_serializing_if = "Vec::is_empty")]

@@ -137,7 +137,7 @@ impl Look {
         !self.is_moving && self.up().count() > 0 && self.nodes.iter().all(is_fair)
     }
 
-    /// The largest deviation of a member from its fair share of the quantity `of`, in percent.
+    /// The largest deviation of a member from its fair share of `quantity`, in percent.
     pub fn off(&self, of: impl Fn(&Node) -> f64) -> Option<f64> {
         let up: Vec<_> = self.up().map(|node| (of(node), node.fair)).collect();
         let (all, fair): (f64, f64) = up.iter().fold((0.0, 0.0), |(a, b), (x, y)| (a + x, b + y));

@@ -105,7 +105,7 @@ pub(crate) fn sum_seconds(seconds: &[Second], samples: &[Look]) -> Sums {
     let from = seconds
         .first()
         .map_or(0.0, |first| first.ended_unix_ms as f64 - 1e3);
-    // The totals are interpolated, which takes one sample from before the first second.
+    // The totals are interpolated, which requires one sample from before the first second.
     let first = samples
         .partition_point(|sample| sample.unix_ms < from)
         .saturating_sub(1);

@@ -100,8 +100,7 @@ pub struct Sums {
     pub p99_9_us: u64,
 }
 
-/// Joins the load's seconds with the origin's totals. `change` is when the change began, in milliseconds of
-/// Unix time.
+/// Joins the load's seconds with the origin's totals. `change_ms` is the start of the cluster change, in Unix time.
 #[must_use]
 pub fn points(seconds: &[Second], totals: &[Total], change: f64) -> Vec<Point> {
     let whole = seconds.iter().filter(|second| second.second.is_some());
@@ -160,7 +159,7 @@ pub fn windows(points: &[Point], requests: u64) -> impl Iterator<Item = &[Point]
     })
 }
 
-/// The latency at quantile `share`; 0 for an empty histogram.
+/// The latency at quantile `fraction`; 0 for an empty histogram.
 pub fn quantile(counts: impl Iterator<Item = (u64, u64)>, share: f64) -> u64 {
     let mut sums: BTreeMap<u64, u64> = BTreeMap::new();
     for (us, count) in counts {

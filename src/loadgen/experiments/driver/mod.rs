@@ -27,10 +27,10 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 /// The timeout for services to stabilize after cleanup, which may replace every node.
 const STEADY_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// The prefix of a prompt to the operator. `just experiment` also parses it.
+/// The prefix of a prompt that tells the operator to perform an action. `just experiment` also parses it.
 const DO: &str = "please do now";
 
-/// See [`DO`].
+/// The prefix of a prompt that tells the operator to undo an action. See [`DO`].
 const UNDO: &str = "please undo now";
 
 const NEEDS_LOCAL_ECS: &str = "requires --driver local and a local ECS (./justw ecs-local up)";
@@ -73,7 +73,7 @@ pub(crate) struct ActionEffect {
     pub(crate) restarts_in_place: bool,
     /// Whether the operator performs the action, at an unknown time.
     pub(crate) is_manual: bool,
-    /// The zone that a zone fault hit.
+    /// The zone in which a zone fault was injected.
     pub(crate) zone: Option<String>,
 }
 

@@ -52,7 +52,7 @@ struct Launch {
     arguments: Vec<OsString>,
     environment: HashMap<OsString, OsString>,
     directory: PathBuf,
-    /// Its stdout and stderr, if they can be reopened.
+    /// The process's stdout and stderr, if they can be reopened.
     outputs: [Option<Arc<File>>; 2],
 }
 
@@ -166,7 +166,7 @@ impl Processes {
 }
 
 impl Launch {
-    /// Returns `None` if the process cannot be restarted identically.
+    /// Reads the launch parameters of `process`. Returns `None` if it cannot be restarted identically.
     fn read(process: &Process, at: ListenAddress) -> Option<Self> {
         let is_own = process.uid().ok()? == Process::myself().ok()?.uid().ok()?;
         let executable = process.exe().ok()?;

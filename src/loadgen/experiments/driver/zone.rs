@@ -12,13 +12,14 @@ use crate::loadgen::experiments::scenario::operation::ZoneFault;
 /// The duration of a database failover: the lower end of the range that RDS documents for Multi-AZ instances.
 const FAILOVER_SECONDS: &str = "60";
 
-/// The longest wait for a failover to complete.
+/// The timeout for a failover to complete.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(120);
 
 const ZONES: [&str; 3] = ["a", "b", "c"];
 
 impl Driver {
-    /// Injects `fault` into a zone that has a node and a frontend: that of the primary database, or preferably another.
+    /// Injects `fault` into a zone that has a node and a frontend. If `hits_primary`, that is the primary database's
+    /// zone; otherwise another zone is preferred.
     pub(super) async fn fail_zone(
         &self,
         fault: ZoneFault,
@@ -74,9 +75,10 @@ impl Driver {
     }
 }
 
-/// Chooses the zone by its letter, which ends its name. `frontends` lists the letters of the zones with a frontend.
+/// Chooses the target zone, identified by the last letter of its name. `frontends` lists the letters of the zones that
+/// have a frontend.
 ///
-/// Unless `hits_primary`, it avoids the primary's zone and then the Raft leader's, so that runs are comparable.
+/// Unless `hits_primary` is set, it avoids the primary's zone and then the Raft leader's, so that runs are comparable.
 fn choose(
     sample: &Look,
     frontends: &str,
@@ -138,7 +140,7 @@ mod tests {
     use crate::loadgen::experiments::analysis::sight::tests::sample;
     use crate::loadgen::experiments::scenario::operation::Operation;
 
-    /// One node in each zone; the one in zone c leads.
+    /// A cluster with one node in each zone. The node in zone c is the leader.
     fn cluster() -> Look {
         let mut cluster = sample(&[1, 1, 1]);
         for (node, zone) in cluster.nodes.iter_mut().zip(ZONES) {

@@ -11,7 +11,7 @@ const LABEL_COLUMNS: usize = 42;
 /// The line length of a text chart.
 const TEXT_COLUMNS: usize = 80;
 
-/// The longest bar of a text chart is never shorter than this.
+/// The minimum length of the longest bar in a text chart.
 const BAR_COLUMNS_MIN: usize = 10;
 
 /// The SVG layout, in pixels.
@@ -109,7 +109,7 @@ impl BarChart {
         for group in &self.groups {
             let label = wrap(&group.label, LABEL_COLUMNS);
             let lines = label.len().max(group.bars.len());
-            // The shorter of label and bars is centered beside the longer.
+            // Center the label and the bars vertically relative to each other.
             let y = |index: usize, of: usize| {
                 top + LINE_HEIGHT * (index as f64 + (lines - of) as f64 / 2.0)
             };

@@ -149,7 +149,7 @@ fn bounds(values: impl Iterator<Item = f64>) -> Option<(f64, f64)> {
     })
 }
 
-/// An axis whose lines are at round numbers.
+/// An axis with ticks at round numbers.
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct Axis {
     low: f64,
@@ -281,7 +281,7 @@ pub(super) fn text(svg: &mut String, at: (f64, f64), anchor: &str, content: &str
     );
 }
 
-/// A number with as many digits as the steps need.
+/// Formats a tick value with as many decimals as `step` requires.
 fn round(value: f64, step: f64) -> String {
     let digits = usize::from(step < 1.0) + usize::from(step < 0.1);
     format!("{value:.digits$}")

@@ -77,8 +77,8 @@ pub(crate) fn compare_results(reports: &[(String, Results)]) -> String {
 
 /// Returns, for each verdict in `results`, the verdict whose claim labels its row.
 ///
-/// Older releases word the built-in hypotheses differently. Their reports, which have no details, take the wording
-/// of a newer report of the same experiment with the same sequence of bounds.
+/// Older releases word the built-in hypotheses differently. A report from such a release, which has no details, uses
+/// the wording of a newer report with the same experiment and the same sequence of bounds.
 fn wording<'a>(results: &'a Results, reports: &'a [(String, Results)]) -> &'a [Verdict] {
     let bounds = |record: &'a Record| {
         record

@@ -8,7 +8,7 @@ use crate::loadgen::experiments::analysis::record::{Record, Series, Served, Stag
 /// A named line's values.
 type Values<'a> = (&'a str, Vec<f64>);
 
-/// Each workload's hit ratio and cost by node count; none without workloads.
+/// Draws each workload's hit ratio and cost by node count; `None` without workloads.
 pub(super) fn costs(record: &Record) -> Option<String> {
     let first = record
         .stages
@@ -48,7 +48,7 @@ fn by_size<'a>(title: &'a str, floor: Floor, at: &'a [f64], lines: &'a [Values<'
     }
 }
 
-/// The load and the cluster over time, with a mark for each step; none without a steady load.
+/// Draws the load and the cluster over time, with a mark for each step; `None` without a steady load.
 pub(super) fn timeline(record: &Record) -> Option<String> {
     draw("", &panels(&record.series), &marks(record))
 }

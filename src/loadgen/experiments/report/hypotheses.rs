@@ -25,7 +25,7 @@ struct Bound<'a> {
 struct Row<'a> {
     claim: String,
     verdict: &'a Verdict,
-    /// None in reports of older releases.
+    /// `None` in reports from older releases.
     detail: Option<&'a Detail>,
     requirement: Option<Bound<'a>>,
     stretch: Option<Bound<'a>>,
@@ -52,7 +52,7 @@ impl<'a> Row<'a> {
         }
     }
 
-    /// Whether this is a requirement for which `other` is the stretch target: both bound the same measurement.
+    /// Whether `other` is the stretch target of this requirement, which holds if both apply to the same measurement.
     fn is_completed_by(&self, other: &Self) -> bool {
         let is_same = |(own, other): (&Detail, &Detail)| {
             own.measure == other.measure
@@ -62,7 +62,7 @@ impl<'a> Row<'a> {
         self.stretch.is_none() && self.detail.zip(other.detail).is_some_and(is_same)
     }
 
-    /// The ruling on the requirement or, without one, on the stretch target.
+    /// The verdict on the requirement, or on the stretch target if there is no requirement.
     fn ruling(&self) -> Ruling {
         self.verdict.verdict
     }
@@ -152,7 +152,7 @@ pub(super) fn threshold(threshold: &str, unit: &str) -> String {
     }
 }
 
-/// A verdict's worst value with its unit, and the best one if runs differ.
+/// Formats a verdict's worst value with its unit, followed by the best value if the runs differ.
 pub(super) fn measured(verdict: &Verdict, detail: Option<&Detail>) -> String {
     let unit = detail.map_or("", |detail| &detail.unit);
     let format = |value: f64| with_unit(&significant(value, DIGITS), unit);
@@ -222,7 +222,7 @@ fn end_to_end_row(record: &Record) -> Option<Vec<String>> {
     Some(cells.map(str::to_owned).into())
 }
 
-/// How many requirements and stretch targets held, in one or two sentences.
+/// Summarizes how many requirements and stretch targets held.
 pub(super) fn tally(results: &Results) -> String {
     let rows = rows(results);
     let describe = |name: &str, bounds: Vec<Bound<'_>>| {

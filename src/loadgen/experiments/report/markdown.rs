@@ -67,8 +67,8 @@ fn row(cells: &[impl AsRef<str>]) -> String {
     format!("| {} |\n", cells.join(" | "))
 }
 
-/// Keeps text from being read as inline markup. Characters that are harmless in their position stay as they are,
-/// because the report is also read in a terminal.
+/// Escapes inline markup. Characters that are harmless in their position are not escaped, because the report is also
+/// read in a terminal.
 fn escape(text: &str) -> String {
     let mut escaped = String::new();
     let text = printable(text);

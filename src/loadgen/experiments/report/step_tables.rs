@@ -52,7 +52,7 @@ fn failures(results: &Results) -> Section {
     let row = |(index, step): (usize, &StepRuns<'_>)| {
         let worst = step.worst_run();
         let recovery = step.highest(|run| run.recovery_seconds);
-        // Older reports have this figure instead of the recovery time.
+        // Older reports have this duration instead of the recovery time.
         let span = step.highest(|run| {
             run.first_attempt_failed
                 .is_none()

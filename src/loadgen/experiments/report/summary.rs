@@ -1,6 +1,6 @@
 //! The result of an experiment in one sentence and one chart. Pure.
 //!
-//! Both follow from what was measured, not from the experiment's name, so custom scenarios get them too.
+//! Both are derived from the measurements, not from the experiment's name, so they also work for custom scenarios.
 
 use super::bars::{Bar, BarChart, Group};
 use super::step_tables::{detection_floor, label};
@@ -19,7 +19,7 @@ pub(crate) fn headline(results: &Results) -> String {
     printable(&sentence.unwrap_or_else(|| "Nothing was measured".into())) + "."
 }
 
-/// The chart that goes with the [`headline`]; none if nothing was measured.
+/// The chart that accompanies the [`headline`]; `None` if nothing was measured.
 pub(super) fn chart(results: &Results) -> Option<BarChart> {
     let charts = [
         waves_chart(results),
@@ -243,7 +243,7 @@ fn cost_sentence(record: &Record) -> Option<String> {
         .iter()
         .map(|result| result.served.usd_per_hour)
         .fold(0.0, f64::max);
-    // The record has the priced request rate only as the ratio of its two costs.
+    // The record does not store the request rate that the prices assume, so derive it from the ratio of the two costs.
     let rate = first.served.usd_per_hour / first.served.usd_per_million * 1e6 / 3600.0;
     Some(format!(
         "At {} requests/s, nodes and database cost least with {sizes}: at most {highest:.3} USD per hour",

@@ -136,7 +136,7 @@ pub(super) struct WorkloadResult<'a> {
     pub(super) is_cheapest: bool,
 }
 
-/// The results of each workload in turn, with every cluster size.
+/// The results for every cluster size, grouped by workload.
 pub(super) fn by_workload(record: &Record) -> Vec<WorkloadResult<'_>> {
     let workloads = record.stages.iter().map(|stage| stage.loads.len()).max();
     let mut results = Vec::new();

@@ -1,4 +1,4 @@
-//! Whole reports, rendered from constructed results and from the recorded ones.
+//! Tests of complete reports, rendered from synthetic and from recorded results.
 
 use std::path::Path;
 

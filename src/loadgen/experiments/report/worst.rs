@@ -1,4 +1,4 @@
-//! Each step's worst figures over all runs of an experiment. Pure.
+//! Each step's worst results over all runs of an experiment. Pure.
 
 use super::text::{count, percent, significant};
 use crate::loadgen::experiments::analysis::record::Step;
@@ -54,7 +54,7 @@ impl<'a> StepRuns<'a> {
         }
     }
 
-    /// Requests whose first attempt failed; none in reports that lack the figure.
+    /// Requests whose first attempt failed; `None` if the report lacks this count.
     pub(super) fn first_attempt_failures(&self) -> Option<Failures> {
         let failures = self.runs.iter().filter_map(|step| {
             Some(Failures {
@@ -65,7 +65,7 @@ impl<'a> StepRuns<'a> {
         failures.max_by(|a, b| a.percent().total_cmp(&b.percent()))
     }
 
-    /// The highest value of a figure in any run.
+    /// The maximum of `metric` over all runs.
     pub(super) fn highest(&self, of: impl Fn(&Step) -> Option<f64>) -> Option<f64> {
         self.runs
             .iter()
@@ -73,7 +73,7 @@ impl<'a> StepRuns<'a> {
             .reduce(f64::max)
     }
 
-    /// The lowest value of a figure in any run.
+    /// The minimum of `metric` over all runs.
     pub(super) fn lowest(&self, of: impl Fn(&Step) -> f64) -> f64 {
         self.runs
             .iter()

@@ -152,7 +152,7 @@ impl Responses {
         self.failed += other.failed;
     }
 
-    /// The latency at quantile `share`, in milliseconds; 0 if no request was served.
+    /// The latency at quantile `fraction`, in milliseconds; 0 if no request was served.
     pub(super) fn quantile_ms(&mut self, share: f64) -> f64 {
         self.latencies_us.sort_unstable();
         let rank = (self.latencies_us.len() as f64 * share).ceil() as usize;

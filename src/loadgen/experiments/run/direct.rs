@@ -55,7 +55,7 @@ pub(super) async fn drive(
         .id;
     let shares = shares(&view, group, keys);
     let mut config: RuntimeConfig = load_layers(&Layers::default())?.config;
-    // A saturated node with a CPU cap is throttled for longer than the default allows.
+    // A saturated node with a CPU cap is throttled for longer than the default ping timeout.
     config.pipeline.ping_timeout = TIMEOUT;
     let shutdown = Shutdown::new();
     let mut pipelines = Vec::new();

@@ -13,14 +13,14 @@ use crate::loadgen::progress::Progress;
 use crate::loadgen::run_part;
 use crate::shutdown::Shutdown;
 
-/// Connections of the warm-up, each of which sends its next request as soon as it has a response.
+/// The number of warm-up connections. Each sends its next request as soon as it has a response.
 const CONNECTIONS: usize = 24;
 
-/// The longest warm-up.
+/// The maximum duration of the warm-up.
 const TIMEOUT: Duration = Duration::from_secs(400);
 
-/// Requests keys with the popularity of the steady load until the caches have evicted as many entries as they hold.
-/// Their content is then the result of this load.
+/// Requests keys with the distribution of the steady load, until the caches have evicted as many entries as they hold.
+/// Their content then reflects this load.
 ///
 /// # Errors
 /// No frontend responds, or the warm-up exceeds [`TIMEOUT`].

@@ -42,7 +42,7 @@ impl Live {
         }
     }
 
-    /// Publishes the start of a run, and gives the series that follow its `run` label.
+    /// Publishes the start of a run. Series published afterwards carry its `run` label.
     pub(super) fn start_run(&self) {
         self.runs.fetch_add(1, Ordering::Relaxed);
         let run = self.run_label();
@@ -64,7 +64,8 @@ impl Live {
         label
     }
 
-    /// Publishes the last few seconds of the load. Without requests, all values are NaN, which draws nothing.
+    /// Publishes the last few seconds of the load. Without requests, all values are NaN, which dashboards show as a
+    /// gap.
     pub(super) fn publish_recent(&self, sums: &Sums) {
         let run = self.run_label();
         let labels = [

@@ -57,7 +57,7 @@ pub async fn run<C: Cluster>(
     done
 }
 
-/// Like [`run`], for every scenario file.
+/// Like [`run`], but takes a [`Spec`], which supports the whole scenario file format.
 pub(crate) async fn run_spec<C: Cluster>(
     scenario: &Spec,
     setting: &Setting<'_, C>,

@@ -162,7 +162,7 @@ impl<'a, C: Cluster> Monitor<'a, C> {
         Some(self.before(seen).unwrap_or(seen))
     }
 
-    /// Waits for the cluster to stabilize after an action that started at `began`, in milliseconds of Unix time.
+    /// Waits for the cluster to stabilize after an action that started at `start_ms`, in Unix time.
     pub(super) async fn settle(
         &self,
         action: Action,

@@ -132,7 +132,7 @@ pub(super) async fn run<C: Cluster>(
 }
 
 impl<'a> Part<'a> {
-    /// Fails with the reason for skipping the phases.
+    /// Resolves the load of `phases`. The error is the reason for skipping them.
     fn new(
         scenario: &'a Spec,
         load: &LoadSpec,
@@ -301,7 +301,8 @@ impl<'a, C: Cluster> Run<'a, C> {
         }
     }
 
-    /// Omits the newest second, for which the nodes' counters may not have been sampled yet.
+    /// Returns the most recent seconds of the timeline, except the newest, for which the nodes' counters may not have
+    /// been sampled yet.
     fn recent_seconds(&self) -> anyhow::Result<Vec<Second>> {
         let text = self.lines.lock();
         let mut lines: Vec<&str> = text.lines().rev().skip(1).take(PUBLISHED_SECONDS).collect();
@@ -318,7 +319,7 @@ impl<'a, C: Cluster> Run<'a, C> {
             *self.caption.lock() =
                 format!("phase {} of {count}, at least {left} s left", number + 1);
             self.phase(phase).await?;
-            // The CPU time for this would distort the tail latency that is measured after a command.
+            // Publishing takes CPU time, which would distort the tail latency that is measured after a command.
             if phase.command.is_empty() {
                 self.publish_last_step()?;
             }

@@ -1,4 +1,4 @@
-//! Every action that a phase can perform: the public [`Action`]s and the harder zone faults. Pure.
+//! Every action that a phase can perform: the public [`Action`]s and additional zone faults. Pure.
 
 use std::fmt;
 use std::str::FromStr;

@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use super::parts::{Price, Stage, Wave, Workload};
 use crate::loadgen::plan::{MAX_KEYS, MAX_RATE_PER_SECOND};
 
-/// One day, as for `--duration`.
+/// The maximum duration: one day, as for `--duration`.
 const MAX_SECONDS: u64 = 24 * 60 * 60;
 
 /// The limit on a wave's callers and on its rounds.

@@ -4,7 +4,8 @@ use serde::{Deserialize, Serialize};
 
 /// A measure of everything that follows the first command. Other measures cover one phase at a time.
 ///
-/// The baseline is the 25 s before the first command. A window is a run of seconds with at least 20,000 requests.
+/// The baseline is the 25 s before the first command. A window consists of consecutive seconds with a total of at least
+/// 20,000 requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum RunMeasure {
     /// Requests that failed or took more than 10 s, in percent of all requests.
@@ -13,17 +14,18 @@ pub(crate) enum RunMeasure {
     /// The end of the last second with a failed request; 0 if none failed.
     #[serde(rename = "run-last-failure-seconds")]
     LastFailureSeconds,
-    /// How far the worst window's hit ratio is below the baseline, or below the last 20 s if those are lower: a
-    /// smaller cluster holds fewer keys.
+    /// The worst window's drop in hit ratio from the baseline. The last 20 s are the reference instead if their hit
+    /// ratio is lower, because a smaller cluster holds fewer keys.
     #[serde(rename = "run-hit-drop-points")]
     HitDropPoints,
     /// The worst window's hit ratio, in percent of the baseline.
     #[serde(rename = "run-hit-floor-percent")]
     HitFloorPercent,
-    /// The worst window's origin query rate, relative to the baseline, or to the last 20 s if those are higher.
+    /// The worst window's origin query rate, relative to the higher of the baseline's rate and that of the last 20 s.
     #[serde(rename = "run-origin-queries-ratio")]
     OriginQueriesRatio,
-    /// The same for loaded keys, because a burst of misses produces larger batches rather than more queries.
+    /// Like `OriginQueriesRatio`, but counts loaded keys, because a burst of misses produces larger batches rather than
+    /// more queries.
     #[serde(rename = "run-origin-keys-ratio")]
     OriginKeysRatio,
     /// Partitions that changed owner beyond the members' net gains, after the worst command.

@@ -121,7 +121,7 @@ impl PhaseSpec {
             .map_or(Ok(()), |load| ranges::load(load.rate, load.keys))
     }
 
-    /// The action as reports and `after` name it; empty without one.
+    /// The name of the action in reports and in `after`; empty if the phase has no action.
     pub(crate) fn action(&self) -> String {
         self.operation
             .as_ref()
@@ -140,7 +140,7 @@ pub(crate) struct PhaseLoad {
     pub(crate) keys: u64,
 }
 
-/// A claim and the bounds that decide it.
+/// A claim and the thresholds that determine whether it holds.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct HypothesisSpec {

@@ -40,7 +40,7 @@ impl Trace {
         self.starts.iter().map(|start| start.address).collect()
     }
 
-    /// Advances the request to `now`. Returns when it next needs attention, or `None` once it has ended.
+    /// Advances the request to `now`. Returns the time of its next event, or `None` once it has ended.
     fn advance(
         &mut self,
         policy: &mut Policy,

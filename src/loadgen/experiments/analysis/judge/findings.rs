@@ -1,4 +1,4 @@
-//! The cases that a measure found in a record. Pure.
+//! The measured, excluded and missing cases of one measure. Pure.
 
 use crate::loadgen::experiments::scenario::measure::{Measure, Metric};
 
@@ -7,7 +7,7 @@ use crate::loadgen::experiments::scenario::measure::{Measure, Metric};
 pub(super) struct Findings {
     /// Each value with the name of its case. Infinite if the awaited event never occurred.
     pub(super) cases: Vec<(f64, String)>,
-    /// Each case that does not count, as `case: reason`.
+    /// The cases that do not count toward the verdict, each as `case: reason`.
     pub(super) excluded: Vec<String>,
     /// Required cases that were not measured. The hypothesis cannot hold unless this is empty.
     pub(super) missing: Vec<String>,

@@ -1,4 +1,4 @@
-//! The measures of phases. Every phase that a hypothesis covers gets a value or a reason for having none. Pure.
+//! Per-phase measures. Every phase that a hypothesis covers gets a value, or a reason why it has none. Pure.
 
 use super::findings::Findings;
 use crate::loadgen::experiments::analysis::record::{Record, Step};
@@ -9,14 +9,14 @@ use crate::loadgen::experiments::scenario::spec::{HypothesisSpec, Spec};
 enum Gap {
     /// The measure does not apply to this kind of step.
     Inapplicable(&'static str),
-    /// It applies, but the run has no data for it.
+    /// The measure applies, but the run has no data for it.
     NoData(&'static str),
 }
 
 const NO_REQUESTS: Gap = Gap::NoData("no requests were recorded");
 const NO_SAMPLES: Gap = Gap::NoData("the cluster was not sampled");
 
-/// The values of the phases that `hypothesis` covers; empty if its measure is not one of phases.
+/// The values of the phases that `hypothesis` covers; empty unless it uses a per-phase measure.
 pub(super) fn findings(hypothesis: &HypothesisSpec, spec: &Spec, record: &Record) -> Findings {
     let mut findings = Findings::default();
     if value(hypothesis.measure, &Step::default()).is_none() {
@@ -41,7 +41,7 @@ pub(super) fn findings(hypothesis: &HypothesisSpec, spec: &Spec, record: &Record
     findings
 }
 
-/// The covered phases that have no step. Those that `after` names are required, unless a flag omitted them.
+/// Lists the covered phases that did not run. A phase named in `after` is required, unless a flag omitted it.
 fn not_run(hypothesis: &HypothesisSpec, spec: &Spec, record: &Record) -> Findings {
     let mut findings = Findings::default();
     let mut steps = record.steps.iter().peekable();
@@ -72,7 +72,7 @@ fn not_run(hypothesis: &HypothesisSpec, spec: &Spec, record: &Record) -> Finding
     findings
 }
 
-/// `None` if `metric` is not a measure of phases.
+/// Returns the value of `metric` for one step; `None` if it is not a per-phase measure.
 fn value(metric: Metric, step: &Step) -> Option<Result<f64, Gap>> {
     let under_load =
         |value: Option<f64>| value.filter(|_| step.since.requests > 0).ok_or(NO_REQUESTS);

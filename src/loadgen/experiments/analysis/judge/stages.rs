@@ -62,7 +62,7 @@ pub(super) fn findings(measure: Measure, record: &Record) -> Findings {
     }
 }
 
-/// A workload without requests yields NaN, which the judge lists as excluded.
+/// The failure rate of each workload. A workload without requests yields NaN, which is later listed as excluded.
 fn failed_percent(stage: &Stage) -> impl Iterator<Item = (f64, String)> {
     stage.loads.iter().map(|load| {
         let percent = 100.0 * load.failed as f64 / load.requests as f64;
@@ -80,7 +80,8 @@ fn cost_growth(first: Throughput<'_>, others: &[Throughput<'_>]) -> Findings {
     others.iter().map(growth).collect()
 }
 
-/// Each stage's throughput per available core, as a percentage of the first stage's, which is taken to be saturated.
+/// Each stage's throughput per available core, as a percentage of the first stage's. The first stage is assumed to be
+/// saturated.
 fn linearity(first: Throughput<'_>, others: &[Throughput<'_>]) -> Findings {
     let cores = first.cores_used_per_vcpu();
     let mut findings = Findings::default();

@@ -196,7 +196,7 @@ fn a_lost_node_and_a_minority_are_judged_by_what_others_saw() {
     );
 }
 
-/// A partition and its healing, with `hypothesis` as the measure and bounds.
+/// A scenario in which a network partition is injected and then healed. `hypothesis` supplies the measure and bounds.
 fn partition_spec(hypothesis: &str) -> Spec {
     let text = MINIMAL.replace("measure='failed-percent'\nbelow=1", hypothesis);
     let text = text + "[[phase]]\nwhat='healing'\ndo='restore'\nseconds=1\nis_long=true\n";

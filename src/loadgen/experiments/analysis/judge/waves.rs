@@ -1,13 +1,13 @@
-//! The measures of waves. A wave that a measure leaves out is listed with the reason. Pure.
+//! Per-wave measures. An excluded wave is listed with the reason. Pure.
 
 use super::findings::{Findings, excluded_case};
 use crate::loadgen::experiments::analysis::record::{Record, Wave};
 use crate::loadgen::experiments::scenario::measure::Measure;
 
-/// The fewest callers per key that make a wave a stampede.
+/// The minimum number of callers per key for a wave to count as a stampede.
 const STAMPEDE_CALLERS_MIN: u64 = 100;
 
-/// A wave's latency is compared with a single caller's only if its queries take at most this many times as long.
+/// The maximum ratio of a wave's query time to the single-caller wave's. Above it, their latencies are not compared.
 const QUERY_TIME_RATIO_MAX: f64 = 2.0;
 
 const DEBUG_BUILD: &str = "latency needs a release build (./justw release)";
@@ -69,7 +69,7 @@ fn callers(wave: &Wave) -> f64 {
     wave.callers as f64 * wave.times as f64
 }
 
-/// A wave's value; none if the measure does not apply to it.
+/// A wave's value; `None` if the measure does not apply to the wave.
 fn value(measure: Measure, wave: &Wave, single: Option<&Wave>) -> Option<f64> {
     let keys = wave.keys as f64 * wave.times as f64;
     let has_database = wave.max_connections > 0.0;
@@ -92,7 +92,7 @@ fn value(measure: Measure, wave: &Wave, single: Option<&Wave>) -> Option<f64> {
     })
 }
 
-/// Why a wave's value does not count toward the verdict; none if it counts.
+/// The reason that a wave's value does not count toward the verdict; `None` if it counts.
 fn exclusion(measure: Measure, wave: &Wave, single: Option<&Wave>) -> Option<&'static str> {
     let needs_response = !matches!(
         measure,
