@@ -17,7 +17,7 @@ pub fn banner(origin: &str, addresses: &Addresses, sample: Option<&str>, data: &
     banner_with_examples(origin, &endpoints, sample.as_slice(), data)
 }
 
-/// As [`banner`], with a command for each of several `GROUP/KEY` paths.
+/// Like [`banner`], with an example command for each `GROUP/KEY` path.
 pub(crate) fn banner_with_examples(
     origin: &str,
     endpoints: &Endpoints,

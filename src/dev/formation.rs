@@ -30,7 +30,7 @@ pub(super) const POLL: Duration = Duration::from_millis(20);
 /// The required number of voters, if there are enough members.
 const VOTERS: usize = 3;
 
-/// The note on the revision of the groups.
+/// The note recorded with the group revision.
 const NOTE: &str = "gcache dev";
 
 /// The nodes of this process while they form a cluster.
@@ -156,7 +156,7 @@ impl Forming<'_> {
         }
     }
 
-    /// Creates or updates the `wanted` groups in one revision. Other groups are kept.
+    /// Creates or updates the `desired` groups in one revision. Other groups are kept.
     pub(super) async fn apply(
         &self,
         wanted: &[(String, GroupDefinition)],
@@ -246,7 +246,7 @@ enum NotReady {
     Fatal(String),
 }
 
-/// Returns the `wanted` groups that are missing from `state` or differ from it.
+/// Returns the `desired` groups that are missing from `state` or differ from it.
 fn missing(
     state: &State,
     wanted: &[(String, GroupDefinition)],

@@ -17,7 +17,7 @@ use crate::client::{Bounds, ask_within};
 /// The base URL of a frontend with default settings.
 pub(crate) const DEFAULT_URL: &str = "http://127.0.0.1:9999";
 
-/// The base URL of the default admin port, which finds a `dev` that was started with another `--port`.
+/// The base URL of the default admin port, used to find a `gcache dev` that was started with a different `--port`.
 pub(crate) const DEFAULT_ADMIN_URL: &str = "http://127.0.0.1:2112";
 
 const LIMITS: Bounds = Bounds {
@@ -58,7 +58,7 @@ impl Manifest {
         json.expect("strings and addresses always serialize").into()
     }
 
-    /// Finds a `dev` on the default HTTP port or, failing that, the default admin port.
+    /// Finds a running `gcache dev` on the default HTTP port or, failing that, the default admin port.
     pub(crate) async fn find() -> Option<Self> {
         match Self::fetch(DEFAULT_URL).await {
             None => Self::fetch(DEFAULT_ADMIN_URL).await,
@@ -66,7 +66,7 @@ impl Manifest {
         }
     }
 
-    /// The manifest at a base URL; none if no `dev` responds there within three seconds.
+    /// Fetches the manifest from a base URL. Returns `None` if no `gcache dev` responds within three seconds.
     pub(crate) async fn fetch(base: &str) -> Option<Self> {
         let url = format!("{}{DEV_PATH}", base.trim_end_matches('/'));
         let response = ask_within(Method::GET, &url, LIMITS).await.ok()?;

@@ -7,7 +7,7 @@ use tokio::net::TcpListener;
 use crate::config::{PortChoice, RuntimeConfig};
 use crate::net::{BindError, listen};
 
-/// Not 6379, which a local Redis may use.
+/// The default port. It avoids 6379, which a local Redis may use.
 const DEFAULT_PORT: u16 = 9379;
 
 /// Binds the port, or returns `None` if it is off.

@@ -1,5 +1,5 @@
-//! Tests a node that belongs to another cluster than its frontend, as after a recovery or when another environment
-//! reuses its address. Group IDs and epochs can collide between clusters.
+//! Tests a node and a frontend that belong to different clusters, as after a recovery or when another environment
+//! reuses the node's address. Group IDs and epochs can collide between clusters.
 
 use http::{Method, StatusCode};
 
@@ -11,7 +11,7 @@ use crate::origin::from_csv;
 use crate::origin::memory::Faults;
 use crate::topology::placement::place;
 
-/// The only group of each cluster. Both have the same ID.
+/// The name of each cluster's only group. Both groups have the same ID.
 const GROUPS: [&str; 2] = ["ours", "theirs"];
 
 /// Builds a view of `cluster` whose only group is `group`.

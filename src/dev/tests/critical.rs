@@ -10,7 +10,8 @@ use crate::origin::from_csv;
 use crate::origin::memory::Faults;
 use crate::shutdown::drill::End;
 
-/// The critical tasks of two nodes and a frontend in one process. Discovery has a task only for seeds that are names.
+/// The critical tasks of two nodes and a frontend in one process. Discovery runs a task only if a seed is a name that
+/// must be resolved.
 const CRITICAL: [&str; 30] = [
     "HTTP port",
     "RESP port",

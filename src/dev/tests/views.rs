@@ -30,7 +30,7 @@ fn views(members: &[Member]) -> (Arc<View>, Arc<View>) {
         text: GROUPS,
     })
     .unwrap();
-    // The old view lists both, so that frontends know both addresses; the second is not up yet.
+    // The old view lists both nodes, so that frontends have both addresses. The second node is not up yet.
     let mut before = members.to_vec();
     before[1].status = MemberStatus::Down;
     let old = static_view(before.clone(), groups).unwrap();
@@ -48,13 +48,13 @@ async fn cluster() -> Cluster {
     cluster_of([NEW, NEW], OLD).await
 }
 
-/// A choice of one of the two views.
+/// Selects the old or the new view.
 type Choose = fn(&Arc<View>, &Arc<View>) -> Arc<View>;
 
 const OLD: Choose = |old, _| Arc::clone(old);
 const NEW: Choose = |_, new| Arc::clone(new);
 
-/// A cluster whose nodes, and whose frontend, begin with one of the two views.
+/// Starts a cluster in which each node and the frontend begin with the selected view.
 async fn cluster_of(nodes: [Choose; 2], frontends: Choose) -> Cluster {
     let config = load_layers(&Layers::default()).unwrap().config;
     let host = IpAddr::from([127, 0, 0, 1]);
