@@ -244,7 +244,7 @@ mod tests {
             cgroup.pressure(),
             Some([7, 8, 9].map(Duration::from_micros))
         );
-        // In a container the path is that of the host.
+        // Inside a container, `/proc/self/cgroup` shows the host path.
         let inside = Cgroup::find(&mount.path().join("task/own"), "0::/ecs/1/2\n");
         assert!(
             matches!(inside, Cgroup::V1 { .. }),

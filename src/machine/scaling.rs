@@ -1,7 +1,8 @@
 //! Decides how many worker threads serve connections. Pure.
 //!
 //! One busy worker sends larger batches and wakes less often than several half-idle ones, so it needs less CPU per request.
-//! The number of workers doubles when one is saturated, and falls when fewer have been enough for several seconds.
+//! The number of workers doubles when one is saturated, and decreases when fewer would have sufficed for several
+//! seconds.
 
 use std::time::Duration;
 
@@ -23,8 +24,8 @@ const CPU_TO_KEEP: f64 = 0.3;
 const GROW_SAMPLES: u32 = 2;
 const SHRINK_SAMPLES: u32 = 25;
 
-/// The consecutive uneven samples before a redistribution. The wait doubles while that does not help, as when a single
-/// connection saturates its worker.
+/// The number of consecutive unbalanced samples before connections are redistributed. It doubles as long as
+/// redistribution does not help, for example when a single connection saturates its worker.
 const REBALANCE_SAMPLES_MIN: u32 = 5;
 const REBALANCE_SAMPLES_MAX: u32 = 320;
 
@@ -46,9 +47,10 @@ pub(super) struct Cpus {
 }
 
 impl Sample {
-    /// The number of workers that have CPUs to run on, if the last needs only `share` of one.
+    /// The number of workers that the available CPUs can run, if the last worker needs only `share` of a CPU.
     ///
-    /// Half of the CPUs always count: on a busy shared host, the scheduler gives more time only to more threads.
+    /// The result is at least half of the CPUs, because on a busy shared host a process gets more CPU time only by
+    /// running more threads.
     fn cpu_limit(&self, share: f64) -> usize {
         self.cpus.map_or(usize::MAX, |cpus| {
             let available = floor(cpus.available + 1.0 - share);
@@ -75,7 +77,7 @@ pub(super) struct Scaler {
     rebalance_after: u32,
 }
 
-/// How many consecutive samples have called for each change.
+/// The number of consecutive samples that met the condition for each change.
 #[derive(Debug, Default)]
 struct Streaks {
     grow: u32,
