@@ -41,7 +41,7 @@ impl<T> Default for ByGroup<T> {
 }
 
 impl<T> ByGroup<T> {
-    /// Calls `act` with the handles of `group`, which `make` creates on first use.
+    /// Calls `f` with the handles of `group`, which `init` creates on first use.
     pub(crate) fn with_group(
         &self,
         group: &CacheGroup,

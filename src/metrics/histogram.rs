@@ -7,7 +7,8 @@ use std::time::Duration;
 use super::catalogue::Kind;
 use crate::cache::AGES_MS;
 
-/// 5 µs to 10 s, in nanoseconds: a batch of hits takes some 10 µs, and above 10 s every deadline has passed.
+/// Bucket bounds from 5 µs to 10 s, in nanoseconds. A batch of hits takes about 10 µs, and after 10 s every deadline
+/// has passed.
 const LATENCY: [u64; 20] = [
     5_000,
     10_000,

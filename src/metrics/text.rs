@@ -97,7 +97,7 @@ fn format_labels(labels: &[LabelPair]) -> String {
     pairs.collect::<Vec<_>>().join(",")
 }
 
-/// Joins `labels` and `more` in braces. Returns an empty string if both are empty.
+/// Joins `labels` and `extra` in braces. Returns an empty string if both are empty.
 fn braced(labels: &str, more: &str) -> String {
     match (labels.is_empty(), more.is_empty()) {
         (true, true) => String::new(),

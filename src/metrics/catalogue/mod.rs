@@ -141,7 +141,8 @@ pub(crate) const COMPONENTS: &[Part] = &[
     changes::PART,
 ];
 
-/// The `method` label: every method on the gRPC port, and last `other` for health checks and reflection.
+/// The values of the `method` label: every method on the gRPC port, followed by `other` for health checks and
+/// reflection.
 pub(crate) const GRPC_METHODS: &[&str] = &[
     "CheckGroups",
     "Commit",
