@@ -1,4 +1,4 @@
-//! The property of the `traceparent` parser.
+//! A fuzz property: the `traceparent` parser agrees with a reference implementation of the grammar.
 
 use std::num::NonZeroU64;
 
