@@ -23,10 +23,10 @@ use crate::metrics::Registry;
 use crate::net::Cores;
 use crate::shutdown::Shutdown;
 
-/// Where `gcache dev` publishes its addresses, on the admin port and on the frontend's.
+/// The path at which `gcache dev` publishes its addresses, on both the admin port and the frontend's HTTP port.
 pub(crate) const DEV_PATH: &str = "/dev.json";
 
-/// Enough for a scraper, a load balancer and some operators.
+/// The connection limit, which is enough for a scraper, a load balancer and a few operators.
 const MAX_CONNECTIONS: usize = 64;
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -115,10 +115,10 @@ pub type Probe = Arc<dyn Fn() -> Readiness + Send + Sync>;
 /// Returns the scrape targets in the Prometheus HTTP service discovery format, or null without cluster state.
 pub type Targets = Arc<dyn Fn() -> Pin<Box<dyn Future<Output = Value> + Send>> + Send + Sync>;
 
-/// The role-specific data and callbacks behind the admin endpoints.
+/// The admin port's context: the role-specific data and callbacks behind its endpoints.
 #[derive(Clone)]
 pub struct Asked {
-    /// The role and the name of the process.
+    /// The process's display name: its role and name.
     pub who: String,
     /// The readiness probe.
     pub ready: Probe,
@@ -137,7 +137,7 @@ pub async fn run(listener: TcpListener, registry: Registry, role: Asked, shutdow
     run_with(listener, registry, role, None, shutdown).await;
 }
 
-/// As [`run`], and serves `dev_manifest` at [`DEV_PATH`].
+/// Like [`run`], but also serves `dev_manifest` at [`DEV_PATH`].
 pub(crate) async fn run_with(
     listener: TcpListener,
     registry: Registry,
@@ -252,7 +252,8 @@ fn targets_reply(targets: Value) -> Reply {
         ),
         list => with_type(StatusCode::OK, "application/json", list.to_string()),
     };
-    // Makes Prometheus resolve the nodes' name again, so that it does not stay with an isolated node.
+    // Closing the connection makes Prometheus resolve the nodes' DNS name again, instead of scraping an isolated node
+    // indefinitely.
     let close = HeaderValue::from_static("close");
     reply.headers_mut().insert(header::CONNECTION, close);
     reply

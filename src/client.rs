@@ -106,7 +106,7 @@ pub async fn ask_as(
     sent.map(|(response, _)| response)
 }
 
-/// Sends a GET with additional headers, and returns the headers of the response too.
+/// Sends a GET with additional headers. Returns the response and its headers.
 pub(crate) async fn get_with_headers(
     visitor: &Visitor,
     url: &str,

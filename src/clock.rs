@@ -55,7 +55,7 @@ impl Clock {
         }
     }
 
-    /// A clock that always shows 0, at the usual cost. For benchmarks; not a stable API.
+    /// A clock that always returns 0, but costs as much to read as a running clock. For benchmarks; not a stable API.
     #[cfg(all(feature = "simulation", not(test)))]
     #[doc(hidden)]
     #[must_use]

@@ -1,12 +1,12 @@
 //! Escapes the characters that control a terminal or disguise the text around them. Pure.
 //!
-//! Backslashes stay as they are, so escaping twice changes nothing, and printers can be stacked.
+//! Backslashes are not escaped, so escaping is idempotent and output may pass through several escaping layers.
 
 use std::fmt::Write as _;
 
 /// Whether `c` is a control character, a line separator, a bidirectional control or an invisible filler.
 ///
-/// The zero-width joiner and non-joiner are not: Persian text and emoji need them.
+/// The zero-width joiner and non-joiner count as printable, because Persian text and emoji need them.
 pub(crate) fn is_unprintable(c: char) -> bool {
     c.is_control()
         || matches!(

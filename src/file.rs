@@ -1,4 +1,4 @@
-//! Reads input files with a size limit, and decodes text as editors save it.
+//! Reads input files with a size limit, and decodes the text encodings that editors commonly use.
 //!
 //! The limit counts the bytes read, so it also holds for pipes and devices, whose size is unknown. All functions block
 //! the thread. Errors omit the path, which the caller may have to redact.
