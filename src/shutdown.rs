@@ -35,7 +35,7 @@ struct Process {
     token: CancellationToken,
     failure: OnceLock<Failed>,
     #[cfg(test)]
-    drill: parking_lot::Mutex<drill::Drill>,
+    injector: parking_lot::Mutex<drill::FaultInjector>,
 }
 
 /// The failure of a critical task.
@@ -164,11 +164,11 @@ impl Shutdown {
         let (token, process) = (self.token.clone(), Arc::clone(&self.process));
         async move {
             #[cfg(test)]
-            let task = drill::Drill::apply(&process.drill, name, task);
+            let task = drill::FaultInjector::apply(&process.injector, name, task);
             let reason = match AssertUnwindSafe(task).catch_unwind().await {
                 Ok(()) if token.is_cancelled() => return,
                 Ok(()) => "exited unexpectedly".to_owned(),
-                Err(panic) => format!("panicked: {}", text(&*panic)),
+                Err(panic) => format!("panicked: {}", panic_message(&*panic)),
             };
             process.fail(Failed { task: name, reason });
         }
@@ -189,20 +189,20 @@ impl Shutdown {
 }
 
 impl Process {
-    fn fail(&self, failed: Failed) {
+    fn fail(&self, failure: Failed) {
         tracing::error!(
-            task = failed.task,
-            reason = failed.reason,
+            task = failure.task,
+            reason = failure.reason,
             "critical task ended"
         );
         // Keep the first failure, which may have caused the others.
-        let _later = self.failure.set(failed);
+        let _already_set = self.failure.set(failure);
         self.token.cancel();
     }
 }
 
 /// Extracts a panic's message.
-fn text(panic: &(dyn Any + Send)) -> &str {
+fn panic_message(panic: &(dyn Any + Send)) -> &str {
     let owned = panic.downcast_ref::<String>().map(String::as_str);
     let text = owned.or_else(|| panic.downcast_ref::<&str>().copied());
     text.unwrap_or("no panic message")

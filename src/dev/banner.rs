@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use percent_encoding::percent_decode_str;
 
-use super::{Addresses, Endpoints, SEEDS_SHOWN, internal_address};
+use super::{Addresses, Endpoints, MAX_LISTED_SEEDS, internal_address};
 
 /// Returns the startup banner. `sample` is an existing `GROUP/KEY`, and `data` describes the data directory.
 #[must_use]
@@ -26,14 +26,14 @@ pub(crate) fn banner_with_examples(
 ) -> String {
     let Addresses { http, admin, nodes } = &endpoints.addresses;
     let path = paths.first().copied().unwrap_or("{group}/{key}");
-    let mut others = String::new();
+    let mut other_groups = String::new();
     if paths.len() > 1 {
-        others.push_str("Other groups (`gcache group list` shows all):\n");
+        other_groups.push_str("Other groups (`gcache group list` shows all):\n");
         let commands = paths[1..].iter();
-        others.extend(
+        other_groups.extend(
             commands.map(|path| ["  curl http://", &http.to_string(), "/v1/", path, "\n"].concat()),
         );
-        others.push('\n');
+        other_groups.push('\n');
     }
     let (mut resp_address, mut resp_example) = (String::new(), String::new());
     if let Some(resp) = endpoints.resp {
@@ -42,7 +42,10 @@ pub(crate) fn banner_with_examples(
         resp_example = format!("  {command}    # the same key, from any Redis client\n");
     }
     let plural = if nodes.len() == 1 { "" } else { "s" };
-    let seeds = nodes.iter().take(SEEDS_SHOWN).map(SocketAddr::to_string);
+    let seeds = nodes
+        .iter()
+        .take(MAX_LISTED_SEEDS)
+        .map(SocketAddr::to_string);
     let seeds = seeds.collect::<Vec<_>>().join(",");
     format!(
         "gcache dev: {count} node{plural} and a frontend, origin {origin}
@@ -58,7 +61,7 @@ Try:
   curl -i -X DELETE http://{http}/v1/{path}    # invalidate the key
 {resp_example}  gcache cluster status --seeds {seeds}    # show the members and the Raft leader
 
-{others}Ctrl-C stops the cluster.
+{other_groups}Ctrl-C stops the cluster.
 ",
         count = nodes.len(),
     )

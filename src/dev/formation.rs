@@ -25,7 +25,7 @@ use crate::topology::state::State;
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The polling interval.
-pub(super) const POLL: Duration = Duration::from_millis(20);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The required number of voters, if there are enough members.
 const VOTERS: usize = 3;
@@ -34,7 +34,7 @@ const VOTERS: usize = 3;
 const NOTE: &str = "gcache dev";
 
 /// The nodes of this process while they form a cluster.
-pub(super) struct Forming<'a> {
+pub(super) struct Formation<'a> {
     /// The gRPC addresses, ordered by node number.
     pub(super) nodes: Vec<Target>,
     pub(super) data_dir: &'a Path,
@@ -46,7 +46,7 @@ struct LocalState {
     is_isolated: bool,
 }
 
-impl Forming<'_> {
+impl Formation<'_> {
     /// Waits until the first node has bootstrapped the cluster and is its leader.
     pub(super) async fn wait_for_bootstrap(&self) -> anyhow::Result<()> {
         loop {
@@ -60,17 +60,17 @@ impl Forming<'_> {
                     return Ok(());
                 }
             }
-            sleep(POLL).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Waits until all nodes are up at their current addresses, hold a lease and own their share of the partitions.
     pub(super) async fn wait_until_formed(&self) -> anyhow::Result<()> {
-        while let Err(reason) = self.check_formed().await {
-            if let NotReady::Fatal(why) = reason {
-                bail!(why);
+        while let Err(not_ready) = self.check_formed().await {
+            if let NotReady::Fatal(reason) = not_ready {
+                bail!(reason);
             }
-            sleep(POLL).await;
+            sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
@@ -79,7 +79,7 @@ impl Forming<'_> {
     pub(super) async fn not_ready_reason(&self) -> String {
         match self.check_formed().await {
             Ok(_) => "the frontend is not serving yet".to_owned(),
-            Err(NotReady::Transient(why) | NotReady::Fatal(why)) => why,
+            Err(NotReady::Transient(reason) | NotReady::Fatal(reason)) => reason,
         }
     }
 
@@ -87,18 +87,18 @@ impl Forming<'_> {
     async fn check_formed(&self) -> Result<State, NotReady> {
         let requests = self.nodes.iter().map(local_state);
         let local = futures_util::future::join_all(requests).await;
-        let mut all = Vec::new();
+        let mut states = Vec::new();
         for (number, local) in (1..).zip(local) {
             match local {
-                Ok(local) => all.push(local),
-                Err(why) => return Err(self.diagnose(number, &why).await),
+                Ok(local) => states.push(local),
+                Err(reason) => return Err(self.diagnose(number, &reason).await),
             }
         }
-        let newest = all.iter().map(|local| &local.state);
+        let newest = states.iter().map(|local| &local.state);
         let newest = newest.max_by_key(|state| state.epoch());
         let newest = newest.ok_or_else(|| NotReady::Transient("there are no nodes".into()))?;
         self.check_members(newest)?;
-        for (number, local) in (1..).zip(&all) {
+        for (number, local) in (1..).zip(&states) {
             if local.is_isolated || local.state.epoch() != newest.epoch() {
                 return Err(NotReady::Transient(format!(
                     "{} has no lease or has not applied the latest epoch",
@@ -106,19 +106,19 @@ impl Forming<'_> {
                 )));
             }
         }
-        check_shares(newest, self.nodes.len())?;
+        check_voters_and_balance(newest, self.nodes.len())?;
         Ok(newest.clone())
     }
 
     /// Diagnoses a node that returned no state.
-    async fn diagnose(&self, number: u16, why: &str) -> NotReady {
+    async fn diagnose(&self, number: u16, reason: &str) -> NotReady {
         let node = &self.nodes[usize::from(number - 1)];
         match status(node, TIMEOUT).await {
             Ok(status) if !status.ended.is_empty() => {
                 NotReady::Fatal(format!("{}: {}", name(number), status.ended))
             }
             _ => NotReady::Transient(format!(
-                "{}: {why}; {} may be in use by another process",
+                "{}: {reason}; {} may be in use by another process",
                 name(number),
                 self.data_dir.display()
             )),
@@ -130,9 +130,9 @@ impl Forming<'_> {
         for (number, node) in (1..).zip(&self.nodes) {
             let name = name(number);
             let member = state.members().find(|member| *member.name == *name);
-            let is_here = |port| port == node.port;
+            let is_current_port = |port| port == node.port;
             match member {
-                Some(member) if !is_here(member.grpc_port) => {
+                Some(member) if !is_current_port(member.grpc_port) => {
                     return Err(NotReady::Transient(format!(
                         "{name} has not registered its current address"
                     )));
@@ -159,15 +159,15 @@ impl Forming<'_> {
     /// Creates or updates the `desired` groups in one revision. Other groups are kept.
     pub(super) async fn apply(
         &self,
-        wanted: &[(String, GroupDefinition)],
+        desired: &[(String, GroupDefinition)],
         at_unix_ms: u64,
     ) -> anyhow::Result<()> {
         loop {
             let Ok(state) = self.check_formed().await else {
-                sleep(POLL).await;
+                sleep(POLL_INTERVAL).await;
                 continue;
             };
-            let upserts = missing(&state, wanted);
+            let upserts = missing(&state, desired);
             if upserts.is_empty() {
                 return Ok(());
             }
@@ -185,11 +185,11 @@ impl Forming<'_> {
                 };
                 match reply.outcome {
                     Some(Outcome::Committed(_)) => break,
-                    Some(Outcome::Refused(why)) => {
+                    Some(Outcome::Refused(reason)) => {
                         // An earlier attempt may have been committed although its response was lost.
-                        let now = self.check_formed().await.ok();
-                        if now.is_some_and(|now| now.revision() == state.revision()) {
-                            bail!("failed to apply the groups: {why}");
+                        let current = self.check_formed().await.ok();
+                        if current.is_some_and(|current| current.revision() == state.revision()) {
+                            bail!("failed to apply the groups: {reason}");
                         }
                         break;
                     }
@@ -197,7 +197,7 @@ impl Forming<'_> {
                     Some(Outcome::Redirect(_) | Outcome::Unknown(_)) | None => {}
                 }
             }
-            sleep(POLL).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -211,7 +211,7 @@ impl Forming<'_> {
             {
                 return Ok(());
             }
-            sleep(POLL).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -249,13 +249,13 @@ enum NotReady {
 /// Returns the `desired` groups that are missing from `state` or differ from it.
 fn missing(
     state: &State,
-    wanted: &[(String, GroupDefinition)],
+    desired: &[(String, GroupDefinition)],
 ) -> Vec<(Arc<str>, GroupDefinition)> {
     let is_current = |name: &str, definition: &GroupDefinition| {
         let mut groups = state.cache_groups();
         groups.any(|group| *group.name == *name && group.definition == *definition)
     };
-    let missing = wanted
+    let missing = desired
         .iter()
         .filter(|(name, definition)| !is_current(name, definition));
     missing
@@ -264,13 +264,13 @@ fn missing(
 }
 
 /// Checks that there are enough voters and that the partitions are balanced.
-fn check_shares(state: &State, nodes: usize) -> Result<(), NotReady> {
+fn check_voters_and_balance(state: &State, nodes: usize) -> Result<(), NotReady> {
     let quorum = state.quorum();
     let voters = if nodes < VOTERS { 1 } else { VOTERS };
     if quorum.is_joint() || quorum.voters.len() < voters {
-        let now = quorum.voters.len();
+        let current = quorum.voters.len();
         return Err(NotReady::Transient(format!(
-            "{now} of {voters} voters are ready"
+            "{current} of {voters} voters are ready"
         )));
     }
     match state.plan_assign() {
@@ -284,8 +284,8 @@ fn check_shares(state: &State, nodes: usize) -> Result<(), NotReady> {
 /// Fetches a node's local state.
 async fn local_state(node: &Target) -> Result<LocalState, String> {
     let request = WatchRequest::default();
-    let opened = watch(node, request, TIMEOUT).await;
-    let mut topologies = opened.map_err(|error| error.to_string())?;
+    let stream = watch(node, request, TIMEOUT).await;
+    let mut topologies = stream.map_err(|error| error.to_string())?;
     let first = tokio::time::timeout(TIMEOUT, topologies.message()).await;
     let first = first.map_err(|_| "timed out waiting for the topology".to_owned())?;
     let first = first.map_err(|status| status.message().to_owned())?;

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use http::Method;
 use serde::{Deserialize, Serialize};
 
-use super::{Endpoints, SEEDS_SHOWN, internal_address};
+use super::{Endpoints, MAX_LISTED_SEEDS, internal_address};
 use crate::admin::DEV_PATH;
 use crate::client::{Bounds, ask_within};
 
@@ -52,7 +52,12 @@ impl Manifest {
             http: reachable(addresses.http),
             resp: resp.map(reachable),
             is_debug: cfg!(debug_assertions),
-            seeds: addresses.nodes.iter().take(SEEDS_SHOWN).copied().collect(),
+            seeds: addresses
+                .nodes
+                .iter()
+                .take(MAX_LISTED_SEEDS)
+                .copied()
+                .collect(),
         };
         let json = serde_json::to_vec(&manifest);
         json.expect("strings and addresses always serialize").into()

@@ -24,7 +24,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 pub use self::banner::banner;
 pub(crate) use self::banner::banner_with_examples;
-use self::formation::{Forming, POLL, name};
+use self::formation::{Formation, POLL_INTERVAL, name};
 use self::manifest::Manifest;
 use crate::admin::{self, Asked, Probe, Targets};
 use crate::clock::Clock;
@@ -52,10 +52,10 @@ pub use crate::compat::dev::{Parts, start};
 pub const MAX_NODES: u16 = 32;
 
 /// The startup timeout. A new cluster takes about a second, and one that was killed also waits for pending disk writes.
-const START_DEADLINE: Duration = Duration::from_secs(30);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long startup waits for followed groups to catch up. While they lag, their responses are marked `behind`.
-const FOLLOW_WAIT: Duration = Duration::from_secs(5);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The simulated zones that members are spread over.
 const ZONES: [&str; 3] = ["zone-a", "zone-b", "zone-c"];
@@ -64,7 +64,7 @@ const ZONES: [&str; 3] = ["zone-a", "zone-b", "zone-c"];
 const FRONTEND: &str = "frontend";
 
 /// The number of seeds in the banner. One is enough; the others are fallbacks.
-const SEEDS_SHOWN: usize = 3;
+const MAX_LISTED_SEEDS: usize = 3;
 
 /// The parameters of a development cluster.
 pub(crate) struct DevContext {
@@ -163,47 +163,52 @@ impl Ports {
 /// # Errors
 /// A port is in use; the data directory belongs to a larger cluster or is locked by another process; tokens cannot be
 /// loaded; or the cluster is not ready within 30 s, in which case the error names the unmet condition.
-pub(crate) async fn spawn(config: &RuntimeConfig, parts: DevContext) -> anyhow::Result<Endpoints> {
+pub(crate) async fn spawn(config: &RuntimeConfig, params: DevContext) -> anyhow::Result<Endpoints> {
     let access = frontend::Access::from_config(&config.frontend)?;
-    let listeners = Listeners::bind(config, parts.nodes)?;
+    let listeners = Listeners::bind(config, params.nodes)?;
     let endpoints = listeners.endpoints()?;
     let context = ProcessContext {
         config,
-        cores: &parts.cores,
+        cores: &params.cores,
         internal_address: internal_address(config.process.address()),
-        data_dir: &parts.data_dir,
-        origin: Arc::clone(&parts.origin),
+        data_dir: &params.data_dir,
+        origin: Arc::clone(&params.origin),
         registry: Registry::new(),
         clock: Clock::start(),
-        shutdown: parts.shutdown.clone(),
+        shutdown: params.shutdown.clone(),
         addresses: &endpoints.addresses,
         manifest: Manifest::encode(config.cluster.name.as_str(), &endpoints),
         node_probes: Mutex::default(),
     };
     context.origin.register(&context.registry);
-    parts.lost.register(&context.registry);
+    params.lost.register(&context.registry);
     machine::watch(
         &context.registry,
         &context.cores.everywhere(&context.shutdown),
     );
     machine::scale_workers(context.cores, &context.registry, &context.shutdown);
-    let forming = Forming {
+    let formation = Formation {
         nodes: context.targets(),
-        data_dir: &parts.data_dir,
+        data_dir: &params.data_dir,
     };
-    let deadline = Instant::now() + START_DEADLINE;
+    let deadline = Instant::now() + STARTUP_TIMEOUT;
     let mut ports = listeners.nodes.into_iter();
     // A new cluster is bootstrapped before the other nodes start, so that they join at the first attempt. The nodes of
     // an existing cluster start together, because they need a quorum.
-    let is_bootstrapped = Root::peek(&parts.data_dir)?.is_some();
+    let is_bootstrapped = Root::peek(&params.data_dir)?.is_some();
     let bootstrap_ports = if is_bootstrapped { None } else { ports.next() };
     let next = if is_bootstrapped { 1 } else { 2 };
     let mut targets = None;
     if let Some(ports) = bootstrap_ports {
         // The other seeds are bound but not served yet, so requests to them would time out.
-        let own = context.seeds().into_iter().take(1).collect();
-        targets = context.node(1, ports, own)?;
-        with_deadline(deadline, &forming, Box::pin(forming.wait_for_bootstrap())).await?;
+        let first_seed = context.seeds().into_iter().take(1).collect();
+        targets = context.node(1, ports, first_seed)?;
+        with_deadline(
+            deadline,
+            &formation,
+            Box::pin(formation.wait_for_bootstrap()),
+        )
+        .await?;
     }
     for (number, ports) in (next..).zip(ports) {
         targets = context.node(number, ports, context.seeds())?;
@@ -213,22 +218,22 @@ pub(crate) async fn spawn(config: &RuntimeConfig, parts: DevContext) -> anyhow::
     let nodes = context.node_probes.lock().clone();
     // All nodes share the origin, so the first node's group checks apply to all.
     let node = nodes.first().cloned();
-    let whole = with_groups(Arc::clone(&ready), node, Arc::clone(&has_groups));
-    context.admin(listeners.admin, whole, targets);
-    let rest = Box::pin(async {
-        forming.wait_until_formed().await?;
-        forming.apply(&parts.groups, parts.at_unix_ms).await?;
-        forming.wait_until_serving(&ready).await
+    let admin_probe = with_groups(Arc::clone(&ready), node, Arc::clone(&has_groups));
+    context.admin(listeners.admin, admin_probe, targets);
+    let startup = Box::pin(async {
+        formation.wait_until_formed().await?;
+        formation.apply(&params.groups, params.at_unix_ms).await?;
+        formation.wait_until_serving(&ready).await
     });
-    with_deadline(deadline, &forming, rest).await?;
+    with_deadline(deadline, &formation, startup).await?;
     wait_until_current(&nodes).await;
     has_groups.store(true, Ordering::Relaxed);
     Ok(endpoints)
 }
 
-/// Waits until no node reports a followed group as behind, or warns after [`FOLLOW_WAIT`].
+/// Waits until no node reports a followed group as behind, or warns after [`CATCH_UP_TIMEOUT`].
 async fn wait_until_current(nodes: &[Probe]) {
-    let deadline = Instant::now() + FOLLOW_WAIT;
+    let deadline = Instant::now() + CATCH_UP_TIMEOUT;
     loop {
         let mut checks = nodes.iter().flat_map(|node| node().checks);
         let Some(behind) = checks.find(|check| check.name == "changes" && check.is_wrong) else {
@@ -239,7 +244,7 @@ async fn wait_until_current(nodes: &[Probe]) {
             tracing::warn!(%reason, "followed groups are not current yet");
             return;
         }
-        sleep(POLL).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -270,14 +275,14 @@ fn internal_address(host: IpAddr) -> IpAddr {
 /// Runs one startup step. If `deadline` passes, the error names the unmet condition.
 async fn with_deadline(
     deadline: Instant,
-    forming: &Forming<'_>,
+    formation: &Formation<'_>,
     step: impl Future<Output = anyhow::Result<()>>,
 ) -> anyhow::Result<()> {
     match timeout_at(deadline, step).await {
-        Ok(done) => done,
+        Ok(result) => result,
         Err(_) => bail!(
-            "not ready after {START_DEADLINE:?}: {}",
-            forming.not_ready_reason().await
+            "not ready after {STARTUP_TIMEOUT:?}: {}",
+            formation.not_ready_reason().await
         ),
     }
 }
@@ -317,7 +322,7 @@ impl ProcessContext<'_> {
         let from = self.caller();
         let node_addresses = self.node_addresses();
         node_addresses
-            .map(|place| Target::at(place, &from))
+            .map(|address| Target::at(address, &from))
             .collect()
     }
 
@@ -332,13 +337,13 @@ impl ProcessContext<'_> {
 
     /// Starts a node, and returns its provider of Prometheus scrape targets.
     fn node(&self, number: u16, ports: Ports, seeds: Vec<Seed>) -> anyhow::Result<Option<Targets>> {
-        let own = self.own(number, &ports)?;
-        let registry = self.registry.labelled("node", &own.name);
+        let joiner = self.joiner(number, &ports)?;
+        let registry = self.registry.labelled("node", &joiner.name);
         let capacity = self.config.process.capacity.word();
-        registry.describe_process("node", own.zone.as_str(), (capacity, "off"));
-        let parts = node::NodeContext {
+        registry.describe_process("node", joiner.zone.as_str(), (capacity, "off"));
+        let context = node::NodeContext {
             initial_members: None,
-            place: node::Place::Agreed(Box::new(self.control(own, ports.raft, seeds))),
+            place: node::Place::Agreed(Box::new(self.control(joiner, ports.raft, seeds))),
             listener: ports.grpc,
             cores: self.cores.clone(),
             origin: Arc::clone(&self.origin),
@@ -347,13 +352,13 @@ impl ProcessContext<'_> {
             shutdown: self.shutdown.clone(),
         };
         // Startup waits for the whole cluster, not for the readiness of single nodes.
-        let started = node::spawn(self.config, parts);
+        let started = node::spawn(self.config, context);
         self.node_probes.lock().push(started.ready);
         Ok(started.targets)
     }
 
     /// Builds the record with which a node joins.
-    fn own(&self, number: u16, ports: &Ports) -> anyhow::Result<Joiner> {
+    fn joiner(&self, number: u16, ports: &Ports) -> anyhow::Result<Joiner> {
         let mebibytes =
             u32::try_from(machine::cache_bytes(self.config.node.memory) >> 20).unwrap_or(u32::MAX);
         Ok(Joiner {
@@ -376,13 +381,13 @@ impl ProcessContext<'_> {
 
     fn control(
         &self,
-        own: Joiner,
+        joiner: Joiner,
         listener: TcpListener,
         seeds: Vec<Seed>,
     ) -> node::control::Parts {
         node::control::Parts {
-            is_founder: *own.name == *name(1),
-            own,
+            is_founder: *joiner.name == *name(1),
+            own: joiner,
             root: self.data_dir.to_owned(),
             seeds,
             from: self.caller(),
@@ -403,22 +408,21 @@ impl ProcessContext<'_> {
     }
 
     fn admin(&self, listener: TcpListener, ready: Probe, targets: Option<Targets>) {
-        let who = "dev".into();
         let endpoints = Asked {
-            who,
+            who: "dev".into(),
             ready,
             targets,
         };
         let shutdown = self.shutdown.clone();
         let manifest = Some(self.manifest.clone());
-        let serving = admin::run_with(
+        let server = admin::run_with(
             listener,
             self.registry.clone(),
             endpoints,
             manifest,
             shutdown,
         );
-        self.shutdown.spawn_critical("admin port", serving);
+        self.shutdown.spawn_critical("admin port", server);
     }
 
     fn frontend(
@@ -430,7 +434,7 @@ impl ProcessContext<'_> {
         let registry = self.registry.labelled("node", FRONTEND);
         let capacity = self.config.process.capacity.word();
         registry.describe_process("frontend", self.config.process.zone(), (capacity, "off"));
-        let parts = frontend::FrontendContext {
+        let context = frontend::FrontendContext {
             resp,
             dev_manifest: Some(self.manifest.clone()),
             listener,
@@ -454,6 +458,6 @@ impl ProcessContext<'_> {
             clock: self.clock,
             shutdown: self.shutdown.clone(),
         };
-        frontend::spawn(self.config, parts).ready
+        frontend::spawn(self.config, context).ready
     }
 }

@@ -10,33 +10,33 @@ use super::{Failed, Shutdown};
 
 /// How the targeted task exits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum End {
+pub(crate) enum ExitMode {
     Return,
     Panic,
 }
 
 /// The injected fault of one process, and the critical tasks started so far.
 #[derive(Debug, Default)]
-pub(crate) struct Drill {
-    ends: Option<(&'static str, End)>,
-    seen: BTreeSet<&'static str>,
+pub(crate) struct FaultInjector {
+    injected_exit: Option<(&'static str, ExitMode)>,
+    started_tasks: BTreeSet<&'static str>,
 }
 
-impl Drill {
+impl FaultInjector {
     /// Runs `task`, or the injected fault if `name` is its target.
     pub(super) async fn apply(
-        drill: &Mutex<Self>,
+        injector: &Mutex<Self>,
         name: &'static str,
         task: impl Future<Output = ()>,
     ) {
-        let ends = {
-            let mut drill = drill.lock();
-            drill.seen.insert(name);
-            drill.ends
+        let injected_exit = {
+            let mut injector = injector.lock();
+            injector.started_tasks.insert(name);
+            injector.injected_exit
         };
-        match ends {
-            Some((ending, End::Return)) if ending == name => {}
-            Some((ending, End::Panic)) if ending == name => panic!("a drill"),
+        match injected_exit {
+            Some((target, ExitMode::Return)) if target == name => {}
+            Some((target, ExitMode::Panic)) if target == name => panic!("injected fault"),
             _ => task.await,
         }
     }
@@ -44,27 +44,27 @@ impl Drill {
 
 impl Shutdown {
     /// Creates a root handle whose critical task with this name exits at startup.
-    pub(crate) fn drilled(ends: Option<(&'static str, End)>) -> Self {
+    pub(crate) fn with_injected_exit(injected_exit: Option<(&'static str, ExitMode)>) -> Self {
         let shutdown = Self::new();
-        shutdown.process.drill.lock().ends = ends;
+        shutdown.process.injector.lock().injected_exit = injected_exit;
         shutdown
     }
 
     /// The names of the critical tasks that have started.
-    pub(crate) fn critical(&self) -> BTreeSet<&'static str> {
-        self.process.drill.lock().seen.clone()
+    pub(crate) fn critical_tasks(&self) -> BTreeSet<&'static str> {
+        self.process.injector.lock().started_tasks.clone()
     }
 }
 
 #[tokio::test]
 async fn a_critical_task_that_ends_before_its_time_stops_the_process_with_the_reason() {
-    for (end, reason) in [
-        (End::Return, "exited unexpectedly"),
-        (End::Panic, "panicked: a drill"),
+    for (mode, reason) in [
+        (ExitMode::Return, "exited unexpectedly"),
+        (ExitMode::Panic, "panicked: injected fault"),
     ] {
-        let process = Shutdown::drilled(Some(("clock", end)));
-        let later = process.apart().child();
-        later.spawn_critical("clock", std::future::pending());
+        let process = Shutdown::with_injected_exit(Some(("clock", mode)));
+        let detached = process.apart().child();
+        detached.spawn_critical("clock", std::future::pending());
         process.begun().await;
         let reason = reason.to_owned();
         assert_eq!(
@@ -74,18 +74,18 @@ async fn a_critical_task_that_ends_before_its_time_stops_the_process_with_the_re
                 reason
             })
         );
-        assert!(!later.has_begun(), "a detached handle is not cancelled");
-        assert!(later.finish(Duration::from_secs(5)).await);
+        assert!(!detached.has_begun(), "a detached handle is not cancelled");
+        assert!(detached.finish(Duration::from_secs(5)).await);
     }
 }
 
 #[tokio::test]
 async fn a_critical_task_that_was_asked_to_stop_may_end() {
     let process = Shutdown::new();
-    let part = process.child();
-    let stop = part.clone();
-    part.spawn_critical("clock", async move { stop.begun().await });
-    assert!(part.finish(Duration::from_secs(5)).await);
+    let child = process.child();
+    let stop = child.clone();
+    child.spawn_critical("clock", async move { stop.begun().await });
+    assert!(child.finish(Duration::from_secs(5)).await);
     assert_eq!(process.failure(), None);
     assert!(!process.has_begun());
 }

@@ -15,7 +15,7 @@ use crate::topology::placement::place;
 const GROUPS: [&str; 2] = ["ours", "theirs"];
 
 /// Builds a view of `cluster` whose only group is `group`.
-fn view_of(cluster: &str, member: &Member, group: &str) -> Arc<View> {
+fn build_view(cluster: &str, member: &Member, group: &str) -> Arc<View> {
     let text = format!(
         "[groups.{group}]\ntable = 't'\nkey_column = 'k'\nvalue_column = 'v'\nttl = '60s'\n"
     );
@@ -37,10 +37,10 @@ async fn a_node_answers_nobody_who_follows_another_cluster() {
     let host = IpAddr::from([127, 0, 0, 1]);
     let listener = listen((host, 0).into(), "gRPC", BACKLOG).unwrap();
     let member = member(1, host, listener.local_addr().unwrap());
-    let [ours, theirs] = [("1", GROUPS[0]), ("2", GROUPS[1])]
-        .map(|(cluster, group)| view_of(cluster, &member, group));
-    let (nodes, node_view) = watch::channel(Arc::clone(&ours));
-    let (frontends, frontend_view) = watch::channel(Arc::clone(&ours));
+    let [old_view, new_view] = [("1", GROUPS[0]), ("2", GROUPS[1])]
+        .map(|(cluster, group)| build_view(cluster, &member, group));
+    let (nodes, node_view) = watch::channel(Arc::clone(&old_view));
+    let (frontends, frontend_view) = watch::channel(Arc::clone(&old_view));
     let (shutdown, registry) = (Shutdown::new(), Registry::new());
     let fixture = |view| Fixture {
         config: &config,
@@ -56,23 +56,23 @@ async fn a_node_answers_nobody_who_follows_another_cluster() {
         let base = format!("http://{}", http_address(&http));
         key_url(&base, group, b"a")
     };
-    let [ours_url, theirs_url] = GROUPS.map(url);
+    let [old_url, new_url] = GROUPS.map(url);
     let ready = fixture(frontend_view).frontend(http);
     until_ready(&ready).await.unwrap();
     let get = async |url: &str| -> Answer { ask(Method::GET, url).await.unwrap() };
-    assert_eq!(get(&ours_url).await.status, StatusCode::OK);
+    assert_eq!(get(&old_url).await.status, StatusCode::OK);
 
     // The node switches clusters, as in a recovery, before the frontend does.
-    nodes.send_replace(Arc::clone(&theirs));
+    nodes.send_replace(Arc::clone(&new_view));
     for method in [Method::GET, Method::DELETE] {
-        let response = ask(method.clone(), &ours_url).await.unwrap();
+        let response = ask(method.clone(), &old_url).await.unwrap();
         assert_eq!(response.status, StatusCode::SERVICE_UNAVAILABLE, "{method}");
     }
     // The frontend switches too.
-    frontends.send_replace(theirs);
+    frontends.send_replace(new_view);
     until_ready(&ready).await.unwrap();
-    assert_eq!(get(&theirs_url).await.status, StatusCode::OK);
-    assert_eq!(get(&ours_url).await.status, StatusCode::NOT_FOUND);
+    assert_eq!(get(&new_url).await.status, StatusCode::OK);
+    assert_eq!(get(&old_url).await.status, StatusCode::NOT_FOUND);
     assert!(shutdown.finish(Duration::from_secs(5)).await);
 }
 

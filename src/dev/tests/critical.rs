@@ -8,7 +8,7 @@ use super::*;
 use crate::config::{Flag, Layers, LoadedConfig, load_layers};
 use crate::origin::from_csv;
 use crate::origin::memory::Faults;
-use crate::shutdown::drill::End;
+use crate::shutdown::drill::ExitMode;
 
 /// The critical tasks of two nodes and a frontend in one process. Discovery runs a task only if a seed is a name that
 /// must be resolved.
@@ -63,19 +63,19 @@ fn config() -> LoadedConfig {
 /// Starts all roles, waits until they are ready or a task fails, and stops them. Returns whether they became ready.
 async fn start_all(shutdown: &Shutdown) -> bool {
     let loaded = config();
-    let folder = tempfile::tempdir().unwrap();
-    let parts = DevContext {
+    let dir = tempfile::tempdir().unwrap();
+    let context = DevContext {
         cores: crate::net::Cores::default(),
         nodes: 2,
         origin: from_csv("t", "k,v\na,1\n", Faults::default()).unwrap(),
         groups: Vec::new(),
-        data_dir: folder.path().to_owned(),
+        data_dir: dir.path().to_owned(),
         at_unix_ms: 0,
         lost: LostLines::default(),
         shutdown: shutdown.clone(),
     };
     let is_ready = tokio::select! {
-        started = Box::pin(spawn(&loaded.config, parts)) => started.map(drop).is_ok(),
+        started = Box::pin(spawn(&loaded.config, context)) => started.map(drop).is_ok(),
         () = shutdown.begun() => false,
     };
     // Also covers tasks that begin only after startup.
@@ -89,26 +89,26 @@ async fn start_all(shutdown: &Shutdown) -> bool {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_critical_task_ends_without_ending_the_process_with_a_reason() {
-    let all = Shutdown::drilled(None);
-    assert!(start_all(&all).await);
-    assert_eq!(all.failure(), None);
-    assert_eq!(all.critical(), BTreeSet::from(CRITICAL));
-    let ends = [
-        (End::Return, "exited unexpectedly"),
-        (End::Panic, "panicked: a drill"),
+    let shutdown = Shutdown::with_injected_exit(None);
+    assert!(start_all(&shutdown).await);
+    assert_eq!(shutdown.failure(), None);
+    assert_eq!(shutdown.critical_tasks(), BTreeSet::from(CRITICAL));
+    let modes = [
+        (ExitMode::Return, "exited unexpectedly"),
+        (ExitMode::Panic, "panicked: injected fault"),
     ];
-    let drills = CRITICAL
+    let cases = CRITICAL
         .iter()
-        .flat_map(|task| ends.map(|end| (*task, end)));
-    let drills = stream::iter(drills).map(async |(task, (end, reason))| {
-        let process = Shutdown::drilled(Some((task, end)));
+        .flat_map(|task| modes.map(|mode| (*task, mode)));
+    let cases = stream::iter(cases).map(async |(task, (mode, reason))| {
+        let process = Shutdown::with_injected_exit(Some((task, mode)));
         start_all(&process).await;
-        let failed = process.failure();
-        let failed =
-            failed.unwrap_or_else(|| panic!("{task} ended by a {end:?}, and nothing stopped"));
-        assert_eq!((failed.task, &*failed.reason), (task, reason));
+        let failure = process.failure();
+        let failure = failure
+            .unwrap_or_else(|| panic!("{task} exited with {mode:?}, but no failure was recorded"));
+        assert_eq!((failure.task, &*failure.reason), (task, reason));
     });
-    drills
+    cases
         .buffer_unordered(CONCURRENCY)
         .collect::<Vec<()>>()
         .await;

@@ -32,7 +32,7 @@ stale_if_error = \"1h\"
 /// write that commits while a query result is in transit.
 #[derive(Debug, Default)]
 struct Versions {
-    now: [AtomicU64; KEYS],
+    current: [AtomicU64; KEYS],
     loads: AtomicU64,
 }
 
@@ -47,7 +47,7 @@ impl Backend for Versions {
             self.loads.fetch_add(1, Ordering::Relaxed);
             let version = |key: &Bytes| {
                 let index: usize = std::str::from_utf8(key).unwrap().parse().unwrap();
-                self.now[index].load(Ordering::SeqCst)
+                self.current[index].load(Ordering::SeqCst)
             };
             let versions: Vec<_> = keys.iter().map(version).collect();
             tokio::time::sleep(Duration::from_micros(fastrand::u64(..3_000))).await;
@@ -107,14 +107,18 @@ async fn after_an_acknowledged_delete_no_frontend_answers_with_the_older_value()
     let (origin, shutdown) = (Arc::new(Versions::default()), Shutdown::new());
     let frontends = start(&origin, &shutdown).await;
     let url = |key: usize| {
-        let any = frontends[fastrand::usize(..2)];
-        key_url(&format!("http://{any}"), "g", key.to_string().as_bytes())
+        let frontend = frontends[fastrand::usize(..2)];
+        key_url(
+            &format!("http://{frontend}"),
+            "g",
+            key.to_string().as_bytes(),
+        )
     };
     // The minimum version that a read which starts now must return.
     let acknowledged: [AtomicU64; KEYS] = Default::default();
     let writer = async |key: usize| {
         for version in 1..=WRITES {
-            origin.now[key].store(version, Ordering::SeqCst);
+            origin.current[key].store(version, Ordering::SeqCst);
             let response = ask(Method::DELETE, &url(key)).await.unwrap();
             assert_eq!(response.status, StatusCode::NO_CONTENT);
             acknowledged[key].store(version, Ordering::SeqCst);
@@ -127,16 +131,16 @@ async fn after_an_acknowledged_delete_no_frontend_answers_with_the_older_value()
             .any(|version| version.load(Ordering::SeqCst) < WRITES)
         {
             let key = fastrand::usize(..KEYS);
-            let floor = acknowledged[key].load(Ordering::SeqCst);
+            let min_version = acknowledged[key].load(Ordering::SeqCst);
             let response = ask(Method::GET, &url(key)).await.unwrap();
             assert_eq!(response.status, StatusCode::OK);
-            let seen: u64 = std::str::from_utf8(&response.body)
+            let observed: u64 = std::str::from_utf8(&response.body)
                 .unwrap()
                 .parse()
                 .unwrap();
             assert!(
-                seen >= floor,
-                "key {key}: {seen} after {floor} was acknowledged"
+                observed >= min_version,
+                "key {key}: {observed} after {min_version} was acknowledged"
             );
             reads += 1;
         }
@@ -152,7 +156,7 @@ async fn after_an_acknowledged_delete_no_frontend_answers_with_the_older_value()
     );
     assert!(
         reads > WRITES && loads > WRITES,
-        "{reads} reads, {loads} loads: no race was run"
+        "{reads} reads, {loads} loads: too few to exercise the race"
     );
     // Shorter than the node's timeout for a frontend that does not close its stream.
     assert!(shutdown.finish(Duration::from_millis(1_900)).await);

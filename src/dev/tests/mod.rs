@@ -28,7 +28,7 @@ struct Fixture<'a> {
 
 impl Fixture<'_> {
     fn node(&self, member: &Member, listener: TcpListener) {
-        let parts = node::NodeContext {
+        let context = node::NodeContext {
             initial_members: None,
             place: node::Place::Fixed {
                 me: member.id,
@@ -41,11 +41,11 @@ impl Fixture<'_> {
             clock: self.clock,
             shutdown: self.shutdown.clone(),
         };
-        let _ready = node::spawn(self.config, parts);
+        let _ready = node::spawn(self.config, context);
     }
 
     fn frontend(&self, listener: TcpListener) -> Probe {
-        let parts = frontend::FrontendContext {
+        let context = frontend::FrontendContext {
             resp: None,
             dev_manifest: None,
             listener,
@@ -57,7 +57,7 @@ impl Fixture<'_> {
             clock: self.clock,
             shutdown: self.shutdown.clone(),
         };
-        frontend::spawn(self.config, parts).ready
+        frontend::spawn(self.config, context).ready
     }
 }
 

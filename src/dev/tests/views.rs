@@ -34,8 +34,8 @@ fn views(members: &[Member]) -> (Arc<View>, Arc<View>) {
     let mut before = members.to_vec();
     before[1].status = MemberStatus::Down;
     let old = static_view(before.clone(), groups).unwrap();
-    let was = place(&before, None, Epoch(1));
-    let table = place(members, Some(&was), Epoch(2));
+    let old_table = place(&before, None, Epoch(1));
+    let table = place(members, Some(&old_table), Epoch(2));
     let groups = old
         .cache_groups()
         .map(|group| crate::topology::CacheGroup::clone(group))
@@ -45,17 +45,17 @@ fn views(members: &[Member]) -> (Arc<View>, Arc<View>) {
 }
 
 async fn cluster() -> Cluster {
-    cluster_of([NEW, NEW], OLD).await
+    cluster_with_views([NEW, NEW], OLD).await
 }
 
 /// Selects the old or the new view.
-type Choose = fn(&Arc<View>, &Arc<View>) -> Arc<View>;
+type ViewSelector = fn(&Arc<View>, &Arc<View>) -> Arc<View>;
 
-const OLD: Choose = |old, _| Arc::clone(old);
-const NEW: Choose = |_, new| Arc::clone(new);
+const OLD: ViewSelector = |old, _| Arc::clone(old);
+const NEW: ViewSelector = |_, new| Arc::clone(new);
 
 /// Starts a cluster in which each node and the frontend begin with the selected view.
-async fn cluster_of(nodes: [Choose; 2], frontends: Choose) -> Cluster {
+async fn cluster_with_views(nodes: [ViewSelector; 2], frontends: ViewSelector) -> Cluster {
     let config = load_layers(&Layers::default()).unwrap().config;
     let host = IpAddr::from([127, 0, 0, 1]);
     let listeners = [(); 2].map(|()| listen((host, 0).into(), "gRPC", BACKLOG).unwrap());
@@ -94,7 +94,7 @@ async fn cluster_of(nodes: [Choose; 2], frontends: Choose) -> Cluster {
 
 impl Cluster {
     /// A key that the second node owns at epoch 2, and its value.
-    fn moved(&self) -> (String, String) {
+    fn moved_key(&self) -> (String, String) {
         let is_moved = |key: &str| {
             let partition = KeyHash::of(GroupId(1), key.as_bytes()).partition();
             self.old.is_owner(NodeId(1), partition) && self.new.is_owner(NodeId(2), partition)
@@ -105,7 +105,7 @@ impl Cluster {
         (format!("key-{number}"), number.to_string())
     }
 
-    async fn until_it_refreshes(&self) {
+    async fn wait_for_refresh(&self) {
         let sample = "gcache_frontend_refreshes_total{node=\"frontend\"} 1";
         let wait = async {
             while !self.registry.render().contains(sample) {
@@ -118,10 +118,10 @@ impl Cluster {
     }
 
     async fn get(&self, key: &str) -> Answer {
-        self.ask(Method::GET, key).await
+        self.request(Method::GET, key).await
     }
 
-    async fn ask(&self, method: Method, key: &str) -> Answer {
+    async fn request(&self, method: Method, key: &str) -> Answer {
         ask(
             method,
             &key_url(&format!("http://{}", self.http), "g", key.as_bytes()),
@@ -134,9 +134,9 @@ impl Cluster {
 #[tokio::test]
 async fn a_frontend_that_is_behind_hears_so_and_asks_the_new_owner() {
     let cluster = cluster().await;
-    let (key, value) = cluster.moved();
+    let (key, value) = cluster.moved_key();
     let (response, ()) = tokio::join!(cluster.get(&key), async {
-        cluster.until_it_refreshes().await;
+        cluster.wait_for_refresh().await;
         cluster.frontend.send_replace(Arc::clone(&cluster.new));
     });
     assert_eq!(
@@ -149,7 +149,7 @@ async fn a_frontend_that_is_behind_hears_so_and_asks_the_new_owner() {
 #[tokio::test]
 async fn a_frontend_that_stays_behind_reads_elsewhere_and_deletes_nowhere() {
     let cluster = cluster().await;
-    let (key, value) = cluster.moved();
+    let (key, value) = cluster.moved_key();
     let response = cluster.get(&key).await;
     assert_eq!(
         (response.status, &*response.body),
@@ -158,7 +158,7 @@ async fn a_frontend_that_stays_behind_reads_elsewhere_and_deletes_nowhere() {
     let metric = "gcache_frontend_failovers_total{node=\"frontend\",to=\"last-resort\"} 1";
     let counters = cluster.registry.render();
     assert!(counters.contains(metric), "{counters}");
-    let response = cluster.ask(Method::DELETE, &key).await;
+    let response = cluster.request(Method::DELETE, &key).await;
     assert_eq!(response.status, StatusCode::SERVICE_UNAVAILABLE);
     let body = String::from_utf8_lossy(&response.body);
     assert!(body.contains("ownership-unsettled"), "{body}");
@@ -167,8 +167,8 @@ async fn a_frontend_that_stays_behind_reads_elsewhere_and_deletes_nowhere() {
 
 #[tokio::test]
 async fn an_owner_that_does_not_know_yet_that_it_is_one_is_stood_in_for() {
-    let cluster = cluster_of([NEW, OLD], NEW).await;
-    let (key, value) = cluster.moved();
+    let cluster = cluster_with_views([NEW, OLD], NEW).await;
+    let (key, value) = cluster.moved_key();
     let response = cluster.get(&key).await;
     assert_eq!(
         (response.status, &*response.body),
@@ -181,7 +181,7 @@ async fn an_owner_that_does_not_know_yet_that_it_is_one_is_stood_in_for() {
 
 /// The maximum number of calls for one lookup: to the owner, the owner in a newer view, its standby and the last
 /// resort.
-const CALLS_MAX: f64 = 4.0;
+const MAX_CALLS: f64 = 4.0;
 
 /// Returns the sum of a metric's samples, and their labels.
 fn metric(registry: &Registry, name: &str) -> (f64, Vec<String>) {
@@ -206,8 +206,8 @@ async fn whatever_members_think_of_each_other_no_look_up_goes_round_in_circles()
     let nodes = [[OLD, OLD], [OLD, NEW], [NEW, OLD], [NEW, NEW]];
     for (number, nodes) in nodes.into_iter().enumerate() {
         for frontends in [OLD, NEW] {
-            let cluster = cluster_of(nodes, frontends).await;
-            let (key, value) = cluster.moved();
+            let cluster = cluster_with_views(nodes, frontends).await;
+            let (key, value) = cluster.moved_key();
             let response = cluster.get(&key).await;
             let body = String::from_utf8_lossy(&response.body);
             match response.status {
@@ -220,8 +220,8 @@ async fn whatever_members_think_of_each_other_no_look_up_goes_round_in_circles()
             let (received, _) = metric(&cluster.registry, "gcache_node_calls_total");
             let (sent, _) = metric(&cluster.registry, "gcache_pipeline_sent_batch_calls_sum");
             // A node with an outdated view rejects a call without counting it.
-            let is_bounded = received <= sent && (1.0..=CALLS_MAX).contains(&sent);
-            assert!(is_bounded, "{number}: {sent} sent, {received} taken");
+            let is_bounded = received <= sent && (1.0..=MAX_CALLS).contains(&sent);
+            assert!(is_bounded, "{number}: {sent} sent, {received} received");
             // Only the frontend has pipelines: nodes never forward a lookup.
             let (_, lines) = metric(&cluster.registry, "gcache_pipeline_connects_total");
             assert!(
