@@ -15,41 +15,41 @@ use super::worker_state::WorkerState;
 pub(super) const RECONNECT_PAUSE: Duration = Duration::from_millis(10);
 
 /// Runs this worker's share of `connections` until the end of the plan or an interrupt.
-pub(super) async fn run(share: &Rc<WorkerState>, connections: usize) {
+pub(super) async fn run(worker: &Rc<WorkerState>, connections: usize) {
     let mut tasks = JoinSet::new();
-    for number in (share.work.number..connections).step_by(share.work.workers) {
-        tasks.spawn_local(run_connection(Rc::clone(share), number));
+    for number in (worker.context.number..connections).step_by(worker.context.workers) {
+        tasks.spawn_local(run_connection(Rc::clone(worker), number));
     }
-    share.finish(tasks).await;
+    worker.finish(tasks).await;
 }
 
-async fn run_connection(share: Rc<WorkerState>, number: usize) {
-    let work = &share.work;
-    let route = work.routes[number % work.routes.len()].clone();
+async fn run_connection(worker: Rc<WorkerState>, number: usize) {
+    let context = &worker.context;
+    let route = context.routes[number % context.routes.len()].clone();
     let mut connection = Connection::new(route);
-    let depth = work.workload.pipeline.unwrap_or(1);
+    let depth = context.workload.pipeline.unwrap_or(1);
     let mut requests = Vec::with_capacity(depth);
     // Each connection has its own key sequence, independent of the worker that runs it.
-    let mut sequence = (0..).map(|request| work.request(number as u64, request));
+    let mut sequence = (0..).map(|request| context.request(number as u64, request));
     loop {
-        let at = work.start.elapsed();
-        if at >= work.plan.end() || work.shutdown.has_begun() {
+        let at = context.start.elapsed();
+        if at >= context.plan.end() || context.shutdown.has_begun() {
             return;
         }
         requests.clear();
         for request in sequence.by_ref().take(depth) {
-            share.began();
+            worker.start_request();
             requests.push(request);
         }
         let mut is_unreachable = false;
         connection
-            .pipeline(&work.keys, &requests, |request, outcome| {
+            .pipeline(&context.keys, &requests, |request, outcome| {
                 is_unreachable = matches!(outcome.result, Err(Cause::Connect));
-                share.ended(&outcome, request, at, false);
+                worker.finish_request(&outcome, request, at, false);
             })
             .await;
         let connects = std::mem::take(&mut connection.connects);
-        share.record(|record| record.connects += connects);
+        worker.record(|record| record.connects += connects);
         if is_unreachable {
             sleep(RECONNECT_PAUSE).await;
         }

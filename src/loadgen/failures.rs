@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 /// The resolution at which the starts of final failures are kept.
 const START_BUCKET_MS: u128 = 100;
 
-/// The number of buckets that a tally keeps. It keeps the latest ones, which cover at least a minute.
+/// The maximum number of buckets. The latest are kept, which cover at least a minute.
 const MAX_START_BUCKETS: usize = 600;
 
 /// How a run handles slow and failed requests.
@@ -95,7 +95,7 @@ impl Counter {
 
 /// The counters behind [`Failures`].
 #[derive(Clone, Debug, Default)]
-pub(super) struct Tally {
+pub(super) struct FailureCounters {
     pub(super) first_attempts: Counter,
     finals: Counter,
     /// The latest start of a final failure in each bucket.
@@ -103,15 +103,15 @@ pub(super) struct Tally {
     pub(super) failover: FailoverCounts,
 }
 
-impl Tally {
+impl FailureCounters {
     /// Counts a request that started at this offset and failed for the caller.
     pub(super) fn count_final(&mut self, start: Duration) {
         self.first_attempts.count(start);
         self.finals.count(start);
-        self.note_start(start);
+        self.record_start(start);
     }
 
-    fn note_start(&mut self, start: Duration) {
+    fn record_start(&mut self, start: Duration) {
         let bucket = start.as_millis() / START_BUCKET_MS;
         let latest = self.final_starts.entry(bucket).or_default();
         *latest = start.max(*latest);
@@ -130,7 +130,7 @@ impl Tally {
         self.first_attempts.add(&other.first_attempts);
         self.finals.add(&other.finals);
         for start in other.final_starts.values() {
-            self.note_start(*start);
+            self.record_start(*start);
         }
         self.failover.add(&other.failover);
     }
@@ -155,7 +155,7 @@ mod tests {
 
     #[test]
     fn the_latest_start_of_each_of_the_latest_buckets_is_kept() {
-        let (mut total, mut other) = (Tally::default(), Tally::default());
+        let (mut total, mut other) = (FailureCounters::default(), FailureCounters::default());
         total.count_final(Duration::from_millis(780));
         for start_ms in [710, 250, 220] {
             other.count_final(Duration::from_millis(start_ms));
@@ -170,7 +170,7 @@ mod tests {
 
     #[test]
     fn each_kind_keeps_its_latest_start_in_any_order_of_completion() {
-        let (mut total, mut other) = (Tally::default(), Tally::default());
+        let (mut total, mut other) = (FailureCounters::default(), FailureCounters::default());
         total.count_final(Duration::from_millis(700));
         total.count_final(Duration::from_millis(200));
         other.first_attempts.count(Duration::from_millis(900));

@@ -20,46 +20,46 @@ const PATHS_CHUNK_BYTES: usize = 32 << 10;
 /// The key space of a plan.
 #[derive(Debug)]
 pub(super) struct Keys {
-    sample: Sample,
+    sampler: Sampler,
     seed: u64,
     /// The unescaped parts of a key before and after the index.
-    before: String,
-    after: String,
+    prefix: String,
+    suffix: String,
     /// The percent-encoded part of a path after the index.
     path_end: String,
 }
 
 #[derive(Debug)]
-enum Sample {
+enum Sampler {
     Zipf {
         ranks: Zipf<f64>,
         permutation: Permutation,
     },
-    Even(Uniform<u64>),
+    Uniform(Uniform<u64>),
 }
 
 impl Keys {
     /// Creates the key space of a validated plan.
     pub(super) fn new(plan: &Plan) -> Self {
-        let even = |keys| {
+        let uniform = |keys| {
             let range = Uniform::new_inclusive(1, keys);
-            Sample::Even(range.expect("a plan has at least one key"))
+            Sampler::Uniform(range.expect("a plan has at least one key"))
         };
-        let (before, after) = plan.key_parts();
+        let (prefix, suffix) = plan.key_parts();
         Self {
-            sample: match plan.distribution {
-                Distribution::Zipf(exponent) => Sample::Zipf {
+            sampler: match plan.distribution {
+                Distribution::Zipf(exponent) => Sampler::Zipf {
                     ranks: Zipf::new(plan.keys as f64, exponent)
                         .expect("a plan's exponent and keys were checked"),
                     permutation: Permutation::new(plan.keys, plan.seed),
                 },
-                Distribution::Uniform => even(plan.keys),
-                Distribution::Hot(keys) => even(keys),
+                Distribution::Uniform => uniform(plan.keys),
+                Distribution::Hot(keys) => uniform(keys),
             },
             seed: plan.seed,
-            before: before.to_owned(),
-            after: after.to_owned(),
-            path_end: escape(after.as_bytes()).to_string(),
+            prefix: prefix.to_owned(),
+            suffix: suffix.to_owned(),
+            path_end: escape(suffix.as_bytes()).to_string(),
         }
     }
 
@@ -67,13 +67,13 @@ impl Keys {
     pub(super) fn index(&self, stream: u64, request: u64) -> u64 {
         let seed = mix(mix(self.seed ^ mix(stream)).wrapping_add(request));
         let mut random = SmallRng::seed_from_u64(seed);
-        match &self.sample {
-            Sample::Zipf { ranks, permutation } => {
+        match &self.sampler {
+            Sampler::Zipf { ranks, permutation } => {
                 // Ranks are integers from 1 to the number of keys.
                 let rank = ranks.sample(&mut random) as u64;
                 permutation.position(rank - 1) + 1
             }
-            Sample::Even(range) => range.sample(&mut random),
+            Sampler::Uniform(range) => range.sample(&mut random),
         }
     }
 
@@ -85,12 +85,12 @@ impl Keys {
 
     /// The unescaped key with this index.
     pub(super) fn key(&self, index: u64) -> Bytes {
-        format!("{}{index}{}", self.before, self.after).into()
+        format!("{}{index}{}", self.prefix, self.suffix).into()
     }
 
     /// Returns the part of a path before the index.
     pub(super) fn path_start(&self, target: &Target, group: &str) -> String {
-        key_url(&target.base, group, self.before.as_bytes())
+        key_url(&target.base, group, self.prefix.as_bytes())
     }
 }
 
@@ -228,7 +228,7 @@ mod tests {
     fn a_zipf_sample_has_the_hottest_key_in_its_place_and_stays_in_bounds() {
         const DRAWS: u64 = 20_000;
         let keys = keys(1000, Distribution::Zipf(1.0), 3);
-        let Sample::Zipf { permutation, .. } = &keys.sample else {
+        let Sampler::Zipf { permutation, .. } = &keys.sampler else {
             panic!("a zipf sample");
         };
         let hottest = permutation.position(0) + 1;

@@ -17,7 +17,7 @@ const ABSENT: u64 = 1;
 
 /// The last reply for every key of the key space.
 #[derive(Debug)]
-pub(super) struct Ledger {
+pub(super) struct ResponseDigests {
     /// [`UNSEEN`], [`ABSENT`] or a body's hash, remapped to avoid these sentinels.
     hashes: Vec<AtomicU64>,
     lengths: Vec<AtomicU32>,
@@ -34,7 +34,7 @@ pub(super) enum Digest {
 
 impl Digest {
     /// Computes the digest of a body, or of a missing key.
-    pub(super) fn of(body: Option<&[u8]>) -> Self {
+    pub(super) fn from_body(body: Option<&[u8]>) -> Self {
         body.map_or(Self::Absent, |body| Self::Body {
             hash: avoid_sentinels(xxhash_rust::xxh3::xxh3_64(body)),
             length: u32::try_from(body.len()).unwrap_or(u32::MAX),
@@ -47,7 +47,7 @@ fn avoid_sentinels(hash: u64) -> u64 {
     if hash <= ABSENT { !hash } else { hash }
 }
 
-impl Ledger {
+impl ResponseDigests {
     /// Creates an empty table for the key indexes from 1 to `keys`.
     pub(super) fn new(keys: u64) -> Self {
         let keys = usize::try_from(keys).expect("a bounded number of keys");
@@ -63,8 +63,8 @@ impl Ledger {
         match request {
             Request::Read(index) | Request::Get(index) => self.record(*index, reply),
             Request::Mget(indexes) => {
-                for (index, seen) in indexes.iter().zip(&reply.values) {
-                    match *seen {
+                for (index, digest) in indexes.iter().zip(&reply.values) {
+                    match *digest {
                         Digest::Absent => self.store(*index, ABSENT, 0),
                         Digest::Body { hash, length } => self.store(*index, hash, length),
                     }
@@ -76,33 +76,33 @@ impl Ledger {
 
     /// Records a reply for the key with this index. Errors are ignored.
     pub(super) fn record(&self, index: u64, reply: &Reply) {
-        let (mark, length) = if reply.status == StatusCode::OK.as_u16() {
+        let (hash, length) = if reply.status == StatusCode::OK.as_u16() {
             (avoid_sentinels(reply.body_hash), reply.body_bytes)
         } else if reply.status == StatusCode::NOT_FOUND.as_u16() {
             (ABSENT, 0)
         } else {
             return;
         };
-        self.store(index, mark, u32::try_from(length).unwrap_or(u32::MAX));
+        self.store(index, hash, u32::try_from(length).unwrap_or(u32::MAX));
     }
 
-    fn store(&self, index: u64, mark: u64, length: u32) {
+    fn store(&self, index: u64, hash: u64, length: u32) {
         let slot = slot(index);
-        let before = self.hashes[slot].swap(mark, Ordering::Relaxed);
-        if before == mark {
+        let previous = self.hashes[slot].swap(hash, Ordering::Relaxed);
+        if previous == hash {
             return;
         }
         self.lengths[slot].store(length, Ordering::Relaxed);
-        if before != UNSEEN {
+        if previous != UNSEEN {
             self.changed[slot].store(true, Ordering::Relaxed);
         }
     }
 
     /// The index and last reply of every recorded key.
-    pub(super) fn seen(&self) -> impl Iterator<Item = (u64, Digest)> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = (u64, Digest)> {
         let replies = self.hashes.iter().zip(&self.lengths);
         (1..).zip(replies).filter_map(|(index, (hash, length))| {
-            let seen = match hash.load(Ordering::Relaxed) {
+            let digest = match hash.load(Ordering::Relaxed) {
                 UNSEEN => return None,
                 ABSENT => Digest::Absent,
                 hash => Digest::Body {
@@ -110,7 +110,7 @@ impl Ledger {
                     length: length.load(Ordering::Relaxed),
                 },
             };
-            Some((index, seen))
+            Some((index, digest))
         })
     }
 
@@ -142,20 +142,20 @@ mod tests {
 
     #[test]
     fn the_last_reply_is_kept_and_a_change_is_noted() {
-        let ledger = Ledger::new(5);
-        ledger.record(1, &reply(200, b"a"));
-        ledger.record(1, &reply(200, b"a"));
-        ledger.record(2, &reply(200, b"a"));
-        ledger.record(2, &reply(200, b"bc"));
-        ledger.record(3, &reply(404, b"problem"));
-        ledger.record(4, &reply(503, b"problem"));
-        let seen: Vec<_> = ledger.seen().collect();
+        let digests = ResponseDigests::new(5);
+        digests.record(1, &reply(200, b"a"));
+        digests.record(1, &reply(200, b"a"));
+        digests.record(2, &reply(200, b"a"));
+        digests.record(2, &reply(200, b"bc"));
+        digests.record(3, &reply(404, b"problem"));
+        digests.record(4, &reply(503, b"problem"));
+        let recorded: Vec<_> = digests.iter().collect();
         let expected = [
-            (1, Digest::of(Some(b"a"))),
-            (2, Digest::of(Some(b"bc"))),
+            (1, Digest::from_body(Some(b"a"))),
+            (2, Digest::from_body(Some(b"bc"))),
             (3, Digest::Absent),
         ];
-        assert_eq!((seen.as_slice(), ledger.changed()), (&expected[..], 1));
+        assert_eq!((recorded.as_slice(), digests.changed()), (&expected[..], 1));
         assert_ne!(avoid_sentinels(UNSEEN), UNSEEN);
         assert_ne!(avoid_sentinels(ABSENT), ABSENT);
     }

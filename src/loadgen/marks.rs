@@ -16,7 +16,9 @@ impl MarkCounts {
     /// Counts the mark in a `Cache-Status` value, if it has one.
     pub(super) fn count(&mut self, cache_status: &[u8]) {
         let mut parameters = cache_status.split(|byte| matches!(byte, b';' | b','));
-        let Some(mark) = parameters.find_map(|it| it.trim_ascii().strip_prefix(b"detail=")) else {
+        let Some(mark) =
+            parameters.find_map(|parameter| parameter.trim_ascii().strip_prefix(b"detail="))
+        else {
             return;
         };
         // The name comes from the network, and is printed on a terminal.

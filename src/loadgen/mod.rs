@@ -59,12 +59,12 @@ pub(crate) use workload::{ReadCommand, Workload};
 
 use connection::{Protocol, Route, resp};
 use keys::Keys;
-use ledger::Ledger;
-use pace::Pace;
+use ledger::ResponseDigests;
+use pace::Schedule;
 use plan::{Pacing, Plan, Target};
 use progress::Progress;
 use record::Record;
-use worker_state::{Snapshot, Work};
+use worker_state::{Snapshot, WorkerContext};
 
 use crate::clock::unix_ms;
 use crate::security::Visitor;
@@ -83,10 +83,10 @@ const RATE_PER_WORKER: f64 = 20_000.0;
 const START_DELAY: Duration = Duration::from_millis(50);
 
 /// Snapshots per worker that may wait for the collector.
-const WAITING_SNAPSHOTS: usize = 4;
+const MAX_QUEUED_SNAPSHOTS: usize = 4;
 
 /// The maximum number of resolved addresses used per host.
-const ADDRESSES_MAX: usize = 64;
+const MAX_ADDRESSES: usize = 64;
 
 /// How long the first connection may take.
 const FIRST_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -148,17 +148,19 @@ async fn execute(run: Run, progress: Progress) -> anyhow::Result<Outcome> {
     } = run;
     let keys = Arc::new(Keys::new(&plan));
     let routes = routes_for(client, &plan, &visitor, &keys, truth.is_some()).await?;
-    let ledger = truth.as_ref().map(|_| Arc::new(Ledger::new(plan.keys)));
+    let digests = truth
+        .as_ref()
+        .map(|_| Arc::new(ResponseDigests::new(plan.keys)));
     let plan = Arc::new(plan);
     let workers = workers(&plan);
-    let (snapshots, collected) = mpsc::channel(workers * WAITING_SNAPSHOTS);
-    let work = Work {
+    let (snapshots, receiver) = mpsc::channel(workers * MAX_QUEUED_SNAPSHOTS);
+    let context = WorkerContext {
         plan: Arc::clone(&plan),
         client,
         workload,
         keys: Arc::clone(&keys),
         routes: routes.into(),
-        ledger: ledger.clone(),
+        digests: digests.clone(),
         start: Instant::now() + START_DELAY,
         shutdown: shutdown.clone(),
         snapshots,
@@ -166,15 +168,15 @@ async fn execute(run: Run, progress: Progress) -> anyhow::Result<Outcome> {
         workers,
         wakeup: Arc::new(Notify::new()),
     };
-    let start = work.start;
+    let start = context.start;
     let start_unix_ms = unix_ms() + START_DELAY.as_millis() as u64;
     if let Some(timeline) = &mut timeline {
         timeline.begin(start_unix_ms, client);
     }
-    let threads = start_workers(work);
-    let total = collect(collected, workers, &progress, timeline.as_mut()).await;
-    for ended in threads.join_all().await {
-        ended.context("failed to start a load generator worker")?;
+    let threads = start_workers(context);
+    let total = collect(receiver, workers, &progress, timeline.as_mut()).await;
+    for result in threads.join_all().await {
+        result.context("failed to start a load generator worker")?;
     }
     let interrupted = shutdown.has_begun();
     let planned_end = if interrupted {
@@ -186,12 +188,12 @@ async fn execute(run: Run, progress: Progress) -> anyhow::Result<Outcome> {
     let measured = end.saturating_duration_since(start + plan.warmup);
     let mut report = Report::new(&plan, &total, measured, interrupted);
     report.timeline_failure = timeline.and_then(Timeline::failure);
-    if let (Some(truth), Some(ledger)) = (&truth, &ledger) {
-        report.verification = Some(verify::verify(truth, ledger, &keys).await);
+    if let (Some(truth), Some(digests)) = (&truth, &digests) {
+        report.verification = Some(verify::verify(truth, digests, &keys).await);
     }
     Ok(Outcome {
         report,
-        failures: total.tally.report(client, start_unix_ms),
+        failures: total.failure_counters.report(client, start_unix_ms),
         start_unix_ms,
         replica_reads: total.marks.get("replica"),
         marks: total.marks.clone(),
@@ -231,37 +233,42 @@ fn workers(plan: &Plan) -> usize {
 }
 
 /// Starts a thread per worker and, in an open loop, a timer thread for each.
-fn start_workers(work: Work) -> JoinSet<std::io::Result<()>> {
+fn start_workers(context: WorkerContext) -> JoinSet<std::io::Result<()>> {
     let mut threads = JoinSet::new();
-    for number in 0..work.workers {
-        let work = Work {
+    for number in 0..context.workers {
+        let context = WorkerContext {
             number,
             wakeup: Arc::new(Notify::new()),
-            ..work.clone()
+            ..context.clone()
         };
         if let Pacing::Open {
             rate_per_second,
             arrivals,
             ..
-        } = work.plan.pacing
+        } = context.plan.pacing
         {
-            let pace = Pace::new(rate_per_second, arrivals, work.plan.end(), work.plan.seed);
-            let times = pace.share(number, work.workers);
-            let (start, wakeup) = (work.start, Arc::clone(&work.wakeup));
-            let shutdown = work.shutdown.clone();
+            let schedule = Schedule::new(
+                rate_per_second,
+                arrivals,
+                context.plan.end(),
+                context.plan.seed,
+            );
+            let schedule = schedule.for_worker(number, context.workers);
+            let (start, wakeup) = (context.start, Arc::clone(&context.wakeup));
+            let shutdown = context.shutdown.clone();
             threads.spawn_blocking(move || {
-                timer::notify_when_due(times, start, &wakeup, &shutdown);
+                timer::notify_when_due(schedule, start, &wakeup, &shutdown);
                 Ok(())
             });
         }
-        threads.spawn_blocking(move || worker::run(work));
+        threads.spawn_blocking(move || worker::run(context));
     }
     threads
 }
 
 /// Merges the workers' snapshots and reports each second, until all workers have exited.
 async fn collect(
-    mut collected: mpsc::Receiver<Snapshot>,
+    mut receiver: mpsc::Receiver<Snapshot>,
     workers: usize,
     progress: &Progress,
     mut timeline: Option<&mut Timeline>,
@@ -270,17 +277,17 @@ async fn collect(
     // The seconds that some workers have not reported yet, starting with second `first`.
     let mut first = 1;
     let mut seconds: VecDeque<(usize, Record)> = VecDeque::new();
-    while let Some(Snapshot { second, record }) = collected.recv().await {
+    while let Some(Snapshot { second, record }) = receiver.recv().await {
         total.add(&record);
-        let Some(ahead) = second.and_then(|second| usize::try_from(second - first).ok()) else {
+        let Some(index) = second.and_then(|second| usize::try_from(second - first).ok()) else {
             rest.add(&record);
             continue;
         };
-        while seconds.len() <= ahead {
+        while seconds.len() <= index {
             seconds.push_back((0, Record::new()));
         }
-        seconds[ahead].0 += 1;
-        seconds[ahead].1.add(&record);
+        seconds[index].0 += 1;
+        seconds[index].1.add(&record);
         while let Some((_, last)) = seconds.pop_front_if(|(reported, _)| *reported == workers) {
             progress.report(first, &last, &total);
             if let Some(timeline) = &mut timeline {
@@ -302,54 +309,54 @@ async fn collect(
 /// URL is reachable.
 async fn routes(
     plan: &Plan,
-    visitor: &Visitor,
+    credentials: &Visitor,
     keys: &Keys,
-    hashes: bool,
+    hash_bodies: bool,
 ) -> anyhow::Result<Vec<Route>> {
-    routes_for(Client::NoRetries, plan, visitor, keys, hashes).await
+    routes_for(Client::NoRetries, plan, credentials, keys, hash_bodies).await
 }
 
 /// Like [`routes`], but a failover client also keeps unreachable addresses, which may recover during the run.
 async fn routes_for(
     client: Client,
     plan: &Plan,
-    visitor: &Visitor,
+    credentials: &Visitor,
     keys: &Keys,
-    hashes: bool,
+    hash_bodies: bool,
 ) -> anyhow::Result<Vec<Route>> {
     let mut routes = Vec::new();
     let mut connect_errors = Vec::new();
     for target in &plan.targets {
         let addresses = resolve(target).await?;
-        let tried = join_all(addresses.iter().map(async |address| {
+        let attempts = join_all(addresses.iter().map(async |address| {
             let stream = timeout(FIRST_CONNECT_TIMEOUT, TcpStream::connect(address)).await;
             match stream {
                 Ok(Ok(_)) => Ok(*address),
                 Ok(Err(error)) => Err(format!("{}: {error}", target.url)),
                 Err(_) => {
-                    let waited = format!("connection timed out after {FIRST_CONNECT_TIMEOUT:?}");
-                    Err(format!("{}: {waited}", target.url))
+                    let reason = format!("connection timed out after {FIRST_CONNECT_TIMEOUT:?}");
+                    Err(format!("{}: {reason}", target.url))
                 }
             }
         }))
         .await;
-        let mut reached: Vec<_> = tried.iter().flatten().copied().collect();
-        if reached.is_empty() {
-            connect_errors.extend(tried.into_iter().find_map(Result::err));
-            reached.extend(addresses.first());
+        let mut reachable: Vec<_> = attempts.iter().flatten().copied().collect();
+        if reachable.is_empty() {
+            connect_errors.extend(attempts.into_iter().find_map(Result::err));
+            reachable.extend(addresses.first());
         }
         if client == Client::Failover {
-            reached = addresses;
+            reachable = addresses;
         }
         let protocol = protocol(target, &plan.group, keys)?;
         let first = routes.len();
-        routes.extend(reached.into_iter().map(|address| Route {
+        routes.extend(reachable.into_iter().map(|address| Route {
             address,
-            visitor: visitor.clone(),
+            credentials: credentials.clone(),
             tls_name: target.is_tls.then(|| target.host.clone()),
             protocol: protocol.clone(),
             timeout: plan.timeout,
-            hashes,
+            hash_bodies,
         }));
         if target.is_resp() {
             let is_other = timeout(PING_TIMEOUT, resp::is_other_protocol(&routes[first])).await;
@@ -390,7 +397,7 @@ fn protocol(target: &Target, group: &str, keys: &Keys) -> anyhow::Result<Protoco
 async fn resolve(target: &Target) -> anyhow::Result<Vec<SocketAddr>> {
     let addresses = lookup_host((target.host.as_str(), target.port)).await;
     let addresses = addresses.with_context(|| format!("failed to resolve {}", target.url))?;
-    let addresses: Vec<_> = addresses.take(ADDRESSES_MAX).collect();
+    let addresses: Vec<_> = addresses.take(MAX_ADDRESSES).collect();
     ensure!(
         !addresses.is_empty(),
         "{} resolved to no addresses",

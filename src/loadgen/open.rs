@@ -14,12 +14,12 @@ use tokio::task::JoinSet;
 use tokio::time::sleep_until;
 
 use super::connection::{AttemptResult, Connection};
-use super::pace::{Due, Pace};
+use super::pace::{Schedule, ScheduledRequest};
 use super::plan::Arrivals;
 use super::worker_state::WorkerState;
 
 /// How long overdue requests are still sent after the end of the plan.
-pub(super) const DRAIN: Duration = Duration::from_secs(1);
+pub(super) const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The limit on a worker's concurrent connection attempts. Connecting costs more than a request, so a connection storm
 /// would starve requests on both client and server.
@@ -31,57 +31,66 @@ pub(super) const STREAM: u64 = u64::MAX;
 
 /// Runs this worker's share of the requests until the end of the plan or an interrupt.
 pub(super) async fn run(
-    share: &Rc<WorkerState>,
+    worker: &Rc<WorkerState>,
     rate_per_second: f64,
     arrivals: Arrivals,
     max_connections: usize,
 ) {
-    let work = &share.work;
-    let plan = &work.plan;
-    let pace = Pace::new(rate_per_second, arrivals, plan.end(), plan.seed);
+    let context = &worker.context;
+    let plan = &context.plan;
+    let schedule = Schedule::new(rate_per_second, arrivals, plan.end(), plan.seed);
     let pool = Rc::new(Pool {
-        times: RefCell::new(pace.share(work.number, work.workers).peekable()),
-        idle: RefCell::new(vec![Vec::new(); work.routes.len()]),
-        connections_left: Cell::new(share_of(max_connections, work.number, work.workers)),
+        schedule: RefCell::new(
+            schedule
+                .for_worker(context.number, context.workers)
+                .peekable(),
+        ),
+        idle: RefCell::new(vec![Vec::new(); context.routes.len()]),
+        connections_left: Cell::new(split_evenly(
+            max_connections,
+            context.number,
+            context.workers,
+        )),
         opening: Cell::new(0),
         is_closed: Cell::new(false),
     });
     let mut tasks = JoinSet::new();
-    let mut drain_deadline = std::pin::pin!(sleep_until(work.start + plan.end() + DRAIN));
-    let ended = loop {
+    let mut drain_deadline =
+        std::pin::pin!(sleep_until(context.start + plan.end() + DRAIN_TIMEOUT));
+    let ended_at = loop {
         // Requests that became due just before an interrupt are still sent, or they would count as failed.
-        let now = work.start.elapsed();
-        pool.send_due(share, &mut tasks);
-        if pool.times.borrow_mut().peek().is_none() || work.shutdown.has_begun() {
+        let now = context.start.elapsed();
+        pool.send_due(worker, &mut tasks);
+        if pool.schedule.borrow_mut().peek().is_none() || context.shutdown.has_begun() {
             break now;
         }
         tokio::select! {
-            () = work.wakeup.notified() => {}
-            () = &mut drain_deadline => break work.start.elapsed(),
-            () = work.shutdown.begun() => {}
+            () = context.wakeup.notified() => {}
+            () = &mut drain_deadline => break context.start.elapsed(),
+            () = context.shutdown.begun() => {}
         }
     };
     pool.close();
-    share.finish(tasks).await;
-    let mut times = pool.times.borrow_mut();
-    share.unsent(times.by_ref().take_while(|due| due.at <= ended));
+    worker.finish(tasks).await;
+    let mut schedule = pool.schedule.borrow_mut();
+    worker.record_unsent(schedule.by_ref().take_while(|due| due.at <= ended_at));
 }
 
 /// Splits `total` evenly among `workers`, and returns the part of worker `number`.
-pub(super) fn share_of(total: usize, number: usize, workers: usize) -> usize {
+pub(super) fn split_evenly(total: usize, number: usize, workers: usize) -> usize {
     total / workers + usize::from(number < total % workers)
 }
 
 /// The mailbox through which an idle connection receives its next request.
 #[derive(Debug, Default)]
 struct Mailbox {
-    next: Cell<Option<Due>>,
+    next: Cell<Option<ScheduledRequest>>,
     notify: Notify,
 }
 
 /// The remaining schedule and the idle connections.
-struct Pool<T: Iterator<Item = Due>> {
-    times: RefCell<Peekable<T>>,
+struct Pool<T: Iterator<Item = ScheduledRequest>> {
+    schedule: RefCell<Peekable<T>>,
     /// Idle connections by target, the most recently used last.
     idle: RefCell<Vec<Vec<Rc<Mailbox>>>>,
     /// How many more connections may be opened.
@@ -91,21 +100,21 @@ struct Pool<T: Iterator<Item = Due>> {
     is_closed: Cell<bool>,
 }
 
-impl<T: Iterator<Item = Due> + 'static> Pool<T> {
+impl<T: Iterator<Item = ScheduledRequest> + 'static> Pool<T> {
     /// Dispatches due requests while connections are available.
-    fn send_due(self: &Rc<Self>, share: &Rc<WorkerState>, tasks: &mut JoinSet<()>) {
-        let now = share.work.start.elapsed();
+    fn send_due(self: &Rc<Self>, worker: &Rc<WorkerState>, tasks: &mut JoinSet<()>) {
+        let now = worker.context.start.elapsed();
         while let Some(due) = self.next_due(now) {
             let target = self.target(due);
             if let Some(mailbox) = self.take_idle(target) {
-                self.times.borrow_mut().next();
+                self.schedule.borrow_mut().next();
                 mailbox.next.set(Some(due));
                 mailbox.notify.notify_one();
             } else if self.may_open() {
-                self.times.borrow_mut().next();
+                self.schedule.borrow_mut().next();
                 self.connections_left.set(self.connections_left.get() - 1);
                 self.opening.set(self.opening.get() + 1);
-                let task = run_connection(Rc::clone(self), Rc::clone(share), target, due);
+                let task = run_connection(Rc::clone(self), Rc::clone(worker), target, due);
                 tasks.spawn_local(task);
             } else {
                 return;
@@ -118,7 +127,7 @@ impl<T: Iterator<Item = Due> + 'static> Pool<T> {
     }
 
     /// Assigns requests to targets round-robin.
-    fn target(&self, due: Due) -> usize {
+    fn target(&self, due: ScheduledRequest) -> usize {
         let targets = self.idle.borrow().len() as u64;
         usize::try_from(due.number % targets).expect("the index fits in usize")
     }
@@ -135,25 +144,30 @@ impl<T: Iterator<Item = Due> + 'static> Pool<T> {
         idle.iter_mut().find_map(Vec::pop)
     }
 
-    fn next_due(&self, now: Duration) -> Option<Due> {
-        let mut times = self.times.borrow_mut();
-        times.peek().copied().filter(|due| due.at <= now)
+    fn next_due(&self, now: Duration) -> Option<ScheduledRequest> {
+        let mut schedule = self.schedule.borrow_mut();
+        schedule.peek().copied().filter(|due| due.at <= now)
     }
 
     /// Waits for an idle connection's next request. Returns `None` once the run has ended.
-    async fn next(&self, share: &WorkerState, mailbox: &Rc<Mailbox>, target: usize) -> Option<Due> {
+    async fn next(
+        &self,
+        worker: &WorkerState,
+        mailbox: &Rc<Mailbox>,
+        target: usize,
+    ) -> Option<ScheduledRequest> {
         if self.is_closed.get() {
             return None;
         }
         // Leave requests for other targets to the dispatcher while it can open connections.
-        let can_take = |due: &Due| !self.may_open() || self.target(*due) == target;
-        let due = self.next_due(share.work.start.elapsed());
+        let can_take = |due: &ScheduledRequest| !self.may_open() || self.target(*due) == target;
+        let due = self.next_due(worker.context.start.elapsed());
         if let Some(due) = due.filter(can_take) {
-            let mut times = self.times.borrow_mut();
-            times.next();
-            if times.peek().is_none() {
+            let mut schedule = self.schedule.borrow_mut();
+            schedule.next();
+            if schedule.peek().is_none() {
                 // Wake the dispatcher, which would otherwise miss the end of the schedule.
-                share.work.wakeup.notify_one();
+                worker.context.wakeup.notify_one();
             }
             return Some(due);
         }
@@ -171,36 +185,40 @@ impl<T: Iterator<Item = Due> + 'static> Pool<T> {
     }
 }
 
-async fn run_connection<T>(pool: Rc<Pool<T>>, share: Rc<WorkerState>, target: usize, first: Due)
-where
-    T: Iterator<Item = Due> + 'static,
+async fn run_connection<T>(
+    pool: Rc<Pool<T>>,
+    worker: Rc<WorkerState>,
+    target: usize,
+    first: ScheduledRequest,
+) where
+    T: Iterator<Item = ScheduledRequest> + 'static,
 {
-    let work = &share.work;
-    let mut connection = Connection::new(work.routes[target].clone());
+    let context = &worker.context;
+    let mut connection = Connection::new(context.routes[target].clone());
     let mailbox = Rc::new(Mailbox::default());
     let mut due = first;
-    let mut request = work.request(STREAM, due.number);
-    share.began();
+    let mut request = context.request(STREAM, due.number);
+    worker.start_request();
     let is_open = connection.open().await;
     pool.opening.set(pool.opening.get() - 1);
     // Wake the dispatcher, which may be waiting because of `MAX_OPENING`.
-    work.wakeup.notify_one();
+    context.wakeup.notify_one();
     let mut outcome = if is_open {
-        connection.send(&work.keys, &request).await
+        connection.send(&context.keys, &request).await
     } else {
         AttemptResult::unconnected()
     };
     loop {
-        share.ended(&outcome, &request, due.at, true);
+        worker.finish_request(&outcome, &request, due.at, true);
         let connects = std::mem::take(&mut connection.connects);
-        share.record(|record| record.connects += connects);
-        let Some(next) = pool.next(&share, &mailbox, target).await else {
+        worker.record(|record| record.connects += connects);
+        let Some(next) = pool.next(&worker, &mailbox, target).await else {
             return;
         };
         due = next;
-        request = work.request(STREAM, due.number);
-        share.began();
-        outcome = connection.send(&work.keys, &request).await;
+        request = context.request(STREAM, due.number);
+        worker.start_request();
+        outcome = connection.send(&context.keys, &request).await;
     }
 }
 
@@ -211,7 +229,7 @@ mod tests {
     #[test]
     fn the_bound_on_connections_is_shared_out_without_remainder() {
         for (total, workers) in [(1024, 3), (2, 2), (1, 4), (7, 4)] {
-            let shares = (0..workers).map(|number| share_of(total, number, workers));
+            let shares = (0..workers).map(|number| split_evenly(total, number, workers));
             assert_eq!(shares.sum::<usize>(), total);
         }
     }

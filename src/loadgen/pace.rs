@@ -9,14 +9,14 @@ use super::plan::Arrivals;
 
 /// A request's sequence number and scheduled offset from the start of the run.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) struct Due {
+pub(super) struct ScheduledRequest {
     pub(super) number: u64,
     pub(super) at: Duration,
 }
 
 /// An iterator over the scheduled send times.
 #[derive(Clone, Debug)]
-pub(super) struct Pace {
+pub(super) struct Schedule {
     gap_seconds: f64,
     random: Option<SmallRng>,
     at_seconds: f64,
@@ -24,7 +24,7 @@ pub(super) struct Pace {
     number: u64,
 }
 
-impl Pace {
+impl Schedule {
     /// Schedules `rate_per_second` requests until `end`. With even arrivals, the first is due immediately.
     pub(super) fn new(rate_per_second: f64, arrivals: Arrivals, end: Duration, seed: u64) -> Self {
         Self {
@@ -40,15 +40,19 @@ impl Pace {
     }
 
     /// The part of the schedule for worker `first` out of `stride` workers: every `stride`th request.
-    pub(super) fn share(self, first: usize, stride: usize) -> impl Iterator<Item = Due> {
+    pub(super) fn for_worker(
+        self,
+        first: usize,
+        stride: usize,
+    ) -> impl Iterator<Item = ScheduledRequest> {
         self.skip(first).step_by(stride)
     }
 }
 
-impl Iterator for Pace {
-    type Item = Due;
+impl Iterator for Schedule {
+    type Item = ScheduledRequest;
 
-    fn next(&mut self) -> Option<Due> {
+    fn next(&mut self) -> Option<ScheduledRequest> {
         let at_seconds = match &mut self.random {
             // Multiply, because summing millions of gaps would accumulate rounding error.
             None => self.number as f64 * self.gap_seconds,
@@ -62,7 +66,7 @@ impl Iterator for Pace {
         if at_seconds >= self.end.as_secs_f64() {
             return None;
         }
-        let due = Due {
+        let due = ScheduledRequest {
             number: self.number,
             at: Duration::from_secs_f64(at_seconds),
         };
@@ -79,8 +83,8 @@ mod tests {
 
     #[test]
     fn even_arrivals_are_as_many_as_the_rate_says_at_equal_distances() {
-        let pace = Pace::new(300.0, Arrivals::Even, END, 1);
-        let times: Vec<_> = pace.map(|due| due.at).collect();
+        let schedule = Schedule::new(300.0, Arrivals::Even, END, 1);
+        let times: Vec<_> = schedule.map(|due| due.at).collect();
         assert_eq!(times.len(), 3000);
         assert_eq!(times[0], Duration::ZERO);
         assert_eq!(times[2999], Duration::from_secs_f64(2999.0 / 300.0));
@@ -88,8 +92,8 @@ mod tests {
 
     #[test]
     fn poisson_arrivals_have_the_rate_and_gaps_of_an_exponential_distribution() {
-        let pace = Pace::new(1000.0, Arrivals::Poisson, END, 1);
-        let times: Vec<_> = pace.map(|due| due.at).collect();
+        let schedule = Schedule::new(1000.0, Arrivals::Poisson, END, 1);
+        let times: Vec<_> = schedule.map(|due| due.at).collect();
         assert!((9_600..10_400).contains(&times.len()), "{}", times.len());
         assert!(times.is_sorted());
         let gaps = times.windows(2).map(|pair| pair[1] - pair[0]);
@@ -102,12 +106,12 @@ mod tests {
     #[test]
     fn the_shares_of_workers_are_the_whole() {
         for arrivals in [Arrivals::Even, Arrivals::Poisson] {
-            let pace = Pace::new(100.0, arrivals, Duration::from_secs(1), 1);
+            let schedule = Schedule::new(100.0, arrivals, Duration::from_secs(1), 1);
             let mut together: Vec<_> = (0..3)
-                .flat_map(|first| pace.clone().share(first, 3))
+                .flat_map(|first| schedule.clone().for_worker(first, 3))
                 .collect();
             together.sort_by_key(|due| due.number);
-            assert_eq!(together, pace.collect::<Vec<_>>());
+            assert_eq!(together, schedule.collect::<Vec<_>>());
         }
     }
 }

@@ -59,7 +59,7 @@ impl FromStr for Distribution {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let read = match text.split_once(':') {
+        let parsed = match text.split_once(':') {
             None if text == "uniform" => Some(Self::Uniform),
             Some(("zipf", exponent)) => exponent
                 .parse()
@@ -69,7 +69,7 @@ impl FromStr for Distribution {
             Some(("hot", keys)) => keys.parse().ok().filter(|keys| *keys > 0).map(Self::Hot),
             _ => None,
         };
-        read.ok_or_else(|| {
+        parsed.ok_or_else(|| {
             format!(
                 "expected zipf:S with S above 0 and at most {MAX_EXPONENT}, uniform, or hot:K with K \
                  keys, for example zipf:0.99"
@@ -334,14 +334,14 @@ fn check_keys(options: &Options, errors: &mut Vec<String>) {
     if options.group.is_empty() {
         errors.push("--group is empty; expected the name of a cache group".into());
     }
-    let (max_keys, why) = if options.verifies {
+    let (max_keys, condition) = if options.verifies {
         (MAX_VERIFIED_KEYS, " with --verify-with")
     } else {
         (MAX_KEYS, "")
     };
     if options.keys == 0 || options.keys > max_keys {
         errors.push(format!(
-            "--keys is {}; expected 1 to {max_keys}{why}",
+            "--keys is {}; expected 1 to {max_keys}{condition}",
             options.keys
         ));
     }
@@ -351,11 +351,11 @@ fn check_keys(options: &Options, errors: &mut Vec<String>) {
             options.key_format
         ));
     }
-    let fixed = options.key_format.len().saturating_sub(PLACEHOLDER.len());
-    let longest = fixed + options.keys.to_string().len();
-    if longest > MAX_KEY_BYTES {
+    let fixed_len = options.key_format.len().saturating_sub(PLACEHOLDER.len());
+    let max_len = fixed_len + options.keys.to_string().len();
+    if max_len > MAX_KEY_BYTES {
         errors.push(format!(
-            "--key-format produces keys of up to {longest} bytes; expected at most {MAX_KEY_BYTES}"
+            "--key-format produces keys of up to {max_len} bytes; expected at most {MAX_KEY_BYTES}"
         ));
     }
     if let Distribution::Hot(hot) = options.distribution
@@ -369,28 +369,28 @@ fn check_keys(options: &Options, errors: &mut Vec<String>) {
 }
 
 fn check_times(options: &Options, errors: &mut Vec<String>) {
-    for (flag, given, min, max) in [
+    for (flag, value, min, max) in [
         ("--duration", options.duration, MIN_DURATION, MAX_DURATION),
         ("--warmup", options.warmup, Duration::ZERO, MAX_DURATION),
         ("--timeout", options.timeout, MIN_TIMEOUT, MAX_TIMEOUT),
     ] {
-        if given < min || given > max {
-            let [given, min, max] = [given, min, max].map(show_duration);
-            errors.push(format!("{flag} is {given}; expected {min} to {max}"));
+        if value < min || value > max {
+            let [value, min, max] = [value, min, max].map(show_duration);
+            errors.push(format!("{flag} is {value}; expected {min} to {max}"));
         }
     }
 }
 
 fn pacing(options: &Options, errors: &mut Vec<String>) -> Pacing {
-    for (flag, given) in [
+    for (flag, value) in [
         ("--connections", options.connections),
         ("--max-connections", options.max_connections),
     ] {
-        if let Some(given) = given
-            && !(1..=MAX_CONNECTIONS).contains(&given)
+        if let Some(value) = value
+            && !(1..=MAX_CONNECTIONS).contains(&value)
         {
             errors.push(format!(
-                "{flag} is {given}; expected 1 to {MAX_CONNECTIONS}"
+                "{flag} is {value}; expected 1 to {MAX_CONNECTIONS}"
             ));
         }
     }

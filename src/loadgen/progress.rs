@@ -105,7 +105,7 @@ impl Progress {
 
 /// Writes to stderr and ignores errors. `eprint!` would panic on a closed pipe.
 fn write(text: &str) {
-    let _lost = std::io::stderr().lock().write_all(text.as_bytes());
+    let _ignored = std::io::stderr().lock().write_all(text.as_bytes());
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use hdrhistogram::Histogram;
 use tokio::time::Instant;
 
 use super::connection::{AttemptResult, Cause};
-use super::failures::Tally;
+use super::failures::FailureCounters;
 use super::marks::MarkCounts;
 use super::replies::Replies;
 
@@ -18,7 +18,7 @@ const MAX_LATENCY_US: u64 = 3600 * 1_000_000;
 const DIGITS: u8 = 3;
 
 /// The send lag above which a request counts as late. Ordinary timer and scheduling jitter is smaller.
-pub(super) const LATE: Duration = Duration::from_millis(1);
+pub(super) const LATE_THRESHOLD: Duration = Duration::from_millis(1);
 
 /// The number of distinct RESP errors that are counted by name. The statuses count all of them.
 const MAX_ERROR_NAMES: usize = 32;
@@ -32,7 +32,7 @@ pub(super) struct Record {
     pub(super) failures: BTreeMap<Cause, u64>,
     /// RESP errors by prefix and problem type.
     pub(super) resp_errors: BTreeMap<Box<str>, u64>,
-    pub(super) tally: Tally,
+    pub(super) failure_counters: FailureCounters,
     pub(super) replies: Replies,
     pub(super) marks: MarkCounts,
     pub(super) body_bytes: u64,
@@ -57,7 +57,7 @@ impl Record {
             statuses: BTreeMap::new(),
             failures: BTreeMap::new(),
             resp_errors: BTreeMap::new(),
-            tally: Tally::default(),
+            failure_counters: FailureCounters::default(),
             replies: Replies::default(),
             marks: MarkCounts::default(),
             body_bytes: 0,
@@ -76,7 +76,7 @@ impl Record {
         self.last = self.last.max(Some(outcome.ended));
         if let (Some(due), Some(sent)) = (due, outcome.sent) {
             let lag = sent.saturating_duration_since(due);
-            self.late += u64::from(lag > LATE);
+            self.late += u64::from(lag > LATE_THRESHOLD);
             self.max_lag = self.max_lag.max(lag);
         }
         match &outcome.result {
@@ -122,7 +122,7 @@ impl Record {
         for (name, count) in &other.resp_errors {
             self.count_resp_errors(name, *count);
         }
-        self.tally.add(&other.tally);
+        self.failure_counters.add(&other.failure_counters);
         self.replies.add(&other.replies);
         self.marks.add(&other.marks);
         self.body_bytes += other.body_bytes;
@@ -157,10 +157,10 @@ mod tests {
     use super::super::connection::Reply;
     use super::*;
 
-    fn outcome(sent: Instant, took: Duration, result: Result<u16, Cause>) -> AttemptResult {
+    fn outcome(sent: Instant, elapsed: Duration, result: Result<u16, Cause>) -> AttemptResult {
         AttemptResult {
             sent: Some(sent),
-            ended: sent + took,
+            ended: sent + elapsed,
             result: result.map(|status| Reply {
                 status,
                 body_bytes: 10,
@@ -171,11 +171,15 @@ mod tests {
 
     #[test]
     fn a_latency_counts_from_when_it_was_due() {
-        let (due, lag, took) = (Instant::now(), LATE * 50, Duration::from_millis(2));
+        let (due, lag, elapsed) = (
+            Instant::now(),
+            LATE_THRESHOLD * 50,
+            Duration::from_millis(2),
+        );
         let mut record = Record::new();
-        record.count(&outcome(due + lag, took, Ok(200)), Some(due));
-        record.count(&outcome(due, took, Ok(503)), Some(due));
-        record.count(&outcome(due + lag, took, Err(Cause::Timeout)), Some(due));
+        record.count(&outcome(due + lag, elapsed, Ok(200)), Some(due));
+        record.count(&outcome(due, elapsed, Ok(503)), Some(due));
+        record.count(&outcome(due + lag, elapsed, Err(Cause::Timeout)), Some(due));
         assert_eq!((record.late, record.max_lag), (2, lag));
         let (min, max) = (record.latency.min(), record.latency.max());
         assert!(
@@ -188,7 +192,7 @@ mod tests {
         );
 
         let mut closed = Record::new();
-        closed.count(&outcome(due + lag, took, Ok(200)), None);
+        closed.count(&outcome(due + lag, elapsed, Ok(200)), None);
         assert_eq!((closed.late, closed.latency.len()), (0, 1));
         record.add(&closed);
         assert_eq!((record.completed(), record.body_bytes), (3, 30));

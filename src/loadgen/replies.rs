@@ -126,9 +126,9 @@ mod tests {
             let mut replies = Replies::default();
             replies.count(Some(header.as_bytes()));
             let named = replies.named();
-            let counted = named.iter().filter(|(_, count)| *count == 1);
-            let counted: Vec<_> = counted.map(|(name, _)| *name).collect();
-            assert_eq!(counted, expected, "{header}");
+            let labels = named.iter().filter(|(_, count)| *count == 1);
+            let labels: Vec<_> = labels.map(|(name, _)| *name).collect();
+            assert_eq!(labels, expected, "{header}");
         }
     }
 

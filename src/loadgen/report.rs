@@ -159,7 +159,7 @@ impl Report {
                 Pacing::Open { .. } => "intended_send",
                 Pacing::Closed { .. } => "send",
             },
-            latency_us: (completed > 0).then(|| Latency::of(record)),
+            latency_us: (completed > 0).then(|| Latency::from_record(record)),
             statuses: record.statuses.clone(),
             failures: failures(record),
             replies: record.replies,
@@ -229,19 +229,19 @@ impl Planned {
 }
 
 /// Describes a failed verification; `None` if it passed.
-fn verification_error(found: &Verification) -> Option<String> {
-    if found.is_clean() {
+fn verification_error(result: &Verification) -> Option<String> {
+    if result.is_clean() {
         return None;
     }
-    Some(if found.keys_different > 0 {
+    Some(if result.keys_different > 0 {
         format!(
             "{} of {} keys had a value that differs from the origin",
-            found.keys_different, found.keys_compared
+            result.keys_different, result.keys_compared
         )
-    } else if let Some(failure) = &found.failure {
+    } else if let Some(failure) = &result.failure {
         format!(
             "{} keys could not be compared with the origin: {failure}",
-            found.keys_failed
+            result.keys_failed
         )
     } else {
         "no key was compared with the origin".into()
@@ -256,7 +256,7 @@ pub(super) fn failures(record: &Record) -> BTreeMap<&'static str, u64> {
 }
 
 impl Latency {
-    pub(super) fn of(record: &Record) -> Self {
+    pub(super) fn from_record(record: &Record) -> Self {
         let latency = &record.latency;
         Self {
             min: latency.min(),
@@ -363,11 +363,11 @@ pub(super) mod tests {
             ..sample_report()
         };
         assert_eq!(plain.failure(), None);
-        let cut_short = Report {
+        let truncated = Report {
             timeline_failure: Some("no space".into()),
             ..plain
         };
-        let reason = cut_short.failure().unwrap();
+        let reason = truncated.failure().unwrap();
         assert_eq!(reason, "the timeline file is incomplete: no space");
         let plan = Plan::new(Options {
             connections: Some(1),

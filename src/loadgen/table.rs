@@ -80,7 +80,7 @@ impl Report {
         }
         self.verification
             .as_ref()
-            .map_or(Ok(()), |found| verification(f, found))
+            .map_or(Ok(()), |result| verification(f, result))
     }
 }
 
@@ -195,28 +195,28 @@ fn latencies(f: &mut Formatter<'_>, latency: &Latency) -> fmt::Result {
 }
 
 /// Lists the nonzero counts with their names.
-fn counts<N: Display>(all: impl Iterator<Item = (N, impl std::borrow::Borrow<u64>)>) -> String {
-    let some = all.filter(|(_, count)| *count.borrow() > 0);
-    let words: Vec<_> = some
+fn counts<N: Display>(entries: impl Iterator<Item = (N, impl std::borrow::Borrow<u64>)>) -> String {
+    let nonzero = entries.filter(|(_, count)| *count.borrow() > 0);
+    let parts: Vec<_> = nonzero
         .map(|(name, count)| format!("{name} {}", count.borrow()))
         .collect();
-    if words.is_empty() {
+    if parts.is_empty() {
         "none".into()
     } else {
-        words.join(" · ")
+        parts.join(" · ")
     }
 }
 
-fn verification(f: &mut Formatter<'_>, found: &Verification) -> fmt::Result {
+fn verification(f: &mut Formatter<'_>, result: &Verification) -> fmt::Result {
     line(
         f,
         "verified",
         format_args!(
             "{} keys, {} different; {} changed during the run",
-            found.keys_compared, found.keys_different, found.keys_changed
+            result.keys_compared, result.keys_different, result.keys_changed
         ),
     )?;
-    for difference in &found.differences {
+    for difference in &result.differences {
         let length = |bytes: Option<u64>| match bytes {
             Some(bytes) => format!("{bytes} bytes"),
             None => "no such key".to_owned(),
@@ -232,11 +232,11 @@ fn verification(f: &mut Formatter<'_>, found: &Verification) -> fmt::Result {
             ),
         )?;
     }
-    match &found.failure {
+    match &result.failure {
         Some(failure) => line(
             f,
             "",
-            format_args!("{} keys not compared: {failure}", found.keys_failed),
+            format_args!("{} keys not compared: {failure}", result.keys_failed),
         ),
         None => Ok(()),
     }
@@ -260,7 +260,7 @@ mod tests {
     use std::collections::BTreeMap;
     use std::time::Duration;
 
-    use super::super::failures::{Client, Tally};
+    use super::super::failures::{Client, FailureCounters};
     use super::super::report::tests::sample_report;
     use super::*;
 
@@ -296,13 +296,13 @@ open loop: 1000 requests/s, even; zipf:0.99 over 1000 keys of scores at http://1
 
     #[test]
     fn failure_counts_follow_the_report_only_with_failover() {
-        let mut tally = Tally::default();
-        tally.first_attempts.count(Duration::from_millis(2500));
-        tally.failover.hedges = 2;
+        let mut counters = FailureCounters::default();
+        counters.first_attempts.count(Duration::from_millis(2500));
+        counters.failover.hedges = 2;
         let text = |client| {
             let outcome = Outcome {
                 report: sample_report(),
-                failures: tally.report(client, 7000),
+                failures: counters.report(client, 7000),
                 start_unix_ms: 7000,
                 replica_reads: 0,
                 marks: MarkCounts::default(),
@@ -323,8 +323,8 @@ open loop: 1000 requests/s, even; zipf:0.99 over 1000 keys of scores at http://1
 
     #[test]
     fn amounts_are_shown_in_units_that_people_read() {
-        for (us, shown) in [(999, "999 µs"), (1500, "1.50 ms"), (12_000_000, "12.0 s")] {
-            assert_eq!(Micros(us).to_string(), shown);
+        for (us, expected) in [(999, "999 µs"), (1500, "1.50 ms"), (12_000_000, "12.0 s")] {
+            assert_eq!(Micros(us).to_string(), expected);
         }
     }
 }

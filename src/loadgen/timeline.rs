@@ -143,8 +143,8 @@ impl Timeline {
         let start_unix_ms = unix_ms(self.start);
         let line = Line {
             second,
-            failures: record.tally.report(self.client, start_unix_ms),
-            failed_starts_unix_ms: record.tally.final_starts_unix_ms(start_unix_ms),
+            failures: record.failure_counters.report(self.client, start_unix_ms),
+            failed_starts_unix_ms: record.failure_counters.final_starts_unix_ms(start_unix_ms),
             replica_reads: record.marks.get("replica"),
             marks: record.marks.clone(),
         };
@@ -179,7 +179,7 @@ impl Second {
             failures: failures(record),
             replies: record.replies,
             hit_ratio: record.replies.hit_ratio(),
-            latency_us: (completed > 0).then(|| Latency::of(record)),
+            latency_us: (completed > 0).then(|| Latency::from_record(record)),
             latency_counts: counts
                 .map(|step| (step.value_iterated_to(), step.count_at_value()))
                 .collect(),
@@ -216,10 +216,10 @@ mod tests {
         let second = Second::new(Some(7), UNIX_EPOCH + Duration::from_millis(1234), &record);
         assert_eq!((second.second, second.ended_unix_ms), (Some(7), 1234));
         assert_eq!((second.requests, second.hit_ratio), (4, Some(0.75)));
-        let [(low, three), (high, one)] = second.latency_counts[..] else {
+        let [(low, low_count), (high, high_count)] = second.latency_counts[..] else {
             panic!("two latencies: {second:?}");
         };
-        assert_eq!((three, one, low), (3, 1, 100));
+        assert_eq!((low_count, high_count, low), (3, 1, 100));
         assert!(high.abs_diff(5_000) <= 5, "{high}");
     }
 

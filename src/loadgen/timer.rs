@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::pace::Due;
+use super::pace::ScheduledRequest;
 use crate::shutdown::Shutdown;
 
 /// Linux's default timer slack, by which it delays wakeups to coalesce them.
@@ -22,51 +22,51 @@ const MAX_PARK: Duration = Duration::from_millis(100);
 /// Shorter waits yield instead of parking.
 const MIN_PARK: Duration = Duration::from_micros(5);
 
-/// Notifies `wakeup` whenever one or more of `times`, relative to `start`, become due. Blocks until the last is due or
+/// Notifies `wakeup` whenever a request of `schedule` becomes due, relative to `start`. Blocks until the last is due or
 /// shutdown begins.
 pub(super) fn notify_when_due(
-    times: impl Iterator<Item = Due>,
+    schedule: impl Iterator<Item = ScheduledRequest>,
     start: Instant,
     wakeup: &Arc<Notify>,
     shutdown: &Shutdown,
 ) {
-    let mut times = times.peekable();
-    while let Some(due) = times.peek() {
+    let mut schedule = schedule.peekable();
+    while let Some(due) = schedule.peek() {
         if shutdown.has_begun() {
             return;
         }
-        let left = (start + due.at).saturating_duration_since(Instant::now());
-        if left > MIN_PARK {
-            let park = left.saturating_sub(TIMER_SLACK).max(MIN_PARK);
+        let remaining = (start + due.at).saturating_duration_since(Instant::now());
+        if remaining > MIN_PARK {
+            let park = remaining.saturating_sub(TIMER_SLACK).max(MIN_PARK);
             std::thread::park_timeout(park.min(MAX_PARK));
             continue;
         }
-        if !left.is_zero() {
+        if !remaining.is_zero() {
             std::thread::yield_now();
             continue;
         }
         let now = start.elapsed();
-        while times.next_if(|due| due.at <= now).is_some() {}
+        while schedule.next_if(|due| due.at <= now).is_some() {}
         wakeup.notify_one();
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::pace::Pace;
+    use super::super::pace::Schedule;
     use super::super::plan::Arrivals;
     use super::*;
 
     #[tokio::test]
     async fn every_due_time_is_rung_for_and_none_early() {
-        let pace = Pace::new(1000.0, Arrivals::Even, Duration::from_millis(50), 1);
+        let full_schedule = Schedule::new(1000.0, Arrivals::Even, Duration::from_millis(50), 1);
         let (wakeup, start) = (Arc::new(Notify::new()), Instant::now());
         let notifier = Arc::clone(&wakeup);
-        let times = pace.clone();
+        let schedule = full_schedule.clone();
         let timer = tokio::task::spawn_blocking(move || {
-            notify_when_due(times, start, &notifier, &Shutdown::new())
+            notify_when_due(schedule, start, &notifier, &Shutdown::new())
         });
-        let last = pace.last().unwrap();
+        let last = full_schedule.last().unwrap();
         while start.elapsed() < last.at {
             wakeup.notified().await;
         }
@@ -76,9 +76,14 @@ mod tests {
 
     #[tokio::test]
     async fn a_shutdown_ends_it() {
-        let pace = Pace::new(0.001, Arrivals::Poisson, Duration::from_hours(1), 1);
+        let full_schedule = Schedule::new(0.001, Arrivals::Poisson, Duration::from_hours(1), 1);
         let shutdown = Shutdown::new();
         shutdown.begin();
-        notify_when_due(pace, Instant::now(), &Arc::new(Notify::new()), &shutdown);
+        notify_when_due(
+            full_schedule,
+            Instant::now(),
+            &Arc::new(Notify::new()),
+            &shutdown,
+        );
     }
 }

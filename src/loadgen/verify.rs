@@ -9,7 +9,7 @@ use serde::Serialize;
 use tokio::time::timeout;
 
 use super::keys::Keys;
-use super::ledger::{Digest, Ledger};
+use super::ledger::{Digest, ResponseDigests};
 use crate::cache::{LoadError, LoadErrorKind};
 use crate::origin::{Backend, Row, load_rows};
 use crate::topology::model::group::CacheGroup;
@@ -76,13 +76,13 @@ impl Verification {
         self.keys_compared > 0 && self.keys_different == 0 && self.keys_failed == 0
     }
 
-    fn compare(&mut self, key: &Bytes, seen: Digest, row: Row) {
+    fn compare(&mut self, key: &Bytes, served: Digest, row: Row) {
         let value = match row {
             Ok(value) => value,
             Err(error) => return self.fail(1, &error),
         };
         self.keys_compared += 1;
-        if Digest::of(value.as_deref()) == seen {
+        if Digest::from_body(value.as_deref()) == served {
             return;
         }
         self.keys_different += 1;
@@ -90,7 +90,7 @@ impl Verification {
             let key = String::from_utf8_lossy(key);
             self.differences.push(Difference {
                 key: key.chars().take(MAX_KEY_CHARS).collect(),
-                served_bytes: match seen {
+                served_bytes: match served {
                     Digest::Absent => None,
                     Digest::Body { length, .. } => Some(length.into()),
                 },
@@ -105,15 +105,19 @@ impl Verification {
     }
 }
 
-/// Loads each key recorded in `ledger` from the origin and compares it. Keys that were never read are skipped.
-pub(super) async fn verify(truth: &GroundTruth, ledger: &Ledger, keys: &Keys) -> Verification {
-    let mut found = Verification {
-        keys_changed: ledger.changed(),
+/// Loads each key recorded in `digests` from the origin and compares it. Keys that were never read are skipped.
+pub(super) async fn verify(
+    truth: &GroundTruth,
+    digests: &ResponseDigests,
+    keys: &Keys,
+) -> Verification {
+    let mut result = Verification {
+        keys_changed: digests.changed(),
         ..Verification::default()
     };
-    let mut seen = ledger.seen();
+    let mut recorded = digests.iter();
     let batches = std::iter::from_fn(|| {
-        let batch: Vec<_> = seen.by_ref().take(BATCH_KEYS).collect();
+        let batch: Vec<_> = recorded.by_ref().take(BATCH_KEYS).collect();
         (!batch.is_empty()).then_some(batch)
     });
     let calls = batches.map(async |batch| {
@@ -126,22 +130,22 @@ pub(super) async fn verify(truth: &GroundTruth, ledger: &Ledger, keys: &Keys) ->
     while let Some((batch, names, rows)) = calls.next().await {
         match rows {
             Ok(rows) => {
-                for ((name, (_, seen)), row) in names.iter().zip(batch).zip(rows) {
-                    found.compare(name, seen, row);
+                for ((name, (_, served)), row) in names.iter().zip(batch).zip(rows) {
+                    result.compare(name, served, row);
                 }
             }
             Err(error) => {
-                found.fail(names.len() as u64, &error);
+                result.fail(names.len() as u64, &error);
                 failed_calls += 1;
             }
         }
         if failed_calls == MAX_FAILED_CALLS {
-            let attempted = found.keys_compared + found.keys_failed;
-            found.keys_failed += ledger.seen().count() as u64 - attempted;
+            let attempted = result.keys_compared + result.keys_failed;
+            result.keys_failed += digests.iter().count() as u64 - attempted;
             break;
         }
     }
-    found
+    result
 }
 
 async fn load(truth: &GroundTruth, names: &[Bytes]) -> Result<Vec<Row>, LoadError> {
@@ -189,14 +193,14 @@ mod tests {
         Keys::new(&Plan::new(options).unwrap())
     }
 
-    fn record(ledger: &Ledger, index: u64, body: Option<&[u8]>) {
+    fn record(digests: &ResponseDigests, index: u64, body: Option<&[u8]>) {
         let reply = Reply {
             status: if body.is_some() { 200 } else { 404 },
             body_bytes: body.map_or(0, |body| body.len() as u64),
             body_hash: body.map_or(0, xxhash_rust::xxh3::xxh3_64),
             ..Reply::default()
         };
-        ledger.record(index, &reply);
+        digests.record(index, &reply);
     }
 
     #[tokio::test]
@@ -206,22 +210,22 @@ mod tests {
             .map(|index| format!("k{index},v{index}\n"))
             .collect();
         let truth = truth(&format!("k,v\n{rows}"), Faults::default());
-        let (keys, ledger) = (keys(count + 2), Ledger::new(count + 2));
+        let (keys, digests) = (keys(count + 2), ResponseDigests::new(count + 2));
         for index in 2..=count {
-            record(&ledger, index, Some(format!("v{index}").as_bytes()));
+            record(&digests, index, Some(format!("v{index}").as_bytes()));
         }
-        record(&ledger, count + 1, None);
-        let found = verify(&truth, &ledger, &keys).await;
-        assert!(found.is_clean(), "{found:?}");
-        assert_eq!(found.keys_compared, count);
+        record(&digests, count + 1, None);
+        let result = verify(&truth, &digests, &keys).await;
+        assert!(result.is_clean(), "{result:?}");
+        assert_eq!(result.keys_compared, count);
 
-        record(&ledger, 700, Some(b"else"));
-        record(&ledger, 701, None);
-        record(&ledger, count + 1, Some(b""));
-        let found = verify(&truth, &ledger, &keys).await;
-        assert!(!found.is_clean());
-        assert_eq!((found.keys_different, found.keys_changed), (3, 3));
-        let differences = found.differences.iter();
+        record(&digests, 700, Some(b"else"));
+        record(&digests, 701, None);
+        record(&digests, count + 1, Some(b""));
+        let result = verify(&truth, &digests, &keys).await;
+        assert!(!result.is_clean());
+        assert_eq!((result.keys_different, result.keys_changed), (3, 3));
+        let differences = result.differences.iter();
         let lengths: Vec<_> = differences
             .map(|d| (d.key.as_str(), d.served_bytes, d.origin_bytes))
             .collect();
@@ -240,11 +244,11 @@ mod tests {
             failure_ratio: 1.0,
             ..Faults::default()
         };
-        let (keys, ledger) = (keys(2), Ledger::new(2));
-        record(&ledger, 1, Some(b"v"));
-        let found = verify(&truth("k,v\nk1,v\n", faults), &ledger, &keys).await;
-        assert_eq!((found.keys_compared, found.keys_failed), (0, 1));
-        assert!(found.failure.is_some() && !found.is_clean());
+        let (keys, digests) = (keys(2), ResponseDigests::new(2));
+        record(&digests, 1, Some(b"v"));
+        let result = verify(&truth("k,v\nk1,v\n", faults), &digests, &keys).await;
+        assert_eq!((result.keys_compared, result.keys_failed), (0, 1));
+        assert!(result.failure.is_some() && !result.is_clean());
         assert!(!Verification::default().is_clean(), "nothing was compared");
     }
 
@@ -255,18 +259,18 @@ mod tests {
             ..Faults::default()
         };
         let count = 40 * BATCH_KEYS as u64;
-        let (keys, ledger) = (keys(count), Ledger::new(count));
+        let (keys, digests) = (keys(count), ResponseDigests::new(count));
         for index in 1..=count {
-            record(&ledger, index, Some(b"v"));
+            record(&digests, index, Some(b"v"));
         }
-        let began = tokio::time::Instant::now();
-        let found = verify(&truth("k,v\nk1,v\n", faults), &ledger, &keys).await;
-        assert_eq!(found.keys_failed, count, "{found:?}");
+        let started_at = tokio::time::Instant::now();
+        let result = verify(&truth("k,v\nk1,v\n", faults), &digests, &keys).await;
+        assert_eq!(result.keys_failed, count, "{result:?}");
         let rounds = u32::try_from(MAX_FAILED_CALLS).unwrap();
         assert!(
-            began.elapsed() <= CALL_TIMEOUT * rounds,
+            started_at.elapsed() <= CALL_TIMEOUT * rounds,
             "{:?}",
-            began.elapsed()
+            started_at.elapsed()
         );
     }
 }

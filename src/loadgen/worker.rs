@@ -10,7 +10,7 @@ use tokio::time::sleep_until;
 
 use super::failures::Client;
 use super::plan::Pacing;
-use super::worker_state::{Work, WorkerState};
+use super::worker_state::{WorkerContext, WorkerState};
 use super::{closed, failover, open};
 
 /// The interval between snapshots of a worker's statistics.
@@ -20,36 +20,36 @@ pub(super) const SNAPSHOT_INTERVAL: Duration = Duration::from_secs(1);
 ///
 /// # Errors
 /// The runtime cannot be created.
-pub(super) fn run(work: Work) -> std::io::Result<()> {
+pub(super) fn run(context: WorkerContext) -> std::io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
     LocalSet::new().block_on(&runtime, async move {
-        let share = Rc::new(WorkerState::new(work));
-        let mut requests = std::pin::pin!(requests(&share));
+        let worker = Rc::new(WorkerState::new(context));
+        let mut requests = std::pin::pin!(requests(&worker));
         for second in 1.. {
-            let due = share.work.start + SNAPSHOT_INTERVAL * second;
+            let due = worker.context.start + SNAPSHOT_INTERVAL * second;
             tokio::select! {
                 () = requests.as_mut() => break,
-                () = sleep_until(due) => share.snapshot(Some(second.into())).await,
+                () = sleep_until(due) => worker.snapshot(Some(second.into())).await,
             }
         }
-        share.snapshot(None).await;
+        worker.snapshot(None).await;
     });
     Ok(())
 }
 
-async fn requests(share: &Rc<WorkerState>) {
-    sleep_until(share.work.start).await;
-    if share.work.client == Client::Failover {
-        return failover::run(share).await;
+async fn requests(worker: &Rc<WorkerState>) {
+    sleep_until(worker.context.start).await;
+    if worker.context.client == Client::Failover {
+        return failover::run(worker).await;
     }
-    match share.work.plan.pacing {
+    match worker.context.plan.pacing {
         Pacing::Open {
             rate_per_second,
             arrivals,
             max_connections,
-        } => open::run(share, rate_per_second, arrivals, max_connections).await,
-        Pacing::Closed { connections } => closed::run(share, connections).await,
+        } => open::run(worker, rate_per_second, arrivals, max_connections).await,
+        Pacing::Closed { connections } => closed::run(worker, connections).await,
     }
 }

@@ -13,8 +13,8 @@ use tokio::time::{Instant, sleep};
 use super::connection::{AttemptResult, Route};
 use super::failures::Client;
 use super::keys::Keys;
-use super::ledger::Ledger;
-use super::pace::Due;
+use super::ledger::ResponseDigests;
+use super::pace::ScheduledRequest;
 use super::plan::Plan;
 use super::record::Record;
 use super::workload::{Request, Workload};
@@ -25,14 +25,14 @@ const INTERRUPT_GRACE: Duration = Duration::from_secs(1);
 
 /// The inputs of a worker.
 #[derive(Clone, Debug)]
-pub(super) struct Work {
+pub(super) struct WorkerContext {
     pub(super) plan: Arc<Plan>,
     pub(super) client: Client,
     pub(super) workload: Workload,
     pub(super) keys: Arc<Keys>,
     /// One route per target address.
     pub(super) routes: Arc<[Route]>,
-    pub(super) ledger: Option<Arc<Ledger>>,
+    pub(super) digests: Option<Arc<ResponseDigests>>,
     pub(super) start: Instant,
     pub(super) shutdown: Shutdown,
     pub(super) snapshots: mpsc::Sender<Snapshot>,
@@ -43,7 +43,7 @@ pub(super) struct Work {
     pub(super) wakeup: Arc<Notify>,
 }
 
-impl Work {
+impl WorkerContext {
     /// The request with this number in a stream.
     pub(super) fn request(&self, stream: u64, number: u64) -> Request {
         self.workload.request(&self.keys, stream, number)
@@ -61,32 +61,32 @@ pub(super) struct Snapshot {
 /// The state shared by the tasks of one worker.
 #[derive(Debug)]
 pub(super) struct WorkerState {
-    pub(super) work: Work,
+    pub(super) context: WorkerContext,
     record: RefCell<Record>,
     in_flight: Cell<u64>,
 }
 
 impl WorkerState {
-    pub(super) fn new(work: Work) -> Self {
+    pub(super) fn new(context: WorkerContext) -> Self {
         Self {
-            work,
+            context,
             record: RefCell::new(Record::new()),
             in_flight: Cell::new(0),
         }
     }
 
-    /// Updates the statistics. `change` must not reenter this method.
-    pub(super) fn record(&self, change: impl FnOnce(&mut Record)) {
-        change(&mut self.record.borrow_mut());
+    /// Updates the statistics. `update` must not reenter this method.
+    pub(super) fn record(&self, update: impl FnOnce(&mut Record)) {
+        update(&mut self.record.borrow_mut());
     }
 
-    /// Counts a request as in flight until [`WorkerState::ended`]. Cancelled requests stay counted.
-    pub(super) fn began(&self) {
+    /// Counts a request as in flight until [`WorkerState::finish_request`]. Cancelled requests stay counted.
+    pub(super) fn start_request(&self) {
         self.in_flight.set(self.in_flight.get() + 1);
     }
 
     /// Records a completed request. `at` is its scheduled time if `is_paced` (open loop), and otherwise its start.
-    pub(super) fn ended(
+    pub(super) fn finish_request(
         &self,
         outcome: &AttemptResult,
         request: &Request,
@@ -94,27 +94,27 @@ impl WorkerState {
         is_paced: bool,
     ) {
         self.in_flight.set(self.in_flight.get() - 1);
-        if let (Some(ledger), Ok(reply)) = (&self.work.ledger, &outcome.result) {
-            ledger.record_request(request, reply);
+        if let (Some(digests), Ok(reply)) = (&self.context.digests, &outcome.result) {
+            digests.record_request(request, reply);
         }
         self.record(|record| {
-            if at < self.work.plan.warmup {
+            if at < self.context.plan.warmup {
                 record.warmup += 1;
             } else {
-                record.count(outcome, is_paced.then(|| self.work.start + at));
+                record.count(outcome, is_paced.then(|| self.context.start + at));
                 if outcome.is_failure() {
-                    record.tally.count_final(at);
+                    record.failure_counters.count_final(at);
                 }
             }
         });
     }
 
     /// Counts requests that were due but never sent.
-    pub(super) fn unsent(&self, overdue: impl Iterator<Item = Due>) {
+    pub(super) fn record_unsent(&self, overdue: impl Iterator<Item = ScheduledRequest>) {
         self.record(|record| {
             for due in overdue {
                 record.unsent += 1;
-                record.tally.count_final(due.at);
+                record.failure_counters.count_final(due.at);
             }
         });
     }
@@ -122,7 +122,7 @@ impl WorkerState {
     /// Waits for the request tasks. After an interrupt, aborts them once [`INTERRUPT_GRACE`] has elapsed.
     pub(super) async fn finish(&self, mut tasks: JoinSet<()>) {
         let interrupted = async {
-            self.work.shutdown.begun().await;
+            self.context.shutdown.begun().await;
             sleep(INTERRUPT_GRACE).await;
         };
         let ended = async { while tasks.join_next().await.is_some() {} };
@@ -137,6 +137,10 @@ impl WorkerState {
     pub(super) async fn snapshot(&self, second: Option<u64>) {
         let record = self.record.replace(Record::new());
         // Sending fails only if the process is exiting, when the results are no longer needed.
-        let _sent = self.work.snapshots.send(Snapshot { second, record }).await;
+        let _sent = self
+            .context
+            .snapshots
+            .send(Snapshot { second, record })
+            .await;
     }
 }

@@ -170,10 +170,11 @@ mod tests {
         let requests: Vec<_> = (0..20_000)
             .map(|number| workload.request(&keys, 0, number))
             .collect();
-        let count = |request: Request| requests.iter().filter(|it| **it == request).count() as f64;
+        let count =
+            |request: Request| requests.iter().filter(|other| **other == request).count() as f64;
         let deletes = requests
             .iter()
-            .filter(|it| matches!(it, Request::Delete(_)));
+            .filter(|other| matches!(other, Request::Delete(_)));
         assert!(deletes.count().abs_diff(5000) < 250);
         let ratio = count(Request::Read(hottest)) / count(Request::Delete(hottest));
         assert!((2.5..3.5).contains(&ratio), "{ratio}");

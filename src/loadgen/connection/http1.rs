@@ -83,7 +83,7 @@ impl Transport {
         request
             .headers_mut()
             .insert(header::HOST, self.host.clone());
-        exchange.route.visitor.sign(request.headers_mut());
+        exchange.route.credentials.sign(request.headers_mut());
         request
     }
 
@@ -104,7 +104,7 @@ impl Transport {
                 }
             };
             let sent = *exchange.sent.insert(Instant::now());
-            match link.round_trip(request, exchange.route.hashes).await {
+            match link.round_trip(request, exchange.route.hash_bodies).await {
                 Ok(reply) => {
                     if link.connection.is_none() {
                         self.link = None;
@@ -151,7 +151,11 @@ impl Link {
         })
     }
 
-    async fn round_trip(&mut self, request: HttpRequest, hashes: bool) -> Result<Reply, SendError> {
+    async fn round_trip(
+        &mut self,
+        request: HttpRequest,
+        hash_bodies: bool,
+    ) -> Result<Reply, SendError> {
         let sender = &mut self.sender;
         let exchange = async move {
             if sender.ready().await.is_err() {
@@ -162,7 +166,7 @@ impl Link {
                 Some(request) => SendError::Unsent(Box::new(request)),
                 None => SendError::Failed(cause(error.error())),
             })?;
-            read(response, hashes)
+            read(response, hash_bodies)
                 .await
                 .map_err(|error| SendError::Failed(cause(&error)))
         };
@@ -181,9 +185,9 @@ impl Link {
     }
 }
 
-async fn read(response: Response<Incoming>, hashes: bool) -> hyper::Result<Reply> {
+async fn read(response: Response<Incoming>, hash_bodies: bool) -> hyper::Result<Reply> {
     let (mut head, mut body) = response.into_parts();
-    let mut hash = hashes.then(Xxh3Default::new);
+    let mut hash = hash_bodies.then(Xxh3Default::new);
     let mut body_bytes = 0;
     while let Some(frame) = body.frame().await {
         let Ok(data) = frame?.into_data() else {
@@ -226,7 +230,7 @@ mod tests {
     use crate::security::Visitor;
 
     /// Serves one request per connection and then closes it.
-    async fn one_request_each(listener: TcpListener, reply: &'static [u8]) {
+    async fn serve_one_request_per_connection(listener: TcpListener, reply: &'static [u8]) {
         loop {
             let mut stream = BufReader::new(listener.accept().await.unwrap().0);
             let mut line = String::new();
@@ -241,16 +245,16 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let route = Route {
             address: listener.local_addr().unwrap(),
-            visitor: Visitor::default(),
+            credentials: Visitor::default(),
             tls_name: None,
             protocol: Protocol::Http {
                 host: HeaderValue::from_static("test"),
                 path_start: "/v1/g/".into(),
             },
             timeout: Duration::from_secs(30),
-            hashes: true,
+            hash_bodies: true,
         };
-        tokio::spawn(one_request_each(listener, reply));
+        tokio::spawn(serve_one_request_per_connection(listener, reply));
         (
             Connection::new(route),
             Keys::new(&Plan::new(options()).unwrap()),
@@ -264,8 +268,8 @@ mod tests {
         for connects in 1..=3 {
             let outcome = connection.get(&keys, 1).await;
             let reply = outcome.result.unwrap();
-            let seen = (reply.status, reply.body_bytes, reply.body_hash);
-            assert_eq!(seen, (200, 3, xxhash_rust::xxh3::xxh3_64(b"630")));
+            let actual = (reply.status, reply.body_bytes, reply.body_hash);
+            assert_eq!(actual, (200, 3, xxhash_rust::xxh3::xxh3_64(b"630")));
             assert_eq!(connection.connects, connects);
             // The server is sequential, so after this round trip the first connection's close has arrived.
             let mut other = TcpStream::connect(connection.route.address).await.unwrap();

@@ -88,13 +88,13 @@ pub(super) enum Protocol {
 pub(super) struct Route {
     pub(super) address: SocketAddr,
     /// The client's token and TLS configuration.
-    pub(super) visitor: Visitor,
+    pub(super) credentials: Visitor,
     /// The name to verify in the frontend's certificate; `None` without TLS.
     pub(super) tls_name: Option<String>,
     pub(super) protocol: Protocol,
     pub(super) timeout: Duration,
     /// Whether bodies are hashed.
-    pub(super) hashes: bool,
+    pub(super) hash_bodies: bool,
 }
 
 impl Route {
@@ -105,7 +105,7 @@ impl Route {
             .map_err(|_| Cause::Connect)?;
         let (name, is_tls) = (self.tls_name.as_deref(), self.tls_name.is_some());
         let handshake = self
-            .visitor
+            .credentials
             .connect(stream, name.unwrap_or_default(), is_tls);
         // Boxed, because the state of a TLS handshake would be part of every request's future.
         Box::pin(handshake).await.map_err(|_| Cause::Connect)

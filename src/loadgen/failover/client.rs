@@ -19,7 +19,7 @@ use crate::loadgen::workload::Request;
 /// The failover client of one worker.
 #[derive(Debug)]
 pub(super) struct FailoverClient {
-    pub(super) share: Rc<WorkerState>,
+    pub(super) worker: Rc<WorkerState>,
     policy: RefCell<Policy>,
     /// Idle connections by address, the most recently used last.
     idle: RefCell<Vec<Vec<Connection>>>,
@@ -41,21 +41,21 @@ struct OpenAttempt<'a> {
 }
 
 /// A connection in use, whose connects are counted even if its attempt is cancelled.
-struct Lease<'a> {
+struct ConnectionGuard<'a> {
     connection: Option<Connection>,
-    share: &'a WorkerState,
+    worker: &'a WorkerState,
 }
 
-impl Lease<'_> {
+impl ConnectionGuard<'_> {
     fn release(&mut self) -> Option<Connection> {
         let mut connection = self.connection.take()?;
         let connects = std::mem::take(&mut connection.connects);
-        self.share.record(|record| record.connects += connects);
+        self.worker.record(|record| record.connects += connects);
         Some(connection)
     }
 }
 
-impl Drop for Lease<'_> {
+impl Drop for ConnectionGuard<'_> {
     fn drop(&mut self) {
         self.release();
     }
@@ -63,21 +63,21 @@ impl Drop for Lease<'_> {
 
 impl FailoverClient {
     /// Creates a client for at most `concurrency` requests at a time.
-    pub(super) fn new(share: Rc<WorkerState>, concurrency: usize) -> Self {
-        let routes = &share.work.routes;
+    pub(super) fn new(worker: Rc<WorkerState>, concurrency: usize) -> Self {
+        let routes = &worker.context.routes;
         Self {
             policy: RefCell::new(Policy::new(routes.len())),
             idle: RefCell::new(routes.iter().map(|_| Vec::new()).collect()),
             max_idle_per_address: concurrency,
-            share,
+            worker,
         }
     }
 
     /// Sends a request, within the plan's timeout. Attempts that are still open at the end are closed.
     pub(super) async fn send(&self, operation: &Request) -> Completion {
-        let work = &self.share.work;
+        let context = &self.worker.context;
         let sent = Instant::now();
-        let deadline = self.now() + work.plan.timeout;
+        let deadline = self.now() + context.plan.timeout;
         let mut request = self.policy.borrow_mut().begin(deadline);
         let mut open: Vec<OpenAttempt<'_>> = Vec::new();
         let mut counts = FailoverCounts::default();
@@ -94,11 +94,11 @@ impl FailoverClient {
                     });
                     continue;
                 }
-                Step::Wait(until) => work.start + until,
+                Step::Wait(until) => context.start + until,
                 Step::GiveUp => break (last_failure, None),
                 Step::TimeOut => break (Err(Cause::Timeout), None),
             };
-            let Ok((number, outcome)) = timeout_at(until, first_to_end(&mut open)).await else {
+            let Ok((number, outcome)) = timeout_at(until, next_completed(&mut open)).await else {
                 continue;
             };
             let mut policy = self.policy.borrow_mut();
@@ -123,31 +123,31 @@ impl FailoverClient {
     }
 
     fn now(&self) -> Duration {
-        self.share.work.start.elapsed()
+        self.worker.context.start.elapsed()
     }
 
     async fn attempt(&self, start: Start, request: &Request) -> AttemptResult {
-        let work = &self.share.work;
+        let context = &self.worker.context;
         if start.is_probe {
             self.idle.borrow_mut()[start.address].clear();
         }
-        let mut lease = Lease {
+        let mut guard = ConnectionGuard {
             connection: self.idle.borrow_mut()[start.address].pop(),
-            share: &self.share,
+            worker: &self.worker,
         };
-        let connect = || Connection::new(work.routes[start.address].clone());
-        let connection = lease.connection.get_or_insert_with(connect);
-        let outcome = connection.send(&work.keys, request).await;
+        let connect = || Connection::new(context.routes[start.address].clone());
+        let connection = guard.connection.get_or_insert_with(connect);
+        let outcome = connection.send(&context.keys, request).await;
         let idle = &mut self.idle.borrow_mut()[start.address];
         if outcome.result.is_ok() && idle.len() < self.max_idle_per_address {
-            idle.extend(lease.release());
+            idle.extend(guard.release());
         }
         outcome
     }
 }
 
 /// Waits for an attempt to end and removes it; the oldest wins a tie. Never ends if none is open. Cancel-safe.
-async fn first_to_end(open: &mut Vec<OpenAttempt<'_>>) -> (usize, AttemptResult) {
+async fn next_completed(open: &mut Vec<OpenAttempt<'_>>) -> (usize, AttemptResult) {
     poll_fn(|context| {
         for position in 0..open.len() {
             if let Poll::Ready(outcome) = open[position].response.poll_unpin(context) {

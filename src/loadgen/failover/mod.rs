@@ -15,76 +15,92 @@ use tokio::time::{sleep, sleep_until};
 
 use super::closed::RECONNECT_PAUSE;
 use super::connection::Cause;
-use super::open::{DRAIN, STREAM, share_of};
-use super::pace::{Due, Pace};
+use super::open::{DRAIN_TIMEOUT, STREAM, split_evenly};
+use super::pace::{Schedule, ScheduledRequest};
 use super::plan::Pacing;
 use super::worker_state::WorkerState;
 use super::workload::Request;
 use client::{Completion, FailoverClient};
 
 /// Runs this worker's share of the requests until the end of the plan or an interrupt.
-pub(super) async fn run(share: &Rc<WorkerState>) {
-    let work = &share.work;
-    match work.plan.pacing {
+pub(super) async fn run(worker: &Rc<WorkerState>) {
+    let context = &worker.context;
+    match context.plan.pacing {
         Pacing::Open {
             rate_per_second,
             arrivals,
             max_connections,
         } => {
-            let pace = Pace::new(rate_per_second, arrivals, work.plan.end(), work.plan.seed);
-            let limit = share_of(max_connections, work.number, work.workers);
-            open_loop(share, pace.share(work.number, work.workers), limit).await;
+            let schedule = Schedule::new(
+                rate_per_second,
+                arrivals,
+                context.plan.end(),
+                context.plan.seed,
+            );
+            let limit = split_evenly(max_connections, context.number, context.workers);
+            open_loop(
+                worker,
+                schedule.for_worker(context.number, context.workers),
+                limit,
+            )
+            .await;
         }
         Pacing::Closed { connections } => {
-            let callers = (work.number..connections).step_by(work.workers);
-            let client = Rc::new(FailoverClient::new(Rc::clone(share), callers.len()));
+            let callers = (context.number..connections).step_by(context.workers);
+            let client = Rc::new(FailoverClient::new(Rc::clone(worker), callers.len()));
             let mut tasks = JoinSet::new();
             for caller in callers {
                 tasks.spawn_local(closed_loop(Rc::clone(&client), caller as u64));
             }
-            share.finish(tasks).await;
+            worker.finish(tasks).await;
         }
     }
 }
 
-async fn open_loop(share: &Rc<WorkerState>, times: impl Iterator<Item = Due>, limit: usize) {
-    let work = &share.work;
-    let client = Rc::new(FailoverClient::new(Rc::clone(share), limit));
-    let mut times = times.peekable();
+async fn open_loop(
+    worker: &Rc<WorkerState>,
+    schedule: impl Iterator<Item = ScheduledRequest>,
+    limit: usize,
+) {
+    let context = &worker.context;
+    let client = Rc::new(FailoverClient::new(Rc::clone(worker), limit));
+    let mut schedule = schedule.peekable();
     let mut tasks = JoinSet::new();
-    let mut drained = std::pin::pin!(sleep_until(work.start + work.plan.end() + DRAIN));
-    let ended = loop {
-        let now = work.start.elapsed();
+    let mut drain_deadline = std::pin::pin!(sleep_until(
+        context.start + context.plan.end() + DRAIN_TIMEOUT
+    ));
+    let ended_at = loop {
+        let now = context.start.elapsed();
         while tasks.len() < limit
-            && let Some(due) = times.next_if(|due| due.at <= now)
+            && let Some(due) = schedule.next_if(|due| due.at <= now)
         {
-            let (client, request) = (Rc::clone(&client), work.request(STREAM, due.number));
+            let (client, request) = (Rc::clone(&client), context.request(STREAM, due.number));
             tasks.spawn_local(async move {
                 send(&client, &request, due.at).await;
             });
         }
-        if times.peek().is_none() || work.shutdown.has_begun() {
+        if schedule.peek().is_none() || context.shutdown.has_begun() {
             break now;
         }
         tokio::select! {
-            () = work.wakeup.notified() => {}
+            () = context.wakeup.notified() => {}
             Some(_) = tasks.join_next() => {}
-            () = &mut drained => break work.start.elapsed(),
-            () = work.shutdown.begun() => {}
+            () = &mut drain_deadline => break context.start.elapsed(),
+            () = context.shutdown.begun() => {}
         }
     };
-    share.finish(tasks).await;
-    share.unsent(times.take_while(|due| due.at <= ended));
+    worker.finish(tasks).await;
+    worker.record_unsent(schedule.take_while(|due| due.at <= ended_at));
 }
 
 async fn closed_loop(client: Rc<FailoverClient>, caller: u64) {
-    let work = &client.share.work;
+    let context = &client.worker.context;
     for number in 0.. {
-        let at = work.start.elapsed();
-        if at >= work.plan.end() || work.shutdown.has_begun() {
+        let at = context.start.elapsed();
+        if at >= context.plan.end() || context.shutdown.has_begun() {
             return;
         }
-        if send(&client, &work.request(caller, number), at).await == Some(Cause::Connect) {
+        if send(&client, &context.request(caller, number), at).await == Some(Cause::Connect) {
             sleep(RECONNECT_PAUSE).await;
         }
     }
@@ -92,22 +108,22 @@ async fn closed_loop(client: Rc<FailoverClient>, caller: u64) {
 
 /// Sends and records a request with the start or due time `at`. Returns the cause if it got no response.
 async fn send(client: &FailoverClient, request: &Request, at: Duration) -> Option<Cause> {
-    let share = &client.share;
-    let plan = &share.work.plan;
-    share.began();
+    let worker = &client.worker;
+    let plan = &worker.context.plan;
+    worker.start_request();
     let Completion {
         outcome,
         is_first_attempt,
         counts,
     } = client.send(request).await;
     let is_paced = matches!(plan.pacing, Pacing::Open { .. });
-    share.ended(&outcome, request, at, is_paced);
+    worker.finish_request(&outcome, request, at, is_paced);
     if at >= plan.warmup {
-        share.record(|record| {
-            record.tally.failover.add(&counts);
-            // `WorkerState::ended` counts a final failure as a first-attempt failure too.
+        worker.record(|record| {
+            record.failure_counters.failover.add(&counts);
+            // `WorkerState::finish_request` counts a final failure as a first-attempt failure too.
             if !is_first_attempt && !outcome.is_failure() {
-                record.tally.first_attempts.count(at);
+                record.failure_counters.first_attempts.count(at);
             }
         });
     }

@@ -16,7 +16,7 @@ const BACKOFF_STEP: Duration = Duration::from_millis(10);
 const MAX_ATTEMPTS: usize = 16;
 
 /// How long a failing address is avoided before one request probes it.
-const AVOID_FOR: Duration = Duration::from_secs(10);
+const AVOID_DURATION: Duration = Duration::from_secs(10);
 
 /// Capacity of the retry budget. Each request adds one token and each further attempt takes one, so failover at most
 /// doubles the load. If a third of all attempts fail, failover needs half a token per request.
@@ -142,7 +142,7 @@ impl Policy {
             return self.start(request, Reason::First, now);
         };
         if latest.is_open && now >= request.next_attempt_at.min(request.deadline) {
-            self.suspect(latest, now);
+            self.mark_suspect(latest, now);
         }
         if now >= request.deadline {
             return Step::TimeOut;
@@ -177,7 +177,7 @@ impl Policy {
     /// Records a connection error or a retryable response.
     pub(super) fn failed(&mut self, request: &mut Request, number: usize, now: Duration) {
         request.attempts[number].is_open = false;
-        self.suspect(request.attempts[number], now);
+        self.mark_suspect(request.attempts[number], now);
         if number + 1 == request.attempts.len() {
             let steps = u32::try_from(number).expect("attempts are limited");
             request.next_attempt_at = now + BACKOFF_STEP * steps;
@@ -186,10 +186,10 @@ impl Policy {
 
     /// Marks the address of a failed or slow attempt as avoided. If the address has served another request meanwhile,
     /// the fault is behind the load balancer, and the address is not marked.
-    fn suspect(&mut self, attempt: Attempt, now: Duration) {
+    fn mark_suspect(&mut self, attempt: Attempt, now: Duration) {
         let health = &mut self.addresses[attempt.address];
         if health.last_success <= Some(attempt.started) {
-            health.avoided_until = Some(now + AVOID_FOR);
+            health.avoided_until = Some(now + AVOID_DURATION);
         }
     }
 
@@ -200,7 +200,7 @@ impl Policy {
         health.last_pick = self.picks;
         let is_probe = health.avoided_until.is_some_and(|until| until <= now);
         if is_probe {
-            health.avoided_until = Some(now + AVOID_FOR);
+            health.avoided_until = Some(now + AVOID_DURATION);
         }
         let start = Start {
             number: request.attempts.len(),

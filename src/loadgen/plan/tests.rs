@@ -60,7 +60,7 @@ fn neither_rate_nor_connections_is_an_even_open_loop_of_1000() {
 
 #[test]
 fn every_mistake_is_reported_at_once() {
-    let wrong = Options {
+    let invalid = Options {
         urls: vec!["ftp://h".into(), "nonsense with spaces".into()],
         group: String::new(),
         keys: 10,
@@ -71,7 +71,7 @@ fn every_mistake_is_reported_at_once() {
         duration: Duration::ZERO,
         ..options()
     };
-    let error = Plan::new(wrong).unwrap_err();
+    let error = Plan::new(invalid).unwrap_err();
     let reasons = [
         "\"ftp://h\" is not a usable URL",
         "\"nonsense with spaces\" is not",
@@ -91,14 +91,14 @@ fn every_mistake_is_reported_at_once() {
 #[test]
 fn rates_and_key_spaces_are_bounded() {
     for rate in [0.0, -1.0, f64::NAN, f64::INFINITY, 1e7] {
-        let wrong = Options {
+        let invalid = Options {
             rate_per_second: Some(rate),
             ..options()
         };
-        let error = Plan::new(wrong).unwrap_err().to_string();
+        let error = Plan::new(invalid).unwrap_err().to_string();
         assert!(error.contains("--rate is"), "{rate}: {error}");
     }
-    for (keys, verifies, is_good) in [
+    for (keys, verifies, is_valid) in [
         (0, false, false),
         (MAX_KEYS, false, true),
         (MAX_KEYS + 1, false, false),
@@ -110,7 +110,7 @@ fn rates_and_key_spaces_are_bounded() {
             verifies,
             ..options()
         });
-        assert_eq!(plan.is_ok(), is_good, "{keys} {verifies}");
+        assert_eq!(plan.is_ok(), is_valid, "{keys} {verifies}");
     }
     let long = Options {
         key_format: format!("{}{{}}", "k".repeat(MAX_KEY_BYTES)),

@@ -44,7 +44,7 @@ enum Token<'a> {
 /// Decodes one reply. It consumes an array element by element, so the input never has to hold more than one value.
 pub(super) struct Decoder {
     shape: Shape,
-    hashes: bool,
+    hash_bodies: bool,
     /// The number of tokens decoded so far, including an array's header.
     position: usize,
     reply: Reply,
@@ -52,10 +52,10 @@ pub(super) struct Decoder {
 
 impl Decoder {
     /// Creates a decoder, which hashes values only if `hash_bodies` is set.
-    pub(super) fn new(shape: Shape, hashes: bool) -> Self {
+    pub(super) fn new(shape: Shape, hash_bodies: bool) -> Self {
         Self {
             shape,
-            hashes,
+            hash_bodies,
             position: 0,
             reply: Reply {
                 status: 200,
@@ -98,7 +98,7 @@ impl Decoder {
             (Shape::Value, 0, Token::Value(value))
             | (Shape::ValueWithStatus, 1, Token::Value(value)) => {
                 match value {
-                    Some(value) if self.hashes => reply.body_hash = xxh3_64(value),
+                    Some(value) if self.hash_bodies => reply.body_hash = xxh3_64(value),
                     Some(_) => {}
                     None => reply.status = 404,
                 }
@@ -113,8 +113,8 @@ impl Decoder {
             (Shape::Values(count), 0, Token::Array(length)) if *length == count => Ok(false),
             (Shape::Values(count), 1.., Token::Value(value)) => {
                 reply.body_bytes += value.map_or(0, <[u8]>::len) as u64;
-                if self.hashes {
-                    reply.values.push(Digest::of(*value));
+                if self.hash_bodies {
+                    reply.values.push(Digest::from_body(*value));
                 }
                 Ok(self.position == count)
             }
@@ -128,7 +128,7 @@ fn next_token(input: &[u8]) -> Result<Option<(Token<'_>, usize)>, Malformed> {
     let Some(end) = input
         .iter()
         .take(MAX_LINE_BYTES)
-        .position(|it| *it == b'\n')
+        .position(|byte| *byte == b'\n')
     else {
         return if input.len() < MAX_LINE_BYTES {
             Ok(None)
@@ -168,11 +168,11 @@ fn length(text: &[u8]) -> Result<usize, Malformed> {
 /// Returns the prefix and problem type of an error, such as `TRYAGAIN deadline`, as printable ASCII.
 fn error_name(text: &[u8]) -> Box<str> {
     // Omit the detail after a colon or quote, which may contain keys.
-    let name = text.iter().take_while(|it| !matches!(it, b':' | b'\''));
-    let printable = name.filter(|it| it.is_ascii_graphic() || **it == b' ');
+    let name = text.iter().take_while(|byte| !matches!(byte, b':' | b'\''));
+    let printable = name.filter(|byte| byte.is_ascii_graphic() || **byte == b' ');
     let name: String = printable
         .take(MAX_ERROR_NAME_BYTES)
-        .map(|it| char::from(*it))
+        .map(|byte| char::from(*byte))
         .collect();
     name.trim_end().into()
 }
@@ -217,9 +217,9 @@ mod tests {
 
         let many = reply(Shape::Values(3), "*3\r\n$1\r\na\r\n$-1\r\n$0\r\n\r\n");
         let expected = [
-            Digest::of(Some(b"a")),
+            Digest::from_body(Some(b"a")),
             Digest::Absent,
-            Digest::of(Some(b"")),
+            Digest::from_body(Some(b"")),
         ];
         assert_eq!((many.status, &many.values[..]), (200, &expected[..]));
     }

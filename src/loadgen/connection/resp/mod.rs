@@ -83,7 +83,10 @@ impl Transport {
         let sent = *exchange.sent.insert(Instant::now());
         let read = async {
             for request in requests {
-                let mut reply = socket.reader.read(shape(request), route.hashes).await?;
+                let mut reply = socket
+                    .reader
+                    .read(shape(request), route.hash_bodies)
+                    .await?;
                 if reply.status == 401 && socket.auth_error.is_some() {
                     reply.error.clone_from(&socket.auth_error);
                 }
@@ -116,7 +119,7 @@ impl Socket {
             writer,
             auth_error: None,
         };
-        if let Some(token) = route.visitor.token() {
+        if let Some(token) = route.credentials.token() {
             socket.auth_error = socket.call(&[b"AUTH", token]).await?.error;
         }
         Ok(socket)
@@ -135,8 +138,8 @@ impl Socket {
 }
 
 impl Reader {
-    async fn read(&mut self, shape: Shape, hashes: bool) -> Result<Reply, Cause> {
-        let mut decoder = Decoder::new(shape, hashes);
+    async fn read(&mut self, shape: Shape, hash_bodies: bool) -> Result<Reply, Cause> {
+        let mut decoder = Decoder::new(shape, hash_bodies);
         loop {
             let decoded = decoder.decode(&mut self.input);
             if let Some(reply) = decoded.map_err(|Malformed| Cause::Protocol)? {

@@ -16,7 +16,7 @@ const BASELINE_SECONDS: f64 = 25.0;
 const FINAL_SECONDS: f64 = 20.0;
 
 /// How long after the last convergence latency is still attributed to the commands.
-const AFTERMATH_SECONDS: f64 = 5.0;
+const POST_CONVERGENCE_SECONDS: f64 = 5.0;
 
 /// How long after the first command latency must have recovered.
 const RECOVERY_SECONDS: f64 = 5.0;
@@ -80,7 +80,7 @@ pub(crate) fn is_converged(sample: &Look, members: &BTreeSet<String>) -> bool {
 
 /// The worst value of any window.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-struct Worst {
+struct WorstWindow {
     /// The start of the window, in seconds since the first command.
     at: f64,
     value: f64,
@@ -100,10 +100,10 @@ pub(crate) struct Disruption {
     /// From the first command to the end.
     since: Sums,
     last_failure_seconds: f64,
-    worst_hit_ratio: Option<Worst>,
-    worst_origin_queries: Option<Worst>,
-    worst_origin_keys: Option<Worst>,
-    worst_late_p99_us: Option<Worst>,
+    worst_hit_ratio: Option<WorstWindow>,
+    worst_origin_queries: Option<WorstWindow>,
+    worst_origin_keys: Option<WorstWindow>,
+    worst_late_p99_us: Option<WorstWindow>,
     worst_second_hit_ratio: f64,
     worst_second_origin_queries: f64,
 }
@@ -111,7 +111,7 @@ pub(crate) struct Disruption {
 impl Disruption {
     /// Summarizes a complete run. The times of `points` count from the first change, and `last` is the final sample
     /// of the cluster.
-    pub(crate) fn of(changes: Vec<Change>, points: &[Point], last: &Look) -> Self {
+    pub(crate) fn new(changes: Vec<Change>, points: &[Point], last: &Look) -> Self {
         let points: &[Point] = &points.iter().map(with_timeouts).collect::<Vec<_>>();
         let start_ms = changes.first().map_or(0.0, |first| first.unix_ms);
         let converged_at = |change: &Change| {
@@ -126,12 +126,12 @@ impl Disruption {
             .collect();
         let values = |from: f64, value: fn(&Sums) -> f64| {
             let windows = windows.iter().filter(move |(at, _)| *at >= from);
-            windows.map(move |(at, sums)| Worst {
+            windows.map(move |(at, sums)| WorstWindow {
                 at: *at,
                 value: value(sums),
             })
         };
-        let by_value = |a: &Worst, b: &Worst| a.value.total_cmp(&b.value);
+        let by_value = |a: &WorstWindow, b: &WorstWindow| a.value.total_cmp(&b.value);
         let last_failure = since.iter().rfind(|point| point.failed > 0);
         let hit_ratios = since
             .iter()
@@ -141,7 +141,7 @@ impl Disruption {
             is_converged_at_end: awaited.is_none_or(|change| is_converged(last, &change.members)),
             changes,
             before: sums(-BASELINE_SECONDS, 0.0),
-            during: sums(FIRST_SECOND, converged + AFTERMATH_SECONDS),
+            during: sums(FIRST_SECOND, converged + POST_CONVERGENCE_SECONDS),
             after: sums(end - FINAL_SECONDS, end),
             since: Sums::of(since),
             last_failure_seconds: last_failure.map_or(0.0, |point| point.at + 1.0),
@@ -162,7 +162,7 @@ impl Disruption {
     /// Returns a measure's value and a description of its inputs. Returns `None` if the run lacks the required
     /// requests, baseline or command.
     pub(crate) fn measure(&self, measure: RunMeasure) -> Option<(f64, String)> {
-        let found = match measure {
+        let result = match measure {
             RunMeasure::FailedPercent => {
                 let Sums {
                     failed, requests, ..
@@ -202,7 +202,7 @@ impl Disruption {
             }
         };
         // NaN would pass every threshold check.
-        (self.since.requests > 0 && !found.0.is_nan()).then_some(found)
+        (self.since.requests > 0 && !result.0.is_nan()).then_some(result)
     }
 
     fn hit_ratio(&self, compare: impl Fn(f64) -> f64) -> Option<(f64, String)> {
@@ -217,9 +217,9 @@ impl Disruption {
         Some((compare(worst.value), detail))
     }
 
-    fn origin_rate(&self, worst: Worst, rate: fn(&Sums) -> f64) -> (f64, String) {
+    fn origin_rate(&self, worst: WorstWindow, rate: fn(&Sums) -> f64) -> (f64, String) {
         let (before, after) = (rate(&self.before), rate(&self.after));
-        let Worst { at, value } = worst;
+        let WorstWindow { at, value } = worst;
         let detail =
             format!("{value:.0}/s at {at:.0} s, {before:.0}/s before, {after:.0}/s at the end");
         (value / before.max(after), detail)

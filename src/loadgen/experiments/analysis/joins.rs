@@ -6,29 +6,34 @@ use super::record::Join;
 use super::sight::{Look, Node};
 
 /// Returns the timelines of the nodes that joined between `start_ms` and `end_ms`, in Unix time.
-pub(super) fn joins(samples: &[Look], began: f64, ended: f64) -> Vec<Join> {
-    let before = samples.iter().rev().find(|sample| sample.unix_ms < began);
+pub(super) fn joins(samples: &[Look], start_ms: f64, end_ms: f64) -> Vec<Join> {
+    let before = samples
+        .iter()
+        .rev()
+        .find(|sample| sample.unix_ms < start_ms);
     let names = |sample: &Look| -> BTreeSet<String> {
         let nodes = sample.nodes.iter();
         nodes.map(|node| node.name.clone()).collect()
     };
-    let known = before.map(names).unwrap_or_default();
-    let in_phase = samples.iter().filter(|sample| sample.unix_ms >= began);
+    let existing_nodes = before.map(names).unwrap_or_default();
+    let in_phase = samples.iter().filter(|sample| sample.unix_ms >= start_ms);
     let in_phase: Vec<&Look> = in_phase
-        .take_while(|sample| sample.unix_ms <= ended)
+        .take_while(|sample| sample.unix_ms <= end_ms)
         .collect();
-    let all: BTreeSet<String> = in_phase.iter().flat_map(|sample| names(sample)).collect();
-    let new_nodes = all.difference(&known);
-    new_nodes.map(|name| join(name, &in_phase, began)).collect()
+    let all_nodes: BTreeSet<String> = in_phase.iter().flat_map(|sample| names(sample)).collect();
+    let new_nodes = all_nodes.difference(&existing_nodes);
+    new_nodes
+        .map(|name| join(name, &in_phase, start_ms))
+        .collect()
 }
 
-fn join(name: &str, samples: &[&Look], began: f64) -> Join {
-    let seconds = |at: f64| ((at - began) / 100.0).round() / 10.0;
-    let of = |sample: &Look| sample.nodes.iter().find(|node| node.name == name).cloned();
-    let when = |predicate: &dyn Fn(&Look, &Node) -> bool| {
+fn join(name: &str, samples: &[&Look], start_ms: f64) -> Join {
+    let seconds = |at: f64| ((at - start_ms) / 100.0).round() / 10.0;
+    let find_node = |sample: &Look| sample.nodes.iter().find(|node| node.name == name).cloned();
+    let first_time = |predicate: &dyn Fn(&Look, &Node) -> bool| {
         let found = samples
             .iter()
-            .find(|sample| of(sample).is_some_and(|node| predicate(sample, &node)));
+            .find(|sample| find_node(sample).is_some_and(|node| predicate(sample, &node)));
         found.map(|sample| seconds(sample.unix_ms))
     };
     let has_share = |sample: &Look, node: &Node| {
@@ -36,26 +41,26 @@ fn join(name: &str, samples: &[&Look], began: f64) -> Join {
     };
     let settled = samples
         .iter()
-        .position(|sample| of(sample).is_some_and(|node| has_share(sample, &node)));
-    let known = settled.and_then(|settled| {
+        .position(|sample| find_node(sample).is_some_and(|node| has_share(sample, &node)));
+    let applied = settled.and_then(|settled| {
         let epoch = samples[settled].epoch;
         let has_applied = |node: &Node| {
-            let figures = node.figures.as_ref();
-            figures.is_none_or(|figures| figures.epoch >= epoch)
+            let metrics = node.figures.as_ref();
+            metrics.is_none_or(|metrics| metrics.epoch >= epoch)
         };
         let mut later = samples[settled..].iter();
         later.find(|sample| sample.nodes.iter().all(has_applied))
     });
-    let started = samples.iter().find_map(|sample| of(sample)?.figures);
+    let started = samples.iter().find_map(|sample| find_node(sample)?.figures);
     Join {
         node: name.to_owned(),
         // The boot time has a resolution of one second, so the offset can be negative.
-        started: started.map(|figures| seconds(figures.started * 1e3).max(0.0)),
-        member: when(&|_, _| true),
-        in_ring: when(&|_, node| node.is_up),
-        first: when(&|_, node| node.owned > 0),
-        share: when(&has_share),
-        known: known.map(|sample| seconds(sample.unix_ms)),
+        started: started.map(|metrics| seconds(metrics.started * 1e3).max(0.0)),
+        member: first_time(&|_, _| true),
+        in_ring: first_time(&|_, node| node.is_up),
+        first: first_time(&|_, node| node.owned > 0),
+        share: first_time(&has_share),
+        known: applied.map(|sample| seconds(sample.unix_ms)),
     }
 }
 

@@ -22,17 +22,23 @@ pub fn judge(hypotheses: &[Hypothesis], record: &Record) -> Vec<Verdict> {
         ..Spec::default()
     };
     let mut results = Results::from(record.clone());
-    decide(&spec, &mut results);
+    evaluate_hypotheses(&spec, &mut results);
     results.record.verdicts
 }
 
 /// Sets the verdicts and details of `results`.
-pub(crate) fn decide(spec: &Spec, results: &mut Results) {
-    let rule_on = |hypothesis| rule(hypothesis, find(hypothesis, spec, results), results);
-    (results.record.verdicts, results.details) = spec.hypotheses.iter().map(rule_on).unzip();
+pub(crate) fn evaluate_hypotheses(spec: &Spec, results: &mut Results) {
+    let evaluate_one = |hypothesis| {
+        evaluate(
+            hypothesis,
+            collect_findings(hypothesis, spec, results),
+            results,
+        )
+    };
+    (results.record.verdicts, results.details) = spec.hypotheses.iter().map(evaluate_one).unzip();
 }
 
-fn find(hypothesis: &HypothesisSpec, spec: &Spec, results: &Results) -> Findings {
+fn collect_findings(hypothesis: &HypothesisSpec, spec: &Spec, results: &Results) -> Findings {
     let mut findings = phases::findings(hypothesis, spec, results);
     if let Metric::Run(measure) = hypothesis.measure {
         findings.add(whole_run::findings(measure, spec, results));
@@ -44,15 +50,15 @@ fn find(hypothesis: &HypothesisSpec, spec: &Spec, results: &Results) -> Findings
             findings.add(stages::findings(measure, results));
         }
     }
-    for (_, what) in findings.cases.extract_if(.., |(value, _)| value.is_nan()) {
+    for (_, name) in findings.cases.extract_if(.., |(value, _)| value.is_nan()) {
         findings
             .excluded
-            .push(format!("{what}: the value is undefined"));
+            .push(format!("{name}: the value is undefined"));
     }
     findings
 }
 
-fn rule(hypothesis: &HypothesisSpec, findings: Findings, record: &Record) -> (Verdict, Detail) {
+fn evaluate(hypothesis: &HypothesisSpec, findings: Findings, record: &Record) -> (Verdict, Detail) {
     let lower_is_better = match hypothesis.measure {
         Metric::Basic(Measure::SparedQueriesPercent | Measure::LinearPercent)
         | Metric::Run(RunMeasure::HitFloorPercent) => false,
@@ -72,7 +78,7 @@ fn rule(hypothesis: &HypothesisSpec, findings: Findings, record: &Record) -> (Ve
     let verdict = Verdict {
         hypothesis: hypothesis.claim.clone(),
         of: hypothesis.of,
-        value: worst.and_then(|(value, _)| reported(*value)),
+        value: worst.and_then(|(value, _)| round_for_report(*value)),
         interval: None,
         threshold: threshold(hypothesis),
         verdict: ruling(&|value| {
@@ -102,9 +108,9 @@ fn rule(hypothesis: &HypothesisSpec, findings: Findings, record: &Record) -> (Ve
         stretch,
         worst: verdict.value,
         cases: cases
-            .map(|(value, what)| Case {
-                what,
-                value: reported(value),
+            .map(|(value, name)| Case {
+                what: name,
+                value: round_for_report(value),
             })
             .collect(),
         excluded: [findings.missing, findings.excluded].concat(),
@@ -130,17 +136,20 @@ fn explain(
 ) -> String {
     let mut parts = Vec::new();
     match (worst, metric) {
-        (Some((value, what)), _) if value.is_finite() => parts.push(what.clone()),
-        (Some((_, what)), _) => parts.push(format!("{what}: never")),
+        (Some((value, name)), _) if value.is_finite() => parts.push(name.clone()),
+        (Some((_, name)), _) => parts.push(format!("{name}: never")),
         (None, _) if !findings.missing.is_empty() => {}
-        (None, Metric::Basic(measure)) => parts.push(waves::why_unmeasured(measure, record).into()),
+        (None, Metric::Basic(measure)) => {
+            parts.push(waves::unmeasured_reason(measure, record).into())
+        }
         (None, _) => parts.push("no part of this run measures it".into()),
     }
     if metric == Metric::Extra(ExtraMeasure::RecoverySeconds) {
-        let step = worst.and_then(|(_, what)| record.steps.iter().find(|step| step.what == *what));
-        if let Some((shortest, longest)) = step.and_then(|step| step.detection_floor_seconds) {
+        let step = worst.and_then(|(_, name)| record.steps.iter().find(|step| step.what == *name));
+        if let Some((min_seconds, max_seconds)) = step.and_then(|step| step.detection_floor_seconds)
+        {
             parts.push(format!(
-                "an ALB needs {shortest} to {longest} s to detect it"
+                "an ALB needs {min_seconds} to {max_seconds} s to detect it"
             ));
         }
     }
@@ -157,7 +166,7 @@ fn explain(
 }
 
 /// Rounds to four significant digits; `None` if infinite.
-fn reported(value: f64) -> Option<f64> {
+fn round_for_report(value: f64) -> Option<f64> {
     value.is_finite().then(|| {
         let digits = 3 - value.abs().max(1e-3).log10().floor() as i32;
         let power = 10_f64.powi(digits);

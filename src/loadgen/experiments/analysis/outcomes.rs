@@ -44,7 +44,7 @@ pub(crate) fn annotate(
     let (mut first_attempt_failed, mut replica_reads) = (0, 0);
     for (second, outcome) in lines() {
         if second.second.is_some()
-            && (events.began..=events.ended).contains(&(second.ended_unix_ms as f64))
+            && (events.start_ms..=events.end_ms).contains(&(second.ended_unix_ms as f64))
         {
             first_attempt_failed +=
                 outcome.first_attempt_failures.requests + rejected(second, outcome);
@@ -55,10 +55,10 @@ pub(crate) fn annotate(
     step.replica_reads = Some(replica_reads);
     // A request that hangs is recorded in a later line, possibly after the end of the phase.
     let starts = lines().filter_map(|(second, outcome)| {
-        last_failed_start(second, outcome, events.began..events.ended)
+        last_failed_start(second, outcome, events.start_ms..events.end_ms)
     });
-    let fault_began = events.fault_began.unwrap_or(events.began);
-    let recovery = starts.fold(fault_began, f64::max) - fault_began;
+    let fault_start_ms = events.fault_start_ms.unwrap_or(events.start_ms);
+    let recovery = starts.fold(fault_start_ms, f64::max) - fault_start_ms;
     step.recovery_seconds = Some(recovery / 1e3);
 }
 
@@ -85,16 +85,16 @@ fn last_failed_start(second: &Second, outcome: &Outcome, phase: Range<f64>) -> O
 
 /// The shortest and longest time, in seconds, until an ALB removes a frontend that fails health checks after `fault`.
 pub(crate) fn detection_floor(fault: ZoneFault) -> (f64, f64) {
-    let longest = ALB_INTERVAL_SECONDS * ALB_FAILED_CHECKS;
-    let shortest = longest - ALB_INTERVAL_SECONDS;
+    let max_seconds = ALB_INTERVAL_SECONDS * ALB_FAILED_CHECKS;
+    let min_seconds = max_seconds - ALB_INTERVAL_SECONDS;
     match fault {
         // The frontend fails the readiness check immediately.
-        ZoneFault::Cut | ZoneFault::Mute => (shortest, longest),
+        ZoneFault::Cut | ZoneFault::Mute => (min_seconds, max_seconds),
         // The check is refused or times out.
-        ZoneFault::Lose => (shortest, longest + ALB_TIMEOUT_SECONDS),
+        ZoneFault::Lose => (min_seconds, max_seconds + ALB_TIMEOUT_SECONDS),
         ZoneFault::Isolate => (
-            shortest + ALB_TIMEOUT_SECONDS,
-            longest + ALB_TIMEOUT_SECONDS,
+            min_seconds + ALB_TIMEOUT_SECONDS,
+            max_seconds + ALB_TIMEOUT_SECONDS,
         ),
     }
 }
@@ -117,10 +117,10 @@ mod tests {
         })
     }
 
-    fn phase(began: f64, ended: f64) -> PhaseEvents {
+    fn phase(start_ms: f64, end_ms: f64) -> PhaseEvents {
         PhaseEvents {
-            began,
-            ended,
+            start_ms,
+            end_ms,
             ..PhaseEvents::default()
         }
     }
@@ -142,7 +142,7 @@ mod tests {
             line(18, &[12_250]),
             line(27, &[17_750, 26_500]),
         ];
-        let recovery = |began, ended| step(&phase(began, ended), &lines).recovery_seconds;
+        let recovery = |start_ms, end_ms| step(&phase(start_ms, end_ms), &lines).recovery_seconds;
         assert_eq!(recovery(0.0, 10_250.0), Some(0.0));
         assert_eq!(recovery(10_250.0, 25_000.0), Some(7.5));
         assert_eq!(recovery(25_000.0, 40_000.0), Some(1.5));
@@ -151,7 +151,7 @@ mod tests {
     #[test]
     fn failures_during_a_database_failover_count_from_the_fault() {
         let waiting = PhaseEvents {
-            fault_began: Some(10_000.0),
+            fault_start_ms: Some(10_000.0),
             ..phase(25_000.0, 85_000.0)
         };
         assert_eq!(
@@ -170,20 +170,20 @@ mod tests {
         retried["first_attempt_failures"] = json!({"requests": 30, "last_start_unix_ms": 10_900});
         retried["replica_reads"] = json!(7);
         let events = phase(10_000.0, 20_000.0);
-        let found = step(&events, &[retried.clone(), line(21, &[20_500])]);
+        let actual = step(&events, &[retried.clone(), line(21, &[20_500])]);
         assert_eq!(
             (
-                found.first_attempt_failed,
-                found.replica_reads,
-                found.recovery_seconds
+                actual.first_attempt_failed,
+                actual.replica_reads,
+                actual.recovery_seconds
             ),
             (Some(30), Some(7), Some(0.0))
         );
         let mut missing = line(14, &[]);
         missing["statuses"] = json!({"200": 98, "404": 2});
-        let found = step(&events, &[retried, missing]);
+        let actual = step(&events, &[retried, missing]);
         assert_eq!(
-            (found.first_attempt_failed, found.recovery_seconds),
+            (actual.first_attempt_failed, actual.recovery_seconds),
             (Some(32), Some(4.0))
         );
     }

@@ -376,18 +376,18 @@ impl Series {
     fn append(&mut self, other: Self, offset: f64) {
         let (samples, more) = (self.looked_at.len(), other.looked_at.len());
         for (name, rates) in &mut self.lookups {
-            let same = other.lookups.iter().find(|(known, _)| known == name);
-            rates.extend(same.map_or_else(|| vec![0.0; more], |(_, rates)| rates.clone()));
+            let matching = other.lookups.iter().find(|(existing, _)| existing == name);
+            rates.extend(matching.map_or_else(|| vec![0.0; more], |(_, rates)| rates.clone()));
         }
         for (name, rates) in other.lookups {
-            if !self.lookups.iter().any(|(known, _)| *known == name) {
+            if !self.lookups.iter().any(|(existing, _)| *existing == name) {
                 let before = std::iter::repeat_n(0.0, samples);
                 self.lookups.push((name, before.chain(rates).collect()));
             }
         }
-        let later = |at: Vec<f64>| at.into_iter().map(move |at| at + offset);
-        self.at.extend(later(other.at));
-        self.looked_at.extend(later(other.looked_at));
+        let shift = |at: Vec<f64>| at.into_iter().map(move |at| at + offset);
+        self.at.extend(shift(other.at));
+        self.looked_at.extend(shift(other.looked_at));
         let columns = [
             (&mut self.requests, other.requests),
             (&mut self.failed, other.failed),

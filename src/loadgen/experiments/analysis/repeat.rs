@@ -21,18 +21,18 @@ pub(crate) fn merge_results(runs: &[Results]) -> Results {
         return merged;
     }
     for (index, verdict) in merged.record.verdicts.iter_mut().enumerate() {
-        let all: Vec<&Verdict> = runs
+        let per_run: Vec<&Verdict> = runs
             .iter()
             .filter_map(|run| run.verdicts.get(index))
             .collect();
-        *verdict = merge_verdicts(&all);
+        *verdict = merge_verdicts(&per_run);
     }
     for (index, detail) in merged.details.iter_mut().enumerate() {
-        let all: Vec<&Detail> = runs
+        let per_run: Vec<&Detail> = runs
             .iter()
             .filter_map(|run| run.details.get(index))
             .collect();
-        *detail = merge_details(&all);
+        *detail = merge_details(&per_run);
     }
     let summary = |run: &Results| RunSummary {
         began: run.began.clone(),
@@ -63,13 +63,16 @@ fn badness(value: Option<f64>, lower_is_better: bool) -> f64 {
     if lower_is_better { value } else { -value }
 }
 
-fn merge_verdicts(all: &[&Verdict]) -> Verdict {
-    let rank = |it: &Verdict| badness(it.value, !it.threshold.starts_with('≥'));
-    let worst = all.iter().max_by(|a, b| {
+fn merge_verdicts(verdicts: &[&Verdict]) -> Verdict {
+    let rank = |verdict: &Verdict| badness(verdict.value, !verdict.threshold.starts_with('≥'));
+    let worst = verdicts.iter().max_by(|a, b| {
         let by_ruling = severity(a.verdict).cmp(&severity(b.verdict));
         by_ruling.then(rank(a).total_cmp(&rank(b)))
     });
-    let mut values: Vec<f64> = all.iter().filter_map(|it| it.value).collect();
+    let mut values: Vec<f64> = verdicts
+        .iter()
+        .filter_map(|verdict| verdict.value)
+        .collect();
     values.sort_by(f64::total_cmp);
     Verdict {
         value: values.get(values.len() / 2).copied(),
@@ -78,23 +81,23 @@ fn merge_verdicts(all: &[&Verdict]) -> Verdict {
     }
 }
 
-fn merge_details(all: &[&Detail]) -> Detail {
-    let mut merged = all[0].clone();
-    let rank = |value| badness(value, all[0].lower_is_better);
-    for detail in &all[1..] {
+fn merge_details(details: &[&Detail]) -> Detail {
+    let mut merged = details[0].clone();
+    let rank = |value| badness(value, details[0].lower_is_better);
+    for detail in &details[1..] {
         // A name may repeat within a run, so each earlier case is matched once.
         let mut unmatched: Vec<usize> = (0..merged.cases.len()).collect();
         for case in &detail.cases {
-            let Some(found) = unmatched
+            let Some(position) = unmatched
                 .iter()
                 .position(|at| merged.cases[*at].what == case.what)
             else {
                 merged.cases.push(case.clone());
                 continue;
             };
-            let known = &mut merged.cases[unmatched.remove(found)];
-            if rank(case.value) > rank(known.value) {
-                known.value = case.value;
+            let existing = &mut merged.cases[unmatched.remove(position)];
+            if rank(case.value) > rank(existing.value) {
+                existing.value = case.value;
             }
         }
     }
@@ -102,9 +105,9 @@ fn merge_details(all: &[&Detail]) -> Detail {
     merged.worst = values
         .max_by(|a, b| rank(*a).total_cmp(&rank(*b)))
         .flatten();
-    let stretches = all.iter().filter_map(|it| it.stretch.clone());
-    merged.stretch = stretches.max_by_key(|it| severity(it.verdict));
-    merged.excluded = union(all.iter().map(|it| &it.excluded));
+    let stretches = details.iter().filter_map(|detail| detail.stretch.clone());
+    merged.stretch = stretches.max_by_key(|stretch| severity(stretch.verdict));
+    merged.excluded = union(details.iter().map(|detail| &detail.excluded));
     merged
 }
 
@@ -129,7 +132,7 @@ fn union<'a>(runs: impl Iterator<Item = &'a Vec<String>>) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::judge::decide;
+    use super::super::judge::evaluate_hypotheses;
     use super::super::record::Step;
     use super::super::windows::Sums;
     use super::*;
@@ -154,7 +157,7 @@ mod tests {
             }),
             None => results.record.skipped.push("partition: no frontend".into()),
         }
-        decide(&spec, &mut results);
+        evaluate_hypotheses(&spec, &mut results);
         results
     }
 

@@ -37,13 +37,13 @@ fn ring(size: u16, keys: &[u32]) -> Ring {
     let table = place(&members[..usize::from(size)], None, Epoch(1));
     let grown = place(&members, Some(&table), Epoch(2));
     let fair = PARTITIONS as f64 / f64::from(size);
-    let all: f64 = keys.iter().copied().map(f64::from).sum();
-    let share = all / f64::from(size);
+    let total_keys: f64 = keys.iter().copied().map(f64::from).sum();
+    let share = total_keys / f64::from(size);
     let mut worst = (0.0_f64, 0.0_f64);
     for member in &members[..usize::from(size)] {
-        let (owned, held) = owned(&table, member.id, keys);
+        let (owned, owned_keys) = owned(&table, member.id, keys);
         worst.0 = worst.0.max((owned - fair).abs());
-        worst.1 = worst.1.max((held / share - 1.0).abs());
+        worst.1 = worst.1.max((owned_keys / share - 1.0).abs());
     }
     let moved = table.iter().zip(grown.iter());
     let moved = moved.filter(|((_, before), (_, after))| before.owner != after.owner);
@@ -60,8 +60,8 @@ fn ring(size: u16, keys: &[u32]) -> Ring {
 fn owned(table: &PartitionTable, member: NodeId, keys: &[u32]) -> (f64, f64) {
     let assigned = table.iter().zip(keys);
     let assigned = assigned.filter(|((_, assignment), _)| assignment.owner == Some(member));
-    assigned.fold((0.0, 0.0), |(owned, held), (_, keys)| {
-        (owned + 1.0, held + f64::from(*keys))
+    assigned.fold((0.0, 0.0), |(owned, owned_keys), (_, keys)| {
+        (owned + 1.0, owned_keys + f64::from(*keys))
     })
 }
 

@@ -113,15 +113,15 @@ impl Look {
     /// cluster may not tolerate another failure.
     #[must_use]
     pub fn is_heard(&self) -> bool {
-        let figures = self.nodes.iter().filter_map(|node| node.figures.as_ref());
-        let mut leaders = figures.filter(|figures| figures.leads_in.is_some());
+        let metrics = self.nodes.iter().filter_map(|node| node.figures.as_ref());
+        let mut leaders = metrics.filter(|metrics| metrics.leads_in.is_some());
         leaders.any(|leader| leader.voters.0 <= leader.voters.1)
     }
 
     /// Sums a metric over the nodes that responded.
-    pub fn sum(&self, of: impl Fn(&Figures) -> f64) -> f64 {
-        let figures = self.nodes.iter().filter_map(|node| node.figures.as_ref());
-        figures.map(of).sum()
+    pub fn sum(&self, metric: impl Fn(&Figures) -> f64) -> f64 {
+        let metrics = self.nodes.iter().filter_map(|node| node.figures.as_ref());
+        metrics.map(metric).sum()
     }
 
     /// Whether every partition has a live owner, ownership is balanced and no partition is moving.
@@ -138,11 +138,12 @@ impl Look {
     }
 
     /// The largest deviation of a member from its fair share of `quantity`, in percent.
-    pub fn off(&self, of: impl Fn(&Node) -> f64) -> Option<f64> {
-        let up: Vec<_> = self.up().map(|node| (of(node), node.fair)).collect();
-        let (all, fair): (f64, f64) = up.iter().fold((0.0, 0.0), |(a, b), (x, y)| (a + x, b + y));
-        let off = |(has, share): &(f64, f64)| (has / all / (share / fair) - 1.0).abs() * 100.0;
-        (all > 0.0 && fair > 0.0).then(|| up.iter().map(off).fold(0.0, f64::max))
+    pub fn off(&self, quantity: impl Fn(&Node) -> f64) -> Option<f64> {
+        let up: Vec<_> = self.up().map(|node| (quantity(node), node.fair)).collect();
+        let (total, fair): (f64, f64) = up.iter().fold((0.0, 0.0), |(a, b), (x, y)| (a + x, b + y));
+        let deviation =
+            |(actual, share): &(f64, f64)| (actual / total / (share / fair) - 1.0).abs() * 100.0;
+        (total > 0.0 && fair > 0.0).then(|| up.iter().map(deviation).fold(0.0, f64::max))
     }
 }
 
@@ -150,18 +151,18 @@ impl Look {
 #[must_use]
 pub fn longest_wait(before: &Figures, after: &Figures) -> f64 {
     let earlier = |bound: f64| {
-        let found = before.waits.iter().find(|(known, _)| *known == bound);
+        let found = before.waits.iter().find(|(other, _)| *other == bound);
         found.map_or(0.0, |(_, count)| *count)
     };
     let mut below = 0.0;
-    let mut longest = 0.0;
+    let mut max_wait = 0.0;
     for (bound, count) in &after.waits {
-        let grown = count - earlier(*bound);
-        if grown > below {
-            (below, longest) = (grown, *bound);
+        let increase = count - earlier(*bound);
+        if increase > below {
+            (below, max_wait) = (increase, *bound);
         }
     }
-    longest
+    max_wait
 }
 
 #[cfg(test)]
@@ -209,12 +210,12 @@ pub(crate) mod tests {
 
     #[test]
     fn the_longest_wait_is_in_the_last_bucket_that_grew() {
-        let figures = |waits: &[(f64, f64)]| Figures {
+        let metrics = |waits: &[(f64, f64)]| Figures {
             waits: waits.to_vec(),
             ..Figures::default()
         };
-        let before = figures(&[(0.001, 5.0), (0.1, 9.0), (1.0, 9.0)]);
-        let after = figures(&[(0.001, 6.0), (0.1, 12.0), (1.0, 12.0)]);
+        let before = metrics(&[(0.001, 5.0), (0.1, 9.0), (1.0, 9.0)]);
+        let after = metrics(&[(0.001, 6.0), (0.1, 12.0), (1.0, 12.0)]);
         assert_eq!(longest_wait(&before, &after), 0.1);
         assert_eq!(longest_wait(&after, &after), 0.0);
         assert_eq!(longest_wait(&Figures::default(), &before), 0.1);

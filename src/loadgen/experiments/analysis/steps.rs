@@ -17,12 +17,12 @@ const STEADY_SECONDS: f64 = 10.0;
 /// The events of a phase. Timestamps are in milliseconds of Unix time.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PhaseEvents {
-    pub(crate) what: String,
+    pub(crate) description: String,
     pub(crate) action: String,
     pub(crate) is_cold: bool,
     pub(crate) is_replaced: bool,
-    pub(crate) began: f64,
-    pub(crate) ended: f64,
+    pub(crate) start_ms: f64,
+    pub(crate) end_ms: f64,
     /// The number of members that were up before the action.
     pub(crate) members: usize,
     /// Seconds from the start until the cluster was rebalanced, and until it had all its members.
@@ -33,7 +33,7 @@ pub(crate) struct PhaseEvents {
     pub(crate) zone: Option<String>,
     pub(crate) detection_floor: Option<(f64, f64)>,
     /// The start of the earlier fault that this phase continues.
-    pub(crate) fault_began: Option<f64>,
+    pub(crate) fault_start_ms: Option<f64>,
 }
 
 /// The baseline for evaluating steps.
@@ -42,7 +42,7 @@ pub(crate) struct Baseline {
     /// Requests per second.
     pub(crate) rate: f64,
     /// The CPU usage of an idle node.
-    pub(crate) rest_cores: f64,
+    pub(crate) idle_cores: f64,
 }
 
 /// The mean CPU usage per node over these samples, in cores.
@@ -120,10 +120,10 @@ pub(crate) fn timeline(seconds: &[Second], samples: &[Look], start_ms: f64) -> V
 }
 
 fn counters(sample: &Look) -> (f64, BTreeMap<String, Counters>) {
-    let known = |node: &Node| Some((node.name.clone(), node.figures.as_ref()?.counters));
+    let node_counters = |node: &Node| Some((node.name.clone(), node.figures.as_ref()?.counters));
     (
         sample.unix_ms,
-        sample.nodes.iter().filter_map(known).collect(),
+        sample.nodes.iter().filter_map(node_counters).collect(),
     )
 }
 
@@ -134,7 +134,10 @@ fn summarize_step(
     samples: &[Look],
     base: Baseline,
 ) -> Step {
-    let (at, end) = ((events.began - start) / 1e3, (events.ended - start) / 1e3);
+    let (at, end) = (
+        (events.start_ms - start) / 1e3,
+        (events.end_ms - start) / 1e3,
+    );
     // Include the second in which the action started.
     let since = between(points, at - 1.0, end);
     let sums = |from, to| Sums::of(between(points, from, to));
@@ -147,13 +150,13 @@ fn summarize_step(
         .collect();
     let in_phase = samples
         .iter()
-        .filter(|sample| sample.unix_ms >= events.began);
+        .filter(|sample| sample.unix_ms >= events.start_ms);
     let in_phase: Vec<&Look> = in_phase
-        .take_while(|sample| sample.unix_ms <= events.ended)
+        .take_while(|sample| sample.unix_ms <= events.end_ms)
         .collect();
     let last = in_phase.last();
     Step {
-        what: events.what.clone(),
+        what: events.description.clone(),
         action: events.action.clone(),
         is_cold: events.is_cold,
         is_replaced: events.is_replaced,
@@ -161,7 +164,7 @@ fn summarize_step(
         members: (events.members, last.map_or(0, |sample| sample.up().count())),
         settled_seconds: events.settled,
         whole_seconds: events.recovered,
-        without_leader_seconds: without_leader(&in_phase, events.began),
+        without_leader_seconds: leaderless_seconds(&in_phase, events.start_ms),
         double_terms: double_terms(&in_phase),
         before: sums(at - STEADY_SECONDS, at),
         since: Sums::of(since),
@@ -174,9 +177,9 @@ fn summarize_step(
             .map_or(0.0, |(first, last)| last - first + 1.0),
         partitions_off_percent: last.and_then(|sample| sample.off(|node| node.owned as f64)),
         keys_off_percent: last.and_then(|sample| sample.off(|node| node.keys)),
-        cpu_us: cost(&in_phase, base.rest_cores),
+        cpu_us: cost(&in_phase, base.idle_cores),
         minority: events.minority,
-        joins: joins(samples, events.began, events.ended),
+        joins: joins(samples, events.start_ms, events.end_ms),
         zone: events.zone.clone(),
         detection_floor_seconds: events.detection_floor,
         evictions: evictions(&in_phase),
@@ -186,10 +189,10 @@ fn summarize_step(
 
 /// Entries evicted between the first and the last sample; `None` without samples.
 fn evictions(samples: &[&Look]) -> Option<f64> {
-    let mut known = counters(samples.first()?).1;
+    let mut previous = counters(samples.first()?).1;
     let mut sum = 0.0;
     for (name, now) in samples.iter().flat_map(|sample| counters(sample).1) {
-        let before = known.insert(name, now).unwrap_or(now);
+        let before = previous.insert(name, now).unwrap_or(now);
         // A restarted node counts from zero.
         sum += (now.evicted - before.evicted).max(0.0);
     }
@@ -206,9 +209,9 @@ fn errors(points: &[Point]) -> BTreeMap<String, u64> {
 }
 
 /// The longest leaderless period in seconds, measured between the surrounding samples that have a leader. Assumes a
-/// leader at `began`.
-fn without_leader(samples: &[&Look], began: f64) -> f64 {
-    let (mut led_at, mut longest) = (began, 0.0_f64);
+/// leader at `start_ms`.
+fn leaderless_seconds(samples: &[&Look], start_ms: f64) -> f64 {
+    let (mut last_leader_ms, mut max_gap) = (start_ms, 0.0_f64);
     let mut has_leader = true;
     for sample in samples {
         if sample.leaders().is_empty() {
@@ -216,14 +219,14 @@ fn without_leader(samples: &[&Look], began: f64) -> f64 {
             continue;
         }
         if !has_leader {
-            longest = longest.max((sample.unix_ms - led_at) / 1e3);
+            max_gap = max_gap.max((sample.unix_ms - last_leader_ms) / 1e3);
         }
-        (led_at, has_leader) = (sample.unix_ms, true);
+        (last_leader_ms, has_leader) = (sample.unix_ms, true);
     }
     match samples.last() {
         // There is still no leader.
-        Some(last) if !has_leader => longest.max((last.unix_ms - led_at) / 1e3),
-        _ => longest,
+        Some(last) if !has_leader => max_gap.max((last.unix_ms - last_leader_ms) / 1e3),
+        _ => max_gap,
     }
 }
 
@@ -237,13 +240,13 @@ fn double_terms(samples: &[&Look]) -> usize {
 }
 
 /// Node CPU time per lookup over the last [`STEADY_SECONDS`], in microseconds, excluding idle usage.
-fn cost(samples: &[&Look], rest_cores: f64) -> Option<f64> {
+fn cost(samples: &[&Look], idle_cores: f64) -> Option<f64> {
     let last = samples.last()?;
     let recent = |sample: &&&Look| sample.unix_ms >= last.unix_ms - STEADY_SECONDS * 1e3;
     let first = samples.iter().find(recent)?;
     let (used, lookups, nodes) = cpu_and_lookups(first, last);
-    let rest = rest_cores * nodes * (last.unix_ms - first.unix_ms) / 1e3;
-    (lookups > 0.0).then(|| 1e6 * (used - rest).max(0.0) / lookups)
+    let idle = idle_cores * nodes * (last.unix_ms - first.unix_ms) / 1e3;
+    (lookups > 0.0).then(|| 1e6 * (used - idle).max(0.0) / lookups)
 }
 
 fn series(points: &[Point], samples: &[Look], start: f64) -> Series {
@@ -282,7 +285,7 @@ fn rate(name: &str, before: &Look, after: &Look) -> f64 {
         let node = sample.nodes.iter().find(|node| node.name == name)?;
         node.figures
             .as_ref()
-            .map(|figures: &Figures| figures.lookups)
+            .map(|metrics: &Figures| metrics.lookups)
     };
     let increase = lookups(before).zip(lookups(after));
     let increase = increase.map_or(0.0, |(before, after)| (after - before).max(0.0));
@@ -297,7 +300,7 @@ mod tests {
 
     const BASE: Baseline = Baseline {
         rate: 100.0,
-        rest_cores: 0.001,
+        idle_cores: 0.001,
     };
 
     /// 30 s at 100 requests/s. In seconds 11 and 13, one request fails and the hit ratio is 50%.
@@ -374,9 +377,9 @@ mod tests {
 
     #[test]
     fn a_step_has_what_happened_from_its_beginning_to_its_end() {
-        let events = |began: f64, ended: f64| PhaseEvents {
-            began: began * 1e3,
-            ended: ended * 1e3,
+        let events = |start: f64, end: f64| PhaseEvents {
+            start_ms: start * 1e3,
+            end_ms: end * 1e3,
             ..PhaseEvents::default()
         };
         let phase_events = [events(10.0, 16.0), events(16.0, 30.0)];

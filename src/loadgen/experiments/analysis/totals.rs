@@ -37,14 +37,14 @@ pub struct Total {
 pub fn totals<'a, K: Ord + Clone + 'a>(
     samples: impl IntoIterator<Item = (f64, &'a BTreeMap<K, Counters>)>,
 ) -> Vec<Total> {
-    let mut known: Option<BTreeMap<K, Counters>> = None;
+    let mut previous: Option<BTreeMap<K, Counters>> = None;
     let mut total = Total::default();
     let mut totals = Vec::new();
     for (unix_ms, nodes) in samples {
         total.unix_ms = unix_ms;
-        let known = known.get_or_insert_with(|| nodes.clone());
+        let previous = previous.get_or_insert_with(|| nodes.clone());
         for (node, now) in nodes {
-            let before = known.insert(node.clone(), *now).unwrap_or_default();
+            let before = previous.insert(node.clone(), *now).unwrap_or_default();
             // A decrease indicates a restart, which resets all counters.
             let before = if now.calls < before.calls || now.keys < before.keys {
                 Counters::default()
@@ -74,8 +74,8 @@ pub fn at(totals: &[Total], unix_ms: f64) -> Total {
         return *last;
     };
     let left = totals[after - 1];
-    let share = (unix_ms - left.unix_ms) / (right.unix_ms - left.unix_ms);
-    let between = |a: f64, b: f64| a + (b - a) * share;
+    let fraction = (unix_ms - left.unix_ms) / (right.unix_ms - left.unix_ms);
+    let between = |a: f64, b: f64| a + (b - a) * fraction;
     Total {
         unix_ms,
         calls: between(left.calls, right.calls),
@@ -90,7 +90,7 @@ mod tests {
 
     #[test]
     fn nodes_that_come_go_and_begin_anew_add_what_they_counted() {
-        let of = |nodes: &[(usize, f64)]| -> BTreeMap<usize, Counters> {
+        let by_node = |nodes: &[(usize, f64)]| -> BTreeMap<usize, Counters> {
             let counters = |&(node, calls): &(usize, f64)| {
                 let counters = Counters {
                     calls,
@@ -103,12 +103,12 @@ mod tests {
         };
         let samples = [
             // Counts from before the first sample are ignored.
-            (0.0, of(&[(0, 100.0), (1, 50.0)])),
-            (1000.0, of(&[(0, 110.0), (1, 60.0)])),
+            (0.0, by_node(&[(0, 100.0), (1, 50.0)])),
+            (1000.0, by_node(&[(0, 110.0), (1, 60.0)])),
             // Node 1 is unreachable, and node 2 has joined.
-            (2000.0, of(&[(0, 120.0), (2, 5.0)])),
+            (2000.0, by_node(&[(0, 120.0), (2, 5.0)])),
             // Node 0 has restarted, and node 1 is reachable again.
-            (3000.0, of(&[(0, 3.0), (1, 61.0), (2, 5.0)])),
+            (3000.0, by_node(&[(0, 3.0), (1, 61.0), (2, 5.0)])),
         ];
         let totals = totals(samples.iter().map(|(at, nodes)| (*at, nodes)));
         let calls: Vec<_> = totals.iter().map(|total| total.calls).collect();

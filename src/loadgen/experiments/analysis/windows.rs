@@ -102,31 +102,31 @@ pub struct Sums {
 
 /// Joins the load's seconds with the origin's totals. `change_ms` is the start of the cluster change, in Unix time.
 #[must_use]
-pub fn points(seconds: &[Second], totals: &[Total], change: f64) -> Vec<Point> {
-    let whole = seconds.iter().filter(|second| second.second.is_some());
+pub fn points(seconds: &[Second], totals: &[Total], change_ms: f64) -> Vec<Point> {
+    let complete = seconds.iter().filter(|second| second.second.is_some());
     let point = |second: &Second| {
         let ended = second.ended_unix_ms as f64;
         let (then, now) = (at(totals, ended - 1e3), at(totals, ended));
-        let good = second.statuses.get(&200).copied().unwrap_or(0);
+        let succeeded = second.statuses.get(&200).copied().unwrap_or(0);
         let Replies {
             hit,
             stale,
             standby,
             last_resort,
         } = second.replies;
-        let bad = second.statuses.iter().filter(|(status, _)| **status != 200);
-        let bad = bad.map(|(status, count)| (status.to_string(), *count));
-        let unanswered = second.failures.iter();
-        let unanswered = unanswered.map(|(cause, count)| (cause.clone(), *count));
+        let error_statuses = second.statuses.iter().filter(|(status, _)| **status != 200);
+        let error_statuses = error_statuses.map(|(status, count)| (status.to_string(), *count));
+        let transport_errors = second.failures.iter();
+        let transport_errors = transport_errors.map(|(cause, count)| (cause.clone(), *count));
         Point {
-            at: (ended - 1e3 - change) / 1e3,
+            at: (ended - 1e3 - change_ms) / 1e3,
             requests: second.answered_requests + second.failed_requests + second.unsent_requests,
             hits: hit + stale,
             failed: second.failed_requests
                 + second.unsent_requests
-                + (second.answered_requests - good),
-            errors: bad
-                .chain(unanswered)
+                + (second.answered_requests - succeeded),
+            errors: error_statuses
+                .chain(transport_errors)
                 .filter(|(_, count)| *count > 0)
                 .collect(),
             late: second.late_requests,
@@ -136,7 +136,7 @@ pub fn points(seconds: &[Second], totals: &[Total], change: f64) -> Vec<Point> {
             latency_counts: second.latency_counts.clone(),
         }
     };
-    whole.map(point).collect()
+    complete.map(point).collect()
 }
 
 /// The points that lie wholly between two times.
@@ -150,27 +150,27 @@ pub fn between(points: &[Point], from: f64, to: f64) -> &[Point] {
 /// For each starting second, the shortest window that contains at least `requests`.
 pub fn windows(points: &[Point], requests: u64) -> impl Iterator<Item = &[Point]> {
     (0..points.len()).filter_map(move |first| {
-        let mut seen = 0;
+        let mut cumulative = 0;
         let length = points[first..].iter().position(|point| {
-            seen += point.requests;
-            seen >= requests
+            cumulative += point.requests;
+            cumulative >= requests
         })?;
         Some(&points[first..=first + length])
     })
 }
 
 /// The latency at quantile `fraction`; 0 for an empty histogram.
-pub fn quantile(counts: impl Iterator<Item = (u64, u64)>, share: f64) -> u64 {
+pub fn quantile(counts: impl Iterator<Item = (u64, u64)>, fraction: f64) -> u64 {
     let mut sums: BTreeMap<u64, u64> = BTreeMap::new();
     for (us, count) in counts {
         *sums.entry(us).or_default() += count;
     }
-    let all: u64 = sums.values().sum();
-    let rank = (all as f64 * share).ceil().max(1.0) as u64;
-    let mut seen = 0;
+    let total: u64 = sums.values().sum();
+    let rank = (total as f64 * fraction).ceil().max(1.0) as u64;
+    let mut cumulative = 0;
     let found = sums.iter().find(|(_, count)| {
-        seen += **count;
-        seen >= rank
+        cumulative += **count;
+        cumulative >= rank
     });
     found.map_or(0, |(us, _)| *us)
 }
@@ -180,15 +180,15 @@ impl Sums {
     #[must_use]
     pub fn of(points: &[Point]) -> Self {
         let seconds = points.len() as f64;
-        let sum = |of: fn(&Point) -> u64| points.iter().map(of).sum::<u64>();
-        let rate = |of: fn(&Point) -> f64| {
-            let sum: f64 = points.iter().map(of).sum();
+        let sum = |field: fn(&Point) -> u64| points.iter().map(field).sum::<u64>();
+        let rate = |field: fn(&Point) -> f64| {
+            let sum: f64 = points.iter().map(field).sum();
             sum / seconds.max(1.0)
         };
         let requests = sum(|point| point.requests);
-        let tail = |share| {
+        let tail = |fraction| {
             let counts = points.iter().flat_map(|point| point.latency_counts.clone());
-            quantile(counts, share)
+            quantile(counts, fraction)
         };
         Self {
             seconds,
@@ -261,14 +261,14 @@ mod tests {
 
     #[test]
     fn the_origin_is_asked_in_the_second_in_which_its_counters_grew() {
-        let second = |number: u64, answered: u64, good: u64| Second {
+        let second = |number: u64, answered: u64, succeeded: u64| Second {
             second: (number > 0).then_some(number),
             ended_unix_ms: 10_000 + 1_000 * number,
             answered_requests: answered,
             failed_requests: 1,
             unsent_requests: 0,
             late_requests: 0,
-            statuses: BTreeMap::from([(200, good)]),
+            statuses: BTreeMap::from([(200, succeeded)]),
             failures: BTreeMap::new(),
             replies: Replies {
                 hit: 5,

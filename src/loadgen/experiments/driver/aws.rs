@@ -2,7 +2,7 @@
 
 use tokio::process::Command;
 
-use super::{ActionError, Driver, ON_DEMAND};
+use super::{ActionError, Driver, ON_DEMAND_NODES};
 use crate::loadgen::experiments::analysis::sight::{Look, Node};
 use crate::loadgen::experiments::scenario::action::Action;
 
@@ -15,26 +15,28 @@ impl Driver {
         targets: &[&Node],
         sample: &Look,
     ) -> Result<Vec<Vec<String>>, ActionError> {
-        let service = |name: &str, more: &[&str]| {
+        let service = |name: &str, extra: &[&str]| {
             let prefix = ["update-service", "--cluster", cluster, "--service", name];
-            let words = prefix.iter().chain(more);
-            words.map(ToString::to_string).collect::<Vec<_>>()
+            let args = prefix.iter().chain(extra);
+            args.map(ToString::to_string).collect::<Vec<_>>()
         };
         match action {
             Action::Nodes(count) => {
                 let scale_to = |count: u32| {
-                    let spot = count.saturating_sub(ON_DEMAND).to_string();
+                    let spot = count.saturating_sub(ON_DEMAND_NODES).to_string();
                     service("spot-nodes", &["--desired-count", &spot])
                 };
-                let now = sample.up().count();
-                let mut before = self.before.lock();
-                if !before.contains_key("nodes") && now != ON_DEMAND as usize {
+                let current = sample.up().count();
+                let mut originals = self.original_settings.lock();
+                if !originals.contains_key("nodes") && current != ON_DEMAND_NODES as usize {
                     let reason = format!(
-                        "scaling must start from {ON_DEMAND} nodes, but the cluster has {now}"
+                        "scaling must start from {ON_DEMAND_NODES} nodes, but the cluster has {current}"
                     );
                     return Err(ActionError::Unsupported(reason));
                 }
-                before.entry("nodes").or_insert_with(|| scale_to(ON_DEMAND));
+                originals
+                    .entry("nodes")
+                    .or_insert_with(|| scale_to(ON_DEMAND_NODES));
                 Ok(vec![scale_to(count)])
             }
             Action::Frontends(_) => {
@@ -60,9 +62,9 @@ impl Driver {
 }
 
 /// Runs `aws ecs` with these arguments.
-pub(super) async fn run(words: &[String]) -> Result<(), String> {
+pub(super) async fn run(args: &[String]) -> Result<(), String> {
     let mut command = Command::new("aws");
-    command.arg("ecs").args(words).kill_on_drop(true);
+    command.arg("ecs").args(args).kill_on_drop(true);
     // Keep Ctrl-C from reaching the child, which may be undoing a fault.
     command.process_group(0);
     let output = command.output().await;

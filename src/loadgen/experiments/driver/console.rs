@@ -8,7 +8,7 @@ use crate::telemetry::complain;
 pub(crate) fn note(text: &str) {
     // Clear the load's unterminated progress line.
     if stderr().is_terminal() {
-        let _lost = stderr().write_all(b"\r\x1b[K");
+        let _ignored = stderr().write_all(b"\r\x1b[K");
     }
     complain(text);
 }

@@ -8,7 +8,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::time::sleep;
 
-use super::{Driver, ON_DEMAND};
+use super::{Driver, ON_DEMAND_NODES};
 use crate::loadgen::experiments::analysis::sight::Node;
 use crate::loadgen::experiments::scenario::action::Action;
 
@@ -24,7 +24,8 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(400);
 #[derive(Deserialize)]
 struct Response {
     code: i32,
-    said: String,
+    #[serde(rename = "said")]
+    output: String,
 }
 
 pub(super) fn words(words: &[&str]) -> Vec<String> {
@@ -34,7 +35,7 @@ pub(super) fn words(words: &[&str]) -> Vec<String> {
 impl Driver {
     /// Cores that a node may use per vCPU of its size; `None` unless a `size` action has capped them.
     pub(crate) fn cores_per_vcpu(&self) -> Option<f64> {
-        self.before
+        self.original_settings
             .lock()
             .contains_key("core")
             .then_some(CORES_PER_VCPU)
@@ -44,13 +45,16 @@ impl Driver {
     pub(super) fn on_local_ecs(&self, action: Action, targets: &[&Node]) -> Vec<Vec<String>> {
         let first = targets.first().map_or("", |node| node.name.as_str());
         let record_original = |setting, command| {
-            self.before.lock().entry(setting).or_insert(command);
+            self.original_settings
+                .lock()
+                .entry(setting)
+                .or_insert(command);
         };
         let undo = |command: &[&str]| self.undo.lock().push(words(command));
         match action {
             Action::Nodes(count) => {
                 record_original("nodes", words(&["want-as-before", "spot-nodes"]));
-                let spot = count.saturating_sub(ON_DEMAND).to_string();
+                let spot = count.saturating_sub(ON_DEMAND_NODES).to_string();
                 vec![words(&["want", "spot-nodes", &spot])]
             }
             Action::Frontends(count) => {
@@ -87,18 +91,18 @@ impl Driver {
 }
 
 /// Sends a command to the local ECS at `socket` and returns its output.
-pub(super) async fn send_command(socket: &Path, words: &[String]) -> Result<String, String> {
+pub(super) async fn send_command(socket: &Path, args: &[String]) -> Result<String, String> {
     let failed = |error: std::io::Error| format!("{}: {error}", socket.display());
     let mut stream = UnixStream::connect(socket).await.map_err(failed)?;
-    let text = serde_json::to_string(words).expect("strings serialize to JSON") + "\n";
+    let text = serde_json::to_string(args).expect("strings serialize to JSON") + "\n";
     stream.write_all(text.as_bytes()).await.map_err(failed)?;
     let mut response = Vec::new();
     stream.read_to_end(&mut response).await.map_err(failed)?;
     let response: Response =
         serde_json::from_slice(&response).map_err(|error| error.to_string())?;
     match response.code {
-        0 => Ok(response.said),
-        _ => Err(response.said),
+        0 => Ok(response.output),
+        _ => Err(response.output),
     }
 }
 

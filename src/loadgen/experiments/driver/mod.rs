@@ -28,15 +28,15 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 const STEADY_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The prefix of a prompt that tells the operator to perform an action. `just experiment` also parses it.
-const DO: &str = "please do now";
+const DO_PROMPT: &str = "please do now";
 
-/// The prefix of a prompt that tells the operator to undo an action. See [`DO`].
-const UNDO: &str = "please undo now";
+/// The prefix of a prompt that tells the operator to undo an action. See [`DO_PROMPT`].
+const UNDO_PROMPT: &str = "please undo now";
 
-const NEEDS_LOCAL_ECS: &str = "requires --driver local and a local ECS (./justw ecs-local up)";
+const REQUIRES_LOCAL_ECS: &str = "requires --driver local and a local ECS (./justw ecs-local up)";
 
 /// The number of on-demand nodes in the stacks of `ecs/`.
-const ON_DEMAND: u32 = 3;
+const ON_DEMAND_NODES: u32 = 3;
 
 /// The mechanism that performs actions.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,7 +58,7 @@ pub struct Driver {
     /// Commands that undo the injected faults, in order of injection.
     undo: Mutex<Vec<Vec<String>>>,
     /// Commands that restore the original task counts and sizes, by setting.
-    before: Mutex<BTreeMap<&'static str, Vec<String>>>,
+    original_settings: Mutex<BTreeMap<&'static str, Vec<String>>>,
     processes: Processes,
 }
 
@@ -93,7 +93,7 @@ impl Driver {
         Self {
             kind,
             undo: Mutex::default(),
-            before: Mutex::default(),
+            original_settings: Mutex::default(),
             processes: Processes::default(),
         }
     }
@@ -118,20 +118,20 @@ impl Driver {
             (_, Operation::AwaitFailover, Kind::LocalEcs(_)) => self.await_failover().await,
             (_, Operation::Basic(action), _) => self.perform(action, sample).await,
             _ => Err(ActionError::Unsupported(format!(
-                "{operation} {NEEDS_LOCAL_ECS}"
+                "{operation} {REQUIRES_LOCAL_ECS}"
             ))),
         }
     }
 
     /// Sends a command to the local ECS and returns its output.
-    pub(crate) async fn command(&self, words: &[String]) -> Result<String, ActionError> {
-        let text = words.join(" ");
+    pub(crate) async fn command(&self, args: &[String]) -> Result<String, ActionError> {
+        let text = args.join(" ");
         let Kind::LocalEcs(socket) = &self.kind else {
             return Err(ActionError::Unsupported(format!(
-                "{text} {NEEDS_LOCAL_ECS}"
+                "{text} {REQUIRES_LOCAL_ECS}"
             )));
         };
-        let response = timeout(COMMAND_TIMEOUT, local_ecs::send_command(socket, words)).await;
+        let response = timeout(COMMAND_TIMEOUT, local_ecs::send_command(socket, args)).await;
         let response =
             response.unwrap_or_else(|_| Err(format!("timed out after {COMMAND_TIMEOUT:?}")));
         response.map_err(|reason| ActionError::Failed(format!("{text}: {reason}")))
@@ -161,17 +161,20 @@ impl Driver {
             Kind::Ecs(cluster) => self.on_ecs(cluster, action, &lost_members, sample)?,
             Kind::Manual => {
                 let names: Vec<&str> = lost_members.iter().map(|node| node.name.as_str()).collect();
-                let named = if names.is_empty() {
+                let description = if names.is_empty() {
                     action.to_string()
                 } else {
                     format!("{action}: {}", names.join(", "))
                 };
                 match action {
                     Action::Nodes(count) => self.record_node_count(count, sample),
-                    _ if !is_replaced => self.undo.lock().push(vec![UNDO.into(), named.clone()]),
+                    _ if !is_replaced => self
+                        .undo
+                        .lock()
+                        .push(vec![UNDO_PROMPT.into(), description.clone()]),
                     _ => {}
                 }
-                console::note(&format!("{DO}: {named}"));
+                console::note(&format!("{DO_PROMPT}: {description}"));
                 Vec::new()
             }
         };
@@ -195,12 +198,12 @@ impl Driver {
     /// Records the original node count for the operator to restore, unless `count` already restores it.
     fn record_node_count(&self, count: u32, sample: &Look) {
         let first = format!("nodes {}", sample.up().count());
-        let mut before = self.before.lock();
-        let original = before
+        let mut originals = self.original_settings.lock();
+        let original = originals
             .entry("nodes")
-            .or_insert_with(|| vec![DO.into(), first]);
+            .or_insert_with(|| vec![DO_PROMPT.into(), first]);
         if original[1] == format!("nodes {count}") {
-            before.remove("nodes");
+            originals.remove("nodes");
         }
     }
 
@@ -209,12 +212,12 @@ impl Driver {
     /// # Errors
     /// An undo command failed. The other commands were still run.
     pub async fn end(&self) -> Result<(), String> {
-        let repaired = self.restore().await;
-        let mut failures: Vec<String> = repaired.err().into_iter().collect();
-        let before = self.before.lock().clone();
-        for (setting, command) in before {
+        let restored = self.restore().await;
+        let mut failures: Vec<String> = restored.err().into_iter().collect();
+        let originals = self.original_settings.lock().clone();
+        for (setting, command) in originals {
             match self.execute(&command).await {
-                Ok(()) => drop(self.before.lock().remove(setting)),
+                Ok(()) => drop(self.original_settings.lock().remove(setting)),
                 Err(failure) => failures.push(format!("{}: {failure}", command.join(" "))),
             }
         }
@@ -251,14 +254,14 @@ impl Driver {
     }
 
     /// Executes one command, with a timeout.
-    async fn execute(&self, words: &[String]) -> Result<(), String> {
+    async fn execute(&self, args: &[String]) -> Result<(), String> {
         let result = async {
             match &self.kind {
-                Kind::LocalEcs(socket) => local_ecs::send_command(socket, words).await.map(drop),
-                Kind::Processes => self.processes.execute(words),
-                Kind::Ecs(_) => aws::run(words).await,
+                Kind::LocalEcs(socket) => local_ecs::send_command(socket, args).await.map(drop),
+                Kind::Processes => self.processes.execute(args),
+                Kind::Ecs(_) => aws::run(args).await,
                 Kind::Manual => {
-                    console::note(&words.join(": "));
+                    console::note(&args.join(": "));
                     Ok(())
                 }
             }
@@ -288,9 +291,9 @@ impl Driver {
 /// Returns the target nodes of an action, and whether they will be replaced.
 fn targets(action: Action, sample: &Look) -> (Vec<&Node>, bool) {
     let leaders = sample.leaders();
-    let leads = |node: &&Node| leaders.iter().any(|(name, _)| *name == node.name);
-    let followers: Vec<&Node> = sample.up().filter(|node| !leads(node)).collect();
-    let of_zone = || {
+    let is_leader = |node: &&Node| leaders.iter().any(|(name, _)| *name == node.name);
+    let followers: Vec<&Node> = sample.up().filter(|node| !is_leader(node)).collect();
+    let zone_nodes = || {
         // Choose deterministically, so that runs are comparable.
         let zone = followers.iter().map(|node| &node.zone).max();
         let in_zone = sample.up().filter(|node| Some(&node.zone) == zone);
@@ -298,10 +301,10 @@ fn targets(action: Action, sample: &Look) -> (Vec<&Node>, bool) {
     };
     match action {
         Action::KillFollower => (followers.last().copied().into_iter().collect(), true),
-        Action::KillLeader => (sample.up().filter(leads).take(1).collect(), true),
-        Action::FreezeLeader => (sample.up().filter(leads).take(1).collect(), false),
-        Action::LoseZone => (of_zone(), true),
-        Action::CutZone | Action::MuteZone => (of_zone(), false),
+        Action::KillLeader => (sample.up().filter(is_leader).take(1).collect(), true),
+        Action::FreezeLeader => (sample.up().filter(is_leader).take(1).collect(), false),
+        Action::LoseZone => (zone_nodes(), true),
+        Action::CutZone | Action::MuteZone => (zone_nodes(), false),
         Action::Roll | Action::Size(..) => (sample.up().collect(), true),
         Action::Spot => (followers.into_iter().rev().take(2).collect(), true),
         Action::Nodes(_) | Action::Frontends(_) | Action::Restore => (Vec::new(), true),
@@ -345,8 +348,11 @@ mod tests {
             Action::Nodes(4),
             Action::Restore,
         ] {
-            let done = driver.act(action, &sample(&[1, 1])).await;
-            assert!(matches!(done, Err(ActionError::Unsupported(_))), "{done:?}");
+            let result = driver.act(action, &sample(&[1, 1])).await;
+            assert!(
+                matches!(result, Err(ActionError::Unsupported(_))),
+                "{result:?}"
+            );
         }
         assert_eq!(driver.end().await, Ok(()));
     }

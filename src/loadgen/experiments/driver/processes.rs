@@ -59,7 +59,7 @@ struct Launch {
 /// The processes that actions have targeted.
 #[derive(Debug, Default)]
 pub(super) struct Processes {
-    known: Mutex<BTreeMap<String, Launch>>,
+    launches: Mutex<BTreeMap<String, Launch>>,
     /// Pending restarts.
     restarts: TaskTracker,
     /// The errors of failed restarts.
@@ -74,8 +74,8 @@ impl Driver {
         targets: &[&Node],
         sample: &Look,
     ) -> Result<Vec<Vec<String>>, ActionError> {
-        let words = |word: &str, node: &Node| vec![word.to_owned(), node.name.clone()];
-        let all = |word: &str| targets.iter().map(|node| words(word, node)).collect();
+        let command = |verb: &str, node: &Node| vec![verb.to_owned(), node.name.clone()];
+        let all = |verb: &str| targets.iter().map(|node| command(verb, node)).collect();
         self.processes.find(targets, sample)?;
         let mut undo = self.undo.lock();
         match action {
@@ -86,7 +86,7 @@ impl Driver {
                 Ok(all("freeze"))
             }
             Action::LoseZone => {
-                undo.extend(all("begin"));
+                undo.extend(all("restart"));
                 Ok(all("kill"))
             }
             _ => {
@@ -100,8 +100,9 @@ impl Driver {
 impl Processes {
     /// Finds the processes of `targets` and records how to restart them.
     fn find(&self, targets: &[&Node], sample: &Look) -> Result<(), ActionError> {
-        let unsupported =
-            |node: &Node, why: &str| ActionError::Unsupported(format!("{}: {why}", node.name));
+        let unsupported = |node: &Node, reason: &str| {
+            ActionError::Unsupported(format!("{}: {reason}", node.name))
+        };
         for node in targets {
             let found = listen_address(node).and_then(listening);
             let found = found.ok_or_else(|| {
@@ -116,23 +117,23 @@ impl Processes {
                 ));
             }
             let launch = listen_address(node).and_then(|at| Launch::read(&found, at));
-            let why = "the process belongs to another user, or its executable no longer exists";
-            let launch = launch.ok_or_else(|| unsupported(node, why))?;
-            self.known.lock().insert(node.name.clone(), launch);
+            let reason = "the process belongs to another user, or its executable no longer exists";
+            let launch = launch.ok_or_else(|| unsupported(node, reason))?;
+            self.launches.lock().insert(node.name.clone(), launch);
         }
         Ok(())
     }
 
     /// Executes a command, given as an action and a node name.
-    pub(super) fn execute(&self, words: &[String]) -> Result<(), String> {
-        let [verb, name] = words else {
+    pub(super) fn execute(&self, args: &[String]) -> Result<(), String> {
+        let [verb, name] = args else {
             return Err("expected an action and a node name".into());
         };
-        let launch = self.known.lock().get(name).cloned();
+        let launch = self.launches.lock().get(name).cloned();
         let launch = launch.ok_or_else(|| format!("no known process for node {name}"))?;
         let signal = |signal| {
-            let sent = kill(Pid::from_raw(launch.process), signal);
-            sent.map_err(|error| format!("failed to signal process {}: {error}", launch.process))
+            let result = kill(Pid::from_raw(launch.process), signal);
+            result.map_err(|error| format!("failed to signal process {}: {error}", launch.process))
         };
         match verb.as_str() {
             "freeze" => signal(Signal::SIGSTOP)?,
@@ -141,7 +142,7 @@ impl Processes {
             "interrupt" => signal(Signal::SIGTERM)?,
             _ => {}
         }
-        if ["replace", "interrupt", "begin"].contains(&verb.as_str()) {
+        if ["replace", "interrupt", "restart"].contains(&verb.as_str()) {
             let failures = Arc::clone(&self.failures);
             self.restarts.spawn(async move {
                 let failure = restart(launch).await.err();
@@ -168,11 +169,11 @@ impl Processes {
 impl Launch {
     /// Reads the launch parameters of `process`. Returns `None` if it cannot be restarted identically.
     fn read(process: &Process, at: ListenAddress) -> Option<Self> {
-        let is_own = process.uid().ok()? == Process::myself().ok()?.uid().ok()?;
+        let is_same_user = process.uid().ok()? == Process::myself().ok()?.uid().ok()?;
         let executable = process.exe().ok()?;
         let file = |path: &Path| path.metadata().ok().map(|file| (file.dev(), file.ino()));
-        let runs = PathBuf::from(format!("/proc/{}/exe", process.pid));
-        if !is_own || file(&executable)? != file(&runs)? {
+        let running_executable = PathBuf::from(format!("/proc/{}/exe", process.pid));
+        if !is_same_user || file(&executable)? != file(&running_executable)? {
             return None;
         }
         let output = |number: u8| {
@@ -220,26 +221,22 @@ impl Launch {
 /// The arguments of a process, including empty ones.
 fn arguments(process: i32) -> Option<Vec<OsString>> {
     let text = std::fs::read(format!("/proc/{process}/cmdline")).ok()?;
-    let words = text.strip_suffix(&[0])?.split(|byte| *byte == 0);
-    Some(
-        words
-            .map(|word| OsString::from_vec(word.to_vec()))
-            .collect(),
-    )
+    let args = text.strip_suffix(&[0])?.split(|byte| *byte == 0);
+    Some(args.map(|word| OsString::from_vec(word.to_vec())).collect())
 }
 
 /// Waits for a process to exit and restarts it, unless a supervisor does.
 async fn restart(launch: Launch) -> Result<(), String> {
-    let ended = until(EXIT_TIMEOUT, || has_exited(launch.process)).await;
-    if !ended {
+    let exited = poll_until(EXIT_TIMEOUT, || has_exited(launch.process)).await;
+    if !exited {
         return Err(format!("process {} did not exit", launch.process));
     }
     let listens = || listening(launch.at).is_some();
-    if until(SUPERVISOR_TIMEOUT, listens).await {
+    if poll_until(SUPERVISOR_TIMEOUT, listens).await {
         return Ok(());
     }
     launch.start()?;
-    if until(START_TIMEOUT, listens).await {
+    if poll_until(START_TIMEOUT, listens).await {
         Ok(())
     } else {
         Err(format!(
@@ -250,7 +247,7 @@ async fn restart(launch: Launch) -> Result<(), String> {
 }
 
 /// Polls `predicate` until it holds. Returns `false` on timeout.
-async fn until(max_wait: Duration, predicate: impl Fn() -> bool) -> bool {
+async fn poll_until(max_wait: Duration, predicate: impl Fn() -> bool) -> bool {
     let found = async {
         while !predicate() {
             sleep(POLL_INTERVAL).await;
@@ -275,10 +272,10 @@ fn listening((address, port): ListenAddress) -> Option<Process> {
     let sockets = [procfs::net::tcp(), procfs::net::tcp6()];
     let sockets: Vec<TcpNetEntry> = sockets.into_iter().flatten().flatten().collect();
     // A wildcard listener matches only if the address is local.
-    let is_own = UdpSocket::bind((address, 0)).is_ok();
+    let is_local = UdpSocket::bind((address, 0)).is_ok();
     let is_listener = |socket: &&TcpNetEntry| {
         let at = socket.local_address;
-        let matches_ip = at.ip() == address || at.ip().is_unspecified() && is_own;
+        let matches_ip = at.ip() == address || at.ip().is_unspecified() && is_local;
         socket.state == TcpState::Listen && at.port() == port && matches_ip
     };
     let inode = sockets.iter().find(is_listener)?.inode;
@@ -305,10 +302,10 @@ mod tests {
             node.host = "127.0.0.1".into();
             node.port = listener.local_addr().unwrap().port();
         }
-        let me = i32::try_from(std::process::id()).unwrap();
+        let pid = i32::try_from(std::process::id()).unwrap();
         let at = listen_address(&cluster.nodes[0]).unwrap();
-        assert_eq!(listening(at).map(|process| process.pid), Some(me));
-        assert!(!has_exited(me));
+        assert_eq!(listening(at).map(|process| process.pid), Some(pid));
+        assert!(!has_exited(pid));
         let processes = Processes::default();
         let found = processes.find(&[&cluster.nodes[0]], &cluster);
         let Err(ActionError::Unsupported(reason)) = found else {

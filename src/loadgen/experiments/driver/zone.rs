@@ -92,13 +92,14 @@ fn choose(
         return Err("all nodes are in one zone".into());
     }
     let leaders = sample.leaders();
-    let leads = |node: &Node| leaders.iter().any(|(name, _)| *name == node.name);
+    let is_leader = |node: &Node| leaders.iter().any(|(name, _)| *name == node.name);
     let nodes = |zone: &'static str| sample.up().filter(move |node| node.zone.ends_with(zone));
     let candidates = ZONES.into_iter().filter(|zone| {
-        let has_frontend = frontends.split_whitespace().any(|it| it == *zone);
+        let has_frontend = frontends.split_whitespace().any(|letter| letter == *zone);
         has_frontend && nodes(zone).next().is_some() && (!hits_primary || *zone == primary)
     });
-    let chosen = candidates.max_by_key(|zone| (*zone != primary, !nodes(zone).any(leads), *zone));
+    let chosen =
+        candidates.max_by_key(|zone| (*zone != primary, !nodes(zone).any(is_leader), *zone));
     chosen.ok_or_else(|| {
         let subject = if hits_primary {
             "the primary's zone does not have"
@@ -191,8 +192,8 @@ mod tests {
 
     #[tokio::test]
     async fn each_fault_is_injected_and_undone() {
-        let folder = tempfile::tempdir().unwrap();
-        let socket = folder.path().join("control.sock");
+        let dir = tempfile::tempdir().unwrap();
+        let socket = dir.path().join("control.sock");
         let listener = UnixListener::bind(&socket).unwrap();
         let driver = Driver::new(Kind::LocalEcs(socket));
         for (action, expected) in [
@@ -213,7 +214,7 @@ mod tests {
                 driver.end().await.unwrap();
             };
             tokio::select! {
-                ended = serve(&listener, &mut log) => panic!("{ended:?}"),
+                result = serve(&listener, &mut log) => panic!("{result:?}"),
                 () = work => {}
             }
             assert_eq!(log.join(", "), expected, "{action}");

@@ -61,8 +61,8 @@ impl BarChart {
                 value.max(0.0)
             }
         };
-        let longest = self.bars().map(|bar| scale(bar.value));
-        scale(bar.value) / longest.fold(f64::MIN_POSITIVE, f64::max)
+        let lengths = self.bars().map(|bar| scale(bar.value));
+        scale(bar.value) / lengths.fold(f64::MIN_POSITIVE, f64::max)
     }
 
     /// Draws the chart for a terminal. Every value above 0 has a visible bar.
@@ -110,8 +110,8 @@ impl BarChart {
             let label = wrap(&group.label, LABEL_COLUMNS);
             let lines = label.len().max(group.bars.len());
             // Center the label and the bars vertically relative to each other.
-            let y = |index: usize, of: usize| {
-                top + LINE_HEIGHT * (index as f64 + (lines - of) as f64 / 2.0)
+            let y = |index: usize, count: usize| {
+                top + LINE_HEIGHT * (index as f64 + (lines - count) as f64 / 2.0)
             };
             for (index, line) in label.iter().enumerate() {
                 text(

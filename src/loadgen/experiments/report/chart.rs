@@ -9,15 +9,15 @@ pub(super) const WIDTH: f64 = 900.0;
 const LEFT: f64 = 70.0;
 const RIGHT: f64 = 30.0;
 const TOP: f64 = 60.0;
-const PANEL: f64 = 150.0;
+const PANEL_HEIGHT: f64 = 150.0;
 const GAP: f64 = 45.0;
 
 /// The x position of a panel's legend, and the width of one entry.
-const NAMES: f64 = 390.0;
-const NAME: f64 = 98.0;
+const LEGEND_LEFT: f64 = 390.0;
+const LEGEND_ENTRY_WIDTH: f64 = 98.0;
 
 /// The maximum number of legend entries. Further lines are named only by their tooltips.
-const NAMES_MAX: usize = 5;
+const MAX_LEGEND_ENTRIES: usize = 5;
 
 /// Series colors that color-blind readers can distinguish (Okabe and Ito, 2008).
 pub(super) const COLORS: [&str; 8] = [
@@ -73,11 +73,11 @@ pub struct Mark<'a> {
 /// Draws the panels over seconds; `None` if there is nothing to draw.
 #[must_use]
 pub fn draw(title: &str, panels: &[Panel<'_>], marks: &[Mark<'_>]) -> Option<String> {
-    draw_over("s", title, panels, marks)
+    draw_with_unit("s", title, panels, marks)
 }
 
 /// Like [`draw`], with an x axis in `unit`.
-pub(super) fn draw_over(
+pub(super) fn draw_with_unit(
     unit: &str,
     title: &str,
     panels: &[Panel<'_>],
@@ -87,7 +87,7 @@ pub(super) fn draw_over(
     let (from, to) = bounds(times.flat_map(|line| line.at.iter().copied()))?;
     // A value at second n covers the interval from n to n + 1.
     let width = if unit == "s" { 1.0 } else { 0.0 };
-    let height = TOP + panels.len() as f64 * (PANEL + GAP);
+    let height = TOP + panels.len() as f64 * (PANEL_HEIGHT + GAP);
     let mut svg = open(height);
     text(&mut svg, (LEFT, 22.0), "start", title);
     for (index, panel) in panels.iter().enumerate() {
@@ -104,8 +104,8 @@ pub(super) fn draw_over(
             middle: width / 2.0,
             from,
             to: to + width,
-            axis: Axis::around(low, max, 4.0),
-            top: TOP + index as f64 * (PANEL + GAP),
+            axis: Axis::covering(low, max, 4.0),
+            top: TOP + index as f64 * (PANEL_HEIGHT + GAP),
         };
         scale.frame(&mut svg, panel.title);
         legend(&mut svg, panel, scale.top - 6.0);
@@ -129,10 +129,10 @@ pub(super) fn open(height: f64) -> String {
 
 fn legend(svg: &mut String, panel: &Panel<'_>, y: f64) {
     let named = panel.lines.iter().filter(|line| !line.name.is_empty());
-    let named = named.zip(COLORS).take(NAMES_MAX);
+    let named = named.zip(COLORS).take(MAX_LEGEND_ENTRIES);
     for (index, (line, color)) in named.enumerate() {
-        let x = NAMES + index as f64 * NAME;
-        let _written = writeln!(
+        let x = LEGEND_LEFT + index as f64 * LEGEND_ENTRY_WIDTH;
+        let _infallible = writeln!(
             svg,
             "<path d=\"M{x} {}h18\" stroke=\"{color}\" stroke-width=\"2\"/>",
             y - 4.0
@@ -143,8 +143,8 @@ fn legend(svg: &mut String, panel: &Panel<'_>, y: f64) {
 
 /// The minimum and the maximum.
 fn bounds(values: impl Iterator<Item = f64>) -> Option<(f64, f64)> {
-    values.fold(None, |known, value| {
-        let (min, max) = known.unwrap_or((value, value));
+    values.fold(None, |range, value| {
+        let (min, max) = range.unwrap_or((value, value));
         Some((f64::min(min, value), f64::max(max, value)))
     })
 }
@@ -162,7 +162,7 @@ const EPSILON: f64 = 1e-6;
 
 impl Axis {
     /// An axis that includes `low` and `high` and has about `steps` intervals.
-    fn around(low: f64, high: f64, steps: f64) -> Self {
+    fn covering(low: f64, high: f64, steps: f64) -> Self {
         let span = if high > low { high - low } else { 1.0 };
         let rough = span / steps;
         let power = 10_f64.powf(rough.log10().floor());
@@ -202,7 +202,7 @@ impl Scale<'_> {
 
     fn y(&self, value: f64) -> f64 {
         let share = (value - self.axis.low) / (self.axis.high - self.axis.low);
-        self.top + PANEL * (1.0 - share)
+        self.top + PANEL_HEIGHT * (1.0 - share)
     }
 
     fn frame(&self, svg: &mut String, title: &str) {
@@ -210,27 +210,27 @@ impl Scale<'_> {
         for value in self.axis.lines() {
             let y = self.y(value);
             rule(svg, (LEFT, y), (WIDTH - RIGHT, y), "g");
-            let written = round(value, self.axis.step);
-            text(svg, (LEFT - 6.0, y + 4.0), "end", &written);
+            let label = round(value, self.axis.step);
+            text(svg, (LEFT - 6.0, y + 4.0), "end", &label);
         }
-        let times = Axis::around(self.from, self.to, 12.0);
-        let bottom = self.top + PANEL;
+        let times = Axis::covering(self.from, self.to, 12.0);
+        let bottom = self.top + PANEL_HEIGHT;
         for at in times
             .lines()
             .filter(|at| (self.from..=self.to).contains(at))
         {
             let x = self.x(at);
             rule(svg, (x, bottom), (x, bottom + 4.0), "x");
-            let written = format!("{} {}", round(at, times.step), self.unit);
-            text(svg, (x, bottom + 16.0), "middle", &written);
+            let label = format!("{} {}", round(at, times.step), self.unit);
+            text(svg, (x, bottom + 16.0), "middle", &label);
         }
     }
 
     /// Draws a dashed line for each event.
     fn marks(&self, svg: &mut String, marks: &[Mark<'_>], is_labelled: bool) {
         for (index, mark) in marks.iter().enumerate() {
-            let (x, bottom) = (self.x(mark.at), self.top + PANEL);
-            let _written = writeln!(
+            let (x, bottom) = (self.x(mark.at), self.top + PANEL_HEIGHT);
+            let _infallible = writeln!(
                 svg,
                 "<path d=\"M{x:.1} {:.1}V{bottom:.1}\" class=\"x\" stroke-dasharray=\"4 3\">\
                  <title>{:.1} s: {}</title></path>",
@@ -252,7 +252,7 @@ impl Scale<'_> {
         let points = points
             .map(|(at, value)| format!("{:.1},{:.1}", self.x(at + self.middle), self.y(*value)));
         let points: Vec<_> = points.collect();
-        let _written = writeln!(
+        let _infallible = writeln!(
             svg,
             "<polyline points=\"{}\" fill=\"none\" stroke=\"{color}\" stroke-width=\"1.6\">\
              <title>{}</title></polyline>",
@@ -263,7 +263,7 @@ impl Scale<'_> {
 }
 
 fn rule(svg: &mut String, from: (f64, f64), to: (f64, f64), class: &str) {
-    let _written = writeln!(
+    let _infallible = writeln!(
         svg,
         "<path d=\"M{:.1} {:.1}L{:.1} {:.1}\" class=\"{class}\"/>",
         from.0, from.1, to.0, to.1
@@ -272,7 +272,7 @@ fn rule(svg: &mut String, from: (f64, f64), to: (f64, f64), class: &str) {
 
 /// Appends escaped text at a position.
 pub(super) fn text(svg: &mut String, at: (f64, f64), anchor: &str, content: &str) {
-    let _written = writeln!(
+    let _infallible = writeln!(
         svg,
         "<text x=\"{:.1}\" y=\"{:.1}\" text-anchor=\"{anchor}\" class=\"i\">{}</text>",
         at.0,
@@ -307,7 +307,7 @@ mod tests {
             (93.1, 93.9, [93.0, 94.0, 0.2]),
             (5.0, 5.0, [5.0, 6.0, 0.5]),
         ] {
-            let axis = Axis::around(low, high, 4.0);
+            let axis = Axis::covering(low, high, 4.0);
             let actual = [axis.low, axis.high, axis.step];
             let is_near = actual
                 .iter()

@@ -40,10 +40,10 @@ pub(crate) fn compare_results(reports: &[(String, Results)]) -> String {
                 .chain(stretch)
             {
                 let is_free = |row: &Row<'_>| row.cells[column].is_none();
-                let known = rows.iter().position(|row| {
+                let existing = rows.iter().position(|row| {
                     row.claim == claim && row.threshold == threshold && is_free(row)
                 });
-                let position = known.unwrap_or_else(|| {
+                let position = existing.unwrap_or_else(|| {
                     let cells = vec![None; reports.len()];
                     rows.push(Row {
                         claim,

@@ -1,6 +1,6 @@
 //! A report's line charts: the timeline of a run, and cost by node count. Pure.
 
-use super::chart::{Floor, Line, Mark, Panel, draw, draw_over};
+use super::chart::{Floor, Line, Mark, Panel, draw, draw_with_unit};
 use super::tables::workload_name;
 use super::text::short_name;
 use crate::loadgen::experiments::analysis::record::{Record, Series, Served, Stage};
@@ -14,13 +14,17 @@ pub(super) fn costs(record: &Record) -> Option<String> {
         .stages
         .first()
         .filter(|stage| !stage.loads.is_empty())?;
-    let sizes: Vec<f64> = record.stages.iter().map(|it| it.members as f64).collect();
-    let values = |of: fn(&Served) -> f64| -> Vec<Values<'_>> {
+    let sizes: Vec<f64> = record
+        .stages
+        .iter()
+        .map(|stage| stage.members as f64)
+        .collect();
+    let values = |metric: fn(&Served) -> f64| -> Vec<Values<'_>> {
         let values = first.loads.iter().enumerate().map(|(index, load)| {
-            let of_stage = |stage: &Stage| stage.loads.get(index).map_or(0.0, of);
+            let stage_value = |stage: &Stage| stage.loads.get(index).map_or(0.0, metric);
             (
                 workload_name(load),
-                record.stages.iter().map(of_stage).collect(),
+                record.stages.iter().map(stage_value).collect(),
             )
         });
         values.collect()
@@ -36,7 +40,7 @@ pub(super) fn costs(record: &Record) -> Option<String> {
             &usd,
         ),
     ];
-    draw_over("nodes", "", &panels, &[])
+    draw_with_unit("nodes", "", &panels, &[])
 }
 
 fn by_size<'a>(title: &'a str, floor: Floor, at: &'a [f64], lines: &'a [Values<'a>]) -> Panel<'a> {
@@ -68,12 +72,12 @@ fn marks(record: &Record) -> Vec<Mark<'_>> {
 }
 
 fn panels(series: &Series) -> Vec<Panel<'_>> {
-    let of_load = |name, values| Line {
+    let load_line = |name, values| Line {
         name,
         at: &series.at,
         values,
     };
-    let of_cluster = |name, values| Line {
+    let cluster_line = |name, values| Line {
         name,
         at: &series.looked_at,
         values,
@@ -84,36 +88,36 @@ fn panels(series: &Series) -> Vec<Panel<'_>> {
         lines,
     };
     let requests = vec![
-        of_load("all", &series.requests),
-        of_load("failed", &series.failed),
+        load_line("all", &series.requests),
+        load_line("failed", &series.failed),
     ];
     let latency = vec![
-        of_load("p50", &series.p50_ms),
-        of_load("p99", &series.p99_ms),
-        of_load("p99.9", &series.p99_9_ms),
+        load_line("p50", &series.p50_ms),
+        load_line("p99", &series.p99_ms),
+        load_line("p99.9", &series.p99_9_ms),
     ];
     let nodes = series
         .lookups
         .iter()
-        .map(|(name, rates)| of_cluster(short_name(name), rates));
+        .map(|(name, rates)| cluster_line(short_name(name), rates));
     vec![
         panel("Requests per second", Floor::Zero, requests),
         panel(
             "Hit ratio (%)",
             Floor::Least,
-            vec![of_load("", &series.hit_percent)],
+            vec![load_line("", &series.hit_percent)],
         ),
         panel("Latency (ms)", Floor::Zero, latency),
         panel(
             "Keys loaded from the origin per second",
             Floor::Zero,
-            vec![of_load("", &series.origin_keys)],
+            vec![load_line("", &series.origin_keys)],
         ),
         panel("Lookups per second by node", Floor::Zero, nodes.collect()),
         panel(
             "Topology epoch",
             Floor::Least,
-            vec![of_cluster("", &series.epochs)],
+            vec![cluster_line("", &series.epochs)],
         ),
     ]
 }

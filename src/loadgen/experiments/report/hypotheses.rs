@@ -33,7 +33,7 @@ struct Row<'a> {
 
 impl<'a> Row<'a> {
     fn new(verdict: &'a Verdict, detail: Option<&'a Detail>) -> Self {
-        let own = Some(Bound {
+        let primary = Some(Bound {
             threshold: &verdict.threshold,
             ruling: verdict.verdict,
         });
@@ -47,17 +47,17 @@ impl<'a> Row<'a> {
             claim: verdict.hypothesis.clone(),
             verdict,
             detail,
-            requirement: own.filter(|_| is_required),
-            stretch: if is_required { stretch } else { own },
+            requirement: primary.filter(|_| is_required),
+            stretch: if is_required { stretch } else { primary },
         }
     }
 
     /// Whether `other` is the stretch target of this requirement, which holds if both apply to the same measurement.
-    fn is_completed_by(&self, other: &Self) -> bool {
-        let is_same = |(own, other): (&Detail, &Detail)| {
-            own.measure == other.measure
-                && own.cases == other.cases
-                && own.excluded == other.excluded
+    fn pairs_with(&self, other: &Self) -> bool {
+        let is_same = |(detail, other): (&Detail, &Detail)| {
+            detail.measure == other.measure
+                && detail.cases == other.cases
+                && detail.excluded == other.excluded
         };
         self.stretch.is_none() && self.detail.zip(other.detail).is_some_and(is_same)
     }
@@ -96,14 +96,14 @@ impl<'a> Row<'a> {
         let is_uniform = cases.iter().all(|case| case.value == detail.worst);
         // The verdict's detail names the worst case and counts the excluded ones.
         parts.push(match (cases.len(), detail.excluded.len()) {
-            (all, _) if all < 2 || self.ruling() == Ruling::NotMeasured => {
+            (count, _) if count < 2 || self.ruling() == Ruling::NotMeasured => {
                 self.verdict.detail.clone()
             }
-            (all, 0) if is_uniform => format!("the same in all {all} cases"),
-            (all, excluded) if is_uniform => {
-                format!("the same in {all} cases; cases excluded: {excluded}")
+            (count, 0) if is_uniform => format!("the same in all {count} cases"),
+            (count, excluded) if is_uniform => {
+                format!("the same in {count} cases; cases excluded: {excluded}")
             }
-            (all, _) => format!("worst of {all} cases: {}", self.verdict.detail),
+            (count, _) => format!("worst of {count} cases: {}", self.verdict.detail),
         });
         parts.retain(|part| !part.is_empty());
         let sentences: Vec<String> = parts.iter().map(|part| sentence(part)).collect();
@@ -121,7 +121,7 @@ fn rows(results: &Results) -> Vec<Row<'_>> {
     while let Some(row) = rows.get(index).cloned() {
         let requirement = rows
             .iter_mut()
-            .find(|other| row.requirement.is_none() && other.is_completed_by(&row));
+            .find(|other| row.requirement.is_none() && other.pairs_with(&row));
         if let Some(requirement) = requirement {
             requirement.stretch = row.stretch;
             if requirement.claim != row.claim {
@@ -301,7 +301,7 @@ pub(super) fn sections(results: &Results) -> [Section; 2] {
 
 /// Adds `value` to the group of `key`. Groups keep the order in which they first appear.
 fn add_to_group<K: PartialEq, V>(groups: &mut Vec<(K, Vec<V>)>, key: K, value: V) {
-    match groups.iter_mut().find(|(known, _)| *known == key) {
+    match groups.iter_mut().find(|(existing, _)| *existing == key) {
         Some((_, values)) => values.push(value),
         None => groups.push((key, vec![value])),
     }

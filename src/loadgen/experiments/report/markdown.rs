@@ -113,8 +113,8 @@ fn paragraph(text: &str) -> String {
 /// A code delimiter of at least `minimum` backticks that does not occur in `code`.
 fn backticks(code: &str, minimum: usize) -> String {
     let runs = code.split(|character| character != '`');
-    let longest = runs.map(str::len).max().unwrap_or(0);
-    "`".repeat(minimum.max(longest + 1))
+    let max_run = runs.map(str::len).max().unwrap_or(0);
+    "`".repeat(minimum.max(max_run + 1))
 }
 
 #[cfg(test)]

@@ -33,16 +33,16 @@ use crate::loadgen::experiments::analysis::results::Results;
 ///
 /// # Errors
 /// A file cannot be written.
-pub fn save(record: &Record, folder: &Path) -> anyhow::Result<()> {
-    save_results(&Results::from(record.clone()), folder)
+pub fn save(record: &Record, dir: &Path) -> anyhow::Result<()> {
+    save_results(&Results::from(record.clone()), dir)
 }
 
 /// Like [`save`], with each verdict's unit and scope.
-pub(crate) fn save_results(results: &Results, folder: &Path) -> anyhow::Result<()> {
+pub(crate) fn save_results(results: &Results, dir: &Path) -> anyhow::Result<()> {
     let files = [
         ("report.json", Some(results.json())),
         ("report.md", Some(markdown_of(results))),
-        ("report.html", Some(page::page_of(results))),
+        ("report.html", Some(page::render_page(results))),
         (
             "summary.svg",
             summary::chart(results).map(|chart| chart.svg()),
@@ -53,7 +53,7 @@ pub(crate) fn save_results(results: &Results, folder: &Path) -> anyhow::Result<(
     ];
     for (name, text) in files {
         let Some(text) = text else { continue };
-        let path = folder.join(name);
+        let path = dir.join(name);
         std::fs::write(&path, text)
             .with_context(|| format!("failed to write {}", path.display()))?;
     }

@@ -27,11 +27,11 @@ const SHORT_CELL: usize = 22;
 /// Renders the report as a self-contained HTML page.
 #[must_use]
 pub fn page(record: &Record) -> String {
-    page_of(&Results::from(record.clone()))
+    render_page(&Results::from(record.clone()))
 }
 
 /// Like [`page`], with each verdict's unit and scope.
-pub(super) fn page_of(results: &Results) -> String {
+pub(super) fn render_page(results: &Results) -> String {
     let name = escape(&results.experiment);
     let headline = escape(&summary::headline(results));
     let mut text = format!(

@@ -24,7 +24,7 @@ fn decimal(value: Option<f64>) -> String {
     value.map_or_else(|| NONE.into(), |value| format!("{value:.1}"))
 }
 
-fn whole(value: Option<f64>) -> String {
+fn integer(value: Option<f64>) -> String {
     value.map_or_else(|| NONE.into(), |value| count(value.round() as u64))
 }
 
@@ -62,7 +62,7 @@ fn failures(results: &Results) -> Section {
             label(index, step.last),
             worst.client.clone().unwrap_or_else(|| NONE.into()),
             worst.zone.clone().unwrap_or_else(|| NONE.into()),
-            whole(Some(worst.since.seconds)),
+            integer(Some(worst.since.seconds)),
             step.first_attempt_failures()
                 .map_or_else(|| NONE.into(), Failures::text),
             step.final_failures().text(),
@@ -70,7 +70,9 @@ fn failures(results: &Results) -> Section {
             decimal(recovery),
             decimal(span),
             detection_floor(worst).unwrap_or_else(|| NONE.into()),
-            whole(step.highest(|run| Some(run.replica_reads? as f64).filter(|reads| *reads > 0.0))),
+            integer(
+                step.highest(|run| Some(run.replica_reads? as f64).filter(|reads| *reads > 0.0)),
+            ),
         ]
     };
     Section {
@@ -155,13 +157,13 @@ fn cluster(results: &Results) -> Section {
                 100.0 * step.worst_hit_ratio,
                 100.0 * step.after.hit_ratio
             ),
-            whole(step.evictions),
+            integer(step.evictions),
             format!(
                 "{} → {:.1}",
                 decimal(before.map(|sums| sums.p99_us as f64 / 1e3)),
                 step.since.p99_us as f64 / 1e3
             ),
-            whole(step.cpu_us),
+            integer(step.cpu_us),
         ]
     };
     Section {

@@ -5,7 +5,7 @@
 use super::bars::{Bar, BarChart, Group};
 use super::step_tables::{detection_floor, label};
 use super::tables::{WorkloadResult, by_workload, workload_name};
-use super::text::{count, counted, printable, significant};
+use super::text::{count, count_with_unit, printable, significant};
 use super::worst::{self, Failures, StepRuns};
 use crate::loadgen::experiments::analysis::record::{Record, Step, Wave};
 use crate::loadgen::experiments::analysis::results::Results;
@@ -59,13 +59,13 @@ fn callers(wave: &Wave) -> u64 {
 
 fn waves_sentence(results: &Results) -> Option<String> {
     results.waves.first()?;
-    let sum = |of: fn(&Wave) -> u64| results.waves.iter().map(of).sum::<u64>();
+    let sum = |field: fn(&Wave) -> u64| results.waves.iter().map(field).sum::<u64>();
     let has_database = results.waves.iter().any(|wave| wave.max_connections > 0.0);
     let mut sentence = format!(
         "{} of {} caused {} to the {}",
-        counted(sum(callers), "callers"),
-        counted(sum(|wave| wave.keys * wave.times), "keys"),
-        counted(sum(|wave| wave.loaded_keys as u64), "queries"),
+        count_with_unit(sum(callers), "callers"),
+        count_with_unit(sum(|wave| wave.keys * wave.times), "keys"),
+        count_with_unit(sum(|wave| wave.loaded_keys as u64), "queries"),
         if has_database { "database" } else { "origin" },
     );
     let errors = sum(|wave| {
@@ -109,7 +109,7 @@ fn steps_sentence(results: &Results) -> Option<String> {
     let steps = worst::steps(results);
     let share = |step: &StepRuns<'_>| step.final_failures().percent();
     let worst = steps.iter().max_by(|a, b| share(a).total_cmp(&share(b)))?;
-    let mut scope = counted(steps.len() as u64, "steps");
+    let mut scope = count_with_unit(steps.len() as u64, "steps");
     if results.runs.len() > 1 {
         scope = format!("{} runs of {scope}", results.runs.len());
     }
@@ -147,25 +147,27 @@ fn success_sentence(steps: &[StepRuns<'_>], scope: &str) -> String {
     let requests: u64 = all().map(|step| step.since.requests).sum();
     let mut sentence = format!(
         "None of {} failed in {scope}",
-        counted(requests, "requests")
+        count_with_unit(requests, "requests")
     );
     let sizes = || all().map(|step| step.members.1);
-    if let Some((fewest, most)) = sizes()
+    if let Some((min_nodes, max_nodes)) = sizes()
         .min()
         .zip(sizes().max())
-        .filter(|(fewest, most)| fewest < most)
+        .filter(|(min_nodes, max_nodes)| min_nodes < max_nodes)
     {
-        sentence += &format!(" with {fewest} to {most} nodes");
+        sentence += &format!(" with {min_nodes} to {max_nodes} nodes");
     }
     let retried: u64 = all().filter_map(|step| step.first_attempt_failed).sum();
     if retried > 0 {
         sentence += &format!(", but {} needed more than one attempt", count(retried));
     }
     // A cold cache evicts the entries of earlier steps, even if its own keys fit.
-    let evicting =
-        || all().filter(|step| !step.is_cold && step.evictions.is_some_and(|it| it > 0.0));
+    let evicting = || {
+        all()
+            .filter(|step| !step.is_cold && step.evictions.is_some_and(|evictions| evictions > 0.0))
+    };
     let hit_ratio = |step: &Step| {
-        let nodes = counted(step.members.1 as u64, "nodes");
+        let nodes = count_with_unit(step.members.1 as u64, "nodes");
         format!("{:.0}% on {nodes}", 100.0 * step.after.hit_ratio)
     };
     let smallest = evicting().min_by_key(|step| step.members.1);

@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
-use super::page::page_of;
+use super::page::render_page;
 use super::*;
-use crate::loadgen::experiments::analysis::judge::decide;
+use crate::loadgen::experiments::analysis::judge::evaluate_hypotheses;
 use crate::loadgen::experiments::analysis::record::{Direct, Served, Stage, Step, Wave};
 use crate::loadgen::experiments::analysis::repeat::merge_results;
 use crate::loadgen::experiments::analysis::windows::Sums;
@@ -34,18 +34,18 @@ const RELEASED: &str = r#"{
 "steps": [{"what": "partition", "action": "cut-zone", "failed_seconds": 13.0}]
 }"#;
 
-fn judged(spec: &Spec, record: Record) -> Results {
+fn evaluated(spec: &Spec, record: Record) -> Results {
     let mut results = Results::from(Record {
         experiment: spec.name.clone(),
         question: spec.question.clone(),
         ..record
     });
-    decide(spec, &mut results);
+    evaluate_hypotheses(spec, &mut results);
     results
 }
 
 fn built_in(name: &str, record: Record) -> Results {
-    judged(&Spec::built_in(name).expect("a built-in scenario"), record)
+    evaluated(&Spec::built_in(name).expect("a built-in scenario"), record)
 }
 
 fn step(what: &str, failed: u64) -> Step {
@@ -75,7 +75,7 @@ fn zone_run(failed: u64, recovery_seconds: f64) -> Results {
         steps: vec![step],
         ..Record::default()
     };
-    judged(&Spec::read(ZONE).expect("a valid scenario"), record)
+    evaluated(&Spec::read(ZONE).expect("a valid scenario"), record)
 }
 
 fn wave(what: &str, callers: usize) -> Wave {
@@ -135,7 +135,7 @@ fn a_stampede_report_leads_with_the_result_and_a_chart_and_lists_exclusions() {
     ];
     assert_in_order(&text, &[&["█ 40,000"][..], &rest].concat());
     assert_in_order(
-        &page_of(&results),
+        &render_page(&results),
         &[&["<h1>", result, "<svg", "40,000"][..], &rest].concat(),
     );
 }
@@ -231,7 +231,7 @@ fn a_cost_report_names_the_cheapest_size_of_each_workload() {
 #[test]
 fn an_event_that_never_occurred_is_not_shown_as_unmeasured() {
     let spec = Spec::read(&ZONE.replace("failed-percent", "settled-seconds")).unwrap();
-    let results = judged(&spec, zone_run(0, 0.0).record);
+    let results = evaluated(&spec, zone_run(0, 0.0).record);
     assert_in_order(
         &markdown_of(&results),
         &["| refuted |", "| < 1 s (refuted) |", "| never |"],
@@ -268,7 +268,7 @@ fn text_from_a_scenario_stays_text() {
         },
     );
     results.record.command = name.into();
-    let (text, page) = (markdown_of(&results), page_of(&results));
+    let (text, page) = (markdown_of(&results), render_page(&results));
     assert_in_order(
         &text,
         &[
@@ -302,12 +302,15 @@ fn a_report_without_measurements_says_so() {
 
 #[test]
 fn every_recorded_report_loads_and_has_a_chart() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("bench/results/experiments");
-    let paths = std::fs::read_dir(folder)
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("bench/results/experiments");
+    let paths = std::fs::read_dir(dir)
         .unwrap()
         .map(|entry| entry.unwrap().path());
     let paths: Vec<_> = paths
-        .filter(|path| path.extension().is_some_and(|it| it == "json"))
+        .filter(|path| {
+            path.extension()
+                .is_some_and(|extension| extension == "json")
+        })
         .collect();
     assert!(!paths.is_empty());
     for path in paths {
@@ -315,6 +318,6 @@ fn every_recorded_report_loads_and_has_a_chart() {
         let results: Results =
             serde_json::from_str(&text).unwrap_or_else(|error| panic!("{path:?}: {error}"));
         assert_in_order(&markdown_of(&results), &["█", "## Hypotheses"]);
-        assert_in_order(&page_of(&results), &["<svg", "<h2>Hypotheses"]);
+        assert_in_order(&render_page(&results), &["<svg", "<h2>Hypotheses"]);
     }
 }

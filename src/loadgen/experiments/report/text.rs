@@ -48,7 +48,7 @@ pub(super) fn with_unit(number: &str, unit: &str) -> String {
 }
 
 /// Formats a number of things, such as `1 wave` or `1,000 waves`.
-pub(super) fn counted(value: u64, plural: &str) -> String {
+pub(super) fn count_with_unit(value: u64, plural: &str) -> String {
     with_unit(&count(value), plural)
 }
 
@@ -89,11 +89,12 @@ mod tests {
     #[test]
     fn numbers_have_separators_significant_digits_and_units() {
         assert_eq!([0, 999, 1_075_020].map(count), ["0", "999", "1,075,020"]);
-        let numbers = [-0.0, 0.007_734, -0.5, 30.0, 100.0, 49_950.0].map(|it| significant(it, 3));
+        let numbers =
+            [-0.0, 0.007_734, -0.5, 30.0, 100.0, 49_950.0].map(|value| significant(value, 3));
         assert_eq!(numbers, ["0", "0.00773", "-0.5", "30", "100", "49,950"]);
         let units = ["%", "s", "ms", "queries", "waves"].map(|unit| with_unit("1", unit));
         assert_eq!(units, ["1%", "1 s", "1 ms", "1 query", "1 wave"]);
-        assert_eq!(counted(2_000, "queries"), "2,000 queries");
+        assert_eq!(count_with_unit(2_000, "queries"), "2,000 queries");
     }
 
     #[test]

@@ -66,19 +66,19 @@ impl<'a> StepRuns<'a> {
     }
 
     /// The maximum of `metric` over all runs.
-    pub(super) fn highest(&self, of: impl Fn(&Step) -> Option<f64>) -> Option<f64> {
+    pub(super) fn highest(&self, metric: impl Fn(&Step) -> Option<f64>) -> Option<f64> {
         self.runs
             .iter()
-            .filter_map(|step| of(step))
+            .filter_map(|step| metric(step))
             .reduce(f64::max)
     }
 
     /// The minimum of `metric` over all runs.
-    pub(super) fn lowest(&self, of: impl Fn(&Step) -> f64) -> f64 {
+    pub(super) fn lowest(&self, metric: impl Fn(&Step) -> f64) -> f64 {
         self.runs
             .iter()
-            .map(|step| of(step))
-            .fold(of(self.last), f64::min)
+            .map(|step| metric(step))
+            .fold(metric(self.last), f64::min)
     }
 }
 
@@ -94,11 +94,13 @@ pub(super) fn steps(results: &Results) -> Vec<StepRuns<'_>> {
             // A scenario may use a name more than once.
             let occurrence = run[..index]
                 .iter()
-                .filter(|it| it.what == step.what)
+                .filter(|other| other.what == step.what)
                 .count();
-            let mut namesakes = steps.iter_mut().filter(|it| it.last.what == step.what);
-            match namesakes.nth(occurrence) {
-                Some(known) => known.runs.push(step),
+            let mut same_name = steps
+                .iter_mut()
+                .filter(|other| other.last.what == step.what);
+            match same_name.nth(occurrence) {
+                Some(existing) => existing.runs.push(step),
                 None => steps.push(StepRuns {
                     last: step,
                     runs: vec![step],

@@ -14,14 +14,14 @@ use crate::loadgen::keys::Keys;
 use crate::loadgen::routes;
 
 /// The maximum number of concurrent connection attempts.
-const OPENING_MAX: usize = 64;
+const MAX_CONCURRENT_CONNECTS: usize = 64;
 
 /// The maximum number of concurrent deletes.
-const DELETES_MAX: usize = 16;
+const MAX_CONCURRENT_DELETES: usize = 16;
 
 /// The callers for one cache group.
 pub(super) struct CallerPool {
-    place: Place,
+    target: Place,
     group: String,
     routes: Vec<Route>,
     keys: Arc<Keys>,
@@ -44,12 +44,12 @@ impl CallerPool {
     ///
     /// # Errors
     /// No frontend can be reached.
-    pub(super) async fn new(place: &Place, group: &str) -> anyhow::Result<Self> {
-        let plan = place.plan(group)?;
+    pub(super) async fn new(target: &Place, group: &str) -> anyhow::Result<Self> {
+        let plan = target.plan(group)?;
         let keys = Arc::new(Keys::new(&plan));
         Ok(Self {
-            routes: routes(&plan, &place.visitor, &keys, false).await?,
-            place: place.clone(),
+            routes: routes(&plan, &target.visitor, &keys, false).await?,
+            target: target.clone(),
             group: plan.group,
             keys,
             connections: Vec::new(),
@@ -66,7 +66,7 @@ impl CallerPool {
                 connection
             }
         });
-        let opened = stream::iter(opened).buffer_unordered(OPENING_MAX);
+        let opened = stream::iter(opened).buffer_unordered(MAX_CONCURRENT_CONNECTS);
         self.connections.extend(opened.collect::<Vec<_>>().await);
     }
 
@@ -87,9 +87,9 @@ impl CallerPool {
             });
         }
         let mut responses = Responses::default();
-        while let Some(ended) = tasks.join_next().await {
+        while let Some(result) = tasks.join_next().await {
             // The panic hook has already reported any panic.
-            if let Ok((connection, outcome)) = ended {
+            if let Ok((connection, outcome)) = result {
                 responses.count(start, &outcome);
                 self.connections.push(connection);
             }
@@ -117,16 +117,16 @@ impl CallerPool {
     ) -> anyhow::Result<()> {
         let query = if is_expired { "?expire" } else { "" };
         let deletes = (first..first + keys).map(async |key| {
-            let url = &self.place.urls[0];
+            let url = &self.target.urls[0];
             let url = key_url(url, &self.group, &self.keys.key(key)) + query;
-            let visitor = &self.place.visitor;
-            let response = ask_as(visitor, Method::DELETE, &url, OF_COMMANDS).await?;
+            let credentials = &self.target.visitor;
+            let response = ask_as(credentials, Method::DELETE, &url, OF_COMMANDS).await?;
             anyhow::ensure!(response.status.is_success(), "{url}: {}", response.status);
             Ok(())
         });
-        let mut deletes = stream::iter(deletes).buffer_unordered(DELETES_MAX);
-        while let Some(deleted) = deletes.next().await {
-            deleted?;
+        let mut deletes = stream::iter(deletes).buffer_unordered(MAX_CONCURRENT_DELETES);
+        while let Some(result) = deletes.next().await {
+            result?;
         }
         Ok(())
     }
@@ -153,9 +153,9 @@ impl Responses {
     }
 
     /// The latency at quantile `fraction`, in milliseconds; 0 if no request was served.
-    pub(super) fn quantile_ms(&mut self, share: f64) -> f64 {
+    pub(super) fn quantile_ms(&mut self, fraction: f64) -> f64 {
         self.latencies_us.sort_unstable();
-        let rank = (self.latencies_us.len() as f64 * share).ceil() as usize;
+        let rank = (self.latencies_us.len() as f64 * fraction).ceil() as usize;
         let found = self.latencies_us.get(rank.saturating_sub(1));
         found.map_or(0.0, |us| *us as f64 / 1e3)
     }
@@ -171,7 +171,7 @@ mod tests {
             latencies_us: (1..=200).rev().map(|n| n * 1000).collect(),
             ..Responses::default()
         };
-        let quantiles = [0.5, 0.99, 1.0].map(|share| responses.quantile_ms(share));
+        let quantiles = [0.5, 0.99, 1.0].map(|fraction| responses.quantile_ms(fraction));
         assert_eq!(quantiles, [100.0, 198.0, 200.0]);
         assert_eq!(Responses::default().quantile_ms(0.5), 0.0);
     }

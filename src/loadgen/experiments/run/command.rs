@@ -58,7 +58,7 @@ pub(super) fn summarize(
     samples: &[Look],
 ) -> Option<Disruption> {
     let points = timeline(seconds, samples, changes.first()?.unix_ms);
-    Some(Disruption::of(changes, &points, samples.last()?))
+    Some(Disruption::new(changes, &points, samples.last()?))
 }
 
 /// The owner of each partition.

@@ -53,13 +53,13 @@ pub(super) async fn drive(
         .cache_group_by_name(group)
         .context("the experiment's cache group no longer exists")?
         .id;
-    let shares = shares(&view, group, keys);
+    let keys_by_owner = keys_by_owner(&view, group, keys);
     let mut config: RuntimeConfig = load_layers(&Layers::default())?.config;
     // A saturated node with a CPU cap is throttled for longer than the default ping timeout.
     config.pipeline.ping_timeout = TIMEOUT;
     let shutdown = Shutdown::new();
     let mut pipelines = Vec::new();
-    for (member, keys) in view.members().iter().zip(&shares) {
+    for (member, keys) in view.members().iter().zip(&keys_by_owner) {
         // Members that are down own no keys.
         for _ in 0..if keys.is_empty() {
             0
@@ -100,10 +100,10 @@ pub(super) async fn drive(
     let first = sample().await?;
     sleep(Duration::from_secs(seconds)).await;
     let last = sample().await?;
-    let ended = tasks.try_join_next();
+    let early_exit = tasks.try_join_next();
     shutdown.begin();
     drop(tasks);
-    if let Some(reason) = ended {
+    if let Some(reason) = early_exit {
         anyhow::bail!("a lookup failed: {}", reason?);
     }
     summarize(&first, &last, rest_cores)
@@ -126,14 +126,18 @@ fn summarize(first: &Look, last: &Look, rest_cores: f64) -> anyhow::Result<Direc
 }
 
 /// The keys that each member owns, in member order.
-fn shares(view: &View, group: GroupId, keys: impl Iterator<Item = Bytes>) -> Vec<Arc<[Bytes]>> {
-    let mut shares = vec![Vec::new(); view.members().len()];
+fn keys_by_owner(
+    view: &View,
+    group: GroupId,
+    keys: impl Iterator<Item = Bytes>,
+) -> Vec<Arc<[Bytes]>> {
+    let mut keys_by_owner = vec![Vec::new(); view.members().len()];
     for key in keys {
         if let Some(owner) = view.route(KeyHash::of(group, &key)).owner {
-            shares[owner.get()].push(key);
+            keys_by_owner[owner.get()].push(key);
         }
     }
-    shares.into_iter().map(Arc::from).collect()
+    keys_by_owner.into_iter().map(Arc::from).collect()
 }
 
 /// Looks up random keys until cancelled. Returns the reason if a lookup yields no value.

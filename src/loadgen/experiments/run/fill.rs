@@ -25,15 +25,15 @@ const TIMEOUT: Duration = Duration::from_secs(400);
 /// # Errors
 /// No frontend responds, or the warm-up exceeds [`TIMEOUT`].
 pub(super) async fn until_evicting(
-    place: &Place,
+    target: &Place,
     group: &str,
     keys: u64,
     cluster: &impl Cluster,
 ) -> anyhow::Result<()> {
     console::note("warming the caches until they have evicted as many entries as they hold");
     let plan = (
-        place.closed_loop(group, keys, CONNECTIONS)?,
-        place.visitor.clone(),
+        target.closed_loop(group, keys, CONNECTIONS)?,
+        target.visitor.clone(),
     );
     let stop = Shutdown::new();
     // The load's threads must also stop if this future is dropped.
@@ -56,13 +56,13 @@ pub(super) async fn until_evicting(
         }
         Ok(())
     };
-    let waited = async {
+    let wait = async {
         let _guard = guard;
         timeout(TIMEOUT, evicting).await
     };
-    let (report, waited) = tokio::join!(load, waited);
+    let (report, wait) = tokio::join!(load, wait);
     report?;
-    waited.context(
+    wait.context(
         "timed out waiting for evictions: fill_cache needs more keys than the caches hold",
     )?
 }
@@ -76,6 +76,6 @@ impl Drop for StopOnDrop {
 }
 
 fn has_turned_over(sample: &Look) -> bool {
-    let entries = sample.sum(|figures| figures.counters.entries);
-    entries > 0.0 && sample.sum(|figures| figures.counters.evicted) >= entries
+    let entries = sample.sum(|metrics| metrics.counters.entries);
+    entries > 0.0 && sample.sum(|metrics| metrics.counters.evicted) >= entries
 }

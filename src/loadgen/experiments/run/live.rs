@@ -22,7 +22,7 @@ const MAX_NAME_CHARS: usize = 8;
 pub struct Live {
     registry: Registry,
     experiment: String,
-    began: String,
+    started_at: String,
     /// Runs started so far; `--repeat` starts several.
     runs: AtomicU32,
     /// The gauges of the active faults.
@@ -36,7 +36,7 @@ impl Live {
         Self {
             registry,
             experiment: record.experiment.clone(),
-            began: record.began.clone(),
+            started_at: record.began.clone(),
             runs: AtomicU32::new(0),
             active: Mutex::default(),
         }
@@ -55,8 +55,8 @@ impl Live {
 
     fn run_label(&self) -> String {
         let mut label = match self.runs.load(Ordering::Relaxed) {
-            0 | 1 => self.began.clone(),
-            run => format!("{} #{run}", self.began),
+            0 | 1 => self.started_at.clone(),
+            run => format!("{} #{run}", self.started_at),
         };
         if cfg!(feature = "naive") {
             label.push_str(" (naive build)");
@@ -99,7 +99,7 @@ impl Live {
     }
 
     /// Marks a fault as active.
-    pub(super) fn set_fault_active(&self, action: impl Into<Operation>, done: &ActionEffect) {
+    pub(super) fn set_fault_active(&self, action: impl Into<Operation>, effect: &ActionEffect) {
         let action = action.into();
         if matches!(
             action,
@@ -108,7 +108,7 @@ impl Live {
             return;
         }
         let short = |name: &String| name.chars().take(MAX_NAME_CHARS).collect::<String>();
-        let names: Vec<String> = done.lost_members.iter().map(short).collect();
+        let names: Vec<String> = effect.lost_members.iter().map(short).collect();
         let labels = [
             ("fault", &*action.to_string()),
             ("target", &*names.join(", ")),
@@ -195,11 +195,11 @@ mod tests {
     fn a_fault_is_shown_until_it_is_over_and_then_what_came_of_it() {
         let registry = Registry::new();
         let live = Live::new(registry.clone(), &record());
-        let done = ActionEffect {
+        let effect = ActionEffect {
             lost_members: vec!["0123456789abcdef".into()],
             ..ActionEffect::default()
         };
-        live.set_fault_active(Action::FreezeLeader, &done);
+        live.set_fault_active(Action::FreezeLeader, &effect);
         let fault = r#"gcache_fault_active_info{fault="freeze-leader",target="01234567"}"#;
         assert!(registry.render().contains(&format!("{fault} 1\n")));
         live.clear_faults();

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use self::live::Live;
 use self::monitor::Monitor;
 use self::place::Place;
-use crate::loadgen::experiments::analysis::judge::decide;
+use crate::loadgen::experiments::analysis::judge::evaluate_hypotheses;
 use crate::loadgen::experiments::analysis::record::Record;
 use crate::loadgen::experiments::analysis::results::Results;
 use crate::loadgen::experiments::analysis::ring;
@@ -46,66 +46,69 @@ pub struct Setting<'a, C> {
 /// No frontend responds, the cluster cannot be sampled, or an action could not be undone.
 pub async fn run<C: Cluster>(
     scenario: &Scenario,
-    setting: &Setting<'_, C>,
+    env: &Setting<'_, C>,
     record: &mut Record,
     shutdown: &Shutdown,
 ) -> anyhow::Result<()> {
     let mut results = Results::from(record.clone());
     let spec = Spec::from(scenario.clone());
-    let done = Box::pin(run_spec(&spec, setting, &mut results, shutdown)).await;
+    let result = Box::pin(run_spec(&spec, env, &mut results, shutdown)).await;
     *record = results.record;
-    done
+    result
 }
 
 /// Like [`run`], but takes a [`Spec`], which supports the whole scenario file format.
 pub(crate) async fn run_spec<C: Cluster>(
     scenario: &Spec,
-    setting: &Setting<'_, C>,
+    env: &Setting<'_, C>,
     results: &mut Results,
     shutdown: &Shutdown,
 ) -> anyhow::Result<()> {
-    let began = Instant::now();
-    let omitted = scenario.omitted.iter().map(|it| it.text.clone());
+    let started_at = Instant::now();
+    let omitted = scenario
+        .omitted
+        .iter()
+        .map(|omission| omission.text.clone());
     results.record.skipped.extend(omitted);
-    setting.live.start_run();
+    env.live.start_run();
     if scenario.has_rings {
         results.record.rings = ring::rings();
     }
-    let mut done = Ok(());
+    let mut result = Ok(());
     if !scenario.phases.is_empty() {
-        done = steady::run(scenario, setting, shutdown, results).await;
+        result = steady::run(scenario, env, shutdown, results).await;
     }
     let record = &mut results.record;
     if !scenario.waves.is_empty() {
-        done = tokio::select! {
-            done = stampede::run(scenario, setting, record) => done,
+        result = tokio::select! {
+            result = stampede::run(scenario, env, record) => result,
             () = shutdown.begun() => Ok(()),
         };
     }
-    if done.is_ok() && !scenario.stages.is_empty() && !shutdown.has_begun() {
-        done = stages::run(scenario, setting, shutdown, record).await;
+    if result.is_ok() && !scenario.stages.is_empty() && !shutdown.has_begun() {
+        result = stages::run(scenario, env, shutdown, record).await;
     }
-    let restored = match setting.driver {
+    let restored = match env.driver {
         Some(driver) => driver.end().await,
         None => Ok(()),
     };
-    setting.live.clear_faults();
+    env.live.clear_faults();
     record.is_interrupted = shutdown.has_begun();
-    record.seconds = began.elapsed().as_secs_f64().round();
-    decide(scenario, results);
+    record.seconds = started_at.elapsed().as_secs_f64().round();
+    evaluate_hypotheses(scenario, results);
     restored.map_err(anyhow::Error::msg)?;
-    done
+    result
 }
 
 /// Waits until the cluster is stable with `members` members, so that cleanup does not affect the next run.
 ///
 /// # Errors
 /// The wait timed out.
-pub async fn calm<C: Cluster>(setting: &Setting<'_, C>, members: usize) -> anyhow::Result<()> {
-    if let Some(driver) = setting.driver {
+pub async fn calm<C: Cluster>(env: &Setting<'_, C>, members: usize) -> anyhow::Result<()> {
+    if let Some(driver) = env.driver {
         driver.wait_steady().await.map_err(anyhow::Error::msg)?;
     }
-    let monitor = Monitor::new(setting.cluster);
+    let monitor = Monitor::new(env.cluster);
     tokio::select! {
         result = monitor.wait_for_members(members) => result,
         () = monitor.sample_forever() => Ok(()),

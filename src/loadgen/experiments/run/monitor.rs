@@ -84,7 +84,7 @@ impl<'a, C: Cluster> Monitor<'a, C> {
     }
 
     /// The time of the last sample before `at`, both in milliseconds of Unix time.
-    pub(super) fn before(&self, at: f64) -> Option<f64> {
+    pub(super) fn sample_time_before(&self, at: f64) -> Option<f64> {
         let samples = self.samples.lock();
         let mut earlier = samples.iter().rev().map(|sample| sample.unix_ms);
         earlier.find(|then| *then < at)
@@ -94,7 +94,7 @@ impl<'a, C: Cluster> Monitor<'a, C> {
     ///
     /// # Errors
     /// The wait timed out.
-    pub(super) async fn settled(&self) -> anyhow::Result<()> {
+    pub(super) async fn wait_until_settled(&self) -> anyhow::Result<()> {
         let settled = self.until(REPLACE_TIMEOUT, Look::has_settled).await;
         settled.context("timed out waiting for the cluster to stabilize before the experiment")?;
         self.expect_current_members();
@@ -123,7 +123,7 @@ impl<'a, C: Cluster> Monitor<'a, C> {
     /// Waits for a sample that satisfies `predicate`. Returns its Unix time in milliseconds, or `None` on timeout.
     pub(super) async fn until(
         &self,
-        max_wait: Duration,
+        wait_timeout: Duration,
         predicate: impl Fn(&Look) -> bool,
     ) -> Option<f64> {
         let found = async {
@@ -135,15 +135,15 @@ impl<'a, C: Cluster> Monitor<'a, C> {
                 sleep(SAMPLE_INTERVAL / 4).await;
             }
         };
-        timeout(max_wait, found).await.ok()
+        timeout(wait_timeout, found).await.ok()
     }
 
     /// Returns the start time of an action requested at `requested_ms`, both in milliseconds of Unix time. For a manual
     /// action, waits until a sample shows its effect, and returns `None` on timeout.
-    pub(super) async fn begun(
+    pub(super) async fn action_start(
         &self,
         action: Action,
-        done: &ActionEffect,
+        effect: &ActionEffect,
         before: &Look,
         requested_ms: f64,
     ) -> Option<f64> {
@@ -153,24 +153,24 @@ impl<'a, C: Cluster> Monitor<'a, C> {
             Action::Frontends(_) => true,
             _ => false,
         };
-        if !done.is_manual || skips_wait {
+        if !effect.is_manual || skips_wait {
             return Some(requested_ms);
         }
-        let seen = self.until(MANUAL_TIMEOUT, |sample| has_changed(sample, before));
-        let seen = seen.await?;
+        let observed_ms = self.until(MANUAL_TIMEOUT, |sample| has_changed(sample, before));
+        let observed_ms = observed_ms.await?;
         // The action happened after the preceding sample.
-        Some(self.before(seen).unwrap_or(seen))
+        Some(self.sample_time_before(observed_ms).unwrap_or(observed_ms))
     }
 
     /// Waits for the cluster to stabilize after an action that started at `start_ms`, in Unix time.
     pub(super) async fn settle(
         &self,
         action: Action,
-        done: &ActionEffect,
+        effect: &ActionEffect,
         before: &Look,
-        began: f64,
+        start_ms: f64,
     ) -> RecoveryTimes {
-        let since = |at: f64| (at - began) / 1e3;
+        let since = |at: f64| (at - start_ms) / 1e3;
         match action {
             Action::Nodes(count) => {
                 self.members.store(count as usize, Ordering::Relaxed);
@@ -182,12 +182,15 @@ impl<'a, C: Cluster> Monitor<'a, C> {
                 }
             }
             Action::Frontends(count) => {
-                let max_wait = if done.is_manual {
+                let wait_timeout = if effect.is_manual {
                     MANUAL_TIMEOUT
                 } else {
                     SETTLE_TIMEOUT
                 };
-                let recovered = self.frontends(count as usize, max_wait).await.map(since);
+                let recovered = self
+                    .frontends(count as usize, wait_timeout)
+                    .await
+                    .map(since);
                 return RecoveryTimes {
                     settled: recovered,
                     recovered,
@@ -199,20 +202,20 @@ impl<'a, C: Cluster> Monitor<'a, C> {
         let is_stable = |sample: &Look| {
             let mut up = sample.up();
             let is_lost_member = |node: &Node| {
-                done.lost_members.contains(&node.name)
-                    && !(done.restarts_in_place && has_started_since(node, began))
+                effect.lost_members.contains(&node.name)
+                    && !(effect.restarts_in_place && has_started_since(node, start_ms))
             };
-            sample.unix_ms > began && sample.has_settled() && !up.any(is_lost_member)
+            sample.unix_ms > start_ms && sample.has_settled() && !up.any(is_lost_member)
         };
-        let max_wait = match action {
+        let wait_timeout = match action {
             Action::Roll | Action::Size(..) => REPLACE_TIMEOUT,
             _ => SETTLE_TIMEOUT,
         };
         let mut settled = None;
         if !matches!(action, Action::Nodes(_) | Action::Restore) {
-            settled = self.until(max_wait, is_stable).await.map(since);
+            settled = self.until(wait_timeout, is_stable).await.map(since);
         }
-        if !done.is_replaced {
+        if !effect.is_replaced {
             return RecoveryTimes {
                 settled,
                 recovered: None,
@@ -221,14 +224,14 @@ impl<'a, C: Cluster> Monitor<'a, C> {
         let is_recovered = |sample: &Look| {
             is_stable(sample) && sample.up().count() == members && sample.is_heard()
         };
-        let changed = |sample: &Look| sample.unix_ms > began && has_changed(sample, before);
+        let changed = |sample: &Look| sample.unix_ms > start_ms && has_changed(sample, before);
         let changed = match action {
             // Exclude task startup time, which does not depend on the cluster.
-            Action::Nodes(_) => self.until(max_wait, changed).await,
+            Action::Nodes(_) => self.until(wait_timeout, changed).await,
             _ => None,
         };
-        let recovered = self.until(max_wait, is_recovered).await;
-        let since_change = recovered.map(|at| (at - changed.unwrap_or(began)) / 1e3);
+        let recovered = self.until(wait_timeout, is_recovered).await;
+        let since_change = recovered.map(|at| (at - changed.unwrap_or(start_ms)) / 1e3);
         RecoveryTimes {
             settled: settled.or(since_change),
             recovered: recovered.map(since),
@@ -236,21 +239,21 @@ impl<'a, C: Cluster> Monitor<'a, C> {
     }
 
     /// Waits until `count` frontends watch the topology. Returns the Unix time in milliseconds, or `None` on timeout.
-    async fn frontends(&self, count: usize, max_wait: Duration) -> Option<f64> {
+    async fn frontends(&self, count: usize, wait_timeout: Duration) -> Option<f64> {
         let found = async {
             while self.cluster.frontends().await != count {
                 sleep(SAMPLE_INTERVAL).await;
             }
         };
-        let found = timeout(max_wait, found).await;
+        let found = timeout(wait_timeout, found).await;
         found.ok().map(|()| crate::clock::unix_ms() as f64)
     }
 }
 
 /// Whether a node's process started after `at`, in milliseconds of Unix time. Start times have 1 s resolution.
 fn has_started_since(node: &Node, at: f64) -> bool {
-    let figures = node.figures.as_ref();
-    figures.is_some_and(|figures| (figures.started + 1.0) * 1e3 > at)
+    let metrics = node.figures.as_ref();
+    metrics.is_some_and(|metrics| (metrics.started + 1.0) * 1e3 > at)
 }
 
 /// Whether the epoch or the set of responding nodes has changed since `before`.

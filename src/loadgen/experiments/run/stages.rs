@@ -35,32 +35,32 @@ const DIRECT_KEYS: u64 = 5_000;
 /// No frontend or node responds, or the driver fails.
 pub(super) async fn run<C: Cluster>(
     scenario: &Spec,
-    setting: &Setting<'_, C>,
+    env: &Setting<'_, C>,
     shutdown: &Shutdown,
     record: &mut Record,
 ) -> anyhow::Result<()> {
-    let monitor = Monitor::new(setting.cluster);
+    let monitor = Monitor::new(env.cluster);
     let stages = Stages {
         scenario,
-        setting,
+        env,
         monitor: &monitor,
     };
     for (number, stage) in scenario.stages.iter().enumerate() {
         let count = scenario.stages.len();
         console::note(&format!("stage {} of {count}: {}", number + 1, stage.what));
-        let done = tokio::select! {
-            done = stages.run_stage(stage, record) => done?,
+        let result = tokio::select! {
+            result = stages.run_stage(stage, record) => result?,
             () = monitor.sample_forever() => None,
             () = shutdown.begun() => return Ok(()),
         };
-        record.stages.extend(done);
+        record.stages.extend(result);
     }
     Ok(())
 }
 
 struct Stages<'a, C> {
     scenario: &'a Spec,
-    setting: &'a Setting<'a, C>,
+    env: &'a Setting<'a, C>,
     monitor: &'a Monitor<'a, C>,
 }
 
@@ -71,7 +71,7 @@ impl<C: Cluster> Stages<'_, C> {
         stage: &scenario::Stage,
         record: &mut Record,
     ) -> anyhow::Result<Option<Stage>> {
-        self.monitor.settled().await?;
+        self.monitor.wait_until_settled().await?;
         for action in &stage.actions {
             if let Some(reason) = self.act(*action, stage).await? {
                 record.skipped.push(format!("{}: {reason}", stage.what));
@@ -82,7 +82,7 @@ impl<C: Cluster> Stages<'_, C> {
             what: stage.what.clone(),
             members: self.monitor.last().up().count(),
             power: stage.power,
-            cores_per_vcpu: self.setting.driver.and_then(Driver::cores_per_vcpu),
+            cores_per_vcpu: self.env.driver.and_then(Driver::cores_per_vcpu),
             ..Stage::default()
         };
         for workload in &self.scenario.workloads {
@@ -91,15 +91,15 @@ impl<C: Cluster> Stages<'_, C> {
         }
         if let Some(seconds) = self.scenario.direct_seconds {
             let group = self.scenario.first_group();
-            let mut pool = CallerPool::new(self.setting.place, group).await?;
+            let mut pool = CallerPool::new(self.env.place, group).await?;
             pool.read_each(WARMUP_CONCURRENCY, DIRECT_KEYS).await;
             let keys = (1..=DIRECT_KEYS).map(|key| Bytes::from(key.to_string()));
-            let group = self.setting.place.group.as_deref().unwrap_or(group);
+            let group = self.env.place.group.as_deref().unwrap_or(group);
             self.monitor.set_paused(true);
             let throughput = direct::drive(self.monitor.cluster, group, keys, seconds).await;
             self.monitor.set_paused(false);
             match throughput {
-                Ok(done) => result.direct = Some(done),
+                Ok(throughput) => result.direct = Some(throughput),
                 Err(error) => {
                     let reason = format!("{}: direct node lookups skipped: {error:#}", stage.what);
                     record.skipped.push(reason);
@@ -111,23 +111,26 @@ impl<C: Cluster> Stages<'_, C> {
 
     /// Performs `action` and waits for the cluster to stabilize. Returns the reason if it was skipped.
     async fn act(&self, action: Action, stage: &scenario::Stage) -> anyhow::Result<Option<String>> {
-        let Some(driver) = self.setting.driver else {
+        let Some(driver) = self.env.driver else {
             return Ok(Some("requires --driver".into()));
         };
         let (before, requested_ms) = (self.monitor.last(), unix_ms() as f64);
-        let done = match driver.act(action, &before).await {
-            Ok(done) => done,
+        let effect = match driver.act(action, &before).await {
+            Ok(effect) => effect,
             Err(ActionError::Unsupported(reason)) => return Ok(Some(reason)),
             Err(ActionError::Failed(reason)) => anyhow::bail!("{}: {reason}", stage.what),
         };
-        let Some(began) = self
+        let Some(start_ms) = self
             .monitor
-            .begun(action, &done, &before, requested_ms)
+            .action_start(action, &effect, &before, requested_ms)
             .await
         else {
             return Ok(Some("the action was not observed".into()));
         };
-        let settled = self.monitor.settle(action, &done, &before, began).await;
+        let settled = self
+            .monitor
+            .settle(action, &effect, &before, start_ms)
+            .await;
         let recovered = settled.recovered;
         recovered.with_context(|| {
             format!("the cluster did not reach the expected state after {action}")
@@ -142,7 +145,7 @@ impl<C: Cluster> Stages<'_, C> {
         members: usize,
     ) -> anyhow::Result<Served> {
         let group = workload.group.as_str();
-        let mut pool = CallerPool::new(self.setting.place, group).await?;
+        let mut pool = CallerPool::new(self.env.place, group).await?;
         pool.read_each(WARMUP_CONCURRENCY, workload.keys).await;
         let warmup = Duration::from_secs(workload.seconds);
         let steady = Steady {
@@ -153,8 +156,8 @@ impl<C: Cluster> Stages<'_, C> {
             warmup,
         };
         let plan = (
-            self.setting.place.steady(group, &steady)?,
-            self.setting.place.visitor.clone(),
+            self.env.place.steady(group, &steady)?,
+            self.env.place.visitor.clone(),
         );
         let sample = async || {
             let sampled = self.monitor.cluster.look().await;
@@ -170,7 +173,7 @@ impl<C: Cluster> Stages<'_, C> {
         sleep(super::stampede::POLL_INTERVAL).await;
         let loads = origin_loads(&before, &sample().await?);
         // The keys of an existing group are unknown, so 404 counts as success.
-        let success_statuses = if self.setting.place.group.is_some() {
+        let success_statuses = if self.env.place.group.is_some() {
             &[200, 404][..]
         } else {
             &[200]
@@ -180,8 +183,9 @@ impl<C: Cluster> Stages<'_, C> {
             .filter_map(|status| report.statuses.get(status))
             .sum();
         let latency = report.latency_us.as_ref();
-        let ms =
-            |of: fn(&crate::loadgen::Latency) -> u64| latency.map_or(0.0, |it| of(it) as f64 / 1e3);
+        let ms = |field: fn(&crate::loadgen::Latency) -> u64| {
+            latency.map_or(0.0, |latency| field(latency) as f64 / 1e3)
+        };
         let loads_per_thousand = 1e3 * loads / (report.requests.max(1) as f64);
         let usd = self
             .scenario

@@ -23,7 +23,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(15);
 const MEMORY_INTERVAL: Duration = Duration::from_secs(3);
 
 /// The maximum number of rounds of hits in a wave's latency baseline.
-const BASELINE_ROUNDS_MAX: u64 = 20;
+const MAX_BASELINE_ROUNDS: u64 = 20;
 
 /// The timeout for the cluster to regain all members after a fault.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
@@ -37,11 +37,11 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// No frontend responds, or the cluster cannot be sampled.
 pub(super) async fn run<C: Cluster>(
     scenario: &Spec,
-    setting: &Setting<'_, C>,
+    env: &Setting<'_, C>,
     record: &mut Record,
 ) -> anyhow::Result<()> {
     let mut waves = Waves {
-        setting,
+        env,
         next: fastrand::u64(FIRST_KEYS),
         pool: None,
     };
@@ -54,38 +54,38 @@ pub(super) async fn run<C: Cluster>(
         }
         let group = wave.group.as_deref();
         let group = group.unwrap_or_else(|| scenario.first_group());
-        if setting.place.group.is_some() && wave.group.is_some() {
+        if env.place.group.is_some() && wave.group.is_some() {
             let reason = "the origin cannot generate rows that fail or load slowly";
             record.skipped.push(format!("{}: {reason}", wave.what));
             continue;
         }
         if wave.action.is_some() && record.afterwards.is_none() {
             // Measure before the fault, because a replacement node starts with fresh counters and memory.
-            record.afterwards = Some(waves.afterwards(baseline.as_ref(), callers).await?);
+            record.afterwards = Some(waves.final_state(baseline.as_ref(), callers).await?);
         }
         match waves.run_wave(wave, group).await? {
-            Ok(done) => record.waves.push(done),
+            Ok(result) => record.waves.push(result),
             Err(reason) => record.skipped.push(format!("{}: {reason}", wave.what)),
         }
         callers += wave.callers as u64 * wave.times;
     }
     match &mut record.afterwards {
         Some(earlier) => {
-            let unfinished = waves.wait_idle().await?.sum(|figures| figures.unfinished);
+            let unfinished = waves.wait_idle().await?.sum(|metrics| metrics.unfinished);
             earlier.unfinished = earlier.unfinished.max(unfinished);
         }
-        None => record.afterwards = Some(waves.afterwards(baseline.as_ref(), callers).await?),
+        None => record.afterwards = Some(waves.final_state(baseline.as_ref(), callers).await?),
     }
     Ok(())
 }
 
 /// The resident bytes of all nodes.
 fn memory(sample: &Look) -> f64 {
-    sample.sum(|figures| figures.resident_bytes)
+    sample.sum(|metrics| metrics.resident_bytes)
 }
 
 struct Waves<'a, C> {
-    setting: &'a Setting<'a, C>,
+    env: &'a Setting<'a, C>,
     /// The first unused key index.
     next: u64,
     pool: Option<(String, CallerPool)>,
@@ -93,11 +93,7 @@ struct Waves<'a, C> {
 
 impl<C: Cluster> Waves<'_, C> {
     async fn sample(&self) -> anyhow::Result<Look> {
-        self.setting
-            .cluster
-            .look()
-            .await
-            .map_err(anyhow::Error::msg)
+        self.env.cluster.look().await.map_err(anyhow::Error::msg)
     }
 
     /// Samples the cluster once no loads or callers are pending, or after [`DRAIN_TIMEOUT`].
@@ -105,7 +101,7 @@ impl<C: Cluster> Waves<'_, C> {
         let deadline = Instant::now() + DRAIN_TIMEOUT;
         loop {
             let sample = self.sample().await?;
-            if sample.sum(|figures| figures.unfinished) == 0.0 || Instant::now() > deadline {
+            if sample.sum(|metrics| metrics.unfinished) == 0.0 || Instant::now() > deadline {
                 return Ok(sample);
             }
             sleep(POLL_INTERVAL).await;
@@ -113,31 +109,31 @@ impl<C: Cluster> Waves<'_, C> {
     }
 
     /// Closes all connections and compares the cluster with its state at `baseline`.
-    async fn afterwards(
+    async fn final_state(
         &mut self,
         baseline: Option<&Look>,
         callers: u64,
     ) -> anyhow::Result<Afterwards> {
-        let mut afterwards = Afterwards {
+        let mut state = Afterwards {
             callers,
-            unfinished: self.wait_idle().await?.sum(|figures| figures.unfinished),
+            unfinished: self.wait_idle().await?.sum(|metrics| metrics.unfinished),
             ..Afterwards::default()
         };
         self.pool = None;
         match baseline.map(memory) {
             Some(before) if before > 0.0 => {
                 let after = self.settled_memory().await?;
-                afterwards.memory_growth_percent = 100.0 * (after / before - 1.0);
+                state.memory_growth_percent = 100.0 * (after / before - 1.0);
             }
             Some(_) => {
-                afterwards.memory_unmeasured =
+                state.memory_unmeasured =
                     Some("no node reports its own memory; in gcache dev they share a process with the frontend".into())
             }
             None => {
-                afterwards.memory_unmeasured = Some("it needs a first wave as a baseline".into())
+                state.memory_unmeasured = Some("it needs a first wave as a baseline".into())
             }
         }
-        Ok(afterwards)
+        Ok(state)
     }
 
     /// The resident memory of all nodes once it has stopped falling, or after [`DRAIN_TIMEOUT`].
@@ -159,7 +155,7 @@ impl<C: Cluster> Waves<'_, C> {
         let Some(action) = wave.action else {
             return Ok(None);
         };
-        let Some(driver) = self.setting.driver else {
+        let Some(driver) = self.env.driver else {
             return Ok(Some("requires --driver".into()));
         };
         if driver.is_manual() {
@@ -167,8 +163,8 @@ impl<C: Cluster> Waves<'_, C> {
         }
         sleep(Duration::from_millis(wave.after_ms)).await;
         match driver.act(action, before).await {
-            Ok(done) => {
-                self.setting.live.set_fault_active(action, &done);
+            Ok(effect) => {
+                self.env.live.set_fault_active(action, &effect);
                 Ok(None)
             }
             Err(ActionError::Unsupported(reason)) => Ok(Some(reason)),
@@ -202,26 +198,26 @@ impl<C: Cluster> Waves<'_, C> {
         let (first, keys) = (self.next, wave.keys);
         self.next += keys * wave.times;
         // Connections of another group are closed first.
-        let known = self.pool.take().filter(|(known, _)| known == group);
-        let mut pool = match known {
-            Some((_, known)) => known,
-            None => CallerPool::new(self.setting.place, group).await?,
+        let cached = self.pool.take().filter(|(name, _)| name == group);
+        let mut pool = match cached {
+            Some((_, pool)) => pool,
+            None => CallerPool::new(self.env.place, group).await?,
         };
         pool.grow(wave.callers).await;
-        let all = keys * wave.times;
+        let total_keys = keys * wave.times;
         if wave.state != Keys::Cold {
-            for at in (first..first + all).step_by(wave.callers.max(1)) {
-                let count = (first + all - at).min(wave.callers as u64);
+            for at in (first..first + total_keys).step_by(wave.callers.max(1)) {
+                let count = (first + total_keys - at).min(wave.callers as u64);
                 let callers = usize::try_from(count)?;
                 pool.send_wave(callers, at, count).await;
             }
             let is_expired = wave.state == Keys::Expired;
-            pool.delete(first, all, is_expired).await?;
+            pool.delete(first, total_keys, is_expired).await?;
         }
         let before = self.wait_idle().await?;
         let mut responses = Responses::default();
-        for time in 0..wave.times {
-            let first = first + time * keys;
+        for round_index in 0..wave.times {
+            let first = first + round_index * keys;
             let round = pool.send_wave(wave.callers, first, keys);
             let (round, skip_reason) = tokio::join!(round, self.act(wave, &before));
             if let Some(reason) = skip_reason? {
@@ -230,12 +226,12 @@ impl<C: Cluster> Waves<'_, C> {
             responses.add(round);
         }
         let after = self.wait_idle().await?;
-        let last = first + all - keys;
+        let last = first + total_keys - keys;
         // The p99 of many rounds is close to their slowest, so a baseline of one round would be too low.
         let rounds = if wave.fails {
             1
         } else {
-            wave.times.min(BASELINE_ROUNDS_MAX)
+            wave.times.min(MAX_BASELINE_ROUNDS)
         };
         let mut warm = Responses::default();
         for _ in 0..rounds {
@@ -244,9 +240,9 @@ impl<C: Cluster> Waves<'_, C> {
         self.pool = Some((group.to_owned(), pool));
         if wave.action.is_some() {
             self.wait_recovered(&before).await?;
-            self.setting.live.clear_faults();
+            self.env.live.clear_faults();
         }
-        let group = self.setting.place.group.as_deref().unwrap_or(group);
+        let group = self.env.place.group.as_deref().unwrap_or(group);
         Ok(Ok(summarize(
             wave,
             group,
@@ -263,23 +259,24 @@ fn summarize(
     (mut responses, mut warm): (Responses, Responses),
     (before, after): (&Look, &Look),
 ) -> Wave {
-    let both = after.nodes.iter().filter_map(|node| {
+    let pairs = after.nodes.iter().filter_map(|node| {
         let earlier = before
             .nodes
             .iter()
             .find(|earlier| earlier.name == node.name)?;
         Some((earlier.figures.as_ref()?, node.figures.as_ref()?))
     });
-    let both: Vec<(&Figures, &Figures)> = both.collect();
-    let increase = |of: &dyn Fn(&Figures) -> f64| -> f64 {
-        both.iter()
-            .map(|(before, after)| of(after) - of(before))
+    let pairs: Vec<(&Figures, &Figures)> = pairs.collect();
+    let increase = |metric: &dyn Fn(&Figures) -> f64| -> f64 {
+        pairs
+            .iter()
+            .map(|(before, after)| metric(after) - metric(before))
             .sum()
     };
-    let loaded = |figures: &Figures| figures.loaded_keys.get(group).copied().unwrap_or(0.0);
-    let calls = increase(&|figures| figures.counters.calls);
-    let call_seconds = increase(&|figures| figures.counters.call_seconds);
-    let waits = both
+    let loaded = |metrics: &Figures| metrics.loaded_keys.get(group).copied().unwrap_or(0.0);
+    let calls = increase(&|metrics| metrics.counters.calls);
+    let call_seconds = increase(&|metrics| metrics.counters.call_seconds);
+    let waits = pairs
         .iter()
         .map(|(before, after)| longest_wait(before, after));
     Wave {
@@ -300,8 +297,8 @@ fn summarize(
         p50_ms: responses.quantile_ms(0.5),
         p99_ms: responses.quantile_ms(0.99),
         warm_p99_ms: warm.quantile_ms(0.99),
-        connections: after.sum(|figures| figures.connections),
-        max_connections: after.sum(|figures| figures.max_connections),
+        connections: after.sum(|metrics| metrics.connections),
+        max_connections: after.sum(|metrics| metrics.max_connections),
         connection_wait_ms: 1e3 * waits.fold(0.0, f64::max),
     }
 }

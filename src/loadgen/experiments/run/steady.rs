@@ -49,7 +49,7 @@ const PUBLISHED_SECONDS: usize = 5;
 
 /// Phases that share one load.
 struct Run<'a, C> {
-    setting: &'a Setting<'a, C>,
+    env: &'a Setting<'a, C>,
     monitor: Monitor<'a, C>,
     phases: &'a [PhaseSpec],
     /// The load's timeline.
@@ -65,12 +65,12 @@ struct Run<'a, C> {
 }
 
 /// Consecutive phases with the same load.
-struct Part<'a> {
-    place: Place,
+struct LoadSegment<'a> {
+    target: Place,
     group: &'a str,
     load: LoadSpec,
     /// Whether to wait for the requests that are outstanding when the last phase ends.
-    drains: bool,
+    should_drain: bool,
 }
 
 /// Runs all phases and adds their results. After an interrupt, these cover the completed phases.
@@ -79,7 +79,7 @@ struct Part<'a> {
 /// No frontend responds, the cluster does not stabilize, or the driver fails.
 pub(super) async fn run<C: Cluster>(
     scenario: &Spec,
-    setting: &Setting<'_, C>,
+    env: &Setting<'_, C>,
     shutdown: &Shutdown,
     results: &mut Results,
 ) -> anyhow::Result<()> {
@@ -92,8 +92,8 @@ pub(super) async fn run<C: Cluster>(
         .phases
         .chunk_by(|a, b| a.is_cold == b.is_cold && a.load == b.load)
     {
-        let part = match Part::new(scenario, load, phases, setting.place) {
-            Ok(part) => part,
+        let segment = match LoadSegment::new(scenario, load, phases, env.place) {
+            Ok(segment) => segment,
             Err(reason) => {
                 let skipped = phases
                     .iter()
@@ -103,63 +103,72 @@ pub(super) async fn run<C: Cluster>(
             }
         };
         let prepare = async {
-            if part.load.fill_cache && !phases[0].is_cold {
-                fill::until_evicting(&part.place, part.group, part.load.keys, setting.cluster)
-                    .await?;
+            if segment.load.fill_cache && !phases[0].is_cold {
+                fill::until_evicting(
+                    &segment.target,
+                    segment.group,
+                    segment.load.keys,
+                    env.cluster,
+                )
+                .await?;
             } else if !phases[0].is_cold {
-                warm_up(&part.place, part.group, &part.load).await?;
+                warm_up(&segment.target, segment.group, &segment.load).await?;
             }
             anyhow::Ok(match idle_cores {
-                Some(known) => known,
-                None => measure_idle_cores(setting.cluster).await,
+                Some(measured) => measured,
+                None => measure_idle_cores(env.cluster).await,
             })
         };
-        let rest_cores = tokio::select! {
+        let measured = tokio::select! {
             biased;
             () = shutdown.begun() => break,
             prepared = prepare => prepared?,
         };
-        idle_cores = Some(rest_cores);
+        idle_cores = Some(measured);
         let base = Baseline {
-            rate: part.load.rate,
-            rest_cores,
+            rate: segment.load.rate,
+            idle_cores: measured,
         };
-        Run::new(setting, phases, base)
-            .run_phases(&part, shutdown, results)
+        Run::new(env, phases, base)
+            .run_phases(&segment, shutdown, results)
             .await?;
     }
     Ok(())
 }
 
-impl<'a> Part<'a> {
+impl<'a> LoadSegment<'a> {
     /// Resolves the load of `phases`. The error is the reason for skipping them.
     fn new(
         scenario: &'a Spec,
         load: &LoadSpec,
         phases: &'a [PhaseSpec],
-        place: &Place,
+        target: &Place,
     ) -> Result<Self, &'static str> {
-        let own = phases[0].load.as_ref();
-        if own.is_some() && place.group.is_some() {
+        let phase_load = phases[0].load.as_ref();
+        if phase_load.is_some() && target.group.is_some() {
             return Err("requires the scenario's own groups");
         }
-        let place = if phases[0].is_cold {
-            place
+        let target = if phases[0].is_cold {
+            target
                 .with_cold_keys()
                 .ok_or("an existing group has no keys that are known to be uncached")?
         } else {
-            place.clone()
+            target.clone()
         };
         let recovery = Metric::Extra(ExtraMeasure::RecoverySeconds);
         Ok(Self {
-            place,
-            group: own.map_or_else(|| scenario.first_group(), |own| &own.group),
+            target,
+            group: phase_load
+                .map_or_else(|| scenario.first_group(), |phase_load| &phase_load.group),
             load: LoadSpec {
-                rate: own.map_or(load.rate, |own| own.rate),
-                keys: own.map_or(load.keys, |own| own.keys),
+                rate: phase_load.map_or(load.rate, |phase_load| phase_load.rate),
+                keys: phase_load.map_or(load.keys, |phase_load| phase_load.keys),
                 ..load.clone()
             },
-            drains: scenario.hypotheses.iter().any(|it| it.measure == recovery),
+            should_drain: scenario
+                .hypotheses
+                .iter()
+                .any(|hypothesis| hypothesis.measure == recovery),
         })
     }
 }
@@ -175,10 +184,10 @@ async fn measure_idle_cores(cluster: &impl Cluster) -> f64 {
 }
 
 /// Parses the load's timeline.
-fn read(text: &str, may_lack_keys: bool) -> anyhow::Result<Vec<Second>> {
+fn parse_timeline(text: &str, allow_not_found: bool) -> anyhow::Result<Vec<Second>> {
     let seconds: Result<Vec<Second>, _> = text.lines().map(serde_json::from_str).collect();
     let mut seconds = seconds.context("failed to parse the load timeline")?;
-    if may_lack_keys {
+    if allow_not_found {
         // The keys of an existing group are unknown, so 404 counts as success.
         for second in &mut seconds {
             let absent = second.statuses.remove(&404).unwrap_or(0);
@@ -189,18 +198,18 @@ fn read(text: &str, may_lack_keys: bool) -> anyhow::Result<Vec<Second>> {
 }
 
 /// Reads every key once.
-async fn warm_up(place: &Place, group: &str, load: &LoadSpec) -> anyhow::Result<()> {
+async fn warm_up(target: &Place, group: &str, load: &LoadSpec) -> anyhow::Result<()> {
     console::note(&format!("warming the cache with {} keys", load.keys));
-    let mut pool = CallerPool::new(place, group).await?;
+    let mut pool = CallerPool::new(target, group).await?;
     pool.read_each(WARMUP_CONCURRENCY, load.keys).await;
     Ok(())
 }
 
 impl<'a, C: Cluster> Run<'a, C> {
-    fn new(setting: &'a Setting<'a, C>, phases: &'a [PhaseSpec], base: Baseline) -> Self {
+    fn new(env: &'a Setting<'a, C>, phases: &'a [PhaseSpec], base: Baseline) -> Self {
         Self {
-            setting,
-            monitor: Monitor::new(setting.cluster),
+            env,
+            monitor: Monitor::new(env.cluster),
             phases,
             lines: Lines::default(),
             base,
@@ -215,13 +224,16 @@ impl<'a, C: Cluster> Run<'a, C> {
     /// Runs all phases under load and adds their results.
     async fn run_phases(
         self,
-        part: &Part<'_>,
+        segment: &LoadSegment<'_>,
         shutdown: &Shutdown,
         results: &mut Results,
     ) -> anyhow::Result<()> {
-        let Part {
-            place, group, load, ..
-        } = part;
+        let LoadSegment {
+            target,
+            group,
+            load,
+            ..
+        } = segment;
         let steady = Steady {
             rate: load.rate,
             keys: load.keys,
@@ -229,15 +241,15 @@ impl<'a, C: Cluster> Run<'a, C> {
             seconds: None,
             warmup: Duration::ZERO,
         };
-        let plan = place.steady(group, &steady)?;
+        let plan = target.steady(group, &steady)?;
         let timeline = Timeline::in_memory(&self.lines);
         // When either the load or the phases end, stop the other.
         let stop = shutdown.branch();
-        let sent = async {
+        let load_run = async {
             let progress = Progress::with_caption(self.caption.clone());
             let run = loadgen::Run {
                 plan,
-                visitor: place.visitor.clone(),
+                visitor: target.visitor.clone(),
                 client: match load.client {
                     ClientSpec::NoRetries => Client::NoRetries,
                     ClientSpec::Failover => Client::Failover,
@@ -251,18 +263,18 @@ impl<'a, C: Cluster> Run<'a, C> {
             stop.begin();
             report
         };
-        let work = async {
-            let done = tokio::select! {
-                done = self.all_phases(part.drains) => done,
+        let phases = async {
+            let result = tokio::select! {
+                result = self.all_phases(segment.should_drain) => result,
                 () = self.monitor.sample_forever() => Ok(()),
-                failed = self.publish() => failed,
+                result = self.publish() => result,
                 () = stop.begun() => Ok(()),
             };
             stop.begin();
-            done
+            result
         };
-        let (report, done) = tokio::join!(sent, work);
-        self.setting.live.publish_recent(&Sums::default());
+        let (report, result) = tokio::join!(load_run, phases);
+        self.env.live.publish_recent(&Sums::default());
         report?;
         let seconds = self.seconds()?;
         let outcomes: Result<Vec<Outcome>, _> = self
@@ -284,11 +296,11 @@ impl<'a, C: Cluster> Run<'a, C> {
             annotate(step, events, &seconds, &outcomes);
         }
         results.record.append(steps, series);
-        done
+        result
     }
 
     fn seconds(&self) -> anyhow::Result<Vec<Second>> {
-        read(&self.lines.lock(), self.setting.place.group.is_some())
+        parse_timeline(&self.lines.lock(), self.env.place.group.is_some())
     }
 
     /// Publishes the recent load as metrics every second. Returns only on an error.
@@ -297,7 +309,7 @@ impl<'a, C: Cluster> Run<'a, C> {
             sleep(Duration::from_secs(1)).await;
             let seconds = self.recent_seconds()?;
             let sums = self.monitor.with(|samples| sum_seconds(&seconds, samples));
-            self.setting.live.publish_recent(&sums);
+            self.env.live.publish_recent(&sums);
         }
     }
 
@@ -307,24 +319,29 @@ impl<'a, C: Cluster> Run<'a, C> {
         let text = self.lines.lock();
         let mut lines: Vec<&str> = text.lines().rev().skip(1).take(PUBLISHED_SECONDS).collect();
         lines.reverse();
-        read(&lines.join("\n"), self.setting.place.group.is_some())
+        parse_timeline(&lines.join("\n"), self.env.place.group.is_some())
     }
 
-    async fn all_phases(&self, drains: bool) -> anyhow::Result<()> {
-        self.monitor.settled().await?;
+    async fn all_phases(&self, should_drain: bool) -> anyhow::Result<()> {
+        self.monitor.wait_until_settled().await?;
         for (number, phase) in self.phases.iter().enumerate() {
             let count = self.phases.len();
             console::note(&format!("phase {} of {count}: {}", number + 1, phase.what));
-            let left: u64 = self.phases[number..].iter().map(|it| it.seconds).sum();
-            *self.caption.lock() =
-                format!("phase {} of {count}, at least {left} s left", number + 1);
+            let remaining: u64 = self.phases[number..]
+                .iter()
+                .map(|phase| phase.seconds)
+                .sum();
+            *self.caption.lock() = format!(
+                "phase {} of {count}, at least {remaining} s left",
+                number + 1
+            );
             self.phase(phase).await?;
             // Publishing takes CPU time, which would distort the tail latency that is measured after a command.
             if phase.command.is_empty() {
                 self.publish_last_step()?;
             }
         }
-        if drains {
+        if should_drain {
             // A request that started in the last phase may still time out.
             *self.caption.lock() = "waiting for outstanding requests".into();
             sleep(TIMEOUT + Duration::from_secs(1)).await;
@@ -348,17 +365,17 @@ impl<'a, C: Cluster> Run<'a, C> {
         summary
             .0
             .iter()
-            .for_each(|step| self.setting.live.publish_step(step));
+            .for_each(|step| self.env.live.publish_step(step));
         Ok(())
     }
 
     async fn phase(&self, phase: &PhaseSpec) -> anyhow::Result<()> {
         let before = self.monitor.last();
         let mut events = PhaseEvents {
-            what: phase.what.clone(),
+            description: phase.what.clone(),
             action: phase.action(),
             is_cold: phase.is_cold,
-            began: unix_ms() as f64,
+            start_ms: unix_ms() as f64,
             members: before.up().count(),
             ..PhaseEvents::default()
         };
@@ -367,22 +384,22 @@ impl<'a, C: Cluster> Run<'a, C> {
                 self.skip_phase(phase, "the fault in the primary's zone was skipped");
                 return Ok(());
             };
-            events.fault_began = Some(fault.began);
+            events.fault_start_ms = Some(fault.start_ms);
             (events.zone, events.detection_floor) = (fault.zone, fault.detection_floor);
         }
         if let Some(operation) = phase.operation {
-            let Some(done) = self.act(phase, operation, &before).await? else {
+            let Some(effect) = self.act(phase, operation, &before).await? else {
                 return Ok(());
             };
-            if !self.observe(operation, &done, &before, &mut events).await {
+            if !self.observe(operation, &effect, &before, &mut events).await {
                 self.skip_phase(phase, "the action was not observed");
                 return Ok(());
             }
         }
         if !phase.command.is_empty() {
-            match command::execute(phase, self.setting.driver, &self.monitor).await {
+            match command::execute(phase, self.env.driver, &self.monitor).await {
                 Ok(change) => {
-                    (events.began, events.settled) = (change.unix_ms, change.converged_seconds);
+                    (events.start_ms, events.settled) = (change.unix_ms, change.converged_seconds);
                     self.changes.lock().push(change);
                 }
                 Err(ActionError::Unsupported(reason)) => {
@@ -397,7 +414,7 @@ impl<'a, C: Cluster> Run<'a, C> {
             None => phase.seconds,
         };
         sleep(Duration::from_secs(seconds)).await;
-        events.ended = unix_ms() as f64;
+        events.end_ms = unix_ms() as f64;
         self.phase_events.lock().push(events);
         Ok(())
     }
@@ -413,35 +430,39 @@ impl<'a, C: Cluster> Run<'a, C> {
     async fn observe(
         &self,
         operation: Operation,
-        done: &ActionEffect,
+        effect: &ActionEffect,
         before: &Look,
         events: &mut PhaseEvents,
     ) -> bool {
         let Some(action) = operation.equivalent() else {
             return true;
         };
-        let Some(begun) = self.monitor.begun(action, done, before, events.began).await else {
+        let Some(start_ms) = self
+            .monitor
+            .action_start(action, effect, before, events.start_ms)
+            .await
+        else {
             return false;
         };
-        events.began = begun;
-        let settled = self
+        events.start_ms = start_ms;
+        let recovery = self
             .monitor
-            .settle(action, done, before, events.began)
+            .settle(action, effect, before, events.start_ms)
             .await;
-        (events.settled, events.recovered) = (settled.settled, settled.recovered);
-        events.is_replaced = done.is_replaced;
-        if done.is_replaced {
+        (events.settled, events.recovered) = (recovery.settled, recovery.recovered);
+        events.is_replaced = effect.is_replaced;
+        if effect.is_replaced {
             self.is_broken
-                .store(settled.recovered.is_none(), Ordering::Relaxed);
+                .store(recovery.recovered.is_none(), Ordering::Relaxed);
         }
-        if settled.recovered.is_some() {
-            self.setting.live.clear_faults();
+        if recovery.recovered.is_some() {
+            self.env.live.clear_faults();
         }
         let fault = operation.zone_fault();
-        events.zone.clone_from(&done.zone);
+        events.zone.clone_from(&effect.zone);
         events.detection_floor = fault.map(detection_floor);
         if matches!(fault, Some(ZoneFault::Cut | ZoneFault::Mute)) {
-            events.minority = Some(self.probe_minority(&done.lost_members).await);
+            events.minority = Some(self.probe_minority(&effect.lost_members).await);
         }
         true
     }
@@ -457,15 +478,15 @@ impl<'a, C: Cluster> Run<'a, C> {
             action,
             Operation::Basic(Action::Restore) | Operation::AwaitFailover
         );
-        let reason = match self.setting.driver {
+        let reason = match self.env.driver {
             None => "requires --driver".to_owned(),
             Some(_) if self.is_broken.load(Ordering::Relaxed) && injects_fault => {
                 "the cluster did not recover from an earlier fault".to_owned()
             }
             Some(driver) => match driver.act(action, before).await {
-                Ok(done) => {
-                    self.setting.live.set_fault_active(action, &done);
-                    return Ok(Some(done));
+                Ok(effect) => {
+                    self.env.live.set_fault_active(action, &effect);
+                    return Ok(Some(effect));
                 }
                 Err(ActionError::Unsupported(reason)) => reason,
                 Err(ActionError::Failed(reason)) => anyhow::bail!("{}: {reason}", phase.what),

@@ -122,8 +122,8 @@ mod tests {
         for action in named.chain(numbered) {
             assert_eq!(action.to_string().parse(), Ok(action));
         }
-        for wrong in ["", "nodes", "nodes -1", "size 1", "restore 1"] {
-            assert!(wrong.parse::<Action>().is_err(), "{wrong}");
+        for invalid in ["", "nodes", "nodes -1", "size 1", "restore 1"] {
+            assert!(invalid.parse::<Action>().is_err(), "{invalid}");
         }
     }
 }

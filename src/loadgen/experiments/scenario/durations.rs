@@ -6,18 +6,20 @@ use toml::Value;
 
 use crate::config::read_duration;
 
-pub(super) fn seconds<'de, D: Deserializer<'de>, T: TryFrom<u128>>(from: D) -> Result<T, D::Error> {
-    count(&Value::deserialize(from)?, 1_000, "seconds").map_err(D::Error::custom)
+pub(super) fn seconds<'de, D: Deserializer<'de>, T: TryFrom<u128>>(
+    deserializer: D,
+) -> Result<T, D::Error> {
+    count(&Value::deserialize(deserializer)?, 1_000, "seconds").map_err(D::Error::custom)
 }
 
 pub(super) fn optional_seconds<'de, D: Deserializer<'de>>(
-    from: D,
+    deserializer: D,
 ) -> Result<Option<u64>, D::Error> {
-    seconds(from).map(Some)
+    seconds(deserializer).map(Some)
 }
 
-pub(super) fn millis<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
-    count(&Value::deserialize(from)?, 1, "milliseconds").map_err(D::Error::custom)
+pub(super) fn millis<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
+    count(&Value::deserialize(deserializer)?, 1, "milliseconds").map_err(D::Error::custom)
 }
 
 /// Returns `value` as a number of units, each `unit_ms` long.
@@ -46,7 +48,7 @@ mod tests {
     fn a_time_is_an_integer_or_a_duration() {
         let phase = |time: &str| {
             let text = format!("what = 'x'\nseconds = {time}\nhold_seconds = {time}");
-            from_toml::<PhaseSpec>(&text).map(|it| (it.seconds, it.hold_seconds))
+            from_toml::<PhaseSpec>(&text).map(|spec| (spec.seconds, spec.hold_seconds))
         };
         assert_eq!(phase("90"), Ok((90, 90)));
         assert_eq!(phase("'1m30s'"), Ok((90, 90)));

@@ -190,9 +190,9 @@ impl HypothesisSpec {
             "a bound must be a number"
         } else if !self.has_upper_bound() && self.at_least.is_none() {
             "expected a bound: at_most, below or at_least"
-        } else if self.at_least.is_some_and(|least| {
-            self.at_most.is_some_and(|most| least > most)
-                || self.below.is_some_and(|below| least >= below)
+        } else if self.at_least.is_some_and(|min| {
+            self.at_most.is_some_and(|max| min > max)
+                || self.below.is_some_and(|below| min >= below)
         }) {
             "no value satisfies both bounds"
         } else {
@@ -218,7 +218,7 @@ impl Spec {
     }
 
     pub(crate) fn built_in(name: &str) -> Option<Self> {
-        let (_, text) = BUILT_IN.iter().find(|(known, _)| *known == name)?;
+        let (_, text) = BUILT_IN.iter().find(|(other, _)| *other == name)?;
         Some(Self::read(text).expect("a test parses every built-in scenario"))
     }
 
@@ -229,8 +229,8 @@ impl Spec {
         if phases > 0 && waves > 0 || phases + waves + scenario.stages.len() == 0 {
             return Err("expected at least one [[phase]], [[wave]] or [[stage]]; phases and waves cannot be combined".into());
         }
-        let breaks = |wave: &Wave| wave.action.is_some();
-        if !scenario.waves.is_sorted_by_key(breaks) {
+        let has_action = |wave: &Wave| wave.action.is_some();
+        if !scenario.waves.is_sorted_by_key(has_action) {
             return Err(
                 "waves with an action must come last, because replaced nodes lose their counters"
                     .into(),
@@ -253,8 +253,8 @@ impl Spec {
     }
 
     fn validate_ranges(&self) -> Result<(), String> {
-        let named = |kind: &str, what: &str, checked: Result<(), String>| {
-            checked.map_err(|reason| format!("{kind} {what:?}: {reason}"))
+        let named = |kind: &str, name: &str, result: Result<(), String>| {
+            result.map_err(|reason| format!("{kind} {name:?}: {reason}"))
         };
         if let Some(load) = &self.load {
             ranges::load(load.rate, load.keys).map_err(|reason| format!("[load]: {reason}"))?;
@@ -317,7 +317,11 @@ impl Spec {
         let is_named = |action: &Action| operations.contains(&Operation::Basic(*action));
         self.omit(
             "--without",
-            |phase| phase.operation.is_some_and(|it| operations.contains(&it)),
+            |phase| {
+                phase
+                    .operation
+                    .is_some_and(|operation| operations.contains(&operation))
+            },
             |wave| wave.action.as_ref().is_some_and(is_named),
             |stage| stage.actions.iter().any(is_named),
         );
@@ -349,19 +353,19 @@ impl Spec {
         wave: impl Fn(&Wave) -> bool,
         stage: impl Fn(&Stage) -> bool,
     ) {
-        let omission = |what: &str, phase_action| Omission {
-            text: format!("{what}: omitted by {flag}"),
+        let omission = |name: &str, phase_action| Omission {
+            text: format!("{name}: omitted by {flag}"),
             phase_action,
         };
-        let phases = self.phases.extract_if(.., |it| phase(it));
+        let phases = self.phases.extract_if(.., |part| phase(part));
         self.omitted
-            .extend(phases.map(|it| omission(&it.what, Some(it.action()))));
-        let waves = self.waves.extract_if(.., |it| wave(it));
+            .extend(phases.map(|part| omission(&part.what, Some(part.action()))));
+        let waves = self.waves.extract_if(.., |part| wave(part));
         self.omitted
-            .extend(waves.map(|it| omission(&it.what, None)));
-        let stages = self.stages.extract_if(.., |it| stage(it));
+            .extend(waves.map(|part| omission(&part.what, None)));
+        let stages = self.stages.extract_if(.., |part| stage(part));
         self.omitted
-            .extend(stages.map(|it| omission(&it.what, None)));
+            .extend(stages.map(|part| omission(&part.what, None)));
     }
 }
 
@@ -394,19 +398,22 @@ pub(crate) mod tests {
                 text: &scenario.groups,
             });
             let groups = groups.unwrap_or_else(|error| panic!("{name}: {error}"));
-            let is_known = |group: &String| groups.iter().any(|(known, _)| known == group);
+            let is_known = |group: &String| groups.iter().any(|(other, _)| other == group);
             let named = scenario.waves.iter().filter_map(|wave| wave.group.as_ref());
-            let loads = scenario.phases.iter().filter_map(|it| it.load.as_ref());
+            let loads = scenario
+                .phases
+                .iter()
+                .filter_map(|phase| phase.load.as_ref());
             let named = named.chain(loads.map(|load| &load.group));
-            let mut named = named.chain(scenario.workloads.iter().map(|it| &it.group));
+            let mut named = named.chain(scenario.workloads.iter().map(|workload| &workload.group));
             assert!(named.all(is_known), "{name}");
             for hypothesis in &scenario.hypotheses {
                 let bounds = [hypothesis.at_most, hypothesis.below, hypothesis.at_least];
                 assert_eq!(bounds.iter().flatten().count(), 1, "{}", hypothesis.claim);
             }
             let quick = scenario.clone().quick();
-            let left = quick.phases.len() + quick.waves.len() + quick.stages.len();
-            assert!(left > 2, "{name}");
+            let remaining = quick.phases.len() + quick.waves.len() + quick.stages.len();
+            assert!(remaining > 2, "{name}");
         }
     }
 

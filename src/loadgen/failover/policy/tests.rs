@@ -45,7 +45,7 @@ impl Trace {
         &mut self,
         policy: &mut Policy,
         now: Duration,
-        behavior_of: &mut impl FnMut(usize) -> Behavior,
+        behavior_for: &mut impl FnMut(usize) -> Behavior,
     ) -> Option<Duration> {
         self.ended = now;
         for pending in self.open.extract_if(.., |pending| pending.ends <= now) {
@@ -65,7 +65,7 @@ impl Trace {
                 }
                 Step::GiveUp | Step::TimeOut => return None,
             };
-            let (number, behavior) = (start.number, behavior_of(start.address));
+            let (number, behavior) = (start.number, behavior_for(start.address));
             let ends = match behavior {
                 Behavior::Respond(latency) => now + latency,
                 Behavior::Fail => now + LATENCY,
@@ -81,11 +81,11 @@ impl Trace {
     }
 }
 
-/// Runs `requests` requests at 500 requests/s. `behavior_of` receives the address, the time and the request's index.
+/// Runs `requests` requests at 500 requests/s. `behavior_for` receives the address, the time and the request's index.
 fn simulate(
     addresses: usize,
     requests: u32,
-    mut behavior_of: impl FnMut(usize, Duration, usize) -> Behavior,
+    mut behavior_for: impl FnMut(usize, Duration, usize) -> Behavior,
 ) -> Vec<Trace> {
     let mut policy = Policy::new(addresses);
     let mut events: BTreeSet<_> = (0..requests).map(|n| (GAP * n, n as usize)).collect();
@@ -100,7 +100,7 @@ fn simulate(
                 winner: None,
             });
         }
-        let mut behavior = |address| behavior_of(address, now, index);
+        let mut behavior = |address| behavior_for(address, now, index);
         if let Some(next) = traces[index].advance(&mut policy, now, &mut behavior) {
             events.insert((next, index));
         }
@@ -160,7 +160,7 @@ fn a_request_ends_at_its_deadline_or_after_its_last_attempt() {
 
 #[test]
 fn a_lost_address_gets_one_probe_per_period_and_returns_when_it_answers() {
-    let (detected, healed) = (HEDGE_DELAY * 2, AVOID_FOR * 3 / 2);
+    let (detected, healed) = (HEDGE_DELAY * 2, AVOID_DURATION * 3 / 2);
     let mut probes = 0;
     let traces = simulate(3, 12_000, |address, now, _| {
         if address > 0 || now >= healed {

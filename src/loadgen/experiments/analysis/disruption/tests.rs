@@ -37,15 +37,15 @@ fn change(at: f64, converged_seconds: Option<f64>) -> Change {
 }
 
 fn measure(changes: &[Change], points: &[Point], measure: RunMeasure) -> Option<f64> {
-    let disruption = Disruption::of(changes.to_vec(), points, &sample(&[2048, 2048]));
+    let disruption = Disruption::new(changes.to_vec(), points, &sample(&[2048, 2048]));
     disruption
         .measure(measure)
         .map(|(value, _)| (value * 1e6).round() / 1e6)
 }
 
 /// The measure after one command that converged in 2 s.
-fn value(points: &[Point], of: RunMeasure) -> Option<f64> {
-    measure(&[change(0.0, Some(2.0))], points, of)
+fn value(points: &[Point], kind: RunMeasure) -> Option<f64> {
+    measure(&[change(0.0, Some(2.0))], points, kind)
 }
 
 #[test]
@@ -91,7 +91,7 @@ fn each_latency_measure_covers_its_own_period() {
         second(&mut points, slow_at).latency_counts = vec![(4_000, WINDOW_REQUESTS)];
         let changes = [change(0.0, Some(1.0)), change(10.0, Some(2.0))];
         [RunMeasure::P999Ratio, RunMeasure::LateP99Ratio]
-            .map(|of| measure(&changes, &points, of).unwrap())
+            .map(|kind| measure(&changes, &points, kind).unwrap())
     };
     assert_eq!(ratios(-26), [1.0, 1.0]);
     assert_eq!(ratios(4), [4.0, 1.0]);
@@ -156,13 +156,13 @@ fn a_measure_without_data_has_no_value() {
     let no_baseline = &steady()[30..];
     let mut no_window = steady();
     no_window.iter_mut().for_each(|point| point.requests = 1);
-    for of in [
+    for kind in [
         RunMeasure::HitDropPoints,
         RunMeasure::HitFloorPercent,
         RunMeasure::LateP99Ratio,
     ] {
-        assert_eq!(value(no_baseline, of), None, "{of:?}");
-        assert_eq!(value(&no_window, of), None, "{of:?}");
+        assert_eq!(value(no_baseline, kind), None, "{kind:?}");
+        assert_eq!(value(&no_window, kind), None, "{kind:?}");
     }
     assert_eq!(value(&[], RunMeasure::FailedPercent), None);
     assert_eq!(value(&[], RunMeasure::LastFailureSeconds), None);

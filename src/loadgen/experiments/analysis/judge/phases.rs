@@ -6,15 +6,15 @@ use crate::loadgen::experiments::scenario::measure::{ExtraMeasure, Measure, Metr
 use crate::loadgen::experiments::scenario::spec::{HypothesisSpec, Spec};
 
 /// Why a step has no value.
-enum Gap {
+enum NoValue {
     /// The measure does not apply to this kind of step.
     Inapplicable(&'static str),
     /// The measure applies, but the run has no data for it.
     NoData(&'static str),
 }
 
-const NO_REQUESTS: Gap = Gap::NoData("no requests were recorded");
-const NO_SAMPLES: Gap = Gap::NoData("the cluster was not sampled");
+const NO_REQUESTS: NoValue = NoValue::NoData("no requests were recorded");
+const NO_SAMPLES: NoValue = NoValue::NoData("the cluster was not sampled");
 
 /// The values of the phases that `hypothesis` covers; empty unless it uses a per-phase measure.
 pub(super) fn findings(hypothesis: &HypothesisSpec, spec: &Spec, record: &Record) -> Findings {
@@ -32,17 +32,17 @@ pub(super) fn findings(hypothesis: &HypothesisSpec, spec: &Spec, record: &Record
         }
         match value(hypothesis.measure, step) {
             Some(Ok(value)) => findings.cases.push((value, step.what.clone())),
-            Some(Err(Gap::Inapplicable(reason))) => findings.excluded.push(describe(reason)),
-            Some(Err(Gap::NoData(reason))) => findings.missing.push(describe(reason)),
+            Some(Err(NoValue::Inapplicable(reason))) => findings.excluded.push(describe(reason)),
+            Some(Err(NoValue::NoData(reason))) => findings.missing.push(describe(reason)),
             None => {}
         }
     }
-    findings.add(not_run(hypothesis, spec, record));
+    findings.add(missing_phases(hypothesis, spec, record));
     findings
 }
 
 /// Lists the covered phases that did not run. A phase named in `after` is required, unless a flag omitted it.
-fn not_run(hypothesis: &HypothesisSpec, spec: &Spec, record: &Record) -> Findings {
+fn missing_phases(hypothesis: &HypothesisSpec, spec: &Spec, record: &Record) -> Findings {
     let mut findings = Findings::default();
     let mut steps = record.steps.iter().peekable();
     for phase in &spec.phases {
@@ -52,7 +52,10 @@ fn not_run(hypothesis: &HypothesisSpec, spec: &Spec, record: &Record) -> Finding
             continue;
         }
         let prefix = format!("{}: ", phase.what);
-        let skipped = record.skipped.iter().find(|it| it.starts_with(&prefix));
+        let skipped = record
+            .skipped
+            .iter()
+            .find(|entry| entry.starts_with(&prefix));
         let text = skipped.cloned().unwrap_or(prefix + "the run ended early");
         if hypothesis.after.is_empty() {
             findings.excluded.push(text);
@@ -64,7 +67,7 @@ fn not_run(hypothesis: &HypothesisSpec, spec: &Spec, record: &Record) -> Finding
         if omission
             .phase_action
             .as_ref()
-            .is_some_and(|it| hypothesis.covers(it))
+            .is_some_and(|action| hypothesis.covers(action))
         {
             findings.excluded.push(omission.text.clone());
         }
@@ -73,7 +76,7 @@ fn not_run(hypothesis: &HypothesisSpec, spec: &Spec, record: &Record) -> Finding
 }
 
 /// Returns the value of `metric` for one step; `None` if it is not a per-phase measure.
-fn value(metric: Metric, step: &Step) -> Option<Result<f64, Gap>> {
+fn value(metric: Metric, step: &Step) -> Option<Result<f64, NoValue>> {
     let under_load =
         |value: Option<f64>| value.filter(|_| step.since.requests > 0).ok_or(NO_REQUESTS);
     let percent = |count: u64| 100.0 * count as f64 / step.since.requests as f64;
@@ -92,9 +95,9 @@ fn value(metric: Metric, step: &Step) -> Option<Result<f64, Gap>> {
     })
 }
 
-fn cluster_value(measure: Measure, step: &Step) -> Option<Result<f64, Gap>> {
-    let skip = |reason| Err(Gap::Inapplicable(reason));
-    let or_never = |seconds: Option<f64>| Ok(seconds.unwrap_or(f64::INFINITY));
+fn cluster_value(measure: Measure, step: &Step) -> Option<Result<f64, NoValue>> {
+    let skip = |reason| Err(NoValue::Inapplicable(reason));
+    let or_infinite = |seconds: Option<f64>| Ok(seconds.unwrap_or(f64::INFINITY));
     let before = step.before.hit_ratio;
     Some(match measure {
         Measure::SettledSeconds
@@ -102,9 +105,9 @@ fn cluster_value(measure: Measure, step: &Step) -> Option<Result<f64, Gap>> {
         {
             skip("no partitions move")
         }
-        Measure::SettledSeconds => or_never(step.settled_seconds),
+        Measure::SettledSeconds => or_infinite(step.settled_seconds),
         Measure::WholeSeconds if !step.is_replaced => skip("no node is replaced"),
-        Measure::WholeSeconds => or_never(step.whole_seconds),
+        Measure::WholeSeconds => or_infinite(step.whole_seconds),
         Measure::WithoutLeaderSeconds => Ok(step.without_leader_seconds),
         Measure::DoubleTerms => Ok(step.double_terms as f64),
         Measure::HitDropPoints | Measure::HitDropPercent if step.is_cold => {

@@ -5,7 +5,7 @@ use crate::loadgen::experiments::analysis::record::{Direct, Record, Ring, Stage}
 use crate::loadgen::experiments::scenario::measure::Measure;
 
 /// Nodes are saturated if they use at least this share of the CPU time per vCPU that they used in the first stage.
-const SATURATION_MIN: f64 = 0.85;
+const MIN_SATURATION: f64 = 0.85;
 
 /// A stage whose nodes were queried directly.
 #[derive(Clone, Copy, Debug)]
@@ -35,10 +35,10 @@ impl Throughput<'_> {
 
 /// The values of `measure` in the stages and placements of `record`.
 pub(super) fn findings(measure: Measure, record: &Record) -> Findings {
-    let rings = |of: fn(&Ring) -> f64| {
+    let rings = |metric: fn(&Ring) -> f64| {
         let rings = record.rings.iter();
         rings
-            .map(|ring| (of(ring), format!("{} nodes", ring.members)))
+            .map(|ring| (metric(ring), format!("{} nodes", ring.members)))
             .collect()
     };
     let stages = record.stages.iter();
@@ -87,14 +87,14 @@ fn linearity(first: Throughput<'_>, others: &[Throughput<'_>]) -> Findings {
     let mut findings = Findings::default();
     for other in others {
         let percent = 100.0 * other.per_available_core(cores) / first.per_available_core(cores);
-        let what = &other.stage.what;
-        if other.cores_used_per_vcpu() >= SATURATION_MIN * cores {
-            findings.cases.push((percent, what.clone()));
+        let name = &other.stage.what;
+        if other.cores_used_per_vcpu() >= MIN_SATURATION * cores {
+            findings.cases.push((percent, name.clone()));
         } else {
             let reason = "the load generator did not saturate the nodes";
             findings
                 .excluded
-                .push(excluded_case(Measure::LinearPercent, what, percent, reason));
+                .push(excluded_case(Measure::LinearPercent, name, percent, reason));
         }
     }
     findings
@@ -136,10 +136,10 @@ mod tests {
 
     #[test]
     fn an_unsaturated_stage_is_listed_as_excluded() {
-        let found = against_small_nodes(stage(12.0, 0.11));
-        assert!(found.cases.is_empty());
+        let findings = against_small_nodes(stage(12.0, 0.11));
+        assert!(findings.cases.is_empty());
         assert_eq!(
-            found.excluded,
+            findings.excluded,
             ["12 vCPUs (50%): the load generator did not saturate the nodes"]
         );
     }

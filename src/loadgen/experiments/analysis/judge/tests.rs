@@ -45,7 +45,12 @@ fn step(action: &str, failed: u64, settled_seconds: Option<f64>) -> Step {
     }
 }
 
-fn ruled(measure: Measure, limit: f64, record: &Record, after: &[&str]) -> (Option<f64>, Ruling) {
+fn evaluate_measure(
+    measure: Measure,
+    limit: f64,
+    record: &Record,
+    after: &[&str],
+) -> (Option<f64>, Ruling) {
     let hypothesis = Hypothesis {
         claim: "it holds".into(),
         of: Whose::Stricter,
@@ -71,14 +76,14 @@ fn waves_are_judged_by_their_worst() {
         (Measure::WaitBeyondLoad, 0.2, (0.1, Ruling::Held)),
         (Measure::ConnectionsPercent, 100.0, (50.0, Ruling::Held)),
     ] {
-        let (value, ruling) = ruled(measure, limit, &record, &[]);
+        let (value, ruling) = evaluate_measure(measure, limit, &record, &[]);
         assert_eq!(
             (value, ruling),
             (Some(expected.0), expected.1),
             "{measure:?}"
         );
     }
-    let none = ruled(Measure::Unfinished, 0.0, &record, &[]);
+    let none = evaluate_measure(Measure::Unfinished, 0.0, &record, &[]);
     assert_eq!(none, (None, Ruling::NotMeasured));
 }
 
@@ -90,7 +95,7 @@ fn a_debug_build_is_judged_on_everything_but_latency() {
     };
     let rulings = |record: &Record| {
         [Measure::TimesDirect, Measure::SurplusQueries]
-            .map(|measure| ruled(measure, 0.0, record, &[]).1)
+            .map(|measure| evaluate_measure(measure, 0.0, record, &[]).1)
     };
     assert_eq!(rulings(&record), [Ruling::Refuted; 2]);
     record.mark_debug_build();
@@ -114,17 +119,17 @@ fn steps_are_judged_by_what_was_done() {
         (Measure::HitDropPoints, "kill-leader", 4.0),
         (Measure::HitDropPercent, "kill-leader", 10.0),
     ] {
-        let (value, _) = ruled(measure, 1.0, &record, &[after]);
+        let (value, _) = evaluate_measure(measure, 1.0, &record, &[after]);
         let value = value.unwrap();
         assert!(
             (value - expected).abs() < 1e-3,
             "{measure:?} {after}: {value}"
         );
     }
-    let (_, never) = ruled(Measure::SettledSeconds, 1e9, &record, &["lose-zone"]);
+    let (_, never) = evaluate_measure(Measure::SettledSeconds, 1e9, &record, &["lose-zone"]);
     assert_eq!(never, Ruling::Refuted);
     assert_eq!(
-        ruled(Measure::FailedPercent, 1.0, &record, &["spot"]).1,
+        evaluate_measure(Measure::FailedPercent, 1.0, &record, &["spot"]).1,
         Ruling::NotMeasured
     );
 }
@@ -154,11 +159,12 @@ fn stages_are_judged_against_the_first_unless_nodes_were_idle() {
     let twelve = stage(12, 12.0, 108_000.0, 0.1);
     let idle = stage(12, 12.0, 50_000.0, 0.05);
     let larger = stage(3, 12.0, 60_000.0, 0.4);
-    let percent = |others: &[Stage]| ruled(Measure::LinearPercent, 1e9, &record(others), &[]).0;
+    let percent =
+        |others: &[Stage]| evaluate_measure(Measure::LinearPercent, 1e9, &record(others), &[]).0;
     assert_eq!(percent(&[twelve.clone(), idle.clone()]), Some(90.0));
     assert_eq!(percent(&[twelve.clone(), larger]), Some(50.0));
     assert_eq!(percent(std::slice::from_ref(&idle)), None);
-    let growth = ruled(Measure::CostGrowth, 1.1, &record(&[twelve]), &[]);
+    let growth = evaluate_measure(Measure::CostGrowth, 1.1, &record(&[twelve]), &[]);
     assert_eq!(growth, (Some(1.111), Ruling::Refuted));
 }
 
@@ -173,10 +179,10 @@ fn a_lost_node_and_a_minority_are_judged_by_what_others_saw() {
         waves: vec![wave(1000, 1.0), lost],
         ..Record::default()
     };
-    let beside = ruled(Measure::LoadsBesideLoss, 2.0, &record, &[]);
-    assert_eq!(beside, (Some(0.975), Ruling::Held));
+    let result = evaluate_measure(Measure::LoadsBesideLoss, 2.0, &record, &[]);
+    assert_eq!(result, (Some(0.975), Ruling::Held));
     assert_eq!(
-        ruled(Measure::SurplusQueries, 0.0, &record, &[]).0,
+        evaluate_measure(Measure::SurplusQueries, 0.0, &record, &[]).0,
         Some(0.0)
     );
     let mut cut = step("cut-zone", 0, Some(1.0));
@@ -188,10 +194,10 @@ fn a_lost_node_and_a_minority_are_judged_by_what_others_saw() {
         steps: vec![cut],
         ..Record::default()
     };
-    let changes = ruled(Measure::MinorityChanges, 0.0, &record, &[]);
+    let changes = evaluate_measure(Measure::MinorityChanges, 0.0, &record, &[]);
     assert_eq!(changes, (Some(1.0), Ruling::Refuted));
     assert_eq!(
-        ruled(Measure::JoinSeconds, 15.0, &record, &[]).1,
+        evaluate_measure(Measure::JoinSeconds, 15.0, &record, &[]).1,
         Ruling::NotMeasured
     );
 }
@@ -210,12 +216,12 @@ fn partition(failed: u64) -> Step {
     }
 }
 
-fn decided(spec: &Spec, steps: Vec<Step>) -> (Verdict, Detail) {
+fn evaluate_steps(spec: &Spec, steps: Vec<Step>) -> (Verdict, Detail) {
     let mut results = Results::from(Record {
         steps,
         ..Record::default()
     });
-    decide(spec, &mut results);
+    evaluate_hypotheses(spec, &mut results);
     (results.record.verdicts.remove(0), results.details.remove(0))
 }
 
@@ -228,7 +234,7 @@ fn below_is_exclusive_and_a_stretch_target_does_not_affect_the_verdict() {
         (99, [Ruling::Held, Ruling::Refuted]),
         (100, [Ruling::Refuted, Ruling::Refuted]),
     ] {
-        let (verdict, detail) = decided(&spec, vec![partition(failed)]);
+        let (verdict, detail) = evaluate_steps(&spec, vec![partition(failed)]);
         assert_eq!([verdict.verdict, detail.stretch.unwrap().verdict], expected);
         assert_eq!(
             (&*verdict.threshold, &*detail.measure),
@@ -240,14 +246,14 @@ fn below_is_exclusive_and_a_stretch_target_does_not_affect_the_verdict() {
 #[test]
 fn a_hypothesis_does_not_hold_while_a_phase_that_it_names_is_missing() {
     let spec = partition_spec("measure='failed-percent'\nafter=['cut-zone','restore']\nbelow=1");
-    let (verdict, _) = decided(&spec, vec![partition(0)]);
+    let (verdict, _) = evaluate_steps(&spec, vec![partition(0)]);
     assert_eq!(verdict.verdict, Ruling::NotMeasured);
     assert_eq!(
         verdict.detail,
         "partition; missing: healing: the run ended early"
     );
     assert_eq!(
-        decided(&spec, vec![partition(500)]).0.verdict,
+        evaluate_steps(&spec, vec![partition(500)]).0.verdict,
         Ruling::Refuted
     );
 
@@ -256,11 +262,11 @@ fn a_hypothesis_does_not_hold_while_a_phase_that_it_names_is_missing() {
         action: "restore".into(),
         ..Step::default()
     };
-    let (verdict, detail) = decided(&spec, vec![partition(0), idle]);
+    let (verdict, detail) = evaluate_steps(&spec, vec![partition(0), idle]);
     assert_eq!(verdict.verdict, Ruling::NotMeasured);
     assert_eq!(detail.excluded, ["healing: no requests were recorded"]);
 
-    let (verdict, detail) = decided(&spec.quick(), vec![partition(0)]);
+    let (verdict, detail) = evaluate_steps(&spec.quick(), vec![partition(0)]);
     assert_eq!(
         (verdict.verdict, &*verdict.detail),
         (Ruling::Held, "partition; cases excluded: 1")
@@ -290,7 +296,7 @@ fn first_attempts_recovery_and_replica_reads_are_separate_measures() {
         let spec = partition_spec(&format!(
             "measure='{measure}'\nafter=['cut-zone']\nbelow=99"
         ));
-        let (verdict, _) = decided(&spec, vec![step.clone()]);
+        let (verdict, _) = evaluate_steps(&spec, vec![step.clone()]);
         assert_eq!((verdict.value, &*verdict.detail), (Some(value), detail));
     }
 }

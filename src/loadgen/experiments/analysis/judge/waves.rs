@@ -5,23 +5,23 @@ use crate::loadgen::experiments::analysis::record::{Record, Wave};
 use crate::loadgen::experiments::scenario::measure::Measure;
 
 /// The minimum number of callers per key for a wave to count as a stampede.
-const STAMPEDE_CALLERS_MIN: u64 = 100;
+const MIN_STAMPEDE_CALLERS: u64 = 100;
 
 /// The maximum ratio of a wave's query time to the single-caller wave's. Above it, their latencies are not compared.
-const QUERY_TIME_RATIO_MAX: f64 = 2.0;
+const MAX_QUERY_TIME_RATIO: f64 = 2.0;
 
 const DEBUG_BUILD: &str = "latency needs a release build (./justw release)";
 
 /// The values of `measure` in the waves of `record`.
 pub(super) fn findings(measure: Measure, record: &Record) -> Findings {
-    let afterwards = record.afterwards.iter();
+    let final_state = record.afterwards.iter();
     match measure {
-        Measure::Unfinished => afterwards
-            .map(|it| (it.unfinished, "sum of all nodes".into()))
+        Measure::Unfinished => final_state
+            .map(|state| (state.unfinished, "sum of all nodes".into()))
             .collect(),
-        Measure::MemoryGrowthPercent => afterwards
-            .filter(|it| it.memory_unmeasured.is_none())
-            .map(|it| (it.memory_growth_percent, "sum of all nodes".into()))
+        Measure::MemoryGrowthPercent => final_state
+            .filter(|state| state.memory_unmeasured.is_none())
+            .map(|state| (state.memory_growth_percent, "sum of all nodes".into()))
             .collect(),
         _ => per_wave(measure, record),
     }
@@ -104,8 +104,8 @@ fn exclusion(measure: Measure, wave: &Wave, single: Option<&Wave>) -> Option<&'s
         measure,
         Measure::SparedQueriesPercent | Measure::TimesDirect | Measure::WaitBeyondLoad
     );
-    let is_stampede = wave.callers as u64 >= wave.keys.saturating_mul(STAMPEDE_CALLERS_MIN);
-    let is_slow = single.is_some_and(|single| wave.load_ms > QUERY_TIME_RATIO_MAX * single.load_ms);
+    let is_stampede = wave.callers as u64 >= wave.keys.saturating_mul(MIN_STAMPEDE_CALLERS);
+    let is_slow = single.is_some_and(|single| wave.load_ms > MAX_QUERY_TIME_RATIO * single.load_ms);
     let rules = [
         (
             needs_stable_cluster && !wave.action.is_empty(),
@@ -151,13 +151,13 @@ fn is_cpu_bound(wave: &Wave) -> bool {
 }
 
 /// Why a record has no value for this measure.
-pub(super) fn why_unmeasured(measure: Measure, record: &Record) -> &str {
+pub(super) fn unmeasured_reason(measure: Measure, record: &Record) -> &str {
     let has_waves = !record.waves.is_empty();
     let has_database = record.waves.iter().any(|wave| wave.max_connections > 0.0);
     let memory = record
         .afterwards
         .as_ref()
-        .and_then(|it| it.memory_unmeasured.as_deref());
+        .and_then(|state| state.memory_unmeasured.as_deref());
     match (measure, memory) {
         (Measure::MemoryGrowthPercent, Some(reason)) => reason,
         (Measure::Connections | Measure::ConnectionsPercent | Measure::ConnectionWait, _)
@@ -227,7 +227,7 @@ mod tests {
                 ..wave("killed", 1000)
             },
         ]);
-        for (measure, counted) in [
+        for (measure, expected_cases) in [
             (Measure::SparedQueriesPercent, 3),
             (Measure::SurplusQueries, 5),
             (Measure::FailedPercent, 6),
@@ -236,11 +236,14 @@ mod tests {
             (Measure::Connections, 6),
             (Measure::ConnectionWait, 4),
         ] {
-            let found = findings(measure, &record);
-            assert_eq!(found.cases.len(), counted, "{measure:?}");
+            let actual = findings(measure, &record);
+            assert_eq!(actual.cases.len(), expected_cases, "{measure:?}");
             for wave in &record.waves[1..] {
-                let counts = found.cases.iter().any(|(_, what)| *what == wave.what);
-                let is_listed = found.excluded.iter().any(|it| it.starts_with(&wave.what));
+                let counts = actual.cases.iter().any(|(_, name)| *name == wave.what);
+                let is_listed = actual
+                    .excluded
+                    .iter()
+                    .any(|entry| entry.starts_with(&wave.what));
                 assert_ne!(counts, is_listed, "{measure:?}: {}", wave.what);
             }
         }

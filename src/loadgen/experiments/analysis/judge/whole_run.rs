@@ -10,8 +10,9 @@ pub(super) fn findings(measure: RunMeasure, spec: &Spec, results: &Results) -> F
     let disruption = results.disruption.as_ref();
     let value = disruption
         .ok_or("the run: requires a command, and every phase must complete")
-        .and_then(|it| {
-            it.measure(measure)
+        .and_then(|disruption| {
+            disruption
+                .measure(measure)
                 .ok_or("the run: too few requests or commands for this measure")
         });
     let mut findings = Findings::default();
@@ -21,6 +22,6 @@ pub(super) fn findings(measure: RunMeasure, spec: &Spec, results: &Results) -> F
     }
     findings
         .excluded
-        .extend(spec.omitted.iter().map(|it| it.text.clone()));
+        .extend(spec.omitted.iter().map(|omission| omission.text.clone()));
     findings
 }
