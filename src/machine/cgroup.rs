@@ -43,32 +43,32 @@ pub(super) struct Memory {
 
 impl Cgroup {
     /// The cgroup of this process.
-    pub(super) fn own() -> Self {
-        let own = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-        Self::find(Path::new(MOUNT), &own)
+    pub(super) fn current() -> Self {
+        let contents = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+        Self::find(Path::new(MOUNT), &contents)
     }
 
     /// Locates a cgroup from `lines` in the format of `/proc/self/cgroup`: `number:controllers:path`.
     fn find(mount: &Path, lines: &str) -> Self {
         let lines = || lines.lines().filter_map(|line| line.split_once(':'));
-        let path_of = |controller: &str| {
+        let controller_path = |controller: &str| {
             let mut paths = lines().filter_map(|(_, rest)| rest.split_once(':'));
-            let own = paths.find(|(names, _)| names.split(',').any(|name| name == controller));
-            own.map(|(_, path)| path.trim_start_matches('/').to_owned())
+            let entry = paths.find(|(names, _)| names.split(',').any(|name| name == controller));
+            entry.map(|(_, path)| path.trim_start_matches('/').to_owned())
         };
         let dir = |root: PathBuf, path: Option<String>| {
-            let own = path.map(|path| root.join(path));
-            own.filter(|own| own.is_dir()).unwrap_or(root)
+            let candidate = path.map(|path| root.join(path));
+            candidate.filter(|path| path.is_dir()).unwrap_or(root)
         };
         if mount.join("cgroup.controllers").exists() {
             Self::V2 {
-                dir: dir(mount.to_owned(), path_of("")),
+                dir: dir(mount.to_owned(), controller_path("")),
                 root: mount.to_owned(),
             }
         } else {
             Self::V1 {
-                memory: dir(mount.join("memory"), path_of("memory")),
-                cpu: dir(mount.join("cpu"), path_of("cpu")),
+                memory: dir(mount.join("memory"), controller_path("memory")),
+                cpu: dir(mount.join("cpu"), controller_path("cpu")),
                 cpu_root: mount.join("cpu"),
             }
         }
@@ -110,13 +110,13 @@ impl Cgroup {
 
     /// The CPU quota in cores, if any.
     pub(super) fn cores(&self) -> Option<f64> {
-        let of = |quota: u64, period: u64| quota as f64 / period.max(1) as f64;
+        let to_cores = |quota: u64, period: u64| quota as f64 / period.max(1) as f64;
         match self {
             Self::V1 { cpu, cpu_root, .. } => {
                 let quotas = hierarchy(cpu, cpu_root).filter_map(|dir| {
                     // -1 means unlimited, and is skipped because it fails to parse.
                     let quota = number(&dir.join("cpu.cfs_quota_us"))?;
-                    Some(of(quota, number(&dir.join("cpu.cfs_period_us"))?))
+                    Some(to_cores(quota, number(&dir.join("cpu.cfs_period_us"))?))
                 });
                 quotas.min_by(f64::total_cmp)
             }
@@ -124,7 +124,7 @@ impl Cgroup {
                 let quotas = hierarchy(dir, root).filter_map(|dir| {
                     let text = read(&dir.join("cpu.max"))?;
                     let (quota, period) = text.trim().split_once(' ')?;
-                    Some(of(quota.parse().ok()?, period.parse().ok()?))
+                    Some(to_cores(quota.parse().ok()?, period.parse().ok()?))
                 });
                 quotas.min_by(f64::total_cmp)
             }
@@ -148,7 +148,7 @@ impl Cgroup {
     /// The total time that at least one task stalled on CPU, memory and I/O. Cgroup v1 lacks these counters, so the
     /// host-wide values are used.
     pub(super) fn pressure(&self) -> Option<[Duration; 3]> {
-        let waited = |resource: &str| {
+        let stall_time = |resource: &str| {
             let text = read(&match self {
                 Self::V1 { .. } => Path::new(PRESSURE).join(resource),
                 Self::V2 { dir, .. } => dir.join(format!("{resource}.pressure")),
@@ -157,7 +157,7 @@ impl Cgroup {
             let (_, total) = some.rsplit_once("total=")?;
             total.trim().parse().ok().map(Duration::from_micros)
         };
-        Some([waited("cpu")?, waited("memory")?, waited("io")?])
+        Some([stall_time("cpu")?, stall_time("memory")?, stall_time("io")?])
     }
 
     /// The number of OOM kills.
@@ -172,8 +172,8 @@ impl Cgroup {
 
 /// `dir` and its ancestors, up to and including `root`.
 fn hierarchy<'a>(dir: &'a Path, root: &'a Path) -> impl Iterator<Item = &'a Path> {
-    let all = dir.ancestors();
-    all.take_while(move |above| above.starts_with(root))
+    let ancestors = dir.ancestors();
+    ancestors.take_while(move |ancestor| ancestor.starts_with(root))
 }
 
 fn read(path: &Path) -> Option<String> {
@@ -279,7 +279,7 @@ mod tests {
 
     #[test]
     fn version_1_takes_the_lowest_cpu_quota_of_all_ancestors() {
-        for (parent, own, cores) in [
+        for (parent, child, cores) in [
             ("50000", "-1", 0.5),
             ("50000", "200000", 0.5),
             ("-1", "25000", 0.25),
@@ -289,11 +289,11 @@ mod tests {
                 ("cpu/cpu.cfs_period_us", "100000\n"),
                 ("cpu/task/cpu.cfs_quota_us", parent),
                 ("cpu/task/cpu.cfs_period_us", "100000\n"),
-                ("cpu/task/own/cpu.cfs_quota_us", own),
+                ("cpu/task/own/cpu.cfs_quota_us", child),
                 ("cpu/task/own/cpu.cfs_period_us", "100000\n"),
             ]);
             let cgroup = Cgroup::find(mount.path(), "3:cpu,cpuacct:/task/own\n");
-            assert_eq!(cgroup.cores(), Some(cores), "{parent} {own}");
+            assert_eq!(cgroup.cores(), Some(cores), "{parent} {child}");
         }
     }
 

@@ -35,7 +35,7 @@ pub fn watch(registry: &Registry, runtimes: &[Shutdown]) {
 
 fn register(registry: &Registry) {
     let process = ProcessMetrics::register(registry);
-    let cgroup = Cgroup::own();
+    let cgroup = Cgroup::current();
     let cgroup_metrics = CgroupMetrics::register(registry, &cgroup);
     registry.on_scrape(move || {
         process.update();
@@ -46,12 +46,12 @@ fn register(registry: &Registry) {
 
 /// Records timer lag, which indicates CPU starvation that also delays responses.
 async fn watch_timers(registry: Registry, shutdown: Shutdown) {
-    let late: Histogram = registry.histogram("gcache_process_late_wake_seconds", &[]);
+    let lag: Histogram = registry.histogram("gcache_process_late_wake_seconds", &[]);
     let mut ticks = interval_at(Instant::now() + PROBE_INTERVAL, PROBE_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tokio::select! {
-            due = ticks.tick() => late.record(due.elapsed()),
+            due = ticks.tick() => lag.record(due.elapsed()),
             () = shutdown.begun() => return,
         }
     }
@@ -115,7 +115,7 @@ impl ProcessMetrics {
 pub fn cache_bytes(memory: CacheMemory) -> u64 {
     match memory {
         CacheMemory::Literal(size) => size.0,
-        CacheMemory::Auto { .. } => memory.within(Cgroup::own().memory_limit()).0,
+        CacheMemory::Auto { .. } => memory.within(Cgroup::current().memory_limit()).0,
     }
 }
 
@@ -126,7 +126,7 @@ pub fn changed_cache_bytes(memory: CacheMemory) -> Option<u64> {
     let CacheMemory::Auto { .. } = memory else {
         return None;
     };
-    let limit = Cgroup::own().memory_limit()?;
+    let limit = Cgroup::current().memory_limit()?;
     Some(memory.within(Some(limit)).0)
 }
 
@@ -194,8 +194,8 @@ impl CgroupMetrics {
             total.absolute(throttled);
         }
         if let Some((totals, pressure)) = self.pressure.as_ref().zip(cgroup.pressure()) {
-            for (total, waited) in totals.iter().zip(pressure) {
-                total.absolute(waited);
+            for (total, stall_time) in totals.iter().zip(pressure) {
+                total.absolute(stall_time);
             }
         }
         if let Some((counter, kills)) = self.oom_kills.as_ref().zip(cgroup.oom_kills()) {

@@ -132,11 +132,11 @@ impl CpuTimes {
         let idle_ms: u64 = cpus()
             .map(|cpu| cpu.idle_ms() + cpu.iowait_ms().unwrap_or(0))
             .sum();
-        let own = clock_gettime(ClockId::CLOCK_PROCESS_CPUTIME_ID).ok()?;
+        let process_time = clock_gettime(ClockId::CLOCK_PROCESS_CPUTIME_ID).ok()?;
         // Some sandboxes report zero for every CPU.
         (idle_ms > 0).then(|| Self {
             count: cpus().count(),
-            available: Duration::from_millis(idle_ms) + Duration::from(own),
+            available: Duration::from_millis(idle_ms) + Duration::from(process_time),
         })
     }
 }
