@@ -45,19 +45,19 @@ impl<T> ByGroup<T> {
     pub(crate) fn with_group(
         &self,
         group: &CacheGroup,
-        make: impl FnOnce(&str) -> T,
-        act: impl FnOnce(&T),
+        init: impl FnOnce(&str) -> T,
+        f: impl FnOnce(&T),
     ) {
         let id = u64::from(group.id.0);
         if let Some(entry) = self.entries.read().get(&id) {
-            return act(&entry.handles);
+            return f(&entry.handles);
         }
         let mut entries = self.entries.write();
         entries.retain(|other, entry| *other == id || *entry.name != *group.name);
         let entry = entries.entry(id).or_insert_with(|| Entry {
-            handles: make(&group.name),
+            handles: init(&group.name),
             name: Arc::clone(&group.name),
         });
-        act(&entry.handles);
+        f(&entry.handles);
     }
 }

@@ -47,10 +47,10 @@ const COARSE: [u64; 8] = [
 /// One second to one day, matching the cache's age buckets.
 const AGES: [u64; AGES_MS.len()] = {
     let mut bounds = AGES_MS;
-    let mut at = 0;
-    while at < bounds.len() {
-        bounds[at] *= 1_000_000;
-        at += 1;
+    let mut index = 0;
+    while index < bounds.len() {
+        bounds[index] *= 1_000_000;
+        index += 1;
     }
     bounds
 };
@@ -146,10 +146,10 @@ impl Histogram {
             .bounds
             .iter()
             .map(|bound| Some(*bound as f64 / scale));
-        let mut below = 0;
+        let mut cumulative = 0;
         let counts = self.0.counts.iter().map(|count| {
-            below += count.load(Ordering::Relaxed);
-            below
+            cumulative += count.load(Ordering::Relaxed);
+            cumulative
         });
         let buckets = bounds.chain([None]).zip(counts).collect();
         (buckets, self.0.sum.load(Ordering::Relaxed) as f64 / scale)

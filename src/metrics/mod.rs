@@ -115,7 +115,7 @@ impl Registry {
     /// The catalogue has no such counter, or, in debug builds, its labels differ. This applies to all metric kinds.
     pub fn counter(&self, name: &'static str, labels: &[(&'static str, &str)]) -> Counter {
         let metric = definition(name, &[Kind::Counter], labels);
-        let (name, help) = described(metric);
+        let (name, help) = name_and_help(metric);
         self.recorder.describe_counter(name, None, help);
         let key = self.key(metric, labels);
         self.recorder.register_counter(&key, &METADATA)
@@ -124,7 +124,7 @@ impl Registry {
     /// Registers a gauge.
     pub fn gauge(&self, name: &'static str, labels: &[(&'static str, &str)]) -> Gauge {
         let metric = definition(name, &[Kind::Gauge], labels);
-        let (name, help) = described(metric);
+        let (name, help) = name_and_help(metric);
         self.recorder.describe_gauge(name, None, help);
         let key = self.key(metric, labels);
         self.recorder.register_gauge(&key, &METADATA)
@@ -138,8 +138,8 @@ impl Registry {
     /// Registers a histogram with the buckets that the catalogue specifies.
     pub fn histogram(&self, name: &'static str, labels: &[(&'static str, &str)]) -> Histogram {
         let metric = definition(name, &Kind::HISTOGRAMS, labels);
-        let all = self.all_labels(labels);
-        self.families.histogram(metric, &all)
+        let labels = self.all_labels(labels);
+        self.families.histogram(metric, &labels)
     }
 
     /// Registers a counter of fractional seconds.
@@ -149,8 +149,8 @@ impl Registry {
         labels: &[(&'static str, &str)],
     ) -> SecondsTotal {
         let metric = definition(name, &[Kind::Seconds], labels);
-        let all = self.all_labels(labels);
-        self.families.seconds_total(metric, &all)
+        let labels = self.all_labels(labels);
+        self.families.seconds_total(metric, &labels)
     }
 
     /// Calls `hook` to update gauges before each scrape, until it returns `false`. It must not block.
@@ -191,8 +191,8 @@ impl Registry {
     }
 
     fn all_labels(&self, labels: &[(&'static str, &str)]) -> Vec<LabelPair> {
-        let own = labels.iter().map(|&(name, value)| (name, value.to_owned()));
-        self.labels.iter().cloned().chain(own).collect()
+        let extra = labels.iter().map(|&(name, value)| (name, value.to_owned()));
+        self.labels.iter().cloned().chain(extra).collect()
     }
 
     fn key(&self, metric: &'static Metric, labels: &[(&'static str, &str)]) -> Key {
@@ -213,15 +213,15 @@ fn definition(name: &str, kinds: &[Kind], labels: &[(&'static str, &str)]) -> &'
     assert!(kinds.contains(&metric.kind), "{name} is a {}", metric.kind);
     // Release builds export a mislabelled series instead of panicking.
     if cfg!(debug_assertions)
-        && let Err(why) = metric.takes(labels)
+        && let Err(reason) = metric.takes(labels)
     {
-        panic!("{name}: {why}");
+        panic!("{name}: {reason}");
     }
     metric
 }
 
 /// The name and help text in the exporter's types.
-fn described(metric: &'static Metric) -> (KeyName, SharedString) {
+fn name_and_help(metric: &'static Metric) -> (KeyName, SharedString) {
     let help = SharedString::from_owned(metric.help());
     (KeyName::from_const_str(metric.name), help)
 }
@@ -234,9 +234,9 @@ mod tests {
 
     #[test]
     fn two_roles_share_one_exposition_without_repeating_its_types() {
-        let all = Registry::new();
+        let registry = Registry::new();
         for node in ["a", "b"] {
-            let labelled = all.labelled("node", node);
+            let labelled = registry.labelled("node", node);
             let labels = [("outcome", "found")];
             labelled
                 .counter("gcache_node_peeked_keys_total", &labels)
@@ -245,7 +245,7 @@ mod tests {
                 .histogram("gcache_node_batch_seconds", &[])
                 .record(Duration::from_millis(3));
         }
-        let text = all.render();
+        let text = registry.render();
         for (expected, times) in [
             ("# TYPE gcache_node_peeked_keys_total counter", 1),
             (

@@ -34,15 +34,15 @@ mod tests {
     use super::*;
 
     /// Separates the introduction from the generated tables.
-    const MARK: &str = "<!-- generated from src/metrics/catalogue -->\n";
+    const MARKER: &str = "<!-- generated from src/metrics/catalogue -->\n";
 
     #[test]
     fn the_page_of_metrics_is_that_of_the_catalogue() {
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/metrics.md");
-        let page_now = std::fs::read_to_string(path).unwrap();
-        let (head, tables) = page_now.split_once(MARK).expect("the page has the mark");
+        let current = std::fs::read_to_string(path).unwrap();
+        let (head, tables) = current.split_once(MARKER).expect("the page has the mark");
         if std::env::var_os("GCACHE_BLESS").is_some() {
-            std::fs::write(path, format!("{head}{MARK}{}", page())).unwrap();
+            std::fs::write(path, format!("{head}{MARKER}{}", page())).unwrap();
             return;
         }
         assert!(

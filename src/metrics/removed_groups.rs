@@ -14,8 +14,8 @@ pub(super) struct Groups(Mutex<BTreeMap<String, BTreeMap<String, bool>>>);
 impl Groups {
     /// Sets the current groups of `node`, and marks its other groups as removed.
     pub(super) fn set_current<'a>(&self, node: &str, names: impl Iterator<Item = &'a str>) {
-        let mut all = self.0.lock();
-        let groups_seen = all.entry(node.to_owned()).or_default();
+        let mut by_node = self.0.lock();
+        let groups_seen = by_node.entry(node.to_owned()).or_default();
         groups_seen
             .values_mut()
             .for_each(|is_current| *is_current = false);
@@ -29,8 +29,8 @@ impl Groups {
 
     /// Drops the lines of removed groups from an exposition.
     pub(super) fn filter_removed(&self, text: String) -> String {
-        let all = self.0.lock();
-        if all
+        let by_node = self.0.lock();
+        if by_node
             .values()
             .all(|groups_seen| groups_seen.values().all(|exists| *exists))
         {
@@ -40,7 +40,7 @@ impl Groups {
             let Some(group) = label(line, "group") else {
                 return true;
             };
-            let groups_seen = all.get(label(line, "node").unwrap_or_default());
+            let groups_seen = by_node.get(label(line, "node").unwrap_or_default());
             groups_seen
                 .and_then(|groups_seen| groups_seen.get(group))
                 .is_none_or(|exists| *exists)
@@ -56,9 +56,9 @@ fn label<'a>(line: &'a str, name: &str) -> Option<&'a str> {
     }
     let (_, labels) = line.split_once('{')?;
     labels.match_indices(name).find_map(|(at, _)| {
-        let begins = at == 0 || labels[..at].ends_with(',');
+        let is_label_start = at == 0 || labels[..at].ends_with(',');
         let value = labels[at + name.len()..].strip_prefix("=\"")?;
-        begins.then(|| value.split('"').next())?
+        is_label_start.then(|| value.split('"').next())?
     })
 }
 
@@ -75,18 +75,18 @@ mod tests {
                     bytes{node=\"y\",group=\"a\"} 4\n\
                     bytes 5\n";
         let groups = Groups::default();
-        let left = |groups: &Groups| {
+        let remaining = |groups: &Groups| {
             let text = groups.filter_removed(text.to_owned());
             text.split(['\n', ' '])
                 .filter_map(|word| word.parse().ok())
                 .collect::<Vec<u8>>()
         };
         groups.set_current("x", ["a", "b"].into_iter());
-        assert_eq!(left(&groups), [1, 2, 3, 4, 5]);
+        assert_eq!(remaining(&groups), [1, 2, 3, 4, 5]);
         groups.set_current("x", ["b"].into_iter());
-        assert_eq!(left(&groups), [1, 3, 4, 5]);
+        assert_eq!(remaining(&groups), [1, 3, 4, 5]);
         // Recreate a group under the same name.
         groups.set_current("x", ["a"].into_iter());
-        assert_eq!(left(&groups), [1, 2, 4, 5]);
+        assert_eq!(remaining(&groups), [1, 2, 4, 5]);
     }
 }

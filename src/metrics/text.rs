@@ -23,7 +23,7 @@ struct Family<T> {
 }
 
 impl<T: Clone> Family<T> {
-    fn of<'a>(
+    fn get_or_insert<'a>(
         families: &'a mut BTreeMap<&'static str, Self>,
         metric: &'static Metric,
     ) -> &'a mut Self {
@@ -33,7 +33,7 @@ impl<T: Clone> Family<T> {
         })
     }
 
-    fn head(&self, text: &mut String, kind: &str) {
+    fn write_header(&self, text: &mut String, kind: &str) {
         let (name, help) = (self.metric.name, self.metric.help());
         let _infallible = write!(text, "# HELP {name} {help}\n# TYPE {name} {kind}\n");
     }
@@ -43,7 +43,7 @@ impl Families {
     /// Gets or creates the histogram with these labels.
     pub(super) fn histogram(&self, metric: &'static Metric, labels: &[LabelPair]) -> Histogram {
         let mut families = self.histograms.lock();
-        let series = &mut Family::of(&mut families, metric).series;
+        let series = &mut Family::get_or_insert(&mut families, metric).series;
         let new = || Histogram::new(metric.kind);
         series
             .entry(format_labels(labels))
@@ -58,23 +58,23 @@ impl Families {
         labels: &[LabelPair],
     ) -> SecondsTotal {
         let mut families = self.totals.lock();
-        let series = &mut Family::of(&mut families, metric).series;
+        let series = &mut Family::get_or_insert(&mut families, metric).series;
         series.entry(format_labels(labels)).or_default().clone()
     }
 
     /// Appends all series to `text`.
     pub(super) fn render(&self, text: &mut String) {
         for (name, family) in &*self.totals.lock() {
-            family.head(text, "counter");
+            family.write_header(text, "counter");
             for (labels, total) in &family.series {
                 let _infallible = writeln!(text, "{name}{} {}", braced(labels, ""), total.read());
             }
         }
         for (name, family) in &*self.histograms.lock() {
-            family.head(text, "histogram");
+            family.write_header(text, "histogram");
             for (labels, histogram) in &family.series {
                 let (buckets, sum) = histogram.read();
-                let all = buckets.last().map_or(0, |(_, count)| *count);
+                let total_count = buckets.last().map_or(0, |(_, count)| *count);
                 for (bound, count) in buckets {
                     let bound = bound.map_or("+Inf".to_owned(), |bound| bound.to_string());
                     let labels = braced(labels, &format!("le=\"{bound}\""));
@@ -82,7 +82,7 @@ impl Families {
                 }
                 let labels = braced(labels, "");
                 let _infallible = writeln!(text, "{name}_sum{labels} {sum}");
-                let _infallible = writeln!(text, "{name}_count{labels} {all}");
+                let _infallible = writeln!(text, "{name}_count{labels} {total_count}");
             }
         }
     }
@@ -98,11 +98,11 @@ fn format_labels(labels: &[LabelPair]) -> String {
 }
 
 /// Joins `labels` and `extra` in braces. Returns an empty string if both are empty.
-fn braced(labels: &str, more: &str) -> String {
-    match (labels.is_empty(), more.is_empty()) {
+fn braced(labels: &str, extra: &str) -> String {
+    match (labels.is_empty(), extra.is_empty()) {
         (true, true) => String::new(),
-        (false, false) => format!("{{{labels},{more}}}"),
-        _ => format!("{{{labels}{more}}}"),
+        (false, false) => format!("{{{labels},{extra}}}"),
+        _ => format!("{{{labels}{extra}}}"),
     }
 }
 

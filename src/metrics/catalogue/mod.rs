@@ -93,8 +93,8 @@ const fn one_of(name: &'static str, values: &'static [&'static str]) -> Label {
     Label { name, values }
 }
 
-const fn any(name: &'static str, what: &'static str) -> Label {
-    let values = Values::Any(what);
+const fn any(name: &'static str, description: &'static str) -> Label {
+    let values = Values::Any(description);
     Label { name, values }
 }
 
@@ -230,7 +230,7 @@ impl fmt::Display for Label {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.values {
             Values::These(values) => write!(f, "{}={}", self.name, values.join("|")),
-            Values::Any(what) => write!(f, "{}: {what}", self.name),
+            Values::Any(description) => write!(f, "{}: {description}", self.name),
         }
     }
 }
@@ -247,31 +247,31 @@ impl Metric {
     #[must_use]
     pub fn help(&self) -> String {
         let text = self.meaning.replace('`', "");
-        let mut letters = text.chars();
-        let first = letters.next().map(|first| first.to_uppercase());
+        let mut chars = text.chars();
+        let first = chars.next().map(|first| first.to_uppercase());
         let first = first.map(String::from_iter).unwrap_or_default();
-        format!("{first}{}.", letters.as_str())
+        format!("{first}{}.", chars.as_str())
     }
 
     /// Checks the labels of a series. Only `protocol` is optional.
     ///
     /// # Errors
     /// A label is missing, unexpected or out of order, or has a value outside its fixed set.
-    pub fn takes(&self, given: &[(&'static str, &str)]) -> Result<(), String> {
+    pub fn takes(&self, actual: &[(&'static str, &str)]) -> Result<(), String> {
         let names = |labels: &mut dyn Iterator<Item = &'static str>| {
             let labels: Vec<&str> = labels.collect();
             labels.join(", ")
         };
         let required = self.labels.strip_suffix(&[PROTOCOL]);
         let labels = required
-            .filter(|labels| labels.len() == given.len())
+            .filter(|labels| labels.len() == actual.len())
             .unwrap_or(self.labels);
-        let wanted = names(&mut labels.iter().map(|label| label.name));
-        let found = names(&mut given.iter().map(|(name, _)| *name));
-        if wanted != found {
-            return Err(format!("its labels are ({wanted}), not ({found})"));
+        let expected = names(&mut labels.iter().map(|label| label.name));
+        let found = names(&mut actual.iter().map(|(name, _)| *name));
+        if expected != found {
+            return Err(format!("its labels are ({expected}), not ({found})"));
         }
-        for (label, (name, value)) in labels.iter().zip(given) {
+        for (label, (name, value)) in labels.iter().zip(actual) {
             if let Values::These(values) = label.values
                 && !values.contains(value)
             {
@@ -308,15 +308,15 @@ mod tests {
     #[test]
     fn labels_are_checked_by_name_order_and_value() {
         let metric = find("gcache_origin_refused_keys_total").unwrap();
-        let right = [("group", "a"), ("limit", "miss_queue")];
-        assert_eq!(metric.takes(&right), Ok(()));
-        for (given, words) in [
-            (&right[..1], "not (group)"),
-            (&[right[1], right[0]][..], "not (limit, group)"),
-            (&[right[0], ("limit", "luck")][..], "limit is \"luck\""),
+        let valid = [("group", "a"), ("limit", "miss_queue")];
+        assert_eq!(metric.takes(&valid), Ok(()));
+        for (actual, message) in [
+            (&valid[..1], "not (group)"),
+            (&[valid[1], valid[0]][..], "not (limit, group)"),
+            (&[valid[0], ("limit", "luck")][..], "limit is \"luck\""),
         ] {
-            let why = metric.takes(given).unwrap_err();
-            assert!(why.contains(words), "{why}");
+            let reason = metric.takes(actual).unwrap_err();
+            assert!(reason.contains(message), "{reason}");
         }
     }
 
@@ -326,8 +326,8 @@ mod tests {
         let (class, resp) = (("class", "2xx"), ("protocol", "resp"));
         assert_eq!(metric.takes(&[class]), Ok(()));
         assert_eq!(metric.takes(&[class, resp]), Ok(()));
-        for given in [&[][..], &[resp], &[class, ("protocol", "http")]] {
-            assert!(metric.takes(given).is_err(), "{given:?}");
+        for actual in [&[][..], &[resp], &[class, ("protocol", "http")]] {
+            assert!(metric.takes(actual).is_err(), "{actual:?}");
         }
     }
 
