@@ -29,7 +29,7 @@ const EXPORT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The queue of spans awaiting export.
 pub(super) struct Queue {
     processor: BatchSpanProcessor,
-    waiting: Arc<AtomicUsize>,
+    queued: Arc<AtomicUsize>,
     lost: Counter,
 }
 
@@ -51,10 +51,10 @@ impl Queue {
                 return None;
             }
         };
-        let waiting = Arc::new(AtomicUsize::new(0));
-        let counted = CountingExporter {
+        let queued = Arc::new(AtomicUsize::new(0));
+        let counting_exporter = CountingExporter {
             exporter,
-            waiting: Arc::clone(&waiting),
+            queued: Arc::clone(&queued),
             sent,
             lost: lost.clone(),
             is_failing: AtomicBool::new(false),
@@ -62,7 +62,7 @@ impl Queue {
         let batches = BatchConfigBuilder::default()
             .with_max_queue_size(QUEUE_CAPACITY)
             .with_scheduled_delay(BATCH_DELAY);
-        let mut processor = BatchSpanProcessor::builder(counted)
+        let mut processor = BatchSpanProcessor::builder(counting_exporter)
             .with_batch_config(batches.build())
             .build();
         let resource = Resource::builder().with_service_name(role);
@@ -74,7 +74,7 @@ impl Queue {
         processor.set_resource(&resource.with_attributes(attributes).build());
         let queue = Self {
             processor,
-            waiting,
+            queued,
             lost,
         };
         Some((queue, InstrumentationScope::builder("gcache").build()))
@@ -82,10 +82,10 @@ impl Queue {
 
     /// Enqueues a span, or drops it if the queue is full. Never blocks.
     pub(super) fn push(&self, span: SpanData) {
-        if self.waiting.fetch_add(1, Ordering::Relaxed) < QUEUE_CAPACITY {
+        if self.queued.fetch_add(1, Ordering::Relaxed) < QUEUE_CAPACITY {
             self.processor.on_end(span);
         } else {
-            self.waiting.fetch_sub(1, Ordering::Relaxed);
+            self.queued.fetch_sub(1, Ordering::Relaxed);
             self.lost.increment(1);
         }
     }
@@ -116,7 +116,7 @@ fn exporter(endpoint: &str) -> anyhow::Result<Exporter> {
 #[derive(Debug)]
 struct CountingExporter {
     exporter: Exporter,
-    waiting: Arc<AtomicUsize>,
+    queued: Arc<AtomicUsize>,
     sent: Counter,
     lost: Counter,
     /// Whether the last export failed.
@@ -126,10 +126,10 @@ struct CountingExporter {
 impl SpanExporter for CountingExporter {
     async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
         let spans = batch.len();
-        self.waiting.fetch_sub(spans, Ordering::Relaxed);
-        let exported = self.exporter.export(batch).await;
-        let was_failing = self.is_failing.swap(exported.is_err(), Ordering::Relaxed);
-        match &exported {
+        self.queued.fetch_sub(spans, Ordering::Relaxed);
+        let result = self.exporter.export(batch).await;
+        let was_failing = self.is_failing.swap(result.is_err(), Ordering::Relaxed);
+        match &result {
             Ok(()) => {
                 self.sent.increment(spans as u64);
                 if was_failing {
@@ -143,7 +143,7 @@ impl SpanExporter for CountingExporter {
                 }
             }
         }
-        exported
+        result
     }
 
     fn shutdown_with_timeout(&self, timeout: Duration) -> OTelSdkResult {

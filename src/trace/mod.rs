@@ -41,7 +41,7 @@ struct Tracing {
     scope: InstrumentationScope,
     /// A request without a `traceparent` is sampled if a random `u64` is below this threshold.
     sample_threshold: u64,
-    began: Instant,
+    started_at: Instant,
     max_per_second: u64,
     /// The rate limiter's state: the current second and the number of traces started in it.
     rate_window: AtomicU64,
@@ -65,7 +65,7 @@ impl Tracer {
             queue,
             scope,
             sample_threshold: (config.sample_ratio * u64::MAX as f64) as u64,
-            began: Instant::now(),
+            started_at: Instant::now(),
             max_per_second: config.max_per_second.into(),
             rate_window: AtomicU64::new(0),
         })))
@@ -105,8 +105,8 @@ impl Tracer {
             return;
         };
         // Flushing blocks on the exporter's thread.
-        let finishing = move || tracing.queue.finish(timeout);
-        let _ended = tokio::task::spawn_blocking(finishing).await;
+        let flush = move || tracing.queue.finish(timeout);
+        let _result = tokio::task::spawn_blocking(flush).await;
     }
 }
 
@@ -139,16 +139,20 @@ impl Tracing {
     /// Counts a trace against the per-second limit, which is needed because clients can force sampling. Returns `false`
     /// at the limit.
     fn try_acquire(&self) -> bool {
-        let second = self.began.elapsed().as_secs() << COUNT_BITS;
-        let begin = |rate_window: u64| {
-            let is_now = rate_window >> COUNT_BITS == second >> COUNT_BITS;
-            let begun = if is_now { rate_window - second } else { 0 };
-            (begun < self.max_per_second).then_some(second + begun + 1)
+        let second = self.started_at.elapsed().as_secs() << COUNT_BITS;
+        let increment = |rate_window: u64| {
+            let is_current_second = rate_window >> COUNT_BITS == second >> COUNT_BITS;
+            let count = if is_current_second {
+                rate_window - second
+            } else {
+                0
+            };
+            (count < self.max_per_second).then_some(second + count + 1)
         };
-        let begun = self
+        let result = self
             .rate_window
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, begin);
-        begun.is_ok()
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, increment);
+        result.is_ok()
     }
 }
 

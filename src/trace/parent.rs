@@ -23,8 +23,8 @@ impl Parent {
     /// Parses a header. Returns `None` if it is invalid, which callers treat as absent.
     pub(super) fn read(header: &[u8]) -> Option<Self> {
         // Later versions may append fields after another dash.
-        let (known, rest) = header.split_at_checked(LENGTH)?;
-        let [version, trace, span, flags] = parts(known)?;
+        let (prefix, rest) = header.split_at_checked(LENGTH)?;
+        let [version, trace, span, flags] = parts(prefix)?;
         let is_longer = version != b"00" && rest.first() == Some(&b'-');
         if version == b"ff" || !(rest.is_empty() || is_longer) {
             return None;
@@ -80,10 +80,10 @@ mod tests {
         let read = |text: &str| Parent::read(text.as_bytes());
         assert_eq!(read(TRACED), Some(Parent::Traced(context)));
         assert_eq!(context.to_string(), "4bf92f3577b34da6a3ce929d0e0e4736");
-        let not = TRACED.replace("-01", "-00");
-        assert_eq!(read(&not), Some(Parent::NotTraced));
-        let later = TRACED.replace("00-4", "01-4") + "-more";
-        assert_eq!(read(&later), Some(Parent::Traced(context)));
+        let unsampled = TRACED.replace("-01", "-00");
+        assert_eq!(read(&unsampled), Some(Parent::NotTraced));
+        let later_version = TRACED.replace("00-4", "01-4") + "-more";
+        assert_eq!(read(&later_version), Some(Parent::Traced(context)));
     }
 
     #[test]

@@ -16,23 +16,23 @@ use crate::clock;
 use crate::ids::SpanContext;
 
 /// The maximum number of links per span. A load can have many more waiters.
-const LINKS_MAX: usize = 128;
+const MAX_LINKS: usize = 128;
 
 /// A timed operation within a request. For an unsampled request, all methods are no-ops.
 ///
 /// The span ends when it is dropped, including on cancellation.
 #[derive(Default)]
-#[must_use = "it ends when it is dropped"]
-pub struct Span(Option<Box<Open>>);
+#[must_use = "a span ends when it is dropped"]
+pub struct Span(Option<Box<ActiveSpan>>);
 
-struct Open {
+struct ActiveSpan {
     tracing: Arc<Tracing>,
     context: SpanContext,
     parent: (SpanContext, bool),
     kind: SpanKind,
     name: &'static str,
-    at: SystemTime,
-    began: Instant,
+    start_time: SystemTime,
+    started_at: Instant,
     attributes: Vec<KeyValue>,
     links: SpanLinks,
     status: Status,
@@ -46,7 +46,7 @@ impl Span {
         name: &'static str,
         kind: SpanKind,
     ) -> Self {
-        Self(Some(Box::new(Open {
+        Self(Some(Box::new(ActiveSpan {
             tracing: Arc::clone(tracing),
             context: SpanContext {
                 span: Some(new_id()),
@@ -55,8 +55,8 @@ impl Span {
             parent,
             kind,
             name,
-            at: clock::calendar(),
-            began: Instant::now(),
+            start_time: clock::calendar(),
+            started_at: Instant::now(),
             attributes: Vec::new(),
             links: SpanLinks::default(),
             status: Status::Unset,
@@ -74,7 +74,7 @@ impl Span {
     #[inline]
     #[must_use]
     pub fn context(&self) -> Option<SpanContext> {
-        self.0.as_ref().map(|open| open.context)
+        self.0.as_ref().map(|active| active.context)
     }
 
     /// Starts a child span.
@@ -82,47 +82,47 @@ impl Span {
     pub fn part(&self, name: &'static str, kind: SpanKind) -> Self {
         match &self.0 {
             None => Self::default(),
-            Some(open) => Self::begin(&open.tracing, (open.context, false), name, kind),
+            Some(active) => Self::begin(&active.tracing, (active.context, false), name, kind),
         }
     }
 
     /// Replaces the span's name.
     pub fn rename(&mut self, name: &'static str) {
-        if let Some(open) = &mut self.0 {
-            open.name = name;
+        if let Some(active) = &mut self.0 {
+            active.name = name;
         }
     }
 
     /// Adds an attribute. It must not contain a cache key, a cached value or a credential.
     pub fn set(&mut self, name: &'static str, value: impl Into<Value>) {
-        if let Some(open) = &mut self.0 {
-            open.attributes.push(KeyValue::new(name, value));
+        if let Some(active) = &mut self.0 {
+            active.attributes.push(KeyValue::new(name, value));
         }
     }
 
     /// Adds a link to a span of another trace.
     pub fn link(&mut self, other: SpanContext) {
-        if let Some(open) = &mut self.0 {
-            if open.links.links.len() < LINKS_MAX {
+        if let Some(active) = &mut self.0 {
+            if active.links.links.len() < MAX_LINKS {
                 let link = Link::new(context(other, false), Vec::new(), 0);
-                open.links.links.push(link);
+                active.links.links.push(link);
             } else {
-                open.links.dropped_count += 1;
+                active.links.dropped_count += 1;
             }
         }
     }
 
     /// Marks the operation as completed, which clears any error status.
     pub fn done(&mut self) {
-        if let Some(open) = &mut self.0 {
-            open.status = Status::Unset;
+        if let Some(active) = &mut self.0 {
+            active.status = Status::Unset;
         }
     }
 
     /// Sets an error status.
     pub fn fail(&mut self, reason: impl Into<Cow<'static, str>>) {
-        if let Some(open) = &mut self.0 {
-            open.status = Status::error(reason);
+        if let Some(active) = &mut self.0 {
+            active.status = Status::error(reason);
         }
     }
 
@@ -135,13 +135,13 @@ impl Span {
 impl Drop for Span {
     #[inline]
     fn drop(&mut self) {
-        if let Some(open) = self.0.take() {
-            open.end();
+        if let Some(active) = self.0.take() {
+            active.end();
         }
     }
 }
 
-impl Open {
+impl ActiveSpan {
     fn end(self) {
         let (parent, is_remote) = self.parent;
         let data = SpanData {
@@ -150,8 +150,8 @@ impl Open {
             parent_span_is_remote: is_remote,
             span_kind: self.kind,
             name: self.name.into(),
-            start_time: self.at,
-            end_time: self.at + self.began.elapsed(),
+            start_time: self.start_time,
+            end_time: self.start_time + self.started_at.elapsed(),
             attributes: self.attributes,
             dropped_attributes_count: 0,
             events: SpanEvents::default(),

@@ -33,9 +33,12 @@ async fn the_callers_word_counts_and_the_lot_only_without_it() {
     let request = never.request(Some(TRACED));
     let context = request.context().expect("the request is traced");
     assert_eq!(context.to_string(), "4bf92f3577b34da6a3ce929d0e0e4736");
-    let part = request.part("part", SpanKind::Internal);
-    assert_eq!(part.context().map(|part| part.trace), Some(context.trace));
-    assert_ne!(part.context(), Some(context));
+    let child = request.part("part", SpanKind::Internal);
+    assert_eq!(
+        child.context().map(|child| child.trace),
+        Some(context.trace)
+    );
+    assert_ne!(child.context(), Some(context));
     assert!(never.goes_on(Some(context), "look up").is_traced());
     assert!(!never.goes_on(None, "look up").is_traced());
 }
