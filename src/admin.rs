@@ -69,11 +69,11 @@ impl Readiness {
     }
 
     /// Adds a warning, which does not affect readiness.
-    pub fn warn(&mut self, name: &'static str, why: String) {
+    pub fn warn(&mut self, name: &'static str, reason: String) {
         self.checks.push(Check {
             name,
             lacks: None,
-            note: Some(why),
+            note: Some(reason),
             is_wrong: true,
         });
     }
@@ -98,7 +98,7 @@ impl Readiness {
             for check in &self.checks {
                 let (mark, text) = match (&check.lacks, &check.note) {
                     (Some(reason), _) => ("-", format!(": {reason}")),
-                    (None, Some(why)) if check.is_wrong => ("!", format!(": {why}")),
+                    (None, Some(warning)) if check.is_wrong => ("!", format!(": {warning}")),
                     (None, Some(note)) => ("+", format!(": {note}")),
                     (None, None) => ("+", String::new()),
                 };
@@ -157,10 +157,10 @@ pub(crate) async fn run_with(
     let service = move |request: Request<Incoming>| {
         let (registry, mut role) = (registry.clone(), role.clone());
         let (ready, has_started) = (role.ready, Arc::clone(&has_started));
-        let seen = Arc::clone(&has_started);
+        let started_flag = Arc::clone(&has_started);
         role.ready = Arc::new(move || {
             let readiness = ready();
-            seen.fetch_or(readiness.is_ready(), Ordering::Relaxed);
+            started_flag.fetch_or(readiness.is_ready(), Ordering::Relaxed);
             readiness
         });
         let is_manifest = request.method() == Method::GET && request.uri().path() == DEV_PATH;

@@ -84,43 +84,49 @@ pub async fn ask(method: Method, url: &str) -> Result<Answer, ClientError> {
     ask_within(method, url, OF_COMMANDS).await
 }
 
-/// Sends a request without a body and reads the whole response, within `bounds`.
+/// Sends a request without a body and reads the whole response, within `limits`.
 ///
 /// # Errors
 /// [`ClientError`]. A response with an error status is returned as `Ok`.
-pub async fn ask_within(method: Method, url: &str, bounds: Bounds) -> Result<Answer, ClientError> {
-    ask_as(&Visitor::default(), method, url, bounds).await
+pub async fn ask_within(method: Method, url: &str, limits: Bounds) -> Result<Answer, ClientError> {
+    ask_as(&Visitor::default(), method, url, limits).await
 }
 
-/// Like [`ask_within`], with the token and TLS configuration of `visitor`.
+/// Like [`ask_within`], with the token and TLS configuration of `credentials`.
 ///
 /// # Errors
 /// [`ClientError`]. A response with an error status is returned as `Ok`.
 pub async fn ask_as(
-    visitor: &Visitor,
+    credentials: &Visitor,
     method: Method,
     url: &str,
-    bounds: Bounds,
+    limits: Bounds,
 ) -> Result<Answer, ClientError> {
-    let sent = send(visitor, (method, url), Content::default(), bounds).await;
-    sent.map(|(response, _)| response)
+    let result = send(
+        credentials,
+        (method, url),
+        RequestContent::default(),
+        limits,
+    )
+    .await;
+    result.map(|(response, _)| response)
 }
 
 /// Sends a GET with additional headers. Returns the response and its headers.
 pub(crate) async fn get_with_headers(
-    visitor: &Visitor,
+    credentials: &Visitor,
     url: &str,
     headers: HeaderMap,
-    bounds: Bounds,
+    limits: Bounds,
 ) -> Result<(Answer, HeaderMap), ClientError> {
-    let content = Content {
+    let content = RequestContent {
         headers,
         body: Bytes::new(),
     };
-    send(visitor, (Method::GET, url), content, bounds).await
+    send(credentials, (Method::GET, url), content, limits).await
 }
 
-/// Sends JSON and reads the whole response, within `bounds`.
+/// Sends JSON and reads the whole response, within `limits`.
 ///
 /// # Errors
 /// [`ClientError`]. A response with an error status is returned as `Ok`.
@@ -128,9 +134,9 @@ pub async fn send_json(
     method: Method,
     url: &str,
     body: &serde_json::Value,
-    bounds: Bounds,
+    limits: Bounds,
 ) -> Result<Answer, ClientError> {
-    send_text(method, url, body.to_string(), bounds).await
+    send_text(method, url, body.to_string(), limits).await
 }
 
 /// Like [`send_json`], with a body that is already serialized.
@@ -141,29 +147,29 @@ pub async fn send_text(
     method: Method,
     url: &str,
     json: String,
-    bounds: Bounds,
+    limits: Bounds,
 ) -> Result<Answer, ClientError> {
     let kind = HeaderValue::from_static("application/json");
-    let content = Content {
+    let content = RequestContent {
         headers: HeaderMap::from_iter([(header::CONTENT_TYPE, kind)]),
         body: json.into(),
     };
-    let sent = send(&Visitor::default(), (method, url), content, bounds).await;
-    sent.map(|(response, _)| response)
+    let result = send(&Visitor::default(), (method, url), content, limits).await;
+    result.map(|(response, _)| response)
 }
 
 /// The body of a request, and its headers apart from `Host` and `Authorization`.
 #[derive(Default)]
-struct Content {
+struct RequestContent {
     headers: HeaderMap,
     body: Bytes,
 }
 
 async fn send(
-    visitor: &Visitor,
+    credentials: &Visitor,
     (method, url): (Method, &str),
-    content: Content,
-    bounds: Bounds,
+    content: RequestContent,
+    limits: Bounds,
 ) -> Result<(Answer, HeaderMap), ClientError> {
     let bad_url = |reason: String| ClientError::Url {
         url: url.to_owned(),
@@ -188,19 +194,19 @@ async fn send(
         .body(Full::new(content.body))
         .map_err(|error| bad_url(error.to_string()))?;
     request.headers_mut().extend(content.headers);
-    visitor.sign(request.headers_mut());
+    credentials.sign(request.headers_mut());
     let host = authority.host().trim_matches(['[', ']']);
     let port = authority
         .port_u16()
         .unwrap_or(if is_tls { 443 } else { 80 });
     let exchange = async {
         let stream = TcpStream::connect((host, port)).await?;
-        let stream = visitor.connect(stream, host, is_tls).await?;
-        exchange(stream, request, bounds.body_bytes).await
+        let stream = credentials.connect(stream, host, is_tls).await?;
+        exchange(stream, request, limits.body_bytes).await
     };
-    let response = match tokio::time::timeout(bounds.deadline, exchange).await {
+    let response = match tokio::time::timeout(limits.deadline, exchange).await {
         Ok(response) => response.map_err(|error| root_cause(&*error)),
-        Err(_) => Err(format!("timed out after {:?}", bounds.deadline)),
+        Err(_) => Err(format!("timed out after {:?}", limits.deadline)),
     };
     response.map_err(|reason| ClientError::NoAnswer {
         url: url.to_owned(),

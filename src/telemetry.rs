@@ -27,12 +27,12 @@ pub struct BadFilter {
 
 /// Counts dropped log lines. Clones share the count.
 #[derive(Clone, Default)]
-pub struct LostLines(Arc<Mutex<Lost>>);
+pub struct LostLines(Arc<Mutex<LostCount>>);
 
 #[derive(Default)]
-struct Lost {
+struct LostCount {
     /// Lines dropped before the counter was registered.
-    before: u64,
+    unregistered: u64,
     counter: Option<Counter>,
 }
 
@@ -41,7 +41,7 @@ impl LostLines {
     pub fn register(&self, registry: &Registry) {
         let counter = registry.counter("gcache_process_lost_lines_total", &[]);
         let mut lost = self.0.lock();
-        counter.increment(std::mem::take(&mut lost.before));
+        counter.increment(std::mem::take(&mut lost.unregistered));
         lost.counter = Some(counter);
     }
 
@@ -49,19 +49,19 @@ impl LostLines {
         let mut lost = self.0.lock();
         match &lost.counter {
             Some(counter) => counter.increment(1),
-            None => lost.before += 1,
+            None => lost.unregistered += 1,
         }
     }
 }
 
 /// A writer that counts write errors instead of returning them.
 #[derive(Clone)]
-struct Lines<W> {
+struct LossyWriter<W> {
     out: W,
     lost: LostLines,
 }
 
-impl<W: Write> Write for Lines<W> {
+impl<W: Write> Write for LossyWriter<W> {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         if self.out.write_all(line).is_err() {
             self.lost.add();
@@ -70,7 +70,7 @@ impl<W: Write> Write for Lines<W> {
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        let _lost = self.out.flush();
+        let _ignored = self.out.flush();
         Ok(())
     }
 }
@@ -79,10 +79,10 @@ impl<W: Write> Write for Lines<W> {
 struct Stderr(LostLines);
 
 impl<'a> MakeWriter<'a> for Stderr {
-    type Writer = Lines<io::Stderr>;
+    type Writer = LossyWriter<io::Stderr>;
 
     fn make_writer(&'a self) -> Self::Writer {
-        Lines {
+        LossyWriter {
             out: io::stderr(),
             lost: self.0.clone(),
         }
@@ -123,7 +123,7 @@ pub fn start(directive: &str, json: bool) -> Result<LostLines, BadFilter> {
         .log_internal_errors(false)
         .with_target(false);
     // This fails only if a subscriber is already installed.
-    let _already = if json {
+    let _already_installed = if json {
         builder.json().flatten_event(true).try_init()
     } else {
         builder
@@ -137,16 +137,16 @@ pub fn start(directive: &str, json: bool) -> Result<LostLines, BadFilter> {
 /// Writes a line to stderr and ignores errors; `eprintln!` would panic on a closed pipe. Control characters other than
 /// line feeds and tabs are escaped.
 pub fn complain(text: &str) {
-    let _lost = writeln!(io::stderr().lock(), "{}", escape::text(text));
+    let _ignored = writeln!(io::stderr().lock(), "{}", escape::text(text));
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    struct Broken;
+    struct BrokenWriter;
 
-    impl Write for Broken {
+    impl Write for BrokenWriter {
         fn write(&mut self, _: &[u8]) -> io::Result<usize> {
             Err(io::ErrorKind::BrokenPipe.into())
         }
@@ -159,18 +159,18 @@ mod tests {
     #[test]
     fn a_line_that_cannot_be_written_is_counted_and_costs_nothing() {
         let (lost, registry) = (LostLines::default(), Registry::new());
-        let mut lines = Lines {
-            out: Broken,
+        let mut lines = LossyWriter {
+            out: BrokenWriter,
             lost: lost.clone(),
         };
         writeln!(lines, "before").unwrap();
         lost.register(&registry);
         writeln!(lines, "after").unwrap();
         lines.flush().unwrap();
-        let shown = registry.render();
+        let text = registry.render();
         assert!(
-            shown.contains("gcache_process_lost_lines_total 2\n"),
-            "{shown}"
+            text.contains("gcache_process_lost_lines_total 2\n"),
+            "{text}"
         );
     }
 }

@@ -20,7 +20,7 @@ const HEAD: &str = r#"<!doctype html>
 
 /// Renders the status page.
 pub(super) fn page(role: &Asked, readiness: &Readiness) -> String {
-    let who = escape(&role.who);
+    let process_name = escape(&role.who);
     let (class, state) = if readiness.is_ready() {
         ("well", "ready")
     } else {
@@ -32,8 +32,8 @@ pub(super) fn page(role: &Asked, readiness: &Readiness) -> String {
         None => "",
     };
     format!(
-        r#"{HEAD}<title>gcache {who}</title>
-<h1>gcache {who}</h1>
+        r#"{HEAD}<title>gcache {process_name}</title>
+<h1>gcache {process_name}</h1>
 <p class="{class}"><strong>{state}</strong></p>
 <table>
 {checks}</table>
@@ -59,13 +59,13 @@ fn row(check: &Check) -> String {
 /// Escapes text for HTML. Check messages can contain text from peers.
 fn escape(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
-    for letter in text.chars() {
-        match letter {
+    for character in text.chars() {
+        match character {
             '&' => escaped.push_str("&amp;"),
             '<' => escaped.push_str("&lt;"),
             '>' => escaped.push_str("&gt;"),
             '"' => escaped.push_str("&quot;"),
-            letter => escaped.push(letter),
+            character => escaped.push(character),
         }
     }
     escaped
