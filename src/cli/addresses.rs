@@ -1,4 +1,4 @@
-//! The address that a process binds to and the one that it advertises, from its settings.
+//! Resolves the bind address and the advertised address of a process from its settings.
 
 use std::net::{IpAddr, UdpSocket};
 use std::time::Duration;
@@ -40,7 +40,7 @@ pub(super) async fn resolve_bind_host(config: &mut RuntimeConfig) -> Result<(), 
     Ok(())
 }
 
-/// Retries, because the name of a new pod or VM can be missing, or still have its previous address.
+/// Waits until `name` resolves to a local address. The DNS record of a new pod or VM can be missing or stale at first.
 async fn wait_for_local_address(name: &str, limit: Duration) -> Result<IpAddr, Failure> {
     let deadline = Instant::now() + limit;
     let mut last_error = None;
@@ -64,7 +64,7 @@ async fn wait_for_local_address(name: &str, limit: Duration) -> Result<IpAddr, F
     )))
 }
 
-/// An address of `name` that can be bound. Prefers addresses other than loopback, then IPv4.
+/// Resolves `name` to an address that can be bound. Prefers non-loopback addresses, then IPv4.
 async fn local_address(name: &str) -> Result<IpAddr, String> {
     let resolved = resolve(name, 0).await.map_err(|error| error.to_string())?;
     let mut addresses: Vec<_> = resolved.iter().map(|it| it.ip().to_canonical()).collect();
@@ -94,7 +94,7 @@ fn hostname() -> String {
     gethostname::gethostname().to_string_lossy().into_owned()
 }
 
-/// The name or address that others connect to. `None` if the process binds a wildcard and advertises nothing else.
+/// Returns the host that peers connect to, or `None` if the process binds a wildcard address and advertises no host.
 pub(super) fn advertised_host(config: &RuntimeConfig) -> Result<Option<String>, Failure> {
     let bound = config.process.address();
     let host = match &config.process.advertise_host {
@@ -117,7 +117,7 @@ pub(super) fn advertised_host(config: &RuntimeConfig) -> Result<Option<String>, 
         }
         literal => literal.to_string(),
     };
-    // With an explicit loopback address, a name may well resolve to it.
+    // An advertised name is accepted with an explicit loopback address, because the name may resolve to that address.
     let is_unreachable = config.process.host == BindHost::Address(Host::Auto)
         || (bound.is_loopback() && host.parse::<IpAddr>().is_ok());
     if is_unreachable && !is_loopback_host(&host) {

@@ -1,4 +1,4 @@
-//! The nodes' estimates of demand, for `hotkeys`, `sizing` and `top`.
+//! Collects the nodes' traffic estimates (hot keys and hit ratios) for `hotkeys`, `sizing` and `top`.
 //!
 //! Each node reports on the keys that it owns. All members in the cluster state are queried.
 
@@ -103,7 +103,7 @@ impl Demand {
         {
             *calls.entry(group.group).or_default() += group.calls_per_second;
         }
-        // A key that has moved was counted at two nodes.
+        // A key whose partition has moved is reported by two nodes, so the rates are summed.
         let mut found: BTreeMap<(u32, &[u8]), f64> = BTreeMap::new();
         for hot in self
             .responses

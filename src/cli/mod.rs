@@ -88,7 +88,7 @@ fn wants_json(matches: &ArgMatches) -> bool {
 
 /// Reads the configuration of long-running commands, and runs the command.
 fn begin(command: Command, as_json: bool) -> Result<(), Failure> {
-    // `configure` warns for the commands that have settings.
+    // For commands that load settings, `configure` prints the warnings about environment variables.
     let has_settings = matches!(
         command,
         Command::Node(_)
@@ -158,7 +158,8 @@ enum Role {
     Dev,
 }
 
-/// Completes the settings, starts the worker threads that serve connections, and runs `command` on other threads.
+/// Resolves the automatic settings, starts the worker threads that serve connections, and runs `command` on a separate
+/// runtime.
 fn serve<F>(
     role: Role,
     configured: Configured,
@@ -167,7 +168,7 @@ fn serve<F>(
 where
     F: Future<Output = Result<(), Failure>>,
 {
-    // Read first, because an ECS task's CPU limit replaces the 0.
+    // Checked before `complete`, which replaces a worker count of 0 with the ECS task's CPU limit.
     let is_adaptive = configured.config.process.workers == 0 || machine::rotates_workers();
     let configured = run(1, complete(configured, role != Role::Frontend))?;
     let workers = match configured.config.process.workers {

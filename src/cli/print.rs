@@ -1,6 +1,6 @@
 //! Command output: text tables and JSON.
 //!
-//! Everything but [`write_raw`] escapes control characters, so callers pass text as it is.
+//! All functions except [`write_raw`] escape control characters, so callers pass unescaped text.
 
 use std::io::Write;
 
@@ -71,7 +71,7 @@ pub(super) fn table(columns: &[&str], rows: &[Value]) -> String {
     text
 }
 
-/// A value on one line, escaped and without quotes; a dash for none.
+/// Formats a value on one line, escaped and without quotes. Null becomes a dash.
 pub(super) fn plain(value: &Value) -> String {
     match value {
         Value::Null => "-".into(),

@@ -5,7 +5,8 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use crate::config::{HIDDEN, redact, redact_rejected};
 use crate::escape;
 
-/// An argument that contains one of these may be followed by a secret that the shell has split off.
+/// An argument that contains one of these strings may be followed by a secret that the shell split into its own
+/// argument.
 const SECRET_WORDS: [&str; 5] = ["password", "token", "bundle", "key", "://"];
 
 fn arguments() -> Vec<String> {
@@ -33,7 +34,7 @@ pub(super) fn parser_error(mut error: clap::Error) -> clap::Error {
     };
     if shown != *given {
         error.insert(kind, ContextValue::String(shown));
-        // The tips repeat the argument.
+        // clap's suggestions would repeat the unredacted argument.
         error.remove(ContextKind::Suggested);
     }
     error
@@ -58,7 +59,7 @@ pub(super) fn message(message: String) -> String {
 
 fn without(input: &str, message: String) -> String {
     let flag = input.split_once('=').filter(|_| input.starts_with("--"));
-    // A base URL is repeated without its final slash.
+    // Messages quote a base URL without its trailing slash.
     let value = flag.map_or(input, |(_, value)| value).trim_end_matches('/');
     let shown = redact(value);
     if shown == value {

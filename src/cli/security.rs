@@ -28,7 +28,7 @@ const SETTING_VARIABLE: &str = "GCACHE__TLS__BUNDLE";
 /// The environment variable for `tls.mode`.
 const MODE_VARIABLE: &str = "GCACHE__TLS__MODE";
 
-/// How long an operator's certificate is valid. Only `gcache top` may run for longer, and renews it.
+/// The lifetime of an operator's certificate. Only `gcache top` can run for longer, and it renews the certificate.
 const OPERATOR_LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
 
 impl From<SecurityError> for Failure {
@@ -98,7 +98,7 @@ pub(super) fn for_client(args: &args::ClientArgs) -> Result<Visitor, Failure> {
         Some(path) => token_in(path)?,
         None => std::env::var(TOKEN_VARIABLE).ok().and_then(|value| {
             let list = TokenList::from_variable(&value);
-            // A frontend that knows a token by its digest accepts one of any form.
+            // A frontend that is configured with a token's digest accepts a token of any format.
             let first_line = value.lines().find(|line| !line.trim().is_empty());
             list.for_client().or(first_line).map(str::to_owned)
         }),
@@ -106,7 +106,7 @@ pub(super) fn for_client(args: &args::ClientArgs) -> Result<Visitor, Failure> {
     Ok(Visitor::new(args.ca.clone(), token.as_deref())?)
 }
 
-/// The first token of a token file. Warnings go to stderr.
+/// Returns the first token in a token file, and prints any warnings to stderr.
 fn token_in(path: &Path) -> Result<Option<String>, Failure> {
     let list = read_token_file(path).map_err(|error| {
         let path = redact_path(path);

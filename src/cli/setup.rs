@@ -83,7 +83,8 @@ pub(super) fn configure(
     Ok(Some(Configured { config, lost }))
 }
 
-/// Reads an environment variable that holds a name or a path, as settings are read. None if it is unset or empty.
+/// Reads an environment variable that holds a name or a path, without a trailing line break. Returns `None` if it is
+/// unset or empty.
 pub(super) fn variable(name: &str) -> Option<String> {
     let value = std::env::var(name).ok()?;
     Some(config::without_line_ending(&value).to_owned()).filter(|text| !text.is_empty())
@@ -94,7 +95,7 @@ fn read(path: &Path) -> Result<String, Failure> {
         .map_err(|error| Failure::Usage(format!("cannot read {}: {error}", path.display())))
 }
 
-/// The groups that a file describes, if a node of this configuration can hold their values.
+/// Loads a groups file, and checks that its value size limits fit the node configuration.
 pub(super) fn checked_groups(
     config: &RuntimeConfig,
     path: &Path,
@@ -134,7 +135,7 @@ pub(super) fn load_groups(path: &Path) -> Result<Vec<(String, GroupDefinition)>,
     })?)
 }
 
-/// A value that may be stored must fit in the cache and in a message.
+/// Checks that each group's `max_value_bytes` is at most half of both the cache memory and the message size limit.
 fn check_sizes(
     config: &RuntimeConfig,
     file: &str,
@@ -211,7 +212,7 @@ pub(super) fn bind(
         .map_err(|error| Failure::Failed(error.to_string()))
 }
 
-/// The origin that `origin.url` names; none if it is not set.
+/// Opens the origin in `origin.url`. Returns `None` if the setting is empty.
 pub(super) fn origin(config: &RuntimeConfig) -> Result<Option<Arc<dyn Backend>>, Failure> {
     let url = config.origin.url.as_ref();
     let name = format!("gcache/{}/{}", config.cluster.name.as_str(), name(config));

@@ -1,4 +1,4 @@
-//! Warnings about input that is accepted but probably a mistake, such as a misspelled environment variable.
+//! Warnings about input that is accepted but probably unintended, such as a misspelled environment variable.
 
 use crate::config::{Environment, Layers};
 use crate::telemetry::complain;
@@ -14,7 +14,7 @@ pub(super) fn ignored_variables(layers: &Layers<'_>) -> Vec<String> {
     environment.warnings()
 }
 
-/// Prints the misspelled variables of a command that reads no settings.
+/// Warns about misspelled environment variables, for a command that loads no settings.
 pub(super) fn print_misspelled_variables() {
     let environment = Environment {
         variables: &std::env::vars_os().collect::<Vec<_>>(),
@@ -23,7 +23,7 @@ pub(super) fn print_misspelled_variables() {
     print(&environment.command_warnings());
 }
 
-/// Prints to stderr, for when logging has not started.
+/// Prints warnings to stderr, for use before logging has started.
 pub(super) fn print(warnings: &[String]) {
     for warning in warnings {
         complain(&format!("gcache: warning: {warning}"));

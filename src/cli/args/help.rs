@@ -14,7 +14,7 @@ pub(in crate::cli) const VERIFICATION: &str = "Verification";
 /// The first line of a command's examples.
 pub(super) const EXAMPLES: &str = "Examples:";
 
-/// The longest line of an example. clap wraps help at the terminal's width, which would split a longer command.
+/// The maximum line width of an example. clap wraps help at the terminal's width, which would split a longer command.
 const EXAMPLE_WIDTH: usize = 60;
 
 const CONTINUATION: &str = " \\";
@@ -100,7 +100,8 @@ mod tests {
         }
     }
 
-    /// These flags have no clap default, which would override the file and the environment. Their help states it.
+    /// These flags have no clap default, because one would override the file and the environment. Their help text
+    /// repeats the default from `config/default.toml` instead.
     #[test]
     fn the_defaults_in_the_help_are_those_of_the_configuration() {
         let defaults = include_str!("../../../config/default.toml");

@@ -23,7 +23,7 @@ pub(in crate::cli) struct OperatorArgs {
 }
 
 impl OperatorArgs {
-    /// The flag or variable that names the seeds, and its text; none if the user gave neither.
+    /// Returns the name and value of the flag or variable that sets the seeds, or `None` if neither is set.
     pub(in crate::cli) fn given_seeds(&self) -> Option<(&'static str, String)> {
         if let Some(text) = &self.seeds {
             return Some(("--seeds", text.clone()));

@@ -11,7 +11,7 @@ const MARKER: &str =
 
 const LINE_WIDTH: usize = 120;
 
-/// A section that is identical in this many commands is printed once, under "Shared options".
+/// The number of commands that must have an identical section for it to be printed once, under "Shared options".
 const SHARED_BY: usize = 3;
 
 /// The arguments under one heading of a command's help.

@@ -106,7 +106,7 @@ fn followed_groups(file: &Path, is_undo: bool) -> Result<Vec<(String, GroupDefin
     Ok(groups)
 }
 
-/// The user in `changes.url`, if that names one.
+/// Returns the user in `changes.url`, if the URL specifies one.
 fn reader_role(config: &RuntimeConfig) -> Option<String> {
     Catalog::user_of(config.changes.url.as_ref()?)
 }
@@ -119,7 +119,7 @@ fn open_catalog(config: &RuntimeConfig) -> Result<Catalog, Failure> {
     Catalog::open(origin, config).map_err(|error| Failure::Usage(format!("origin.url: {error}")))
 }
 
-/// A partial script would look complete, so one unsupported group fails the command.
+/// Fails if any group is unsupported, because a partial script could be mistaken for a complete one.
 fn check_supported(groups: &[(String, GroupDefinition)], setup: &Setup) -> Result<(), Failure> {
     let mut lines = Vec::new();
     for ((name, _), readiness) in groups.iter().zip(&setup.groups) {

@@ -1,4 +1,4 @@
-//! `gcache changes status`: the reader, its spare, and how current each followed group is.
+//! `gcache changes status`: the WAL reader, its spare, and the lag of each followed group.
 
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -52,7 +52,7 @@ pub(super) async fn status(operator: &OperatorArgs) -> Result<(), Failure> {
     write((observed.warning() + &render(&summary)).as_bytes(), false)
 }
 
-/// Why there is no status from the reader.
+/// The state and problem to report when the reader's status is unavailable.
 struct Missing {
     state: &'static str,
     problem: Option<String>,
@@ -75,7 +75,7 @@ fn reader_status<'a>(
     };
     let response = report.status.as_ref();
     let response = response.map_err(|error| missing("unreachable", Some(error.to_string())))?;
-    // A reader that resigns keeps its status, with the cause, until its next term has one.
+    // A reader that resigns keeps reporting its last status, including the cause, until its next term replaces it.
     let status = response.reader.as_ref();
     status.ok_or_else(|| missing("connecting", None))
 }
@@ -163,7 +163,7 @@ fn group(
         Some(Phase::Failed) => "failed",
         None => "waiting",
     };
-    // The worst of the nodes that respond. It is unknown if any of them has had no barrier.
+    // The group's lag is the maximum over the responding nodes. It is unknown if any of them has received no barrier.
     let responses = reports.iter().filter_map(|it| it.status.as_ref().ok());
     let lags = responses.map(|it| it.groups.iter().find(|lag| lag.group == id.0));
     let lags = lags.collect::<Option<Vec<_>>>().unwrap_or_default();
@@ -204,7 +204,7 @@ fn size(bytes: &Value) -> String {
     size.map_or_else(|| "-".into(), |size| size.display().iec().to_string())
 }
 
-/// Escapes a message, and keeps its lines, which can be SQL to run.
+/// Escapes a message but preserves its line breaks, because it may contain SQL for the operator to run.
 fn message(value: &Value, indent: usize) -> String {
     let text = escape::text(value.as_str().unwrap_or_default().trim());
     text.replace('\n', &format!("\n{:indent$}", ""))
@@ -289,7 +289,7 @@ fn render_groups(summary: &Value) -> String {
 fn render_problems(summary: &Value) -> String {
     let mut text = String::new();
     for (kind, list, field) in [("Group", "groups", "detail"), ("Node", "nodes", "problem")] {
-        // No node can connect to a reader that is not streaming, and its state already shows the cause.
+        // Nodes cannot connect to a reader that is not streaming, and the reader's state already shows the cause.
         if list == "nodes" && summary["state"] != "streaming" {
             continue;
         }

@@ -1,4 +1,4 @@
-//! `gcache cluster accept-restore`: accepts a database that was deliberately returned to a lower timeline.
+//! `gcache cluster accept-restore`: accepts a database that was deliberately restored to a lower timeline.
 
 use serde_json::json;
 

@@ -34,7 +34,8 @@ pub(super) async fn finalize(is_dry_run: bool, operator: &OperatorArgs) -> Resul
     write(format!("{text}\n").as_bytes(), false)
 }
 
-/// Returns the version to activate, or `None` if it is active. `own` is the highest that this executable supports.
+/// Returns the version to activate, or `None` if it is already active. `own` is the highest version that this
+/// executable supports.
 fn plan(state: &State, own: u32) -> Result<Option<u32>, String> {
     let in_use = state.version();
     if in_use > own {

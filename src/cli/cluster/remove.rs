@@ -112,7 +112,7 @@ mod tests {
         state.apply(&Command::RemoveMember(NodeId(3))).unwrap();
         let ids = [
             ("n1", 1),
-            // The current holder of the name, and the member that it replaced.
+            // A reused name resolves to the current member, and the replaced member is still found by its ID.
             ("n2", 5),
             ("2", 2),
             ("n3", 3),

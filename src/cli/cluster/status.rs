@@ -46,7 +46,7 @@ pub(super) async fn status(operator: &OperatorArgs) -> Result<(), Failure> {
     };
     let mut losses = losses(state, is_reachable);
     let has_members = state.members().next().is_some();
-    // A leader has just confirmed the quorum, so it is this command that cannot reach the voters.
+    // A leader has just confirmed the quorum, so unreachable voters indicate a connectivity problem of this command.
     if observed.stale.is_none() && losses.voters.is_none() {
         let unreachable = state.members().filter(|member| !is_reachable(member.id));
         let unreachable: Vec<_> = unreachable
@@ -90,7 +90,7 @@ pub(super) async fn status(operator: &OperatorArgs) -> Result<(), Failure> {
     }
 }
 
-/// Prints the clusters of the seeds, none of which can be selected. JSON keeps all fields of a normal status.
+/// Prints the clusters that the seeds belong to when none can be selected. JSON keeps all fields of a normal status.
 fn print_ambiguous(cluster: &Cluster, seeds: &SeedClusters, is_json: bool) -> Result<(), Failure> {
     let split = split(seeds);
     if !is_json {
@@ -113,7 +113,7 @@ fn print_ambiguous(cluster: &Cluster, seeds: &SeedClusters, is_json: bool) -> Re
     }))
 }
 
-/// Each cluster with its seeds if there are several, otherwise null.
+/// Returns each cluster with its seeds, or null unless the seeds belong to several clusters.
 fn split(seeds: &SeedClusters) -> Value {
     let clusters = seeds.clusters(None);
     if clusters.len() < 2 {
@@ -162,7 +162,8 @@ fn split_table(split: &Value) -> String {
     format!("split: the seeds belong to different clusters\n\n{table}")
 }
 
-/// The highest timeline of each database. The identifier is a string because it exceeds the precision of many parsers.
+/// Returns the highest timeline of each database. The system identifier is a string, because it exceeds the integer
+/// precision of many JSON parsers.
 fn databases(state: &State) -> Vec<Value> {
     let known = state.databases().known.iter();
     known

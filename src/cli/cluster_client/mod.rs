@@ -57,7 +57,7 @@ const QUICK_STATUS_TIMEOUT: Duration = Duration::from_millis(400);
 /// The timeout for a node to confirm that its frontends have a new topology. The node waits for up to a second.
 const PROPAGATION_TIMEOUT: Duration = Duration::from_millis(1_500);
 
-/// The kernel chooses the source address of connections.
+/// The source address of connections. It is unspecified, so the kernel selects one.
 const FROM: Ipv4Addr = Ipv4Addr::UNSPECIFIED;
 
 /// The pause between two rounds of requests.
@@ -67,7 +67,7 @@ const PAUSE: Duration = Duration::from_millis(200);
 pub(super) struct Cluster {
     from: Caller,
     seeds: Vec<Target>,
-    /// The cluster of each seed.
+    /// Tracks which cluster each seed belongs to.
     monitor: SeedMonitor,
     /// The addresses of the seeds, set once `monitor` has queried them.
     queried: OnceCell<Vec<Target>>,
@@ -85,7 +85,7 @@ enum Symptom {
     #[default]
     NotListening,
     Unresolved,
-    /// A TLS mismatch does not cause this: it closes the connection at once.
+    /// A TLS mismatch is not a possible cause, because the node then closes the connection immediately.
     TimedOut,
     Other,
 }
@@ -94,14 +94,14 @@ enum Symptom {
 enum LeaderReply<T> {
     Done(T),
     Redirect(Redirect),
-    /// Incomplete for this reason. A retry resumes the operation.
+    /// The operation is incomplete for the given reason. A retry resumes it.
     Retry(String),
     Refused(String),
     Unknown(String),
 }
 
 impl Cluster {
-    /// The cluster at `--seeds` or `GCACHE_SEEDS`; without either, the `gcache dev` on this machine.
+    /// Creates a client for `--seeds` or `GCACHE_SEEDS` or, if neither is set, for the local `gcache dev`.
     pub(super) async fn of(operator: &args::OperatorArgs) -> Result<Self, Failure> {
         if let Some((source, text)) = operator.given_seeds() {
             return Self::at(operator, source, &text, None).await;
@@ -114,7 +114,7 @@ impl Cluster {
         Self::of_dev(operator, &dev).await
     }
 
-    /// The cluster of a `gcache dev`.
+    /// Creates a client for the cluster of a `gcache dev` process.
     pub(super) async fn of_dev(
         operator: &args::OperatorArgs,
         dev: &Manifest,
@@ -122,7 +122,8 @@ impl Cluster {
         Self::at(operator, "gcache dev", &dev.seeds(), Some(&dev.cluster)).await
     }
 
-    /// The cluster at the seeds in `text`, which come from `source`. `dev_name` applies unless the user names the cluster.
+    /// Creates a client for the seeds in `text`. `source` identifies their origin in errors, and `dev_name` is the
+    /// cluster name unless the user specifies one.
     pub(super) async fn at(
         operator: &args::OperatorArgs,
         source: &str,
@@ -165,7 +166,7 @@ impl Cluster {
             from: self.from.clone(),
             seeds,
             monitor: SeedMonitor::default(),
-            // Nodes of one cluster need no comparison in advance.
+            // The seeds belong to one cluster, so the initial query for their cluster IDs is skipped.
             queried: OnceCell::from(Vec::new()),
             last_leader: Mutex::default(),
             other_name: Mutex::default(),

@@ -66,7 +66,8 @@ impl Cluster {
     async fn find_newest(&self) -> Result<State, Failure> {
         let mut states = local_states(&self.seeds).await;
         if states.is_empty() {
-            // Queries the statuses to distinguish an unreachable node from one in another cluster, or in none.
+            // The statuses distinguish unreachable nodes from nodes that belong to another cluster or have not joined
+            // one.
             let found = self.newest_of(&self.statuses().await).await;
             return found.map(|(state, _)| state).map_err(Failure::Failed);
         }

@@ -19,13 +19,13 @@ use crate::topology::state::State;
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Cluster {
-    /// The cluster of each seed. The first call queries every address of every seed.
+    /// Returns the cluster that each seed belongs to. The first call queries every address of every seed.
     pub(in crate::cli) async fn seed_clusters(&self) -> SeedClusters {
         self.addresses().await;
         self.monitor.known()
     }
 
-    /// The cluster that the command uses; `None` if no seed has reported one.
+    /// Returns the cluster that the command uses, or `None` if no seed has reported a cluster ID.
     ///
     /// # Errors
     /// The seeds belong to different clusters, and none is the successor of the others.
@@ -39,8 +39,8 @@ impl Cluster {
         }
     }
 
-    /// A client for only the `selected` cluster's addresses, if `state` came from another cluster. That happens when a
-    /// name also resolves to nodes of a superseded cluster.
+    /// Returns a client restricted to the `selected` cluster's addresses if `state` came from another cluster. That
+    /// happens when a seed name also resolves to nodes of a superseded cluster.
     pub(super) fn redirected(&self, selected: Option<ClusterId>, state: &State) -> Option<Self> {
         let selected = selected?;
         if state.cluster() == selected || state.supersedes().contains(&selected) {
@@ -54,7 +54,7 @@ impl Cluster {
         Some(self.at_nodes(seeds.collect()))
     }
 
-    /// The seeds and the addresses of their names, with those of the selected cluster last.
+    /// Returns the seeds and their resolved addresses. Targets in the selected cluster are sorted last.
     pub(super) async fn candidates(&self) -> Result<Vec<Target>, Failure> {
         let selected = self.selected().await?;
         let known = self.monitor.known();
@@ -100,7 +100,7 @@ impl Cluster {
         }
     }
 
-    /// The addresses of all seeds, once they have been queried.
+    /// Returns the resolved addresses of all seeds. The first call resolves and queries them.
     async fn addresses(&self) -> &[Target] {
         let query = || async {
             let mut addresses: Vec<Target> = Vec::new();
@@ -117,8 +117,8 @@ impl Cluster {
     }
 }
 
-/// All addresses of a seed, because those of one name can belong to different clusters. Empty if the lookup fails, which
-/// the command reports when it connects to the name.
+/// Resolves a seed to all its addresses, which can belong to different clusters. Returns an empty list if the lookup
+/// fails; the command reports that error later, when it connects to the seed by name.
 async fn resolve(seed: &Target) -> Vec<Target> {
     let lookup = lookup_host((seed.host.as_str(), seed.port));
     let Ok(Ok(addresses)) = timeout(RESOLVE_TIMEOUT, lookup).await else {

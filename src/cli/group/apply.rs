@@ -131,7 +131,7 @@ pub(super) async fn change(args: &GroupFile, is_applied: bool) -> Result<(), Fai
     };
     difference.found = find(&cluster, to_check).await;
     if is_applied && !args.unchecked {
-        // Only warnings: a change of policy applies even while the group's source is broken.
+        // Only warnings are kept, because a policy change must be applicable even while the group's source is broken.
         let found = find(&cluster, std::mem::take(&mut difference.enlarged)).await;
         let mut rows = found.rows;
         rows.retain(|row| row["severity"] == "warning" && !difference.found.rows.contains(row));
@@ -165,7 +165,7 @@ pub(super) async fn change(args: &GroupFile, is_applied: bool) -> Result<(), Fai
     }
 }
 
-/// Fails if the cluster would refuse the change. If the change is applied, the leader performs the final validation.
+/// Fails if the cluster would reject the change. When the change is applied, the leader performs the final validation.
 fn check_accepted(
     state: &State,
     difference: &Difference,
@@ -198,7 +198,7 @@ fn check_accepted(
     Ok(())
 }
 
-/// Fails if `origin.connections` leaves no room for the change reader and its spare.
+/// Fails if `origin.connections` is too low to include the connections of the WAL reader and its spare.
 fn check_connections(state: &State) -> Result<(), Failure> {
     let members = state.members().len();
     let needed = connections_to_follow(members);
@@ -225,7 +225,7 @@ impl Difference {
     }
 }
 
-/// Commits a difference as one revision, if there is one.
+/// Commits a non-empty difference as one revision, waits for it to propagate, and prints the result.
 async fn settle(
     cluster: &Cluster,
     state: &State,

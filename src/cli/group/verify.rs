@@ -1,4 +1,4 @@
-//! `gcache group verify`: has every node compare its cached entries of one group with the primary.
+//! `gcache group verify`: compares each node's cached entries of one group with the rows on the primary.
 
 use std::fmt::Write as _;
 
@@ -17,7 +17,7 @@ use crate::topology::model::follow::FollowAction;
 use crate::topology::model::group::GroupDefinition;
 use crate::topology::model::member::MemberRecord;
 
-/// The most keys of wrong entries that are listed for each node.
+/// The maximum number of mismatched keys that are listed per node.
 const MAX_LISTED_KEYS: usize = 20;
 
 #[derive(Debug, ClapArgs)]
@@ -31,7 +31,7 @@ pub(in crate::cli) struct Verify {
     operator: OperatorArgs,
 }
 
-/// The verdicts of one node.
+/// The verification results of one node.
 #[derive(Default)]
 struct Tally {
     node: String,
@@ -41,7 +41,7 @@ struct Tally {
     errors: u64,
     keys: Vec<String>,
     is_truncated: bool,
-    /// Why some entries have no verdict.
+    /// The error that prevented some entries from being checked.
     problem: Option<String>,
 }
 
@@ -141,7 +141,7 @@ pub(super) async fn verify(args: &Verify) -> Result<(), Failure> {
     }
 }
 
-/// The lines below the table: the keys of wrong entries, and what was not checked.
+/// Formats the lines below the table: the mismatched keys, and the reasons for an incomplete check.
 fn details(tallies: &[Tally]) -> String {
     let mut lines = Vec::new();
     for tally in tallies {

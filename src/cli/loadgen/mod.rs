@@ -159,7 +159,7 @@ fn open_timeline(path: &Path) -> Result<Timeline, Failure> {
     Timeline::create(path).map_err(failed)
 }
 
-/// Fails if `path` cannot be a file: a mistyped one is reported before a long run and not after it.
+/// Fails unless `path` can be a file in an existing directory, so that a typo is reported before a long run.
 fn check_folder(flag: &str, path: &Path) -> Result<(), Failure> {
     let folder = path.parent().filter(|folder| *folder != Path::new(""));
     let folder = folder.unwrap_or(Path::new("."));

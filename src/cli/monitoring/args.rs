@@ -17,7 +17,7 @@ pub(in crate::cli) struct Monitoring {
     /// Prometheus URL for Grafana
     #[arg(long, value_name = "URL", default_value = "http://localhost:9090", value_parser = read_url)]
     pub(in crate::cli) prometheus: String,
-    // Not a doc comment, in which a bare URL is a warning.
+    // Not a doc comment, because rustdoc warns about bare URLs.
     #[arg(
         help = "Grafana URL for the dashboard links in alerts [env: GCACHE_GRAFANA_URL] [default: http://localhost:3000]"
     )]

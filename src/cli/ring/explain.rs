@@ -282,7 +282,7 @@ fn label(field: &str) -> &str {
     }
 }
 
-/// A line for each field, a column for each member: there are many fields and at most two members.
+/// Formats a table with a row per field and a column per member, because there are many fields and at most two members.
 fn side_by_side(members: &Value) -> String {
     let members = members.as_array().map(Vec::as_slice).unwrap_or_default();
     let roles = members.iter().filter_map(|member| member["role"].as_str());

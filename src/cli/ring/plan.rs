@@ -54,7 +54,7 @@ fn join(text: &str) -> Result<Change, String> {
     })
 }
 
-/// Refuses a name that no node could start with.
+/// Validates a member or zone name with the rules that a node applies at startup.
 fn checked_name(kind: &str, text: &str) -> Result<String, String> {
     if is_name(text) {
         return Ok(text.to_owned());
@@ -288,7 +288,7 @@ fn row(member: &Value) -> Value {
     })
 }
 
-/// A rounded size; a dash for none.
+/// Formats a rounded size, or a dash if `bytes` is null.
 fn size(bytes: &Value) -> String {
     bytes
         .as_u64()

@@ -1,6 +1,7 @@
 //! Checks `cluster.bootstrap_expect` against a node's seeds and flags.
 //!
-//! Frontends ignore the setting and may share it while using other seeds, so this is not a check of the configuration.
+//! This check is not part of configuration validation, because frontends ignore the setting and may share it while
+//! using different seeds.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +11,7 @@ use crate::config::{NodeAddress, Seed};
 /// Returns the initial members, or None if `expect` is 0.
 ///
 /// # Errors
-/// The seeds do not name `expect` nodes one by one, or `--bootstrap` was passed too.
+/// Fails unless the seeds list exactly `expect` distinct nodes, or if `--bootstrap` was also passed.
 pub(super) fn initial_members(
     expect: usize,
     seeds: &[Seed],

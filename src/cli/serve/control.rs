@@ -45,7 +45,7 @@ fn node_host(config: &RuntimeConfig) -> Result<String, Failure> {
 /// The Raft port is in use.
 ///
 /// # Panics
-/// `cluster.data_dir` is not set, which `require` refuses.
+/// If `cluster.data_dir` is not set. `require` checks that beforehand.
 pub(super) fn parts(
     config: &RuntimeConfig,
     grpc_port: u16,

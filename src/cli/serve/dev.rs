@@ -130,7 +130,8 @@ impl GroupArgs {
         })
     }
 
-    /// The groups to apply: `own`, the sample group, or none if the data directory has them.
+    /// Returns the groups to apply: `own` if present, or else the sample group. With a PostgreSQL origin and no `own`,
+    /// the list is empty and the groups stored in the data directory remain.
     fn resolve(
         &self,
         own: Option<Vec<(String, GroupDefinition)>>,
@@ -138,7 +139,7 @@ impl GroupArgs {
     ) -> Result<Vec<(String, GroupDefinition)>, Failure> {
         let mut groups = match own {
             Some(groups) => groups,
-            // The sample group's table is in no database.
+            // The sample group cannot be used, because its table does not exist in a real database.
             None if matches!(config.origin.url, Some(OriginUrl::Postgres(_))) => {
                 let data_dir = config.cluster.data_dir.as_deref();
                 let reason = if data_dir.map(has_cluster).transpose()? != Some(true) {
@@ -232,7 +233,7 @@ pub(in crate::cli) async fn dev(
     let paths = own.examples.iter().map(String::as_str);
     let paths: Vec<_> = paths.chain(is_sample.then_some(DEV_SAMPLE)).collect();
     let banner = dev::banner_with_examples(&origin_name, &endpoints, &paths, &folder.to_string());
-    // After the startup log, which would scroll the notices away.
+    // Printed after the startup log, which would otherwise scroll the notices off the screen.
     if let Some(draft) = own.draft {
         draft.print_summary();
     }
@@ -243,7 +244,7 @@ pub(in crate::cli) async fn dev(
 /// The data directory of `gcache dev`.
 enum DataDir {
     Persistent(PathBuf),
-    /// Removed when this is dropped.
+    /// A temporary directory, which is deleted on drop.
     Temporary(tempfile::TempDir),
 }
 

@@ -138,7 +138,8 @@ pub(in crate::cli) async fn frontend(configured: Configured, cores: Cores) -> Re
     process.run(&config, endpoints, leave).await
 }
 
-/// Describes this frontend to the nodes. Without a host, they use the source address of its connection.
+/// Builds the process description that this frontend sends to the nodes. If its host is empty, the nodes use the source
+/// address of the connection.
 fn described(config: &RuntimeConfig) -> Result<control_proto::Process, Failure> {
     let admin_port = advertised_port(
         config.process.advertise_admin_port,

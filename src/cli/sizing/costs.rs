@@ -33,7 +33,7 @@ pub(super) const COLUMNS: [&str; 7] = [
     "$ per million lookups",
 ];
 
-/// Printed below the table, because this memory differs from the cache memory in the table above it.
+/// Printed below the cost table, because task memory differs from the cache memory in the preceding table.
 pub(super) const NOTE: &str = "TASK MEMORY is what the nodes are priced by: the sum of their container memory limits.\n\
     A node without a limit counts with all the memory of its machine.";
 

@@ -57,7 +57,7 @@ pub(super) fn rates<'a>(
     all
 }
 
-/// Adds up from 0.0, because the sum of an empty iterator is -0.0.
+/// Sums the values. Unlike `Iterator::sum`, returns 0.0 and not -0.0 for an empty iterator.
 fn total(values: impl Iterator<Item = f64>) -> f64 {
     values.fold(0.0, |sum, value| sum + value)
 }
@@ -96,14 +96,14 @@ impl Selection<'_> {
         self.rate_where(LOOKUPS, "outcome", |outcome| outcome == wanted)
     }
 
-    /// Returns the hit ratio at nodes; none without lookups.
+    /// Returns the hit ratio at nodes, or `None` if there were no lookups.
     pub(super) fn hit_ratio(&self) -> Option<f64> {
         let hits = self.rate_where(LOOKUPS, "outcome", |outcome| HITS.contains(&outcome));
         let lookups = self.lookups();
         (lookups > 0.0).then(|| hits / lookups)
     }
 
-    /// Returns the upper bound of the bucket with the 99th percentile of reads; none without reads.
+    /// Returns the upper bound of the bucket that contains the p99 read latency, or `None` if there were no reads.
     pub(super) fn p99(&self, bucket_name: &str) -> Option<f64> {
         // Positive floats sort like their bit patterns.
         let mut buckets: BTreeMap<u64, f64> = BTreeMap::new();

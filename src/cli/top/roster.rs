@@ -1,4 +1,4 @@
-//! Decides which processes `gcache top` shows: those that the cluster lists, and those that it lost. Pure.
+//! Tracks the processes that `gcache top` shows: those that the cluster lists, and recently lost ones. Pure.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ pub(super) const NODE: &str = "node";
 /// How long a lost process stays visible after the cluster last listed it.
 const RETENTION: Duration = Duration::from_secs(15 * 60);
 
-/// The most processes kept beyond those that the cluster lists.
+/// The maximum number of lost processes that are retained.
 const MAX_RETAINED: usize = 256;
 
 /// The host and port of a process's admin listener.
@@ -26,7 +26,7 @@ struct Entry {
     listed_at: Duration,
     /// Whether the latest scrape failed.
     is_silent: bool,
-    /// Whether it is a node that is leaving permanently, and so is expected to stop responding.
+    /// Whether the process is a node that is leaving permanently, and is therefore expected to stop responding.
     is_leaving: bool,
 }
 
@@ -35,9 +35,9 @@ struct Entry {
 pub(super) struct Roster(Vec<Entry>);
 
 impl Roster {
-    /// Takes the cluster's current list, which may have duplicates. An unlisted process stays, unless it stopped
-    /// gracefully or was restarted. `stopped` has the processes that announced a shutdown, and `now` is the
-    /// time since any fixed moment.
+    /// Updates the roster from the cluster's current list, which may contain duplicates. An unlisted process is
+    /// retained unless it stopped gracefully or was restarted. `stopped` contains the processes that announced a
+    /// shutdown, and `now` is the time since an arbitrary fixed instant.
     pub(super) fn update(&mut self, listed: Vec<Process>, stopped: &[Process], now: Duration) {
         let mut entries: Vec<Entry> = Vec::new();
         for process in listed {
@@ -52,7 +52,7 @@ impl Roster {
         }
         let is_lost = |old: &Entry| {
             let is_node = old.process.role == NODE;
-            // Frontends on one host share a name, so only a node is recognized by it.
+            // Frontends on one host share a name, so only nodes are matched by name.
             let is_replaced = entries.iter().any(|new| {
                 address(&new.process) == address(&old.process)
                     || (is_node && new.process.role == NODE && new.process.name == old.process.name)

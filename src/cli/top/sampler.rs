@@ -65,8 +65,8 @@ impl Sampler {
         self.scraped_at + self.interval
     }
 
-    /// Returns the statistics since the previous sample, and the error if no node returned the cluster state.
-    /// In that case it scrapes the processes that it already knows.
+    /// Returns the statistics since the previous sample, and the error if no node returned the cluster state. In that
+    /// case, the processes in the existing roster are still scraped.
     pub(super) async fn sample(&mut self) -> (Stats, Option<String>) {
         let error = match self.fetch_state().await {
             Ok(state) => {
@@ -97,7 +97,8 @@ impl Sampler {
         })
     }
 
-    /// Needs no leader, and prefers the known members because the seeds may have been replaced.
+    /// Fetches the newest state without requiring a leader. Tries the known members first, because the seeds may have
+    /// been replaced.
     async fn fetch_state(&self) -> Result<State, Failure> {
         let members = self.cluster.at_members_of(&self.state);
         if let Ok(state) = Box::pin(members.newest()).await {

@@ -17,7 +17,7 @@ use super::sampler::Sampler;
 use super::views::Snapshot;
 use crate::cli::failure::Failure;
 
-/// Terminal events waiting to be handled. The reader blocks when the queue is full.
+/// The capacity of the terminal event queue. The reader thread blocks when the queue is full.
 const EVENT_QUEUE: usize = 16;
 
 /// The views in the order of the footer, with their keys.
@@ -185,7 +185,7 @@ impl Screen {
         self.page = height.saturating_sub(1).max(1);
         self.offset = self.offset.min(lines.len().saturating_sub(height));
         let mut visible: Vec<&Line> = lines.iter().skip(self.offset).take(height).collect();
-        // The header of the table that is partly scrolled off covers the first line.
+        // Pin the header of a partly scrolled table to the first visible line.
         let header = lines
             .iter()
             .take(self.offset + 1)
@@ -199,7 +199,7 @@ impl Screen {
         frame.render_widget(self.footer(below), foot);
     }
 
-    /// Starts with the number of hidden lines, which must be visible in a narrow terminal too.
+    /// Builds the footer. The counts of hidden lines come first, so that they remain visible in a narrow terminal.
     fn footer(&self, below: usize) -> StyledLine<'static> {
         let mut spans = Vec::new();
         for (arrow, hidden) in [('↑', self.offset), ('↓', below)] {

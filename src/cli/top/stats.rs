@@ -108,7 +108,7 @@ impl Stats {
             hit_ratio: all.hit_ratio(),
             p99_seconds: all.p99(LATENCY_BUCKETS),
             origin_keys_per_second: all.rate(LOADED_KEYS),
-            // Both ends count a move.
+            // Both the source and the destination node count each move.
             moving_partitions: all.value("gcache_node_moving_partitions") / 2.0,
             processes,
             groups: group_rows(groups, &all),

@@ -64,9 +64,9 @@ const KEY_COLUMNS: [Column; 5] = [
 #[derive(Clone, Debug)]
 pub(super) struct Snapshot {
     pub(super) figures: Stats,
-    /// Why no node returned the cluster state.
+    /// The error, if no node returned the cluster state.
     pub(super) error: Option<String>,
-    /// The hot keys or the error; none unless their view is selected.
+    /// The result of fetching the hot keys; `None` unless the hot key view is selected.
     pub(super) hot_keys: Option<Result<HotKeys, String>>,
 }
 
@@ -154,7 +154,7 @@ fn health(figures: &Stats, width: usize) -> Line {
 }
 
 fn traffic(figures: &Stats, width: usize) -> Line {
-    // Frontends count requests and errors. Without one, "0 errors" would hide an outage.
+    // Only frontends count requests and errors. If none responds, showing "0 errors" would hide an outage.
     if !figures
         .processes
         .iter()
@@ -284,7 +284,7 @@ fn keys(hot_keys: &HotKeys, width: usize) -> Vec<Line> {
     lines
 }
 
-/// Formats a rate in at most five characters. A rate above zero never reads as zero.
+/// Formats a rate in at most five characters. A positive rate is never rounded to zero.
 fn number(value: f64) -> String {
     if value > 0.0 && value < 99.95 {
         format!("{:.1}", value.max(0.1))

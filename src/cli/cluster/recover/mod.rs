@@ -1,7 +1,7 @@
 //! `gcache cluster recover`: bootstraps a new cluster from the state of one that has permanently lost its quorum.
 //!
-//! On ECS, the command runs as a separate task, and task IDs are never reused. So that task must also run the bootstrap
-//! node.
+//! On ECS, the command runs as a separate task. Because task IDs are never reused, the same task must also run the
+//! bootstrap node.
 
 mod text;
 
@@ -250,7 +250,7 @@ fn add_result(report: &mut Value, recovered: &Recovered) {
     report["set_aside"] = json!(aside.as_ref().map(|aside| aside.display().to_string()));
 }
 
-/// Formats a Raft log as a table row. `taken` is the log that is restored.
+/// Formats a Raft log as a table row. `taken` is the directory of the log that is being restored.
 fn log(found: &Found, taken: Option<&str>) -> Value {
     match &found.log {
         Ok(log) => json!({

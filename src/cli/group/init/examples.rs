@@ -9,10 +9,10 @@ use crate::client::escape;
 use crate::hash::MAX_KEY_BYTES;
 use crate::origin::catalog::Catalog;
 
-/// The most groups that get an example.
+/// The maximum number of groups for which an example is printed.
 const MAX_EXAMPLES: usize = 25;
 
-/// How long the search for keys may delay the start.
+/// The maximum time by which the search for keys may delay startup.
 const DEADLINE: Duration = Duration::from_secs(3);
 
 /// Returns `GROUP/KEY` for the first groups that have rows. The paths need no quoting in a shell.
@@ -23,7 +23,7 @@ pub(in crate::cli) async fn paths(catalog: &Catalog, draft: &Draft) -> Vec<Strin
             let Some(statement) = &group.sample_statement else {
                 continue;
             };
-            // A locked or slow table only lacks an example.
+            // If the table is locked or slow, the group gets no example.
             let keys = catalog.sample_keys(statement).await.unwrap_or_default();
             let key = keys.iter().find_map(|key| key_path(key));
             paths.extend(key.map(|key| format!("{}/{key}", group.name)));
@@ -36,7 +36,7 @@ pub(in crate::cli) async fn paths(catalog: &Catalog, draft: &Draft) -> Vec<Strin
     paths
 }
 
-/// The percent-encoded key, or `None` if a URL cannot carry it: curl removes the segments `.` and `..`.
+/// Returns the percent-encoded key, or `None` if it cannot be a URL path. curl removes the segments `.` and `..`.
 fn key_path(key: &str) -> Option<String> {
     if key.len() > MAX_KEY_BYTES || matches!(key, "" | "." | "..") {
         return None;

@@ -4,15 +4,15 @@ use super::Options;
 use crate::escape;
 use crate::origin::follow::{Readiness, Setup};
 
-/// The longest script that a summary includes, in lines.
+/// The maximum number of lines of a script that is included in a summary.
 const MAX_SCRIPT_LINES: usize = 40;
 
 /// When generated groups get `follow`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::cli) enum FollowMode {
-    /// If `group apply` would accept it now.
+    /// Only if `group apply` would accept the group without further database setup.
     WhenReady,
-    /// Also if the database must be set up first.
+    /// Even if the database must be set up first.
     Always,
 }
 
@@ -32,7 +32,7 @@ pub(super) struct Outcome {
     pub(super) notices: Vec<String>,
 }
 
-/// `command` is the [`init_command`] for the same groups.
+/// Decides for each group whether it gets `follow`. `command` is the [`init_command`] for the same groups.
 pub(super) fn decide(setup: &Setup, mode: FollowMode, command: &str) -> Outcome {
     let (mut decisions, mut unready) = (Vec::new(), 0);
     for (index, readiness) in setup.groups.iter().enumerate() {

@@ -7,11 +7,11 @@ use crate::topology::model::names::quote_identifier;
 /// A lookup of rows by a foreign key.
 pub(super) struct Lookup<'a> {
     pub(super) table: &'a Table,
-    /// Its types must be supported as keys.
+    /// The foreign key's columns, whose types must be supported as keys.
     pub(super) key: &'a [&'a Column],
     /// The columns of each row; `None` for all.
     pub(super) columns: Option<&'a [&'a Column]>,
-    /// A unique key that orders the rows. If it is empty, their text does.
+    /// A unique key that orders the rows. If it is empty, the rows are ordered by their text representation.
     pub(super) order: &'a [&'a Column],
 }
 
@@ -30,7 +30,7 @@ impl Lookup<'_> {
         }
     }
 
-    /// The statement. A key without rows has the value NULL, which is served as 404.
+    /// Builds the SQL statement. A key without rows has the value NULL, which is served as 404.
     pub(super) fn query(&self) -> String {
         let row = self.columns.map_or_else(
             || "row_to_json(t.*)".to_owned(),
@@ -57,8 +57,8 @@ impl Lookup<'_> {
         )
     }
 
-    /// Matches a text key. The casts use the index, and the comparison as text admits only the spelling of a table
-    /// group's key, so that one invalidation suffices.
+    /// Builds the condition for a text key. The casts allow an index scan. The additional text comparison accepts only
+    /// the canonical form of the key, as in a table group, so that one invalidation is sufficient.
     fn text_condition(&self) -> String {
         let (mut conditions, mut spellings) = (Vec::new(), Vec::new());
         for (column, number) in self.key.iter().zip(1..) {

@@ -45,7 +45,7 @@ impl GroupNames {
             taken: HashSet::new(),
         };
         let mut wanted: Vec<_> = tables.iter().map(|it| (preferred_name(it), it)).collect();
-        // A table whose own name is a valid group name has the first claim to it.
+        // On a collision, a table whose name is already a valid group name takes precedence.
         wanted.sort_by_key(|(name, table)| (*name != table.name, &table.schema, &table.name));
         for (name, table) in wanted {
             let name = names.claim(&name, &table.qualified_name().to_string());
@@ -59,7 +59,7 @@ impl GroupNames {
         self.of_tables[&table.oid].clone()
     }
 
-    /// Names a further group of a table, such as `users_by_email`.
+    /// Assigns a name to an additional group of a table, such as `users_by_email`.
     pub(super) fn by_key(&mut self, table: &Table, key: &[&Column]) -> String {
         let names: Vec<&str> = key.iter().map(|column| column.name.as_str()).collect();
         let columns = names.join(" ");
@@ -67,7 +67,7 @@ impl GroupNames {
         self.claim(&name, &format!("{} {columns}", table.qualified_name()))
     }
 
-    /// Takes `name`, with a hash of `identity` if it is taken, too long, or incomplete (it ends with `_`).
+    /// Reserves `name`. Appends a hash of `identity` if the name is in use, too long, or incomplete (it ends with `_`).
     fn claim(&mut self, name: &str, identity: &str) -> String {
         let is_usable = name.len() <= MAX_GROUP_NAME_BYTES && !name.ends_with('_');
         if is_usable && self.taken.insert(name.to_owned()) {
@@ -85,7 +85,7 @@ impl GroupNames {
     }
 }
 
-/// The table's name in snake case, after its schema unless that is `public`.
+/// Returns the table's name in snake case, prefixed with its schema unless that is `public`.
 fn preferred_name(table: &Table) -> String {
     let mut name = words(&table.name).join("_");
     if table.schema != "public" {
@@ -98,7 +98,7 @@ fn preferred_name(table: &Table) -> String {
     }
 }
 
-/// The lowercase ASCII words of a name in snake case, camel case or with spaces.
+/// Splits a name in snake case, in camel case or with spaces into lowercase ASCII words.
 pub(super) fn words(name: &str) -> Vec<String> {
     let chars: Vec<char> = name.chars().collect();
     let mut spaced = String::new();

@@ -143,7 +143,7 @@ pub(in crate::cli) fn open_catalog(config: &RuntimeConfig) -> Result<Catalog, Fa
 
 /// The groups to generate.
 pub(in crate::cli) struct Request<'a> {
-    /// All tables if it is empty.
+    /// The names of the tables; empty for all tables.
     pub(in crate::cli) tables: &'a [String],
     pub(in crate::cli) options: &'a Options,
     pub(in crate::cli) follow: FollowMode,
@@ -207,7 +207,8 @@ async fn propose_groups(
     let view_error = view_error.map(|error| error.message);
     let mut proposer = Proposer::new(&tables, options, !names.is_empty(), view_error);
     let mut draft = Draft::default();
-    // A check that cannot be completed is only a warning in `group plan`. Further checks would also time out.
+    // Validation stops after the first incomplete check, because further checks would also time out. `group plan`
+    // treats an incomplete check as a warning, so the group is kept.
     let mut can_check = true;
     for proposal in selected
         .iter()

@@ -26,23 +26,24 @@ pub(in crate::cli) struct Generated {
     pub(in crate::cli) name: String,
     /// The parsed form of `text`.
     pub(in crate::cli) definition: GroupDefinition,
-    /// Its form with `follow`, or why it has none.
+    /// The variant of the group with `follow`, or the reason that `follow` is unsupported.
     pub(super) followed: Result<Followed, String>,
-    /// The table, with the key unless this is its main group.
+    /// The table's name, followed by the key columns unless this is the table's main group.
     pub(super) subject: String,
-    /// Its section of the groups file.
+    /// The group's section of the groups file.
     pub(super) text: String,
-    /// The secret-looking columns that it omits.
+    /// The columns that are omitted because they appear to contain secrets.
     pub(super) omitted_secrets: Vec<String>,
-    /// A query for existing keys; `None` if they look like secrets.
+    /// A query for existing keys; `None` if the keys appear to be secrets.
     pub(super) sample_statement: Option<String>,
-    /// Whether the catalog alone cannot show that `group plan` accepts it.
+    /// Whether the group must be validated against the database, because the catalog alone does not show that
+    /// `group plan` would accept it.
     pub(super) needs_check: bool,
 }
 
 /// A generated group with `follow`.
 pub(super) struct Followed {
-    /// The line to append to its section.
+    /// The line to append to the group's section.
     pub(super) field: String,
     pub(super) definition: GroupDefinition,
 }
@@ -51,7 +52,7 @@ pub(super) struct Followed {
 pub(super) struct Skipped {
     pub(super) subject: String,
     pub(super) reason: String,
-    /// Whether nothing is lost, as for a partition that is served through its parent.
+    /// Whether skipping is expected and harmless, as for a partition that is served through its parent.
     pub(super) is_routine: bool,
 }
 
@@ -86,9 +87,9 @@ pub(super) struct Proposer<'a> {
     tables: HashMap<u32, &'a Table>,
     names: GroupNames,
     options: &'a Options,
-    /// Whether the user named the tables, which includes partitions and tables of extensions.
+    /// Whether the user listed the tables. If so, partitions and tables of extensions are not skipped.
     is_explicit: bool,
-    /// Why the keys of views could not be read.
+    /// The error that occurred while reading the keys of views, if any.
     view_error: Option<String>,
 }
 
@@ -132,7 +133,7 @@ impl<'a> Proposer<'a> {
         let mut seen: Vec<BTreeSet<i16>> = Vec::new();
         seen.extend(main.map(|key| key.columns.iter().map(|it| it.number).collect()));
         if seen.is_empty() {
-            // No unique key is usable, and the reason is given above.
+            // No unique key is usable. The proposal above already reports that, so these keys are not reported again.
             seen.extend(unique_keys(table).map(|index| index.columns.iter().copied().collect()));
         }
         for (numbers, role) in self.other_keys(table) {
@@ -157,7 +158,7 @@ impl<'a> Proposer<'a> {
         proposals
     }
 
-    /// Why a table that the user did not name needs no group.
+    /// Returns the reason that a table needs no group, unless the user listed the table explicitly.
     fn routine_reason(&self, table: &Table) -> Option<String> {
         if self.is_explicit {
             return None;
@@ -190,7 +191,7 @@ impl<'a> Proposer<'a> {
         format!("{cause}; write a group whose key_column identifies a row")
     }
 
-    /// The additional keys that the options enable. A foreign key that is unique has one row.
+    /// Returns the additional keys that the options enable. A unique foreign key is treated as a unique key.
     fn other_keys<'t>(&self, table: &'t Table) -> Vec<(&'t [i16], Role)> {
         let mut keys: Vec<(&[i16], Role)> = Vec::new();
         if self.options.unique_keys {
@@ -213,13 +214,13 @@ impl<'a> Proposer<'a> {
         keys
     }
 
-    /// Writes a group and parses it, so that the groups file's own rules decide whether it is valid.
+    /// Renders a group as TOML and parses it, so that it is validated by the same rules as any groups file.
     fn group(&mut self, table: &Table, key: &Key<'_>, subject: String) -> Proposal {
         let name = match key.role {
             Role::Main => self.names.of_table(table),
             Role::Unique | Role::Foreign => self.names.by_key(table, &key.columns),
         };
-        // A client that sends a secret as the key already has it.
+        // Key columns are not omitted as secrets, because a client that sends the key already has their values.
         let is_key = |column: &Column| key.columns.iter().any(|it| it.number == column.number);
         let is_sensitive = |column: &Column| is_secret(column) && !is_key(column);
         let readable = table.columns.iter().filter(|column| column.is_readable);
@@ -311,7 +312,7 @@ fn skipped(subject: String, reason: String) -> Proposal {
     })
 }
 
-/// Why no row of `table` can be read.
+/// Returns the reason that no row of `table` can be read, if there is one.
 fn obstacle(table: &Table) -> Option<String> {
     let is_denied = !table.columns.is_empty() && !table.columns.iter().any(|it| it.is_readable);
     let select = is_denied.then(|| format!("SELECT ON {}", table.qualified_name().sql()));
@@ -336,7 +337,7 @@ fn obstacle(table: &Table) -> Option<String> {
     }
 }
 
-/// Names the role that lacks `privileges`, and the statements that grant them.
+/// Formats a hint with the role that lacks `privileges` and the statements that grant them.
 fn grant_advice(table: &Table, privileges: impl IntoIterator<Item = String>) -> String {
     let role = quote_identifier(&table.role);
     let grants = privileges
@@ -360,7 +361,8 @@ fn unique_keys(table: &Table) -> impl Iterator<Item = &Index> {
     unique.into_iter()
 }
 
-/// Whether `index` only extends another unique key to form a replica identity, as those of `changes sql` do.
+/// Whether `index` only extends another unique key to form a replica identity, like the indexes that `changes sql`
+/// creates.
 fn is_only_identity(table: &Table, index: &Index) -> bool {
     let is_extended = |key: &Index| {
         key.columns.len() < index.columns.len()
@@ -374,7 +376,7 @@ fn has_unusable_unique_index(table: &Table) -> bool {
     unique.any(|index| index.is_partial || index.columns.contains(&0))
 }
 
-/// The primary key if it is usable, or else the usable unique key that reaches the most rows.
+/// Returns the primary key if it is usable, or else the best usable unique key: non-nullable first, then shortest.
 fn main_key(table: &Table) -> Option<Vec<&Column>> {
     let keys =
         unique_keys(table).filter_map(|index| Some((index, table.columns_at(&index.columns)?)));
@@ -391,7 +393,7 @@ fn is_same_set(a: &[i16], b: &[i16]) -> bool {
     a.iter().collect::<BTreeSet<_>>() == b.iter().collect()
 }
 
-/// Why these columns cannot be a group's key.
+/// Returns the reason that these columns cannot be a group's key, if there is one.
 fn key_problem(table: &Table, key: &[&Column]) -> Option<String> {
     if key.len() > MAX_KEY_COLUMNS {
         return Some(format!(

@@ -36,10 +36,10 @@ const TERMS: [&str; 29] = [
     "totp",
 ];
 
-/// Terms that are quantities in a numeric column, as in `input_tokens`.
+/// Terms that mark a secret only in a non-numeric column. In a numeric column they are counts, as in `input_tokens`.
 const TEXT_TERMS: [&str; 4] = ["accesstoken", "authtoken", "salt", "token"];
 
-/// Last words that make a column a fact about a secret, as in `token_type`.
+/// Final words that mark a column as metadata about a secret, as in `token_type`.
 const METADATA: [&str; 12] = [
     "algorithm",
     "at",

@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use crate::origin::catalog::Table;
 use crate::topology::model::names::TableName;
 
-/// The least similarity, from 0 to 1, at which a table is suggested for an unknown name.
+/// The minimum similarity, from 0 to 1, at which a table is suggested for an unknown name.
 const MIN_SIMILARITY: f64 = 0.6;
 
 /// Splits a list at the commas outside double quotes, and drops empty items.
@@ -19,8 +19,8 @@ pub(super) fn split_list(list: &str) -> impl Iterator<Item = String> {
     items.map(str::to_owned)
 }
 
-/// Returns the positions of the tables in `names`, or of all tables, most-read first. `schemas`, unless it is empty,
-/// restricts both.
+/// Returns the indexes of the tables in `names`, or of all tables if `names` is empty, most-read first. A non-empty
+/// `schemas` restricts the selection to those schemas.
 ///
 /// # Errors
 /// One line for each name that is unknown or ambiguous.
@@ -89,7 +89,7 @@ fn find(tables: &[Table], candidates: &[usize], text: &str) -> Result<usize, Str
         let distance = typed.map(|schema| strsim::damerau_levenshtein(&table.schema, schema));
         (Reverse(distance), table.is_visible)
     };
-    // The comparison is quadratic, and no name is that long.
+    // Edit distance has quadratic cost, and no valid name is longer than 128 bytes.
     let comparable = candidates.iter().filter(|_| text.len() <= 128);
     let scored = comparable.map(|at| (similarity(&tables[*at]), &tables[*at]));
     let nearest = scored.max_by(|a, b| {

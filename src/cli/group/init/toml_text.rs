@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use crate::escape::{self, is_unprintable};
 
-/// The widest line of an array.
+/// The maximum line width of an array.
 const LINE_WIDTH: usize = 120;
 
 /// A one-line comment.

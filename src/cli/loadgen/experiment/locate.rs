@@ -10,7 +10,7 @@ use crate::loadgen::plan::is_resp_url;
 
 /// Returns the cluster, and whether it is known to run a debug build. Fills in `args.urls` if none was given.
 ///
-/// Without seeds, the nodes are those of the `gcache dev` behind the first URL, or else on that URL's host.
+/// Without seeds, uses the `gcache dev` that serves the first URL, or else that URL's host as the seed.
 pub(super) async fn locate(args: &mut Loadgen) -> Result<(Cluster, bool), Failure> {
     let operator = args.experiment.operator_args();
     let has_seeds = operator.given_seeds().is_some();

@@ -22,7 +22,7 @@ use crate::shutdown::Shutdown;
 /// The role of this process in the nodes' list of scrape targets.
 pub(in crate::cli) const LOADGEN: &str = "loadgen";
 
-/// The default port. If it is in use, a free one is taken, which Prometheus discovers.
+/// The default port. If it is in use, a free port is selected, which Prometheus finds through service discovery.
 const PORT: u16 = 2112;
 
 const BACKLOG: u32 = 16;
@@ -60,8 +60,8 @@ impl MetricsEndpoint {
     }
 }
 
-/// Serves the metrics of the experiment of `record`. Fails if the given `port` cannot be bound; without a given port,
-/// the experiment runs even if no port is available.
+/// Serves the metrics of the experiment that `record` describes. Fails if an explicit `port` cannot be bound. If `port`
+/// is `None`, the experiment runs even if no port is available.
 pub(super) async fn serve(
     observer: &Arc<Observer>,
     record: &Record,
@@ -110,7 +110,7 @@ pub(super) async fn serve(
     })
 }
 
-/// Listens on the address by which nodes reach this process.
+/// Listens on the local address that the nodes can reach.
 fn bind(observer: &Observer, port: u16) -> Result<(TcpListener, SocketAddr), Failure> {
     let host = own_address(observer).ok_or_else(|| {
         Failure::Failed("--admin-port: no local address has a route to the nodes".into())
@@ -121,8 +121,8 @@ fn bind(observer: &Observer, port: u16) -> Result<(TcpListener, SocketAddr), Fai
     Ok((listener, address))
 }
 
-/// Keeps this process registered as a topology watcher, and moves to the next node when a stream ends. It reports the
-/// maximum epoch and no updates, so that no command waits for it.
+/// Keeps this process registered as a topology watcher, and switches to the next node when a stream ends. The
+/// registration reports the maximum epoch and sends no updates, so that commands never wait for this process.
 async fn announce(observer: &Observer, own: Process) {
     loop {
         for target in observer.cluster().seeds() {

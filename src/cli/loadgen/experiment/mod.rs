@@ -234,7 +234,8 @@ fn scenario(args: &Experiment) -> Result<Spec, Failure> {
     })
 }
 
-/// Waves wait for loads that take longer than `resp.deadline`, so over RESP they would measure only that limit.
+/// Rejects RESP URLs for a scenario with request waves. Their loads take longer than `resp.deadline`, so the experiment
+/// would only measure that timeout.
 fn check_protocol(scenario: &Spec, urls: &[String]) -> Result<(), Failure> {
     if scenario.waves.is_empty() || !urls.iter().any(|url| is_resp_url(url)) {
         return Ok(());

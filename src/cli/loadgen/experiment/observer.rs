@@ -41,7 +41,7 @@ pub(super) struct Observer {
     cluster: Cluster,
     /// The frontend credentials for direct lookups on nodes, if they were given.
     frontend: Option<Security>,
-    /// The latest state. Its members are queried next, because all seeds may have been replaced.
+    /// The latest cluster state. The next poll queries its members, because all seeds may have been replaced.
     last: Mutex<Option<State>>,
     /// The number of sample keys in each partition.
     keys: Vec<u32>,
@@ -223,7 +223,7 @@ fn figures(samples: &[Sample], node: &str) -> Option<Figures> {
         cpu_seconds: sum("process_cpu_seconds_total"),
         started: named("process_start_time_seconds").map(|it| it.value).sum(),
         epoch: sum("gcache_topology_epoch") as u64,
-        // A shared process also holds the frontend's connections, so its memory is not that of the nodes.
+        // A shared process also holds the frontend's connections, so its memory is not attributed to any node.
         resident_bytes: named("process_resident_memory_bytes")
             .filter(|it| it.label("node") == node)
             .map(|it| it.value)

@@ -10,7 +10,7 @@ use crate::loadgen::experiments::report::{compare_results, headline, markdown_of
 use crate::loadgen::experiments::{Results, merge_results};
 use crate::telemetry::complain;
 
-/// The size limit for a `report.json`. Those of the built-in experiments are below 1 MiB.
+/// The size limit for a `report.json`. The reports of the built-in experiments are below 1 MiB.
 const REPORT_MAX_BYTES: u64 = 32 << 20;
 
 /// Runs a command on existing reports.
