@@ -105,7 +105,7 @@ impl Rule for Columns {
     }
 }
 
-/// A subset of these key columns, read as one bit per column.
+/// The rule for `uuid_columns`: a subset of the given key columns, parsed into a bit mask.
 struct UuidColumns<'a>(&'a [String]);
 
 impl Rule for UuidColumns<'_> {

@@ -14,7 +14,7 @@ const BUILT_IN: &str = include_str!("../../grafana/prometheus/prices.yml");
 /// The name suffix of the series that record prices.
 const SERIES: &str = "_price_usd";
 
-/// Nodes that never run on Spot, in the stacks of `ecs/`.
+/// The number of nodes that never run on Spot in the stacks in `ecs/`.
 const ON_DEMAND: usize = 3;
 
 /// Seconds per hour.

@@ -1,6 +1,6 @@
 //! Removes credentials from text that is shown in messages, `--print-config` and `Debug` output. Pure.
 //!
-//! The input may be malformed, because a mistyped value is what ends up in an error. When in doubt, too much is hidden.
+//! The input may be malformed, because errors quote mistyped values. Ambiguous input is redacted conservatively.
 
 #[cfg(test)]
 mod tests;
@@ -39,10 +39,10 @@ pub(crate) const URL_PARAMETERS: [&str; 19] = [
 /// Endings of names whose values are credentials, so that `sslpassword` and `PGPASSWORD` match too.
 const SECRET_NAMES: [&str; 5] = ["password", "passwd", "pwd", "secret", "token"];
 
-/// The length from which a word could be a token.
+/// The minimum length at which a word could be a token.
 const TOKEN_CHARS: usize = 16;
 
-/// A longer "path" is more likely the content of a file.
+/// The maximum length of a displayed path. A longer value is more likely to be the content of a file.
 const MAX_PATH_BYTES: usize = 512;
 
 /// Returns `text` without PEM content, the password of a URL, unknown URL parameters and any `password=…`.
@@ -69,7 +69,7 @@ pub(crate) fn redact(text: &str) -> String {
     shown + &text[done.unwrap_or(0)..]
 }
 
-/// Like [`redact`], for a rejected value, which may also be a token or an encoded key in the wrong place.
+/// Like [`redact`], but for a rejected value, which may also be a misplaced token or encoded key.
 pub(crate) fn redact_rejected(text: &str) -> String {
     let is_random = |word: &str| {
         let mut runs = word.split(|c: char| !c.is_ascii_alphanumeric());
@@ -130,7 +130,7 @@ pub(crate) fn redact_variable(name: &str) -> String {
     }
 }
 
-/// Also recognizes the base64 encoding of a PEM file.
+/// Whether `text` contains PEM data or is a base64-encoded PEM file.
 fn is_pem(text: &str) -> bool {
     text.contains("-----BEGIN") || text.contains("-----END") || text.starts_with("LS0tLS1CRUdJTi")
 }
@@ -146,8 +146,8 @@ fn is_http(text: &str) -> bool {
     text.starts_with("http://") || text.starts_with("https://")
 }
 
-/// Everything between the first `:` after the scheme and the last `@`, because a password often contains an unescaped
-/// `/`, `?` or `@`. In an HTTP URL the user name is commonly a token, so it is included.
+/// Returns the range between the first `:` after the scheme and the last `@`, because a password often contains an
+/// unescaped `/`, `?` or `@`. In an HTTP URL, the range includes the user name, which is commonly a token.
 fn userinfo_secret(text: &str) -> Option<Range<usize>> {
     let start = authority_start(text).unwrap_or(0);
     let end = text.rfind('@').filter(|&at| at >= start)?;
@@ -160,7 +160,7 @@ fn userinfo_secret(text: &str) -> Option<Range<usize>> {
     Some(start + after.min()?..end)
 }
 
-/// Everything from a port that is not a number: `user:password` without a host looks like `host:port`.
+/// Returns the range from a non-numeric port to the end, because `user:password` without a host parses as `host:port`.
 fn invalid_port(text: &str) -> Option<Range<usize>> {
     let authority = authority_start(text).filter(|_| !is_http(text))?;
     let mut start = text.rfind('@').map_or(0, |at| at + 1).max(authority);
@@ -207,7 +207,8 @@ fn is_harmless_parameter(pair: &str) -> bool {
         .is_some_and(|(name, _)| name != "password" && URL_PARAMETERS.contains(&name))
 }
 
-/// Where a secret that includes offset `from` ends. It may contain `&`, so only a known URL parameter ends it.
+/// Returns the end of the secret that includes offset `from`. A secret may contain `&`, so only a known URL parameter
+/// terminates it.
 fn value_end(text: &str, from: usize) -> usize {
     let mut ampersands = text[from..].match_indices('&').map(|(at, _)| from + at);
     let ends_value =

@@ -55,7 +55,7 @@ fn the_defaults_are_right() {
     assert_eq!(config.pipeline.ping_timeout, Duration::from_millis(300));
 }
 
-/// Walks default.toml: for each key its section, its name and the comment above it, on one line.
+/// Returns the section, name and comment (joined into one line) of each key in default.toml.
 fn documented() -> Vec<(String, String, String)> {
     let (mut section, mut comment, mut keys) = (String::new(), String::new(), Vec::new());
     for line in DEFAULTS.lines() {

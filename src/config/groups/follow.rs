@@ -59,7 +59,8 @@ impl Rule for Enabled {
     }
 }
 
-/// Reads a group's `follow` and its options. `source`, like the outer result, is `None` if it is invalid.
+/// Reads a group's `follow` and its options. `source` is `None` if the group's source is invalid. Returns `Some(None)`
+/// if the group has no `follow`, and `None` on an error.
 pub(super) fn read_follow(
     fields: &mut Fields<'_, '_>,
     source: Option<&GroupSource>,

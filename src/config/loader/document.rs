@@ -28,7 +28,7 @@ const RECURSION: &str = "recursion";
 
 const TOO_DEEP: &str = "tables or arrays are nested too deeply";
 
-/// The longest parser message that is shown. It can quote a field name or a string of any length.
+/// The maximum displayed length of a parser message, which can quote a field name or a string of any length.
 const MAX_MESSAGE_CHARS: usize = 1_000;
 
 /// Deserializes TOML. The error has a position and a bounded length, unlike the parser's, which quotes a whole line.
@@ -50,7 +50,7 @@ pub(crate) fn from_toml<T: DeserializeOwned>(text: &str) -> Result<T, String> {
     })
 }
 
-/// Messages that quote the input put it in backticks or quotes.
+/// Whether `message` reports the parser's depth limit. A message with backticks or quotes is only echoing the input.
 fn is_too_deep(message: &str) -> bool {
     message.contains(RECURSION) && !message.contains(['`', '"'])
 }
@@ -80,7 +80,7 @@ impl<'a> Document<'a> {
         let (root, mut syntax_errors) = DeTable::parse_recoverable(file.text);
         let offset = |error: &toml::de::Error| error.span().map_or(0, |span| span.start);
         syntax_errors.sort_by_key(offset);
-        // The parser's recovery from this error causes others, which would hide it.
+        // Report only the depth error, because the parser's recovery produces follow-on errors that would hide it.
         if let Some(error) = syntax_errors
             .iter()
             .find(|error| is_too_deep(error.message()))
@@ -285,7 +285,7 @@ impl<'d, 'a> Fields<'d, 'a> {
         self.reject(key, "conflicts with another field", remedy, errors);
     }
 
-    /// Reports the field, if it is present, with `problem` as the end of a sentence about it.
+    /// Reports the field if it is present. `problem` follows the field's name in the message.
     pub(in crate::config) fn reject(
         &mut self,
         key: &'static str,

@@ -222,7 +222,7 @@ fn apply_environment(
 
 /// Applies one `section.key=value` argument.
 fn apply_set(set: &str, settings: &mut Settings, errors: &mut ErrorList) {
-    // With the `=` missing or mistyped, the value is part of what looks like the name.
+    // If the `=` is missing or mistyped, the apparent name includes the value, which may be a secret.
     let is_separator = |c: char| c == ' ' || c.is_ascii_punctuation() && !"._-".contains(c);
     let parts = set.split_once('=').and_then(|(name, value)| {
         let (section, key) = name.split_once('.')?;

@@ -115,7 +115,7 @@ pub(in crate::config) fn quote(text: &str) -> String {
 
 /// Detects characters pasted from a web page or a word processor. Returns their description and the remedy.
 pub(in crate::config) fn paste_artifact(line: &str) -> Option<(&'static str, &'static str)> {
-    // These are harmless in a string or a comment, so only the text before the first one counts.
+    // These characters are harmless in strings and comments, so only the text before the first quote or `#` is checked.
     let syntax = line.split(['"', '\'', '#']).next().unwrap_or(line);
     let is_invisible = |c: char| {
         !c.is_ascii() && c.is_whitespace() || matches!(c, '\u{200b}'..='\u{200f}' | '\u{2060}')

@@ -14,7 +14,7 @@ pub(in crate::config) struct Schema {
 pub(in crate::config) struct Section {
     /// The name in brackets.
     pub(in crate::config) name: &'static str,
-    /// Its settings in the order of the declaration.
+    /// The section's settings, in declaration order.
     pub(in crate::config) keys: &'static [Key],
 }
 
@@ -41,7 +41,7 @@ impl Schema {
             );
         };
         let problem = format!("unknown setting {}", quote(&format!("{section}.{key}")));
-        // The right name in the wrong section is likelier than a mistyped one.
+        // A valid key in the wrong section is more likely than a typo, so other sections are searched first.
         let elsewhere = self.sections.iter().filter_map(|other| {
             // The section may be part of the name, as in the flag `--resp-port`.
             let unprefixed = key.strip_prefix(&format!("{}_", other.name));

@@ -30,7 +30,7 @@ pub(in crate::config) struct Row {
 fn may_quote(key: &str, raw: &RawValue) -> bool {
     match key {
         "tokens" | "bundle" | "key" | "tls_key" => false,
-        // Only in a URL can the credentials be located.
+        // Credentials can be located and redacted only if the value is a URL.
         "url" | "replicas" | "endpoint" => raw.text().is_none_or(|text| text.contains("://")),
         _ => !key.contains("password"),
     }
@@ -83,7 +83,8 @@ impl Settings {
             errors.push(place, problem, remedy);
             return;
         };
-        // A password or a directory name can end in a line break, so `checks::warnings` reports these instead.
+        // A password or directory name may validly end in a line break, so it is preserved and `checks::warnings`
+        // reports it.
         let raw = match key {
             "password" | "data_dir" => raw,
             _ => raw.without_line_ending(),

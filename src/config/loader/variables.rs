@@ -54,7 +54,7 @@ const TOOL_VARIABLES: [&str; 22] = [
 /// The environment of a process, and the other input that may refer to its variables.
 pub(crate) struct Environment<'a> {
     pub(crate) variables: &'a [(OsString, OsString)],
-    /// Arguments and configuration files. A variable that they name, as in `env:NAME`, is in use.
+    /// The command-line arguments and configuration files. A variable that they mention, as in `env:NAME`, is in use.
     pub(crate) texts: &'a [String],
 }
 
@@ -71,8 +71,8 @@ impl Environment<'_> {
         self.unused().into_iter().map(warn).collect()
     }
 
-    /// Returns the warnings for a command without settings. It may share its environment with an application, so only
-    /// misspellings of its own variables count.
+    /// Returns the warnings for a command that loads no settings. Such a command may share its environment with an
+    /// application, so only misspellings of [`COMMAND_VARIABLES`] are reported.
     pub(crate) fn command_warnings(&self) -> Vec<String> {
         let warn = |name: String| {
             let intended = closest(&name, &COMMAND_VARIABLES.map(str::to_owned))?;
@@ -81,7 +81,7 @@ impl Environment<'_> {
         self.unused().into_iter().filter_map(warn).collect()
     }
 
-    /// The sorted names that start with `GCACHE` in any case, and that nothing reads.
+    /// Returns the sorted names of the unused variables that start with `GCACHE`, ignoring case.
     fn unused(&self) -> Vec<String> {
         let prefixed: Vec<_> = self
             .variables

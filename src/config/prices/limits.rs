@@ -1,10 +1,12 @@
-//! Limits on the shape of a YAML file. The loader has none: it recurses for each level and copies each alias. Pure.
+//! Limits the nesting depth and alias expansion of a YAML file. Pure.
+//!
+//! The YAML loader has no such limits: it recurses for each level and copies each alias.
 
 use std::collections::HashMap;
 
 use yaml_rust2::parser::{Event, Parser};
 
-/// The deepest nesting of lists and maps. Prometheus rules need six levels.
+/// The maximum nesting depth of lists and maps. Prometheus rules need six levels.
 const MAX_DEPTH: usize = 32;
 
 /// The memory limit for the copies that anchors and aliases cause.

@@ -1,4 +1,4 @@
-//! Credentials are hidden however they are mistyped, and everything else stays readable.
+//! Tests that credentials are redacted even in malformed input, and that other text is preserved.
 
 use proptest::prelude::*;
 

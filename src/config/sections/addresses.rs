@@ -30,8 +30,10 @@ pub(crate) enum BindHost {
 }
 
 impl BindHost {
+    /// Parses a value of `process.host`.
+    ///
     /// # Errors
-    /// The accepted syntax.
+    /// Returns a description of the accepted syntax.
     pub(crate) fn parse(text: &str) -> Result<Self, &'static str> {
         (BIND_HOST.read)(text).ok_or(BIND_HOST.expects)
     }
@@ -110,7 +112,7 @@ pub(crate) fn parse_host_name(text: &str) -> Option<String> {
             && !label.starts_with('-')
             && !label.ends_with('-')
     };
-    // The resolver reads "0", "10.1" and "0x7f000001" as addresses, and "10.0.0.256" is a mistyped one.
+    // Reject numeric names: the resolver parses "0", "10.1" and "0x7f000001" as addresses, and "10.0.0.256" is a typo.
     let last = labels.rsplit('.').next()?;
     let is_number = match last.strip_prefix("0x") {
         Some(digits) => digits.bytes().all(|byte| byte.is_ascii_hexdigit()),

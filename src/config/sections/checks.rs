@@ -45,7 +45,7 @@ pub(in crate::config) fn check(
     }
 }
 
-/// Returns a warning for each value that is valid but probably kept a line break or a byte order mark from a file.
+/// Returns a warning for each valid value that contains a line break or a byte order mark, probably copied from a file.
 pub(crate) fn warnings(config: &RuntimeConfig) -> Vec<String> {
     let OriginConfig { url, password, .. } = &config.origin;
     let url = match url {
@@ -141,7 +141,7 @@ fn frontend_conflicts(frontend: &FrontendConfig) -> Vec<Conflict> {
     found
 }
 
-/// A RESP port that another listener of the frontend uses on the same address.
+/// Returns a conflict if another listener of the frontend uses the RESP port on the same address.
 fn resp_conflict(config: &RuntimeConfig) -> Option<Conflict> {
     let PortChoice::Number(port @ 1..) = config.resp.port else {
         return None;

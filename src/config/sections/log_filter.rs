@@ -1,7 +1,7 @@
 //! Validates `process.log`. Pure.
 //!
-//! `tracing-subscriber` takes any word that is not a level for a module name, and logs nothing from other modules.
-//! A misspelled level would therefore turn logging off.
+//! `tracing-subscriber` treats any word that is not a level as a module name, and logs nothing from other modules. A
+//! misspelled level would therefore turn logging off.
 
 use crate::config::loader::report::quote_part;
 use crate::config::loader::suggest::nearest;
@@ -87,7 +87,7 @@ fn is_effective(directive: &str) -> bool {
 /// Returns the filter without whitespace around its parts, and with `warn` for `warning`.
 fn normalize(filter: &str) -> Result<String, String> {
     let directives = filter.split(',').map(str::trim).filter(|it| !it.is_empty());
-    // An unknown name has no effect, so it is refused only if the filter depends on it.
+    // An unknown module name has no effect, so it is rejected only if no other directive enables logging.
     let logs_anything = directives.clone().any(is_effective);
     let covers_gcache = directives
         .clone()

@@ -139,7 +139,7 @@ sections! {
         admin_port: u16 = PORT;
         /// The bind address of the admin port; defaults to [`ProcessConfig::address`].
         admin_host: Option<IpAddr> = OPTIONAL_ADDRESS;
-        /// The port that other processes connect to; 0 is the bound port.
+        /// The admin port that other processes connect to; 0 uses the bound port.
         advertise_admin_port: u16 = PORT;
         /// The `tracing` log filter.
         log: String = LogFilter;
@@ -185,9 +185,9 @@ sections! {
         grpc_port: u16 = PORT;
         /// The Raft port; 0 selects a free port.
         raft_port: u16 = PORT;
-        /// The port that other processes connect to; 0 is the bound port.
+        /// The gRPC port that other processes connect to; 0 uses the bound port.
         advertise_grpc_port: u16 = PORT;
-        /// The port that other processes connect to; 0 is the bound port.
+        /// The Raft port that other nodes connect to; 0 uses the bound port.
         advertise_raft_port: u16 = PORT;
         /// The memory budget for cached keys and values, including per-entry overhead.
         memory: CacheMemory = Memory(Size { min: ByteSize::mib(1), max: ByteSize::gib(1024) });
@@ -295,7 +295,7 @@ sections! {
 
     /// The change stream of groups with `follow`.
     changes: ChangesConfig {
-        /// A direct connection to the primary; none: `origin.url`.
+        /// The URL of a direct connection to the primary; `None` uses `origin.url`.
         url: Option<PostgresUrl> = OPTIONAL_POSTGRES_URL;
         /// The publication that contains the followed tables.
         publication: String = PUBLICATION;

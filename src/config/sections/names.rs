@@ -115,7 +115,7 @@ pub struct PostgresUrl {
 impl Eq for PostgresUrl {}
 
 impl PostgresUrl {
-    /// The URL with its credentials: for the database driver only, never for a message.
+    /// Returns the URL with its credentials. It is meant for the database driver, and must not appear in messages.
     #[must_use]
     pub fn expose(&self) -> &str {
         &self.text
@@ -368,7 +368,7 @@ pub(in crate::config) const OPTIONAL_ORIGIN: Text<Option<OriginUrl>> = Text {
     },
 };
 
-/// Lossless, because the path was created from a string.
+/// Converts a path to a string. This is lossless, because the path was created from a string.
 fn path_text(path: &Path) -> String {
     path.to_string_lossy().into_owned()
 }

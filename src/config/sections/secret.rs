@@ -17,7 +17,7 @@ impl Secret {
         Self(text.to_owned())
     }
 
-    /// The credential: for the database driver only, never for a message.
+    /// Returns the plaintext credential. It is meant for the database driver, and must not appear in messages.
     #[must_use]
     pub fn expose(&self) -> &str {
         &self.0

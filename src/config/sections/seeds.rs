@@ -50,7 +50,7 @@ pub(in crate::config) const SEED_COUNT: Count<usize> = Count {
     max: MAX_SEEDS,
 };
 
-/// The longest name of a namespace or a service (the API reference of AWS Cloud Map).
+/// The maximum length of a namespace or service name, from the AWS Cloud Map API reference.
 const MAX_NAME: usize = 1024;
 
 const SYNTAX: &str =
@@ -152,7 +152,7 @@ fn broken_rule(item: &str) -> &'static str {
 
 impl Seed {
     fn read(text: &str) -> Option<Self> {
-        // Without a slash it is a host named `cloudmap`, and its port.
+        // Without a slash, `cloudmap:PORT` is a host named `cloudmap` with a port.
         match text
             .strip_prefix(CLOUD_MAP)
             .filter(|rest| rest.contains('/'))

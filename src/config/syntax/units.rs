@@ -1,7 +1,8 @@
 //! Parses sizes and durations, and names the cause when a text is rejected. Pure.
 //!
-//! `bytesize` and `humantime` define the units. The arithmetic is done here, in integers, because their parsers
-//! guess: `bytesize` rounds and saturates, and `humantime` reads `1 5s` as 15 seconds and `1M` as a month.
+//! `bytesize` and `humantime` define the units. This module does the arithmetic itself, in integers, because their
+//! parsers are too lenient: `bytesize` rounds and saturates, and `humantime` reads `1 5s` as 15 seconds and `1M` as a
+//! month.
 
 #[cfg(test)]
 mod tests;
@@ -22,7 +23,7 @@ const SIZE_EXAMPLES: &str = "\"64KiB\", \"1.5GiB\" or \"1GB\"";
 struct Term<'a> {
     /// Digits with at most one decimal point.
     number: &'a str,
-    /// Empty if there is none.
+    /// The unit; empty if the number has none.
     unit: &'a str,
 }
 
@@ -102,10 +103,10 @@ fn syntax_error(text: &str, kind: &str, examples: &str) -> String {
     }
 }
 
-/// Parses a duration such as `250ms`, `1.5s`, `2min`, `1h30m` or `0`, which must be a whole number of milliseconds.
+/// Parses a duration such as `250ms`, `1.5s`, `2min`, `1h30m` or `0`, which must be a multiple of one millisecond.
 ///
 /// # Errors
-/// The cause and the remedy, without the text itself.
+/// Returns a message with the cause and the remedy. It does not quote `text`.
 pub(crate) fn read_duration(text: &str) -> Result<Duration, String> {
     let too_long = || "the duration is too long".to_owned();
     let too_fine = || "a duration must be a whole number of milliseconds".to_owned();
@@ -155,7 +156,7 @@ fn time_unit(term: &Term<'_>) -> Result<Duration, String> {
 /// Parses a size such as `4096`, `1.5GiB`, `512Mi` or `1GB`. `1.2GiB` is rounded down to a byte.
 ///
 /// # Errors
-/// The cause and the remedy, without the text itself.
+/// Returns a message with the cause and the remedy. It does not quote `text`.
 pub(in crate::config) fn read_size(text: &str) -> Result<u64, String> {
     let too_large = || "the size is too large".to_owned();
     let terms = terms(text);

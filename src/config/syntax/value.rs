@@ -59,14 +59,14 @@ impl fmt::Display for ByteSize {
     }
 }
 
-/// Parses a duration such as `250ms`, `1.5s` or `1h30m`. `None` if it is malformed, ambiguous, too long, or not a
-/// whole number of milliseconds.
+/// Parses a duration such as `250ms`, `1.5s` or `1h30m`. Returns `None` if it is malformed, ambiguous, too long, or not
+/// a multiple of one millisecond.
 #[must_use]
 pub fn parse_duration(text: &str) -> Option<Duration> {
     read_duration(text).ok()
 }
 
-/// Writes a duration in the largest unit that divides it. Settings have whole milliseconds.
+/// Formats a duration in the largest unit that divides it. Settings have millisecond precision.
 #[must_use]
 pub fn show_duration(duration: Duration) -> String {
     let ms = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
