@@ -67,7 +67,10 @@ async fn wait_for_local_address(name: &str, limit: Duration) -> Result<IpAddr, F
 /// Resolves `name` to an address that can be bound. Prefers non-loopback addresses, then IPv4.
 async fn local_address(name: &str) -> Result<IpAddr, String> {
     let resolved = resolve(name, 0).await.map_err(|error| error.to_string())?;
-    let mut addresses: Vec<_> = resolved.iter().map(|it| it.ip().to_canonical()).collect();
+    let mut addresses: Vec<_> = resolved
+        .iter()
+        .map(|address| address.ip().to_canonical())
+        .collect();
     addresses.sort_by_key(|address| (address.is_loopback(), *address));
     addresses.dedup();
     let is_local = |ip: &IpAddr| is_unicast(*ip) && UdpSocket::bind((*ip, 0)).is_ok();
@@ -79,13 +82,14 @@ async fn local_address(name: &str) -> Result<IpAddr, String> {
 
 /// Whether `name` is the short or qualified name of the machine, which Debian maps to 127.0.1.1 in /etc/hosts.
 fn is_machine_name(name: &str, hostname: &str) -> bool {
-    let [short, own] = [name, hostname].map(|it| it.split('.').next().unwrap_or(it));
-    !is_loopback_host(name) && short.eq_ignore_ascii_case(own)
+    let [short, short_hostname] =
+        [name, hostname].map(|host| host.split('.').next().unwrap_or(host));
+    !is_loopback_host(name) && short.eq_ignore_ascii_case(short_hostname)
 }
 
-fn may_be_remote(seed: &Seed, own_name: &str) -> bool {
+fn may_be_remote(seed: &Seed, local_name: &str) -> bool {
     match seed {
-        Seed::At(seed) => !is_loopback_host(&seed.host) && !is_same_host(&seed.host, own_name),
+        Seed::At(seed) => !is_loopback_host(&seed.host) && !is_same_host(&seed.host, local_name),
         Seed::CloudMap(_) => true,
     }
 }

@@ -96,14 +96,14 @@ struct Lifetime {
 }
 
 fn read_name(text: &str) -> Result<String, String> {
-    read_cluster_name(text).map_err(|expects| format!("expected {expects}"))
+    read_cluster_name(text).map_err(|expected| format!("expected {expected}"))
 }
 
 fn read_lifetime(text: &str) -> Result<Duration, String> {
     const DAY: u64 = 24 * 60 * 60;
-    let bounds = Duration::from_secs(DAY)..=Duration::from_secs(36_500 * DAY);
-    let read = Some(read_duration(text)?).filter(|it| bounds.contains(it));
-    read.ok_or_else(|| "expected a duration from 1d to 36500d".into())
+    let range = Duration::from_secs(DAY)..=Duration::from_secs(36_500 * DAY);
+    let parsed = Some(read_duration(text)?).filter(|lifetime| range.contains(lifetime));
+    parsed.ok_or_else(|| "expected a duration from 1d to 36500d".into())
 }
 
 /// Runs the command.
@@ -111,35 +111,38 @@ pub(super) fn certs(command: &CertsCommand) -> Result<(), Failure> {
     let now = calendar();
     let text = match command {
         CertsCommand::New(NewArgs {
-            folder,
+            folder: directory,
             cluster_name,
             lifetime,
         }) => {
             let bundles = new_bundles(cluster_name, now, lifetime.valid)?;
-            std::fs::create_dir_all(folder).map_err(|error| failed(folder, &error))?;
-            let taken = Role::ALL.map(|role| file(folder, role));
-            if let Some(taken) = taken.iter().find(|path| path.symlink_metadata().is_ok()) {
+            std::fs::create_dir_all(directory).map_err(|error| failed(directory, &error))?;
+            let existing = Role::ALL.map(|role| file(directory, role));
+            if let Some(existing) = existing.iter().find(|path| path.symlink_metadata().is_ok()) {
                 return Err(Failure::Failed(format!(
                     "{} already exists and was not overwritten: choose another directory, or use gcache certs rotate",
-                    taken.display()
+                    existing.display()
                 )));
             }
-            write_bundles(folder, &bundles)?;
+            write_bundles(directory, &bundles)?;
             "Created node.pem, frontend.pem and operator.pem. Keep them secret: each contains a private key.\n\
              Set tls.bundle to node.pem on nodes and to frontend.pem on frontends.\n\
              Pass operator.pem to operator commands with --tls-bundle.\n"
         }
-        CertsCommand::Rotate(RotateArgs { folder, lifetime }) => {
-            let read = Role::ALL.map(|role| {
-                let path = file(folder, role);
+        CertsCommand::Rotate(RotateArgs {
+            folder: directory,
+            lifetime,
+        }) => {
+            let current = Role::ALL.map(|role| {
+                let path = file(directory, role);
                 let text = read_text(&path, SECRET_MAX_BYTES);
                 text.map(|text| (role, text))
                     .map_err(|error| failed(&path, &error))
             });
-            let read: Result<Bundles, _> = read.into_iter().collect();
-            let (step, bundles) = rotate(&read?, now, lifetime.valid)?;
-            write_bundles(folder, &bundles)?;
-            next(step)
+            let current: Result<Bundles, _> = current.into_iter().collect();
+            let (step, bundles) = rotate(&current?, now, lifetime.valid)?;
+            write_bundles(directory, &bundles)?;
+            next_step_instructions(step)
         }
         CertsCommand::Issue(args) => {
             let bundle = read_text(&args.bundle, SECRET_MAX_BYTES);
@@ -147,15 +150,15 @@ pub(super) fn certs(command: &CertsCommand) -> Result<(), Failure> {
                 let path = redact_path(&args.bundle);
                 Failure::Failed(format!("cannot read bundle {path}: {error}"))
             })?;
-            let made = issue(&bundle, &args.name, now, args.valid)?;
+            let issued = issue(&bundle, &args.name, now, args.valid)?;
             std::fs::create_dir_all(&args.out).map_err(|error| failed(&args.out, &error))?;
             replace(&[
                 (
                     args.out.join(format!("{}.pem", args.name)),
-                    &made.certificate,
+                    &issued.certificate,
                 ),
-                (args.out.join(format!("{}.key", args.name)), &made.key),
-                (args.out.join("ca.pem"), &made.authorities),
+                (args.out.join(format!("{}.key", args.name)), &issued.key),
+                (args.out.join("ca.pem"), &issued.authorities),
             ])?;
             "Certificate issued. Configure the client to present it with its key and to trust ca.pem.\n"
         }
@@ -164,7 +167,7 @@ pub(super) fn certs(command: &CertsCommand) -> Result<(), Failure> {
 }
 
 /// Returns the instructions to print after a rotation step.
-fn next(step: Step) -> &'static str {
+fn next_step_instructions(step: Step) -> &'static str {
     match step {
         Step::Introduce => {
             "1 of 3: the new CAs are trusted, and the old CAs still sign.\n\
@@ -181,18 +184,18 @@ fn next(step: Step) -> &'static str {
     }
 }
 
-fn file(folder: &Path, role: Role) -> PathBuf {
-    folder.join(format!("{}.pem", role.word()))
+fn file(directory: &Path, role: Role) -> PathBuf {
+    directory.join(format!("{}.pem", role.word()))
 }
 
 fn failed(path: &Path, error: &io::Error) -> Failure {
     Failure::Failed(format!("{}: {error}", path.display()))
 }
 
-fn write_bundles(folder: &Path, bundles: &Bundles) -> Result<(), Failure> {
+fn write_bundles(directory: &Path, bundles: &Bundles) -> Result<(), Failure> {
     let files = bundles.iter();
     let files: Vec<_> = files
-        .map(|(role, text)| (file(folder, *role), text.as_str()))
+        .map(|(role, text)| (file(directory, *role), text.as_str()))
         .collect();
     replace(&files)
 }
@@ -202,8 +205,8 @@ fn write_bundles(folder: &Path, bundles: &Bundles) -> Result<(), Failure> {
 fn replace(files: &[(PathBuf, &str)]) -> Result<(), Failure> {
     let mut temporaries = Vec::new();
     let written = files.iter().try_for_each(|(path, text)| {
-        let folder = path.parent().unwrap_or(Path::new("."));
-        let temporary = folder.join(format!(".{}", uuid::Uuid::new_v4().simple()));
+        let directory = path.parent().unwrap_or(Path::new("."));
+        let temporary = directory.join(format!(".{}", uuid::Uuid::new_v4().simple()));
         temporaries.push(temporary.clone());
         let mut file = File::options()
             .write(true)

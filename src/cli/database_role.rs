@@ -34,12 +34,12 @@ pub(super) struct DatabaseRole {
 impl DatabaseRole {
     /// Returns the setting overrides from the flags.
     pub(super) fn flags(&self) -> Vec<Flag> {
-        let own = flag("--origin", "origin.url", &self.origin);
-        self.common.flags().chain(own).collect()
+        let origin = flag("--origin", "origin.url", &self.origin);
+        self.common.flags().chain(origin).collect()
     }
 }
 
-pub(super) async fn make(args: &DatabaseRole) -> Result<(), Failure> {
+pub(super) async fn provision(args: &DatabaseRole) -> Result<(), Failure> {
     let Some(Configured { config, .. }) = configure(&args.common, args.flags(), None)? else {
         return Ok(());
     };
@@ -61,9 +61,9 @@ pub(super) async fn make(args: &DatabaseRole) -> Result<(), Failure> {
         password: required(PASSWORD, std::env::var(PASSWORD).ok())?,
     };
     let access = provision_reader(url, &config.origin, &reader, &args.schema).await;
-    let access = access.map_err(|why| {
+    let access = access.map_err(|error| {
         Failure::Failed(format!(
-            "failed to create or update role {:?}: {why}",
+            "failed to create or update role {:?}: {error}",
             reader.name
         ))
     })?;

@@ -28,17 +28,17 @@ pub(super) struct Demand {
     state: State,
     /// The responding members, each with its estimate.
     pub(super) responses: Vec<(MemberRecord, DemandReply)>,
-    pub(super) silent: Vec<String>,
+    pub(super) unreachable: Vec<String>,
 }
 
 impl Demand {
     /// Queries all nodes.
-    pub(super) async fn of(
+    pub(super) async fn from_args(
         operator: &OperatorArgs,
         group: Option<&str>,
         max_keys: u32,
     ) -> Result<Self, Failure> {
-        let cluster = Cluster::of(operator).await?;
+        let cluster = Cluster::from_args(operator).await?;
         let state = cluster.observe().await?.state;
         Self::collect(&cluster, state, group, max_keys).await
     }
@@ -60,21 +60,21 @@ impl Demand {
             let response = explain::demand(&target, request, REQUEST_TIMEOUT).await;
             (member.clone(), response.ok())
         };
-        let (mut responses, mut silent) = (Vec::new(), Vec::new());
+        let (mut responses, mut unreachable) = (Vec::new(), Vec::new());
         for (member, response) in join_all(state.members().map(query)).await {
             match response {
                 Some(response) => responses.push((member, response)),
-                None => silent.push(member.name.to_string()),
+                None => unreachable.push(member.name.to_string()),
             }
         }
         if responses.is_empty() {
-            let why = format!("no node responded: {}", silent.join(", "));
-            return Err(Failure::Failed(why));
+            let reason = format!("no node responded: {}", unreachable.join(", "));
+            return Err(Failure::Failed(reason));
         }
         Ok(Self {
             state,
             responses,
-            silent,
+            unreachable,
         })
     }
 
@@ -82,7 +82,7 @@ impl Demand {
         let group = self
             .state
             .cache_groups()
-            .find(|known| known.id == GroupId(group));
+            .find(|candidate| candidate.id == GroupId(group));
         group.map_or_else(|| "?".into(), |group| group.name.to_string())
     }
 
@@ -104,25 +104,25 @@ impl Demand {
             *calls.entry(group.group).or_default() += group.calls_per_second;
         }
         // A key whose partition has moved is reported by two nodes, so the rates are summed.
-        let mut found: BTreeMap<(u32, &[u8]), f64> = BTreeMap::new();
+        let mut key_rates: BTreeMap<(u32, &[u8]), f64> = BTreeMap::new();
         for hot in self
             .responses
             .iter()
             .flat_map(|(_, response)| &response.keys)
         {
-            *found.entry((hot.group, &hot.key)).or_default() += hot.calls_per_second;
+            *key_rates.entry((hot.group, &hot.key)).or_default() += hot.calls_per_second;
         }
-        let mut found: Vec<_> = found.into_iter().collect();
-        found.sort_by(|(_, a), (_, b)| b.total_cmp(a));
-        let keys = found.into_iter().take(max_keys as usize);
+        let mut key_rates: Vec<_> = key_rates.into_iter().collect();
+        key_rates.sort_by(|(_, a), (_, b)| b.total_cmp(a));
+        let keys = key_rates.into_iter().take(max_keys as usize);
         keys.map(|((group, key), calls_per_second)| {
-            let all = calls.get(&group).copied().unwrap_or_default();
+            let group_rate = calls.get(&group).copied().unwrap_or_default();
             json!({
                 "group": self.name(group),
                 "key": String::from_utf8_lossy(key),
                 "owner": self.owner(group, key),
                 "calls_per_second": calls_per_second,
-                "share_of_group": calls_per_second / all.max(calls_per_second),
+                "share_of_group": calls_per_second / group_rate.max(calls_per_second),
             })
         })
         .collect()
@@ -139,10 +139,10 @@ impl Demand {
         if operator.json {
             return print_json(value);
         }
-        let mut text = if self.silent.is_empty() {
+        let mut text = if self.unreachable.is_empty() {
             String::new()
         } else {
-            format!("no response from {}\n\n", self.silent.join(", "))
+            format!("no response from {}\n\n", self.unreachable.join(", "))
         };
         text.push_str(&if rows.is_empty() {
             "no lookups in the last few minutes\n".to_owned()

@@ -45,7 +45,7 @@ pub(super) struct Healthcheck {
 }
 
 fn host(text: &str) -> Result<BindHost, String> {
-    BindHost::parse(text).map_err(|expects| format!("expected {expects}"))
+    BindHost::parse(text).map_err(|expected| format!("expected {expected}"))
 }
 
 pub(super) async fn healthcheck(args: Healthcheck) -> Result<(), Failure> {
@@ -54,13 +54,13 @@ pub(super) async fn healthcheck(args: Healthcheck) -> Result<(), Failure> {
         (false, true) => "/startedz",
         (false, false) => "/livez",
     };
-    let bounds = Bounds {
+    let limits = Bounds {
         deadline: args.timeout,
         ..OF_COMMANDS
     };
     let get = async |base: &str| {
         let url = format!("{}{path}", base.trim_end_matches('/'));
-        ask_within(Method::GET, &url, bounds).await
+        ask_within(Method::GET, &url, limits).await
     };
     let probe = async {
         if let Some(url) = &args.url {
@@ -77,11 +77,11 @@ pub(super) async fn healthcheck(args: Healthcheck) -> Result<(), Failure> {
         {
             return Ok(response);
         }
-        let at = NodeAddress {
+        let address = NodeAddress {
             host: listening_host(args.host.clone()).await?,
             port: args.admin_port,
         };
-        Ok::<_, Failure>(get(&format!("http://{at}")).await?)
+        Ok::<_, Failure>(get(&format!("http://{address}")).await?)
     };
     let response = timeout(args.timeout, probe).await;
     let response = response.map_err(|_| {

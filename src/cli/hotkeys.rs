@@ -21,7 +21,7 @@ pub(super) struct Hotkeys {
 }
 
 pub(super) async fn hotkeys(args: Hotkeys) -> Result<(), Failure> {
-    let demand = Demand::of(&args.operator, args.group.as_deref(), args.top).await?;
+    let demand = Demand::from_args(&args.operator, args.group.as_deref(), args.top).await?;
     let keys = demand.hottest(args.top);
     let row = |key: &Value| {
         json!({
@@ -34,6 +34,6 @@ pub(super) async fn hotkeys(args: Hotkeys) -> Result<(), Failure> {
     };
     let rows: Vec<Value> = keys.iter().map(row).collect();
     let columns = ["group", "key", "lookups/s", "group share", "owner"];
-    let value = json!({ "keys": keys, "silent": demand.silent });
+    let value = json!({ "keys": keys, "silent": demand.unreachable });
     demand.print(&args.operator, &columns, &rows, &value)
 }

@@ -34,12 +34,12 @@ pub(super) async fn complete(
     let config = &mut configured.config;
     resolve_bind_host(config).await?;
     let is_in_task = std::env::var_os(VARIABLE).is_some();
-    let needed = metadata_required_by(config, is_node, is_in_task);
-    if is_in_task || needed.is_some() {
-        let endpoint = endpoint(needed.unwrap_or("process.workers"))?;
+    let required_by = metadata_required_by(config, is_node, is_in_task);
+    if is_in_task || required_by.is_some() {
+        let endpoint = endpoint(required_by.unwrap_or("process.workers"))?;
         match identity::task(&endpoint).await {
             Ok(task) => apply_metadata(config, task, &endpoint, is_node).await?,
-            Err(error) if needed.is_some() => return Err(error.into()),
+            Err(error) if required_by.is_some() => return Err(error.into()),
             Err(error) => {
                 tracing::warn!(%error, "failed to read the ECS task's zone and resource limits")
             }
@@ -66,7 +66,7 @@ async fn apply_metadata(
     endpoint: &str,
     is_node: bool,
 ) -> Result<(), Failure> {
-    use_limits(config, task.limits);
+    apply_limits(config, task.limits);
     let process = &mut config.process;
     if process.id == ProcessId::FromTaskMetadata {
         process.id = ProcessId::Literal(task.name.clone());
@@ -75,8 +75,8 @@ async fn apply_metadata(
         process.host,
         BindHost::Address(Host::Auto | Host::FromTaskMetadata)
     ) {
-        let of_task = identity::address(endpoint).await;
-        let address = match of_task {
+        let result = identity::address(endpoint).await;
+        let address = match result {
             // With host or bridge networking, listening beyond loopback requires an explicit `--host`.
             Err(error @ IdentityError::Lacks { .. })
                 if process.host == BindHost::Address(Host::Auto) =>
@@ -84,7 +84,7 @@ async fn apply_metadata(
                 tracing::warn!(%error, "no ECS task address found, listening on loopback only");
                 Ipv4Addr::LOCALHOST.into()
             }
-            of_task => of_task?,
+            result => result?,
         };
         process.host = BindHost::Address(Host::Literal(address));
     }
@@ -111,7 +111,7 @@ fn metadata_required_by(
     is_in_task: bool,
 ) -> Option<&'static str> {
     let process = &config.process;
-    let votes = config.raft.may_vote == MayVote::FromTaskMetadata;
+    let vote_needs_metadata = config.raft.may_vote == MayVote::FromTaskMetadata;
     let host_needs_metadata = match process.host {
         BindHost::Address(Host::FromTaskMetadata) => true,
         BindHost::Address(Host::Auto) => is_in_task,
@@ -124,7 +124,7 @@ fn metadata_required_by(
             "process.zone",
             process.zone == ProcessZone::FromTaskMetadata,
         ),
-        ("raft.may_vote", is_node && votes),
+        ("raft.may_vote", is_node && vote_needs_metadata),
     ];
     let first = settings.into_iter().find(|(_, is_required)| *is_required);
     first.map(|(setting, _)| setting)
@@ -132,11 +132,11 @@ fn metadata_required_by(
 
 /// Applies the task's CPU and memory limits to automatic settings. The kernel does not expose task-level limits to a
 /// container.
-fn use_limits(config: &mut RuntimeConfig, limits: Limits) {
+fn apply_limits(config: &mut RuntimeConfig, limits: Limits) {
     if let (0, Some(cores)) = (config.process.workers, limits.cores) {
-        let of_machine = std::thread::available_parallelism().map_or(usize::MAX, usize::from);
+        let machine_cores = std::thread::available_parallelism().map_or(usize::MAX, usize::from);
         // A fractional core is rounded up to one thread.
-        let cores = (1..of_machine).find(|whole| *whole as f64 >= cores);
+        let cores = (1..machine_cores).find(|count| *count as f64 >= cores);
         config.process.workers = cores.unwrap_or(0);
     }
     if let CacheMemory::Auto { task } = &mut config.node.memory {
@@ -157,9 +157,9 @@ fn may_vote(task: &Task) -> Result<bool, Failure> {
 }
 
 /// Returns the configured zone, or else the task's.
-fn zone(set: &ProcessZone, of_task: Option<String>) -> Result<ProcessZone, Failure> {
-    match (set, of_task) {
-        (ProcessZone::Literal(given), _) => Ok(ProcessZone::Literal(given.clone())),
+fn zone(configured: &ProcessZone, task_zone: Option<String>) -> Result<ProcessZone, Failure> {
+    match (configured, task_zone) {
+        (ProcessZone::Literal(name), _) => Ok(ProcessZone::Literal(name.clone())),
         (_, Some(zone)) => Ok(ProcessZone::Literal(zone)),
         (ProcessZone::Unset, None) => {
             tracing::warn!(
@@ -179,13 +179,13 @@ const HOST_VARIABLE: &str = "GCACHE__PROCESS__HOST";
 
 /// The address or name that a process with this `--host` listens on.
 pub(super) async fn listening_host(host: BindHost) -> Result<String, Failure> {
-    let set = std::env::var(HOST_VARIABLE)
+    let variable = std::env::var(HOST_VARIABLE)
         .ok()
         .filter(|_| host == BindHost::Address(Host::Auto));
-    let host = match set {
+    let host = match variable {
         None => host,
-        Some(text) => BindHost::parse(&text).map_err(|expects| {
-            Failure::Usage(format!("{HOST_VARIABLE} is {text:?}; expected {expects}"))
+        Some(text) => BindHost::parse(&text).map_err(|expected| {
+            Failure::Usage(format!("{HOST_VARIABLE} is {text:?}; expected {expected}"))
         })?,
     };
     let is_in_task = std::env::var_os(VARIABLE).is_some();
@@ -226,20 +226,20 @@ mod tests {
             cores: Some(0.25),
             memory_mib: Some(512),
         };
-        let used = |sets: &[&str]| {
+        let resolve = |sets: &[&str]| {
             let layers = Layers {
                 sets: sets.iter().map(|&set| set.into()).collect(),
                 ..Layers::default()
             };
             let mut config = load_layers(&layers).unwrap().config;
-            use_limits(&mut config, limits);
+            apply_limits(&mut config, limits);
             (config.process.workers, config.node.memory)
         };
         let auto = CacheMemory::Auto {
             task: Some(ByteSize::mib(512)),
         };
-        assert_eq!(used(&["node.memory=auto"]), (1, auto));
+        assert_eq!(resolve(&["node.memory=auto"]), (1, auto));
         let literal = CacheMemory::Literal(ByteSize::mib(256));
-        assert_eq!(used(&["process.workers=7"]), (7, literal));
+        assert_eq!(resolve(&["process.workers=7"]), (7, literal));
     }
 }

@@ -56,7 +56,7 @@ pub(super) struct Del {
 }
 
 impl Url {
-    fn bounds(&self) -> Bounds {
+    fn limits(&self) -> Bounds {
         Bounds {
             deadline: self.timeout,
             ..OF_COMMANDS
@@ -72,7 +72,7 @@ pub(super) async fn get(args: Get) -> Result<(), Failure> {
         let value = HeaderValue::try_from(after.to_string()).expect("a position is ASCII");
         headers.insert(after::HEADER, value);
     }
-    let (response, headers) = get_with_headers(&client, &url, headers, args.url.bounds()).await?;
+    let (response, headers) = get_with_headers(&client, &url, headers, args.url.limits()).await?;
     check(&response)?;
     if args.after.is_some() && !headers.contains_key(after::HEADER) {
         let message =
@@ -90,7 +90,7 @@ pub(super) async fn del(args: Del) -> Result<(), Failure> {
     let client = security::for_client(&args.url.client)?;
     let query = if args.expire { "?expire" } else { "" };
     let url = key_url(&args.url.url, &args.group, args.key.as_bytes()) + query;
-    check(&ask_as(&client, Method::DELETE, &url, args.url.bounds()).await?)
+    check(&ask_as(&client, Method::DELETE, &url, args.url.limits()).await?)
 }
 
 /// Fails with the frontend's error message unless the status is 2xx.

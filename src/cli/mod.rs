@@ -50,44 +50,47 @@ use crate::{escape, machine};
 /// Parses the command line, runs the command, and returns the exit code.
 #[must_use]
 pub fn main() -> ExitCode {
-    let read = Args::command().try_get_matches().and_then(|matches| {
+    let parsed = Args::command().try_get_matches().and_then(|matches| {
         let args = Args::from_arg_matches(&matches)?;
         Ok((matches, args))
     });
-    let (matches, args) = match read.map_err(redact::parser_error) {
-        Ok(read) => read,
+    let (matches, args) = match parsed.map_err(redact::parser_error) {
+        Ok(parsed) => parsed,
         // Parsing failed, so `--json` is detected in the raw arguments.
-        Err(error) if error.use_stderr() && std::env::args_os().any(|word| word == "--json") => {
-            return end(Failure::Usage(error.to_string()), true);
+        Err(error)
+            if error.use_stderr() && std::env::args_os().any(|argument| argument == "--json") =>
+        {
+            return report_failure(Failure::Usage(error.to_string()), true);
         }
         // clap would print a value parser's message unescaped.
         Err(error) if error.use_stderr() && has_unprintable_argument() => {
-            return end(Failure::Usage(error.to_string()), false);
+            return report_failure(Failure::Usage(error.to_string()), false);
         }
         // This includes `--help` and `--version`.
         Err(error) => error.exit(),
     };
     let as_json = wants_json(&matches);
-    match begin(args.command, as_json) {
+    match dispatch(args.command, as_json) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => end(failure, as_json),
+        Err(failure) => report_failure(failure, as_json),
     }
 }
 
 fn has_unprintable_argument() -> bool {
-    std::env::args_os().any(|word| word.to_string_lossy().contains(escape::is_unprintable))
+    std::env::args_os().any(|argument| argument.to_string_lossy().contains(escape::is_unprintable))
 }
 
 /// Whether the command was given `--json`.
 fn wants_json(matches: &ArgMatches) -> bool {
     // In `loadgen`, `--json` takes a file name and is not a boolean.
-    let here = matches.try_get_one::<bool>("json").ok().flatten();
-    let below = matches.subcommand();
-    here.copied().unwrap_or(false) || below.is_some_and(|(_, below)| wants_json(below))
+    let flag = matches.try_get_one::<bool>("json").ok().flatten();
+    let subcommand = matches.subcommand();
+    flag.copied().unwrap_or(false)
+        || subcommand.is_some_and(|(_, subcommand)| wants_json(subcommand))
 }
 
 /// Reads the configuration of long-running commands, and runs the command.
-fn begin(command: Command, as_json: bool) -> Result<(), Failure> {
+fn dispatch(command: Command, as_json: bool) -> Result<(), Failure> {
     // For commands that load settings, `configure` prints the warnings about environment variables.
     let has_settings = matches!(
         command,
@@ -137,7 +140,7 @@ fn begin(command: Command, as_json: bool) -> Result<(), Failure> {
         Command::Hotkeys(args) => run(1, hotkeys::hotkeys(args)),
         Command::Sizing(args) => run(1, sizing::sizing(args)),
         Command::Metrics(args) => metrics::list(args.json),
-        Command::DatabaseRole(args) => run(1, database_role::make(&args)),
+        Command::DatabaseRole(args) => run(1, database_role::provision(&args)),
         Command::Monitoring(args) => monitoring::unpack(&args),
         Command::Completions(args) => completions::print(&args),
         Command::Man(args) => man::write(&args),
@@ -173,7 +176,7 @@ where
     let configured = run(1, complete(configured, role != Role::Frontend))?;
     let workers = match configured.config.process.workers {
         0 => std::thread::available_parallelism().map_or(1, usize::from),
-        some => some,
+        count => count,
     };
     let cores = if is_adaptive {
         Cores::start_adaptive(workers)
@@ -182,11 +185,11 @@ where
     };
     let cores =
         cores.map_err(|error| Failure::Failed(format!("failed to start threads: {error}")))?;
-    let others = match role {
+    let background_threads = match role {
         Role::Node | Role::Frontend => workers.div_ceil(WORKERS_PER_BACKGROUND_THREAD),
         Role::Dev => workers,
     };
-    let result = run(others, command(configured, cores.clone()));
+    let result = run(background_threads, command(configured, cores.clone()));
     cores.end();
     result
 }
@@ -207,7 +210,7 @@ fn run<T>(workers: usize, command: impl Future<Output = Result<T, Failure>>) -> 
     result
 }
 
-fn end(failure: Failure, as_json: bool) -> ExitCode {
+fn report_failure(failure: Failure, as_json: bool) -> ExitCode {
     let (text, code) = match failure {
         Failure::Usage(text) => (text, 2),
         Failure::Failed(text) => (text, 1),

@@ -39,10 +39,15 @@ pub(super) fn print_json(value: &Value) -> Result<(), Failure> {
 
 /// Formats a timestamp as RFC 3339. Returns `None` if it is zero or out of range.
 pub(super) fn format_timestamp(unix_ms: u64) -> Option<String> {
-    let seconds = i64::try_from(unix_ms / 1000).ok().filter(|at| *at > 0)?;
-    let at = time::OffsetDateTime::from_unix_timestamp(seconds).ok()?;
-    let (hour, minute, second) = at.to_hms();
-    Some(format!("{}T{hour:02}:{minute:02}:{second:02}Z", at.date()))
+    let seconds = i64::try_from(unix_ms / 1000)
+        .ok()
+        .filter(|seconds| *seconds > 0)?;
+    let datetime = time::OffsetDateTime::from_unix_timestamp(seconds).ok()?;
+    let (hour, minute, second) = datetime.to_hms();
+    Some(format!(
+        "{}T{hour:02}:{minute:02}:{second:02}Z",
+        datetime.date()
+    ))
 }
 
 /// Formats rows as an aligned table with a header.
@@ -85,12 +90,12 @@ pub(super) fn fields(names: &[&str], value: &Value) -> String {
     let width = names.iter().map(|name| name.len()).max();
     let width = width.unwrap_or_default();
     let line = |name: &&str| {
-        let shown = match &value[*name] {
+        let formatted = match &value[*name] {
             Value::Array(items) if items.is_empty() => "none".into(),
             Value::Array(items) => items.iter().map(plain).collect::<Vec<_>>().join(", "),
             other => plain(other),
         };
-        format!("{name:<width$}  {shown}\n")
+        format!("{name:<width$}  {formatted}\n")
     };
     names.iter().map(line).collect()
 }

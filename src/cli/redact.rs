@@ -23,29 +23,29 @@ pub(super) fn parser_error(mut error: clap::Error) -> clap::Error {
         ErrorKind::InvalidSubcommand => ContextKind::InvalidSubcommand,
         _ => ContextKind::InvalidValue,
     };
-    let Some(ContextValue::String(given)) = error.get(kind) else {
+    let Some(ContextValue::String(argument)) = error.get(kind) else {
         return error;
     };
-    let is_stray = error.kind() == ErrorKind::UnknownArgument;
-    let shown = if is_stray && follows_secret(given, &arguments()) {
+    let is_unexpected = error.kind() == ErrorKind::UnknownArgument;
+    let redacted = if is_unexpected && follows_secret(argument, &arguments()) {
         HIDDEN.to_owned()
     } else {
-        escape::line(&redact_rejected(given))
+        escape::line(&redact_rejected(argument))
     };
-    if shown != *given {
-        error.insert(kind, ContextValue::String(shown));
+    if redacted != *argument {
+        error.insert(kind, ContextValue::String(redacted));
         // clap's suggestions would repeat the unredacted argument.
         error.remove(ContextKind::Suggested);
     }
     error
 }
 
-/// Whether the unexpected argument `given` could be a secret, as in `--set origin.password VALUE`.
-fn follows_secret(given: &str, arguments: &[String]) -> bool {
+/// Whether the unexpected `argument` could be a secret, as in `--set origin.password VALUE`.
+fn follows_secret(argument: &str, arguments: &[String]) -> bool {
     let is_flag =
-        given.starts_with('-') && given.chars().all(|c| c.is_ascii_lowercase() || c == '-');
-    let mut earlier = arguments.iter().take_while(|word| *word != given);
-    !is_flag && earlier.any(|word| SECRET_WORDS.iter().any(|it| word.contains(it)))
+        argument.starts_with('-') && argument.chars().all(|c| c.is_ascii_lowercase() || c == '-');
+    let mut earlier = arguments.iter().take_while(|word| *word != argument);
+    !is_flag && earlier.any(|word| SECRET_WORDS.iter().any(|marker| word.contains(marker)))
 }
 
 /// Redacts every argument and `GCACHE_` variable that `message` repeats, such as a URL with a password.
@@ -54,18 +54,20 @@ pub(super) fn message(message: String) -> String {
         .filter(|(name, _)| name.to_string_lossy().starts_with("GCACHE_"))
         .map(|(_, value)| value.to_string_lossy().into_owned());
     let inputs = arguments().into_iter().chain(variables);
-    inputs.fold(message, |message, input| without(&input, message))
+    inputs.fold(message, |message, input| redact_input(&input, message))
 }
 
-fn without(input: &str, message: String) -> String {
+fn redact_input(input: &str, message: String) -> String {
     let flag = input.split_once('=').filter(|_| input.starts_with("--"));
     // Messages quote a base URL without its trailing slash.
     let value = flag.map_or(input, |(_, value)| value).trim_end_matches('/');
-    let shown = redact(value);
-    if shown == value {
+    let redacted = redact(value);
+    if redacted == value {
         return message;
     }
     let escaped = format!("{value:?}");
     let escaped = &escaped[1..escaped.len() - 1];
-    message.replace(value, &shown).replace(escaped, &shown)
+    message
+        .replace(value, &redacted)
+        .replace(escaped, &redacted)
 }

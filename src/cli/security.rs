@@ -95,7 +95,7 @@ const TOKEN_VARIABLE: &str = "GCACHE_TOKEN";
 /// Loads the CA certificates and token that a command uses to connect to a frontend.
 pub(super) fn for_client(args: &args::ClientArgs) -> Result<Visitor, Failure> {
     let token = match &args.token_file {
-        Some(path) => token_in(path)?,
+        Some(path) => read_client_token(path)?,
         None => std::env::var(TOKEN_VARIABLE).ok().and_then(|value| {
             let list = TokenList::from_variable(&value);
             // A frontend that is configured with a token's digest accepts a token of any format.
@@ -107,7 +107,7 @@ pub(super) fn for_client(args: &args::ClientArgs) -> Result<Visitor, Failure> {
 }
 
 /// Returns the first token in a token file, and prints any warnings to stderr.
-fn token_in(path: &Path) -> Result<Option<String>, Failure> {
+fn read_client_token(path: &Path) -> Result<Option<String>, Failure> {
     let list = read_token_file(path).map_err(|error| {
         let path = redact_path(path);
         Failure::Usage(format!("--token-file: cannot read {path}: {error}"))
@@ -176,12 +176,12 @@ fn bundle_source(text: &str) -> Result<TextSource, Failure> {
 /// Loads frontend credentials for a command, because nodes serve values only to frontends. Returns `None` if no bundle
 /// is configured.
 pub(super) fn for_frontend(
-    given: Option<String>,
+    location: Option<String>,
     cluster: &str,
 ) -> Result<Option<Security>, Failure> {
-    let given = given.or_else(|| variable(FRONTEND_VARIABLE));
-    let given = given.filter(|text| !text.is_empty());
-    let Some(text) = given else {
+    let location = location.or_else(|| variable(FRONTEND_VARIABLE));
+    let location = location.filter(|text| !text.is_empty());
+    let Some(text) = location else {
         return Ok(None);
     };
     let tls = TlsConfig {
@@ -200,12 +200,12 @@ pub(super) fn for_frontend(
 impl Credentials {
     /// Loads the operator's mTLS credentials. Without any, connections use plaintext.
     pub(super) fn open(&self, cluster: &str) -> Result<Security, Failure> {
-        let given = match (&self.tls_bundle, &self.tls_certificate) {
+        let location = match (&self.tls_bundle, &self.tls_certificate) {
             (Some(text), _) => Some(text.clone()),
             (None, Some(_)) => None,
             (None, None) => variable(BUNDLE_VARIABLE).or_else(|| variable(SETTING_VARIABLE)),
         };
-        let bundle = given.map(|text| bundle_source(&text));
+        let bundle = location.map(|text| bundle_source(&text));
         // During a migration to TLS, a command in a node's environment uses the node's mode.
         let is_migrating = variable(MODE_VARIABLE).as_deref() == Some(TlsMode::Migrate.word());
         let tls = TlsConfig {

@@ -64,7 +64,7 @@ pub(super) async fn settings(command: SettingsCommand) -> Result<(), Failure> {
 }
 
 async fn show(operator: &OperatorArgs) -> Result<(), Failure> {
-    let observed = Cluster::of(operator).await?.observe().await?;
+    let observed = Cluster::from_args(operator).await?.observe().await?;
     let state = &observed.state;
     let rows = rows(state, &state.timing(), state.connections());
     if operator.json {
@@ -80,8 +80,9 @@ async fn show(operator: &OperatorArgs) -> Result<(), Failure> {
 
 /// Applies the changes, or previews them in a dry run. Idempotent.
 async fn set(changes: &[String], is_dry_run: bool, operator: &OperatorArgs) -> Result<(), Failure> {
-    let requested = Requested::read(changes).map_err(|errors| Failure::Usage(errors.join("; ")))?;
-    let cluster = Cluster::of(operator).await?;
+    let requested =
+        RequestedSettings::read(changes).map_err(|errors| Failure::Usage(errors.join("; ")))?;
+    let cluster = Cluster::from_args(operator).await?;
     let state = cluster.state().await?;
     let (timing, connections) = requested.merge(&state).map_err(Failure::Usage)?;
     let command = match requested.connections {
@@ -121,23 +122,23 @@ async fn set(changes: &[String], is_dry_run: bool, operator: &OperatorArgs) -> R
             "was_so": is_unchanged,
         }));
     }
-    let end = match (is_unchanged, is_dry_run) {
+    let status = match (is_unchanged, is_dry_run) {
         (true, _) => "nothing to change".to_owned(),
         (false, true) => "dry run: no changes applied".to_owned(),
         (false, false) => format!("applied: epoch {}", state.epoch()),
     };
-    write(format!("{}\n{end}\n", list(&rows)).as_bytes(), false)
+    write(format!("{}\n{status}\n", list(&rows)).as_bytes(), false)
 }
 
 /// The requested values. `None` leaves a setting unchanged.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-struct Requested {
+struct RequestedSettings {
     lease_ms: Option<u64>,
     down_ms: Option<u64>,
     connections: Option<u32>,
 }
 
-impl Requested {
+impl RequestedSettings {
     /// Parses `KEY=VALUE` pairs, or returns all errors.
     fn read(changes: &[String]) -> Result<Self, Vec<String>> {
         let (mut requested, mut errors) = (Self::default(), Vec::new());
@@ -155,13 +156,16 @@ impl Requested {
         let Some((key, value)) = change.split_once('=') else {
             return Err(format!("{change:?} is not KEY=VALUE"));
         };
-        let was_given = if key == connections::NAME {
+        let is_duplicate = if key == connections::NAME {
             let Ok(number) = value.parse() else {
                 return Err(format!("{key} is {value:?}: expected an integer"));
             };
             self.connections.replace(number).is_some()
         } else {
-            let Some(setting) = [LEASE, DOWN_AFTER].into_iter().find(|it| it.name == key) else {
+            let Some(setting) = [LEASE, DOWN_AFTER]
+                .into_iter()
+                .find(|setting| setting.name == key)
+            else {
                 return Err(format!(
                     "unknown setting {key:?}: expected {}, {} or {}",
                     LEASE.name,
@@ -175,14 +179,14 @@ impl Requested {
             if let Some(error) = setting.mistake(ms) {
                 return Err(error);
             }
-            let known = if setting.name == LEASE.name {
+            let field = if setting.name == LEASE.name {
                 &mut self.lease_ms
             } else {
                 &mut self.down_ms
             };
-            known.replace(ms).is_some()
+            field.replace(ms).is_some()
         };
-        if was_given {
+        if is_duplicate {
             Err(format!("{key} is specified twice"))
         } else {
             Ok(())
@@ -246,7 +250,7 @@ fn rows(state: &State, timing: &Timing, connections: u32) -> Vec<Value> {
 }
 
 fn connections_row(state: &State, limit: u32) -> Value {
-    let least = connections::least(state.members().len());
+    let min = connections::least(state.members().len());
     let held: u32 = state.members().map(|member| member.share.held).sum();
     let pending = if !state.shares_connections() {
         Some("takes effect after gcache cluster finalize".to_owned())
@@ -261,8 +265,8 @@ fn connections_row(state: &State, limit: u32) -> Value {
         "setting": connections::NAME,
         "value": limit.to_string(),
         "default": connections::CONNECTIONS.to_string(),
-        "bounds": format!("{least} to {}", connections::CONNECTIONS_MAX),
-        "min": least,
+        "bounds": format!("{min} to {}", connections::CONNECTIONS_MAX),
+        "min": min,
         "max": connections::CONNECTIONS_MAX,
         "pending": pending,
     })
@@ -282,9 +286,9 @@ mod tests {
     use crate::topology::fixtures::named;
     use crate::topology::state::Founding;
 
-    fn read(changes: &[&str]) -> Result<Requested, Vec<String>> {
+    fn read(changes: &[&str]) -> Result<RequestedSettings, Vec<String>> {
         let changes: Vec<String> = changes.iter().map(ToString::to_string).collect();
-        Requested::read(&changes)
+        RequestedSettings::read(&changes)
     }
 
     /// A single-member cluster with these timing changes applied in order.
@@ -317,8 +321,8 @@ mod tests {
         ];
         for (changes, expected) in table {
             let (timing, connections) = read(&changes).unwrap().merge(&state).unwrap();
-            let found = (timing.lease_ms, timing.wanted_down_ms(), connections);
-            assert_eq!(found, expected, "{changes:?}");
+            let actual = (timing.lease_ms, timing.wanted_down_ms(), connections);
+            assert_eq!(actual, expected, "{changes:?}");
         }
     }
 

@@ -34,7 +34,7 @@ impl From<ConfigError> for Failure {
 pub(super) struct Configured {
     pub(super) config: RuntimeConfig,
     /// Counts the log lines dropped since logging started.
-    pub(super) lost: LostLines,
+    pub(super) dropped_logs: LostLines,
 }
 
 /// Loads the configuration and starts logging. `built_in` is the default for `--config`.
@@ -51,12 +51,12 @@ pub(super) fn configure(
         .map(|path| read(path).map(|text| (path, text)))
         .transpose()?;
     let name = file.as_ref().map(|(path, _)| path.display().to_string());
-    let given = name
+    let explicit = name
         .as_deref()
         .zip(file.as_ref())
         .map(|(name, (_, text))| SourceFile { name, text });
     let layers = Layers {
-        file: given.or(built_in),
+        file: explicit.or(built_in),
         environment: std::env::vars_os().collect(),
         sets: common.set.clone(),
         flags,
@@ -75,12 +75,15 @@ pub(super) fn configure(
         LogFormat::Json => true,
         LogFormat::Text => false,
     };
-    let lost = crate::telemetry::start(&config.process.log, json)
+    let dropped_logs = crate::telemetry::start(&config.process.log, json)
         .map_err(|error| Failure::Usage(error.to_string()))?;
     for warning in warnings {
         tracing::warn!(%warning, "probable configuration error");
     }
-    Ok(Some(Configured { config, lost }))
+    Ok(Some(Configured {
+        config,
+        dropped_logs,
+    }))
 }
 
 /// Reads an environment variable that holds a name or a path, without a trailing line break. Returns `None` if it is
@@ -166,7 +169,7 @@ fn check_sizes(
 /// Checks that a node has seeds, a data directory and an origin, and reports all that are missing.
 pub(super) fn require(config: &RuntimeConfig, is_node: bool) -> Result<(), Failure> {
     let cluster = &config.cluster;
-    let needs = [
+    let requirements = [
         (
             is_node && cluster.seeds.is_empty(),
             "cluster.seeds is not set: pass --seeds with node addresses, a DNS name that resolves to them, or \
@@ -181,7 +184,7 @@ pub(super) fn require(config: &RuntimeConfig, is_node: bool) -> Result<(), Failu
             "origin.url is not set: pass --origin, for example postgres://USER@HOST/DATABASE",
         ),
     ];
-    let missing: Vec<_> = needs
+    let missing: Vec<_> = requirements
         .iter()
         .filter_map(|(is_missing, text)| is_missing.then_some(*text))
         .collect();

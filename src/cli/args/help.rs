@@ -26,9 +26,9 @@ pub(in crate::cli) fn examples(commands: &[&str]) -> String {
         let mut parts = command.split(" --");
         let mut line = format!("  {}", parts.next().unwrap_or_default());
         for flag in parts {
-            let longer = format!("{line} --{flag}");
-            if longer.len() + CONTINUATION.len() <= EXAMPLE_WIDTH {
-                line = longer;
+            let extended = format!("{line} --{flag}");
+            if extended.len() + CONTINUATION.len() <= EXAMPLE_WIDTH {
+                line = extended;
             } else {
                 lines.push(format!("{line}{CONTINUATION}"));
                 line = format!("    --{flag}");
@@ -112,15 +112,15 @@ mod tests {
             let mut checked = 0;
             for arg in args.filter(|arg| arg.get_action().takes_values()) {
                 let help = arg.get_help().unwrap().to_string();
-                let shown = help.split_once("[default: ");
-                let shown = shown.map_or("", |(_, rest)| rest.trim_end_matches(']'));
+                let documented = help.split_once("[default: ");
+                let documented = documented.map_or("", |(_, rest)| rest.trim_end_matches(']'));
                 for flag in overrides(name, arg.get_long().unwrap()) {
                     let (section, key) = flag.setting.split_once('.').unwrap();
                     let default = match &defaults[section][key] {
                         toml::Value::String(text) => text.clone(),
                         other => other.to_string(),
                     };
-                    assert_eq!(shown, default, "gcache {name} {}", flag.name);
+                    assert_eq!(documented, default, "gcache {name} {}", flag.name);
                     checked += 1;
                 }
             }

@@ -24,7 +24,7 @@ pub(in crate::cli) struct OperatorArgs {
 
 impl OperatorArgs {
     /// Returns the name and value of the flag or variable that sets the seeds, or `None` if neither is set.
-    pub(in crate::cli) fn given_seeds(&self) -> Option<(&'static str, String)> {
+    pub(in crate::cli) fn explicit_seeds(&self) -> Option<(&'static str, String)> {
         if let Some(text) = &self.seeds {
             return Some(("--seeds", text.clone()));
         }

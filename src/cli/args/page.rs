@@ -12,7 +12,7 @@ const MARKER: &str =
 const LINE_WIDTH: usize = 120;
 
 /// The number of commands that must have an identical section for it to be printed once, under "Shared options".
-const SHARED_BY: usize = 3;
+const MIN_SHARED_USES: usize = 3;
 
 /// The arguments under one heading of a command's help.
 #[derive(Clone, PartialEq)]
@@ -53,30 +53,33 @@ fn page() -> String {
 }
 
 fn subcommands(command: &Command) -> impl Iterator<Item = &Command> {
-    let all = command.get_subcommands();
-    all.filter(|command| command.get_name() != "help")
+    let commands = command.get_subcommands();
+    commands.filter(|command| command.get_name() != "help")
 }
 
 /// All commands below `parent`, depth first.
 fn entries(path: &str, parent: &Command) -> Vec<Entry> {
-    let mut all = Vec::new();
+    let mut result = Vec::new();
     for command in subcommands(parent) {
         let path = format!("{path} {}", command.get_name());
-        let below = entries(&path, command);
+        let descendants = entries(&path, command);
         let command = command.clone();
-        all.push(Entry { path, command });
-        all.extend(below);
+        result.push(Entry { path, command });
+        result.extend(descendants);
     }
-    all
+    result
 }
 
 fn shared(entries: &[Entry]) -> Vec<Section> {
-    let all = entries.iter().flat_map(|entry| sections(&entry.command));
-    let all: Vec<Section> = all.collect();
+    let all_sections = entries.iter().flat_map(|entry| sections(&entry.command));
+    let all_sections: Vec<Section> = all_sections.collect();
     let mut shared = Vec::new();
-    for section in &all {
-        let uses = all.iter().filter(|other| *other == section).count();
-        if uses >= SHARED_BY && !shared.contains(section) {
+    for section in &all_sections {
+        let uses = all_sections
+            .iter()
+            .filter(|other| *other == section)
+            .count();
+        if uses >= MIN_SHARED_USES && !shared.contains(section) {
             shared.push(section.clone());
         }
     }
@@ -142,8 +145,11 @@ fn sections(command: &Command) -> Vec<Section> {
             None if arg.is_positional() => "Arguments",
             None => "Options",
         };
-        match sections.iter().position(|known| known.heading == heading) {
-            Some(at) => sections[at].rows.push_str(&row(arg)),
+        match sections
+            .iter()
+            .position(|section| section.heading == heading)
+        {
+            Some(index) => sections[index].rows.push_str(&row(arg)),
             None => sections.push(Section {
                 heading: heading.to_owned(),
                 rows: row(arg),
@@ -155,10 +161,10 @@ fn sections(command: &Command) -> Vec<Section> {
 
 fn row(arg: &Arg) -> String {
     let help = arg.get_long_help().or(arg.get_help()).unwrap().to_string();
-    let (help, stated) = help
+    let (help, documented) = help
         .split_once(" [default: ")
         .unwrap_or((help.as_str(), ""));
-    let mut default = stated.trim_end_matches(']').to_owned();
+    let mut default = documented.trim_end_matches(']').to_owned();
     if arg.get_action().takes_values()
         && !arg.is_hide_default_value_set()
         && let Some(value) = arg.get_default_values().first()

@@ -139,9 +139,9 @@ fn check_supported(groups: &[(String, GroupDefinition)], setup: &Setup) -> Resul
 }
 
 /// Prints the script, or a comment if it is empty.
-fn print(script: &str, otherwise: &str) -> Result<(), Failure> {
+fn print(script: &str, empty_message: &str) -> Result<(), Failure> {
     if script.is_empty() {
-        write(format!("-- {otherwise}").as_bytes(), true)
+        write(format!("-- {empty_message}").as_bytes(), true)
     } else {
         write(script.as_bytes(), false)
     }

@@ -32,7 +32,7 @@ struct Report<'a> {
 }
 
 pub(super) async fn status(operator: &OperatorArgs) -> Result<(), Failure> {
-    let cluster = Cluster::of(operator).await?;
+    let cluster = Cluster::from_args(operator).await?;
     let observed = cluster.observe().await?;
     let state = &observed.state;
     // Nodes of older releases do not have the service.
@@ -53,7 +53,7 @@ pub(super) async fn status(operator: &OperatorArgs) -> Result<(), Failure> {
 }
 
 /// The state and problem to report when the reader's status is unavailable.
-struct Missing {
+struct ReaderUnavailable {
     state: &'static str,
     problem: Option<String>,
 }
@@ -61,14 +61,17 @@ struct Missing {
 fn reader_status<'a>(
     state: &State,
     reports: &'a [Report<'_>],
-) -> Result<&'a wire::ReaderStatus, Missing> {
+) -> Result<&'a wire::ReaderStatus, ReaderUnavailable> {
     let changes = state.changes();
-    let missing = |state, problem| Missing { state, problem };
+    let missing = |state, problem| ReaderUnavailable { state, problem };
     if changes.groups.is_empty() {
         return Err(missing("unused", None));
     }
     let reader = changes.reader.map(|reader| reader.node);
-    let Some(report) = reports.iter().find(|it| Some(it.member.id) == reader) else {
+    let Some(report) = reports
+        .iter()
+        .find(|report| Some(report.member.id) == reader)
+    else {
         let problem =
             "the leader has not assigned a reader that is up; see `gcache cluster status`";
         return Err(missing("no_reader", Some(problem.into())));
@@ -84,12 +87,12 @@ fn summarize(state: &State, reports: &[Report<'_>]) -> Value {
     use wire::spare_status::State as Spare;
     let changes = state.changes();
     let name = |role: Option<Assignee>| Some(state.member(role?.node)?.name.to_string());
-    let found = reader_status(state, reports);
-    let (phase, problem) = match &found {
+    let result = reader_status(state, reports);
+    let (phase, problem) = match &result {
         Ok(status) => (status.phase.as_str(), status.problem.as_deref()),
         Err(missing) => (missing.state, missing.problem.as_deref()),
     };
-    let status = found.as_ref().ok().copied();
+    let status = result.as_ref().ok().copied();
     let current = status.filter(|status| status.term == changes.term);
     let spare = current.and_then(|status| status.spare.as_ref());
     let spare_state = match spare.map(wire::SpareStatus::state) {
@@ -156,7 +159,7 @@ fn group(
     use wire::group_status::State as Phase;
     let group = state.cache_groups().find(|group| group.id == id)?;
     let max_staleness_ms = as_millis(group.definition.follow.as_ref()?.max_staleness);
-    let status = reader.and_then(|reader| reader.groups.iter().find(|it| it.group == id.0));
+    let status = reader.and_then(|reader| reader.groups.iter().find(|status| status.group == id.0));
     let phase = match status.map(wire::GroupStatus::state) {
         Some(Phase::Following) => "following",
         Some(Phase::Starting) => "starting",
@@ -164,8 +167,10 @@ fn group(
         None => "waiting",
     };
     // The group's lag is the maximum over the responding nodes. It is unknown if any of them has received no barrier.
-    let responses = reports.iter().filter_map(|it| it.status.as_ref().ok());
-    let lags = responses.map(|it| it.groups.iter().find(|lag| lag.group == id.0));
+    let responses = reports
+        .iter()
+        .filter_map(|report| report.status.as_ref().ok());
+    let lags = responses.map(|response| response.groups.iter().find(|lag| lag.group == id.0));
     let lags = lags.collect::<Option<Vec<_>>>().unwrap_or_default();
     let lags_ms: Option<Vec<u64>> = lags.iter().map(|lag| lag.lag_ms).collect();
     let lag_ms = lags_ms.and_then(|lags_ms| lags_ms.into_iter().max());
@@ -214,11 +219,11 @@ fn render(summary: &Value) -> String {
     if summary["state"] == "unused" {
         return "No group has `follow`, so no node reads the WAL.\n".into();
     }
-    let shown = |field: &str| plain(&summary[field]);
+    let field_text = |field: &str| plain(&summary[field]);
     let mut fields = vec![
-        ("reader", shown("reader")),
-        ("term", shown("term")),
-        ("state", shown("state")),
+        ("reader", field_text("reader")),
+        ("term", field_text("term")),
+        ("state", field_text("state")),
     ];
     if !summary["problem"].is_null() {
         fields.push(("problem", message(&summary["problem"], NAME_WIDTH)));
@@ -228,9 +233,9 @@ fn render(summary: &Value) -> String {
         let (retained, limit) = (&summary["retained_bytes"], &summary["max_retained_bytes"]);
         let retained = format!("{} of WAL, limit {}", size(retained), size(limit));
         fields.extend([
-            ("slot", shown("slot")),
-            ("received", shown("received_lsn")),
-            ("confirmed", shown("confirmed_lsn")),
+            ("slot", field_text("slot")),
+            ("received", field_text("received_lsn")),
+            ("confirmed", field_text("confirmed_lsn")),
             ("lag", duration(&summary["lag_ms"])),
             ("retained", retained),
             ("pending", size(&summary["pending_bytes"])),

@@ -12,7 +12,7 @@ use crate::topology::model::databases::DATABASES_VERSION;
 
 /// Returns once every node that holds a lease has cleared its known timelines and reset its groups.
 pub(super) async fn accept_restore(operator: &OperatorArgs) -> Result<(), Failure> {
-    let cluster = Cluster::of(operator).await?;
+    let cluster = Cluster::from_args(operator).await?;
     let state = cluster.state().await?;
     check_version(state.version()).map_err(Failure::Failed)?;
     let command = Command::Database(DatabaseCommand::AcceptRestore);

@@ -10,7 +10,7 @@ use crate::topology::model::audit::Noted;
 
 /// Prints the retained entries, oldest first.
 pub(super) async fn audit(operator: &OperatorArgs) -> Result<(), Failure> {
-    let observed = Cluster::of(operator).await?.observe().await?;
+    let observed = Cluster::from_args(operator).await?.observe().await?;
     let changes: Vec<_> = observed.state.audit().iter().map(row).collect();
     if operator.json {
         return print_json(&json!({ "changes": changes, "may_be_old": observed.json() }));

@@ -11,7 +11,7 @@ use crate::topology::state::State;
 
 /// Activates this executable's cluster version, or previews that in a dry run. Idempotent.
 pub(super) async fn finalize(is_dry_run: bool, operator: &OperatorArgs) -> Result<(), Failure> {
-    let cluster = Cluster::of(operator).await?;
+    let cluster = Cluster::from_args(operator).await?;
     let state = cluster.state().await?;
     let plan = plan(&state, COMMAND_VERSION).map_err(Failure::Failed)?;
     if let (Some(version), false) = (plan, is_dry_run) {
@@ -34,37 +34,37 @@ pub(super) async fn finalize(is_dry_run: bool, operator: &OperatorArgs) -> Resul
     write(format!("{text}\n").as_bytes(), false)
 }
 
-/// Returns the version to activate, or `None` if it is already active. `own` is the highest version that this
-/// executable supports.
-fn plan(state: &State, own: u32) -> Result<Option<u32>, String> {
-    let in_use = state.version();
-    if in_use > own {
+/// Returns the version to activate, or `None` if it is already active. `supported` is the highest version
+/// that this executable supports.
+fn plan(state: &State, supported: u32) -> Result<Option<u32>, String> {
+    let active = state.version();
+    if active > supported {
         return Err(format!(
-            "cluster version {in_use} is active, but this executable supports only versions up to {own}: use a newer release"
+            "cluster version {active} is active, but this executable supports only versions up to {supported}: use a newer release"
         ));
     }
-    if in_use == own || own <= UNFINALIZED_VERSION {
+    if active == supported || supported <= UNFINALIZED_VERSION {
         return Ok(None);
     }
-    let older = state.members().filter(|member| member.version < own);
-    let older: Vec<String> = older
+    let outdated = state.members().filter(|member| member.version < supported);
+    let outdated: Vec<String> = outdated
         .map(|member| format!("{} supports up to {}", member.name, member.version))
         .collect();
-    if older.is_empty() {
-        Ok(Some(own))
+    if outdated.is_empty() {
+        Ok(Some(supported))
     } else {
         Err(format!(
-            "not every member supports cluster version {own}: {}; upgrade these nodes first, or remove those that no longer exist",
-            older.join(", ")
+            "not every member supports cluster version {supported}: {}; upgrade these nodes first, or remove those that no longer exist",
+            outdated.join(", ")
         ))
     }
 }
 
-fn describe(plan: Option<u32>, in_use: u32, is_dry_run: bool) -> String {
+fn describe(plan: Option<u32>, active: u32, is_dry_run: bool) -> String {
     match (plan, is_dry_run) {
-        (None, _) => format!("cluster version {in_use} is already active"),
+        (None, _) => format!("cluster version {active} is already active"),
         (Some(version), true) => format!(
-            "every member supports cluster version {version}: finalize would upgrade from version {in_use}, and older \
+            "every member supports cluster version {version}: finalize would upgrade from version {active}, and older \
              executables, including frontends, would then be refused"
         ),
         (Some(version), false) => {
@@ -107,10 +107,10 @@ mod tests {
 
     #[test]
     fn a_version_is_taken_into_use_once_every_member_knows_it() {
-        let old = plan(&state(2), 3).unwrap_err();
+        let too_old = plan(&state(2), 3).unwrap_err();
         assert!(
-            old.contains("a supports up to 2, b supports up to 2"),
-            "{old}"
+            too_old.contains("a supports up to 2, b supports up to 2"),
+            "{too_old}"
         );
         assert_eq!(plan(&state(2), 2), Ok(None));
         let mut upgraded = state(3);
@@ -129,8 +129,8 @@ mod tests {
         };
         upgraded.apply(&Command::Finalize(request)).unwrap();
         assert_eq!(plan(&upgraded, 3), Ok(None));
-        let later = plan(&state(3), 1).unwrap_err();
-        assert!(later.contains("use a newer release"), "{later}");
+        let too_new = plan(&state(3), 1).unwrap_err();
+        assert!(too_new.contains("use a newer release"), "{too_new}");
     }
 
     #[test]

@@ -11,7 +11,7 @@ use crate::topology::state::State;
 
 /// Prints all member records from the leader's state.
 pub(super) async fn members(operator: &OperatorArgs) -> Result<(), Failure> {
-    let state = Cluster::of(operator).await?.state().await?;
+    let state = Cluster::from_args(operator).await?.state().await?;
     let members: Vec<_> = state.members().map(|record| row(&state, record)).collect();
     if operator.json {
         let tombstones: Vec<_> = state.tombstones().iter().map(tombstone_row).collect();
@@ -54,7 +54,7 @@ fn row(state: &State, record: &MemberRecord) -> Value {
         "admin_port": record.admin_port,
         "incarnation": record.incarnation.0,
         "command_version": record.version,
-        "replaced_by": record.replaced_by.map(|by| by.0),
+        "replaced_by": record.replaced_by.map(|id| id.0),
     })
 }
 

@@ -22,7 +22,7 @@ pub(in crate::cli) struct Remove {
 /// Permanently removes a member whose node is gone.
 pub(super) async fn remove(args: &Remove) -> Result<(), Failure> {
     let Remove { member, operator } = args;
-    let cluster = Cluster::of(operator).await?;
+    let cluster = Cluster::from_args(operator).await?;
     let state = cluster.state().await.map_err(with_quorum_hint)?;
     let id = find_member(&state, member).map_err(Failure::Failed)?;
     let removed = cluster.remove(id).await.map_err(with_quorum_hint)?;
@@ -35,8 +35,8 @@ pub(super) async fn remove(args: &Remove) -> Result<(), Failure> {
         }));
     }
     let mut text = String::new();
-    for done in &removed.done {
-        text.push_str(&format!("{done}\n"));
+    for step in &removed.done {
+        text.push_str(&format!("{step}\n"));
     }
     text.push_str(&if removed.was_gone {
         format!("{member} was already removed\n")
@@ -49,8 +49,8 @@ pub(super) async fn remove(args: &Remove) -> Result<(), Failure> {
 /// Adds the remedy to a "no quorum" error, which is likely if several members have been lost.
 fn with_quorum_hint(failure: Failure) -> Failure {
     match failure {
-        Failure::Failed(why) if why.starts_with("no quorum") => Failure::Failed(format!(
-            "{why}; removing a member requires a majority of the voters: start enough voters or, if they are \
+        Failure::Failed(reason) if reason.starts_with("no quorum") => Failure::Failed(format!(
+            "{reason}; removing a member requires a majority of the voters: start enough voters or, if they are \
              permanently lost, use gcache cluster recover"
         )),
         other => other,
@@ -59,11 +59,11 @@ fn with_quorum_hint(failure: Failure) -> Failure {
 
 /// Resolves `text` to a current or removed member, by name or else by ID. A reused name resolves to its current holder.
 fn find_member(state: &State, text: &str) -> Result<NodeId, String> {
-    let of_name = || state.members().filter(|record| *record.name == *text);
-    if let Some(holder) = of_name().find(|record| record.replaced_by.is_none()) {
+    let with_name = || state.members().filter(|record| *record.name == *text);
+    if let Some(holder) = with_name().find(|record| record.replaced_by.is_none()) {
         return Ok(holder.id);
     }
-    let mut replaced = of_name();
+    let mut replaced = with_name();
     if let Some(record) = replaced.next() {
         return Ok(record.id);
     }
@@ -77,13 +77,13 @@ fn find_member(state: &State, text: &str) -> Result<NodeId, String> {
     if let Some(tombstone) = removed_members.next() {
         return Ok(tombstone.id);
     }
-    let known: Vec<_> = state
+    let members: Vec<_> = state
         .members()
         .map(|record| format!("{} ({})", record.name, record.id))
         .collect();
     Err(format!(
         "member {text:?} not found; members: {}",
-        known.join(", ")
+        members.join(", ")
     ))
 }
 

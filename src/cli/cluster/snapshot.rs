@@ -37,7 +37,7 @@ pub(super) async fn snapshot(args: &Snapshot) -> Result<(), Failure> {
         any,
         operator,
     } = args;
-    let cluster = Cluster::of(operator).await?;
+    let cluster = Cluster::from_args(operator).await?;
     // Fails early. The hard link that creates the file is the race-free check.
     if file.symlink_metadata().is_ok() {
         return Err(already_exists(file));
@@ -107,7 +107,7 @@ pub(super) fn summarize(state: &State) -> Value {
 /// Creates `path` atomically and durably, with mode 0600. Fails if it exists.
 fn create_atomically(path: &Path, content: &[u8]) -> io::Result<()> {
     let name = path.file_name().ok_or(io::ErrorKind::InvalidInput)?;
-    let folder = match path.parent() {
+    let directory = match path.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
         _ => Path::new("."),
     };
@@ -116,7 +116,7 @@ fn create_atomically(path: &Path, content: &[u8]) -> io::Result<()> {
         name.to_string_lossy(),
         uuid::Uuid::new_v4().simple()
     );
-    let temporary = folder.join(temporary);
+    let temporary = directory.join(temporary);
     let written = File::options()
         .write(true)
         .create_new(true)
@@ -128,7 +128,7 @@ fn create_atomically(path: &Path, content: &[u8]) -> io::Result<()> {
         })
         // Unlike a rename, a link never replaces anything.
         .and_then(|()| std::fs::hard_link(&temporary, path))
-        .and_then(|()| File::open(folder)?.sync_all());
+        .and_then(|()| File::open(directory)?.sync_all());
     let _ignored = std::fs::remove_file(&temporary);
     written
 }
@@ -141,8 +141,8 @@ mod tests {
 
     #[test]
     fn a_file_is_made_whole_for_its_user_alone_and_never_replaced() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("state");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("state");
         create_atomically(&path, b"first").unwrap();
         let mode = path.metadata().unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
@@ -150,8 +150,8 @@ mod tests {
         assert_eq!(already_exists.kind(), io::ErrorKind::AlreadyExists);
         assert_eq!(std::fs::read(&path).unwrap(), b"first");
         // No temporary file remains.
-        assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 1);
-        assert!(create_atomically(&folder.path().join("no/folder"), b"").is_err());
+        assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 1);
+        assert!(create_atomically(&directory.path().join("no/folder"), b"").is_err());
         assert!(create_atomically(Path::new("/"), b"").is_err());
     }
 }

@@ -17,7 +17,7 @@ use crate::topology::model::member::MemberRecord;
 use crate::topology::state::State;
 
 pub(super) async fn status(operator: &OperatorArgs) -> Result<(), Failure> {
-    let cluster = Cluster::of(operator).await?;
+    let cluster = Cluster::from_args(operator).await?;
     // Concurrent, so that a failed `observe` does not cancel and restart the query of the seeds.
     let (_, observed) = tokio::join!(cluster.seed_clusters(), cluster.observe());
     // `observe` may have queried more nodes.
@@ -34,15 +34,15 @@ pub(super) async fn status(operator: &OperatorArgs) -> Result<(), Failure> {
         .members()
         .map(async |member| node_status(&cluster.target(&member.host, member.grpc_port)).await);
     let statuses = futures_util::future::join_all(requests).await;
-    let known = statuses.iter().flatten().filter(|reply| reply.leader != 0);
+    let with_leader = statuses.iter().flatten().filter(|reply| reply.leader != 0);
     // The node with the highest term reports the current leader, if there is one.
-    let latest = known.max_by_key(|reply| reply.term);
+    let latest = with_leader.max_by_key(|reply| reply.term);
     let latest = latest.filter(|_| observed.stale.is_none());
     let leader = latest.map(|reply| NodeId(reply.leader));
     let is_reachable = |id: NodeId| {
-        let all = state.members().zip(&statuses);
-        let own = all.filter(|(member, _)| member.id == id);
-        own.into_iter().any(|(_, reply)| reply.is_some())
+        let replies = state.members().zip(&statuses);
+        let matching = replies.filter(|(member, _)| member.id == id);
+        matching.into_iter().any(|(_, reply)| reply.is_some())
     };
     let mut losses = losses(state, is_reachable);
     let has_members = state.members().next().is_some();
@@ -121,7 +121,7 @@ fn split(seeds: &SeedClusters) -> Value {
     }
     let describe = |cluster: ClusterId| {
         let summary = seeds.summary(cluster);
-        let own: Vec<Value> = seeds
+        let seed_rows: Vec<Value> = seeds
             .reports()
             .filter(|(_, report)| report.cluster == cluster)
             .map(|(address, report)| json!({ "address": address, "name": report.node }))
@@ -132,7 +132,7 @@ fn split(seeds: &SeedClusters) -> Value {
             "groups": summary.map(|summary| summary.groups),
             "epoch": summary.map(|summary| summary.epoch.0),
             "superseded_by": seeds.successor(cluster).map(|id| id.to_string()),
-            "seeds": own,
+            "seeds": seed_rows,
         })
     };
     clusters.into_iter().map(describe).collect()
@@ -165,9 +165,9 @@ fn split_table(split: &Value) -> String {
 /// Returns the highest timeline of each database. The system identifier is a string, because it exceeds the integer
 /// precision of many JSON parsers.
 fn databases(state: &State) -> Vec<Value> {
-    let known = state.databases().known.iter();
-    known
-        .map(|known| json!({ "system_identifier": known.system_id.to_string(), "timeline": known.timeline }))
+    let databases = state.databases().known.iter();
+    databases
+        .map(|database| json!({ "system_identifier": database.system_id.to_string(), "timeline": database.timeline }))
         .collect()
 }
 

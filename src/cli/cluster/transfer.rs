@@ -8,7 +8,7 @@ use crate::cli::failure::Failure;
 use crate::cli::print::{print_json, write};
 
 pub(super) async fn transfer(name: &str, operator: &OperatorArgs) -> Result<(), Failure> {
-    let cluster = Cluster::of(operator).await?;
+    let cluster = Cluster::from_args(operator).await?;
     let state = cluster.state().await?;
     let member = state.members().find(|member| *member.name == *name);
     let member = member.ok_or_else(|| Failure::Failed(format!("member {name:?} not found")))?;

@@ -58,14 +58,14 @@ const QUICK_STATUS_TIMEOUT: Duration = Duration::from_millis(400);
 const PROPAGATION_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// The source address of connections. It is unspecified, so the kernel selects one.
-const FROM: Ipv4Addr = Ipv4Addr::UNSPECIFIED;
+const SOURCE_ADDRESS: Ipv4Addr = Ipv4Addr::UNSPECIFIED;
 
 /// The pause between two rounds of requests.
-const PAUSE: Duration = Duration::from_millis(200);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A client for one cluster.
 pub(super) struct Cluster {
-    from: Caller,
+    caller: Caller,
     seeds: Vec<Target>,
     /// Tracks which cluster each seed belongs to.
     monitor: SeedMonitor,
@@ -74,14 +74,14 @@ pub(super) struct Cluster {
     /// The last known leader, which is tried first.
     last_leader: Mutex<Option<Target>>,
     /// The error from a node that rejected this client's cluster name.
-    other_name: Mutex<Option<String>>,
+    name_mismatch: Mutex<Option<String>>,
     /// The most informative failure of a status request so far.
-    symptom: Mutex<Symptom>,
+    failure_kind: Mutex<FailureKind>,
 }
 
 /// How a request to a node failed, from the least to the most informative.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-enum Symptom {
+enum FailureKind {
     #[default]
     NotListening,
     Unresolved,
@@ -102,29 +102,29 @@ enum LeaderReply<T> {
 
 impl Cluster {
     /// Creates a client for `--seeds` or `GCACHE_SEEDS` or, if neither is set, for the local `gcache dev`.
-    pub(super) async fn of(operator: &args::OperatorArgs) -> Result<Self, Failure> {
-        if let Some((source, text)) = operator.given_seeds() {
-            return Self::at(operator, source, &text, None).await;
+    pub(super) async fn from_args(operator: &args::OperatorArgs) -> Result<Self, Failure> {
+        if let Some((source, text)) = operator.explicit_seeds() {
+            return Self::from_seeds(operator, source, &text, None).await;
         }
         let dev = Manifest::find().await.ok_or_else(|| {
             Failure::Usage(format!(
                 "no gcache dev responds at {DEFAULT_URL} or {DEFAULT_ADMIN_URL}: {START_HINT}"
             ))
         })?;
-        Self::of_dev(operator, &dev).await
+        Self::for_dev(operator, &dev).await
     }
 
     /// Creates a client for the cluster of a `gcache dev` process.
-    pub(super) async fn of_dev(
+    pub(super) async fn for_dev(
         operator: &args::OperatorArgs,
         dev: &Manifest,
     ) -> Result<Self, Failure> {
-        Self::at(operator, "gcache dev", &dev.seeds(), Some(&dev.cluster)).await
+        Self::from_seeds(operator, "gcache dev", &dev.seeds(), Some(&dev.cluster)).await
     }
 
     /// Creates a client for the seeds in `text`. `source` identifies their origin in errors, and `dev_name` is the
     /// cluster name unless the user specifies one.
-    pub(super) async fn at(
+    pub(super) async fn from_seeds(
         operator: &args::OperatorArgs,
         source: &str,
         text: &str,
@@ -132,61 +132,61 @@ impl Cluster {
     ) -> Result<Self, Failure> {
         let seeds = parse_seeds(text)
             .map_err(|cause| Failure::Usage(format!("{source} is {text:?}; {cause}")))?;
-        let cluster = name_of(operator, dev_name)?;
-        let from = Caller {
-            address: FROM.into(),
+        let cluster = expected_name(operator, dev_name)?;
+        let caller = Caller {
+            address: SOURCE_ADDRESS.into(),
             security: operator.credentials.open(cluster.as_str())?,
             cluster,
         };
         let seeds = discovery::find(&seeds).await.map_err(Failure::Failed)?;
-        let seeds = seeds.into_iter().map(|seed| Target::at(seed, &from));
+        let seeds = seeds.into_iter().map(|seed| Target::at(seed, &caller));
         Ok(Self {
             seeds: seeds.collect(),
             monitor: SeedMonitor::default(),
             queried: OnceCell::new(),
-            from,
+            caller,
             last_leader: Mutex::new(None),
-            other_name: Mutex::new(None),
-            symptom: Mutex::default(),
+            name_mismatch: Mutex::new(None),
+            failure_kind: Mutex::default(),
         })
     }
 
     /// Returns a client whose seeds are the `up` members of `state`, because the original seeds may all be gone.
-    pub(super) fn at_members_of(&self, state: &State) -> Self {
+    pub(super) fn for_members(&self, state: &State) -> Self {
         let up = state
             .members()
             .filter(|member| member.status == MemberStatus::Up);
         let seeds = up.map(|member| self.target(&member.host, member.grpc_port));
-        self.at_nodes(seeds.collect())
+        self.with_seeds(seeds.collect())
     }
 
     /// Returns a client with the given seeds, which must belong to one cluster.
-    fn at_nodes(&self, seeds: Vec<Target>) -> Self {
+    fn with_seeds(&self, seeds: Vec<Target>) -> Self {
         Self {
-            from: self.from.clone(),
+            caller: self.caller.clone(),
             seeds,
             monitor: SeedMonitor::default(),
             // The seeds belong to one cluster, so the initial query for their cluster IDs is skipped.
             queried: OnceCell::from(Vec::new()),
             last_leader: Mutex::default(),
-            other_name: Mutex::default(),
-            symptom: Mutex::default(),
+            name_mismatch: Mutex::default(),
+            failure_kind: Mutex::default(),
         }
     }
 
     /// The expected cluster name.
     pub(super) fn name(&self) -> &ClusterName {
-        &self.from.cluster
+        &self.caller.cluster
     }
 
     /// Builds the RPC target for a node's address.
     pub(super) fn target(&self, host: &str, port: u16) -> Target {
-        Target::new(host, port, self.from.clone())
+        Target::new(host, port, self.caller.clone())
     }
 
     /// The identity that this client presents to nodes.
-    pub(super) fn from(&self) -> Caller {
-        self.from.clone()
+    pub(super) fn caller(&self) -> Caller {
+        self.caller.clone()
     }
 
     /// The seeds, at least one of which must respond.
@@ -226,8 +226,8 @@ impl Cluster {
             Ok(match reply.outcome {
                 Some(Outcome::Committed(committed)) => LeaderReply::Done(committed),
                 Some(Outcome::Redirect(redirect)) => LeaderReply::Redirect(redirect),
-                Some(Outcome::Refused(why)) => LeaderReply::Refused(why),
-                Some(Outcome::Unknown(why)) => LeaderReply::Unknown(why),
+                Some(Outcome::Refused(reason)) => LeaderReply::Refused(reason),
+                Some(Outcome::Unknown(reason)) => LeaderReply::Unknown(reason),
                 None => LeaderReply::Unknown("unrecognized response".into()),
             })
         })
@@ -261,8 +261,8 @@ impl Cluster {
             })
         });
         requests.await.map_err(|failure| match failure {
-            Failure::Failed(why) => Failure::Failed(format!(
-                "committed as epoch {epoch}, but whether all nodes have applied it is unknown: {why}"
+            Failure::Failed(reason) => Failure::Failed(format!(
+                "committed as epoch {epoch}, but whether all nodes have applied it is unknown: {reason}"
             )),
             usage @ Failure::Usage(_) => usage,
         })
@@ -315,8 +315,8 @@ impl Cluster {
             Ok(match reply.outcome {
                 Some(Removal::Removed(removed)) => LeaderReply::Done(removed),
                 Some(Removal::Redirect(redirect)) => LeaderReply::Redirect(redirect),
-                Some(Removal::Refused(why)) => LeaderReply::Refused(why),
-                Some(Removal::Unfinished(why)) => LeaderReply::Retry(why),
+                Some(Removal::Refused(reason)) => LeaderReply::Refused(reason),
+                Some(Removal::Unfinished(reason)) => LeaderReply::Retry(reason),
                 None => LeaderReply::Retry("unrecognized response".into()),
             })
         })
@@ -325,24 +325,24 @@ impl Cluster {
 
     /// Returns a troubleshooting hint for when no node responds.
     fn failure_hint(&self) -> &'static str {
-        match *self.symptom.lock() {
-            Symptom::NotListening => {
+        match *self.failure_kind.lock() {
+            FailureKind::NotListening => {
                 "; the connection was refused: check that the nodes are running, and that the seeds name their gRPC port"
             }
-            Symptom::Unresolved => "; a name does not resolve: check --seeds or GCACHE_SEEDS",
-            Symptom::TimedOut => {
+            FailureKind::Unresolved => "; a name does not resolve: check --seeds or GCACHE_SEEDS",
+            FailureKind::TimedOut => {
                 "; the requests timed out: the nodes may be unreachable, overloaded, or at node.max_connections"
             }
-            Symptom::Other if self.from.security.is_on() => {
+            FailureKind::Other if self.caller.security.is_on() => {
                 "; the seeds may not name the gRPC port, or the nodes may not trust this command's certificate"
             }
-            Symptom::Other => {
+            FailureKind::Other => {
                 "; the seeds may not name the gRPC port, or the nodes require TLS: pass the operator bundle with --tls-bundle"
             }
         }
     }
 
-    fn named(&self) -> Vec<String> {
+    fn seed_names(&self) -> Vec<String> {
         self.seeds.iter().map(ToString::to_string).collect()
     }
 
@@ -354,15 +354,15 @@ impl Cluster {
         call: impl AsyncFn(&Target) -> Result<LeaderReply<T>, Unanswered>,
     ) -> Result<T, Failure> {
         let deadline = Instant::now() + DEADLINE;
-        let (mut tried, mut has_leader) = (Vec::new(), false);
+        let (mut errors, mut has_leader) = (Vec::new(), false);
         while Instant::now() < deadline {
             let mut targets = self.candidates().await?;
             let max_attempts = 3 * targets.len();
             // The last leader is tried first, because a change that is sent to any hung node has an unknown outcome.
             targets.extend(self.last_leader.lock().take());
-            let before = (std::mem::take(&mut tried), has_leader);
+            let previous_round = (std::mem::take(&mut errors), has_leader);
             has_leader = false;
-            let mut search = Search::new(targets, max_attempts, self.from.clone());
+            let mut search = Search::new(targets, max_attempts, self.caller.clone());
             while let Some(next) = search.next() {
                 let reply = match timeout_at(deadline, self.call_verified(&next, &call)).await {
                     Ok(Ok(reply)) => reply,
@@ -370,7 +370,7 @@ impl Cluster {
                         LeaderReply::Unknown(error.to_string())
                     }
                     Ok(Err(error)) => {
-                        tried.push(error.to_string());
+                        errors.push(error.to_string());
                         continue;
                     }
                     Err(_) if is_change => {
@@ -378,37 +378,37 @@ impl Cluster {
                     }
                     Err(_) => {
                         // The previous round's errors are more informative than those of an interrupted round.
-                        if !before.0.is_empty() {
-                            (tried, has_leader) = before;
+                        if !previous_round.0.is_empty() {
+                            (errors, has_leader) = previous_round;
                         }
                         break;
                     }
                 };
                 match reply {
-                    LeaderReply::Done(done) => {
+                    LeaderReply::Done(value) => {
                         *self.last_leader.lock() = Some(next);
-                        return Ok(done);
+                        return Ok(value);
                     }
-                    LeaderReply::Retry(why) => {
+                    LeaderReply::Retry(reason) => {
                         has_leader = true;
-                        tried.push(format!("{next}: {why}"));
+                        errors.push(format!("{next}: {reason}"));
                     }
-                    LeaderReply::Refused(why) => {
-                        return Err(Failure::Failed(format!("refused: {why}")));
+                    LeaderReply::Refused(reason) => {
+                        return Err(Failure::Failed(format!("refused: {reason}")));
                     }
-                    LeaderReply::Unknown(why) => {
+                    LeaderReply::Unknown(reason) => {
                         return Err(Failure::Failed(format!(
-                            "outcome unknown: {why}; check the cluster state before retrying"
+                            "outcome unknown: {reason}; check the cluster state before retrying"
                         )));
                     }
                     LeaderReply::Redirect(redirect) => {
                         if !search.follow(&redirect) {
-                            tried.push(format!("{next}: no known leader"));
+                            errors.push(format!("{next}: no known leader"));
                         }
                     }
                 }
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
         let cause = if has_leader {
             "not completed"
@@ -417,25 +417,28 @@ impl Cluster {
         };
         Err(Failure::Failed(format!(
             "{cause} within {DEADLINE:?}: {}",
-            tried.join("; ")
+            errors.join("; ")
         )))
     }
 }
 
 /// The expected cluster name: `--cluster-name` or `GCACHE_CLUSTER_NAME`, or else `dev_name`.
-fn name_of(operator: &args::OperatorArgs, dev_name: Option<&str>) -> Result<ClusterName, Failure> {
+fn expected_name(
+    operator: &args::OperatorArgs,
+    dev_name: Option<&str>,
+) -> Result<ClusterName, Failure> {
     let variable = || crate::cli::setup::variable(NAME_VARIABLE);
     let flag = operator
         .cluster_name
         .clone()
         .map(|text| ("--cluster-name", text));
-    let given = flag.or_else(|| Some((NAME_VARIABLE, variable()?)));
-    let given = given.or_else(|| Some(("the name of gcache dev", dev_name?.to_owned())));
-    let Some((name, text)) = given else {
+    let explicit = flag.or_else(|| Some((NAME_VARIABLE, variable()?)));
+    let explicit = explicit.or_else(|| Some(("the name of gcache dev", dev_name?.to_owned())));
+    let Some((name, text)) = explicit else {
         return Ok(ClusterName::default());
     };
-    let read = read_cluster_name(&text).map(|name| name.as_str().into());
-    read.map_err(|expects| Failure::Usage(format!("{name} is {text:?}; expected {expects}")))
+    let parsed = read_cluster_name(&text).map(|name| name.as_str().into());
+    parsed.map_err(|expected| Failure::Usage(format!("{name} is {text:?}; expected {expected}")))
 }
 
 /// Queries the status of the node at `target`. Returns `None` if it does not respond.

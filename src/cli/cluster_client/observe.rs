@@ -6,7 +6,9 @@ use futures_util::future::join_all;
 use serde_json::Value;
 use tokio::time::Instant;
 
-use super::{Cluster, MAX_QUERIED_MEMBERS, PAUSE, QUICK_STATUS_TIMEOUT, STATUS_TIMEOUT, Symptom};
+use super::{
+    Cluster, FailureKind, MAX_QUERIED_MEMBERS, QUICK_STATUS_TIMEOUT, RETRY_INTERVAL, STATUS_TIMEOUT,
+};
 use crate::cli::failure::Failure;
 use crate::ids::Epoch;
 use crate::membership::obstacle::listed;
@@ -68,8 +70,8 @@ impl Cluster {
         if states.is_empty() {
             // The statuses distinguish unreachable nodes from nodes that belong to another cluster or have not joined
             // one.
-            let found = self.newest_of(&self.statuses().await).await;
-            return found.map(|(state, _)| state).map_err(Failure::Failed);
+            let result = self.newest_among(&self.statuses().await).await;
+            return result.map(|(state, _)| state).map_err(Failure::Failed);
         }
         let members = states.iter().flat_map(State::members);
         let members = members.map(|member| self.target(&member.host, member.grpc_port));
@@ -101,7 +103,7 @@ impl Cluster {
                     Ok(state) => return Ok(Observation { state, stale: None }),
                     Err(failure) => break (self.statuses().await, Some(failure)),
                 },
-                found = self.statuses() => found,
+                result = self.statuses() => result,
             };
             if statuses.iter().all(|(_, status)| status.leader == 0) {
                 break (statuses, None);
@@ -111,12 +113,14 @@ impl Cluster {
                     Ok(state) => return Ok(Observation { state, stale: None }),
                     Err(failure) => break (statuses, Some(failure)),
                 },
-                () = tokio::time::sleep(PAUSE) => {}
+                () = tokio::time::sleep(RETRY_INTERVAL) => {}
             }
         };
-        let (state, node_name) = match self.newest_of(&statuses).await {
-            Ok(found) => found,
-            Err(why) => return Err(failure.unwrap_or(Failure::Failed(format!("no leader: {why}")))),
+        let (state, node_name) = match self.newest_among(&statuses).await {
+            Ok(result) => result,
+            Err(reason) => {
+                return Err(failure.unwrap_or(Failure::Failed(format!("no leader: {reason}"))));
+            }
         };
         let stale = Some(StaleState {
             epoch: state.epoch(),
@@ -150,19 +154,19 @@ impl Cluster {
             let start = Instant::now();
             let status = control::status(&target, QUICK_STATUS_TIMEOUT).await;
             let status = status.inspect_err(|error| {
-                let symptom = if start.elapsed() >= QUICK_STATUS_TIMEOUT {
-                    Symptom::TimedOut
+                let failure_kind = if start.elapsed() >= QUICK_STATUS_TIMEOUT {
+                    FailureKind::TimedOut
                 } else if error.to_string().contains("Connection refused") {
-                    Symptom::NotListening
+                    FailureKind::NotListening
                 } else if error.to_string().contains("failed to lookup address") {
-                    Symptom::Unresolved
+                    FailureKind::Unresolved
                 } else {
-                    Symptom::Other
+                    FailureKind::Other
                 };
-                let mut known = self.symptom.lock();
-                *known = symptom.max(*known);
+                let mut recorded = self.failure_kind.lock();
+                *recorded = failure_kind.max(*recorded);
                 if error.is_other_name {
-                    *self.other_name.lock() = Some(error.to_string());
+                    *self.name_mismatch.lock() = Some(error.to_string());
                 }
             });
             Some((target, status.ok()?))
@@ -172,12 +176,12 @@ impl Cluster {
     }
 
     /// Returns the newest state among the responding nodes, and the name of the node that has it.
-    async fn newest_of(
+    async fn newest_among(
         &self,
         statuses: &[(Target, StatusReply)],
     ) -> Result<(State, String), String> {
-        let are_members = statuses.iter().filter(|(_, status)| status.node != 0);
-        let requests = are_members.map(async |(target, status)| {
+        let members = statuses.iter().filter(|(_, status)| status.node != 0);
+        let requests = members.map(async |(target, status)| {
             let state = control::shown(target, STATUS_TIMEOUT).await.ok()?;
             Some((state, status.name.clone()))
         });
@@ -189,19 +193,19 @@ impl Cluster {
                 .map(|(state, _)| state.clone())
                 .collect(),
         );
-        let refusal = self.other_name.lock().take();
-        let newest = newest.map_err(|why| match statuses.is_empty() {
+        let refusal = self.name_mismatch.lock().take();
+        let newest = newest.map_err(|reason| match statuses.is_empty() {
             _ if refusal.is_some() => refusal.unwrap_or_default(),
             true => format!(
                 "no node responds at {}{}",
-                listed(&self.named()),
+                listed(&self.seed_names()),
                 self.failure_hint()
             ),
             false if local_states.is_empty() => {
                 "the responding nodes have not joined a cluster yet; /readyz?verbose on their admin port says why"
                     .to_owned()
             }
-            false => why,
+            false => reason,
         })?;
         let node_name = local_states.into_iter().find(|(state, _)| *state == newest);
         let node_name = node_name.map(|(_, name)| name).unwrap_or_default();
@@ -224,10 +228,12 @@ fn newest(states: Vec<State>) -> Result<State, String> {
         let mut others = states.iter();
         others.any(|other| other.supersedes().contains(&state.cluster()))
     };
-    let mut left: Vec<&State> = states.iter().filter(|state| !superseded(state)).collect();
-    left.sort_by_key(|state| (state.cluster(), state.epoch()));
-    let newest = left.last().ok_or("no node returned the cluster state")?;
-    let other = left
+    let mut candidates: Vec<&State> = states.iter().filter(|state| !superseded(state)).collect();
+    candidates.sort_by_key(|state| (state.cluster(), state.epoch()));
+    let newest = candidates
+        .last()
+        .ok_or("no node returned the cluster state")?;
+    let other = candidates
         .iter()
         .find(|state| state.cluster() != newest.cluster());
     if let Some(other) = other {

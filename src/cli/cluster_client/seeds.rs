@@ -46,19 +46,19 @@ impl Cluster {
         if state.cluster() == selected || state.supersedes().contains(&selected) {
             return None;
         }
-        let known = self.monitor.known();
-        let seeds = known
+        let clusters = self.monitor.known();
+        let seeds = clusters
             .reports()
             .filter(|(_, report)| report.cluster == selected)
-            .filter_map(|(address, _)| Target::parse(address, &self.from));
-        Some(self.at_nodes(seeds.collect()))
+            .filter_map(|(address, _)| Target::parse(address, &self.caller));
+        Some(self.with_seeds(seeds.collect()))
     }
 
     /// Returns the seeds and their resolved addresses. Targets in the selected cluster are sorted last.
     pub(super) async fn candidates(&self) -> Result<Vec<Target>, Failure> {
         let selected = self.selected().await?;
-        let known = self.monitor.known();
-        let cluster_of = |target: &Target| known.cluster_of(&target.to_string());
+        let clusters = self.monitor.known();
+        let cluster_of = |target: &Target| clusters.cluster_of(&target.to_string());
         let mut targets = self.seeds.clone();
         for address in self.addresses().await {
             if cluster_of(address).is_some() && !targets.contains(address) {
@@ -77,7 +77,7 @@ impl Cluster {
         call: &impl AsyncFn(&Target) -> Result<LeaderReply<T>, Unanswered>,
     ) -> Result<LeaderReply<T>, Unanswered> {
         let address = target.to_string();
-        let unsent = |mut error: Unanswered| {
+        let mark_unsent = |mut error: Unanswered| {
             error.is_sent = false;
             error
         };
@@ -86,7 +86,7 @@ impl Cluster {
                 .monitor
                 .query(std::slice::from_ref(target), REQUEST_TIMEOUT);
             if let Some(error) = Box::pin(query).await.pop() {
-                return Err(unsent(error));
+                return Err(mark_unsent(error));
             }
         }
         let cluster = self.monitor.known().cluster_of(&address);
@@ -94,7 +94,7 @@ impl Cluster {
             Ok(selected) if selected == cluster => call(target).await,
             Ok(_) => {
                 let reason = "its cluster was superseded by a recovery";
-                Err(unsent(Unanswered::new(target, reason)))
+                Err(mark_unsent(Unanswered::new(target, reason)))
             }
             Err(split) => Ok(LeaderReply::Refused(split.text())),
         }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use clap::Args as ClapArgs;
 use serde_json::{Value, json};
 
-use super::findings::{Findings, find};
+use super::findings::{Findings, validate};
 use crate::cli::args::OperatorArgs;
 use crate::cli::cluster_client::Cluster;
 use crate::cli::failure::Failure;
@@ -54,12 +54,12 @@ struct Difference {
     /// The other `upserts` whose `max_value_bytes` grows, possibly beyond what a node can send.
     enlarged: Vec<(Arc<str>, GroupDefinition)>,
     rows: Vec<Value>,
-    found: Findings,
+    findings: Findings,
 }
 
 fn difference(
     state: &State,
-    wanted: Vec<(String, GroupDefinition)>,
+    desired: Vec<(String, GroupDefinition)>,
     is_pruned: bool,
 ) -> Difference {
     let mut difference = Difference {
@@ -68,12 +68,12 @@ fn difference(
         unvalidated: Vec::new(),
         enlarged: Vec::new(),
         rows: Vec::new(),
-        found: Findings::default(),
+        findings: Findings::default(),
     };
-    let named: BTreeSet<String> = wanted.iter().map(|(name, _)| name.clone()).collect();
-    for (name, definition) in wanted {
-        let known = state.cache_groups().find(|group| *group.name == *name);
-        let change = match known {
+    let names: BTreeSet<String> = desired.iter().map(|(name, _)| name.clone()).collect();
+    for (name, definition) in desired {
+        let existing = state.cache_groups().find(|group| *group.name == *name);
+        let change = match existing {
             Some(group) if group.definition == definition => "same",
             Some(group) if !group.definition.has_same_source(&definition) => "statement",
             Some(group) if !group.definition.follows_same_tables(&definition) => "follow",
@@ -88,7 +88,8 @@ fn difference(
             difference
                 .unvalidated
                 .push((name.clone(), definition.clone()));
-        } else if known.is_some_and(|it| it.definition.max_value_bytes < definition.max_value_bytes)
+        } else if existing
+            .is_some_and(|group| group.definition.max_value_bytes < definition.max_value_bytes)
         {
             difference.enlarged.push((name.clone(), definition.clone()));
         }
@@ -98,7 +99,7 @@ fn difference(
     }
     for group in state
         .cache_groups()
-        .filter(|group| !named.contains(&*group.name))
+        .filter(|group| !names.contains(&*group.name))
     {
         let change = if is_pruned { "removed" } else { "kept" };
         difference
@@ -112,14 +113,14 @@ fn difference(
 }
 
 pub(super) async fn change(args: &GroupFile, is_applied: bool) -> Result<(), Failure> {
-    let wanted = load_groups(&args.file)?;
-    let all = wanted
+    let desired = load_groups(&args.file)?;
+    let all_groups = desired
         .iter()
         .map(|(name, definition)| (name.as_str().into(), definition.clone()));
-    let all: Vec<(Arc<str>, GroupDefinition)> = all.collect();
-    let cluster = Cluster::of(&args.operator).await?;
+    let all_groups: Vec<(Arc<str>, GroupDefinition)> = all_groups.collect();
+    let cluster = Cluster::from_args(&args.operator).await?;
     let state = cluster.state().await?;
-    let mut difference = difference(&state, wanted, args.prune);
+    let mut difference = difference(&state, desired, args.prune);
     if !difference.is_empty() {
         check_accepted(&state, &difference, &args.note, is_applied)?;
     }
@@ -127,19 +128,19 @@ pub(super) async fn change(args: &GroupFile, is_applied: bool) -> Result<(), Fai
     let to_check = match (args.unchecked, is_applied) {
         (true, _) => Vec::new(),
         (false, true) => unvalidated,
-        (false, false) => all,
+        (false, false) => all_groups,
     };
-    difference.found = find(&cluster, to_check).await;
+    difference.findings = validate(&cluster, to_check).await;
     if is_applied && !args.unchecked {
         // Only warnings are kept, because a policy change must be applicable even while the group's source is broken.
-        let found = find(&cluster, std::mem::take(&mut difference.enlarged)).await;
-        let mut rows = found.rows;
-        rows.retain(|row| row["severity"] == "warning" && !difference.found.rows.contains(row));
-        difference.found.rows.extend(rows);
+        let findings = validate(&cluster, std::mem::take(&mut difference.enlarged)).await;
+        let mut rows = findings.rows;
+        rows.retain(|row| row["severity"] == "warning" && !difference.findings.rows.contains(row));
+        difference.findings.rows.extend(rows);
     }
-    let errors = difference.found.errors;
+    let errors = difference.findings.errors;
     if is_applied && errors == 0 {
-        return settle(
+        return commit_difference(
             &cluster,
             &state,
             difference,
@@ -148,13 +149,13 @@ pub(super) async fn change(args: &GroupFile, is_applied: bool) -> Result<(), Fai
         )
         .await;
     }
-    let end = match (difference.is_empty(), is_applied) {
+    let status = match (difference.is_empty(), is_applied) {
         (true, _) => "nothing to change",
         (false, true) => "refused, no changes applied",
         (false, false) => PLANNED,
     };
-    let now = (state.revision(), state.epoch().0);
-    report(&difference, now, end, &args.operator)?;
+    let version = (state.revision(), state.epoch().0);
+    report(&difference, version, status, &args.operator)?;
     match (errors, is_applied) {
         (0, _) => Ok(()),
         (_, true) => Err(Failure::Failed(format!(
@@ -226,7 +227,7 @@ impl Difference {
 }
 
 /// Commits a non-empty difference as one revision, waits for it to propagate, and prints the result.
-async fn settle(
+async fn commit_difference(
     cluster: &Cluster,
     state: &State,
     mut difference: Difference,
@@ -234,8 +235,8 @@ async fn settle(
     operator: &OperatorArgs,
 ) -> Result<(), Failure> {
     if difference.is_empty() {
-        let now = (state.revision(), state.epoch().0);
-        return report(&difference, now, "nothing to change", operator);
+        let version = (state.revision(), state.epoch().0);
+        return report(&difference, version, "nothing to change", operator);
     }
     let command = LogCommand::SetGroups(SetDefinitions {
         expected: state.revision(),
@@ -248,73 +249,73 @@ async fn settle(
     // The change is committed and will propagate even if these waits fail.
     cluster.settle(epoch).await?;
     warn_if_behind(cluster.wait_for_frontends(state, epoch).await);
-    let now = (state.revision() + 1, epoch.0);
-    report(&difference, now, APPLIED, operator)
+    let version = (state.revision() + 1, epoch.0);
+    report(&difference, version, APPLIED, operator)
 }
 
 /// Warns if some frontends have not applied the change yet.
 fn warn_if_behind((reached, behind): (u64, u64)) {
     if behind > 0 {
-        let all = reached + behind;
+        let total = reached + behind;
         complain(&format!(
-            "gcache: {behind} of {all} frontends have not applied the change yet"
+            "gcache: {behind} of {total} frontends have not applied the change yet"
         ));
     }
 }
 
 fn report(
     difference: &Difference,
-    now: (u64, u64),
-    end: &str,
+    version: (u64, u64),
+    status: &str,
     operator: &OperatorArgs,
 ) -> Result<(), Failure> {
-    let Difference { rows, found, .. } = difference;
-    let (revision, epoch) = now;
+    let Difference { rows, findings, .. } = difference;
+    let (revision, epoch) = version;
     if operator.json {
         return print_json(&json!({
             "groups": rows,
-            "findings": found.rows,
+            "findings": findings.rows,
             "revision": revision,
             "epoch": epoch,
-            "is_applied": end == APPLIED,
+            "is_applied": status == APPLIED,
         }));
     }
     let mut text = table(&["change", "group"], rows);
-    if !found.rows.is_empty() {
+    if !findings.rows.is_empty() {
         text.push('\n');
-        text.push_str(&table(&["severity", "group", "text"], &found.lines()));
+        text.push_str(&table(&["severity", "group", "text"], &findings.lines()));
     }
-    let detail = if end == PLANNED {
+    let detail = if status == PLANNED {
         " remains current; this is only a preview of `gcache group apply`".to_owned()
     } else {
         format!(", epoch {epoch}")
     };
-    let _infallible = writeln!(text, "\n{end}: revision {revision}{detail}");
+    let _infallible = writeln!(text, "\n{status}: revision {revision}{detail}");
     write(text.as_bytes(), false)
 }
 
 pub(super) async fn rollback(number: u64, operator: &OperatorArgs) -> Result<(), Failure> {
-    let cluster = Cluster::of(operator).await?;
+    let cluster = Cluster::from_args(operator).await?;
     let state = cluster.state().await?;
-    let known: Vec<_> = state
+    let available: Vec<_> = state
         .group_revisions()
         .iter()
-        .map(|known| known.number)
+        .map(|revision| revision.number)
         .collect();
     let revision = state
         .group_revisions()
         .iter()
-        .find(|known| known.number == number);
+        .find(|revision| revision.number == number);
     let revision = revision.ok_or_else(|| {
         Failure::Failed(format!(
-            "revision {number} not found; available revisions: {known:?}"
+            "revision {number} not found; available revisions: {available:?}"
         ))
     })?;
-    let wanted = revision.groups.iter();
-    let wanted =
-        wanted.map(|(name, definition)| (name.to_string(), GroupDefinition::clone(definition)));
-    let difference = difference(&state, wanted.collect(), true);
+    let desired = revision.groups.iter();
+    let desired =
+        desired.map(|(name, definition)| (name.to_string(), GroupDefinition::clone(definition)));
+    let difference = difference(&state, desired.collect(), true);
     let note = format!("back to revision {number}");
     // Validation is skipped: the statements have been in use before, and a rollback is usually urgent.
-    settle(&cluster, &state, difference, note, operator).await
+    commit_difference(&cluster, &state, difference, note, operator).await
 }

@@ -27,38 +27,38 @@ pub(in crate::cli) struct Findings {
 }
 
 /// The maximum number of group names on one line. Further groups are only counted.
-const MAX_NAMED: usize = 3;
+const MAX_GROUP_NAMES: usize = 3;
 
 impl Findings {
     /// Returns the rows for text output, errors first. Identical findings of several groups are merged and sorted last,
     /// so that they do not bury specific ones.
     pub(in crate::cli) fn lines(&self) -> Vec<Value> {
-        let mut of_text: Vec<(&Value, Vec<&Value>)> = Vec::new();
+        let mut by_text: Vec<(&Value, Vec<&Value>)> = Vec::new();
         for row in &self.rows {
             let is_same = |(first, _): &&mut (&Value, Vec<&Value>)| {
                 first["text"] == row["text"] && first["severity"] == row["severity"]
             };
-            match of_text.iter_mut().find(is_same) {
+            match by_text.iter_mut().find(is_same) {
                 Some((_, groups)) => groups.push(&row["group"]),
-                None => of_text.push((row, vec![&row["group"]])),
+                None => by_text.push((row, vec![&row["group"]])),
             }
         }
-        of_text.sort_by_key(|(first, groups)| (first["severity"] != "error", groups.len()));
+        by_text.sort_by_key(|(first, groups)| (first["severity"] != "error", groups.len()));
         let line = |(first, groups): (&Value, Vec<&Value>)| {
-            let named = groups.iter().take(MAX_NAMED);
-            let named: Vec<_> = named.filter_map(|group| group.as_str()).collect();
-            let more = groups.len().saturating_sub(MAX_NAMED);
+            let names = groups.iter().take(MAX_GROUP_NAMES);
+            let names: Vec<_> = names.filter_map(|group| group.as_str()).collect();
+            let more = groups.len().saturating_sub(MAX_GROUP_NAMES);
             let more = (more > 0).then(|| format!(" and {more} more"));
-            let named = named.join(", ") + &more.unwrap_or_default();
-            json!({ "group": named, "severity": first["severity"], "text": first["text"] })
+            let names = names.join(", ") + &more.unwrap_or_default();
+            json!({ "group": names, "severity": first["severity"], "text": first["text"] })
         };
-        of_text.into_iter().map(line).collect()
+        by_text.into_iter().map(line).collect()
     }
 }
 
 /// Validates `groups` on the first node that responds. A check that cannot be completed is only a warning, because an
 /// unavailable origin does not make a group invalid.
-pub(in crate::cli) async fn find(
+pub(in crate::cli) async fn validate(
     cluster: &Cluster,
     groups: Vec<(Arc<str>, GroupDefinition)>,
 ) -> Findings {
@@ -73,31 +73,31 @@ pub(in crate::cli) async fn find(
         note: String::new(),
     });
     let command = command.encode();
-    let mut tried = Vec::new();
+    let mut failures = Vec::new();
     for target in cluster.seeds() {
         // Detects an unresponsive node without waiting for the long validation timeout.
         if let Err(error) = control::status(target, STATUS_TIMEOUT).await {
-            tried.push(error.to_string());
+            failures.push(error.to_string());
             continue;
         }
         match control::check_groups(target, command.clone(), CHECK_TIMEOUT).await {
-            Ok(reply) => return findings_of(&reply),
-            Err(error) => tried.push(error.to_string()),
+            Ok(reply) => return from_reply(&reply),
+            Err(error) => failures.push(error.to_string()),
         }
     }
-    let text = format!("not checked: {}", tried.join("; "));
+    let text = format!("not checked: {}", failures.join("; "));
     Findings {
         rows: vec![finding(None, "warning", &text)],
         errors: 0,
     }
 }
 
-fn findings_of(reply: &CheckGroupsReply) -> Findings {
+fn from_reply(reply: &CheckGroupsReply) -> Findings {
     let groups = reply.groups.iter();
-    let of_groups = groups.flat_map(|group| of_group(group, &reply.origin));
-    let of_all = reply.warnings.iter();
-    let of_all = of_all.map(|text| finding(None, "warning", text));
-    let rows: Vec<Value> = of_groups.chain(of_all).collect();
+    let per_group = groups.flat_map(|group| group_findings(group, &reply.origin));
+    let global = reply.warnings.iter();
+    let global = global.map(|text| finding(None, "warning", text));
+    let rows: Vec<Value> = per_group.chain(global).collect();
     let errors = rows.iter().filter(|row| row["severity"] == "error");
     Findings {
         errors: errors.count(),
@@ -105,7 +105,7 @@ fn findings_of(reply: &CheckGroupsReply) -> Findings {
     }
 }
 
-fn of_group(group: &CheckedGroup, origin: &str) -> Vec<Value> {
+fn group_findings(group: &CheckedGroup, origin: &str) -> Vec<Value> {
     let name = Some(group.group.as_str());
     if !group.unchecked.is_empty() {
         let text = format!("not checked: {origin}: {}", group.unchecked);
@@ -114,7 +114,7 @@ fn of_group(group: &CheckedGroup, origin: &str) -> Vec<Value> {
     let severity = |is_error| if is_error { "error" } else { "warning" };
     let findings = group.findings.iter();
     findings
-        .map(|found| finding(name, severity(found.is_error), &found.text))
+        .map(|entry| finding(name, severity(entry.is_error), &entry.text))
         .collect()
 }
 
@@ -129,16 +129,16 @@ mod tests {
 
     #[test]
     fn what_is_said_of_many_groups_is_one_line_behind_what_matters() {
-        let known = |group: &str| finding(Some(group), "warning", "a superuser");
+        let superuser = |group: &str| finding(Some(group), "warning", "a superuser");
         let findings = Findings {
             rows: vec![
-                known("a"),
-                known("b"),
+                superuser("a"),
+                superuser("b"),
                 finding(Some("b"), "warning", "no index"),
-                known("c"),
-                known("d"),
+                superuser("c"),
+                superuser("d"),
                 finding(Some("d"), "error", "no table"),
-                known("e"),
+                superuser("e"),
             ],
             errors: 1,
         };
@@ -158,7 +158,7 @@ mod tests {
 
     #[test]
     fn only_what_the_origin_refuses_is_an_error() {
-        let found = |is_error, text: &str| Finding {
+        let entry = |is_error, text: &str| Finding {
             is_error,
             text: text.into(),
         };
@@ -167,7 +167,7 @@ mod tests {
             unchecked: unchecked.into(),
             findings,
         };
-        let findings = findings_of(&CheckGroupsReply {
+        let findings = from_reply(&CheckGroupsReply {
             origin: "rows".into(),
             warnings: vec!["full".into()],
             groups: vec![
@@ -175,7 +175,7 @@ mod tests {
                 group(
                     "bad",
                     "",
-                    vec![found(true, "no table"), found(false, "slow")],
+                    vec![entry(true, "no table"), entry(false, "slow")],
                 ),
                 group("late", "no answer", vec![]),
             ],

@@ -9,7 +9,7 @@ use crate::cli::print::{format_timestamp, print_json, table, write};
 
 /// Prints the retained revisions, oldest first.
 pub(super) async fn history(operator: &OperatorArgs) -> Result<(), Failure> {
-    let state = Cluster::of(operator).await?.state().await?;
+    let state = Cluster::from_args(operator).await?.state().await?;
     let revisions = state.group_revisions().iter().map(|revision| {
         let names: Vec<_> = revision.groups.keys().map(ToString::to_string).collect();
         json!({

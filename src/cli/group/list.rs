@@ -9,7 +9,7 @@ use crate::cli::print::{print_json, table, write};
 use crate::topology::model::group::CacheGroup;
 
 pub(super) async fn list(operator: &OperatorArgs) -> Result<(), Failure> {
-    let observed = Cluster::of(operator).await?.observe().await?;
+    let observed = Cluster::from_args(operator).await?.observe().await?;
     let state = &observed.state;
     let group = |group: &CacheGroup| {
         json!({

@@ -10,7 +10,7 @@ use crate::ids::Epoch;
 use crate::topology::commands::{Command, GroupRef};
 
 pub(super) async fn reset(name: &str, operator: &OperatorArgs) -> Result<(), Failure> {
-    let cluster = Cluster::of(operator).await?;
+    let cluster = Cluster::from_args(operator).await?;
     // Locates the leader with a read, which is safe to retry.
     cluster.state().await?;
     let command = Command::ResetGroup(GroupRef::Name(name.into()));

@@ -18,7 +18,7 @@ use crate::topology::model::names::spelling;
 const NAME_WIDTH: usize = 16;
 
 pub(super) async fn show(name: &str, operator: &OperatorArgs) -> Result<(), Failure> {
-    let state = Cluster::of(operator).await?.state().await?;
+    let state = Cluster::from_args(operator).await?.state().await?;
     let group = state.cache_groups().find(|group| *group.name == *name);
     let group = group.ok_or_else(|| Failure::Failed(format!("group {name:?} does not exist")))?;
     let follow = group.definition.follow.as_ref();
@@ -45,10 +45,10 @@ pub(super) async fn show(name: &str, operator: &OperatorArgs) -> Result<(), Fail
         "admission": group.definition.admission.name(),
         "near_cache": group.definition.near_cache,
         "follow": follow.map_or(Value::Bool(false), followed_tables),
-        "max_staleness": follow.map(|it| show_duration(it.max_staleness)),
-        "on_behind": follow.map(|it| it.on_behind.name()),
-        "consistency": follow.map(|it| it.consistency.name()),
-        "on_change": follow.map(|it| it.on_change.name()),
+        "max_staleness": follow.map(|follow| show_duration(follow.max_staleness)),
+        "on_behind": follow.map(|follow| follow.on_behind.name()),
+        "consistency": follow.map(|follow| follow.consistency.name()),
+        "on_change": follow.map(|follow| follow.on_change.name()),
     });
     if operator.json {
         return print_json(&report);
@@ -58,7 +58,7 @@ pub(super) async fn show(name: &str, operator: &OperatorArgs) -> Result<(), Fail
         // Line breaks and tabs are kept, so that a query can be pasted into psql.
         let lines =
             |text: &str| escape::text(text).replace('\n', &format!("\n{:NAME_WIDTH$} ", ""));
-        let shown = match (&group.definition.source, follow) {
+        let formatted = match (&group.definition.source, follow) {
             (GroupSource::Query { statement, .. }, _) if field == "source" => {
                 lines(statement.trim())
             }
@@ -68,7 +68,7 @@ pub(super) async fn show(name: &str, operator: &OperatorArgs) -> Result<(), Fail
             }
             _ => plain(value),
         };
-        let _infallible = writeln!(text, "{field:<NAME_WIDTH$} {shown}");
+        let _infallible = writeln!(text, "{field:<NAME_WIDTH$} {formatted}");
     }
     write(text.as_bytes(), false)
 }
@@ -118,7 +118,7 @@ fn uuid_columns(definition: &GroupDefinition) -> Option<Vec<&String>> {
     };
     let bits = definition.uuid_columns;
     let listed = key_columns.iter().enumerate();
-    let listed = listed.filter(|(at, _)| bits & (1 << at) != 0);
+    let listed = listed.filter(|(index, _)| bits & (1 << index) != 0);
     (bits != 0).then(|| listed.map(|(_, name)| name).collect())
 }
 

@@ -82,7 +82,7 @@ pub(super) async fn verify(args: &Verify) -> Result<(), Failure> {
         limit,
         operator,
     } = args;
-    let cluster = Cluster::of(operator).await?;
+    let cluster = Cluster::from_args(operator).await?;
     let state = cluster.state().await?;
     let group = state.cache_groups().find(|group| *group.name == **name);
     let group = group.ok_or_else(|| Failure::Failed(format!("group {name:?} does not exist")))?;
@@ -90,7 +90,7 @@ pub(super) async fn verify(args: &Verify) -> Result<(), Failure> {
         group: group.id.0,
         limit: *limit,
     };
-    let on_node = async |member: &MemberRecord| {
+    let verify_node = async |member: &MemberRecord| {
         let mut tally = Tally {
             node: member.name.to_string(),
             ..Tally::default()
@@ -102,8 +102,8 @@ pub(super) async fn verify(args: &Verify) -> Result<(), Failure> {
     };
     let owners = state
         .members()
-        .filter(|it| state.table().owned_by(it.id) > 0);
-    let tallies = join_all(owners.map(on_node)).await;
+        .filter(|member| state.table().owned_by(member.id) > 0);
+    let tallies = join_all(owners.map(verify_node)).await;
 
     let sum = |count: fn(&Tally) -> u64| tallies.iter().map(count).sum::<u64>();
     let (checked, mismatched) = (sum(Tally::checked), sum(|tally| tally.mismatched));
@@ -131,7 +131,7 @@ pub(super) async fn verify(args: &Verify) -> Result<(), Failure> {
     }
     match tallies
         .iter()
-        .find_map(|it| Some((&it.node, it.problem.as_ref()?)))
+        .find_map(|tally| Some((&tally.node, tally.problem.as_ref()?)))
     {
         Some((node, problem)) => Err(Failure::Failed(format!(
             "the verification is incomplete on {node}: {}",
@@ -150,7 +150,12 @@ fn details(tallies: &[Tally]) -> String {
         lines.extend(keys.map(|key| format!("{node}: wrong entry for key {key}")));
         let unlisted = tally.mismatched - tally.keys.len() as u64;
         lines.extend((unlisted > 0).then(|| format!("{node}: and {unlisted} more")));
-        lines.extend(tally.problem.iter().map(|it| format!("{node}: {it}")));
+        lines.extend(
+            tally
+                .problem
+                .iter()
+                .map(|problem| format!("{node}: {problem}")),
+        );
         if tally.is_truncated {
             lines.push(format!("{node}: has more entries than --limit"));
         }
@@ -169,7 +174,7 @@ fn likely_cause(definition: &GroupDefinition) -> &'static str {
             if follow
                 .tables
                 .iter()
-                .any(|it| it.action == FollowAction::Ignore) =>
+                .any(|table| table.action == FollowAction::Ignore) =>
         {
             "that is expected after a change to a table with ignore = true"
         }

@@ -22,21 +22,21 @@ use crate::topology::model::group::CacheGroup;
 use crate::topology::model::rules::MAX_VALUE_BYTES;
 
 pub(super) async fn loadgen(mut args: Loadgen) -> Result<(), Failure> {
-    if args.experiment.is_wanted() {
+    if args.experiment.is_requested() {
         return Box::pin(experiment(args)).await;
     }
     if args.urls.is_empty() {
         args.urls.push(DEFAULT_URL.into());
     }
-    let truth = truth(&args)?;
+    let truth = ground_truth(&args)?;
     if let Some(path) = &args.json {
-        check_folder("--json", path)?;
+        check_output_path("--json", path)?;
     }
     if let Some(path) = &args.timeline {
-        check_folder("--timeline", path)?;
+        check_output_path("--timeline", path)?;
     }
     let (json, timeline) = (args.json.clone(), args.timeline.clone());
-    let visitor = security::for_client(&args.client)?;
+    let credentials = security::for_client(&args.client)?;
     let client = if args.failover {
         Client::Failover
     } else {
@@ -57,7 +57,7 @@ pub(super) async fn loadgen(mut args: Loadgen) -> Result<(), Failure> {
     raise_open_files();
     let run = Run {
         plan,
-        visitor,
+        visitor: credentials,
         client,
         workload,
         truth,
@@ -86,8 +86,8 @@ async fn until_signal(run: Run) -> Result<Outcome, Failure> {
     }
     tokio::select! {
         report = running => Ok(report?),
-        again = signals.next() => {
-            Err(Failure::Failed(format!("aborted by a second {again}")))
+        signal = signals.next() => {
+            Err(Failure::Failed(format!("aborted by a second {signal}")))
         }
     }
 }
@@ -113,7 +113,7 @@ fn plan(args: Loadgen, verifies: bool) -> Result<Plan, Failure> {
 }
 
 /// Opens the origin that responses are verified against. Returns `None` without `--verify-with`.
-fn truth(args: &Loadgen) -> Result<Option<GroundTruth>, Failure> {
+fn ground_truth(args: &Loadgen) -> Result<Option<GroundTruth>, Failure> {
     let (Some(url), Some(path)) = (&args.verify_with, &args.groups) else {
         return Ok(None);
     };
@@ -125,8 +125,8 @@ fn truth(args: &Loadgen) -> Result<Option<GroundTruth>, Failure> {
         path.display(),
         names.join(", ")
     );
-    let found = groups.into_iter().find(|(name, _)| name == group);
-    let (name, definition) = found.ok_or(Failure::Usage(message))?;
+    let matching = groups.into_iter().find(|(name, _)| name == group);
+    let (name, definition) = matching.ok_or(Failure::Usage(message))?;
     let origin = open_origin("--verify-with", url, &origin_config()?, "gcache/loadgen")?;
     Ok(Some(GroundTruth {
         origin,
@@ -160,10 +160,12 @@ fn open_timeline(path: &Path) -> Result<Timeline, Failure> {
 }
 
 /// Fails unless `path` can be a file in an existing directory, so that a typo is reported before a long run.
-fn check_folder(flag: &str, path: &Path) -> Result<(), Failure> {
-    let folder = path.parent().filter(|folder| *folder != Path::new(""));
-    let folder = folder.unwrap_or(Path::new("."));
-    if folder.is_dir() && path.file_name().is_some() && !path.is_dir() {
+fn check_output_path(flag: &str, path: &Path) -> Result<(), Failure> {
+    let directory = path
+        .parent()
+        .filter(|directory| *directory != Path::new(""));
+    let directory = directory.unwrap_or(Path::new("."));
+    if directory.is_dir() && path.file_name().is_some() && !path.is_dir() {
         return Ok(());
     }
     Err(Failure::Usage(format!(

@@ -47,26 +47,29 @@ type Substitution = (&'static str, String);
 
 /// Writes the files into the output directory.
 pub(super) fn unpack(args: &Monitoring) -> Result<(), Failure> {
-    let folder = std::path::absolute(&args.folder);
-    let folder = folder.map_err(|error| failed(&args.folder, &error))?;
+    let directory = std::path::absolute(&args.folder);
+    let directory = directory.map_err(|error| failed(&args.folder, &error))?;
     // An invalid variable must fail the command before it overwrites anything.
     let mut files = Vec::new();
     for (path, text) in FILES {
-        files.push((path, substitute(text, &substitutions(path, args, &folder)?)));
+        files.push((
+            path,
+            substitute(text, &substitutions(path, args, &directory)?),
+        ));
     }
     for (path, text) in files {
-        let path = folder.join(path);
-        let parent = path.parent().unwrap_or(&folder);
+        let path = directory.join(path);
+        let parent = path.parent().unwrap_or(&directory);
         std::fs::create_dir_all(parent).map_err(|error| failed(parent, &error))?;
         std::fs::write(&path, text).map_err(|error| failed(&path, &error))?;
     }
-    for path in EMPTY_DIRECTORIES.map(|path| folder.join(path)) {
+    for path in EMPTY_DIRECTORIES.map(|path| directory.join(path)) {
         std::fs::create_dir_all(&path).map_err(|error| failed(&path, &error))?;
     }
-    let folder = folder.display();
+    let directory = directory.display();
     let usage = format!(
-        "Prometheus: --config.file={folder}/prometheus/prometheus.yml\n\
-         Grafana: GF_PATHS_PROVISIONING={folder}/provisioning\n"
+        "Prometheus: --config.file={directory}/prometheus/prometheus.yml\n\
+         Grafana: GF_PATHS_PROVISIONING={directory}/provisioning\n"
     );
     write(usage.as_bytes(), false)
 }
@@ -75,10 +78,10 @@ pub(super) fn unpack(args: &Monitoring) -> Result<(), Failure> {
 fn substitutions(
     path: &str,
     args: &Monitoring,
-    folder: &Path,
+    directory: &Path,
 ) -> Result<Vec<Substitution>, Failure> {
-    let optional = |default: &'static str, given: Option<String>| -> Substitution {
-        (default, given.unwrap_or_else(|| default.to_owned()))
+    let optional = |default: &'static str, value: Option<String>| -> Substitution {
+        (default, value.unwrap_or_else(|| default.to_owned()))
     };
     let targets = |address: &str| {
         if address == Monitoring::NONE {
@@ -117,7 +120,8 @@ fn substitutions(
         }
         "provisioning/dashboards/gcache.yml" => {
             // A JSON string is a valid YAML string, whatever the path contains.
-            let dashboards = serde_json::Value::from(folder.join("dashboards").to_string_lossy());
+            let dashboards =
+                serde_json::Value::from(directory.join("dashboards").to_string_lossy());
             vec![("/var/lib/grafana/dashboards/gcache", dashboards.to_string())]
         }
         _ => Vec::new(),
@@ -149,33 +153,33 @@ mod tests {
     use super::*;
     use crate::cli::command::{Args, Command};
 
-    fn below(folder: &Path, found: &mut BTreeSet<String>) {
-        for entry in std::fs::read_dir(folder).unwrap() {
+    fn collect_files(directory: &Path, paths: &mut BTreeSet<String>) {
+        for entry in std::fs::read_dir(directory).unwrap() {
             let path = entry.unwrap().path();
             if path.is_dir() {
-                below(&path, found)
+                collect_files(&path, paths)
             } else {
                 let root = concat!(env!("CARGO_MANIFEST_DIR"), "/grafana/");
-                found.insert(path.to_str().unwrap().replace(root, ""));
+                paths.insert(path.to_str().unwrap().replace(root, ""));
             }
         }
     }
 
     #[test]
     fn every_file_is_embedded() {
-        let mut found = BTreeSet::new();
-        for folder in ["dashboards", "exporter", "provisioning", "prometheus"] {
-            let folder = Path::new(env!("CARGO_MANIFEST_DIR"))
+        let mut paths = BTreeSet::new();
+        for directory in ["dashboards", "exporter", "provisioning", "prometheus"] {
+            let directory = Path::new(env!("CARGO_MANIFEST_DIR"))
                 .join("grafana")
-                .join(folder);
-            below(&folder, &mut found);
+                .join(directory);
+            collect_files(&directory, &mut paths);
         }
-        found.retain(|path| !path.contains("/tests/") && !path.contains("example"));
-        assert_eq!(found, FILES.map(|(path, _)| path.to_owned()).into());
+        paths.retain(|path| !path.contains("/tests/") && !path.contains("example"));
+        assert_eq!(paths, FILES.map(|(path, _)| path.to_owned()).into());
     }
 
-    fn parse(folder: &Path, flags: &[&str]) -> Result<Monitoring, clap::Error> {
-        let command = ["gcache", "monitoring", folder.to_str().unwrap()];
+    fn parse(directory: &Path, flags: &[&str]) -> Result<Monitoring, clap::Error> {
+        let command = ["gcache", "monitoring", directory.to_str().unwrap()];
         match Args::try_parse_from(command.iter().chain(flags))?.command {
             Command::Monitoring(args) => Ok(args),
             other => panic!("{other:?}"),
@@ -195,7 +199,7 @@ mod tests {
     #[test]
     fn the_written_files_use_the_given_addresses() {
         let temporary = tempfile::tempdir().unwrap();
-        let folder = temporary.path().join("new #1: x");
+        let directory = temporary.path().join("new #1: x");
         let flags = [
             "--targets=http://node-1:2112/targets",
             "--prometheus=http://prometheus:9090",
@@ -206,9 +210,9 @@ mod tests {
             "--region=eu-west-1",
             "--environment=prod",
         ];
-        unpack(&parse(&folder, &flags).unwrap()).unwrap();
-        let read = |path: &str| std::fs::read_to_string(folder.join(path)).unwrap();
-        let dashboards = format!("path: \"{}/dashboards\"\n", folder.display());
+        unpack(&parse(&directory, &flags).unwrap()).unwrap();
+        let read = |path: &str| std::fs::read_to_string(directory.join(path)).unwrap();
+        let dashboards = format!("path: \"{}/dashboards\"\n", directory.display());
         for (path, expected) in [
             (
                 "prometheus/prometheus.yml",
@@ -238,7 +242,7 @@ mod tests {
         assert!(
             EMPTY_DIRECTORIES
                 .iter()
-                .all(|path| folder.join(path).is_dir())
+                .all(|path| directory.join(path).is_dir())
         );
     }
 

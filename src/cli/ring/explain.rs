@@ -83,7 +83,7 @@ pub(in crate::cli) async fn explain(
             key.len()
         )));
     }
-    let cluster = Cluster::of(operator).await?;
+    let cluster = Cluster::from_args(operator).await?;
     let (state, is_confirmed) = state(&cluster).await?;
     let group = find_group(&state, group)?;
     // Frontends route by the normalized key.
@@ -120,15 +120,15 @@ pub(in crate::cli) fn find_group<'a>(
 ) -> Result<&'a CacheGroup, Failure> {
     let group = state.cache_groups().find(|group| *group.name == *name);
     group.ok_or_else(|| {
-        let known: Vec<_> = state.cache_groups().map(|group| &*group.name).collect();
-        Failure::Failed(if known.is_empty() {
+        let names: Vec<_> = state.cache_groups().map(|group| &*group.name).collect();
+        Failure::Failed(if names.is_empty() {
             format!(
                 "group {name:?} does not exist; the cluster has no groups: see gcache group apply"
             )
         } else {
             format!(
                 "group {name:?} does not exist; groups: {}",
-                known.join(", ")
+                names.join(", ")
             )
         })
     })
@@ -216,20 +216,20 @@ async fn query_member(
 /// Returns the fields of a member's cache entry. All are null if there is no entry.
 fn entry(response: Option<&ExplainReply>) -> [(&'static str, Value); 10] {
     let cached = response.and_then(|response| response.entry.as_ref());
-    let of = |show: fn(&CachedEntry) -> Value| cached.map_or(Value::Null, show);
+    let field = |show: fn(&CachedEntry) -> Value| cached.map_or(Value::Null, show);
     [
-        ("kind", of(|cached| kind(cached.kind()).into())),
-        ("phase", of(|cached| phase(cached.phase()).into())),
-        ("age_ms", of(|cached| cached.age_ms.into())),
-        ("ttl_left_ms", of(|cached| cached.ttl_ms.into())),
-        ("bytes", of(|cached| cached.value_bytes.into())),
-        ("tenure", of(|cached| cached.tenure.into())),
-        ("generation", of(|cached| cached.generation.into())),
-        ("stamps", of(|cached| validity(cached).into())),
-        ("how", of(|cached| source(cached).into())),
+        ("kind", field(|cached| kind(cached.kind()).into())),
+        ("phase", field(|cached| phase(cached.phase()).into())),
+        ("age_ms", field(|cached| cached.age_ms.into())),
+        ("ttl_left_ms", field(|cached| cached.ttl_ms.into())),
+        ("bytes", field(|cached| cached.value_bytes.into())),
+        ("tenure", field(|cached| cached.tenure.into())),
+        ("generation", field(|cached| cached.generation.into())),
+        ("stamps", field(|cached| validity(cached).into())),
+        ("how", field(|cached| source(cached).into())),
         (
             "error",
-            of(|cached| match cached.kind() {
+            field(|cached| match cached.kind() {
                 EntryKind::Error => cached.error.clone().into(),
                 EntryKind::Value | EntryKind::Absent => Value::Null,
             }),
@@ -336,7 +336,7 @@ mod tests {
             entry: Some(cached),
             ..ExplainReply::default()
         };
-        let shown: Value = entry(Some(&response))
+        let actual: Value = entry(Some(&response))
             .into_iter()
             .map(|(f, v)| (f.to_owned(), v))
             .collect();
@@ -344,6 +344,6 @@ mod tests {
             "kind": "absent", "phase": "stale-on-error", "age_ms": 0, "ttl_left_ms": -5, "bytes": 0,
             "tenure": 0, "generation": 0, "stamps": "void", "how": "kept as standby", "error": null,
         });
-        assert_eq!(shown, expected);
+        assert_eq!(actual, expected);
     }
 }

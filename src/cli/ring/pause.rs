@@ -16,7 +16,7 @@ pub(super) const PAUSED: &str = "paused: no rebalancing until gcache ring resume
 ///
 /// No move starts after a pause has returned: a plan that the leader computed earlier is rejected.
 pub(super) async fn set_paused(is_paused: bool, operator: &OperatorArgs) -> Result<(), Failure> {
-    let cluster = Cluster::of(operator).await?;
+    let cluster = Cluster::from_args(operator).await?;
     let before = cluster.state().await?;
     let is_unchanged = before.is_paused() == is_paused;
     let state = if is_unchanged {
@@ -43,7 +43,9 @@ pub(super) async fn set_paused(is_paused: bool, operator: &OperatorArgs) -> Resu
 /// Returns the number of partition moves in progress.
 fn moving(state: &State) -> usize {
     let moves = state.table().iter();
-    moves.filter(|(_, at)| at.move_to.is_some()).count()
+    moves
+        .filter(|(_, assignment)| assignment.move_to.is_some())
+        .count()
 }
 
 fn describe(is_paused: bool, is_unchanged: bool, moving: usize) -> String {

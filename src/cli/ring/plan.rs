@@ -82,14 +82,14 @@ fn number(text: &str) -> Result<u32, String> {
 
 /// Prints the partition moves that the changes would cause.
 pub(super) async fn plan(args: &Plan) -> Result<(), Failure> {
-    let state = Cluster::of(&args.operator).await?.state().await?;
+    let state = Cluster::from_args(&args.operator).await?.state().await?;
     let changes = [&args.weight[..], &args.join, &args.leave].concat();
     let forecast = Forecast::of(&state, &changes).map_err(|impossible| match impossible {
         Impossible::Weight(_) => Failure::Usage(impossible.to_string()),
         other => Failure::Failed(other.to_string()),
     })?;
     let records: Vec<&MemberRecord> = state.members().collect();
-    let sampled = samples::of(&records).await;
+    let sampled = samples::collect(&records).await;
     let sampled: Sampled = records
         .iter()
         .zip(sampled)
@@ -108,14 +108,14 @@ type Sampled = BTreeMap<NodeId, Sample>;
 /// Estimates one partition's size and traffic as an equal share of its owner's totals. Keys are spread evenly over many
 /// partitions, so this is accurate unless single keys are very hot or very large.
 fn per_partition(share: &Share, sampled: &Sampled) -> Option<Sample> {
-    let all = sampled.get(&share.member.id)?;
-    let part = |of: f64| of / share.before.max(1) as f64;
+    let totals = sampled.get(&share.member.id)?;
+    let part = |total: f64| total / share.before.max(1) as f64;
     Some(Sample {
-        bytes: part(all.bytes),
-        entries: part(all.entries),
-        requests: part(all.requests),
-        hits: part(all.hits),
-        loads: part(all.loads),
+        bytes: part(totals.bytes),
+        entries: part(totals.entries),
+        requests: part(totals.requests),
+        hits: part(totals.hits),
+        loads: part(totals.loads),
     })
 }
 
@@ -144,8 +144,8 @@ fn as_json(state: &State, forecast: &Forecast, sampled: &Sampled) -> Value {
             "after": share.after,
             "gained": share.gained,
             "lost": share.lost,
-            "bytes_out": sample.map(|_| round_to_integer(transferred(&|from, _| from == id, |one| one.bytes))),
-            "bytes_in": round_to_integer(transferred(&|_, to| to == id, |one| one.bytes)),
+            "bytes_out": sample.map(|_| round_to_integer(transferred(&|from, _| from == id, |sample| sample.bytes))),
+            "bytes_in": round_to_integer(transferred(&|_, to| to == id, |sample| sample.bytes)),
             "requests_per_s": sample.map(|sample| round_to_tenth(sample.requests)),
             "hits_per_s": sample.map(|sample| round_to_tenth(sample.hits)),
             "loads_per_s": sample.map(|sample| round_to_tenth(sample.loads)),
@@ -156,9 +156,9 @@ fn as_json(state: &State, forecast: &Forecast, sampled: &Sampled) -> Value {
         .filter(|member| !sampled.contains_key(&member.id));
     let unreachable: Vec<&str> = unreachable.map(|member| &*member.name).collect();
     let moved: usize = forecast.moved.values().sum();
-    let now: f64 = sampled.values().map(|sample| sample.loads).sum();
-    let every = |_, _| true;
-    let cold = now + transferred(&every, |one| one.hits);
+    let current_loads: f64 = sampled.values().map(|sample| sample.loads).sum();
+    let all_moves = |_, _| true;
+    let cold = current_loads + transferred(&all_moves, |sample| sample.hits);
     json!({
         "epoch": state.epoch().0,
         "paused": state.is_paused(),
@@ -167,12 +167,12 @@ fn as_json(state: &State, forecast: &Forecast, sampled: &Sampled) -> Value {
         "moved": {
             "partitions": moved,
             "percent": round_to_tenth(100.0 * moved as f64 / PARTITIONS as f64),
-            "entries": round_to_integer(transferred(&every, |one| one.entries)),
-            "bytes": round_to_integer(transferred(&every, |one| one.bytes)),
+            "entries": round_to_integer(transferred(&all_moves, |sample| sample.entries)),
+            "bytes": round_to_integer(transferred(&all_moves, |sample| sample.bytes)),
         },
         "origin_loads_per_s": {
-            "now": round_to_tenth(now),
-            "warmed": round_to_tenth(now),
+            "now": round_to_tenth(current_loads),
+            "warmed": round_to_tenth(current_loads),
             "cold": round_to_tenth(cold),
         },
     })
@@ -181,14 +181,14 @@ fn as_json(state: &State, forecast: &Forecast, sampled: &Sampled) -> Value {
 /// Describes the planned change to a member, if any.
 fn change(state: &State, share: &Share) -> Option<String> {
     let member = &share.member;
-    let Some(was) = state.member(member.id) else {
+    let Some(current) = state.member(member.id) else {
         return Some("joins".to_owned());
     };
-    if was.status != member.status {
+    if current.status != member.status {
         return Some("leaves".to_owned());
     }
-    let is_other = was.weight != member.weight;
-    is_other.then(|| format!("weighed {}", was.weight))
+    let is_changed = current.weight != member.weight;
+    is_changed.then(|| format!("weighed {}", current.weight))
 }
 
 fn round_to_integer(number: f64) -> u64 {
@@ -311,21 +311,21 @@ mod tests {
         assert_eq!(join("n4:a"), Ok(joined("n4", Some("a"), None)));
         assert_eq!(join("n4::512"), Ok(joined("n4", None, Some(512))));
         assert_eq!(weight("n1=2"), Ok(Change::Weight("n1".into(), 2)));
-        for wrong in ["", ":a", "n4:a:b", "n4:a:1:2", "N4", "n 4", "n4:a_b"] {
-            assert!(join(wrong).is_err(), "{wrong}");
+        for invalid in ["", ":a", "n4:a:b", "n4:a:1:2", "N4", "n 4", "n4:a_b"] {
+            assert!(join(invalid).is_err(), "{invalid}");
         }
         assert!(weight("n1").is_err() && weight("n1=-1").is_err());
     }
 
     #[test]
     fn sizes_are_read_by_people() {
-        for (bytes, shown) in [
+        for (bytes, expected) in [
             (0, "0 B"),
             (1023, "1023 B"),
             (1536, "1.5 KiB"),
             (300 << 20, "300.0 MiB"),
         ] {
-            assert_eq!(size(&json!(bytes)), shown);
+            assert_eq!(size(&json!(bytes)), expected);
         }
         assert_eq!(size(&Value::Null), "-");
     }
@@ -353,8 +353,8 @@ mod tests {
             hits: 50.0,
             ..Sample::default()
         };
-        let one = per_partition(&share, &BTreeMap::from([(NodeId(1), sample)])).unwrap();
-        assert_eq!((one.bytes, one.hits), (10.0, 0.5));
+        let partition = per_partition(&share, &BTreeMap::from([(NodeId(1), sample)])).unwrap();
+        assert_eq!((partition.bytes, partition.hits), (10.0, 0.5));
         assert_eq!(per_partition(&share, &BTreeMap::new()), None);
     }
 }

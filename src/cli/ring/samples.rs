@@ -47,14 +47,15 @@ pub(super) struct Sample {
 }
 
 /// Samples each member. A member's sample is `None` unless both scrapes succeed.
-pub(super) async fn of(members: &[&MemberRecord]) -> Vec<Option<Sample>> {
-    let began = Instant::now();
+pub(super) async fn collect(members: &[&MemberRecord]) -> Vec<Option<Sample>> {
+    let started_at = Instant::now();
     let first = scrape_all(members).await;
     sleep(SAMPLE_INTERVAL).await;
-    let passed = began.elapsed().as_secs_f64();
+    let elapsed = started_at.elapsed().as_secs_f64();
     let second = scrape_all(members).await;
-    let both = first.into_iter().zip(second);
-    both.map(|(first, second)| Some(rate(first?, second?, passed)))
+    let pairs = first.into_iter().zip(second);
+    pairs
+        .map(|(first, second)| Some(rate(first?, second?, elapsed)))
         .collect()
 }
 
@@ -90,13 +91,15 @@ async fn scrape_all(members: &[&MemberRecord]) -> Vec<Option<Sample>> {
 
 /// Extracts one member's values from a scrape, which in `gcache dev` covers all members.
 fn read(text: &str, member: &str) -> Sample {
-    let is_own = |node: &str| node.is_empty() || node == member;
-    let own: Vec<_> = parse(text).filter(|it| is_own(it.label("node"))).collect();
+    let is_for_member = |node: &str| node.is_empty() || node == member;
+    let samples: Vec<_> = parse(text)
+        .filter(|sample| is_for_member(sample.label("node")))
+        .collect();
     let sum = |name: &str, outcome: Option<&str>| -> f64 {
-        let series = own.iter().filter(|it| {
-            it.name == name && outcome.is_none_or(|outcome| it.label("outcome") == outcome)
+        let series = samples.iter().filter(|sample| {
+            sample.name == name && outcome.is_none_or(|outcome| sample.label("outcome") == outcome)
         });
-        series.map(|it| it.value).sum()
+        series.map(|sample| sample.value).sum()
     };
     let calls = |outcome: &&str| sum(NODE_CALLS, Some(*outcome));
     let hits: f64 = HITS.iter().map(calls).sum();
@@ -129,20 +132,20 @@ mod tests {
             (sample.entries, sample.hits, sample.requests),
             (5.0, 4.0, 6.0)
         );
-        let alone = read("gcache_cache_memory_bytes 77\n", "n1");
-        assert_eq!(alone.bytes, 77.0);
+        let unlabeled = read("gcache_cache_memory_bytes 77\n", "n1");
+        assert_eq!(unlabeled.bytes, 77.0);
     }
 
     #[test]
     fn rates_are_of_what_was_counted_between_the_two_looks() {
-        let at = |hits, bytes| Sample {
+        let reading = |hits, bytes| Sample {
             hits,
             bytes,
             ..Sample::default()
         };
-        let sample = rate(at(100.0, 1.0), at(300.0, 9.0), 2.0);
+        let sample = rate(reading(100.0, 1.0), reading(300.0, 9.0), 2.0);
         assert_eq!((sample.hits, sample.bytes), (100.0, 9.0));
-        assert_eq!(rate(at(100.0, 1.0), at(5.0, 9.0), 2.0).hits, 0.0);
+        assert_eq!(rate(reading(100.0, 1.0), reading(5.0, 9.0), 2.0).hits, 0.0);
     }
 
     #[test]

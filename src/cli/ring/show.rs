@@ -19,7 +19,7 @@ const STANDBY: &str = "░";
 
 /// Prints the distribution from the leader's state. Without a leader, uses the newest state on any node and warns.
 pub(super) async fn show(operator: &OperatorArgs) -> Result<(), Failure> {
-    let observed = Cluster::of(operator).await?.observe().await?;
+    let observed = Cluster::from_args(operator).await?.observe().await?;
     let state = &observed.state;
     let members = members(state);
     if operator.json {
@@ -48,7 +48,7 @@ fn members(state: &State) -> Vec<Value> {
     let member = |member: &MemberRecord| {
         let owned = state.table().owned_by(member.id);
         let fair = PARTITIONS as f64 * weight(member) as f64 / weights.max(1) as f64;
-        let off = 100.0 * (owned as f64 - fair) / fair;
+        let deviation = 100.0 * (owned as f64 - fair) / fair;
         json!({
             "name": &*member.name,
             "status": member.status.to_string(),
@@ -56,7 +56,7 @@ fn members(state: &State) -> Vec<Value> {
             "weight": member.weight,
             "partitions": owned,
             "fair": (fair * 10.0).round() / 10.0,
-            "off_percent": (fair > 0.0).then(|| (off * 100.0).round() / 100.0),
+            "off_percent": (fair > 0.0).then(|| (deviation * 100.0).round() / 100.0),
             "standby": standby_count(member.id),
         })
     };
@@ -74,8 +74,8 @@ fn weight(member: &MemberRecord) -> u64 {
 /// Renders the table, with one bar per member on a common scale.
 fn render(members: &[Value]) -> String {
     let count = |member: &Value, field: &str| member[field].as_u64().unwrap_or_default() as usize;
-    let both = |member: &Value| count(member, "partitions") + count(member, "standby");
-    let largest = members.iter().map(both).max().unwrap_or_default().max(1);
+    let total = |member: &Value| count(member, "partitions") + count(member, "standby");
+    let largest = members.iter().map(total).max().unwrap_or_default().max(1);
     // Cumulative widths are rounded, so that equal totals give bars of equal length.
     let width = |partitions: usize| (partitions * BAR_WIDTH + largest / 2) / largest;
     let bar = format!("{OWNED} owned {STANDBY} standby");
@@ -83,10 +83,12 @@ fn render(members: &[Value]) -> String {
         .iter()
         .map(|member| {
             let owned = width(count(member, "partitions"));
-            let standby = width(both(member)) - owned;
+            let standby = width(total(member)) - owned;
             let mut row = member.clone();
-            let off = member["off_percent"].as_f64();
-            row["off"] = off.map(|off| format!("{off:+.2} %")).into();
+            let deviation = member["off_percent"].as_f64();
+            row["off"] = deviation
+                .map(|deviation| format!("{deviation:+.2} %"))
+                .into();
             row[bar.as_str()] = (OWNED.repeat(owned) + &STANDBY.repeat(standby)).into();
             row
         })
@@ -111,10 +113,10 @@ mod tests {
 
     #[test]
     fn bars_are_as_long_as_what_they_stand_for() {
-        let member = |name, partitions, standby, off: Option<f64>| {
+        let member = |name, partitions, standby, deviation: Option<f64>| {
             json!({
                 "name": name, "status": "up", "zone": "a", "weight": 1, "partitions": partitions,
-                "fair": 1024.0, "off_percent": off, "standby": standby,
+                "fair": 1024.0, "off_percent": deviation, "standby": standby,
             })
         };
         let text = render(&[

@@ -49,7 +49,7 @@ fn node_host(config: &RuntimeConfig) -> Result<String, Failure> {
 pub(super) fn parts(
     config: &RuntimeConfig,
     grpc_port: u16,
-    is_founder: bool,
+    should_bootstrap: bool,
     security: Security,
 ) -> Result<Parts, Failure> {
     let address = config.process.address();
@@ -82,9 +82,9 @@ pub(super) fn parts(
             cluster_name: Some(config.cluster.name.as_str().into()),
             votes_last: config.raft.votes_last(),
         },
-        root: root.expect("required before"),
+        root: root.expect("`require` checked cluster.data_dir"),
         seeds: config.cluster.seeds.clone(),
-        is_founder,
+        is_founder: should_bootstrap,
         from: Caller {
             address,
             cluster: config.cluster.name.as_str().into(),

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args as ClapArgs;
 
-use super::process::end;
+use super::process::wait_for_shutdown;
 use crate::cli::args::common::{Common, flag};
 use crate::cli::args::help::NETWORK;
 use crate::cli::failure::Failure;
@@ -81,7 +81,7 @@ pub(in crate::cli) struct GroupArgs {
 
 /// The groups that the flags specify.
 #[derive(Default)]
-struct OwnGroups {
+struct CustomGroups {
     specs: Option<Vec<(String, GroupDefinition)>>,
     /// Existing keys, as `GROUP/KEY`.
     examples: Vec<String>,
@@ -91,7 +91,7 @@ struct OwnGroups {
 
 impl GroupArgs {
     /// Reads the groups file, or generates groups from the catalog.
-    async fn load(&self, config: &RuntimeConfig) -> Result<OwnGroups, Failure> {
+    async fn load(&self, config: &RuntimeConfig) -> Result<CustomGroups, Failure> {
         if self.tables.is_empty() && !self.all_tables {
             if self.options != init::Options::default() {
                 let reason = "the flags for generated groups need --tables or --all-tables";
@@ -101,9 +101,9 @@ impl GroupArgs {
                 .groups
                 .as_deref()
                 .map(|path| checked_groups(config, path));
-            return Ok(OwnGroups {
+            return Ok(CustomGroups {
                 specs: specs.transpose()?,
-                ..OwnGroups::default()
+                ..CustomGroups::default()
             });
         }
         let names = init::table_names(&self.tables);
@@ -121,23 +121,23 @@ impl GroupArgs {
         let draft = init::generate(&catalog, &request).await?;
         let groups = draft.groups().iter();
         let specs = groups
-            .map(|it| (it.name.clone(), it.definition.clone()))
+            .map(|group| (group.name.clone(), group.definition.clone()))
             .collect();
-        Ok(OwnGroups {
+        Ok(CustomGroups {
             specs: Some(specs),
             examples: init::examples::paths(&catalog, &draft).await,
             draft: Some(draft),
         })
     }
 
-    /// Returns the groups to apply: `own` if present, or else the sample group. With a PostgreSQL origin and no `own`,
-    /// the list is empty and the groups stored in the data directory remain.
+    /// Returns the groups to apply: `custom` if present, or else the sample group. With a PostgreSQL origin and no
+    /// `custom`, the list is empty and the groups stored in the data directory remain.
     fn resolve(
         &self,
-        own: Option<Vec<(String, GroupDefinition)>>,
+        custom: Option<Vec<(String, GroupDefinition)>>,
         config: &RuntimeConfig,
     ) -> Result<Vec<(String, GroupDefinition)>, Failure> {
-        let mut groups = match own {
+        let mut groups = match custom {
             Some(groups) => groups,
             // The sample group cannot be used, because its table does not exist in a real database.
             None if matches!(config.origin.url, Some(OriginUrl::Postgres(_))) => {
@@ -165,7 +165,7 @@ impl GroupArgs {
 impl Dev {
     /// Returns the setting overrides from the flags.
     pub(in crate::cli) fn flags(&self) -> Vec<Flag> {
-        let own = [
+        let overrides = [
             flag("--data-dir", "cluster.data_dir", &self.data_dir),
             flag("--origin", "origin.url", &self.origin),
             flag("--port", "frontend.port", &self.port),
@@ -173,7 +173,7 @@ impl Dev {
         ];
         self.common
             .flags()
-            .chain(own.into_iter().flatten())
+            .chain(overrides.into_iter().flatten())
             .collect()
     }
 }
@@ -184,14 +184,17 @@ pub(in crate::cli) async fn dev(
     configured: Configured,
     cores: Cores,
 ) -> Result<(), Failure> {
-    let Configured { config, lost } = configured;
+    let Configured {
+        config,
+        dropped_logs,
+    } = configured;
     security::check_dev(&config)?;
-    let mut own = Box::pin(source.load(&config)).await?;
-    let own_origin = origin(&config)?;
+    let mut custom = Box::pin(source.load(&config)).await?;
+    let custom_origin = origin(&config)?;
     let persistent = config.cluster.data_dir.clone();
-    let is_sample = own.specs.is_none() && own_origin.is_none();
-    let groups = source.resolve(own.specs.take(), &config)?;
-    let origin = match own_origin {
+    let is_sample = custom.specs.is_none() && custom_origin.is_none();
+    let groups = source.resolve(custom.specs.take(), &config)?;
+    let origin = match custom_origin {
         Some(origin) => origin,
         None => crate::origin::from_csv(DEV_TABLE, DEV_ROWS, faults(&config.origin))
             .map_err(|error| Failure::Failed(error.to_string()))?,
@@ -200,15 +203,15 @@ pub(in crate::cli) async fn dev(
     let mut signals = Signals::catch().map_err(anyhow::Error::from)?;
     let shutdown = Shutdown::new();
     let origin_name = origin.describe();
-    let folder = DataDir::of(persistent)?;
+    let directory = DataDir::new(persistent)?;
     let parts = dev::DevContext {
         cores,
         nodes,
         origin,
         groups,
-        data_dir: folder.path().to_owned(),
+        data_dir: directory.path().to_owned(),
         at_unix_ms: unix_ms(),
-        lost,
+        lost: dropped_logs,
         shutdown: shutdown.clone(),
     };
     let started = tokio::select! {
@@ -230,15 +233,16 @@ pub(in crate::cli) async fn dev(
             }),
         };
     };
-    let paths = own.examples.iter().map(String::as_str);
+    let paths = custom.examples.iter().map(String::as_str);
     let paths: Vec<_> = paths.chain(is_sample.then_some(DEV_SAMPLE)).collect();
-    let banner = dev::banner_with_examples(&origin_name, &endpoints, &paths, &folder.to_string());
+    let banner =
+        dev::banner_with_examples(&origin_name, &endpoints, &paths, &directory.to_string());
     // Printed after the startup log, which would otherwise scroll the notices off the screen.
-    if let Some(draft) = own.draft {
+    if let Some(draft) = custom.draft {
         draft.print_summary();
     }
     write(banner.as_bytes(), false)?;
-    end(&config, signals, &shutdown, async {}).await
+    wait_for_shutdown(&config, signals, &shutdown, async {}).await
 }
 
 /// The data directory of `gcache dev`.
@@ -249,16 +253,16 @@ enum DataDir {
 }
 
 impl DataDir {
-    fn of(persistent: Option<PathBuf>) -> Result<Self, Failure> {
+    fn new(persistent: Option<PathBuf>) -> Result<Self, Failure> {
         if let Some(persistent) = persistent {
             return Ok(Self::Persistent(persistent));
         }
-        let made = tempfile::Builder::new().prefix("gcache-dev-").tempdir();
-        made.map(Self::Temporary).map_err(|error| {
+        let result = tempfile::Builder::new().prefix("gcache-dev-").tempdir();
+        result.map(Self::Temporary).map_err(|error| {
             let parent = std::env::temp_dir();
-            let what = "failed to create a temporary data directory in";
+            let context = "failed to create a temporary data directory in";
             Failure::Failed(format!(
-                "{what} {}: {error}; pass --data-dir DIR",
+                "{context} {}: {error}; pass --data-dir DIR",
                 parent.display()
             ))
         })
@@ -267,7 +271,7 @@ impl DataDir {
     fn path(&self) -> &Path {
         match self {
             Self::Persistent(path) => path,
-            Self::Temporary(folder) => folder.path(),
+            Self::Temporary(directory) => directory.path(),
         }
     }
 }

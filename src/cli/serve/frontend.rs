@@ -38,31 +38,31 @@ pub(in crate::cli) struct Frontend {
 impl Frontend {
     /// Returns the setting overrides from the flags.
     pub(in crate::cli) fn flags(&self) -> Vec<Flag> {
-        let own = flag("--port", "frontend.port", &self.port);
+        let port = flag("--port", "frontend.port", &self.port);
         self.common
             .flags()
             .chain(self.advertise.flags())
             .chain(self.cluster.flags())
-            .chain(own)
+            .chain(port)
             .chain(flag("--resp-port", "resp.port", &self.resp_port))
             .collect()
     }
 }
 
 /// Returns the configured seeds, or else the default address of a node on the frontend's own host.
-fn seeds_of_frontend(config: &RuntimeConfig) -> Vec<Seed> {
+fn frontend_seeds(config: &RuntimeConfig) -> Vec<Seed> {
     if !config.cluster.seeds.is_empty() {
         return config.cluster.seeds.clone();
     }
-    let beside = NodeAddress {
+    let local_node = NodeAddress {
         host: match config.process.address() {
             any if any.is_unspecified() => Ipv4Addr::LOCALHOST.to_string(),
-            own => own.to_string(),
+            address => address.to_string(),
         },
         port: SEED_PORT,
     };
-    tracing::warn!(node = %beside, "no seeds configured, looking for a node on this frontend's host");
-    vec![Seed::At(beside)]
+    tracing::warn!(node = %local_node, "no seeds configured, looking for a node on this frontend's host");
+    vec![Seed::At(local_node)]
 }
 
 /// Binds the Redis protocol port, which is off unless a number is given.
@@ -78,11 +78,14 @@ fn bind_resp(
 }
 
 pub(in crate::cli) async fn frontend(configured: Configured, cores: Cores) -> Result<(), Failure> {
-    let Configured { config, lost } = configured;
+    let Configured {
+        config,
+        dropped_logs,
+    } = configured;
     require(&config, false)?;
-    let own = described(&config)?;
+    let description = describe_process(&config)?;
     let security = security::for_process(&config, Role::Frontend)?;
-    let entrance = security::for_client_ports(&config)?;
+    let client_security = security::for_client_ports(&config)?;
     let host = config
         .frontend
         .host
@@ -94,7 +97,7 @@ pub(in crate::cli) async fn frontend(configured: Configured, cores: Cores) -> Re
         config.frontend.backlog,
     )?;
     let resp = bind_resp(&config, host)?;
-    let process = Process::begin(&config, &lost, &cores)?;
+    let process = Process::start(&config, &dropped_logs, &cores)?;
     security.keep(&process.registry, &process.shutdown);
     let address = listener.local_addr().map_err(anyhow::Error::from)?;
     let resp_address = resp.as_ref().map(tokio::net::TcpListener::local_addr);
@@ -112,11 +115,11 @@ pub(in crate::cli) async fn frontend(configured: Configured, cores: Cores) -> Re
             listener,
             cores,
             views: frontend::Views::Followed {
-                seeds: seeds_of_frontend(&config),
-                own,
+                seeds: frontend_seeds(&config),
+                own: description,
             },
             security,
-            entrance,
+            entrance: client_security,
             registry: process.registry.clone(),
             clock: Clock::start(),
             shutdown: process.shutdown.clone(),
@@ -140,7 +143,7 @@ pub(in crate::cli) async fn frontend(configured: Configured, cores: Cores) -> Re
 
 /// Builds the process description that this frontend sends to the nodes. If its host is empty, the nodes use the source
 /// address of the connection.
-fn described(config: &RuntimeConfig) -> Result<control_proto::Process, Failure> {
+fn describe_process(config: &RuntimeConfig) -> Result<control_proto::Process, Failure> {
     let admin_port = advertised_port(
         config.process.advertise_admin_port,
         config.process.admin_port,

@@ -62,7 +62,7 @@ pub(in crate::cli) struct Node {
 impl Node {
     /// Returns the setting overrides from the flags.
     pub(in crate::cli) fn flags(&self) -> Vec<Flag> {
-        let own = [
+        let overrides = [
             flag("--id", "process.id", &self.id),
             flag("--data-dir", "cluster.data_dir", &self.data_dir),
             flag(
@@ -89,7 +89,7 @@ impl Node {
             .flags()
             .chain(self.advertise.flags())
             .chain(self.cluster.flags())
-            .chain(own.into_iter().flatten())
+            .chain(overrides.into_iter().flatten())
             .collect()
     }
 }
@@ -99,7 +99,10 @@ pub(in crate::cli) async fn node(
     has_bootstrap_flag: bool,
     cores: Cores,
 ) -> Result<(), Failure> {
-    let Configured { config, lost } = configured;
+    let Configured {
+        config,
+        dropped_logs,
+    } = configured;
     require(&config, true)?;
     let initial_members = initial_members(
         config.cluster.bootstrap_expect,
@@ -108,7 +111,7 @@ pub(in crate::cli) async fn node(
     )?;
     control::check(&config)?;
     let security = security::for_process(&config, Role::Node)?;
-    let origin = origin(&config)?.expect("required above");
+    let origin = origin(&config)?.expect("`require` checked origin.url");
     let listener = bind(
         config.process.address(),
         config.node.grpc_port,
@@ -123,7 +126,7 @@ pub(in crate::cli) async fn node(
         security.clone(),
     )?;
     let (name, zone) = (control.own.name.clone(), control.own.zone.clone());
-    let process = Process::begin(&config, &lost, &cores)?;
+    let process = Process::start(&config, &dropped_logs, &cores)?;
     security.keep(&process.registry, &process.shutdown);
     let advertised = NodeAddress {
         host: control.own.host.to_string(),

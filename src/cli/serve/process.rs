@@ -19,9 +19,9 @@ pub(super) struct Process {
 }
 
 impl Process {
-    pub(super) fn begin(
+    pub(super) fn start(
         config: &RuntimeConfig,
-        lost: &LostLines,
+        dropped_logs: &LostLines,
         cores: &Cores,
     ) -> Result<Self, Failure> {
         raise_open_files();
@@ -35,7 +35,7 @@ impl Process {
         )
         .map_err(|error| Failure::Failed(error.to_string()))?;
         let registry = Registry::new().labelled("node", &name(config));
-        lost.register(&registry);
+        dropped_logs.register(&registry);
         let shutdown = Shutdown::new();
         // Timer lag is measured on the runtimes that serve requests.
         machine::watch(&registry, &cores.everywhere(&shutdown));
@@ -63,12 +63,12 @@ impl Process {
         } = self;
         let serving = admin::run(admin, registry, endpoints, shutdown.clone());
         shutdown.spawn_critical("admin port", serving);
-        end(config, signals, &shutdown, leave).await
+        wait_for_shutdown(config, signals, &shutdown, leave).await
     }
 }
 
 /// Waits for a signal, then for `leave`, and then for all tasks. A fatal error skips `leave`.
-pub(super) async fn end(
+pub(super) async fn wait_for_shutdown(
     config: &RuntimeConfig,
     mut signals: Signals,
     shutdown: &Shutdown,
@@ -87,13 +87,13 @@ pub(super) async fn end(
         }
         shutdown.finish(config.process.shutdown_grace).await
     };
-    let ended = tokio::select! {
-        ended = stopped => ended,
-        again = signals.next() => {
-            return Err(Failure::Failed(format!("graceful shutdown aborted by a second {again}")));
+    let is_drained = tokio::select! {
+        is_drained = stopped => is_drained,
+        signal = signals.next() => {
+            return Err(Failure::Failed(format!("graceful shutdown aborted by a second {signal}")));
         }
     };
-    if ended {
+    if is_drained {
         tracing::info!("stopped");
     } else {
         tracing::warn!(grace = ?config.process.shutdown_grace, "shutdown grace period expired with work in progress");
@@ -104,9 +104,9 @@ pub(super) async fn end(
         )));
     }
     if !is_signaled {
-        let why = "see the log output for the cause";
+        let reason = "see the log output for the cause";
         return Err(Failure::Failed(format!(
-            "stopped after a fatal error: {why}"
+            "stopped after a fatal error: {reason}"
         )));
     }
     Ok(())

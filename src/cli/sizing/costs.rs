@@ -69,12 +69,12 @@ pub(super) fn costs(prices: &Prices, machines: &[Machine], sizes: &[Size]) -> Ve
 pub(super) fn rows(costs: &[Value]) -> Vec<Value> {
     let number = |cost: &Value, field: &str| cost[field].as_f64().unwrap_or_default();
     let totals = costs.iter().map(|cost| number(cost, "usd_per_hour"));
-    let least = totals.fold(f64::INFINITY, f64::min);
+    let min_total = totals.fold(f64::INFINITY, f64::min);
     let row = |cost: &Value| {
         let total = number(cost, "usd_per_hour");
         let mut marks = Vec::new();
         marks.extend((number(cost, "times_memory") == 1.0).then_some("now"));
-        marks.extend((total <= least).then_some("cheapest"));
+        marks.extend((total <= min_total).then_some("cheapest"));
         let marks = if marks.is_empty() {
             String::new()
         } else {

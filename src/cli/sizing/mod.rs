@@ -46,7 +46,7 @@ pub(super) async fn sizing(args: Sizing) -> Result<(), Failure> {
         .as_ref()
         .map(|file| prices(file.as_deref()))
         .transpose()?;
-    let demand = Demand::of(&args.operator, args.group.as_deref(), 0).await?;
+    let demand = Demand::from_args(&args.operator, args.group.as_deref(), 0).await?;
     let weights = demand.responses.iter().map(|(member, _)| member.weight);
     let mebibytes: u64 = weights.map(u64::from).sum();
     let merged = merge(demand.responses.iter().map(|(_, response)| response));
@@ -84,7 +84,7 @@ pub(super) async fn sizing(args: Sizing) -> Result<(), Failure> {
     });
     let rows: Vec<Value> = rows.collect();
     let columns = ["group", "lookups/s", "cache memory", "hit ratio", "loads/s"];
-    let mut value = json!({ "groups": groups, "silent": demand.silent });
+    let mut value = json!({ "groups": groups, "silent": demand.unreachable });
     let costs = match &prices {
         None => Vec::new(),
         Some(prices) => costs(
@@ -120,12 +120,12 @@ async fn machines(demand: &Demand) -> Result<Vec<Machine>, Failure> {
     // The nodes of `dev` share one process.
     let mut seen = BTreeSet::new();
     let members = demand.responses.iter().map(|(member, _)| process(member));
-    let members = members.filter(|it| seen.insert((it.host.clone(), it.admin_port)));
+    let members = members.filter(|process| seen.insert((process.host.clone(), process.admin_port)));
     let scrapes = join_all(members.map(scrape)).await;
     let machine = |scrape: &Scrape| {
         let value = |name: &str| {
-            let found = scrape.samples.iter().find(|sample| sample.name == name);
-            found.map(|sample| sample.value)
+            let matched = scrape.samples.iter().find(|sample| sample.name == name);
+            matched.map(|sample| sample.value)
         };
         let mut infos = scrape.samples.iter();
         let info = infos.find(|sample| sample.name == "gcache_process_info")?;
@@ -135,13 +135,13 @@ async fn machines(demand: &Demand) -> Result<Vec<Machine>, Failure> {
             is_spot: info.label("capacity") == "spot",
         })
     };
-    let found: Vec<Machine> = scrapes.iter().filter_map(machine).collect();
-    if found.len() == scrapes.len() {
-        Ok(found)
+    let matched: Vec<Machine> = scrapes.iter().filter_map(machine).collect();
+    if matched.len() == scrapes.len() {
+        Ok(matched)
     } else {
         Err(Failure::Failed(format!(
             "--prices: {} of {} nodes did not report their CPU and memory limits: check that their admin port (default 2112) is reachable",
-            scrapes.len() - found.len(),
+            scrapes.len() - matched.len(),
             scrapes.len()
         )))
     }
@@ -149,16 +149,16 @@ async fn machines(demand: &Demand) -> Result<Vec<Machine>, Failure> {
 
 /// Sums the estimates of all groups by size.
 fn sum_groups<'a>(groups: impl Iterator<Item = &'a Sizes>) -> Vec<Size> {
-    let mut all: Vec<Size> = Vec::new();
+    let mut totals: Vec<Size> = Vec::new();
     for (calls, sizes) in groups {
         for (times, (hits, loads)) in sizes {
-            let index = all.partition_point(|size| size.times_memory < *times);
-            if all
+            let index = totals.partition_point(|size| size.times_memory < *times);
+            if totals
                 .get(index)
                 .is_none_or(|size| size.times_memory != *times)
             {
                 let times_memory = *times;
-                all.insert(
+                totals.insert(
                     index,
                     Size {
                         times_memory,
@@ -166,13 +166,13 @@ fn sum_groups<'a>(groups: impl Iterator<Item = &'a Sizes>) -> Vec<Size> {
                     },
                 );
             }
-            let size = &mut all[index];
+            let size = &mut totals[index];
             size.calls_per_second += calls;
             size.hits_per_second += hits;
             size.loads_per_second += loads;
         }
     }
-    all
+    totals
 }
 
 /// A group's lookups per second and, for each memory multiple, its hits and loads per second.
@@ -187,8 +187,11 @@ fn merge<'a>(responses: impl Iterator<Item = &'a DemandReply>) -> BTreeMap<u32, 
         *sum += calls;
         for size in &group.sizes {
             let times = size.times_memory;
-            let index = sizes.partition_point(|(known, _)| *known < times);
-            if sizes.get(index).is_none_or(|(known, _)| *known != times) {
+            let index = sizes.partition_point(|(existing, _)| *existing < times);
+            if sizes
+                .get(index)
+                .is_none_or(|(existing, _)| *existing != times)
+            {
                 sizes.insert(index, (times, (0.0, 0.0)));
             }
             let (hits, loads) = &mut sizes[index].1;
@@ -239,12 +242,12 @@ mod tests {
     #[test]
     fn groups_are_added_up_by_size() {
         let group = |calls, hits| (calls, vec![(0.5, (hits / 2.0, 1.0)), (1.0, (hits, 0.5))]);
-        let all = sum_groups([group(10.0, 8.0), group(30.0, 20.0)].iter());
-        let hits: Vec<_> = all
+        let totals = sum_groups([group(10.0, 8.0), group(30.0, 20.0)].iter());
+        let hits: Vec<_> = totals
             .iter()
             .map(|size| (size.calls_per_second, size.hits_per_second))
             .collect();
         assert_eq!(hits, [(40.0, 14.0), (40.0, 28.0)]);
-        assert_eq!(all[0].loads_per_second, 2.0);
+        assert_eq!(totals[0].loads_per_second, 2.0);
     }
 }

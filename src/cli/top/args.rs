@@ -36,7 +36,7 @@ pub(in crate::cli) enum TopView {
 }
 
 fn read_interval(text: &str) -> Result<Duration, String> {
-    let bounds = Duration::from_secs(1)..=Duration::from_secs(60);
-    let read = Some(read_duration(text)?).filter(|it| bounds.contains(it));
-    read.ok_or_else(|| "expected a duration from 1s to 1m".into())
+    let range = Duration::from_secs(1)..=Duration::from_secs(60);
+    let parsed = Some(read_duration(text)?).filter(|interval| range.contains(interval));
+    parsed.ok_or_else(|| "expected a duration from 1s to 1m".into())
 }

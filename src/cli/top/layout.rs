@@ -98,14 +98,19 @@ pub(super) fn table(columns: &[Column], rows: &[TableRow], max_width: usize) -> 
     let headers = columns.iter().map(|column| match *column {
         Column::Text(header) | Column::Label(header) | Column::Number(header) => header.to_owned(),
     });
-    let mut all: Vec<(Vec<String>, Tone)> = vec![(headers.collect(), Tone::Header)];
+    let mut table_rows: Vec<(Vec<String>, Tone)> = vec![(headers.collect(), Tone::Header)];
     for row in rows {
-        all.push((
+        table_rows.push((
             row.cells.iter().map(|cell| escape(cell)).collect(),
             row.tone,
         ));
     }
-    let widest = |index: usize| all.iter().map(|(cells, _)| width(&cells[index])).max();
+    let widest = |index: usize| {
+        table_rows
+            .iter()
+            .map(|(cells, _)| width(&cells[index]))
+            .max()
+    };
     let mut widths: Vec<usize> = (0..columns.len()).filter_map(widest).collect();
     let total = |widths: &[usize], gap: &str| {
         widths.iter().sum::<usize>() + gap.len() * widths.len().saturating_sub(1)
@@ -125,7 +130,7 @@ pub(super) fn table(columns: &[Column], rows: &[TableRow], max_width: usize) -> 
         widths[index] -= 1;
     }
     let mut lines = Vec::new();
-    for (cells, tone) in &all {
+    for (cells, tone) in &table_rows {
         let padded: Vec<String> = (0..columns.len())
             .map(|index| pad(&cells[index], columns[index], widths[index]))
             .collect();

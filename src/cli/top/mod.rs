@@ -32,8 +32,8 @@ const DEFAULT_WIDTH: usize = 80;
 
 /// Shows the cluster until the user quits, or prints one interval.
 pub(super) async fn top(args: Top) -> Result<(), Failure> {
-    let cluster = Cluster::of(&args.operator).await?;
-    let security = cluster.from().security;
+    let cluster = Cluster::from_args(&args.operator).await?;
+    let security = cluster.caller().security;
     let sampler = Sampler::start(cluster, args.every).await?;
     if args.operator.json || args.once {
         return print_once(sampler, &args).await;
@@ -48,7 +48,7 @@ pub(super) async fn top(args: Top) -> Result<(), Failure> {
 
 async fn print_once(mut sampler: Sampler, args: &Top) -> Result<(), Failure> {
     sleep_until(sampler.due()).await;
-    let (figures, error) = sampler.sample().await;
+    let (stats, error) = sampler.sample().await;
     if let Some(error) = error {
         return Err(Failure::Failed(error));
     }
@@ -58,14 +58,14 @@ async fn print_once(mut sampler: Sampler, args: &Top) -> Result<(), Failure> {
         None
     };
     if args.operator.json {
-        let mut value = json!(figures);
+        let mut value = json!(stats);
         if let Some(hot_keys) = hot_keys {
             value["hot_keys"] = json!(hot_keys);
         }
         return print_json(&value);
     }
     let snapshot = Snapshot {
-        figures,
+        stats,
         error: None,
         hot_keys: hot_keys.map(Ok),
     };

@@ -32,12 +32,12 @@ pub(super) fn rates<'a>(
     elapsed: Duration,
 ) -> BTreeMap<Address, Selection<'a>> {
     let seconds = elapsed.as_secs_f64().max(f64::EPSILON);
-    let mut all = BTreeMap::new();
+    let mut by_address = BTreeMap::new();
     for scrape in after {
-        let own = address(&scrape.process);
+        let process_address = address(&scrape.process);
         let earlier: HashMap<_, f64> = before
             .iter()
-            .filter(|earlier| address(&earlier.process) == own)
+            .filter(|earlier| address(&earlier.process) == process_address)
             .flat_map(|earlier| &earlier.samples)
             .map(|sample| ((&sample.name, &sample.labels), sample.value))
             .collect();
@@ -52,9 +52,9 @@ pub(super) fn rates<'a>(
             let rate = increase / seconds;
             series.push(Series { sample, rate });
         }
-        all.insert(own, Selection(series));
+        by_address.insert(process_address, Selection(series));
     }
-    all
+    by_address
 }
 
 /// Sums the values. Unlike `Iterator::sum`, returns 0.0 and not -0.0 for an empty iterator.
@@ -65,8 +65,8 @@ fn total(values: impl Iterator<Item = f64>) -> f64 {
 impl Selection<'_> {
     /// Sums a gauge.
     pub(super) fn value(&self, name: &str) -> f64 {
-        let named = self.0.iter().filter(|series| series.sample.name == name);
-        total(named.map(|series| series.sample.value))
+        let selected = self.0.iter().filter(|series| series.sample.name == name);
+        total(selected.map(|series| series.sample.value))
     }
 
     /// Sums the rates of a counter.
@@ -81,8 +81,8 @@ impl Selection<'_> {
         label: &str,
         matches: impl Fn(&str) -> bool,
     ) -> f64 {
-        let named = self.0.iter().filter(|series| series.sample.name == name);
-        let matching = named.filter(|series| matches(series.sample.label(label)));
+        let selected = self.0.iter().filter(|series| series.sample.name == name);
+        let matching = selected.filter(|series| matches(series.sample.label(label)));
         total(matching.map(|series| series.rate))
     }
 
@@ -92,8 +92,8 @@ impl Selection<'_> {
     }
 
     /// Returns the node calls per second with this outcome.
-    pub(super) fn calls(&self, wanted: &str) -> f64 {
-        self.rate_where(LOOKUPS, "outcome", |outcome| outcome == wanted)
+    pub(super) fn calls(&self, expected: &str) -> f64 {
+        self.rate_where(LOOKUPS, "outcome", |outcome| outcome == expected)
     }
 
     /// Returns the hit ratio at nodes, or `None` if there were no lookups.
@@ -115,14 +115,14 @@ impl Selection<'_> {
                 *buckets.entry(bound.to_bits()).or_default() += rate;
             }
         }
-        let all = buckets
+        let total_count = buckets
             .values()
             .next_back()
             .copied()
-            .filter(|all| *all > 0.0)?;
+            .filter(|total_count| *total_count > 0.0)?;
         let (bound, _) = buckets
             .into_iter()
-            .find(|(_, count)| *count >= 0.99 * all)?;
+            .find(|(_, count)| *count >= 0.99 * total_count)?;
         Some(f64::from_bits(bound))
     }
 }
@@ -168,13 +168,14 @@ mod tests {
 
     #[test]
     fn p99_is_the_first_bucket_that_holds_99_percent() {
-        for ([low, middle, all], expected) in [
+        for ([low, middle, count], expected) in [
             ([98, 99, 100], Some(0.5)),
             ([98, 98, 100], Some(f64::INFINITY)),
             ([0, 0, 0], None),
         ] {
-            let text =
-                format!("b{{le=\"0.1\"}} {low}\nb{{le=\"+Inf\"}} {all}\nb{{le=\"0.5\"}} {middle}");
+            let text = format!(
+                "b{{le=\"0.1\"}} {low}\nb{{le=\"+Inf\"}} {count}\nb{{le=\"0.5\"}} {middle}"
+            );
             let after = [scrape("f1", &text)];
             let rates = rates(&[scrape("f1", "other 1")], &after, INTERVAL);
             assert_eq!(rates.values().next().unwrap().p99("b"), expected);

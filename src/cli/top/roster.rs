@@ -25,7 +25,7 @@ struct Entry {
     process: Process,
     listed_at: Duration,
     /// Whether the latest scrape failed.
-    is_silent: bool,
+    is_unreachable: bool,
     /// Whether the process is a node that is leaving permanently, and is therefore expected to stop responding.
     is_leaving: bool,
 }
@@ -46,7 +46,7 @@ impl Roster {
                     is_leaving: process.role == NODE && stopped.contains(&process),
                     process,
                     listed_at: now,
-                    is_silent: false,
+                    is_unreachable: false,
                 });
             }
         }
@@ -59,7 +59,7 @@ impl Roster {
             });
             // A node can leave and be removed between two samples.
             let has_stopped = if is_node {
-                old.is_leaving || !old.is_silent
+                old.is_leaving || !old.is_unreachable
             } else {
                 stopped.contains(&old.process)
             };
@@ -74,10 +74,10 @@ impl Roster {
     /// Records which processes returned their metrics.
     pub(super) fn record_responses(&mut self, scrapes: &[Scrape]) {
         for entry in &mut self.0 {
-            let own = address(&entry.process);
-            entry.is_silent = !scrapes
-                .iter()
-                .any(|scrape| !scrape.samples.is_empty() && address(&scrape.process) == own);
+            let process_address = address(&entry.process);
+            entry.is_unreachable = !scrapes.iter().any(|scrape| {
+                !scrape.samples.is_empty() && address(&scrape.process) == process_address
+            });
         }
     }
 
@@ -86,7 +86,7 @@ impl Roster {
         let present = self
             .0
             .iter()
-            .filter(|entry| !(entry.is_leaving && entry.is_silent));
+            .filter(|entry| !(entry.is_leaving && entry.is_unreachable));
         present.map(|entry| entry.process.clone()).collect()
     }
 }
@@ -120,7 +120,11 @@ pub(super) mod tests {
     }
 
     fn names(roster: &Roster) -> Vec<String> {
-        roster.processes().into_iter().map(|it| it.name).collect()
+        roster
+            .processes()
+            .into_iter()
+            .map(|process| process.name)
+            .collect()
     }
 
     #[test]

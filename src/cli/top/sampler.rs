@@ -84,8 +84,8 @@ impl Sampler {
             .cache_groups()
             .map(|group| &*group.name)
             .collect();
-        let figures = Stats::new(&self.roster.processes(), &rates, &groups);
-        (figures, error)
+        let stats = Stats::new(&self.roster.processes(), &rates, &groups);
+        (stats, error)
     }
 
     /// Fetches the hot keys. Keys are user data, so they come from the gRPC port, which enforces mTLS if it is enabled.
@@ -93,14 +93,14 @@ impl Sampler {
         let demand = Demand::collect(&self.cluster, self.state.clone(), None, MAX_HOT_KEYS).await?;
         Ok(HotKeys {
             keys: demand.hottest(MAX_HOT_KEYS),
-            silent: demand.silent,
+            silent: demand.unreachable,
         })
     }
 
     /// Fetches the newest state without requiring a leader. Tries the known members first, because the seeds may have
     /// been replaced.
     async fn fetch_state(&self) -> Result<State, Failure> {
-        let members = self.cluster.at_members_of(&self.state);
+        let members = self.cluster.for_members(&self.state);
         if let Ok(state) = Box::pin(members.newest()).await {
             return Ok(state);
         }

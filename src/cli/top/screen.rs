@@ -65,7 +65,7 @@ async fn collect(
         if is_due {
             sample = Some(sampler.sample().await);
         }
-        let Some((figures, error)) = sample.clone() else {
+        let Some((stats, error)) = sample.clone() else {
             continue;
         };
         // Listing hot keys briefly locks each node's estimator, so it happens only on demand.
@@ -76,7 +76,7 @@ async fn collect(
             None
         };
         publish.send_replace(Some(Snapshot {
-            figures,
+            stats,
             error,
             hot_keys,
         }));

@@ -78,13 +78,14 @@ impl Stats {
             for info in identities(selection) {
                 let name = info.label("node");
                 // Series without a node label describe the whole OS process.
-                let is_own =
+                let is_for_process =
                     |series: &Series<'_>| ["", name].contains(&series.sample.label("node"));
-                let own = Selection(selection.0.iter().copied().filter(is_own).collect());
-                if own.value("gcache_raft_leader_info") > 0.0 {
+                let process_series =
+                    Selection(selection.0.iter().copied().filter(is_for_process).collect());
+                if process_series.value("gcache_raft_leader_info") > 0.0 {
                     leaders.push(name.to_owned());
                 }
-                processes.push(Row::new(info, &own));
+                processes.push(Row::new(info, &process_series));
             }
         }
         for process in roster {

@@ -63,7 +63,7 @@ const KEY_COLUMNS: [Column; 5] = [
 /// Everything that one refresh shows.
 #[derive(Clone, Debug)]
 pub(super) struct Snapshot {
-    pub(super) figures: Stats,
+    pub(super) stats: Stats,
     /// The error, if no node returned the cluster state.
     pub(super) error: Option<String>,
     /// The result of fetching the hot keys; `None` unless the hot key view is selected.
@@ -81,15 +81,15 @@ impl Snapshot {
 
     /// Returns the lines above every view: health, traffic, and any notices.
     pub(super) fn headline(&self, width: usize) -> Vec<Line> {
-        let figures = &self.figures;
-        let mut lines = vec![health(figures, width), traffic(figures, width)];
-        let lost = figures.processes.iter().filter(|row| row.is_lost());
+        let stats = &self.stats;
+        let mut lines = vec![health(stats, width), traffic(stats, width)];
+        let lost = stats.processes.iter().filter(|row| row.is_lost());
         let lost: Vec<String> = lost.map(|row| elide(&row.name, SHORT_NAME_WIDTH)).collect();
         if !lost.is_empty() {
             let text = format!("{} lost: {}", lost.len(), lost.join(", "));
             lines.push(Line::new(&text, Tone::Bad, width));
         }
-        let processes = figures.processes.iter();
+        let processes = stats.processes.iter();
         let isolated = processes.filter(|row| row.state == Status::NoLease).count();
         if isolated > 0 {
             let text = format!("nodes without a lease: {isolated}");
@@ -98,8 +98,8 @@ impl Snapshot {
         if let Some(error) = &self.error {
             lines.push(Line::new(error, Tone::Bad, width));
         }
-        if figures.moving_partitions > 0.0 {
-            let text = format!("partitions moving: {}", figures.moving_partitions.ceil());
+        if stats.moving_partitions > 0.0 {
+            let text = format!("partitions moving: {}", stats.moving_partitions.ceil());
             lines.push(Line::new(&text, Tone::Normal, width));
         }
         lines
@@ -107,10 +107,10 @@ impl Snapshot {
 
     /// Returns the scrollable lines of `view`.
     pub(super) fn body(&self, view: TopView, width: usize) -> Vec<Line> {
-        let rows = self.figures.processes.iter();
+        let rows = self.stats.processes.iter();
         let no_node_responds = rows.filter(|row| row.is_node()).all(Row::is_lost);
         match (view, &self.hot_keys) {
-            (TopView::Processes, _) => processes(&self.figures.processes, width),
+            (TopView::Processes, _) => processes(&self.stats.processes, width),
             (TopView::Groups, _) if no_node_responds => {
                 vec![Line::new(
                     "no node responds: group statistics are unknown",
@@ -118,7 +118,7 @@ impl Snapshot {
                     width,
                 )]
             }
-            (TopView::Groups, _) => groups(&self.figures.groups, width),
+            (TopView::Groups, _) => groups(&self.stats.groups, width),
             (TopView::Keys, Some(Ok(hot_keys))) => keys(hot_keys, width),
             (TopView::Keys, Some(Err(error))) => vec![Line::new(error, Tone::Bad, width)],
             (TopView::Keys, None) => vec![Line::new("collecting hot keys…", Tone::Normal, width)],
@@ -126,26 +126,26 @@ impl Snapshot {
     }
 }
 
-fn health(figures: &Stats, width: usize) -> Line {
-    let mut parts = vec![match &figures.leaders[..] {
+fn health(stats: &Stats, width: usize) -> Line {
+    let mut parts = vec![match &stats.leaders[..] {
         [] => "no leader".to_owned(),
         [leader] => format!("leader {}", elide(leader, SHORT_NAME_WIDTH)),
         leaders => format!("{} leaders", leaders.len()),
     }];
-    let mut is_healthy = figures.leaders.len() == 1;
+    let mut is_healthy = stats.leaders.len() == 1;
     for (role, is_node) in [("nodes", true), ("frontends", false)] {
-        let rows = figures
+        let rows = stats
             .processes
             .iter()
             .filter(|row| row.is_node() == is_node);
-        let (all, up) = (
+        let (total, up) = (
             rows.clone().count(),
             rows.filter(|row| !row.is_lost()).count(),
         );
-        parts.push(format!("{up}/{all} {role} up"));
-        is_healthy &= up > 0 && up == all;
+        parts.push(format!("{up}/{total} {role} up"));
+        is_healthy &= up > 0 && up == total;
     }
-    is_healthy &= figures
+    is_healthy &= stats
         .processes
         .iter()
         .all(|row| row.state != Status::NoLease);
@@ -153,9 +153,9 @@ fn health(figures: &Stats, width: usize) -> Line {
     Line::new(&parts.join(" · "), tone, width)
 }
 
-fn traffic(figures: &Stats, width: usize) -> Line {
+fn traffic(stats: &Stats, width: usize) -> Line {
     // Only frontends count requests and errors. If none responds, showing "0 errors" would hide an outage.
-    if !figures
+    if !stats
         .processes
         .iter()
         .any(|row| row.state == Status::Frontend)
@@ -168,13 +168,13 @@ fn traffic(figures: &Stats, width: usize) -> Line {
     }
     let text = format!(
         "{} requests/s · {} errors/s · hits {} · p99 {} · {} loads/s",
-        number(figures.requests_per_second),
-        number(figures.failed_per_second),
-        percent(figures.hit_ratio),
-        latency(figures.p99_seconds),
-        number(figures.origin_keys_per_second),
+        number(stats.requests_per_second),
+        number(stats.failed_per_second),
+        percent(stats.hit_ratio),
+        latency(stats.p99_seconds),
+        number(stats.origin_keys_per_second),
     );
-    Line::new(&text, bad_if(figures.failed_per_second > 0.0), width)
+    Line::new(&text, bad_if(stats.failed_per_second > 0.0), width)
 }
 
 fn bad_if(is_bad: bool) -> Tone {
@@ -185,13 +185,13 @@ fn bad_if(is_bad: bool) -> Tone {
 fn processes(rows: &[Row], width: usize) -> Vec<Line> {
     let mut rows: Vec<&Row> = rows.iter().collect();
     rows.sort_by_key(|row| !matches!(row.state, Status::Lost | Status::NoLease));
-    let of_role = |is_node: bool| -> Vec<TableRow> {
+    let rows_for_role = |is_node: bool| -> Vec<TableRow> {
         let rows = rows.iter().filter(|row| row.is_node() == is_node);
         rows.map(|row| process_row(row)).collect()
     };
-    let mut lines = table(&NODE_COLUMNS, &of_role(true), width);
+    let mut lines = table(&NODE_COLUMNS, &rows_for_role(true), width);
     lines.push(Line::new("", Tone::Normal, width));
-    lines.extend(table(&FRONTEND_COLUMNS, &of_role(false), width));
+    lines.extend(table(&FRONTEND_COLUMNS, &rows_for_role(false), width));
     lines
 }
 
@@ -362,7 +362,7 @@ pub(super) mod tests {
         };
         let key = json!({"key": "\u{1b}日".repeat(500), "group": group.name, "owner": row(0).name});
         Snapshot {
-            figures: Stats {
+            stats: Stats {
                 leaders: vec![row(0).name],
                 requests_per_second: 1_234_567.0,
                 failed_per_second: 99_999.0,
@@ -401,7 +401,7 @@ pub(super) mod tests {
             }
         }
         let wide = snapshot.text(TopView::Processes, 120);
-        assert!(wide.contains(&snapshot.figures.processes[1].name), "{wide}");
+        assert!(wide.contains(&snapshot.stats.processes[1].name), "{wide}");
     }
 
     #[test]
@@ -410,7 +410,7 @@ pub(super) mod tests {
         let scrapes = [scrape("n1", leader), scrape("n2", ""), scrape("f1", "")];
         let rates = rates(&scrapes, &scrapes, Duration::from_secs(1));
         let snapshot = Snapshot {
-            figures: Stats::new(&["n1", "n2", "f1"].map(process), &rates, &[]),
+            stats: Stats::new(&["n1", "n2", "f1"].map(process), &rates, &[]),
             error: None,
             hot_keys: None,
         };

@@ -63,30 +63,32 @@ pub(in crate::cli) struct Recover {
 pub(in crate::cli) async fn recover(args: &Recover) -> Result<(), Failure> {
     let is_task = args.id.as_deref() == Some(FROM_TASK);
     if let Some(text) = &args.cluster_name {
-        let read = read_cluster_name(text);
-        read.map_err(|expects| {
-            Failure::Usage(format!("--cluster-name is {text:?}; expected {expects}"))
+        let parsed = read_cluster_name(text);
+        parsed.map_err(|expected| {
+            Failure::Usage(format!("--cluster-name is {text:?}; expected {expected}"))
         })?;
     }
-    let founder = match args.id.as_deref() {
+    let bootstrap_node = match args.id.as_deref() {
         Some(FROM_TASK) => Some(task().await?),
         id => id.map(Founder::from),
     };
-    let runs = args.run || is_task;
-    if !runs && !args.node.is_empty() {
-        let why =
+    let should_run = args.run || is_task;
+    if !should_run && !args.node.is_empty() {
+        let reason =
             "flags after -- are passed to the node that --run starts: add --run, or remove them";
-        return Err(Failure::Usage(why.into()));
+        return Err(Failure::Usage(reason.into()));
     }
-    let mut report = bootstrap(args, founder.as_ref(), is_task)?;
-    report["runs"] = json!(runs);
+    let mut report = bootstrap(args, bootstrap_node.as_ref(), is_task)?;
+    report["runs"] = json!(should_run);
     if args.json {
         print_json(&report)?
     } else {
         write(text(&report).as_bytes(), false)?
     }
     match &report["founder"] {
-        Value::String(founder) if runs && !args.dry_run => Err(run(args, founder, is_task)),
+        Value::String(bootstrap_node) if should_run && !args.dry_run => {
+            Err(run(args, bootstrap_node, is_task))
+        }
         _ => Ok(()),
     }
 }
@@ -103,13 +105,13 @@ async fn task() -> Result<Founder, Failure> {
 }
 
 /// Replaces this process with the bootstrap node. Returns only if `exec` fails.
-fn run(args: &Recover, founder: &str, is_task: bool) -> Failure {
+fn run(args: &Recover, bootstrap_node: &str, is_task: bool) -> Failure {
     let mut command = match std::env::current_exe() {
-        Ok(own) => Command::new(own),
+        Ok(executable) => Command::new(executable),
         Err(error) => return Failure::Failed(format!("failed to locate this executable: {error}")),
     };
     command
-        .args(["node", "--id", founder, "--data-dir"])
+        .args(["node", "--id", bootstrap_node, "--data-dir"])
         .arg(&args.data_dir);
     let is_host = |flag: &String| flag == "--host" || flag.starts_with("--host=");
     if is_task && !args.node.iter().any(is_host) {
@@ -124,61 +126,67 @@ fn run(args: &Recover, founder: &str, is_task: bool) -> Failure {
 
 /// Bootstraps the new cluster, or resumes an earlier recovery. An ECS task implies `--force`, because the tasks that
 /// own the existing Raft logs never restart.
-fn bootstrap(args: &Recover, founder: Option<&Founder>, is_task: bool) -> Result<Value, Failure> {
+fn bootstrap(
+    args: &Recover,
+    bootstrap_node: Option<&Founder>,
+    is_task: bool,
+) -> Result<Value, Failure> {
     let saved = args.from.as_deref().map(read).transpose()?;
-    let mut survey = Survey::take(&args.data_dir, saved.is_none()).map_err(failure_of)?;
-    let id = founder.map(|founder| &*founder.name);
-    if let Some((earlier, _)) = survey.unfinished() {
+    let mut survey = Survey::take(&args.data_dir, saved.is_none()).map_err(to_failure)?;
+    let id = bootstrap_node.map(|node| &*node.name);
+    if let Some((interrupted_node, _)) = survey.unfinished() {
         if saved.is_some() {
-            let why = "an earlier recovery of this directory was interrupted: finish it without --from, then recover again";
-            return Err(Failure::Failed(why.into()));
+            let reason = "an earlier recovery of this directory was interrupted: finish it without --from, then recover again";
+            return Err(Failure::Failed(reason.into()));
         }
-        if !is_task || args.dry_run || id == Some(earlier) {
+        if !is_task || args.dry_run || id == Some(interrupted_node) {
             return finish(args, id, survey);
         }
-        survey.finish(None).map_err(failure_of)?;
-        survey = Survey::take(&args.data_dir, true).map_err(failure_of)?;
+        survey.finish(None).map_err(to_failure)?;
+        survey = Survey::take(&args.data_dir, true).map_err(to_failure)?;
     }
-    let done = survey
+    let completed = survey
         .done()
-        .filter(|(founder, _)| id.is_none_or(|id| id == *founder));
+        .filter(|(name, _)| id.is_none_or(|id| id == *name));
     // If the task's container was restarted, the task is already a member of the new cluster.
-    let own = || {
+    let existing_member = || {
         id.filter(|_| is_task)
             .and_then(|id| Some((id, survey.member(id)?)))
     };
-    if let Some((founder, done)) = done.or_else(own).filter(|_| !args.force) {
+    if let Some((bootstrap_node, completed)) =
+        completed.or_else(existing_member).filter(|_| !args.force)
+    {
         let from = "the completed recovery in this directory";
-        let mut report = earlier_report(from, founder, &done.state, &survey);
-        add_result(&mut report, &done);
+        let mut report = earlier_report(from, bootstrap_node, &completed.state, &survey);
+        add_result(&mut report, &completed);
         return Ok(report);
     }
     let is_forced = args.force || is_task;
-    start_recovery(args, saved, founder, is_forced, survey)
+    start_recovery(args, saved, bootstrap_node, is_forced, survey)
 }
 
 /// Starts a new recovery. Unless it is forced, fails if no data appears to be lost.
 fn start_recovery(
     args: &Recover,
     saved: Option<State>,
-    founder: Option<&Founder>,
+    bootstrap_node: Option<&Founder>,
     is_forced: bool,
     survey: Survey,
 ) -> Result<Value, Failure> {
-    let intact = survey.check_loss().err().map(|error| error.to_string());
-    if let (Some(why), false, false) = (&intact, args.dry_run, is_forced) {
-        return Err(Failure::Failed(why.clone()));
+    let no_loss_error = survey.check_loss().err().map(|error| error.to_string());
+    if let (Some(reason), false, false) = (&no_loss_error, args.dry_run, is_forced) {
+        return Err(Failure::Failed(reason.clone()));
     }
     let mut warnings = saved
         .as_ref()
         .map_or_else(Vec::new, |saved| newer_log_warnings(saved, survey.found()));
-    warnings.extend(intact);
-    let mut plan = survey.plan(saved, founder).map_err(failure_of)?;
+    warnings.extend(no_loss_error);
+    let mut plan = survey.plan(saved, bootstrap_node).map_err(to_failure)?;
     if let Some(name) = &args.cluster_name
         && !plan.rename(name)
     {
-        let why = "the cluster has no name yet: omit --cluster-name, and set the name with gcache cluster finalize";
-        return Err(Failure::Failed(why.into()));
+        let reason = "the cluster has no name yet: omit --cluster-name, and set the name with gcache cluster finalize";
+        return Err(Failure::Failed(reason.into()));
     }
     if plan.from.is_paused() {
         let warning = "rebalancing is paused and stays paused: joining nodes own no partitions until gcache ring resume";
@@ -194,13 +202,13 @@ fn start_recovery(
         "continues": summarize(&plan.from),
         "founder": &*plan.recovery.founder.name,
         "cluster": plan.recovery.founder.cluster_name.as_deref(),
-        "logs": survey.found().iter().map(|found| log(found, plan.log.as_deref())).collect::<Vec<_>>(),
+        "logs": survey.found().iter().map(|entry| log(entry, plan.log.as_deref())).collect::<Vec<_>>(),
         "uncommitted": uncommitted(&survey, &plan),
         "removed": removed(&plan.from),
         "warnings": warnings,
     });
     if !args.dry_run {
-        add_result(&mut report, &survey.recover(plan).map_err(failure_of)?);
+        add_result(&mut report, &survey.recover(plan).map_err(to_failure)?);
     }
     Ok(report)
 }
@@ -208,11 +216,11 @@ fn start_recovery(
 /// Finishes a recovery that was interrupted after it had created the new cluster.
 fn finish(args: &Recover, id: Option<&str>, survey: Survey) -> Result<Value, Failure> {
     let unfinished = survey.unfinished();
-    let (founder, state) = unfinished.expect("the caller found an unfinished recovery");
+    let (bootstrap_node, state) = unfinished.expect("the caller found an unfinished recovery");
     let from = "the interrupted recovery in this directory";
-    let mut report = earlier_report(from, founder, state, &survey);
+    let mut report = earlier_report(from, bootstrap_node, state, &survey);
     if !args.dry_run
-        && let Some(recovered) = survey.finish(id).map_err(failure_of)?
+        && let Some(recovered) = survey.finish(id).map_err(to_failure)?
     {
         add_result(&mut report, &recovered);
     }
@@ -220,14 +228,14 @@ fn finish(args: &Recover, id: Option<&str>, survey: Survey) -> Result<Value, Fai
 }
 
 /// Builds the report for a recovery that an earlier command started.
-fn earlier_report(from: &str, founder: &str, state: &State, survey: &Survey) -> Value {
-    let found = survey.found().iter();
+fn earlier_report(from: &str, bootstrap_node: &str, state: &State, survey: &Survey) -> Value {
+    let entries = survey.found().iter();
     json!({
         "is_recovered": false,
         "from": from,
         "continues": summarize(state),
-        "founder": founder,
-        "logs": found.map(|found| log(found, None)).collect::<Vec<_>>(),
+        "founder": bootstrap_node,
+        "logs": entries.map(|entry| log(entry, None)).collect::<Vec<_>>(),
         "uncommitted": 0,
         "removed": [],
         "warnings": [],
@@ -237,8 +245,8 @@ fn earlier_report(from: &str, founder: &str, state: &State, survey: &Survey) -> 
 fn add_result(report: &mut Value, recovered: &Recovered) {
     let Recovered {
         state,
-        founder,
-        aside,
+        founder: founder_id,
+        aside: archive,
     } = recovered;
     let supersedes = state.supersedes().iter();
     report["is_recovered"] = json!(true);
@@ -246,17 +254,17 @@ fn add_result(report: &mut Value, recovered: &Recovered) {
     report["cluster_id"] = json!(state.cluster().to_string());
     report["supersedes"] = supersedes.map(|cluster| cluster.to_string()).collect();
     report["epoch"] = json!(state.epoch().0);
-    report["founder_id"] = json!(founder.0);
-    report["set_aside"] = json!(aside.as_ref().map(|aside| aside.display().to_string()));
+    report["founder_id"] = json!(founder_id.0);
+    report["set_aside"] = json!(archive.as_ref().map(|path| path.display().to_string()));
 }
 
-/// Formats a Raft log as a table row. `taken` is the directory of the log that is being restored.
-fn log(found: &Found, taken: Option<&str>) -> Value {
-    match &found.log {
+/// Formats a Raft log as a table row. `restored` is the directory of the log that is being restored.
+fn log(entry: &Found, restored: Option<&str>) -> Value {
+    match &entry.log {
         Ok(log) => json!({
-            "log": found.directory,
-            "rating": found.rating,
-            "is_taken": taken == Some(&*found.directory),
+            "log": entry.directory,
+            "rating": entry.rating,
+            "is_taken": restored == Some(&*entry.directory),
             "cluster_id": log.ident().cluster.to_string(),
             "term": log.end().term,
             "last": log.end().index,
@@ -264,15 +272,15 @@ fn log(found: &Found, taken: Option<&str>) -> Value {
             "epoch": log.state().epoch().0,
             "unusable": null,
         }),
-        Err(why) => json!({ "log": found.directory, "is_taken": false, "unusable": why }),
+        Err(reason) => json!({ "log": entry.directory, "is_taken": false, "unusable": reason }),
     }
 }
 
 /// Counts the restored Raft log entries beyond the log's commit index.
 fn uncommitted(survey: &Survey, plan: &Plan) -> u64 {
-    let found = survey.found().iter();
-    let mut taken = found.filter(|found| Some(&found.directory) == plan.log.as_ref());
-    let log = taken.next().and_then(|found| found.log.as_ref().ok());
+    let entries = survey.found().iter();
+    let mut restored = entries.filter(|entry| Some(&entry.directory) == plan.log.as_ref());
+    let log = restored.next().and_then(|entry| entry.log.as_ref().ok());
     log.map_or(0, |log| log.end().index.saturating_sub(log.commit()))
 }
 
@@ -284,19 +292,19 @@ fn removed(state: &State) -> Vec<Value> {
 }
 
 /// Returns a warning for each Raft log that is newer than the restored snapshot file.
-fn newer_log_warnings(saved: &State, found: &[Found]) -> Vec<String> {
-    let logs = found
+fn newer_log_warnings(saved: &State, entries: &[Found]) -> Vec<String> {
+    let logs = entries
         .iter()
-        .filter_map(|found| Some((found, found.log.as_ref().ok()?)));
+        .filter_map(|entry| Some((entry, entry.log.as_ref().ok()?)));
     logs.filter(|(_, log)| {
         let state = log.state();
         state.cluster() == saved.cluster() && state.epoch() > saved.epoch()
     })
-    .map(|(found, log)| {
+    .map(|(entry, log)| {
         format!(
             "the file is at epoch {}, but the Raft log of {} is at epoch {}: the changes in between are lost",
             saved.epoch(),
-            found.directory,
+            entry.directory,
             log.state().epoch()
         )
     })
@@ -304,7 +312,7 @@ fn newer_log_warnings(saved: &State, found: &[Found]) -> Vec<String> {
 }
 
 /// Distinguishes usage errors from runtime failures.
-fn failure_of(error: RecoveryError) -> Failure {
+fn to_failure(error: RecoveryError) -> Failure {
     match error {
         RecoveryError::NoDirectory { .. }
         | RecoveryError::NoFounder { .. }

@@ -36,14 +36,14 @@ pub(super) fn text(report: &Value) -> String {
 
 /// Returns the lines about the restored and the lost state.
 fn plan_lines(report: &Value) -> Vec<(&'static str, String)> {
-    let continues = &report["continues"];
+    let restored = &report["continues"];
     let from = format!(
         "cluster {} at epoch {}, from {}",
-        plain(&continues["cluster_id"]),
-        continues["epoch"],
+        plain(&restored["cluster_id"]),
+        restored["epoch"],
         plain(&report["from"])
     );
-    let groups: Vec<_> = list(&continues["groups"]).iter().map(plain).collect();
+    let groups: Vec<_> = list(&restored["groups"]).iter().map(plain).collect();
     let groups = if groups.is_empty() {
         "none".to_owned()
     } else {
@@ -78,8 +78,8 @@ fn plan_lines(report: &Value) -> Vec<(&'static str, String)> {
 fn result_lines(report: &Value) -> Vec<(&'static str, String)> {
     let node = plain(&report["founder"]);
     if report["is_recovered"] != true {
-        let would = format!("{node} would bootstrap a new cluster; no changes made");
-        return vec![("dry run", would)];
+        let preview = format!("{node} would bootstrap a new cluster; no changes made");
+        return vec![("dry run", preview)];
     }
     let created = format!(
         "cluster {} at epoch {}, {node} is member {}",
@@ -88,8 +88,8 @@ fn result_lines(report: &Value) -> Vec<(&'static str, String)> {
         report["founder_id"]
     );
     let mut lines = vec![("created", created)];
-    if let Some(aside) = report["set_aside"].as_str() {
-        lines.push(("archived", aside.to_owned()));
+    if let Some(archive) = report["set_aside"].as_str() {
+        lines.push(("archived", archive.to_owned()));
     }
     let next = if report["runs"] == true {
         format!(

@@ -55,13 +55,13 @@ impl Draft {
         &self.groups
     }
 
-    pub(super) fn has_room_for(&self, group: &Generated) -> bool {
+    pub(super) fn has_capacity_for(&self, group: &Generated) -> bool {
         self.groups.len() < MAX_GROUPS && self.group_bytes + group_bytes(group) <= MAX_GROUP_BYTES
     }
 
     /// Adds a group, or records that it exceeds a limit.
     pub(super) fn add(&mut self, group: Generated) {
-        if self.has_room_for(&group) {
+        if self.has_capacity_for(&group) {
             self.group_bytes += group_bytes(&group);
             self.groups.push(group);
         } else {
@@ -75,18 +75,18 @@ impl Draft {
 
     /// Returns the definition with `follow` of each group that supports it.
     pub(super) fn followed_specs(&self) -> Vec<&GroupDefinition> {
-        let forms = self
+        let variants = self
             .groups
             .iter()
-            .filter_map(|it| it.followed.as_ref().ok());
-        forms.map(|followed| &followed.definition).collect()
+            .filter_map(|group| group.followed.as_ref().ok());
+        variants.map(|followed| &followed.definition).collect()
     }
 
     /// Adds `follow` to the groups, as decided for each of the [`followed_specs`](Self::followed_specs).
     pub(super) fn apply_follow(&mut self, outcome: Outcome) {
         let mut decisions = outcome.decisions.into_iter();
         for group in &mut self.groups {
-            let obstacle = match &group.followed {
+            let unsupported = match &group.followed {
                 Ok(followed) => match decisions.next() {
                     Some(Decision::Follows) => {
                         group.text += &followed.field;
@@ -98,7 +98,8 @@ impl Draft {
                 },
                 Err(reason) => Some(reason.clone()),
             };
-            let line = obstacle.map(|reason| format!("`follow` in group {}: {reason}", group.name));
+            let line =
+                unsupported.map(|reason| format!("`follow` in group {}: {reason}", group.name));
             self.unfollowed.extend(line);
         }
         self.notices = outcome.notices;
@@ -118,20 +119,23 @@ impl Draft {
         }
         text.extend(self.groups.iter().map(|group| group.text.as_str()));
         let (routine, notable): (Vec<_>, Vec<_>) =
-            self.skipped.iter().partition(|it| it.is_routine);
-        let lines = notable.iter().chain(&routine).map(|it| describe(it));
+            self.skipped.iter().partition(|skipped| skipped.is_routine);
+        let lines = notable
+            .iter()
+            .chain(&routine)
+            .map(|skipped| describe(skipped));
         let over_limit = self.over_limit.iter();
         let lines: Vec<_> = lines
-            .chain(over_limit.map(|it| format!("{it}: over the limit")))
+            .chain(over_limit.map(|subject| format!("{subject}: over the limit")))
             .chain(self.unfollowed.iter().cloned())
             .collect();
         if !lines.is_empty() {
             text += "\n# Skipped:\n";
         }
-        for (at, line) in lines.iter().enumerate() {
+        for (index, line) in lines.iter().enumerate() {
             let line = comment(&format!("  {line}"));
             if text.len() + line.len() > MAX_FILE_BYTES {
-                text += &comment(&format!("  and {} more", lines.len() - at));
+                text += &comment(&format!("  and {} more", lines.len() - index));
                 break;
             }
             text += &line;
@@ -152,7 +156,7 @@ impl Draft {
         let followed = self
             .groups
             .iter()
-            .filter(|it| it.definition.is_followed())
+            .filter(|group| group.definition.is_followed())
             .count();
         if followed > 0 {
             lines.push(format!("`follow` is set on {followed} of them"));
@@ -160,18 +164,18 @@ impl Draft {
         let secrets = self
             .groups
             .iter()
-            .filter(|it| !it.omitted_secrets.is_empty());
+            .filter(|group| !group.omitted_secrets.is_empty());
         lines.extend(abridged(secrets.map(|group| {
             let (name, columns) = (&group.name, group.omitted_secrets.join(", "));
             format!("{name}: left out possible secrets (see --include-secrets): {columns}")
         })));
         let notable = self.skipped.iter().filter(|skipped| !skipped.is_routine);
         lines.extend(abridged(
-            notable.map(|it| format!("skipped {}", describe(it))),
+            notable.map(|skipped| format!("skipped {}", describe(skipped))),
         ));
         lines.extend(self.limit_advice().into_iter().flatten());
         let unfollowed = self.unfollowed.iter();
-        lines.extend(abridged(unfollowed.map(|it| format!("skipped {it}"))));
+        lines.extend(abridged(unfollowed.map(|line| format!("skipped {line}"))));
         lines.extend(self.notices.iter().cloned());
         lines
     }
@@ -201,7 +205,11 @@ impl Draft {
 
 /// Returns the size of a group's section, including the `follow` field that may be added.
 fn group_bytes(group: &Generated) -> usize {
-    group.text.len() + group.followed.as_ref().map_or(0, |it| it.field.len())
+    group.text.len()
+        + group
+            .followed
+            .as_ref()
+            .map_or(0, |followed| followed.field.len())
 }
 
 fn describe(skipped: &Skipped) -> String {
@@ -211,12 +219,12 @@ fn describe(skipped: &Skipped) -> String {
 /// Returns the first [`MAX_SUMMARY_LINES`] lines, escaped, followed by a count of the omitted lines.
 fn abridged(mut lines: impl Iterator<Item = String>) -> Vec<String> {
     let first = lines.by_ref().take(MAX_SUMMARY_LINES);
-    let mut shown: Vec<_> = first.map(|line| escape::line(&line)).collect();
+    let mut output: Vec<_> = first.map(|line| escape::line(&line)).collect();
     let more = lines.count();
     if more > 0 {
-        shown.push(format!(
+        output.push(format!(
             "and {more} more; the output of `gcache group init` lists them"
         ));
     }
-    shown
+    output
 }

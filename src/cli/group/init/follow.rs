@@ -92,8 +92,8 @@ pub(super) fn init_command(tables: &[String], options: &Options) -> String {
         (options.foreign_keys, "--foreign-keys"),
         (options.include_secrets, "--include-secrets"),
     ];
-    let given = flags.into_iter().filter(|(is_given, _)| *is_given);
-    words.extend(given.map(|(_, flag)| flag.to_owned()));
+    let enabled = flags.into_iter().filter(|(is_set, _)| *is_set);
+    words.extend(enabled.map(|(_, flag)| flag.to_owned()));
     let schemas = options.schema.iter();
     words.extend(schemas.map(|schema| format!("--schema={}", shell_word(schema))));
     let ttl = options.ttl.iter();
@@ -101,7 +101,7 @@ pub(super) fn init_command(tables: &[String], options: &Options) -> String {
     words.extend(
         tables
             .iter()
-            .map(|it| format!("--tables={}", shell_word(it))),
+            .map(|table| format!("--tables={}", shell_word(table))),
     );
     words.join(" ")
 }

@@ -33,7 +33,7 @@ const TRANSLITERATIONS: [(&str, &str); 17] = [
 
 /// The group names of a database.
 pub(super) struct GroupNames {
-    of_tables: HashMap<u32, String>,
+    main_names: HashMap<u32, String>,
     taken: HashSet<String>,
 }
 
@@ -41,29 +41,32 @@ impl GroupNames {
     /// Names the main group of every table.
     pub(super) fn new(tables: &[Table]) -> Self {
         let mut names = Self {
-            of_tables: HashMap::new(),
+            main_names: HashMap::new(),
             taken: HashSet::new(),
         };
-        let mut wanted: Vec<_> = tables.iter().map(|it| (preferred_name(it), it)).collect();
+        let mut preferred: Vec<_> = tables
+            .iter()
+            .map(|table| (preferred_name(table), table))
+            .collect();
         // On a collision, a table whose name is already a valid group name takes precedence.
-        wanted.sort_by_key(|(name, table)| (*name != table.name, &table.schema, &table.name));
-        for (name, table) in wanted {
+        preferred.sort_by_key(|(name, table)| (*name != table.name, &table.schema, &table.name));
+        for (name, table) in preferred {
             let name = names.claim(&name, &table.qualified_name().to_string());
-            names.of_tables.insert(table.oid, name);
+            names.main_names.insert(table.oid, name);
         }
         names
     }
 
     /// The name of a table's main group.
-    pub(super) fn of_table(&self, table: &Table) -> String {
-        self.of_tables[&table.oid].clone()
+    pub(super) fn main_name(&self, table: &Table) -> String {
+        self.main_names[&table.oid].clone()
     }
 
     /// Assigns a name to an additional group of a table, such as `users_by_email`.
     pub(super) fn by_key(&mut self, table: &Table, key: &[&Column]) -> String {
         let names: Vec<&str> = key.iter().map(|column| column.name.as_str()).collect();
         let columns = names.join(" ");
-        let name = format!("{}_by_{}", self.of_table(table), words(&columns).join("_"));
+        let name = format!("{}_by_{}", self.main_name(table), words(&columns).join("_"));
         self.claim(&name, &format!("{} {columns}", table.qualified_name()))
     }
 
@@ -102,16 +105,18 @@ fn preferred_name(table: &Table) -> String {
 pub(super) fn words(name: &str) -> Vec<String> {
     let chars: Vec<char> = name.chars().collect();
     let mut spaced = String::new();
-    for (at, c) in chars.iter().enumerate() {
-        let previous = chars[..at].last();
+    for (index, c) in chars.iter().enumerate() {
+        let previous = chars[..index].last();
         // The last capital of "APIKey" starts a word, but that of "userIDs" does not.
-        let precedes_word = chars[at + 1..]
+        let precedes_word = chars[index + 1..]
             .iter()
             .take(2)
-            .filter(|it| it.is_lowercase())
+            .filter(|next| next.is_lowercase())
             .count()
             == 2;
-        if c.is_uppercase() && previous.is_some_and(|it| !it.is_uppercase() || precedes_word) {
+        if c.is_uppercase()
+            && previous.is_some_and(|previous| !previous.is_uppercase() || precedes_word)
+        {
             spaced.push(' ');
         }
         for lower in c.to_lowercase() {
@@ -135,7 +140,7 @@ mod tests {
     use super::*;
     use crate::topology::model::rules::is_group_name;
 
-    fn names_of(tables: &[(&str, &str)]) -> Vec<String> {
+    fn group_names(tables: &[(&str, &str)]) -> Vec<String> {
         let tables = tables.iter().zip(1..).map(|((schema, name), oid)| Table {
             oid,
             schema: (*schema).into(),
@@ -144,12 +149,12 @@ mod tests {
         });
         let tables: Vec<_> = tables.collect();
         let names = GroupNames::new(&tables);
-        tables.iter().map(|table| names.of_table(table)).collect()
+        tables.iter().map(|table| names.main_name(table)).collect()
     }
 
     #[test]
     fn a_name_is_the_table_in_snake_case() {
-        let names = names_of(&[
+        let names = group_names(&[
             ("public", "APIKeys"),
             ("public", "userIDs"),
             ("Sales", "Größe 2"),
@@ -175,7 +180,7 @@ mod tests {
             tables in prop::collection::vec(("public|.{1,63}", "[aA_é顧1]{1,3}|.{1,63}"), 1..12)
         ) {
             let tables: Vec<_> = tables.iter().map(|(a, b)| (a.as_str(), b.as_str())).collect();
-            let names = names_of(&tables);
+            let names = group_names(&tables);
             prop_assert!(names.iter().all(|name| is_group_name(name)), "{:?}", names);
             prop_assert_eq!(names.iter().collect::<HashSet<_>>().len(), names.len());
         }

@@ -197,7 +197,7 @@ async fn propose_groups(
     let mut tables = tables
         .map_err(|error| Failure::Failed(format!("{}: {}", catalog.describe(), error.message)))?;
     let selected = select::select(&tables, names, &options.schema).map_err(Failure::Usage)?;
-    let views = selected.iter().map(|at| &tables[*at]);
+    let views = selected.iter().map(|index| &tables[*index]);
     let views = views.filter(|table| table.kind == Kind::View);
     let views: Vec<u32> = views.map(|view| view.oid).collect();
     let mut view_error = None;
@@ -212,7 +212,7 @@ async fn propose_groups(
     let mut can_check = true;
     for proposal in selected
         .iter()
-        .flat_map(|at| proposer.propose(&tables[*at]))
+        .flat_map(|index| proposer.propose(&tables[*index]))
     {
         let group = match proposal {
             Proposal::Group(group) => group,
@@ -222,7 +222,7 @@ async fn propose_groups(
             }
         };
         let mut error = None;
-        if group.needs_check && can_check && draft.has_room_for(&group) {
+        if group.needs_check && can_check && draft.has_capacity_for(&group) {
             let checked = Box::pin(catalog.first_error(&group.definition)).await;
             can_check = checked.is_ok();
             error = checked.ok().flatten();

@@ -119,7 +119,7 @@ impl<'a> Proposer<'a> {
                 is_routine: true,
             })];
         }
-        if let Some(reason) = obstacle(table) {
+        if let Some(reason) = unreadable_reason(table) {
             return vec![skipped(name, reason)];
         }
         let main = main_key(table).map(|columns| Key {
@@ -131,7 +131,7 @@ impl<'a> Proposer<'a> {
             None => skipped(name.clone(), self.no_key_reason(table)),
         }];
         let mut seen: Vec<BTreeSet<i16>> = Vec::new();
-        seen.extend(main.map(|key| key.columns.iter().map(|it| it.number).collect()));
+        seen.extend(main.map(|key| key.columns.iter().map(|column| column.number).collect()));
         if seen.is_empty() {
             // No unique key is usable. The proposal above already reports that, so these keys are not reported again.
             seen.extend(unique_keys(table).map(|index| index.columns.iter().copied().collect()));
@@ -217,14 +217,17 @@ impl<'a> Proposer<'a> {
     /// Renders a group as TOML and parses it, so that it is validated by the same rules as any groups file.
     fn group(&mut self, table: &Table, key: &Key<'_>, subject: String) -> Proposal {
         let name = match key.role {
-            Role::Main => self.names.of_table(table),
+            Role::Main => self.names.main_name(table),
             Role::Unique | Role::Foreign => self.names.by_key(table, &key.columns),
         };
         // Key columns are not omitted as secrets, because a client that sends the key already has their values.
-        let is_key = |column: &Column| key.columns.iter().any(|it| it.number == column.number);
+        let is_key = |column: &Column| key.columns.iter().any(|part| part.number == column.number);
         let is_sensitive = |column: &Column| is_secret(column) && !is_key(column);
         let readable = table.columns.iter().filter(|column| column.is_readable);
-        let secrets: Vec<_> = readable.clone().filter(|it| is_sensitive(it)).collect();
+        let secrets: Vec<_> = readable
+            .clone()
+            .filter(|column| is_sensitive(column))
+            .collect();
         let omits_secrets = !self.options.include_secrets;
         let served = readable.filter(|column| !(omits_secrets && is_sensitive(column)));
         let served: Vec<_> = served.collect();
@@ -313,8 +316,9 @@ fn skipped(subject: String, reason: String) -> Proposal {
 }
 
 /// Returns the reason that no row of `table` can be read, if there is one.
-fn obstacle(table: &Table) -> Option<String> {
-    let is_denied = !table.columns.is_empty() && !table.columns.iter().any(|it| it.is_readable);
+fn unreadable_reason(table: &Table) -> Option<String> {
+    let is_denied =
+        !table.columns.is_empty() && !table.columns.iter().any(|column| column.is_readable);
     let select = is_denied.then(|| format!("SELECT ON {}", table.qualified_name().sql()));
     if !table.has_schema_usage {
         let usage = format!("USAGE ON SCHEMA {}", quote_identifier(&table.schema));
@@ -342,7 +346,7 @@ fn grant_advice(table: &Table, privileges: impl IntoIterator<Item = String>) -> 
     let role = quote_identifier(&table.role);
     let grants = privileges
         .into_iter()
-        .map(|it| format!("GRANT {it} TO {role}"));
+        .map(|privilege| format!("GRANT {privilege} TO {role}"));
     let grants: Vec<_> = grants.collect();
     format!(
         "for role {}; run {}",
@@ -355,7 +359,7 @@ fn grant_advice(table: &Table, privileges: impl IntoIterator<Item = String>) -> 
 fn unique_keys(table: &Table) -> impl Iterator<Item = &Index> {
     let indexes = table.indexes.iter();
     let mut unique: Vec<_> = indexes
-        .filter(|it| it.is_unique && !it.is_partial)
+        .filter(|index| index.is_unique && !index.is_partial)
         .collect();
     unique.sort_by_key(|index| !index.is_primary);
     unique.into_iter()
@@ -366,7 +370,10 @@ fn unique_keys(table: &Table) -> impl Iterator<Item = &Index> {
 fn is_only_identity(table: &Table, index: &Index) -> bool {
     let is_extended = |key: &Index| {
         key.columns.len() < index.columns.len()
-            && key.columns.iter().all(|it| index.columns.contains(it))
+            && key
+                .columns
+                .iter()
+                .all(|number| index.columns.contains(number))
     };
     index.is_replica_identity && unique_keys(table).any(is_extended)
 }
@@ -409,10 +416,10 @@ fn key_problem(table: &Table, key: &[&Column]) -> Option<String> {
                 format!("key column {name} has unsupported type {type_name}; write a query that casts it to text")
             })
         } else {
-            let denied = key.iter().filter(|it| !it.is_readable);
-            let denied: Vec<_> = denied.map(|it| quote_identifier(&it.name)).collect();
-            let on = table.qualified_name().sql();
-            let advice = grant_advice(table, [format!("SELECT ({}) ON {on}", denied.join(", "))]);
+            let denied = key.iter().filter(|column| !column.is_readable);
+            let denied: Vec<_> = denied.map(|column| quote_identifier(&column.name)).collect();
+            let table_name = table.qualified_name().sql();
+            let advice = grant_advice(table, [format!("SELECT ({}) ON {table_name}", denied.join(", "))]);
             Some(format!("no SELECT privilege on key column {name} {advice}"))
         }
     })
@@ -428,7 +435,7 @@ fn foreign_key_problem(table: &Table, key: &[&Column]) -> Option<String> {
         Some("the foreign key has no index, so every miss would scan the table".to_owned())
     } else if key
         .iter()
-        .any(|it| it.type_name == "citext" || !it.is_deterministic)
+        .any(|column| column.type_name == "citext" || !column.is_deterministic)
     {
         Some(
             "the foreign key is case-insensitive, so its rows have no single key to invalidate"
@@ -465,7 +472,11 @@ fn heading(table: &Table, key: &Key<'_>, subject: &str) -> String {
 /// Returns notes on the rows and columns that a group cannot serve.
 fn notes(table: &Table, key: &Key<'_>) -> Vec<String> {
     let mut notes = Vec::new();
-    let denied: Vec<_> = table.columns.iter().filter(|it| !it.is_readable).collect();
+    let denied: Vec<_> = table
+        .columns
+        .iter()
+        .filter(|column| !column.is_readable)
+        .collect();
     if !denied.is_empty() {
         notes.push(format!(
             "No SELECT privilege, left out: {}",

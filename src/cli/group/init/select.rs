@@ -34,20 +34,23 @@ pub(super) fn select(
         return Err(format!("schema {schema:?} does not exist or has no tables"));
     }
     let mut selected: Vec<usize> = (0..tables.len()).collect();
-    selected.retain(|at| schemas.is_empty() || schemas.contains(&tables[*at].schema));
+    selected.retain(|index| schemas.is_empty() || schemas.contains(&tables[*index].schema));
     if !names.is_empty() {
-        let found: Vec<_> = names
+        let results: Vec<_> = names
             .iter()
             .map(|name| find(tables, &selected, name))
             .collect();
-        let errors: Vec<_> = found.iter().filter_map(|it| it.clone().err()).collect();
+        let errors: Vec<_> = results
+            .iter()
+            .filter_map(|result| result.clone().err())
+            .collect();
         if !errors.is_empty() {
             return Err(errors.join("\n"));
         }
-        selected = found.into_iter().flatten().collect();
+        selected = results.into_iter().flatten().collect();
     }
-    selected.sort_by_key(|at| {
-        let table = &tables[*at];
+    selected.sort_by_key(|index| {
+        let table = &tables[*index];
         (Reverse(table.scans), &table.schema, &table.name)
     });
     selected.dedup();
@@ -56,23 +59,24 @@ pub(super) fn select(
 
 /// Finds a table by its exact name, or else ignoring case. The `search_path` decides between schemas.
 fn find(tables: &[Table], candidates: &[usize], text: &str) -> Result<usize, String> {
-    let wanted = TableName::of(text);
+    let requested = TableName::of(text);
     let tests: [fn(&str, &str) -> bool; 2] = [|a, b| a == b, |a, b| a.eq_ignore_ascii_case(b)];
     for is_same in tests {
         let is_match = |table: &Table| {
-            let schema = wanted.schema.as_ref();
-            is_same(&table.name, &wanted.name) && schema.is_none_or(|it| is_same(&table.schema, it))
+            let schema = requested.schema.as_ref();
+            is_same(&table.name, &requested.name)
+                && schema.is_none_or(|schema| is_same(&table.schema, schema))
         };
-        let mut found = candidates.to_vec();
-        found.retain(|at| is_match(&tables[*at]));
-        if found.iter().any(|at| tables[*at].is_visible) {
-            found.retain(|at| tables[*at].is_visible);
+        let mut matches = candidates.to_vec();
+        matches.retain(|index| is_match(&tables[*index]));
+        if matches.iter().any(|index| tables[*index].is_visible) {
+            matches.retain(|index| tables[*index].is_visible);
         }
-        match found[..] {
+        match matches[..] {
             [] => {}
             [only] => return Ok(only),
             [first, second, ..] => {
-                let [first, second] = [first, second].map(|at| tables[at].qualified_name());
+                let [first, second] = [first, second].map(|index| tables[index].qualified_name());
                 return Err(format!(
                     "table {text:?} is ambiguous: write its full name, such as {first} or {second}"
                 ));
@@ -80,29 +84,31 @@ fn find(tables: &[Table], candidates: &[usize], text: &str) -> Result<usize, Str
         }
     }
     let similarity = |table: &Table| {
-        let to = |name: &str| strsim::normalized_damerau_levenshtein(&table.name, name);
-        to(&wanted.name).max(to(text))
+        let similarity_to = |name: &str| strsim::normalized_damerau_levenshtein(&table.name, name);
+        similarity_to(&requested.name).max(similarity_to(text))
     };
     // Of equally similar names, prefer the schema that was typed, or else the one on the `search_path`.
     let schema_rank = |table: &Table| {
-        let typed = wanted.schema.as_ref();
+        let typed = requested.schema.as_ref();
         let distance = typed.map(|schema| strsim::damerau_levenshtein(&table.schema, schema));
         (Reverse(distance), table.is_visible)
     };
     // Edit distance has quadratic cost, and no valid name is longer than 128 bytes.
     let comparable = candidates.iter().filter(|_| text.len() <= 128);
-    let scored = comparable.map(|at| (similarity(&tables[*at]), &tables[*at]));
+    let scored = comparable.map(|index| (similarity(&tables[*index]), &tables[*index]));
     let nearest = scored.max_by(|a, b| {
         let by_name = a.0.total_cmp(&b.0);
         by_name.then_with(|| schema_rank(a.1).cmp(&schema_rank(b.1)))
     });
-    Err(match nearest.filter(|it| it.0 >= MIN_SIMILARITY) {
-        Some((_, table)) => {
-            let name = table.qualified_name();
-            format!("table {text:?} does not exist; did you mean {name}?")
-        }
-        None => format!("table {text:?} does not exist"),
-    })
+    Err(
+        match nearest.filter(|candidate| candidate.0 >= MIN_SIMILARITY) {
+            Some((_, table)) => {
+                let name = table.qualified_name();
+                format!("table {text:?} does not exist; did you mean {name}?")
+            }
+            None => format!("table {text:?} does not exist"),
+        },
+    )
 }
 
 #[cfg(test)]
@@ -128,29 +134,32 @@ mod tests {
         tables.into()
     }
 
-    fn named(list: &str) -> Result<Vec<usize>, String> {
+    fn select_list(list: &str) -> Result<Vec<usize>, String> {
         select(&tables(), &split_list(list).collect::<Vec<_>>(), &[])
     }
 
     #[test]
     fn tables_are_found_as_typed_and_ordered_by_scans() {
-        assert_eq!(named(""), Ok(vec![1, 2, 0, 3, 4, 5]));
-        assert_eq!(named("users, orders,audit.users,users,"), Ok(vec![1, 2, 0]));
-        assert_eq!(named("\"x.y\""), Ok(vec![5]));
+        assert_eq!(select_list(""), Ok(vec![1, 2, 0, 3, 4, 5]));
+        assert_eq!(
+            select_list("users, orders,audit.users,users,"),
+            Ok(vec![1, 2, 0])
+        );
+        assert_eq!(select_list("\"x.y\""), Ok(vec![5]));
         let audit = select(&tables(), &["users".into()], &["audit".into()]);
         assert_eq!(audit, Ok(vec![1]));
     }
 
     #[test]
     fn an_unknown_or_ambiguous_name_is_explained() {
-        for (list, words) in [
+        for (list, expected) in [
             ("Ordres", "did you mean public.Orders?"),
             ("x.y", "did you mean public.\"x.y\"?"),
             ("log", "such as a.log or b.log"),
             ("\"a,b\"", "does not exist"),
         ] {
-            let error = named(list).unwrap_err();
-            assert!(error.contains(words), "{error}");
+            let error = select_list(list).unwrap_err();
+            assert!(error.contains(expected), "{error}");
         }
     }
 }

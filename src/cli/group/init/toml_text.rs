@@ -43,9 +43,12 @@ pub(super) fn field(name: &str, value: &str) -> String {
 /// A field with an array of strings, wrapped if it is long.
 pub(super) fn array_field(name: &str, values: impl Iterator<Item = String>) -> String {
     let mut lines = vec![format!("{name} = [")];
-    for (at, value) in values.enumerate() {
-        let (value, line) = (string(&value), lines.last_mut().expect("it is not empty"));
-        if at == 0 {
+    for (index, value) in values.enumerate() {
+        let (value, line) = (
+            string(&value),
+            lines.last_mut().expect("lines starts with one element"),
+        );
+        if index == 0 {
             line.push_str(&value);
         } else if line.len() + value.len() + 3 <= LINE_WIDTH {
             line.extend([", ", value.as_str()]);

@@ -78,7 +78,7 @@ pub(in crate::cli) struct Experiment {
 
 impl Experiment {
     /// Whether an experiment or a scenario was requested.
-    pub(in crate::cli) fn is_wanted(&self) -> bool {
+    pub(in crate::cli) fn is_requested(&self) -> bool {
         self.experiment.is_some() || self.scenario.is_some()
     }
 

@@ -13,7 +13,7 @@ use crate::loadgen::plan::is_resp_url;
 /// Without seeds, uses the `gcache dev` that serves the first URL, or else that URL's host as the seed.
 pub(super) async fn locate(args: &mut Loadgen) -> Result<(Cluster, bool), Failure> {
     let operator = args.experiment.operator_args();
-    let has_seeds = operator.given_seeds().is_some();
+    let has_seeds = operator.explicit_seeds().is_some();
     let dev = match args.urls.first() {
         _ if has_seeds => None,
         Some(url) if is_resp_url(url) => {
@@ -24,14 +24,15 @@ pub(super) async fn locate(args: &mut Loadgen) -> Result<(Cluster, bool), Failur
         None => Manifest::find().await,
     };
     if args.urls.is_empty() {
-        let of_dev = dev.as_ref().map(|dev| format!("http://{}", dev.http));
-        args.urls.push(of_dev.unwrap_or_else(|| DEFAULT_URL.into()));
+        let dev_url = dev.as_ref().map(|dev| format!("http://{}", dev.http));
+        args.urls
+            .push(dev_url.unwrap_or_else(|| DEFAULT_URL.into()));
     }
     if has_seeds {
-        return Ok((Cluster::of(&operator).await?, false));
+        return Ok((Cluster::from_args(&operator).await?, false));
     }
     if let Some(dev) = &dev {
-        return Ok((Cluster::of_dev(&operator, dev).await?, dev.is_debug));
+        return Ok((Cluster::for_dev(&operator, dev).await?, dev.is_debug));
     }
     let url = &args.urls[0];
     let parsed = url.parse::<Uri>().ok();
@@ -40,7 +41,7 @@ pub(super) async fn locate(args: &mut Loadgen) -> Result<(Cluster, bool), Failur
             "--url is {url:?}; expected a URL such as {DEFAULT_URL}"
         ))
     })?;
-    let cluster = Cluster::at(&operator, "the host of --url", host, None).await?;
+    let cluster = Cluster::from_seeds(&operator, "the host of --url", host, None).await?;
     match cluster.newest().await {
         Ok(_) => Ok((cluster, false)),
         Err(failure) => Err(Failure::Failed(format!(

@@ -34,10 +34,10 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The pause between two rounds of registration attempts.
-const PAUSE: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How long the port may take to close.
-const GRACE: Duration = Duration::from_secs(1);
+const SHUTDOWN_GRACE: Duration = Duration::from_secs(1);
 
 /// The longest expected gap between scrapes: the interval in `grafana/prometheus/prometheus.yml`, with a margin.
 const MAX_SCRAPE_GAP: Duration = Duration::from_secs(6);
@@ -51,12 +51,12 @@ pub(super) struct MetricsEndpoint {
 
 impl MetricsEndpoint {
     /// Closes the metrics port. If it is being scraped, first waits for the scrape that collects the final results.
-    pub(super) async fn end(mut self) {
+    pub(super) async fn close(mut self) {
         let last = *self.last_scrape.borrow_and_update();
         if let Some(last) = last {
             let _missed = timeout_at(last + MAX_SCRAPE_GAP, self.last_scrape.changed()).await;
         }
-        self.shutdown.finish(GRACE).await;
+        self.shutdown.finish(SHUTDOWN_GRACE).await;
     }
 }
 
@@ -89,7 +89,7 @@ pub(super) async fn serve(
         targets: None,
     };
     shutdown.spawn(admin::run(listener, registry, endpoints, shutdown.clone()));
-    let own = Process {
+    let process = Process {
         name: LOADGEN.into(),
         role: LOADGEN.into(),
         zone: String::new(),
@@ -99,7 +99,7 @@ pub(super) async fn serve(
     let (observer, stop) = (Arc::clone(observer), shutdown.clone());
     shutdown.spawn(async move {
         tokio::select! {
-            () = announce(&observer, own) => {}
+            () = announce(&observer, process) => {}
             () = stop.begun() => {}
         }
     });
@@ -112,7 +112,7 @@ pub(super) async fn serve(
 
 /// Listens on the local address that the nodes can reach.
 fn bind(observer: &Observer, port: u16) -> Result<(TcpListener, SocketAddr), Failure> {
-    let host = own_address(observer).ok_or_else(|| {
+    let host = local_address(observer).ok_or_else(|| {
         Failure::Failed("--admin-port: no local address has a route to the nodes".into())
     })?;
     let listener = listen((host, port).into(), "metrics (--admin-port)", BACKLOG)
@@ -123,12 +123,12 @@ fn bind(observer: &Observer, port: u16) -> Result<(TcpListener, SocketAddr), Fai
 
 /// Keeps this process registered as a topology watcher, and switches to the next node when a stream ends. The
 /// registration reports the maximum epoch and sends no updates, so that commands never wait for this process.
-async fn announce(observer: &Observer, own: Process) {
+async fn announce(observer: &Observer, process: Process) {
     loop {
         for target in observer.cluster().seeds() {
             let request = WatchRequest {
                 epoch: u64::MAX,
-                follower: Some(own.clone()),
+                follower: Some(process.clone()),
                 ..WatchRequest::default()
             };
             // Closing the request stream would end the registration.
@@ -137,12 +137,12 @@ async fn announce(observer: &Observer, own: Process) {
                 while let Ok(Ok(Some(_))) = timeout(IDLE_TIMEOUT, topologies.message()).await {}
             }
         }
-        sleep(PAUSE).await;
+        sleep(RETRY_INTERVAL).await;
     }
 }
 
 /// Returns the local address that has a route to the nodes.
-fn own_address(observer: &Observer) -> Option<IpAddr> {
+fn local_address(observer: &Observer) -> Option<IpAddr> {
     let cluster = observer.cluster();
     let node = cluster.seeds().first()?;
     let families: [IpAddr; 2] = [Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()];

@@ -22,7 +22,7 @@ use self::reports::{check, create, publish};
 use super::args::Loadgen;
 use crate::cli::cluster_client::Cluster;
 use crate::cli::failure::Failure;
-use crate::cli::group::findings::find;
+use crate::cli::group::findings::validate;
 use crate::cli::print::format_timestamp;
 use crate::cli::security;
 use crate::cli::setup::enable_near_cache;
@@ -60,48 +60,56 @@ pub(in crate::cli) async fn experiment(mut args: Loadgen) -> Result<(), Failure>
     let scenario = scenario(&args.experiment)?;
     check_protocol(&scenario, &args.urls)?;
     let driver = driver(&args.experiment)?;
-    let folder = folder(&mut args.experiment, &scenario.name);
+    let directory = report_directory(&mut args.experiment, &scenario.name);
     let frontend = args.experiment.frontend_tls_bundle.take();
     let (cluster, is_debug) = locate::locate(&mut args).await?;
-    let frontend = security::for_frontend(frontend, cluster.from().cluster.as_str())?;
-    let visitor = security::for_client(&args.client)?;
-    let folder = folder.map(create).transpose()?;
+    let frontend = security::for_frontend(frontend, cluster.caller().cluster.as_str())?;
+    let credentials = security::for_client(&args.client)?;
+    let directory = directory.map(create).transpose()?;
     raise_open_files();
     // From here on, a signal must not skip the cleanup.
     let mut signals = Signals::with_hangup().map_err(anyhow::Error::from)?;
-    let probe = Arc::new(Observer::new(cluster, frontend));
+    let observer = Arc::new(Observer::new(cluster, frontend));
     let (metadata, members) =
-        begin(&scenario, &probe, args.experiment.note.take(), is_debug).await?;
-    let endpoint = metrics::serve(&probe, &metadata, args.experiment.admin_port).await?;
+        collect_metadata(&scenario, &observer, args.experiment.note.take(), is_debug).await?;
+    let endpoint = metrics::serve(&observer, &metadata, args.experiment.admin_port).await?;
     let mut skipped = Vec::new();
     let added = match &args.group {
         Some(_) => Vec::new(),
-        None => add_groups(&probe.cluster(), &scenario, &args.experiment, &mut skipped).await?,
+        None => {
+            add_groups(
+                &observer.cluster(),
+                &scenario,
+                &args.experiment,
+                &mut skipped,
+            )
+            .await?
+        }
     };
     let group = match (args.group, added.is_empty()) {
-        (None, true) => Some(first_group(&probe.cluster()).await?),
-        (given, _) => given,
+        (None, true) => Some(first_group(&observer.cluster()).await?),
+        (explicit, _) => explicit,
     };
-    let place = Place {
+    let target = Place {
         urls: args.urls,
-        visitor,
+        visitor: credentials,
         group,
         key_format: args.key_format,
     };
-    let setting = Setting {
-        place: &place,
-        cluster: &*probe,
+    let context = Setting {
+        place: &target,
+        cluster: &*observer,
         driver: driver.as_ref(),
         live: &endpoint.live,
     };
-    let mut runs = Runs::to(folder);
+    let mut runs = Runs::new(directory);
     for number in 0..args.experiment.repeat {
         if number > 0 {
-            let calm = tokio::select! {
-                calm = experiments::calm(&setting, members) => calm,
+            let settled = tokio::select! {
+                result = experiments::calm(&context, members) => result,
                 _ = signals.next() => break,
             };
-            if let Err(failure) = calm {
+            if let Err(failure) = settled {
                 runs.failures.push(failure.into());
                 break;
             }
@@ -110,25 +118,25 @@ pub(in crate::cli) async fn experiment(mut args: Loadgen) -> Result<(), Failure>
             skipped: skipped.clone(),
             ..metadata.clone()
         };
-        if !runs.add(&scenario, &setting, record, &mut signals).await {
+        if !runs.add(&scenario, &context, record, &mut signals).await {
             break;
         }
     }
     // Clean up regardless of the outcome.
     if let Some(driver) = &driver {
-        let ended = driver.end().await.map_err(Failure::Failed);
-        runs.failures.extend(ended.err());
+        let result = driver.end().await.map_err(Failure::Failed);
+        runs.failures.extend(result.err());
     }
-    let removed = remove_groups(&probe.cluster(), added).await;
+    let removed = remove_groups(&observer.cluster(), added).await;
     runs.failures.extend(removed.err());
-    endpoint.end().await;
-    runs.end(args.experiment.upload.as_deref()).await
+    endpoint.close().await;
+    runs.finish(args.experiment.upload.as_deref()).await
 }
 
 /// Returns the report directory. There is no default with `--upload`, because a task's file system may be read-only.
-fn folder(args: &mut Experiment, name: &str) -> Option<PathBuf> {
-    let given = args.out.take();
-    given.or_else(|| match args.upload {
+fn report_directory(args: &mut Experiment, name: &str) -> Option<PathBuf> {
+    let explicit = args.out.take();
+    explicit.or_else(|| match args.upload {
         Some(_) => None,
         None => Some(format!("experiment-{name}").into()),
     })
@@ -137,15 +145,15 @@ fn folder(args: &mut Experiment, name: &str) -> Option<PathBuf> {
 /// The results of an experiment's repetitions.
 struct Runs {
     /// The report directory.
-    folder: Option<PathBuf>,
+    directory: Option<PathBuf>,
     records: Vec<Results>,
     failures: Vec<Failure>,
 }
 
 impl Runs {
-    fn to(folder: Option<PathBuf>) -> Self {
+    fn new(directory: Option<PathBuf>) -> Self {
         Self {
-            folder,
+            directory,
             records: Vec::new(),
             failures: Vec::new(),
         }
@@ -155,20 +163,20 @@ impl Runs {
     async fn add(
         &mut self,
         scenario: &Spec,
-        setting: &Setting<'_, Observer>,
+        context: &Setting<'_, Observer>,
         record: Record,
         signals: &mut Signals,
     ) -> bool {
         let mut record = Results::from(record);
-        let running = until_signal(scenario, setting, &mut record, signals);
-        let ended = AssertUnwindSafe(running).catch_unwind().await;
-        let ended = ended.unwrap_or_else(|_| {
+        let running = until_signal(scenario, context, &mut record, signals);
+        let result = AssertUnwindSafe(running).catch_unwind().await;
+        let result = result.unwrap_or_else(|_| {
             Err(Failure::Failed(
                 "the experiment panicked; see the message above".into(),
             ))
         });
-        let should_continue = ended.is_ok() && !record.is_interrupted;
-        self.failures.extend(ended.err());
+        let should_continue = result.is_ok() && !record.is_interrupted;
+        self.failures.extend(result.err());
         if !record.verdicts.is_empty() {
             self.records.push(record);
         }
@@ -176,9 +184,9 @@ impl Runs {
     }
 
     /// Writes the merged and per-run reports. Fails if a hypothesis was refuted or an error occurred.
-    async fn end(mut self, upload: Option<&str>) -> Result<(), Failure> {
+    async fn finish(mut self, upload: Option<&str>) -> Result<(), Failure> {
         if !self.records.is_empty() {
-            let results = publish(&self.records, self.folder.as_deref())?;
+            let results = publish(&self.records, self.directory.as_deref())?;
             if let Some(url) = upload {
                 self.failures.extend(send(&results, url).await.err());
             }
@@ -195,15 +203,15 @@ impl Runs {
 
 /// Uploads the results with an HTTP PUT.
 async fn send(record: &Results, url: &str) -> Result<(), Failure> {
-    let sent = send_text(Method::PUT, url, record.json(), OF_COMMANDS).await;
-    let unsent = |error: ClientError| {
+    let result = send_text(Method::PUT, url, record.json(), OF_COMMANDS).await;
+    let upload_error = |error: ClientError| {
         // A presigned URL is a secret until it expires.
         Failure::Failed(format!(
             "--upload: {}",
             error.to_string().replace(url, "URL")
         ))
     };
-    let response = sent.map_err(unsent)?;
+    let response = result.map_err(upload_error)?;
     if response.status.is_success() {
         Ok(())
     } else {
@@ -247,13 +255,13 @@ fn check_protocol(scenario: &Spec, urls: &[String]) -> Result<(), Failure> {
 }
 
 fn driver(args: &Experiment) -> Result<Option<Driver>, Failure> {
-    let Some(wanted) = args.driver else {
+    let Some(requested) = args.driver else {
         return Ok(None);
     };
-    let kind = match wanted {
+    let kind = match requested {
         DriverArg::Manual => Kind::Manual,
         DriverArg::Local => match std::env::var_os(LOCAL_VARIABLE) {
-            Some(folder) => Kind::LocalEcs(PathBuf::from(folder).join("control.sock")),
+            Some(directory) => Kind::LocalEcs(PathBuf::from(directory).join("control.sock")),
             None => Kind::Processes,
         },
         DriverArg::Ecs if !args.yes => {
@@ -271,30 +279,34 @@ fn driver(args: &Experiment) -> Result<Option<Driver>, Failure> {
 }
 
 /// Returns a record with the run's metadata, and the number of members that are up.
-async fn begin(
+async fn collect_metadata(
     scenario: &Spec,
     observer: &Observer,
     note: Option<String>,
     is_debug_cluster: bool,
 ) -> Result<(Record, usize), Failure> {
-    let look = experiments::sight::Cluster::look(observer).await;
-    let look = look.map_err(Failure::Failed)?;
+    let snapshot = experiments::sight::Cluster::look(observer).await;
+    let snapshot = snapshot.map_err(Failure::Failed)?;
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    let members = look.up().count();
+    let members = snapshot.up().count();
     let environment = [
         ("gcache", crate::version::WITH_COMMIT.to_owned()),
         ("nodes", members.to_string()),
         ("cores here", cores.to_string()),
     ];
     // Reports are shared, so they must contain neither a URL's signature nor a database password.
-    let plain = |word: String| match word.split_once("?X-Amz-") {
+    let sanitize = |argument: String| match argument.split_once("?X-Amz-") {
         Some((url, _)) => format!("{url}?…"),
-        None => match word.split_once('=').filter(|_| word.starts_with("--")) {
+        None => match argument
+            .split_once('=')
+            .filter(|_| argument.starts_with("--"))
+        {
             Some((flag, value)) => format!("{flag}={}", redact(value)),
-            None => redact(&word),
+            None => redact(&argument),
         },
     };
-    let words = std::env::args_os().map(|word| plain(word.to_string_lossy().into_owned()));
+    let arguments =
+        std::env::args_os().map(|argument| sanitize(argument.to_string_lossy().into_owned()));
     let naive = cfg!(feature = "naive").then(|| ("built", NAIVE.to_owned()));
     let note = note.map(|note| ("note", note));
     let environment = environment.into_iter().chain(naive).chain(note);
@@ -303,7 +315,7 @@ async fn begin(
         experiment: scenario.name.clone(),
         question: scenario.question.clone(),
         began: format_timestamp(unix_ms()).unwrap_or_default(),
-        command: words.collect::<Vec<_>>().join(" "),
+        command: arguments.collect::<Vec<_>>().join(" "),
         environment: environment.collect(),
         ..Record::default()
     };
@@ -316,20 +328,20 @@ async fn begin(
 /// Runs the experiment. A first signal stops it gracefully, and a second aborts it.
 async fn until_signal(
     scenario: &Spec,
-    setting: &Setting<'_, Observer>,
+    context: &Setting<'_, Observer>,
     record: &mut Results,
     signals: &mut Signals,
 ) -> Result<(), Failure> {
     let shutdown = Shutdown::new();
-    let mut running = Box::pin(experiments::run_spec(scenario, setting, record, &shutdown));
+    let mut running = Box::pin(experiments::run_spec(scenario, context, record, &shutdown));
     tokio::select! {
-        ended = running.as_mut() => return Ok(ended?),
+        result = running.as_mut() => return Ok(result?),
         _ = signals.next() => shutdown.begin(),
     }
     tokio::select! {
-        ended = running => Ok(ended?),
-        again = signals.next() => {
-            Err(Failure::Failed(format!("aborted by a second {again}: changes to the cluster may not have been reverted")))
+        result = running => Ok(result?),
+        signal = signals.next() => {
+            Err(Failure::Failed(format!("aborted by a second {signal}: changes to the cluster may not have been reverted")))
         }
     }
 }
@@ -354,15 +366,15 @@ async fn add_groups(
     let names: Vec<Arc<str>> = groups.iter().map(|(name, _)| name.clone()).collect();
     let state = cluster.state().await?;
     for (name, spec) in &groups {
-        let known = state.cache_groups().find(|group| group.name == *name);
-        if known.is_some_and(|group| group.definition != *spec) {
+        let existing = state.cache_groups().find(|group| group.name == *name);
+        if existing.is_some_and(|group| group.definition != *spec) {
             return Err(Failure::Failed(format!(
                 "the experiment would replace the existing group {name:?}: pass --group and --key-format"
             )));
         }
     }
-    let found = find(cluster, groups.clone()).await;
-    if found.errors > 0 {
+    let findings = validate(cluster, groups.clone()).await;
+    if findings.errors > 0 {
         let reason = "the origin cannot generate rows: using an existing group, which may lack the requested keys";
         skipped.push(reason.into());
         if args.near_cache {
@@ -384,11 +396,11 @@ async fn remove_groups(cluster: &Cluster, names: Vec<Arc<str>>) -> Result<(), Fa
     if names.is_empty() {
         return Ok(());
     }
-    let named = names.join(", ");
+    let name_list = names.join(", ");
     let removed = set_groups(cluster, Vec::new(), names).await;
     removed.map_err(|failure| {
         Failure::Failed(format!(
-            "failed to remove the experiment's groups {named}: {}",
+            "failed to remove the experiment's groups {name_list}: {}",
             failure.text()
         ))
     })

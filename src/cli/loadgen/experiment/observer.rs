@@ -31,7 +31,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_millis(400);
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The finite upper bound that replaces a histogram's `+Inf`.
-const LONGEST_SECONDS: f64 = 3600.0;
+const MAX_BUCKET_SECONDS: f64 = 3600.0;
 
 /// The outcomes of invalidations, and of lookups that the node did not serve.
 const NOT_SERVED: [&str; 4] = ["deleted", "expired", "not-owner", "refused"];
@@ -42,7 +42,7 @@ pub(super) struct Observer {
     /// The frontend credentials for direct lookups on nodes, if they were given.
     frontend: Option<Security>,
     /// The latest cluster state. The next poll queries its members, because all seeds may have been replaced.
-    last: Mutex<Option<State>>,
+    last_state: Mutex<Option<State>>,
     /// The number of sample keys in each partition.
     keys: Vec<u32>,
 }
@@ -52,23 +52,23 @@ impl Observer {
         Self {
             cluster,
             frontend,
-            last: Mutex::new(None),
+            last_state: Mutex::new(None),
             keys: keys_by_partition(),
         }
     }
 
     /// Returns a client for the current members.
     pub(super) fn cluster(&self) -> Cluster {
-        let last = self.last.lock();
-        let last = last.as_ref();
+        let last_state = self.last_state.lock();
+        let last_state = last_state.as_ref();
         self.cluster
-            .at_members_of(last.expect("the state is fetched before this call"))
+            .for_members(last_state.expect("the state is fetched before this call"))
     }
 
     /// Fetches the newest state from any member.
     async fn state(&self) -> Result<State, String> {
-        let known = self.last.lock().clone();
-        let members = known.iter().flat_map(State::members);
+        let previous = self.last_state.lock().clone();
+        let members = previous.iter().flat_map(State::members);
         let targets: Vec<_> = members
             .map(|member| self.cluster.target(&member.host, member.grpc_port))
             .collect();
@@ -77,11 +77,11 @@ impl Observer {
         let newest = match states.max_by_key(State::epoch) {
             Some(newest) => newest,
             None => {
-                let found = self.cluster.newest().await;
-                found.map_err(Failure::text)?
+                let result = self.cluster.newest().await;
+                result.map_err(Failure::text)?
             }
         };
-        *self.last.lock() = Some(newest.clone());
+        *self.last_state.lock() = Some(newest.clone());
         Ok(newest)
     }
 }
@@ -92,14 +92,18 @@ impl sight::Cluster for Observer {
             return 0;
         };
         let processes = self.cluster.processes(&state).await;
-        let frontends = processes.iter().filter(|it| it.role == "frontend");
-        let names: BTreeSet<_> = frontends.map(|it| (&it.host, it.admin_port)).collect();
+        let frontends = processes
+            .iter()
+            .filter(|process| process.role == "frontend");
+        let names: BTreeSet<_> = frontends
+            .map(|process| (&process.host, process.admin_port))
+            .collect();
         names.len()
     }
 
     async fn commits(&self, node: &str) -> bool {
-        let last = self.last.lock().clone();
-        let members = last.iter().flat_map(State::members);
+        let last_state = self.last_state.lock().clone();
+        let members = last_state.iter().flat_map(State::members);
         let Some(member) = members.into_iter().find(|member| *member.name == *node) else {
             return false;
         };
@@ -113,11 +117,11 @@ impl sight::Cluster for Observer {
     async fn view(&self) -> Result<(View, Caller), String> {
         let view = self.state().await?.view();
         let view = view.map_err(|error| error.to_string())?;
-        let mut from = self.cluster.from();
+        let mut caller = self.cluster.caller();
         if let Some(frontend) = &self.frontend {
-            from.security = frontend.clone();
+            caller.security = frontend.clone();
         }
-        Ok((view, from))
+        Ok((view, caller))
     }
 
     async fn look(&self) -> Result<Look, String> {
@@ -126,16 +130,17 @@ impl sight::Cluster for Observer {
         let mut seen = BTreeSet::new();
         // The nodes of `dev` share one port.
         let processes = state.members().map(process);
-        let processes = processes.filter(|it| seen.insert((it.host.clone(), it.admin_port)));
+        let processes =
+            processes.filter(|process| seen.insert((process.host.clone(), process.admin_port)));
         let scrapes = join_all(processes.map(scrape)).await;
         Ok(Look {
             unix_ms,
-            ..look(&state, &scrapes, &self.keys)
+            ..build_snapshot(&state, &scrapes, &self.keys)
         })
     }
 }
 
-fn look(state: &State, scrapes: &[Scrape], keys: &[u32]) -> Look {
+fn build_snapshot(state: &State, scrapes: &[Scrape], keys: &[u32]) -> Look {
     let mut owned: BTreeMap<NodeId, u32> = BTreeMap::new();
     for ((_, assignment), keys) in state.table().iter().zip(keys) {
         if let Some(owner) = assignment.owner {
@@ -148,12 +153,13 @@ fn look(state: &State, scrapes: &[Scrape], keys: &[u32]) -> Look {
         MemberStatus::Up => f64::from(member.weight),
         _ => 0.0,
     };
-    let all: f64 = state.members().map(share).sum();
+    let total_weight: f64 = state.members().map(share).sum();
     let partitions = state.table().iter().len() as f64;
     let node = |member: &MemberRecord| {
-        let at = (member.host.to_string(), u32::from(member.admin_port));
+        let address = (member.host.to_string(), u32::from(member.admin_port));
         let mut scrapes = scrapes.iter();
-        let scraped = scrapes.find(|it| (it.process.host.clone(), it.process.admin_port) == at);
+        let scraped = scrapes
+            .find(|scrape| (scrape.process.host.clone(), scrape.process.admin_port) == address);
         Node {
             name: member.name.to_string(),
             zone: member.zone.as_str().to_owned(),
@@ -161,9 +167,9 @@ fn look(state: &State, scrapes: &[Scrape], keys: &[u32]) -> Look {
             port: member.grpc_port,
             is_up: is_up(member),
             owned: state.table().owned_by(member.id),
-            fair: partitions * share(member) / all.max(1.0),
+            fair: partitions * share(member) / total_weight.max(1.0),
             keys: owned.get(&member.id).copied().unwrap_or(0).into(),
-            figures: scraped.and_then(|scraped| figures(&scraped.samples, &member.name)),
+            figures: scraped.and_then(|scraped| node_stats(&scraped.samples, &member.name)),
         }
     };
     Look {
@@ -175,41 +181,42 @@ fn look(state: &State, scrapes: &[Scrape], keys: &[u32]) -> Look {
 }
 
 /// Extracts one node's statistics from a scrape that may cover several nodes. Returns `None` if the node is missing.
-fn figures(samples: &[Sample], node: &str) -> Option<Figures> {
-    let is_own = |sample: &&Sample| ["", node].contains(&sample.label("node"));
-    let named = |name: &'static str| {
-        let of_name = samples.iter().filter(move |sample| sample.name == name);
-        of_name.filter(is_own)
+fn node_stats(samples: &[Sample], node: &str) -> Option<Figures> {
+    let is_for_node = |sample: &&Sample| ["", node].contains(&sample.label("node"));
+    let series = |name: &'static str| {
+        let matching = samples.iter().filter(move |sample| sample.name == name);
+        matching.filter(is_for_node)
     };
     // The nodes of `dev` share a process and an origin, whose series have no node label. Only the first node reports
     // these, so that a sum over all nodes counts them once.
-    let infos = samples
-        .iter()
-        .filter(|it| it.name == "gcache_process_info" && it.label("role") != "frontend");
-    let is_first = infos.map(|it| it.label("node")).min() == Some(node);
+    let infos = samples.iter().filter(|sample| {
+        sample.name == "gcache_process_info" && sample.label("role") != "frontend"
+    });
+    let is_first = infos.map(|sample| sample.label("node")).min() == Some(node);
     let values = |name| {
-        let counted = named(name).filter(|it| is_first || it.label("node") == node);
-        counted.map(|sample| sample.value)
+        let included = series(name).filter(|sample| is_first || sample.label("node") == node);
+        included.map(|sample| sample.value)
     };
     let sum = |name| values(name).sum::<f64>();
     let maximum = |name| values(name).fold(0.0, f64::max);
-    named("gcache_process_info").next()?;
-    let lookups = named(NODE_CALLS).filter(|it| !NOT_SERVED.contains(&it.label("outcome")));
-    let evicted = named("gcache_cache_removed_entries_total");
+    series("gcache_process_info").next()?;
+    let lookups =
+        series(NODE_CALLS).filter(|sample| !NOT_SERVED.contains(&sample.label("outcome")));
+    let evicted = series("gcache_cache_removed_entries_total");
     let evicted = evicted.filter(|sample| sample.label("cause") == "evicted");
     let mut loaded_keys: BTreeMap<String, f64> = BTreeMap::new();
-    for sample in named(LOADED_KEYS) {
+    for sample in series(LOADED_KEYS) {
         *loaded_keys
             .entry(sample.label("group").to_owned())
             .or_default() += sample.value;
     }
-    let waits = named("gcache_origin_connection_wait_seconds_bucket");
+    let waits = series("gcache_origin_connection_wait_seconds_bucket");
     let mut waits: Vec<(f64, f64)> = waits
         .filter_map(|sample| Some((sample.label("le").parse::<f64>().ok()?, sample.value)))
-        .map(|(bound, count)| (bound.min(LONGEST_SECONDS), count))
+        .map(|(bound, count)| (bound.min(MAX_BUCKET_SECONDS), count))
         .collect();
-    waits.sort_by(|(one, _), (other, _)| one.total_cmp(other));
-    let leads = sum("gcache_raft_leader_info") > 0.0;
+    waits.sort_by(|(a, _), (b, _)| a.total_cmp(b));
+    let is_leader = sum("gcache_raft_leader_info") > 0.0;
     Some(Figures {
         counters: Counters {
             calls: sum("gcache_origin_load_seconds_count"),
@@ -221,18 +228,20 @@ fn figures(samples: &[Sample], node: &str) -> Option<Figures> {
         lookups: lookups.map(|sample| sample.value).sum(),
         loaded_keys,
         cpu_seconds: sum("process_cpu_seconds_total"),
-        started: named("process_start_time_seconds").map(|it| it.value).sum(),
+        started: series("process_start_time_seconds")
+            .map(|sample| sample.value)
+            .sum(),
         epoch: sum("gcache_topology_epoch") as u64,
         // A shared process also holds the frontend's connections, so its memory is not attributed to any node.
-        resident_bytes: named("process_resident_memory_bytes")
-            .filter(|it| it.label("node") == node)
-            .map(|it| it.value)
+        resident_bytes: series("process_resident_memory_bytes")
+            .filter(|sample| sample.label("node") == node)
+            .map(|sample| sample.value)
             .sum(),
         unfinished: sum("gcache_cache_flights") + sum("gcache_cache_waiters"),
         connections: maximum("gcache_origin_open_connections"),
         max_connections: maximum("gcache_origin_max_connections"),
         waits,
-        leads_in: leads.then(|| sum("gcache_raft_current_term") as u64),
+        leads_in: is_leader.then(|| sum("gcache_raft_current_term") as u64),
         voters: (sum("gcache_raft_voters"), sum("gcache_raft_active_voters")),
     })
 }
@@ -249,7 +258,7 @@ mod tests {
             gcache_process_info{node=\"n2\"} 1\ngcache_process_info{node=\"n1\"} 1\n\
             gcache_origin_open_connections{server=\"p\"} 4\n",
         );
-        let connections = ["n1", "n2"].map(|node| figures(&samples, node).unwrap().connections);
+        let connections = ["n1", "n2"].map(|node| node_stats(&samples, node).unwrap().connections);
         assert_eq!(connections, [4.0, 0.0]);
     }
 
@@ -267,12 +276,12 @@ mod tests {
             gcache_origin_connection_wait_seconds_bucket{node=\"n1\",le=\"0.01\"} 2\n\
             gcache_raft_leader_info{node=\"n1\"} 1\ngcache_raft_current_term{node=\"n1\"} 8\n";
         let samples = read(text);
-        let found = figures(&samples, "n1").unwrap();
-        assert_eq!((found.lookups, found.connections), (5.0, 6.0));
-        assert_eq!((found.counters.keys, found.loaded_keys["a"]), (3.0, 3.0));
-        assert_eq!(found.waits, [(0.01, 2.0), (1.0, 3.0)]);
-        assert_eq!(found.leads_in, Some(8));
-        assert_eq!(figures(&samples, "n2").unwrap().leads_in, None);
-        assert_eq!(figures(&samples, "n3"), None);
+        let stats = node_stats(&samples, "n1").unwrap();
+        assert_eq!((stats.lookups, stats.connections), (5.0, 6.0));
+        assert_eq!((stats.counters.keys, stats.loaded_keys["a"]), (3.0, 3.0));
+        assert_eq!(stats.waits, [(0.01, 2.0), (1.0, 3.0)]);
+        assert_eq!(stats.leads_in, Some(8));
+        assert_eq!(node_stats(&samples, "n2").unwrap().leads_in, None);
+        assert_eq!(node_stats(&samples, "n3"), None);
     }
 }

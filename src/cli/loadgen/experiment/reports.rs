@@ -17,8 +17,8 @@ const REPORT_MAX_BYTES: u64 = 32 << 20;
 pub(in crate::cli) fn reports(command: Reports) -> Result<(), Failure> {
     match command {
         Reports::Compare { runs } => {
-            let named = |run: &PathBuf| Ok((run.display().to_string(), read(run)?));
-            let runs: Result<Vec<_>, Failure> = runs.iter().map(named).collect();
+            let read_labeled = |run: &PathBuf| Ok((run.display().to_string(), read(run)?));
+            let runs: Result<Vec<_>, Failure> = runs.iter().map(read_labeled).collect();
             write(compare_results(&runs?).as_bytes(), false)
         }
         Reports::Render { run } => {
@@ -30,22 +30,22 @@ pub(in crate::cli) fn reports(command: Reports) -> Result<(), Failure> {
     }
 }
 
-/// Merges `runs` (non-empty), prints the report and saves it in `folder`. If there are several runs, also saves each
-/// in `folder/run-N`.
-pub(super) fn publish(runs: &[Results], folder: Option<&Path>) -> Result<Results, Failure> {
-    if let Some(folder) = folder.filter(|_| runs.len() > 1) {
+/// Merges `runs` (non-empty), prints the report and saves it in `directory`. If there are several runs, also saves
+/// each in `directory/run-N`.
+pub(super) fn publish(runs: &[Results], directory: Option<&Path>) -> Result<Results, Failure> {
+    if let Some(directory) = directory.filter(|_| runs.len() > 1) {
         for (number, run) in (1..).zip(runs) {
-            save_results(run, &create(folder.join(format!("run-{number}")))?)?;
+            save_results(run, &create(directory.join(format!("run-{number}")))?)?;
         }
     }
     let results = merge_results(runs);
     write(markdown_of(&results).as_bytes(), false)?;
-    if let Some(folder) = folder {
-        save_results(&results, &create(folder.to_owned())?)?;
+    if let Some(directory) = directory {
+        save_results(&results, &create(directory.to_owned())?)?;
         complain(&format!(
             "\n{}\nreport written to {}/report.html",
             headline(&results),
-            folder.display()
+            directory.display()
         ));
     }
     Ok(results)
@@ -62,10 +62,10 @@ pub(super) fn check(results: &Results) -> Result<(), Failure> {
 }
 
 /// Creates a report directory if it is missing.
-pub(super) fn create(folder: PathBuf) -> Result<PathBuf, Failure> {
-    let failed = |error| Failure::Failed(format!("--out: {}: {error}", folder.display()));
-    std::fs::create_dir_all(&folder).map_err(failed)?;
-    Ok(folder)
+pub(super) fn create(directory: PathBuf) -> Result<PathBuf, Failure> {
+    let failed = |error| Failure::Failed(format!("--out: {}: {error}", directory.display()));
+    std::fs::create_dir_all(&directory).map_err(failed)?;
+    Ok(directory)
 }
 
 fn read(run: &Path) -> Result<Results, Failure> {
@@ -76,17 +76,17 @@ fn read(run: &Path) -> Result<Results, Failure> {
 }
 
 /// Reads single runs of one scenario, to be merged into `out`.
-fn read_runs(folders: &[PathBuf], out: &Path) -> Result<Vec<Results>, Failure> {
+fn read_runs(directories: &[PathBuf], out: &Path) -> Result<Vec<Results>, Failure> {
     let identity = |run: &Results| {
         let verdicts = run.verdicts.iter();
         let claims: Vec<_> = verdicts
-            .map(|it| (it.hypothesis.clone(), it.threshold.clone()))
+            .map(|verdict| (verdict.hypothesis.clone(), verdict.threshold.clone()))
             .collect();
         (run.experiment.clone(), claims, run.details.len())
     };
     let mut runs: Vec<Results> = Vec::new();
-    for folder in folders {
-        let run = read(folder)?;
+    for directory in directories {
+        let run = read(directory)?;
         let problem = if run.environment.iter().any(|(name, _)| name == "runs") {
             "is already merged: pass its run-N directories"
         } else if runs
@@ -94,13 +94,13 @@ fn read_runs(folders: &[PathBuf], out: &Path) -> Result<Vec<Results>, Failure> {
             .is_some_and(|first| identity(first) != identity(&run))
         {
             "has other hypotheses than the first run: pass runs of one scenario"
-        } else if folder.canonicalize().ok() == out.canonicalize().ok() {
+        } else if directory.canonicalize().ok() == out.canonicalize().ok() {
             "would be overwritten: pass another --out"
         } else {
             runs.push(run);
             continue;
         };
-        return Err(Failure::Usage(format!("{} {problem}", folder.display())));
+        return Err(Failure::Usage(format!("{} {problem}", directory.display())));
     }
     Ok(runs)
 }
