@@ -143,8 +143,8 @@ const TABLE: Text<String> = Text {
 const KEY_TYPE: Text<KeyType> = Text {
     expects: "\"text\", \"smallint\", \"integer\", \"bigint\", \"uuid\" or \"date\"",
     read: |text| {
-        let known = KeyType::ALL.iter().find(|(_, name)| *name == text);
-        known.map(|(key_type, _)| *key_type)
+        let entry = KeyType::ALL.iter().find(|(_, name)| *name == text);
+        entry.map(|(key_type, _)| *key_type)
     },
     write: |key_type| key_type.name().to_owned(),
 };
@@ -152,29 +152,37 @@ const KEY_TYPE: Text<KeyType> = Text {
 const ON_ISOLATED: Text<OnIsolated> = Text {
     expects: "\"serve\", \"origin\" or \"refuse\"",
     read: |text| {
-        let known = OnIsolated::ALL.iter().find(|(_, name)| *name == text);
-        known.map(|(choice, _)| *choice)
+        let entry = OnIsolated::ALL.iter().find(|(_, name)| *name == text);
+        entry.map(|(choice, _)| *choice)
     },
     write: |choice| choice.name().to_owned(),
 };
 
 const ON_OVERSIZE: Text<OnOversize> = Text {
     expects: "\"serve\" or \"refuse\"",
-    read: |text| OnOversize::ALL.into_iter().find(|it| it.name() == text),
+    read: |text| {
+        OnOversize::ALL
+            .into_iter()
+            .find(|choice| choice.name() == text)
+    },
     write: |choice| choice.name().to_owned(),
 };
 
 const ON_PRIMARY_DOWN: Text<OnPrimaryDown> = Text {
     expects: "\"fail\" or \"replica\"",
-    read: |text| OnPrimaryDown::ALL.into_iter().find(|it| it.name() == text),
+    read: |text| {
+        OnPrimaryDown::ALL
+            .into_iter()
+            .find(|choice| choice.name() == text)
+    },
     write: |choice| choice.name().to_owned(),
 };
 
 const ADMISSION: Text<Admission> = Text {
     expects: "\"auto\" or \"lru\"",
     read: |text| {
-        let known = Admission::ALL.iter().find(|(_, name)| *name == text);
-        known.map(|(choice, _)| *choice)
+        let entry = Admission::ALL.iter().find(|(_, name)| *name == text);
+        entry.map(|(choice, _)| *choice)
     },
     write: |choice| choice.name().to_owned(),
 };
@@ -211,17 +219,20 @@ pub(crate) fn parse_groups_where(
     if let Some(document) = Document::parse(file, &mut errors) {
         groups = read_document(&document, &mut errors);
         groups.sort_by(|(a, _), (b, _)| a.cmp(b));
-        for (name, _) in groups.iter().filter(|(_, it)| !is_supported(it)) {
+        for (name, _) in groups
+            .iter()
+            .filter(|(_, definition)| !is_supported(definition))
+        {
             let problem =
                 format!("groups.{name} has an option that the library API does not support");
             errors.push(
-                document.whole(),
+                document.file_location(),
                 problem,
                 "apply it with gcache group apply".to_owned(),
             );
         }
     }
-    errors.or(groups)
+    errors.into_result(groups)
 }
 
 /// Reads all valid groups.
@@ -229,11 +240,11 @@ fn read_document(
     document: &Document<'_>,
     errors: &mut ErrorList,
 ) -> Vec<(String, GroupDefinition)> {
-    document.only("groups", "expected [groups.NAME]", errors);
+    document.reject_other_keys("groups", "expected [groups.NAME]", errors);
     let Some(value) = document.root.get("groups") else {
         let problem = "no groups are defined".to_owned();
         errors.push(
-            document.whole(),
+            document.file_location(),
             problem,
             "expected at least one [groups.NAME]".to_owned(),
         );
@@ -241,14 +252,14 @@ fn read_document(
     };
     let DeValue::Table(table) = value.get_ref() else {
         let problem = format!("groups is {}", describe(value.get_ref()));
-        let place = document.place(value.span().start);
-        errors.push(place, problem, "expected [groups.NAME]".to_owned());
+        let location = document.location(value.span().start);
+        errors.push(location, problem, "expected [groups.NAME]".to_owned());
         return Vec::new();
     };
     if table.len() > MAX_GROUPS {
         let problem = format!("{} groups are defined", table.len());
         errors.push(
-            document.whole(),
+            document.file_location(),
             problem,
             format!("expected at most {MAX_GROUPS}"),
         );
@@ -257,26 +268,26 @@ fn read_document(
     for (name, value) in table.iter().take(MAX_GROUPS) {
         let start = name.span().start;
         let name = name.get_ref();
-        let mut shown = name.to_string();
+        let mut display_name = name.to_string();
         if !is_group_name(name) {
-            shown = quote(name);
-            let problem = format!("the group name is {shown}");
+            display_name = quote(name);
+            let problem = format!("the group name is {display_name}");
             errors.push(
-                document.place(start),
+                document.location(start),
                 problem,
                 format!("expected {GROUP_NAME}"),
             );
         }
         let DeValue::Table(table) = value.get_ref() else {
-            let problem = format!("groups.{shown} is {}", describe(value.get_ref()));
+            let problem = format!("groups.{display_name} is {}", describe(value.get_ref()));
             errors.push(
-                document.place(start),
+                document.location(start),
                 problem,
                 "expected [groups.NAME]".to_owned(),
             );
             continue;
         };
-        let fields = Fields::new(document, table, format!("groups.{shown}"), start);
+        let fields = Fields::new(document, table, format!("groups.{display_name}"), start);
         groups.extend(read_group(fields, errors).map(|definition| (name.to_string(), definition)));
     }
     groups
@@ -583,8 +594,8 @@ mod tests {
         };
         assert_eq!(source(""), Ok(query(KeyType::Text)));
         assert_eq!(source("key_type=\"uuid\""), Ok(query(KeyType::Uuid)));
-        let both = source("table=\"t\"").unwrap_err().to_string();
-        assert!(both.contains("a query or a table, not both"), "{both}");
+        let error = source("table=\"t\"").unwrap_err().to_string();
+        assert!(error.contains("a query or a table, not both"), "{error}");
     }
 
     #[test]
@@ -604,7 +615,7 @@ mod tests {
             (rows.source, rows.content_type.as_str()),
             (expected, "application/json")
         );
-        for (fields, words) in [
+        for (fields, fragment) in [
             ("key_columns=[]\nvalue=\"row\"", "an empty array"),
             (
                 "key_columns=[\"a\", \"a\"]\nvalue=\"row\"",
@@ -643,7 +654,7 @@ mod tests {
             ),
         ] {
             let message = group(fields).unwrap_err().to_string();
-            assert!(message.contains(words), "{fields}: {message}");
+            assert!(message.contains(fragment), "{fields}: {message}");
         }
     }
 

@@ -134,7 +134,7 @@ pub(crate) fn load_layers(layers: &Layers<'_>) -> Result<LoadedConfig, ConfigErr
     loader::layers::apply_all(layers, &mut settings, &mut errors);
     let config = RuntimeConfig::read(&settings);
     sections::checks::check(&config, &settings, &mut errors);
-    errors.or(())?;
+    errors.into_result(())?;
     Ok(LoadedConfig {
         config,
         printed: loader::print::print(&settings),

@@ -15,7 +15,7 @@ const BUILT_IN: &str = include_str!("../../grafana/prometheus/prices.yml");
 const SERIES: &str = "_price_usd";
 
 /// The number of nodes that never run on Spot in the stacks in `ecs/`.
-const ON_DEMAND: usize = 3;
+const ON_DEMAND_NODES: usize = 3;
 
 /// Seconds per hour.
 const HOUR: f64 = 3600.0;
@@ -72,7 +72,7 @@ impl Prices {
             .iter()
             .flat_map(|document| list(&document["groups"]));
         let rules = groups.flat_map(|group| list(&group["rules"]));
-        let mut found = BTreeMap::new();
+        let mut prices = BTreeMap::new();
         for rule in rules.filter(|rule| is_price(rule)) {
             let labels = &rule["labels"];
             let name = |label: &str| labels[label].as_str().unwrap_or_default().to_owned();
@@ -89,12 +89,12 @@ impl Prices {
                         quote(expression)
                     )
                 })?;
-            found.insert((name("item"), name("capacity")), price);
+            prices.insert((name("item"), name("capacity")), price);
         }
         let mut missing = Vec::new();
         let mut price = |item: &str, capacity: &str| {
-            let known = found.get(&(item.to_owned(), capacity.to_owned()));
-            known.copied().unwrap_or_else(|| {
+            let entry = prices.get(&(item.to_owned(), capacity.to_owned()));
+            entry.copied().unwrap_or_else(|| {
                 missing.push(format!("{item} {capacity}").trim().to_owned());
                 0.0
             })
@@ -119,10 +119,10 @@ impl Prices {
     /// The hourly cost of `count` nodes. The first three are on-demand, and the rest run on Spot.
     #[must_use]
     pub fn nodes(&self, count: usize, cores: f64, gib: f64) -> f64 {
-        let each = |task: Task| task.core * cores + task.gib * gib;
-        let on_demand_count = count.min(ON_DEMAND);
-        on_demand_count as f64 * each(self.on_demand)
-            + (count - on_demand_count) as f64 * each(self.spot)
+        let hourly_cost = |task: Task| task.core * cores + task.gib * gib;
+        let on_demand_count = count.min(ON_DEMAND_NODES);
+        on_demand_count as f64 * hourly_cost(self.on_demand)
+            + (count - on_demand_count) as f64 * hourly_cost(self.spot)
     }
 
     /// The hourly cost of loading `per_second` keys per second from the database.
@@ -150,10 +150,12 @@ mod tests {
     fn our_prices_are_those_of_the_dashboards() {
         let prices = Prices::ours();
         assert!(prices.spot.core < prices.on_demand.core);
-        let three = prices.nodes(3, 1.0, 2.0);
-        assert!((three - 3.0 * (prices.on_demand.core + 2.0 * prices.on_demand.gib)).abs() < 1e-9);
-        let fourth = prices.nodes(4, 1.0, 2.0) - three;
-        assert!((fourth - prices.spot.core - 2.0 * prices.spot.gib).abs() < 1e-9);
+        let three_nodes = prices.nodes(3, 1.0, 2.0);
+        assert!(
+            (three_nodes - 3.0 * (prices.on_demand.core + 2.0 * prices.on_demand.gib)).abs() < 1e-9
+        );
+        let fourth_node = prices.nodes(4, 1.0, 2.0) - three_nodes;
+        assert!((fourth_node - prices.spot.core - 2.0 * prices.spot.gib).abs() < 1e-9);
         assert!((prices.loads(1e6 / HOUR) - prices.million_loads).abs() < 1e-9);
     }
 
@@ -171,8 +173,8 @@ mod tests {
         let expected =
             "missing prices: vcpu_hour on-demand, gib_hour on-demand, gib_hour spot, million_loads";
         assert_eq!(reason, expected);
-        let wrong = Prices::read(&line.replace("vector(1)", "1")).unwrap_err();
-        assert!(wrong.contains("expected vector(PRICE), not"), "{wrong}");
+        let error = Prices::read(&line.replace("vector(1)", "1")).unwrap_err();
+        assert!(error.contains("expected vector(PRICE), not"), "{error}");
         assert!(Prices::read("a: [").is_err());
     }
 }

@@ -57,16 +57,16 @@ pub(crate) fn redact(text: &str) -> String {
     secrets.extend(named_secrets(text));
     secrets.retain(|secret| !secret.is_empty());
     secrets.sort_by_key(|secret| secret.start);
-    let mut shown = String::with_capacity(text.len());
-    let mut done = None;
+    let mut redacted = String::with_capacity(text.len());
+    let mut cursor = None;
     for secret in secrets {
-        if done.is_none_or(|done| secret.start > done) {
-            shown.push_str(&text[done.unwrap_or(0)..secret.start]);
-            shown.push_str(HIDDEN);
+        if cursor.is_none_or(|cursor| secret.start > cursor) {
+            redacted.push_str(&text[cursor.unwrap_or(0)..secret.start]);
+            redacted.push_str(HIDDEN);
         }
-        done = done.max(Some(secret.end));
+        cursor = cursor.max(Some(secret.end));
     }
-    shown + &text[done.unwrap_or(0)..]
+    redacted + &text[cursor.unwrap_or(0)..]
 }
 
 /// Like [`redact`], but for a rejected value, which may also be a misplaced token or encoded key.
@@ -77,11 +77,11 @@ pub(crate) fn redact_rejected(text: &str) -> String {
             && word.contains(|c: char| c.is_ascii_alphabetic())
             && runs.any(|run| run.len() >= TOKEN_CHARS)
     };
-    let shown = redact(text);
-    if shown.split_whitespace().any(is_random) {
+    let redacted = redact(text);
+    if redacted.split_whitespace().any(is_random) {
         HIDDEN.to_owned()
     } else {
-        shown
+        redacted
     }
 }
 
@@ -94,7 +94,9 @@ pub(crate) fn redact_path(path: &Path) -> String {
         let is_plain = |c: char| c.is_ascii_lowercase() || matches!(c, '.' | '-' | '_');
         text.chars().all(is_plain)
     };
-    let has_directory = ["./", "../", "~/"].iter().any(|it| text.starts_with(it))
+    let has_directory = ["./", "../", "~/"]
+        .iter()
+        .any(|prefix| text.starts_with(prefix))
         || match text.trim_start_matches('/').split_once('/') {
             Some((first, _)) => first.len() >= 3 && is_word(first),
             None => false,
@@ -137,9 +139,11 @@ fn is_pem(text: &str) -> bool {
 
 /// The offset after `://`.
 fn authority_start(text: &str) -> Option<usize> {
-    let at = text.find(':').filter(|&at| text[at..].starts_with("://"));
-    let at = at.or_else(|| text.find("://").filter(|_| text.starts_with("jdbc:")));
-    at.map(|at| at + "://".len())
+    let offset = text
+        .find(':')
+        .filter(|&offset| text[offset..].starts_with("://"));
+    let offset = offset.or_else(|| text.find("://").filter(|_| text.starts_with("jdbc:")));
+    offset.map(|offset| offset + "://".len())
 }
 
 fn is_http(text: &str) -> bool {
@@ -150,7 +154,7 @@ fn is_http(text: &str) -> bool {
 /// unescaped `/`, `?` or `@`. In an HTTP URL, the range includes the user name, which is commonly a token.
 fn userinfo_secret(text: &str) -> Option<Range<usize>> {
     let start = authority_start(text).unwrap_or(0);
-    let end = text.rfind('@').filter(|&at| at >= start)?;
+    let end = text.rfind('@').filter(|&offset| offset >= start)?;
     if is_http(text) {
         return Some(start..end);
     }
@@ -163,7 +167,10 @@ fn userinfo_secret(text: &str) -> Option<Range<usize>> {
 /// Returns the range from a non-numeric port to the end, because `user:password` without a host parses as `host:port`.
 fn invalid_port(text: &str) -> Option<Range<usize>> {
     let authority = authority_start(text).filter(|_| !is_http(text))?;
-    let mut start = text.rfind('@').map_or(0, |at| at + 1).max(authority);
+    let mut start = text
+        .rfind('@')
+        .map_or(0, |offset| offset + 1)
+        .max(authority);
     let hosts = text[start..].split(['/', '?']).next()?;
     for host in hosts.split(',') {
         let address_end = host.find(']').filter(|_| host.starts_with('['));
@@ -210,9 +217,11 @@ fn is_harmless_parameter(pair: &str) -> bool {
 /// Returns the end of the secret that includes offset `from`. A secret may contain `&`, so only a known URL parameter
 /// terminates it.
 fn value_end(text: &str, from: usize) -> usize {
-    let mut ampersands = text[from..].match_indices('&').map(|(at, _)| from + at);
+    let mut ampersands = text[from..]
+        .match_indices('&')
+        .map(|(offset, _)| from + offset);
     let ends_value =
-        |&at: &usize| is_harmless_parameter(text[at + 1..].split('&').next().unwrap_or(""));
+        |&offset: &usize| is_harmless_parameter(text[offset + 1..].split('&').next().unwrap_or(""));
     let is_url = authority_start(text).is_some();
     let end = ampersands.find(ends_value).filter(|_| is_url);
     end.unwrap_or(text.len())
@@ -224,15 +233,18 @@ fn named_secrets(text: &str) -> Vec<Range<usize>> {
     let lower = text.to_ascii_lowercase();
     let mut secrets = Vec::new();
     for name in SECRET_NAMES {
-        let mut done = 0;
-        while let Some(at) = lower[done..].find(name) {
-            done += at + name.len();
-            let rest = lower[done..].trim_start();
+        let mut cursor = 0;
+        while let Some(offset) = lower[cursor..].find(name) {
+            cursor += offset + name.len();
+            let rest = lower[cursor..].trim_start();
             let separators = ["=", "%3d", "\":", "\" :", "':"];
-            if let Some(value) = separators.iter().find_map(|it| rest.strip_prefix(it)) {
+            if let Some(value) = separators
+                .iter()
+                .find_map(|separator| rest.strip_prefix(separator))
+            {
                 let start = text.len() - value.len();
-                done = value_end(text, start);
-                secrets.push(start..done);
+                cursor = value_end(text, start);
+                secrets.push(start..cursor);
             }
         }
     }

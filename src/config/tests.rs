@@ -96,14 +96,14 @@ fn the_defaults_and_the_schema_list_the_same_settings_in_the_same_order() {
 #[test]
 fn every_default_is_explained_with_its_bounds() {
     let rules = SCHEMA.sections.iter().flat_map(|section| section.keys);
-    for ((section, key, comment), known) in documented().into_iter().zip(rules) {
-        let bounds = format!(" Valid values: {}.", known.rule.expects());
+    for ((section, key, comment), schema_key) in documented().into_iter().zip(rules) {
+        let suffix = format!(" Valid values: {}.", schema_key.rule.expects());
         assert!(
-            comment.ends_with(&bounds),
-            "the comment of {section}.{key} must end with{bounds} It is:{comment}"
+            comment.ends_with(&suffix),
+            "the comment of {section}.{key} must end with{suffix} It is:{comment}"
         );
         assert!(
-            comment.len() > bounds.len() + 15,
+            comment.len() > suffix.len() + 15,
             "{section}.{key} needs a longer description:{comment}"
         );
     }
@@ -308,12 +308,12 @@ fn what_is_printed_says_where_from_and_reads_back() {
             loaded.printed
         );
     }
-    let again = load_layers(&Layers {
+    let reloaded = load_layers(&Layers {
         file: file(&loaded.printed),
         ..Layers::default()
     })
     .unwrap();
-    assert_eq!(again.config, loaded.config);
+    assert_eq!(reloaded.config, loaded.config);
 }
 
 #[test]
@@ -325,21 +325,21 @@ fn credentials_are_in_no_output() {
             .printed
             .contains("postgres://user:***@db/rows?sslpassword=***")
     );
-    let Some(OriginUrl::Postgres(kept)) = &loaded.config.origin.url else {
+    let Some(OriginUrl::Postgres(parsed)) = &loaded.config.origin.url else {
         panic!("not a postgres url");
     };
-    assert_eq!(kept.expose(), url);
+    assert_eq!(parsed.expose(), url);
     assert!(!format!("{loaded:?}").contains("secret"));
 
-    let wrong = url.replace("postgres:", "mysql:");
+    let invalid = url.replace("postgres:", "mysql:");
     let layers = Layers {
         file: file("[origin]\nurl = mysql://user:secret@db\n\"postgres://user:secret@db\" = 1"),
         environment: vec![
-            env("GCACHE__ORIGIN__URL", &wrong),
+            env("GCACHE__ORIGIN__URL", &invalid),
             env("GCACHE__NODE__MEMORY", url),
         ],
         sets: vec![
-            format!("origin.url={wrong}"),
+            format!("origin.url={invalid}"),
             url.to_owned(),
             format!("{url}.key=1"),
             format!("origin.{url}=1"),
@@ -347,7 +347,7 @@ fn credentials_are_in_no_output() {
         flags: vec![Flag {
             name: "--origin",
             setting: "origin.url",
-            value: wrong.clone(),
+            value: invalid.clone(),
         }],
     };
     let error = load_layers(&layers).unwrap_err();

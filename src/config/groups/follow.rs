@@ -139,7 +139,10 @@ fn read_tables(
     if tables.len() < count {
         return None;
     }
-    if tables.iter().all(|it| it.action == FollowAction::Ignore) {
+    if tables
+        .iter()
+        .all(|entry| entry.action == FollowAction::Ignore)
+    {
         let remedy = "follow at least one table, or remove follow";
         group.reject("follow", "ignores every table", remedy, errors);
         return None;
@@ -241,12 +244,17 @@ mod tests {
         let inline = format!("{options}\nfollow = [{}]", inline.join(", "));
         let definition = read(QUERY_GROUP, &inline).unwrap();
         entries.reverse();
-        let headed = entries.map(|it| format!("[[groups.g.follow]]\n{}\n", it.replace("; ", "\n")));
+        let headed =
+            entries.map(|entry| format!("[[groups.g.follow]]\n{}\n", entry.replace("; ", "\n")));
         let headed = format!("{options}\n{}", headed.concat());
         assert_eq!(read(QUERY_GROUP, &headed).unwrap(), definition);
 
         let follow = definition.follow.as_ref().unwrap();
-        let kinds: Vec<_> = follow.tables.iter().map(|it| it.action.kind()).collect();
+        let kinds: Vec<_> = follow
+            .tables
+            .iter()
+            .map(|entry| entry.action.kind())
+            .collect();
         assert_eq!(kinds, ["keys", "keys", "mapping", "reset", "ignore"]);
         assert_eq!(follow.tables[3].table, "s.\"c;d\"");
         assert_eq!(follow.max_staleness, Duration::from_millis(1_500));

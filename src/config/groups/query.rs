@@ -112,8 +112,8 @@ mod tests {
     #[test]
     fn the_terminator_is_removed_with_the_comments_after_it() {
         for tail in [";", " ;\n", "; -- note", "; /* $2 */ ;\r\n-- a; b\n"] {
-            let read = statement(&format!("  {QUERY}{tail}"));
-            assert_eq!(read.as_deref(), Ok(QUERY), "{tail:?}");
+            let parsed = statement(&format!("  {QUERY}{tail}"));
+            assert_eq!(parsed.as_deref(), Ok(QUERY), "{tail:?}");
         }
     }
 

@@ -39,8 +39,8 @@ pub(crate) fn from_toml<T: DeserializeOwned>(text: &str) -> Result<T, String> {
             None if is_too_deep(error.message()) => TOO_DEEP.to_owned(),
             None => error.message().to_owned(),
         };
-        let lines = Lines::of(SourceFile { name: "", text });
-        match error.span().map(|span| lines.place(span.start)) {
+        let lines = Lines::new(SourceFile { name: "", text });
+        match error.span().map(|span| lines.location(span.start)) {
             Some(Place::File { line, column, .. }) => match paste_artifact(lines.text(line - 1)) {
                 Some((problem, remedy)) => format!("line {line} has {problem}; {remedy}"),
                 None => format!("line {line}, column {column}: {message}"),
@@ -61,17 +61,17 @@ pub(in crate::config) struct Document<'a> {
     /// The top-level table.
     pub(in crate::config) root: DeTable<'a>,
     /// The lines with a syntax error. Further errors on these lines are suppressed.
-    broken: HashSet<usize>,
+    error_lines: HashSet<usize>,
 }
 
 impl<'a> Document<'a> {
     /// Parses `file`. Returns `None` if its errors prevent further validation.
     pub(in crate::config) fn parse(file: SourceFile<'a>, errors: &mut ErrorList) -> Option<Self> {
-        let lines = Lines::of(file);
+        let lines = Lines::new(file);
         if file.text.len() > MAX_TEXT_BYTES {
             let problem = format!("the file is too large ({} bytes)", file.text.len());
             errors.push(
-                lines.whole(),
+                lines.file_location(),
                 problem,
                 format!("expected at most {MAX_TEXT_BYTES} bytes"),
             );
@@ -85,20 +85,20 @@ impl<'a> Document<'a> {
             .iter()
             .find(|error| is_too_deep(error.message()))
         {
-            let place = error.span().map(|span| lines.place(span.start));
+            let location = error.span().map(|span| lines.location(span.start));
             errors.push(
-                place.unwrap_or_else(|| lines.whole()),
+                location.unwrap_or_else(|| lines.file_location()),
                 format!("invalid TOML: {TOO_DEEP}"),
                 "expected lines of the form key = value under a [section]".to_owned(),
             );
             return None;
         }
-        let mut broken = HashSet::new();
+        let mut error_lines = HashSet::new();
         let mut are_headers_valid = true;
         for error in syntax_errors {
             let line = lines.line(offset(&error));
             // Report only the first error of a line; the others follow from it.
-            if !broken.insert(line) {
+            if !error_lines.insert(line) {
                 continue;
             }
             are_headers_valid &=
@@ -109,7 +109,7 @@ impl<'a> Document<'a> {
                     None => explain(error.message()),
                 };
                 (
-                    lines.place(offset(&error)),
+                    lines.location(offset(&error)),
                     format!("invalid TOML: {problem}"),
                     remedy.to_owned(),
                 )
@@ -118,33 +118,38 @@ impl<'a> Document<'a> {
         are_headers_valid.then(|| Self {
             lines,
             root: root.into_inner(),
-            broken,
+            error_lines,
         })
     }
 
     /// The location of the byte at `offset`.
-    pub(in crate::config) fn place(&self, offset: usize) -> Place {
-        self.lines.place(offset)
+    pub(in crate::config) fn location(&self, offset: usize) -> Place {
+        self.lines.location(offset)
     }
 
     /// The location for errors that concern the whole document, such as a missing section.
-    pub(in crate::config) fn whole(&self) -> Place {
-        self.lines.whole()
+    pub(in crate::config) fn file_location(&self) -> Place {
+        self.lines.file_location()
     }
 
     /// Whether a syntax error was already reported for the line that contains `offset`.
-    pub(in crate::config) fn is_broken_at(&self, offset: usize) -> bool {
-        self.broken.contains(&self.lines.line(offset))
+    pub(in crate::config) fn has_syntax_error_at(&self, offset: usize) -> bool {
+        self.error_lines.contains(&self.lines.line(offset))
     }
 
     /// Reports every top-level key other than `expected`.
-    pub(in crate::config) fn only(&self, expected: &str, remedy: &str, errors: &mut ErrorList) {
+    pub(in crate::config) fn reject_other_keys(
+        &self,
+        expected: &str,
+        remedy: &str,
+        errors: &mut ErrorList,
+    ) {
         for key in self.root.keys().filter(|key| key.get_ref() != expected) {
             let offset = key.span().start;
-            if !self.is_broken_at(offset) {
+            if !self.has_syntax_error_at(offset) {
                 errors.push_with(|| {
                     let problem = format!("unknown section {}", quote(key.get_ref()));
-                    (self.place(offset), problem, remedy.to_owned())
+                    (self.location(offset), problem, remedy.to_owned())
                 });
             }
         }
@@ -215,7 +220,7 @@ impl<'d, 'a> Fields<'d, 'a> {
         }
         let problem = format!("{} has no {key}", self.name);
         let remedy = format!("expected {}", rule.expects());
-        errors.push(self.document.place(self.start), problem, remedy);
+        errors.push(self.document.location(self.start), problem, remedy);
         None
     }
 
@@ -296,8 +301,8 @@ impl<'d, 'a> Fields<'d, 'a> {
         self.known.push(key);
         if let Some(value) = self.table.get(key) {
             let problem = format!("{}.{key} {problem}", self.name);
-            let place = self.document.place(value.span().start);
-            errors.push(place, problem, remedy.to_owned());
+            let location = self.document.location(value.span().start);
+            errors.push(location, problem, remedy.to_owned());
         }
     }
 
@@ -309,21 +314,25 @@ impl<'d, 'a> Fields<'d, 'a> {
         errors: &mut ErrorList,
     ) {
         let problem = format!("{} has no {field}", self.name);
-        errors.push(self.document.place(self.start), problem, remedy.to_owned());
+        errors.push(
+            self.document.location(self.start),
+            problem,
+            remedy.to_owned(),
+        );
     }
 
     /// Parses a field that is present, and reports an invalid value.
     fn read<R: Rule>(&self, key: &str, rule: &R, errors: &mut ErrorList) -> Option<R::Out> {
         let value = self.table.get(key)?;
-        let raw = RawValue::of(value.get_ref());
-        let out = rule.read(&raw);
+        let raw = RawValue::from_toml(value.get_ref());
+        let parsed = rule.read(&raw);
         let offset = value.span().start;
-        if out.is_none() && !self.document.is_broken_at(offset) {
+        if parsed.is_none() && !self.document.has_syntax_error_at(offset) {
             let problem = format!("{}.{key} is {}", self.name, raw.describe());
             let remedy = rule.explain(&raw);
-            errors.push(self.document.place(offset), problem, remedy);
+            errors.push(self.document.location(offset), problem, remedy);
         }
-        out
+        parsed
     }
 
     /// Reports unknown fields. Call it after all valid fields are read or registered.
@@ -334,14 +343,14 @@ impl<'d, 'a> Fields<'d, 'a> {
             .filter(|key| !self.known.contains(&key.get_ref().as_ref()))
         {
             let offset = key.span().start;
-            if !self.document.is_broken_at(offset) {
+            if !self.document.has_syntax_error_at(offset) {
                 let problem = format!(
                     "{} has an unknown field {}",
                     self.name,
                     quote(key.get_ref())
                 );
                 let remedy = suggest_name(key.get_ref(), self.known.iter().copied());
-                errors.push(self.document.place(offset), problem, remedy);
+                errors.push(self.document.location(offset), problem, remedy);
             }
         }
     }
@@ -349,5 +358,5 @@ impl<'d, 'a> Fields<'d, 'a> {
 
 /// Describes a value that was found where a table was expected.
 pub(in crate::config) fn describe(value: &DeValue<'_>) -> String {
-    RawValue::of(value).describe()
+    RawValue::from_toml(value).describe()
 }

@@ -81,11 +81,11 @@ pub(in crate::config) fn apply_all(
     }
     for flag in &layers.flags {
         let (section, key) = flag.setting.split_once('.').unwrap_or((flag.setting, ""));
-        let place = Place::Flag(flag.name.to_owned());
+        let location = Place::Flag(flag.name.to_owned());
         settings.apply(
             (section, key),
             RawValue::Untyped(flag.value.clone()),
-            place,
+            location,
             errors,
         );
     }
@@ -106,27 +106,27 @@ fn apply_document(
         let name = section.get_ref().as_ref();
         if let (Some(_), DeValue::Table(table)) = (SCHEMA.section_named(name), value.get_ref()) {
             for (key, value) in table {
-                let known = settings.row(name, key.get_ref()).is_some();
+                let is_known = settings.row(name, key.get_ref()).is_some();
                 // An unknown setting is reported at its key, and any other error at the value.
-                let offset = if known {
+                let offset = if is_known {
                     value.span().start
                 } else {
                     key.span().start
                 };
-                if !document.is_broken_at(offset) {
-                    let place = if is_default {
+                if !document.has_syntax_error_at(offset) {
+                    let location = if is_default {
                         Place::Default
                     } else {
-                        document.place(offset)
+                        document.location(offset)
                     };
-                    let raw = RawValue::of(value.get_ref());
-                    settings.apply((name, key.get_ref()), raw, place, errors);
+                    let raw = RawValue::from_toml(value.get_ref());
+                    settings.apply((name, key.get_ref()), raw, location, errors);
                 }
             }
-        } else if !document.is_broken_at(offset) {
+        } else if !document.has_syntax_error_at(offset) {
             errors.push_with(|| {
                 let (problem, remedy) = section_error(name, value.get_ref());
-                (document.place(offset), problem, remedy)
+                (document.location(offset), problem, remedy)
             });
         }
     }
@@ -170,8 +170,8 @@ fn apply_environment(
         };
         // Invalid UTF-8 becomes U+FFFD, which the rules for seeds and names reject.
         let text = RawValue::Untyped(text.to_string_lossy().into_owned());
-        let place = Place::Environment(variable.to_owned());
-        settings.apply(("cluster", key), text, place, errors);
+        let location = Place::Environment(variable.to_owned());
+        settings.apply(("cluster", key), text, location, errors);
     }
     let mut prefixed: Vec<(String, &OsStr)> = environment
         .iter()
@@ -180,21 +180,21 @@ fn apply_environment(
         .collect();
     prefixed.sort();
     for (name, value) in prefixed {
-        let place = Place::Environment(name.clone());
-        let spelled = name
+        let location = Place::Environment(name.clone());
+        let parts = name
             .strip_prefix(PREFIX)
             .and_then(|rest| rest.split_once(SEPARATOR));
-        let Some((section, key)) = spelled else {
+        let Some((section, key)) = parts else {
             let remedy = match suggestion(&name) {
                 Some(intended) => format!("did you mean {intended}?"),
                 None => format!("expected {PREFIX}SECTION{SEPARATOR}KEY"),
             };
-            errors.push(place, "invalid variable name".to_owned(), remedy);
+            errors.push(location, "invalid variable name".to_owned(), remedy);
             continue;
         };
         let Some(value) = value.to_str() else {
             errors.push(
-                place,
+                location,
                 "the value is not UTF-8".to_owned(),
                 "expected UTF-8 text".to_owned(),
             );
@@ -204,7 +204,7 @@ fn apply_environment(
         if name.chars().any(char::is_lowercase) {
             let remedy = format!("expected {}", name.to_uppercase());
             errors.push(
-                place,
+                location,
                 "the variable name contains lowercase letters".to_owned(),
                 remedy,
             );
@@ -214,7 +214,7 @@ fn apply_environment(
         settings.apply(
             (&section, &key),
             RawValue::Untyped(value.to_owned()),
-            place,
+            location,
             errors,
         );
     }
@@ -231,28 +231,28 @@ fn apply_set(set: &str, settings: &mut Settings, errors: &mut ErrorList) {
         is_name.then_some((section, key, value))
     });
     let Some((section, key, value)) = parts else {
-        let shown = match set.find(is_separator) {
-            Some(at) => format!("{}{HIDDEN}", &set[..=at]),
+        let redacted = match set.find(is_separator) {
+            Some(index) => format!("{}{HIDDEN}", &set[..=index]),
             None => set.to_owned(),
         };
         errors.push(
             Place::Set(String::new()),
-            format!("invalid argument {}", quote(&shown)),
+            format!("invalid argument {}", quote(&redacted)),
             "expected section.key=value".to_owned(),
         );
         return;
     };
-    let place = Place::Set(shown(&format!("{section}.{key}")));
+    let location = Place::Set(display_name(&format!("{section}.{key}")));
     settings.apply(
         (section, key),
         RawValue::Untyped(value.to_owned()),
-        place,
+        location,
         errors,
     );
 }
 
 /// Formats a setting name from the command line. It is quoted if it must be escaped, truncated or redacted.
-fn shown(name: &str) -> String {
+fn display_name(name: &str) -> String {
     let quoted = quote(name);
     let bare = &quoted[1..quoted.len() - 1];
     if bare == name {
@@ -272,8 +272,8 @@ mod tests {
         let mut layers = Layers::default();
         let seeds = |layers: &Layers<'_>| {
             let seeds = load_layers(layers).unwrap().config.cluster.seeds;
-            let each: Vec<_> = seeds.iter().map(ToString::to_string).collect();
-            each.join(",").replace(":8001", "")
+            let items: Vec<_> = seeds.iter().map(ToString::to_string).collect();
+            items.join(",").replace(":8001", "")
         };
         layers.file = Some(SourceFile {
             name: "gcache.toml",
@@ -294,11 +294,11 @@ mod tests {
             value: "10.0.0.5".to_owned(),
         }];
         assert_eq!(seeds(&layers), "10.0.0.5");
-        let wrong = Layers {
+        let invalid = Layers {
             environment: vec![env("GCACHE_SEEDS", "a b")],
             ..Layers::default()
         };
-        let message = load_layers(&wrong).unwrap_err().to_string();
+        let message = load_layers(&invalid).unwrap_err().to_string();
         assert!(message.contains("GCACHE_SEEDS"), "{message}");
     }
 }

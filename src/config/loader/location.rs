@@ -22,7 +22,7 @@ pub(in crate::config) struct Lines<'a> {
 
 impl<'a> Lines<'a> {
     /// Indexes `file`.
-    pub(in crate::config) fn of(file: SourceFile<'a>) -> Self {
+    pub(in crate::config) fn new(file: SourceFile<'a>) -> Self {
         let after_newlines = file
             .text
             .match_indices('\n')
@@ -51,7 +51,7 @@ impl<'a> Lines<'a> {
     }
 
     /// The location of the byte at `offset`.
-    pub(in crate::config) fn place(&self, offset: usize) -> Place {
+    pub(in crate::config) fn location(&self, offset: usize) -> Place {
         let line = self.line(offset);
         let text = self.text(line);
         let before = &text[..text.floor_char_boundary(offset - self.starts[line])];
@@ -63,7 +63,7 @@ impl<'a> Lines<'a> {
     }
 
     /// The location for errors that concern the whole file.
-    pub(in crate::config) fn whole(&self) -> Place {
+    pub(in crate::config) fn file_location(&self) -> Place {
         Place::WholeFile(self.file.name.to_owned())
     }
 }
@@ -124,26 +124,26 @@ impl fmt::Display for Place {
 mod tests {
     use super::*;
 
-    fn at(text: &str, offset: usize) -> String {
-        Lines::of(SourceFile { name: "f", text })
-            .place(offset)
+    fn location_at(text: &str, offset: usize) -> String {
+        Lines::new(SourceFile { name: "f", text })
+            .location(offset)
             .to_string()
     }
 
     #[test]
     fn lines_and_columns_count_characters_from_one() {
-        assert_eq!(at("", 0), "f:1:1");
-        assert_eq!(at("a\nbc", 3), "f:2:2");
-        assert_eq!(at("é = 1", 3), "f:1:3");
-        assert_eq!(at("a\r\nb", 3), "f:2:1");
-        assert_eq!(at("a\n", 99), "f:2:1");
+        assert_eq!(location_at("", 0), "f:1:1");
+        assert_eq!(location_at("a\nbc", 3), "f:2:2");
+        assert_eq!(location_at("é = 1", 3), "f:1:3");
+        assert_eq!(location_at("a\r\nb", 3), "f:2:1");
+        assert_eq!(location_at("a\n", 99), "f:2:1");
     }
 
     #[test]
     fn an_offset_inside_a_character_is_not_a_panic() {
-        assert_eq!(at("é", 1), "f:1:1");
+        assert_eq!(location_at("é", 1), "f:1:1");
         assert_eq!(
-            Lines::of(SourceFile {
+            Lines::new(SourceFile {
                 name: "f",
                 text: "aé\nb"
             })

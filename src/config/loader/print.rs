@@ -25,7 +25,7 @@ pub(in crate::config) fn print(settings: &Settings) -> String {
             out,
             "{} = {value}  # {}",
             row.key.name,
-            one_line(&row.place.to_string())
+            one_line(&row.location.to_string())
         );
     }
     out

@@ -53,10 +53,10 @@ impl fmt::Display for ConfigError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.mistakes.len() + self.unlisted {
             1 => f.write_str("1 configuration error:")?,
-            many => write!(f, "{many} configuration errors:")?,
+            count => write!(f, "{count} configuration errors:")?,
         }
-        for mistake in &self.mistakes {
-            write!(f, "\n  {mistake}")?;
+        for error in &self.mistakes {
+            write!(f, "\n  {error}")?;
         }
         if self.unlisted > 0 {
             write!(f, "\n  and {} more", self.unlisted)?;
@@ -73,29 +73,33 @@ pub(in crate::config) struct ErrorList {
 }
 
 impl ErrorList {
-    pub(in crate::config) fn push(&mut self, place: Place, what: String, right: String) {
-        self.push_with(|| (place, what, right));
+    pub(in crate::config) fn push(&mut self, location: Place, problem: String, remedy: String) {
+        self.push_with(|| (location, problem, remedy));
     }
 
     /// Adds an error lazily. Beyond the list's limit the closure is not called, which keeps a large invalid file cheap.
     pub(in crate::config) fn push_with(
         &mut self,
-        mistake: impl FnOnce() -> (Place, String, String),
+        make_error: impl FnOnce() -> (Place, String, String),
     ) {
         if self.listed.len() < MAX_LISTED {
-            let (place, what, right) = mistake();
-            self.listed.push(Mistake { place, what, right });
+            let (location, problem, remedy) = make_error();
+            self.listed.push(Mistake {
+                place: location,
+                what: problem,
+                right: remedy,
+            });
         } else {
             self.unlisted += 1;
         }
     }
 
     /// Returns `value` if there are no errors, and otherwise the sorted errors.
-    pub(in crate::config) fn or<T>(mut self, value: T) -> Result<T, ConfigError> {
+    pub(in crate::config) fn into_result<T>(mut self, value: T) -> Result<T, ConfigError> {
         if self.listed.is_empty() {
             return Ok(value);
         }
-        self.listed.sort_by_key(|mistake| mistake.place.order());
+        self.listed.sort_by_key(|error| error.place.order());
         Err(ConfigError {
             mistakes: self.listed,
             unlisted: self.unlisted,
@@ -106,11 +110,11 @@ impl ErrorList {
 /// Quotes user input for a message: escaped to one line, truncated and redacted.
 pub(in crate::config) fn quote(text: &str) -> String {
     let text = redact_rejected(text);
-    let mut shown: String = text.chars().take(MAX_QUOTED_CHARS).collect();
-    if shown.len() < text.len() {
-        shown.push('…');
+    let mut truncated: String = text.chars().take(MAX_QUOTED_CHARS).collect();
+    if truncated.len() < text.len() {
+        truncated.push('…');
     }
-    format!("{shown:?}")
+    format!("{truncated:?}")
 }
 
 /// Detects characters pasted from a web page or a word processor. Returns their description and the remedy.
@@ -157,7 +161,7 @@ mod tests {
                 "expected none".to_owned(),
             );
         }
-        let error = errors.or(()).unwrap_err();
+        let error = errors.into_result(()).unwrap_err();
         assert_eq!(error.mistakes().len(), MAX_LISTED);
         let text = error.to_string();
         assert!(text.starts_with("250 configuration errors"), "{text}");

@@ -21,7 +21,7 @@ pub(in crate::config) struct Row {
     /// The last valid value; `None` until the defaults are applied.
     pub(in crate::config) raw: Option<RawValue>,
     /// The source location of that value.
-    pub(in crate::config) place: Place,
+    pub(in crate::config) location: Place,
     /// A later layer had an invalid value, so the current value is not the intended one.
     pub(in crate::config) has_error: bool,
 }
@@ -47,7 +47,7 @@ impl Settings {
                 section,
                 key,
                 raw: None,
-                place: Place::Default,
+                location: Place::Default,
                 has_error: false,
             })
             .collect();
@@ -71,7 +71,7 @@ impl Settings {
         &mut self,
         (section, key): (&str, &str),
         raw: RawValue,
-        place: Place,
+        location: Place,
         errors: &mut ErrorList,
     ) {
         let Some(row) = self
@@ -80,7 +80,7 @@ impl Settings {
             .find(|row| row.section == section && row.key.name == key)
         else {
             let (problem, remedy) = self.schema.unknown(section, key);
-            errors.push(place, problem, remedy);
+            errors.push(location, problem, remedy);
             return;
         };
         // A password or directory name may validly end in a line break, so it is preserved and `checks::warnings`
@@ -91,7 +91,7 @@ impl Settings {
         };
         if row.key.rule.show_raw(&raw).is_some() {
             row.raw = Some(raw);
-            row.place = place;
+            row.location = location;
             row.has_error = false;
         } else {
             row.has_error = true;
@@ -104,7 +104,7 @@ impl Settings {
             } else {
                 format!("{section}.{key} is {}", raw.describe())
             };
-            errors.push(place, problem, row.key.rule.explain(&raw));
+            errors.push(location, problem, row.key.rule.explain(&raw));
         }
     }
 

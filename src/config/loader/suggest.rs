@@ -11,7 +11,7 @@ pub(in crate::config) fn suggest_name<'k>(
     known: impl Iterator<Item = &'k str> + Clone,
 ) -> String {
     match nearest(name, known.clone()) {
-        Some(near) => format!("did you mean {near}?"),
+        Some(suggestion) => format!("did you mean {suggestion}?"),
         None => format!("expected one of {}", known.collect::<Vec<_>>().join(", ")),
     }
 }

@@ -153,15 +153,18 @@ pub(in crate::config) fn suggestion(name: &str) -> Option<String> {
     let (keys, mut known): (Vec<_>, Vec<_>) = settings.unzip();
     // The section may be missing, as in `GCACHE_MEMORY`.
     let with_key = |key: &str| {
-        let matching = keys.iter().zip(&known).filter(|(it, _)| stem(it) == key);
+        let matching = keys
+            .iter()
+            .zip(&known)
+            .filter(|(candidate, _)| stem(candidate) == key);
         let variables: Vec<_> = matching.map(|(_, variable)| variable.as_str()).collect();
         (!variables.is_empty()).then(|| variables.join(" or "))
     };
-    let written = stem(name);
-    let is_complete = known.iter().any(|variable| stem(variable) == written);
-    let exact_key = with_key(&written).filter(|_| !is_complete);
+    let name_stem = stem(name);
+    let is_complete = known.iter().any(|variable| stem(variable) == name_stem);
+    let exact_key = with_key(&name_stem).filter(|_| !is_complete);
     let stems: Vec<_> = keys.iter().map(|key| stem(key)).collect();
-    let near_key = nearest(&written, stems.iter().map(String::as_str)).and_then(with_key);
+    let near_key = nearest(&name_stem, stems.iter().map(String::as_str)).and_then(with_key);
     known.extend(COMMAND_VARIABLES.map(str::to_owned));
     exact_key.or_else(|| closest(name, &known)).or(near_key)
 }
@@ -169,8 +172,8 @@ pub(in crate::config) fn suggestion(name: &str) -> Option<String> {
 /// The nearest of `known`, ignoring case, underscores and the common prefix.
 fn closest(name: &str, known: &[String]) -> Option<String> {
     let stems: Vec<_> = known.iter().map(|name| stem(name)).collect();
-    let found = nearest(&stem(name), stems.iter().map(String::as_str))?;
-    let index = stems.iter().position(|stem| stem == found)?;
+    let matched = nearest(&stem(name), stems.iter().map(String::as_str))?;
+    let index = stems.iter().position(|stem| stem == matched)?;
     Some(known[index].clone())
 }
 

@@ -7,7 +7,7 @@ use crate::config::{Layers, load_layers};
 
 #[test]
 fn credentials_are_hidden() {
-    for (raw, shown) in [
+    for (raw, output) in [
         ("postgres://u:S@h:5432/db", "postgres://u:***@h:5432/db"),
         ("postgres://u:S@a:1,b:2/db", "postgres://u:***@a:1,b:2/db"),
         ("postgres://u:S/S@S?S@h/db", "postgres://u:***"),
@@ -41,7 +41,7 @@ fn credentials_are_hidden() {
         ("https://S@h/?api-key=S", "https://***@h/?api-key=***"),
         ("x\n-----BEGIN PRIVATE KEY-----\nS", "***"),
     ] {
-        assert_eq!(redact(raw), shown, "{raw}");
+        assert_eq!(redact(raw), output, "{raw}");
     }
 }
 
@@ -108,13 +108,16 @@ fn debug_output_hides_secrets_in_every_setting_that_can_hold_one() {
         "frontend.tokens=name=a;env=@ name=b;file=@ name=c;sha256=@",
     ] {
         let layers = Layers {
-            sets: sets.split('|').map(|it| it.replace('@', SECRET)).collect(),
+            sets: sets
+                .split('|')
+                .map(|set| set.replace('@', SECRET))
+                .collect(),
             ..Layers::default()
         };
         let loaded = load_layers(&layers).unwrap();
         let (tokens, bundle) = (&loaded.config.frontend.tokens, &loaded.config.tls.bundle);
-        let shown = format!("{loaded:?} {tokens:?} {bundle:?}");
-        assert!(!shown.contains(&SECRET[..16]), "{sets}: {shown}");
+        let output = format!("{loaded:?} {tokens:?} {bundle:?}");
+        assert!(!output.contains(&SECRET[..16]), "{sets}: {output}");
     }
 }
 
@@ -131,8 +134,8 @@ proptest! {
         ]),
         password in "[Q/@:?&=#%, \\[\\]é]{1,12}",
     ) {
-        let shown = redact(&template.replace("{}", &password));
-        prop_assert!(!shown.contains('Q'), "{}", shown);
+        let output = redact(&template.replace("{}", &password));
+        prop_assert!(!output.contains('Q'), "{}", output);
     }
 
     #[test]

@@ -95,7 +95,10 @@ pub(crate) fn is_unicast(address: IpAddr) -> bool {
 
 /// Parses an IP address. IPv6 may have the brackets that seeds and URLs require.
 fn parse_ip(text: &str) -> Option<IpAddr> {
-    match text.strip_prefix('[').and_then(|it| it.strip_suffix(']')) {
+    match text
+        .strip_prefix('[')
+        .and_then(|rest| rest.strip_suffix(']'))
+    {
         Some(inner) => inner.parse::<Ipv6Addr>().ok().map(IpAddr::V6),
         None => text.parse().ok(),
     }

@@ -31,7 +31,7 @@ mod tests {
 
     const ORIGIN: &str = "origin.url=postgres://pooler/app";
 
-    fn with(sets: &[&str]) -> Result<LoadedConfig, ConfigError> {
+    fn load_with(sets: &[&str]) -> Result<LoadedConfig, ConfigError> {
         load_layers(&Layers {
             sets: sets.iter().map(|set| (*set).into()).collect(),
             ..Layers::default()
@@ -40,12 +40,12 @@ mod tests {
 
     #[test]
     fn the_settings_travel_with_the_origin_url_and_show_no_password() {
-        let plain = with(&[ORIGIN]).unwrap().config;
+        let plain = load_with(&[ORIGIN]).unwrap().config;
         assert_eq!(plain.changes.publication, "gcache");
         assert_eq!(plain.origin.url, OriginUrl::parse("postgres://pooler/app"));
 
         let direct = "changes.url=postgres://u:sesame@primary/app";
-        let loaded = with(&[ORIGIN, direct, "changes.publication=p_2"]).unwrap();
+        let loaded = load_with(&[ORIGIN, direct, "changes.publication=p_2"]).unwrap();
         let changes = &loaded.config.changes;
         assert_eq!(changes.publication, "p_2");
         assert!(changes.url.as_ref().unwrap().expose().contains("sesame"));
@@ -65,7 +65,7 @@ mod tests {
             "changes.publication=a'b",
             "changes.checks_per_second=1001",
         ] {
-            let error = with(&[ORIGIN, set]).unwrap_err().to_string();
+            let error = load_with(&[ORIGIN, set]).unwrap_err().to_string();
             assert!(
                 error.contains("expected") && !error.contains("sesame"),
                 "{error}"

@@ -30,18 +30,22 @@ pub(in crate::config) fn check(
         let row = |(section, key)| {
             settings
                 .row(section, key)
-                .expect("conflicts name settings of the schema")
+                .expect("conflicts refer only to settings in the schema")
         };
         let (first, second) = (row(conflict.first), row(conflict.second));
         if first.has_error || second.has_error {
             continue;
         }
-        let place = if first.place == crate::config::Place::Default {
-            &second.place
+        let location = if first.location == crate::config::Place::Default {
+            &second.location
         } else {
-            &first.place
+            &first.location
         };
-        errors.push(place.clone(), conflict.problem, conflict.remedy.to_owned());
+        errors.push(
+            location.clone(),
+            conflict.problem,
+            conflict.remedy.to_owned(),
+        );
     }
 }
 
@@ -58,7 +62,10 @@ pub(crate) fn warnings(config: &RuntimeConfig) -> Vec<String> {
         ("cluster.data_dir", data_dir.and_then(|path| path.to_str())),
         ("origin.url", url),
         ("changes.url", changes_url.map(|url| url.expose())),
-        ("origin.password", password.as_ref().map(|it| it.expose())),
+        (
+            "origin.password",
+            password.as_ref().map(|secret| secret.expose()),
+        ),
     ];
     let warn = |(setting, value): (&str, Option<&str>)| {
         let stray = match value?.matches(['\n', '\r', '\u{feff}']).next()? {
@@ -79,11 +86,11 @@ fn conflicts(config: &RuntimeConfig) -> Vec<Conflict> {
         pipeline,
         ..
     } = config;
-    let mut found = origin_conflicts(origin);
-    found.extend(tls_conflict(&config.tls));
-    found.extend(frontend_conflicts(&config.frontend));
+    let mut conflicts = origin_conflicts(origin);
+    conflicts.extend(tls_conflict(&config.tls));
+    conflicts.extend(frontend_conflicts(&config.frontend));
     if pipeline.ping_timeout < pipeline.ping_interval * 2 {
-        found.push(Conflict {
+        conflicts.push(Conflict {
             first: ("pipeline", "ping_timeout"),
             second: ("pipeline", "ping_interval"),
             problem: format!(
@@ -95,7 +102,7 @@ fn conflicts(config: &RuntimeConfig) -> Vec<Conflict> {
         });
     }
     if pipeline.reconnect_max < pipeline.reconnect_min {
-        found.push(Conflict {
+        conflicts.push(Conflict {
             first: ("pipeline", "reconnect_max"),
             second: ("pipeline", "reconnect_min"),
             problem: format!(
@@ -107,7 +114,7 @@ fn conflicts(config: &RuntimeConfig) -> Vec<Conflict> {
         });
     }
     if node.max_waiters_per_group < node.max_waiters_per_key {
-        found.push(Conflict {
+        conflicts.push(Conflict {
             first: ("node", "max_waiters_per_group"),
             second: ("node", "max_waiters_per_key"),
             problem: format!(
@@ -117,13 +124,13 @@ fn conflicts(config: &RuntimeConfig) -> Vec<Conflict> {
             remedy: "expected max_waiters_per_group to be at least max_waiters_per_key",
         });
     }
-    found
+    conflicts
 }
 
 fn frontend_conflicts(frontend: &FrontendConfig) -> Vec<Conflict> {
-    let mut found = Vec::new();
+    let mut conflicts = Vec::new();
     if frontend.tls_certificate.is_some() != frontend.tls_key.is_some() {
-        found.push(Conflict {
+        conflicts.push(Conflict {
             first: ("frontend", "tls_certificate"),
             second: ("frontend", "tls_key"),
             problem: "only one of frontend.tls_certificate and frontend.tls_key is set".to_owned(),
@@ -131,14 +138,14 @@ fn frontend_conflicts(frontend: &FrontendConfig) -> Vec<Conflict> {
         });
     }
     if matches!(frontend.access, Access::Delete | Access::All) && frontend.tokens.is_empty() {
-        found.push(Conflict {
+        conflicts.push(Conflict {
             first: ("frontend", "access"),
             second: ("frontend", "tokens"),
             problem: "frontend.access requires a token, but frontend.tokens is empty".to_owned(),
             remedy: "expected at least one token, or frontend.access=open",
         });
     }
-    found
+    conflicts
 }
 
 /// Returns a conflict if another listener of the frontend uses the RESP port on the same address.
@@ -200,9 +207,9 @@ fn tls_conflict(tls: &TlsConfig) -> Option<Conflict> {
 }
 
 fn origin_conflicts(origin: &OriginConfig) -> Vec<Conflict> {
-    let mut found = Vec::new();
+    let mut conflicts = Vec::new();
     if origin.password.is_some() && origin.password_file.is_some() {
-        found.push(Conflict {
+        conflicts.push(Conflict {
             first: ("origin", "password_file"),
             second: ("origin", "password"),
             problem: "origin.password and origin.password_file are both set".to_owned(),
@@ -216,7 +223,7 @@ fn origin_conflicts(origin: &OriginConfig) -> Vec<Conflict> {
             Some(_) => "password",
             None => "password_file",
         };
-        found.push(Conflict {
+        conflicts.push(Conflict {
             first: ("origin", "password_command"),
             second: ("origin", other),
             problem: format!("origin.password_command and origin.{other} are both set"),
@@ -224,7 +231,7 @@ fn origin_conflicts(origin: &OriginConfig) -> Vec<Conflict> {
         });
     }
     if !origin.replicas.is_empty() && origin.pooler != Pooler::None {
-        found.push(Conflict {
+        conflicts.push(Conflict {
             first: ("origin", "replicas"),
             second: ("origin", "pooler"),
             problem: "origin.replicas is set and origin.pooler is \"transaction\"".to_owned(),
@@ -232,7 +239,7 @@ fn origin_conflicts(origin: &OriginConfig) -> Vec<Conflict> {
         });
     }
     if origin.memory_failure_ratio + origin.memory_hang_ratio > 1.0 {
-        found.push(Conflict {
+        conflicts.push(Conflict {
             first: ("origin", "memory_failure_ratio"),
             second: ("origin", "memory_hang_ratio"),
             problem: format!(
@@ -242,5 +249,5 @@ fn origin_conflicts(origin: &OriginConfig) -> Vec<Conflict> {
             remedy: "expected a sum of at most 1.0, since a call either fails or hangs",
         });
     }
-    found
+    conflicts
 }

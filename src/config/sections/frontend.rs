@@ -16,7 +16,7 @@ impl Rule for AutoDuration {
 
     fn read(&self, raw: &RawValue) -> Option<Option<Duration>> {
         match self.0.read(raw) {
-            Some(span) => Some(Some(span)),
+            Some(duration) => Some(Some(duration)),
             None => (raw.text()? == AUTO).then_some(None),
         }
     }
@@ -32,7 +32,7 @@ impl Rule for AutoDuration {
     fn show(&self, value: &Option<Duration>) -> String {
         match value {
             None => format!("{AUTO:?}"),
-            Some(span) => self.0.show(span),
+            Some(duration) => self.0.show(duration),
         }
     }
 }
@@ -51,7 +51,7 @@ pub enum AccessLog {
 }
 
 impl AccessLog {
-    const WORDS: [(Self, &'static str); 4] = [
+    const NAMES: [(Self, &'static str); 4] = [
         (Self::Off, "off"),
         (Self::Errors, "errors"),
         (Self::Sampled, "sampled"),
@@ -63,11 +63,11 @@ impl AccessLog {
 pub(in crate::config) const ACCESS_LOG: Text<AccessLog> = Text {
     expects: "\"off\", \"errors\", \"sampled\" or \"all\"",
     read: |text| {
-        let known = AccessLog::WORDS.iter().find(|(_, word)| *word == text);
-        known.map(|(choice, _)| *choice)
+        let entry = AccessLog::NAMES.iter().find(|(_, name)| *name == text);
+        entry.map(|(choice, _)| *choice)
     },
     write: |choice| {
-        let known = AccessLog::WORDS.iter().find(|(known, _)| known == choice);
-        known.map_or("", |(_, word)| word).to_owned()
+        let entry = AccessLog::NAMES.iter().find(|(mode, _)| mode == choice);
+        entry.map_or("", |(_, name)| name).to_owned()
     },
 };

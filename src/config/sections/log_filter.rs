@@ -48,7 +48,9 @@ impl Rule for LogFilter {
     type Out = String;
 
     fn read(&self, raw: &RawValue) -> Option<String> {
-        normalize(raw.text()?).ok().filter(|it| !it.is_empty())
+        normalize(raw.text()?)
+            .ok()
+            .filter(|filter| !filter.is_empty())
     }
 
     fn expects(&self) -> String {
@@ -86,7 +88,10 @@ fn is_effective(directive: &str) -> bool {
 
 /// Returns the filter without whitespace around its parts, and with `warn` for `warning`.
 fn normalize(filter: &str) -> Result<String, String> {
-    let directives = filter.split(',').map(str::trim).filter(|it| !it.is_empty());
+    let directives = filter
+        .split(',')
+        .map(str::trim)
+        .filter(|directive| !directive.is_empty());
     // An unknown module name has no effect, so it is rejected only if no other directive enables logging.
     let logs_anything = directives.clone().any(is_effective);
     let covers_gcache = directives

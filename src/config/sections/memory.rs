@@ -81,7 +81,7 @@ mod tests {
     fn a_cache_leaves_room_for_the_rest_of_its_process() {
         let mib = |size: u64| ByteSize::mib(size);
         // The process limit, the task memory and the expected budget, in MiB.
-        for (limit, task, part) in [
+        for (limit, task, expected) in [
             (None, None, 256),
             (Some(512), None, 256),
             (None, Some(512), 256),
@@ -93,8 +93,8 @@ mod tests {
             let auto = CacheMemory::Auto {
                 task: task.map(mib),
             };
-            let within = auto.within(limit.map(|limit| mib(limit).0));
-            assert_eq!(within, mib(part), "{limit:?} {task:?}");
+            let budget = auto.within(limit.map(|limit| mib(limit).0));
+            assert_eq!(budget, mib(expected), "{limit:?} {task:?}");
         }
         assert_eq!(CacheMemory::Literal(mib(7)).within(Some(1)), mib(7));
     }

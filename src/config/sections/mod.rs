@@ -99,7 +99,7 @@ macro_rules! sections {
 }
 
 /// A duration rule with an inclusive range in milliseconds.
-const fn span_ms(min: u64, max: u64) -> DurationRange {
+const fn range_ms(min: u64, max: u64) -> DurationRange {
     DurationRange {
         min: Duration::from_millis(min),
         max: Duration::from_millis(max),
@@ -148,7 +148,7 @@ sections! {
         /// The number of CPU cores to use; 0 uses all.
         workers: usize = Count { min: 0, max: 1024 };
         /// The time allowed for in-flight work to finish after the shutdown signal.
-        shutdown_grace: Duration = span_ms(0, 10 * MINUTE);
+        shutdown_grace: Duration = range_ms(0, 10 * MINUTE);
     }
 
     /// Cluster name, data directory and discovery.
@@ -176,7 +176,7 @@ sections! {
         /// The CA certificates used to verify peers.
         ca: Option<PathBuf> = OPTIONAL_FILE;
         /// The validity period of self-issued certificates.
-        lifetime: Duration = span_ms(10 * SECOND, 90 * 24 * HOUR);
+        lifetime: Duration = range_ms(10 * SECOND, 90 * 24 * HOUR);
     }
 
     /// The node: the cache and its limits.
@@ -200,21 +200,21 @@ sections! {
         /// The maximum number of misses queued for a load slot.
         miss_queue: usize = Count { min: 1, max: 1_000_000 };
         /// The maximum time that a miss waits in the queue.
-        miss_queue_timeout: Duration = span_ms(10, 5 * MINUTE);
+        miss_queue_timeout: Duration = range_ms(10, 5 * MINUTE);
         /// The maximum number of queued refreshes of stale entries per group.
         refresh_queue: usize = Count { min: 0, max: 1_000_000 };
         /// The interval between sweeps for expired entries.
-        sweep_interval: Duration = span_ms(10, MINUTE);
+        sweep_interval: Duration = range_ms(10, MINUTE);
         /// The memory limit for responses that frontends have not read yet.
         max_unsent: ByteSize = Size { min: ByteSize::mib(1), max: ByteSize::gib(16) };
         /// The maximum number of open gRPC connections.
         max_connections: usize = Count { min: 1, max: 65_536 };
         /// The maximum time that a request with a newer epoch waits for this node to catch up.
-        epoch_wait: Duration = span_ms(0, 5 * SECOND);
+        epoch_wait: Duration = range_ms(0, 5 * SECOND);
         /// The maximum time that a request waits for a load, regardless of its deadline.
-        max_deadline: Duration = span_ms(10, 5 * MINUTE);
+        max_deadline: Duration = range_ms(10, 5 * MINUTE);
         /// The maximum time that a node waits at shutdown for its partitions to be handed over.
-        leave_timeout: Duration = span_ms(0, 90 * SECOND);
+        leave_timeout: Duration = range_ms(0, 90 * SECOND);
         /// Whether the node leaves the cluster permanently at shutdown.
         leave_on_term: bool = Switch;
     }
@@ -256,25 +256,25 @@ sections! {
         /// Read replicas, which serve loads once they have replayed the required WAL.
         replicas: Vec<Replica> = Replicas;
         /// The replication lag above which a replica is not used.
-        max_replica_lag: Duration = span_ms(100, HOUR);
+        max_replica_lag: Duration = range_ms(100, HOUR);
         /// The kind of connection pooler between a node and the database.
         pooler: Pooler = POOLER;
         /// The timeout for connecting to the database.
-        connect_timeout: Duration = span_ms(10, MINUTE);
+        connect_timeout: Duration = range_ms(10, MINUTE);
         /// The maximum number of database connections per node.
         max_connections: usize = Count { min: 1, max: 1000 };
         /// The number of connections that a node opens before it joins.
         initial_connections: usize = Count { min: 0, max: 1000 };
         /// The age at which a connection is replaced.
-        max_lifetime: Duration = span_ms(SECOND, 24 * HOUR);
+        max_lifetime: Duration = range_ms(SECOND, 24 * HOUR);
         /// The maximum number of in-flight statements per connection.
         pipeline_depth: usize = Count { min: 1, max: 64 };
         /// The memory limit for large rows that are being read.
         max_loading: ByteSize = Size { min: ByteSize::mib(1), max: ByteSize::gib(16) };
         /// The timeout for one origin call.
-        timeout: Duration = span_ms(10, 5 * MINUTE);
+        timeout: Duration = range_ms(10, 5 * MINUTE);
         /// The threshold for slow statements, which are counted and logged with a rate limit.
-        slow_statement: Duration = span_ms(1, 5 * MINUTE);
+        slow_statement: Duration = range_ms(1, 5 * MINUTE);
         /// The maximum number of keys per call.
         max_batch: usize = Count { min: 1, max: 10_000 };
         /// The maximum number of in-flight calls per group.
@@ -282,9 +282,9 @@ sections! {
         /// The maximum number of additional in-flight calls per group for refreshing stale entries.
         max_concurrent_refreshes: usize = Count { min: 1, max: 1024 };
         /// The simulated latency of the embedded origin.
-        memory_latency: Duration = span_ms(0, MINUTE);
+        memory_latency: Duration = range_ms(0, MINUTE);
         /// The maximum additional latency, uniformly distributed.
-        memory_jitter: Duration = span_ms(0, MINUTE);
+        memory_jitter: Duration = range_ms(0, MINUTE);
         /// The fraction of embedded origin calls that fail.
         memory_failure_ratio: f64 = RATIO;
         /// The fraction of embedded origin calls that hang.
@@ -304,7 +304,7 @@ sections! {
         /// The memory limit for unacknowledged invalidations.
         max_pending: ByteSize = Size { min: ByteSize::kib(64), max: ByteSize::gib(16) };
         /// How long a strict or token read waits for the stream before it reads the primary.
-        wait: Duration = span_ms(0, MINUTE);
+        wait: Duration = range_ms(0, MINUTE);
         /// How many cached entries a node compares with the primary per second; 0 disables the checker.
         checks_per_second: u32 = Count { min: 0, max: 1000 };
     }
@@ -320,19 +320,19 @@ sections! {
         /// The maximum number of waiting lookups per group.
         max_waiting_per_group: usize = Count { min: 1, max: 10_000_000 };
         /// The overall timeout for a client request.
-        deadline: Duration = span_ms(10, 5 * MINUTE);
+        deadline: Duration = range_ms(10, 5 * MINUTE);
         /// The maximum number of open client connections.
         max_connections: usize = Count { min: 1, max: 1_000_000 };
         /// The listen backlog.
         backlog: u32 = Count { min: 1, max: 65_535 };
         /// The timeout for receiving request headers.
-        header_timeout: Duration = span_ms(100, 10 * MINUTE);
+        header_timeout: Duration = range_ms(100, 10 * MINUTE);
         /// The timeout for idle connections.
-        idle_timeout: Duration = span_ms(100, HOUR);
+        idle_timeout: Duration = range_ms(100, HOUR);
         /// The timeout for receiving a request body.
-        body_timeout: Duration = span_ms(100, 10 * MINUTE);
+        body_timeout: Duration = range_ms(100, 10 * MINUTE);
         /// The timeout for a client to read the next part of a large response.
-        write_timeout: Duration = span_ms(100, 10 * MINUTE);
+        write_timeout: Duration = range_ms(100, 10 * MINUTE);
         /// The memory limit for large responses that clients have not read yet.
         max_unread: ByteSize = Size { min: ByteSize::mib(1), max: ByteSize::gib(64) };
         /// The maximum size of the request line and headers.
@@ -353,7 +353,7 @@ sections! {
         tls_key: Option<PathBuf> = OPTIONAL_FILE;
         /// How long a frontend keeps serving at shutdown while it reports not ready, so that load balancers can
         /// deregister it. `None` selects a suitable delay on ECS, and no delay elsewhere.
-        drain_delay: Option<Duration> = AutoDuration(span_ms(0, 5 * MINUTE));
+        drain_delay: Option<Duration> = AutoDuration(range_ms(0, 5 * MINUTE));
         /// Selects the requests that are written to the access log.
         access_log: AccessLog = ACCESS_LOG;
         /// The fraction of successful requests that are logged in `sampled` mode.
@@ -371,23 +371,23 @@ sections! {
         /// The port, on the same address as HTTP.
         port: PortChoice = OptionalPort;
         /// The timeout for each read of a key.
-        deadline: Duration = span_ms(10, 5 * MINUTE);
+        deadline: Duration = range_ms(10, 5 * MINUTE);
         /// The age at which a connection is closed; zero for no limit.
-        max_connection_age: Duration = span_ms(0, 7 * 24 * HOUR);
+        max_connection_age: Duration = range_ms(0, 7 * 24 * HOUR);
     }
 
     /// The pipeline from a frontend to a node.
     pipeline: PipelineConfig {
         /// The interval between pings.
-        ping_interval: Duration = span_ms(10, 10 * SECOND);
+        ping_interval: Duration = range_ms(10, 10 * SECOND);
         /// The time without a ping response after which the node is considered unreachable.
-        ping_timeout: Duration = span_ms(20, MINUTE);
+        ping_timeout: Duration = range_ms(20, MINUTE);
         /// The timeout for connecting to a node.
-        connect_timeout: Duration = span_ms(10, MINUTE);
+        connect_timeout: Duration = range_ms(10, MINUTE);
         /// The initial reconnect backoff.
-        reconnect_min: Duration = span_ms(1, MINUTE);
+        reconnect_min: Duration = range_ms(1, MINUTE);
         /// The maximum reconnect backoff.
-        reconnect_max: Duration = span_ms(1, 5 * MINUTE);
+        reconnect_max: Duration = range_ms(1, 5 * MINUTE);
         /// The maximum number of in-flight requests to one node.
         max_in_flight: usize = Count { min: 1, max: 1_000_000 };
         /// The maximum number of in-flight requests to one node per group.
@@ -401,7 +401,7 @@ sections! {
     /// The frontend's near cache.
     hot: HotConfig {
         /// How long a frontend may serve a frequently read key without contacting its owner; 0 disables this.
-        max_age: Duration = span_ms(0, LOAN_MAX_MS);
+        max_age: Duration = range_ms(0, LOAN_MAX_MS);
         /// The memory budget of the near cache.
         memory: ByteSize = Size { min: ByteSize::kib(64), max: ByteSize::gib(1) };
     }

@@ -43,7 +43,7 @@ pub enum Host {
 /// The source of a process's availability zone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ProcessZone {
-    /// From the task's metadata if the name or the address comes from there, else [`DEFAULT_ZONE`].
+    /// The zone from the task metadata on ECS, if available, and otherwise [`DEFAULT_ZONE`].
     Unset,
     /// The zone of the ECS task, from its metadata.
     FromTaskMetadata,

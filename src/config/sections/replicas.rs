@@ -32,7 +32,7 @@ impl fmt::Debug for Replica {
 pub(in crate::config) struct Replicas;
 
 impl Replica {
-    fn at(url: &str) -> Option<Self> {
+    fn from_url(url: &str) -> Option<Self> {
         let Some(OriginUrl::Postgres(url)) = OriginUrl::parse(url) else {
             return None;
         };
@@ -43,8 +43,8 @@ impl Replica {
         })
     }
 
-    fn of(fields: &[(String, String)]) -> Option<Self> {
-        let field = |name: &str| fields.iter().find(|(known, _)| known == name);
+    fn from_fields(fields: &[(String, String)]) -> Option<Self> {
+        let field = |name: &str| fields.iter().find(|(key, _)| key == name);
         let field = |name| field(name).map(|(_, value)| value.as_str());
         let is_known =
             |(name, _): &(String, String)| ["url", "user", "password_file"].contains(&&**name);
@@ -52,7 +52,7 @@ impl Replica {
         Some(Self {
             user: field("user").map(str::to_owned),
             password_file: field("password_file").map(PathBuf::from),
-            ..Self::at(field("url")?)?
+            ..Self::from_url(field("url")?)?
         })
     }
 
@@ -77,17 +77,21 @@ impl Rule for Replicas {
     fn read(&self, raw: &RawValue) -> Option<Vec<Replica>> {
         let replicas: Option<Vec<_>> = match raw {
             RawValue::Text(text) | RawValue::Untyped(text) => {
-                text.split_whitespace().map(Replica::at).collect()
+                text.split_whitespace().map(Replica::from_url).collect()
             }
-            RawValue::Texts(urls) => urls.iter().map(|url| Replica::at(url)).collect(),
-            RawValue::Tables(tables) => tables.iter().map(|fields| Replica::of(fields)).collect(),
+            RawValue::Texts(urls) => urls.iter().map(|url| Replica::from_url(url)).collect(),
+            RawValue::Tables(tables) => tables
+                .iter()
+                .map(|fields| Replica::from_fields(fields))
+                .collect(),
             _ => None,
         };
-        let is_new = |(at, replica): (usize, &Replica), all: &[Replica]| {
-            all[..at].iter().all(|other| other.url != replica.url)
+        let is_unique = |(index, replica): (usize, &Replica), list: &[Replica]| {
+            list[..index].iter().all(|other| other.url != replica.url)
         };
-        replicas.filter(|all| {
-            all.len() <= MAX_REPLICAS && all.iter().enumerate().all(|one| is_new(one, all))
+        replicas.filter(|list| {
+            list.len() <= MAX_REPLICAS
+                && list.iter().enumerate().all(|entry| is_unique(entry, list))
         })
     }
 
@@ -99,9 +103,9 @@ impl Rule for Replicas {
     }
 
     fn show(&self, value: &Vec<Replica>) -> String {
-        let are_plain =
+        let is_url_only =
             |replica: &Replica| replica.user.is_none() && replica.password_file.is_none();
-        if value.iter().all(are_plain) {
+        if value.iter().all(is_url_only) {
             let urls: Vec<_> = value
                 .iter()
                 .map(|replica| redact(replica.url.expose()))
@@ -119,15 +123,15 @@ mod tests {
 
     #[test]
     fn replicas_are_urls_or_tables_and_show_no_password() {
-        let word = |text: &str| RawValue::Untyped(text.to_owned());
-        let one = Replicas.read(&word("postgres://u:secret@a/d")).unwrap();
-        let shown = Replicas.show(&one);
-        assert_eq!(shown, "\"postgres://u:***@a/d\"");
+        let untyped = |text: &str| RawValue::Untyped(text.to_owned());
+        let single = Replicas.read(&untyped("postgres://u:secret@a/d")).unwrap();
+        let printed = Replicas.show(&single);
+        assert_eq!(printed, "\"postgres://u:***@a/d\"");
         let two = Replicas
-            .read(&word(" postgres://a/d  postgres://b/d "))
+            .read(&untyped(" postgres://a/d  postgres://b/d "))
             .unwrap();
         assert_eq!(Replicas.show(&two), "\"postgres://a/d postgres://b/d\"");
-        assert_eq!(Replicas.read(&word("")), Some(Vec::new()));
+        assert_eq!(Replicas.read(&untyped("")), Some(Vec::new()));
         let table = |fields: &[(&str, &str)]| {
             let fields = fields
                 .iter()
@@ -150,7 +154,7 @@ mod tests {
             "postgres://a/d x",
             "postgres://a/d postgres://a/d",
         ] {
-            assert_eq!(Replicas.read(&word(text)), None, "{text}");
+            assert_eq!(Replicas.read(&untyped(text)), None, "{text}");
         }
     }
 }

@@ -53,12 +53,12 @@ mod tests {
     use super::*;
     use crate::config::{ConfigError, Layers, SourceFile, load_layers, sections::RespConfig};
 
-    fn with(sets: &[&str]) -> Result<RespConfig, ConfigError> {
+    fn load_with(sets: &[&str]) -> Result<RespConfig, ConfigError> {
         let layers = Layers {
             sets: sets.iter().map(|set| (*set).into()).collect(),
             ..Layers::default()
         };
-        load_layers(&layers).map(|all| all.config.resp)
+        load_layers(&layers).map(|loaded| loaded.config.resp)
     }
 
     #[test]
@@ -68,7 +68,7 @@ mod tests {
             deadline: Duration::from_secs(1),
             max_connection_age: Duration::ZERO,
         };
-        assert_eq!(with(&[]).unwrap(), expected);
+        assert_eq!(load_with(&[]).unwrap(), expected);
     }
 
     #[test]
@@ -84,18 +84,18 @@ mod tests {
                 environment: vec![("GCACHE__RESP__PORT".into(), value.into())],
                 ..Layers::default()
             };
-            let all = load_layers(&layers).unwrap();
-            assert_eq!(all.config.resp.port, expected, "{value}");
+            let loaded = load_layers(&layers).unwrap();
+            assert_eq!(loaded.config.resp.port, expected, "{value}");
             let printed = Layers {
                 file: Some(SourceFile {
                     name: "printed.toml",
-                    text: &all.printed,
+                    text: &loaded.printed,
                 }),
                 ..Layers::default()
             };
             assert_eq!(
                 load_layers(&printed).unwrap().config.resp,
-                all.config.resp,
+                loaded.config.resp,
                 "{value}"
             );
         }
@@ -122,14 +122,14 @@ mod tests {
                 "resp.port and process.admin_port are both 2112",
             ),
         ] {
-            let error = with(&[set]).unwrap_err().to_string();
+            let error = load_with(&[set]).unwrap_err().to_string();
             assert!(error.contains(expected), "{set}: {error}");
         }
     }
 
     #[test]
     fn free_ports_and_ports_of_other_addresses_do_not_collide() {
-        with(&["resp.port=0", "frontend.port=0", "process.admin_port=0"]).unwrap();
-        with(&["resp.port=2112", "process.admin_host=127.0.0.2"]).unwrap();
+        load_with(&["resp.port=0", "frontend.port=0", "process.admin_port=0"]).unwrap();
+        load_with(&["resp.port=2112", "process.admin_host=127.0.0.2"]).unwrap();
     }
 }

@@ -46,8 +46,8 @@ impl Rule for OptionalSecret {
     }
 
     fn show(&self, value: &Option<Secret>) -> String {
-        let shown = value.as_ref().map_or("", |_| HIDDEN);
-        format!("{shown:?}")
+        let text = value.as_ref().map_or("", |_| HIDDEN);
+        format!("{text:?}")
     }
 }
 

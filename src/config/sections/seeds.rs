@@ -51,7 +51,7 @@ pub(in crate::config) const SEED_COUNT: Count<usize> = Count {
 };
 
 /// The maximum length of a namespace or service name, from the AWS Cloud Map API reference.
-const MAX_NAME: usize = 1024;
+const MAX_NAME_BYTES: usize = 1024;
 
 const SYNTAX: &str =
     "a comma-separated list of seeds (HOST, HOST:PORT or cloudmap:NAMESPACE/SERVICE)";
@@ -92,8 +92,8 @@ impl Rule for Seeds {
     }
 
     fn show(&self, seeds: &Vec<Seed>) -> String {
-        let each: Vec<_> = seeds.iter().map(Seed::to_string).collect();
-        format!("{:?}", each.join(","))
+        let items: Vec<_> = seeds.iter().map(Seed::to_string).collect();
+        format!("{:?}", items.join(","))
     }
 }
 
@@ -117,7 +117,7 @@ pub(crate) fn parse_seeds(text: &str) -> Result<Vec<Seed>, String> {
             format!(
                 "invalid seed {}: {}",
                 quote_part(text, item),
-                broken_rule(item)
+                violated_rule(item)
             )
         })
     };
@@ -130,9 +130,11 @@ pub(crate) fn parse_seeds(text: &str) -> Result<Vec<Seed>, String> {
 }
 
 /// Returns the rule that the invalid seed `item` breaks.
-fn broken_rule(item: &str) -> &'static str {
+fn violated_rule(item: &str) -> &'static str {
     let port = item.rsplit_once(':').filter(|_| !item.ends_with(']'));
-    let port = port.map(|(_, port)| port).filter(|it| !it.contains('/'));
+    let port = port
+        .map(|(_, port)| port)
+        .filter(|port| !port.contains('/'));
     if item.contains("://") {
         "expected HOST or HOST:PORT without a URL scheme"
     } else if item.contains([';', ' ', '\t']) {
@@ -215,7 +217,7 @@ impl Registered {
         let is_plain =
             |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_');
         let is_name =
-            |name: &str| (1..=MAX_NAME).contains(&name.len()) && name.bytes().all(is_plain);
+            |name: &str| (1..=MAX_NAME_BYTES).contains(&name.len()) && name.bytes().all(is_plain);
         let registered = Self {
             namespace: namespace.to_owned(),
             service: service.to_owned(),
@@ -277,9 +279,9 @@ mod tests {
         let seeds = read_seeds(text).unwrap();
         let ports: Vec<_> = seeds.iter().map(Seed::port).collect();
         assert_eq!(ports, [8001, 8001, 9001]);
-        let written = "127.0.0.1:8001,cloudmap:gcache-dev.internal/nodes:8001,cloudmap:a/b:9001";
-        assert_eq!(Seeds.show(&seeds), format!("{written:?}"));
-        for wrong in [
+        let expected = "127.0.0.1:8001,cloudmap:gcache-dev.internal/nodes:8001,cloudmap:a/b:9001";
+        assert_eq!(Seeds.show(&seeds), format!("{expected:?}"));
+        for invalid in [
             "cloudmap:",
             "cloudmap:a",
             "cloudmap:a/",
@@ -287,7 +289,7 @@ mod tests {
             "cloudmap:a/b/c",
             "cloudmap:a/b:0",
         ] {
-            assert!(read_seeds(wrong).is_err(), "{wrong}");
+            assert!(read_seeds(invalid).is_err(), "{invalid}");
         }
     }
 

@@ -34,12 +34,12 @@ impl Access {
 pub(in crate::config) const ACCESS: Text<Access> = Text {
     expects: "\"auto\", \"open\", \"delete\" or \"all\"",
     read: |text| {
-        let known = Access::ALL.iter().find(|(_, word)| *word == text);
-        known.map(|(access, _)| *access)
+        let entry = Access::ALL.iter().find(|(_, name)| *name == text);
+        entry.map(|(access, _)| *access)
     },
     write: |access| {
-        let known = Access::ALL.iter().find(|(known, _)| known == access);
-        known.map_or("", |(_, word)| word).to_owned()
+        let entry = Access::ALL.iter().find(|(mode, _)| mode == access);
+        entry.map_or("", |(_, name)| name).to_owned()
     },
 };
 
@@ -56,9 +56,9 @@ impl Scope {
     /// All scopes, with their names in settings.
     pub const ALL: [(Self, &'static str); 2] = [(Self::Read, "read"), (Self::Delete, "delete")];
 
-    fn of(word: &str) -> Option<Self> {
-        let known = Self::ALL.iter().find(|(_, known)| *known == word);
-        known.map(|(scope, _)| *scope)
+    fn from_name(name: &str) -> Option<Self> {
+        let entry = Self::ALL.iter().find(|(_, candidate)| *candidate == name);
+        entry.map(|(scope, _)| *scope)
     }
 }
 
@@ -123,11 +123,11 @@ fn digest(hex: &str) -> Option<[u8; 32]> {
 }
 
 impl Token {
-    fn of(fields: &[(String, String)]) -> Option<Self> {
+    fn from_fields(fields: &[(String, String)]) -> Option<Self> {
         const KNOWN: [&str; 6] = ["name", "sha256", "file", "env", "scopes", "groups"];
         let field = |name: &str| {
-            let found = fields.iter().find(|(known, _)| known == name);
-            found.map(|(_, value)| value.as_str())
+            let entry = fields.iter().find(|(key, _)| key == name);
+            entry.map(|(_, value)| value.as_str())
         };
         let is_known = |(name, _): &(String, String)| KNOWN.contains(&name.as_str());
         fields.iter().all(is_known).then_some(())?;
@@ -140,9 +140,9 @@ impl Token {
             _ => return None,
         };
         let scopes: Option<Vec<_>> = match field("scopes") {
-            Some(words) => words
+            Some(scopes) => scopes
                 .split(COMMA)
-                .map(|word| Scope::of(word.trim()))
+                .map(|name| Scope::from_name(name.trim()))
                 .collect(),
             None => Some(Scope::ALL.map(|(scope, _)| scope).to_vec()),
         };
@@ -169,7 +169,7 @@ impl Token {
             Some((name.to_owned(), value.to_owned()))
         };
         let fields: Option<Vec<_>> = text.split(';').map(field).collect();
-        Self::of(&fields?)
+        Self::from_fields(&fields?)
     }
 
     /// The fields as TOML, without credentials.
@@ -178,7 +178,7 @@ impl Token {
         let scopes = Scope::ALL
             .iter()
             .filter(|(scope, _)| self.scopes.contains(scope));
-        let scopes: Vec<_> = scopes.map(|(_, word)| *word).collect();
+        let scopes: Vec<_> = scopes.map(|(_, name)| *name).collect();
         let mut fields = vec![
             format!("name = {}", quoted(&self.name)),
             self.source.show(),
@@ -202,15 +202,18 @@ impl Rule for Tokens {
             RawValue::Text(text) | RawValue::Untyped(text) => {
                 text.split_whitespace().map(Token::read).collect()
             }
-            RawValue::Texts(none) if none.is_empty() => Some(Vec::new()),
-            RawValue::Tables(tables) => tables.iter().map(|fields| Token::of(fields)).collect(),
+            RawValue::Texts(items) if items.is_empty() => Some(Vec::new()),
+            RawValue::Tables(tables) => tables
+                .iter()
+                .map(|fields| Token::from_fields(fields))
+                .collect(),
             _ => None,
         };
-        let is_new = |(at, token): (usize, &Token), all: &[Token]| {
-            all[..at].iter().all(|other| other.name != token.name)
+        let is_unique = |(index, token): (usize, &Token), list: &[Token]| {
+            list[..index].iter().all(|other| other.name != token.name)
         };
-        tokens.filter(|all| {
-            all.len() <= MAX_TOKENS && all.iter().enumerate().all(|one| is_new(one, all))
+        tokens.filter(|list| {
+            list.len() <= MAX_TOKENS && list.iter().enumerate().all(|entry| is_unique(entry, list))
         })
     }
 
@@ -244,25 +247,25 @@ mod tests {
             let fields = fields.map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
             Tokens.read(&RawValue::Tables(vec![fields.collect()]))
         };
-        let word = |text: &str| Tokens.read(&RawValue::Untyped(text.to_owned()));
+        let inline = |text: &str| Tokens.read(&RawValue::Untyped(text.to_owned()));
         let hex = "0a".repeat(32);
-        let one = table(&[
+        let single = table(&[
             ("name", "app"),
             ("sha256", &hex),
             ("scopes", "read"),
             ("groups", "a,b"),
         ]);
-        let one = one.unwrap();
-        assert_eq!(one[0].source, TokenSource::Digest([10; 32]));
-        assert_eq!(one[0].scopes, [Scope::Read]);
-        assert_eq!(one[0].groups, ["a", "b"]);
-        let same = word(&format!("name=app;sha256={hex};scopes=read;groups=a,b"));
-        assert_eq!(same.as_ref(), Some(&one));
+        let single = single.unwrap();
+        assert_eq!(single[0].source, TokenSource::Digest([10; 32]));
+        assert_eq!(single[0].scopes, [Scope::Read]);
+        assert_eq!(single[0].groups, ["a", "b"]);
+        let same = inline(&format!("name=app;sha256={hex};scopes=read;groups=a,b"));
+        assert_eq!(same.as_ref(), Some(&single));
         assert_eq!(
-            Tokens.show(&one),
+            Tokens.show(&single),
             "[{ name = \"app\", sha256 = \"***\", scopes = [\"read\"], groups = [\"a\", \"b\"] }]"
         );
-        let two = word("name=a;env=A name=b;file=/run/b").unwrap();
+        let two = inline("name=a;env=A name=b;file=/run/b").unwrap();
         assert_eq!((two.len(), two[0].scopes.len()), (2, 2));
         for text in [
             "name=a;env=A name=a;env=B",
@@ -274,7 +277,7 @@ mod tests {
             "name=a;env=A;groups=A",
             "name=a;env=A;more=x",
         ] {
-            assert_eq!(word(text), None, "{text}");
+            assert_eq!(inline(text), None, "{text}");
         }
     }
 }

@@ -21,7 +21,7 @@ pub(in crate::config) trait Rule {
     fn expects(&self) -> String;
 
     /// Describes the accepted syntax if `raw` does not parse. `None` if it parses, or if `expects` is sufficient.
-    fn syntax_hint(&self, _given: &RawValue) -> Option<&'static str> {
+    fn syntax_hint(&self, _raw: &RawValue) -> Option<&'static str> {
         None
     }
 
@@ -282,7 +282,7 @@ mod tests {
     use super::*;
     use crate::config::{Layers, load_layers};
 
-    fn word(text: &str) -> RawValue {
+    fn untyped(text: &str) -> RawValue {
         RawValue::Untyped(text.to_owned())
     }
 
@@ -290,9 +290,9 @@ mod tests {
     fn bounds_belong_to_the_range() {
         let count = Count { min: 1u16, max: 9 };
         for (text, expected) in [("0", None), ("1", Some(1)), ("9", Some(9)), ("10", None)] {
-            assert_eq!(count.read(&word(text)), expected, "{text}");
+            assert_eq!(count.read(&untyped(text)), expected, "{text}");
         }
-        let span = DurationRange {
+        let duration = DurationRange {
             min: Duration::from_millis(10),
             max: Duration::from_secs(1),
         };
@@ -302,18 +302,18 @@ mod tests {
             ("1s", true),
             ("1001ms", false),
         ] {
-            assert_eq!(span.read(&word(text)).is_some(), accepted, "{text}");
+            assert_eq!(duration.read(&untyped(text)).is_some(), accepted, "{text}");
         }
         let size = Size {
             min: ByteSize(2),
             max: ByteSize::kib(1),
         };
         for (text, accepted) in [("1", false), ("2B", true), ("1KiB", true), ("1025", false)] {
-            assert_eq!(size.read(&word(text)).is_some(), accepted, "{text}");
+            assert_eq!(size.read(&untyped(text)).is_some(), accepted, "{text}");
         }
-        let share = FloatRange { min: 0.0, max: 1.0 };
+        let ratio = FloatRange { min: 0.0, max: 1.0 };
         for (text, accepted) in [("-0.1", false), ("0", true), ("1", true), ("1.1", false)] {
-            assert_eq!(share.read(&word(text)).is_some(), accepted, "{text}");
+            assert_eq!(ratio.read(&untyped(text)).is_some(), accepted, "{text}");
         }
     }
 
@@ -344,12 +344,12 @@ mod tests {
     #[test]
     fn a_switch_is_on_or_off_and_nothing_between() {
         for (raw, expected) in [
-            (word("true"), Some(true)),
-            (word("false"), Some(false)),
+            (untyped("true"), Some(true)),
+            (untyped("false"), Some(false)),
             (RawValue::Boolean(true), Some(true)),
-            (word("yes"), None),
-            (word("1"), None),
-            (word(""), None),
+            (untyped("yes"), None),
+            (untyped("1"), None),
+            (untyped(""), None),
             (RawValue::Text("true".to_owned()), None),
         ] {
             assert_eq!(Switch.read(&raw), expected, "{}", raw.describe());
@@ -359,26 +359,26 @@ mod tests {
     #[test]
     fn one_of_two_numbers_is_neither_between_them_nor_a_word() {
         for (text, expected) in [("3", Some(3)), ("5", Some(5)), ("4", None), ("three", None)] {
-            assert_eq!(Either(3, 5).read(&word(text)), expected, "{text}");
+            assert_eq!(Either(3, 5).read(&untyped(text)), expected, "{text}");
         }
     }
 
     #[test]
     fn what_is_no_number_is_no_number() {
-        let share = FloatRange { min: 0.0, max: 1.0 };
+        let ratio = FloatRange { min: 0.0, max: 1.0 };
         let count = Count {
             min: 0u64,
             max: u64::MAX,
         };
         for text in ["nan", "inf", "-inf", "half", "", "true"] {
-            assert_eq!(share.read(&word(text)), None, "{text}");
-            assert_eq!(count.read(&word(text)), None, "{text}");
+            assert_eq!(ratio.read(&untyped(text)), None, "{text}");
+            assert_eq!(count.read(&untyped(text)), None, "{text}");
         }
         assert_eq!(
             count.read(&RawValue::Text("5".to_owned())),
             None,
             "a string in a file"
         );
-        assert_eq!(count.read(&word("99999999999999999999")), None);
+        assert_eq!(count.read(&untyped("99999999999999999999")), None);
     }
 }

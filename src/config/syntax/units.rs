@@ -109,7 +109,7 @@ fn syntax_error(text: &str, kind: &str, examples: &str) -> String {
 /// Returns a message with the cause and the remedy. It does not quote `text`.
 pub(crate) fn read_duration(text: &str) -> Result<Duration, String> {
     let too_long = || "the duration is too long".to_owned();
-    let too_fine = || "a duration must be a whole number of milliseconds".to_owned();
+    let too_precise = || "a duration must be a whole number of milliseconds".to_owned();
     let terms = terms(text).ok_or_else(|| syntax_error(text, "duration", DURATION_EXAMPLES))?;
     let mut nanos = 0_u128;
     for term in &terms {
@@ -124,13 +124,13 @@ pub(crate) fn read_duration(text: &str) -> Result<Duration, String> {
             };
         }
         nanos = match term.times(time_unit(term)?.as_nanos()) {
-            Ok(more) => nanos.checked_add(more).ok_or_else(too_long)?,
+            Ok(term_nanos) => nanos.checked_add(term_nanos).ok_or_else(too_long)?,
             Err(Inexact::Overflow) => return Err(too_long()),
-            Err(Inexact::Fraction(_)) => return Err(too_fine()),
+            Err(Inexact::Fraction(_)) => return Err(too_precise()),
         };
     }
     if !nanos.is_multiple_of(NANOS_PER_MILLI) {
-        return Err(too_fine());
+        return Err(too_precise());
     }
     let millis = u64::try_from(nanos / NANOS_PER_MILLI).map_err(|_| too_long())?;
     Ok(Duration::from_millis(millis))
@@ -189,18 +189,18 @@ fn size_unit(term: &Term<'_>) -> Result<u64, String> {
     };
     let factor = unit * 1_u64;
     // The units that `bytesize` accepts are ASCII.
-    let (written, prefix) = (term.unit, term.unit[..1].to_ascii_uppercase());
+    let (unit_text, prefix) = (term.unit, term.unit[..1].to_ascii_uppercase());
     // Docker and Java read `1G` as 1024³, Kubernetes as 1000³. `1Gb` is a gigabit, but lowercase `1gb` means bytes.
-    let problem = if factor > 1 && written.len() == 1 {
+    let problem = if factor > 1 && unit_text.len() == 1 {
         "could be a power of 1000 or of 1024"
-    } else if written.ends_with('b') && written.starts_with(&prefix) {
+    } else if unit_text.ends_with('b') && unit_text.starts_with(&prefix) {
         "could mean bits"
     } else {
         return Ok(factor);
     };
     let number = term.example();
     Err(format!(
-        "the unit \"{written}\" {problem}: write \"{number}{prefix}iB\" (1024-based) or \"{number}{prefix}B\" (1000-based)"
+        "the unit \"{unit_text}\" {problem}: write \"{number}{prefix}iB\" (1024-based) or \"{number}{prefix}B\" (1000-based)"
     ))
 }
 

@@ -118,7 +118,7 @@ pub(in crate::config) enum RawValue {
 
 impl RawValue {
     /// Converts a TOML value.
-    pub(in crate::config) fn of(value: &DeValue<'_>) -> Self {
+    pub(in crate::config) fn from_toml(value: &DeValue<'_>) -> Self {
         match value {
             DeValue::String(text) => Self::Text(text.to_string()),
             DeValue::Integer(integer) => i128::from_str_radix(integer.as_str(), integer.radix())
@@ -136,10 +136,10 @@ impl RawValue {
                 };
                 let texts: Option<Vec<_>> = values.iter().map(text).collect();
                 // An array inside a table becomes a comma-separated string.
-                let words = |value: &toml::Spanned<DeValue<'_>>| match value.get_ref() {
-                    DeValue::Array(words) => {
-                        let words: Option<Vec<_>> = words.iter().map(text).collect();
-                        words.map(|words| words.join(","))
+                let items = |value: &toml::Spanned<DeValue<'_>>| match value.get_ref() {
+                    DeValue::Array(items) => {
+                        let items: Option<Vec<_>> = items.iter().map(text).collect();
+                        items.map(|items| items.join(","))
                     }
                     _ => text(value),
                 };
@@ -147,7 +147,7 @@ impl RawValue {
                     DeValue::Table(fields) => {
                         let fields = fields.iter();
                         let field = fields
-                            .map(|(name, value)| Some((name.get_ref().to_string(), words(value)?)));
+                            .map(|(name, value)| Some((name.get_ref().to_string(), items(value)?)));
                         field.collect()
                     }
                     _ => None,
@@ -173,11 +173,13 @@ impl RawValue {
     /// The value for a non-string setting. Untyped text is parsed as TOML, and as an unquoted string if that fails, so
     /// that `10s` and `"10s"` both work.
     pub(in crate::config) fn scalar(&self) -> Self {
-        let Self::Untyped(word) = self else {
+        let Self::Untyped(text) = self else {
             return self.clone();
         };
-        DeValue::parse(word.trim())
-            .map_or_else(|_| Self::Text(word.clone()), |v| Self::of(v.get_ref()))
+        DeValue::parse(text.trim()).map_or_else(
+            |_| Self::Text(text.clone()),
+            |v| Self::from_toml(v.get_ref()),
+        )
     }
 
     /// The text of a size or a duration, which may be written as a plain number. Empty for other types.
@@ -195,7 +197,7 @@ impl RawValue {
     pub(in crate::config) fn without_line_ending(self) -> Self {
         match self {
             Self::Text(text) => Self::Text(without_line_ending(&text).to_owned()),
-            Self::Untyped(word) => Self::Untyped(without_line_ending(&word).to_owned()),
+            Self::Untyped(text) => Self::Untyped(without_line_ending(&text).to_owned()),
             other => other,
         }
     }
@@ -204,13 +206,13 @@ impl RawValue {
     pub(in crate::config) fn describe(&self) -> String {
         match self {
             Self::Text(text) => format!("the string {}", quote(text)),
-            Self::Untyped(word) => quote(word),
+            Self::Untyped(text) => quote(text),
             Self::Integer(integer) => integer.to_string(),
             Self::Float(float) => float.to_string(),
             Self::Boolean(boolean) => format!("the boolean {boolean}"),
             Self::Texts(texts) if texts.is_empty() => "an empty array".to_owned(),
             Self::Texts(_) | Self::Tables(_) => "an array".to_owned(),
-            Self::Other(what) => (*what).to_owned(),
+            Self::Other(description) => (*description).to_owned(),
         }
     }
 }
@@ -224,7 +226,7 @@ mod tests {
 
     #[test]
     fn a_word_is_read_as_toml_where_the_setting_is_not_text() {
-        let scalar = |word: &str| RawValue::Untyped(word.to_owned()).scalar().describe();
+        let scalar = |text: &str| RawValue::Untyped(text.to_owned()).scalar().describe();
         assert_eq!(scalar("0x10"), "16");
         assert_eq!(scalar("65_536"), "65536");
         assert_eq!(scalar("\"10s\""), "the string \"10s\"");

@@ -31,10 +31,10 @@ fn outcome(path: &Path) -> String {
 /// `GCACHE_BLESS=1 cargo test` regenerates the expected files.
 #[test]
 fn files_lead_to_what_is_expected_of_them() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/config");
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/config");
     let bless = std::env::var_os("GCACHE_BLESS").is_some();
     let mut checked = 0;
-    for entry in std::fs::read_dir(folder).unwrap() {
+    for entry in std::fs::read_dir(directory).unwrap() {
         let path = entry.unwrap().path();
         if path.extension().is_none_or(|extension| extension != "toml") {
             continue;
@@ -44,8 +44,8 @@ fn files_lead_to_what_is_expected_of_them() {
         if bless {
             std::fs::write(&expected, &outcome).unwrap();
         }
-        let wanted = std::fs::read_to_string(&expected).unwrap_or_default();
-        assert_eq!(outcome, wanted, "{}", path.display());
+        let expected_text = std::fs::read_to_string(&expected).unwrap_or_default();
+        assert_eq!(outcome, expected_text, "{}", path.display());
         checked += 1;
     }
     assert!(checked >= 8, "only {checked} files");

@@ -4,7 +4,7 @@ use crate::config::{
     ByteSize, ConfigError, DEFAULTS, Layers, load_layers, sections::NearCacheConfig,
 };
 
-fn with(set: &str) -> Result<NearCacheConfig, ConfigError> {
+fn load_with(set: &str) -> Result<NearCacheConfig, ConfigError> {
     let layers = Layers {
         sets: vec![set.into()],
         ..Layers::default()
@@ -15,7 +15,7 @@ fn with(set: &str) -> Result<NearCacheConfig, ConfigError> {
 #[test]
 fn the_tracking_budget_has_a_default_and_can_be_set() {
     assert_eq!(DEFAULTS.near_cache.tracking_memory, ByteSize::mib(32));
-    let smallest = with("near_cache.tracking_memory=1KiB").unwrap();
+    let smallest = load_with("near_cache.tracking_memory=1KiB").unwrap();
     assert_eq!(smallest.tracking_memory, ByteSize::kib(1));
 }
 
@@ -31,7 +31,7 @@ fn invalid_settings_are_rejected_with_the_remedy() {
             "did you mean near_cache.tracking_memory?",
         ),
     ] {
-        let error = with(set).unwrap_err().to_string();
+        let error = load_with(set).unwrap_err().to_string();
         assert!(error.contains(expected), "{set}: {error}");
     }
 }

@@ -10,7 +10,10 @@ const OLD: &str = "old-0123456789abcdef";
 
 fn parse(text: &str) -> (Vec<String>, Vec<(usize, Kind)>) {
     let list = TokenList::from_file(text.as_bytes());
-    let warnings = list.warnings.iter().map(|it| (it.line, it.kind));
+    let warnings = list
+        .warnings
+        .iter()
+        .map(|warning| (warning.line, warning.kind));
     let warnings = warnings.collect();
     (list.tokens, warnings)
 }

@@ -2,7 +2,11 @@
 
 use super::*;
 
-fn with<T>(variables: &[(&str, &str)], text: &str, call: impl Fn(&Environment<'_>) -> T) -> T {
+fn with_environment<T>(
+    variables: &[(&str, &str)],
+    text: &str,
+    call: impl Fn(&Environment<'_>) -> T,
+) -> T {
     let variables = variables.iter();
     let variables: Vec<_> = variables
         .map(|(name, value)| (OsString::from(name), OsString::from(value)))
@@ -34,7 +38,7 @@ fn a_misspelled_variable_gets_a_suggestion() {
             "GCACHE__ORIGIN__MAX_BATCH or GCACHE__PIPELINE__MAX_BATCH",
         ),
     ] {
-        let warnings = with(&[(name, "1")], "", |it| it.warnings());
+        let warnings = with_environment(&[(name, "1")], "", |env| env.warnings());
         assert_eq!(warnings, [misspelled(name, intended)]);
     }
 }
@@ -68,7 +72,7 @@ fn variables_that_are_in_use_cause_no_warning() {
         ("GCACHE_PORT_9999_TCP", "tcp://10.0.0.1:9999"),
         ("GCACHE_NODE_PORT_8001_TCP_ADDR", "10.0.0.1"),
     ];
-    let warnings = with(&variables, "env = \"GCACHE_TOKENS\"", |it| it.warnings());
+    let warnings = with_environment(&variables, "env = \"GCACHE_TOKENS\"", |env| env.warnings());
     assert_eq!(warnings, Vec::<String>::new());
 }
 
@@ -90,9 +94,9 @@ fn a_command_without_settings_warns_only_about_its_own_variables() {
         ("GCACHE_TOKNE", "x"),
         ("GCACHE_SOMETHING", "x"),
     ];
-    let warnings = with(&variables, "", |it| it.command_warnings());
+    let warnings = with_environment(&variables, "", |env| env.command_warnings());
     assert_eq!(warnings, [misspelled("GCACHE_TOKNE", "GCACHE_TOKEN")]);
-    let warnings = with(&variables, "", |it| it.warnings());
+    let warnings = with_environment(&variables, "", |env| env.warnings());
     assert_eq!(warnings.len(), 3);
     assert!(warnings[0].ends_with("are named GCACHE__SECTION__KEY"));
 }
