@@ -100,13 +100,13 @@ impl Gate {
         }
     }
 
-    /// Counts a response body until its client has read it, or counts the refusal.
+    /// Charges a response body to the memory budget until its client has read it, or counts the refusal.
     pub(super) fn hold(&self, group: &CacheGroup, body: Bytes) -> Result<Bytes, RouteError> {
         let held = self.unread.hold(body);
         held.ok_or_else(|| self.refuse_unread(group))
     }
 
-    /// Counts a value that does not fit in `frontend.max_unread`.
+    /// Counts the refusal of a value that does not fit in `frontend.max_unread`.
     pub(super) fn refuse_unread(&self, group: &CacheGroup) -> RouteError {
         self.refuse(group, "frontend.max_unread")
     }

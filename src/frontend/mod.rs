@@ -167,7 +167,7 @@ fn caller(config: &RuntimeConfig, security: Security) -> Caller {
 
 /// Starts a frontend's tasks.
 ///
-/// It is ready while it holds a view and reaches nodes that can serve, and until shutdown begins.
+/// The frontend is ready while it has a view and can reach nodes that serve requests, until shutdown begins.
 pub(crate) fn spawn(config: &RuntimeConfig, parts: FrontendContext) -> Frontend {
     let FrontendContext {
         resp,
@@ -345,9 +345,9 @@ fn probe(
 
 /// The readiness check for nodes, given the reachable and total member counts.
 ///
-/// Only an isolated frontend is unready while it reaches a node. If most nodes or the origin are lost to all frontends,
-/// they serve what they can: with all of them unready, an ALB fails open but ECS replaces them, and other load balancers
-/// send them nothing.
+/// A frontend that reaches any node is unready only if it is isolated. If all frontends lose most nodes or the origin,
+/// they stay ready and serve the requests that they still can. If all became unready, an ALB would fail open but ECS
+/// would replace them, and other load balancers would send them no traffic.
 fn check_nodes(
     (reachable, all): (usize, usize),
     all_probed: bool,

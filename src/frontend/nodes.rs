@@ -44,8 +44,9 @@ impl Routing {
         }
     }
 
-    /// Another core's pipeline to a member that refuses this core's. A pipeline that failed for any other reason has no
-    /// substitute: the other cores may only be slower to notice that the member is down.
+    /// Returns another core's pipeline to a member that refuses this core's pipeline. A pipeline that failed for any
+    /// other reason has no substitute, because the other cores may simply not have detected yet that the member is
+    /// down.
     #[cold]
     fn substitute(&self, member: usize) -> Option<&Pipeline> {
         self.pipelines[member].refusal()?;
@@ -79,7 +80,7 @@ impl Routing {
         members.filter_map(|(index, member)| self.usable(index).map(|_| member))
     }
 
-    /// Whether every member was found reachable or unreachable at least once.
+    /// Whether each member's reachability has been determined at least once.
     fn is_judged(&self) -> bool {
         self.pipelines.iter().all(Pipeline::is_judged)
     }
@@ -125,7 +126,7 @@ impl Routings {
 }
 
 struct Open {
-    /// One for each core.
+    /// One pipeline per core.
     pipelines: Vec<Pipeline>,
     /// The member's address and expected cluster.
     endpoint: (Target, Arc<str>),
@@ -135,7 +136,7 @@ struct Open {
 /// The properties of this frontend that its pipelines need.
 pub(super) struct LocalProcess {
     pub(super) caller: Caller,
-    /// Cross-zone traffic is counted separately.
+    /// The frontend's zone, for counting cross-zone traffic separately.
     pub(super) zone: String,
     pub(super) near_cache: Arc<NearCache>,
 }
@@ -202,7 +203,8 @@ impl Opener {
         self.open.retain(|id, open| {
             let stays = endpoints.get(id) == Some(&open.endpoint);
             if !stays {
-                // Before the new view is used: in another cluster, the same group ID names another group.
+                // Retire the near-cache entries before the new view is used: in another cluster, the same group ID
+                // identifies a different group.
                 for pipeline in &open.pipelines {
                     pipeline.lessee().retire();
                 }
@@ -227,7 +229,7 @@ impl Opener {
         cores.map(|core| of_core(core.number())).collect()
     }
 
-    /// The member's pipelines, opened if it is new.
+    /// Returns the member's pipelines, and opens them if the member is new.
     fn pipelines(&mut self, member: &Member, cluster: &Arc<str>) -> Vec<Pipeline> {
         let endpoint = (Target::of(member, &self.own.caller), Arc::clone(cluster));
         let is_same_zone = member.zone.as_str() == self.own.zone;

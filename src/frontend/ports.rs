@@ -37,7 +37,7 @@ pub(super) struct Ports<'a> {
 }
 
 impl Ports<'_> {
-    /// Serves HTTP on `listener`, and RESP if `extras` has a port for it.
+    /// Serves HTTP on `listener`, and RESP on `resp` if it is given.
     pub(super) fn serve(
         self,
         listener: TcpListener,
@@ -91,7 +91,7 @@ impl Ports<'_> {
         self.shutdown.spawn_critical("RESP port", serving);
     }
 
-    /// Returns a request core for each CPU core, in their order, and registers the protocol's metrics.
+    /// Returns a request core for each CPU core, in core order, and registers the protocol's metrics.
     fn request_cores(&self, protocol: Protocol) -> Vec<Arc<Core>> {
         let frontend = &self.config.frontend;
         let core = |routing| Core {

@@ -31,7 +31,8 @@ impl Seeds {
         addresses.map(|seed| Target::at(seed, &self.from)).collect()
     }
 
-    /// Monitors the seeds' clusters from the first topology until it is dropped. Before that, the watcher queries them.
+    /// Monitors the seeds' clusters from the first topology until cancelled. Before the first topology, the topology
+    /// watcher queries the seeds.
     pub(super) async fn watch(mut self, gauge: Gauge, views: watch::Receiver<Arc<View>>) {
         let _follower_ended = self.cluster.wait_for(Option::is_some).await.is_err();
         let round = || Round {

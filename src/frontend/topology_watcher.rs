@@ -64,7 +64,7 @@ const SPLIT_PAUSE: Duration = Duration::from_secs(1);
 /// How long the selected cluster may yield no topology before the seeds are queried again.
 const RESELECT_AFTER: Duration = Duration::from_secs(10);
 
-/// The longest that an unresponsive node can delay this frontend's shutdown.
+/// The maximum time by which an unresponsive node can delay this frontend's shutdown.
 const STOP_NOTICE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The maximum number of nodes that are tried in one round.
@@ -73,7 +73,7 @@ const ROUND_MAX: usize = 16;
 /// The initial interval between warnings that no node responds. It doubles after each warning.
 const WARN_AFTER: Duration = Duration::from_secs(5);
 
-/// The longest time between two such warnings.
+/// The maximum interval between those warnings.
 const WARN_EVERY_MAX: Duration = Duration::from_secs(300);
 
 /// Exponential backoff for the warning that no node provides the topology.
@@ -159,7 +159,7 @@ impl TopologyWatcher {
             () = monitoring => {}
             () = shutdown.begun() => {}
         }
-        // A shutdown that a failed critical task causes is a crash.
+        // A shutdown caused by a failed critical task is a crash, and is not announced.
         if shutdown.failure().is_none() {
             self.announce_stop().await;
         }

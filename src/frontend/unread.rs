@@ -15,13 +15,13 @@ const UNCOUNTED_MAX: usize = 64 << 10;
 /// The spare pool is 1/N of the limit.
 const SPARE_DIVISOR: u64 = 4;
 
-/// A reservation may take 1/N of the spare pool's free bytes, which leaves room for smaller reservations.
+/// A reservation may take 1/N of the spare pool's free bytes, which leaves memory for smaller reservations.
 const FREE_DIVISOR: u64 = 4;
 
 /// The largest reservation in the spare pool.
 const SMALL_MAX: u64 = 1 << 20;
 
-/// Estimates may use 1/N of the limit, so that an overestimate leaves room for values that have arrived.
+/// Estimates may use 1/N of the limit, so that an overestimate leaves memory for values that have already arrived.
 const ESTIMATE_DIVISOR: u64 = 2;
 
 /// Reservations grow in multiples of this, so that small values rarely take the lock.
@@ -54,7 +54,8 @@ impl Usage {
     }
 }
 
-/// Places a reservation of `bytes` in one pool, if it fits beside the `others`. Alone in the main pool, any size fits.
+/// Allocates `bytes` from one pool, if they fit alongside the `others`. Any size fits if the main pool is otherwise
+/// empty.
 fn allocate(bytes: u64, others: Usage, max: u64) -> Option<Usage> {
     let free = (max / SPARE_DIVISOR).saturating_sub(others.spare);
     let mut own = Usage::default();
@@ -117,11 +118,11 @@ pub(super) struct Reservation {
 }
 
 impl Reservation {
-    /// Reserves `bytes` more. If they do not fit, releases the whole reservation and returns false; the caller must then
-    /// drop what it holds.
+    /// Reserves `bytes` more. If they do not fit, releases the whole reservation and returns false. The caller must
+    /// then drop its buffered data.
     ///
-    /// Refusal and release are one step. Of several requests that compete for the budget, the last is therefore alone,
-    /// and completes.
+    /// Refusal and release are atomic. When several requests compete for the budget, the last remaining request
+    /// therefore has it to itself, and completes.
     pub(super) fn grow(&mut self, bytes: usize) -> bool {
         self.needed += bytes as u64;
         if self.needed <= self.held.total() {
@@ -136,8 +137,9 @@ impl Reservation {
         granted.is_some()
     }
 
-    /// Holds an estimate of the `bytes` that are still to come, in place of the previous one, so that later requests
-    /// cannot take them. Returns false and changes nothing if it does not fit. A small estimate needs no memory.
+    /// Reserves an estimate of the `bytes` that are still expected, replacing the previous estimate, so that later
+    /// requests cannot take them. Returns false and changes nothing if it does not fit. A small estimate is not
+    /// reserved.
     pub(super) fn set_estimate(&mut self, bytes: u64) -> bool {
         let wanted = (self.needed + bytes).next_multiple_of(STEP_BYTES);
         if wanted < self.held.total() {
@@ -203,7 +205,7 @@ impl Reservation {
         bytes == 0 || granted.is_some()
     }
 
-    /// Shrinks the reservation to the finished `body`, which holds it from then on.
+    /// Shrinks the reservation to the size of the finished `body`, and transfers its ownership to the body.
     pub(super) fn finish(self, mut body: Vec<u8>) -> Bytes {
         if body.capacity() > UNCOUNTED_MAX {
             body.shrink_to_fit();
@@ -279,7 +281,7 @@ mod tests {
         for size_mib in [3, 30] {
             let unread = Unread::new(8 << 20);
             let mut running: Vec<_> = (0..20).map(|_| unread.reserve()).collect();
-            // Refused reservations are not dropped, as on another core that has not got that far.
+            // Keep the refused reservations, as if their requests ran on another core that has not dropped them yet.
             let mut refused = Vec::new();
             for _ in 0..size_mib * 16 {
                 refused.extend(running.extract_if(.., |own| !own.grow(MIB / 16)));

@@ -1,4 +1,4 @@
-//! Request IDs, and the access log's line for an HTTP request.
+//! Request IDs and access log lines for HTTP requests.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 
 const CACHE_STATUS: HeaderName = HeaderName::from_static("cache-status");
 
-/// The fields of a line that are in neither the request nor the response.
+/// The log fields that come from neither the request nor the response.
 pub(super) struct Fields<'a> {
     pub(super) client: Client,
     pub(super) elapsed: Duration,

@@ -53,7 +53,7 @@ impl KeyResult {
         }
     }
 
-    /// The size of a result that is still pending.
+    /// The size of a pending result.
     fn base_size(&self) -> Size {
         let name = self.name.encoded_len();
         Size {
@@ -91,7 +91,7 @@ impl KeyResult {
             value.write_fields(out);
         }
         if let Some(detail) = self.detail {
-            // One of the fixed words of `Cache-Status`, which need no escapes.
+            // The detail is a fixed `Cache-Status` token, which needs no escaping.
             out.extend_from_slice(b",\"detail\":\"");
             out.extend_from_slice(detail.as_bytes());
             out.push(b'"');
@@ -107,14 +107,15 @@ impl KeyResult {
     }
 }
 
-/// Upper bounds in bytes: in memory, and in the response.
+/// Upper bounds of a size, in bytes: in memory, and in the encoded response.
 #[derive(Clone, Copy)]
 struct Size {
     held: usize,
     encoded: usize,
 }
 
-/// The results of one request, in request order. Any error means that `frontend.max_unread` is reached: drop the batch.
+/// The results of one request, in request order. Any error means that `frontend.max_unread` is reached, and the caller
+/// must drop the batch.
 pub(super) struct Batch<'a> {
     operation: Operation<'a>,
     results: Vec<KeyResult>,
@@ -149,8 +150,8 @@ impl<'a> Batch<'a> {
         Ok(batch)
     }
 
-    /// Fails the pending keys that are invalid, and returns the others, normalized, with their indexes. Results keep the
-    /// client's spelling.
+    /// Fails the pending keys that are invalid, and returns the others, normalized, with their indexes. Results echo
+    /// each key as the client sent it.
     pub(super) fn pending_keys(&mut self) -> Result<Vec<(usize, Bytes)>, RouteError> {
         let pending = self.results.iter().filter(|result| result.status == 0);
         let mut keys = Vec::with_capacity(pending.count());

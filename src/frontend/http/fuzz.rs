@@ -75,10 +75,10 @@ pub(crate) const PROPERTIES: &[Property] = &[
     },
 ];
 
-/// The longest error message, however long the request is.
+/// The maximum length of an error message, regardless of the request's length.
 const MAX_ERROR_BYTES: usize = 1_024;
 
-/// Percent-encoding follows RFC 3986, 2.1, and every key can be written in a path.
+/// Percent-decoding follows RFC 3986, 2.1, and every key can be encoded in a path.
 fn request_path(input: &[u8]) {
     let is_key = |key: &[u8]| (1..=MAX_KEY_BYTES).contains(&key.len());
     let parsed = |text: &str| match path::parse(text) {
@@ -131,7 +131,7 @@ fn lines(input: &[u8]) -> Vec<String> {
     input.split(|byte| *byte == b'\n').map(visible).collect()
 }
 
-/// Directives are found as RFC 9111, 5.2 defines them. Each line of the input becomes one, with a quoted argument.
+/// Directives are parsed according to RFC 9111, 5.2. Each input line becomes a directive, with any argument quoted.
 fn cache_control(input: &[u8]) {
     let read = |value: &[u8]| {
         let value = HeaderValue::from_bytes(value).ok()?;
@@ -165,7 +165,7 @@ fn cache_control(input: &[u8]) {
     );
 }
 
-/// Entity tags are compared as RFC 9110, 13.1.2 defines. Each line of the input becomes one.
+/// Entity tags are compared according to RFC 9110, 13.1.2. Each input line becomes an entity tag.
 fn if_none_match(input: &[u8]) {
     const ETAG: &str = "\"tag\"";
     let _ = respond::matches(input, ETAG.as_bytes());
@@ -182,7 +182,7 @@ fn if_none_match(input: &[u8]) {
     );
 }
 
-/// The token is all that follows the scheme (RFC 6750, 2.1), in any alphabet, and is never empty.
+/// The token is everything after the scheme (RFC 6750, 2.1), may contain any bytes, and is never empty.
 fn authorization(input: &[u8]) {
     let expected = input
         .split_at_checked("bearer ".len())
@@ -192,7 +192,8 @@ fn authorization(input: &[u8]) {
     assert_eq!(auth::bearer(input), expected);
 }
 
-/// One host with an optional port is accepted, and nothing that could name another (RFC 9112, 3.2).
+/// A single host with an optional port is accepted, and any value that could name a second host is rejected (RFC 9112,
+/// 3.2).
 fn host(input: &[u8]) {
     let Ok(value) = HeaderValue::from_bytes(input) else {
         return;
@@ -219,7 +220,7 @@ fn host(input: &[u8]) {
     assert!(!is_accepted(2));
 }
 
-/// An error is short, and every key can be written in a body.
+/// Error messages are short, and every key can be encoded in a body.
 fn body(input: &[u8]) {
     match keys::names(input) {
         Ok(names) => names.iter().for_each(|name| drop(name.key())),

@@ -36,7 +36,7 @@ struct PlainGet {
     began: Instant,
     group: Arc<CacheGroup>,
     request_id: Option<HeaderValue>,
-    /// The request's header map, emptied, for the response.
+    /// The request's header map, cleared for reuse in the response.
     headers: HeaderMap,
 }
 
@@ -67,7 +67,8 @@ fn scan(headers: &HeaderMap) -> Option<bool> {
 }
 
 impl Service {
-    /// Starts a plain `GET`, which takes its headers. Returns `None` and has no effect for any other request.
+    /// Starts a plain `GET`, and takes the request's header map. Returns `None` and has no effect for any other
+    /// request.
     pub(super) fn begin_plain_get(&self, request: &mut Request<Incoming>) -> Option<FastPath> {
         let core = &*self.core;
         if request.method() != Method::GET
@@ -119,7 +120,7 @@ impl Service {
         })
     }
 
-    /// Reads the key from a node, by the request's deadline. Cancel-safe.
+    /// Reads the key from a node, within the request's deadline. Cancel-safe.
     pub(super) async fn read_remote(&self, read: RemoteRead, timer: &RequestTimer) -> Reply {
         let (deadline, span) = (read.get.began + self.core.limits.deadline, Span::default());
         let routed = self.core.router.get_remote(

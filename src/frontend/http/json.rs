@@ -34,7 +34,7 @@ pub(super) fn format_for(content_type: &str, requested: Format) -> Format {
     if is_json { requested } else { Format::Text }
 }
 
-/// A value, held once however many fields it is written to.
+/// A value, stored once even if it is written to several JSON fields.
 pub(super) enum Value {
     Text {
         text: String,

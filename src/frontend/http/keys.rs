@@ -156,7 +156,7 @@ async fn drain(mut body: Incoming) {
 /// The maximum displayed length of a JSON error, which can quote a field name or a string of any length.
 const MAX_ERROR_CHARS: usize = 200;
 
-/// Names the encoding of a body that is not UTF-8 text.
+/// Returns an error message that identifies the encoding, if the body is not UTF-8 text.
 fn wrong_encoding(body: &[u8]) -> Option<String> {
     let compression = match body {
         [0x1f, 0x8b, ..] => "gzip",

@@ -51,7 +51,7 @@ pub(super) async fn handle(
     Ok(read.batch.into_reply(None).await)
 }
 
-/// A key that is read by a future of its own.
+/// A key that is read in a separate future.
 struct Lookup {
     index: usize,
     key: Bytes,
@@ -119,7 +119,7 @@ impl MultiGet<'_> {
         usize::try_from(keys).unwrap_or(usize::MAX).max(1)
     }
 
-    /// Reads all keys at once. It leaves keys pending only if the size limit is reached.
+    /// Reads all keys in one batch. Keys remain pending only if the size limit is reached.
     async fn batched(
         &mut self,
         mode: ReadMode,
@@ -180,7 +180,8 @@ impl MultiGet<'_> {
         Ok(lookups)
     }
 
-    /// Reads each key as a GET does. Replies are taken in any order, so that a slow key delays no other.
+    /// Reads each key separately, like a GET. Replies are handled in any order, so that a slow key does not delay the
+    /// others.
     async fn separately(&mut self, lookups: Vec<Lookup>) -> Result<(), RouteError> {
         if lookups.is_empty() {
             return Ok(());
@@ -215,7 +216,7 @@ impl MultiGet<'_> {
         }
     }
 
-    /// Turns a reply into its key's result. Every reply of either path comes here as soon as it arrives.
+    /// Converts a reply to its key's result. Both read paths call this as soon as a reply arrives.
     fn accept(
         &mut self,
         index: usize,
@@ -237,10 +238,10 @@ impl MultiGet<'_> {
     }
 }
 
-/// Bytes of values that are requested at once even if they may not fit, so that the last keys are not read one by one.
+/// The minimum window in value bytes, even if the values may not fit, so that the last keys are not read one by one.
 const WINDOW_BYTES_MIN: u64 = 4 << 20;
 
-/// Bytes of values that are requested at once while `frontend.max_unread` has no room for the expected response.
+/// The window in value bytes while the expected response does not fit in `frontend.max_unread`.
 const UNRESERVED_WINDOW_BYTES: u64 = 256 << 10;
 
 /// The initial estimate of a group's value size. Limits concurrency, but reserves no memory.
@@ -249,7 +250,7 @@ const UNKNOWN_VALUE_BYTES: u64 = 128 << 10;
 /// Enforces `frontend.multi_get_max_bytes` for one request.
 struct SizeLimit {
     remaining_bytes: u64,
-    /// A value arrived that did not fit.
+    /// Whether a value has exceeded the limit.
     is_reached: bool,
     /// The mean size of the group's values in recent requests.
     expected_bytes: Option<u64>,
@@ -285,7 +286,7 @@ impl SizeLimit {
         self.received_bytes.checked_div(self.replies)
     }
 
-    /// Returns the expected size of the next value, if anything is known about it.
+    /// Returns the expected size of the next value, if there is an estimate.
     fn expected_size(&self) -> Option<u64> {
         self.mean().or(self.expected_bytes)
     }

@@ -7,7 +7,7 @@ mod caching;
 mod delete_many;
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) mod fuzz;
-// Extends `Service`, which calls it first for every request.
+// Adds the fast path to `Service`, which tries it first for every request.
 mod get;
 mod host;
 mod json;

@@ -85,7 +85,8 @@ pub(super) fn respond(
     reply
 }
 
-/// How long HTTP caches may reuse a value: the group's `max_age`, but a stale or degraded one no longer than its own TTL.
+/// How long HTTP caches may reuse a value: the group's `max_age`, capped at the remaining TTL for a stale or degraded
+/// value.
 fn max_age(routed: &Routed, configured: Duration) -> Duration {
     if configured.is_zero() {
         return configured;

@@ -128,7 +128,7 @@ fn trace(span: &mut Span, labels: &RequestLabels, status: StatusCode) {
 }
 
 impl Service {
-    /// Handles any request. A header that changes the response to a `GET` must also be known to the fast path in `get`.
+    /// Handles any request. The fast path in `get` must also check every header that changes the response to a `GET`.
     async fn handle(&self, request: Request<Incoming>, client: Client) -> Reply {
         let began = Instant::now();
         let (head, body) = request.into_parts();
@@ -162,7 +162,7 @@ impl Service {
         reply
     }
 
-    /// Adds the headers that any response may have, counts the request, and returns how long it took.
+    /// Adds the common response headers, records the request's metrics, and returns its latency.
     pub(super) fn finish(
         &self,
         reply: &mut Reply,
@@ -338,7 +338,7 @@ impl Service {
         Self::value_reply(operation, routed, &request, HeaderMap::new())
     }
 
-    /// Turns the result of a single-key read into its response, whose headers go into the empty map `headers`.
+    /// Converts the result of a single-key read to a response, reusing the empty map `headers`.
     #[inline]
     pub(super) fn value_reply(
         operation: Operation<'_>,
@@ -450,7 +450,7 @@ const DELETE_MANY: &str = "delete";
 /// The flag that expires instead of deleting.
 const EXPIRE: &str = "expire";
 
-/// The commits that a read must reflect, by its `Gcache-After` header.
+/// Parses the `Gcache-After` header, which specifies the commits that a read must reflect.
 fn after_of(head: &Parts, group: &CacheGroup) -> Result<Option<After>, Problem> {
     let values = head.headers.get_all(AFTER).into_iter();
     after::parse(

@@ -16,12 +16,12 @@ const HOLD_AFTER_HEALING: Duration = Duration::from_secs(5);
 /// target.
 const HOLD_WHILE_UNREADY: Duration = Duration::from_secs(30);
 
-/// The reachability, from one frontend, of the members that are not down.
+/// The reachability of the members that are not down, as seen from one frontend.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::frontend) struct Reachability {
     pub(in crate::frontend) members: usize,
     pub(in crate::frontend) reachable: usize,
-    /// The members that time out. A refused connection shows that the network works.
+    /// The number of members that time out. Refused connections are excluded, because they show that the network works.
     pub(in crate::frontend) silent: usize,
 }
 
@@ -79,7 +79,8 @@ impl Detector {
         self.is_isolated
     }
 
-    /// Whether clients should use another frontend: this one is isolated, or gets no response from any node.
+    /// Whether clients should use another frontend, because this frontend is isolated or gets no response from any
+    /// node.
     pub(super) fn is_partitioned(&self) -> bool {
         self.is_isolated || self.reaches_no_node
     }

@@ -138,7 +138,8 @@ impl Access {
 
     /// Returns the index of the entry that allows the request `scope` in `group`, or `None` if no token is needed.
     ///
-    /// A token in several entries may do what any one of them allows, and the last such entry is returned.
+    /// A token that is in several entries has the permissions of each. The last entry that allows the request is
+    /// returned.
     fn check(
         &self,
         credential: &Credential,
@@ -170,7 +171,7 @@ impl Access {
         outcome
     }
 
-    /// Checks that an entry has the token. If `user` is given, it must be the entry of that name.
+    /// Checks that an entry contains the token. If `user` is given, only the entry with that name qualifies.
     fn identify(&self, credential: &Credential, user: Option<&[u8]>) -> Result<(), Refusal> {
         let given = credential.digest()?;
         // No early exit, so that the time taken reveals neither the entry nor whether the user exists.
@@ -235,7 +236,7 @@ impl Guard {
         identified.inspect_err(|refusal| self.count_refusal(*refusal))
     }
 
-    /// Whether the credential may invalidate keys of `group`. Counts nothing.
+    /// Whether the credential may invalidate keys of `group`. Records no metrics.
     pub(in crate::frontend) fn may_delete(&self, credential: &Credential, group: &str) -> bool {
         self.access.check(credential, Scope::Delete, group).is_ok()
     }
@@ -252,7 +253,7 @@ impl Guard {
         Ok(self.count(Grant { entry }))
     }
 
-    /// Authorizes reads of `group`, and counts nothing.
+    /// Authorizes reads of `group` without recording metrics.
     pub(in crate::frontend) fn grant_read(
         &self,
         credential: &Credential,

@@ -240,7 +240,7 @@ impl Metrics {
         self.by_class[CLASSES.len() - 2].increment(1);
     }
 
-    /// Counts a response whose `Cache-Status` has this detail.
+    /// Counts a degraded response by its `Cache-Status` detail.
     pub(super) fn degraded(&self, detail: &str) {
         let counter = DETAILS.iter().zip(&self.degraded);
         let mut counter = counter.filter(|(known, _)| **known == detail);

@@ -8,7 +8,7 @@ mod key;
 mod marks;
 mod metrics;
 mod route_error;
-// Imports `Core`, which creates operations and provides their steps.
+// Imports `Core`, which creates each `Operation` and implements its steps.
 mod operation;
 mod problem;
 mod read_mode;
@@ -112,8 +112,8 @@ impl Core {
         Ok(Admitted { group, token })
     }
 
-    /// Only a topology with groups proves that a group does not exist: a new cluster has none yet, and may be standing
-    /// in for one that is being recovered.
+    /// Looks up a group. Only a topology with groups proves that a group does not exist: a new cluster has none yet,
+    /// and may be a temporary replacement for a cluster that is being recovered.
     #[inline]
     fn group(&self, name: &str) -> Result<Arc<CacheGroup>, Problem> {
         let group = self.router.with_group(name, Arc::clone);
@@ -176,7 +176,7 @@ impl Core {
             .expect("one value was given"))
     }
 
-    /// Binds an admitted request's group, deadline and span, for the steps that all its keys take.
+    /// Creates the `Operation` of an admitted request: the group, deadline and span that all its keys share.
     #[inline]
     pub(super) fn operation<'a>(
         &'a self,

@@ -31,7 +31,7 @@ pub(in crate::frontend) struct Operation<'a> {
 }
 
 impl Operation<'_> {
-    /// Turns the outcome of an invalidation into its result.
+    /// Converts the routing outcome of an invalidation to the client's result.
     pub(in crate::frontend) fn acknowledged(
         self,
         outcome: Result<Routed, RouteError>,
@@ -69,12 +69,12 @@ impl Operation<'_> {
         self.core.problem(self.group, answer)
     }
 
-    /// The problem of a key or request that got no response from a node.
+    /// Converts a routing error to a client-facing problem.
     pub(in crate::frontend) fn route_problem(&self, reason: RouteError) -> Problem {
         self.core.route_problem(self.group, reason)
     }
 
-    /// When a client may retry if the group is overloaded.
+    /// The client's retry delay if the group is overloaded.
     pub(in crate::frontend) fn retry_after(&self) -> Duration {
         self.core.retry_after(self.group)
     }

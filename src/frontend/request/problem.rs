@@ -83,7 +83,7 @@ impl Problem {
         }
     }
 
-    /// Replaces the detail, for a remedy in the terms of one protocol.
+    /// Replaces the detail, so that an adapter can give a protocol-specific remedy.
     pub(in crate::frontend) fn with_detail(self, detail: impl Into<String>) -> Self {
         Self {
             detail: detail.into(),
@@ -105,7 +105,7 @@ impl Problem {
         self.title
     }
 
-    /// May be empty, and may contain any character of a client's key or an origin's message.
+    /// The explanation, which may be empty and may contain any character of a client's key or an origin's message.
     pub(in crate::frontend) fn detail(&self) -> &str {
         &self.detail
     }
@@ -170,7 +170,7 @@ impl Problem {
         Self::new(StatusCode::BAD_REQUEST, "bad-key", "invalid key", detail)
     }
 
-    /// A request lacks the token that it needs.
+    /// The request lacks a token that authorizes it.
     pub(in crate::frontend) fn no_access(refusal: Refusal) -> Self {
         let no_token = |detail| {
             Self::new(
@@ -201,7 +201,7 @@ impl Problem {
         }
     }
 
-    /// The commits that a read must reflect are invalid, or its group is not followed.
+    /// The consistency token (`Gcache-After` or `AFTER`) is invalid, or the group is not followed.
     pub(in crate::frontend) fn bad_after(error: AfterError) -> Self {
         let (slug, title, detail) = match error {
             AfterError::Malformed(reason) => (

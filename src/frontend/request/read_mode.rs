@@ -18,14 +18,14 @@ pub(in crate::frontend) enum ReadMode {
     CachedOnly,
     /// Like the modes above, but the value must reflect the given commits. Enforced by the node.
     After { after: After, cached_only: bool },
-    /// After an acknowledged invalidation, which only an active owner is sure to have applied.
+    /// After an acknowledged invalidation, which only an active owner is guaranteed to have applied.
     Reload,
     /// From the primary, by a load that starts after the request did.
     ///
     /// The node is called as a last resort. In that role every release ignores cached entries and replicas and stores
     /// nothing, but it may join a load that is already running.
     Bypass {
-        /// The node at which this read has joined such a load and waited for its end.
+        /// The node at which this read has already joined a running load and waited for it to complete.
         waited_at: Option<NodeId>,
     },
 }
@@ -34,7 +34,8 @@ impl ReadMode {
     /// The first attempt of a bypass.
     pub(in crate::frontend) const BYPASS: Self = Self::Bypass { waited_at: None };
 
-    /// The same mode for a read that must reflect the commits that `after` names. A reload already reflects all.
+    /// Returns the equivalent mode for a read that must reflect the commits in `after`. A reload already reflects all
+    /// commits.
     pub(in crate::frontend) fn after(self, after: Option<After>) -> Self {
         match after {
             Some(after) if self.allows_cached() => {
@@ -76,8 +77,8 @@ impl ReadMode {
         }
     }
 
-    /// Checks the reply to a read that demands a current value. A replica's row becomes an error, and for other replies
-    /// the result is that of [`repeat`](Self::repeat).
+    /// Checks the reply to a read that requires a current value. A row from a replica is replaced with an error. For
+    /// other replies, returns the result of [`repeat`](Self::repeat).
     pub(in crate::frontend) fn check(
         self,
         node: NodeId,
@@ -102,7 +103,7 @@ impl ReadMode {
         match self {
             Self::Normal | Self::CachedOnly | Self::After { .. } => None,
             Self::Reload => {
-                // The `behind` mark can mask both details.
+                // The `behind` mark can mask the `standby` and `isolated` marks.
                 let is_degraded = match answer.mark() {
                     Mark::Standby | Mark::Isolated | Mark::Behind => true,
                     Mark::None | Mark::Peek | Mark::NearCache | Mark::Replica => false,

@@ -1,7 +1,7 @@
 //! A connection's unsent replies, counted against `frontend.max_unread`.
 //!
-//! Most replies are written by the wake-up that produces them. So the first 64 KiB are counted only if they remain when
-//! the connection waits again, and a hit takes no process-wide lock.
+//! Most replies are written in the same poll that produces them. The first 64 KiB are therefore counted only if they
+//! are still unsent when the task yields, so that a hit takes no process-wide lock.
 
 use super::output::Output;
 use super::window::{BACKLOG_MIN_BYTES, backlog_limit};
@@ -21,7 +21,7 @@ pub(super) struct Backlog {
     reservation: Reservation,
     /// The last resize of the reservation exceeded the budget.
     is_over_budget: bool,
-    /// The connection's backlog limit, computed lazily once per wake-up.
+    /// The connection's backlog limit, computed lazily once per poll.
     limit: Option<usize>,
     /// The limit on in-flight value bytes, also computed lazily.
     expected_limit: Option<u64>,
@@ -43,22 +43,22 @@ impl Backlog {
         self.held + self.output.len()
     }
 
-    /// Whether `bytes` more are within the connection's limit.
+    /// Whether another `bytes` would be within the connection's limit.
     pub(super) fn has_room(&mut self, bytes: usize) -> bool {
         let wanted = self.len() + bytes;
         let limit = || backlog_limit(self.reservation.available());
         wanted <= BACKLOG_MIN_BYTES || wanted <= *self.limit.get_or_insert_with(limit)
     }
 
-    /// Whether values with a total of `bytes` may be in flight. They pass through the pipelines' receive buffers, which
-    /// are not counted, so all connections together may request only what `frontend.max_unread` could hold.
+    /// Whether values with a total size of `bytes` may be in flight. They pass through the pipelines' receive buffers,
+    /// which are not counted, so all connections together may request no more than would fit in `frontend.max_unread`.
     pub(super) fn may_expect(&mut self, bytes: usize) -> bool {
         let limit = || self.reservation.available_for_estimates() / ESTIMATE_DIVISOR;
         bytes <= UNRESERVED_BYTES || bytes as u64 <= *self.expected_limit.get_or_insert_with(limit)
     }
 
     /// Counts `bytes` until they are [released](Self::release), if they fit in `frontend.max_unread`. If `is_next`,
-    /// they belong to the reply that the client waits for, which may exceed the limit if no other response is counted.
+    /// they belong to the next reply to send, which may exceed the limit if no other response is counted.
     pub(super) fn try_hold(&mut self, bytes: usize, is_next: bool) -> bool {
         let wanted = (self.len() + bytes) as u64;
         let uncounted = BACKLOG_MIN_BYTES * usize::from(!self.is_over_budget);
@@ -79,8 +79,8 @@ impl Backlog {
         self.held -= bytes;
     }
 
-    /// Brings the reservation up to date, with the `expected_bytes` of the values in flight. Call it at the end of each
-    /// wake-up.
+    /// Updates the reservation, including the `expected_bytes` of the values in flight. Call it at the end of each
+    /// poll.
     pub(super) fn settle(&mut self, expected_bytes: usize) {
         let bytes = self.len() as u64;
         let is_reserved = expected_bytes > UNRESERVED_BYTES

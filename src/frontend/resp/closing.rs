@@ -40,13 +40,13 @@ pub(in crate::frontend) struct Closing {
     pub(in crate::frontend) drain: watch::Receiver<Option<Instant>>,
     /// Changes whenever the frontend becomes isolated.
     pub(in crate::frontend) isolations: watch::Receiver<()>,
-    /// Zero for no limit.
+    /// The maximum connection age, or zero for no limit.
     pub(in crate::frontend) max_age: Duration,
 }
 
 impl Closing {
-    /// Returns the signals of a new connection. It ignores a drain or isolation that has already begun: its client has
-    /// just been sent here again, and may have no other frontend.
+    /// Returns the signals of a new connection. They ignore a drain or isolation that has already begun, because the
+    /// client has just been routed here again and may have no other frontend.
     pub(super) fn signals<'a>(&self, shutdown: &'a Shutdown) -> Signals<'a> {
         let Self {
             mut drain,

@@ -7,13 +7,15 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// How long after its command's arrival a reply may be held back. It covers a hit on a busy node, but not a slow miss.
+/// The maximum delay of a reply, measured from its command's arrival. It covers a hit on a busy node, but not a slow
+/// miss.
 const DELAY_MAX: Duration = Duration::from_millis(2);
 
 /// Output of this size is written without delay.
 const OUTPUT_MAX_BYTES: usize = 16 << 10;
 
-/// A connection's unsent replies, and the command after them. A time is `None` for a command without keys.
+/// A connection's unsent replies, and the next unfinished command. An arrival time is `None` for a command without
+/// keys.
 #[derive(Clone, Copy)]
 pub(super) struct Unsent {
     pub(super) bytes: usize,
@@ -24,7 +26,7 @@ pub(super) struct Unsent {
 }
 
 impl Unsent {
-    /// Returns until when the replies are held back, or `None` if they are to be written now.
+    /// Returns the time until which the write is delayed, or `None` if the replies must be written now.
     #[inline]
     pub(super) fn held_until(self, now: Instant) -> Option<Instant> {
         let arrival = self.next_arrival?;

@@ -7,7 +7,7 @@ use super::parser::Args;
 /// Upper bound of the length of a known command name.
 const NAME_MAX_BYTES: usize = 16;
 
-/// The longest connection name.
+/// The maximum length of a connection name.
 const CLIENT_NAME_MAX_BYTES: usize = 1_024;
 
 const READ_THROUGH: &str = "gcache is read-through: change the row, commit, then DEL the key";
@@ -166,7 +166,7 @@ pub(super) fn parse(request: Args<'_>) -> Result<Command<'_>, ErrorReply> {
     }
 }
 
-/// Returns `name` in lowercase, or nothing if it is too long to be known.
+/// Returns `name` in lowercase, or an empty slice if it is too long to be a known command.
 fn lowercase<'a>(name: &[u8], buffer: &'a mut [u8; NAME_MAX_BYTES]) -> &'a [u8] {
     let Some(buffer) = buffer.get_mut(..name.len()) else {
         return &[];
@@ -187,7 +187,7 @@ fn is_write(name: &[u8]) -> bool {
     WRITES.split(' ').any(|write| write.as_bytes() == name)
 }
 
-// Arguments are not repeated, because they may be secrets.
+// Arguments are not echoed, because they may be secrets.
 fn unknown(name: &str) -> ErrorReply {
     ErrorReply::generic(&format!("unknown command '{name}'"))
 }

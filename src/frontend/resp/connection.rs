@@ -27,7 +27,7 @@ use super::schedule::Round;
 use super::session::{Action, Session};
 use crate::http::Limits;
 
-/// The rounds and the commands per round after which a busy connection lets other tasks run.
+/// The numbers of rounds and of commands per round after which a busy connection yields to other tasks.
 const ROUNDS_MAX: usize = 4;
 const COMMANDS_PER_ROUND_MAX: usize = 256;
 
@@ -40,8 +40,8 @@ const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// The write timeout at shutdown. It leaves time for the invalidations of a client that does not read.
 const SHUTDOWN_WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// When replies can no longer be sent, input is still searched for invalidations: up to this many bytes, which is more
-/// than the kernel buffers, or until the socket is empty after this time.
+/// After replies can no longer be sent, input is still scanned for invalidations: up to `ABANDONED_MAX_BYTES`, which
+/// exceeds the kernel's buffers, or until the socket is empty after `ABANDONED_TIMEOUT`.
 const ABANDONED_MAX_BYTES: usize = 8 << 20;
 const ABANDONED_TIMEOUT: Duration = Duration::from_millis(200);
 
@@ -49,12 +49,12 @@ const ABANDONED_TIMEOUT: Duration = Duration::from_millis(200);
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Source {
     Socket,
-    /// Only from the bytes that have been read.
+    /// Only from input that is already buffered.
     Buffer,
     None,
 }
 
-/// The limits on reading from a client that gets no more replies.
+/// The limits on reading from a client to which replies can no longer be sent.
 struct Abandoned {
     remaining_bytes: usize,
     deadline: Instant,
@@ -83,7 +83,7 @@ pub(super) struct Connection<'a, S> {
     read_deadline: Option<Instant>,
     /// When a blocked write times out.
     write_deadline: Option<Instant>,
-    /// When the replies that wait for the rest of their pipeline are written anyway.
+    /// When replies that are delayed for write coalescing must be written.
     held_until: Option<Instant>,
     write_timeout: Duration,
     timer: Pin<Box<Sleep>>,
@@ -123,8 +123,8 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         }
     }
 
-    /// Runs until the connection is to be closed. Every accepted invalidation has its result by then, and every reply
-    /// is written unless the client is gone or too slow. Returns the stream.
+    /// Runs until the connection should be closed, and returns the stream. By then every accepted invalidation has
+    /// completed, and every reply has been written unless the client has disconnected or is too slow.
     pub(super) async fn run(mut self) -> S {
         poll_fn(|cx| {
             let poll = self.poll(cx);
@@ -163,7 +163,8 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         Poll::Pending
     }
 
-    /// An abandoned connection keeps its executor: a new one would send replies again, after those that were discarded.
+    /// An abandoned connection keeps its executor, because a new executor would resume sending replies after some were
+    /// discarded.
     fn switch_worker(&mut self, now: Instant) {
         if self.abandoned.is_none() {
             self.worker.switch(&mut self.executor, now);
@@ -195,7 +196,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         is_flushed && (self.source == Source::None || self.closes_when_idle && is_between_commands)
     }
 
-    /// Handles commands for as long as the schedule has room. Returns whether it should be called again.
+    /// Handles commands while the schedule has capacity. Returns whether it should be called again.
     fn receive(&mut self, cx: &mut Context<'_>, now: Instant) -> bool {
         let mut round = None;
         for _ in 0..COMMANDS_PER_ROUND_MAX {
@@ -221,7 +222,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
     }
 
     fn has_room(&mut self) -> bool {
-        // A client without a token must not use up the memory of those that have one.
+        // An unauthenticated client must not exhaust the memory budget of authenticated clients.
         self.executor.schedule.has_room()
             && self.worker.paused_until.is_none()
             && (!self.session.needs_login() || self.executor.schedule.has_small_backlog())
@@ -335,7 +336,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         true
     }
 
-    /// Writes once, and returns whether that changed anything.
+    /// Attempts one write, and returns whether it made progress.
     fn send(&mut self, cx: &mut Context<'_>, now: Instant) -> bool {
         self.held_until = None;
         if !self.needs_flush {
@@ -387,13 +388,13 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
         }
         output.advance(written);
-        // TLS may hold back the last record.
+        // TLS may still buffer the last record.
         self.needs_flush =
             !output.is_empty() || !matches!(stream.poll_flush(cx), Poll::Ready(Ok(())));
         Poll::Ready(Ok(()))
     }
 
-    /// Waits for the earliest deadline. A connection that keeps up has none, unless it holds replies back.
+    /// Waits for the earliest deadline. A connection that is not blocked has none, unless it is delaying a write.
     fn poll_timer(&mut self, cx: &mut Context<'_>, now: Instant) -> Poll<()> {
         let recheck = self.write_deadline.map(|at| at.min(now + RECHECK_INTERVAL));
         let deadlines = [

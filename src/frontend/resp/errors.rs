@@ -13,7 +13,7 @@ const MESSAGE_MAX_CHARS: usize = 512;
 /// A simple error. Its text has no control characters, so it cannot break the framing.
 #[derive(Debug)]
 pub(super) struct ErrorReply {
-    /// With the leading `-` and the CRLF.
+    /// The encoded line, including the leading `-` and the CRLF.
     line: String,
     /// The equivalent HTTP status, for metrics and logs.
     pub(super) status: StatusCode,
@@ -48,7 +48,7 @@ impl ErrorReply {
         }
     }
 
-    /// The same error as the cause of a discarded transaction.
+    /// Wraps the error in an `EXECABORT` reply, as the cause of a discarded transaction.
     pub(super) fn aborting(self) -> Self {
         let cause = self.line[1..].trim_end();
         let cause = cause.strip_prefix("ERR ").unwrap_or(cause);
@@ -74,7 +74,7 @@ impl From<Problem> for ErrorReply {
     }
 }
 
-/// Never `READONLY`, on which go-redis drops the connection.
+/// Returns the error prefix. It is never `READONLY`, which makes go-redis drop the connection.
 fn prefix(problem: &Problem) -> &'static str {
     match (problem.slug(), problem.status()) {
         ("no-token", _) => "NOAUTH",

@@ -18,16 +18,17 @@ use crate::frontend::route::{Lookups, Routed};
 use crate::rpc::proto::Op;
 use crate::trace::Span;
 
-/// How long a full burst of keys waits for a result. Hits arrive sooner; misses must not hold the next keys back.
+/// How long the next burst of keys waits for a result of a full burst. Hits arrive sooner, and misses must not delay
+/// later keys.
 const BURST_PAUSE: Duration = Duration::from_millis(10);
 
-/// The result of a key that has a future of its own.
+/// The result of a key that runs in a separate future.
 enum Completion {
     Read(Result<Routed, RouteError>),
     Invalidation(Result<(), Problem>),
 }
 
-/// The commands of one connection. Dropping it cancels them.
+/// Executes the commands of one connection. Dropping it cancels them.
 pub(super) struct Executor<'a> {
     pub(super) schedule: Schedule<'a>,
     core: &'a Core,
@@ -50,8 +51,8 @@ impl<'a> Executor<'a> {
         }
     }
 
-    /// Starts the keys that may start, takes results, and encodes the replies that are next. Returns whether it made
-    /// progress, after which more commands may be accepted or started.
+    /// Starts the keys that are ready, collects results, and encodes the finished replies in order. Returns whether it
+    /// made progress, after which more commands may be accepted or started.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>, now: Instant) -> bool {
         let has_resumed = self.resume_at.take_if(|at| *at <= now).is_some();
         if has_resumed {

@@ -5,7 +5,7 @@ use super::output;
 use super::parser::{Parser, ProtocolError};
 use crate::property::{Property, texts};
 
-/// Low enough for mutations to reach it.
+/// The request size limit, low enough for mutated inputs to reach it.
 const MAX_BYTES: usize = 300;
 
 const TOKENS: &str = "\r\n \n * $ *1\r\n *2\r\n $3\r\n $0\r\n\r\n -1 0 99999999999999999999 \" ' \\x \\ GET DEL HELLO \
@@ -74,7 +74,7 @@ fn splits(input: &[u8]) {
     assert_eq!(parse(input, || random.usize(1..32)), whole);
 }
 
-/// Any bytes survive as arguments.
+/// Arguments with arbitrary bytes round-trip through encoding and parsing.
 fn round_trip(input: &[u8]) {
     let args: Vec<_> = input.split(|&byte| byte == b' ').collect();
     let mut encoded = Vec::new();

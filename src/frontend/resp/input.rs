@@ -10,7 +10,8 @@ use tokio::io::{AsyncRead, ReadBuf};
 const READ_MIN_BYTES: usize = 2 << 10;
 const READ_MAX_BYTES: usize = 32 << 10;
 
-/// Unparsed bytes. They are at most one command and one read, if the caller reads only when it has no complete command.
+/// A buffer of unparsed input. It holds at most one command and one read, provided that the caller reads only when no
+/// complete command is buffered.
 #[derive(Default)]
 pub(super) struct Input {
     /// Initialized throughout; `start..end` is unparsed.

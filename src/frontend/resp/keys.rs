@@ -14,8 +14,8 @@ use crate::topology::model::group::CacheGroup;
 /// The size of the allocations that a connection's keys share.
 const KEY_BUFFER_BYTES: usize = 1_024;
 
-/// Memory for keys in flight. A slice of the input would keep its whole buffer alive, and a copy each costs an
-/// allocation.
+/// An arena for keys in flight. A slice of the input would keep the whole input buffer alive, and copying each key
+/// separately would cost an allocation per key.
 #[derive(Default)]
 pub(super) struct KeyBuffer(BytesMut);
 
@@ -76,7 +76,7 @@ fn visit<'a>(
     } else {
         Scope::Read
     };
-    // A client without a valid token learns nothing else about its command.
+    // Without a valid token, report only the authentication failure, so that other errors leak no information.
     let invalid = |error: ErrorReply| {
         if core.guard.needs(scope)
             && let Err(refusal) = core.guard.authenticate(credential, None)

@@ -21,7 +21,7 @@ use crate::net::{Affinity, Cores, MobileStream, Passed};
 use crate::security::Front;
 use crate::shutdown::Shutdown;
 
-/// Connections have no idle timeout. Keepalive finds dead clients, and keeps a load balancer's flow open.
+/// Connections have no idle timeout. Keepalive detects dead clients, and keeps a load balancer's flow open.
 const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
     .with_time(Duration::from_secs(60))
     .with_interval(Duration::from_secs(20));
@@ -35,7 +35,7 @@ const CLOSE_SILENCE: Duration = Duration::from_millis(50);
 
 /// The state that all RESP connections share.
 pub(in crate::frontend) struct Server {
-    /// One for each CPU core, in their order.
+    /// One request core per CPU core, in core order.
     pub(in crate::frontend) request_cores: Vec<Arc<Core>>,
     pub(in crate::frontend) limits: Limits,
     /// `resp.deadline`.
@@ -60,7 +60,7 @@ impl Server {
             };
             let affinity = Affinity::assign(&cores);
             let passed = accepted.and_then(|(stream, _)| {
-                // A client that has already left is noticed by the first read.
+                // If the client has already disconnected, the first read detects it.
                 let _ignored = SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE);
                 affinity.core().take(stream)
             });
@@ -132,8 +132,8 @@ impl Server {
     }
 }
 
-/// Ends the output, and discards input until the client is silent. Closing with unread input would reset the connection,
-/// and the client could lose replies that it has yet to read.
+/// Shuts down the write side, and discards input until the client stops sending. Closing with unread input would reset
+/// the connection, and the client could lose replies that it has not read yet.
 async fn close(stream: &mut MobileStream) -> io::Result<()> {
     stream.shutdown().await?;
     let mut discarded = vec![0; 16 << 10];

@@ -1,9 +1,9 @@
 //! Orders a connection's concurrent operations on one key. Pure.
 //!
-//! The pipeline to a node does not: it sends the newest calls first under a backlog, an invalidation may wait for an
-//! epoch, and the near cache responds locally. So operations on one key start in order, a read waits for the results of
-//! earlier invalidations, and a TTL query also waits for earlier reads. An invalidation waits for a running read only
-//! behind a TTL query.
+//! The pipeline to a node does not preserve order: it sends the newest calls first under a backlog, an invalidation may
+//! wait for an epoch, and the near cache responds locally. So operations on one key start in order, a read waits for
+//! the results of earlier invalidations, and a TTL query also waits for earlier reads. An invalidation waits for a
+//! running read only if it is queued behind a TTL query.
 //!
 //! Keys are compared by hash. A collision only delays an operation.
 
@@ -57,7 +57,8 @@ impl Key {
 #[derive(Debug, Default)]
 pub(super) struct Order {
     keys: HashMap<KeyHash, Key>,
-    /// Reads that were admitted while no key was tracked, as nearly all are. They precede every tracked operation.
+    /// The number of reads admitted while no key was tracked, which is the common case. They precede every tracked
+    /// operation.
     untracked_reads: usize,
     ready: VecDeque<u64>,
 }
@@ -80,7 +81,7 @@ impl Order {
         Ticket { access, hash }
     }
 
-    /// Admits a read that has already started, while [all reads may](Self::admits_all_reads).
+    /// Admits a read that has already started. Requires [`admits_all_reads`](Self::admits_all_reads).
     pub(super) fn adopt_read(&mut self) -> Ticket {
         debug_assert!(self.admits_all_reads());
         self.untracked_reads += 1;
@@ -183,7 +184,7 @@ mod tests {
                     assert_eq!(all[index].state, State::Blocked, "seed {seed}");
                     all[index].state = State::Running;
                 }
-                // Only a TTL query may wait for more than it must: for untracked reads of other keys.
+                // Only a TTL query may wait longer than the rules require, for untracked reads of other keys.
                 for (index, operation) in all.iter().enumerate() {
                     let waits = operation.state == State::Blocked;
                     let may_wait = operation.access == Access::Ttl || must_wait(&all, index);

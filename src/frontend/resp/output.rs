@@ -81,7 +81,7 @@ pub(super) fn null(out: &mut Vec<u8>, version: Version) {
 pub(super) struct Output {
     chunks: VecDeque<Bytes>,
     chunks_len: usize,
-    /// Follows the chunks.
+    /// The writable buffer, which is sent after the chunks.
     tail: Vec<u8>,
 }
 
@@ -115,7 +115,7 @@ impl Output {
 
     fn seal(&mut self) {
         let tail = std::mem::take(&mut self.tail);
-        // Spare capacity would be memory that is not counted.
+        // Drop the spare capacity, which the memory accounting would miss.
         self.push(tail.into_boxed_slice().into());
     }
 

@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use super::inline;
 
-/// The longest inline command, as in Redis.
+/// The maximum length of an inline command, as in Redis.
 const INLINE_MAX_BYTES: usize = 64 << 10;
 
 /// The size of an empty bulk string.
@@ -84,7 +84,7 @@ impl<'a> Args<'a> {
 #[derive(Debug)]
 pub(super) struct Frame<'a> {
     pub(super) args: Args<'a>,
-    /// The number of input bytes that it occupies.
+    /// The number of input bytes that the request occupies.
     pub(super) len: usize,
 }
 
@@ -103,7 +103,8 @@ pub(super) struct Parser {
 impl Parser {
     /// Parses the request at the start of `input`, which may occupy at most `max_bytes`.
     ///
-    /// After `None`, call it again with the same input and more. After a frame, remove that frame from the input.
+    /// After `None`, call it again with more bytes appended to the same input. After a frame, remove that frame from
+    /// the input.
     ///
     /// # Errors
     /// The input is malformed or too large. The parser must not be used again without a [reset](Self::reset).

@@ -1,6 +1,7 @@
 //! Prefetches the near-cache entries of the reads in a connection's input, before those commands are handled.
 //!
-//! In a large near cache, waiting for memory costs more than parsing the commands twice. It never changes a reply.
+//! In a large near cache, CPU cache misses cost more than parsing the commands twice. Prefetching never changes a
+//! reply.
 
 use super::command::{parse_read, split_key};
 use super::parser::Parser;
@@ -36,13 +37,13 @@ impl Prefetcher {
         }
     }
 
-    /// Notes that a command has been removed from the input.
+    /// Records that a command has been removed from the input.
     #[inline]
     pub(super) fn consume(&mut self, bytes: usize) {
         self.scanned_bytes = self.scanned_bytes.saturating_sub(bytes);
     }
 
-    /// Returns the length of the commands that it has scanned, or `None` if the rest of the input is not worth scanning.
+    /// Returns the length of the scanned commands, or `None` if the rest of the input should not be scanned.
     #[inline(never)]
     fn scan(&mut self, router: &Router, input: &[u8]) -> Option<usize> {
         let mut prefetch = router.prefetch_local()?;

@@ -16,7 +16,7 @@ use crate::frontend::request::{Core, LogLine, Op, Outcome, RequestLabels, finish
 use crate::topology::model::group::CacheGroup;
 use crate::trace::Span;
 
-/// The logged name of a command without keys. Its real name is the client's text, and may be anything.
+/// The logged name of a command without keys. The real name is untrusted client input.
 const OTHER: &str = "other";
 
 /// The context that is captured when a command starts.
@@ -24,7 +24,7 @@ pub(super) struct Started<'a> {
     pub(super) at: Instant,
     /// The name of the command's token, if a token was required.
     pub(super) token: Option<&'a str>,
-    /// Shared with the futures of its keys, if it is traced.
+    /// The command's span if it is traced, shared with the futures of its keys.
     pub(super) span: Option<Arc<Span>>,
 }
 

@@ -20,12 +20,12 @@ pub(super) struct Slot {
     pub(super) command: u64,
     pub(super) group: Arc<CacheGroup>,
     pub(super) key: Bytes,
-    /// Set from its admission until its result.
+    /// Set from the key's admission until it has a result.
     pub(super) ticket: Option<Ticket>,
     pub(super) expected_bytes: usize,
-    /// Its value was dropped because it was larger than expected, and is being read again.
+    /// Whether the key is being read again, because its value was larger than expected and was dropped.
     pub(super) is_repeated: bool,
-    /// The node's response to a successful read: a value, that there is no row or, for a TTL, that none is fresh.
+    /// The node's response to a successful read: a value, an absent row or, for a TTL query, no fresh entry.
     pub(super) response: Option<Routed>,
 }
 
@@ -42,7 +42,7 @@ impl Slot {
         }
     }
 
-    /// The key as a client writes it.
+    /// The key in client notation, `group:key`.
     pub(super) fn name(&self) -> Vec<u8> {
         [self.group.name.as_bytes(), b":", &self.key].concat()
     }
@@ -94,7 +94,7 @@ pub(super) struct Progress {
     /// The size of the values that its slots hold.
     pub(super) value_bytes: usize,
     pub(super) outcome: Outcome,
-    /// One key's failure. It fails the whole command, because clients take an error in an array for a value.
+    /// One key's failure. It fails the whole command, because clients would treat an error inside an array as a value.
     pub(super) failure: Option<ErrorReply>,
 }
 

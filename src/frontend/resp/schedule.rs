@@ -1,8 +1,9 @@
 //! A connection's commands in flight: decides when each key starts, collects the results, and encodes the replies in
 //! order.
 //!
-//! A key waits for room in the [`Window`], then for its turn in the [`Order`]. The window trusts an estimate of value
-//! sizes. A much larger value that exceeds the connection's limit is dropped and read again once it fits.
+//! A key waits for capacity in the [`Window`], then for earlier operations on the same key in the [`Order`]. The window
+//! relies on estimated value sizes. A much larger value that exceeds the connection's limit is dropped, and read again
+//! once it fits.
 
 mod plain;
 mod queue;
@@ -46,7 +47,8 @@ pub(super) struct Schedule<'a> {
     recorder: Recorder<'a>,
     /// The fast-path queue, used only while `entries` is empty. Both share sequence numbers and tags.
     queue: Queue<'a>,
-    /// No successful read is logged or traced, and replies are still sent.
+    /// Whether the fast path is enabled: successful reads are neither logged nor traced, and replies are still being
+    /// sent.
     allows_plain: bool,
     entries: VecDeque<Entry<'a>>,
     /// The sequence number of the first entry.
@@ -55,14 +57,14 @@ pub(super) struct Schedule<'a> {
     slots: VecDeque<Slot>,
     first_tag: u64,
     key_buffer: KeyBuffer,
-    /// The number of slots that have passed the window.
+    /// The number of slots that have been admitted to the window.
     admitted: usize,
     order: Order,
     pub(super) window: Window,
     sizes: Sizes,
     /// The sizes of the dropped values that wait to be read again, by tag. Their keys stay in the window and the order.
     deferred: BTreeMap<u64, usize>,
-    /// How many of those reads are in flight.
+    /// The number of deferred reads that are in flight again.
     repeating: usize,
     backlog: Backlog,
     /// When the command of the first reply in the output arrived.
@@ -109,7 +111,7 @@ impl<'a> Schedule<'a> {
         has_room && self.backlog.has_room(0)
     }
 
-    /// The number of keys that wait for room in the window.
+    /// The number of keys that wait for capacity in the window.
     pub(super) fn unadmitted(&self) -> usize {
         self.slots.len() - self.admitted
     }
@@ -136,7 +138,8 @@ impl<'a> Schedule<'a> {
         })
     }
 
-    /// Whether a key waits for memory or may have to. Only the [next](Self::is_next) command is exempt from those limits.
+    /// Whether a key waits, or may soon wait, for memory. Only the [next](Self::is_next) command is exempt from the
+    /// memory limits.
     fn needs_empty_output(&mut self) -> bool {
         self.unadmitted() > 0
             || !self.deferred.is_empty()
@@ -239,7 +242,7 @@ impl<'a> Schedule<'a> {
         }
     }
 
-    /// Serves keys from the near cache or passes them to the order, for as long as the window has room.
+    /// Serves keys from the near cache or passes them to the [`Order`], while the window has capacity.
     pub(super) fn admit(&mut self) {
         let mut local_reads = self.core.router.local_reads();
         while self.admitted < self.slots.len() && !self.window.is_full() {
@@ -301,8 +304,8 @@ impl<'a> Schedule<'a> {
         true
     }
 
-    /// Whether a new read of `command` may start. The first command of a client that keeps up always makes progress, and
-    /// the values that it already holds do not limit its concurrency.
+    /// Whether a new read of `command` may start. If the client has read all earlier replies, its first command always
+    /// makes progress, and the values that this command already holds do not limit its concurrency.
     fn fits(&mut self, command: u64, bytes: usize) -> bool {
         let is_next = self.is_next(command);
         if is_next && self.window.is_empty() {
@@ -315,7 +318,7 @@ impl<'a> Schedule<'a> {
                 || self.has_room_for(bytes))
     }
 
-    /// Whether the client is waiting for the reply of `command`, and for nothing before it.
+    /// Whether all replies before that of `command` have been sent.
     fn is_next(&self, command: u64) -> bool {
         command == self.first_entry && self.backlog.output.is_empty()
     }
@@ -350,7 +353,7 @@ impl<'a> Schedule<'a> {
         self.window.enter(bytes);
     }
 
-    /// Takes the result of a read.
+    /// Handles the result of a read.
     #[inline]
     pub(super) fn on_read(&mut self, tag: u64, result: Result<Routed, RouteError>) {
         if !self.queue.is_empty()
@@ -415,7 +418,7 @@ impl<'a> Schedule<'a> {
         Ok(())
     }
 
-    /// Takes the result of an invalidation.
+    /// Handles the result of an invalidation.
     pub(super) fn on_invalidation(&mut self, tag: u64, result: Result<(), Problem>) {
         match result {
             Ok(()) => self.finish(tag, Outcome::Ok, None),

@@ -15,7 +15,7 @@ use crate::frontend::unread::Reservation;
 /// The Redis version that is reported. Clients choose commands by it, and from 7.4 some expect `CLIENT TRACKING`.
 const REDIS_VERSION: &str = "7.2.4";
 
-/// The largest command of a client that has yet to authenticate.
+/// The maximum command size before authentication.
 const UNAUTHENTICATED_MAX_BYTES: usize = 16 << 10;
 
 const WRONG_USER_OR_TOKEN: &str =
@@ -168,7 +168,7 @@ impl<'a> Session<'a> {
         Ok(Action::Reply(reply))
     }
 
-    /// A failed attempt leaves the previous credential in place.
+    /// Authenticates the connection. A failed attempt keeps the previous credential.
     fn log_in(&mut self, login: Login<'_>) -> Result<(), ErrorReply> {
         let guard = &self.core.guard;
         // redis-cli sends an empty name for a URL that has only a password.
@@ -261,7 +261,8 @@ impl<'a> Session<'a> {
     }
 }
 
-/// The reply to `INFO`, whatever sections it names: clients refuse to connect without some of these fields.
+/// The reply to `INFO`, regardless of the requested sections, because clients refuse to connect without some of these
+/// fields.
 fn info() -> String {
     let version = env!("CARGO_PKG_VERSION");
     format!(

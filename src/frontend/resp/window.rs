@@ -17,7 +17,7 @@ const BURST_MAX: usize = 256;
 pub(super) const BACKLOG_MIN_BYTES: usize = 64 << 10;
 const BACKLOG_MAX_BYTES: usize = 16 << 20;
 
-/// A connection may use 1/N of the unused `frontend.max_unread` budget, which leaves room for other connections.
+/// A connection may use 1/N of the unused `frontend.max_unread` budget, which leaves memory for other connections.
 const FREE_DIVISOR: u64 = 4;
 
 /// The initial estimate of a group's value size.
@@ -64,7 +64,7 @@ impl Window {
         self.expected_bytes
     }
 
-    /// Whether the window has room for `keys` more keys.
+    /// Whether the window has capacity for `keys` more keys.
     pub(super) fn has_room(&self, keys: usize) -> bool {
         self.keys + keys <= IN_FLIGHT_MAX && self.burst + keys <= BURST_MAX
     }

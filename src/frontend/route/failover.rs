@@ -19,7 +19,7 @@ const LAST_RESORTS_MAX: usize = 4;
 pub(super) struct Failover {
     pub(super) routing: Arc<Routing>,
     pub(super) tried: Vec<Candidate>,
-    /// Members that became unreachable or are behind.
+    /// Members that became unreachable or have an outdated view.
     lost: Vec<MemberIndex>,
     has_refreshed: bool,
     was_rejected: bool,

@@ -22,18 +22,18 @@ type Outcome = Result<Routed, RouteError>;
 /// The failed first attempt of a key that is to be held.
 pub(in crate::frontend) struct Hold(Box<Outcome>);
 
-/// The result of one turn of a key in a multi-key request.
+/// The result of one pass for a key of a multi-key request.
 ///
-/// Such a request has a limited number of keys in flight. A key is held in a second turn, after all others have had their
-/// first, so that it does not use up the deadline of keys that can be served.
+/// Such a request has a limited number of keys in flight. A key is held only in a second pass, after all other keys
+/// have had their first attempt, so that it does not use up the deadline of keys that can be served.
 pub(in crate::frontend) enum Progress {
     Done(Outcome),
-    /// Pass this to the key's second turn.
+    /// The key must be retried with this `Hold` in a second pass.
     Deferred(Hold),
 }
 
 impl Router {
-    /// Reads one key of a multi-key request; `hold` is `None` in its first turn. Cancel-safe.
+    /// Reads one key of a multi-key request. `hold` is `None` in the first pass. Cancel-safe.
     pub(in crate::frontend) async fn get_in_turn(
         &self,
         (mode, group): (ReadMode, &CacheGroup),
@@ -49,7 +49,7 @@ impl Router {
         Box::pin(self.resume(hold, group, ctx.0, find)).await
     }
 
-    /// Invalidates one key of a multi-key request; `hold` is `None` in its first turn. Cancel-safe.
+    /// Invalidates one key of a multi-key request. `hold` is `None` in the first pass. Cancel-safe.
     pub(in crate::frontend) async fn invalidate_in_turn(
         &self,
         op: Op,
@@ -73,7 +73,7 @@ impl Router {
         }
     }
 
-    /// Holds a deferred key. If the limits on waiting keys leave no room, its first failure is final.
+    /// Holds a deferred key. If the limits on waiting keys are reached, its first failure is final.
     async fn resume<F: Future<Output = Outcome>>(
         &self,
         Hold(failure): Hold,
@@ -143,7 +143,7 @@ async fn retry_until<F: Future<Output = Outcome>>(
         let may_be_applied = matches!(failure, Err(RouteError::Unknown));
         let next = retry().await;
         match next.as_ref().map(|routed| routed.reply.answer.status()) {
-            // The earlier failure names the cause.
+            // Return the earlier failure, which identifies the cause.
             Ok(Status::Deadline) | Err(RouteError::Deadline) => return failure,
             _ if is_network_failure(&next) => {
                 if !may_be_applied {

@@ -1,8 +1,8 @@
 //! Reads many keys from one task: the batch call of multi-get and of RESP connections.
 //!
-//! A future, a channel and a timer per key cost more than everything else that a frontend does for a hit. Here a flush
-//! takes each lock once per group or node, all replies arrive in one inbox, and one timer covers the oldest read. Only a
-//! key that its owner does not simply serve gets a future of its own: see `fallback`.
+//! A future, a channel and a timer per key would cost more than all other frontend work for a hit. Here a flush takes
+//! each lock once per group or node, all replies arrive in one inbox, and one timer covers the oldest read. Only a key
+//! that its owner does not serve on the first attempt gets a separate future: see `fallback`.
 
 mod batch;
 mod fallback;
@@ -41,12 +41,12 @@ const IDLE_BATCHES: usize = 32;
 /// The size of the allocations that the keys of consecutive flushes share.
 const KEY_BUFFER_BYTES: usize = 1_024;
 
-/// How many of the latest groups a pushed read can join.
+/// The number of most recent classes that are searched when a read is pushed.
 const RECENT_CLASSES: usize = 8;
 
 type Outcome = Result<Routed, RouteError>;
 
-/// The reads of one task, each with the result that [`Router::get`] would give it, untraced.
+/// The batched, untraced reads of one task. Each has the same result as with [`Router::get`].
 ///
 /// Call [`push`](Self::push), [`flush`](Self::flush) and then [`poll`](Self::poll), which does not wait for earlier
 /// flushes. The caller limits how many reads it pushes and accounts for the memory of their values. Dropping this
@@ -57,7 +57,7 @@ pub(in crate::frontend) struct Lookups<'a> {
     queued: Vec<(usize, Pushed)>,
     keys: BytesMut,
     classes: Vec<Class<'a>>,
-    /// The batches in flight, in deadline order. Complete ones are `None`; the first never is.
+    /// The batches in flight, in deadline order. Completed batches are `None`, and are removed from the front.
     sent: VecDeque<Option<Batch<'a>>>,
     /// The sequence number of the first entry of `sent`. Numbers are not reused, so a late delivery matches no read.
     first_sequence: u64,
@@ -89,7 +89,7 @@ struct Outgoing {
     class: usize,
     /// `None` if the read cannot be batched.
     owner: Option<MemberIndex>,
-    /// In `queued`.
+    /// The read's index in `queued`.
     index: usize,
 }
 
@@ -149,7 +149,8 @@ impl<'a> Lookups<'a> {
         self.queued.push((class, read));
     }
 
-    /// Finds or adds a class. A read never joins one from before a change of mode, which keeps a key's reads in order.
+    /// Finds or adds a class. A read never joins a class from before a change of mode, which keeps a key's reads in
+    /// order.
     fn class(&mut self, group: &Arc<CacheGroup>, mode: ReadMode) -> usize {
         let recent = self.classes.iter().enumerate().rev().take(RECENT_CLASSES);
         let mut same_mode = recent.take_while(|(_, class)| class.mode == mode);
@@ -168,9 +169,10 @@ impl<'a> Lookups<'a> {
         self.classes.len() - 1
     }
 
-    /// Starts the queued reads, those of one key in order. `deadline` must not be earlier than that of a previous flush.
+    /// Starts the queued reads, preserving the order for each key. `deadline` must not be earlier than that of a
+    /// previous flush.
     ///
-    /// This wakes no task: poll afterwards.
+    /// This wakes no task, so the caller must poll afterwards.
     pub(in crate::frontend) fn flush(&mut self, deadline: Instant) {
         if self.queued.is_empty() {
             return;

@@ -32,7 +32,7 @@ pub(super) enum PendingFill {
 }
 
 impl PendingFill {
-    /// Stores the call's reply, if it is lent.
+    /// Stores the call's reply, if the node has lent it.
     pub(super) fn finish(self, pipeline: &Pipeline, key: &Key<'_>, reply: &Reply) {
         match self {
             Self::Lease(fill) => pipeline.lessee().finish(fill, key, reply),
@@ -52,7 +52,7 @@ impl From<LocalHit> for Routed {
     }
 }
 
-/// A reader of the near cache only, with a fixed timestamp. Records its hits on drop.
+/// Reads from the near cache only, with a fixed timestamp. Records its hits on drop.
 pub(in crate::frontend) struct LocalReads<'a> {
     router: &'a Router,
     now: Option<Millis>,
@@ -60,8 +60,8 @@ pub(in crate::frontend) struct LocalReads<'a> {
 }
 
 impl LocalReads<'_> {
-    /// Returns the local response for a normalized key, if there is one and `accept` takes its size. Otherwise read the
-    /// key as usual, which also fills the near cache.
+    /// Returns the local response for a normalized key, if there is one and `accept` returns true for its size.
+    /// Otherwise the caller must read the key as usual, which also fills the near cache.
     #[inline]
     pub(in crate::frontend) fn get(
         &mut self,
@@ -159,7 +159,7 @@ impl Router {
         }
     }
 
-    /// Continues a local miss with the per-key loans, if the owner is of an older release.
+    /// After a near-cache miss, checks the per-key loans if the owner runs an older release.
     #[inline]
     pub(super) fn read_loan(
         &self,

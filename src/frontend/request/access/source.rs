@@ -17,7 +17,7 @@ use crate::security::{read_token_file, read_variable};
 /// The time between two reads of a token file.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The delay before a second read of a file that is unreadable or has no token, as it may be while it is replaced.
+/// The delay before rereading a file that is unreadable or has no token, which can happen while it is being replaced.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// How long tokens stay valid after the last successful read, if later reads block or fail with a transient error such
@@ -98,7 +98,7 @@ impl Entry {
         })
     }
 
-    /// Whether `given` is the digest of one of its tokens. Compares all of them in constant time.
+    /// Whether `candidate` is the digest of one of the entry's tokens. Compares all digests in constant time.
     pub(super) fn contains(&self, given: &Digest) -> bool {
         let loaded = self.loaded.read();
         let digests = loaded.digests.iter();
@@ -127,7 +127,7 @@ impl Entry {
         }
     }
 
-    /// Reads the file. If that takes until `deadline`, revokes the tokens and keeps waiting.
+    /// Reads the file. If the read is still blocked at `deadline`, revokes the tokens and keeps waiting.
     async fn read(&self, path: &Path, deadline: Instant) -> io::Result<TokenList> {
         let path = path.to_owned();
         let mut task = tokio::task::spawn_blocking(move || read_token_file(&path));

@@ -14,10 +14,10 @@ use crate::frontend::resp::executor::Executor;
 use crate::frontend::resp::record::Recorder;
 use crate::net::Affinity;
 
-/// The longest pause of the input. A slow load or a client that is not reading must not hold later commands back.
+/// The maximum duration of an input pause. A slow load or a client that is not reading must not delay later commands.
 const PAUSE_MAX: Duration = Duration::from_millis(20);
 
-/// The time between pauses that end before the executor is idle.
+/// The interval between pauses, if a pause ends before the executor is idle.
 const PAUSE_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(in crate::frontend::resp) struct Worker<'a> {

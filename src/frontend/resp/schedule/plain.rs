@@ -1,8 +1,8 @@
 //! The fast path of a schedule: valid `GET`s and `MGET`s of small values, while nothing else is in flight.
 //!
-//! Such reads need no order, no error reply and no log line, so they wait in a compact [`Queue`](super::queue::Queue).
-//! Anything else, whether a command, a failure or a limit, first [expands](Schedule::expand) the queue into the general
-//! form, which alone handles it. At most one of the two forms is in use at a time.
+//! Such reads need no ordering, error reply or log line, so they wait in a compact [`Queue`](super::queue::Queue). Any
+//! other command, a failure or an exceeded limit first [expands](Schedule::expand) the queue into the general form,
+//! which handles all remaining cases. At most one of the two forms is in use at a time.
 
 use std::sync::Arc;
 
@@ -35,7 +35,7 @@ const ROUND_GROUPS: usize = 4;
 /// Drop it before reading more input, and before any command that is not a plain read.
 pub(in crate::frontend::resp) struct Round<'a> {
     local_reads: LocalReads<'a>,
-    /// Most recent first.
+    /// The authorized groups, most recently used first.
     groups: [Option<Allowed>; ROUND_GROUPS],
 }
 
@@ -58,7 +58,7 @@ impl<'a> Round<'a> {
     }
 }
 
-/// The keys of a command that may yet be declined.
+/// Totals for the keys of a command that may still fall back to the general form.
 #[derive(Default)]
 struct Tentative {
     /// The grant of the first key.
@@ -69,7 +69,7 @@ struct Tentative {
 }
 
 impl<'a> Schedule<'a> {
-    /// Adds a `GET` or `MGET` if it is a plain read. Otherwise it changes and counts nothing, and returns `false`.
+    /// Adds a `GET` or `MGET` if it is a plain read. Otherwise returns `false` without changing any state or metric.
     #[inline]
     pub(in crate::frontend::resp) fn push_plain(
         &mut self,
@@ -168,7 +168,7 @@ impl<'a> Schedule<'a> {
         Some(())
     }
 
-    /// Finds and authorizes a group, and makes it the round's latest.
+    /// Finds and authorizes a group, and moves it to the front of the round's cache.
     fn allow(
         &mut self,
         round: &mut Round<'a>,
@@ -230,7 +230,7 @@ impl<'a> Schedule<'a> {
         queue.unsent.drain(..).len()
     }
 
-    /// Takes the response to a key of the queue, unless it needs the general form.
+    /// Stores the response for a queued key. Returns `false` if the response needs the general form.
     #[inline]
     pub(super) fn keep_plain(&mut self, tag: u64, routed: &Routed) -> bool {
         let (position, value) = ((tag - self.first_tag) as usize, &routed.reply.value);

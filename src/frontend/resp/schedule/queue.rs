@@ -11,7 +11,8 @@ use crate::frontend::resp::command::Verb;
 use crate::frontend::resp::output::Version;
 use crate::topology::model::group::CacheGroup;
 
-/// The unused bytes that the buffer may accumulate beyond its live ones, and the capacity that an empty one keeps.
+/// The dead bytes that the buffer may accumulate in addition to its live bytes, and the capacity that an empty buffer
+/// keeps.
 const SLACK_BYTES: usize = 16 << 10;
 
 /// The maximum number of distinct groups in one queue.
@@ -25,7 +26,7 @@ pub(super) struct Command<'a> {
     pub(super) keys: usize,
     /// The number of pending keys.
     pub(super) pending: usize,
-    /// The size of the values that it holds.
+    /// The total size of the values received for the command.
     pub(super) value_bytes: usize,
     pub(super) at: Instant,
     pub(super) token: Option<&'a str>,
@@ -39,7 +40,7 @@ pub(super) struct Key {
     /// An index for [`Queue::group`].
     pub(super) group: u8,
     pub(super) state: State,
-    /// In the queue's buffer: the key while it is pending, and then its value.
+    /// A range of the queue's buffer, which holds the key while it is pending and then its value.
     pub(super) bytes: Range<usize>,
 }
 
@@ -71,7 +72,8 @@ impl Queue<'_> {
         &self.groups[usize::from(index)]
     }
 
-    /// Returns the index of a group, unless there are too many. It is valid until the queue is [tidied](Self::tidy).
+    /// Returns the index of a group, unless there are too many groups. The index is valid until the next
+    /// [`tidy`](Self::tidy).
     pub(super) fn add_group(&mut self, group: &Arc<CacheGroup>) -> Option<u8> {
         let mut known = self.groups.iter();
         let index = known.position(|known| Arc::ptr_eq(known, group));
@@ -90,7 +92,7 @@ impl Queue<'_> {
         start..self.bytes.len()
     }
 
-    /// Removes the first key, which must exist. Its bytes stay valid until the queue is [tidied](Self::tidy).
+    /// Removes the first key, which must exist. Its bytes stay valid until the next [`tidy`](Self::tidy).
     #[inline]
     pub(super) fn pop_key(&mut self) -> Key {
         let key = self.keys.pop_front().expect("a command has its keys");
@@ -149,7 +151,7 @@ mod tests {
                 state: State::Row(Outcome::Hit),
                 bytes,
             });
-            // A slow key holds the first 1,000 back.
+            // A slow key blocks the first 1,000.
             while command >= 1_000 && queue.keys.len() > 32 {
                 let oldest = queue.pop_key();
                 assert_eq!(queue.bytes[oldest.bytes], [oldest.command as u8; 100]);

@@ -21,18 +21,18 @@ use crate::topology::view::MemberIndex;
 pub(super) struct Pushed {
     pub(super) tag: u64,
     pub(super) hash: KeyHash,
-    /// Its position among the keys of its flush.
+    /// The key's byte range in the key buffer of its flush.
     pub(super) key: Range<usize>,
     pub(super) fill_mode: FillMode,
 }
 
-/// Reads that hold permits and share a run.
+/// Reads that hold permits and share their [`Run`].
 pub(super) struct Reads<'a> {
     pub(super) run: Run,
     /// The keys of the whole flush.
     pub(super) keys: Bytes,
     pub(super) reads: Vec<Pushed>,
-    /// One for each read that has not left the batch.
+    /// One permit for each read that is still in the batch.
     pub(super) permits: Permits<'a>,
 }
 
@@ -57,7 +57,7 @@ pub(super) struct Batch<'a> {
     pub(super) owner: MemberIndex,
     /// Bit `i` is set while the read at index `i` has no result.
     pending: u64,
-    /// By index; empty if no read requests a fill.
+    /// The near-cache fill of each read, or empty if no read requests a fill.
     fills: Vec<Option<Fill>>,
     calls: pipeline::Batch,
 }

@@ -1,4 +1,4 @@
-//! Continues a batched read in a future of its own, from the point that [`Router::get`] would have reached.
+//! Continues a batched read in a separate future, from the point that [`Router::get`] would have reached.
 
 use std::sync::Arc;
 
@@ -50,7 +50,7 @@ pub(super) enum Cause {
     Held(Box<Outcome>),
 }
 
-/// Returns the read's tag and result, by its deadline. Cancel-safe.
+/// Completes the read within its deadline, and returns its tag and result. Cancel-safe.
 pub(super) async fn finish(router: &Router, read: Read<'_>, cause: Cause) -> (u64, Outcome) {
     let (run, span) = (&read.run, Span::default());
     let (target, ctx) = ((run.mode, &*run.group), (run.deadline, &span));

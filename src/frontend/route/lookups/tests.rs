@@ -1,4 +1,4 @@
-//! The batch call over real pipelines, to three nodes whose replies the test writes.
+//! Tests of batched reads over real pipelines to three nodes with scripted replies.
 
 mod near;
 
@@ -74,7 +74,8 @@ impl Received {
     }
 }
 
-/// Without leases, it accepts one pipeline, so that it stays unreachable once that has failed.
+/// A scripted node. Without leases it accepts only one pipeline, so that it stays unreachable once that pipeline has
+/// failed.
 struct Node {
     index: usize,
     offers_leases: bool,
@@ -276,7 +277,7 @@ async fn until(is_met: impl Fn() -> bool) {
 
 type Brief = (u64, Result<(Role, Bytes), RouteError>);
 
-/// Waits until at least `count` reads have finished, and returns all that have, by tag.
+/// Waits until at least `count` reads have finished, and returns all finished reads, sorted by tag.
 async fn results(lookups: &mut Lookups<'_>, count: usize) -> Vec<Brief> {
     let mut results = Vec::new();
     let finishing = poll_fn(|cx| {
@@ -291,7 +292,7 @@ async fn results(lookups: &mut Lookups<'_>, count: usize) -> Vec<Brief> {
             Poll::Ready(())
         }
     });
-    // The timeout is polled first, so that its wake-up cannot mask a lost one.
+    // The timeout is polled first, so that its wake-up cannot mask a lost wake-up.
     tokio::select! {
         biased;
         () = sleep(TIMEOUT) => panic!("the reads did not finish"),
@@ -361,7 +362,8 @@ async fn each_flush_has_its_deadline_and_a_late_reply_reaches_no_other_read() {
         [served(0, Role::Owner, &keys[0])]
     );
 
-    // The timer is still armed for the first read. One jump only: a second could time out an HTTP/2 keepalive ping.
+    // The timer is still armed for the first read. Advance the clock only once, because a second jump could time out an
+    // HTTP/2 keepalive ping.
     tokio::time::pause();
     tokio::time::advance(Duration::from_secs(130)).await;
     tokio::time::resume();
@@ -470,7 +472,7 @@ async fn a_hot_key_of_an_older_node_is_borrowed_and_served_at_the_flush() {
     let mut lookups = Lookups::new(&cluster.router);
     let key = cluster.keys_of(0).next().unwrap();
     let began = Instant::now();
-    // A stalled machine can outlast a loan.
+    // Retry, because the loan can expire while the test machine is stalled.
     loop {
         assert!(
             began.elapsed() < TIMEOUT,

@@ -1,4 +1,4 @@
-//! The near cache over real pipelines and lease streams, whose updates the test writes.
+//! Tests of the near cache over real pipelines and lease streams with scripted updates.
 
 use super::*;
 use crate::changes::After;
@@ -10,7 +10,7 @@ use crate::rpc::near_cache::{FILL, LeaseId, RELEASED};
 use crate::rpc::pipeline::kinds::Mark;
 use crate::trace::Span;
 
-/// Outlasts any test.
+/// A duration longer than any test.
 const LONG_MS: u32 = 3_600_000;
 
 /// A node's end of a lease stream.
@@ -173,7 +173,7 @@ async fn an_entry_is_served_from_its_grant_until_its_recall() {
     let lifetime_ms = answer.age_ms.checked_add_signed(answer.ttl_ms);
     assert_eq!(lifetime_ms, Some(7_000 + u64::from(LONG_MS)));
 
-    // Neither another group nor a read with a consistency requirement uses it.
+    // Neither a read of another group nor a read with a consistency requirement uses the entry.
     let after = ReadMode::Normal.after(Some(After::Now));
     lookups.push(0, cluster.group(0), keys[0].clone(), after);
     lookups.push(1, cluster.group(1), keys[0].clone(), ReadMode::Normal);
@@ -184,7 +184,7 @@ async fn an_entry_is_served_from_its_grant_until_its_recall() {
     }
     results(&mut lookups, 2).await;
 
-    // A response that its recall has overtaken is returned, but not stored.
+    // A response that arrives after its key's recall is returned, but not stored.
     let overtaken = leased.miss(&mut lookups, &keys[1]).await;
     lease.recall(leased.hash(&keys[1])).await;
     overtaken.lend();
@@ -234,7 +234,7 @@ async fn a_failed_lease_stream_is_replaced_without_its_entries_or_fills_and_fail
     let mut next = leased.open().await;
     assert_ne!(next.id, lease.id);
 
-    // Fill numbers restart with each stream: this is the third fill of both, and of the same key.
+    // Fill numbers restart with each stream: this is the third fill of both streams, and is for the same key.
     leased.fill(&keys[2]).await;
     let mut later = Lookups::new(&leased.cluster.router);
     let _unanswered = leased.miss(&mut later, &keys[1]).await;
