@@ -138,7 +138,7 @@ struct ListenerState<S> {
     limits: Limits,
     front: Option<Front>,
     is_draining: Arc<AtomicBool>,
-    /// One for each worker.
+    /// One service per worker.
     services: Vec<S>,
 }
 

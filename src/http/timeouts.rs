@@ -17,7 +17,7 @@ use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::timer::LazyTimer;
 
-/// Counts the beginnings and ends of a connection's requests: odd while one is being handled.
+/// Counts the starts and ends of a connection's requests. The value is odd while a request is being handled.
 #[derive(Clone, Debug, Default)]
 pub(super) struct RequestCounter(Arc<AtomicU64>);
 
@@ -55,7 +55,7 @@ pub(super) struct TimeoutStream<T> {
     write: Option<Timer>,
 }
 
-/// The wait for one request.
+/// The state of waiting for the next request.
 struct Wait {
     /// The even value of the request counter that precedes the request.
     sequence: u64,
@@ -111,7 +111,7 @@ impl<T> TimeoutStream<T> {
         (stream, requests)
     }
 
-    /// Whether the read deadline has passed. If not, the task is woken by then.
+    /// Whether the read deadline has passed. If not, schedules a wake-up no later than the deadline.
     fn is_read_timed_out(&mut self, cx: &mut Context<'_>) -> bool {
         let deadline = self.wait.deadline(&self.timeouts);
         self.read.poll_until(deadline, cx).is_ready()

@@ -1,7 +1,8 @@
 //! A timer for a deadline that moves with every request of a connection.
 //!
-//! Registering and cancelling a tokio timer each take the timer wheel's lock. This one stays registered for an earlier
-//! deadline, and is re-armed only when it fires, so that a busy connection touches the wheel once per timeout period.
+//! Registering and cancelling a tokio timer each take the timer wheel's lock. `LazyTimer` stays registered for an
+//! earlier deadline, and is re-armed only when it fires, so that a busy connection touches the wheel once per timeout
+//! period.
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
