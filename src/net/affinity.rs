@@ -1,9 +1,10 @@
 //! Moves open connections between worker threads when the number of active workers changes.
 //!
-//! A change starts a new generation. A connection notices it at its next read, and takes the next active worker in
-//! round-robin order. Busy connections notice first, so they spread evenly however many idle ones there are. The socket is
-//! registered with the new worker's runtime, and the connection's futures are spawned there as they are, so buffers, TLS
-//! state and requests in flight are unaffected. Timers stay with the runtime that created them, and keep working.
+//! A change starts a new generation. A connection detects it at its next read, and moves to the next active worker in
+//! round-robin order. Busy connections detect it first, so they spread evenly regardless of the number of idle
+//! connections. The socket is registered with the new worker's runtime, and the connection's futures are respawned
+//! there unchanged, so buffers, TLS state and requests in flight are unaffected. Timers stay with the runtime that
+//! created them, and keep working.
 
 use std::io;
 use std::pin::Pin;
@@ -32,7 +33,7 @@ pub(crate) struct Placement {
     counters: Counters,
 }
 
-/// On a cache line of their own, because every read of every connection loads the generation.
+/// Mutable counters, on a separate cache line because every read of every connection loads the generation.
 #[derive(Debug, Default)]
 #[repr(align(128))]
 struct Counters {
@@ -97,7 +98,7 @@ impl Affinity {
         Self::new(cores, placement.next_worker(), generation)
     }
 
-    /// For a connection that is already on `core`, which may be inactive.
+    /// Creates the affinity of a connection that is already on `core`, which may be inactive.
     pub(crate) fn starting_on(cores: &Cores, core: &Core) -> Self {
         Self::new(cores, core.number(), UNASSIGNED)
     }
@@ -162,7 +163,7 @@ impl Affinity {
                 self.0.worker.store(worker, Ordering::Relaxed);
                 placement.counters.moves.fetch_add(1, Ordering::Relaxed);
             }
-            // An inactive worker still serves the connections that it has.
+            // An inactive worker still serves its remaining connections.
             Err(error) => tracing::debug!(%error, "failed to move a connection to another worker"),
         }
     }

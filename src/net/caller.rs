@@ -27,7 +27,7 @@ pub const DEFAULT_CLUSTER: &str = "gcache";
 /// A connection whose requests name the caller's cluster.
 pub type Connection = InterceptedService<Channel, Naming>;
 
-/// The name of a cluster: 1 to 63 of `a-z 0-9 . -`, as the configuration has checked.
+/// A cluster name: 1 to 63 characters of `a-z 0-9 . -`, validated by the configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterName(Arc<str>);
 
@@ -92,7 +92,7 @@ fn ascii(name: &ClusterName) -> Option<MetadataValue<Ascii>> {
     name.as_str().parse().ok()
 }
 
-/// Puts the name of the caller's cluster into each request.
+/// An interceptor that adds the caller's cluster name to each request.
 #[derive(Clone, Debug)]
 pub struct Naming(Option<MetadataValue<Ascii>>);
 

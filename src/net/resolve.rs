@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
-/// The maximum number of names being resolved at once, and so of threads.
+/// The maximum number of concurrent lookups, each of which uses a thread.
 const MAX_LOOKUPS: usize = 256;
 
 /// The maximum number of names whose last result is kept.
@@ -24,7 +24,7 @@ const FRESH_RESULT_TIMEOUT: Duration = Duration::from_millis(100);
 /// Receives the result of one lookup.
 type Lookup = watch::Receiver<Option<io::Result<Vec<SocketAddr>>>>;
 
-/// Global like the system's resolver: every connection of the process shares it.
+/// The resolver state, shared by all connections of the process like the system's resolver.
 static NAMES: Mutex<Names> = Mutex::new(Names::new());
 
 struct Names {
@@ -136,7 +136,7 @@ mod tests {
         vec![SocketAddr::from(([127, 0, 0, last_byte], port))]
     }
 
-    /// Puts a lookup in flight that the test completes.
+    /// Registers an in-flight lookup, which the test completes through the returned sender.
     fn begin(name: &str) -> watch::Sender<Option<io::Result<Vec<SocketAddr>>>> {
         let (sender, lookup) = watch::channel(None);
         NAMES.lock().in_flight.insert(name.into(), lookup);
