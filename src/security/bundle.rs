@@ -267,8 +267,8 @@ fn step_of(own: &[Authority]) -> Result<Step, SecurityError> {
     let starts: Vec<_> = own.iter().map(begins).collect();
     match starts[..] {
         [_] => Ok(Step::Introduce),
-        // Release dddd134 can write two CAs that begin in the same second. Either could be the old one, so a third
-        // replaces both.
+        // Release dddd134 can write two CAs whose validity starts in the same second. Either could be the old CA, so a
+        // third replaces both.
         [first, second] if first == second => Ok(Step::Introduce),
         [first, second] | [first, _, second] if first < second => Ok(Step::Switch),
         [first, second] | [first, _, second] if first > second => Ok(Step::Retire),
@@ -317,7 +317,7 @@ mod tests {
         assert!(error.contains("different steps"), "{error}");
     }
 
-    /// Rotates three times, and asserts that this replaces every CA and never drops the signer of the step before.
+    /// Rotates three times, and asserts that this replaces every CA and never drops the previous step's signer.
     fn assert_rotation_completes(mut bundles: Bundles, now: SystemTime) {
         let own = |bundles: &Bundles| -> Vec<_> {
             let own = Bundle::read(&bundles[0].1).unwrap().own;

@@ -176,7 +176,7 @@ impl Trust {
         }
         let read = EndEntityCert::try_from(certificate).map_err(|_| Refusal::Nameless)?;
         let mut refusal = Refusal::UnknownAuthority;
-        // One CA at a time: webpki ignores their dates, and two of them may have the same key.
+        // Try one CA at a time, because webpki ignores the validity periods of CAs and two CAs may have the same key.
         for ca in &self.anchors[identity.role as usize] {
             let (all, anchor) = (self.algorithms.all, std::slice::from_ref(&ca.anchor));
             let path = read.verify_for_usage(all, anchor, intermediates, now, usage, None, None);
