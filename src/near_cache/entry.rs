@@ -97,7 +97,8 @@ impl<V> Entry<V> {
 
     /// Returns the milliseconds since the entry was requested, if it matches the key and may be served.
     ///
-    /// Call it under the shard's lock. Otherwise a recall and the next grant could both pass before the lease is checked.
+    /// Call it under the shard's lock. Otherwise a recall and the next grant could both be applied before the lease is
+    /// checked.
     #[inline]
     pub(super) fn elapsed_if_valid(&self, key: &Key<'_>, now: Millis) -> Option<u64> {
         let header = self.header();

@@ -11,7 +11,7 @@ use crate::hash::KeyHash;
 use crate::ids::{GroupId, Millis};
 use crate::overload::shares::NumberHasher;
 
-/// Maximum number of registered fills. Timed-out reads leave theirs behind, so all are cancelled at this limit.
+/// Maximum number of registered fills. Timed-out reads leak their fills, so all fills are cancelled at this limit.
 pub(super) const FILLS_MAX: usize = 16_384;
 
 /// Maximum number of hot keys in one confirmation.
@@ -67,7 +67,8 @@ impl Holder {
         }
     }
 
-    /// Ends a fill, and stores the response if it is lent, fits, and was not recalled meanwhile. Returns whether it did.
+    /// Completes a fill, and stores the response if it is lent, fits, and was not recalled meanwhile. Returns whether
+    /// it was stored.
     pub fn finish_fill<V>(
         &mut self,
         fill: Fill,
@@ -96,7 +97,7 @@ impl Holder {
         true
     }
 
-    /// Applies a message of the node. Returns the number of recalls to confirm, if it has grown.
+    /// Applies an update from the node. Returns the recall count to confirm, if it has changed.
     pub fn apply<V>(&mut self, update: Update, store: &Store<V>) -> Option<u64> {
         let has_gap = self.recalls.checked_add(update.keys.len() as u64) != Some(update.recalls);
         if update.is_reset || has_gap {
@@ -118,8 +119,8 @@ impl Holder {
         (previous != update.recalls).then_some(update.recalls)
     }
 
-    /// Returns the keys that were hot when they were recalled, since the last call. The node does not see local hits, so
-    /// the confirmation tells it which keys are worth reloading.
+    /// Returns the keys that were hot when they were recalled, since the last call. The node cannot observe local hits,
+    /// so the confirmation reports which keys it should reload.
     pub fn take_hot_keys(&mut self) -> Vec<KeyHash> {
         std::mem::take(&mut self.hot_keys)
     }
@@ -133,7 +134,7 @@ impl Holder {
         (self.grant, self.needed_until) = (None, Millis(0));
     }
 
-    /// Whether the stream has fresh entries, so that its lease is worth renewing.
+    /// Whether the stream has fresh entries, so that its lease should be renewed.
     #[must_use]
     pub fn needs_lease(&self, now: Millis) -> bool {
         now < self.needed_until

@@ -5,12 +5,12 @@
 //!
 //! - The node tracks a key before it looks the value up, and an invalidation recalls the key after it drops the value.
 //!   So either the lookup misses the value, or the invalidation finds the key.
-//! - The frontend registers a [`Fill`] before it sends the read, and a recall cancels it. So a value that is overtaken
-//!   by its recall is not stored.
+//! - The frontend registers a [`Fill`] before it sends the read, and a recall cancels it. So a value that arrives after
+//!   its recall is not stored.
 //! - Recalls and grants travel in one ordered stream. So a lease granted after a recall never covers the recalled entry,
 //!   and an invalidation waits only for the confirmation or for the end of the lease granted before it.
-//! - A new view recalls everything, and the node reports that view only afterwards. A grant lasts at most half of the
-//!   node's own lease, so it ends before a failover.
+//! - A new view recalls all keys, and the node reports that view as applied only afterwards. A grant lasts at most half
+//!   of the node's own lease, so it expires before a failover.
 
 mod entry;
 mod holder;
@@ -32,7 +32,7 @@ use crate::ids::{GroupId, Millis};
 pub struct Renewal {
     /// The send time on the frontend's clock, which is the start of the lease.
     pub sent_at: Millis,
-    /// The longest lease that the frontend wants.
+    /// The maximum lease term that the frontend requests.
     pub term_ms: u64,
 }
 
@@ -66,7 +66,7 @@ impl Grant {
 pub struct Update {
     /// The number of recalls on this stream so far, including these.
     pub recalls: u64,
-    /// Everything is recalled, and the lease ends.
+    /// Whether all keys are recalled and the lease is revoked.
     pub is_reset: bool,
     /// Recalled keys.
     pub keys: Vec<KeyHash>,

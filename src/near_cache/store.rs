@@ -1,6 +1,6 @@
 //! The entries of a frontend's near cache, shared by its cores and evicted by size. Pure except for locks.
 //!
-//! An entry is usable only while the lease of the stream that filled it runs, so a reset touches no entry.
+//! An entry is usable only while the lease of the stream that filled it is valid, so a reset need not modify any entry.
 
 use std::sync::atomic::{AtomicPtr, AtomicU16, AtomicUsize, Ordering};
 
@@ -17,10 +17,10 @@ use crate::ids::{GroupId, Millis};
 const SHARD_MIN_BYTES: u64 = 4 << 20;
 const SHARDS_MAX: u64 = 64;
 
-/// The budget for each remembered miss.
+/// The store tracks one recent miss per this many bytes of its budget.
 const BYTES_PER_MISS: u64 = 256;
 
-/// One in this many first misses is admitted anyway.
+/// One in this many first misses is admitted at random.
 const RANDOM_ADMISSION_ODDS: usize = 16;
 
 /// Minimum hit count of a hot entry.
@@ -48,15 +48,16 @@ pub struct Key<'a> {
 pub enum Found<T> {
     /// The key may be served locally.
     Hit(T),
-    /// Read the key at its owner, and fill the near cache.
+    /// A miss that is admitted: read the key from its owner, and fill the near cache.
     Wanted,
-    /// Read the key from its owner without caching it: it has no recent miss, and could evict another entry.
+    /// A miss that is not admitted: read the key from its owner without caching it, because it has no recent miss and
+    /// could evict another entry.
     Unwanted,
 }
 
 struct Shard<V> {
     table: RwLock<Table<V>>,
-    /// Where the table's slots were after the last change, for prefetching without the lock. Never dereferenced.
+    /// The address of the table's slots after the last change, for prefetching without the lock. Never dereferenced.
     slots: AtomicPtr<Slot<V>>,
     slot_count: AtomicUsize,
 }
@@ -156,7 +157,7 @@ impl<V> Store<V> {
         }
     }
 
-    /// The size of the largest value that is worth storing.
+    /// The maximum size of a value that is stored.
     #[must_use]
     pub fn max_value_bytes(&self) -> usize {
         usize::try_from(self.shard_bytes / 2).unwrap_or(usize::MAX)
@@ -174,7 +175,7 @@ impl<V> Store<V> {
     /// Looks up a key. On a hit, `serve` gets the entry and the milliseconds since it was requested from the node.
     ///
     /// `now` must be read after the request arrived, and after every invalidation that precedes it on its connection
-    /// was acknowledged. An earlier time could fall within a lease whose end that invalidation waited for.
+    /// was acknowledged. An earlier time could fall within a lease whose expiry that invalidation waited for.
     #[inline]
     pub fn get<T>(
         &self,
@@ -243,7 +244,7 @@ impl<V> Store<V> {
         (hash.0.wrapping_mul(self.multiplier) >> 32) as u32
     }
 
-    /// Remembers a missed key, and returns whether it was remembered already.
+    /// Records a missed key, and returns whether it was already recorded.
     fn record_miss(&self, hash: KeyHash) -> bool {
         let fingerprint = (hash.0 >> 48) as u16 | 1;
         let cell = &self.misses[scaled(hash.0, self.misses.len())];
@@ -264,8 +265,8 @@ fn serve_valid<V, T>(
     Some(serve(entry, elapsed_ms))
 }
 
-/// Keys that share a cell of `Store::misses` and are read in turn erase each other's fingerprints, so that none would ever
-/// reach its second miss. Each key gets a new chance every millisecond.
+/// Keys that share a cell of `Store::misses` and are read alternately overwrite each other's fingerprints, so none
+/// would ever reach its second miss. Random admission gives each key a new chance every millisecond.
 fn is_randomly_admitted(hash: KeyHash, now: Millis) -> bool {
     let random = xxh3_64_with_seed(&hash.0.to_le_bytes(), now.0);
     scaled(random, RANDOM_ADMISSION_ODDS) == 0

@@ -57,7 +57,7 @@ pub(super) fn home(tag: u32, slots: usize) -> usize {
 }
 
 pub(super) struct Table<V> {
-    /// A power of two, at most three quarters full.
+    /// The length is a power of two, and the load factor is at most 3/4.
     slots: Box<[Slot<V>]>,
     len: usize,
     bytes: u64,
@@ -75,7 +75,7 @@ impl<V> Table<V> {
         }
     }
 
-    /// The memory of its entries.
+    /// The accounted size of all entries.
     pub(super) fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -89,7 +89,8 @@ impl<V> Table<V> {
         Some(&self.slots[self.position(tag)]).filter(|slot| slot.entry.is_some())
     }
 
-    /// Evicts until the entry fits into `max_bytes`, and stores it. It inherits the hits of an entry that it replaces.
+    /// Evicts until the entry fits into `max_bytes`, and stores it. A replacement inherits the previous entry's hit
+    /// count.
     pub(super) fn insert(&mut self, tag: u32, entry: Entry<V>, max_bytes: u64) {
         let hits = AtomicU8::new(self.remove(tag).unwrap_or(0));
         let Some(remaining_budget) = max_bytes.checked_sub(entry.bytes()) else {
@@ -112,7 +113,7 @@ impl<V> Table<V> {
         self.remove_at(self.position(tag))
     }
 
-    /// The slot that has the tag, or else the empty one at which its probe ends.
+    /// The index of the slot that has the tag, or else of the empty slot at which its probe sequence ends.
     #[inline]
     fn position(&self, tag: u32) -> usize {
         let mut position = home(tag, self.slots.len());
@@ -198,7 +199,7 @@ mod tests {
         Some(*table.get(tag)?.entry()?.value())
     }
 
-    /// The tags are spread evenly, or crowd the end of the table so that probes wrap around.
+    /// The tags are spread evenly, or clustered at the end of the table so that probes wrap around.
     #[test]
     fn it_agrees_with_a_map_while_it_grows_and_shrinks() {
         for (seed, spacing) in [(1, u32::MAX / 300), (2, u32::MAX / 3_000), (3, 1)] {

@@ -13,7 +13,7 @@ use crate::ownership::loans::{LOAN_MAX_MS, over_at};
 /// Maximum number of unsent or unconfirmed recalls. Beyond it, one reset replaces them.
 pub(super) const OUTSTANDING_MAX: usize = 16_384;
 
-/// Recalls that nothing waits for travel with the next grant, unless there are this many.
+/// Recalls that no invalidation waits for are sent with the next grant, or once this many have accumulated.
 const UNSENT_BATCH: usize = 1_024;
 
 /// The capacity for outstanding recalls that is kept after a burst. It is outside the tracking budget.
@@ -26,7 +26,7 @@ type Hasher = BuildHasherDefault<NumberHasher>;
 pub struct Revocation {
     /// The recall count that the frontend must confirm.
     pub recalls: u64,
-    /// This time on the node's clock, when the last lease granted before the recall has ended.
+    /// The time on the node's clock at which the last lease granted before the recall expires.
     pub until: Millis,
 }
 
@@ -38,9 +38,10 @@ pub struct Validity {
     pub epoch: Epoch,
     /// The node's own lease.
     pub lease: LeaseState,
-    /// The longest lease that the node grants.
+    /// The maximum lease term that the node grants.
     pub max_term_ms: u64,
-    /// For each followed group that may be lent: until when all its keys at this node are within `max_staleness`.
+    /// For each followed group that may be lent, the time until which all its keys at this node are within
+    /// `max_staleness`.
     pub groups: Vec<(GroupId, Millis)>,
 }
 
@@ -67,7 +68,8 @@ impl Tracker {
     /// Upper bound of the memory for one tracked key, when all nodes of the tree are half empty.
     pub const BYTES_PER_KEY: usize = 28;
 
-    /// A stream without keys or a lease, at a node that has been [`reset`](Self::reset) for `epoch`.
+    /// Creates a tracker without keys or a lease, at a node whose trackers have been [`reset`](Self::reset) for
+    /// `epoch`.
     #[must_use]
     pub fn new(epoch: Epoch) -> Self {
         Self {
@@ -83,8 +85,8 @@ impl Tracker {
         }
     }
 
-    /// Tracks a key that is about to be looked up by the view of `epoch`, as its acting owner. Returns whether it may be
-    /// lent. With `max_keys` or more tracked, it recalls another key first.
+    /// Tracks a key that the node is about to look up as its acting owner in the view of `epoch`. Returns whether the
+    /// key may be lent. If `max_keys` or more are already tracked, recalls another key first.
     pub fn lend(&mut self, hash: KeyHash, epoch: Epoch, max_keys: usize, now: Millis) -> bool {
         if epoch != self.epoch || max_keys == 0 {
             return false;
@@ -106,8 +108,8 @@ impl Tracker {
         }
     }
 
-    /// Recalls a key whose value has been dropped. Returns what to wait for, if the frontend may still serve it; send
-    /// the [`update`](Self::take_update) then.
+    /// Recalls a key whose value has been dropped. Returns the revocation to wait for if the frontend may still serve
+    /// the key, in which case the caller must send the [`update`](Self::take_update).
     pub fn recall(&mut self, hash: KeyHash, now: Millis) -> Option<Revocation> {
         self.forget_finished(now);
         if !self.held.remove(&hash) {
@@ -124,7 +126,8 @@ impl Tracker {
         Some(revocation)
     }
 
-    /// Recalls everything, and from now on lends by the view of `epoch`. The result is as for [`recall`](Self::recall).
+    /// Recalls all keys, and from now on lends only under the view of `epoch`. The result is as for
+    /// [`recall`](Self::recall).
     pub fn reset(&mut self, epoch: Epoch, now: Millis) -> Option<Revocation> {
         *self = Self {
             confirmed: self.confirmed,
@@ -175,7 +178,7 @@ impl Tracker {
         self.forget_finished(now);
     }
 
-    /// Whether the frontend can no longer serve what was recalled.
+    /// Whether the revocation is complete, so that the frontend can no longer serve the recalled entries.
     #[must_use]
     pub fn is_finished(&self, revocation: Revocation, now: Millis) -> bool {
         self.confirmed >= revocation.recalls || now >= revocation.until
@@ -223,7 +226,7 @@ impl Tracker {
         self.held.len()
     }
 
-    /// When the last lease ends, by the node's clock.
+    /// When the last lease expires, on the node's clock.
     #[must_use]
     pub fn leased_until(&self) -> Millis {
         self.leased_until

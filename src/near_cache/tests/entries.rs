@@ -107,8 +107,8 @@ fn keys_that_share_a_cell_and_are_read_in_turn_are_all_admitted() {
     }
 }
 
-/// Each version has its own lease, and the reads are timed after the current one. So a hit on the current version has
-/// combined its entry with the grant that followed its recall.
+/// Each version has its own lease, and reads use a time after the current version's lease has expired. A hit on the
+/// current version would therefore have combined its entry with the grant that followed its recall.
 #[test]
 fn a_concurrent_read_never_sees_a_recalled_entry_under_the_next_grant() {
     let store = Store::new(1 << 20, 1);

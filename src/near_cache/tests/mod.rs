@@ -120,7 +120,7 @@ impl Link {
         with_key(id, |key| self.store.peek(key, self.now, |_, _| ())).is_some()
     }
 
-    /// Reads as a frontend does. Returns whether it was a hit.
+    /// Reads a key like a frontend, filling the store on an admitted miss. Returns whether it was a hit.
     fn read(&mut self, id: u64, bytes: usize) -> bool {
         let found = self.get(id);
         if found == Found::Wanted {
