@@ -116,7 +116,7 @@ pub(super) const PROPERTIES: &[Property] = &[
     },
 ];
 
-/// The longest description of one configuration error, however long the input is.
+/// The maximum length of one configuration error message, regardless of the input's length.
 const MAX_ERROR_BYTES: usize = 4_096;
 
 fn without_comments(text: &str) -> String {
@@ -202,7 +202,7 @@ fn set(input: &[u8]) {
     });
 }
 
-/// An accepted configuration is printed as a file that has the same values, unless it hides a credential.
+/// An accepted configuration round-trips through printing, unless a credential is redacted.
 fn check_layers(layers: &Layers<'_>) {
     let printed = match load_layers(layers) {
         Ok(loaded) => loaded.printed,
@@ -225,7 +225,7 @@ fn assert_is_short(error: &ConfigError) {
     }
 }
 
-/// Neither the printed configuration nor an error shows a part of a password, escaped or not.
+/// Neither the printed configuration nor an error reveals any part of a password, escaped or not.
 fn secrets(input: &[u8]) {
     let password = password(input);
     let url = format!("postgres://app:{password}@db/shop");
@@ -314,7 +314,7 @@ fn prices(input: &[u8]) {
     }
 }
 
-/// A value that is printed parses to the same value.
+/// Parsed values round-trip through printing.
 fn values(input: &[u8]) {
     let text = String::from_utf8_lossy(input);
     if let Some(duration) = parse_duration(&text) {

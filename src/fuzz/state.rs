@@ -226,7 +226,7 @@ fn commands() -> Vec<LogCommand> {
     commands
 }
 
-/// The states that each of the [`commands`] leads to.
+/// The states that result from applying each of the [`commands`].
 fn states() -> Vec<State> {
     let applied = |command: &LogCommand| {
         let mut states = [CLUSTER.clone(), FOLLOWING.clone()].into_iter();
@@ -239,7 +239,7 @@ fn states() -> Vec<State> {
         .collect()
 }
 
-/// A command has one encoding, and leads only to states that a node can read back from its snapshot.
+/// A command has a canonical encoding, and every state that it produces round-trips through a snapshot.
 fn command(input: &[u8]) {
     let Ok(command) = LogCommand::decode(input) else {
         return;
@@ -257,7 +257,7 @@ fn command(input: &[u8]) {
     }
 }
 
-/// A state has one encoding, and has a view.
+/// A state has a canonical encoding and a valid view.
 fn state(input: &[u8]) {
     if let Ok(state) = State::decode(input) {
         assert_eq!(state.encode(), input);
@@ -266,7 +266,7 @@ fn state(input: &[u8]) {
     }
 }
 
-/// A snapshot file has one encoding.
+/// A snapshot file has a canonical encoding.
 fn file(input: &[u8]) {
     if let Ok(state) = snapshot_file::decode(input) {
         assert_eq!(snapshot_file::encode(&state), input);
