@@ -20,14 +20,14 @@ pub(crate) struct Property {
 
 /// The limit on peak heap usage while checking an input of this length.
 ///
-/// The factor covers a decoded struct for every two bytes of input. Memory that is reserved for a length that the
-/// input only claims exceeds the limit.
+/// The factor covers a decoded struct for every two bytes of input. A parser that preallocates from an unchecked length
+/// field exceeds the limit.
 #[must_use]
 pub fn allocation_limit(input_bytes: usize) -> usize {
     (8 << 20) + 512 * input_bytes
 }
 
-/// Text that stands for a credential. No output may contain it.
+/// A placeholder credential. No output may contain it.
 pub(crate) const SECRET: &str = "Zq7xWk3v";
 
 /// Converts texts to seeds.
@@ -44,7 +44,7 @@ pub(crate) fn take<const N: usize>(input: &mut &[u8]) -> u64 {
         .fold(0, |number, byte| number << 8 | u64::from(*byte))
 }
 
-/// A password with [`SECRET`] at both ends and for each `$` of `input`, so that showing any part of it is noticed.
+/// A password with [`SECRET`] at both ends and in place of each `$` of `input`, so that a leak of any part is detected.
 pub(crate) fn password(input: &[u8]) -> String {
     format!("${}$", String::from_utf8_lossy(input)).replace('$', SECRET)
 }
