@@ -31,7 +31,7 @@ impl Count {
     }
 
     /// Returns the count, or 0 if its second precedes `since`.
-    fn after(&self, since: u64) -> u64 {
+    fn count_since(&self, since: u64) -> u64 {
         let packed = self.0.load(Ordering::Relaxed);
         if packed >> COUNT_BITS >= since {
             packed & (u64::MAX >> COUNT_BITS)
@@ -85,10 +85,15 @@ impl RetryBudget {
         let retries = self.retries.lock();
         let second = now.0 / 1000;
         let since = second.saturating_sub(WINDOW_SECONDS - 1);
-        let sum = |counts: &Counts| counts.iter().map(|count| count.after(since)).sum::<u64>();
-        let (first, spent) = (sum(&self.first_attempts), sum(&retries));
+        let sum = |counts: &Counts| {
+            counts
+                .iter()
+                .map(|count| count.count_since(since))
+                .sum::<u64>()
+        };
+        let (first_attempts, spent) = (sum(&self.first_attempts), sum(&retries));
         let floor = u64::from(self.floor_per_second) * WINDOW_SECONDS;
-        let granted = (spent as f64) < (first as f64).mul_add(self.ratio, floor as f64);
+        let granted = (spent as f64) < (first_attempts as f64).mul_add(self.ratio, floor as f64);
         if granted {
             counter_at(&retries, second).add(second, 1);
         }

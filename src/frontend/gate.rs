@@ -8,7 +8,7 @@ use metrics::Counter;
 use parking_lot::Mutex;
 
 use super::request::RouteError;
-use super::unread::{Reservation, Unread};
+use super::unread::{Reservation, ResponseBudget};
 use crate::ids::GroupId;
 use crate::metrics::{ByGroup, Registry};
 use crate::overload::shares::{self, Bounds, Full, Permits, Place};
@@ -23,9 +23,9 @@ const WEIGHT: u32 = 8;
 /// The concurrency and memory limits. Shared by all requests of a frontend.
 pub(super) struct Gate {
     permits: shares::Gate,
-    unread: Unread,
+    response_budget: ResponseBudget,
     /// The moving average of each group's load latency. Only groups from the topology get an entry.
-    loads: Mutex<HashMap<GroupId, Duration>>,
+    load_times: Mutex<HashMap<GroupId, Duration>>,
     /// The moving average of each group's value size in multi-gets.
     sizes: Mutex<HashMap<GroupId, u64>>,
     registry: Registry,
@@ -42,11 +42,15 @@ const LIMITS: [&str; 5] = [
 ];
 
 impl Gate {
-    pub(super) fn new(bounds: Bounds, unread: Unread, registry: &Registry) -> Self {
+    pub(super) fn new(
+        limits: Bounds,
+        response_budget: ResponseBudget,
+        registry: &Registry,
+    ) -> Self {
         Self {
-            permits: shares::Gate::new(bounds),
-            unread,
-            loads: Mutex::default(),
+            permits: shares::Gate::new(limits),
+            response_budget,
+            load_times: Mutex::default(),
             sizes: Mutex::default(),
             registry: registry.clone(),
             refused: ByGroup::default(),
@@ -54,19 +58,19 @@ impl Gate {
     }
 
     /// Acquires a permit for a lookup in `group`. Otherwise counts the refusal, and returns the limit that was reached.
-    pub(super) fn enter(&self, group: &CacheGroup) -> Result<Place, RouteError> {
-        let entered = self.permits.enter(group.id);
-        entered.map_err(|full| self.refuse_permit(group, full))
+    pub(super) fn acquire(&self, group: &CacheGroup) -> Result<Place, RouteError> {
+        let result = self.permits.enter(group.id);
+        result.map_err(|full| self.refuse_permit(group, full))
     }
 
-    /// Acquires between one and `wanted` permits, or refuses one lookup as [`enter`](Self::enter) does.
-    pub(super) fn enter_up_to(
+    /// Acquires between one and `count` permits, or refuses one lookup as [`acquire`](Self::acquire) does.
+    pub(super) fn acquire_up_to(
         &self,
         group: &CacheGroup,
-        wanted: usize,
+        count: usize,
     ) -> Result<Permits<'_>, RouteError> {
-        let entered = self.permits.enter_up_to(group.id, wanted);
-        entered.map_err(|full| self.refuse_permit(group, full))
+        let result = self.permits.enter_up_to(group.id, count);
+        result.map_err(|full| self.refuse_permit(group, full))
     }
 
     fn refuse_permit(&self, group: &CacheGroup, full: Full) -> RouteError {
@@ -78,12 +82,12 @@ impl Gate {
 
     /// Bytes reserved for responses that are being assembled or have not been read.
     pub(super) fn unread_bytes(&self) -> u64 {
-        self.unread.bytes()
+        self.response_budget.bytes()
     }
 
     /// Returns an empty reservation for a response.
     pub(super) fn reserve(&self) -> Reservation {
-        self.unread.reserve()
+        self.response_budget.reserve()
     }
 
     /// Grows a reservation, or releases it and counts the refusal.
@@ -102,8 +106,8 @@ impl Gate {
 
     /// Charges a response body to the memory budget until its client has read it, or counts the refusal.
     pub(super) fn hold(&self, group: &CacheGroup, body: Bytes) -> Result<Bytes, RouteError> {
-        let held = self.unread.hold(body);
-        held.ok_or_else(|| self.refuse_unread(group))
+        let charged = self.response_budget.hold(body);
+        charged.ok_or_else(|| self.refuse_unread(group))
     }
 
     /// Counts the refusal of a value that does not fit in `frontend.max_unread`.
@@ -112,7 +116,7 @@ impl Gate {
     }
 
     /// Counts a call that a full pipeline rejected, and returns the limit that was reached.
-    pub(super) fn refused(&self, group: &CacheGroup, full: Full) -> RouteError {
+    pub(super) fn refuse_pipeline_call(&self, group: &CacheGroup, full: Full) -> RouteError {
         match full {
             Full::InAll => self.refuse(group, "pipeline.max_in_flight"),
             Full::PerGroup => self.refuse(group, "pipeline.max_in_flight_per_group"),
@@ -120,27 +124,31 @@ impl Gate {
     }
 
     fn refuse(&self, group: &CacheGroup, setting: &'static str) -> RouteError {
-        self.refusals(group, |counters| {
-            let own = LIMITS.iter().position(|known| *known == setting);
-            if let Some(own) = own {
-                counters[own].increment(1);
+        self.with_refusal_counters(group, |counters| {
+            let index = LIMITS.iter().position(|name| *name == setting);
+            if let Some(index) = index {
+                counters[index].increment(1);
             }
         });
         RouteError::Overloaded(setting)
     }
 
     /// Returns the number of lookups in flight.
-    pub(super) fn taken(&self) -> usize {
+    pub(super) fn permits_in_use(&self) -> usize {
         self.permits.taken()
     }
 
     /// Registers a group's refusal counters, so that they are exported before the first refusal.
-    pub(super) fn begin(&self, group: &CacheGroup) {
-        self.refusals(group, |_| ());
+    pub(super) fn register_group(&self, group: &CacheGroup) {
+        self.with_refusal_counters(group, |_| ());
     }
 
-    fn refusals(&self, group: &CacheGroup, act: impl FnOnce(&[Counter; LIMITS.len()])) {
-        let make = |name: &str| {
+    fn with_refusal_counters(
+        &self,
+        group: &CacheGroup,
+        action: impl FnOnce(&[Counter; LIMITS.len()]),
+    ) {
+        let register = |name: &str| {
             LIMITS.map(|setting| {
                 let limit = setting.split('.').next_back().unwrap_or(setting);
                 let labels = [("group", name), ("limit", limit)];
@@ -148,13 +156,13 @@ impl Gate {
                 self.registry.counter(name, &labels)
             })
         };
-        self.refused.with_group(group, make, act);
+        self.refused.with_group(group, register, action);
     }
 
     /// Records the latency of a lookup that waited for a load.
     pub(super) fn record_load_time(&self, group: GroupId, elapsed: Duration) {
-        let mut loads = self.loads.lock();
-        let mean = loads.entry(group).or_insert(elapsed);
+        let mut load_times = self.load_times.lock();
+        let mean = load_times.entry(group).or_insert(elapsed);
         *mean = *mean * (WEIGHT - 1) / WEIGHT + elapsed / WEIGHT;
     }
 
@@ -173,7 +181,7 @@ impl Gate {
     /// Returns the retry delay for a rejected request: the group's average load latency, after which the current
     /// lookups should have completed.
     pub(super) fn retry_after(&self, group: GroupId) -> Duration {
-        let mean = self.loads.lock().get(&group).copied();
+        let mean = self.load_times.lock().get(&group).copied();
         mean.unwrap_or_default().min(MAX_RETRY_AFTER)
     }
 }
@@ -185,11 +193,11 @@ mod tests {
     const GROUP: GroupId = GroupId(1);
 
     fn gate() -> Gate {
-        let bounds = Bounds {
+        let limits = Bounds {
             in_all: 2,
             per_group: 2,
         };
-        Gate::new(bounds, Unread::new(1), &Registry::new())
+        Gate::new(limits, ResponseBudget::new(1), &Registry::new())
     }
 
     #[test]

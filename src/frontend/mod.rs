@@ -137,7 +137,7 @@ impl Views {
     /// Returns the watcher that the caller must run, if any, and the receiver of the views.
     fn take(
         self,
-        from: Caller,
+        caller: Caller,
         registry: &Registry,
         shutdown: &Shutdown,
     ) -> (
@@ -146,10 +146,13 @@ impl Views {
     ) {
         match self {
             Self::Given(view) => (None, view),
-            Self::Followed { seeds, own } => {
-                let discovery = Discovery::start(seeds, from.address, registry, shutdown);
+            Self::Followed {
+                seeds,
+                own: process,
+            } => {
+                let discovery = Discovery::start(seeds, caller.address, registry, shutdown);
                 let (watcher, view) =
-                    topology_watcher::TopologyWatcher::new(discovery, from, own, registry);
+                    topology_watcher::TopologyWatcher::new(discovery, caller, process, registry);
                 (Some(watcher), view)
             }
         }
@@ -168,7 +171,7 @@ fn caller(config: &RuntimeConfig, security: Security) -> Caller {
 /// Starts a frontend's tasks.
 ///
 /// The frontend is ready while it has a view and can reach nodes that serve requests, until shutdown begins.
-pub(crate) fn spawn(config: &RuntimeConfig, parts: FrontendContext) -> Frontend {
+pub(crate) fn spawn(config: &RuntimeConfig, context: FrontendContext) -> Frontend {
     let FrontendContext {
         resp,
         dev_manifest,
@@ -180,10 +183,10 @@ pub(crate) fn spawn(config: &RuntimeConfig, parts: FrontendContext) -> Frontend 
         registry,
         clock,
         shutdown,
-    } = parts;
+    } = context;
     let caller = caller(config, security);
     let (watcher, view) = views.take(caller.clone(), &registry, &shutdown);
-    let stages = Stages::of(&shutdown);
+    let stages = Stages::new(&shutdown);
     let near_cache = Arc::new(NearCache::new(&config.hot, clock, &registry));
     let process = nodes::LocalProcess {
         caller: caller.clone(),
@@ -202,8 +205,8 @@ pub(crate) fn spawn(config: &RuntimeConfig, parts: FrontendContext) -> Frontend 
         .as_ref()
         .map(topology_watcher::TopologyWatcher::seeds);
     if let Some(watcher) = watcher {
-        let watching = watcher.run(routings.last(), shutdown.clone());
-        shutdown.spawn_critical("topology watcher", watching);
+        let watcher_task = watcher.run(routings.last(), shutdown.clone());
+        shutdown.spawn_critical("topology watcher", watcher_task);
     }
     let tracer = Tracer::spawn(config, "gcache-frontend", &registry);
     let drainer = Drainer::default();
@@ -233,25 +236,25 @@ pub(crate) fn spawn(config: &RuntimeConfig, parts: FrontendContext) -> Frontend 
         shutdown: &stages.connections,
     };
     ports.serve(listener, resp, dev_manifest);
-    let ending = stages.end(tracer, shutdown.clone(), config.process.shutdown_grace);
-    shutdown.spawn_critical("frontend shutdown", ending);
+    let shutdown_task = stages.end(tracer, shutdown.clone(), config.process.shutdown_grace);
+    shutdown.spawn_critical("frontend shutdown", shutdown_task);
     Frontend { ready, drainer }
 }
 
 /// The settings of pipelines. Also exports the memory of the near cache, including per-key loans from older nodes.
 fn pipelines(config: &RuntimeConfig, near_cache: &Arc<NearCache>, registry: &Registry) -> Settings {
     let near_cache = Arc::downgrade(near_cache);
-    let room = Room::new(config.hot.memory.0);
+    let loan_budget = Room::new(config.hot.memory.0);
     let gauge = registry.gauge("gcache_frontend_hot_bytes", &[]);
     let borrows = Terms {
         borrow_ms: u32::try_from(as_millis(config.hot.max_age)).unwrap_or(u32::MAX),
-        room: room.clone(),
+        room: loan_budget.clone(),
     };
     registry.on_scrape(move || {
         let Some(near_cache) = near_cache.upgrade() else {
             return false;
         };
-        gauge.set((near_cache.bytes() + room.bytes()) as f64);
+        gauge.set((near_cache.bytes() + loan_budget.bytes()) as f64);
         true
     });
     Settings {
@@ -270,12 +273,12 @@ fn router(
 ) -> route::Router {
     let frontend = &config.frontend;
     let budget = budget::RetryBudget::new(frontend.retry_ratio, frontend.retry_floor_per_second);
-    let waiting = Bounds {
+    let limits = Bounds {
         in_all: frontend.max_waiting,
         per_group: frontend.max_waiting_per_group,
     };
-    let unread = unread::Unread::new(frontend.max_unread.0);
-    let gate = gate::Gate::new(waiting, unread, registry);
+    let response_budget = unread::ResponseBudget::new(frontend.max_unread.0);
+    let gate = gate::Gate::new(limits, response_budget, registry);
     route::Router::new(routing, isolation, budget, gate, near_cache, registry)
 }
 
@@ -289,7 +292,7 @@ struct Stages {
 }
 
 impl Stages {
-    fn of(shutdown: &Shutdown) -> Self {
+    fn new(shutdown: &Shutdown) -> Self {
         Self {
             connections: shutdown.child(),
             pipelines: shutdown.apart(),
@@ -333,9 +336,9 @@ fn probe(
                 epoch => Ok(Some(format!("epoch {epoch}"))),
             },
         );
-        let (reach, all_probed) = routings.reach();
-        let reach = check_nodes(reach, all_probed, isolation.is_isolated());
-        readiness.check("nodes", reach.map(Some));
+        let (reachability, all_probed) = routings.reachability();
+        let reachability = check_nodes(reachability, all_probed, isolation.is_isolated());
+        readiness.check("nodes", reachability.map(Some));
         if let Some(refusals) = routings.refusals() {
             readiness.warn("pipelines", refusals);
         }
@@ -349,18 +352,18 @@ fn probe(
 /// they stay ready and serve the requests that they still can. If all became unready, an ALB would fail open but ECS
 /// would replace them, and other load balancers would send them no traffic.
 fn check_nodes(
-    (reachable, all): (usize, usize),
+    (reachable, total): (usize, usize),
     all_probed: bool,
     is_isolated: bool,
 ) -> Result<String, String> {
     match reachable {
         // Otherwise the first requests after startup would fail over to standbys unnecessarily.
-        _ if !all_probed => Err(format!("connecting, {reachable} of {all} reachable")),
-        0 => Err(format!("0 of {all} reachable")),
-        some if is_isolated => Err(format!(
-            "{some} of {all} reachable, and the origin is unreachable from there: probable network partition"
+        _ if !all_probed => Err(format!("connecting, {reachable} of {total} reachable")),
+        0 => Err(format!("0 of {total} reachable")),
+        count if is_isolated => Err(format!(
+            "{count} of {total} reachable, and the origin is unreachable from there: probable network partition"
         )),
-        some => Ok(format!("{some} of {all} reachable")),
+        count => Ok(format!("{count} of {total} reachable")),
     }
 }
 
@@ -370,18 +373,18 @@ mod tests {
 
     #[test]
     fn a_frontend_that_reaches_a_node_is_ready_unless_it_is_isolated() {
-        for (reach, is_isolated, is_ready) in [
+        for (reachability, is_isolated, is_ready) in [
             ((3, 3), false, true),
             ((1, 3), false, true),
             ((1, 3), true, false),
             ((0, 3), false, false),
         ] {
             assert_eq!(
-                check_nodes(reach, true, is_isolated).is_ok(),
+                check_nodes(reachability, true, is_isolated).is_ok(),
                 is_ready,
-                "{reach:?}"
+                "{reachability:?}"
             );
-            assert!(check_nodes(reach, false, is_isolated).is_err());
+            assert!(check_nodes(reachability, false, is_isolated).is_err());
         }
     }
 }

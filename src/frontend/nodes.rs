@@ -25,7 +25,7 @@ pub(super) struct Routing {
     /// Parallel to the view's members.
     pipelines: Vec<Pipeline>,
     /// The pipelines of all cores, by member and then by core.
-    all: Arc<[Vec<Pipeline>]>,
+    all_pipelines: Arc<[Vec<Pipeline>]>,
     core: usize,
 }
 
@@ -36,9 +36,9 @@ impl Routing {
     }
 
     fn usable(&self, member: usize) -> Option<&Pipeline> {
-        let own = self.pipelines.get(member)?;
-        if own.is_reachable() {
-            Some(own)
+        let pipeline = self.pipelines.get(member)?;
+        if pipeline.is_reachable() {
+            Some(pipeline)
         } else {
             self.substitute(member)
         }
@@ -50,13 +50,13 @@ impl Routing {
     #[cold]
     fn substitute(&self, member: usize) -> Option<&Pipeline> {
         self.pipelines[member].refusal()?;
-        let (before, after) = self.all[member].split_at(self.core);
+        let (before, after) = self.all_pipelines[member].split_at(self.core);
         let mut others = after.iter().chain(before);
         others.find(|pipeline| pipeline.is_reachable())
     }
 
     /// Returns the reachable and total member counts.
-    fn reach(&self) -> (usize, usize) {
+    fn reachability(&self) -> (usize, usize) {
         let members = self.pipelines.len();
         let reachable = (0..members).filter_map(|member| self.usable(member));
         (reachable.count(), members)
@@ -64,15 +64,15 @@ impl Routing {
 
     /// Counts the members that this core reaches. Members that are down are excluded, because no frontend reaches them.
     pub(super) fn live_reachability(&self) -> Reachability {
-        let mut reach = Reachability::default();
+        let mut reachability = Reachability::default();
         for (index, member) in self.view.members().iter().enumerate() {
             if member.status != MemberStatus::Down {
-                reach.members += 1;
-                reach.reachable += usize::from(self.usable(index).is_some());
-                reach.silent += usize::from(self.pipelines[index].is_silent());
+                reachability.members += 1;
+                reachability.reachable += usize::from(self.usable(index).is_some());
+                reachability.silent += usize::from(self.pipelines[index].is_silent());
             }
         }
-        reach
+        reachability
     }
 
     pub(super) fn reachable_members(&self) -> impl Iterator<Item = &Member> {
@@ -81,7 +81,7 @@ impl Routing {
     }
 
     /// Whether each member's reachability has been determined at least once.
-    fn is_judged(&self) -> bool {
+    fn all_probed(&self) -> bool {
         self.pipelines.iter().all(Pipeline::is_judged)
     }
 }
@@ -108,24 +108,28 @@ impl Routings {
 
     /// Returns the reachable and total member counts of the core that reaches the fewest members, and whether every
     /// core has determined each member's reachability at least once.
-    pub(super) fn reach(&self) -> ((usize, usize), bool) {
+    pub(super) fn reachability(&self) -> ((usize, usize), bool) {
         let routings = self.0.iter().map(|routing| Arc::clone(&routing.borrow()));
-        let reaches = routings.map(|routing| (routing.reach(), routing.is_judged()));
-        let least = reaches.reduce(|one, other| (one.0.min(other.0), one.1 && other.1));
-        least.expect("there is at least one core")
+        let per_core = routings.map(|routing| (routing.reachability(), routing.all_probed()));
+        let combined = per_core.reduce(|left, right| (left.0.min(right.0), left.1 && right.1));
+        combined.expect("there is at least one core")
     }
 
     /// Describes the pipelines that nodes refuse, if there are any.
     pub(super) fn refusals(&self) -> Option<String> {
-        let all = Arc::clone(&self.0[0].borrow().all);
-        let reasons: Vec<_> = all.iter().flatten().filter_map(Pipeline::refusal).collect();
+        let all_pipelines = Arc::clone(&self.0[0].borrow().all_pipelines);
+        let reasons: Vec<_> = all_pipelines
+            .iter()
+            .flatten()
+            .filter_map(Pipeline::refusal)
+            .collect();
         let (refused, reason) = (reasons.len(), reasons.first()?);
-        let pipelines: usize = all.iter().map(Vec::len).sum();
+        let pipelines: usize = all_pipelines.iter().map(Vec::len).sum();
         Some(format!("{refused} of {pipelines} refused: {reason}"))
     }
 }
 
-struct Open {
+struct MemberPipelines {
     /// One pipeline per core.
     pipelines: Vec<Pipeline>,
     /// The member's address and expected cluster.
@@ -142,26 +146,26 @@ pub(super) struct LocalProcess {
 }
 
 /// Opens and closes pipelines as members join and leave.
-struct Opener {
-    own: LocalProcess,
+struct PipelineManager {
+    process: LocalProcess,
     epoch: Gauge,
     settings: Settings,
     registry: Registry,
     cores: Cores,
     shutdown: Shutdown,
-    open: HashMap<NodeId, Open>,
+    open: HashMap<NodeId, MemberPipelines>,
 }
 
 /// Starts watching `views`. The result always holds routings for some view.
 pub(super) fn start(
     mut views: watch::Receiver<Arc<View>>,
-    own: LocalProcess,
+    process: LocalProcess,
     settings: Settings,
     registry: Registry,
     (cores, shutdown): (Cores, Shutdown),
 ) -> Routings {
-    let mut opener = Opener {
-        own,
+    let mut manager = PipelineManager {
+        process,
         epoch: registry.epoch(),
         settings,
         registry,
@@ -169,7 +173,7 @@ pub(super) fn start(
         shutdown: shutdown.clone(),
         open: HashMap::new(),
     };
-    let first = opener.routings(&Arc::clone(&views.borrow_and_update()));
+    let first = manager.routings(&Arc::clone(&views.borrow_and_update()));
     let (senders, routings): (Vec<_>, Vec<_>) = first.into_iter().map(watch::channel).unzip();
     let spawner = shutdown.clone();
     spawner.spawn_critical("topology view watcher", async move {
@@ -182,7 +186,7 @@ pub(super) fn start(
                 () = shutdown.begun() => return,
             }
             let view = Arc::clone(&views.borrow_and_update());
-            for (sender, routing) in senders.iter().zip(opener.routings(&view)) {
+            for (sender, routing) in senders.iter().zip(manager.routings(&view)) {
                 sender.send_replace(routing);
             }
         }
@@ -190,19 +194,24 @@ pub(super) fn start(
     Routings(routings)
 }
 
-impl Opener {
+impl PipelineManager {
     /// Reconciles the pipelines with `view`, and returns the routing of each core.
     fn routings(&mut self, view: &Arc<View>) -> Vec<Arc<Routing>> {
         let cluster: Arc<str> = view.cluster().into();
         self.epoch.set(view.epoch().0 as f64);
-        let endpoint = |member| (Target::of(member, &self.own.caller), Arc::clone(&cluster));
+        let endpoint = |member| {
+            (
+                Target::of(member, &self.process.caller),
+                Arc::clone(&cluster),
+            )
+        };
         let members = view.members().iter();
         let endpoints: HashMap<NodeId, _> = members
             .map(|member| (member.id, endpoint(member)))
             .collect();
         self.open.retain(|id, open| {
-            let stays = endpoints.get(id) == Some(&open.endpoint);
-            if !stays {
+            let is_unchanged = endpoints.get(id) == Some(&open.endpoint);
+            if !is_unchanged {
                 // Retire the near-cache entries before the new view is used: in another cluster, the same group ID
                 // identifies a different group.
                 for pipeline in &open.pipelines {
@@ -210,35 +219,38 @@ impl Opener {
                 }
                 open.stop.begin();
             }
-            stays
+            is_unchanged
         });
         let members = view.members().iter();
         let open: Arc<[_]> = members
             .map(|member| self.pipelines(member, &cluster))
             .collect();
-        let of_core = |core: usize| {
+        let routing_for_core = |core: usize| {
             let pipelines = open.iter().map(|pipelines| pipelines[core].clone());
             Arc::new(Routing {
                 view: Arc::clone(view),
                 pipelines: pipelines.collect(),
-                all: Arc::clone(&open),
+                all_pipelines: Arc::clone(&open),
                 core,
             })
         };
         let cores = self.cores.iter();
-        cores.map(|core| of_core(core.number())).collect()
+        cores.map(|core| routing_for_core(core.number())).collect()
     }
 
     /// Returns the member's pipelines, and opens them if the member is new.
     fn pipelines(&mut self, member: &Member, cluster: &Arc<str>) -> Vec<Pipeline> {
-        let endpoint = (Target::of(member, &self.own.caller), Arc::clone(cluster));
-        let is_same_zone = member.zone.as_str() == self.own.zone;
+        let endpoint = (
+            Target::of(member, &self.process.caller),
+            Arc::clone(cluster),
+        );
+        let is_same_zone = member.zone.as_str() == self.process.zone;
         let open = self.open.entry(member.id).or_insert_with(|| {
             let stop = self.shutdown.branch();
             let metrics = Metrics::register(&self.registry, &member.name, is_same_zone);
             let pipelines = self.cores.iter().map(|core| {
                 let (endpoint, settings) = (endpoint.clone(), self.settings.clone());
-                let near_cache = Some(Arc::clone(&self.own.near_cache));
+                let near_cache = Some(Arc::clone(&self.process.near_cache));
                 Pipeline::open_with(
                     endpoint,
                     settings,
@@ -247,7 +259,7 @@ impl Opener {
                     &core.of(&stop),
                 )
             });
-            Open {
+            MemberPipelines {
                 pipelines: pipelines.collect(),
                 endpoint: endpoint.clone(),
                 stop,

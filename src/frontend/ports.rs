@@ -52,7 +52,7 @@ impl Ports<'_> {
             connections: Protocol::Http.connections(self.registry),
             is_draining: Arc::clone(&self.drainer.is_draining),
         };
-        let permits = ConnectionSlots::of(&port);
+        let permits = ConnectionSlots::for_port(&port);
         if let Some(resp) = resp {
             self.serve_resp(resp, permits.permits());
         }
@@ -68,8 +68,8 @@ impl Ports<'_> {
         };
         let services: Vec<_> = request_cores.into_iter().map(service).collect();
         let service = move |core: usize| services[core].clone();
-        let serving = serve_with_slots(port, permits, self.shutdown.clone(), service);
-        self.shutdown.spawn_critical("HTTP port", serving);
+        let task = serve_with_slots(port, permits, self.shutdown.clone(), service);
+        self.shutdown.spawn_critical("HTTP port", task);
     }
 
     fn serve_resp(&self, listener: TcpListener, permits: Arc<Semaphore>) {
@@ -87,15 +87,15 @@ impl Ports<'_> {
             },
             shutdown: self.shutdown.clone(),
         };
-        let serving = server.serve(listener, self.cores.clone());
-        self.shutdown.spawn_critical("RESP port", serving);
+        let task = server.serve(listener, self.cores.clone());
+        self.shutdown.spawn_critical("RESP port", task);
     }
 
     /// Returns a request core for each CPU core, in core order, and registers the protocol's metrics.
     fn request_cores(&self, protocol: Protocol) -> Vec<Arc<Core>> {
         let frontend = &self.config.frontend;
         let core = |routing| Core {
-            router: self.router.on(routing),
+            router: self.router.with_routing(routing),
             guard: Arc::clone(&self.guard),
             metrics: Metrics::register(self.registry, protocol),
             log: AccessLog::new(frontend),

@@ -33,7 +33,7 @@ use self::failover::Failover;
 pub(super) use self::hold::{Hold, Progress};
 pub(super) use self::lookups::Lookups;
 pub(super) use self::near_cache::LocalReads;
-use self::near_cache::{FillMode, key_of};
+use self::near_cache::{FillMode, near_cache_key};
 use super::budget::RetryBudget;
 use super::gate::Gate;
 use super::isolation::Isolation;
@@ -77,7 +77,7 @@ impl Routed {
 
 /// The state that a read carries from a near-cache miss to the remote lookup.
 pub(super) struct LocalMiss {
-    began: Millis,
+    started_at: Millis,
     hash: KeyHash,
     fill_mode: FillMode,
     /// Whether an isolated frontend holds the read if it fails.
@@ -148,7 +148,7 @@ impl Router {
     }
 
     /// Returns a router that shares this one's limits, and uses another core's routing.
-    pub(super) fn on(&self, routing: watch::Receiver<Arc<Routing>>) -> Self {
+    pub(super) fn with_routing(&self, routing: watch::Receiver<Arc<Routing>>) -> Self {
         Self {
             routing,
             ..self.clone()
@@ -175,13 +175,13 @@ impl Router {
     }
 
     /// Returns the number of lookups in flight. Also registers the refusal counters of new groups.
-    pub(super) fn waiting(&self) -> usize {
+    pub(super) fn lookups_in_flight(&self) -> usize {
         let routing = self.routing();
         routing
             .view
             .cache_groups()
-            .for_each(|group| self.gate.begin(group));
-        self.gate.taken()
+            .for_each(|group| self.gate.register_group(group));
+        self.gate.permits_in_use()
     }
 
     /// The frontend's limits on lookups and response memory.
@@ -223,22 +223,23 @@ impl Router {
         group: &CacheGroup,
         key: &[u8],
     ) -> Result<Routed, LocalMiss> {
-        let began = self.clock.now();
+        let started_at = self.clock.now();
         let hash = KeyHash::of(group.id, key);
         let mut fill_mode = FillMode::None;
         if self.uses_near_cache(mode, group) {
-            let key = key_of(group, key, hash);
-            let loan = |fill_mode| self.read_loan(&self.routing.borrow(), &key, began, fill_mode);
-            match self.read_locally(&key, began).or_else(loan) {
+            let key = near_cache_key(group, key, hash);
+            let loan =
+                |fill_mode| self.read_loan(&self.routing.borrow(), &key, started_at, fill_mode);
+            match self.read_locally(&key, started_at).or_else(loan) {
                 Ok(routed) => {
                     self.count_local_hits(1);
                     return Ok(routed);
                 }
-                Err(missed) => fill_mode = missed,
+                Err(mode_on_miss) => fill_mode = mode_on_miss,
             }
         }
         Err(LocalMiss {
-            began,
+            started_at,
             hash,
             fill_mode,
             may_hold: true,
@@ -255,8 +256,8 @@ impl Router {
         ctx: RequestContext<'_>,
         expired: impl Future<Output = ()>,
     ) -> Result<Routed, RouteError> {
-        let _permit = self.gate.enter_up_to(target.1, 1)?;
-        self.budget.first_attempt(miss.began);
+        let _permit = self.gate.acquire_up_to(target.1, 1)?;
+        self.budget.first_attempt(miss.started_at);
         let key = (key, miss.hash, miss.fill_mode);
         let failover = Failover::new(self.routing());
         let routed = self
@@ -268,15 +269,15 @@ impl Router {
             return Box::pin(self.hold(routed, ctx.0, find)).await;
         }
         if let Ok(routed) = &routed {
-            self.record_load_time(target.1, &routed.reply.answer, miss.began);
+            self.record_load_time(target.1, &routed.reply.answer, miss.started_at);
         }
         routed
     }
 
     /// Records the latency of a lookup, if it waited for a load.
-    fn record_load_time(&self, group: &CacheGroup, answer: &Answer, began: Millis) {
-        if waited_for_load(answer) {
-            let elapsed = self.clock.now().since(began);
+    fn record_load_time(&self, group: &CacheGroup, response: &Answer, started_at: Millis) {
+        if waited_for_load(response) {
+            let elapsed = self.clock.now().since(started_at);
             self.gate
                 .record_load_time(group.id, Duration::from_millis(elapsed));
         }
@@ -318,7 +319,7 @@ impl Router {
         mut failover: Failover,
         (mut mode, group): (ReadMode, &CacheGroup),
         (key, hash, fill_mode): (&Bytes, KeyHash, FillMode),
-        (until, span): RequestContext<'_>,
+        (deadline, span): RequestContext<'_>,
         validator: Validator,
         expired: impl Future<Output = ()>,
     ) -> Result<Routed, RouteError> {
@@ -344,8 +345,8 @@ impl Router {
             let fill = self.begin_fill(fill_mode, pipeline, &mut call, group, hash);
             let sent_key = mode.attach(&mut call, key.clone());
             let sent_key = validator.attach(&mut call, sent_key);
-            let result = match pipeline.begin(call, sent_key, (until, attempt.context())) {
-                Ok(begun) => match select(begun, expired.as_mut()).await {
+            let result = match pipeline.begin(call, sent_key, (deadline, attempt.context())) {
+                Ok(pending) => match select(pending, expired.as_mut()).await {
                     Either::Left((result, _)) => Some(result),
                     Either::Right(_) => None,
                 },
@@ -355,11 +356,11 @@ impl Router {
             let epoch = match result {
                 None => return Err(RouteError::Deadline),
                 Some(Err(CallError::Unreachable | CallError::Lost)) => {
-                    failover.lose((member, role));
+                    failover.mark_lost((member, role));
                     continue;
                 }
                 Some(Err(CallError::Overloaded(full))) => {
-                    return Err(self.gate.refused(group, full));
+                    return Err(self.gate.refuse_pipeline_call(group, full));
                 }
                 Some(Ok(mut reply)) if reply.answer.status() != Status::NotOwner => {
                     if !mode.allows_cached()
@@ -370,14 +371,14 @@ impl Router {
                         continue;
                     }
                     if let Some(fill) = fill {
-                        fill.finish(pipeline, &key_of(group, key, hash), &reply);
+                        fill.finish(pipeline, &near_cache_key(group, key, hash), &reply);
                     }
                     return Ok(Routed::new(reply, sent_role));
                 }
                 Some(Ok(reply)) => Epoch(reply.answer.epoch),
             };
             // Boxed, to keep the future of every read small.
-            Box::pin(failover.reject(self, (member, role), epoch, until)).await;
+            Box::pin(failover.reject(self, (member, role), epoch, deadline)).await;
         }
         Err(failover.failure())
     }
@@ -390,7 +391,7 @@ impl Router {
         key: Bytes,
         ctx: RequestContext<'_>,
     ) -> Result<Routed, RouteError> {
-        let _permit = self.gate.enter(group)?;
+        let _permit = self.gate.acquire(group)?;
         let send = || self.send_to_owner(op, group, &key, ctx);
         let routed = send().await;
         if self.holds(&routed) {
@@ -407,7 +408,7 @@ impl Router {
         key: Bytes,
         ctx: RequestContext<'_>,
     ) -> Result<Routed, RouteError> {
-        let _permit = self.gate.enter(group)?;
+        let _permit = self.gate.acquire(group)?;
         self.send_to_owner(op, group, &key, ctx).await
     }
 
@@ -416,7 +417,7 @@ impl Router {
         op: Op,
         group: &CacheGroup,
         key: &Bytes,
-        (until, span): RequestContext<'_>,
+        (deadline, span): RequestContext<'_>,
     ) -> Result<Routed, RouteError> {
         let hash = KeyHash::of(group.id, key);
         let mut routing = self.routing();
@@ -426,13 +427,15 @@ impl Router {
             let pipeline = routing.reachable(owner).ok_or(RouteError::Unreachable)?;
             let mut attempt = attempt(span, &routing, (owner, Role::Owner));
             let call = call((op, Role::Owner), group, &routing);
-            let pending = pipeline.call(call, key.clone(), (until, attempt.context()));
-            let result = timeout_at(until, pending).await;
+            let pending = pipeline.call(call, key.clone(), (deadline, attempt.context()));
+            let result = timeout_at(deadline, pending).await;
             attempt.finish(result.as_ref().ok());
             let reply = match result {
                 Err(_) | Ok(Err(CallError::Lost)) => return Err(RouteError::Unknown),
                 Ok(Err(CallError::Unreachable)) => return Err(RouteError::Unreachable),
-                Ok(Err(CallError::Overloaded(full))) => return Err(self.gate.refused(group, full)),
+                Ok(Err(CallError::Overloaded(full))) => {
+                    return Err(self.gate.refuse_pipeline_call(group, full));
+                }
                 Ok(Ok(reply)) => reply,
             };
             if reply.answer.status() != Status::NotOwner {
@@ -440,19 +443,19 @@ impl Router {
             }
             self.metrics.refreshes.increment(1);
             routing = self
-                .refresh(&routing, Epoch(reply.answer.epoch), until)
+                .refresh(&routing, Epoch(reply.answer.epoch), deadline)
                 .await;
         }
         Err(RouteError::Unsettled)
     }
 
     /// Waits briefly for a routing at least as new as `epoch`, and returns the current one even after a timeout.
-    async fn refresh(&self, known: &Routing, epoch: Epoch, until: Instant) -> Arc<Routing> {
-        if epoch > known.view.epoch() {
+    async fn refresh(&self, current: &Routing, epoch: Epoch, deadline: Instant) -> Arc<Routing> {
+        if epoch > current.view.epoch() {
             let mut routing = self.routing.clone();
             let newer = routing.wait_for(|routing| routing.view.epoch() >= epoch);
-            let deadline = until.min(Instant::now() + REFRESH_WAIT);
-            let _late = timeout_at(deadline, newer).await;
+            let wait_deadline = deadline.min(Instant::now() + REFRESH_WAIT);
+            let _timed_out = timeout_at(wait_deadline, newer).await;
         }
         self.routing()
     }
@@ -478,9 +481,9 @@ impl Router {
 }
 
 /// Whether the node waited for the origin, successfully or until a timeout.
-fn waited_for_load(answer: &Answer) -> bool {
-    match answer.status() {
-        Status::Ok | Status::Absent => matches!(answer.via(), Via::Miss | Via::Expired),
+fn waited_for_load(response: &Answer) -> bool {
+    match response.status() {
+        Status::Ok | Status::Absent => matches!(response.via(), Via::Miss | Via::Expired),
         Status::OriginTimeout | Status::Deadline => true,
         // An overloaded node may reject a call immediately, which would skew the load latency.
         _ => false,

@@ -19,7 +19,7 @@ use crate::topology::view::View;
 pub(super) struct Seeds {
     pub(super) discovery: Discovery,
     pub(super) monitor: SeedMonitor,
-    pub(super) from: Caller,
+    pub(super) caller: Caller,
     /// The cluster of the frontend's current view.
     pub(super) cluster: watch::Receiver<Option<ClusterId>>,
 }
@@ -28,7 +28,9 @@ impl Seeds {
     /// Returns the currently discovered addresses.
     pub(super) fn targets(&self) -> Vec<Target> {
         let addresses = self.discovery.places().into_iter();
-        addresses.map(|seed| Target::at(seed, &self.from)).collect()
+        addresses
+            .map(|seed| Target::at(seed, &self.caller))
+            .collect()
     }
 
     /// Monitors the seeds' clusters from the first topology until cancelled. Before the first topology, the topology
@@ -48,15 +50,15 @@ impl Seeds {
         match self.discovery.heard() {
             None => {}
             Some(Ok(summary)) => readiness.check("seeds", Ok(Some(summary))),
-            Some(Err(why)) => readiness.warn("seeds", why),
+            Some(Err(reason)) => readiness.warn("seeds", reason),
         }
-        let (known, own) = (self.monitor.known(), *self.cluster.borrow());
-        if own.is_none()
-            && let Selection::Ambiguous(split) = known.select()
+        let (clusters, cluster) = (self.monitor.known(), *self.cluster.borrow());
+        if cluster.is_none()
+            && let Selection::Ambiguous(split) = clusters.select()
         {
             let reason = format!("{split}; this frontend follows none until only one remains");
             readiness.check("split", Err(reason));
-        } else if let Some(split) = known.split(own) {
+        } else if let Some(split) = clusters.split(cluster) {
             readiness.warn("split", split.to_string());
         }
     }

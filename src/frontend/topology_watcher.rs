@@ -85,11 +85,11 @@ struct WarningBackoff {
 impl WarningBackoff {
     /// Whether to log a round that failed at `now`. If so, advances the backoff.
     fn is_due(&mut self, now: Instant) -> bool {
-        let (due, after) = self.next.unwrap_or((now, WARN_AFTER));
+        let (due, interval) = self.next.unwrap_or((now, WARN_AFTER));
         if now < due {
             return false;
         }
-        self.next = Some((now + after, (after * 2).min(WARN_EVERY_MAX)));
+        self.next = Some((now + interval, (interval * 2).min(WARN_EVERY_MAX)));
         true
     }
 }
@@ -98,8 +98,8 @@ impl WarningBackoff {
 pub(super) struct TopologyWatcher {
     seeds: Seeds,
     known_clusters: Gauge,
-    from: Caller,
-    own: Process,
+    caller: Caller,
+    process: Process,
     /// The cluster that the first topology must come from.
     selected: Option<ClusterId>,
     /// Seeds that did not report the selected cluster. The first round skips them, so they delay the start only once.
@@ -112,27 +112,27 @@ pub(super) struct TopologyWatcher {
 }
 
 impl TopologyWatcher {
-    /// Creates a watcher with an empty view, and the receiver of its views. `own` describes this frontend to the nodes.
+    /// Creates a watcher with an empty view, and the receiver of its views. `process` is reported to the nodes.
     pub(super) fn new(
         discovery: Discovery,
-        from: Caller,
-        own: Process,
+        caller: Caller,
+        process: Process,
         registry: &Registry,
     ) -> (Self, watch::Receiver<Arc<View>>) {
-        let none = State::unknown(ClusterId::default()).view();
-        let none = none.expect("an empty topology has a valid view");
-        let (views, view) = watch::channel(Arc::new(none));
+        let empty = State::unknown(ClusterId::default()).view();
+        let empty = empty.expect("an empty topology has a valid view");
+        let (views, view) = watch::channel(Arc::new(empty));
         let cluster = watch::Sender::new(None);
         let watcher = Self {
             seeds: Seeds {
                 discovery,
                 monitor: SeedMonitor::default(),
-                from: from.clone(),
+                caller: caller.clone(),
                 cluster: cluster.subscribe(),
             },
             known_clusters: SeedMonitor::gauge(registry),
-            from,
-            own,
+            caller,
+            process,
             selected: None,
             skipped: Vec::new(),
             cluster,
@@ -170,11 +170,15 @@ impl TopologyWatcher {
         let view = Arc::clone(&self.views.borrow());
         let members = view.members().iter();
         let targets: Vec<Target> = members
-            .map(|member| Target::of(member, &self.from))
+            .map(|member| Target::of(member, &self.caller))
             .collect();
         let mut notices = Vec::new();
         for target in &targets {
-            notices.push(announce_stop(target, self.own.clone(), STOP_NOTICE_TIMEOUT));
+            notices.push(announce_stop(
+                target,
+                self.process.clone(),
+                STOP_NOTICE_TIMEOUT,
+            ));
         }
         let _timed_out =
             timeout(STOP_NOTICE_TIMEOUT, futures_util::future::join_all(notices)).await;
@@ -192,7 +196,7 @@ impl TopologyWatcher {
             }
             is_current = is_current || timeout(PULL_TIMEOUT, self.pull()).await == Ok(true);
             if !is_current && self.cluster().is_none() {
-                self.begin_with_newest().await;
+                self.start_with_newest().await;
             }
             let targets = self.targets();
             self.skipped.clear();
@@ -218,12 +222,12 @@ impl TopologyWatcher {
             let (mut targets, started) = (self.seeds.targets(), Instant::now());
             let errors = monitor.refresh(&targets).await;
             monitor.export(&self.known_clusters, None);
-            let known = monitor.known();
+            let clusters = monitor.known();
             // Slow seeds may be overloaded, so they lengthen the pause.
             let pause = PAUSE + started.elapsed();
-            let (reason, pause) = match known.select() {
+            let (reason, pause) = match clusters.select() {
                 Selection::One(cluster) => {
-                    targets.retain(|seed| known.cluster_of(&seed.to_string()) != Some(cluster));
+                    targets.retain(|seed| clusters.cluster_of(&seed.to_string()) != Some(cluster));
                     (self.selected, self.skipped) = (Some(cluster), targets);
                     return;
                 }
@@ -257,7 +261,7 @@ impl TopologyWatcher {
     ) -> Result<(Target, Topology, Topologies), Vec<Unanswered>> {
         let request = WatchRequest {
             epoch: self.views.borrow().epoch().0,
-            follower: Some(self.own.clone()),
+            follower: Some(self.process.clone()),
             ..WatchRequest::default()
         };
         race(targets, STAGGER, async |target| {
@@ -275,7 +279,7 @@ impl TopologyWatcher {
         let view = Arc::clone(&self.views.borrow());
         let members = view.members().iter();
         let mut members: Vec<_> = members
-            .map(|member| Target::of(member, &self.from))
+            .map(|member| Target::of(member, &self.caller))
             .collect();
         fastrand::shuffle(&mut members);
         let mut seeds = self.seeds.targets();
@@ -287,7 +291,7 @@ impl TopologyWatcher {
     async fn pull(&mut self) -> bool {
         let mut targets = self.targets();
         fastrand::shuffle(&mut targets);
-        let mut search = Search::new(targets, ROUND_MAX, self.from.clone());
+        let mut search = Search::new(targets, ROUND_MAX, self.caller.clone());
         while let Some(target) = search.next() {
             let request = WatchRequest {
                 linearizable: true,
@@ -310,14 +314,14 @@ impl TopologyWatcher {
     }
 
     /// Fetches and applies the newest topology that any node has.
-    async fn begin_with_newest(&mut self) {
+    async fn start_with_newest(&mut self) {
         let candidates = self.targets().into_iter().map(async |target| {
             let request = WatchRequest::default();
             let first = first(&target, request, OPEN_TIMEOUT).await.ok()?;
             Some((first.epoch, target, first))
         });
-        let answers = futures_util::future::join_all(candidates).await;
-        let newest = answers
+        let responses = futures_util::future::join_all(candidates).await;
+        let newest = responses
             .into_iter()
             .flatten()
             .max_by_key(|(epoch, ..)| *epoch);
@@ -343,8 +347,8 @@ impl TopologyWatcher {
             } else {
                 0
             };
-            let is_ours = topology.state.is_empty() || self.accept(target, &topology);
-            if !is_ours || isolated > ISOLATED_MAX {
+            let is_accepted = topology.state.is_empty() || self.accept(target, &topology);
+            if !is_accepted || isolated > ISOLATED_MAX {
                 return Ok(());
             }
             topology = next(target, &mut topologies, IDLE_TIMEOUT).await?;
@@ -369,10 +373,10 @@ impl TopologyWatcher {
                 return false;
             }
         };
-        let known = self.views.borrow().epoch();
+        let current_epoch = self.views.borrow().epoch();
         if let Some(cluster) = self.cluster().or(self.selected) {
             let other = state.cluster();
-            if self.cluster() == Some(other) && state.epoch() <= known {
+            if self.cluster() == Some(other) && state.epoch() <= current_epoch {
                 return true;
             }
             if other != cluster && !state.supersedes().contains(&cluster) {
@@ -410,19 +414,19 @@ fn epochs(routing: watch::Receiver<Arc<Routing>>) -> impl Stream<Item = Epoch> {
 async fn first(
     target: &Target,
     request: WatchRequest,
-    time_limit: Duration,
+    timeout_duration: Duration,
 ) -> Result<Topology, Unanswered> {
-    let mut topologies = open(target, request, time_limit).await?.boxed();
-    next(target, &mut topologies, time_limit).await
+    let mut topologies = open(target, request, timeout_duration).await?.boxed();
+    next(target, &mut topologies, timeout_duration).await
 }
 
 /// The next topology that a node sends.
 async fn next(
     target: &Target,
     topologies: &mut Topologies,
-    time_limit: Duration,
+    timeout_duration: Duration,
 ) -> Result<Topology, Unanswered> {
-    let next = timeout(time_limit, topologies.next()).await;
+    let next = timeout(timeout_duration, topologies.next()).await;
     let next = next.map(Option::transpose);
     let next = next.map_err(|_| Unanswered::new(target, "timed out waiting for the topology"))?;
     let next = next.map_err(|status| Unanswered::new(target, status.message()))?;

@@ -58,25 +58,25 @@ impl Usage {
 /// empty.
 fn allocate(bytes: u64, others: Usage, max: u64) -> Option<Usage> {
     let free = (max / SPARE_DIVISOR).saturating_sub(others.spare);
-    let mut own = Usage::default();
+    let mut usage = Usage::default();
     if bytes <= SMALL_MAX.min(free / FREE_DIVISOR) {
-        own.spare = bytes;
+        usage.spare = bytes;
     } else if others.main == 0 || others.main + bytes <= max {
-        own.main = bytes;
+        usage.main = bytes;
     } else {
         return None;
     }
-    Some(own)
+    Some(usage)
 }
 
 /// The budget of one frontend. Clones share it.
 #[derive(Clone, Debug)]
-pub(super) struct Unread {
+pub(super) struct ResponseBudget {
     max: u64,
     used: Arc<Mutex<Usage>>,
 }
 
-impl Unread {
+impl ResponseBudget {
     /// An unused budget with a limit of `max` bytes.
     pub(super) fn new(max: u64) -> Self {
         Self {
@@ -94,7 +94,7 @@ impl Unread {
     pub(super) fn reserve(&self) -> Reservation {
         Reservation {
             budget: self.clone(),
-            held: Usage::default(),
+            reserved: Usage::default(),
             needed: 0,
         }
     }
@@ -112,8 +112,8 @@ impl Unread {
 
 /// The memory of one response, counted until it is dropped.
 pub(super) struct Reservation {
-    budget: Unread,
-    held: Usage,
+    budget: ResponseBudget,
+    reserved: Usage,
     needed: u64,
 }
 
@@ -125,15 +125,15 @@ impl Reservation {
     /// therefore has it to itself, and completes.
     pub(super) fn grow(&mut self, bytes: usize) -> bool {
         self.needed += bytes as u64;
-        if self.needed <= self.held.total() {
+        if self.needed <= self.reserved.total() {
             return true;
         }
-        let wanted = self.needed.next_multiple_of(STEP_BYTES);
+        let target_bytes = self.needed.next_multiple_of(STEP_BYTES);
         let mut used = self.budget.used.lock();
-        let others = used.minus(self.held);
-        let granted = allocate(wanted, others, self.budget.max);
-        self.held = granted.unwrap_or_default();
-        *used = others.plus(self.held);
+        let others = used.minus(self.reserved);
+        let granted = allocate(target_bytes, others, self.budget.max);
+        self.reserved = granted.unwrap_or_default();
+        *used = others.plus(self.reserved);
         granted.is_some()
     }
 
@@ -141,34 +141,34 @@ impl Reservation {
     /// requests cannot take them. Returns false and changes nothing if it does not fit. A small estimate is not
     /// reserved.
     pub(super) fn set_estimate(&mut self, bytes: u64) -> bool {
-        let wanted = (self.needed + bytes).next_multiple_of(STEP_BYTES);
-        if wanted < self.held.total() {
-            self.shrink_to(wanted);
+        let target_bytes = (self.needed + bytes).next_multiple_of(STEP_BYTES);
+        if target_bytes < self.reserved.total() {
+            self.shrink_to(target_bytes);
         }
-        if wanted == self.held.total() || bytes <= SMALL_MAX {
+        if target_bytes == self.reserved.total() || bytes <= SMALL_MAX {
             return true;
         }
         let mut used = self.budget.used.lock();
-        let others = used.minus(self.held);
-        if others.main > 0 && others.main + wanted > self.budget.max / ESTIMATE_DIVISOR {
+        let others = used.minus(self.reserved);
+        if others.main > 0 && others.main + target_bytes > self.budget.max / ESTIMATE_DIVISOR {
             return false;
         }
-        self.held = Usage {
-            main: wanted,
+        self.reserved = Usage {
+            main: target_bytes,
             spare: 0,
         };
-        *used = others.plus(self.held);
+        *used = others.plus(self.reserved);
         true
     }
 
     /// Returns the reserved bytes.
     pub(super) fn bytes(&self) -> u64 {
-        self.held.total()
+        self.reserved.total()
     }
 
     /// Returns the budget not used by other reservations.
     pub(super) fn available(&self) -> u64 {
-        let others = self.budget.used.lock().minus(self.held);
+        let others = self.budget.used.lock().minus(self.reserved);
         self.budget.max.saturating_sub(others.total())
     }
 
@@ -185,23 +185,23 @@ impl Reservation {
             return false;
         }
         let mut used = self.budget.used.lock();
-        let others = used.minus(self.held);
+        let others = used.minus(self.reserved);
         let granted = allocate(bytes, others, self.budget.max);
-        self.held = granted.unwrap_or(self.held);
-        *used = others.plus(self.held);
+        self.reserved = granted.unwrap_or(self.reserved);
+        *used = others.plus(self.reserved);
         granted.is_some()
     }
 
     /// Changes the reservation to `bytes` that are already in memory, and returns whether they fit.
     pub(super) fn force_resize(&mut self, bytes: u64) -> bool {
         let mut used = self.budget.used.lock();
-        let others = used.minus(self.held);
+        let others = used.minus(self.reserved);
         let granted = allocate(bytes, others, self.budget.max);
-        self.held = granted.unwrap_or(Usage {
+        self.reserved = granted.unwrap_or(Usage {
             main: bytes,
             spare: 0,
         });
-        *used = others.plus(self.held);
+        *used = others.plus(self.reserved);
         bytes == 0 || granted.is_some()
     }
 
@@ -226,13 +226,13 @@ impl Reservation {
     }
 
     fn shrink_to(&mut self, bytes: u64) {
-        let kept = Usage {
-            main: self.held.main.min(bytes),
-            spare: self.held.spare.min(bytes),
+        let retained = Usage {
+            main: self.reserved.main.min(bytes),
+            spare: self.reserved.spare.min(bytes),
         };
         let mut used = self.budget.used.lock();
-        *used = used.minus(self.held).plus(kept);
-        self.held = kept;
+        *used = used.minus(self.reserved).plus(retained);
+        self.reserved = retained;
     }
 }
 
@@ -261,9 +261,9 @@ mod tests {
 
     #[test]
     fn a_large_body_counts_until_its_last_byte_is_dropped() {
-        let unread = Unread::new(200 << 10);
+        let budget = ResponseBudget::new(200 << 10);
         let large = Bytes::from(vec![7; 100 << 10]);
-        let hold = |body: &Bytes| unread.hold(body.clone());
+        let hold = |body: &Bytes| budget.hold(body.clone());
         let (first, second) = (hold(&large).unwrap(), hold(&large).unwrap());
         assert_eq!(first, large);
         assert!(hold(&large).is_none());
@@ -273,82 +273,82 @@ mod tests {
         assert!(hold(&large).is_none());
         drop((rest, second));
         assert!(hold(&vec![7; 300 << 10].into()).is_some(), "alone");
-        assert_eq!(unread.bytes(), 0);
+        assert_eq!(budget.bytes(), 0);
     }
 
     #[test]
     fn one_of_many_competing_reservations_completes() {
         for size_mib in [3, 30] {
-            let unread = Unread::new(8 << 20);
-            let mut running: Vec<_> = (0..20).map(|_| unread.reserve()).collect();
+            let budget = ResponseBudget::new(8 << 20);
+            let mut running: Vec<_> = (0..20).map(|_| budget.reserve()).collect();
             // Keep the refused reservations, as if their requests ran on another core that has not dropped them yet.
             let mut refused = Vec::new();
             for _ in 0..size_mib * 16 {
-                refused.extend(running.extract_if(.., |own| !own.grow(MIB / 16)));
-                assert!(unread.bytes() <= 10 << 20 || running.len() == 1);
+                refused.extend(running.extract_if(.., |reservation| !reservation.grow(MIB / 16)));
+                assert!(budget.bytes() <= 10 << 20 || running.len() == 1);
             }
             assert_eq!(running.len(), (8 / size_mib).max(1));
             drop((running, refused));
-            assert_eq!(unread.bytes(), 0);
+            assert_eq!(budget.bytes(), 0);
         }
     }
 
     #[test]
     fn a_request_with_an_estimate_completes_although_others_keep_arriving() {
-        let unread = Unread::new(32 << 20);
-        let mut first = unread.reserve();
+        let budget = ResponseBudget::new(32 << 20);
+        let mut first = budget.reserve();
         assert!(first.set_estimate(30 << 20));
         for remaining_mib in (0..30).rev() {
-            let mut later = unread.reserve();
+            let mut later = budget.reserve();
             assert!(!later.set_estimate(30 << 20));
             assert!(later.grow(2 * MIB));
             assert!(first.grow(MIB) && first.set_estimate(remaining_mib << 20));
             assert!(!later.grow(MIB));
         }
         drop(first);
-        assert_eq!(unread.bytes(), 0);
+        assert_eq!(budget.bytes(), 0);
     }
 
     #[test]
     fn estimates_take_at_most_half_of_the_limit_and_can_be_lowered() {
-        let unread = Unread::new(32 << 20);
-        let [mut first, mut second, mut actual] = std::array::from_fn(|_| unread.reserve());
+        let budget = ResponseBudget::new(32 << 20);
+        let [mut first, mut second, mut actual] = std::array::from_fn(|_| budget.reserve());
         assert!(first.set_estimate(10 << 20));
         assert!(!second.set_estimate(10 << 20));
         assert!(actual.grow(22 * MIB));
         assert!(second.set_estimate(SMALL_MAX));
         assert!(first.set_estimate(0));
-        assert_eq!(unread.bytes(), 22 << 20);
+        assert_eq!(budget.bytes(), 22 << 20);
     }
 
     #[test]
     fn small_reservations_fit_beside_large_ones_up_to_a_limit() {
-        let unread = Unread::new(4 << 20);
-        let mut large = unread.reserve();
+        let budget = ResponseBudget::new(4 << 20);
+        let mut large = budget.reserve();
         assert!(large.grow(40 * MIB));
-        let mut held = Vec::new();
+        let mut reserved = Vec::new();
         for bytes in [100_000, 10_000, 1_000] {
-            let before = held.len();
+            let before = reserved.len();
             let next = || {
-                let mut small = unread.reserve();
+                let mut small = budget.reserve();
                 small.grow(bytes).then_some(small)
             };
-            held.extend(std::iter::from_fn(next).take(1_000));
-            assert!(held.len() > before, "{bytes}");
-            assert!(unread.bytes() <= 41 << 20);
+            reserved.extend(std::iter::from_fn(next).take(1_000));
+            assert!(reserved.len() > before, "{bytes}");
+            assert!(budget.bytes() <= 41 << 20);
         }
         assert!(large.grow(MIB), "small reservations do not compete with it");
     }
 
     #[test]
     fn a_finished_body_takes_over_its_reservation() {
-        let unread = Unread::new(4 << 20);
+        let budget = ResponseBudget::new(4 << 20);
         for (bytes, counted) in [(MIB, MIB), (UNCOUNTED_MAX, 0)] {
-            let mut reservation = unread.reserve();
+            let mut reservation = budget.reserve();
             assert!(reservation.grow(3 * MIB));
             let body = reservation.finish(vec![7; bytes]);
-            assert_eq!((body.len(), unread.bytes()), (bytes, counted as u64));
+            assert_eq!((body.len(), budget.bytes()), (bytes, counted as u64));
         }
-        assert_eq!(unread.bytes(), 0);
+        assert_eq!(budget.bytes(), 0);
     }
 }

@@ -19,7 +19,7 @@ pub(crate) const PROPERTIES: &[Property] = &[Property {
         let streams: [&[u8]; 3] = [
             b"GET /v1/scores/Tom HTTP/1.1\r\nhost: a\r\n\r\n",
             PREFACE,
-            REFUSAL,
+            BUILTIN_ERROR,
         ];
         let seeds = [[0, 0], [9, 4], [254, 254]]
             .iter()
@@ -32,7 +32,7 @@ pub(crate) const PROPERTIES: &[Property] = &[Property {
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /// hyper's response to a request that it cannot parse.
-const REFUSAL: &[u8] = b"HTTP/1.1 400 Bad Request\r\ncontent-length: 0\r\n\r\n";
+const BUILTIN_ERROR: &[u8] = b"HTTP/1.1 400 Bad Request\r\ncontent-length: 0\r\n\r\n";
 
 const HEAD: &[u8] = b"HTTP/1.1 200 OK\r\ncontent-type: text/plain\r\n\r\n";
 
@@ -100,7 +100,7 @@ fn exchange(input: &[u8], read_bytes: usize, write_bytes: usize) -> Vec<u8> {
         socket.write_all(HEAD).await?;
         socket.write_all(&read).await?;
         socket.flush().await?;
-        socket.write_all(REFUSAL).await?;
+        socket.write_all(BUILTIN_ERROR).await?;
         socket.shutdown().await
     };
     assert!(matches!(run.now_or_never(), Some(Ok(()))));

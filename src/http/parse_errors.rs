@@ -52,8 +52,8 @@ impl<T, R: Fn(StatusCode) -> Reply> ParseErrorStream<T, R> {
     /// If `buf` is a built-in error response, queues its replacement and returns true.
     fn intercept(&mut self, buf: &[u8]) -> bool {
         // A cached value may look like an error response, but it is always preceded by its own headers.
-        let begins = std::mem::replace(&mut self.is_response_start, false);
-        let Some(status) = refusal(buf).filter(|_| begins) else {
+        let is_response_start = std::mem::replace(&mut self.is_response_start, false);
+        let Some(status) = builtin_error_status(buf).filter(|_| is_response_start) else {
             return false;
         };
         self.replacement = serialize(&(self.error_response)(status));
@@ -62,7 +62,7 @@ impl<T, R: Fn(StatusCode) -> Reply> ParseErrorStream<T, R> {
 }
 
 /// Returns the status if `buf` is a built-in error response of hyper. Unlike ours, those have no content type.
-fn refusal(buf: &[u8]) -> Option<StatusCode> {
+fn builtin_error_status(buf: &[u8]) -> Option<StatusCode> {
     let rest = buf.strip_prefix(b"HTTP/1.1 4")?;
     if buf.len() > MAX_BUILTIN_RESPONSE_BYTES {
         return None;
@@ -204,7 +204,7 @@ where
 mod tests {
     use super::*;
 
-    fn ours(status: StatusCode) -> Reply {
+    fn error_response(status: StatusCode) -> Reply {
         crate::http::text(status, "why")
     }
 
@@ -214,7 +214,7 @@ mod tests {
 
         let bare = b"HTTP/1.1 400 Bad Request\r\ncontent-length: 0\r\n\r\n";
         let (mut client, server) = tokio::io::duplex(4096);
-        let mut server = ParseErrorStream::new(server, ours);
+        let mut server = ParseErrorStream::new(server, error_response);
         // Simulate a partial write of only the headers.
         let head = b"HTTP/1.1 200 OK\r\ncontent-length: 47\r\n\r\n";
         server.write_all(head).await.unwrap();
@@ -225,12 +225,12 @@ mod tests {
         let mut sent = Vec::new();
         client.read_to_end(&mut sent).await.unwrap();
         let sent = String::from_utf8(sent).unwrap();
-        let (value, refusal) = sent.split_at(head.len() + bare.len());
+        let (value, error) = sent.split_at(head.len() + bare.len());
         assert!(
             value.ends_with(std::str::from_utf8(bare).unwrap()),
             "{sent}"
         );
-        assert!(refusal.ends_with("\r\n\r\nwhy"), "{sent}");
+        assert!(error.ends_with("\r\n\r\nwhy"), "{sent}");
     }
 
     #[tokio::test]
@@ -238,7 +238,7 @@ mod tests {
         use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
         let (mut client, server) = tokio::io::duplex(4096);
-        let mut server = ParseErrorStream::new(server, ours);
+        let mut server = ParseErrorStream::new(server, error_response);
         let mut buf = [0; 64];
         for part in PREFACE.chunks(10) {
             client.write_all(part).await.unwrap();
@@ -253,11 +253,20 @@ mod tests {
     #[test]
     fn only_what_the_library_says_by_itself_is_replaced() {
         let bare = b"HTTP/1.1 431 Request Header Fields Too Large\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
-        let ours =
+        let from_handler =
             b"HTTP/1.1 404 Not Found\r\ncontent-type: text/plain\r\ncontent-length: 0\r\n\r\n";
         let value = b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n";
-        assert_eq!(refusal(bare).map(|status| status.as_u16()), Some(431));
-        assert_eq!((refusal(ours), refusal(value)), (None, None));
-        assert_eq!(refusal(b"HTTP/1.1 4"), None);
+        assert_eq!(
+            builtin_error_status(bare).map(|status| status.as_u16()),
+            Some(431)
+        );
+        assert_eq!(
+            (
+                builtin_error_status(from_handler),
+                builtin_error_status(value)
+            ),
+            (None, None)
+        );
+        assert_eq!(builtin_error_status(b"HTTP/1.1 4"), None);
     }
 }

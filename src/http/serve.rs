@@ -147,7 +147,7 @@ struct ListenerState<S> {
 ///
 /// Resolves when accepting has stopped; the connections' tasks belong to `shutdown`.
 pub async fn serve<S: Service>(port: Port, shutdown: Shutdown, service: impl Fn(usize) -> S) {
-    let slots = ConnectionSlots::of(&port);
+    let slots = ConnectionSlots::for_port(&port);
     serve_with_slots(port, slots, shutdown, service).await;
 }
 
@@ -181,9 +181,9 @@ pub(crate) async fn serve_with_slots<S: Service>(
             Ok((stream, slot)) => {
                 let affinity = Affinity::assign(&cores);
                 match affinity.core().take(stream) {
-                    Ok(passed) => {
+                    Ok(handover) => {
                         let (state, stop) = (Arc::clone(&state), shutdown.clone());
-                        let task = handle_connection(passed, affinity.clone(), slot, state, stop);
+                        let task = handle_connection(handover, affinity.clone(), slot, state, stop);
                         affinity.spawn(shutdown.track(task));
                     }
                     Err(error) => tracing::debug!(%error, "failed to dispatch a connection"),
@@ -221,7 +221,7 @@ const NEVER_CLOSED: &str = "the semaphores are never closed";
 
 impl ConnectionSlots {
     /// Creates the slots for the limits of `port`.
-    pub(crate) fn of(port: &Port) -> Self {
+    pub(crate) fn for_port(port: &Port) -> Self {
         let open_connections = port.connections.clone();
         Self::new(
             port.limits.max_connections,
@@ -308,18 +308,18 @@ async fn accept(
     listener: &TcpListener,
     slots: &ConnectionSlots,
 ) -> std::io::Result<(TcpStream, ConnectionSlot)> {
-    let free = slots.free().await;
+    let permit = slots.free().await;
     let (stream, _) = listener.accept().await?;
-    Ok((stream, slots.slot(free)))
+    Ok((stream, slots.slot(permit)))
 }
 
 /// Sets the socket options, and performs the TLS handshake if TLS is configured.
 pub(crate) async fn set_up(
-    passed: Passed,
+    handover: Passed,
     affinity: &Affinity,
     front: Option<&Front>,
 ) -> std::io::Result<MobileStream> {
-    let (stream, seat) = passed.arrive()?;
+    let (stream, load_guard) = handover.arrive()?;
     // Otherwise a small response may wait 40 ms for the client's delayed ACK.
     stream.set_nodelay(true)?;
     // Otherwise the kernel would buffer megabytes, and report progress only after a third has drained.
@@ -328,7 +328,7 @@ pub(crate) async fn set_up(
         None => Stream::plain(stream),
         Some(front) => front.accept(stream).await?,
     };
-    Ok(MobileStream::new(stream, affinity.clone(), seat))
+    Ok(MobileStream::new(stream, affinity.clone(), load_guard))
 }
 
 /// Returns the timeouts of a connection.
@@ -361,14 +361,14 @@ async fn respond_parked<S: Service>(
 }
 
 async fn handle_connection<S: Service>(
-    passed: Passed,
+    handover: Passed,
     affinity: Affinity,
     slot: ConnectionSlot,
     state: Arc<ListenerState<S>>,
     shutdown: Shutdown,
 ) {
-    let stream = match set_up(passed, &affinity, state.front.as_ref()).await {
-        Ok(begun) => begun,
+    let stream = match set_up(handover, &affinity, state.front.as_ref()).await {
+        Ok(stream) => stream,
         Err(error) => return tracing::debug!(%error, "failed to set up the connection"),
     };
     let limits = &state.limits;
@@ -412,15 +412,15 @@ async fn handle_connection<S: Service>(
     // Polling the shutdown signal takes a lock that all connections share. `FuturesUnordered` polls it only when it is
     // woken, not on every request.
     let mut stop = FuturesUnordered::from_iter([shutdown.begun()]);
-    let ended = tokio::select! {
+    let result = tokio::select! {
         biased;
-        ended = connection.as_mut() => ended,
+        result = connection.as_mut() => result,
         _ = stop.next() => {
             connection.as_mut().graceful_shutdown();
             connection.await
         }
     };
-    if let Err(error) = ended {
+    if let Err(error) = result {
         // Client connection errors are routine, so log them at debug level.
         tracing::debug!(%error, "connection ended");
     }

@@ -49,34 +49,34 @@ pub(super) struct TimeoutStream<T> {
     inner: T,
     requests: RequestCounter,
     timeouts: Timeouts,
-    wait: Wait,
+    wait: RequestWait,
     read: LazyTimer,
     /// Runs while a write is blocked.
     write: Option<Timer>,
 }
 
 /// The state of waiting for the next request.
-struct Wait {
+struct RequestWait {
     /// The even value of the request counter that precedes the request.
     sequence: u64,
     /// Whether a byte of the request has arrived.
-    has_begun: bool,
+    has_started: bool,
     /// The end of the idle timeout, or of the header timeout if the request has begun. It is computed on first use,
     /// because most headers arrive in one read and never need it.
     deadline: Option<Instant>,
 }
 
-impl Wait {
-    fn new(sequence: u64, has_begun: bool) -> Self {
+impl RequestWait {
+    fn new(sequence: u64, has_started: bool) -> Self {
         Self {
             sequence,
-            has_begun,
+            has_started,
             deadline: None,
         }
     }
 
     fn deadline(&mut self, timeouts: &Timeouts) -> Instant {
-        let timeout = if self.has_begun {
+        let timeout = if self.has_started {
             timeouts.head
         } else {
             timeouts.idle
@@ -93,8 +93,8 @@ fn timer(after: Duration) -> Timer {
     Box::pin(sleep_until(Instant::now() + after))
 }
 
-fn timed_out(what: &'static str) -> io::Error {
-    io::Error::new(io::ErrorKind::TimedOut, what)
+fn timed_out(message: &'static str) -> io::Error {
+    io::Error::new(io::ErrorKind::TimedOut, message)
 }
 
 impl<T> TimeoutStream<T> {
@@ -104,7 +104,7 @@ impl<T> TimeoutStream<T> {
             inner,
             requests: requests.clone(),
             timeouts,
-            wait: Wait::new(0, false),
+            wait: RequestWait::new(0, false),
             read: LazyTimer::default(),
             write: None,
         };
@@ -121,7 +121,7 @@ impl<T> TimeoutStream<T> {
     fn start_idle_timeout(&mut self, cx: &mut Context<'_>) {
         let sequence = self.requests.now();
         if sequence.is_multiple_of(2) && sequence != self.wait.sequence {
-            self.wait = Wait::new(sequence, false);
+            self.wait = RequestWait::new(sequence, false);
             if self.is_read_timed_out(cx) {
                 cx.waker().wake_by_ref();
             }
@@ -132,11 +132,11 @@ impl<T> TimeoutStream<T> {
     fn with_write_timeout<R>(
         &mut self,
         cx: &mut Context<'_>,
-        done: Poll<io::Result<R>>,
+        result: Poll<io::Result<R>>,
     ) -> Poll<io::Result<R>> {
-        if done.is_ready() {
+        if result.is_ready() {
             self.write = None;
-            return done;
+            return result;
         }
         let after = self.timeouts.write;
         let waiting = self.write.get_or_insert_with(|| timer(after));
@@ -163,20 +163,20 @@ impl<T: AsyncRead + Unpin> AsyncRead for TimeoutStream<T> {
         }
         let has_data = buf.filled().len() > before;
         let this = &mut *self;
-        let is_late = if this.wait.sequence != sequence || (has_data && !this.wait.has_begun) {
-            this.wait = Wait::new(sequence, has_data);
+        let is_expired = if this.wait.sequence != sequence || (has_data && !this.wait.has_started) {
+            this.wait = RequestWait::new(sequence, has_data);
             false
         } else {
             // Check the deadline on successful reads too, in case the client never lets a read block.
             has_data && Instant::now() >= this.wait.deadline(&this.timeouts)
         };
-        if is_late || (read.is_pending() && self.is_read_timed_out(cx)) {
-            let what = if self.wait.has_begun {
+        if is_expired || (read.is_pending() && self.is_read_timed_out(cx)) {
+            let message = if self.wait.has_started {
                 "timed out reading the request headers"
             } else {
                 "idle connection timed out"
             };
-            return Poll::Ready(Err(timed_out(what)));
+            return Poll::Ready(Err(timed_out(message)));
         }
         read
     }
@@ -201,8 +201,8 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for TimeoutStream<T> {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let ended = Pin::new(&mut self.inner).poll_shutdown(cx);
-        self.with_write_timeout(cx, ended)
+        let result = Pin::new(&mut self.inner).poll_shutdown(cx);
+        self.with_write_timeout(cx, result)
     }
 
     fn poll_write_vectored(
@@ -269,13 +269,13 @@ mod tests {
             let silent = timeout(Duration::from_secs(70), stream.read_exact(&mut byte)).await;
             assert!(silent.is_err(), "still within the idle timeout");
         }
-        let began = Instant::now();
+        let started_at = Instant::now();
         let error = stream.read_exact(&mut byte).await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
         assert!(
-            (4..=6).contains(&began.elapsed().as_secs()),
+            (4..=6).contains(&started_at.elapsed().as_secs()),
             "{:?}",
-            began.elapsed()
+            started_at.elapsed()
         );
     }
 
@@ -300,8 +300,8 @@ mod tests {
         client.write_all(b"G").await.unwrap();
         stream.read_exact(&mut byte).await.unwrap();
         requests.next();
-        let waited = timeout(Duration::from_secs(60), stream.read_exact(&mut byte)).await;
-        assert!(waited.is_err());
+        let result = timeout(Duration::from_secs(60), stream.read_exact(&mut byte)).await;
+        assert!(result.is_err());
     }
 
     #[tokio::test(start_paused = true)]
@@ -327,9 +327,9 @@ mod tests {
             advance(Duration::from_secs(20)).await;
             client.read_exact(&mut chunk).await.unwrap();
         }
-        let began = Instant::now();
+        let started_at = Instant::now();
         let error = stream.write_all(&[7; 65]).await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
-        assert!((30..32).contains(&began.elapsed().as_secs()));
+        assert!((30..32).contains(&started_at.elapsed().as_secs()));
     }
 }

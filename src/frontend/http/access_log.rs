@@ -33,7 +33,7 @@ pub(super) struct Fields<'a> {
 /// The client's request ID, or a generated ID if the request may be logged. The response echoes the ID.
 pub(super) fn request_id(log: &AccessLog, headers: &HeaderMap) -> Option<HeaderValue> {
     match headers.get(REQUEST_ID) {
-        Some(own) if own.len() <= MAX_LOGGED_CHARS => Some(own.clone()),
+        Some(client_id) if client_id.len() <= MAX_LOGGED_CHARS => Some(client_id.clone()),
         _ if !log.is_on() => None,
         _ => {
             let id = format!("{:032x}", fastrand::u128(..));
@@ -81,8 +81,8 @@ fn logged_path(path: &str, has_keys: bool) -> String {
         return path.chars().take(MAX_LOGGED_KEY_CHARS).collect();
     }
     match path::parse(path) {
-        Ok(Path::Other(known @ ("/livez" | "/readyz" | "/health" | "/openapi.json"))) => {
-            known.to_owned()
+        Ok(Path::Other(fixed_path @ ("/livez" | "/readyz" | "/health" | "/openapi.json"))) => {
+            fixed_path.to_owned()
         }
         Ok(Path::Group(group)) if is_group_name(&group) => format!("/v1/{group}"),
         Ok(Path::Key { group, .. }) if is_group_name(&group) => format!("/v1/{group}/{{key}}"),
@@ -96,7 +96,7 @@ mod tests {
 
     #[test]
     fn a_path_has_its_key_only_on_demand() {
-        for (path, shown) in [
+        for (path, expected) in [
             ("/v1/users/ann@x.org", "/v1/users/{key}"),
             ("/v1/users/%zz", "other"),
             ("/v1/users%2Fann@x.org", "other"),
@@ -104,7 +104,7 @@ mod tests {
             ("/v1/users", "/v1/users"),
             ("/livez", "/livez"),
         ] {
-            assert_eq!(logged_path(path, false), shown);
+            assert_eq!(logged_path(path, false), expected);
             assert_eq!(logged_path(path, true), path);
         }
     }

@@ -57,14 +57,14 @@ impl KeyResult {
     fn base_size(&self) -> Size {
         let name = self.name.encoded_len();
         Size {
-            held: size_of::<Self>() + name,
+            in_memory: size_of::<Self>() + name,
             encoded: RESULT_BYTES + name,
         }
     }
 
     /// Fills in the result, and returns the size that this adds. A success without a value is an invalidation.
     fn complete(&mut self, result: Result<Option<Value>, Problem>, marks: Marks) -> Size {
-        let (status, held, encoded) = match result {
+        let (status, in_memory, encoded) = match result {
             Ok(None) => (StatusCode::NO_CONTENT, 0, 0),
             Ok(Some(value)) => {
                 let value = self.value.insert(value);
@@ -78,7 +78,7 @@ impl KeyResult {
         };
         (self.status, self.detail, self.stale) = (status.as_u16(), marks.detail, marks.is_stale);
         let encoded = encoded + MARKS_BYTES * usize::from(marks != Marks::default());
-        Size { held, encoded }
+        Size { in_memory, encoded }
     }
 
     /// Appends the result as a JSON object. serde would escape each field name again for every key.
@@ -110,7 +110,7 @@ impl KeyResult {
 /// Upper bounds of a size, in bytes: in memory, and in the encoded response.
 #[derive(Clone, Copy)]
 struct Size {
-    held: usize,
+    in_memory: usize,
     encoded: usize,
 }
 
@@ -131,12 +131,12 @@ impl<'a> Batch<'a> {
     pub(super) fn new(operation: Operation<'a>, names: Vec<Name>) -> Result<Self, RouteError> {
         let results: Vec<_> = names.into_iter().map(KeyResult::pending).collect();
         let mut size = Size {
-            held: 0,
+            in_memory: 0,
             encoded: ENVELOPE_BYTES,
         };
-        for own in results.iter().map(KeyResult::base_size) {
-            size.held += own.held;
-            size.encoded += own.encoded;
+        for result_size in results.iter().map(KeyResult::base_size) {
+            size.in_memory += result_size.in_memory;
+            size.encoded += result_size.encoded;
         }
         let mut batch = Self {
             operation,
@@ -185,7 +185,7 @@ impl<'a> Batch<'a> {
 
     /// Sets a problem as the result of the key at `index`.
     pub(super) fn fail(&mut self, index: usize, problem: Problem) -> Result<(), RouteError> {
-        let outcome = Outcome::of_status(problem.status());
+        let outcome = Outcome::from_status(problem.status());
         self.set(index, Err(problem), Marks::default(), outcome)
     }
 
@@ -202,7 +202,7 @@ impl<'a> Batch<'a> {
     fn reserve(&mut self, size: Size) -> Result<(), RouteError> {
         self.encoded_bytes += size.encoded;
         let Operation { router, group, .. } = self.operation;
-        let bytes = size.held + size.encoded;
+        let bytes = size.in_memory + size.encoded;
         router.gate().grow(group, &mut self.reservation, bytes)
     }
 
@@ -312,14 +312,14 @@ mod tests {
             for marks in [Marks::default(), degraded] {
                 for outcome in outcomes() {
                     let mut result = KeyResult::pending(name.clone());
-                    let bound =
+                    let upper_bound =
                         result.base_size().encoded + result.complete(outcome, marks).encoded;
                     let mut encoded = Vec::new();
                     result.write(&mut encoded);
                     let encoded = String::from_utf8(encoded).unwrap();
                     assert!(
-                        encoded.len() < bound,
-                        "{encoded} and a comma exceed {bound}"
+                        encoded.len() < upper_bound,
+                        "{encoded} and a comma exceed {upper_bound}"
                     );
                 }
             }

@@ -17,7 +17,7 @@ pub(super) struct Directives {
 
 impl Directives {
     /// Parses a request's directives, and ignores unsupported ones such as `max-age`.
-    pub(super) fn of(headers: &HeaderMap) -> Self {
+    pub(super) fn from_headers(headers: &HeaderMap) -> Self {
         let mut parsed = Self::default();
         for value in headers.get_all(header::CACHE_CONTROL) {
             for directive in members(value.as_bytes(), Quoted::Strings) {
@@ -83,7 +83,7 @@ mod tests {
     fn directives_are_read_in_any_form_and_place() {
         let parsed = |values: &[&'static str]| {
             let values = values.iter().map(|value| HeaderValue::from_static(value));
-            Directives::of(&values.map(|value| (header::CACHE_CONTROL, value)).collect())
+            Directives::from_headers(&values.map(|value| (header::CACHE_CONTROL, value)).collect())
         };
         assert_eq!(parsed(&[]), Directives::default());
         assert_eq!(
@@ -105,12 +105,12 @@ mod tests {
 
     #[test]
     fn a_private_response_keeps_its_other_directives() {
-        for (open, private) in [
+        for (public, private) in [
             (for_value(Duration::from_secs(9), 0), "private, max-age=9"),
             (for_value(Duration::ZERO, 0), "private, no-cache"),
             (NO_STORE, "private, no-store"),
         ] {
-            let mut headers = HeaderMap::from_iter([(header::CACHE_CONTROL, open)]);
+            let mut headers = HeaderMap::from_iter([(header::CACHE_CONTROL, public)]);
             make_private(&mut headers);
             assert_eq!(headers[header::CACHE_CONTROL], private);
             assert_eq!(headers[header::VARY], "Authorization");

@@ -34,21 +34,23 @@ pub(super) async fn handle(
             && let Some((index, key, hold)) = queue.pop_front()
         {
             in_flight.push(async move {
-                let turn = router.invalidate_in_turn(op, group, key.clone(), ctx, hold);
-                (index, key, turn.await)
+                let progress = router.invalidate_or_defer(op, group, key.clone(), ctx, hold);
+                (index, key, progress.await)
             });
         }
         match in_flight.next().await {
             Some((index, key, Progress::Deferred(hold))) => {
                 queue.push_back((index, key, Some(hold)))
             }
-            Some((index, _, Progress::Done(outcome))) => match operation.acknowledged(outcome) {
-                Ok(()) => {
-                    failed -= 1;
-                    batch.set(index, Ok(None), Marks::default(), Outcome::Ok)?;
+            Some((index, _, Progress::Done(outcome))) => {
+                match operation.invalidation_result(outcome) {
+                    Ok(()) => {
+                        failed -= 1;
+                        batch.set(index, Ok(None), Marks::default(), Outcome::Ok)?;
+                    }
+                    Err(problem) => batch.fail(index, problem)?,
                 }
-                Err(problem) => batch.fail(index, problem)?,
-            },
+            }
             None => return Ok(batch.into_reply(Some(failed)).await),
         }
     }

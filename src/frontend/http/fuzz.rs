@@ -97,8 +97,11 @@ fn request_path(input: &[u8]) {
     });
     assert_eq!(parsed(&text), expected);
 
-    let written = format!("/v1/scores/{}", percent_encode(input, NON_ALPHANUMERIC));
-    assert_eq!(parsed(&written).as_deref(), is_key(input).then_some(input));
+    let encoded_input = format!("/v1/scores/{}", percent_encode(input, NON_ALPHANUMERIC));
+    assert_eq!(
+        parsed(&encoded_input).as_deref(),
+        is_key(input).then_some(input)
+    );
 }
 
 /// Only the documented queries are accepted, and an error is short.
@@ -135,10 +138,9 @@ fn lines(input: &[u8]) -> Vec<String> {
 fn cache_control(input: &[u8]) {
     let read = |value: &[u8]| {
         let value = HeaderValue::from_bytes(value).ok()?;
-        Some(caching::Directives::of(&HeaderMap::from_iter([(
-            header::CACHE_CONTROL,
-            value,
-        )])))
+        Some(caching::Directives::from_headers(&HeaderMap::from_iter([
+            (header::CACHE_CONTROL, value),
+        ])))
     };
     let _ = read(input);
     let directive = |line: &String| {
@@ -158,9 +160,9 @@ fn cache_control(input: &[u8]) {
             .iter()
             .any(|directive| directive.eq_ignore_ascii_case(name))
     };
-    let found = read(directives.join(" ,\t").as_bytes()).expect("a header value");
+    let parsed_directives = read(directives.join(" ,\t").as_bytes()).expect("a header value");
     assert_eq!(
-        (found.no_cache, found.only_if_cached),
+        (parsed_directives.no_cache, parsed_directives.only_if_cached),
         (has("no-cache"), has("only-if-cached"))
     );
 }
@@ -227,8 +229,9 @@ fn body(input: &[u8]) {
         Err(error) => assert!(error.len() <= MAX_ERROR_BYTES, "{error}"),
     }
     let text = String::from_utf8_lossy(input);
-    let written = json!({"keys": [text], "keys_base64": [STANDARD.encode(input)]}).to_string();
-    let names = keys::names(written.as_bytes()).expect("a valid body");
+    let encoded_input =
+        json!({"keys": [text], "keys_base64": [STANDARD.encode(input)]}).to_string();
+    let names = keys::names(encoded_input.as_bytes()).expect("a valid body");
     assert_eq!(names.len(), 2);
     for (name, key) in names.iter().zip([text.as_bytes(), input]) {
         assert_eq!(name.key().ok().as_deref(), Some(key));

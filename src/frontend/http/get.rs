@@ -33,7 +33,7 @@ pub(super) enum FastPath {
 
 /// An authorized plain `GET`.
 struct PlainGet {
-    began: Instant,
+    started_at: Instant,
     group: Arc<CacheGroup>,
     request_id: Option<HeaderValue>,
     /// The request's header map, cleared for reuse in the response.
@@ -83,7 +83,7 @@ impl Service {
         let Ok(Path::Key { group, mut key }) = path::parse(request.uri().path()) else {
             return None;
         };
-        let began = Instant::now();
+        let started_at = Instant::now();
         let request_id = has_id.then(|| access_log::request_id(&core.log, request.headers()));
         let request_id = request_id.flatten();
         let group = match self.authorize(request.headers(), Scope::Read, &group) {
@@ -91,10 +91,10 @@ impl Service {
             Err(mut refusal) => {
                 let labels = RequestLabels {
                     op: Op::Get,
-                    outcome: Outcome::of_status(refusal.status()),
+                    outcome: Outcome::from_status(refusal.status()),
                     group: None,
                 };
-                self.finish(&mut refusal, request_id, &labels, began);
+                self.finish(&mut refusal, request_id, &labels, started_at);
                 return Some(FastPath::Done(*refusal));
             }
         };
@@ -106,7 +106,7 @@ impl Service {
         let mut headers = std::mem::take(request.headers_mut());
         headers.clear();
         let get = PlainGet {
-            began,
+            started_at,
             group,
             request_id,
             headers,
@@ -122,7 +122,10 @@ impl Service {
 
     /// Reads the key from a node, within the request's deadline. Cancel-safe.
     pub(super) async fn read_remote(&self, read: RemoteRead, timer: &RequestTimer) -> Reply {
-        let (deadline, span) = (read.get.began + self.core.limits.deadline, Span::default());
+        let (deadline, span) = (
+            read.get.started_at + self.core.limits.deadline,
+            Span::default(),
+        );
         let routed = self.core.router.get_remote(
             (ReadMode::Normal, &read.get.group),
             &read.key,
@@ -136,18 +139,20 @@ impl Service {
 
     fn finish_plain_get(&self, get: PlainGet, routed: Result<Routed, RouteError>) -> Reply {
         let span = Span::default();
-        let ctx = (get.began + self.core.limits.deadline, &span);
+        let ctx = (get.started_at + self.core.limits.deadline, &span);
         let operation = self.core.operation(&get.group, ctx);
         let (mut reply, outcome) =
             Self::value_reply(operation, routed, &ValueRequest::default(), get.headers)
-                .unwrap_or_else(|problem| (problem.reply(), Outcome::of_status(problem.status())));
+                .unwrap_or_else(|problem| {
+                    (problem.reply(), Outcome::from_status(problem.status()))
+                });
         self.restrict_caching(&mut reply, Scope::Read);
         let labels = RequestLabels {
             op: Op::Get,
             outcome,
             group: Some(get.group),
         };
-        self.finish(&mut reply, get.request_id, &labels, get.began);
+        self.finish(&mut reply, get.request_id, &labels, get.started_at);
         reply
     }
 }

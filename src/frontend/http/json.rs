@@ -131,7 +131,7 @@ mod tests {
     fn a_value_is_written_in_the_requested_format_within_its_size_bound() {
         use Format::{Both, Json, Text};
         const JSON: &str = "application/json";
-        for (value, content_type, format, written) in [
+        for (value, content_type, format, expected) in [
             (&b"{\"a\": 1}"[..], JSON, Json, r#""value_json":{"a": 1}"#),
             (b" 7\n", JSON, Both, r#""value":" 7\n","value_json":7"#),
             (b"null", JSON, Both, r#""value":"null","value_json":null"#),
@@ -151,7 +151,7 @@ mod tests {
             let mut encoded = Vec::new();
             value.write_fields(&mut encoded);
             let encoded = String::from_utf8(encoded).unwrap();
-            assert_eq!(encoded, format!(",{written}"));
+            assert_eq!(encoded, format!(",{expected}"));
             assert!(encoded.len() <= value.encoded_len(), "{encoded}");
         }
     }

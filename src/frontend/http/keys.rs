@@ -34,9 +34,9 @@ struct KeyList {
 
 /// Deserializes an optional field that is present, and rejects `null`.
 fn non_null<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
-    from: D,
+    deserializer: D,
 ) -> Result<Option<T>, D::Error> {
-    T::deserialize(from).map(Some)
+    T::deserialize(deserializer).map(Some)
 }
 
 /// Returns the value of an integer in any JSON notation, such as `1.0`.
@@ -48,7 +48,7 @@ fn integer(number: &Number) -> Option<i128> {
     }
     let number = number
         .as_f64()
-        .filter(|it| it.fract() == 0.0 && it.abs() < EXACT_LIMIT)?;
+        .filter(|number| number.fract() == 0.0 && number.abs() < EXACT_LIMIT)?;
     Some(number as i128)
 }
 
@@ -198,7 +198,10 @@ pub(super) fn names(body: &[u8]) -> Result<Vec<Name>, String> {
     }
     let (keys, encoded) = (keys.unwrap_or_default(), encoded.unwrap_or_default());
     let is_key = |value: &Value| {
-        value.is_string() || value.as_number().is_some_and(|it| integer(it).is_some())
+        value.is_string()
+            || value
+                .as_number()
+                .is_some_and(|number| integer(number).is_some())
     };
     if let Some(index) = keys.iter().position(|value| !is_key(value)) {
         return Err(format!(

@@ -43,7 +43,7 @@ pub(super) async fn handle(
         format: format_for(group.definition.content_type.as_str(), request.format),
         limit: SizeLimit::new(request.max_value_bytes, gate.expected_size(group.id)),
     };
-    let result = read.all(mode).await;
+    let result = read.read_all(mode).await;
     if let Some(mean) = read.limit.mean() {
         gate.record_value_size(group.id, mean);
     }
@@ -80,11 +80,11 @@ struct MultiGet<'a> {
 
 impl MultiGet<'_> {
     /// Reads all keys and stores their results.
-    async fn all(&mut self, mode: ReadMode) -> Result<(), RouteError> {
+    async fn read_all(&mut self, mode: ReadMode) -> Result<(), RouteError> {
         let mut keys = self.batch.pending_keys()?;
         let (_, span) = self.operation.ctx;
         if mode.allows_cached() && !span.is_traced() && keys.len() <= self.window() {
-            self.batched(mode, keys).await?;
+            self.read_batched(mode, keys).await?;
             keys = self.batch.pending_keys()?;
         }
         let lookups = if mode == ReadMode::Reload {
@@ -93,7 +93,7 @@ impl MultiGet<'_> {
             let lookup = |(index, key)| Lookup::new(index, key, mode);
             keys.into_iter().map(lookup).collect()
         };
-        self.separately(lookups).await
+        self.read_separately(lookups).await
     }
 
     /// Reserves memory for the values that are still expected, and returns whether they fit.
@@ -120,7 +120,7 @@ impl MultiGet<'_> {
     }
 
     /// Reads all keys in one batch. Keys remain pending only if the size limit is reached.
-    async fn batched(
+    async fn read_batched(
         &mut self,
         mode: ReadMode,
         keys: Vec<(usize, Bytes)>,
@@ -182,7 +182,7 @@ impl MultiGet<'_> {
 
     /// Reads each key separately, like a GET. Replies are handled in any order, so that a slow key does not delay the
     /// others.
-    async fn separately(&mut self, lookups: Vec<Lookup>) -> Result<(), RouteError> {
+    async fn read_separately(&mut self, lookups: Vec<Lookup>) -> Result<(), RouteError> {
         if lookups.is_empty() {
             return Ok(());
         }
@@ -201,8 +201,8 @@ impl MultiGet<'_> {
                 }
                 in_flight.push(async move {
                     let (key, hold) = (lookup.key.clone(), lookup.hold.take());
-                    let turn = router.get_in_turn((lookup.mode, group), key, ctx, hold);
-                    (lookup, turn.await)
+                    let progress = router.get_or_defer((lookup.mode, group), key, ctx, hold);
+                    (lookup, progress.await)
                 });
             }
             match in_flight.next().await {
@@ -229,7 +229,7 @@ impl MultiGet<'_> {
         if !self.limit.admit(routed.reply.value.len() as u64) {
             return self.batch.fail(index, Problem::values_too_large());
         }
-        let (outcome, marks) = (self.operation.record(&routed), Marks::of(&routed));
+        let (outcome, marks) = (self.operation.record(&routed), Marks::from_routed(&routed));
         let result = match self.operation.problem(&routed.reply.answer) {
             Some(problem) => Err(problem),
             None => Ok(Some(Value::new(routed.reply.value, self.format))),

@@ -69,17 +69,19 @@ fn decode(encoded: &str) -> Result<Cow<'_, [u8]>, BadKey> {
         return Ok(Cow::Borrowed(bytes));
     }
     let mut key = Vec::with_capacity(bytes.len().min(MAX_KEY_BYTES));
-    let mut at = 0;
-    while let Some(&byte) = bytes.get(at) {
+    let mut offset = 0;
+    while let Some(&byte) = bytes.get(offset) {
         if byte == b'%' {
-            let digits = bytes.get(at + 1..at + 3).ok_or(BadKey::Malformed(at))?;
-            let high = hex(digits[0]).ok_or(BadKey::Malformed(at))?;
-            let low = hex(digits[1]).ok_or(BadKey::Malformed(at))?;
+            let digits = bytes
+                .get(offset + 1..offset + 3)
+                .ok_or(BadKey::Malformed(offset))?;
+            let high = hex(digits[0]).ok_or(BadKey::Malformed(offset))?;
+            let low = hex(digits[1]).ok_or(BadKey::Malformed(offset))?;
             key.push(high << 4 | low);
-            at += 3;
+            offset += 3;
         } else {
             key.push(byte);
-            at += 1;
+            offset += 1;
         }
     }
     check_key(&key)?;
@@ -118,25 +120,25 @@ mod tests {
 
     #[test]
     fn malformed_encoding_is_named_by_its_place() {
-        for (path, at) in [
+        for (path, offset) in [
             ("/v1/g/ab%", 2),
             ("/v1/g/%4", 0),
             ("/v1/g/x%zz", 1),
             ("/v1/g/%+1", 0),
         ] {
-            assert_eq!(key(path), Err(BadKey::Malformed(at)), "{path}");
+            assert_eq!(key(path), Err(BadKey::Malformed(offset)), "{path}");
         }
     }
 
     #[test]
     fn a_key_is_bounded_by_its_decoded_length() {
-        let longest = "%41".repeat(MAX_KEY_BYTES);
+        let max_key = "%41".repeat(MAX_KEY_BYTES);
         assert_eq!(
-            key(&format!("/v1/g/{longest}")).unwrap().len(),
+            key(&format!("/v1/g/{max_key}")).unwrap().len(),
             MAX_KEY_BYTES
         );
         assert_eq!(
-            key(&format!("/v1/g/{longest}x")),
+            key(&format!("/v1/g/{max_key}x")),
             Err(KeyError::TooLong(MAX_KEY_BYTES + 1).into())
         );
         assert_eq!(key("/v1/g/"), Err(BadKey::Missing));

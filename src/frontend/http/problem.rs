@@ -66,8 +66,8 @@ impl Problem {
 
     /// The HTTP library could not parse the request.
     pub(super) fn unreadable(status: StatusCode) -> Self {
-        let why = why_refused(status);
-        Self::new(status, "unreadable", "invalid request", why)
+        let reason = why_refused(status);
+        Self::new(status, "unreadable", "invalid request", reason)
     }
 
     pub(super) fn bad_host() -> Self {
@@ -91,24 +91,24 @@ impl Problem {
     }
 
     /// An unexpected query string, which may be an unescaped part of the key.
-    pub(super) fn no_query(shown: &str) -> Self {
+    pub(super) fn no_query(query: &str) -> Self {
         Self::bad_query(format!(
-            "unexpected query {shown:?}; encode a ? in a key as %3F"
+            "unexpected query {query:?}; encode a ? in a key as %3F"
         ))
     }
 
     /// A query that delete does not accept.
-    pub(super) fn not_expire(shown: &str) -> Self {
+    pub(super) fn not_expire(query: &str) -> Self {
         Self::bad_query(format!(
-            "unexpected query {shown:?}; a delete accepts only ?expire, which allows stale values to be \
+            "unexpected query {query:?}; a delete accepts only ?expire, which allows stale values to be \
              served; encode a ? in a key as %3F"
         ))
     }
 
     /// A query that multi-get does not accept.
-    pub(super) fn bad_format(shown: &str) -> Self {
+    pub(super) fn bad_format(query: &str) -> Self {
         Self::bad_query(format!(
-            "unexpected query {shown:?}; multi-get accepts only ?format=json, ?format=text or ?format=both; \
+            "unexpected query {query:?}; multi-get accepts only ?format=json, ?format=text or ?format=both; \
              encode a ? in a path as %3F"
         ))
     }
@@ -141,7 +141,7 @@ mod tests {
     use crate::frontend::request::RouteError;
     use crate::rpc::proto::{Answer, Status};
 
-    fn header_of(problem: &Problem) -> Option<String> {
+    fn retry_after_header(problem: &Problem) -> Option<String> {
         let reply = problem.reply();
         let value = reply.headers().get(header::RETRY_AFTER)?;
         Some(value.to_str().unwrap().to_owned())
@@ -150,20 +150,20 @@ mod tests {
     #[test]
     fn a_client_that_is_refused_for_now_hears_when_to_come_back() {
         let load_latency = || Duration::from_millis(2_100);
-        let of = |status: Status, ttl_ms| {
-            let mut answer = Answer {
+        let problem_for = |status: Status, ttl_ms| {
+            let mut response = Answer {
                 ttl_ms,
                 ..Answer::default()
             };
-            answer.set_status(status);
-            Problem::from_response(&answer, "g", load_latency).unwrap()
+            response.set_status(status);
+            Problem::from_response(&response, "g", load_latency).unwrap()
         };
         for (problem, seconds) in [
-            (of(Status::Overloaded, 0), "3"),
-            (of(Status::OriginUnavailable, 1_001), "2"),
-            (of(Status::OriginUnavailable, -5), "1"),
-            (of(Status::Isolated, 0), "3"),
-            (of(Status::NotOwner, 0), "1"),
+            (problem_for(Status::Overloaded, 0), "3"),
+            (problem_for(Status::OriginUnavailable, 1_001), "2"),
+            (problem_for(Status::OriginUnavailable, -5), "1"),
+            (problem_for(Status::Isolated, 0), "3"),
+            (problem_for(Status::NotOwner, 0), "1"),
             (
                 Problem::from_route(RouteError::Overloaded("x.y"), load_latency),
                 "3",
@@ -178,10 +178,14 @@ mod tests {
             ),
         ] {
             assert_eq!(problem.status(), StatusCode::SERVICE_UNAVAILABLE);
-            assert_eq!(header_of(&problem).as_deref(), Some(seconds), "{problem:?}");
+            assert_eq!(
+                retry_after_header(&problem).as_deref(),
+                Some(seconds),
+                "{problem:?}"
+            );
         }
-        for problem in [of(Status::Deadline, 0), Problem::no_such_key()] {
-            assert_eq!(header_of(&problem.retry_after_failover()), None);
+        for problem in [problem_for(Status::Deadline, 0), Problem::no_such_key()] {
+            assert_eq!(retry_after_header(&problem.retry_after_failover()), None);
         }
     }
 }

@@ -1,13 +1,13 @@
 //! Parses query strings. Pure.
 
-/// Parses a query that is the boolean flag `known`. A value is accepted, because some clients always send one. The
+/// Parses a query that is the boolean flag `flag_name`. A value is accepted, because some clients always send one. The
 /// error contains the rejected query.
-pub(super) fn flag(query: Option<&str>, known: &str) -> Result<bool, String> {
+pub(super) fn flag(query: Option<&str>, flag_name: &str) -> Result<bool, String> {
     let Some(query) = query else {
         return Ok(false);
     };
     let (name, value) = query.split_once('=').unwrap_or((query, ""));
-    match (name == known, value) {
+    match (name == flag_name, value) {
         (true, "" | "1" | "true") => Ok(true),
         (true, "0" | "false") => Ok(false),
         _ => Err(excerpt(query)),

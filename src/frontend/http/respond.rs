@@ -58,29 +58,33 @@ pub(super) fn respond(
     load_latency: impl FnOnce() -> Duration,
 ) -> Reply {
     let body = std::mem::take(&mut routed.reply.value);
-    let answer = &routed.reply.answer;
-    let mut reply = if let Some(problem) = Problem::from_response(answer, &group.name, load_latency)
-    {
-        problem.reply()
-    } else {
-        let hash = routed.content_hash.unwrap_or_else(|| content_hash(&body));
-        value(body, &etag(hash), group, request, headers)
-    };
+    let response = &routed.reply.answer;
+    let mut reply =
+        if let Some(problem) = Problem::from_response(response, &group.name, load_latency) {
+            problem.reply()
+        } else {
+            let hash = routed.content_hash.unwrap_or_else(|| content_hash(&body));
+            value(body, &etag(hash), group, request, headers)
+        };
     let headers = reply.headers_mut();
-    if has_cache_status(answer.status()) {
+    if has_cache_status(response.status()) {
         let mut text = [0; CACHE_STATUS_BYTES];
         let mut rest = &mut text[..];
-        cache_status(answer, routed.role, &mut rest);
+        cache_status(response, routed.role, &mut rest);
         let len = CACHE_STATUS_BYTES - rest.len();
         headers.insert(header::CACHE_STATUS, ascii(&text[..len]));
     }
-    if matches!(answer.status(), Status::Ok | Status::Absent) {
-        let age = ascii(itoa::Buffer::new().format(answer.age_ms / 1000).as_bytes());
+    if matches!(response.status(), Status::Ok | Status::Absent) {
+        let age = ascii(
+            itoa::Buffer::new()
+                .format(response.age_ms / 1000)
+                .as_bytes(),
+        );
         headers.insert(header::AGE, age);
     }
-    if answer.status() == Status::Ok {
-        let allowed = for_value(max_age(&routed, group.definition.max_age), answer.age_ms);
-        headers.insert(header::CACHE_CONTROL, allowed);
+    if response.status() == Status::Ok {
+        let cache_control = for_value(max_age(&routed, group.definition.max_age), response.age_ms);
+        headers.insert(header::CACHE_CONTROL, cache_control);
     }
     reply
 }
@@ -94,7 +98,7 @@ fn max_age(routed: &Routed, configured: Duration) -> Duration {
     if behind::is_marked(&routed.reply.answer) {
         return Duration::ZERO;
     }
-    let marks = Marks::of(routed);
+    let marks = Marks::from_routed(routed);
     if !marks.is_stale && matches!(marks.detail, None | Some("hot")) {
         return configured;
     }
@@ -184,27 +188,30 @@ mod tests {
             (Role::Owner, Detail::None, Via::Stale, -5_000, 0),
             (Role::Owner, Detail::None, Via::StaleIfError, -1, 0),
         ] {
-            let answer = Answer {
+            let response = Answer {
                 detail: detail.into(),
                 via: via.into(),
                 ttl_ms,
                 ..Answer::default()
             };
             let value = Bytes::new();
-            let reply = crate::rpc::wire::Reply { answer, value };
+            let reply = crate::rpc::wire::Reply {
+                answer: response,
+                value,
+            };
             let routed = Routed::new(reply, role);
-            let allowed = max_age(&routed, Duration::from_secs(60));
-            assert_eq!(allowed.as_secs(), seconds, "{routed:?}");
+            let effective_max_age = max_age(&routed, Duration::from_secs(60));
+            assert_eq!(effective_max_age.as_secs(), seconds, "{routed:?}");
         }
     }
 
     #[test]
     fn if_none_match_may_list_several_weak_or_any() {
         let etag = etag(content_hash(b"630"));
-        let same = std::str::from_utf8(&etag).unwrap();
+        let tag = std::str::from_utf8(&etag).unwrap();
         let hash = xxhash_rust::xxh3::xxh3_128(b"630");
-        assert_eq!(same, format!("\"{hash:032x}\""));
-        assert!(matches(format!("\"x\", W/{same}").as_bytes(), &etag));
+        assert_eq!(tag, format!("\"{hash:032x}\""));
+        assert!(matches(format!("\"x\", W/{tag}").as_bytes(), &etag));
         assert!(matches(b" * ", &etag));
         assert!(!matches(b"\"x\"", &etag));
     }

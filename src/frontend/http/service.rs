@@ -84,14 +84,14 @@ impl crate::http::Service for ServiceHandle {
 }
 
 /// A response, its metric labels, and the name of the token that authorized the request.
-type Dispatched<'a> = (Reply, RequestLabels, Option<&'a str>);
+type DispatchResult<'a> = (Reply, RequestLabels, Option<&'a str>);
 
 /// A handler's response with its outcome, or the problem that fails the whole request.
-type Handled = Result<(Reply, Outcome), Problem>;
+type HandlerResult = Result<(Reply, Outcome), Problem>;
 
 /// The result of a request that accessed no key. Its outcome is derived from the status.
-fn of_status<'a>(op: RequestOp, reply: Reply) -> Dispatched<'a> {
-    let outcome = Outcome::of_status(reply.status());
+fn keyless_result<'a>(op: RequestOp, reply: Reply) -> DispatchResult<'a> {
+    let outcome = Outcome::from_status(reply.status());
     (reply, labels(op, outcome), None)
 }
 
@@ -105,7 +105,7 @@ fn labels(op: RequestOp, outcome: Outcome) -> RequestLabels {
 }
 
 /// Maps the method of a single-key request to its operation.
-fn op_of(method: &Method) -> RequestOp {
+fn op_for_method(method: &Method) -> RequestOp {
     match *method {
         Method::GET | Method::HEAD => RequestOp::Get,
         Method::DELETE => RequestOp::Delete,
@@ -130,7 +130,7 @@ fn trace(span: &mut Span, labels: &RequestLabels, status: StatusCode) {
 impl Service {
     /// Handles any request. The fast path in `get` must also check every header that changes the response to a `GET`.
     async fn handle(&self, request: Request<Incoming>, client: Client) -> Reply {
-        let began = Instant::now();
+        let started_at = Instant::now();
         let (head, body) = request.into_parts();
         let traceparent = || head.headers.get(TRACEPARENT);
         let core = &*self.core;
@@ -141,13 +141,13 @@ impl Service {
             Span::default()
         };
         let id = access_log::request_id(&core.log, &head.headers);
-        let ctx = (began + core.limits.deadline, &span);
+        let ctx = (started_at + core.limits.deadline, &span);
         let (mut reply, labels, token) = if has_host(&head) {
             self.dispatch(&head, body, ctx).await
         } else {
-            of_status(RequestOp::Other, Problem::bad_host().reply())
+            keyless_result(RequestOp::Other, Problem::bad_host().reply())
         };
-        let elapsed = self.finish(&mut reply, id, &labels, began);
+        let elapsed = self.finish(&mut reply, id, &labels, started_at);
         if core.log.wants(reply.status().as_u16()) {
             let fields = access_log::Fields {
                 client,
@@ -168,7 +168,7 @@ impl Service {
         reply: &mut Reply,
         request_id: Option<HeaderValue>,
         labels: &RequestLabels,
-        began: Instant,
+        started_at: Instant,
     ) -> Duration {
         if let Some(id) = request_id {
             reply.headers_mut().insert(REQUEST_ID, id);
@@ -178,7 +178,7 @@ impl Service {
             let headers = reply.headers_mut();
             headers.entry(header::RETRY_AFTER).or_insert(1.into());
         }
-        let elapsed = began.elapsed();
+        let elapsed = started_at.elapsed();
         self.count(labels, reply, elapsed);
         elapsed
     }
@@ -193,22 +193,22 @@ impl Service {
         head: &Parts,
         body: Incoming,
         ctx: RequestContext<'_>,
-    ) -> Dispatched<'_> {
+    ) -> DispatchResult<'_> {
         let (name, mut key) = match path::parse(head.uri.path()) {
             Ok(Path::Key { group, key }) => (group, Some(Bytes::from(key.into_owned()))),
             Ok(Path::Group(group)) => (group, None),
             Ok(Path::Other(path)) => {
-                let reply = self.fixed(path, &head.method, head.uri.query());
+                let reply = self.respond_fixed_path(path, &head.method, head.uri.query());
                 // A health check that reports "not ready" is not a failed request.
                 let outcome = match reply.status() {
                     StatusCode::SERVICE_UNAVAILABLE => Outcome::Ok,
-                    status => Outcome::of_status(status),
+                    status => Outcome::from_status(status),
                 };
                 return (reply, labels(RequestOp::Other, outcome), None);
             }
             Err(error) => {
                 let problem = Problem::invalid_key(error.to_string());
-                return of_status(op_of(&head.method), problem.reply());
+                return keyless_result(op_for_method(&head.method), problem.reply());
             }
         };
         let is_delete_path = key.as_ref().is_some_and(|key| key == DELETE_MANY);
@@ -224,14 +224,14 @@ impl Service {
             (_, None) => return self.method_not_allowed(head, &name, "POST"),
         };
         let Admitted { group, token } = match self.authorize(&head.headers, scope, &name) {
-            Ok(entered) => entered,
-            Err(refused) => return of_status(op, *refused),
+            Ok(admitted) => admitted,
+            Err(refusal) => return keyless_result(op, *refusal),
         };
         let operation = self.core.operation(&group, ctx);
         if let Some(key) = &mut key {
             self.core.normalize(&group, key);
         }
-        let handled = match (op, key) {
+        let result = match (op, key) {
             (RequestOp::Get, Some(key)) => self.get(operation, key, head).await,
             (RequestOp::Delete, Some(key)) => {
                 if matches!(invalidation(head), Ok(Op::Expire)) {
@@ -242,8 +242,8 @@ impl Service {
             (RequestOp::DeleteMany, _) => self.delete_many(operation, head, body).await,
             _ => self.get_many(operation, head, body).await,
         };
-        let (mut reply, outcome) = handled
-            .unwrap_or_else(|problem| (problem.reply(), Outcome::of_status(problem.status())));
+        let (mut reply, outcome) = result
+            .unwrap_or_else(|problem| (problem.reply(), Outcome::from_status(problem.status())));
         self.restrict_caching(&mut reply, scope);
         if scope == Scope::Read && group.definition.is_followed() {
             echo_after(head, &group, &mut reply);
@@ -258,10 +258,10 @@ impl Service {
         head: &Parts,
         group: &str,
         allowed: &'static str,
-    ) -> Dispatched<'_> {
+    ) -> DispatchResult<'_> {
         match self.authorize(&head.headers, Scope::Read, group) {
-            Ok(_) => of_status(RequestOp::Other, Problem::method(allowed)),
-            Err(refused) => of_status(RequestOp::Other, *refused),
+            Ok(_) => keyless_result(RequestOp::Other, Problem::method(allowed)),
+            Err(refusal) => keyless_result(RequestOp::Other, *refusal),
         }
     }
 
@@ -302,7 +302,7 @@ impl Service {
 
     /// The read mode that `Cache-Control` specifies. Only a client that may delete can force a load.
     fn read_mode(&self, head: &Parts, group: &CacheGroup) -> ReadMode {
-        let directives = caching::Directives::of(&head.headers);
+        let directives = caching::Directives::from_headers(&head.headers);
         if directives.only_if_cached {
             ReadMode::CachedOnly
         } else if directives.no_cache && self.may_delete(head, group) {
@@ -312,10 +312,10 @@ impl Service {
         }
     }
 
-    async fn get(&self, operation: Operation<'_>, key: Bytes, head: &Parts) -> Handled {
-        query::none(head.uri.query()).map_err(|shown| Problem::no_query(&shown))?;
+    async fn get(&self, operation: Operation<'_>, key: Bytes, head: &Parts) -> HandlerResult {
+        query::none(head.uri.query()).map_err(|excerpt| Problem::no_query(&excerpt))?;
         let group = operation.group;
-        let after = after_of(head, group)?;
+        let after = parse_after_header(head, group)?;
         let mut mode = self.read_mode(head, group).after(after);
         if mode == ReadMode::Reload {
             mode = operation.prepare_reload(key.clone()).await?;
@@ -345,7 +345,7 @@ impl Service {
         routed: Result<Routed, RouteError>,
         request: &ValueRequest<'_>,
         headers: HeaderMap,
-    ) -> Handled {
+    ) -> HandlerResult {
         let (router, group) = (operation.router, operation.group);
         let route_problem = |reason| operation.route_problem(reason);
         let mut routed = routed.map_err(route_problem)?;
@@ -370,7 +370,7 @@ impl Service {
         key: Bytes,
         head: &Parts,
         body: Incoming,
-    ) -> Handled {
+    ) -> HandlerResult {
         let op = invalidation(head)?;
         if !body.is_end_stream() && key.strip_suffix(b"/").unwrap_or(&key) == DELETE_MANY.as_bytes()
         {
@@ -386,11 +386,16 @@ impl Service {
         Ok((empty(StatusCode::NO_CONTENT), Outcome::Ok))
     }
 
-    async fn get_many(&self, operation: Operation<'_>, head: &Parts, body: Incoming) -> Handled {
+    async fn get_many(
+        &self,
+        operation: Operation<'_>,
+        head: &Parts,
+        body: Incoming,
+    ) -> HandlerResult {
         let format =
-            query::format(head.uri.query()).map_err(|shown| Problem::bad_format(&shown))?;
+            query::format(head.uri.query()).map_err(|excerpt| Problem::bad_format(&excerpt))?;
         let names = self.names(head, body).await?;
-        let after = after_of(head, operation.group)?;
+        let after = parse_after_header(head, operation.group)?;
         let request = many::Request {
             names,
             format,
@@ -401,7 +406,12 @@ impl Service {
         response.map_err(|reason| operation.route_problem(reason))
     }
 
-    async fn delete_many(&self, operation: Operation<'_>, head: &Parts, body: Incoming) -> Handled {
+    async fn delete_many(
+        &self,
+        operation: Operation<'_>,
+        head: &Parts,
+        body: Incoming,
+    ) -> HandlerResult {
         let op = invalidation(head)?;
         let names = self.names(head, body).await?;
         let response = delete_many::handle(operation, op, names).await;
@@ -418,7 +428,7 @@ impl Service {
         keys::read(body, &self.core, self.body_timeout).await
     }
 
-    fn fixed(&self, path: &str, method: &Method, query: Option<&str>) -> Reply {
+    fn respond_fixed_path(&self, path: &str, method: &Method, query: Option<&str>) -> Reply {
         let mut reply = match (path, query::flag(query, "verbose")) {
             ("/livez" | "/readyz" | "/health" | "/openapi.json", _)
                 if !matches!(*method, Method::GET | Method::HEAD) =>
@@ -451,7 +461,7 @@ const DELETE_MANY: &str = "delete";
 const EXPIRE: &str = "expire";
 
 /// Parses the `Gcache-After` header, which specifies the commits that a read must reflect.
-fn after_of(head: &Parts, group: &CacheGroup) -> Result<Option<After>, Problem> {
+fn parse_after_header(head: &Parts, group: &CacheGroup) -> Result<Option<After>, Problem> {
     let values = head.headers.get_all(AFTER).into_iter();
     after::parse(
         values.map(HeaderValue::as_bytes),
@@ -463,7 +473,7 @@ fn after_of(head: &Parts, group: &CacheGroup) -> Result<Option<After>, Problem> 
 /// Echoes a valid `Gcache-After` header in the response, so that a client can verify that it was not ignored.
 fn echo_after(head: &Parts, group: &CacheGroup, reply: &mut Reply) {
     if let Some(value) = head.headers.get(AFTER)
-        && after_of(head, group).is_ok()
+        && parse_after_header(head, group).is_ok()
     {
         reply.headers_mut().insert(AFTER, value.clone());
     }
@@ -474,6 +484,6 @@ fn invalidation(head: &Parts) -> Result<Op, Problem> {
     match query::flag(head.uri.query(), EXPIRE) {
         Ok(false) => Ok(Op::Delete),
         Ok(true) => Ok(Op::Expire),
-        Err(shown) => Err(Problem::not_expire(&shown)),
+        Err(excerpt) => Err(Problem::not_expire(&excerpt)),
     }
 }

@@ -52,10 +52,10 @@ impl Detector {
     pub(super) fn observe(
         &mut self,
         now: Duration,
-        reach: Reachability,
+        reachability: Reachability,
         reaches_origin: Option<bool>,
     ) {
-        if !reach.is_minority() || reaches_origin == Some(true) {
+        if !reachability.is_minority() || reaches_origin == Some(true) {
             self.failed_probes = 0;
             self.is_isolated &= now - *self.healthy_since.get_or_insert(now) < RECOVERY;
         } else if reaches_origin == Some(false) {
@@ -65,12 +65,12 @@ impl Detector {
         } else {
             self.healthy_since = None;
         }
-        if reach.is_mostly_silent() {
+        if reachability.is_mostly_silent() {
             self.last_mostly_silent = Some(now);
         }
-        self.reaches_no_node =
-            reach.reachable == 0 && (self.reaches_no_node || reach.is_mostly_silent());
-        let is_unready = self.is_isolated || reach.reachable == 0;
+        self.reaches_no_node = reachability.reachable == 0
+            && (self.reaches_no_node || reachability.is_mostly_silent());
+        let is_unready = self.is_isolated || reachability.reachable == 0;
         self.unready_since = is_unready.then(|| self.unready_since.unwrap_or(now));
     }
 
@@ -90,15 +90,15 @@ impl Detector {
         self.failed_probes > 0 && !self.is_isolated
     }
 
-    /// Whether a request that fails at `now` should be held. `reach` may be newer than the last observation.
-    pub(super) fn holds(&self, now: Duration, reach: Reachability) -> bool {
+    /// Whether a request that fails at `now` should be held. `reachability` may be newer than the last observation.
+    pub(super) fn holds(&self, now: Duration, reachability: Reachability) -> bool {
         let is_healing = self
             .last_mostly_silent
             .is_some_and(|last| now.saturating_sub(last) < HOLD_AFTER_HEALING);
-        let has_given_up = self
+        let is_hold_expired = self
             .unready_since
             .is_some_and(|since| now.saturating_sub(since) >= HOLD_WHILE_UNREADY);
-        (reach.is_mostly_silent() || is_healing) && !has_given_up
+        (reachability.is_mostly_silent() || is_healing) && !is_hold_expired
     }
 }
 
@@ -106,10 +106,10 @@ impl Detector {
 mod tests {
     use super::*;
 
-    const ALL: Reachability = of_three(3, 0);
-    const PARTITIONED: Reachability = of_three(1, 2);
+    const ALL: Reachability = three_members(3, 0);
+    const PARTITIONED: Reachability = three_members(1, 2);
 
-    const fn of_three(reachable: usize, silent: usize) -> Reachability {
+    const fn three_members(reachable: usize, silent: usize) -> Reachability {
         Reachability {
             members: 3,
             reachable,
@@ -119,21 +119,29 @@ mod tests {
 
     #[test]
     fn a_frontend_that_hears_from_no_node_is_partitioned_unless_they_refuse_connections() {
-        assert!(after(&[(of_three(0, 3), None)]).0.is_partitioned());
-        assert!(!after(&[(of_three(0, 0), None)]).0.is_partitioned());
         assert!(
-            !after(&[(of_three(0, 3), None), (ALL, None)])
+            observe_all(&[(three_members(0, 3), None)])
+                .0
+                .is_partitioned()
+        );
+        assert!(
+            !observe_all(&[(three_members(0, 0), None)])
+                .0
+                .is_partitioned()
+        );
+        assert!(
+            !observe_all(&[(three_members(0, 3), None), (ALL, None)])
                 .0
                 .is_partitioned()
         );
     }
 
     /// Observes once per second, and returns the detector and the time of the last observation.
-    fn after(observations: &[(Reachability, Option<bool>)]) -> (Detector, Duration) {
+    fn observe_all(observations: &[(Reachability, Option<bool>)]) -> (Detector, Duration) {
         let (mut detector, mut now) = (Detector::default(), Duration::ZERO);
-        for (reach, reaches_origin) in observations {
+        for (reachability, reaches_origin) in observations {
             now += Duration::from_secs(1);
-            detector.observe(now, *reach, *reaches_origin);
+            detector.observe(now, *reachability, *reaches_origin);
         }
         (detector, now)
     }
@@ -145,20 +153,20 @@ mod tests {
             reachable: 1,
             silent: 1,
         };
-        for (reach, reaches_origin, is_isolated) in [
+        for (reachability, reaches_origin, is_isolated) in [
             (PARTITIONED, Some(false), true),
             (PARTITIONED, Some(true), false),
             // The reachable node is too busy to respond.
             (PARTITIONED, None, false),
-            (of_three(2, 1), Some(false), false),
+            (three_members(2, 1), Some(false), false),
             (half, Some(false), false),
             (ALL, Some(false), false),
         ] {
-            let (detector, _) = after(&[(reach, reaches_origin); 10]);
+            let (detector, _) = observe_all(&[(reachability, reaches_origin); 10]);
             assert_eq!(
                 detector.is_isolated(),
                 is_isolated,
-                "{reach:?} {reaches_origin:?}"
+                "{reachability:?} {reaches_origin:?}"
             );
         }
     }
@@ -166,49 +174,49 @@ mod tests {
     #[test]
     fn readiness_does_not_follow_single_observations() {
         let (bad, good) = ((PARTITIONED, Some(false)), (ALL, None));
-        assert!(!after(&[bad, good, bad, good, bad]).0.is_isolated());
+        assert!(!observe_all(&[bad, good, bad, good, bad]).0.is_isolated());
         assert!(
-            after(&[bad, bad, good, good, bad, good, good])
+            observe_all(&[bad, bad, good, good, bad, good, good])
                 .0
                 .is_isolated()
         );
-        assert!(!after(&[bad, bad, good, good, good]).0.is_isolated());
+        assert!(!observe_all(&[bad, bad, good, good, good]).0.is_isolated());
     }
 
     #[test]
     fn requests_are_held_only_while_most_nodes_are_silent() {
-        let (detector, now) = after(&[(ALL, None)]);
-        for (reach, holds) in [
+        let (detector, now) = observe_all(&[(ALL, None)]);
+        for (reachability, holds) in [
             (PARTITIONED, true),
-            (of_three(0, 3), true),
+            (three_members(0, 3), true),
             (ALL, false),
-            (of_three(2, 1), false),
+            (three_members(2, 1), false),
             // Dead processes refuse connections.
-            (of_three(0, 0), false),
+            (three_members(0, 0), false),
         ] {
-            assert_eq!(detector.holds(now, reach), holds, "{reach:?}");
+            assert_eq!(detector.holds(now, reachability), holds, "{reachability:?}");
         }
     }
 
     #[test]
     fn holding_continues_briefly_after_the_partition_heals() {
-        let (detector, now) = after(&[(PARTITIONED, Some(true))]);
+        let (detector, now) = observe_all(&[(PARTITIONED, Some(true))]);
         assert!(detector.holds(now + HOLD_AFTER_HEALING / 2, ALL));
         assert!(!detector.holds(now + HOLD_AFTER_HEALING, ALL));
     }
 
     #[test]
     fn a_frontend_that_stays_unready_stops_holding() {
-        for (reach, reaches_origin, holds) in [
+        for (reachability, reaches_origin, holds) in [
             (PARTITIONED, Some(false), false),
-            (of_three(0, 3), None, false),
+            (three_members(0, 3), None, false),
             // The frontend is still a target of the load balancer.
             (PARTITIONED, Some(true), true),
         ] {
-            let (detector, now) = after(&[(reach, reaches_origin); 20]);
-            assert!(detector.holds(now, reach));
-            let (detector, now) = after(&[(reach, reaches_origin); 40]);
-            assert_eq!(detector.holds(now, reach), holds, "{reach:?}");
+            let (detector, now) = observe_all(&[(reachability, reaches_origin); 20]);
+            assert!(detector.holds(now, reachability));
+            let (detector, now) = observe_all(&[(reachability, reaches_origin); 40]);
+            assert_eq!(detector.holds(now, reachability), holds, "{reachability:?}");
         }
     }
 }

@@ -75,8 +75,10 @@ impl Isolation {
 
     /// Whether a request that has just failed should be held.
     pub(super) fn holds(&self, routing: &Routing) -> bool {
-        let reach = routing.live_reachability();
-        self.detector.lock().holds(self.started.elapsed(), reach)
+        let reachability = routing.live_reachability();
+        self.detector
+            .lock()
+            .holds(self.started.elapsed(), reachability)
     }
 
     /// Completes when held requests must end: the frontend has drained, and would cancel them without a response.
@@ -87,7 +89,7 @@ impl Isolation {
     async fn watch(&self, routing: &watch::Receiver<Arc<Routing>>, caller: &Caller) {
         let current = || Arc::clone(&routing.borrow());
         loop {
-            let (began, mut reaches_origin) = (Instant::now(), None);
+            let (started_at, mut reaches_origin) = (Instant::now(), None);
             if current().live_reachability().is_minority() {
                 let routing = current();
                 let members = routing.reachable_members().take(PROBING_NODES_MAX);
@@ -97,23 +99,25 @@ impl Isolation {
             let detector = self.observe(current().live_reachability(), reaches_origin);
             match reaches_origin {
                 // A refused probe fails immediately, so back-to-back probes would not be independent samples.
-                Some(_) if detector.is_undecided() => sleep_until(began + ORIGIN_TIMEOUT).await,
+                Some(_) if detector.is_undecided() => {
+                    sleep_until(started_at + ORIGIN_TIMEOUT).await
+                }
                 Some(_) => sleep(PROBE_INTERVAL).await,
                 None => sleep(CHECK_INTERVAL).await,
             }
         }
     }
 
-    fn observe(&self, reach: Reachability, reaches_origin: Option<bool>) -> Detector {
+    fn observe(&self, reachability: Reachability, reaches_origin: Option<bool>) -> Detector {
         let mut detector = self.detector.lock();
         let (was_isolated, was_partitioned) = (detector.is_isolated(), detector.is_partitioned());
-        detector.observe(self.started.elapsed(), reach, reaches_origin);
+        detector.observe(self.started.elapsed(), reachability, reaches_origin);
         if detector.is_partitioned() && !was_partitioned {
             self.onsets.send_replace(());
         }
         let Reachability {
             reachable, members, ..
-        } = reach;
+        } = reachability;
         match (was_isolated, detector.is_isolated()) {
             (false, true) => tracing::warn!(
                 reachable,

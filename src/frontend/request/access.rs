@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use metrics::Counter;
 
 use self::source::{Digest, Entry, sha256};
-use crate::config::{Access as Needed, FrontendConfig, Scope, TokenSource};
+use crate::config::{Access as AccessMode, FrontendConfig, Scope, TokenSource};
 use crate::metrics::Registry;
 use crate::shutdown::Shutdown;
 
@@ -88,7 +88,7 @@ pub struct Access {
 }
 
 /// Authorization metrics.
-struct Counts {
+struct Counters {
     /// Authorized requests, by token.
     accepted: Vec<Counter>,
     refused: [Counter; Refusal::ALL.len()],
@@ -104,7 +104,7 @@ pub(in crate::frontend) struct Grant {
 /// Enforces [`Access`] and records its metrics.
 pub(in crate::frontend) struct Guard {
     access: Arc<Access>,
-    counts: Counts,
+    counters: Counters,
 }
 
 impl Access {
@@ -114,10 +114,10 @@ impl Access {
     /// A file or a variable cannot be read, or has no valid token.
     pub(crate) fn from_config(frontend: &FrontendConfig) -> Result<Self, TokenError> {
         let needs = match frontend.access {
-            Needed::Open => Vec::new(),
-            Needed::Auto if frontend.tokens.is_empty() => Vec::new(),
-            Needed::Auto | Needed::Delete => vec![Scope::Delete],
-            Needed::All => vec![Scope::Read, Scope::Delete],
+            AccessMode::Open => Vec::new(),
+            AccessMode::Auto if frontend.tokens.is_empty() => Vec::new(),
+            AccessMode::Auto | AccessMode::Delete => vec![Scope::Delete],
+            AccessMode::All => vec![Scope::Read, Scope::Delete],
         };
         let entries = frontend.tokens.iter().map(|token| {
             Entry::open(token.clone()).map_err(|reason| TokenError {
@@ -149,15 +149,15 @@ impl Access {
         if !self.needs.contains(&scope) {
             return Ok(None);
         }
-        let given = credential.digest()?;
+        let digest = credential.digest()?;
         let mut outcome = Err(Refusal::Unknown);
         // No early exit, so that the time taken does not depend on which entry matches.
         for (index, entry) in self.entries.iter().enumerate() {
-            if !entry.contains(given) {
+            if !entry.contains(digest) {
                 continue;
             }
             let (scopes, groups) = (&entry.config.scopes, &entry.config.groups);
-            let has_group = groups.is_empty() || groups.iter().any(|known| known == group);
+            let has_group = groups.is_empty() || groups.iter().any(|name| name == group);
             if scopes.contains(&scope) {
                 outcome = if has_group {
                     Ok(Some(index))
@@ -173,11 +173,11 @@ impl Access {
 
     /// Checks that an entry contains the token. If `user` is given, only the entry with that name qualifies.
     fn identify(&self, credential: &Credential, user: Option<&[u8]>) -> Result<(), Refusal> {
-        let given = credential.digest()?;
+        let digest = credential.digest()?;
         // No early exit, so that the time taken reveals neither the entry nor whether the user exists.
         let is_known = self.entries.iter().fold(false, |found, entry| {
             let is_user = user.is_none_or(|user| user == entry.config.name.as_bytes());
-            found | (entry.contains(given) & is_user)
+            found | (entry.contains(digest) & is_user)
         });
         is_known.then_some(()).ok_or(Refusal::Unknown)
     }
@@ -194,7 +194,7 @@ impl Guard {
             let labels = [("token", entry.config.name.as_str())];
             registry.counter("gcache_frontend_token_requests_total", &labels)
         });
-        let counts = Counts {
+        let counters = Counters {
             accepted: accepted.collect(),
             refused: Refusal::ALL.map(|(_, reason)| {
                 let labels = [("reason", reason)];
@@ -212,7 +212,7 @@ impl Guard {
                 }
             });
         }
-        Self { access, counts }
+        Self { access, counters }
     }
 
     /// Whether requests of this scope need a token.
@@ -232,8 +232,8 @@ impl Guard {
         credential: &Credential,
         user: Option<&[u8]>,
     ) -> Result<(), Refusal> {
-        let identified = self.access.identify(credential, user);
-        identified.inspect_err(|refusal| self.count_refusal(*refusal))
+        let result = self.access.identify(credential, user);
+        result.inspect_err(|refusal| self.count_refusal(*refusal))
     }
 
     /// Whether the credential may invalidate keys of `group`. Records no metrics.
@@ -267,7 +267,7 @@ impl Guard {
     #[inline]
     pub(in crate::frontend) fn count(&self, grant: Grant) -> Option<&str> {
         let index = grant.entry?;
-        self.counts.accepted[index].increment(1);
+        self.counters.accepted[index].increment(1);
         Some(self.name(index))
     }
 
@@ -293,13 +293,13 @@ impl Guard {
         scope: Scope,
         group: &str,
     ) -> Result<Option<usize>, Refusal> {
-        let checked = self.access.check(credential, scope, group);
-        checked.inspect_err(|refusal| self.count_refusal(*refusal))
+        let result = self.access.check(credential, scope, group);
+        result.inspect_err(|refusal| self.count_refusal(*refusal))
     }
 
     fn count_refusal(&self, refusal: Refusal) {
         // The discriminants are the indexes in ALL, which a test checks.
-        self.counts.refused[refusal as usize].increment(1);
+        self.counters.refused[refusal as usize].increment(1);
     }
 }
 
@@ -329,7 +329,7 @@ mod tests {
             needs: needs.to_vec(),
             entries: tokens
                 .into_iter()
-                .map(|it| Entry::open(it).unwrap())
+                .map(|config| Entry::open(config).unwrap())
                 .collect(),
         }
     }
@@ -339,7 +339,7 @@ mod tests {
         let all = access(&[Scope::Read, Scope::Delete]);
         let deletes = access(&[Scope::Delete]);
         let bearer = |token: &str| Credential::token(token.as_bytes());
-        for (access, given, scope, group, outcome) in [
+        for (access, credential, scope, group, outcome) in [
             (&all, bearer(APP), Scope::Read, "a", Ok(Some(0))),
             (&all, bearer(OPS), Scope::Delete, "b", Ok(Some(1))),
             (&all, bearer(APP), Scope::Read, "b", Err(Refusal::Group)),
@@ -369,9 +369,9 @@ mod tests {
             ),
         ] {
             assert_eq!(
-                access.check(&given, scope, group),
+                access.check(&credential, scope, group),
                 outcome,
-                "{given:?} {group}"
+                "{credential:?} {group}"
             );
         }
         for (index, (refusal, _)) in Refusal::ALL.iter().enumerate() {
@@ -391,9 +391,9 @@ mod tests {
             ("ops", None, Err(Refusal::Unknown)),
             ("", Some("app"), Err(Refusal::Unknown)),
         ] {
-            let given = Credential::token(token.as_bytes());
+            let credential = Credential::token(token.as_bytes());
             assert_eq!(
-                access.identify(&given, user.map(str::as_bytes)),
+                access.identify(&credential, user.map(str::as_bytes)),
                 outcome,
                 "{token} {user:?}"
             );
@@ -413,9 +413,9 @@ mod tests {
         ];
         let access = Access {
             needs: vec![Scope::Read, Scope::Delete],
-            entries: tokens.map(|it| Entry::open(it).unwrap()).into(),
+            entries: tokens.map(|config| Entry::open(config).unwrap()).into(),
         };
-        let given = Credential::token(APP.as_bytes());
+        let credential = Credential::token(APP.as_bytes());
         for (scope, group, outcome) in [
             (Scope::Read, "a", Ok(Some(0))),
             (Scope::Read, "b", Ok(Some(1))),
@@ -424,7 +424,7 @@ mod tests {
             (Scope::Read, "d", Err(Refusal::Group)),
         ] {
             assert_eq!(
-                access.check(&given, scope, group),
+                access.check(&credential, scope, group),
                 outcome,
                 "{scope:?} {group}"
             );

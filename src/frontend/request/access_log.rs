@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::config::{AccessLog as Which, FrontendConfig};
+use crate::config::{AccessLog as LogMode, FrontendConfig};
 use crate::topology::model::rules::is_group_name;
 
 /// The maximum logged length of a client-supplied field.
@@ -15,7 +15,7 @@ pub(in crate::frontend) const MAX_LOGGED_KEY_CHARS: usize = 4 * MAX_LOGGED_CHARS
 /// The access log settings.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::frontend) struct AccessLog {
-    which: Which,
+    mode: LogMode,
     ratio: f64,
     has_keys: bool,
 }
@@ -40,7 +40,7 @@ pub(in crate::frontend) struct LogLine<'a> {
 impl AccessLog {
     pub(in crate::frontend) fn new(frontend: &FrontendConfig) -> Self {
         Self {
-            which: frontend.access_log,
+            mode: frontend.access_log,
             ratio: frontend.access_log_ratio,
             has_keys: frontend.access_log_keys,
         }
@@ -49,12 +49,12 @@ impl AccessLog {
     /// Whether any request may be logged.
     #[inline]
     pub(in crate::frontend) fn is_on(&self) -> bool {
-        self.which != Which::Off
+        self.mode != LogMode::Off
     }
 
     /// Whether a successful request or an absent row may be logged.
     pub(in crate::frontend) fn wants_successes(&self) -> bool {
-        matches!(self.which, Which::Sampled | Which::All)
+        matches!(self.mode, LogMode::Sampled | LogMode::All)
     }
 
     /// Whether keys may be logged.
@@ -66,11 +66,11 @@ impl AccessLog {
     #[inline]
     pub(in crate::frontend) fn wants(&self, status: u16) -> bool {
         let is_error = || status >= 400 && status != 404;
-        match self.which {
-            Which::Off => false,
-            Which::Errors => is_error(),
-            Which::Sampled => is_error() || fastrand::f64() < self.ratio,
-            Which::All => true,
+        match self.mode {
+            LogMode::Off => false,
+            LogMode::Errors => is_error(),
+            LogMode::Sampled => is_error() || fastrand::f64() < self.ratio,
+            LogMode::All => true,
         }
     }
 
@@ -119,9 +119,9 @@ fn escaped(bytes: &[u8], max_chars: usize) -> String {
 mod tests {
     use super::*;
 
-    fn log(which: Which, has_keys: bool) -> AccessLog {
+    fn log(mode: LogMode, has_keys: bool) -> AccessLog {
         AccessLog {
-            which,
+            mode,
             ratio: 0.0,
             has_keys,
         }
@@ -129,20 +129,20 @@ mod tests {
 
     #[test]
     fn lines_are_chosen_by_status() {
-        for (which, expected) in [
-            (Which::Off, [false, false, false, false]),
-            (Which::Errors, [false, false, true, true]),
-            (Which::Sampled, [false, false, true, true]),
-            (Which::All, [true, true, true, true]),
+        for (mode, expected) in [
+            (LogMode::Off, [false, false, false, false]),
+            (LogMode::Errors, [false, false, true, true]),
+            (LogMode::Sampled, [false, false, true, true]),
+            (LogMode::All, [true, true, true, true]),
         ] {
-            let wanted = [200, 404, 401, 503].map(|status| log(which, false).wants(status));
-            assert_eq!(wanted, expected, "{which:?}");
+            let logged = [200, 404, 401, 503].map(|status| log(mode, false).wants(status));
+            assert_eq!(logged, expected, "{mode:?}");
         }
     }
 
     #[test]
     fn keys_are_logged_only_on_demand_and_are_escaped_and_truncated() {
-        let (plain, with_keys) = (log(Which::All, false), log(Which::All, true));
+        let (plain, with_keys) = (log(LogMode::All, false), log(LogMode::All, true));
         assert_eq!(plain.key(Some(b"ann")), None);
         assert_eq!(plain.group(Some("ann@x.org")), None);
         assert_eq!(plain.group(Some("users")).unwrap(), "users");

@@ -18,12 +18,12 @@ pub(in crate::frontend) struct Marks {
 
 impl Marks {
     /// The marks of a node's response to a read.
-    pub(in crate::frontend) fn of(routed: &Routed) -> Self {
-        let answer = &routed.reply.answer;
+    pub(in crate::frontend) fn from_routed(routed: &Routed) -> Self {
+        let response = &routed.reply.answer;
         Self {
-            detail: detail(answer, routed.role).filter(|_| has_cache_status(answer.status())),
-            is_stale: matches!(answer.status(), Status::Ok | Status::Absent)
-                && ttl_seconds(answer) < 0,
+            detail: detail(response, routed.role).filter(|_| has_cache_status(response.status())),
+            is_stale: matches!(response.status(), Status::Ok | Status::Absent)
+                && ttl_seconds(response) < 0,
         }
     }
 }
@@ -51,8 +51,8 @@ pub(in crate::frontend) fn has_cache_status(status: Status) -> bool {
 
 /// Returns the `detail` parameter of `Cache-Status`. If several apply, the one that best indicates how outdated the
 /// value may be takes precedence.
-pub(super) fn detail(answer: &Answer, role: Role) -> Option<&'static str> {
-    match (answer.mark(), role, answer.via()) {
+pub(super) fn detail(response: &Answer, role: Role) -> Option<&'static str> {
+    match (response.mark(), role, response.via()) {
         (Mark::Replica, ..) => Some(replica_read::NAME),
         (Mark::Behind, ..) => Some(behind::NAME),
         (Mark::NearCache, ..) => Some("hot"),
@@ -66,35 +66,35 @@ pub(super) fn detail(answer: &Answer, role: Role) -> Option<&'static str> {
 }
 
 /// The remaining freshness, rounded down. It is negative exactly if an expired value was served.
-fn ttl_seconds(answer: &Answer) -> i64 {
-    let seconds = answer.ttl_ms.div_euclid(1000);
-    match answer.via() {
+fn ttl_seconds(response: &Answer) -> i64 {
+    let seconds = response.ttl_ms.div_euclid(1000);
+    match response.via() {
         Via::Stale | Via::StaleIfError => seconds.min(-1),
         // A row that was loaded for this request is not stale, even if it has no lifetime.
-        Via::Miss | Via::Expired if answer.mark() != Mark::Peek => seconds.max(0),
+        Via::Miss | Via::Expired if response.mark() != Mark::Peek => seconds.max(0),
         Via::Hit | Via::Miss | Via::Expired => seconds,
     }
 }
 
 /// Writes the `Cache-Status` value of a response: at most 90 bytes.
-pub(in crate::frontend) fn cache_status(answer: &Answer, role: Role, text: &mut impl BufMut) {
+pub(in crate::frontend) fn cache_status(response: &Answer, role: Role, text: &mut impl BufMut) {
     text.put_slice(b"gcache; ");
-    text.put_slice(match answer.via() {
+    text.put_slice(match response.via() {
         Via::Hit | Via::Stale => &b"hit"[..],
         Via::Miss => b"fwd=miss",
         Via::Expired | Via::StaleIfError => b"fwd=stale",
     });
-    if matches!(answer.status(), Status::Ok | Status::Absent) {
+    if matches!(response.status(), Status::Ok | Status::Absent) {
         text.put_slice(b"; ttl=");
-        text.put_slice(itoa::Buffer::new().format(ttl_seconds(answer)).as_bytes());
+        text.put_slice(itoa::Buffer::new().format(ttl_seconds(response)).as_bytes());
     }
-    if answer.stored {
+    if response.stored {
         text.put_slice(b"; stored");
     }
-    if answer.collapsed {
+    if response.collapsed {
         text.put_slice(b"; collapsed");
     }
-    if let Some(detail) = detail(answer, role) {
+    if let Some(detail) = detail(response, role) {
         text.put_slice(b"; detail=");
         text.put_slice(detail.as_bytes());
     }
@@ -105,14 +105,14 @@ mod tests {
     use super::*;
 
     fn status(via: Via, change: impl FnOnce(&mut Answer), role: Role) -> String {
-        let mut answer = Answer {
+        let mut response = Answer {
             via: via.into(),
             ttl_ms: 59_900,
             ..Answer::default()
         };
-        change(&mut answer);
+        change(&mut response);
         let mut text = Vec::new();
-        cache_status(&answer, role, &mut text);
+        cache_status(&response, role, &mut text);
         String::from_utf8(text).unwrap()
     }
 
@@ -157,16 +157,16 @@ mod tests {
     #[test]
     fn a_read_from_a_replica_has_its_detail_in_every_role() {
         for role in [Role::Owner, Role::Standby, Role::LastResort] {
-            let marked = status(Via::Miss, replica_read::mark, role);
-            assert_eq!(marked, "gcache; fwd=stale; ttl=-1; detail=replica");
+            let header = status(Via::Miss, replica_read::mark, role);
+            assert_eq!(header, "gcache; fwd=stale; ttl=-1; detail=replica");
         }
     }
 
     #[test]
     fn a_read_that_is_behind_has_its_detail_at_owner_and_standby() {
         for role in [Role::Owner, Role::Standby] {
-            let marked = status(Via::Hit, behind::mark, role);
-            assert_eq!(marked, "gcache; hit; ttl=59; detail=behind");
+            let header = status(Via::Hit, behind::mark, role);
+            assert_eq!(header, "gcache; hit; ttl=59; detail=behind");
         }
     }
 }

@@ -98,8 +98,8 @@ impl Outcome {
     ];
 
     /// Classifies a node's response to a lookup.
-    pub(in crate::frontend) fn of(answer: &Answer) -> Self {
-        match (answer.status(), answer.via()) {
+    pub(in crate::frontend) fn from_response(response: &Answer) -> Self {
+        match (response.status(), response.via()) {
             (Status::Ok | Status::Absent, Via::Hit) => Self::Hit,
             (Status::Ok | Status::Absent, Via::Stale | Via::StaleIfError) => Self::Stale,
             (Status::Ok | Status::Absent, Via::Miss | Via::Expired) => Self::Miss,
@@ -109,7 +109,7 @@ impl Outcome {
     }
 
     /// Classifies a response without a value by its HTTP status.
-    pub(in crate::frontend) fn of_status(status: StatusCode) -> Self {
+    pub(in crate::frontend) fn from_status(status: StatusCode) -> Self {
         match status.as_u16() {
             500.. => Self::Failed,
             400..500 => Self::Refused,
@@ -169,9 +169,9 @@ impl Metrics {
         let counter = |name, labels: &[(&'static str, &str)]| {
             registry.counter(name, &protocol.labels(labels))
         };
-        let of_op = |(op, label): (Op, &'static str)| {
-            Outcome::ALL.map(|(outcome, word)| {
-                let labels = protocol.labels(&[("op", label), ("outcome", word)]);
+        let histograms_for_op = |(op, label): (Op, &'static str)| {
+            Outcome::ALL.map(|(outcome, outcome_label)| {
+                let labels = protocol.labels(&[("op", label), ("outcome", outcome_label)]);
                 let seconds = || registry.histogram("gcache_frontend_request_seconds", &labels);
                 outcome.applies_to(op).then(seconds)
             })
@@ -181,7 +181,7 @@ impl Metrics {
             protocol,
             by_class: CLASSES
                 .map(|class| counter("gcache_frontend_requests_total", &[("class", class)])),
-            seconds: Op::ALL.map(of_op),
+            seconds: Op::ALL.map(histograms_for_op),
             by_group: ByGroup::default(),
             degraded: DETAILS.map(|detail| {
                 let labels = [("detail", detail)];
@@ -223,12 +223,12 @@ impl Metrics {
             seconds.record_many(elapsed, requests);
         }
         if let Some(group) = &request.group {
-            let make = |name: &str| {
+            let register = |name: &str| {
                 let labels = self.protocol.labels(&[("group", name)]);
                 let name = "gcache_frontend_group_request_seconds";
                 self.registry.histogram(name, &labels)
             };
-            self.by_group.with_group(group, make, |seconds| {
+            self.by_group.with_group(group, register, |seconds| {
                 seconds.record_many(elapsed, requests)
             });
         }
@@ -243,7 +243,7 @@ impl Metrics {
     /// Counts a degraded response by its `Cache-Status` detail.
     pub(super) fn degraded(&self, detail: &str) {
         let counter = DETAILS.iter().zip(&self.degraded);
-        let mut counter = counter.filter(|(known, _)| **known == detail);
+        let mut counter = counter.filter(|(name, _)| **name == detail);
         if let Some((_, counter)) = counter.next() {
             counter.increment(1);
         }
@@ -314,7 +314,7 @@ mod tests {
             (503, Outcome::Failed),
         ] {
             let status = StatusCode::from_u16(status).unwrap();
-            assert_eq!(Outcome::of_status(status), outcome);
+            assert_eq!(Outcome::from_status(status), outcome);
         }
     }
 }

@@ -195,7 +195,7 @@ impl Core {
     ///
     /// An absent row is not an error: a response that is returned has the status `Ok` or `Absent`.
     #[inline]
-    pub(super) fn settle(
+    pub(super) fn classify_read(
         &self,
         group: &CacheGroup,
         read: Result<Routed, RouteError>,
@@ -204,12 +204,12 @@ impl Core {
             Ok(routed) => routed,
             Err(reason) => {
                 let problem = self.route_problem(group, reason);
-                return (Outcome::of_status(problem.status()), Err(problem));
+                return (Outcome::from_status(problem.status()), Err(problem));
             }
         };
-        let (outcome, answer) = (self.record(&routed), &routed.reply.answer);
-        if !matches!(answer.status(), Status::Ok | Status::Absent)
-            && let Some(problem) = self.problem(group, answer)
+        let (outcome, response) = (self.record(&routed), &routed.reply.answer);
+        if !matches!(response.status(), Status::Ok | Status::Absent)
+            && let Some(problem) = self.problem(group, response)
         {
             return (outcome, Err(problem));
         }
@@ -227,7 +227,7 @@ impl Core {
         ctx: RequestContext<'_>,
     ) -> Result<(), Problem> {
         let outcome = self.router.invalidate(op, group, key, ctx).await;
-        self.operation(group, ctx).acknowledged(outcome)
+        self.operation(group, ctx).invalidation_result(outcome)
     }
 
     /// Counts one request. `status` is the HTTP status of its result.
@@ -251,7 +251,7 @@ impl Core {
             let Some(core) = core.upgrade() else {
                 return false;
             };
-            waiting.set(core.router.waiting() as f64);
+            waiting.set(core.router.lookups_in_flight() as f64);
             unread.set(core.router.gate().unread_bytes() as f64);
             core.metrics.show_groups(&core.router.routing().view);
             true
@@ -264,11 +264,11 @@ impl Core {
         if let Some(detail) = marks::detail(&routed.reply.answer, routed.role) {
             self.metrics.degraded(detail);
         }
-        Outcome::of(&routed.reply.answer)
+        Outcome::from_response(&routed.reply.answer)
     }
 
-    fn problem(&self, group: &CacheGroup, answer: &Answer) -> Option<Problem> {
-        Problem::from_response(answer, &group.name, || self.retry_after(group))
+    fn problem(&self, group: &CacheGroup, response: &Answer) -> Option<Problem> {
+        Problem::from_response(response, &group.name, || self.retry_after(group))
     }
 
     /// Converts a routing error to a client-facing problem.

@@ -32,7 +32,7 @@ pub(in crate::frontend) struct Operation<'a> {
 
 impl Operation<'_> {
     /// Converts the routing outcome of an invalidation to the client's result.
-    pub(in crate::frontend) fn acknowledged(
+    pub(in crate::frontend) fn invalidation_result(
         self,
         outcome: Result<Routed, RouteError>,
     ) -> Result<(), Problem> {
@@ -51,8 +51,8 @@ impl Operation<'_> {
         let ((deadline, span), now) = (self.ctx, Instant::now());
         let share = deadline.saturating_duration_since(now) / INVALIDATION_DIVISOR;
         let ctx = (now + share.min(INVALIDATION_TIMEOUT), span);
-        let sent = self.router.try_invalidate(Op::Delete, self.group, key, ctx);
-        match self.acknowledged(sent.await) {
+        let invalidation = self.router.try_invalidate(Op::Delete, self.group, key, ctx);
+        match self.invalidation_result(invalidation.await) {
             Ok(()) => Ok(ReadMode::Reload),
             Err(problem) if problem.status().is_client_error() => Err(problem),
             Err(_) => Ok(ReadMode::BYPASS),
@@ -65,8 +65,8 @@ impl Operation<'_> {
     }
 
     /// The problem that a node reported, if any.
-    pub(in crate::frontend) fn problem(&self, answer: &Answer) -> Option<Problem> {
-        self.core.problem(self.group, answer)
+    pub(in crate::frontend) fn problem(&self, response: &Answer) -> Option<Problem> {
+        self.core.problem(self.group, response)
     }
 
     /// Converts a routing error to a client-facing problem.

@@ -128,12 +128,12 @@ impl Problem {
 
     pub(in crate::frontend) fn no_such_group(group: &str) -> Self {
         // Truncates names that are too long to be valid.
-        let shown: String = group.chars().take(64).collect();
+        let name: String = group.chars().take(64).collect();
         Self::new(
             StatusCode::NOT_FOUND,
             "no-such-group",
             "no such group",
-            format!("group {shown:?} does not exist"),
+            format!("group {name:?} does not exist"),
         )
     }
 
@@ -314,13 +314,13 @@ impl Problem {
     /// Converts a node's response to a problem, or returns `None` for a success. `load_latency` returns the group's current
     /// load latency.
     pub(in crate::frontend) fn from_response(
-        answer: &Answer,
+        response: &Answer,
         group: &str,
         load_latency: impl FnOnce() -> Duration,
     ) -> Option<Self> {
-        let detail = answer.message.as_str();
+        let detail = response.message.as_str();
         let unavailable = StatusCode::SERVICE_UNAVAILABLE;
-        Some(match answer.status() {
+        Some(match response.status() {
             Status::Ok => return None,
             Status::Absent => Self::no_such_key(),
             Status::NoSuchGroup => Self::no_such_group(group),
@@ -340,7 +340,7 @@ impl Problem {
                 detail,
             )
             // The node caches the failure for this long, so an earlier retry would not reach the origin.
-            .retry_after(Duration::from_millis(answer.ttl_ms.max(0).unsigned_abs())),
+            .retry_after(Duration::from_millis(response.ttl_ms.max(0).unsigned_abs())),
             Status::OriginTimeout => Self::new(
                 StatusCode::GATEWAY_TIMEOUT,
                 "origin-timeout",
@@ -381,6 +381,6 @@ impl Problem {
 
 /// Converts a delay for `Retry-After`: seconds, rounded up, and at least 1.
 fn seconds(wait: Duration) -> u64 {
-    let up = wait.as_secs() + u64::from(wait.subsec_nanos() > 0);
-    up.max(1)
+    let rounded = wait.as_secs() + u64::from(wait.subsec_nanos() > 0);
+    rounded.max(1)
 }

@@ -99,12 +99,12 @@ impl ReadMode {
     }
 
     /// Returns the mode in which to repeat the read, if this response of `node` in `role` may predate the request.
-    fn repeat(self, node: NodeId, role: Role, answer: &Answer) -> Option<Self> {
+    fn repeat(self, node: NodeId, role: Role, response: &Answer) -> Option<Self> {
         match self {
             Self::Normal | Self::CachedOnly | Self::After { .. } => None,
             Self::Reload => {
                 // The `behind` mark can mask the `standby` and `isolated` marks.
-                let is_degraded = match answer.mark() {
+                let is_degraded = match response.mark() {
                     Mark::Standby | Mark::Isolated | Mark::Behind => true,
                     Mark::None | Mark::Peek | Mark::NearCache | Mark::Replica => false,
                 };
@@ -112,7 +112,7 @@ impl ReadMode {
             }
             // A node has one joinable load per key and role, so the next load starts after the joined load.
             Self::Bypass { waited_at } => {
-                let may_be_older = answer.collapsed && waited_at != Some(node);
+                let may_be_older = response.collapsed && waited_at != Some(node);
                 may_be_older.then_some(Self::Bypass {
                     waited_at: Some(node),
                 })
@@ -125,7 +125,7 @@ impl ReadMode {
 mod tests {
     use super::*;
 
-    fn answer(detail: Mark, collapsed: bool) -> Answer {
+    fn new_response(detail: Mark, collapsed: bool) -> Answer {
         Answer {
             detail: detail as i32,
             collapsed,
@@ -143,18 +143,18 @@ mod tests {
             (Role::Standby, Mark::None, false),
             (Role::LastResort, Mark::None, false),
         ] {
-            let answer = answer(detail, true);
-            let next = ReadMode::Reload.repeat(NodeId(1), role, &answer);
+            let response = new_response(detail, true);
+            let next = ReadMode::Reload.repeat(NodeId(1), role, &response);
             assert_eq!(next, (!is_accepted).then_some(ReadMode::BYPASS));
-            assert_eq!(ReadMode::Normal.repeat(NodeId(1), role, &answer), None);
+            assert_eq!(ReadMode::Normal.repeat(NodeId(1), role, &response), None);
         }
     }
 
     #[test]
     fn a_reload_does_not_accept_a_value_that_is_behind() {
-        let mut answer = Answer::default();
-        crate::rpc::pipeline::behind::mark(&mut answer);
-        let next = ReadMode::Reload.repeat(NodeId(1), Role::Owner, &answer);
+        let mut response = Answer::default();
+        crate::rpc::pipeline::behind::mark(&mut response);
+        let next = ReadMode::Reload.repeat(NodeId(1), Role::Owner, &response);
         assert_eq!(next, Some(ReadMode::BYPASS));
     }
 
@@ -175,8 +175,8 @@ mod tests {
     #[test]
     fn a_bypass_accepts_a_shared_load_only_after_waiting_for_one_at_the_same_node() {
         let repeat = |mode: ReadMode, node, collapsed| {
-            let answer = answer(Mark::None, collapsed);
-            mode.repeat(NodeId(node), Role::LastResort, &answer)
+            let response = new_response(Mark::None, collapsed);
+            mode.repeat(NodeId(node), Role::LastResort, &response)
         };
         assert_eq!(repeat(ReadMode::BYPASS, 1, false), None);
         let second = repeat(ReadMode::BYPASS, 1, true).unwrap();

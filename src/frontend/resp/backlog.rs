@@ -17,7 +17,7 @@ pub(super) struct Backlog {
     /// Encoded replies, in order.
     pub(super) output: Output,
     /// Bytes of values and replies that wait for earlier replies.
-    held: usize,
+    held_bytes: usize,
     reservation: Reservation,
     /// The last resize of the reservation exceeded the budget.
     is_over_budget: bool,
@@ -31,7 +31,7 @@ impl Backlog {
     pub(super) fn new(reservation: Reservation) -> Self {
         Self {
             output: Output::default(),
-            held: 0,
+            held_bytes: 0,
             reservation,
             is_over_budget: false,
             limit: None,
@@ -40,14 +40,14 @@ impl Backlog {
     }
 
     pub(super) fn len(&self) -> usize {
-        self.held + self.output.len()
+        self.held_bytes + self.output.len()
     }
 
     /// Whether another `bytes` would be within the connection's limit.
-    pub(super) fn has_room(&mut self, bytes: usize) -> bool {
-        let wanted = self.len() + bytes;
+    pub(super) fn has_capacity(&mut self, bytes: usize) -> bool {
+        let total_bytes = self.len() + bytes;
         let limit = || backlog_limit(self.reservation.available());
-        wanted <= BACKLOG_MIN_BYTES || wanted <= *self.limit.get_or_insert_with(limit)
+        total_bytes <= BACKLOG_MIN_BYTES || total_bytes <= *self.limit.get_or_insert_with(limit)
     }
 
     /// Whether values with a total size of `bytes` may be in flight. They pass through the pipelines' receive buffers,
@@ -60,10 +60,10 @@ impl Backlog {
     /// Counts `bytes` until they are [released](Self::release), if they fit in `frontend.max_unread`. If `is_next`,
     /// they belong to the next reply to send, which may exceed the limit if no other response is counted.
     pub(super) fn try_hold(&mut self, bytes: usize, is_next: bool) -> bool {
-        let wanted = (self.len() + bytes) as u64;
+        let total_bytes = (self.len() + bytes) as u64;
         let uncounted = BACKLOG_MIN_BYTES * usize::from(!self.is_over_budget);
-        let fits = wanted <= self.reservation.bytes() + uncounted as u64
-            || self.reservation.try_resize(wanted, is_next);
+        let fits = total_bytes <= self.reservation.bytes() + uncounted as u64
+            || self.reservation.try_resize(total_bytes, is_next);
         if fits {
             self.hold(bytes);
         }
@@ -72,11 +72,11 @@ impl Backlog {
 
     /// Counts a short reply, which must be sent even if it exceeds the budget.
     pub(super) fn hold(&mut self, bytes: usize) {
-        self.held += bytes;
+        self.held_bytes += bytes;
     }
 
     pub(super) fn release(&mut self, bytes: usize) {
-        self.held -= bytes;
+        self.held_bytes -= bytes;
     }
 
     /// Updates the reservation, including the `expected_bytes` of the values in flight. Call it at the end of each

@@ -50,10 +50,12 @@ mod tests {
         assert_eq!(held.held_until(now + step), Some(now + DELAY_MAX));
         assert_eq!(held.held_until(now + DELAY_MAX), None);
         let changes: [fn(&mut Unsent); 4] = [
-            |it| it.bytes = OUTPUT_MAX_BYTES,
-            |it| it.first_arrival = None,
-            |it| it.next_arrival = None,
-            |it| it.next_arrival = it.first_arrival.map(|at| at + Duration::from_nanos(1)),
+            |unsent| unsent.bytes = OUTPUT_MAX_BYTES,
+            |unsent| unsent.first_arrival = None,
+            |unsent| unsent.next_arrival = None,
+            |unsent| {
+                unsent.next_arrival = unsent.first_arrival.map(|at| at + Duration::from_nanos(1))
+            },
         ];
         for change in changes {
             let mut unsent = held;

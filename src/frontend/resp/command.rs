@@ -107,7 +107,9 @@ pub(super) enum Command<'a> {
 /// Whether a command with this name is accepted without a valid token.
 pub(super) fn needs_no_login(name: &[u8]) -> bool {
     let names: [&[u8]; 3] = [b"auth", b"hello", b"quit"];
-    names.iter().any(|known| name.eq_ignore_ascii_case(known))
+    names
+        .iter()
+        .any(|candidate| name.eq_ignore_ascii_case(candidate))
 }
 
 /// Recognizes a valid `GET` or `MGET`, more cheaply than [`parse`].
@@ -197,11 +199,11 @@ fn arity(name: &str) -> ErrorReply {
 }
 
 fn get_with_status(args: Args<'_>) -> Result<Command<'_>, ErrorReply> {
-    let is = |index, word: &[u8]| args.at(index).eq_ignore_ascii_case(word);
+    let arg_is = |index, word: &[u8]| args.at(index).eq_ignore_ascii_case(word);
     let after = match args.len() {
         1 => None,
-        3 if is(1, b"after") && is(2, b"now") => Some(&b"now"[..]),
-        3 if is(1, b"after") => Some(args.at(2)),
+        3 if arg_is(1, b"after") && arg_is(2, b"now") => Some(&b"now"[..]),
+        3 if arg_is(1, b"after") => Some(args.at(2)),
         _ => {
             let usage = "syntax error; expected GCACHE.GET key [AFTER token|now]";
             return Err(ErrorReply::generic(usage));

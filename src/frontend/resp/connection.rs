@@ -200,7 +200,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
     fn receive(&mut self, cx: &mut Context<'_>, now: Instant) -> bool {
         let mut round = None;
         for _ in 0..COMMANDS_PER_ROUND_MAX {
-            if self.source == Source::None || !self.has_room() {
+            if self.source == Source::None || !self.has_capacity() {
                 // Backpressure must not count toward the client's read timeout.
                 self.read_deadline = None;
                 return false;
@@ -221,9 +221,9 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         true
     }
 
-    fn has_room(&mut self) -> bool {
+    fn has_capacity(&mut self) -> bool {
         // An unauthenticated client must not exhaust the memory budget of authenticated clients.
-        self.executor.schedule.has_room()
+        self.executor.schedule.has_capacity()
             && self.worker.paused_until.is_none()
             && (!self.session.needs_login() || self.executor.schedule.has_small_backlog())
     }

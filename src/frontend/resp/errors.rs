@@ -36,7 +36,7 @@ impl ErrorReply {
     }
 
     /// The reply for a problem. `key` identifies the failed key of a multi-key command.
-    pub(super) fn of(problem: &Problem, key: Option<&[u8]>) -> Self {
+    pub(super) fn from_problem(problem: &Problem, key: Option<&[u8]>) -> Self {
         let detail = Some(problem.detail()).filter(|detail| !detail.is_empty());
         let mut message = format!("{}: {}", problem.slug(), detail.unwrap_or(problem.title()));
         if let Some(key) = key {
@@ -64,13 +64,13 @@ impl ErrorReply {
     }
 
     pub(super) fn outcome(&self) -> Outcome {
-        Outcome::of_status(self.status)
+        Outcome::from_status(self.status)
     }
 }
 
 impl From<Problem> for ErrorReply {
     fn from(problem: Problem) -> Self {
-        Self::of(&problem, None)
+        Self::from_problem(&problem, None)
     }
 }
 
@@ -130,7 +130,7 @@ mod tests {
         let text = "\r\n+OK\x1b\u{9b}".repeat(1_000);
         let problem = Problem::invalid_key(text.clone());
         for key in [None, Some(text.as_bytes())] {
-            let line = ErrorReply::of(&problem, key).line;
+            let line = ErrorReply::from_problem(&problem, key).line;
             let message = line.strip_suffix("\r\n").unwrap();
             assert!(!message.contains(char::is_control) && message.len() < 1_024);
         }

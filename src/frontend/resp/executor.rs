@@ -91,12 +91,12 @@ impl<'a> Executor<'a> {
 
     fn start(&mut self, tag: u64, now: Instant) {
         let core = self.core;
-        let (slot, progress, started) = self.schedule.find(tag);
+        let (slot, progress, context) = self.schedule.find(tag);
         let (verb, mode, key) = (progress.verb, progress.mode, slot.key.clone());
-        if !verb.is_invalidation() && started.span.is_none() {
+        if !verb.is_invalidation() && context.span.is_none() {
             return self.lookups.push(tag, &slot.group, key, mode);
         }
-        let (group, span) = (Arc::clone(&slot.group), started.span.clone());
+        let (group, span) = (Arc::clone(&slot.group), context.span.clone());
         let read_deadline = now + self.read_timeout;
         self.futures.push(Box::pin(async move {
             let untraced = Span::default();
@@ -110,8 +110,8 @@ impl<'a> Executor<'a> {
             } else {
                 Op::Delete
             };
-            let sent = core.invalidate(op, &group, key, (now + core.limits.deadline, span));
-            (tag, Completion::Invalidation(sent.await))
+            let invalidation = core.invalidate(op, &group, key, (now + core.limits.deadline, span));
+            (tag, Completion::Invalidation(invalidation.await))
         }));
     }
 }

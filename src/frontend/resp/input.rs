@@ -51,7 +51,7 @@ impl Input {
         cx: &mut Context<'_>,
         stream: &mut (impl AsyncRead + Unpin),
     ) -> Poll<io::Result<usize>> {
-        self.make_room();
+        self.reserve_for_read();
         let mut free = ReadBuf::new(&mut self.buffer[self.end..][..self.read_bytes]);
         ready!(Pin::new(stream).poll_read(cx, &mut free))?;
         let read = free.filled().len();
@@ -62,7 +62,7 @@ impl Input {
         Poll::Ready(Ok(read))
     }
 
-    fn make_room(&mut self) {
+    fn reserve_for_read(&mut self) {
         self.read_bytes = self.read_bytes.clamp(READ_MIN_BYTES, READ_MAX_BYTES);
         if self.start > 0 {
             self.buffer.copy_within(self.start..self.end, 0);

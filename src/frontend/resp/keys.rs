@@ -30,7 +30,7 @@ impl KeyBuffer {
 }
 
 /// The properties that all keys of a command share.
-pub(super) struct Resolved<'a> {
+pub(super) struct ResolvedCommand<'a> {
     pub(super) mode: ReadMode,
     /// The name of the token, if one was needed.
     pub(super) token: Option<&'a str>,
@@ -46,7 +46,7 @@ pub(super) fn resolve<'a>(
     command: KeyCommand<'_>,
     buffer: &mut KeyBuffer,
     on_key: impl FnMut(&Arc<CacheGroup>, Bytes),
-) -> Result<Resolved<'a>, ErrorReply> {
+) -> Result<ResolvedCommand<'a>, ErrorReply> {
     visit(core, credential, command, true, buffer, on_key)
 }
 
@@ -70,7 +70,7 @@ fn visit<'a>(
     counts_token: bool,
     buffer: &mut KeyBuffer,
     mut on_key: impl FnMut(&Arc<CacheGroup>, Bytes),
-) -> Result<Resolved<'a>, ErrorReply> {
+) -> Result<ResolvedCommand<'a>, ErrorReply> {
     let scope = if command.verb.is_invalidation() {
         Scope::Delete
     } else {
@@ -85,8 +85,8 @@ fn visit<'a>(
         }
         error
     };
-    let counted = core.check_key_count(command.keys.len());
-    counted.map_err(|problem| invalid(problem.into()))?;
+    let result = core.check_key_count(command.keys.len());
+    result.map_err(|problem| invalid(problem.into()))?;
     let mut mode = if command.verb.is_ttl() {
         ReadMode::CachedOnly
     } else {
@@ -96,19 +96,19 @@ fn visit<'a>(
     let mut last: Option<Admitted<'a>> = None;
     for name in command.keys.iter() {
         let (group, key) = split_key(name).ok_or_else(|| invalid(without_group(name)))?;
-        let refused = |problem: Problem| {
+        let to_error_reply = |problem: Problem| {
             let is_forbidden = problem.status() == StatusCode::FORBIDDEN;
-            ErrorReply::of(&problem, is_forbidden.then_some(name))
+            ErrorReply::from_problem(&problem, is_forbidden.then_some(name))
         };
         let admitted = match last {
             Some(ref last) if last.group.name.as_bytes() == group => last,
             None if counts_token => last.insert(
                 core.admit(credential, scope, &text(group))
-                    .map_err(refused)?,
+                    .map_err(to_error_reply)?,
             ),
             _ => last.insert(
                 core.check(credential, scope, &text(group))
-                    .map_err(refused)?,
+                    .map_err(to_error_reply)?,
             ),
         };
         let group = &admitted.group;
@@ -116,11 +116,14 @@ fn visit<'a>(
             mode = mode.after(Some(core.parse_after(group, after)?));
         }
         let key = core.key(group, buffer.copy(key));
-        let named = (command.keys.len() > 1).then_some(name);
-        on_key(group, key.map_err(|why| ErrorReply::of(&why, named))?);
+        let failed_key = (command.keys.len() > 1).then_some(name);
+        on_key(
+            group,
+            key.map_err(|problem| ErrorReply::from_problem(&problem, failed_key))?,
+        );
     }
     let token = last.and_then(|admitted| admitted.token);
-    Ok(Resolved { mode, token })
+    Ok(ResolvedCommand { mode, token })
 }
 
 fn without_group(name: &[u8]) -> ErrorReply {

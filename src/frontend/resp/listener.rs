@@ -59,13 +59,13 @@ impl Server {
                 () = server.shutdown.begun() => return,
             };
             let affinity = Affinity::assign(&cores);
-            let passed = accepted.and_then(|(stream, _)| {
+            let handover = accepted.and_then(|(stream, _)| {
                 // If the client has already disconnected, the first read detects it.
                 let _ignored = SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE);
                 affinity.core().take(stream)
             });
-            let passed = match passed {
-                Ok(passed) => passed,
+            let handover = match handover {
+                Ok(handover) => handover,
                 Err(error) => {
                     tracing::warn!(%error, "failed to accept a connection");
                     sleep(ACCEPT_BACKOFF).await;
@@ -73,35 +73,35 @@ impl Server {
                 }
             };
             if let Ok(permit) = Arc::clone(&server.permits).try_acquire_owned() {
-                let serving =
-                    Arc::clone(&server).serve_connection(passed, affinity.clone(), id, permit);
-                affinity.spawn(server.shutdown.track(serving));
+                let task =
+                    Arc::clone(&server).serve_connection(handover, affinity.clone(), id, permit);
+                affinity.spawn(server.shutdown.track(task));
             } else if let Ok(permit) = Arc::clone(&refusals).try_acquire_owned() {
-                let refusing = Arc::clone(&server).refuse(passed, affinity.clone(), permit);
+                let refusal = Arc::clone(&server).refuse(handover, affinity.clone(), permit);
                 affinity.spawn(server.shutdown.track(async {
-                    let _late = timeout(CLOSE_TIMEOUT, refusing).await;
+                    let _timed_out = timeout(CLOSE_TIMEOUT, refusal).await;
                 }));
             }
         }
     }
 
-    async fn open(&self, passed: Passed, affinity: &Affinity) -> io::Result<MobileStream> {
+    async fn open(&self, handover: Passed, affinity: &Affinity) -> io::Result<MobileStream> {
         tokio::select! {
-            opened = set_up(passed, affinity, self.front.as_ref()) => opened,
+            stream = set_up(handover, affinity, self.front.as_ref()) => stream,
             () = self.shutdown.begun() => Err(io::ErrorKind::Interrupted.into()),
         }
     }
 
     async fn serve_connection(
         self: Arc<Self>,
-        passed: Passed,
+        handover: Passed,
         affinity: Affinity,
         id: u64,
         permit: OwnedSemaphorePermit,
     ) {
         let signals = self.closing.signals(&self.shutdown);
-        let stream = match Box::pin(self.open(passed, &affinity)).await {
-            Ok(opened) => opened,
+        let stream = match Box::pin(self.open(handover, &affinity)).await {
+            Ok(stream) => stream,
             Err(error) => return tracing::debug!(%error, "failed to set up the connection"),
         };
         self.connections.increment(1.0);
@@ -109,18 +109,18 @@ impl Server {
         let worker = Worker::new(&affinity, &self.request_cores, client, self.read_timeout);
         let connection = Connection::new(stream, &self.limits, id, worker, signals);
         let mut stream = Box::pin(connection.run()).await;
-        let _late = timeout(CLOSE_TIMEOUT, close(&mut stream)).await;
+        let _timed_out = timeout(CLOSE_TIMEOUT, close(&mut stream)).await;
         drop(permit);
         self.connections.decrement(1.0);
     }
 
     async fn refuse(
         self: Arc<Self>,
-        passed: Passed,
+        handover: Passed,
         affinity: Affinity,
         _permit: OwnedSemaphorePermit,
     ) -> io::Result<()> {
-        let mut stream = self.open(passed, &affinity).await?;
+        let mut stream = self.open(handover, &affinity).await?;
         let core = &*self.request_cores[affinity.worker()];
         let client = stream.peer().address;
         // Clients recognize Redis's exact wording.

@@ -29,13 +29,13 @@ pub(super) struct Ticket {
 
 /// The unfinished operations on one key.
 #[derive(Debug, Default)]
-struct Key {
+struct KeyState {
     reads: usize,
     invalidations: usize,
     blocked: VecDeque<(u64, Access)>,
 }
 
-impl Key {
+impl KeyState {
     /// Moves the operations that may start now to `ready`. Returns whether the key still needs tracking.
     fn release(&mut self, untracked_reads: usize, ready: &mut VecDeque<u64>) -> bool {
         while let Some(&(tag, access)) = self.blocked.front() {
@@ -56,7 +56,7 @@ impl Key {
 /// The unfinished operations of one connection. The caller limits their number.
 #[derive(Debug, Default)]
 pub(super) struct Order {
-    keys: HashMap<KeyHash, Key>,
+    keys: HashMap<KeyHash, KeyState>,
     /// The number of reads admitted while no key was tracked, which is the common case. They precede every tracked
     /// operation.
     untracked_reads: usize,
@@ -116,7 +116,7 @@ impl Order {
         self.ready.pop_front()
     }
 
-    fn update(&mut self, hash: KeyHash, change: impl FnOnce(&mut Key)) {
+    fn update(&mut self, hash: KeyHash, change: impl FnOnce(&mut KeyState)) {
         let key = self.keys.entry(hash).or_default();
         change(key);
         if !key.release(self.untracked_reads, &mut self.ready) {
@@ -144,9 +144,11 @@ mod tests {
     }
 
     /// Whether the rules make the operation at `index` wait.
-    fn must_wait(all: &[Operation], index: usize) -> bool {
-        let later = &all[index];
-        let mut same_key = all[..index].iter().filter(|other| other.key == later.key);
+    fn must_wait(operations: &[Operation], index: usize) -> bool {
+        let later = &operations[index];
+        let mut same_key = operations[..index]
+            .iter()
+            .filter(|other| other.key == later.key);
         same_key.any(|earlier| match (earlier.state, earlier.access) {
             (State::Blocked, _) => true,
             (State::Running, Access::Invalidate) => later.access != Access::Invalidate,
@@ -160,39 +162,39 @@ mod tests {
         let accesses = [Access::Read, Access::Read, Access::Ttl, Access::Invalidate];
         for seed in 0..500 {
             let mut random = fastrand::Rng::with_seed(seed);
-            let (mut order, mut all) = (Order::default(), Vec::<Operation>::new());
+            let (mut order, mut operations) = (Order::default(), Vec::<Operation>::new());
             loop {
-                let is_running = |index: &usize| all[*index].state == State::Running;
-                let running: Vec<_> = (0..all.len()).filter(is_running).collect();
-                if all.len() < 40 && (running.is_empty() || random.bool()) {
+                let is_running = |index: &usize| operations[*index].state == State::Running;
+                let running: Vec<_> = (0..operations.len()).filter(is_running).collect();
+                if operations.len() < 40 && (running.is_empty() || random.bool()) {
                     let (key, access) = (random.u64(..3), random.choice(accesses).unwrap());
-                    all.push(Operation {
+                    operations.push(Operation {
                         key,
                         access,
-                        ticket: order.admit(all.len() as u64, access, || KeyHash(key)),
+                        ticket: order.admit(operations.len() as u64, access, || KeyHash(key)),
                         state: State::Blocked,
                     });
                 } else if let Some(index) = random.choice(running) {
-                    all[index].state = State::Finished;
-                    order.finish(all[index].ticket);
+                    operations[index].state = State::Finished;
+                    order.finish(operations[index].ticket);
                 } else {
                     break;
                 }
                 while let Some(tag) = order.next_ready() {
                     let index = tag as usize;
-                    assert!(!must_wait(&all, index), "seed {seed}");
-                    assert_eq!(all[index].state, State::Blocked, "seed {seed}");
-                    all[index].state = State::Running;
+                    assert!(!must_wait(&operations, index), "seed {seed}");
+                    assert_eq!(operations[index].state, State::Blocked, "seed {seed}");
+                    operations[index].state = State::Running;
                 }
                 // Only a TTL query may wait longer than the rules require, for untracked reads of other keys.
-                for (index, operation) in all.iter().enumerate() {
+                for (index, operation) in operations.iter().enumerate() {
                     let waits = operation.state == State::Blocked;
-                    let may_wait = operation.access == Access::Ttl || must_wait(&all, index);
+                    let may_wait = operation.access == Access::Ttl || must_wait(&operations, index);
                     assert!(!waits || may_wait, "seed {seed}");
                 }
             }
             let is_finished = |operation: &Operation| operation.state == State::Finished;
-            assert!(all.iter().all(is_finished), "seed {seed}");
+            assert!(operations.iter().all(is_finished), "seed {seed}");
             assert!(order.keys.is_empty(), "seed {seed}");
         }
     }

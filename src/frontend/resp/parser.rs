@@ -150,8 +150,8 @@ impl Parser {
             self.offset = end;
         }
         while self.missing > 0 {
-            let smallest = self.missing.saturating_mul(BULK_MIN_BYTES);
-            if self.offset.saturating_add(smallest) > max_bytes {
+            let min_bytes = self.missing.saturating_mul(BULK_MIN_BYTES);
+            if self.offset.saturating_add(min_bytes) > max_bytes {
                 return Err(ProtocolError::TooLarge(max_bytes));
             }
             let Some(span) = bulk(input, self.offset, max_bytes)? else {

@@ -20,7 +20,7 @@ use crate::trace::Span;
 const OTHER: &str = "other";
 
 /// The context that is captured when a command starts.
-pub(super) struct Started<'a> {
+pub(super) struct CommandContext<'a> {
     pub(super) at: Instant,
     /// The name of the command's token, if a token was required.
     pub(super) token: Option<&'a str>,
@@ -35,11 +35,11 @@ pub(super) struct Recorder<'a> {
 }
 
 impl<'a> Recorder<'a> {
-    pub(super) fn start(self, token: Option<&'a str>, at: Instant) -> Started<'a> {
+    pub(super) fn start(self, token: Option<&'a str>, at: Instant) -> CommandContext<'a> {
         let tracer = &self.core.tracer;
         let span = tracer.is_on().then(|| tracer.request(None));
         let span = span.filter(Span::is_traced).map(Arc::new);
-        Started { at, token, span }
+        CommandContext { at, token, span }
     }
 
     /// Records a command without keys that succeeded.
@@ -73,7 +73,7 @@ impl<'a> Recorder<'a> {
     pub(super) fn finished(
         self,
         progress: &Progress,
-        started: Started<'_>,
+        context: CommandContext<'_>,
         first: Slot,
         bytes: usize,
         now: Instant,
@@ -84,7 +84,7 @@ impl<'a> Recorder<'a> {
             None if op == Op::Get && first.row().is_none() => StatusCode::NOT_FOUND,
             None => StatusCode::OK,
         };
-        let elapsed = now.saturating_duration_since(started.at);
+        let elapsed = now.saturating_duration_since(context.at);
         if self.core.log.wants(status.as_u16()) {
             let is_single = progress.keys == 1;
             let cache = if is_single {
@@ -97,7 +97,7 @@ impl<'a> Recorder<'a> {
                 key: is_single.then_some(&first.key[..]),
                 elapsed,
                 cache: str::from_utf8(&cache).unwrap_or_default(),
-                token: started.token,
+                token: context.token,
                 ..self.line(progress.verb.name(), status, bytes)
             });
         }
@@ -105,7 +105,7 @@ impl<'a> Recorder<'a> {
         let labels = RequestLabels { op, outcome, group };
         self.core
             .count(&labels, status.as_u16(), bytes as u64, elapsed);
-        if let Some(mut span) = started.span.and_then(Arc::into_inner) {
+        if let Some(mut span) = context.span.and_then(Arc::into_inner) {
             finish_span(&mut span, progress.verb.name(), &labels, status.as_u16());
         }
     }

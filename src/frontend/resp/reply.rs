@@ -64,9 +64,9 @@ impl Slot {
 
     /// The remaining freshness in milliseconds, if a row is cached.
     fn ttl_ms(&self) -> Option<i64> {
-        let answer = &self.response.as_ref()?.reply.answer;
-        match (answer.status(), answer.via()) {
-            (Status::Ok, _) => Some(answer.ttl_ms.max(0)),
+        let response = &self.response.as_ref()?.reply.answer;
+        match (response.status(), response.via()) {
+            (Status::Ok, _) => Some(response.ttl_ms.max(0)),
             (Status::NotCached, Via::Stale) => Some(0),
             _ => None,
         }

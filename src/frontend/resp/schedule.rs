@@ -24,7 +24,7 @@ use super::errors::ErrorReply;
 use super::keys::{self, KeyBuffer};
 use super::order::{Access, Order};
 use super::output::{Output, Version};
-use super::record::{Recorder, Started};
+use super::record::{CommandContext, Recorder};
 use super::reply::{Progress, Slot};
 use super::window::{BACKLOG_MIN_BYTES, IN_FLIGHT_MAX, Sizes, Window};
 use crate::frontend::request::{Core, Credential, Outcome, Problem, RouteError};
@@ -38,7 +38,7 @@ const RETAINED_MAX: usize = 128;
 /// A command whose reply is not encoded into the output yet.
 enum Entry<'a> {
     Ready(Vec<u8>),
-    Keys(Progress, Started<'a>),
+    Keys(Progress, CommandContext<'a>),
 }
 
 /// A key's tag is its sequence number on the connection.
@@ -102,13 +102,13 @@ impl<'a> Schedule<'a> {
     }
 
     /// Whether another command may be added.
-    pub(super) fn has_room(&mut self) -> bool {
-        let has_room = if self.queue.is_empty() {
+    pub(super) fn has_capacity(&mut self) -> bool {
+        let has_capacity = if self.queue.is_empty() {
             self.unadmitted() == 0 && self.slots.len().max(self.entries.len()) < IN_FLIGHT_MAX
         } else {
             !self.window.is_full() && self.queue.keys.len() < IN_FLIGHT_MAX
         };
-        has_room && self.backlog.has_room(0)
+        has_capacity && self.backlog.has_capacity(0)
     }
 
     /// The number of keys that wait for capacity in the window.
@@ -143,14 +143,14 @@ impl<'a> Schedule<'a> {
     fn needs_empty_output(&mut self) -> bool {
         self.unadmitted() > 0
             || !self.deferred.is_empty()
-            || !self.backlog.has_room(BACKLOG_MIN_BYTES)
+            || !self.backlog.has_capacity(BACKLOG_MIN_BYTES)
     }
 
     /// When the first command whose reply is not encoded arrived, if it has keys.
     #[inline]
     fn next_arrival(&self) -> Option<Instant> {
         match self.entries.front() {
-            Some(Entry::Keys(_, started)) => Some(started.at),
+            Some(Entry::Keys(_, context)) => Some(context.at),
             Some(Entry::Ready(_)) => None,
             None => self.queue.commands.front().map(|command| command.at),
         }
@@ -203,8 +203,8 @@ impl<'a> Schedule<'a> {
             Ok(resolved) => {
                 let progress =
                     Progress::new(command.verb, resolved.mode, version, command.keys.len());
-                let started = self.recorder.start(resolved.token, now);
-                self.entries.push_back(Entry::Keys(progress, started));
+                let context = self.recorder.start(resolved.token, now);
+                self.entries.push_back(Entry::Keys(progress, context));
                 self.admit();
             }
             Err(error) => {
@@ -234,10 +234,10 @@ impl<'a> Schedule<'a> {
     }
 
     /// Returns an unfinished key and its command.
-    pub(super) fn find(&mut self, tag: u64) -> (&mut Slot, &mut Progress, &Started<'a>) {
+    pub(super) fn find(&mut self, tag: u64) -> (&mut Slot, &mut Progress, &CommandContext<'a>) {
         let slot = &mut self.slots[(tag - self.first_tag) as usize];
         match &mut self.entries[(slot.command - self.first_entry) as usize] {
-            Entry::Keys(progress, started) => (slot, progress, started),
+            Entry::Keys(progress, context) => (slot, progress, context),
             Entry::Ready(_) => unreachable!("a slot belongs to a command with keys"),
         }
     }
@@ -292,14 +292,16 @@ impl<'a> Schedule<'a> {
         }
         let hold = |bytes| {
             (progress.value_bytes + bytes) as u64 <= self.core.limits.max_value_bytes
-                && self.backlog.has_room(self.window.expected_bytes() + bytes)
+                && self
+                    .backlog
+                    .has_capacity(self.window.expected_bytes() + bytes)
                 && self.backlog.try_hold(bytes, false)
         };
         let Some(routed) = local_reads.get(progress.mode, &slot.group, &slot.key, hold) else {
             return false;
         };
         progress.value_bytes += routed.reply.value.len();
-        progress.complete(Outcome::of(&routed.reply.answer));
+        progress.complete(Outcome::from_response(&routed.reply.answer));
         slot.response = Some(routed);
         true
     }
@@ -315,7 +317,7 @@ impl<'a> Schedule<'a> {
         let fits_one_response = expected as u64 <= self.core.limits.max_value_bytes;
         self.deferred.is_empty()
             && (is_next && fits_one_response && self.backlog.may_expect(expected)
-                || self.has_room_for(bytes))
+                || self.has_capacity_for(bytes))
     }
 
     /// Whether all replies before that of `command` have been sent.
@@ -323,9 +325,9 @@ impl<'a> Schedule<'a> {
         command == self.first_entry && self.backlog.output.is_empty()
     }
 
-    fn has_room_for(&mut self, bytes: usize) -> bool {
+    fn has_capacity_for(&mut self, bytes: usize) -> bool {
         let expected = self.window.expected_bytes() + bytes;
-        self.backlog.has_room(expected) && self.backlog.may_expect(expected)
+        self.backlog.has_capacity(expected) && self.backlog.may_expect(expected)
     }
 
     /// Returns the tag of a key that must be started now.
@@ -336,7 +338,7 @@ impl<'a> Schedule<'a> {
     fn next_deferred(&mut self) -> Option<u64> {
         let (&tag, &bytes) = self.deferred.first_key_value()?;
         let command = self.find(tag).0.command;
-        if !(self.is_next(command) && self.repeating == 0 || self.has_room_for(bytes)) {
+        if !(self.is_next(command) && self.repeating == 0 || self.has_capacity_for(bytes)) {
             return None;
         }
         self.deferred.remove(&tag);
@@ -359,7 +361,7 @@ impl<'a> Schedule<'a> {
         if !self.queue.is_empty()
             && result
                 .as_ref()
-                .is_ok_and(|routed| self.keep_plain(tag, routed))
+                .is_ok_and(|routed| self.store_plain(tag, routed))
         {
             return;
         }
@@ -376,7 +378,7 @@ impl<'a> Schedule<'a> {
             return self.finish(tag, Outcome::Refused, None);
         }
         let (group, command) = (slot.group.id, slot.command);
-        let (outcome, mut routed) = match core.settle(&slot.group, result) {
+        let (outcome, mut routed) = match core.classify_read(&slot.group, result) {
             (outcome, Ok(routed)) => (outcome, routed),
             (outcome, Err(problem)) => return self.finish(tag, outcome, Some(&problem)),
         };
@@ -388,18 +390,18 @@ impl<'a> Schedule<'a> {
         self.sizes.observe(group, size);
         if !is_needed {
             routed.reply.value = Bytes::new();
-        } else if is_unexpected && !self.is_next(command) && !self.backlog.has_room(size) {
+        } else if is_unexpected && !self.is_next(command) && !self.backlog.has_capacity(size) {
             self.deferred.insert(tag, size);
             return self.expect(tag, 0);
         }
-        match self.keep(tag, routed) {
+        match self.store_response(tag, routed) {
             Ok(()) => self.finish(tag, outcome, None),
             Err(problem) => self.fail(tag, &problem),
         }
     }
 
     /// Stores a response in its slot, if the limits allow its value.
-    fn keep(&mut self, tag: u64, routed: Routed) -> Result<(), Problem> {
+    fn store_response(&mut self, tag: u64, routed: Routed) -> Result<(), Problem> {
         let (core, bytes) = (self.core, routed.reply.value.len());
         let (slot, progress, _) = self.find(tag);
         let total = (progress.value_bytes + bytes) as u64;
@@ -427,7 +429,7 @@ impl<'a> Schedule<'a> {
     }
 
     fn fail(&mut self, tag: u64, problem: &Problem) {
-        self.finish(tag, Outcome::of_status(problem.status()), Some(problem));
+        self.finish(tag, Outcome::from_status(problem.status()), Some(problem));
     }
 
     fn finish(&mut self, tag: u64, outcome: Outcome, problem: Option<&Problem>) {
@@ -435,7 +437,7 @@ impl<'a> Schedule<'a> {
         progress.complete(outcome);
         if let Some(problem) = problem.filter(|problem| progress.reports(problem.status())) {
             let name = (progress.keys > 1).then(|| slot.name());
-            progress.failure = Some(ErrorReply::of(problem, name.as_deref()));
+            progress.failure = Some(ErrorReply::from_problem(problem, name.as_deref()));
         }
         let ticket = slot
             .ticket
@@ -454,7 +456,7 @@ impl<'a> Schedule<'a> {
             self.output_arrival = self.next_arrival();
         }
         self.encode_plain(now);
-        self.queue.tidy(RETAINED_MAX);
+        self.queue.reclaim(RETAINED_MAX);
         let is_finished = |entry: &mut Entry<'_>| match entry {
             Entry::Ready(_) => true,
             Entry::Keys(progress, _) => progress.pending == 0,
@@ -466,7 +468,7 @@ impl<'a> Schedule<'a> {
                     self.backlog.release(reply.len());
                     self.backlog.output.tail().extend_from_slice(&reply);
                 }
-                Entry::Keys(progress, started) => self.encode(&progress, started, now),
+                Entry::Keys(progress, context) => self.encode(&progress, context, now),
             }
         }
         if self.is_abandoned {
@@ -475,7 +477,7 @@ impl<'a> Schedule<'a> {
         self.first_entry > before
     }
 
-    fn encode(&mut self, progress: &Progress, started: Started<'_>, now: Instant) {
+    fn encode(&mut self, progress: &Progress, context: CommandContext<'_>, now: Instant) {
         self.backlog.release(progress.value_bytes);
         let output = &mut self.backlog.output;
         let before = output.len();
@@ -488,7 +490,7 @@ impl<'a> Schedule<'a> {
         if let Some(first) = first
             && (!self.is_abandoned || progress.verb.is_invalidation())
         {
-            self.recorder.finished(progress, started, first, bytes, now);
+            self.recorder.finished(progress, context, first, bytes, now);
         }
     }
 }

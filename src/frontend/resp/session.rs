@@ -130,8 +130,8 @@ impl<'a> Session<'a> {
         if !self.core.guard.needs(Scope::Read) {
             return Ok(());
         }
-        let checked = self.core.guard.authenticate(&self.credential, None);
-        checked.map_err(|refusal| Problem::no_access(refusal).into())
+        let result = self.core.guard.authenticate(&self.credential, None);
+        result.map_err(|refusal| Problem::no_access(refusal).into())
     }
 
     fn run<'r>(&mut self, command: Command<'r>) -> Result<Action<'r>, ErrorReply> {
@@ -180,8 +180,8 @@ impl<'a> Session<'a> {
             return login.user.map(drop).ok_or(ErrorReply::generic(message));
         }
         let credential = Credential::token(login.password);
-        let checked = guard.authenticate(&credential, user);
-        checked.map_err(|refusal| match user {
+        let result = guard.authenticate(&credential, user);
+        result.map_err(|refusal| match user {
             Some(_) => Problem::no_access(refusal).with_detail(WRONG_USER_OR_TOKEN),
             None => Problem::no_access(refusal),
         })?;

@@ -65,7 +65,7 @@ impl Window {
     }
 
     /// Whether the window has capacity for `keys` more keys.
-    pub(super) fn has_room(&self, keys: usize) -> bool {
+    pub(super) fn has_capacity(&self, keys: usize) -> bool {
         self.keys + keys <= IN_FLIGHT_MAX && self.burst + keys <= BURST_MAX
     }
 

@@ -43,7 +43,7 @@ impl Failover {
     }
 
     /// Records that a member became unreachable.
-    pub(super) fn lose(&mut self, candidate: Candidate) {
+    pub(super) fn mark_lost(&mut self, candidate: Candidate) {
         self.tried.push(candidate);
         self.lost.push(candidate.0);
     }
@@ -59,12 +59,12 @@ impl Failover {
     ) {
         self.tried.push(candidate);
         self.was_rejected = true;
-        let known = self.routing.view.epoch();
-        if epoch < known {
+        let current_epoch = self.routing.view.epoch();
+        if epoch < current_epoch {
             // A member rejects any call with a newer epoch than its own.
             self.lost.push(candidate.0);
         }
-        if epoch > known && !std::mem::replace(&mut self.has_refreshed, true) {
+        if epoch > current_epoch && !std::mem::replace(&mut self.has_refreshed, true) {
             router.metrics.refreshes.increment(1);
             self.routing = router.refresh(&self.routing, epoch, deadline).await;
             // Members have other indexes in another view.
@@ -93,16 +93,16 @@ fn next(
 ) -> Option<Candidate> {
     let route = routing.view.route(hash);
     let is_reachable = |member: MemberIndex| routing.reachable(member).is_some();
-    let is_free = |member: MemberIndex| {
+    let is_untried = |member: MemberIndex| {
         is_reachable(member) && !tried.iter().any(|(other, _)| *other == member)
     };
-    if let Some(owner) = route.owner.filter(|member| is_free(*member)) {
+    if let Some(owner) = route.owner.filter(|member| is_untried(*member)) {
         return Some((owner, Role::Owner));
     }
     if cfg!(feature = "naive") {
         return None;
     }
-    if let Some(standby) = route.standby.filter(|member| is_free(*member)) {
+    if let Some(standby) = route.standby.filter(|member| is_untried(*member)) {
         return Some((standby, Role::Standby));
     }
     let is_last = |(_, role): &&Candidate| *role == Role::LastResort;

@@ -34,7 +34,7 @@ pub(in crate::frontend) enum Progress {
 
 impl Router {
     /// Reads one key of a multi-key request. `hold` is `None` in the first pass. Cancel-safe.
-    pub(in crate::frontend) async fn get_in_turn(
+    pub(in crate::frontend) async fn get_or_defer(
         &self,
         (mode, group): (ReadMode, &CacheGroup),
         key: Bytes,
@@ -50,7 +50,7 @@ impl Router {
     }
 
     /// Invalidates one key of a multi-key request. `hold` is `None` in the first pass. Cancel-safe.
-    pub(in crate::frontend) async fn invalidate_in_turn(
+    pub(in crate::frontend) async fn invalidate_or_defer(
         &self,
         op: Op,
         group: &CacheGroup,
@@ -78,11 +78,11 @@ impl Router {
         &self,
         Hold(failure): Hold,
         group: &CacheGroup,
-        until: Instant,
+        deadline: Instant,
         retry: impl Fn() -> F,
     ) -> Progress {
-        Progress::Done(match self.gate.enter(group) {
-            Ok(_permit) => self.hold(*failure, until, retry).await,
+        Progress::Done(match self.gate.acquire(group) {
+            Ok(_permit) => self.hold(*failure, deadline, retry).await,
             Err(_) => *failure,
         })
     }
@@ -93,15 +93,15 @@ impl Router {
         is_network_failure(outcome) && self.isolation.holds(&self.routing())
     }
 
-    /// Repeats a failed request until it is served, `until` has passed or the frontend shuts down. Cancel-safe.
+    /// Repeats a failed request until it is served, `deadline` has passed or the frontend shuts down. Cancel-safe.
     pub(super) async fn hold<F: Future<Output = Outcome>>(
         &self,
         failure: Outcome,
-        until: Instant,
+        deadline: Instant,
         retry: impl Fn() -> F,
     ) -> Outcome {
         self.metrics.held.increment(1);
-        retry_until(failure, until, self.isolation.released(), retry).await
+        retry_until(failure, deadline, self.isolation.released(), retry).await
     }
 }
 
@@ -127,15 +127,15 @@ fn is_network_status(status: Status) -> bool {
 
 async fn retry_until<F: Future<Output = Outcome>>(
     mut failure: Outcome,
-    until: Instant,
+    deadline: Instant,
     released: impl Future<Output = ()>,
     retry: impl Fn() -> F,
 ) -> Outcome {
     let mut released = pin!(released);
     let mut pause = RETRY_PAUSE_MIN;
     loop {
-        let retry_at = until.min(Instant::now() + jittered(pause));
-        if timeout_at(retry_at, &mut released).await.is_ok() || Instant::now() >= until {
+        let retry_at = deadline.min(Instant::now() + jittered(pause));
+        if timeout_at(retry_at, &mut released).await.is_ok() || Instant::now() >= deadline {
             return failure;
         }
         pause = RETRY_PAUSE_MAX.min(pause * 2);
@@ -170,10 +170,10 @@ mod tests {
     const DEADLINE: Duration = Duration::from_secs(10);
     const OVERLOADED: RouteError = RouteError::Overloaded("pipeline.max_in_flight");
 
-    type Brief = Result<Status, RouteError>;
+    type StatusResult = Result<Status, RouteError>;
 
-    fn outcome(brief: Brief) -> Outcome {
-        brief.map(|status| Routed {
+    fn outcome(result: StatusResult) -> Outcome {
+        result.map(|status| Routed {
             reply: Reply {
                 answer: Answer {
                     status: status.into(),
@@ -187,18 +187,18 @@ mod tests {
     }
 
     /// Runs attempts with these outcomes, repeating the last. Returns the result, and whether the deadline was reached.
-    async fn held(attempts: &[Brief]) -> (Brief, bool) {
-        let until = Instant::now() + DEADLINE;
+    async fn run_attempts(attempts: &[StatusResult]) -> (StatusResult, bool) {
+        let deadline = Instant::now() + DEADLINE;
         let later = RefCell::new(attempts[1..].iter());
         let retry = || {
             let next = later.borrow_mut().next().or(attempts.last());
             ready(outcome(*next.expect("there is an attempt")))
         };
-        let result = retry_until(outcome(attempts[0]), until, pending(), retry).await;
-        assert!(Instant::now() < until + RETRY_PAUSE_MIN);
+        let result = retry_until(outcome(attempts[0]), deadline, pending(), retry).await;
+        assert!(Instant::now() < deadline + RETRY_PAUSE_MIN);
         (
             result.map(|routed| routed.reply.answer.status()),
-            Instant::now() >= until,
+            Instant::now() >= deadline,
         )
     }
 
@@ -212,11 +212,17 @@ mod tests {
             Ok(Status::Overloaded),
             Err(OVERLOADED),
         ] {
-            assert_eq!(held(&[unreachable, no_origin, last]).await, (last, false));
+            assert_eq!(
+                run_attempts(&[unreachable, no_origin, last]).await,
+                (last, false)
+            );
         }
-        assert_eq!(held(&[unreachable, no_origin]).await, (no_origin, true));
+        assert_eq!(
+            run_attempts(&[unreachable, no_origin]).await,
+            (no_origin, true)
+        );
         for late in [Ok(Status::Deadline), Err(RouteError::Deadline)] {
-            assert_eq!(held(&[no_origin, late]).await.0, no_origin);
+            assert_eq!(run_attempts(&[no_origin, late]).await.0, no_origin);
         }
     }
 
@@ -245,8 +251,11 @@ mod tests {
             Ok(Status::Overloaded),
             Err(OVERLOADED),
         ] {
-            assert_eq!(held(&[unknown, later]).await.0, unknown);
+            assert_eq!(run_attempts(&[unknown, later]).await.0, unknown);
         }
-        assert_eq!(held(&[unknown, Ok(Status::Ok)]).await.0, Ok(Status::Ok));
+        assert_eq!(
+            run_attempts(&[unknown, Ok(Status::Ok)]).await.0,
+            Ok(Status::Ok)
+        );
     }
 }

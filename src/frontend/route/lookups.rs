@@ -19,9 +19,9 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{Instant, Sleep, sleep_until};
 
-use self::batch::{Batch, Pushed, Reads};
-use self::fallback::{Cause, Read, Run};
-use super::{FillMode, Routed, Router, key_of};
+use self::batch::{Batch, QueuedRead, Reads};
+use self::fallback::{BatchParams, FallbackCause, Read};
+use super::{FillMode, Routed, Router, near_cache_key};
 use crate::frontend::nodes::Routing;
 use crate::frontend::request::{ReadMode, RouteError};
 use crate::hash::KeyHash;
@@ -54,7 +54,7 @@ type Outcome = Result<Routed, RouteError>;
 pub(in crate::frontend) struct Lookups<'a> {
     router: &'a Router,
     /// The reads of the next flush, each with its index in `classes`.
-    queued: Vec<(usize, Pushed)>,
+    queued: Vec<(usize, QueuedRead)>,
     keys: BytesMut,
     classes: Vec<Class<'a>>,
     /// The batches in flight, in deadline order. Completed batches are `None`, and are removed from the front.
@@ -140,7 +140,7 @@ impl<'a> Lookups<'a> {
             self.keys.reserve(KEY_BUFFER_BYTES.max(key.len()));
         }
         self.keys.extend_from_slice(key);
-        let read = Pushed {
+        let read = QueuedRead {
             tag,
             hash: KeyHash::of(group.id, key),
             key: start..start + key.len(),
@@ -177,27 +177,30 @@ impl<'a> Lookups<'a> {
         if self.queued.is_empty() {
             return;
         }
-        let (routing, began) = (self.router.routing(), self.router.clock.now());
+        let (routing, started_at) = (self.router.routing(), self.router.clock.now());
         let keys = self.keys.split().freeze();
-        self.admit(&keys, &routing, began);
+        self.admit(&keys, &routing, started_at);
         let mut outgoing = std::mem::take(&mut self.outgoing);
         let attempts = outgoing.len() as u64;
-        self.router.budget.count_first_attempts(began, attempts);
+        self.router
+            .budget
+            .count_first_attempts(started_at, attempts);
         outgoing.sort_unstable();
-        let runs =
-            outgoing.chunk_by(|one, next| (one.class, one.owner) == (next.class, next.owner));
+        let runs = outgoing.chunk_by(|previous, next| {
+            (previous.class, previous.owner) == (next.class, next.owner)
+        });
         for batch in runs.flat_map(|run| run.chunks(MAX_BATCH_CALLS)) {
             let class = &mut self.classes[batch[0].class];
             let permits = class
                 .permits
                 .as_mut()
-                .and_then(|all| all.split(batch.len()));
+                .and_then(|permits| permits.split(batch.len()));
             let reads = Reads {
-                run: Run {
+                params: BatchParams {
                     group: Arc::clone(&class.group),
                     mode: class.mode,
                     routing: Arc::clone(&routing),
-                    began,
+                    started_at,
                     deadline,
                 },
                 keys: keys.clone(),
@@ -216,26 +219,26 @@ impl<'a> Lookups<'a> {
     }
 
     /// Serves each queued read from the near cache, refuses it, or gives it a permit and adds it to `outgoing`.
-    fn admit(&mut self, keys: &Bytes, routing: &Routing, began: Millis) {
+    fn admit(&mut self, keys: &Bytes, routing: &Routing, started_at: Millis) {
         let (router, mut hits) = (self.router, 0);
         for (index, (class_index, read)) in self.queued.iter_mut().enumerate() {
             let class = &mut self.classes[*class_index];
-            let wanted = class.remaining;
+            let remaining = class.remaining;
             class.remaining -= 1;
             if router.uses_near_cache(class.mode, &class.group) {
-                let key = key_of(&class.group, &keys[read.key.clone()], read.hash);
-                let loan = |fill_mode| router.read_loan(routing, &key, began, fill_mode);
-                match router.read_locally(&key, began).or_else(loan) {
+                let key = near_cache_key(&class.group, &keys[read.key.clone()], read.hash);
+                let loan = |fill_mode| router.read_loan(routing, &key, started_at, fill_mode);
+                match router.read_locally(&key, started_at).or_else(loan) {
                     Ok(routed) => {
                         hits += 1;
                         self.finished.push((read.tag, Ok(routed)));
                         continue;
                     }
-                    Err(missed) => read.fill_mode = missed,
+                    Err(fill_mode) => read.fill_mode = fill_mode,
                 }
             }
             if class.assigned == class.permits.as_ref().map_or(0, Permits::count) {
-                match router.gate.enter_up_to(&class.group, wanted) {
+                match router.gate.acquire_up_to(&class.group, remaining) {
                     Ok(granted) => granted.release_with(&mut class.permits),
                     Err(refusal) => {
                         self.finished.push((read.tag, Err(refusal)));
@@ -264,14 +267,14 @@ impl<'a> Lookups<'a> {
             }
             None => {
                 for index in 0..reads.reads.len() {
-                    self.fall_back(reads.detach(index), Cause::Unsent);
+                    self.fall_back(reads.detach(index), FallbackCause::Unsent);
                 }
             }
         }
     }
 
     #[cold]
-    fn fall_back(&mut self, read: Read<'a>, cause: Cause) {
+    fn fall_back(&mut self, read: Read<'a>, cause: FallbackCause) {
         let fallback = Box::pin(fallback::finish(self.router, read, cause));
         self.fallbacks.get_or_insert_default().push(fallback);
     }
@@ -324,15 +327,15 @@ impl<'a> Lookups<'a> {
             let Some(batch) = entry else {
                 continue;
             };
-            batch.answer(index, result.as_ref().ok());
+            batch.complete(index, result.as_ref().ok());
             let Reads {
-                run,
+                params,
                 reads,
                 permits,
                 ..
             } = &mut batch.reads;
             let mut unfinished = None;
-            match settle(router, run, batch.owner, result) {
+            match classify_reply(router, params, batch.owner, result) {
                 Ok(outcome) => {
                     let permit = permits.split_one().expect("each read has a permit");
                     permit.release_with(&mut released);
@@ -354,7 +357,7 @@ impl<'a> Lookups<'a> {
     /// Fails the reads whose deadline has passed, and leaves the timer armed if any remain.
     fn expire(&mut self, cx: &mut Context<'_>, report: &mut impl FnMut(u64, Outcome)) {
         while let Some(Some(oldest)) = self.sent.front() {
-            let deadline = oldest.reads.run.deadline;
+            let deadline = oldest.reads.params.deadline;
             let timer = self
                 .timer
                 .get_or_insert_with(|| Box::pin(sleep_until(deadline)));
@@ -367,7 +370,7 @@ impl<'a> Lookups<'a> {
             }
             let fired_at = timer.deadline();
             while let Some(Some(oldest)) = self.sent.front()
-                && oldest.reads.run.deadline <= fired_at
+                && oldest.reads.params.deadline <= fired_at
             {
                 oldest
                     .pending()
@@ -402,26 +405,28 @@ impl<'a> Lookups<'a> {
 
 /// Returns the outcome of a read if the owner's reply is final, or the reason to fall back to an unbatched read.
 #[inline]
-fn settle(
+fn classify_reply(
     router: &Router,
-    run: &Run,
+    params: &BatchParams,
     owner: MemberIndex,
     result: Result<Reply, CallError>,
-) -> Result<Outcome, Cause> {
+) -> Result<Outcome, FallbackCause> {
     let outcome = match result {
         Ok(reply) if reply.answer.status() == Status::NotOwner => {
             let epoch = Epoch(reply.answer.epoch);
-            return Err(Cause::NotOwner { owner, epoch });
+            return Err(FallbackCause::NotOwner { owner, epoch });
         }
         Ok(reply) => Ok(Routed::new(reply, Role::Owner)),
-        Err(CallError::Overloaded(full)) => Err(router.gate.refused(&run.group, full)),
-        Err(CallError::Unreachable | CallError::Lost) => return Err(Cause::Lost { owner }),
+        Err(CallError::Overloaded(full)) => {
+            Err(router.gate.refuse_pipeline_call(&params.group, full))
+        }
+        Err(CallError::Unreachable | CallError::Lost) => return Err(FallbackCause::Lost { owner }),
     };
     if router.holds(&outcome) {
-        return Err(Cause::Held(Box::new(outcome)));
+        return Err(FallbackCause::Held(Box::new(outcome)));
     }
     if let Ok(routed) = &outcome {
-        router.record_load_time(&run.group, &routed.reply.answer, run.began);
+        router.record_load_time(&params.group, &routed.reply.answer, params.started_at);
     }
     Ok(outcome)
 }

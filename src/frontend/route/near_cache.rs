@@ -75,7 +75,7 @@ impl LocalReads<'_> {
             return None;
         }
         let now = *self.now.get_or_insert_with(|| router.clock.now());
-        let key = key_of(group, key, KeyHash::of(group.id, key));
+        let key = near_cache_key(group, key, KeyHash::of(group.id, key));
         let hit = router.near_cache.peek(&key, now)?;
         accept(hit.reply.value.len()).then(|| {
             self.hits += 1;
@@ -217,7 +217,7 @@ impl Router {
 }
 
 #[inline]
-pub(super) fn key_of<'a>(group: &CacheGroup, key: &'a [u8], hash: KeyHash) -> Key<'a> {
+pub(super) fn near_cache_key<'a>(group: &CacheGroup, key: &'a [u8], hash: KeyHash) -> Key<'a> {
     let group = group.id;
     Key { group, key, hash }
 }

@@ -39,22 +39,22 @@ pub(super) fn sha256(token: &[u8]) -> Digest {
 #[derive(Debug)]
 pub(super) struct Entry {
     pub(super) config: Token,
-    loaded: RwLock<Loaded>,
+    current: RwLock<Tokens>,
 }
 
 #[derive(Default, PartialEq, Eq)]
-struct Loaded {
+struct Tokens {
     digests: Vec<Digest>,
     warnings: Vec<TokenWarning>,
 }
 
-impl std::fmt::Debug for Loaded {
+impl std::fmt::Debug for Tokens {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{} tokens", self.digests.len())
     }
 }
 
-impl From<TokenList> for Loaded {
+impl From<TokenList> for Tokens {
     fn from(list: TokenList) -> Self {
         let tokens = list.tokens.iter().chain(&list.whole_lines);
         let digests = tokens.map(|token| sha256(token.as_bytes()));
@@ -71,8 +71,8 @@ impl Entry {
     /// # Errors
     /// The source cannot be read or has no valid token. The reason contains no secret.
     pub(super) fn open(config: Token) -> Result<Self, String> {
-        let loaded: Loaded = match &config.source {
-            TokenSource::Digest(digest) => Loaded {
+        let current: Tokens = match &config.source {
+            TokenSource::Digest(digest) => Tokens {
                 digests: vec![*digest],
                 warnings: Vec::new(),
             },
@@ -87,23 +87,26 @@ impl Entry {
                 .map_err(|error| format!("cannot read file {}: {error}", redact_path(path)))?
                 .into(),
         };
-        if loaded.digests.is_empty() {
-            let reasons = loaded.warnings.iter().map(|it| format!("\n  {it}"));
+        if current.digests.is_empty() {
+            let reasons = current
+                .warnings
+                .iter()
+                .map(|warning| format!("\n  {warning}"));
             return Err(format!("no token found{}", reasons.collect::<String>()));
         }
-        loaded.log_warnings(&config.name);
+        current.log_warnings(&config.name);
         Ok(Self {
             config,
-            loaded: RwLock::new(loaded),
+            current: RwLock::new(current),
         })
     }
 
     /// Whether `candidate` is the digest of one of the entry's tokens. Compares all digests in constant time.
-    pub(super) fn contains(&self, given: &Digest) -> bool {
-        let loaded = self.loaded.read();
-        let digests = loaded.digests.iter();
-        digests.fold(false, |found, known| {
-            found | bool::from(known[..].ct_eq(&given[..]))
+    pub(super) fn contains(&self, candidate: &Digest) -> bool {
+        let current = self.current.read();
+        let digests = current.digests.iter();
+        digests.fold(false, |found, digest| {
+            found | bool::from(digest[..].ct_eq(&candidate[..]))
         })
     }
 
@@ -144,23 +147,23 @@ impl Entry {
     fn apply(&self, result: io::Result<TokenList>, is_within_grace: bool) {
         let token = &self.config.name;
         let next = match result {
-            Ok(list) => Loaded::from(list),
+            Ok(list) => Tokens::from(list),
             Err(error) if is_within_grace && is_transient(&error) => {
                 tracing::error!(token, %error, "failed to read a token file, keeping its tokens for up to a minute");
                 return;
             }
             Err(error) => {
-                *self.loaded.write() = Loaded::default();
+                *self.current.write() = Tokens::default();
                 tracing::error!(token, %error, "failed to read a token file, its tokens are revoked");
                 return;
             }
         };
-        if next == *self.loaded.read() {
+        if next == *self.current.read() {
             return;
         }
         next.log_warnings(token);
         let count = next.digests.len();
-        *self.loaded.write() = next;
+        *self.current.write() = next;
         if count == 0 {
             tracing::warn!(token, "tokens reloaded, and the file contains none");
         } else {
@@ -169,7 +172,7 @@ impl Entry {
     }
 }
 
-impl Loaded {
+impl Tokens {
     fn log_warnings(&self, token: &str) {
         for warning in &self.warnings {
             tracing::warn!(token, %warning, "token source has a line that needs review");

@@ -16,7 +16,7 @@ use crate::frontend::request::{Core, Credential, Grant, Op, Outcome, ReadMode, c
 use crate::frontend::resp::command::{KeyCommand, Verb, split_key};
 use crate::frontend::resp::order::Access;
 use crate::frontend::resp::output::{self, Version};
-use crate::frontend::resp::record::{Started, Tally};
+use crate::frontend::resp::record::{CommandContext, Tally};
 use crate::frontend::resp::reply::{Progress, Slot};
 use crate::frontend::resp::window::IN_FLIGHT_MAX;
 use crate::frontend::route::{LocalReads, Routed};
@@ -36,12 +36,12 @@ const ROUND_GROUPS: usize = 4;
 pub(in crate::frontend::resp) struct Round<'a> {
     local_reads: LocalReads<'a>,
     /// The authorized groups, most recently used first.
-    groups: [Option<Allowed>; ROUND_GROUPS],
+    groups: [Option<AuthorizedGroup>; ROUND_GROUPS],
 }
 
 /// A group that the connection may read.
 #[derive(Clone, Copy)]
-struct Allowed {
+struct AuthorizedGroup {
     /// The group's index in the queue.
     index: u8,
     grant: Grant,
@@ -60,7 +60,7 @@ impl<'a> Round<'a> {
 
 /// Totals for the keys of a command that may still fall back to the general form.
 #[derive(Default)]
-struct Tentative {
+struct TentativeTotals {
     /// The grant of the first key.
     grant: Option<Grant>,
     pending: usize,
@@ -90,34 +90,34 @@ impl<'a> Schedule<'a> {
             self.queue.bytes.len(),
         );
         let number = self.first_entry + self.queue.commands.len() as u64;
-        let mut added = Tentative::default();
+        let mut totals = TentativeTotals::default();
         let mut names = command.keys.iter();
         let is_plain = names.all(|name| {
-            self.add_key(round, credential, number, name, &mut added)
+            self.add_key(round, credential, number, name, &mut totals)
                 .is_some()
         });
-        if !(is_plain && self.reserve(number, &added)) {
+        if !(is_plain && self.reserve(number, &totals)) {
             self.queue.keys.truncate(before.0);
             self.queue.unsent.truncate(before.1);
             self.queue.bytes.truncate(before.2);
             return false;
         }
-        round.local_reads.count_hits(keys - added.pending);
+        round.local_reads.count_hits(keys - totals.pending);
         self.queue.commands.push_back(Command {
             verb: command.verb,
             version,
             keys,
-            pending: added.pending,
-            value_bytes: added.value_bytes,
+            pending: totals.pending,
+            value_bytes: totals.value_bytes,
             at: now,
-            token: added.grant.and_then(|grant| self.core.guard.count(grant)),
+            token: totals.grant.and_then(|grant| self.core.guard.count(grant)),
         });
         true
     }
 
     fn plain_keys_max(&self) -> usize {
-        let room = IN_FLIGHT_MAX.saturating_sub(self.queue.keys.len());
-        room.min(self.core.limits.max_keys)
+        let free_slots = IN_FLIGHT_MAX.saturating_sub(self.queue.keys.len());
+        free_slots.min(self.core.limits.max_keys)
     }
 
     /// Appends a key, with its value if the near cache has it. Returns `None` if it needs the general form.
@@ -128,16 +128,16 @@ impl<'a> Schedule<'a> {
         credential: &Credential,
         command: u64,
         name: &[u8],
-        added: &mut Tentative,
+        totals: &mut TentativeTotals,
     ) -> Option<()> {
         let (group_name, key) = split_key(name)?;
-        let allowed = match round.groups[0] {
+        let authorized = match round.groups[0] {
             Some(last) if self.queue.group(last.index).name.as_bytes() == group_name => last,
-            _ => self.allow(round, credential, group_name)?,
+            _ => self.authorize_group(round, credential, group_name)?,
         };
-        added.grant.get_or_insert(allowed.grant);
+        totals.grant.get_or_insert(authorized.grant);
         check_key(key).ok()?;
-        let group = self.queue.group(allowed.index);
+        let group = self.queue.group(authorized.index);
         let (group_id, normalized) = (group.id, self.core.normalized(group, key));
         let key = normalized.as_deref().unwrap_or(key);
         let copy = |value: Option<&[u8]>| match value {
@@ -145,23 +145,23 @@ impl<'a> Schedule<'a> {
             Some(value) => Some((State::Row(Outcome::Hit), self.queue.store(value))),
             None => Some((State::Absent(Outcome::Hit), 0..0)),
         };
-        let local = allowed
+        let local = authorized
             .uses_near_cache
             .then(|| round.local_reads.inspect(group_id, key, copy));
         let (state, bytes) = match local.flatten() {
-            Some(copied) => copied.inspect(|(_, bytes)| added.value_bytes += bytes.len())?,
-            None if allowed.expected_bytes > VALUE_MAX_BYTES => return None,
+            Some(copied) => copied.inspect(|(_, bytes)| totals.value_bytes += bytes.len())?,
+            None if authorized.expected_bytes > VALUE_MAX_BYTES => return None,
             None => {
-                let expected_bytes = allowed.expected_bytes;
-                added.pending += 1;
-                added.expected_bytes += expected_bytes;
+                let expected_bytes = authorized.expected_bytes;
+                totals.pending += 1;
+                totals.expected_bytes += expected_bytes;
                 self.queue.unsent.push(self.queue.keys.len());
                 (State::Pending { expected_bytes }, self.queue.store(key))
             }
         };
         self.queue.keys.push_back(Key {
             command,
-            group: allowed.index,
+            group: authorized.index,
             state,
             bytes,
         });
@@ -169,15 +169,16 @@ impl<'a> Schedule<'a> {
     }
 
     /// Finds and authorizes a group, and moves it to the front of the round's cache.
-    fn allow(
+    fn authorize_group(
         &mut self,
         round: &mut Round<'a>,
         credential: &Credential,
         name: &[u8],
-    ) -> Option<Allowed> {
-        let is_named = |known: &Allowed| self.queue.group(known.index).name.as_bytes() == name;
-        let mut known = round.groups.iter();
-        if let Some(position) = known.position(|known| known.as_ref().is_some_and(is_named)) {
+    ) -> Option<AuthorizedGroup> {
+        let is_named =
+            |cached: &AuthorizedGroup| self.queue.group(cached.index).name.as_bytes() == name;
+        let mut cached = round.groups.iter();
+        if let Some(position) = cached.position(|cached| cached.as_ref().is_some_and(is_named)) {
             round.groups.swap(0, position);
             return round.groups[0];
         }
@@ -188,7 +189,7 @@ impl<'a> Schedule<'a> {
             .with_group(name, |group| self.queue.add_group(group))??;
         let group = self.queue.group(index);
         round.groups.rotate_right(1);
-        round.groups[0] = Some(Allowed {
+        round.groups[0] = Some(AuthorizedGroup {
             index,
             grant,
             uses_near_cache: core.router.uses_near_cache(ReadMode::Normal, group),
@@ -199,18 +200,19 @@ impl<'a> Schedule<'a> {
 
     /// Counts the keys and values of a command against the connection's limits, if all of them fit.
     #[inline]
-    fn reserve(&mut self, command: u64, added: &Tentative) -> bool {
-        let bytes = added.expected_bytes + added.value_bytes;
-        let fits = added.value_bytes as u64 <= self.core.limits.max_value_bytes
-            && self.window.has_room(added.pending)
-            && if added.pending == 1 && added.value_bytes == 0 {
+    fn reserve(&mut self, command: u64, totals: &TentativeTotals) -> bool {
+        let bytes = totals.expected_bytes + totals.value_bytes;
+        let fits = totals.value_bytes as u64 <= self.core.limits.max_value_bytes
+            && self.window.has_capacity(totals.pending)
+            && if totals.pending == 1 && totals.value_bytes == 0 {
                 self.fits(command, bytes)
             } else {
-                self.has_room_for(bytes)
+                self.has_capacity_for(bytes)
             }
-            && (added.value_bytes == 0 || self.backlog.try_hold(added.value_bytes, false));
+            && (totals.value_bytes == 0 || self.backlog.try_hold(totals.value_bytes, false));
         if fits {
-            self.window.enter_many(added.pending, added.expected_bytes);
+            self.window
+                .enter_many(totals.pending, totals.expected_bytes);
         }
         fits
     }
@@ -232,7 +234,7 @@ impl<'a> Schedule<'a> {
 
     /// Stores the response for a queued key. Returns `false` if the response needs the general form.
     #[inline]
-    pub(super) fn keep_plain(&mut self, tag: u64, routed: &Routed) -> bool {
+    pub(super) fn store_plain(&mut self, tag: u64, routed: &Routed) -> bool {
         let (position, value) = ((tag - self.first_tag) as usize, &routed.reply.value);
         let (status, key) = (routed.reply.answer.status(), &self.queue.keys[position]);
         let State::Pending { expected_bytes } = key.state else {
@@ -243,7 +245,7 @@ impl<'a> Schedule<'a> {
         let is_plain = matches!(status, Status::Ok | Status::Absent)
             && value.len() <= VALUE_MAX_BYTES
             && (command.value_bytes + value.len()) as u64 <= self.core.limits.max_value_bytes
-            && self.backlog.has_room(value.len())
+            && self.backlog.has_capacity(value.len())
             && (value.is_empty() || self.backlog.try_hold(value.len(), false));
         if !is_plain {
             return false;
@@ -329,31 +331,37 @@ impl<'a> Schedule<'a> {
                     (slot.key, slot.expected_bytes) = (bytes, expected_bytes);
                 }
                 State::Row(outcome) => {
-                    slot.response = Some(response(Status::Ok, bytes));
+                    slot.response = Some(minimal_response(Status::Ok, bytes));
                     progress.complete(outcome);
                 }
                 State::Absent(outcome) => {
-                    slot.response = Some(response(Status::Absent, bytes));
+                    slot.response = Some(minimal_response(Status::Absent, bytes));
                     progress.complete(outcome);
                 }
             }
             self.slots.push_back(slot);
         }
         self.admitted = self.slots.len();
-        let started = Started {
+        let context = CommandContext {
             at: command.at,
             token: command.token,
             span: None,
         };
-        self.entries.push_back(Entry::Keys(progress, started));
+        self.entries.push_back(Entry::Keys(progress, context));
     }
 }
 
 /// Builds a minimal response for a `GET` or `MGET` reply, without the fields that only the access log needs.
-fn response(status: Status, value: Bytes) -> Routed {
-    let answer = Answer {
+fn minimal_response(status: Status, value: Bytes) -> Routed {
+    let response = Answer {
         status: status.into(),
         ..Answer::default()
     };
-    Routed::new(Reply { answer, value }, Role::Owner)
+    Routed::new(
+        Reply {
+            answer: response,
+            value,
+        },
+        Role::Owner,
+    )
 }

@@ -73,10 +73,10 @@ impl Queue<'_> {
     }
 
     /// Returns the index of a group, unless there are too many groups. The index is valid until the next
-    /// [`tidy`](Self::tidy).
+    /// [`reclaim`](Self::reclaim).
     pub(super) fn add_group(&mut self, group: &Arc<CacheGroup>) -> Option<u8> {
-        let mut known = self.groups.iter();
-        let index = known.position(|known| Arc::ptr_eq(known, group));
+        let mut existing = self.groups.iter();
+        let index = existing.position(|existing| Arc::ptr_eq(existing, group));
         let index = index.unwrap_or(self.groups.len());
         if index == self.groups.len() && index < GROUPS_MAX {
             self.groups.push(Arc::clone(group));
@@ -92,7 +92,7 @@ impl Queue<'_> {
         start..self.bytes.len()
     }
 
-    /// Removes the first key, which must exist. Its bytes stay valid until the next [`tidy`](Self::tidy).
+    /// Removes the first key, which must exist. Its bytes stay valid until the next [`reclaim`](Self::reclaim).
     #[inline]
     pub(super) fn pop_key(&mut self) -> Key {
         let key = self.keys.pop_front().expect("a command has its keys");
@@ -101,7 +101,7 @@ impl Queue<'_> {
     }
 
     /// Reclaims the memory of removed keys. An empty queue keeps capacity for `retained` keys.
-    pub(super) fn tidy(&mut self, retained: usize) {
+    pub(super) fn reclaim(&mut self, retained: usize) {
         if self.is_empty() {
             self.groups.clear();
             self.bytes.clear();
@@ -156,7 +156,7 @@ mod tests {
                 let oldest = queue.pop_key();
                 assert_eq!(queue.bytes[oldest.bytes], [oldest.command as u8; 100]);
             }
-            queue.tidy(0);
+            queue.reclaim(0);
             assert!(queue.bytes.len() <= 2 * 100 * queue.keys.len() + SLACK_BYTES);
         }
     }

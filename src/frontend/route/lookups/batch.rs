@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::fallback::{Read, Run};
-use crate::frontend::route::{FillMode, call, key_of};
+use super::fallback::{BatchParams, Read};
+use crate::frontend::route::{FillMode, call, near_cache_key};
 use crate::hash::KeyHash;
 use crate::overload::shares::Permits;
 use crate::rpc::near_cache::lease::Fill;
@@ -18,7 +18,7 @@ use crate::topology::view::MemberIndex;
 
 /// A read, from its push until its result.
 #[derive(Clone)]
-pub(super) struct Pushed {
+pub(super) struct QueuedRead {
     pub(super) tag: u64,
     pub(super) hash: KeyHash,
     /// The key's byte range in the key buffer of its flush.
@@ -26,12 +26,12 @@ pub(super) struct Pushed {
     pub(super) fill_mode: FillMode,
 }
 
-/// Reads that hold permits and share their [`Run`].
+/// Reads that hold permits and share their [`BatchParams`].
 pub(super) struct Reads<'a> {
-    pub(super) run: Run,
+    pub(super) params: BatchParams,
     /// The keys of the whole flush.
     pub(super) keys: Bytes,
-    pub(super) reads: Vec<Pushed>,
+    pub(super) reads: Vec<QueuedRead>,
     /// One permit for each read that is still in the batch.
     pub(super) permits: Permits<'a>,
 }
@@ -39,13 +39,13 @@ pub(super) struct Reads<'a> {
 impl<'a> Reads<'a> {
     /// Moves the read at `index` out of the batch.
     pub(super) fn detach(&mut self, index: usize) -> Read<'a> {
-        let pushed = &self.reads[index];
+        let read = &self.reads[index];
         Read {
-            tag: pushed.tag,
-            key: self.keys.slice(pushed.key.clone()),
-            hash: pushed.hash,
-            fill_mode: pushed.fill_mode,
-            run: self.run.clone(),
+            tag: read.tag,
+            key: self.keys.slice(read.key.clone()),
+            hash: read.hash,
+            fill_mode: read.fill_mode,
+            params: self.params.clone(),
             _permit: self.permits.split_one().expect("each read has a permit"),
         }
     }
@@ -71,31 +71,36 @@ impl<'a> Batch<'a> {
         inbox: &Arc<Inbox>,
         first_tag: u64,
     ) -> Self {
-        let (run, pushed) = (&reads.run, &reads.reads);
-        let plain = call(run.mode.call(Role::Owner), &run.group, &run.routing);
-        let (mut filling, mut fills) = (plain, Vec::new());
-        let wants_fill = |read: &Pushed| read.fill_mode == FillMode::Lease;
-        if pushed.iter().any(wants_fill) {
+        let (params, queued_reads) = (&reads.params, &reads.reads);
+        let plain_call = call(
+            params.mode.call(Role::Owner),
+            &params.group,
+            &params.routing,
+        );
+        let (mut fill_call, mut fills) = (plain_call, Vec::new());
+        let wants_fill = |read: &QueuedRead| read.fill_mode == FillMode::Lease;
+        if queued_reads.iter().any(wants_fill) {
             let mut lessee = pipeline.lessee().fills();
-            fills.extend(pushed.iter().map(|read| {
-                let begin = || lessee.begin(&mut filling, &run.group, read.hash, run.began);
+            fills.extend(queued_reads.iter().map(|read| {
+                let begin =
+                    || lessee.begin(&mut fill_call, &params.group, read.hash, params.started_at);
                 wants_fill(read).then(begin).flatten()
             }));
         }
-        let calls = pushed.iter().enumerate().map(|(index, read)| {
+        let calls = queued_reads.iter().enumerate().map(|(index, read)| {
             let has_fill = fills.get(index).is_some_and(Option::is_some);
-            let mut call = if has_fill { filling } else { plain };
+            let mut call = if has_fill { fill_call } else { plain_call };
             let key = reads.keys.slice(read.key.clone());
             CallItem {
-                key: run.mode.attach(&mut call, key),
+                key: params.mode.attach(&mut call, key),
                 call,
                 trace: None,
-                until: run.deadline,
+                until: params.deadline,
             }
         });
-        let calls = pipeline.begin_all(inbox, first_tag, run.group.id, calls);
+        let calls = pipeline.begin_all(inbox, first_tag, params.group.id, calls);
         Self {
-            pending: u64::MAX >> (pipeline::MAX_BATCH_CALLS - pushed.len()),
+            pending: u64::MAX >> (pipeline::MAX_BATCH_CALLS - queued_reads.len()),
             reads,
             owner,
             fills,
@@ -105,7 +110,7 @@ impl<'a> Batch<'a> {
 
     /// Marks the read at `index` as complete, and stores a reply that fills the near cache.
     #[inline]
-    pub(super) fn answer(&mut self, index: usize, reply: Option<&Reply>) {
+    pub(super) fn complete(&mut self, index: usize, reply: Option<&Reply>) {
         self.pending &= !(1 << index);
         if self.is_complete() {
             self.calls.complete();
@@ -115,10 +120,13 @@ impl<'a> Batch<'a> {
         };
         if let Some(Some(fill)) = self.fills.get(index) {
             let Reads {
-                run, keys, reads, ..
+                params,
+                keys,
+                reads,
+                ..
             } = &self.reads;
             let key = &keys[reads[index].key.clone()];
-            let key = key_of(&run.group, key, reads[index].hash);
+            let key = near_cache_key(&params.group, key, reads[index].hash);
             self.calls.lessee().finish(*fill, &key, reply);
         }
         self.calls.answered(index);

@@ -20,11 +20,11 @@ use crate::trace::Span;
 
 /// The parameters that the reads of one batch share.
 #[derive(Clone)]
-pub(super) struct Run {
+pub(super) struct BatchParams {
     pub(super) group: Arc<CacheGroup>,
     pub(super) mode: ReadMode,
     pub(super) routing: Arc<Routing>,
-    pub(super) began: Millis,
+    pub(super) started_at: Millis,
     pub(super) deadline: Instant,
 }
 
@@ -34,12 +34,12 @@ pub(super) struct Read<'a> {
     pub(super) key: Bytes,
     pub(super) hash: KeyHash,
     pub(super) fill_mode: FillMode,
-    pub(super) run: Run,
+    pub(super) params: BatchParams,
     pub(super) _permit: Permits<'a>,
 }
 
 /// Why a read left its batch.
-pub(super) enum Cause {
+pub(super) enum FallbackCause {
     /// The key has no reachable owner, or needs a per-key loan.
     Unsent,
     /// The owner became unreachable.
@@ -51,31 +51,35 @@ pub(super) enum Cause {
 }
 
 /// Completes the read within its deadline, and returns its tag and result. Cancel-safe.
-pub(super) async fn finish(router: &Router, read: Read<'_>, cause: Cause) -> (u64, Outcome) {
-    let (run, span) = (&read.run, Span::default());
-    let (target, ctx) = ((run.mode, &*run.group), (run.deadline, &span));
+pub(super) async fn finish(
+    router: &Router,
+    read: Read<'_>,
+    cause: FallbackCause,
+) -> (u64, Outcome) {
+    let (params, span) = (&read.params, Span::default());
+    let (target, ctx) = ((params.mode, &*params.group), (params.deadline, &span));
     let key = (&read.key, read.hash, read.fill_mode);
     let find = || router.find(target, key, ctx);
-    let mut failover = Failover::new(Arc::clone(&run.routing));
+    let mut failover = Failover::new(Arc::clone(&params.routing));
     match cause {
-        Cause::Unsent => {}
-        Cause::Lost { owner } => failover.lose((owner, Role::Owner)),
-        Cause::NotOwner { owner, epoch } => {
+        FallbackCause::Unsent => {}
+        FallbackCause::Lost { owner } => failover.mark_lost((owner, Role::Owner)),
+        FallbackCause::NotOwner { owner, epoch } => {
             let candidate = (owner, Role::Owner);
             failover
-                .reject(router, candidate, epoch, run.deadline)
+                .reject(router, candidate, epoch, params.deadline)
                 .await;
         }
-        Cause::Held(failure) => {
-            return (read.tag, router.hold(*failure, run.deadline, find).await);
+        FallbackCause::Held(failure) => {
+            return (read.tag, router.hold(*failure, params.deadline, find).await);
         }
     }
     let outcome = router.resume_find(failover, target, key, ctx).await;
     if router.holds(&outcome) {
-        return (read.tag, router.hold(outcome, run.deadline, find).await);
+        return (read.tag, router.hold(outcome, params.deadline, find).await);
     }
     if let Ok(routed) = &outcome {
-        router.record_load_time(&run.group, &routed.reply.answer, run.began);
+        router.record_load_time(&params.group, &routed.reply.answer, params.started_at);
     }
     (read.tag, outcome)
 }

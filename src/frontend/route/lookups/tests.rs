@@ -43,23 +43,23 @@ type Rpc<T> = Result<Response<T>, tonic::Status>;
 type Replies = mpsc::UnboundedSender<Result<PipelineReply, tonic::Status>>;
 
 /// A call that a node has received.
-struct Received {
+struct ReceivedCall {
     node: usize,
     call: Call,
     key: Bytes,
     replies: Replies,
 }
 
-impl Received {
+impl ReceivedCall {
     /// Replies with the key as the value.
-    fn reply(&self, answer: Answer) {
-        let answer = Answer {
+    fn reply(&self, response: Answer) {
+        let response = Answer {
             id: self.call.id,
             value_bytes: self.key.len() as u32,
-            ..answer
+            ..response
         };
         let message = PipelineReply {
-            answers: vec![answer],
+            answers: vec![response],
             values: self.key.clone(),
             ..PipelineReply::default()
         };
@@ -79,7 +79,7 @@ impl Received {
 struct Node {
     index: usize,
     offers_leases: bool,
-    calls: Mutex<Option<mpsc::UnboundedSender<Received>>>,
+    calls: Mutex<Option<mpsc::UnboundedSender<ReceivedCall>>>,
 }
 
 #[tonic::async_trait]
@@ -103,7 +103,7 @@ impl Cache for Node {
                 }));
                 for (call, key, _) in wire::calls(message).unwrap() {
                     let replies = replies.clone();
-                    let _closed = calls.send(Received {
+                    let _closed = calls.send(ReceivedCall {
                         node,
                         call,
                         key,
@@ -147,7 +147,7 @@ fn unsupported() -> tonic::Status {
 struct Cluster {
     router: Router,
     view: Arc<View>,
-    calls: tokio::sync::Mutex<mpsc::UnboundedReceiver<Received>>,
+    calls: tokio::sync::Mutex<mpsc::UnboundedReceiver<ReceivedCall>>,
     shutdown: Shutdown,
 }
 
@@ -213,7 +213,7 @@ impl Cluster {
             registry.clone(),
             (Cores::default(), shutdown.clone()),
         );
-        until(|| routings.reach().0 == (3, 3)).await;
+        wait_until(|| routings.reachability().0 == (3, 3)).await;
         let isolation = Isolation::start(routings.last(), caller, &shutdown);
         let router =
             crate::frontend::router(&config, routings.last(), isolation, near_cache, &registry);
@@ -230,7 +230,7 @@ impl Cluster {
     }
 
     /// Keys of the first group that `node` owns.
-    fn keys_of(&self, node: usize) -> impl Iterator<Item = Bytes> {
+    fn keys_owned_by(&self, node: usize) -> impl Iterator<Item = Bytes> {
         let keys = (0..).map(|number: u32| Bytes::from(number.to_string()));
         keys.filter(move |key| {
             let route = self.view.route(KeyHash::of(self.group(0).id, key));
@@ -252,7 +252,7 @@ impl Cluster {
     }
 
     /// Waits for the next `count` calls at any nodes. No read may finish meanwhile.
-    async fn received(&self, lookups: &mut Lookups<'_>, count: usize) -> Vec<Received> {
+    async fn received(&self, lookups: &mut Lookups<'_>, count: usize) -> Vec<ReceivedCall> {
         let (mut calls, mut received) = (self.calls.lock().await, Vec::new());
         let receiving = poll_fn(|cx| {
             lookups.poll(cx, |tag, outcome| panic!("{tag} finished: {outcome:?}"));
@@ -266,7 +266,7 @@ impl Cluster {
     }
 }
 
-async fn until(is_met: impl Fn() -> bool) {
+async fn wait_until(is_met: impl Fn() -> bool) {
     let waiting = async {
         while !is_met() {
             sleep(Duration::from_millis(2)).await;
@@ -275,10 +275,10 @@ async fn until(is_met: impl Fn() -> bool) {
     timeout(TIMEOUT, waiting).await.unwrap();
 }
 
-type Brief = (u64, Result<(Role, Bytes), RouteError>);
+type TaggedResult = (u64, Result<(Role, Bytes), RouteError>);
 
 /// Waits until at least `count` reads have finished, and returns all finished reads, sorted by tag.
-async fn results(lookups: &mut Lookups<'_>, count: usize) -> Vec<Brief> {
+async fn results(lookups: &mut Lookups<'_>, count: usize) -> Vec<TaggedResult> {
     let mut results = Vec::new();
     let finishing = poll_fn(|cx| {
         let before = results.len();
@@ -302,7 +302,7 @@ async fn results(lookups: &mut Lookups<'_>, count: usize) -> Vec<Brief> {
     results
 }
 
-fn served(tag: u64, role: Role, key: &Bytes) -> Brief {
+fn served(tag: u64, role: Role, key: &Bytes) -> TaggedResult {
     (tag, Ok((role, key.clone())))
 }
 
@@ -321,26 +321,27 @@ async fn replies_in_any_order_reach_their_tags_and_a_slow_key_holds_only_its_own
         }
     }
     let mut calls = cluster.received(&mut lookups, 300).await;
-    assert_eq!(cluster.router.gate.taken(), 300);
+    assert_eq!(cluster.router.gate.permits_in_use(), 300);
     for (node, group) in (0..3).flat_map(|node| [(node, 0), (node, 1)]) {
-        let own = calls.iter().filter(|received| received.node == node);
-        let own = own.filter(|received| received.call.group == cluster.group(group).id.0);
-        assert!(own.map(|received| &received.key).is_sorted());
+        let node_calls = calls.iter().filter(|received| received.node == node);
+        let node_calls =
+            node_calls.filter(|received| received.call.group == cluster.group(group).id.0);
+        assert!(node_calls.map(|received| &received.key).is_sorted());
     }
     calls.sort_by_key(|received| received.key.clone());
     for (number, received) in calls.iter().enumerate() {
         assert_eq!(received.call.group, cluster.group(number / 7 % 2).id.0);
     }
-    calls[1..].iter().rev().for_each(Received::serve);
+    calls[1..].iter().rev().for_each(ReceivedCall::serve);
     let expected: Vec<_> = (0..)
         .zip(&keys)
         .map(|(tag, key)| served(tag, Role::Owner, key))
         .collect();
     assert_eq!(results(&mut lookups, 299).await, expected[1..]);
-    assert_eq!(cluster.router.gate.taken(), 1);
+    assert_eq!(cluster.router.gate.permits_in_use(), 1);
     calls[0].serve();
     assert_eq!(results(&mut lookups, 1).await, expected[..1]);
-    assert_eq!(cluster.router.gate.taken(), 0);
+    assert_eq!(cluster.router.gate.permits_in_use(), 0);
     assert!(lookups.sent.capacity() <= IDLE_BATCHES);
     assert!(lookups.queued.capacity() <= IDLE_CAPACITY);
     assert!(lookups.deliveries.capacity() <= IDLE_CAPACITY);
@@ -350,7 +351,7 @@ async fn replies_in_any_order_reach_their_tags_and_a_slow_key_holds_only_its_own
 async fn each_flush_has_its_deadline_and_a_late_reply_reaches_no_other_read() {
     let cluster = Cluster::start(&[]).await;
     let mut lookups = Lookups::new(&cluster.router);
-    let keys: Vec<_> = cluster.keys_of(0).take(4).collect();
+    let keys: Vec<_> = cluster.keys_owned_by(0).take(4).collect();
     for (tag, minutes) in [(0, 1), (1, 2), (2, 3)] {
         let key = keys[tag as usize].clone();
         cluster.read(&mut lookups, [(tag, key)], Duration::from_mins(minutes));
@@ -369,11 +370,11 @@ async fn each_flush_has_its_deadline_and_a_late_reply_reaches_no_other_read() {
     tokio::time::resume();
     let expired = results(&mut lookups, 1).await;
     assert_eq!(expired, [(1, Err(RouteError::Deadline))]);
-    assert_eq!(cluster.router.gate.taken(), 1);
+    assert_eq!(cluster.router.gate.permits_in_use(), 1);
 
     cluster.read(&mut lookups, [(1, keys[3].clone())], Duration::from_mins(5));
     let last = cluster.received(&mut lookups, 1).await;
-    calls[1..].iter().chain(&last).for_each(Received::serve);
+    calls[1..].iter().chain(&last).for_each(ReceivedCall::serve);
     let expected = [
         served(1, Role::Owner, &keys[3]),
         served(2, Role::Owner, &keys[2]),
@@ -390,7 +391,7 @@ async fn only_the_keys_of_a_lost_or_rejecting_owner_go_to_standbys_without_a_ret
     .await;
     let mut lookups = Lookups::new(&cluster.router);
     let keys: Vec<_> = (0..3)
-        .map(|node| cluster.keys_of(node).next().unwrap())
+        .map(|node| cluster.keys_owned_by(node).next().unwrap())
         .collect();
     cluster.read(&mut lookups, (0..).zip(keys.clone()), TIMEOUT);
     let mut calls = cluster.received(&mut lookups, 3).await;
@@ -423,7 +424,7 @@ async fn only_the_keys_of_a_lost_or_rejecting_owner_go_to_standbys_without_a_ret
             (standby.call.role(), &standby.key),
             (Role::Standby, &keys[0])
         );
-        assert_eq!(cluster.router.gate.taken(), 2);
+        assert_eq!(cluster.router.gate.permits_in_use(), 2);
         standby.serve();
         assert_eq!(
             results(&mut lookups, 1).await,
@@ -435,7 +436,7 @@ async fn only_the_keys_of_a_lost_or_rejecting_owner_go_to_standbys_without_a_ret
         results(&mut lookups, 1).await,
         [served(2, Role::Owner, &keys[2])]
     );
-    assert_eq!(cluster.router.gate.taken(), 0);
+    assert_eq!(cluster.router.gate.permits_in_use(), 0);
 }
 
 #[tokio::test]
@@ -447,7 +448,7 @@ async fn limits_refuse_only_the_excess_and_dropping_frees_every_place() {
     .await;
     for _ in 0..2 {
         let mut lookups = Lookups::new(&cluster.router);
-        cluster.read(&mut lookups, (0..4).zip(cluster.keys_of(0)), TIMEOUT);
+        cluster.read(&mut lookups, (0..4).zip(cluster.keys_owned_by(0)), TIMEOUT);
         let refused = [
             (
                 2,
@@ -460,9 +461,9 @@ async fn limits_refuse_only_the_excess_and_dropping_frees_every_place() {
         ];
         assert_eq!(results(&mut lookups, 2).await, refused);
         cluster.received(&mut lookups, 2).await;
-        assert_eq!(cluster.router.gate.taken(), 2);
+        assert_eq!(cluster.router.gate.permits_in_use(), 2);
         drop(lookups);
-        assert_eq!(cluster.router.gate.taken(), 0);
+        assert_eq!(cluster.router.gate.permits_in_use(), 0);
     }
 }
 
@@ -470,12 +471,12 @@ async fn limits_refuse_only_the_excess_and_dropping_frees_every_place() {
 async fn a_hot_key_of_an_older_node_is_borrowed_and_served_at_the_flush() {
     let cluster = Cluster::start(&["hot.max_age=500ms"]).await;
     let mut lookups = Lookups::new(&cluster.router);
-    let key = cluster.keys_of(0).next().unwrap();
-    let began = Instant::now();
+    let key = cluster.keys_owned_by(0).next().unwrap();
+    let started_at = Instant::now();
     // Retry, because the loan can expire while the test machine is stalled.
     loop {
         assert!(
-            began.elapsed() < TIMEOUT,
+            started_at.elapsed() < TIMEOUT,
             "the key was never served locally"
         );
         cluster.read(&mut lookups, (0..10).map(|tag| (tag, key.clone())), TIMEOUT);
@@ -483,7 +484,7 @@ async fn a_hot_key_of_an_older_node_is_borrowed_and_served_at_the_flush() {
             assert_eq!(outcome.unwrap().reply.answer.mark(), Mark::NearCache);
         });
         if local > 0 {
-            assert_eq!((local, cluster.router.gate.taken()), (10, 0));
+            assert_eq!((local, cluster.router.gate.permits_in_use()), (10, 0));
             return;
         }
         for received in cluster.received(&mut lookups, 10).await {

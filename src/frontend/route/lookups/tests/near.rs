@@ -86,7 +86,7 @@ impl Service for Leases {
     }
 }
 
-impl Received {
+impl ReceivedCall {
     fn lend(&self) {
         self.reply(Answer {
             status: Status::Ok.into(),
@@ -99,19 +99,19 @@ impl Received {
 }
 
 /// A cluster whose first group has `near_cache`, with an open lease stream to the first node.
-struct Leased {
+struct LeasedCluster {
     cluster: Cluster,
     leases: tokio::sync::Mutex<mpsc::UnboundedReceiver<Lease>>,
     keys: Vec<Bytes>,
 }
 
-impl Leased {
+impl LeasedCluster {
     async fn start() -> (Self, Lease) {
         let (sender, leases) = mpsc::unbounded_channel();
         let settings = ["pipeline.reconnect_max=100ms"];
         let cluster = Cluster::start_with(&settings, Some(sender)).await;
         let leased = Self {
-            keys: cluster.keys_of(0).take(3).collect(),
+            keys: cluster.keys_owned_by(0).take(3).collect(),
             cluster,
             leases: leases.into(),
         };
@@ -121,9 +121,9 @@ impl Leased {
 
     /// Reads until a new lease stream is open at both ends.
     async fn open(&self) -> Lease {
-        let (mut lookups, began) = (Lookups::new(&self.cluster.router), Instant::now());
+        let (mut lookups, started_at) = (Lookups::new(&self.cluster.router), Instant::now());
         loop {
-            assert!(began.elapsed() < TIMEOUT, "no lease stream was opened");
+            assert!(started_at.elapsed() < TIMEOUT, "no lease stream was opened");
             let received = self.miss(&mut lookups, &self.keys[2]).await;
             received.serve();
             results(&mut lookups, 1).await;
@@ -134,7 +134,7 @@ impl Leased {
     }
 
     /// Starts a read that must reach a node.
-    async fn miss(&self, lookups: &mut Lookups<'_>, key: &Bytes) -> Received {
+    async fn miss(&self, lookups: &mut Lookups<'_>, key: &Bytes) -> ReceivedCall {
         self.cluster.read(lookups, [(0, key.clone())], TIMEOUT);
         self.cluster.received(lookups, 1).await.remove(0)
     }
@@ -157,7 +157,7 @@ impl Leased {
 
 #[tokio::test]
 async fn an_entry_is_served_from_its_grant_until_its_recall() {
-    let (leased, mut lease) = Leased::start().await;
+    let (leased, mut lease) = LeasedCluster::start().await;
     let (cluster, keys) = (&leased.cluster, &leased.keys);
     leased.fill(&keys[0]).await;
     assert!(leased.local(&keys[0]).is_none());
@@ -165,12 +165,12 @@ async fn an_entry_is_served_from_its_grant_until_its_recall() {
 
     let mut lookups = Lookups::new(&cluster.router);
     cluster.read(&mut lookups, [(5, keys[0].clone())], TIMEOUT);
-    assert_eq!(cluster.router.gate.taken(), 0);
+    assert_eq!(cluster.router.gate.permits_in_use(), 0);
     let expected = [served(5, Role::Owner, &keys[0])];
     assert_eq!(results(&mut lookups, 0).await, expected);
-    let answer = leased.local(&keys[0]).unwrap().reply.answer;
-    assert_eq!(answer.mark(), Mark::NearCache);
-    let lifetime_ms = answer.age_ms.checked_add_signed(answer.ttl_ms);
+    let response = leased.local(&keys[0]).unwrap().reply.answer;
+    assert_eq!(response.mark(), Mark::NearCache);
+    let lifetime_ms = response.age_ms.checked_add_signed(response.ttl_ms);
     assert_eq!(lifetime_ms, Some(7_000 + u64::from(LONG_MS)));
 
     // Neither a read of another group nor a read with a consistency requirement uses the entry.
@@ -199,7 +199,7 @@ async fn an_entry_is_served_from_its_grant_until_its_recall() {
 
 #[tokio::test]
 async fn a_large_value_from_a_single_read_is_shared_and_has_its_hash() {
-    let (leased, mut lease) = Leased::start().await;
+    let (leased, mut lease) = LeasedCluster::start().await;
     let cluster = &leased.cluster;
     let (span, value) = (Span::default(), Bytes::from(vec![7; 256 << 10]));
     let get = async || {
@@ -222,7 +222,7 @@ async fn a_large_value_from_a_single_read_is_shared_and_has_its_hash() {
 
 #[tokio::test]
 async fn a_failed_lease_stream_is_replaced_without_its_entries_or_fills_and_fails_no_read() {
-    let (leased, mut lease) = Leased::start().await;
+    let (leased, mut lease) = LeasedCluster::start().await;
     let keys = &leased.keys;
     leased.fill(&keys[0]).await;
     lease.grant().await;
@@ -230,14 +230,14 @@ async fn a_failed_lease_stream_is_replaced_without_its_entries_or_fills_and_fail
     let in_flight = leased.miss(&mut lookups, &keys[1]).await;
 
     lease.updates.send(Err(unsupported())).unwrap();
-    until(|| leased.local(&keys[0]).is_none()).await;
+    wait_until(|| leased.local(&keys[0]).is_none()).await;
     let mut next = leased.open().await;
     assert_ne!(next.id, lease.id);
 
     // Fill numbers restart with each stream: this is the third fill of both streams, and is for the same key.
     leased.fill(&keys[2]).await;
     let mut later = Lookups::new(&leased.cluster.router);
-    let _unanswered = leased.miss(&mut later, &keys[1]).await;
+    let _pending = leased.miss(&mut later, &keys[1]).await;
     in_flight.lend();
     let expected = [served(0, Role::Owner, &keys[1])];
     assert_eq!(results(&mut lookups, 1).await, expected);
@@ -248,17 +248,17 @@ async fn a_failed_lease_stream_is_replaced_without_its_entries_or_fills_and_fail
 
 #[tokio::test]
 async fn a_lease_stream_that_the_node_closes_is_replaced() {
-    let (leased, mut lease) = Leased::start().await;
+    let (leased, mut lease) = LeasedCluster::start().await;
     leased.fill(&leased.keys[0]).await;
     lease.grant().await;
     drop(lease.updates);
-    until(|| leased.local(&leased.keys[0]).is_none()).await;
+    wait_until(|| leased.local(&leased.keys[0]).is_none()).await;
     assert_ne!(leased.open().await.id, lease.id);
 }
 
 #[tokio::test]
 async fn a_stopping_node_loses_its_entries_and_a_stopping_frontend_releases_its_lease() {
-    let (leased, mut lease) = Leased::start().await;
+    let (leased, mut lease) = LeasedCluster::start().await;
     let keys = &leased.keys;
     leased.fill(&keys[0]).await;
     lease.grant().await;
@@ -269,7 +269,7 @@ async fn a_stopping_node_loses_its_entries_and_a_stopping_frontend_releases_its_
         ..PipelineReply::default()
     };
     in_flight.replies.send(Ok(draining)).unwrap();
-    until(|| leased.local(&keys[0]).is_none()).await;
+    wait_until(|| leased.local(&keys[0]).is_none()).await;
 
     leased.cluster.shutdown.begin();
     lease.request(|request| request.confirmed == RELEASED).await;
