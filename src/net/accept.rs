@@ -17,7 +17,7 @@ use tonic::transport::server::Connected;
 use super::affinity::Affinity;
 use super::cores::{Core, Passed, Seat};
 use super::delegate::delegate_writes;
-use crate::security::{Peer, Stream as Encrypted};
+use crate::security::{Peer, Stream as SecureStream};
 
 /// Size of the HTTP/2 client preface and the first frame header.
 const FIRST_BYTES: usize = 24 + 9;
@@ -58,7 +58,7 @@ pub fn incoming(
 
 /// An accepted connection, which holds a permit of the connection limit.
 pub struct Accepted {
-    stream: Encrypted,
+    stream: SecureStream,
     _permit: ConnectionPermit,
     /// Runs until the preface arrives. HTTP/2 keepalive cannot detect a dead client before that.
     preface_timeout: Option<Pin<Box<Sleep>>>,
@@ -78,7 +78,7 @@ struct ConnectionPermit {
     _slot: OwnedSemaphorePermit,
     open: Gauge,
     /// Counts the connection in its core's load, once it has been handed to one.
-    _seat: Option<Seat>,
+    _load_guard: Option<Seat>,
 }
 
 /// A connection being handed over to the core that will serve it.
@@ -93,12 +93,12 @@ impl Accepted {
         let permit = ConnectionPermit {
             _slot: slot,
             open,
-            _seat: None,
+            _load_guard: None,
         };
-        Self::with_permit(permit, Encrypted::plain(stream))
+        Self::with_permit(permit, SecureStream::plain(stream))
     }
 
-    fn with_permit(permit: ConnectionPermit, stream: Encrypted) -> Self {
+    fn with_permit(permit: ConnectionPermit, stream: SecureStream) -> Self {
         Self {
             stream,
             _permit: permit,
@@ -137,10 +137,10 @@ impl Accepted {
         self.stream.as_plain()
     }
 
-    /// Upgrades a plaintext connection with `make`, keeping its permit.
+    /// Upgrades a plaintext connection with `handshake`, keeping its permit.
     pub(super) async fn upgrade<E>(
         self,
-        make: impl AsyncFnOnce(TcpStream) -> Result<Encrypted, E>,
+        handshake: impl AsyncFnOnce(TcpStream) -> Result<SecureStream, E>,
     ) -> Result<Self, E> {
         let Self {
             stream,
@@ -148,7 +148,7 @@ impl Accepted {
             ..
         } = self;
         let stream = match stream.into_plain() {
-            Ok(stream) => make(stream).await?,
+            Ok(stream) => handshake(stream).await?,
             Err(stream) => stream,
         };
         Ok(Self::with_permit(permit, stream))
@@ -167,9 +167,9 @@ impl Passing {
     /// The socket cannot be registered with the core's runtime.
     pub fn arrive(self) -> std::io::Result<Accepted> {
         let Self { stream, mut permit } = self;
-        let (stream, seat) = stream.arrive()?;
-        permit._seat = Some(seat);
-        Ok(Accepted::with_permit(permit, Encrypted::plain(stream)))
+        let (stream, load_guard) = stream.arrive()?;
+        permit._load_guard = Some(load_guard);
+        Ok(Accepted::with_permit(permit, SecureStream::plain(stream)))
     }
 }
 

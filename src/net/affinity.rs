@@ -214,15 +214,15 @@ impl Future for MobileTask {
 pub(crate) struct MobileStream {
     stream: Stream,
     affinity: Affinity,
-    _seat: Seat,
+    _load_guard: Seat,
 }
 
 impl MobileStream {
-    pub(crate) fn new(stream: Stream, affinity: Affinity, seat: Seat) -> Self {
+    pub(crate) fn new(stream: Stream, affinity: Affinity, load_guard: Seat) -> Self {
         Self {
             stream,
             affinity,
-            _seat: seat,
+            _load_guard: load_guard,
         }
     }
 
@@ -257,10 +257,10 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let client = TcpStream::connect(listener.local_addr().unwrap()).await;
         let affinity = Affinity::assign(cores);
-        let passed = affinity.core().take(listener.accept().await.unwrap().0);
+        let handover = affinity.core().take(listener.accept().await.unwrap().0);
         affinity.clone().spawn(async move {
-            let (stream, seat) = passed.unwrap().arrive().unwrap();
-            let mut stream = MobileStream::new(Stream::plain(stream), affinity, seat);
+            let (stream, load_guard) = handover.unwrap().arrive().unwrap();
+            let mut stream = MobileStream::new(Stream::plain(stream), affinity, load_guard);
             while stream.read_u8().await.is_ok() {
                 // The task moves when it next waits.
                 tokio::task::yield_now().await;

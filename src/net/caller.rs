@@ -158,17 +158,17 @@ pub fn speaks_for(connection: &Extensions, name: &str) -> bool {
 /// Rejects callers from another cluster. Clones share their state.
 #[derive(Clone, Debug, Default)]
 pub struct Gate {
-    own: ClusterName,
+    cluster: ClusterName,
     is_named: Arc<AtomicBool>,
 }
 
 impl Gate {
-    /// Creates a gate for the cluster `own`. It accepts callers without a cluster name until
+    /// Creates a gate for `cluster`. It accepts callers without a cluster name until
     /// [`set_named`](Self::set_named) requires one.
     #[must_use]
-    pub fn new(own: ClusterName) -> Self {
+    pub fn new(cluster: ClusterName) -> Self {
         Self {
-            own,
+            cluster,
             is_named: Arc::default(),
         }
     }
@@ -204,25 +204,27 @@ impl Gate {
     /// # Errors
     /// The caller belongs to another cluster, or omitted a required cluster name.
     pub fn check(&self, headers: &MetadataMap) -> Result<(), Status> {
-        let theirs = headers.get(NAME_HEADER);
-        let own = self.own.as_str();
-        match theirs {
-            Some(theirs) if theirs.as_encoded_bytes() == own.as_bytes() => return Ok(()),
+        let caller_cluster = headers.get(NAME_HEADER);
+        let cluster = self.cluster.as_str();
+        match caller_cluster {
+            Some(caller_cluster) if caller_cluster.as_encoded_bytes() == cluster.as_bytes() => {
+                return Ok(());
+            }
             None if !self.is_named.load(Ordering::Relaxed) => return Ok(()),
             _ => {}
         }
-        let theirs = match theirs.map(|theirs| theirs.to_str()) {
-            Some(Ok(theirs)) => format!("the caller belongs to {theirs:?}"),
+        let caller_cluster = match caller_cluster.map(|caller_cluster| caller_cluster.to_str()) {
+            Some(Ok(caller_cluster)) => format!("the caller belongs to {caller_cluster:?}"),
             Some(Err(_)) => "the caller sent an unreadable cluster name".to_owned(),
             None => "the caller sent no cluster name (older versions send none)".to_owned(),
         };
-        let mut refused = Status::failed_precondition(format!(
-            "this node belongs to cluster {own:?}, but {theirs}: cluster.name must be the same on both"
+        let mut status = Status::failed_precondition(format!(
+            "this node belongs to cluster {cluster:?}, but {caller_cluster}: cluster.name must be the same on both"
         ));
-        if let Some(own) = ascii(&self.own) {
-            refused.metadata_mut().insert(NAME_HEADER, own);
+        if let Some(cluster) = ascii(&self.cluster) {
+            status.metadata_mut().insert(NAME_HEADER, cluster);
         }
-        Err(refused)
+        Err(status)
     }
 }
 
@@ -270,8 +272,8 @@ mod tests {
             );
             assert!(speaks_for(&caller, "a") && !speaks_for(&caller, "b"));
         }
-        let unknown = connection(None);
-        assert!(Whom::Nodes.check(&unknown).is_ok() && speaks_for(&unknown, "b"));
+        let plaintext = connection(None);
+        assert!(Whom::Nodes.check(&plaintext).is_ok() && speaks_for(&plaintext, "b"));
     }
 
     /// The headers of a caller with this cluster name, or of an older version if `None`.
@@ -280,8 +282,8 @@ mod tests {
         match name {
             None => request.into_parts().0,
             Some(name) => {
-                let named = Naming(ascii(&name.into())).call(request).unwrap();
-                named.into_parts().0
+                let request = Naming(ascii(&name.into())).call(request).unwrap();
+                request.into_parts().0
             }
         }
     }
@@ -310,14 +312,14 @@ mod tests {
             ),
         ] {
             gate.set_named(is_named);
-            let checked = gate.check(&headers(name));
-            match (checked, refusal) {
+            let result = gate.check(&headers(name));
+            match (result, refusal) {
                 (Ok(()), None) => {}
                 (Err(status), Some(text)) => {
                     assert!(status.message().contains(text), "{status}");
                     assert!(is_other_name(&status), "{status}");
                 }
-                (checked, _) => panic!("{is_named} {name:?}: {checked:?}"),
+                (result, _) => panic!("{is_named} {name:?}: {result:?}"),
             }
         }
         assert!(gate.check_if_named(&headers(None)).is_ok());

@@ -64,8 +64,8 @@ async fn open_any<T, F: Future<Output = io::Result<T>>>(
     connect: impl FnMut(SocketAddr) -> F,
 ) -> io::Result<T> {
     addresses.sort_by_key(|address| address.is_ipv4() != from.is_ipv4());
-    let opened = race(addresses, ATTEMPT_DELAY, connect).await;
-    opened.map_err(|mut errors| {
+    let result = race(addresses, ATTEMPT_DELAY, connect).await;
+    result.map_err(|mut errors| {
         errors.pop().unwrap_or_else(|| {
             let reason = "the host name resolved to no addresses";
             io::Error::new(io::ErrorKind::NotFound, reason)
@@ -110,7 +110,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_own_family_is_tried_first_and_a_silent_address_costs_one_delay() {
-        let [v6, v4]: [SocketAddr; 2] = ["[::1]:1", "127.0.0.1:1"].map(|it| it.parse().unwrap());
+        let [v6, v4]: [SocketAddr; 2] =
+            ["[::1]:1", "127.0.0.1:1"].map(|text| text.parse().unwrap());
         for (from, delay) in [("0.0.0.0", Duration::ZERO), ("::", ATTEMPT_DELAY)] {
             let drops_ipv6 = |address: SocketAddr| async move {
                 if address.is_ipv6() {
@@ -119,8 +120,8 @@ mod tests {
                 Ok(address)
             };
             let start = Instant::now();
-            let opened = open_any(vec![v6, v4], from.parse().unwrap(), drops_ipv6).await;
-            assert_eq!((opened.unwrap(), start.elapsed()), (v4, delay));
+            let result = open_any(vec![v6, v4], from.parse().unwrap(), drops_ipv6).await;
+            assert_eq!((result.unwrap(), start.elapsed()), (v4, delay));
         }
     }
 }

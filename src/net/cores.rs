@@ -30,8 +30,8 @@ const IMBALANCE_DIVISOR: usize = 4;
 /// A process's workers, at least one. Clones share the threads.
 #[derive(Clone, Debug)]
 pub struct Cores {
-    all: Arc<[Core]>,
-    end: CancellationToken,
+    cores: Arc<[Core]>,
+    stop: CancellationToken,
     /// `None` if all cores are always active.
     placement: Option<Arc<Placement>>,
 }
@@ -74,8 +74,8 @@ impl Default for Cores {
     /// A single core that uses the caller's runtime.
     fn default() -> Self {
         Self {
-            all: Arc::new([Core::default()]),
-            end: CancellationToken::new(),
+            cores: Arc::new([Core::default()]),
+            stop: CancellationToken::new(),
             placement: None,
         }
     }
@@ -87,12 +87,12 @@ impl Cores {
     /// # Errors
     /// A thread or its runtime could not be created.
     pub fn start(count: usize) -> io::Result<Self> {
-        let end = CancellationToken::new();
+        let stop = CancellationToken::new();
         let loads: Arc<[Load]> = (0..count.max(1)).map(|_| Load::default()).collect();
-        let all = (0..loads.len()).map(|number| Core::start(number, Arc::clone(&loads), &end));
+        let cores = (0..loads.len()).map(|number| Core::start(number, Arc::clone(&loads), &stop));
         Ok(Self {
-            all: all.collect::<io::Result<_>>()?,
-            end,
+            cores: cores.collect::<io::Result<_>>()?,
+            stop,
             placement: None,
         })
     }
@@ -110,27 +110,27 @@ impl Cores {
     }
 
     pub(crate) fn count(&self) -> usize {
-        self.all.len()
+        self.cores.len()
     }
 
     pub(super) fn get(&self, number: usize) -> &Core {
-        &self.all[number]
+        &self.cores[number]
     }
 
     /// Stops the threads, and cancels their remaining tasks.
     pub fn end(&self) {
-        self.end.cancel();
+        self.stop.cancel();
     }
 
     /// Iterates over the cores in order.
     pub fn iter(&self) -> impl Iterator<Item = &Core> {
-        self.all.iter()
+        self.cores.iter()
     }
 
     /// Returns core 0.
     #[must_use]
     pub fn first(&self) -> &Core {
-        &self.all[0]
+        &self.cores[0]
     }
 
     /// Returns a handle to `shutdown` for each runtime: those of the cores, and the main one.
@@ -145,26 +145,26 @@ impl Cores {
     /// Returns the least loaded core.
     #[must_use]
     pub fn freest(&self) -> &Core {
-        let freest = self.iter().min_by_key(|core| {
+        let least_loaded = self.iter().min_by_key(|core| {
             let load = core.load();
             PIPELINE_WEIGHT * load.pipelines() + load.connections.load(Ordering::Relaxed)
         });
-        freest.expect("there is at least one core")
+        least_loaded.expect("there is at least one core")
     }
 }
 
 impl Core {
-    fn start(number: usize, loads: Arc<[Load]>, end: &CancellationToken) -> io::Result<Self> {
+    fn start(number: usize, loads: Arc<[Load]>, stop: &CancellationToken) -> io::Result<Self> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let core = CoreState {
             number,
             runtime: Some(runtime.handle().clone()),
             loads,
         };
-        let end = end.clone();
+        let stop = stop.clone();
         let thread = std::thread::Builder::new().name(format!("core-{number}"));
         thread.spawn(move || {
-            runtime.block_on(end.cancelled());
+            runtime.block_on(stop.cancelled());
             runtime.shutdown_background();
         })?;
         Ok(Self(Arc::new(core)))
@@ -206,9 +206,9 @@ impl Core {
     /// connection is assigned before it is known to carry a pipeline.
     #[must_use]
     pub fn is_crowded(&self) -> bool {
-        let fewest = self.0.loads.iter().map(Load::pipelines).min();
-        let fewest = fewest.unwrap_or_default();
-        self.load().pipelines() > fewest + 1 + fewest / IMBALANCE_DIVISOR
+        let min_pipelines = self.0.loads.iter().map(Load::pipelines).min();
+        let min_pipelines = min_pipelines.unwrap_or_default();
+        self.load().pipelines() > min_pipelines + 1 + min_pipelines / IMBALANCE_DIVISOR
     }
 
     /// Starts handing an accepted connection over to this core, and counts it in the core's load.
@@ -217,12 +217,12 @@ impl Core {
     /// The socket cannot be deregistered from its current runtime.
     pub fn take(&self, stream: TcpStream) -> io::Result<Passed> {
         self.load().connections.fetch_add(1, Ordering::Relaxed);
-        let seat = Seat(self.clone());
+        let load_guard = Seat(self.clone());
         let stream = match self.0.runtime {
             Some(_) => Io::Passed(stream.into_std()?),
             None => Io::SameRuntime(stream),
         };
-        Ok(Passed { stream, seat })
+        Ok(Passed { stream, load_guard })
     }
 }
 
@@ -230,7 +230,7 @@ impl Core {
 #[derive(Debug)]
 pub struct Passed {
     stream: Io,
-    seat: Seat,
+    load_guard: Seat,
 }
 
 #[derive(Debug)]
@@ -269,7 +269,7 @@ impl Passed {
             Io::SameRuntime(stream) => stream,
             Io::Passed(stream) => TcpStream::from_std(stream)?,
         };
-        Ok((stream, self.seat))
+        Ok((stream, self.load_guard))
     }
 }
 
@@ -290,12 +290,12 @@ mod tests {
             let mut client = TcpStream::connect(address).await.unwrap();
             let (stream, _) = listener.accept().await.unwrap();
             let core = cores.freest();
-            let passed = core.take(stream).unwrap();
+            let handover = core.take(stream).unwrap();
             let serving = core.of(&shutdown).spawn(async move {
-                let (mut stream, seat) = passed.arrive().unwrap();
+                let (mut stream, load_guard) = handover.arrive().unwrap();
                 let name = std::thread::current().name().unwrap().to_owned();
                 stream.write_all(name.as_bytes()).await.unwrap();
-                seat
+                load_guard
             });
             let mut name = String::new();
             client.read_to_string(&mut name).await.unwrap();
@@ -311,16 +311,16 @@ mod tests {
     #[test]
     fn a_core_is_crowded_with_two_pipelines_more_than_another_unless_all_have_many() {
         let cores = Cores::start(2).unwrap();
-        let (one, other) = (cores.first(), cores.iter().last().unwrap());
-        let mut carried = vec![one.pipeline()];
-        assert!(!one.is_crowded(), "a move would not help");
-        carried.push(one.pipeline());
-        assert!(one.is_crowded() && !other.is_crowded());
-        assert_eq!(cores.freest().number(), other.number());
-        carried.extend((0..8).map(|_| other.pipeline()));
-        carried.extend((0..8).map(|_| one.pipeline()));
-        assert!(!one.is_crowded(), "10 versus 8 is within tolerance");
-        drop(carried);
+        let (first, second) = (cores.first(), cores.iter().last().unwrap());
+        let mut pipelines = vec![first.pipeline()];
+        assert!(!first.is_crowded(), "a move would not help");
+        pipelines.push(first.pipeline());
+        assert!(first.is_crowded() && !second.is_crowded());
+        assert_eq!(cores.freest().number(), second.number());
+        pipelines.extend((0..8).map(|_| second.pipeline()));
+        pipelines.extend((0..8).map(|_| first.pipeline()));
+        assert!(!first.is_crowded(), "10 versus 8 is within tolerance");
+        drop(pipelines);
         assert_eq!(cores.freest().number(), 0);
         assert!(!Core::default().is_crowded());
         cores.end();
@@ -329,9 +329,9 @@ mod tests {
     #[tokio::test]
     async fn without_threads_a_connection_stays_where_it_was_accepted() {
         let (cores, shutdown) = (Cores::default(), Shutdown::new());
-        let here = std::thread::current().id();
-        let there = cores.first().of(&shutdown);
-        let there = there.spawn(async { std::thread::current().id() });
-        assert_eq!(there.await.unwrap(), here);
+        let current_thread = std::thread::current().id();
+        let core_shutdown = cores.first().of(&shutdown);
+        let task = core_shutdown.spawn(async { std::thread::current().id() });
+        assert_eq!(task.await.unwrap(), current_thread);
     }
 }

@@ -22,12 +22,12 @@ const MAX_HANDSHAKES_PER_ADDRESS: u32 = 256;
 /// Performs up to `max` concurrent handshakes on `incoming`, and yields the connections that are accepted for `port`.
 pub fn secured(
     incoming: impl Stream<Item = io::Result<Accepted>> + Send,
-    (security, port, unknown): (Security, Port, Unknown),
+    (security, port, unauthenticated): (Security, Port, Unknown),
     max: usize,
 ) -> impl Stream<Item = io::Result<Accepted>> + Send {
     incoming
         .map(move |accepted| {
-            let handshake = secure(accepted, security.clone(), port, unknown.clone());
+            let handshake = secure(accepted, security.clone(), port, unauthenticated.clone());
             timeout(FIRST_BYTES_TIMEOUT, handshake)
         })
         .buffer_unordered(max)
@@ -40,19 +40,19 @@ pub struct Unknown(Arc<Mutex<HashMap<IpAddr, u32>>>);
 
 /// Counts one unauthenticated connection until dropped.
 struct HandshakeGuard {
-    all: Unknown,
+    counts: Unknown,
     from: IpAddr,
 }
 
 impl Unknown {
     /// Registers a connection, or returns `None` if its address is at the limit.
     fn enter(&self, from: IpAddr) -> Option<HandshakeGuard> {
-        let mut all = self.0.lock();
-        let count = all.entry(from).or_default();
+        let mut counts = self.0.lock();
+        let count = counts.entry(from).or_default();
         (*count < MAX_HANDSHAKES_PER_ADDRESS).then(|| {
             *count += 1;
             HandshakeGuard {
-                all: self.clone(),
+                counts: self.clone(),
                 from,
             }
         })
@@ -61,11 +61,11 @@ impl Unknown {
 
 impl Drop for HandshakeGuard {
     fn drop(&mut self) {
-        let mut all = self.all.0.lock();
-        if let Some(count) = all.get_mut(&self.from) {
+        let mut counts = self.counts.0.lock();
+        if let Some(count) = counts.get_mut(&self.from) {
             *count -= 1;
             if *count == 0 {
-                all.remove(&self.from);
+                counts.remove(&self.from);
             }
         }
     }
@@ -75,14 +75,14 @@ async fn secure(
     accepted: io::Result<Accepted>,
     security: Security,
     port: Port,
-    unknown: Unknown,
+    unauthenticated: Unknown,
 ) -> Option<io::Result<Accepted>> {
     let accepted = match accepted {
         Ok(accepted) if security.is_on() => accepted,
         plain => return Some(plain),
     };
     let plain = accepted.plain()?;
-    let _guard = unknown.enter(plain.peer_addr().ok()?.ip())?;
+    let _guard = unauthenticated.enter(plain.peer_addr().ok()?.ip())?;
     let mut first = [0];
     if !matches!(plain.peek(&mut first).await, Ok(1)) {
         return None;
@@ -101,15 +101,15 @@ mod tests {
 
     #[test]
     fn one_address_has_so_many_unknown_connections_and_no_more() {
-        let unknown = Unknown::default();
-        let (one, other) = ([10, 0, 0, 1].into(), [10, 0, 0, 2].into());
-        let mut all: Vec<_> = (0..MAX_HANDSHAKES_PER_ADDRESS)
-            .map(|_| unknown.enter(one).unwrap())
+        let unauthenticated = Unknown::default();
+        let (first, second) = ([10, 0, 0, 1].into(), [10, 0, 0, 2].into());
+        let mut guards: Vec<_> = (0..MAX_HANDSHAKES_PER_ADDRESS)
+            .map(|_| unauthenticated.enter(first).unwrap())
             .collect();
-        assert!(unknown.enter(one).is_none() && unknown.enter(other).is_some());
-        all.pop();
-        assert!(unknown.enter(one).is_some());
-        drop(all);
-        assert!(unknown.0.lock().is_empty());
+        assert!(unauthenticated.enter(first).is_none() && unauthenticated.enter(second).is_some());
+        guards.pop();
+        assert!(unauthenticated.enter(first).is_some());
+        drop(guards);
+        assert!(unauthenticated.0.lock().is_empty());
     }
 }

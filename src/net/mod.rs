@@ -128,9 +128,9 @@ mod tests {
     #[tokio::test]
     async fn a_taken_port_is_named() {
         let first = listen(([127, 0, 0, 1], 0).into(), "HTTP", BACKLOG).unwrap();
-        let taken = first.local_addr().unwrap();
-        let error = listen(taken, "HTTP", BACKLOG).unwrap_err().to_string();
-        assert!(error.contains(&taken.to_string()), "{error}");
+        let address = first.local_addr().unwrap();
+        let error = listen(address, "HTTP", BACKLOG).unwrap_err().to_string();
+        assert!(error.contains(&address.to_string()), "{error}");
         assert!(error.contains("in use"), "{error}");
     }
 }

@@ -134,22 +134,22 @@ mod tests {
         let accepted = incoming(listener, 4, ::metrics::Gauge::noop());
         let mut accepted = Box::pin(answering_pings(accepted, 4));
         let from = std::net::Ipv4Addr::LOCALHOST.into();
-        let mut pinging = open("127.0.0.1", port, from).await.unwrap();
-        let mut calling = open("127.0.0.1", port, from).await.unwrap();
-        pinging.write_all(&[PING]).await.unwrap();
-        calling.write_all(b"PRI * HTTP/2.0").await.unwrap();
-        let mut other = accepted.next().await.unwrap().unwrap();
+        let mut ping_stream = open("127.0.0.1", port, from).await.unwrap();
+        let mut grpc_stream = open("127.0.0.1", port, from).await.unwrap();
+        ping_stream.write_all(&[PING]).await.unwrap();
+        grpc_stream.write_all(b"PRI * HTTP/2.0").await.unwrap();
+        let mut server_stream = accepted.next().await.unwrap().unwrap();
         let mut received = [0; 14];
-        other.read_exact(&mut received).await.unwrap();
+        server_stream.read_exact(&mut received).await.unwrap();
         assert_eq!(&received, b"PRI * HTTP/2.0", "dispatch consumes no bytes");
-        assert_eq!(pinging.read_u8().await.unwrap(), PING);
+        assert_eq!(ping_stream.read_u8().await.unwrap(), PING);
         // From here on this thread, which is the whole runtime, is blocked.
-        let mut pinging = pinging.into_std().unwrap();
-        pinging.set_nonblocking(false).unwrap();
+        let mut ping_stream = ping_stream.into_std().unwrap();
+        ping_stream.set_nonblocking(false).unwrap();
         for _ in 0..3 {
             let mut pong = [0];
-            io::Write::write_all(&mut pinging, &[PING]).unwrap();
-            io::Read::read_exact(&mut pinging, &mut pong).unwrap();
+            io::Write::write_all(&mut ping_stream, &[PING]).unwrap();
+            io::Read::read_exact(&mut ping_stream, &mut pong).unwrap();
             assert_eq!(pong, [PING]);
         }
     }

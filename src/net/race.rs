@@ -26,18 +26,18 @@ where
     F: Future<Output = Result<O, E>>,
 {
     let mut waiting = targets.into_iter().peekable();
-    let mut opening = FuturesUnordered::new();
+    let mut in_flight = FuturesUnordered::new();
     let mut failures = Vec::new();
     loop {
-        if opening.len() < MAX_CONCURRENT_ATTEMPTS
+        if in_flight.len() < MAX_CONCURRENT_ATTEMPTS
             && let Some(target) = waiting.next()
         {
-            opening.push(open(target));
+            in_flight.push(open(target));
         }
-        let can_start_next = opening.len() < MAX_CONCURRENT_ATTEMPTS && waiting.peek().is_some();
+        let can_start_next = in_flight.len() < MAX_CONCURRENT_ATTEMPTS && waiting.peek().is_some();
         tokio::select! {
-            opened = opening.next() => match opened {
-                Some(Ok(opened)) => return Ok(opened),
+            result = in_flight.next() => match result {
+                Some(Ok(result)) => return Ok(result),
                 Some(Err(error)) => failures.push(error),
                 None => return Err(failures),
             },
@@ -60,8 +60,8 @@ mod tests {
     /// "refuses" fails immediately, "gone" fails after a second, and any other succeeds after 30 ms.
     async fn run(targets: &[&'static str]) -> (Result<&'static str, Vec<String>>, u128, usize) {
         let attempts = RefCell::new(0);
-        let begun = Instant::now();
-        let opened = race(targets.iter().copied(), STAGGER, async |target| {
+        let started_at = Instant::now();
+        let result = race(targets.iter().copied(), STAGGER, async |target| {
             *attempts.borrow_mut() += 1;
             match target {
                 "silent" => std::future::pending().await,
@@ -77,7 +77,11 @@ mod tests {
             }
         })
         .await;
-        (opened, begun.elapsed().as_millis(), attempts.into_inner())
+        (
+            result,
+            started_at.elapsed().as_millis(),
+            attempts.into_inner(),
+        )
     }
 
     #[tokio::test(start_paused = true)]
@@ -89,15 +93,15 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn only_so_many_are_opened_at_once() {
-        let gone = ["gone"; 12];
-        let opened = run(&[&gone[..], &["b", "c"]].concat()).await;
-        assert_eq!(opened, (Ok("b"), 2030, 13));
+        let slow_failures = ["gone"; 12];
+        let result = run(&[&slow_failures[..], &["b", "c"]].concat()).await;
+        assert_eq!(result, (Ok("b"), 2030, 13));
     }
 
     #[tokio::test(start_paused = true)]
     async fn every_failure_is_told() {
-        let (opened, ..) = run(&["gone", "refuses"]).await;
-        assert_eq!(opened, Err(vec!["refuses".to_owned(), "gone".to_owned()]));
+        let (result, ..) = run(&["gone", "refuses"]).await;
+        assert_eq!(result, Err(vec!["refuses".to_owned(), "gone".to_owned()]));
         assert_eq!(run(&[]).await, (Err(vec![]), 0, 0));
     }
 }

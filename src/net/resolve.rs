@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout};
 const MAX_LOOKUPS: usize = 256;
 
 /// The maximum number of names whose last result is kept.
-const MAX_KNOWN: usize = 1024;
+const MAX_CACHED: usize = 1024;
 
 /// How long a connection waits for a lookup if it has an earlier result: a tenth of the usual connect timeout.
 const FRESH_RESULT_TIMEOUT: Duration = Duration::from_millis(100);
@@ -29,11 +29,11 @@ static NAMES: Mutex<Names> = Mutex::new(Names::new());
 
 struct Names {
     in_flight: BTreeMap<String, Lookup>,
-    known: BTreeMap<String, Known>,
+    cached: BTreeMap<String, CachedAddresses>,
 }
 
 /// The last successful lookup of a name.
-struct Known {
+struct CachedAddresses {
     addresses: Vec<SocketAddr>,
     resolved_at: Instant,
 }
@@ -42,7 +42,7 @@ impl Names {
     const fn new() -> Self {
         Self {
             in_flight: BTreeMap::new(),
-            known: BTreeMap::new(),
+            cached: BTreeMap::new(),
         }
     }
 
@@ -50,15 +50,18 @@ impl Names {
     fn finish(&mut self, name: String, result: &io::Result<Vec<SocketAddr>>) {
         self.in_flight.remove(&name);
         let Ok(addresses) = result else { return };
-        let known = Known {
+        let cached = CachedAddresses {
             addresses: addresses.clone(),
             resolved_at: Instant::now(),
         };
-        self.known.insert(name, known);
-        if self.known.len() > MAX_KNOWN {
-            let oldest = self.known.iter().min_by_key(|(_, it)| it.resolved_at);
+        self.cached.insert(name, cached);
+        if self.cached.len() > MAX_CACHED {
+            let oldest = self
+                .cached
+                .iter()
+                .min_by_key(|(_, entry)| entry.resolved_at);
             if let Some(oldest) = oldest.map(|(name, _)| name.clone()) {
-                self.known.remove(&oldest);
+                self.cached.remove(&oldest);
             }
         }
     }
@@ -84,19 +87,19 @@ pub(crate) async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>
 /// As [`resolve`], but returns the cached addresses if the lookup fails or is slow. A slow lookup still updates the
 /// cache.
 pub(super) async fn resolve_or_last_known(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
-    let Some(known) = last_known(host, port) else {
+    let Some(cached) = last_known(host, port) else {
         return resolve(host, port).await;
     };
     match timeout(FRESH_RESULT_TIMEOUT, resolve(host, port)).await {
         Ok(Ok(addresses)) => Ok(addresses),
-        Ok(Err(_)) | Err(_) => Ok(known),
+        Ok(Err(_)) | Err(_) => Ok(cached),
     }
 }
 
 fn last_known(name: &str, port: u16) -> Option<Vec<SocketAddr>> {
     let names = NAMES.lock();
-    let known = names.known.get(name)?;
-    Some(with_port(&known.addresses, port))
+    let cached = names.cached.get(name)?;
+    Some(with_port(&cached.addresses, port))
 }
 
 fn with_port(addresses: &[SocketAddr], port: u16) -> Vec<SocketAddr> {
@@ -132,7 +135,7 @@ fn join_lookup(name: &str) -> io::Result<Lookup> {
 mod tests {
     use super::*;
 
-    fn at(last_byte: u8, port: u16) -> Vec<SocketAddr> {
+    fn loopback(last_byte: u8, port: u16) -> Vec<SocketAddr> {
         vec![SocketAddr::from(([127, 0, 0, last_byte], port))]
     }
 
@@ -147,32 +150,44 @@ mod tests {
     async fn callers_share_a_lookup_and_keep_their_ports() {
         let name = "shared.invalid";
         let sender = begin(name);
-        let complete = async { sender.send_replace(Some(Ok(at(7, 0)))) };
+        let complete = async { sender.send_replace(Some(Ok(loopback(7, 0)))) };
         let (first, second, _) = tokio::join!(resolve(name, 1), resolve(name, 2), complete);
-        assert_eq!((first.unwrap(), second.unwrap()), (at(7, 1), at(7, 2)));
+        assert_eq!(
+            (first.unwrap(), second.unwrap()),
+            (loopback(7, 1), loopback(7, 2))
+        );
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_slow_or_failed_lookup_yields_the_last_result() {
         let name = "outage.invalid";
-        NAMES.lock().finish(name.into(), &Ok(at(1, 0)));
+        NAMES.lock().finish(name.into(), &Ok(loopback(1, 0)));
         NAMES.lock().finish(name.into(), &Err(io::Error::other("")));
         let sender = begin(name);
-        assert_eq!(resolve_or_last_known(name, 9).await.unwrap(), at(1, 9));
+        assert_eq!(
+            resolve_or_last_known(name, 9).await.unwrap(),
+            loopback(1, 9)
+        );
         sender.send_replace(Some(Err(io::Error::other("no server"))));
-        assert_eq!(resolve_or_last_known(name, 9).await.unwrap(), at(1, 9));
+        assert_eq!(
+            resolve_or_last_known(name, 9).await.unwrap(),
+            loopback(1, 9)
+        );
         assert!(resolve(name, 9).await.is_err());
-        sender.send_replace(Some(Ok(at(2, 0))));
-        assert_eq!(resolve_or_last_known(name, 9).await.unwrap(), at(2, 9));
+        sender.send_replace(Some(Ok(loopback(2, 0))));
+        assert_eq!(
+            resolve_or_last_known(name, 9).await.unwrap(),
+            loopback(2, 9)
+        );
     }
 
     #[test]
     fn the_oldest_result_is_evicted() {
         let mut names = Names::new();
-        for index in 0..=MAX_KNOWN {
-            names.finish(format!("n{index}"), &Ok(at(1, 0)));
+        for index in 0..=MAX_CACHED {
+            names.finish(format!("n{index}"), &Ok(loopback(1, 0)));
         }
-        assert_eq!(names.known.len(), MAX_KNOWN);
-        assert!(!names.known.contains_key("n0"));
+        assert_eq!(names.cached.len(), MAX_CACHED);
+        assert!(!names.cached.contains_key("n0"));
     }
 }
