@@ -27,7 +27,7 @@ pub(super) struct Authority {
 
 /// An issued certificate and its private key.
 #[derive(Debug)]
-pub(super) struct Issued {
+pub(super) struct IssuedCertificate {
     pub(super) certificate: CertificateDer<'static>,
     pub(super) key: PrivateKeyDer<'static>,
 }
@@ -60,7 +60,7 @@ fn uri(text: &str) -> Result<SanType, rcgen::Error> {
 }
 
 impl Authority {
-    /// Generates a CA for `scope` that expires at `now + valid`.
+    /// Generates a CA for `scope` that expires at `now + lifetime`.
     ///
     /// Its validity starts at least a second after `predecessor`, regardless of the clock. Rotation uses that order to
     /// distinguish the new CA from the old one.
@@ -68,12 +68,12 @@ impl Authority {
         scope: Scope,
         predecessor: Option<SystemTime>,
         now: SystemTime,
-        valid: Duration,
+        lifetime: Duration,
     ) -> Result<Self, rcgen::Error> {
         let key = KeyPair::generate()?;
-        let mut params = params(subject(&scope), now, now + valid);
-        if let Some(begins) = predecessor {
-            let earliest = OffsetDateTime::from(begins + Duration::from_secs(1));
+        let mut params = params(subject(&scope), now, now + lifetime);
+        if let Some(predecessor_start) = predecessor {
+            let earliest = OffsetDateTime::from(predecessor_start + Duration::from_secs(1));
             params.not_before = params.not_before.max(earliest);
         }
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -95,8 +95,8 @@ impl Authority {
         identity: &Identity,
         now: SystemTime,
         until: SystemTime,
-    ) -> Result<Issued, rcgen::Error> {
-        let own = KeyPair::generate()?;
+    ) -> Result<IssuedCertificate, rcgen::Error> {
+        let key_pair = KeyPair::generate()?;
         let mut params = params(DistinguishedName::new(), now, until);
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -109,12 +109,12 @@ impl Authority {
         if let Ok(name) = identity.name.as_str().try_into() {
             params.subject_alt_names.push(SanType::DnsName(name));
         }
-        let of_issuer = self::params(subject(&self.scope), now, until);
-        let issuer = Issuer::from_params(&of_issuer, &self.key);
-        let certificate = params.signed_by(&own, &issuer)?.der().clone();
-        Ok(Issued {
+        let issuer_params = self::params(subject(&self.scope), now, until);
+        let issuer = Issuer::from_params(&issuer_params, &self.key);
+        let certificate = params.signed_by(&key_pair, &issuer)?.der().clone();
+        Ok(IssuedCertificate {
             certificate,
-            key: PrivatePkcs8KeyDer::from(own.serialize_der()).into(),
+            key: PrivatePkcs8KeyDer::from(key_pair.serialize_der()).into(),
         })
     }
 }

@@ -15,7 +15,7 @@ use super::authority::Authority;
 use super::identity::{Identity, Role, Scope};
 use super::roots::validity;
 use super::source::{pem_error, strip_boms};
-use super::trust::scope_of;
+use super::trust::ca_scope;
 
 /// Maximum bundle size: several hundred certificates.
 pub(super) const MAX_BUNDLE_BYTES: usize = 256 << 10;
@@ -23,7 +23,7 @@ pub(super) const MAX_BUNDLE_BYTES: usize = 256 << 10;
 /// A role's own CAs, signer first, and the CA certificates of the other roles.
 #[derive(Debug)]
 pub(super) struct Bundle {
-    pub(super) own: Vec<Authority>,
+    pub(super) role_cas: Vec<Authority>,
     pub(super) others: Vec<CertificateDer<'static>>,
 }
 
@@ -38,8 +38,8 @@ pub enum Step {
     Retire,
 }
 
-fn malformed(why: impl Into<String>) -> SecurityError {
-    SecurityError::Bundle(why.into())
+fn malformed(reason: impl Into<String>) -> SecurityError {
+    SecurityError::Bundle(reason.into())
 }
 
 impl Bundle {
@@ -51,7 +51,7 @@ impl Bundle {
             )));
         }
         let mut bundle = Self {
-            own: Vec::new(),
+            role_cas: Vec::new(),
             others: Vec::new(),
         };
         let text = strip_boms(text);
@@ -59,16 +59,17 @@ impl Bundle {
             match section.map_err(|error| malformed(pem_error(&error)))? {
                 (SectionKind::Certificate, der) => bundle.others.push(der.into()),
                 (SectionKind::PrivateKey, der) => {
-                    let alone = || malformed("a private key precedes its certificate");
-                    let certificate = bundle.others.pop().ok_or_else(alone)?;
-                    let scope = scope_of(&certificate).ok_or_else(|| {
+                    let missing_certificate =
+                        || malformed("a private key precedes its certificate");
+                    let certificate = bundle.others.pop().ok_or_else(missing_certificate)?;
+                    let scope = ca_scope(&certificate).ok_or_else(|| {
                         malformed("a private key does not belong to the CA of a gcache role")
                     })?;
                     let key = PrivateKeyDer::Pkcs8(der.into());
                     let key = KeyPair::try_from(&key).map_err(|error| {
                         malformed(format!("failed to parse a private key: {error}"))
                     })?;
-                    bundle.own.push(Authority {
+                    bundle.role_cas.push(Authority {
                         scope,
                         certificate,
                         key,
@@ -81,10 +82,10 @@ impl Bundle {
                 }
             }
         }
-        let first = bundle.own.first().map(|own| &own.scope);
+        let first = bundle.role_cas.first().map(|ca| &ca.scope);
         match first {
             None => Err(malformed("found no CA certificate with a private key")),
-            Some(first) if bundle.own.iter().any(|own| own.scope != *first) => {
+            Some(first) if bundle.role_cas.iter().any(|ca| ca.scope != *first) => {
                 Err(malformed("found CA keys for several roles"))
             }
             Some(_) => Ok(bundle),
@@ -97,12 +98,12 @@ impl Bundle {
         now: SystemTime,
     ) -> Result<(&Authority, SystemTime), SecurityError> {
         let mut reason = "the CA has expired: run gcache certs rotate";
-        for authority in &self.own {
+        for authority in &self.role_cas {
             match validity(&authority.certificate) {
-                Some((begins, _)) if now < begins => {
+                Some((not_before, _)) if now < not_before => {
                     reason = "the CA is not valid yet: check the clock"
                 }
-                Some((_, ends)) if now < ends => return Ok((authority, ends)),
+                Some((_, not_after)) if now < not_after => return Ok((authority, not_after)),
                 _ => {}
             }
         }
@@ -111,20 +112,20 @@ impl Bundle {
 
     /// Returns all CA certificates in the bundle.
     pub(super) fn trusted(&self) -> impl Iterator<Item = &CertificateDer<'static>> {
-        let own = self.own.iter().map(|own| &own.certificate);
-        own.chain(&self.others)
+        let role_cas = self.role_cas.iter().map(|ca| &ca.certificate);
+        role_cas.chain(&self.others)
     }
 
     fn write(&self) -> String {
-        let scope = &self.own[0].scope;
+        let scope = &self.role_cas[0].scope;
         let mut text = format!(
             "CA bundle for cluster {}, role \"{}\". Contains private keys: keep it secret.\n",
             scope.cluster,
             scope.role.word()
         );
-        for own in &self.own {
-            text.push_str(&certificate(&own.certificate));
-            text.push_str(&section("PRIVATE KEY", own.key.serialize_der()));
+        for ca in &self.role_cas {
+            text.push_str(&certificate(&ca.certificate));
+            text.push_str(&section("PRIVATE KEY", ca.key.serialize_der()));
         }
         text.extend(self.others.iter().map(certificate));
         text
@@ -144,22 +145,25 @@ fn certificate(certificate: &CertificateDer<'static>) -> String {
 /// The bundles of a cluster's roles, by role.
 pub type Bundles = Vec<(Role, String)>;
 
-/// Generates the bundles of a new cluster, with CAs that expire at `now + valid`.
+/// Generates the bundles of a new cluster, with CAs that expire at `now + lifetime`.
 ///
 /// # Errors
 /// The system's random number generator failed, or the cluster name is invalid.
 pub fn new_bundles(
     cluster: &str,
     now: SystemTime,
-    valid: Duration,
+    lifetime: Duration,
 ) -> Result<Bundles, SecurityError> {
     let authorities = Role::ALL.map(|role| {
         let cluster = cluster.to_owned();
-        Authority::new(Scope { cluster, role }, None, now, valid)
+        Authority::new(Scope { cluster, role }, None, now, lifetime)
     });
     let authorities: Result<Vec<_>, _> = authorities.into_iter().collect();
     Ok(encode_bundles(
-        authorities?.into_iter().map(|one| vec![one]).collect(),
+        authorities?
+            .into_iter()
+            .map(|authority| vec![authority])
+            .collect(),
     ))
 }
 
@@ -167,17 +171,25 @@ pub fn new_bundles(
 fn encode_bundles(by_role: Vec<Vec<Authority>>) -> Bundles {
     let certificates: Vec<Vec<_>> = by_role
         .iter()
-        .map(|own| own.iter().map(|own| own.certificate.clone()).collect())
+        .map(|authorities| {
+            authorities
+                .iter()
+                .map(|ca| ca.certificate.clone())
+                .collect()
+        })
         .collect();
-    let all = by_role.into_iter().enumerate();
-    all.map(|(at, own)| {
-        let others = certificates.iter().enumerate();
-        let others = others.filter(|(other, _)| *other != at);
-        let role = own[0].scope.role;
-        let others = others.flat_map(|(_, of_role)| of_role.clone()).collect();
-        (role, Bundle { own, others }.write())
-    })
-    .collect()
+    let roles = by_role.into_iter().enumerate();
+    roles
+        .map(|(index, role_cas)| {
+            let others = certificates.iter().enumerate();
+            let others = others.filter(|(other, _)| *other != index);
+            let role = role_cas[0].scope.role;
+            let others = others
+                .flat_map(|(_, role_certificates)| role_certificates.clone())
+                .collect();
+            (role, Bundle { role_cas, others }.write())
+        })
+        .collect()
 }
 
 /// PEM files issued from a bundle for a third-party client.
@@ -200,7 +212,7 @@ impl std::fmt::Debug for ForeignFiles {
     }
 }
 
-/// Issues a certificate for `name` in the bundle's role. It expires at `now + valid`, or with the CA if that is
+/// Issues a certificate for `name` in the bundle's role. It expires at `now + lifetime`, or with the CA if that is
 /// earlier.
 ///
 /// # Errors
@@ -209,12 +221,12 @@ pub fn issue(
     bundle: &str,
     name: &str,
     now: SystemTime,
-    valid: Duration,
+    lifetime: Duration,
 ) -> Result<ForeignFiles, SecurityError> {
     let bundle = Bundle::read(bundle)?;
-    let (authority, ends) = bundle.signer(now)?;
+    let (authority, not_after) = bundle.signer(now)?;
     let identity = Identity::new(&authority.scope.cluster, authority.scope.role, name);
-    let issued = authority.issue(&identity, now, ends.min(now + valid))?;
+    let issued = authority.issue(&identity, now, not_after.min(now + lifetime))?;
     Ok(ForeignFiles {
         certificate: certificate(&issued.certificate),
         key: section("PRIVATE KEY", issued.key.secret_der()),
@@ -230,41 +242,51 @@ pub fn issue(
 pub fn rotate(
     bundles: &Bundles,
     now: SystemTime,
-    valid: Duration,
+    lifetime: Duration,
 ) -> Result<(Step, Bundles), SecurityError> {
-    let read = bundles.iter().map(|(_, text)| Bundle::read(text));
-    let read: Result<Vec<_>, _> = read.collect();
-    let mut own: Vec<_> = read?.into_iter().map(|bundle| bundle.own).collect();
-    let steps: Result<Vec<_>, _> = own.iter().map(|own| step_of(own)).collect();
+    let parsed = bundles.iter().map(|(_, text)| Bundle::read(text));
+    let parsed: Result<Vec<_>, _> = parsed.collect();
+    let mut by_role: Vec<_> = parsed?.into_iter().map(|bundle| bundle.role_cas).collect();
+    let steps: Result<Vec<_>, _> = by_role
+        .iter()
+        .map(|authorities| next_step(authorities))
+        .collect();
     let steps = steps?;
-    let cluster = &own[0][0].scope.cluster;
-    let is_one = own.iter().all(|own| own[0].scope.cluster == *cluster);
+    let cluster = &by_role[0][0].scope.cluster;
+    let is_same_cluster = by_role
+        .iter()
+        .all(|authorities| authorities[0].scope.cluster == *cluster);
     let step = steps[0];
-    if !is_one || steps.iter().any(|other| *other != step) {
+    if !is_same_cluster || steps.iter().any(|other| *other != step) {
         return Err(malformed(
             "the bundles belong to different clusters, or are at different steps of a rotation",
         ));
     }
-    for own in &mut own {
+    for authorities in &mut by_role {
         match step {
             Step::Introduce => {
-                let newest = own.iter().filter_map(begins).max();
-                own.push(Authority::new(own[0].scope.clone(), newest, now, valid)?);
+                let newest = authorities.iter().filter_map(not_before).max();
+                authorities.push(Authority::new(
+                    authorities[0].scope.clone(),
+                    newest,
+                    now,
+                    lifetime,
+                )?);
             }
-            Step::Switch => own.sort_by_key(|authority| Reverse(begins(authority))),
-            Step::Retire => own.truncate(1),
+            Step::Switch => authorities.sort_by_key(|authority| Reverse(not_before(authority))),
+            Step::Retire => authorities.truncate(1),
         }
     }
-    Ok((step, encode_bundles(own)))
+    Ok((step, encode_bundles(by_role)))
 }
 
-fn begins(authority: &Authority) -> Option<SystemTime> {
-    validity(&authority.certificate).map(|(begins, _)| begins)
+fn not_before(authority: &Authority) -> Option<SystemTime> {
+    validity(&authority.certificate).map(|(not_before, _)| not_before)
 }
 
 /// The next rotation step for a role with these CAs. The new CA has the latest start of validity.
-fn step_of(own: &[Authority]) -> Result<Step, SecurityError> {
-    let starts: Vec<_> = own.iter().map(begins).collect();
+fn next_step(authorities: &[Authority]) -> Result<Step, SecurityError> {
+    let starts: Vec<_> = authorities.iter().map(not_before).collect();
     match starts[..] {
         [_] => Ok(Step::Introduce),
         // Release dddd134 can write two CAs whose validity starts in the same second. Either could be the old CA, so a
@@ -290,7 +312,7 @@ mod tests {
         let now = calendar();
         let mut bundles = new_bundles("east", now, DAY).unwrap();
         let first = bundles.clone();
-        for (at, (expected, keys, trusted)) in [
+        for (index, (expected, keys, trusted)) in [
             (Step::Introduce, 2, 6),
             (Step::Switch, 2, 6),
             (Step::Retire, 1, 3),
@@ -299,14 +321,14 @@ mod tests {
         .into_iter()
         .enumerate()
         {
-            let later = now + Duration::from_secs(at as u64 + 1);
+            let later = now + Duration::from_secs(index as u64 + 1);
             let (step, next) = rotate(&bundles, later, DAY).unwrap();
             assert_eq!(step, expected);
             for (role, text) in &next {
                 let bundle = Bundle::read(text).unwrap();
-                assert_eq!(bundle.own[0].scope.role, *role);
+                assert_eq!(bundle.role_cas[0].scope.role, *role);
                 assert_eq!(
-                    (bundle.own.len(), bundle.trusted().count()),
+                    (bundle.role_cas.len(), bundle.trusted().count()),
                     (keys, trusted)
                 );
             }
@@ -319,19 +341,22 @@ mod tests {
 
     /// Rotates three times, and asserts that this replaces every CA and never drops the previous step's signer.
     fn assert_rotation_completes(mut bundles: Bundles, now: SystemTime) {
-        let own = |bundles: &Bundles| -> Vec<_> {
-            let own = Bundle::read(&bundles[0].1).unwrap().own;
-            own.into_iter().map(|it| it.certificate).collect()
+        let certificates = |bundles: &Bundles| -> Vec<_> {
+            let role_cas = Bundle::read(&bundles[0].1).unwrap().role_cas;
+            role_cas
+                .into_iter()
+                .map(|authority| authority.certificate)
+                .collect()
         };
-        let original = own(&bundles);
+        let original = certificates(&bundles);
         for expected in [Step::Introduce, Step::Switch, Step::Retire] {
             let (step, next) = rotate(&bundles, now, DAY).unwrap();
             assert_eq!(step, expected);
-            let (before, after) = (own(&bundles), own(&next));
+            let (before, after) = (certificates(&bundles), certificates(&next));
             assert!(after.contains(&before[0]) && before.contains(&after[0]));
             bundles = next;
         }
-        let remaining = own(&bundles);
+        let remaining = certificates(&bundles);
         assert!(remaining.len() == 1 && !original.contains(&remaining[0]));
     }
 
@@ -364,7 +389,7 @@ mod tests {
         let (_, rotated) = rotate(&expired, now, DAY).unwrap();
         let bundle = Bundle::read(&rotated[0].1).unwrap();
         let (signer, _) = bundle.signer(now).unwrap();
-        assert_eq!(signer.certificate, bundle.own[1].certificate);
+        assert_eq!(signer.certificate, bundle.role_cas[1].certificate);
     }
 
     #[test]
@@ -372,14 +397,14 @@ mod tests {
         let bundles = new_bundles("east", calendar(), DAY).unwrap();
         let text = &bundles[0].1;
         let key = text.find("-----BEGIN PRIVATE").unwrap();
-        for (text, why) in [
+        for (text, reason) in [
             ("", "no CA certificate with a private key"),
             (&text[key..], "precedes its certificate"),
             (&text.replace("PRIVATE", "PUBLIC"), "not a certificate or"),
             (&format!("{text}{}", bundles[1].1), "several roles"),
         ] {
             let error = Bundle::read(text).unwrap_err().to_string();
-            assert!(error.contains(why), "{why}: {error}");
+            assert!(error.contains(reason), "{reason}: {error}");
         }
     }
 }

@@ -41,14 +41,14 @@ impl Visitor {
     /// The file contains no valid CA certificate, or the token is not a valid header value.
     pub fn new(ca: Option<PathBuf>, token: Option<&str>) -> Result<Self, SecurityError> {
         let authorization = token.map(|token| format!("Bearer {}", token.trim()));
-        let visitor = Self {
+        let credentials = Self {
             ca,
             ..Self::signed(authorization.as_deref())?
         };
-        if visitor.ca.is_some() {
-            visitor.config()?;
+        if credentials.ca.is_some() {
+            credentials.config()?;
         }
-        Ok(visitor)
+        Ok(credentials)
     }
 
     /// Creates credentials that send `authorization` verbatim.
@@ -92,7 +92,7 @@ impl Visitor {
         let config = self.config().map_err(io::Error::other)?;
         let handshake = TlsConnector::from(config).connect(name, stream);
         let stream = timeout(HANDSHAKE_TIMEOUT, handshake).await??;
-        Ok(Stream::of_client(stream.into()))
+        Ok(Stream::client_facing(stream.into()))
     }
 
     fn config(&self) -> Result<Arc<ClientConfig>, SecurityError> {
@@ -112,8 +112,8 @@ impl Visitor {
 
 fn roots(ca: Option<&Path>) -> Result<Vec<TrustedCa>, SecurityError> {
     let Some(ca) = ca else {
-        let found = rustls_native_certs::load_native_certs().certs;
-        return Ok(found.iter().flat_map(TrustedCa::new).collect());
+        let certificates = rustls_native_certs::load_native_certs().certs;
+        return Ok(certificates.iter().flat_map(TrustedCa::new).collect());
     };
     let text = file("--ca", ca)?;
     let mut roots = Vec::new();

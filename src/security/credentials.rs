@@ -18,7 +18,7 @@ use super::bundle::Bundle;
 use super::identity::{Identity, Role};
 use super::roots::validity;
 use super::source::{PemInput, pem_error};
-use super::trust::{Refusal, RoleVerifier, Trust, Verified, identity_in, unix_now};
+use super::trust::{Refusal, RoleVerifier, Trust, VerifiedCertificate, identity_in, unix_now};
 use super::{Port, SecurityError};
 
 /// The ALPN identifier of HTTP/2.
@@ -31,36 +31,36 @@ const RENEWAL_DIVISOR: u32 = 3;
 /// An immutable snapshot of a process's certificate and trusted CAs.
 pub(super) struct Credentials {
     /// The PEM input, kept to detect changes.
-    pub(super) texts: PemInput,
+    pub(super) pem: PemInput,
     /// The configuration for outgoing connections to nodes.
     pub(super) client_config: Arc<ClientConfig>,
     server_config: [Arc<ServerConfig>; Port::ALL.len()],
     /// The trusted CAs.
     pub(super) trust: Arc<Trust>,
     /// The validity period of the process's certificate, capped at that of its CA.
-    pub(super) life: (SystemTime, SystemTime),
+    pub(super) validity_period: (SystemTime, SystemTime),
     /// When the issuing CA expires, or the last CA of any role if that is earlier.
     pub(super) ca_expires: SystemTime,
     /// When renewal is due. `None` for an externally issued certificate.
-    pub(super) renewed_at: Option<SystemTime>,
+    pub(super) renew_at: Option<SystemTime>,
 }
 
 /// The process's certificate chain and private key.
 struct LocalCertificate {
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
-    renewed_at: Option<SystemTime>,
+    renew_at: Option<SystemTime>,
 }
 
 impl Credentials {
     /// Builds the credentials of `identity`. For a bundle, this issues a certificate that is valid for `lifetime`.
     pub(super) fn new(
-        texts: PemInput,
+        pem: PemInput,
         identity: &Identity,
         lifetime: Duration,
         now: SystemTime,
     ) -> Result<Self, SecurityError> {
-        let (own, trust) = match &texts {
+        let (local, trust) = match &pem {
             PemInput::Bundle(text) => from_bundle(text, identity, lifetime, now)?,
             PemInput::Files {
                 certificate,
@@ -68,27 +68,27 @@ impl Credentials {
                 authorities,
             } => from_files((certificate, key, authorities), identity)?,
         };
-        let own_ca_expires = check(&own, &trust, identity)?;
-        let (begins, ends) = validity(&own.chain[0]).ok_or_else(|| {
+        let issuer_expires = check(&local, &trust, identity)?;
+        let (not_before, not_after) = validity(&local.chain[0]).ok_or_else(|| {
             SecurityError::Own("failed to read the certificate's validity period".to_owned())
         })?;
         let ca_expires = trust
             .expires()
             .into_iter()
-            .fold(own_ca_expires, SystemTime::min);
+            .fold(issuer_expires, SystemTime::min);
         let trust = Arc::new(trust);
         let fail = |error: rustls::Error| SecurityError::Own(error.to_string());
-        let client_config = client_config(&own, &trust).map_err(fail)?;
-        let server_config = Port::ALL.map(|port| server_config(&own, &trust, port).map_err(fail));
+        let client_config = client_config(&local, &trust).map_err(fail)?;
+        let server_config = Port::ALL.map(|port| server_config(&local, &trust, port).map_err(fail));
         let [raft, grpc] = server_config;
         Ok(Self {
             client_config: Arc::new(client_config),
             server_config: [Arc::new(raft?), Arc::new(grpc?)],
             trust,
-            life: (begins, ends.min(own_ca_expires)),
+            validity_period: (not_before, not_after.min(issuer_expires)),
             ca_expires,
-            renewed_at: own.renewed_at,
-            texts,
+            renew_at: local.renew_at,
+            pem,
         })
     }
 
@@ -99,11 +99,11 @@ impl Credentials {
 }
 
 /// Returns the role of a bundle, or the role and name of a certificate.
-pub(super) fn named(texts: &PemInput) -> Option<(Role, Option<String>)> {
-    match texts {
+pub(super) fn role_and_name(pem: &PemInput) -> Option<(Role, Option<String>)> {
+    match pem {
         PemInput::Bundle(text) => {
             let bundle = Bundle::read(text).ok()?;
-            Some((bundle.own.first()?.scope.role, None))
+            Some((bundle.role_cas.first()?.scope.role, None))
         }
         PemInput::Files { certificate, .. } => {
             let certificate = CertificateDer::from_pem_slice(certificate.as_bytes()).ok()?;
@@ -120,7 +120,7 @@ fn from_bundle(
     now: SystemTime,
 ) -> Result<(LocalCertificate, Trust), SecurityError> {
     let bundle = Bundle::read(text)?;
-    let (authority, ends) = bundle.signer(now)?;
+    let (authority, not_after) = bundle.signer(now)?;
     if authority.scope.role != identity.role {
         return Err(SecurityError::OtherRole {
             own: identity.role.word(),
@@ -128,23 +128,23 @@ fn from_bundle(
         });
     }
     let trust = Trust::new(&identity.cluster, bundle.trusted())?;
-    let issued = authority.issue(identity, now, ends.min(now + lifetime))?;
-    let own = LocalCertificate {
+    let issued = authority.issue(identity, now, not_after.min(now + lifetime))?;
+    let local = LocalCertificate {
         chain: vec![issued.certificate],
         key: issued.key,
-        renewed_at: Some(ends.min(now + lifetime / RENEWAL_DIVISOR)),
+        renew_at: Some(not_after.min(now + lifetime / RENEWAL_DIVISOR)),
     };
-    Ok((own, trust))
+    Ok((local, trust))
 }
 
 fn from_files(
     (certificate, key, authorities): (&str, &str, &str),
     identity: &Identity,
 ) -> Result<(LocalCertificate, Trust), SecurityError> {
-    let read = |setting: &str, text: &str| {
-        let read: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
-        match read {
-            Ok(read) if !read.is_empty() => Ok(read),
+    let parse_certificates = |setting: &str, text: &str| {
+        let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
+        match parsed {
+            Ok(parsed) if !parsed.is_empty() => Ok(parsed),
             Ok(_) => Err(SecurityError::Own(format!(
                 "{setting} contains no PEM certificate"
             ))),
@@ -154,33 +154,36 @@ fn from_files(
             ))),
         }
     };
-    let chain = read("tls.certificate", certificate)?;
+    let chain = parse_certificates("tls.certificate", certificate)?;
     let key = PrivateKeyDer::from_pem_slice(key.as_bytes())
         .map_err(|error| SecurityError::Own(format!("tls.key: {}", pem_error(&error))))?;
-    let trust = Trust::new(&identity.cluster, &read("tls.ca", authorities)?)?;
-    let own = LocalCertificate {
+    let trust = Trust::new(
+        &identity.cluster,
+        &parse_certificates("tls.ca", authorities)?,
+    )?;
+    let local = LocalCertificate {
         chain,
         key,
-        renewed_at: None,
+        renew_at: None,
     };
-    Ok((own, trust))
+    Ok((local, trust))
 }
 
 /// Checks that peers would accept this process's certificate. Returns when its CA expires.
 fn check(
-    own: &LocalCertificate,
+    local: &LocalCertificate,
     trust: &Trust,
     identity: &Identity,
 ) -> Result<SystemTime, SecurityError> {
-    let (certificate, intermediates) = own.chain.split_first().expect("the chain is not empty");
-    let fail = |why: String| SecurityError::Own(why);
+    let (certificate, intermediates) = local.chain.split_first().expect("the chain is not empty");
+    let fail = |reason: String| SecurityError::Own(reason);
     let verified = trust.verify(
         (certificate, intermediates),
         unix_now(),
         KeyUsage::client_auth(),
     );
-    let Verified {
-        identity: named,
+    let VerifiedCertificate {
+        identity: subject,
         ca_expires,
     } = verified.map_err(|refusal| {
         fail(match refusal {
@@ -190,19 +193,19 @@ fn check(
             _ => refusal.to_string(),
         })
     })?;
-    if named.role != identity.role || !named.speaks_for(&identity.name) {
+    if subject.role != identity.role || !subject.speaks_for(&identity.name) {
         return Err(fail(format!(
-            "the certificate was issued to {named}, but this process is {identity}"
+            "the certificate was issued to {subject}, but this process is {identity}"
         )));
     }
     // Nodes also act as TLS servers.
     if identity.role == Role::Node {
-        let served = trust.verify(
+        let result = trust.verify(
             (certificate, intermediates),
             unix_now(),
             KeyUsage::server_auth(),
         );
-        served.map_err(|_| {
+        result.map_err(|_| {
             fail("the certificate is not valid for server authentication".to_owned())
         })?;
     }
@@ -223,7 +226,7 @@ fn provider() -> Arc<CryptoProvider> {
 
 /// Builds the client configuration. Session resumption is disabled, so every handshake verifies both certificates.
 fn client_config(
-    own: &LocalCertificate,
+    local: &LocalCertificate,
     trust: &Arc<Trust>,
 ) -> Result<ClientConfig, rustls::Error> {
     let verifier = RoleVerifier {
@@ -234,7 +237,7 @@ fn client_config(
         .with_protocol_versions(&[&TLS13])?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier))
-        .with_client_auth_cert(own.chain.clone(), own.key.clone_key())?;
+        .with_client_auth_cert(local.chain.clone(), local.key.clone_key())?;
     config.alpn_protocols = vec![HTTP_2.to_vec()];
     config.resumption = Resumption::disabled();
     config.enable_sni = false;
@@ -243,7 +246,7 @@ fn client_config(
 
 /// Builds the server configuration for `port`.
 fn server_config(
-    own: &LocalCertificate,
+    local: &LocalCertificate,
     trust: &Arc<Trust>,
     port: Port,
 ) -> Result<ServerConfig, rustls::Error> {
@@ -254,7 +257,7 @@ fn server_config(
     let mut config = ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&TLS13])?
         .with_client_cert_verifier(Arc::new(verifier))
-        .with_single_cert(own.chain.clone(), own.key.clone_key())?;
+        .with_single_cert(local.chain.clone(), local.key.clone_key())?;
     config.alpn_protocols = vec![HTTP_2.to_vec()];
     config.send_tls13_tickets = 0;
     Ok(config)

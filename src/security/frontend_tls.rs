@@ -31,12 +31,12 @@ const HTTP_1: &[u8] = b"http/1.1";
 pub struct Front {
     certificate: PathBuf,
     key: PathBuf,
-    current: Arc<watch::Sender<Current>>,
+    current: Arc<watch::Sender<LoadedCertificate>>,
 }
 
 #[derive(Clone)]
-struct Current {
-    texts: (String, String),
+struct LoadedCertificate {
+    pem: (String, String),
     config: Arc<ServerConfig>,
 }
 
@@ -46,16 +46,16 @@ impl std::fmt::Debug for Front {
     }
 }
 
-impl Current {
+impl LoadedCertificate {
     fn read(certificate: &Path, key: &Path) -> Result<Self, SecurityError> {
-        let texts = (
+        let pem = (
             file("frontend.tls_certificate", certificate)?,
             file("frontend.tls_key", key)?,
         );
         let fail = |reason: String| SecurityError::Front(reason);
-        let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(texts.0.as_bytes()).collect();
+        let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.0.as_bytes()).collect();
         let chain = chain.map_err(|error| fail(pem_error(&error).to_owned()))?;
-        let key = PrivateKeyDer::from_pem_slice(texts.1.as_bytes());
+        let key = PrivateKeyDer::from_pem_slice(pem.1.as_bytes());
         let key = key.map_err(|error| {
             let reason = pem_error(&error);
             fail(format!("failed to parse frontend.tls_key: {reason}"))
@@ -67,7 +67,7 @@ impl Current {
         let mut config = config.map_err(|error| fail(error.to_string()))?;
         config.alpn_protocols = vec![HTTP_1.to_vec()];
         Ok(Self {
-            texts,
+            pem,
             config: Arc::new(config),
         })
     }
@@ -79,7 +79,7 @@ impl Front {
     /// # Errors
     /// A file cannot be read, or the key does not match the certificate.
     pub fn open(certificate: PathBuf, key: PathBuf) -> Result<Self, SecurityError> {
-        let current = Current::read(&certificate, &key)?;
+        let current = LoadedCertificate::read(&certificate, &key)?;
         Ok(Self {
             certificate,
             key,
@@ -102,9 +102,10 @@ impl Front {
         loop {
             sleep(RELOAD_INTERVAL).await;
             let (certificate, key) = (self.certificate.clone(), self.key.clone());
-            let read = tokio::task::spawn_blocking(move || Current::read(&certificate, &key));
+            let read =
+                tokio::task::spawn_blocking(move || LoadedCertificate::read(&certificate, &key));
             match read.await {
-                Ok(Ok(next)) if next.texts != self.current.borrow().texts => {
+                Ok(Ok(next)) if next.pem != self.current.borrow().pem => {
                     tracing::info!(target: LOG_TARGET, "HTTPS certificate reloaded");
                     self.current.send_replace(next);
                 }
@@ -124,6 +125,6 @@ impl Front {
         let config = Arc::clone(&self.current.borrow().config);
         let handshake = TlsAcceptor::from(config).accept(stream);
         let stream = timeout(HANDSHAKE_TIMEOUT, handshake).await??;
-        Ok(Stream::of_client(stream.into()))
+        Ok(Stream::client_facing(stream.into()))
     }
 }

@@ -45,11 +45,11 @@ fn identity(input: &[u8]) {
     if let Ok(identity) = text.parse::<Identity>() {
         assert_eq!(identity.to_string(), text);
     }
-    if let Some(scope) = Scope::of(&text) {
+    if let Some(scope) = Scope::from_uri(&text) {
         assert_eq!(scope.to_string(), text);
     }
-    let made = Identity::new("shop", Role::Node, &text);
-    assert_eq!(made.to_string().parse(), Ok(made));
+    let derived = Identity::new("shop", Role::Node, &text);
+    assert_eq!(derived.to_string().parse(), Ok(derived));
 }
 
 /// Errors do not leak the bundle's contents. Each `$` in the input stands for key material.

@@ -40,8 +40,8 @@ impl Role {
         }
     }
 
-    fn read(word: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|role| role.word() == word)
+    fn read(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|role| role.word() == name)
     }
 }
 
@@ -60,11 +60,11 @@ impl Identity {
     /// Creates an identity. `name` is lowercased and truncated, and invalid characters become hyphens.
     #[must_use]
     pub fn new(cluster: &str, role: Role, name: &str) -> Self {
-        let plain = |c: char| match c.to_ascii_lowercase() {
+        let sanitize = |c: char| match c.to_ascii_lowercase() {
             c if c.is_ascii_alphanumeric() || c == '.' => c,
             _ => '-',
         };
-        let name: String = name.chars().take(MAX_NAME_CHARS).map(plain).collect();
+        let name: String = name.chars().take(MAX_NAME_CHARS).map(sanitize).collect();
         let name = name.trim_matches(['-', '.']);
         Self {
             cluster: cluster.to_owned(),
@@ -132,7 +132,7 @@ impl Scope {
     }
 
     /// Parses a scope URI.
-    pub(super) fn of(uri: &str) -> Option<Self> {
+    pub(super) fn from_uri(uri: &str) -> Option<Self> {
         Self::read(uri.strip_prefix(SCHEME)?)
     }
 }
@@ -178,11 +178,11 @@ mod tests {
         ] {
             assert_eq!(text.parse::<Identity>(), Err(NotAnIdentity), "{text}");
         }
-        let odd = Identity::new("east", Role::Frontend, "-Ann's_Mac-");
-        assert_eq!(odd.to_string().parse(), Ok(odd.clone()));
-        assert_eq!(odd.name, "ann-s-mac");
-        let scope = Scope::of("gcache://east/node").unwrap();
+        let sanitized = Identity::new("east", Role::Frontend, "-Ann's_Mac-");
+        assert_eq!(sanitized.to_string().parse(), Ok(sanitized.clone()));
+        assert_eq!(sanitized.name, "ann-s-mac");
+        let scope = Scope::from_uri("gcache://east/node").unwrap();
         assert_eq!(scope.to_string(), "gcache://east/node");
-        assert_eq!(Scope::of("gcache://east/node/a"), None);
+        assert_eq!(Scope::from_uri("gcache://east/node/a"), None);
     }
 }

@@ -19,9 +19,9 @@ pub(super) struct Metrics {
     registry: Registry,
     accepted: [[Counter; 2]; Port::ALL.len()],
     /// The certificate's remaining validity, in seconds.
-    pub(super) valid: Gauge,
+    pub(super) remaining_seconds: Gauge,
     /// The remaining validity as a fraction of the lifetime.
-    pub(super) left: Gauge,
+    pub(super) remaining_ratio: Gauge,
     /// Failed renewals.
     pub(super) failed: Counter,
     last_logged: Mutex<Option<Instant>>,
@@ -38,8 +38,8 @@ impl Metrics {
         Self {
             registry: registry.clone(),
             accepted: Port::ALL.map(accepted),
-            valid: registry.gauge("gcache_tls_certificate_valid_seconds", &[]),
-            left: registry.gauge("gcache_tls_certificate_left_ratio", &[]),
+            remaining_seconds: registry.gauge("gcache_tls_certificate_valid_seconds", &[]),
+            remaining_ratio: registry.gauge("gcache_tls_certificate_left_ratio", &[]),
             failed: registry.counter("gcache_tls_failed_renewals_total", &[]),
             last_logged: Mutex::new(None),
         }

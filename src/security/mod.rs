@@ -168,7 +168,7 @@ impl PartialEq for Security {
     fn eq(&self, other: &Self) -> bool {
         match (&self.0, &other.0) {
             (None, None) => true,
-            (Some(one), Some(other)) => Arc::ptr_eq(one, other),
+            (Some(left), Some(right)) => Arc::ptr_eq(left, right),
             _ => false,
         }
     }
@@ -186,7 +186,7 @@ impl Security {
         identity: Identity,
         address: IpAddr,
     ) -> Result<Self, SecurityError> {
-        let source = Source::of(tls);
+        let source = Source::from_config(tls);
         let (source, is_migrating) = match (tls.mode, source) {
             (TlsMode::Off, _) => return Ok(Self(None)),
             (TlsMode::Auto, None) if address.is_loopback() => return Ok(Self(None)),
@@ -215,11 +215,11 @@ impl Security {
         identity: Identity,
         address: IpAddr,
     ) -> Result<Self, SecurityError> {
-        let given = match Source::of(tls) {
-            Some(source) => credentials::named(&source.read()?),
+        let role_and_name = match Source::from_config(tls) {
+            Some(source) => credentials::role_and_name(&source.read()?),
             None => None,
         };
-        let identity = match given {
+        let identity = match role_and_name {
             Some((role, name)) => Identity {
                 role,
                 name: name.unwrap_or_else(|| identity.name.clone()),
@@ -318,14 +318,14 @@ impl Security {
         };
         let mut current = shared.current.subscribe();
         let before = Arc::clone(&current.borrow());
-        let left = until.map(|until| until.duration_since(calendar()).unwrap_or_default());
-        let left = left.unwrap_or(renewal::MAX_SLEEP);
+        let remaining = until.map(|until| until.duration_since(calendar()).unwrap_or_default());
+        let remaining = remaining.unwrap_or(renewal::MAX_SLEEP);
         tokio::select! {
             _ = current.changed() => {}
-            () = sleep((left - left / 10).min(renewal::MAX_SLEEP)) => {}
+            () = sleep((remaining - remaining / 10).min(renewal::MAX_SLEEP)) => {}
         }
-        let spread = if current.borrow().texts == before.texts {
-            (shared.lifetime / RECONNECT_SPREAD_DIVISOR).min(left / RECONNECT_SPREAD_DIVISOR)
+        let spread = if current.borrow().pem == before.pem {
+            (shared.lifetime / RECONNECT_SPREAD_DIVISOR).min(remaining / RECONNECT_SPREAD_DIVISOR)
         } else {
             // The connection's certificates may soon stop being trusted.
             RECONNECT_WINDOW
@@ -337,5 +337,5 @@ impl Security {
 /// Classifies a handshake error.
 fn refusal(error: &std::io::Error) -> Refusal {
     let source = error.get_ref().and_then(|source| source.downcast_ref());
-    source.map_or(Refusal::Failed, Refusal::of)
+    source.map_or(Refusal::Failed, Refusal::from_error)
 }

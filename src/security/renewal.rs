@@ -32,21 +32,24 @@ impl Security {
         };
         let shared = Arc::clone(shared);
         let metrics = shared.metrics.get_or_init(|| Metrics::register(registry));
-        let watched = Arc::downgrade(&shared);
-        let (valid, left) = (metrics.valid.clone(), metrics.left.clone());
-        let ca_valid = registry.gauge("gcache_tls_ca_valid_seconds", &[]);
+        let weak = Arc::downgrade(&shared);
+        let (remaining_seconds, remaining_ratio) = (
+            metrics.remaining_seconds.clone(),
+            metrics.remaining_ratio.clone(),
+        );
+        let ca_remaining_seconds = registry.gauge("gcache_tls_ca_valid_seconds", &[]);
         registry.on_scrape(move || {
-            let Some(shared) = watched.upgrade() else {
+            let Some(shared) = weak.upgrade() else {
                 return false;
             };
             let current = Arc::clone(&shared.current.borrow());
-            let ca_left = current.ca_expires.duration_since(calendar());
-            ca_valid.set(ca_left.unwrap_or_default().as_secs_f64());
-            let (begins, expires) = current.life;
+            let ca_remaining = current.ca_expires.duration_since(calendar());
+            ca_remaining_seconds.set(ca_remaining.unwrap_or_default().as_secs_f64());
+            let (not_before, expires) = current.validity_period;
             let seconds = expires.duration_since(calendar()).unwrap_or_default();
-            let whole = expires.duration_since(begins).unwrap_or_default();
-            valid.set(seconds.as_secs_f64());
-            left.set((seconds.as_secs_f64() / whole.as_secs_f64()).clamp(0.0, 1.0));
+            let lifetime = expires.duration_since(not_before).unwrap_or_default();
+            remaining_seconds.set(seconds.as_secs_f64());
+            remaining_ratio.set((seconds.as_secs_f64() / lifetime.as_secs_f64()).clamp(0.0, 1.0));
             true
         });
         let stop = shutdown.clone();
@@ -89,14 +92,14 @@ async fn refresh_loop(shared: &Arc<TlsState>) {
 /// renewal uses its previous contents.
 pub(super) fn refresh(shared: &TlsState) -> Result<(), SecurityError> {
     let now = calendar();
-    let make = |texts| Credentials::new(texts, &shared.identity, shared.lifetime, now);
-    let (before, renewed_at) = {
+    let build = |pem| Credentials::new(pem, &shared.identity, shared.lifetime, now);
+    let (before, renew_at) = {
         let current = shared.current.borrow();
-        (current.texts.clone(), current.renewed_at)
+        (current.pem.clone(), current.renew_at)
     };
     let changed = match shared.source.read() {
-        Ok(texts) if texts == before => Ok(None),
-        Ok(texts) => make(texts).map(Some),
+        Ok(pem) if pem == before => Ok(None),
+        Ok(pem) => build(pem).map(Some),
         Err(error) => Err(error),
     };
     let (next, outcome) = match changed {
@@ -104,10 +107,10 @@ pub(super) fn refresh(shared: &TlsState) -> Result<(), SecurityError> {
             tracing::info!(target: LOG_TARGET, "mTLS certificates reloaded");
             (Some(next), Ok(()))
         }
-        same_or_bad => {
-            let is_due = renewed_at.is_some_and(|due| now >= due);
-            let next = is_due.then(|| make(before)).transpose()?;
-            (next, same_or_bad.map(|_| ()))
+        unchanged_or_failed => {
+            let is_due = renew_at.is_some_and(|due| now >= due);
+            let next = is_due.then(|| build(before)).transpose()?;
+            (next, unchanged_or_failed.map(|_| ()))
         }
     };
     if let Some(next) = next {

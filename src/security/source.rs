@@ -34,7 +34,7 @@ pub(super) enum PemInput {
 
 impl Source {
     /// Returns the source that `tls` configures, if any.
-    pub(super) fn of(tls: &TlsConfig) -> Option<Self> {
+    pub(super) fn from_config(tls: &TlsConfig) -> Option<Self> {
         if let Some(bundle) = &tls.bundle {
             return Some(Self::Bundle(bundle.clone()));
         }

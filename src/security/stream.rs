@@ -45,10 +45,10 @@ pub struct Stream {
     peer: Peer,
     until: Option<SystemTime>,
     /// Resolves with the reason to close. `FuturesUnordered` polls it only when it is woken, not on every read.
-    end: FuturesUnordered<End>,
+    close: FuturesUnordered<CloseFuture>,
 }
 
-type End = Pin<Box<dyn Future<Output = &'static str> + Send>>;
+type CloseFuture = Pin<Box<dyn Future<Output = &'static str> + Send>>;
 
 enum Io {
     Plain(TcpStream),
@@ -72,12 +72,12 @@ impl Stream {
             },
             io: Io::Plain(stream),
             until: None,
-            end: FuturesUnordered::new(),
+            close: FuturesUnordered::new(),
         }
     }
 
     /// Wraps a client-facing TLS connection, whose peer has no cluster identity.
-    pub(super) fn of_client(stream: TlsStream<TcpStream>) -> Self {
+    pub(super) fn client_facing(stream: TlsStream<TcpStream>) -> Self {
         Self {
             peer: Peer {
                 address: stream.get_ref().0.peer_addr().ok(),
@@ -85,7 +85,7 @@ impl Stream {
             },
             io: Io::Encrypted(Box::new(stream)),
             until: None,
-            end: FuturesUnordered::new(),
+            close: FuturesUnordered::new(),
         }
     }
 
@@ -97,7 +97,10 @@ impl Stream {
         let (tcp, session) = stream.get_ref();
         let address = tcp.peer_addr().ok();
         let chain = session.peer_certificates().unwrap_or_default();
-        let chain: Vec<_> = chain.iter().map(|one| one.clone().into_owned()).collect();
+        let chain: Vec<_> = chain
+            .iter()
+            .map(|certificate| certificate.clone().into_owned())
+            .collect();
         let usage = match &stream {
             TlsStream::Client(_) => KeyUsage::server_auth,
             TlsStream::Server(_) => KeyUsage::client_auth,
@@ -109,7 +112,7 @@ impl Stream {
         let verified = verified.map_err(io::Error::other)?;
         let (_, expires) = validity(certificate).ok_or_else(invalid)?;
         let until = expires.min(verified.ca_expires);
-        let end: End = Box::pin(end(chain, usage, until, current));
+        let close: CloseFuture = Box::pin(close_reason(chain, usage, until, current));
         Ok(Self {
             peer: Peer {
                 address,
@@ -117,7 +120,7 @@ impl Stream {
             },
             io: Io::Encrypted(Box::new(stream)),
             until: Some(until),
-            end: FuturesUnordered::from_iter([end]),
+            close: FuturesUnordered::from_iter([close]),
         })
     }
 
@@ -161,9 +164,11 @@ impl Stream {
         self.until
     }
 
-    fn has_ended(&mut self, cx: &mut Context<'_>) -> Option<io::Error> {
-        match Pin::new(&mut self.end).poll_next(cx) {
-            Poll::Ready(Some(why)) => Some(io::Error::new(io::ErrorKind::ConnectionAborted, why)),
+    fn poll_close_error(&mut self, cx: &mut Context<'_>) -> Option<io::Error> {
+        match Pin::new(&mut self.close).poll_next(cx) {
+            Poll::Ready(Some(reason)) => {
+                Some(io::Error::new(io::ErrorKind::ConnectionAborted, reason))
+            }
             Poll::Ready(None) | Poll::Pending => None,
         }
     }
@@ -174,19 +179,19 @@ fn latest(current: &mut watch::Receiver<Arc<Credentials>>) -> Arc<Trust> {
 }
 
 /// Waits until the peer's certificate expires or is no longer trusted, and returns the reason.
-async fn end(
+async fn close_reason(
     chain: Vec<CertificateDer<'static>>,
     usage: fn() -> KeyUsage,
     until: SystemTime,
     mut current: watch::Receiver<Arc<Credentials>>,
 ) -> &'static str {
     loop {
-        let left = until.duration_since(calendar()).unwrap_or_default();
-        if left.is_zero() {
+        let remaining = until.duration_since(calendar()).unwrap_or_default();
+        if remaining.is_zero() {
             return "the peer's certificate or its CA has expired";
         }
         let is_changed = tokio::select! {
-            () = sleep(left.min(MAX_SLEEP)) => false,
+            () = sleep(remaining.min(MAX_SLEEP)) => false,
             changed = current.changed() => match changed {
                 Ok(()) => true,
                 // The process is shutting down.
@@ -202,7 +207,7 @@ async fn end(
                 continue;
             }
             // Give both ends time to switch to a new connection.
-            sleep(left.min(RETIRED_CA_GRACE)).await;
+            sleep(remaining.min(RETIRED_CA_GRACE)).await;
             if !is_trusted(&latest(&mut current)) {
                 return "the peer's CA is no longer trusted";
             }
@@ -222,7 +227,7 @@ impl AsyncRead for Stream {
         };
         // A busy connection is checked too, whenever it has drained its input.
         if read.is_pending()
-            && let Some(error) = self.has_ended(cx)
+            && let Some(error) = self.poll_close_error(cx)
         {
             return Poll::Ready(Err(error));
         }

@@ -54,22 +54,22 @@ impl Files {
 async fn handshake(client: &Security, server: &Security, port: Port) -> Result<Identity, Refusal> {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let calling = async {
+    let client_task = async {
         let stream = TcpStream::connect(address).await.unwrap();
         let mut stream = client.connect(stream).await?;
         stream.write_all(b"?").await?;
         stream.read_u8().await
     };
-    let serving = async {
+    let server_task = async {
         let (stream, _) = listener.accept().await.unwrap();
         let mut stream = server.accept(stream, port).await?;
         let byte = stream.read_u8().await.map_err(|_| Refusal::Failed)?;
         stream.write_all(&[byte]).await.unwrap();
         Ok(stream.peer().identity.as_deref().unwrap().clone())
     };
-    let (response, served) = tokio::join!(calling, serving);
-    assert_eq!(response.is_ok(), served.is_ok(), "{response:?} {served:?}");
-    served
+    let (response, result) = tokio::join!(client_task, server_task);
+    assert_eq!(response.is_ok(), result.is_ok(), "{response:?} {result:?}");
+    result
 }
 
 #[tokio::test]
@@ -129,7 +129,7 @@ async fn whom_no_authority_vouches_for_is_refused_with_the_reason() {
     };
     let authority = |role| {
         let text = std::fs::read_to_string(files.at(role)).unwrap();
-        bundle::Bundle::read(&text).unwrap().own.remove(0)
+        bundle::Bundle::read(&text).unwrap().role_cas.remove(0)
     };
     let as_node = |cluster: &str| {
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
@@ -176,11 +176,13 @@ async fn a_connection_ends_with_the_trust_in_its_peer_and_outlives_a_rotation() 
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let connect = async |client: &Security, server: &Security| {
         let address = listener.local_addr().unwrap();
-        let (called, accepted) = tokio::join!(TcpStream::connect(address), listener.accept());
-        let (called, accepted) = (called.unwrap(), accepted.unwrap().0);
-        let (called, accepted) =
-            tokio::join!(client.connect(called), server.accept(accepted, Port::Grpc));
-        (called.unwrap(), accepted.unwrap())
+        let (outgoing, accepted) = tokio::join!(TcpStream::connect(address), listener.accept());
+        let (outgoing, accepted) = (outgoing.unwrap(), accepted.unwrap().0);
+        let (outgoing, accepted) = tokio::join!(
+            client.connect(outgoing),
+            server.accept(accepted, Port::Grpc)
+        );
+        (outgoing.unwrap(), accepted.unwrap())
     };
     let renew = |security: &Security| renewal::refresh(security.0.as_ref().unwrap()).unwrap();
     let mut bundles: Bundles = Role::ALL
@@ -189,14 +191,14 @@ async fn a_connection_ends_with_the_trust_in_its_peer_and_outlives_a_rotation() 
     let (mut first, mut peer) = connect(&client, &server).await;
     for step in [Step::Introduce, Step::Switch, Step::Retire] {
         let later = calendar() + Duration::from_secs(1);
-        let (taken, next) = rotate(&bundles, later, DAY).unwrap();
-        assert_eq!(taken, step);
+        let (actual, next) = rotate(&bundles, later, DAY).unwrap();
+        assert_eq!(actual, step);
         bundles = next;
         files.write(&bundles);
         // The server reloads before the client.
         renew(&server);
-        let (mut called, mut accepted) = connect(&client, &server).await;
-        called.write_all(b"a").await.unwrap();
+        let (mut outgoing, mut accepted) = connect(&client, &server).await;
+        outgoing.write_all(b"a").await.unwrap();
         assert_eq!(accepted.read_u8().await.unwrap(), b'a');
         if step != Step::Retire {
             first.write_all(b"b").await.unwrap();
@@ -204,8 +206,8 @@ async fn a_connection_ends_with_the_trust_in_its_peer_and_outlives_a_rotation() 
         }
         renew(&client);
     }
-    let ended = peer.read_u8().await.unwrap_err();
-    assert!(ended.to_string().contains("no longer trusted"), "{ended}");
+    let error = peer.read_u8().await.unwrap_err();
+    assert!(error.to_string().contains("no longer trusted"), "{error}");
 }
 
 #[tokio::test]
@@ -224,13 +226,15 @@ async fn a_connection_ends_with_its_peer_s_certificate() {
     let server = open(Role::Node, DAY);
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let (called, accepted) = tokio::join!(TcpStream::connect(address), listener.accept());
-    let (called, accepted) = (called.unwrap(), accepted.unwrap().0);
-    let (called, accepted) =
-        tokio::join!(client.connect(called), server.accept(accepted, Port::Grpc));
-    let (_called, mut accepted) = (called.unwrap(), accepted.unwrap());
-    let ended = accepted.read_u8().await.unwrap_err();
-    assert!(ended.to_string().contains("has expired"), "{ended}");
+    let (outgoing, accepted) = tokio::join!(TcpStream::connect(address), listener.accept());
+    let (outgoing, accepted) = (outgoing.unwrap(), accepted.unwrap().0);
+    let (outgoing, accepted) = tokio::join!(
+        client.connect(outgoing),
+        server.accept(accepted, Port::Grpc)
+    );
+    let (_outgoing, mut accepted) = (outgoing.unwrap(), accepted.unwrap());
+    let error = accepted.read_u8().await.unwrap_err();
+    assert!(error.to_string().contains("has expired"), "{error}");
 }
 
 #[test]
@@ -243,20 +247,20 @@ fn a_ca_is_trusted_only_within_its_validity_period() {
         };
         authority::Authority::new(scope, None, created, 2 * DAY).unwrap()
     };
-    let all = [now - 3 * DAY, now - DAY, now + DAY].map(authority);
-    let trust = trust::Trust::new("east", all.iter().map(|it| &it.certificate)).unwrap();
-    let expires = roots::validity(&all[1].certificate).unwrap().1;
+    let authorities = [now - 3 * DAY, now - DAY, now + DAY].map(authority);
+    let trust = trust::Trust::new("east", authorities.iter().map(|ca| &ca.certificate)).unwrap();
+    let expires = roots::validity(&authorities[1].certificate).unwrap().1;
     let outcomes = [
         Err(Refusal::Expired),
         Ok(expires),
         Err(Refusal::NotYetValid),
     ];
-    for (authority, outcome) in all.iter().zip(outcomes) {
+    for (authority, outcome) in authorities.iter().zip(outcomes) {
         let identity = Identity::new("east", Role::Node, "a");
         let issued = authority.issue(&identity, now, now + 9 * DAY).unwrap();
         let chain = (&issued.certificate, &[][..]);
         let verified = trust.verify(chain, trust::unix_now(), webpki::KeyUsage::client_auth());
-        assert_eq!(verified.map(|it| it.ca_expires), outcome);
+        assert_eq!(verified.map(|verified| verified.ca_expires), outcome);
     }
 }
 
@@ -267,11 +271,11 @@ fn plain_text_beyond_the_machine_must_be_said_out_loud() {
         bundle: None,
         ..tls(Path::new(""), mode)
     };
-    let (near, far) = (IpAddr::from([127, 0, 0, 9]), IpAddr::from([10, 0, 0, 9]));
+    let (loopback, remote) = (IpAddr::from([127, 0, 0, 9]), IpAddr::from([10, 0, 0, 9]));
     let open = |mode, address| Security::from_config(&none(mode), identity(), address);
-    assert_eq!(open(TlsMode::Auto, near).unwrap().mode(), "off");
-    assert_eq!(open(TlsMode::Off, far).unwrap().mode(), "off");
-    let error = open(TlsMode::Auto, far).unwrap_err().to_string();
+    assert_eq!(open(TlsMode::Auto, loopback).unwrap().mode(), "off");
+    assert_eq!(open(TlsMode::Off, remote).unwrap().mode(), "off");
+    let error = open(TlsMode::Auto, remote).unwrap_err().to_string();
     assert!(
         error.contains("10.0.0.9") && error.contains("tls.mode=off"),
         "{error}"

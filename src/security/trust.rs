@@ -76,7 +76,7 @@ impl Refusal {
     }
 
     /// Classifies a handshake error.
-    pub(super) fn of(error: &Error) -> Self {
+    pub(super) fn from_error(error: &Error) -> Self {
         match error {
             Error::NoCertificatesPresented => Self::NoCertificate,
             Error::InvalidCertificate(CertificateError::UnknownIssuer) => Self::UnknownAuthority,
@@ -105,12 +105,12 @@ pub(super) fn identity_in(certificate: &CertificateDer<'_>) -> Option<Identity> 
 }
 
 /// Returns the scope of a CA. `None` means that it may sign for any role.
-pub(super) fn scope_of(authority: &CertificateDer<'_>) -> Option<Scope> {
-    name_in(authority, Scope::of)
+pub(super) fn ca_scope(authority: &CertificateDer<'_>) -> Option<Scope> {
+    name_in(authority, Scope::from_uri)
 }
 
 /// A certificate that passed verification.
-pub(super) struct Verified {
+pub(super) struct VerifiedCertificate {
     pub(super) identity: Identity,
     /// When the first CA of its chain expires, whether an intermediate or the root.
     pub(super) ca_expires: SystemTime,
@@ -134,7 +134,7 @@ impl Trust {
         let mut anchors = Role::ALL.map(|_| Vec::<TrustedCa>::new());
         for authority in authorities {
             let anchor = TrustedCa::new(authority).map_err(SecurityError::Authority)?;
-            let scope = scope_of(authority);
+            let scope = ca_scope(authority);
             if scope.as_ref().is_some_and(|scope| scope.cluster != cluster) {
                 return Err(SecurityError::OtherCluster {
                     own: cluster.to_owned(),
@@ -169,29 +169,30 @@ impl Trust {
         (certificate, intermediates): (&CertificateDer<'_>, &[CertificateDer<'_>]),
         now: UnixTime,
         usage: KeyUsage,
-    ) -> Result<Verified, Refusal> {
+    ) -> Result<VerifiedCertificate, Refusal> {
         let identity = identity_in(certificate).ok_or(Refusal::Nameless)?;
         if identity.cluster != self.cluster {
             return Err(Refusal::OtherCluster);
         }
-        let read = EndEntityCert::try_from(certificate).map_err(|_| Refusal::Nameless)?;
+        let end_entity = EndEntityCert::try_from(certificate).map_err(|_| Refusal::Nameless)?;
         let mut refusal = Refusal::UnknownAuthority;
         // Try one CA at a time, because webpki ignores the validity periods of CAs and two CAs may have the same key.
         for ca in &self.anchors[identity.role as usize] {
             let (all, anchor) = (self.algorithms.all, std::slice::from_ref(&ca.anchor));
-            let path = read.verify_for_usage(all, anchor, intermediates, now, usage, None, None);
+            let path =
+                end_entity.verify_for_usage(all, anchor, intermediates, now, usage, None, None);
             match (path, ca.check(now)) {
                 (Ok(path), Ok(())) => {
                     let chain = path.intermediate_certificates();
-                    let ends = chain
-                        .filter_map(|it| validity(&it.der()))
-                        .map(|(_, ends)| ends);
-                    return Ok(Verified {
+                    let expiries = chain
+                        .filter_map(|intermediate| validity(&intermediate.der()))
+                        .map(|(_, not_after)| not_after);
+                    return Ok(VerifiedCertificate {
                         identity,
-                        ca_expires: ends.fold(ca.not_after, SystemTime::min),
+                        ca_expires: expiries.fold(ca.not_after, SystemTime::min),
                     });
                 }
-                (Ok(_), Err(error)) => refusal = Refusal::of(&Error::from(error)),
+                (Ok(_), Err(error)) => refusal = Refusal::from_error(&Error::from(error)),
                 (Err(webpki::Error::CertExpired { .. }), _) => refusal = Refusal::Expired,
                 (Err(webpki::Error::CertNotValidYet { .. }), _) => refusal = Refusal::NotYetValid,
                 (Err(_), _) => {}
@@ -221,7 +222,7 @@ impl RoleVerifier {
         now: UnixTime,
         usage: KeyUsage,
     ) -> Result<(), Error> {
-        let Verified { identity, .. } = self
+        let VerifiedCertificate { identity, .. } = self
             .trust
             .verify(chain, now, usage)
             .map_err(Refusal::error)?;
