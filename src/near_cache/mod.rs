@@ -50,8 +50,8 @@ pub struct Grant {
 impl Grant {
     /// When the lease of `group` ends, by the frontend's clock.
     fn until(&self, group: GroupId) -> Millis {
-        let own = self.groups.iter().find(|(known, _)| *known == group);
-        let term_ms = own.map_or(self.term_ms, |(_, term_ms)| self.term_ms.min(*term_ms));
+        let group_term = self.groups.iter().find(|(id, _)| *id == group);
+        let term_ms = group_term.map_or(self.term_ms, |(_, term_ms)| self.term_ms.min(*term_ms));
         // A read may have sampled the clock before the renewal was sent, so an expiry of `sent_at` would still allow
         // it.
         if term_ms == 0 {

@@ -221,7 +221,7 @@ mod tests {
                     assert!(
                         model
                             .iter()
-                            .all(|(tag, it)| value(&table, *tag) == Some(*it))
+                            .all(|(tag, expected)| value(&table, *tag) == Some(*expected))
                     );
                 }
             }
@@ -252,7 +252,7 @@ mod tests {
         (0..50_000).for_each(|_| table.insert(random.u32(..), entry(0, 0), budget));
         assert_eq!((table.len, table.slots.len()), (3_000, 4_096));
         let runs = table.slots.split(|slot| slot.entry.is_none());
-        let longest = runs.map(<[_]>::len).max().unwrap();
-        assert!(longest < 400, "{longest} full slots in a row");
+        let max_run = runs.map(<[_]>::len).max().unwrap();
+        assert!(max_run < 400, "{max_run} full slots in a row");
     }
 }

@@ -51,8 +51,8 @@ pub struct Tracker {
     /// The epoch of the view under which keys are lent and leases granted.
     epoch: Epoch,
     /// A tree needs no separate eviction order, frees memory as it shrinks, and never pauses to rehash.
-    held: BTreeSet<KeyHash>,
-    /// Evictions sweep `held` in hash order from here, so an evicted key that is lent again stays for a whole sweep.
+    tracked: BTreeSet<KeyHash>,
+    /// Evictions sweep `tracked` in hash order from here, so an evicted key that is lent again stays for a whole sweep.
     next_eviction: KeyHash,
     /// Recalls that may not have taken effect: a second invalidation of such a key must wait too.
     recalled: HashMap<KeyHash, Revocation, Hasher>,
@@ -74,7 +74,7 @@ impl Tracker {
     pub fn new(epoch: Epoch) -> Self {
         Self {
             epoch,
-            held: BTreeSet::new(),
+            tracked: BTreeSet::new(),
             next_eviction: KeyHash(0),
             recalled: HashMap::default(),
             outstanding: VecDeque::new(),
@@ -91,18 +91,18 @@ impl Tracker {
         if epoch != self.epoch || max_keys == 0 {
             return false;
         }
-        if self.held.len() >= max_keys && !self.held.contains(&hash) {
-            self.trim(self.held.len() - 1, now);
+        if self.tracked.len() >= max_keys && !self.tracked.contains(&hash) {
+            self.trim(self.tracked.len() - 1, now);
         }
-        self.held.insert(hash);
+        self.tracked.insert(hash);
         true
     }
 
     /// Recalls keys until at most `max_keys` are tracked. Call it when the stream's limit is lowered.
     pub fn trim(&mut self, max_keys: usize, now: Millis) {
-        while self.held.len() > max_keys {
-            let next = self.held.range(self.next_eviction..).next();
-            let hash = *next.or(self.held.first()).expect("a key is tracked");
+        while self.tracked.len() > max_keys {
+            let next = self.tracked.range(self.next_eviction..).next();
+            let hash = *next.or(self.tracked.first()).expect("a key is tracked");
             self.next_eviction = KeyHash(hash.0.wrapping_add(1));
             self.recall(hash, now);
         }
@@ -111,8 +111,8 @@ impl Tracker {
     /// Recalls a key whose value has been dropped. Returns the revocation to wait for if the frontend may still serve
     /// the key, in which case the caller must send the [`update`](Self::take_update).
     pub fn recall(&mut self, hash: KeyHash, now: Millis) -> Option<Revocation> {
-        self.forget_finished(now);
-        if !self.held.remove(&hash) {
+        self.prune_finished(now);
+        if !self.tracked.remove(&hash) {
             let earlier = self.recalled.get(&hash).copied().or(self.last_reset);
             return earlier.filter(|earlier| !self.is_finished(*earlier, now));
         }
@@ -152,17 +152,17 @@ impl Tracker {
     /// Grants a lease with the next update, if `validity` allows one. `now` must be read after the renewal arrived.
     pub fn renew(&mut self, renewal: Renewal, validity: &Validity, now: Millis) {
         // Use half, so that the node can report a view as applied in time even if a frontend is unresponsive.
-        let of_lease = validity.lease.until.since(now) / 2;
-        let wanted = renewal.term_ms.min(validity.max_term_ms);
-        let term_ms = wanted.min(LOAN_MAX_MS).min(of_lease);
+        let half_lease_ms = validity.lease.until.since(now) / 2;
+        let requested_ms = renewal.term_ms.min(validity.max_term_ms);
+        let term_ms = requested_ms.min(LOAN_MAX_MS).min(half_lease_ms);
         if validity.epoch != self.epoch || term_ms == 0 {
             return;
         }
         let groups = validity.groups.iter().filter_map(|(group, until)| {
             let remaining_ms = until.since(now);
             let drift_ms = over_at(Millis(0), remaining_ms).0 - remaining_ms;
-            let own_ms = remaining_ms.saturating_sub(drift_ms);
-            (own_ms < term_ms).then_some((*group, own_ms))
+            let group_term_ms = remaining_ms.saturating_sub(drift_ms);
+            (group_term_ms < term_ms).then_some((*group, group_term_ms))
         });
         self.leased_until = self.leased_until.max(over_at(now, term_ms));
         self.unsent.grant = Some(Grant {
@@ -175,7 +175,7 @@ impl Tracker {
     /// Records the number of recalls that the frontend has applied.
     pub fn confirm(&mut self, recalls: u64, now: Millis) {
         self.confirmed = self.confirmed.max(recalls.min(self.unsent.recalls));
-        self.forget_finished(now);
+        self.prune_finished(now);
     }
 
     /// Whether the revocation is complete, so that the frontend can no longer serve the recalled entries.
@@ -184,7 +184,7 @@ impl Tracker {
         self.confirmed >= revocation.recalls || now >= revocation.until
     }
 
-    fn forget_finished(&mut self, now: Millis) {
+    fn prune_finished(&mut self, now: Millis) {
         while let Some(&(hash, revocation)) = self.outstanding.front()
             && self.is_finished(revocation, now)
         {
@@ -217,13 +217,13 @@ impl Tracker {
     /// Whether the frontend may hold this key.
     #[must_use]
     pub fn holds(&self, hash: KeyHash) -> bool {
-        self.held.contains(&hash)
+        self.tracked.contains(&hash)
     }
 
     /// The number of keys that count against the limit.
     #[must_use]
     pub fn tracked_keys(&self) -> usize {
-        self.held.len()
+        self.tracked.len()
     }
 
     /// When the last lease expires, on the node's clock.

@@ -293,13 +293,13 @@ fn a_tracker_lends_and_grants_only_by_the_view_of_its_last_reset() {
 
 #[test]
 fn a_term_is_limited_by_both_ends_and_half_of_the_nodes_lease() {
-    let term = |wanted_ms, max_term_ms, lease_ms| {
+    let term = |requested_ms, max_term_ms, lease_ms| {
         let mut link = Link::new(1 << 20);
         link.validity.max_term_ms = max_term_ms;
         link.validity.lease.until = START.plus(lease_ms);
         let renewal = Renewal {
             sent_at: START,
-            term_ms: wanted_ms,
+            term_ms: requested_ms,
         };
         link.tracker.renew(renewal, &link.validity, START);
         link.deliver().grant.map(|grant| grant.term_ms)
