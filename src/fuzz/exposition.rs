@@ -32,9 +32,9 @@ mod tests {
     fn every_form_of_a_sample_is_parsed() {
         let text = "# HELP a 1\n\nb 3\r\nc{} 4 1700000000\n d { x = \"1\" , } \t+Inf\ne{x=\"a\\\"} 1,y=\\\\\\n\"} -2.5e1";
         let samples: Vec<_> = parse(text).collect();
-        let found: Vec<_> = samples
+        let actual: Vec<_> = samples
             .iter()
-            .map(|it| (it.name.as_str(), it.label("x"), it.value))
+            .map(|sample| (sample.name.as_str(), sample.label("x"), sample.value))
             .collect();
         let expected = [
             ("b", "", 3.0),
@@ -42,7 +42,7 @@ mod tests {
             ("d", "1", f64::INFINITY),
             ("e", "a\"} 1,y=\\\n", -25.0),
         ];
-        assert_eq!(found, expected);
+        assert_eq!(actual, expected);
     }
 
     #[test]

@@ -64,7 +64,9 @@ impl Target {
     /// The target with this name, if there is one.
     #[must_use]
     pub fn named(name: &str) -> Option<Self> {
-        let (_, groups) = TARGETS.into_iter().find(|(known, _)| *known == name)?;
+        let (_, groups) = TARGETS
+            .into_iter()
+            .find(|(candidate, _)| *candidate == name)?;
         Some(Self(groups.iter().copied().flatten().collect()))
     }
 
@@ -81,12 +83,12 @@ impl Target {
     /// Generates the initial corpus: inputs, each with the name of the property that it selects.
     #[must_use]
     pub fn seeds(&self) -> Vec<(&'static str, Vec<u8>)> {
-        let mut all = Vec::new();
+        let mut corpus = Vec::new();
         for (selector, property) in (0..=u8::MAX).zip(&self.0) {
             let seeds = (property.seeds)().into_iter();
-            all.extend(seeds.map(|seed| (property.name, [vec![selector], seed].concat())));
+            corpus.extend(seeds.map(|seed| (property.name, [vec![selector], seed].concat())));
         }
-        all
+        corpus
     }
 
     /// The tokens of all its properties, as a libFuzzer dictionary.

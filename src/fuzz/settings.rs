@@ -214,8 +214,9 @@ fn check_layers(layers: &Layers<'_>) {
     };
     let expected = values(&printed);
     if !printed.contains("***") {
-        let again = load_layers(&file_layer(&printed)).expect("the printed configuration is valid");
-        assert_eq!(values(&again.printed), expected);
+        let reloaded =
+            load_layers(&file_layer(&printed)).expect("the printed configuration is valid");
+        assert_eq!(values(&reloaded.printed), expected);
     }
 }
 
