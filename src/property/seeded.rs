@@ -88,8 +88,8 @@ fn peak_bytes(run: impl FnOnce()) -> usize {
     run();
     drop(span);
     let report = session.to_report();
-    let (_, measured) = report.operations().next().unwrap();
-    measured.peak_outstanding_bytes().unwrap() as usize
+    let (_, measurement) = report.operations().next().unwrap();
+    measurement.peak_outstanding_bytes().unwrap() as usize
 }
 
 fn property(check: fn(&[u8])) -> Property {
