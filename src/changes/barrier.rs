@@ -7,14 +7,14 @@ use super::Position;
 use crate::hash::PARTITIONS;
 use crate::ids::{Epoch, GroupId, Partition};
 
-/// The response to a node's barrier request. A request can get several, for different groups or with fewer pending
-/// partitions, and each is valid by itself.
+/// The response to a node's barrier request. A request can receive several barriers, for different groups or with fewer
+/// pending partitions, and each is valid by itself.
 ///
 /// For each listed group, outside the pending partitions, the invalidations of all commits up to `position` are
-/// acknowledged. The reader read `position` after the request arrived.
+/// acknowledged. The reader obtained `position` after the request arrived.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Barrier {
-    /// The number of the request.
+    /// The request's sequence number.
     pub request: u64,
     /// Whether the groups' fingerprints were also checked after the request arrived.
     pub is_periodic: bool,
@@ -24,9 +24,9 @@ pub struct Barrier {
     pub epoch: Epoch,
     /// The primary's insert position.
     pub position: Position,
-    /// The groups that it covers.
+    /// The groups that the barrier covers.
     pub groups: Arc<[GroupStart]>,
-    /// The partitions that it does not cover.
+    /// The partitions that the barrier does not cover.
     pub pending: PartitionSet,
 }
 

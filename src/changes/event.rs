@@ -8,14 +8,15 @@ use crate::topology::model::follow::ResetReason;
 
 /// The work that a changed row requires once its transaction is visible.
 ///
-/// The bytes can be held for long and only their length is counted, so they must not be slices of a larger buffer.
+/// The bytes can be retained for a long time and only their length counts toward the memory limit, so they must not be
+/// slices of a larger buffer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Work {
     /// Invalidate a key.
     Key {
         /// The key's group.
         group: GroupId,
-        /// The key, in the cache's spelling.
+        /// The key, in canonical form.
         key: Bytes,
     },
     /// Run a mapping query, and invalidate the keys that it returns.
@@ -36,7 +37,7 @@ pub enum Work {
     },
 }
 
-/// One step of the stream. Each `xid` is that of a top-level transaction.
+/// An event of the replication stream. Each `xid` identifies a top-level transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     /// A change by a transaction that may still abort.
@@ -53,14 +54,14 @@ pub enum Event {
         /// The end of its commit record.
         end: Lsn,
     },
-    /// The abort of a whole transaction. That of a subtransaction is not reported.
+    /// The abort of a top-level transaction. Subtransaction aborts are not reported.
     Abort {
         /// The transaction.
         xid: u32,
     },
     /// The server has sent every commit that ends at or before `position`.
     Keepalive {
-        /// The position of a keepalive message. That of a data message gives no such guarantee.
+        /// The WAL position in the keepalive message. Positions in data messages give no such guarantee.
         position: Lsn,
     },
 }

@@ -25,7 +25,7 @@ pub enum After {
     Position(Position),
 }
 
-/// Why a text is not a position. It does not repeat the text.
+/// An error from parsing a position. The message does not include the input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PositionError {
     /// Not an [`Lsn`].
@@ -51,7 +51,7 @@ impl After {
     /// Parses a header value.
     ///
     /// # Errors
-    /// It is neither `now` nor a position.
+    /// The value is neither `now` nor a position.
     pub fn parse(value: &[u8]) -> Result<Self, PositionError> {
         str::from_utf8(value).map_or(Err(PositionError::After), str::parse)
     }

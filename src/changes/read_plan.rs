@@ -7,25 +7,25 @@ use crate::topology::model::follow::{Consistency, OnBehind};
 /// A read of a followed group.
 #[derive(Clone, Copy, Debug)]
 pub struct Read {
-    /// Its `Gcache-After` header.
+    /// The request's `Gcache-After` header.
     pub after: Option<After>,
-    /// Whether the node serves it as the key's owner, and so has seen all acknowledged invalidations.
+    /// Whether this node owns the key, and has therefore applied all acknowledged invalidations.
     pub is_owner: bool,
 }
 
 /// How a read is served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadPlan {
-    /// By an ordinary lookup.
+    /// Use an ordinary lookup.
     Current {
         /// Whether an entry from before a gap in the stream is served, marked `behind`. Otherwise it is a miss.
         serves_retained: bool,
     },
-    /// By an ordinary lookup, and marked `behind`. Entries from before a gap are served too.
+    /// Use an ordinary lookup, and mark the response `behind`. Entries from before a gap are served too.
     Behind,
-    /// According to [`Coverage::plan_after_barrier`], after a barrier or `changes.wait`.
+    /// Wait for a barrier, for at most `changes.wait`, then call [`Coverage::plan_after_barrier`].
     AwaitBarrier,
-    /// By a query on the primary that starts after the read arrived.
+    /// Query the primary. The query must start after the read arrived.
     Primary,
 }
 
@@ -34,8 +34,8 @@ const WITHOUT_RETAINED: ReadPlan = ReadPlan::Current {
 };
 
 impl Coverage {
-    /// The usual case of [`plan`](Self::plan), for the hit path: a read without a header, of a group that is current and
-    /// not strict. Returns its `serves_retained`.
+    /// The fast path of [`plan`](Self::plan), for a read without `Gcache-After`. Returns `serves_retained` if the group
+    /// is current and not strict, and `None` otherwise.
     #[must_use]
     #[inline(always)]
     pub fn plan_plain(&self, scope: &KeyScope, now: Millis) -> Option<bool> {
@@ -63,7 +63,7 @@ impl Coverage {
             },
             (None, OnBehind::Serve) => ReadPlan::Behind,
             (None, OnBehind::Origin) => ReadPlan::Primary,
-            // Positions and immediate barriers do not cover DDL, so the time bound must hold as well.
+            // Positions and immediate barriers do not cover DDL, so the key must also be within `max_staleness`.
             (Some(_), _) if !is_current || !read.is_owner => ReadPlan::Primary,
             (Some(After::Position(token)), _) if self.covers(scope, token) => WITHOUT_RETAINED,
             (Some(_), _) => ReadPlan::AwaitBarrier,

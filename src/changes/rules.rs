@@ -11,7 +11,7 @@ pub(crate) struct TableRule {
     /// The OIDs of the table and of all its partitions or child tables.
     pub(crate) relations: Vec<u32>,
     pub(crate) action: RuleAction,
-    /// Set for a partitioned table, which can get partitions that `relations` lacks.
+    /// Set for a partitioned table, which can gain partitions that are not in `relations`.
     pub(crate) partition_shape: Option<Shape>,
 }
 
@@ -19,7 +19,7 @@ pub(crate) struct TableRule {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Shape {
     pub(crate) ordinary: BTreeSet<Box<[u8]>>,
-    /// The stream may omit these.
+    /// The generated columns, which the stream may omit.
     pub(crate) generated: BTreeSet<Box<[u8]>>,
 }
 
@@ -41,7 +41,8 @@ impl Shape {
 pub(crate) enum RuleAction {
     /// Invalidates the key that these columns form.
     Key { columns: Vec<KeyColumn> },
-    /// Runs the group's mapping with this index. The input is spelled like a key: several columns are escaped and joined.
+    /// Runs the group's mapping with this index. The input is encoded like a key: several columns are escaped and
+    /// joined.
     Map {
         mapping: u16,
         columns: Vec<KeyColumn>,
@@ -57,7 +58,7 @@ pub(crate) struct KeyColumn {
     pub(crate) spelling: Spelling,
 }
 
-/// The conversion from a column's text output, with `DateStyle=ISO` and `TimeZone=UTC`, to the spelling of its key.
+/// The conversion from a column's text output, with `DateStyle=ISO` and `TimeZone=UTC`, to its canonical key form.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Spelling {
     /// The output is the key: text, `citext`, enums, integers, `uuid` and `date`.

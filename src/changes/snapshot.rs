@@ -11,7 +11,7 @@ pub struct Snapshot {
     running: Vec<u64>,
 }
 
-/// A text that is not a snapshot.
+/// The input is not a valid snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("expected a snapshot such as 6835:6839:6835,6837")]
 pub struct SnapshotError;

@@ -26,7 +26,7 @@ pub struct Observed {
     pub lsn: Lsn,
 }
 
-/// How a group is started again.
+/// The decision on how to restart a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Restart {
     /// The cause.
@@ -37,8 +37,8 @@ pub struct Restart {
 
 /// Whether the copy holds every change of the group that is not yet invalidated, so that no reset is needed.
 ///
-/// A reader from a term before `started.term` is unaware of this start of the group. That reader may still be running
-/// and confirm LSNs past the group's changes.
+/// A reader from a term before `started.term` does not track the group's current `Started` record. That reader may
+/// still be running, and confirm LSNs past the group's changes.
 #[must_use]
 pub fn continues(started: &Started, copy: SlotCopy, observed: &Observed) -> bool {
     started.stream == copy.stream

@@ -32,7 +32,7 @@ const CLOCK_MARGIN: u64 = 32;
 /// A node's record of barriers. Check it before the lookup that relies on it.
 #[derive(Debug)]
 pub struct Coverage {
-    /// The highest epoch of a counted barrier. Stored before the barrier and loaded after it.
+    /// The highest epoch of an accepted barrier. Stored before the barrier is recorded, and loaded after it is read.
     epoch: AtomicU64,
     next_request: AtomicU64,
     groups: GroupTable<GroupCoverage>,
@@ -44,11 +44,11 @@ pub struct Coverage {
 struct History {
     /// The periodic requests and their send times, in ascending order.
     send_times: VecDeque<(u64, Millis)>,
-    /// The term of the last counted barrier, and the highest position of that term.
+    /// The term of the last accepted barrier, and the highest position of that term.
     highest: Option<(u64, Position)>,
 }
 
-/// The node's position in the replicated state.
+/// The epoch and reader term that the node has applied.
 #[derive(Clone, Copy, Debug)]
 pub struct Applied {
     /// The epoch of the view that reads use.
@@ -60,20 +60,20 @@ pub struct Applied {
 /// The result of [`Coverage::record`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Recorded {
-    /// It counts from now on.
+    /// The barrier was accepted and recorded.
     Counted,
-    /// It is from a replaced reader, or matches no known request.
+    /// The barrier was discarded, because it is from a replaced reader or matches no known request.
     Void,
-    /// Its epoch is not applied yet. Offer it again when it is.
+    /// The barrier's epoch is not applied yet. Retry once it is.
     Early,
 }
 
-/// A key of a followed group, as one view describes it. The lookup must use the same view.
+/// The group, partition and freshness settings of a followed key in one view. The lookup must use the same view.
 #[derive(Clone, Copy, Debug)]
 pub struct KeyScope {
     epoch: Epoch,
     group: GroupId,
-    /// 0 while the group is not started.
+    /// The ID of the group's `Started` record, or 0 while the group is not started.
     start: u64,
     partition: Partition,
     /// `max_staleness` less the clock margin.
@@ -109,8 +109,8 @@ impl KeyScope {
 }
 
 impl Coverage {
-    /// An empty record. `first_request` must be random and below 2^62, so that a restarted node does not take a response
-    /// to its predecessor for one to itself.
+    /// Creates an empty record. `first_request` must be random and below 2^62, so that a restarted node does not accept
+    /// a response to a request of its previous process.
     #[must_use]
     pub fn new(first_request: u64) -> Self {
         Self {
@@ -121,7 +121,7 @@ impl Coverage {
         }
     }
 
-    /// Numbers a request, which must be sent after this call and no earlier than `now`.
+    /// Allocates a request number. The request must be sent after this call, and no earlier than `now`.
     pub fn request(&self, now: Millis, is_periodic: bool) -> u64 {
         if !is_periodic {
             return self.next_request.fetch_add(1, SeqCst);
@@ -141,7 +141,7 @@ impl Coverage {
         self.next_request.load(SeqCst)
     }
 
-    /// Counts a barrier, if it is valid under `applied`.
+    /// Records a barrier, if it is valid for the `applied` epoch and term.
     pub fn record(&self, barrier: &Barrier, applied: Applied) -> Recorded {
         if barrier.term < applied.term || barrier.request >= self.next_request() {
             return Recorded::Void;
@@ -173,7 +173,7 @@ impl Coverage {
         Recorded::Counted
     }
 
-    /// Forgets all barriers, for a node that switches to a recovered cluster, whose epochs and terms may be lower. No
+    /// Discards all barriers when the node switches to a recovered cluster, whose epochs and terms may be lower. No
     /// barrier of the former cluster may be recorded afterwards.
     pub fn clear(&self) {
         let mut history = self.history.lock();
@@ -188,8 +188,8 @@ impl Coverage {
         self.history.lock().highest.map(|(_, position)| position)
     }
 
-    /// The highest epoch of a counted barrier. Nothing is covered for a scope from an older view, whose generations may
-    /// predate a reset.
+    /// The highest epoch of an accepted barrier. Nothing is covered for a scope from an older view, whose generations
+    /// may predate a reset.
     #[must_use]
     #[inline]
     pub fn epoch(&self) -> Epoch {
@@ -216,7 +216,7 @@ impl Coverage {
         age_ms.is_some_and(|age_ms| age_ms <= scope.bound_ms)
     }
 
-    /// How many milliseconds of commits the scope's group may lack, in any partition; `None` if that is unknown.
+    /// The maximum staleness of the scope's group across all partitions, in milliseconds; `None` if unknown.
     #[must_use]
     #[inline]
     pub fn age(&self, scope: &KeyScope, now: Millis) -> Option<u64> {
@@ -231,8 +231,8 @@ impl Coverage {
         Some(time.plus(scope.bound_ms))
     }
 
-    /// The earliest [`current_until`](Self::current_until) of the scope's group in `partitions`, which replace the scope's
-    /// own. `None` if one of them is not covered.
+    /// The earliest [`current_until`](Self::current_until) of the scope's group across `partitions`. The scope's own
+    /// partition is ignored. Returns `None` if any of `partitions` is not covered.
     #[must_use]
     pub fn all_current_until(
         &self,
@@ -249,7 +249,7 @@ impl Coverage {
         self.any(scope, |progress| progress.position.includes(token))
     }
 
-    /// Whether the key reflects the row changes of every commit that returned before `request` was numbered.
+    /// Whether the key reflects the row changes of every commit that returned before `request` was allocated.
     #[must_use]
     pub fn covers_request(&self, scope: &KeyScope, request: u64) -> bool {
         self.any(scope, |progress| progress.request >= request)

@@ -10,8 +10,8 @@ const BUCKETS: usize = 256;
 
 type Link<T> = OnceLock<Box<Entry<T>>>;
 
-/// A chained hash table. Removing an entry would need a lock on the hit path, so each group that was followed during the
-/// life of the process keeps its own.
+/// A chained hash table. Entries are never removed, because that would require a lock on the hit path. The table
+/// therefore has one entry for each group that the process has ever followed.
 #[derive(Debug)]
 pub(super) struct GroupTable<T>(Box<[Link<T>; BUCKETS]>);
 

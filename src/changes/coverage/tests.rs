@@ -1,4 +1,4 @@
-//! Tests of the coverage and of the read plans that rest on it.
+//! Tests of barrier coverage and of the read plans derived from it.
 
 use super::*;
 use crate::changes::{After, GroupStart, Lsn, Read, ReadPlan};
@@ -29,7 +29,7 @@ fn position(lsn: u64) -> Position {
     }
 }
 
-/// The response to a periodic request that is sent at `time`. Its LSN is the same number.
+/// Returns the response to a periodic request sent at `time`. The barrier's LSN also equals `time`.
 fn barrier(coverage: &Coverage, time: u64, pending: &[Partition]) -> Barrier {
     Barrier {
         request: coverage.request(Millis(time), true),
@@ -93,7 +93,7 @@ fn a_successor_that_does_not_follow_a_group_finishes_none_of_its_partitions() {
     let coverage = covered_at(0);
     coverage.record(&barrier(&coverage, 250, &[SCOPE.partition]), APPLIED);
     let mut successor = barrier(&coverage, 500, &[]);
-    // The same bucket of the table.
+    // Groups 1 and 257 share a hash bucket.
     (successor.term, successor.groups) = (3, starts(GroupId(257), 9));
     coverage.record(&successor, APPLIED);
     assert_eq!(coverage.current_until(&SCOPE), Some(Millis(1000)));

@@ -7,16 +7,16 @@ use super::error::DecodeError;
 use super::message::{self, Fields, Message, TRUNCATED};
 use super::row::{Operation, Row, Tuple, Value};
 
-/// The longest column that is captured. A key is much shorter, but padding and mapping inputs need more.
+/// Maximum size of a captured column. Keys are much shorter, but padded values and mapping inputs can be longer.
 pub(super) const MAX_VALUE_BYTES: usize = 8 << 10;
 
-/// The longest buffered message: a description of 1,600 columns whose 63-byte names grow fourfold in UTF-8.
+/// Maximum size of a buffered message. Fits a description of 1,600 columns whose 63-byte names grow fourfold in UTF-8.
 const MAX_CONTROL_BYTES: usize = 512 << 10;
 
-/// How much of an error message is read.
+/// Maximum number of bytes read from an error message.
 const MAX_ERROR_BYTES: usize = 2 << 10;
 
-/// The two positions and the time before each `pgoutput` message.
+/// Size of the `XLogData` header before each `pgoutput` message: two LSNs and a timestamp.
 const WAL_HEADER_BYTES: usize = 24;
 
 /// The next field of the stream.
@@ -54,9 +54,9 @@ enum State {
 #[derive(Debug, Default)]
 pub(super) struct Decoder {
     state: State,
-    /// The bytes of the current frame after the last complete field.
+    /// The number of bytes remaining in the current frame after the last complete field.
     frame_bytes: usize,
-    /// The start of a field that the input ended in.
+    /// The buffered prefix of a field that spans several reads.
     partial: Vec<u8>,
     /// Inside a streamed block, messages start with the xid of their subtransaction.
     is_streaming: bool,
@@ -78,7 +78,7 @@ impl Decoder {
         &self.row
     }
 
-    /// Consumes `input` up to the end of the next message. `None` means that all of it is consumed.
+    /// Consumes `input` up to the end of the next message. Returns `None` if the input ends first.
     pub(super) fn next(&mut self, input: &mut &[u8]) -> Result<Option<Message>, DecodeError> {
         loop {
             let length = self.field_length()?;
@@ -139,12 +139,12 @@ impl Decoder {
         Ok(length)
     }
 
-    /// Handles a complete field, and chooses the next.
+    /// Handles a complete field, and advances to the next state.
     fn step(&mut self, field: &[u8]) -> Result<Option<Message>, DecodeError> {
         let xid = if self.is_streaming { 4 } else { 0 };
         let mut fields = Fields(field);
         self.frame_bytes = self.frame_bytes.saturating_sub(field.len());
-        // Most messages end with their last known field. Later versions may append others.
+        // By default, skip the rest of the frame, because later protocol versions may append fields.
         match std::mem::replace(&mut self.state, State::SkipFrame) {
             State::Frame => return self.start_frame(fields),
             State::SkipFrame => self.state = State::Frame,
@@ -241,7 +241,7 @@ impl Decoder {
         Ok(self.next_column())
     }
 
-    /// The tuple that is being read. The new one comes last.
+    /// The tuple that is being read. The old tuple precedes the new tuple.
     fn tuple(&mut self) -> &mut Tuple {
         match self.row.new.column_count {
             Some(_) => &mut self.row.new,

@@ -13,7 +13,8 @@ pub(crate) enum DecodeError {
     Malformed(&'static str),
     #[error("unexpected message type {0:#04x} in the replication stream")]
     UnknownMessage(u8),
-    /// Dropped tables count too, because the stream does not report them.
+    /// The table descriptions exceed the memory limit. This includes dropped tables, because the stream does not report
+    /// drops.
     #[error("the replication stream has described too many tables")]
     TooManyRelations,
 }

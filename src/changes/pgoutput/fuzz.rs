@@ -136,7 +136,8 @@ fn splitting_changes_nothing(stream: &[u8]) {
     }
 }
 
-/// The input is a byte of options, and then `|` between the old `a` and `b`, the new ones, and other columns.
+/// The input is an options byte followed by `|`-separated values: the old `a` and `b`, the new `a` and `b`, and any
+/// non-key columns.
 fn a_row_yields_its_keys(mut input: &[u8]) {
     let options = take::<1>(&mut input) as usize;
     let mut values = input.split(|byte| *byte == b'|');

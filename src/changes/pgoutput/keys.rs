@@ -50,7 +50,7 @@ impl<'a> Source<'a> {
         };
         let is_input = self.columns.mapping.is_some();
         let key = key.filter(|key| is_input || (1..=MAX_KEY_BYTES).contains(&key.len()));
-        // A copy has no spare capacity, which the memory limit would not count.
+        // Copy the key to drop spare capacity, which would not count toward the memory limit.
         Ok(key.map(|key| Bytes::copy_from_slice(key.as_bytes())))
     }
 
@@ -62,7 +62,7 @@ impl<'a> Source<'a> {
             Some(Value::Unchanged) => self.row.old.values.get(index),
             value => value,
         };
-        // A key is short UTF-8 text, so other values cannot be cached. A mapping could still lead from them to keys.
+        // Keys are short UTF-8 strings, so other values are never cached. A mapping could still derive keys from them.
         let is_key = self.columns.mapping.is_none();
         match value {
             Some(Value::Null) => Ok(None),
@@ -71,7 +71,7 @@ impl<'a> Source<'a> {
                 Err(_) if is_key => Ok(None),
                 Err(_) => Err(Undecodable),
             },
-            // Other spellings remove padding, which can shorten a value enough.
+            // Other conversions remove padding, which can shorten the value to a valid key.
             Some(Value::TooLong) if is_key && part.spelling == Spelling::Verbatim => Ok(None),
             Some(Value::TooLong | Value::Unchanged) | None => Err(Undecodable),
         }

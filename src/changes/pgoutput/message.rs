@@ -47,7 +47,7 @@ pub(super) enum Message {
     },
 }
 
-/// The layout of a table's rows from now on.
+/// A table description, which applies to all subsequent rows of the table.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Relation {
     pub(super) oid: u32,
@@ -105,7 +105,7 @@ impl<'a> Fields<'a> {
 pub(super) fn keepalive(mut fields: Fields<'_>) -> Result<Message, DecodeError> {
     Ok(Message::Keepalive {
         position: fields.lsn()?,
-        // After the server's time.
+        // Skip the server's timestamp.
         is_reply_requested: fields.skip(8)?.u8()? != 0,
     })
 }
@@ -120,7 +120,7 @@ pub(super) fn control(
     // The flags and the start of the commit record.
     const BEFORE_END_LSN: usize = 9;
     Ok(match tag {
-        // After the commit's position and time.
+        // Skip the commit's LSN and timestamp.
         b'B' => Message::Begin {
             xid: fields.skip(16)?.u32()?,
         },
@@ -151,7 +151,7 @@ fn relation(fields: &mut Fields<'_>) -> Result<Relation, DecodeError> {
             is_identity: fields.u8()? & 1 != 0,
             name: fields.string()?.into(),
         });
-        // The type and its modifier. A change of either changes the group's fingerprint.
+        // Skip the type and its modifier. The group's fingerprint detects changes to them.
         fields.skip(8)?;
     }
     Ok(Relation { oid, columns })

@@ -30,10 +30,10 @@ use super::{Event, Lsn, Work};
 use crate::ids::GroupId;
 use crate::topology::model::follow::ResetReason;
 
-/// Extracts events from everything that the server sends after `START_REPLICATION`. It serves one stream, because the
-/// server describes each table only once.
+/// Extracts events from the bytes that the server sends after `START_REPLICATION`. Each stream needs its own extractor,
+/// because the server describes each table only once.
 ///
-/// Memory does not depend on the size of rows or transactions: only the key columns of one row are held.
+/// Memory use does not depend on the size of rows or transactions: only the key columns of one row are buffered.
 #[derive(Default)]
 pub(crate) struct Extractor {
     decoder: Decoder,
@@ -80,7 +80,7 @@ impl Extractor {
     /// Consumes the next bytes of the stream, which may be split anywhere, and appends their events.
     ///
     /// # Errors
-    /// The stream has ended or is malformed. The events before that are appended, and the extractor must be discarded.
+    /// The stream has ended or is malformed. Earlier events are still appended, and the extractor must be discarded.
     pub(crate) fn feed(
         &mut self,
         mut input: &[u8],

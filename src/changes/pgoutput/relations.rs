@@ -9,7 +9,7 @@ use crate::changes::rules::{KeyColumn, RuleAction, Shape, Spelling, TableRule};
 use crate::ids::GroupId;
 use crate::topology::model::follow::ResetReason;
 
-/// The memory for table descriptions: enough for 50,000 partitions of 25 columns.
+/// Memory limit for table descriptions: enough for 50,000 partitions of 25 columns.
 const MAX_DESCRIPTION_BYTES: usize = 64 << 20;
 
 /// The columns to capture and the actions to take for one table's rows.
@@ -33,7 +33,7 @@ pub(super) enum Target {
 pub(super) struct Columns {
     pub(super) parts: Vec<Part>,
     pub(super) mapping: Option<u16>,
-    /// All of them are in the replica identity, so the old key of an update or delete is known.
+    /// Whether all columns are in the replica identity, so that the old key of an update or delete is known.
     pub(super) is_identity: bool,
 }
 
@@ -44,7 +44,8 @@ pub(super) struct Part {
     pub(super) spelling: Spelling,
 }
 
-/// Descriptions are kept for all published tables, because a group may follow any of them later.
+/// The table descriptions and the groups' rules. Descriptions are kept for all published tables, because a group may
+/// follow any of them later.
 #[derive(Default)]
 pub(super) struct Relations {
     descriptions: HashMap<u32, Vec<Column>>,
@@ -134,8 +135,8 @@ impl Relations {
         Ok(plan)
     }
 
-    /// The stream does not name a partition's parent, and a read that waits for a row of a new partition cannot wait
-    /// for the next fingerprint check. So an unknown table counts as a partition of each table with the same columns.
+    /// Treats an unknown table as a partition of each partitioned table with the same columns. The stream does not name
+    /// a partition's parent, and a read that needs a row of a new partition cannot wait for the next fingerprint check.
     fn targets_as_new_partition(&self, description: &[Column]) -> Vec<(GroupId, Target)> {
         let mut targets = Vec::new();
         for (group, tables) in &self.partitioned {

@@ -25,17 +25,17 @@ pub(super) enum Value {
 /// The old or the new version of a row.
 #[derive(Debug, Default)]
 pub(super) struct Tuple {
-    /// The number of all its columns; `None` if the message has no such version.
+    /// The total number of columns; `None` if the message does not contain this tuple.
     pub(super) column_count: Option<u16>,
     /// The captured columns, in the table's order.
     pub(super) values: Vec<Value>,
 }
 
-/// A changed row. Its buffers are reused for the next one.
+/// A changed row. Its buffers are reused for the next row.
 #[derive(Debug, Default)]
 pub(super) struct Row {
     pub(super) operation: Operation,
-    /// An update has it only if the replica identity changed, is TOASTed or is `FULL`.
+    /// Present in an update only if the replica identity changed, is TOASTed or is `FULL`.
     pub(super) old: Tuple,
     pub(super) new: Tuple,
     pub(super) text: Vec<u8>,

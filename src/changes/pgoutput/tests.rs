@@ -1,4 +1,4 @@
-//! The events of streams that are encoded as PostgreSQL does.
+//! Tests of event extraction from synthetic `pgoutput` streams.
 
 use super::decoder::MAX_VALUE_BYTES;
 use super::writer::Cell::{Null, Text, Unchanged};
@@ -146,7 +146,7 @@ fn a_group_can_follow_a_table_that_was_described_earlier() {
     assert_eq!(insert(&mut extractor), ["7 key 1", "7 ResetTable"]);
     extractor.remove_group(GROUP);
     assert!(insert(&mut extractor).is_empty());
-    // A group that starts again has lost the earlier reset.
+    // Setting a group's rules again clears the record of its earlier reset.
     extractor.set_group(GroupId(2), &rules(RuleAction::Reset));
     assert_eq!(insert(&mut extractor), ["7 ResetTable"]);
 }

@@ -26,7 +26,7 @@ impl Writer {
         self
     }
 
-    /// A `pgoutput` message. Its header has positions that no event may contain.
+    /// Appends a `pgoutput` message. The header holds dummy LSNs that must not appear in any event.
     pub(super) fn message(&mut self, tag: u8, fields: &[&[u8]]) -> &mut Self {
         self.frame(
             b'd',

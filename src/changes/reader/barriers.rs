@@ -1,8 +1,9 @@
 //! Issues a barrier once the work before its position is finished. Pure.
 //!
-//! A mapping query sees a later state than the commit that caused it, in which the rows that led to a key may be gone.
-//! The commits that removed them lead to the key by a shorter path, and precede a position that is read after the query.
-//! So a group's barrier extends its *horizon* to such a position, once for each of the group's mappings.
+//! A mapping query sees a later database state than the commit that triggered it, so the rows that linked the input to
+//! a key may have been deleted. The deleting commits reach that key through fewer mappings, and precede any WAL
+//! position that is read after the query. A barrier therefore waits for all work before a *horizon*, which it extends
+//! to such a position, at most once for each of the group's mappings.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -27,7 +28,7 @@ const PERIODIC_FLUSH_DELAY_MS: u64 = 300;
 /// Maximum number of unfinished rounds of each kind.
 const MAX_ROUNDS: usize = 64;
 
-/// A finished probe.
+/// The result of a probe, the query that reads the primary's snapshot and WAL positions.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Probe {
     pub(super) number: u64,
@@ -41,9 +42,9 @@ pub(super) struct Context<'a> {
     pub(super) settings: &'a ReaderSettings,
     pub(super) groups: &'a Groups,
     pub(super) ledger: &'a Ledger,
-    /// The stream has delivered every commit up to here.
+    /// The stream has delivered every commit up to this LSN.
     pub(super) received: Lsn,
-    /// The server has flushed its WAL at least up to here.
+    /// The server has flushed its WAL at least up to this LSN.
     pub(super) flushed: Lsn,
     pub(super) now: Millis,
 }
@@ -55,7 +56,7 @@ pub(super) struct Needs {
     pub(super) flush: bool,
 }
 
-/// The barriers for the requests of one cohort.
+/// The unfinished barriers for one batch of requests.
 #[derive(Debug)]
 struct Round {
     requests: Requests,
@@ -64,7 +65,8 @@ struct Round {
     parts: Vec<Part>,
 }
 
-/// Groups that are covered together. A group with unfinished mappings or resets gets its own part, and delays no other.
+/// The groups of a round that share a barrier. A group with unfinished mappings or resets is split into its own part,
+/// so that it does not delay other groups.
 #[derive(Clone, Debug)]
 struct Part {
     groups: Vec<GroupStart>,
@@ -73,7 +75,7 @@ struct Part {
     extensions: u16,
     /// The number of the first probe that can extend the horizon, while the part waits for it.
     awaits_probe: Option<u64>,
-    /// Whether the horizon is final, and all mappings that matter have run.
+    /// Whether the horizon is final, and all required mapping queries have run.
     is_mapped: bool,
     /// When to send the next partial barrier. Set once only key acknowledgments are outstanding.
     partial_at: Option<Millis>,
@@ -97,7 +99,8 @@ pub(super) struct Barriers {
 }
 
 impl Barriers {
-    /// Gives the probe's position to the cohorts that it was started for, and to the parts that wait for it.
+    /// Starts a round for each of the probe's request batches, and extends the horizon of the parts that wait for the
+    /// probe.
     pub(super) fn probed(&mut self, probe: Probe, cohorts: Vec<Cohort>, groups: &Groups) {
         let rounds = self.immediate.iter_mut().chain(&mut self.periodic);
         for part in rounds.flat_map(|round| &mut round.parts) {
@@ -144,7 +147,8 @@ impl Barriers {
     pub(super) fn poll(&mut self, context: Context, output: &mut Output) -> Needs {
         let mut needs = Needs::default();
         for rounds in [&mut self.immediate, &mut self.periodic] {
-            // The oldest rounds finish first when the stream lags, and only the newest matter when an owner is down.
+            // Drop rounds from the middle: the oldest finish first when the stream lags, and only the newest matter
+            // when an owner is down.
             while rounds.len() > MAX_ROUNDS
                 && let Some(mut round) = rounds.remove(MAX_ROUNDS / 2)
             {
@@ -164,7 +168,7 @@ impl Barriers {
 }
 
 impl Round {
-    /// Takes over the requests of an earlier round.
+    /// Adds the requests of an earlier round, unless this round has a request from the same node.
     fn adopt(&mut self, requests: Requests) {
         for (node, request) in requests {
             self.requests.entry(node).or_insert(request);
@@ -229,7 +233,7 @@ impl Round {
 }
 
 impl Part {
-    /// Whether the stream has waited too long for WAL that is not flushed, such as that of an open transaction.
+    /// Whether unflushed WAL, such as that of an open transaction, has delayed this part for too long.
     fn needs_flush(&self, is_periodic: bool, context: Context, output: &mut Output) -> bool {
         let delay_ms = if is_periodic {
             PERIODIC_FLUSH_DELAY_MS
@@ -260,7 +264,7 @@ impl Part {
             return Some(PartitionSet::default());
         }
         let is_first = self.partial_at.is_none();
-        // Updates become rarer while an owner stays down.
+        // Send partial barriers less often while an owner stays down.
         let delay_ms = PARTIAL_DELAY_MS.max(now.since(self.horizon.finished_at) / 4);
         let partial_at = now.plus(if is_first { PARTIAL_DELAY_MS } else { delay_ms });
         self.partial_at = Some(partial_at);
@@ -273,7 +277,7 @@ impl Part {
         (before != self.sent).then_some(pending)
     }
 
-    /// Moves each group that has an obstacle into its own part. Returns whether groups remain that wait for keys at most.
+    /// Splits each blocked group into its own part. Returns whether any unblocked groups remain in this part.
     fn separate_obstructed(&mut self, context: Context, separated: &mut Vec<Self>) -> bool {
         let mut groups = std::mem::take(&mut self.groups);
         groups.retain(|it| context.groups.covered_start(it.group) == Some(it.start));

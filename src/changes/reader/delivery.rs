@@ -19,14 +19,14 @@ pub(super) const MAX_KEYS_IN_FLIGHT: usize = 16_384;
 /// Maximum number of batches per node without any response. Beyond it, keys accumulate into larger batches.
 const MAX_UNANSWERED_BATCHES: usize = 64;
 
-/// After this time a batch is sent again. It is longer than an owner waits for an invalidation to settle.
+/// Timeout after which a batch is resent. It exceeds the time that an owner waits for an invalidation to settle.
 const BATCH_TIMEOUT_MS: u64 = 6000;
 
 /// Initial backoff of a partition after a failed invalidation. Doubles with each further failure.
 const MIN_PAUSE_MS: u64 = 5;
 const MAX_PAUSE_MS: u64 = 160;
 
-/// A node that has finished no key for this long does not hold the stream back.
+/// A node that has acknowledged no key for this long no longer applies backpressure to the stream.
 const STALL_MS: u64 = 1000;
 
 /// The capacity, in keys, that an empty queue retains.
@@ -58,7 +58,7 @@ struct Batch {
     node: NodeId,
     sent_at: Millis,
     is_answered: bool,
-    /// How many keys count against the node's window. Discarded keys do, until the node responds.
+    /// The number of keys that count against the node's window. Includes discarded keys until the node responds.
     in_flight: usize,
     /// The unfinished keys, each with its index in the message.
     keys: Vec<(u32, Key)>,
@@ -80,7 +80,7 @@ pub(super) struct Delivery {
     queues: Vec<Queue>,
     paused: BTreeSet<(Millis, Partition)>,
     links: BTreeMap<NodeId, Link>,
-    /// In the order in which they were sent.
+    /// The in-flight batches by ID, which is also their send order.
     batches: BTreeMap<u64, Batch>,
     next_batch: u64,
 }
@@ -118,7 +118,7 @@ impl Delivery {
         }
     }
 
-    /// Schedules all partitions again, without pauses, after the owners or the connections changed.
+    /// Reschedules all partitions and cancels their backoffs, after the owners or the connections have changed.
     fn reschedule(&mut self) {
         self.paused.clear();
         self.links.values_mut().for_each(|link| link.ready.clear());
@@ -129,7 +129,7 @@ impl Delivery {
         }
     }
 
-    /// Routes by new owners. Keys in flight to a former owner are sent again, since it may never respond.
+    /// Updates the partition owners. Keys in flight to a former owner are resent, because it may never respond.
     pub(super) fn set_owners(&mut self, owners: &[Option<NodeId>]) {
         if self.owners == owners {
             return;
@@ -164,7 +164,7 @@ impl Delivery {
         }
     }
 
-    /// Removes a batch, and its share of the node's window.
+    /// Removes a batch, and releases its capacity in the node's window.
     fn take_batch(&mut self, id: u64) -> Option<Batch> {
         let batch = self.batches.remove(&id)?;
         let link = self.link(batch.node);
@@ -216,7 +216,7 @@ impl Delivery {
         }
     }
 
-    /// Drops the group's keys. Returns their lowest origin.
+    /// Drops the group's keys. Returns their lowest resume LSN.
     pub(super) fn discard(&mut self, group: GroupId, ledger: &mut Ledger) -> Option<Lsn> {
         let mut oldest = None;
         let mut keeps = |key: &Key| {
@@ -236,7 +236,8 @@ impl Delivery {
         oldest
     }
 
-    /// Until when a node counts as working off a backlog that is larger than its window.
+    /// The time until which backpressure applies: some node has more keys than fit in its window, but is making
+    /// progress.
     pub(super) fn busy_until(&self) -> Option<Millis> {
         let busy = self.links.values().filter(|link| !link.ready.is_empty());
         let progress_at = busy.filter_map(|link| link.progress_at).max()?;

@@ -11,7 +11,7 @@ use crate::topology::model::follow::ResetReason;
 /// The shortest time between two resets of a group.
 const RESET_INTERVAL_MS: u64 = 1000;
 
-/// A reset for visible commits, which is in the ledger.
+/// A group reset required by visible commits. It is tracked in [`PendingWork`].
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Reset {
     pub(super) origin: Lsn,
@@ -20,14 +20,15 @@ pub(super) struct Reset {
 
 #[derive(Debug)]
 pub(super) struct Group {
-    /// The start since which no change was skipped.
+    /// The ID of the group's `Started` record. No change has been skipped since that start.
     start: u64,
-    /// Whether the view has that start.
+    /// Whether the view contains that `Started` record.
     is_covered: bool,
     pub(super) mappings: u16,
     /// The number of the first probe that starts after the group's last mapping query ended.
     pub(super) probe_after_mapping: u64,
-    /// A commit that becomes visible after a reset was proposed needs another one.
+    /// The reset that is queued but not yet proposed. A commit that becomes visible after a reset was proposed needs
+    /// another reset.
     next_reset: Option<Reset>,
     next_reset_at: Millis,
 }
@@ -35,12 +36,12 @@ pub(super) struct Group {
 #[derive(Debug, Default)]
 pub(super) struct Groups {
     groups: BTreeMap<GroupId, Group>,
-    /// The resets that are being committed; `None` for one whose group was removed meanwhile.
+    /// The resets that are being committed. The value is `None` if the group has since been removed.
     proposed: BTreeMap<GroupId, Option<Reset>>,
-    /// The view's epoch, and its starts on this stream.
+    /// The view's epoch. `started` holds the IDs of the view's `Started` records on this stream.
     view_epoch: Epoch,
     started: BTreeMap<GroupId, u64>,
-    /// The epoch that a node must apply before it counts a barrier.
+    /// The epoch that a node must apply before it accepts a barrier.
     epoch: Epoch,
 }
 
@@ -92,7 +93,7 @@ impl Groups {
         }
     }
 
-    /// The group's start, if barriers cover it.
+    /// The ID of the group's `Started` record, if barriers cover the group.
     pub(super) fn covered_start(&self, group: GroupId) -> Option<u64> {
         let group = self.get(group).filter(|group| group.is_covered);
         group.map(|group| group.start)
@@ -112,7 +113,7 @@ impl Groups {
         started.all(|group| self.covered_start(*group).is_some())
     }
 
-    /// The reason of the group's reset that is not proposed yet.
+    /// The reason for the group's queued reset, if any.
     pub(super) fn queued_reset(&self, group: GroupId) -> Option<ResetReason> {
         Some(self.get(group)?.next_reset?.reason)
     }

@@ -10,9 +10,9 @@ use crate::topology::view::View;
 /// Settings that are fixed for the lifetime of a [`Reader`](super::Reader).
 #[derive(Clone, Copy, Debug)]
 pub struct ReaderSettings {
-    /// The reader's term. It has one state machine and one slot.
+    /// The reader's term. Each term has one state machine and one replication slot.
     pub term: u64,
-    /// The timeline of the server that it streams from.
+    /// The timeline of the server that the reader streams from.
     pub timeline: u32,
     /// The memory limit for unfinished work, in bytes.
     pub max_pending: usize,
@@ -30,7 +30,7 @@ pub struct ReaderView {
 }
 
 impl ReaderView {
-    /// Extracts it for a reader of `stream`.
+    /// Extracts the parts of `view` that a reader of `stream` needs.
     #[must_use]
     pub fn of(view: &View, stream: u64) -> Self {
         let owners = view.routes().map(|route| Some(view.at(route.owner?).id));
@@ -60,7 +60,7 @@ pub struct ProbeResult {
     pub flush: Lsn,
 }
 
-/// An action for the driver. A query must start after its action was returned, on the server of the stream.
+/// An action for the driver. A query must run on the stream's server, and start after its action was returned.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Read a snapshot and the WAL positions, then call [`probed`](super::Reader::probed).
@@ -116,7 +116,7 @@ impl Output {
         self.deadline = Some(self.deadline.map_or(time, |known| known.min(time)));
     }
 
-    /// Whether `time` has come. If not, requests a poll for it.
+    /// Whether `time` has been reached. If not, schedules a poll for that time.
     pub(super) fn is_due(&mut self, time: Millis, now: Millis) -> bool {
         if now < time {
             self.wake_at(time);

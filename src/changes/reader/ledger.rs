@@ -1,7 +1,7 @@
 //! The unfinished work of committed transactions, by stream position. Pure.
 //!
-//! Work is tagged with its *origin*: the stream's position just before the commit. A slot that is confirmed up to the
-//! origin sends the transaction again, and a barrier depends on all work with an origin below its position.
+//! Work is tagged with its *resume LSN*: the stream's position just before the commit. A slot that is confirmed only up
+//! to that LSN redelivers the transaction, and a barrier waits for all work with a resume LSN below its position.
 
 use std::collections::BTreeMap;
 
@@ -11,10 +11,11 @@ use crate::changes::{Lsn, PartitionSet};
 use crate::hash::{KeyHash, PARTITIONS};
 use crate::ids::{GroupId, Partition};
 
-/// The overhead per key or input: its slot in a queue that may be half empty, its allocation and its ledger entries.
+/// Memory overhead per key or input: its slot in a queue that may be half empty, its allocation and its entries in
+/// [`PendingWork`].
 const ITEM_OVERHEAD: usize = 160;
 
-/// The memory that is counted for a key or an input.
+/// The size of a key or an input, as counted toward the memory limit.
 pub(super) fn cost(bytes: &[u8]) -> usize {
     bytes.len() + ITEM_OVERHEAD
 }
@@ -48,7 +49,7 @@ impl Key {
     }
 }
 
-/// A multiset of origins.
+/// A multiset of resume LSNs.
 #[derive(Clone, Debug, Default)]
 struct Origins(BTreeMap<Lsn, usize>);
 
@@ -81,7 +82,7 @@ struct GroupLedger {
     resets: Origins,
 }
 
-/// Counts work from its commit until it is finished, whatever stage it is in.
+/// Tracks the memory use and resume LSNs of committed work, across all stages, until the work is finished.
 #[derive(Debug)]
 pub(super) struct Ledger {
     bytes: usize,
@@ -141,7 +142,7 @@ impl Ledger {
         self.group(group).resets.remove(origin);
     }
 
-    /// Forgets a group that has no keys or inputs left, and its resets.
+    /// Removes a group and its resets. The group must have no keys or inputs left.
     pub(super) fn remove_group(&mut self, group: GroupId) {
         self.groups.remove(&group);
     }
@@ -150,12 +151,12 @@ impl Ledger {
         self.bytes
     }
 
-    /// The group whose work takes the most memory, and that memory.
+    /// Returns the size in bytes and the ID of the group whose work uses the most memory.
     pub(super) fn largest_group(&self) -> Option<(usize, GroupId)> {
         self.groups.iter().map(|(id, it)| (it.bytes, *id)).max()
     }
 
-    /// The lowest origin of any work.
+    /// The lowest resume LSN of any unfinished work.
     pub(super) fn oldest(&self) -> Option<Lsn> {
         let groups = self.groups.values();
         let others = groups.flat_map(|group| [group.inputs.oldest(), group.resets.oldest()]);

@@ -13,7 +13,7 @@ const MAX_BATCH_INPUTS: usize = 256;
 /// The visible inputs that are not yet mapped to keys.
 #[derive(Debug, Default)]
 pub(super) struct Mappings {
-    /// By group and mapping. No queue is empty.
+    /// The queued inputs by group and mapping. No queue is empty.
     queues: BTreeMap<(GroupId, u16), VecDeque<Input>>,
     /// The inputs of the running query. Empty if they were discarded meanwhile.
     running: Option<Vec<Input>>,
@@ -50,14 +50,15 @@ impl Mappings {
         });
     }
 
-    /// Ends the running query. Returns its group and the origin for its result, unless the result is not needed.
+    /// Completes the running query. Returns the group and resume LSN of its result, or `None` if its inputs were
+    /// discarded.
     pub(super) fn finish(&mut self, ledger: &mut Ledger) -> Option<(GroupId, Lsn)> {
         let batch = self.running.take()?;
         batch.iter().for_each(|input| ledger.finish_input(input));
         batch.iter().map(|input| (input.group, input.origin)).min()
     }
 
-    /// Drops the group's inputs. Returns their lowest origin.
+    /// Drops the group's inputs. Returns their lowest resume LSN.
     pub(super) fn discard(&mut self, group: GroupId, ledger: &mut Ledger) -> Option<Lsn> {
         let queues = self.queues.extract_if(.., |(id, _), _| *id == group);
         let running = self.running.iter_mut();

@@ -1,13 +1,13 @@
 //! The reader's state machine: from decoded changes to invalidations, barriers and the confirmed position. Pure.
 //!
-//! The driver passes in what it receives, calls [`Reader::poll`], and carries out the actions. The work for an input does
-//! not depend on the size of the backlog, except where it frees a share of that backlog.
+//! The driver passes in events and responses, calls [`Reader::poll`], and executes the returned actions. The cost of an
+//! input does not depend on the size of the backlog, unless the input frees part of that backlog.
 //!
 //! ```text
 //! event → transactions ─ visible ─┬─ keys ───────────→ delivery → Invalidate
 //!                                 ├─ inputs → mappings ─┘
 //!                                 └─ resets → groups → Reset
-//! request → requests → Probe → barriers, which wait on the ledger of all the work above → Barrier
+//! request → requests → Probe → barriers, which wait for all the pending work above → Barrier
 //! ```
 
 mod barriers;
@@ -37,19 +37,19 @@ use crate::hash::MAX_KEY_BYTES;
 use crate::ids::{Epoch, GroupId, Millis, NodeId};
 use crate::topology::model::follow::ResetReason;
 
-/// IDs of starts and batches are a counter of this many bits, below the term.
+/// Width of the counter in start IDs and batch IDs. The higher bits hold the term.
 const COUNTER_BITS: u32 = 40;
 
-/// With more commits waiting for a probe, the reader stops reading the stream.
+/// Maximum number of commits that wait for a probe. Above it, the reader stops reading the stream.
 const MAX_INVISIBLE_COMMITS: usize = 16_384;
 
-/// The pause after a failed flush.
+/// The retry delay after a failed flush.
 const FLUSH_RETRY_MS: u64 = 250;
 
 /// The state of one term's reader.
 ///
 /// At most one probe, fingerprint check, flush and mapping query is outstanding, and one reset per group. The driver
-/// must report the end of each, or drop the reader.
+/// must report the completion of each, or drop the reader.
 #[derive(Debug)]
 pub struct Reader {
     settings: ReaderSettings,
@@ -74,7 +74,7 @@ struct Wal {
     flushed: Lsn,
     received: Lsn,
     confirmed: Lsn,
-    /// The position that the outstanding flush includes.
+    /// The LSN that the outstanding flush will make durable.
     flushing: Option<Lsn>,
     next_flush_at: Millis,
 }
@@ -120,10 +120,10 @@ impl Reader {
         self.groups.insert(start, mappings);
     }
 
-    /// Begins to accept a group's changes, in place of any earlier ones. Returns the ID for its start.
+    /// Starts accepting a group's changes, and discards its earlier work. Returns the ID for its `Started` record.
     ///
-    /// The driver must then wait for the transactions that hold write locks on the group's tables, and commit the start.
-    /// Barriers cover the group once a view has it.
+    /// The driver must then wait for the transactions that hold write locks on the group's tables, and commit the
+    /// record. Barriers cover the group once a view contains the record.
     pub fn begin_group(&mut self, group: GroupId, mappings: u16) -> u64 {
         self.remove_group(group);
         self.last_start += 1;
@@ -132,8 +132,8 @@ impl Reader {
         start
     }
 
-    /// Drops a group and its work. The confirmed position does not advance while the view has it started on this
-    /// stream.
+    /// Drops a group and its work. The confirmed position does not advance while the view still lists the group as
+    /// started on this stream.
     pub fn remove_group(&mut self, group: GroupId) {
         if self.groups.get(group).is_none() {
             return;
@@ -151,7 +151,7 @@ impl Reader {
         self.groups.covered_start(group).is_some()
     }
 
-    /// Takes the next event of the stream.
+    /// Processes the next event of the stream.
     pub fn event(&mut self, event: Event) {
         match event {
             Event::Change { xid, work } => {
@@ -170,7 +170,7 @@ impl Reader {
                 }
             }
             Event::Abort { xid } => self.transactions.abort(xid),
-            // A stream that starts from a copy first reports positions below the confirmed one.
+            // A stream that starts from a slot copy first reports positions below the slot's confirmed position.
             Event::Keepalive { position } => self.wal.received = self.wal.received.max(position),
         }
     }
@@ -193,8 +193,8 @@ impl Reader {
         }
     }
 
-    /// Merges the group's visible inputs into a reset that is not yet proposed. A mapping query that fails or times out
-    /// would otherwise run again for each commit, and for each batch of a large one.
+    /// Replaces the group's visible mapping inputs with its queued reset, if it has one. Otherwise a mapping query that
+    /// fails or times out would run again for each commit, and for each batch of a large commit.
     fn skip_mappings_before_reset(&mut self, group: GroupId) {
         if let Some(reason) = self.groups.queued_reset(group)
             && let Some(origin) = self.mappings.discard(group, &mut self.ledger)
@@ -209,8 +209,8 @@ impl Reader {
         self.groups.queue_reset(group, reset, &mut self.ledger);
     }
 
-    /// Replaces the largest holder of memory with a reset, until the rest fits. A holder is one group's work in one open
-    /// transaction, which may still abort, or in all committed ones.
+    /// Replaces the largest unit of work with a reset until memory use is within the limit. A unit is one group's work
+    /// either in a single open transaction, which may still abort, or in all committed transactions.
     fn limit_memory(&mut self) {
         while self.pending_bytes() > self.settings.max_pending {
             let (bytes, group) = self.ledger.largest_group().unwrap_or_default();
@@ -227,25 +227,25 @@ impl Reader {
         }
     }
 
-    /// A node has opened its stream to the reader.
+    /// Records that a node has opened its stream to the reader.
     pub fn connected(&mut self, node: NodeId) {
         self.requests.remove_node(node);
         self.delivery.set_connected(node, true);
     }
 
-    /// A node's stream has ended. Its keys wait for another stream or another owner.
+    /// Records that a node's stream has ended. Its keys stay queued until it reconnects or their owner changes.
     pub fn disconnected(&mut self, node: NodeId) {
         self.requests.remove_node(node);
         self.delivery.set_connected(node, false);
     }
 
-    /// A node's barrier request has arrived.
+    /// Queues a node's barrier request.
     pub fn request_barrier(&mut self, node: NodeId, request: u64, is_periodic: bool) {
         self.requests.add(node, request, is_periodic);
     }
 
-    /// A node has responded to a batch. The lists hold indexes into it: `failed` keys are sent again, `late` keys get
-    /// another response, and all others are invalidated.
+    /// Handles a node's response to a batch. The lists hold indexes into the batch: `failed` keys are resent, `late`
+    /// keys will get another response, and all other keys have been invalidated.
     pub fn acknowledged(
         &mut self,
         now: Millis,
@@ -263,7 +263,7 @@ impl Reader {
         (self.delivery).acknowledged(acknowledgment, now, &mut self.ledger);
     }
 
-    /// Ends [`Action::Probe`].
+    /// Completes [`Action::Probe`].
     pub fn probed(&mut self, now: Millis, result: ProbeResult) {
         self.is_probing = false;
         self.wal.inserted = self.wal.inserted.max(result.insert);
@@ -280,12 +280,12 @@ impl Reader {
         self.barriers.probed(probe, cohorts, &self.groups);
     }
 
-    /// Ends [`Action::CheckFingerprints`], with the groups that are known to be unchanged.
+    /// Completes [`Action::CheckFingerprints`], with the groups that are known to be unchanged.
     pub fn fingerprints_checked(&mut self, unchanged: &[GroupId]) {
         self.requests.fingerprints_checked(unchanged);
     }
 
-    /// Ends [`Action::Flush`].
+    /// Completes [`Action::Flush`].
     pub fn flushed(&mut self, now: Millis, is_ok: bool) {
         if let Some(position) = self.wal.flushing.take().filter(|_| is_ok) {
             self.wal.flushed = self.wal.flushed.max(position);
@@ -294,7 +294,8 @@ impl Reader {
         }
     }
 
-    /// Ends [`Action::Map`], with the keys in the cache's spelling. `None`, for a failed query, resets the group.
+    /// Completes [`Action::Map`], with the keys in canonical form. `None` means that the query failed, and resets the
+    /// group.
     pub fn mapped(&mut self, keys: Option<Vec<Bytes>>) {
         let Some((group, origin)) = self.mappings.finish(&mut self.ledger) else {
             return;
@@ -315,7 +316,8 @@ impl Reader {
         self.limit_memory();
     }
 
-    /// Ends [`Action::Reset`], with an epoch that includes the reset. After `None` it is proposed again.
+    /// Completes [`Action::Reset`], with an epoch that includes the reset. If `epoch` is `None`, the reset is proposed
+    /// again.
     pub fn reset_finished(&mut self, group: GroupId, epoch: Option<Epoch>) {
         self.groups.reset_finished(group, epoch, &mut self.ledger);
     }
@@ -367,8 +369,8 @@ impl Reader {
         self.deadline
     }
 
-    /// Whether the driver should stop reading the stream, as of the last poll. A backlog that the nodes are working off
-    /// then stays in the WAL instead of causing a reset.
+    /// Whether the driver should stop reading the stream, as of the last poll. This backpressure leaves the backlog in
+    /// the WAL while the nodes catch up, instead of causing a reset.
     #[must_use]
     pub fn is_congested(&self, now: Millis) -> bool {
         self.transactions.invisible_count() > MAX_INVISIBLE_COMMITS
@@ -380,7 +382,7 @@ impl Reader {
         is_half_full.then(|| self.delivery.busy_until()).flatten()
     }
 
-    /// The position to confirm to the server: a successor needs no commit before it. 0 if there is none yet.
+    /// The LSN to confirm to the server, or 0 if there is none yet. A successor needs no commit before this LSN.
     pub fn confirmed(&mut self) -> Lsn {
         if self.groups.covers_all_started() {
             let finished = self.ledger.oldest().unwrap_or(self.wal.received);
@@ -395,7 +397,7 @@ impl Reader {
         self.wal.received
     }
 
-    /// The memory of unfinished work. At most `max_pending`.
+    /// The memory used by unfinished work, in bytes. At most `max_pending`.
     #[must_use]
     pub fn pending_bytes(&self) -> usize {
         self.transactions.open_bytes() + self.ledger.bytes()

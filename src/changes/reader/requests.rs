@@ -11,10 +11,10 @@ use crate::ids::{GroupId, Millis, NodeId};
 /// The shortest time between two fingerprint checks.
 const CHECK_INTERVAL_MS: u64 = 250;
 
-/// The latest request of each node. A barrier for it also satisfies the node's earlier ones.
+/// The latest request of each node. A barrier for that request also satisfies the node's earlier requests.
 pub(super) type Requests = BTreeMap<NodeId, u64>;
 
-/// Requests that share one position.
+/// Requests that share one probe, and therefore one WAL position.
 #[derive(Debug)]
 pub(super) struct Cohort {
     pub(super) requests: Requests,
@@ -83,7 +83,7 @@ impl Waiting {
         }
     }
 
-    /// Removes the requests that the finished probe is for.
+    /// Removes and returns the requests that were waiting for the finished probe.
     pub(super) fn probe_finished(&mut self) -> Vec<Cohort> {
         mem::take(&mut self.probing)
     }

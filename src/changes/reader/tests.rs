@@ -15,7 +15,7 @@ struct Fixture {
     reader: Reader,
     view: ReaderView,
     now: Millis,
-    /// The last committed transaction. It ends at ten times its ID.
+    /// The ID of the last committed transaction. Its end LSN is ten times the ID.
     xid: u32,
 }
 
@@ -153,7 +153,7 @@ fn a_key_is_sent_again_after_a_failure_a_timeout_and_a_move() {
     f.reader.set_view(&f.view);
     let (node, last, size) = batch(&f.run());
     assert_eq!((node, size), (OTHER, 2));
-    // Neither an abandoned batch nor another node's counts.
+    // Acknowledgments of an abandoned batch, or from the wrong node, are ignored.
     f.acknowledge(first, &[], &[]);
     f.acknowledge(last, &[], &[]);
     assert_eq!(f.reader.confirmed(), Lsn(10));
@@ -254,7 +254,7 @@ fn a_failing_mapping_runs_once_for_each_reset() {
     assert_eq!(f.run(), [Action::Reset { group, reason }]);
     assert_eq!(f.reader.confirmed(), Lsn(10));
 
-    // The proposed reset does not cover a later commit, but a queued one does.
+    // A proposed reset does not cover later commits, but a queued reset does.
     f.commit([input(1)]);
     assert!(matches!(f.run()[..], [Action::Map { .. }]));
     f.reader.mapped(None);

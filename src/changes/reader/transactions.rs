@@ -27,7 +27,7 @@ pub(super) struct Share {
     bytes: usize,
 }
 
-/// A committed transaction, whose work is in the ledger.
+/// A committed transaction, whose work is tracked in [`PendingWork`].
 #[derive(Debug)]
 pub(super) struct Committed {
     xid: u32,
@@ -62,7 +62,7 @@ impl Share {
         }
     }
 
-    /// Replaces the work with a reset. Returns the memory that this frees.
+    /// Replaces the work with a reset. Returns the number of bytes freed.
     fn replace_with_reset(&mut self, reason: ResetReason) -> usize {
         let replacement = Self {
             reset: Some(reason),
@@ -89,7 +89,7 @@ impl Transactions {
         if share.reset.is_some() {
             return;
         }
-        // The LSN is assigned at commit.
+        // The resume LSN is assigned at commit.
         let (origin, before) = (Lsn::default(), share.bytes);
         match work {
             Work::Key { key, .. } => {
@@ -204,7 +204,7 @@ impl Transactions {
         }
     }
 
-    /// Drops the group's work. Its resets stay in the ledger.
+    /// Drops the group's work. Its resets remain in `pending_work` until the caller removes the group there.
     pub(super) fn remove_group(&mut self, group: GroupId, ledger: &mut Ledger) {
         for shares in self.open.values_mut() {
             let removed = shares.extract_if(.., |share| share.group == group);
