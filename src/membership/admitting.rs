@@ -69,7 +69,7 @@ pub fn member_of(command: &Command) -> Option<NodeId> {
 /// Checks that a request's target cluster, if specified, is this node's cluster.
 ///
 /// # Errors
-/// This node is a member of another cluster, `own`.
+/// The target differs from `own_cluster`.
 pub fn is_meant(own: ClusterId, target: Option<ClusterId>) -> Result<(), Reason> {
     match target {
         Some(target) if target != own => Err(format!("this node belongs to cluster {own}")),

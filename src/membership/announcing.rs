@@ -3,9 +3,9 @@
 //! The announcement includes `votes_last`, which clusters store only from version 3. A member that started before the
 //! upgrade was finalized reports it afterwards.
 //!
-//! A member queries the seeds for its removal or a cluster recovery when it is rejected, has no leader, or sees a later
-//! incarnation of itself. Without a leader it also fetches the seeds' addresses: if all nodes have moved at once, the
-//! addresses in the state are invalid and cannot be updated until the nodes reconnect.
+//! When a member is rejected, has no leader, or sees a later incarnation of itself, it queries the seeds to check
+//! whether it was removed or its cluster was recovered. Without a leader it also fetches the seeds' addresses: if all
+//! nodes have moved at once, the addresses in the state are invalid and cannot be updated until the nodes reconnect.
 
 use super::seen::Leads;
 use crate::ids::NodeId;
@@ -22,7 +22,8 @@ pub const FATE_EVERY_MS: u64 = 10_000;
 pub enum Next {
     /// Fetch the seeds' Raft addresses and use them.
     LookForPeers,
-    /// Query the seeds for the member's [`Fate`](super::superseded::Fate). If there is one, the membership ends.
+    /// Query the seeds to check whether the member's Raft log is [obsolete](super::superseded::Fate). If so, the
+    /// membership ends.
     AskFate,
     /// Commit [`Announcing::command`] as the leader. Call [`Announcing::refused`] if it is rejected.
     CommitHere,
@@ -58,7 +59,7 @@ enum LastStep {
 }
 
 impl Announcing {
-    /// Starts announcing member `node` with the description `own`.
+    /// Starts announcing member `node`, described by `joiner`.
     #[must_use]
     pub fn new(node: NodeId, own: Joiner) -> Self {
         let last = LastStep::Paused;
@@ -194,7 +195,8 @@ mod tests {
             ),
             // The state is still empty.
             (old, vec![(&unknown, Another, AskOthers)]),
-            // Without a leader, it first queries the seeds, then submits through peers, which may know the leader.
+            // Without a leader, the member first queries the seeds, then submits through peers, which may reach a
+            // leader.
             (
                 new,
                 vec![
@@ -207,7 +209,7 @@ mod tests {
                     (&known, Itself, CommitHere),
                 ],
             ),
-            // It also queries the seeds if its incarnation is committed: immediately, and then every 10 s.
+            // The member queries the seeds even if its incarnation is committed: immediately, and then every 10 s.
             (
                 old,
                 vec![

@@ -33,8 +33,9 @@ pub enum Ended {
 }
 
 impl From<Fate> for Ended {
-    /// Maps the fate of a running member. A stale member may share its directory with a later incarnation, so it exits
-    /// without modifying anything. The next process validates the Raft log before using it.
+    /// Converts the reason why a running member's Raft log is obsolete. A stale member may share its directory with a
+    /// later incarnation, so it exits without modifying anything. The next process validates the Raft log before using
+    /// it.
     fn from(fate: Fate) -> Self {
         match fate {
             Fate::Superseded { .. } | Fate::Removed(_) => Self::Sealed(fate),
@@ -97,8 +98,8 @@ impl Outliving {
     }
 }
 
-/// Whether a degraded node may exit, because a state reported by a seed or member no longer needs member `own`. `known`
-/// is the last state that this node applied.
+/// Whether a degraded node may exit, because member `node_id` is no longer needed in a state reported by a seed or
+/// member. `local_state` is the last state that this node applied.
 pub fn is_relieved<'a>(
     known: &State,
     own: NodeId,
@@ -108,8 +109,9 @@ pub fn is_relieved<'a>(
     reported.any(|reported| is_unneeded(reported, known, own))
 }
 
-/// Whether the state `reported` no longer needs member `own`. That is the case if the cluster was superseded, or if the
-/// member owns no partitions and is down, was removed, or `reported` is newer than `known`.
+/// Whether member `node_id` is no longer needed in the state `reported`. That is the case if the cluster was
+/// superseded, or if the member owns no partitions and either is down or removed, or `reported` is newer than
+/// `local_state`.
 fn is_unneeded(reported: &State, known: &State, own: NodeId) -> bool {
     let old = known.cluster();
     if reported.cluster() != old {

@@ -28,12 +28,12 @@ pub struct Candidate<'a> {
 /// Checks whether a node may bootstrap a cluster. It needs `--bootstrap`, or it must be a seed that shares its data
 /// directory with a majority of the seeds. The directory's `CLUSTER` file then ensures that only one node succeeds.
 ///
-/// DNS may return only its own address to each of two nodes. So if any seed is a name, the node must also see another
-/// node with the same directory, which proves that it is shared. A delay would not suffice, because an address can be
-/// published minutes after its node starts.
+/// DNS may resolve a seed name, on each of two nodes, to only that node's address. So if any seed is a name, the node
+/// must also see another node with the same directory, which proves that the directory is shared. A delay would not
+/// suffice, because an address can be published minutes after its node starts.
 ///
 /// # Errors
-/// The reason why it may not, and the remedy.
+/// The reason why the node may not bootstrap, and the remedy.
 pub fn may_found(own: &Candidate<'_>, seeds: &[SeedStatus]) -> Result<(), Reason> {
     if own.is_founder {
         return Ok(());

@@ -3,9 +3,10 @@
 //! Two state machines run concurrently. [`Leaving`] announces the leave and waits until the handoff is settled.
 //! [`Stopping`] enforces the process's shutdown timeout.
 //!
-//! The node remains a member, and regains its share and its vote when it restarts. A member that leaves permanently
-//! (`leave_on_term`) also gives up its vote, as the last step: it votes until the leader has replaced it or reduced the
-//! voter set. Otherwise several members stopping within seconds could lose the quorum (rule D13 of the Raft driver).
+//! The node remains a member, and regains its partitions and its vote when it restarts. A member that leaves
+//! permanently (`leave_on_term`) also gives up its vote, as the last step: it votes until the leader has replaced it or
+//! reduced the voter set. Otherwise several members stopping within seconds could lose the quorum (rule D13 of the Raft
+//! driver).
 //!
 //! While rebalancing is paused, partitions cannot move and the standbys take over. A permanent leave still gives up the
 //! vote.
@@ -13,7 +14,7 @@
 //! A leader transfers its leadership only after the handoff, because a new leader would need 3 s to learn the settled
 //! epoch. The target is a voter that is not leaving; if there is none, the leader promotes one first.
 //!
-//! If the member reads PostgreSQL's changes, it also waits until it has handed the stream to the spare.
+//! If the member is the change reader, it also waits until it has handed the stream to the spare.
 
 use super::seen::Leads;
 use crate::ids::{Epoch, Incarnation, Millis, NodeId};
@@ -99,8 +100,8 @@ pub struct Leaving {
     began: Millis,
     /// When a leader was last known.
     leader_seen_at: Millis,
-    /// The first epoch in which the member owned nothing. Only this epoch must settle, because new ones can keep
-    /// arriving.
+    /// The first epoch in which the member owned no partitions. Only this epoch must settle, because newer epochs can
+    /// keep arriving.
     drained_at: Option<Epoch>,
 }
 
@@ -205,7 +206,7 @@ impl Leaving {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Handoff {
     InProgress,
-    /// The member owns no partitions, and that is settled.
+    /// The member owns no partitions as of a settled epoch.
     Complete,
     Blocked(Obstacle),
 }

@@ -30,7 +30,7 @@ pub enum Kind {
     OtherName,
     /// The node's data directory and the seeds belong to different clusters.
     OtherCluster,
-    /// A member that is not down has its name.
+    /// Another member that is not down has the same name.
     NameTaken,
     /// The member limit or the origin connection limit is reached.
     Full,
@@ -40,7 +40,7 @@ pub enum Kind {
     StaleCopy,
     /// The data directory belongs to another member or is inaccessible.
     Directory,
-    /// A setting that all members share differs.
+    /// A cluster-wide setting has a different value on this node.
     OtherSettings,
     /// The node is refused for another reason.
     Refused,
@@ -137,7 +137,8 @@ impl Obstacle {
         Self { kind, why }
     }
 
-    /// The node may not bootstrap a cluster because of `why`. Of the `queried` seeds, `responded` responded.
+    /// The node may not bootstrap a cluster, for the given `reason`. `responded` counts the responses from the
+    /// `queried` seeds.
     #[must_use]
     pub fn before_founding(why: Reason, queried: &[String], responded: usize) -> Self {
         if queried.is_empty() || responded > 0 {
@@ -150,7 +151,8 @@ impl Obstacle {
         )
     }
 
-    /// A request to join `cluster` was neither accepted nor rejected. Of the `queried` seeds, `responded` responded.
+    /// A request to join `cluster` was neither accepted nor rejected. `responded` counts the responses from the
+    /// `queried` seeds.
     #[must_use]
     pub fn before_entering(cluster: ClusterId, queried: &[String], responded: usize) -> Self {
         let seeds = listed(queried);
@@ -168,7 +170,8 @@ impl Obstacle {
         }
     }
 
-    /// A seed rejected this node because their cluster names differ. `why` includes its address and both names.
+    /// A seed rejected this node because their cluster names differ. `reason` includes the seed's address and both
+    /// names.
     #[must_use]
     pub fn of_other_name(why: impl fmt::Display) -> Self {
         Self::new(Kind::OtherName, why.to_string())

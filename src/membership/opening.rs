@@ -51,8 +51,8 @@ pub enum Opening<L> {
     SetAside(Reason),
     /// Stop the control plane without modifying anything.
     Refuse(Obstacle),
-    /// Query the seeds for this member's [`Fate`](super::superseded::Fate), and use the log if there is none. Otherwise
-    /// assign the data directory to any successor cluster, quarantine the log, and retry.
+    /// Query the seeds, and use the log unless it is [obsolete](super::superseded::Fate). If it is, assign the data
+    /// directory to any successor cluster, quarantine the log, and retry.
     AskFate(L),
 }
 
@@ -83,7 +83,7 @@ pub fn open<L>(found: Found<L>, own: &Joiner, directory: &Path) -> Opening<L> {
                 own.name,
             ),
         ),
-        // All other members would refuse it.
+        // All other members would reject a node with a different cluster name.
         Found::Log(FoundLog {
             cluster_name: Some(theirs),
             ..

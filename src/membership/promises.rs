@@ -29,11 +29,11 @@ pub struct Promised {
 /// The durable state that a message implies, in addition to its term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Promise {
-    /// Nothing.
+    /// The message implies no further durable state.
     Nothing,
-    /// All entries up to this one are on its sender's disk.
+    /// All entries up to this index are on the sender's disk.
     Acknowledges(u64),
-    /// Its sender has voted in its term.
+    /// The sender has voted in the message's term.
     Votes,
 }
 
@@ -143,7 +143,7 @@ impl fmt::Display for Staleness {
     }
 }
 
-/// Checks the seeds' reports and states for evidence that `own` is an outdated copy.
+/// Checks the seeds' reports and states for evidence that `local_log` is an outdated copy.
 pub fn stale<'a>(
     own: &OwnLog,
     witnesses: &[Witness],
@@ -164,7 +164,7 @@ pub fn stale<'a>(
     why.map(|why| Fate::Stale { node, why })
 }
 
-/// Checks `own` against the report of one member of the same cluster.
+/// Checks `local_log` against the report of one member of the same cluster.
 fn find_rollback(own: &OwnLog, witness: &Witness) -> Option<Staleness> {
     let start = witness.incarnation;
     if witness.node == own.node {
@@ -303,7 +303,7 @@ mod tests {
         assert_eq!(stale(&own, &[], [&state]), None);
         state.apply(&start(4)).unwrap();
         assert!(stale(&own, &[], [&state]).is_some());
-        // First the previous process, which is exiting, then a process with the same incarnation.
+        // The previous, exiting process is no evidence of a rollback, but a process with the same incarnation is.
         let mut itself = peer(&state);
         (itself.node, itself.incarnation) = (NODE, Incarnation(3));
         assert_eq!(stale(&own, &[itself.clone()], []), None);

@@ -24,7 +24,7 @@ pub enum Membership {
         cluster: ClusterId,
         /// The node's Raft term.
         term: u64,
-        /// The leader, if it knows one.
+        /// The leader, if known.
         leader: Option<NodeId>,
         /// Whether the node [was up](is_up) at some time since it started.
         has_been_up: bool,
@@ -52,7 +52,7 @@ pub enum Verdict {
 }
 
 impl Verdict {
-    /// Whether it leaves the node ready.
+    /// Whether the node is ready, as far as this check is concerned.
     #[must_use]
     pub fn is_ready(&self) -> bool {
         !matches!(self, Self::Unready(_))
@@ -62,7 +62,7 @@ impl Verdict {
 /// A check's name and result.
 pub type Check = (&'static str, Verdict);
 
-/// Whether incarnation `own` of member `node` is up in the node's applied state.
+/// Whether member `node` is up in `state`, with this `incarnation` or a later one.
 #[must_use]
 pub fn is_up(state: &State, node: NodeId, own: Incarnation) -> bool {
     state

@@ -29,14 +29,14 @@ impl SeedStatus {
     }
 }
 
-/// The leader as one member knows it.
+/// The current leader, from one member's point of view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Leads {
     /// No leader is known.
     Nobody,
-    /// Another member leads.
+    /// Another member is the leader.
     Another,
-    /// The member itself leads.
+    /// This member is the leader.
     Itself,
 }
 

@@ -134,7 +134,7 @@ impl SeedClusters {
         self.summaries.insert(cluster, summary);
     }
 
-    /// Forgets the addresses that are no longer seeds, and the clusters that no seed belongs to.
+    /// Removes the addresses that are no longer seeds, and the clusters that no seed belongs to.
     pub(crate) fn retain(&mut self, addresses: &[String]) {
         self.seeds.retain(|address, _| addresses.contains(address));
         let clusters = self.clusters(None);
@@ -189,7 +189,7 @@ impl SeedClusters {
         clusters.into_iter().filter_map(source).collect()
     }
 
-    /// The cluster of some seed that was recovered from `cluster`.
+    /// Returns the cluster that was recovered from `cluster`, if any seed belongs to one.
     pub(crate) fn successor(&self, cluster: ClusterId) -> Option<ClusterId> {
         self.clusters(None).into_iter().find(|other| {
             let summary = self.summary(*other);
@@ -197,8 +197,8 @@ impl SeedClusters {
         })
     }
 
-    /// The split that the seeds and this process, which belongs to `own`, are in. A superseded cluster counts while its
-    /// nodes respond, because it can still serve clients.
+    /// Returns the split, if the seeds and this process (in `local_cluster`) belong to several clusters. A superseded
+    /// cluster counts while its nodes respond, because it can still serve clients.
     pub(crate) fn split(&self, own: Option<ClusterId>) -> Option<Split> {
         let mut seeds: BTreeMap<ClusterId, Vec<String>> = BTreeMap::new();
         seeds.extend(own.map(|own| (own, Vec::new())));

@@ -2,15 +2,17 @@
 //!
 //! A node without a Raft log polls all seeds in rounds, and joins a cluster as soon as one is reported. Otherwise:
 //!
-//! 1. The initial members have *met* when the N seeds are N distinct nodes with the same settings and no state.
+//! 1. Discovery is complete when the N seeds are N distinct nodes with the same settings and no state. These are the
+//!    initial members.
 //! 2. Each then stores a vote for the member with the lowest node name. Votes prevent two bootstraps when nodes resolve
 //!    a seed differently. They name a node, not a disk, so a bootstrap node that lost its disk can create the cluster
 //!    again.
-//! 3. The node that has all N votes creates the cluster, once two consecutive rounds have met the same processes. One
-//!    round is not a snapshot: state can move to a seed that has already responded, from one that then loses its disk.
+//! 3. The node that has all N votes creates the cluster, once two consecutive rounds have discovered the same
+//!    processes. One round is not an atomic snapshot: a seed can receive state after it has responded, from a seed that
+//!    then loses its disk.
 //!
-//! Other nodes join only after a majority of the initial members has. Otherwise they could keep the cluster running
-//! after the bootstrap node's disk is lost, while no seed has state.
+//! Other nodes join only after a majority of the initial members has joined. Otherwise they could keep the cluster
+//! running after the bootstrap node's disk is lost, while no seed has state.
 
 mod report;
 mod seeds;
@@ -28,7 +30,7 @@ use crate::topology::state::State;
 pub struct Stored {
     /// The cluster that the directory belongs to.
     pub cluster: Option<ClusterId>,
-    /// The name of the node that this one has voted for.
+    /// The name of the node that this node has voted for.
     pub vote: Option<String>,
 }
 
@@ -51,7 +53,7 @@ pub struct Bootstrap {
     name: String,
     report: Report,
     cluster: Option<ClusterId>,
-    /// The processes that the previous round met, in ascending order.
+    /// The process IDs discovered in the previous round, in ascending order.
     previous: Option<Vec<u64>>,
 }
 
@@ -141,7 +143,7 @@ impl Bootstrap {
         waiting
     }
 
-    /// Votes or counts the votes, after the initial `members` have met.
+    /// Votes or counts the votes, once all initial `members` have been discovered.
     fn elect(&self, members: &[Initial<'_>], is_stable: bool) -> Action {
         let bootstrapper = members.iter().min_by_key(|member| member.name);
         let is_seed = members.iter().any(|it| it.process == self.report.process);

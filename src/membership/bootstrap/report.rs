@@ -13,7 +13,7 @@ pub struct SeedList {
 }
 
 impl SeedList {
-    /// Identifies `seeds`, each of which is in its canonical spelling.
+    /// Computes the identity of `seeds`, each of which must be in canonical form.
     #[must_use]
     pub fn of(seeds: &[String]) -> Self {
         let mut sorted = seeds.to_vec();
@@ -60,7 +60,7 @@ pub struct Report {
     pub process: u64,
     /// Whether the node has cluster state.
     pub phase: Phase,
-    /// The name of the node that it has durably voted for.
+    /// The name of the node that this node has durably voted for.
     pub vote: Option<String>,
 }
 

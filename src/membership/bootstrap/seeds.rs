@@ -37,8 +37,8 @@ pub struct Peer {
     pub cluster: Option<ClusterId>,
     /// How many differently named members of that cluster are known to have stored its state.
     pub joined: usize,
-    /// None if it runs without `cluster.bootstrap_expect`, is of a release without that setting, or is a member of a
-    /// cluster that has been recovered or has removed a member.
+    /// The node's bootstrap report. `None` if it runs without `cluster.bootstrap_expect`, runs a release without that
+    /// setting, or is a member of a cluster that has been recovered or has removed a member.
     pub report: Option<Report>,
 }
 
@@ -73,7 +73,7 @@ impl SeedPoll {
 
     /// Returns the only node behind this seed.
     fn node(&self) -> Result<&Peer, Obstacle> {
-        // A dual-stack host may listen on one address family only. Any other silent address may be a second node.
+        // A dual-stack host may listen on one address family only. Any other unresponsive address may be a second node.
         let family_responds = |address: IpAddr| {
             let mut responses = self.responses.iter();
             responses.any(|it| it.result.is_ok() && it.address.is_ipv4() == address.is_ipv4())
@@ -106,7 +106,7 @@ impl SeedPoll {
         Ok(first)
     }
 
-    /// Returns the initial member behind this seed, if it agrees with this node, which reports `own`.
+    /// Returns the initial member behind this seed, if it has no state and its settings match `local_report`.
     fn initial(&self, own: &Report) -> Result<Initial<'_>, Obstacle> {
         let peer = self.node()?;
         let Some(report) = &peer.report else {
@@ -145,10 +145,10 @@ impl SeedPoll {
     }
 }
 
-/// Returns the initial members if they have all met. `own` is this node's report.
+/// Returns the initial members, if every seed is a distinct node without state whose settings match `local_report`.
 ///
 /// # Errors
-/// The seeds that this node is waiting for, and why.
+/// An obstacle that lists the seeds that this node is waiting for, with the reason for each.
 pub(super) fn meet<'a>(own: &Report, polls: &'a [SeedPoll]) -> Result<Vec<Initial<'a>>, Obstacle> {
     let (mut members, mut problems) = (Vec::new(), Vec::new());
     for poll in polls {
@@ -182,7 +182,7 @@ pub(super) fn meet<'a>(own: &Report, polls: &'a [SeedPoll]) -> Result<Vec<Initia
     Err(Obstacle::new(kind, why))
 }
 
-/// Returns `member` unless it is one of `others`, or has the name of one.
+/// Returns `member`, unless one of `others` has the same name.
 fn distinct<'a>(member: Initial<'a>, others: &[Initial<'_>]) -> Result<Initial<'a>, Obstacle> {
     let Some(other) = others.iter().find(|other| other.name == member.name) else {
         return Ok(member);

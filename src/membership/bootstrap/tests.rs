@@ -1,4 +1,4 @@
-//! The reasons that a waiting node gives. The protocol's guarantees are checked in `tests/sim/bootstrap/`.
+//! Tests of the reasons that a waiting node reports. The protocol's guarantees are checked in `tests/sim/bootstrap/`.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 

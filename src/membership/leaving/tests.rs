@@ -27,7 +27,7 @@ fn announced(count: u64) -> State {
     state
 }
 
-/// As [`announced`], after the last member has lost all its partitions.
+/// Like [`announced`], after the last member's partitions have been reassigned.
 fn drained(count: u64) -> State {
     let mut state = announced(count);
     let plan = state.plan_fail_over(NodeId(count)).unwrap();
@@ -104,7 +104,7 @@ fn tasks(count: u64, voters: u64) -> State {
     state
 }
 
-/// Member `id` announces that it leaves.
+/// Sets the status of member `id` to `leaving`.
 fn leaves(state: &mut State, id: u64) {
     let leaving = SetStatus {
         id: NodeId(id),
