@@ -16,13 +16,13 @@ pub const MAX_NAME_BYTES: usize = 128;
 /// Maximum number of quarantined directories per node name. Beyond it, an operator must intervene.
 pub const MAX_SET_ASIDE: u32 = 100;
 
-/// Records why a directory was quarantined.
+/// The file that records why a directory was quarantined.
 const REASON_FILE: &str = "SET-ASIDE";
 
-/// Holds the node's join nonce.
+/// The file that holds the node's join nonce.
 const NONCE_FILE: &str = "NONCE";
 
-/// Holds this node's bootstrap vote: the name of the node that it allows to create the cluster.
+/// The file that holds this node's bootstrap vote: the name of the node that may create the cluster.
 const VOTE_FILE: &str = "VOTE";
 
 /// Name prefix of a recovery draft directory. Node names cannot start with a dot.

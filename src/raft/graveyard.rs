@@ -13,7 +13,7 @@ use super::log::{Ident, Log, OpenError};
 use super::rocks::{RocksDisk, RocksError};
 use crate::membership::collecting::Lying;
 
-/// Holds the Unix time, in seconds, since which the directory has belonged to no member.
+/// The file that holds the Unix time, in seconds, since which the directory has belonged to no member.
 const MARK_FILE: &str = "UNUSED-SINCE";
 
 /// Name prefix of a directory that is being deleted. Node names cannot start with a dot.

@@ -14,10 +14,10 @@ use uuid::Uuid;
 
 use crate::ids::ClusterId;
 
-/// Holds the cluster ID.
+/// The file that holds the cluster ID.
 const LATCH_FILE: &str = "CLUSTER";
 
-/// Holds the sole voter's address.
+/// The file that holds the sole voter's address.
 const FOUNDER_FILE: &str = "FOUNDER";
 
 /// Maximum size of the address file. Enough for any DNS name and port.

@@ -294,8 +294,8 @@ impl<D: Disk> Driver<D> {
         !quorum.is_joint() && quorum.voters.iter().eq([&self.ident.node])
     }
 
-    /// The current leader, if it was in contact recently. On a learner, which never campaigns, raft-rs retains the
-    /// leader indefinitely.
+    /// The current leader, if it was in contact recently. The check is needed on a learner, which never campaigns, so
+    /// raft-rs retains its leader indefinitely.
     fn leader(&self) -> Option<NodeId> {
         let raft = &self.raw.raft;
         let is_silent =

@@ -24,8 +24,8 @@ pub struct Orphan<D: Disk> {
 impl<D: Disk> Orphan<D> {
     /// Reads the log on `disk` and applies every entry, even beyond the commit index.
     ///
-    /// An entry may have been committed and acknowledged without this node's knowledge. Applying an entry that never
-    /// committed is safe, because its outcome was reported as unknown.
+    /// An entry may have been committed and acknowledged even though this node's commit index is lower. Applying an
+    /// entry that never committed is safe, because its outcome was reported as unknown.
     ///
     /// # Errors
     /// The disk is unreadable, empty or corrupt, or was written by a newer version.

@@ -59,7 +59,7 @@ impl Operation {
 pub fn check(machine: &mut impl Machine, seed: u64, operations: usize) {
     let mut rng = Rng::with_seed(seed);
     let mut done = begin(machine, &mut rng);
-    // The number of operations in `done` that must survive a power loss.
+    // The number of operations in `history` that must survive a power loss.
     let mut durable = done.len();
     let mut starts = 1;
     let mut log = Log::open(machine.start()).expect("a new log opens");

@@ -323,7 +323,7 @@ fn begin(
     Ok(disk.write(&batch, true)?)
 }
 
-/// The applied state given by a persisted snapshot, which holds until later entries are applied.
+/// Returns the applied state that a persisted snapshot represents. It is valid until later entries are applied.
 fn applied_by(snapshot: &Snapshot) -> Option<Applied> {
     let metadata = snapshot.get_metadata();
     let data = snapshot.data.clone();

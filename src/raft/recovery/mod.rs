@@ -92,7 +92,7 @@ impl Plan {
 impl Survey {
     /// Opens and reads every log under `root`. Blocks, and writes only the files that RocksDB updates on open.
     ///
-    /// A missing directory is an error if `is_needed`, and is treated as empty otherwise.
+    /// A missing directory is an error if `must_exist` is set, and is treated as empty otherwise.
     ///
     /// # Errors
     /// [`RecoveryError::Running`] if a log is in use, [`RecoveryError::NoDirectory`], or a file system error. A corrupt

@@ -45,8 +45,8 @@ impl Survey {
     /// Checks that the cluster is lost, as far as its logs show.
     ///
     /// # Errors
-    /// [`RecoveryError::Intact`], and [`RecoveryError::NotStarted`] after a recovery. Both mean that nodes have to
-    /// be started, which an operator may know to be impossible.
+    /// [`RecoveryError::Intact`], or [`RecoveryError::NotStarted`] after a recovery. Both mean that starting the nodes
+    /// would suffice. An operator can override the check if the nodes cannot be started.
     pub fn check_loss(&self) -> Result<(), RecoveryError> {
         if let Some((founder, _)) = self.done() {
             let founder = founder.to_owned();

@@ -1,8 +1,8 @@
 //! Executes a recovery plan in crash-safe stages.
 //!
-//! The new log is built in a draft directory, and replacing the latch is the commit point. After an earlier crash, the
-//! next run starts over. After a later one, starting nodes quarantine their logs and wait, and the next run moves the
-//! draft into place.
+//! The new log is built in a draft directory, and replacing the latch is the commit point. After a crash before that
+//! point, the next run starts over. After a crash beyond it, starting nodes quarantine their logs and wait, and the
+//! next run moves the draft into place.
 
 use std::path::PathBuf;
 
@@ -172,7 +172,7 @@ impl RecoveryRun {
     }
 }
 
-/// The only member.
+/// Returns the ID of a recovered cluster's only member.
 fn founder(state: &State) -> NodeId {
     let founder = state.members().next().map(|member| member.id);
     founder.expect("a recovered cluster has one member")

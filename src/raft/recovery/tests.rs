@@ -320,7 +320,7 @@ fn a_recovery_is_recognised_until_its_founder_has_started() {
     let refused = started.check_loss().unwrap_err();
     assert!(matches!(refused, RecoveryError::Intact { .. }), "{refused}");
     drop(started);
-    // Lose the recovered cluster too.
+    // Simulate the loss of the recovered cluster too.
     std::fs::remove_dir_all(root.path().join("nodes/n2")).unwrap();
     survey(&root).check_loss().unwrap();
 }

@@ -113,7 +113,7 @@ impl AddressBook {
         let is_newer = |old: &Listing| old.incarnation < listing.incarnation;
         let is_wanted = match self.known.get(&listing.node) {
             Some(known) => is_newer(known) && known.address != listing.address,
-            // A node without a state knows no peers, but must be able to respond to the leader.
+            // A node without a state has no peer addresses, but must be able to respond to the leader.
             None => {
                 self.known.is_empty()
                     && (self.learned.len() < MAX_LEARNED

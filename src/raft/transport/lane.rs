@@ -163,7 +163,7 @@ impl LaneSender {
     }
 }
 
-/// Receives rejections until the stream ends, and returns the reason for the end.
+/// Receives rejections until the stream ends, and returns the reason why it ended.
 async fn receive_refusals(
     local: &LocalNode,
     peer: NodeId,

@@ -107,7 +107,7 @@ impl Queue {
     }
 }
 
-/// Wakes the task that waits, outside the lock.
+/// Releases the lock, then wakes the waiting task.
 fn wake(mut state: MutexGuard<'_, State>) {
     let waker = state.waker.take();
     drop(state);

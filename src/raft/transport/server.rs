@@ -296,8 +296,8 @@ impl Service {
         }
     }
 
-    /// Rejects a sender whose certificate does not match its name in the state. Unknown senders pass, because a lagging
-    /// node may not know the leader yet.
+    /// Rejects a sender whose certificate does not match its name in the state. Unknown senders are accepted, because a
+    /// lagging node's state may not list the leader yet.
     fn check_sender(
         &self,
         lane: Lane,

@@ -58,8 +58,8 @@ fn a_new_leader_leaves_the_joint_configuration_of_the_old_one() {
     let mut cluster = Cluster::of_three();
     let fourth = cluster.join("n4");
     change(&mut cluster, 1, &[(fourth.0, Voter), (3, Removed)]);
-    // Isolate the leader once the others have the entry that enters the joint configuration, but not the one that
-    // leaves it.
+    // Isolate the leader once the other nodes have the entry that enters the joint configuration, but not the entry
+    // that leaves it.
     for _ in 0..500 {
         let known = |node| cluster.driver(node).last_index() >= cluster.driver(1).last_index();
         if known(2) && known(3) && known(4) {
@@ -150,7 +150,7 @@ fn a_removed_member_is_refused_by_all() {
     let request = cluster.request(1, |id| Event::Propose(id, remove.clone()));
     cluster.settle();
     assert!(matches!(cluster.committed(request), Change::Epoch(_)));
-    // The node is unaware of its removal. Its campaigns must not disrupt the cluster.
+    // Node 3 has not received its removal. Its campaigns must not disrupt the cluster.
     let term = cluster.driver(1).term();
     for _ in 0..100 {
         cluster.tick(3);

@@ -125,7 +125,7 @@ impl Node {
     }
 }
 
-/// Two nodes that know each other: 1 and 2.
+/// Starts nodes 1 and 2, each with the other's address.
 fn pair() -> (Node, Node) {
     let (one, two) = (Node::start(1), Node::start(2));
     one.set_peers(&[(2, two.address)]);

@@ -8,7 +8,7 @@ use super::super::proto::raft_client::RaftClient;
 use super::super::wire::{chunks, encode};
 use super::*;
 
-/// A client without our limits.
+/// Connects a client that does not enforce the transport's limits.
 async fn client(node: &Node) -> RaftClient<Channel> {
     let client = RaftClient::connect(format!("http://{}", node.address));
     client.await.unwrap()
