@@ -70,8 +70,8 @@ impl Coverage {
         }
     }
 
-    /// Decides how to serve a read that has waited for a barrier. `request` is [`next_request`](Self::next_request) at a
-    /// time after the read arrived, and `scope` is from the newest view.
+    /// Decides how to serve a read that has waited for a barrier. `request` is [`next_request`](Self::next_request) at
+    /// a time after the read arrived, and `scope` is from the newest view.
     #[must_use]
     pub fn plan_after_barrier(
         &self,

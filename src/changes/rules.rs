@@ -51,7 +51,7 @@ pub(crate) enum RuleAction {
     Reset,
 }
 
-/// A column that is a key or a part of one. It is found by name, because partitions can order their columns differently.
+/// A column of a key. It is looked up by name, because partitions can order their columns differently.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct KeyColumn {
     pub(crate) name: String,

@@ -43,7 +43,7 @@ pub struct Restart {
 pub fn continues(started: &Started, copy: SlotCopy, observed: &Observed) -> bool {
     started.stream == copy.stream
         && started.term <= copy.copied_term
-        && difference(started, observed).is_none()
+        && reset_reason(started, observed).is_none()
 }
 
 /// Whether a reader may stream from the slot copy, given each group's `Started` record.
@@ -66,9 +66,10 @@ pub fn restart(
     observed: &Observed,
     mut highest: impl Iterator<Item = Position>,
 ) -> Restart {
-    let is_lost = |known: Position| known.timeline == observed.timeline && known.lsn > observed.lsn;
+    let is_lost =
+        |position: Position| position.timeline == observed.timeline && position.lsn > observed.lsn;
     let reset = match &following.started {
-        Some(started) => difference(started, observed)
+        Some(started) => reset_reason(started, observed)
             .or_else(|| highest.any(is_lost).then_some(ResetReason::NewDatabase)),
         None => Some(ResetReason::NewDefinition),
     };
@@ -84,7 +85,7 @@ pub fn exceeds_retention(retained_bytes: u64, max_retained_bytes: u64) -> bool {
     retained_bytes > max_retained_bytes
 }
 
-fn difference(started: &Started, observed: &Observed) -> Option<ResetReason> {
+fn reset_reason(started: &Started, observed: &Observed) -> Option<ResetReason> {
     if started.system_id != observed.system_id {
         Some(ResetReason::NewDatabase)
     } else if started.timeline != observed.timeline {
@@ -179,17 +180,17 @@ mod tests {
 
     #[test]
     fn entries_are_retained_only_after_a_plain_gap() {
-        let keeps = |following: &Following, timeline, lsn| {
+        let keeps_entries = |following: &Following, timeline, lsn| {
             let highest = std::iter::once(Position { timeline, lsn });
             restart(following, &UNCHANGED, highest).keep_entries
         };
         let mut following = following();
-        assert!(keeps(&following, 1, Lsn(200)));
-        assert!(keeps(&following, 2, Lsn(201)));
-        assert!(!keeps(&following, 1, Lsn(201)));
+        assert!(keeps_entries(&following, 1, Lsn(200)));
+        assert!(keeps_entries(&following, 2, Lsn(201)));
+        assert!(!keeps_entries(&following, 1, Lsn(201)));
         following.follow.on_behind = OnBehind::Origin;
-        assert!(!keeps(&following, 1, Lsn(200)));
+        assert!(!keeps_entries(&following, 1, Lsn(200)));
         (following.follow, following.started) = (Follow::default(), None);
-        assert!(!keeps(&following, 1, Lsn(200)));
+        assert!(!keeps_entries(&following, 1, Lsn(200)));
     }
 }

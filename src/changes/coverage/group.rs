@@ -49,11 +49,11 @@ struct Series {
 impl GroupCoverage {
     pub(super) fn record(&self, start: u64, progress: Progress, pending: &PartitionSet) {
         let mut barriers = self.barriers.write();
-        let known = self.start.load(SeqCst);
-        if start < known || start == 0 {
+        let existing = self.start.load(SeqCst);
+        if start < existing || start == 0 {
             return;
         }
-        if start > known {
+        if start > existing {
             *barriers = Barriers::default();
             self.complete_time.store(0, SeqCst);
             self.start.store(start, SeqCst);
@@ -117,15 +117,18 @@ impl GroupCoverage {
 impl Series {
     fn record(&mut self, progress: Progress, pending: &PartitionSet) {
         let request = progress.request;
-        if self.complete.is_some_and(|known| known.request >= request) {
+        if self
+            .complete
+            .is_some_and(|existing| existing.request >= request)
+        {
             return;
         }
         let partial = &mut self.partial;
         if pending.is_empty() {
             self.complete = Some(progress);
-            return partial.retain(|(known, _)| known.request > request);
+            return partial.retain(|(existing, _)| existing.request > request);
         }
-        match partial.binary_search_by_key(&request, |(known, _)| known.request) {
+        match partial.binary_search_by_key(&request, |(existing, _)| existing.request) {
             Ok(index) => partial[index] = (progress, pending.clone()),
             Err(index) => partial.insert(index, (progress, pending.clone())),
         }

@@ -77,7 +77,7 @@ pub struct KeyScope {
     start: u64,
     partition: Partition,
     /// `max_staleness` less the clock margin.
-    bound_ms: u64,
+    staleness_limit_ms: u64,
     pub(super) on_behind: OnBehind,
     pub(super) consistency: Consistency,
 }
@@ -101,7 +101,7 @@ impl KeyScope {
             group,
             start: following.started.as_ref().map_or(0, |started| started.id),
             partition,
-            bound_ms: max_staleness_ms - max_staleness_ms / CLOCK_MARGIN,
+            staleness_limit_ms: max_staleness_ms - max_staleness_ms / CLOCK_MARGIN,
             on_behind: following.follow.on_behind,
             consistency: following.follow.consistency,
         }
@@ -164,10 +164,10 @@ impl Coverage {
             let group = self.groups.get_or_default(covered.group);
             group.record(covered.start, progress, &barrier.pending);
         }
-        let is_known = |(term, known): (u64, Position)| {
-            term == barrier.term && known.includes(barrier.position)
+        let is_included = |(term, highest): (u64, Position)| {
+            term == barrier.term && highest.includes(barrier.position)
         };
-        if !history.highest.is_some_and(is_known) {
+        if !history.highest.is_some_and(is_included) {
             history.highest = Some((barrier.term, barrier.position));
         }
         Recorded::Counted
@@ -213,7 +213,7 @@ impl Coverage {
     #[inline]
     pub fn is_group_current(&self, scope: &KeyScope, now: Millis) -> bool {
         let age_ms = self.age(scope, now);
-        age_ms.is_some_and(|age_ms| age_ms <= scope.bound_ms)
+        age_ms.is_some_and(|age_ms| age_ms <= scope.staleness_limit_ms)
     }
 
     /// The maximum staleness of the scope's group across all partitions, in milliseconds; `None` if unknown.
@@ -228,7 +228,7 @@ impl Coverage {
     #[must_use]
     pub fn current_until(&self, scope: &KeyScope) -> Option<Millis> {
         let time = self.periodic(scope)?.sent_at?;
-        Some(time.plus(scope.bound_ms))
+        Some(time.plus(scope.staleness_limit_ms))
     }
 
     /// The earliest [`current_until`](Self::current_until) of the scope's group across `partitions`. The scope's own
@@ -240,7 +240,7 @@ impl Coverage {
         partitions: impl Iterator<Item = Partition>,
     ) -> Option<Millis> {
         let time = self.read(scope, |group| group.common_time(scope.start, partitions))?;
-        Some(time.plus(scope.bound_ms))
+        Some(time.plus(scope.staleness_limit_ms))
     }
 
     /// Whether the key reflects every commit up to `token`.
@@ -269,10 +269,10 @@ impl Coverage {
         })
     }
 
-    fn any(&self, scope: &KeyScope, is_enough: impl Fn(&Progress) -> bool) -> bool {
+    fn any(&self, scope: &KeyScope, predicate: impl Fn(&Progress) -> bool) -> bool {
         let found = self.read(scope, |group| {
             let latest = group.latest(scope.start, scope.partition);
-            latest.into_iter().flatten().find(is_enough)
+            latest.into_iter().flatten().find(predicate)
         });
         found.is_some()
     }
@@ -283,8 +283,8 @@ impl Coverage {
         scope: &KeyScope,
         read: impl FnOnce(&GroupCoverage) -> Option<T>,
     ) -> Option<T> {
-        let found = read(self.groups.get(scope.group)?)?;
-        (self.epoch() <= scope.epoch).then_some(found)
+        let value = read(self.groups.get(scope.group)?)?;
+        (self.epoch() <= scope.epoch).then_some(value)
     }
 }
 

@@ -13,7 +13,7 @@ const SCOPE: KeyScope = KeyScope {
     group: GROUP,
     start: 7,
     partition: Partition(3),
-    bound_ms: 1000,
+    staleness_limit_ms: 1000,
     on_behind: OnBehind::Serve,
     consistency: Consistency::Bounded,
 };
@@ -175,21 +175,21 @@ fn the_plan_follows_the_header_and_the_options() {
     use ReadPlan::{AwaitBarrier, Behind, Primary};
     let current = |serves_retained| ReadPlan::Current { serves_retained };
     let token = |timeline, lsn| Some(After::Position(Position { timeline, lsn }));
-    let (passed, ahead) = (token(1, Lsn(50)), token(1, Lsn(51)));
+    let (covered, ahead) = (token(1, Lsn(50)), token(1, Lsn(51)));
     let coverage = covered_at(50);
     for (consistency, on_behind, after, is_owner, now, expected) in [
         (Bounded, Serve, None, true, 60, current(true)),
         (Bounded, Origin, None, true, 60, current(false)),
         (Bounded, Serve, None, true, 2000, Behind),
         (Bounded, Origin, None, true, 2000, Primary),
-        (Bounded, Serve, passed, true, 60, current(false)),
-        (Bounded, Serve, passed, false, 60, Primary),
-        (Bounded, Serve, passed, true, 2000, Primary),
+        (Bounded, Serve, covered, true, 60, current(false)),
+        (Bounded, Serve, covered, false, 60, Primary),
+        (Bounded, Serve, covered, true, 2000, Primary),
         (Bounded, Serve, ahead, true, 60, AwaitBarrier),
         (Bounded, Serve, token(2, Lsn(1)), true, 60, AwaitBarrier),
         (Bounded, Serve, Some(After::Now), true, 60, AwaitBarrier),
         (Strict, Serve, None, true, 60, AwaitBarrier),
-        (Strict, Serve, passed, true, 60, AwaitBarrier),
+        (Strict, Serve, covered, true, 60, AwaitBarrier),
         (Strict, Serve, None, true, 2000, Primary),
     ] {
         let scope = KeyScope {

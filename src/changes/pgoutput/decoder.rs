@@ -86,8 +86,8 @@ impl Decoder {
                 let skipped = length.min(input.len());
                 *input = &input[skipped..];
                 self.frame_bytes -= skipped;
-                if let State::SkipValue(left) = &mut self.state {
-                    *left -= skipped;
+                if let State::SkipValue(remaining) = &mut self.state {
+                    *remaining -= skipped;
                 }
                 if skipped < length {
                     return Ok(None);

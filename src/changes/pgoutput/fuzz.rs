@@ -117,12 +117,12 @@ fn streams() -> Vec<Vec<u8>> {
 }
 
 fn splitting_changes_nothing(stream: &[u8]) {
-    let whole = decode(stream, usize::MAX);
+    let unsplit = decode(stream, usize::MAX);
     for read_bytes in [1, 3, 26] {
-        assert_eq!(decode(stream, read_bytes), whole);
+        assert_eq!(decode(stream, read_bytes), unsplit);
     }
     let mut position = Lsn(0);
-    for event in whole.0 {
+    for event in unsplit.0 {
         match event {
             Event::Change {
                 work: Work::Key { key, .. },
@@ -144,11 +144,11 @@ fn a_row_yields_its_keys(mut input: &[u8]) {
     let [old, new] = [(); 2].map(|()| [(); 2].map(|()| values.next().unwrap_or_default()));
     let others: Vec<Cell<'_>> = values.take(20).map(Cell::Text).collect();
     // The key columns can be at any position among the others.
-    let at = (options >> 3) % (others.len() + 1);
+    let offset = (options >> 3) % (others.len() + 1);
     let mut names = vec!["v"; others.len()];
-    names.splice(at..at, ["*a", "*b"]);
+    names.splice(offset..offset, ["*a", "*b"]);
     let [old_cells, new_cells] =
-        [old, new].map(|key| [&others[..at], &key.map(Cell::Text), &others[at..]].concat());
+        [old, new].map(|key| [&others[..offset], &key.map(Cell::Text), &others[offset..]].concat());
     let (old_tuple, new_tuple) = ((b'O', &old_cells[..]), (b'N', &new_cells[..]));
     let (tag, tuples, mut versions) = match options % 4 {
         0 => (b'I', vec![new_tuple], vec![new]),
@@ -166,14 +166,14 @@ fn a_row_yields_its_keys(mut input: &[u8]) {
 
     let (events, result) = decode(&writer.bytes, 1 + options);
     assert_eq!(result, Ok(()));
-    let key_of = |event: Event| match event {
+    let extract_key = |event: Event| match event {
         Event::Change {
             xid: 7,
             work: Work::Key { group: GROUP, key },
         } => key,
         other => panic!("unexpected {other:?}"),
     };
-    let keys: Vec<Bytes> = events.into_iter().map(key_of).collect();
+    let keys: Vec<Bytes> = events.into_iter().map(extract_key).collect();
     versions.dedup();
     versions.retain(|version| {
         let escapes = version

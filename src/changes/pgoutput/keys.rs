@@ -14,7 +14,7 @@ use crate::topology::model::keys::joined;
 pub(super) struct Undecodable;
 
 /// The distinct keys, or mapping inputs, of a row's old and new version.
-pub(super) fn of_row(
+pub(super) fn from_row(
     row: &Row,
     plan: &Plan,
     columns: &Columns,
@@ -22,18 +22,18 @@ pub(super) fn of_row(
     if row.operation != Operation::Insert && !columns.is_identity {
         return Err(Undecodable);
     }
-    let source = Source { row, plan, columns };
-    let (old, new) = (source.key(&row.old)?, source.key(&row.new)?);
+    let builder = KeyBuilder { row, plan, columns };
+    let (old, new) = (builder.key(&row.old)?, builder.key(&row.new)?);
     Ok([old.filter(|old| Some(old) != new.as_ref()), new])
 }
 
-struct Source<'a> {
+struct KeyBuilder<'a> {
     row: &'a Row,
     plan: &'a Plan,
     columns: &'a Columns,
 }
 
-impl<'a> Source<'a> {
+impl<'a> KeyBuilder<'a> {
     /// The key of one version; `None` if there is no such version, or no client can request its key.
     fn key(&self, tuple: &Tuple) -> Result<Option<Bytes>, Undecodable> {
         match tuple.column_count {
@@ -41,8 +41,8 @@ impl<'a> Source<'a> {
             Some(count) if usize::from(count) != self.plan.column_count => return Err(Undecodable),
             Some(_) => {}
         }
-        let key = if let [only] = &self.columns.parts[..] {
-            self.part(tuple, only)?
+        let key = if let [part] = &self.columns.parts[..] {
+            self.part(tuple, part)?
         } else {
             let parts = self.columns.parts.iter().map(|part| self.part(tuple, part));
             let parts = parts.collect::<Result<Option<Vec<_>>, _>>()?;

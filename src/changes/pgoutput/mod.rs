@@ -167,7 +167,7 @@ impl Extractor {
         for (group, target) in &plan.targets {
             let group = *group;
             let keys = match target {
-                Target::Columns(columns) => keys::of_row(self.decoder.row(), plan, columns)
+                Target::Columns(columns) => keys::from_row(self.decoder.row(), plan, columns)
                     .map(|keys| (keys, columns.mapping))
                     .map_err(|keys::Undecodable| ResetReason::UndecodableKey),
                 Target::Reset(reason) => Err(*reason),

@@ -83,8 +83,8 @@ impl Relations {
     pub(super) fn describe(&mut self, relation: Relation) -> Result<(), DecodeError> {
         self.plans.remove(&relation.oid);
         self.description_bytes += description_bytes(&relation.columns);
-        if let Some(earlier) = self.descriptions.insert(relation.oid, relation.columns) {
-            self.description_bytes -= description_bytes(&earlier);
+        if let Some(previous) = self.descriptions.insert(relation.oid, relation.columns) {
+            self.description_bytes -= description_bytes(&previous);
         }
         if self.description_bytes > MAX_DESCRIPTION_BYTES {
             return Err(DecodeError::TooManyRelations);
@@ -172,11 +172,12 @@ fn target(action: &RuleAction, description: &[Column]) -> Target {
     for KeyColumn { name, spelling } in columns {
         let mut described = (0..=u16::MAX).zip(description);
         // The column was renamed or dropped, or is generated and not published.
-        let Some((column, found)) = described.find(|(_, found)| *found.name == *name.as_bytes())
+        let Some((column, described_column)) =
+            described.find(|(_, described_column)| *described_column.name == *name.as_bytes())
         else {
             return Target::Reset(ResetReason::UndecodableKey);
         };
-        is_identity &= found.is_identity;
+        is_identity &= described_column.is_identity;
         parts.push(Part {
             column,
             spelling: *spelling,

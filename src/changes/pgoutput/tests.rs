@@ -30,7 +30,7 @@ fn rules(action: RuleAction) -> [TableRule; 1] {
     }]
 }
 
-fn following(action: RuleAction) -> Extractor {
+fn extractor_for(action: RuleAction) -> Extractor {
     let mut extractor = Extractor::new();
     extractor.set_group(GROUP, &rules(action));
     extractor
@@ -55,27 +55,36 @@ fn feed(extractor: &mut Extractor, writer: &mut Writer) -> Vec<String> {
 }
 
 /// The events of one row in transaction 7.
-fn of_row(action: RuleAction, columns: &[&str], tag: u8, tuples: &[(u8, &[Cell<'_>])]) -> String {
+fn row_events(
+    action: RuleAction,
+    columns: &[&str],
+    tag: u8,
+    tuples: &[(u8, &[Cell<'_>])],
+) -> String {
     let mut writer = Writer::default();
     writer.begin(7).relation(TABLE, columns);
-    feed(&mut following(action), writer.row(tag, TABLE, tuples)).join(", ")
+    feed(&mut extractor_for(action), writer.row(tag, TABLE, tuples)).join(", ")
 }
 
-fn of_insert(action: RuleAction, cell: Cell<'_>) -> String {
-    of_row(action, &["*k"], b'I', &[(b'N', &[cell])])
+fn insert_events(action: RuleAction, cell: Cell<'_>) -> String {
+    row_events(action, &["*k"], b'I', &[(b'N', &[cell])])
 }
 
 #[test]
 fn an_update_yields_each_distinct_key_once() {
-    let update =
-        |tuples: &[(u8, &[Cell<'_>])]| of_row(key(Spelling::Verbatim), &["v", "*k"], b'U', tuples);
-    let (one, two) = ([Null, Text(b"1")], [Text(b"value"), Text(b"2")]);
-    assert_eq!(update(&[(b'N', &two)]), "7 key 2");
-    assert_eq!(update(&[(b'K', &one), (b'N', &two)]), "7 key 1, 7 key 2");
-    assert_eq!(update(&[(b'O', &two), (b'N', &two)]), "7 key 2");
-    assert_eq!(update(&[(b'O', &[Null, Null]), (b'N', &two)]), "7 key 2");
+    let update = |tuples: &[(u8, &[Cell<'_>])]| {
+        row_events(key(Spelling::Verbatim), &["v", "*k"], b'U', tuples)
+    };
+    let (key_1, key_2) = ([Null, Text(b"1")], [Text(b"value"), Text(b"2")]);
+    assert_eq!(update(&[(b'N', &key_2)]), "7 key 2");
+    assert_eq!(
+        update(&[(b'K', &key_1), (b'N', &key_2)]),
+        "7 key 1, 7 key 2"
+    );
+    assert_eq!(update(&[(b'O', &key_2), (b'N', &key_2)]), "7 key 2");
+    assert_eq!(update(&[(b'O', &[Null, Null]), (b'N', &key_2)]), "7 key 2");
     let toasted = [Text(b"value"), Unchanged];
-    assert_eq!(update(&[(b'K', &one), (b'N', &toasted)]), "7 key 1");
+    assert_eq!(update(&[(b'K', &key_1), (b'N', &toasted)]), "7 key 1");
     assert_eq!(update(&[(b'N', &toasted)]), "7 UndecodableKey");
 }
 
@@ -83,14 +92,14 @@ fn an_update_yields_each_distinct_key_once() {
 fn a_key_that_the_stream_does_not_carry_resets_the_group() {
     let row = |columns: &[&str], tag, marker| {
         let cells = [Text(b"1"), Text(b"2")];
-        of_row(key(Spelling::Verbatim), columns, tag, &[(marker, &cells)])
+        row_events(key(Spelling::Verbatim), columns, tag, &[(marker, &cells)])
     };
     assert_eq!(row(&["*id", "k"], b'I', b'N'), "7 key 2");
     assert_eq!(row(&["*id", "k"], b'U', b'N'), "7 UndecodableKey");
     assert_eq!(row(&["*id", "k"], b'D', b'K'), "7 UndecodableKey");
     assert_eq!(row(&["*id", "renamed"], b'I', b'N'), "7 UndecodableKey");
     assert_eq!(row(&["*k", "a", "b"], b'I', b'N'), "7 UndecodableKey");
-    let other_type = of_insert(key(Spelling::Timestamp), Text(b"28.02.2026"));
+    let other_type = insert_events(key(Spelling::Timestamp), Text(b"28.02.2026"));
     assert_eq!(other_type, "7 UndecodableKey");
 }
 
@@ -110,12 +119,12 @@ fn a_value_that_cannot_be_a_key_is_skipped_unless_it_can_lead_to_one() {
         (Text(b"\xe9"), "7 UndecodableKey"),
         (Text(&padded), "7 UndecodableKey"),
     ] {
-        assert_eq!(of_insert(key(Spelling::Verbatim), cell), "");
-        assert_eq!(of_insert(mapping(), cell), mapped);
+        assert_eq!(insert_events(key(Spelling::Verbatim), cell), "");
+        assert_eq!(insert_events(mapping(), cell), mapped);
     }
-    let of_char = |value: &[u8]| of_insert(key(Spelling::Char), Text(value));
-    assert_eq!(of_char(&padded[..MAX_VALUE_BYTES]), "7 key x");
-    assert_eq!(of_char(&padded), "7 UndecodableKey");
+    let char_events = |value: &[u8]| insert_events(key(Spelling::Char), Text(value));
+    assert_eq!(char_events(&padded[..MAX_VALUE_BYTES]), "7 key x");
+    assert_eq!(char_events(&padded), "7 UndecodableKey");
 }
 
 #[test]
@@ -127,7 +136,7 @@ fn columns_are_found_by_name_in_each_partition_and_after_a_new_description() {
     writer.row(b'I', TABLE, &row).row(b'I', PARTITION, &row);
     writer.relation(TABLE, &["v", "*k"]).row(b'I', TABLE, &row);
     assert_eq!(
-        feed(&mut following(key(Spelling::Verbatim)), &mut writer),
+        feed(&mut extractor_for(key(Spelling::Verbatim)), &mut writer),
         ["7 key first", "7 key second", "7 key second"]
     );
 }
@@ -165,7 +174,7 @@ fn streamed_changes_belong_to_the_top_level_transaction() {
     writer.stream_abort(7, 8).stream_abort(30, 30);
     writer.stream_commit(7, 200);
     assert_eq!(
-        feed(&mut following(key(Spelling::Verbatim)), &mut writer).join(", "),
+        feed(&mut extractor_for(key(Spelling::Verbatim)), &mut writer).join(", "),
         "7 key 1, 20 Truncate, 20 commit 100, 30 Truncate, 30 abort, 7 commit 200"
     );
 }
@@ -192,7 +201,7 @@ fn keepalives_never_go_back_and_other_messages_are_skipped() {
 #[test]
 fn a_gigabyte_column_is_skipped_as_it_arrives() {
     const GIGABYTE: u32 = 1 << 30;
-    let (mut extractor, mut writer) = (following(key(Spelling::Verbatim)), Writer::default());
+    let (mut extractor, mut writer) = (extractor_for(key(Spelling::Verbatim)), Writer::default());
     feed(
         &mut extractor,
         writer.begin(7).relation(TABLE, &["v", "*k"]),
@@ -218,7 +227,7 @@ fn a_stream_that_cannot_continue_names_the_cause() {
     let error = |write: fn(&mut Writer) -> &mut Writer| {
         let mut writer = Writer::default();
         let bytes = &write(&mut writer).bytes;
-        let result = following(key(Spelling::Verbatim)).feed(bytes, &mut Vec::new());
+        let result = extractor_for(key(Spelling::Verbatim)).feed(bytes, &mut Vec::new());
         result.unwrap_err().to_string()
     };
     assert_eq!(

@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 use super::groups::Groups;
 use super::interface::{Action, Output, ReaderSettings};
-use super::ledger::Ledger;
-use super::requests::{Cohort, Requests};
+use super::ledger::PendingWork;
+use super::requests::{RequestBatch, Requests};
 use crate::changes::{Barrier, GroupStart, Lsn, PartitionSet, Position};
 use crate::ids::Millis;
 
@@ -41,7 +41,7 @@ pub(super) struct Probe {
 pub(super) struct Context<'a> {
     pub(super) settings: &'a ReaderSettings,
     pub(super) groups: &'a Groups,
-    pub(super) ledger: &'a Ledger,
+    pub(super) pending_work: &'a PendingWork,
     /// The stream has delivered every commit up to this LSN.
     pub(super) received: Lsn,
     /// The server has flushed its WAL at least up to this LSN.
@@ -51,7 +51,7 @@ pub(super) struct Context<'a> {
 
 /// The server operations that unfinished barriers need.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Needs {
+pub(super) struct RequiredOperations {
     pub(super) probe: bool,
     pub(super) flush: bool,
 }
@@ -85,7 +85,7 @@ struct Part {
 
 /// The work, other than keys, that blocks a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Obstacle {
+enum Blocker {
     Mapping,
     Probe(u64),
     Reset,
@@ -101,19 +101,19 @@ pub(super) struct Barriers {
 impl Barriers {
     /// Starts a round for each of the probe's request batches, and extends the horizon of the parts that wait for the
     /// probe.
-    pub(super) fn probed(&mut self, probe: Probe, cohorts: Vec<Cohort>, groups: &Groups) {
+    pub(super) fn probed(&mut self, probe: Probe, batches: Vec<RequestBatch>, groups: &Groups) {
         let rounds = self.immediate.iter_mut().chain(&mut self.periodic);
         for part in rounds.flat_map(|round| &mut round.parts) {
             if part
                 .awaits_probe
-                .take_if(|it| *it <= probe.number)
+                .take_if(|number| *number <= probe.number)
                 .is_some()
             {
                 part.horizon = probe;
                 part.extensions += 1;
             }
         }
-        for Cohort { requests, verified } in cohorts {
+        for RequestBatch { requests, verified } in batches {
             let is_verified = |start: &GroupStart| {
                 let verified = verified.as_ref();
                 verified.is_none_or(|groups| groups.binary_search(&start.group).is_ok())
@@ -144,8 +144,8 @@ impl Barriers {
         }
     }
 
-    pub(super) fn poll(&mut self, context: Context, output: &mut Output) -> Needs {
-        let mut needs = Needs::default();
+    pub(super) fn poll(&mut self, context: Context, output: &mut Output) -> RequiredOperations {
+        let mut required = RequiredOperations::default();
         for rounds in [&mut self.immediate, &mut self.periodic] {
             // Drop rounds from the middle: the oldest finish first when the stream lags, and only the newest matter
             // when an owner is down.
@@ -155,15 +155,15 @@ impl Barriers {
                 for part in &mut round.parts {
                     part.partial_at = Some(context.now);
                 }
-                round.poll(context, &mut Needs::default(), output);
+                round.poll(context, &mut RequiredOperations::default(), output);
                 rounds[MAX_ROUNDS / 2].adopt(round.requests);
             }
             rounds.retain_mut(|round| {
-                round.poll(context, &mut needs, output);
+                round.poll(context, &mut required, output);
                 !round.parts.is_empty()
             });
         }
-        needs
+        required
     }
 }
 
@@ -175,19 +175,19 @@ impl Round {
         }
     }
 
-    fn poll(&mut self, context: Context, needs: &mut Needs, output: &mut Output) {
+    fn poll(&mut self, context: Context, required: &mut RequiredOperations, output: &mut Output) {
         let mut index = 0;
         while let Some(part) = self.parts.get_mut(index) {
-            let mut separated = Vec::new();
+            let mut split_parts = Vec::new();
             let pending = if part.awaits_probe.is_some() {
                 None
             } else if context.received < part.horizon.insert {
-                needs.flush |= part.needs_flush(self.is_periodic, context, output);
+                required.flush |= part.needs_flush(self.is_periodic, context, output);
                 None
             } else {
-                part.advance(context, &mut separated, output)
+                part.advance(context, &mut split_parts, output)
             };
-            needs.probe |= part.awaits_probe.is_some();
+            required.probe |= part.awaits_probe.is_some();
             let is_complete = pending.as_ref().is_some_and(PartitionSet::is_empty);
             let is_finished = is_complete || part.groups.is_empty();
             if let Some(pending) = pending {
@@ -199,7 +199,7 @@ impl Round {
             } else {
                 index += 1;
             }
-            self.parts.append(&mut separated);
+            self.parts.append(&mut split_parts);
         }
     }
 
@@ -248,16 +248,16 @@ impl Part {
     fn advance(
         &mut self,
         context: Context,
-        separated: &mut Vec<Self>,
+        split_parts: &mut Vec<Self>,
         output: &mut Output,
     ) -> Option<PartitionSet> {
         let (now, horizon) = (context.now, self.horizon.insert);
-        let has_keys = context.ledger.has_keys_before(horizon);
+        let has_keys = context.pending_work.has_keys_before(horizon);
         if has_keys && self.partial_at.is_some_and(|at| !output.is_due(at, now)) {
             return None;
         }
         // Checked before each barrier, because an overflow turns keys into a reset.
-        if !self.separate_obstructed(context, separated) {
+        if !self.split_blocked(context, split_parts) {
             return None;
         }
         if !has_keys {
@@ -272,28 +272,28 @@ impl Part {
         if is_first {
             return None;
         }
-        let pending = context.ledger.pending(horizon);
-        let before = self.sent.replace(pending.clone());
-        (before != self.sent).then_some(pending)
+        let pending = context.pending_work.pending(horizon);
+        let previous = self.sent.replace(pending.clone());
+        (previous != self.sent).then_some(pending)
     }
 
     /// Splits each blocked group into its own part. Returns whether any unblocked groups remain in this part.
-    fn separate_obstructed(&mut self, context: Context, separated: &mut Vec<Self>) -> bool {
+    fn split_blocked(&mut self, context: Context, split_parts: &mut Vec<Self>) -> bool {
         let mut groups = std::mem::take(&mut self.groups);
-        groups.retain(|it| context.groups.covered_start(it.group) == Some(it.start));
-        if let [only] = groups[..]
-            && let Some(obstacle) = self.obstacle(only, context)
+        groups.retain(|start| context.groups.covered_start(start.group) == Some(start.start));
+        if let [start] = groups[..]
+            && let Some(blocker) = self.blocker(start, context)
         {
-            match obstacle {
-                Obstacle::Mapping => {}
-                Obstacle::Probe(number) => self.awaits_probe = Some(number),
-                Obstacle::Reset => self.is_mapped = true,
+            match blocker {
+                Blocker::Mapping => {}
+                Blocker::Probe(number) => self.awaits_probe = Some(number),
+                Blocker::Reset => self.is_mapped = true,
             }
             self.groups = groups;
             return false;
         }
-        let obstructed = groups.extract_if(.., |it| self.obstacle(*it, context).is_some());
-        separated.extend(obstructed.map(|start| Self {
+        let blocked = groups.extract_if(.., |start| self.blocker(*start, context).is_some());
+        split_parts.extend(blocked.map(|start| Self {
             groups: vec![start],
             ..self.clone()
         }));
@@ -301,17 +301,17 @@ impl Part {
         !self.groups.is_empty()
     }
 
-    fn obstacle(&self, start: GroupStart, context: Context) -> Option<Obstacle> {
+    fn blocker(&self, start: GroupStart, context: Context) -> Option<Blocker> {
         let (group, horizon) = (context.groups.get(start.group)?, self.horizon.insert);
         if !self.is_mapped && self.extensions < group.mappings {
-            if context.ledger.has_inputs_before(start.group, horizon) {
-                return Some(Obstacle::Mapping);
+            if context.pending_work.has_inputs_before(start.group, horizon) {
+                return Some(Blocker::Mapping);
             }
             if group.probe_after_mapping > self.horizon.number {
-                return Some(Obstacle::Probe(group.probe_after_mapping));
+                return Some(Blocker::Probe(group.probe_after_mapping));
             }
         }
-        let has_resets = context.ledger.has_resets_before(start.group, horizon);
-        has_resets.then_some(Obstacle::Reset)
+        let has_resets = context.pending_work.has_resets_before(start.group, horizon);
+        has_resets.then_some(Blocker::Reset)
     }
 }

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::interface::{Action, Output};
-use super::ledger::{Key, Ledger};
+use super::ledger::{Key, PendingWork};
 use crate::changes::Lsn;
 use crate::hash::PARTITIONS;
 use crate::ids::{GroupId, Millis, NodeId, Partition};
@@ -17,20 +17,20 @@ pub(super) const MAX_BATCH_KEYS: usize = 1024;
 pub(super) const MAX_KEYS_IN_FLIGHT: usize = 16_384;
 
 /// Maximum number of batches per node without any response. Beyond it, keys accumulate into larger batches.
-const MAX_UNANSWERED_BATCHES: usize = 64;
+const MAX_UNACKNOWLEDGED_BATCHES: usize = 64;
 
 /// Timeout after which a batch is resent. It exceeds the time that an owner waits for an invalidation to settle.
 const BATCH_TIMEOUT_MS: u64 = 6000;
 
 /// Initial backoff of a partition after a failed invalidation. Doubles with each further failure.
-const MIN_PAUSE_MS: u64 = 5;
-const MAX_PAUSE_MS: u64 = 160;
+const MIN_BACKOFF_MS: u64 = 5;
+const MAX_BACKOFF_MS: u64 = 160;
 
 /// A node that has acknowledged no key for this long no longer applies backpressure to the stream.
 const STALL_MS: u64 = 1000;
 
 /// The capacity, in keys, that an empty queue retains.
-const KEPT_CAPACITY: usize = 4;
+const RETAINED_CAPACITY: usize = 4;
 
 #[derive(Debug, Default)]
 struct Queue {
@@ -38,17 +38,17 @@ struct Queue {
     /// Whether the partition is in `Delivery::paused`, or in the `ready` list of its owner.
     is_scheduled: bool,
     /// The current backoff; 0 after a success.
-    pause_ms: u64,
+    backoff_ms: u64,
     /// The backoff deadline. Cleared once its expiry is processed.
     paused_until: Option<Millis>,
 }
 
 /// A connected node.
 #[derive(Debug, Default)]
-struct Link {
+struct Connection {
     ready: VecDeque<Partition>,
     keys_in_flight: usize,
-    unanswered_batches: usize,
+    unacknowledged_batches: usize,
     /// When the node last completed an invalidation.
     progress_at: Option<Millis>,
 }
@@ -57,7 +57,7 @@ struct Link {
 struct Batch {
     node: NodeId,
     sent_at: Millis,
-    is_answered: bool,
+    has_response: bool,
     /// The number of keys that count against the node's window. Includes discarded keys until the node responds.
     in_flight: usize,
     /// The unfinished keys, each with its index in the message.
@@ -79,7 +79,7 @@ pub(super) struct Delivery {
     owners: Vec<Option<NodeId>>,
     queues: Vec<Queue>,
     paused: BTreeSet<(Millis, Partition)>,
-    links: BTreeMap<NodeId, Link>,
+    connections: BTreeMap<NodeId, Connection>,
     /// The in-flight batches by ID, which is also their send order.
     batches: BTreeMap<u64, Batch>,
     next_batch: u64,
@@ -91,7 +91,7 @@ impl Delivery {
             owners: vec![None; PARTITIONS],
             queues: (0..PARTITIONS).map(|_| Queue::default()).collect(),
             paused: BTreeSet::new(),
-            links: BTreeMap::new(),
+            connections: BTreeMap::new(),
             batches: BTreeMap::new(),
             next_batch: first_batch,
         }
@@ -112,8 +112,10 @@ impl Delivery {
         if let Some(until) = queue.paused_until {
             self.paused.insert((until, partition));
             queue.is_scheduled = true;
-        } else if let Some(link) = self.owners[index].and_then(|it| self.links.get_mut(&it)) {
-            link.ready.push_back(partition);
+        } else if let Some(connection) =
+            self.owners[index].and_then(|owner| self.connections.get_mut(&owner))
+        {
+            connection.ready.push_back(partition);
             queue.is_scheduled = true;
         }
     }
@@ -121,7 +123,9 @@ impl Delivery {
     /// Reschedules all partitions and cancels their backoffs, after the owners or the connections have changed.
     fn reschedule(&mut self) {
         self.paused.clear();
-        self.links.values_mut().for_each(|link| link.ready.clear());
+        self.connections
+            .values_mut()
+            .for_each(|connection| connection.ready.clear());
         for index in 0..PARTITIONS {
             let queue = &mut self.queues[index];
             (queue.is_scheduled, queue.paused_until) = (false, None);
@@ -144,9 +148,9 @@ impl Delivery {
 
     pub(super) fn set_connected(&mut self, node: NodeId, is_connected: bool) {
         self.retry_batches(|batch| batch.node == node);
-        self.links.remove(&node);
+        self.connections.remove(&node);
         if is_connected {
-            self.links.insert(node, Link::default());
+            self.connections.insert(node, Connection::default());
         }
         self.reschedule();
     }
@@ -167,18 +171,23 @@ impl Delivery {
     /// Removes a batch, and releases its capacity in the node's window.
     fn take_batch(&mut self, id: u64) -> Option<Batch> {
         let batch = self.batches.remove(&id)?;
-        let link = self.link(batch.node);
-        link.keys_in_flight -= batch.in_flight;
-        link.unanswered_batches -= usize::from(!batch.is_answered);
+        let connection = self.connection(batch.node);
+        connection.keys_in_flight -= batch.in_flight;
+        connection.unacknowledged_batches -= usize::from(!batch.has_response);
         Some(batch)
     }
 
-    fn link(&mut self, node: NodeId) -> &mut Link {
-        let link = self.links.get_mut(&node);
-        link.expect("a node's batches end with its connection")
+    fn connection(&mut self, node: NodeId) -> &mut Connection {
+        let connection = self.connections.get_mut(&node);
+        connection.expect("a node's batches are removed when it disconnects")
     }
 
-    pub(super) fn acknowledged(&mut self, ack: Acknowledgment, now: Millis, ledger: &mut Ledger) {
+    pub(super) fn acknowledged(
+        &mut self,
+        ack: Acknowledgment,
+        now: Millis,
+        pending_work: &mut PendingWork,
+    ) {
         let is_known = self.batches.get(&ack.batch).map(|batch| batch.node) == Some(ack.node);
         let Some(mut batch) = is_known.then(|| self.take_batch(ack.batch)).flatten() else {
             return;
@@ -186,23 +195,26 @@ impl Delivery {
         let [failed, late] =
             [ack.failed, ack.late].map(|list| list.iter().copied().collect::<BTreeSet<u32>>());
         let mut has_progress = false;
-        for (index, key) in batch.keys.extract_if(.., |(it, _)| !late.contains(it)) {
+        for (index, key) in batch
+            .keys
+            .extract_if(.., |(index, _)| !late.contains(index))
+        {
             if failed.contains(&index) {
                 self.pause(key.partition, now);
                 self.push(key);
             } else {
-                self.queues[usize::from(key.partition.0)].pause_ms = 0;
-                ledger.finish_key(&key);
+                self.queues[usize::from(key.partition.0)].backoff_ms = 0;
+                pending_work.finish_key(&key);
                 has_progress = true;
             }
         }
-        let link = self.link(ack.node);
+        let connection = self.connection(ack.node);
         if has_progress {
-            link.progress_at = Some(now);
+            connection.progress_at = Some(now);
         }
         if !batch.keys.is_empty() {
-            (batch.is_answered, batch.in_flight) = (true, batch.keys.len());
-            link.keys_in_flight += batch.in_flight;
+            (batch.has_response, batch.in_flight) = (true, batch.keys.len());
+            connection.keys_in_flight += batch.in_flight;
             batch.keys.shrink_to_fit();
             self.batches.insert(ack.batch, batch);
         }
@@ -211,27 +223,31 @@ impl Delivery {
     fn pause(&mut self, partition: Partition, now: Millis) {
         let queue = &mut self.queues[usize::from(partition.0)];
         if queue.paused_until.is_none() {
-            queue.pause_ms = (2 * queue.pause_ms).clamp(MIN_PAUSE_MS, MAX_PAUSE_MS);
-            queue.paused_until = Some(now.plus(queue.pause_ms));
+            queue.backoff_ms = (2 * queue.backoff_ms).clamp(MIN_BACKOFF_MS, MAX_BACKOFF_MS);
+            queue.paused_until = Some(now.plus(queue.backoff_ms));
         }
     }
 
     /// Drops the group's keys. Returns their lowest resume LSN.
-    pub(super) fn discard(&mut self, group: GroupId, ledger: &mut Ledger) -> Option<Lsn> {
+    pub(super) fn discard(
+        &mut self,
+        group: GroupId,
+        pending_work: &mut PendingWork,
+    ) -> Option<Lsn> {
         let mut oldest = None;
-        let mut keeps = |key: &Key| {
+        let mut should_keep = |key: &Key| {
             if key.group == group {
-                oldest = Some(key.origin.min(oldest.unwrap_or(key.origin)));
-                ledger.finish_key(key);
+                oldest = Some(key.resume_lsn.min(oldest.unwrap_or(key.resume_lsn)));
+                pending_work.finish_key(key);
             }
             key.group != group
         };
         for queue in &mut self.queues {
-            queue.keys.retain(&mut keeps);
-            queue.keys.shrink_to(KEPT_CAPACITY);
+            queue.keys.retain(&mut should_keep);
+            queue.keys.shrink_to(RETAINED_CAPACITY);
         }
         for batch in self.batches.values_mut() {
-            batch.keys.retain(|(_, key)| keeps(key));
+            batch.keys.retain(|(_, key)| should_keep(key));
         }
         oldest
     }
@@ -239,8 +255,11 @@ impl Delivery {
     /// The time until which backpressure applies: some node has more keys than fit in its window, but is making
     /// progress.
     pub(super) fn busy_until(&self) -> Option<Millis> {
-        let busy = self.links.values().filter(|link| !link.ready.is_empty());
-        let progress_at = busy.filter_map(|link| link.progress_at).max()?;
+        let busy = self
+            .connections
+            .values()
+            .filter(|connection| !connection.ready.is_empty());
+        let progress_at = busy.filter_map(|connection| connection.progress_at).max()?;
         Some(progress_at.plus(STALL_MS))
     }
 
@@ -258,7 +277,10 @@ impl Delivery {
             (queue.is_scheduled, queue.paused_until) = (false, None);
             self.schedule(partition);
         }
-        let ready = self.links.iter().filter(|(_, link)| !link.ready.is_empty());
+        let ready = self
+            .connections
+            .iter()
+            .filter(|(_, connection)| !connection.ready.is_empty());
         for node in ready.map(|(node, _)| *node).collect::<Vec<_>>() {
             while let Some(action) = self.next_batch(node, now) {
                 output.actions.push(action);
@@ -273,21 +295,21 @@ impl Delivery {
     }
 
     fn next_batch(&mut self, node: NodeId, now: Millis) -> Option<Action> {
-        let link = self.link(node);
-        if link.unanswered_batches == MAX_UNANSWERED_BATCHES {
+        let connection = self.connection(node);
+        if connection.unacknowledged_batches == MAX_UNACKNOWLEDGED_BATCHES {
             return None;
         }
-        let limit = MAX_BATCH_KEYS.min(MAX_KEYS_IN_FLIGHT - link.keys_in_flight);
+        let limit = MAX_BATCH_KEYS.min(MAX_KEYS_IN_FLIGHT - connection.keys_in_flight);
         let mut keys = Vec::new();
         while keys.len() < limit
-            && let Some(partition) = self.link(node).ready.pop_front()
+            && let Some(partition) = self.connection(node).ready.pop_front()
         {
             let queue = &mut self.queues[usize::from(partition.0)];
             if queue.paused_until.is_none() {
                 let count = queue.keys.len().min(limit - keys.len());
                 keys.extend((keys.len() as u32..).zip(queue.keys.drain(..count)));
                 if queue.keys.is_empty() {
-                    queue.keys.shrink_to(KEPT_CAPACITY);
+                    queue.keys.shrink_to(RETAINED_CAPACITY);
                 }
             }
             queue.is_scheduled = false;
@@ -296,9 +318,9 @@ impl Delivery {
         if keys.is_empty() {
             return None;
         }
-        let link = self.link(node);
-        link.keys_in_flight += keys.len();
-        link.unanswered_batches += 1;
+        let connection = self.connection(node);
+        connection.keys_in_flight += keys.len();
+        connection.unacknowledged_batches += 1;
         self.next_batch += 1;
         let message = keys.iter().map(|(_, key)| (key.group, key.bytes.clone()));
         let action = Action::Invalidate {
@@ -309,7 +331,7 @@ impl Delivery {
         let batch = Batch {
             node,
             sent_at: now,
-            is_answered: false,
+            has_response: false,
             in_flight: keys.len(),
             keys,
         };

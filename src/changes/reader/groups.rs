@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::interface::{Action, Output};
-use super::ledger::Ledger;
+use super::ledger::PendingWork;
 use crate::changes::{GroupStart, Lsn};
 use crate::ids::{Epoch, GroupId, Millis};
 use crate::topology::model::follow::ResetReason;
@@ -14,7 +14,7 @@ const RESET_INTERVAL_MS: u64 = 1000;
 /// A group reset required by visible commits. It is tracked in [`PendingWork`].
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Reset {
-    pub(super) origin: Lsn,
+    pub(super) resume_lsn: Lsn,
     pub(super) reason: ResetReason,
 }
 
@@ -78,7 +78,10 @@ impl Groups {
 
     pub(super) fn set_view(&mut self, epoch: Epoch, started: &[GroupStart]) {
         self.view_epoch = epoch;
-        self.started = started.iter().map(|it| (it.group, it.start)).collect();
+        self.started = started
+            .iter()
+            .map(|start| (start.group, start.start))
+            .collect();
         self.update_coverage();
     }
 
@@ -119,26 +122,38 @@ impl Groups {
     }
 
     /// Queues a reset. Two queued resets merge into the older one.
-    pub(super) fn queue_reset(&mut self, id: GroupId, mut reset: Reset, ledger: &mut Ledger) {
-        let group = self.get_mut(id).expect("work ends with its group");
+    pub(super) fn queue_reset(
+        &mut self,
+        id: GroupId,
+        mut reset: Reset,
+        pending_work: &mut PendingWork,
+    ) {
+        let group = self
+            .get_mut(id)
+            .expect("a group's work is dropped when the group is removed");
         if let Some(other) = group.next_reset {
-            ledger.finish_reset(id, reset.origin.max(other.origin));
-            if other.origin <= reset.origin {
+            pending_work.finish_reset(id, reset.resume_lsn.max(other.resume_lsn));
+            if other.resume_lsn <= reset.resume_lsn {
                 reset = other;
             }
         }
         group.next_reset = Some(reset);
     }
 
-    pub(super) fn reset_finished(&mut self, id: GroupId, at: Option<Epoch>, ledger: &mut Ledger) {
+    pub(super) fn reset_finished(
+        &mut self,
+        id: GroupId,
+        epoch: Option<Epoch>,
+        pending_work: &mut PendingWork,
+    ) {
         let Some(reset) = self.proposed.remove(&id).flatten() else {
             return;
         };
-        if let Some(epoch) = at {
+        if let Some(epoch) = epoch {
             self.epoch = self.epoch.max(epoch);
-            ledger.finish_reset(id, reset.origin);
+            pending_work.finish_reset(id, reset.resume_lsn);
         } else {
-            self.queue_reset(id, reset, ledger);
+            self.queue_reset(id, reset, pending_work);
         }
     }
 

@@ -35,7 +35,9 @@ impl ReaderView {
     pub fn of(view: &View, stream: u64) -> Self {
         let owners = view.routes().map(|route| Some(view.at(route.owner?).id));
         let started = view.changes().groups.iter().filter_map(|(id, progress)| {
-            let started = progress.started.filter(|it| it.stream == stream)?;
+            let started = progress
+                .started
+                .filter(|started| started.stream == stream)?;
             Some(GroupStart {
                 group: *id,
                 start: started.id,
@@ -113,7 +115,7 @@ pub(super) struct Output {
 impl Output {
     /// Requests another poll at `time`, at the latest.
     pub(super) fn wake_at(&mut self, time: Millis) {
-        self.deadline = Some(self.deadline.map_or(time, |known| known.min(time)));
+        self.deadline = Some(self.deadline.map_or(time, |deadline| deadline.min(time)));
     }
 
     /// Whether `time` has been reached. If not, schedules a poll for that time.

@@ -23,7 +23,7 @@ pub(super) fn cost(bytes: &[u8]) -> usize {
 /// A key to invalidate.
 #[derive(Debug)]
 pub(super) struct Key {
-    pub(super) origin: Lsn,
+    pub(super) resume_lsn: Lsn,
     pub(super) group: GroupId,
     pub(super) partition: Partition,
     pub(super) bytes: Bytes,
@@ -32,16 +32,16 @@ pub(super) struct Key {
 /// An input of a mapping query.
 #[derive(Debug)]
 pub(super) struct Input {
-    pub(super) origin: Lsn,
+    pub(super) resume_lsn: Lsn,
     pub(super) group: GroupId,
     pub(super) mapping: u16,
     pub(super) bytes: Bytes,
 }
 
 impl Key {
-    pub(super) fn new(origin: Lsn, group: GroupId, bytes: Bytes) -> Self {
+    pub(super) fn new(resume_lsn: Lsn, group: GroupId, bytes: Bytes) -> Self {
         Self {
-            origin,
+            resume_lsn,
             group,
             partition: KeyHash::of(group, &bytes).partition(),
             bytes,
@@ -51,95 +51,96 @@ impl Key {
 
 /// A multiset of resume LSNs.
 #[derive(Clone, Debug, Default)]
-struct Origins(BTreeMap<Lsn, usize>);
+struct LsnMultiset(BTreeMap<Lsn, usize>);
 
-impl Origins {
-    fn add(&mut self, origin: Lsn) {
-        *self.0.entry(origin).or_default() += 1;
+impl LsnMultiset {
+    fn add(&mut self, resume_lsn: Lsn) {
+        *self.0.entry(resume_lsn).or_default() += 1;
     }
 
-    fn remove(&mut self, origin: Lsn) {
-        let count = self.0.get_mut(&origin).expect("work is finished once");
+    fn remove(&mut self, resume_lsn: Lsn) {
+        let count = self.0.get_mut(&resume_lsn).expect("work is finished once");
         *count -= 1;
         if *count == 0 {
-            self.0.remove(&origin);
+            self.0.remove(&resume_lsn);
         }
     }
 
     fn oldest(&self) -> Option<Lsn> {
-        self.0.first_key_value().map(|(origin, _)| *origin)
+        self.0.first_key_value().map(|(resume_lsn, _)| *resume_lsn)
     }
 
     fn has_before(&self, position: Lsn) -> bool {
-        self.oldest().is_some_and(|origin| origin < position)
+        self.oldest()
+            .is_some_and(|resume_lsn| resume_lsn < position)
     }
 }
 
 #[derive(Debug, Default)]
-struct GroupLedger {
+struct GroupWork {
     bytes: usize,
-    inputs: Origins,
-    resets: Origins,
+    inputs: LsnMultiset,
+    resets: LsnMultiset,
 }
 
 /// Tracks the memory use and resume LSNs of committed work, across all stages, until the work is finished.
 #[derive(Debug)]
-pub(super) struct Ledger {
+pub(super) struct PendingWork {
     bytes: usize,
-    keys: Origins,
+    keys: LsnMultiset,
     /// The same keys, by partition.
-    partitions: Vec<Origins>,
-    groups: BTreeMap<GroupId, GroupLedger>,
+    partitions: Vec<LsnMultiset>,
+    groups: BTreeMap<GroupId, GroupWork>,
 }
 
-impl Ledger {
+impl PendingWork {
     pub(super) fn new() -> Self {
         Self {
             bytes: 0,
-            keys: Origins::default(),
-            partitions: vec![Origins::default(); PARTITIONS],
+            keys: LsnMultiset::default(),
+            partitions: vec![LsnMultiset::default(); PARTITIONS],
             groups: BTreeMap::new(),
         }
     }
 
-    fn group(&mut self, group: GroupId) -> &mut GroupLedger {
+    fn group(&mut self, group: GroupId) -> &mut GroupWork {
         self.groups.entry(group).or_default()
     }
 
     pub(super) fn add_key(&mut self, key: &Key) {
         self.bytes += cost(&key.bytes);
         self.group(key.group).bytes += cost(&key.bytes);
-        self.keys.add(key.origin);
-        self.partitions[usize::from(key.partition.0)].add(key.origin);
+        self.keys.add(key.resume_lsn);
+        self.partitions[usize::from(key.partition.0)].add(key.resume_lsn);
     }
 
     pub(super) fn finish_key(&mut self, key: &Key) {
         self.bytes -= cost(&key.bytes);
         self.group(key.group).bytes -= cost(&key.bytes);
-        self.keys.remove(key.origin);
-        self.partitions[usize::from(key.partition.0)].remove(key.origin);
+        self.keys.remove(key.resume_lsn);
+        self.partitions[usize::from(key.partition.0)].remove(key.resume_lsn);
     }
 
     pub(super) fn add_input(&mut self, input: &Input) {
         self.bytes += cost(&input.bytes);
         let group = self.group(input.group);
         group.bytes += cost(&input.bytes);
-        group.inputs.add(input.origin);
+        group.inputs.add(input.resume_lsn);
     }
 
     pub(super) fn finish_input(&mut self, input: &Input) {
         self.bytes -= cost(&input.bytes);
         let group = self.group(input.group);
         group.bytes -= cost(&input.bytes);
-        group.inputs.remove(input.origin);
+        group.inputs.remove(input.resume_lsn);
     }
 
-    pub(super) fn add_reset(&mut self, group: GroupId, origin: Lsn) {
-        self.group(group).resets.add(origin);
+    pub(super) fn add_reset(&mut self, group: GroupId, resume_lsn: Lsn) {
+        self.group(group).resets.add(resume_lsn);
     }
 
-    pub(super) fn finish_reset(&mut self, group: GroupId, origin: Lsn) {
-        self.group(group).resets.remove(origin);
+    pub(super) fn finish_reset(&mut self, group: GroupId, resume_lsn: Lsn) {
+        self.group(group).resets.remove(resume_lsn);
     }
 
     /// Removes a group and its resets. The group must have no keys or inputs left.
@@ -153,14 +154,21 @@ impl Ledger {
 
     /// Returns the size in bytes and the ID of the group whose work uses the most memory.
     pub(super) fn largest_group(&self) -> Option<(usize, GroupId)> {
-        self.groups.iter().map(|(id, it)| (it.bytes, *id)).max()
+        self.groups
+            .iter()
+            .map(|(id, group)| (group.bytes, *id))
+            .max()
     }
 
     /// The lowest resume LSN of any unfinished work.
     pub(super) fn oldest(&self) -> Option<Lsn> {
         let groups = self.groups.values();
-        let others = groups.flat_map(|group| [group.inputs.oldest(), group.resets.oldest()]);
-        others.chain([self.keys.oldest()]).flatten().min()
+        let inputs_and_resets =
+            groups.flat_map(|group| [group.inputs.oldest(), group.resets.oldest()]);
+        inputs_and_resets
+            .chain([self.keys.oldest()])
+            .flatten()
+            .min()
     }
 
     pub(super) fn has_keys_before(&self, position: Lsn) -> bool {
@@ -183,7 +191,7 @@ impl Ledger {
             return PartitionSet::default();
         }
         let partitions = self.partitions.iter().zip(0..);
-        let pending = partitions.filter(|(origins, _)| origins.has_before(position));
+        let pending = partitions.filter(|(lsns, _)| lsns.has_before(position));
         pending.map(|(_, index)| Partition(index)).collect()
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::interface::{Action, Output};
-use super::ledger::{Input, Ledger};
+use super::ledger::{Input, PendingWork};
 use crate::changes::Lsn;
 use crate::ids::GroupId;
 
@@ -30,7 +30,8 @@ impl Mappings {
             return;
         }
         let queues = self.queues.iter_mut();
-        let Some((&(group, mapping), queue)) = queues.min_by_key(|(_, it)| it[0].origin) else {
+        let Some((&(group, mapping), queue)) = queues.min_by_key(|(_, queue)| queue[0].resume_lsn)
+        else {
             return;
         };
         let batch: Vec<Input> = queue.drain(..queue.len().min(MAX_BATCH_INPUTS)).collect();
@@ -52,19 +53,28 @@ impl Mappings {
 
     /// Completes the running query. Returns the group and resume LSN of its result, or `None` if its inputs were
     /// discarded.
-    pub(super) fn finish(&mut self, ledger: &mut Ledger) -> Option<(GroupId, Lsn)> {
+    pub(super) fn finish(&mut self, pending_work: &mut PendingWork) -> Option<(GroupId, Lsn)> {
         let batch = self.running.take()?;
-        batch.iter().for_each(|input| ledger.finish_input(input));
-        batch.iter().map(|input| (input.group, input.origin)).min()
+        batch
+            .iter()
+            .for_each(|input| pending_work.finish_input(input));
+        batch
+            .iter()
+            .map(|input| (input.group, input.resume_lsn))
+            .min()
     }
 
     /// Drops the group's inputs. Returns their lowest resume LSN.
-    pub(super) fn discard(&mut self, group: GroupId, ledger: &mut Ledger) -> Option<Lsn> {
+    pub(super) fn discard(
+        &mut self,
+        group: GroupId,
+        pending_work: &mut PendingWork,
+    ) -> Option<Lsn> {
         let queues = self.queues.extract_if(.., |(id, _), _| *id == group);
         let running = self.running.iter_mut();
-        let running = running.flat_map(|batch| batch.extract_if(.., |it| it.group == group));
+        let running = running.flat_map(|batch| batch.extract_if(.., |input| input.group == group));
         let inputs = queues.flat_map(|(_, queue)| queue).chain(running);
-        let finished = inputs.inspect(|input| ledger.finish_input(input));
-        finished.map(|input| input.origin).min()
+        let finished = inputs.inspect(|input| pending_work.finish_input(input));
+        finished.map(|input| input.resume_lsn).min()
     }
 }

@@ -28,10 +28,10 @@ use self::delivery::{Acknowledgment, Delivery};
 use self::groups::{Groups, Reset};
 use self::interface::Output;
 pub use self::interface::{Action, ProbeResult, ReaderSettings, ReaderView};
-use self::ledger::{Key, Ledger};
+use self::ledger::{Key, PendingWork};
 use self::mappings::Mappings;
-use self::requests::Waiting;
-use self::transactions::{Committed, Transactions};
+use self::requests::RequestQueue;
+use self::transactions::{CommittedTransaction, Transactions};
 use super::{Event, GroupStart, Lsn, Work};
 use crate::hash::MAX_KEY_BYTES;
 use crate::ids::{Epoch, GroupId, Millis, NodeId};
@@ -57,8 +57,8 @@ pub struct Reader {
     transactions: Transactions,
     mappings: Mappings,
     delivery: Delivery,
-    ledger: Ledger,
-    requests: Waiting,
+    pending_work: PendingWork,
+    requests: RequestQueue,
     barriers: Barriers,
     wal: Wal,
     last_start: u64,
@@ -90,8 +90,8 @@ impl Reader {
             transactions: Transactions::default(),
             mappings: Mappings::default(),
             delivery: Delivery::new(first_id),
-            ledger: Ledger::new(),
-            requests: Waiting::default(),
+            pending_work: PendingWork::new(),
+            requests: RequestQueue::default(),
             barriers: Barriers::default(),
             wal: Wal::default(),
             last_start: first_id,
@@ -138,10 +138,11 @@ impl Reader {
         if self.groups.get(group).is_none() {
             return;
         }
-        self.transactions.remove_group(group, &mut self.ledger);
-        self.mappings.discard(group, &mut self.ledger);
-        self.delivery.discard(group, &mut self.ledger);
-        self.ledger.remove_group(group);
+        self.transactions
+            .remove_group(group, &mut self.pending_work);
+        self.mappings.discard(group, &mut self.pending_work);
+        self.delivery.discard(group, &mut self.pending_work);
+        self.pending_work.remove_group(group);
         self.groups.remove(group);
     }
 
@@ -163,9 +164,12 @@ impl Reader {
                 }
             }
             Event::Commit { xid, end } => {
-                let origin = self.wal.received;
-                self.wal.received = origin.max(end);
-                if let Some(visible) = self.transactions.commit(xid, origin, &mut self.ledger) {
+                let resume_lsn = self.wal.received;
+                self.wal.received = resume_lsn.max(end);
+                if let Some(visible) =
+                    self.transactions
+                        .commit(xid, resume_lsn, &mut self.pending_work)
+                {
                     self.release(visible);
                 }
             }
@@ -176,20 +180,20 @@ impl Reader {
     }
 
     /// Queues the work of a visible transaction.
-    fn release(&mut self, committed: Committed) {
-        let origin = committed.origin;
-        for share in committed.shares {
-            for key in share.keys {
+    fn release(&mut self, committed: CommittedTransaction) {
+        let resume_lsn = committed.resume_lsn;
+        for change_set in committed.change_sets {
+            for key in change_set.keys {
                 self.delivery.push(key);
             }
-            for input in share.inputs {
+            for input in change_set.inputs {
                 self.mappings.push(input);
             }
-            if let Some(reason) = share.reset {
-                let reset = Reset { origin, reason };
-                (self.groups).queue_reset(share.group, reset, &mut self.ledger);
+            if let Some(reason) = change_set.reset {
+                let reset = Reset { resume_lsn, reason };
+                (self.groups).queue_reset(change_set.group, reset, &mut self.pending_work);
             }
-            self.skip_mappings_before_reset(share.group);
+            self.skip_mappings_before_reset(change_set.group);
         }
     }
 
@@ -197,32 +201,33 @@ impl Reader {
     /// fails or times out would run again for each commit, and for each batch of a large commit.
     fn skip_mappings_before_reset(&mut self, group: GroupId) {
         if let Some(reason) = self.groups.queued_reset(group)
-            && let Some(origin) = self.mappings.discard(group, &mut self.ledger)
+            && let Some(resume_lsn) = self.mappings.discard(group, &mut self.pending_work)
         {
-            self.reset(group, Reset { origin, reason });
+            self.reset(group, Reset { resume_lsn, reason });
         }
     }
 
     /// Queues a reset in place of visible work.
     fn reset(&mut self, group: GroupId, reset: Reset) {
-        self.ledger.add_reset(group, reset.origin);
-        self.groups.queue_reset(group, reset, &mut self.ledger);
+        self.pending_work.add_reset(group, reset.resume_lsn);
+        self.groups
+            .queue_reset(group, reset, &mut self.pending_work);
     }
 
     /// Replaces the largest unit of work with a reset until memory use is within the limit. A unit is one group's work
     /// either in a single open transaction, which may still abort, or in all committed transactions.
     fn limit_memory(&mut self) {
         while self.pending_bytes() > self.settings.max_pending {
-            let (bytes, group) = self.ledger.largest_group().unwrap_or_default();
+            let (bytes, group) = self.pending_work.largest_group().unwrap_or_default();
             if self.transactions.overflow_open(bytes) {
                 continue;
             }
-            (self.transactions).overflow_invisible(group, &mut self.ledger);
-            let inputs = self.mappings.discard(group, &mut self.ledger);
-            let keys = self.delivery.discard(group, &mut self.ledger);
-            if let Some(origin) = inputs.into_iter().chain(keys).min() {
+            (self.transactions).overflow_invisible(group, &mut self.pending_work);
+            let inputs = self.mappings.discard(group, &mut self.pending_work);
+            let keys = self.delivery.discard(group, &mut self.pending_work);
+            if let Some(resume_lsn) = inputs.into_iter().chain(keys).min() {
                 let reason = ResetReason::Overflow;
-                self.reset(group, Reset { origin, reason });
+                self.reset(group, Reset { resume_lsn, reason });
             }
         }
     }
@@ -260,7 +265,7 @@ impl Reader {
             failed,
             late,
         };
-        (self.delivery).acknowledged(acknowledgment, now, &mut self.ledger);
+        (self.delivery).acknowledged(acknowledgment, now, &mut self.pending_work);
     }
 
     /// Completes [`Action::Probe`].
@@ -276,8 +281,8 @@ impl Reader {
             insert: result.insert,
             finished_at: now,
         };
-        let cohorts = self.requests.probe_finished();
-        self.barriers.probed(probe, cohorts, &self.groups);
+        let batches = self.requests.probe_finished();
+        self.barriers.probed(probe, batches, &self.groups);
     }
 
     /// Completes [`Action::CheckFingerprints`], with the groups that are known to be unchanged.
@@ -297,20 +302,20 @@ impl Reader {
     /// Completes [`Action::Map`], with the keys in canonical form. `None` means that the query failed, and resets the
     /// group.
     pub fn mapped(&mut self, keys: Option<Vec<Bytes>>) {
-        let Some((group, origin)) = self.mappings.finish(&mut self.ledger) else {
+        let Some((group, resume_lsn)) = self.mappings.finish(&mut self.pending_work) else {
             return;
         };
         let Some(keys) = keys else {
             let reason = ResetReason::MappingFailed;
-            self.reset(group, Reset { origin, reason });
+            self.reset(group, Reset { resume_lsn, reason });
             return self.skip_mappings_before_reset(group);
         };
         if let Some(group) = self.groups.get_mut(group) {
             group.probe_after_mapping = self.probes_started + 1;
         }
         for bytes in keys.into_iter().filter(|key| key.len() <= MAX_KEY_BYTES) {
-            let key = Key::new(origin, group, bytes);
-            self.ledger.add_key(&key);
+            let key = Key::new(resume_lsn, group, bytes);
+            self.pending_work.add_key(&key);
             self.delivery.push(key);
         }
         self.limit_memory();
@@ -319,7 +324,8 @@ impl Reader {
     /// Completes [`Action::Reset`], with an epoch that includes the reset. If `epoch` is `None`, the reset is proposed
     /// again.
     pub fn reset_finished(&mut self, group: GroupId, epoch: Option<Epoch>) {
-        self.groups.reset_finished(group, epoch, &mut self.ledger);
+        self.groups
+            .reset_finished(group, epoch, &mut self.pending_work);
     }
 
     /// Returns the actions that are due. Call it after any inputs, and at the [`deadline`](Self::deadline).
@@ -332,15 +338,15 @@ impl Reader {
         let context = Context {
             settings: &self.settings,
             groups: &self.groups,
-            ledger: &self.ledger,
+            pending_work: &self.pending_work,
             received: self.wal.received,
             flushed: self.wal.flushed,
             now,
         };
-        let needs = self.barriers.poll(context, &mut output);
+        let required = self.barriers.poll(context, &mut output);
         if !self.is_probing {
             let visibility_at = self.transactions.next_probe_at();
-            if needs.probe
+            if required.probe
                 || self.requests.needs_probe()
                 || visibility_at.is_some_and(|time| output.is_due(time, now))
             {
@@ -351,7 +357,9 @@ impl Reader {
             }
         }
         self.requests.poll(now, &mut output);
-        if needs.flush && self.wal.flushing.is_none() && output.is_due(self.wal.next_flush_at, now)
+        if required.flush
+            && self.wal.flushing.is_none()
+            && output.is_due(self.wal.next_flush_at, now)
         {
             self.wal.flushing = Some(self.wal.inserted);
             output.actions.push(Action::Flush);
@@ -385,7 +393,7 @@ impl Reader {
     /// The LSN to confirm to the server, or 0 if there is none yet. A successor needs no commit before this LSN.
     pub fn confirmed(&mut self) -> Lsn {
         if self.groups.covers_all_started() {
-            let finished = self.ledger.oldest().unwrap_or(self.wal.received);
+            let finished = self.pending_work.oldest().unwrap_or(self.wal.received);
             self.wal.confirmed = self.wal.confirmed.max(finished);
         }
         self.wal.confirmed
@@ -400,6 +408,6 @@ impl Reader {
     /// The memory used by unfinished work, in bytes. At most `max_pending`.
     #[must_use]
     pub fn pending_bytes(&self) -> usize {
-        self.transactions.open_bytes() + self.ledger.bytes()
+        self.transactions.open_bytes() + self.pending_work.bytes()
     }
 }

@@ -16,23 +16,23 @@ pub(super) type Requests = BTreeMap<NodeId, u64>;
 
 /// Requests that share one probe, and therefore one WAL position.
 #[derive(Debug)]
-pub(super) struct Cohort {
+pub(super) struct RequestBatch {
     pub(super) requests: Requests,
     /// For periodic requests, the groups whose fingerprints were unchanged, in ascending order.
     pub(super) verified: Option<Vec<GroupId>>,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Waiting {
+pub(super) struct RequestQueue {
     immediate: Requests,
     periodic: Requests,
     checking: Option<Requests>,
-    checked: Option<Cohort>,
+    checked: Option<RequestBatch>,
     next_check_at: Millis,
-    probing: Vec<Cohort>,
+    probing: Vec<RequestBatch>,
 }
 
-impl Waiting {
+impl RequestQueue {
     pub(super) fn add(&mut self, node: NodeId, request: u64, is_periodic: bool) {
         let requests = if is_periodic {
             &mut self.periodic
@@ -65,7 +65,7 @@ impl Waiting {
             let mut verified = unchanged.to_vec();
             verified.sort_unstable();
             let verified = Some(verified);
-            self.checked = Some(Cohort { requests, verified });
+            self.checked = Some(RequestBatch { requests, verified });
         }
     }
 
@@ -76,7 +76,7 @@ impl Waiting {
     pub(super) fn probe_started(&mut self) {
         self.probing.extend(self.checked.take());
         if !self.immediate.is_empty() {
-            self.probing.push(Cohort {
+            self.probing.push(RequestBatch {
                 requests: mem::take(&mut self.immediate),
                 verified: None,
             });
@@ -84,7 +84,7 @@ impl Waiting {
     }
 
     /// Removes and returns the requests that were waiting for the finished probe.
-    pub(super) fn probe_finished(&mut self) -> Vec<Cohort> {
+    pub(super) fn probe_finished(&mut self) -> Vec<RequestBatch> {
         mem::take(&mut self.probing)
     }
 }

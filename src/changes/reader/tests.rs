@@ -103,7 +103,7 @@ impl Fixture {
     /// Polls, and completes probes with all commits visible. Returns the other actions.
     fn run(&mut self) -> Vec<Action> {
         let mut actions = self.reader.poll(self.now);
-        while let Some(index) = actions.iter().position(|it| *it == Action::Probe) {
+        while let Some(index) = actions.iter().position(|action| *action == Action::Probe) {
             actions.remove(index);
             self.probed(self.xid + 1, self.end());
             actions.extend(self.reader.poll(self.now));
@@ -179,13 +179,13 @@ fn every_request_of_a_burst_is_answered_while_an_owner_is_silent() {
     let mut f = Fixture::new(1 << 20);
     f.commit([invalidation(1)]);
     f.run();
-    let mut answered = Vec::new();
+    let mut responses = Vec::new();
     for request in 0..1000 {
         f.reader.request_barrier(OTHER, request, false);
-        answered.extend(barriers(f.run()));
+        responses.extend(barriers(f.run()));
     }
-    answered.extend(barriers(f.run_at_deadline()));
-    assert_eq!(answered.len(), 1000);
+    responses.extend(barriers(f.run_at_deadline()));
+    assert_eq!(responses.len(), 1000);
 }
 
 #[test]
@@ -272,19 +272,22 @@ fn a_failing_mapping_runs_once_for_each_reset() {
 fn resets_are_a_second_apart_and_raise_the_epoch_of_barriers() {
     let mut f = Fixture::new(1 << 20);
     let (group, reason) = (GROUP, ResetReason::Truncate);
-    for (count, at) in [(1, 0), (100, 1000)] {
+    for (count, time_ms) in [(1, 0), (100, 1000)] {
         (0..count).for_each(|_| f.commit([Work::Reset { group, reason }]));
         let mut actions = f.run();
         if actions.is_empty() {
             actions = f.run_at_deadline();
         }
         assert_eq!(actions, [Action::Reset { group, reason }]);
-        assert_eq!(f.now, Millis(at));
+        assert_eq!(f.now, Millis(time_ms));
         f.reader.request_barrier(OWNER, 1, false);
         assert_eq!(groups(&barriers(f.run())[0]), [MAPPED]);
-        f.reader.reset_finished(group, Some(Epoch(6 + at)));
+        f.reader.reset_finished(group, Some(Epoch(6 + time_ms)));
         let barrier = barriers(f.run()).remove(0);
-        assert_eq!((groups(&barrier), barrier.epoch.0), (vec![GROUP], 6 + at));
+        assert_eq!(
+            (groups(&barrier), barrier.epoch.0),
+            (vec![GROUP], 6 + time_ms)
+        );
         assert_eq!(f.reader.confirmed(), f.end());
     }
 }

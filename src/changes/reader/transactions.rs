@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::mem;
 
-use super::ledger::{Input, Key, Ledger, cost};
+use super::ledger::{Input, Key, PendingWork, cost};
 use crate::changes::{Lsn, Snapshot, Work};
 use crate::ids::{GroupId, Millis};
 use crate::topology::model::follow::ResetReason;
@@ -15,11 +15,11 @@ use crate::topology::model::follow::ResetReason;
 const IMMEDIATE_PROBES: u64 = 3;
 
 /// The longest pause between probes for an invisible commit, as during a wait for a synchronous standby.
-const MAX_PROBE_PAUSE_MS: u64 = 50;
+const MAX_PROBE_DELAY_MS: u64 = 50;
 
 /// One transaction's work for one group. A reset replaces all other work.
 #[derive(Debug)]
-pub(super) struct Share {
+pub(super) struct ChangeSet {
     pub(super) group: GroupId,
     pub(super) keys: Vec<Key>,
     pub(super) inputs: Vec<Input>,
@@ -29,10 +29,10 @@ pub(super) struct Share {
 
 /// A committed transaction, whose work is tracked in [`PendingWork`].
 #[derive(Debug)]
-pub(super) struct Committed {
+pub(super) struct CommittedTransaction {
     xid: u32,
-    pub(super) origin: Lsn,
-    pub(super) shares: Vec<Share>,
+    pub(super) resume_lsn: Lsn,
+    pub(super) change_sets: Vec<ChangeSet>,
 }
 
 /// The transactions that are open, or committed and not yet known to be visible.
@@ -41,9 +41,9 @@ pub(super) struct Committed {
 /// does not grow with the backlog.
 #[derive(Debug, Default)]
 pub(super) struct Transactions {
-    open: BTreeMap<u32, Vec<Share>>,
+    open: BTreeMap<u32, Vec<ChangeSet>>,
     open_bytes: usize,
-    invisible: Vec<Committed>,
+    invisible: Vec<CommittedTransaction>,
     /// The last probe's snapshot. If replication lags, newly decoded commits are already visible in it.
     snapshot: Option<Snapshot>,
     /// Number of probes completed since the last invisible commit.
@@ -51,7 +51,7 @@ pub(super) struct Transactions {
     next_probe_at: Millis,
 }
 
-impl Share {
+impl ChangeSet {
     fn new(group: GroupId) -> Self {
         Self {
             group,
@@ -71,49 +71,58 @@ impl Share {
         mem::replace(self, replacement).bytes
     }
 
-    fn finish_keys_and_inputs(&self, ledger: &mut Ledger) {
-        self.keys.iter().for_each(|key| ledger.finish_key(key));
-        self.inputs.iter().for_each(|it| ledger.finish_input(it));
+    fn finish_keys_and_inputs(&self, pending_work: &mut PendingWork) {
+        self.keys
+            .iter()
+            .for_each(|key| pending_work.finish_key(key));
+        self.inputs
+            .iter()
+            .for_each(|input| pending_work.finish_input(input));
     }
 }
 
 impl Transactions {
     pub(super) fn change(&mut self, xid: u32, work: Work) {
-        let (shares, group) = (self.open.entry(xid).or_default(), work.group());
-        let index = shares.iter().position(|share| share.group == group);
+        let (change_sets, group) = (self.open.entry(xid).or_default(), work.group());
+        let index = change_sets
+            .iter()
+            .position(|change_set| change_set.group == group);
         let index = index.unwrap_or_else(|| {
-            shares.push(Share::new(group));
-            shares.len() - 1
+            change_sets.push(ChangeSet::new(group));
+            change_sets.len() - 1
         });
-        let share = &mut shares[index];
-        if share.reset.is_some() {
+        let change_set = &mut change_sets[index];
+        if change_set.reset.is_some() {
             return;
         }
         // The resume LSN is assigned at commit.
-        let (origin, before) = (Lsn::default(), share.bytes);
+        let (resume_lsn, previous_bytes) = (Lsn::default(), change_set.bytes);
         match work {
             Work::Key { key, .. } => {
-                share.bytes += cost(&key);
-                share.keys.push(Key::new(origin, group, key));
+                change_set.bytes += cost(&key);
+                change_set.keys.push(Key::new(resume_lsn, group, key));
             }
             Work::Map { mapping, input, .. } => {
-                share.bytes += cost(&input);
-                share.inputs.push(Input {
-                    origin,
+                change_set.bytes += cost(&input);
+                change_set.inputs.push(Input {
+                    resume_lsn,
                     group,
                     mapping,
                     bytes: input,
                 });
             }
-            Work::Reset { reason, .. } => _ = share.replace_with_reset(reason),
+            Work::Reset { reason, .. } => _ = change_set.replace_with_reset(reason),
         }
-        self.open_bytes = self.open_bytes + share.bytes - before;
+        self.open_bytes = self.open_bytes + change_set.bytes - previous_bytes;
     }
 
-    fn close(&mut self, xid: u32) -> Vec<Share> {
-        let shares = self.open.remove(&xid).unwrap_or_default();
-        self.open_bytes -= shares.iter().map(|share| share.bytes).sum::<usize>();
-        shares
+    fn close(&mut self, xid: u32) -> Vec<ChangeSet> {
+        let change_sets = self.open.remove(&xid).unwrap_or_default();
+        self.open_bytes -= change_sets
+            .iter()
+            .map(|change_set| change_set.bytes)
+            .sum::<usize>();
+        change_sets
     }
 
     pub(super) fn abort(&mut self, xid: u32) {
@@ -124,32 +133,36 @@ impl Transactions {
     pub(super) fn commit(
         &mut self,
         xid: u32,
-        origin: Lsn,
-        ledger: &mut Ledger,
-    ) -> Option<Committed> {
-        let mut shares = self.close(xid);
-        if shares.is_empty() {
+        resume_lsn: Lsn,
+        pending_work: &mut PendingWork,
+    ) -> Option<CommittedTransaction> {
+        let mut change_sets = self.close(xid);
+        if change_sets.is_empty() {
             return None;
         }
-        for share in &mut shares {
-            for key in &mut share.keys {
-                key.origin = origin;
-                ledger.add_key(key);
+        for change_set in &mut change_sets {
+            for key in &mut change_set.keys {
+                key.resume_lsn = resume_lsn;
+                pending_work.add_key(key);
             }
-            for input in &mut share.inputs {
-                input.origin = origin;
-                ledger.add_input(input);
+            for input in &mut change_set.inputs {
+                input.resume_lsn = resume_lsn;
+                pending_work.add_input(input);
             }
-            if share.reset.is_some() {
-                ledger.add_reset(share.group, origin);
+            if change_set.reset.is_some() {
+                pending_work.add_reset(change_set.group, resume_lsn);
             }
         }
-        let committed = Committed {
+        let committed = CommittedTransaction {
             xid,
-            origin,
-            shares,
+            resume_lsn,
+            change_sets,
         };
-        if self.snapshot.as_ref().is_some_and(|it| it.is_visible(xid)) {
+        if self
+            .snapshot
+            .as_ref()
+            .is_some_and(|snapshot| snapshot.is_visible(xid))
+        {
             return Some(committed);
         }
         self.invisible.push(committed);
@@ -158,13 +171,17 @@ impl Transactions {
     }
 
     /// Removes the transactions visible in `snapshot`, in commit order.
-    pub(super) fn take_visible(&mut self, snapshot: Snapshot, now: Millis) -> Vec<Committed> {
-        let is_visible = |committed: &mut Committed| snapshot.is_visible(committed.xid);
+    pub(super) fn take_visible(
+        &mut self,
+        snapshot: Snapshot,
+        now: Millis,
+    ) -> Vec<CommittedTransaction> {
+        let is_visible = |committed: &mut CommittedTransaction| snapshot.is_visible(committed.xid);
         let visible = self.invisible.extract_if(.., is_visible).collect();
         self.snapshot = Some(snapshot);
         self.probes += 1;
-        let pause_ms = (self.probes + 1).saturating_sub(IMMEDIATE_PROBES);
-        self.next_probe_at = now.plus(pause_ms.min(MAX_PROBE_PAUSE_MS));
+        let delay_ms = (self.probes + 1).saturating_sub(IMMEDIATE_PROBES);
+        self.next_probe_at = now.plus(delay_ms.min(MAX_PROBE_DELAY_MS));
         visible
     }
 
@@ -183,36 +200,40 @@ impl Transactions {
 
     /// Replaces the largest per-group change set of any open transaction with a reset, if its size exceeds `bytes`.
     pub(super) fn overflow_open(&mut self, bytes: usize) -> bool {
-        let shares = self.open.values_mut().flatten();
-        let largest = shares.max_by_key(|share| share.bytes);
-        let Some(share) = largest.filter(|share| share.bytes > bytes) else {
+        let change_sets = self.open.values_mut().flatten();
+        let largest = change_sets.max_by_key(|change_set| change_set.bytes);
+        let Some(change_set) = largest.filter(|change_set| change_set.bytes > bytes) else {
             return false;
         };
-        self.open_bytes -= share.replace_with_reset(ResetReason::Overflow);
+        self.open_bytes -= change_set.replace_with_reset(ResetReason::Overflow);
         true
     }
 
     /// Replaces the group's work in invisible commits with resets.
-    pub(super) fn overflow_invisible(&mut self, group: GroupId, ledger: &mut Ledger) {
+    pub(super) fn overflow_invisible(&mut self, group: GroupId, pending_work: &mut PendingWork) {
         for committed in &mut self.invisible {
-            let mut shares = committed.shares.iter_mut();
-            if let Some(share) = shares.find(|it| it.group == group && it.reset.is_none()) {
-                share.finish_keys_and_inputs(ledger);
-                share.replace_with_reset(ResetReason::Overflow);
-                ledger.add_reset(group, committed.origin);
+            let mut change_sets = committed.change_sets.iter_mut();
+            if let Some(change_set) = change_sets
+                .find(|change_set| change_set.group == group && change_set.reset.is_none())
+            {
+                change_set.finish_keys_and_inputs(pending_work);
+                change_set.replace_with_reset(ResetReason::Overflow);
+                pending_work.add_reset(group, committed.resume_lsn);
             }
         }
     }
 
     /// Drops the group's work. Its resets remain in `pending_work` until the caller removes the group there.
-    pub(super) fn remove_group(&mut self, group: GroupId, ledger: &mut Ledger) {
-        for shares in self.open.values_mut() {
-            let removed = shares.extract_if(.., |share| share.group == group);
-            self.open_bytes -= removed.map(|share| share.bytes).sum::<usize>();
+    pub(super) fn remove_group(&mut self, group: GroupId, pending_work: &mut PendingWork) {
+        for change_sets in self.open.values_mut() {
+            let removed = change_sets.extract_if(.., |change_set| change_set.group == group);
+            self.open_bytes -= removed.map(|change_set| change_set.bytes).sum::<usize>();
         }
         for committed in &mut self.invisible {
-            let removed = committed.shares.extract_if(.., |it| it.group == group);
-            removed.for_each(|share| share.finish_keys_and_inputs(ledger));
+            let removed = committed
+                .change_sets
+                .extract_if(.., |change_set| change_set.group == group);
+            removed.for_each(|change_set| change_set.finish_keys_and_inputs(pending_work));
         }
     }
 }
