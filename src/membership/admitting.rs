@@ -23,7 +23,7 @@ pub enum Admission {
 /// Decides how to handle `command`. Only the leader rejects it, because a follower's state may be outdated.
 #[must_use]
 pub fn admit(state: &State, command: &Command, is_leader: bool) -> Admission {
-    if is_known(state, command) {
+    if is_applied(state, command) {
         return Admission::Known;
     }
     let command = command.clone().for_version(state.version());
@@ -33,20 +33,26 @@ pub fn admit(state: &State, command: &Command, is_leader: bool) -> Admission {
     }
 }
 
-fn is_known(state: &State, command: &Command) -> bool {
+fn is_applied(state: &State, command: &Command) -> bool {
     match command {
         Command::Resume(resume) => {
-            let known = state.member(resume.id);
-            known.is_some_and(|member| member.incarnation >= resume.node.incarnation)
+            let record = state.member(resume.id);
+            record.is_some_and(|member| member.incarnation >= resume.node.incarnation)
         }
         Command::SetVoting(set) => {
-            let known = state.member(set.id);
-            known.is_some_and(|member| member.votes_last == set.votes_last)
+            let record = state.member(set.id);
+            record.is_some_and(|member| member.votes_last == set.votes_last)
         }
-        Command::Database(DatabaseCommand::Observe(seen)) => !seen.is_new(state.databases()),
-        Command::Database(DatabaseCommand::Follow(command)) => command
-            .header()
-            .is_some_and(|it| state.changes().has_applied(it.term, it.group, it.sequence)),
+        Command::Database(DatabaseCommand::Observe(observation)) => {
+            !observation.is_new(state.databases())
+        }
+        Command::Database(DatabaseCommand::Follow(command)) => {
+            command.header().is_some_and(|header| {
+                state
+                    .changes()
+                    .has_applied(header.term, header.group, header.sequence)
+            })
+        }
         _ => false,
     }
 }
@@ -60,7 +66,7 @@ pub fn member_of(command: &Command) -> Option<NodeId> {
         Command::Resume(resume) => Some(resume.id),
         Command::SetStatus(set) if set.status == MemberStatus::Leaving => Some(set.id),
         Command::SetVoting(set) => Some(set.id),
-        Command::Database(DatabaseCommand::Observe(seen)) => Some(seen.reporter),
+        Command::Database(DatabaseCommand::Observe(observation)) => Some(observation.reporter),
         Command::Database(DatabaseCommand::Follow(command)) => command.proposer(),
         _ => None,
     }
@@ -70,9 +76,11 @@ pub fn member_of(command: &Command) -> Option<NodeId> {
 ///
 /// # Errors
 /// The target differs from `own_cluster`.
-pub fn is_meant(own: ClusterId, target: Option<ClusterId>) -> Result<(), Reason> {
+pub fn is_meant(own_cluster: ClusterId, target: Option<ClusterId>) -> Result<(), Reason> {
     match target {
-        Some(target) if target != own => Err(format!("this node belongs to cluster {own}")),
+        Some(target) if target != own_cluster => {
+            Err(format!("this node belongs to cluster {own_cluster}"))
+        }
         _ => Ok(()),
     }
 }
@@ -106,7 +114,7 @@ mod tests {
     #[test]
     fn a_leader_proposes_what_its_state_would_accept() {
         let state = cluster(2);
-        let (join, taken) = (Command::Join(named("c")), Command::Join(named("node-1")));
+        let (join, name_taken) = (Command::Join(named("c")), Command::Join(named("node-1")));
         let leave = status(2, MemberStatus::Leaving);
         let too_old = Command::Join(Joiner {
             version: 0,
@@ -120,10 +128,10 @@ mod tests {
             (&resume(1), false, "known"),
             // The cluster is at version 2, which lacks this command.
             (&votes_last(2), true, "refused"),
-            (&taken, true, "refused"),
+            (&name_taken, true, "refused"),
             (&too_old, true, "refused"),
             // A follower's state may be outdated.
-            (&taken, false, "propose"),
+            (&name_taken, false, "propose"),
         ] {
             let admission = match admit(&state, command, is_leader) {
                 Admission::Known => "known",
@@ -146,9 +154,9 @@ mod tests {
         ] {
             assert_eq!(member_of(&command), member.map(NodeId), "{command:?}");
         }
-        let (own, other) = (ClusterId(1), ClusterId(2));
-        assert_eq!(is_meant(own, None), Ok(()));
-        assert_eq!(is_meant(own, Some(own)), Ok(()));
-        assert!(is_meant(own, Some(other)).is_err());
+        let (own_cluster, other) = (ClusterId(1), ClusterId(2));
+        assert_eq!(is_meant(own_cluster, None), Ok(()));
+        assert_eq!(is_meant(own_cluster, Some(own_cluster)), Ok(()));
+        assert!(is_meant(own_cluster, Some(other)).is_err());
     }
 }

@@ -40,7 +40,7 @@ pub enum Next {
 #[derive(Clone, Debug)]
 pub struct Announcing {
     node: NodeId,
-    own: Joiner,
+    joiner: Joiner,
     last: LastStep,
 }
 
@@ -51,7 +51,7 @@ enum LastStep {
     DiscoveredPeers,
     QueriedSeeds,
     Announced,
-    WasRefused,
+    Rejected,
     /// The announcement is done, and the member waited.
     Waited,
     /// The announcement is done, and the member queried the seeds after a wait.
@@ -61,45 +61,45 @@ enum LastStep {
 impl Announcing {
     /// Starts announcing member `node`, described by `joiner`.
     #[must_use]
-    pub fn new(node: NodeId, own: Joiner) -> Self {
+    pub fn new(node: NodeId, joiner: Joiner) -> Self {
         let last = LastStep::Paused;
-        Self { node, own, last }
+        Self { node, joiner, last }
     }
 
     /// The command to commit: the new incarnation or, once that is applied, the voting preference.
     #[must_use]
     pub fn command(&self, state: &State) -> Command {
-        if self.is_known(state) {
+        if self.has_incarnation(state) {
             Command::SetVoting(SetVoting {
                 id: self.node,
-                incarnation: self.own.incarnation,
-                votes_last: self.own.votes_last,
+                incarnation: self.joiner.incarnation,
+                votes_last: self.joiner.votes_last,
             })
         } else {
             Command::Resume(Resume {
                 id: self.node,
-                node: self.own.clone(),
+                node: self.joiner.clone(),
             })
         }
     }
 
     /// Returns the next step, given the applied state and the known leader.
-    pub fn next(&mut self, state: &State, leads: Leads) -> Next {
+    pub fn next(&mut self, state: &State, leader: Leads) -> Next {
         let (next, last) = match self.last {
-            LastStep::Paused if leads == Leads::Nobody => {
+            LastStep::Paused if leader == Leads::Nobody => {
                 (Next::LookForPeers, LastStep::DiscoveredPeers)
             }
             LastStep::DiscoveredPeers => (Next::AskFate, LastStep::QueriedSeeds),
             LastStep::Paused | LastStep::QueriedSeeds if self.is_done(state) => {
                 (Next::Wait(FATE_EVERY_MS), LastStep::Waited)
             }
-            LastStep::Paused | LastStep::QueriedSeeds if leads == Leads::Itself => {
+            LastStep::Paused | LastStep::QueriedSeeds if leader == Leads::Itself => {
                 (Next::CommitHere, LastStep::Announced)
             }
             LastStep::Paused | LastStep::QueriedSeeds => (Next::AskOthers, LastStep::Announced),
             LastStep::Announced => (Next::Pause, LastStep::Paused),
-            LastStep::WasRefused => (Next::AskFate, LastStep::Announced),
-            LastStep::Waited if leads == Leads::Nobody || self.has_later_incarnation(state) => {
+            LastStep::Rejected => (Next::AskFate, LastStep::Announced),
+            LastStep::Waited if leader == Leads::Nobody || self.has_later_incarnation(state) => {
                 (Next::AskFate, LastStep::Rechecked)
             }
             LastStep::Waited | LastStep::Rechecked if !self.is_voting_preference_current(state) => {
@@ -113,35 +113,36 @@ impl Announcing {
 
     /// Records that the command was rejected.
     pub fn refused(&mut self) {
-        self.last = LastStep::WasRefused;
+        self.last = LastStep::Rejected;
     }
 
     /// Whether the state contains the complete announcement.
     fn is_done(&self, state: &State) -> bool {
-        self.is_known(state) && self.is_voting_preference_current(state)
+        self.has_incarnation(state) && self.is_voting_preference_current(state)
     }
 
     /// Whether the state has this incarnation's `votes_last`, or cannot store it yet.
     fn is_voting_preference_current(&self, state: &State) -> bool {
-        let known = state.member(self.node);
-        let is_other = |known: &MemberRecord| {
-            known.incarnation == self.own.incarnation && known.votes_last != self.own.votes_last
+        let record = state.member(self.node);
+        let is_outdated = |record: &MemberRecord| {
+            record.incarnation == self.joiner.incarnation
+                && record.votes_last != self.joiner.votes_last
         };
-        state.version() < 3 || !known.is_some_and(is_other)
+        state.version() < 3 || !record.is_some_and(is_outdated)
     }
 
     /// Whether the state has this incarnation. A new member is absent from its own state until its first snapshot, and
     /// its address may have changed since it joined.
-    fn is_known(&self, state: &State) -> bool {
-        let known = state.member(self.node);
-        known.is_some_and(|known| known.incarnation >= self.own.incarnation)
+    fn has_incarnation(&self, state: &State) -> bool {
+        let record = state.member(self.node);
+        record.is_some_and(|record| record.incarnation >= self.joiner.incarnation)
     }
 
     /// Whether the state has a later incarnation. This process then has an outdated copy of the Raft log, and peers
     /// reject its messages.
     fn has_later_incarnation(&self, state: &State) -> bool {
-        let known = state.member(self.node);
-        known.is_some_and(|known| known.incarnation > self.own.incarnation)
+        let record = state.member(self.node);
+        record.is_some_and(|record| record.incarnation > self.joiner.incarnation)
     }
 }
 
@@ -156,7 +157,7 @@ mod tests {
     const WAIT: Next = Next::Wait(FATE_EVERY_MS);
 
     /// The description of member 3 with this incarnation.
-    fn own(incarnation: Incarnation) -> Joiner {
+    fn joiner(incarnation: Incarnation) -> Joiner {
         Joiner {
             incarnation,
             ..named("node-3")
@@ -167,65 +168,71 @@ mod tests {
     fn a_start_is_announced_until_the_state_has_it() {
         use Leads::{Another, Itself, Nobody};
         use Next::{AskFate, AskOthers, CommitHere, LookForPeers, Pause};
-        let (known, unknown) = (cluster(3), State::unknown(ClusterId(1)));
+        let (populated, empty) = (cluster(3), State::unknown(ClusterId(1)));
         // The state has member 3's first incarnation, but not its second.
         let (old, new) = (Incarnation(1), Incarnation(2));
-        for (start, steps) in [
-            (old, vec![(&known, Another, WAIT), (&known, Another, WAIT)]),
+        for (incarnation, steps) in [
             (
-                new,
-                vec![(&known, Itself, CommitHere), (&known, Itself, Pause)],
+                old,
+                vec![(&populated, Another, WAIT), (&populated, Another, WAIT)],
             ),
             (
                 new,
                 vec![
-                    (&known, Another, AskOthers),
-                    (&known, Another, Pause),
-                    (&known, Another, AskOthers),
+                    (&populated, Itself, CommitHere),
+                    (&populated, Itself, Pause),
+                ],
+            ),
+            (
+                new,
+                vec![
+                    (&populated, Another, AskOthers),
+                    (&populated, Another, Pause),
+                    (&populated, Another, AskOthers),
                 ],
             ),
             // The state has a later incarnation, so the member queries the seeds even with a leader.
             (
                 Incarnation(0),
                 vec![
-                    (&known, Another, WAIT),
-                    (&known, Another, AskFate),
-                    (&known, Another, WAIT),
+                    (&populated, Another, WAIT),
+                    (&populated, Another, AskFate),
+                    (&populated, Another, WAIT),
                 ],
             ),
             // The state is still empty.
-            (old, vec![(&unknown, Another, AskOthers)]),
+            (old, vec![(&empty, Another, AskOthers)]),
             // Without a leader, the member first queries the seeds, then submits through peers, which may reach a
             // leader.
             (
                 new,
                 vec![
-                    (&known, Nobody, LookForPeers),
-                    (&known, Nobody, AskFate),
-                    (&known, Nobody, AskOthers),
-                    (&known, Nobody, Pause),
-                    (&known, Nobody, LookForPeers),
-                    (&known, Another, AskFate),
-                    (&known, Itself, CommitHere),
+                    (&populated, Nobody, LookForPeers),
+                    (&populated, Nobody, AskFate),
+                    (&populated, Nobody, AskOthers),
+                    (&populated, Nobody, Pause),
+                    (&populated, Nobody, LookForPeers),
+                    (&populated, Another, AskFate),
+                    (&populated, Itself, CommitHere),
                 ],
             ),
             // The member queries the seeds even if its incarnation is committed: immediately, and then every 10 s.
             (
                 old,
                 vec![
-                    (&known, Nobody, LookForPeers),
-                    (&known, Nobody, AskFate),
-                    (&known, Nobody, WAIT),
-                    (&known, Nobody, AskFate),
-                    (&known, Nobody, WAIT),
-                    (&known, Another, WAIT),
-                    (&known, Nobody, AskFate),
+                    (&populated, Nobody, LookForPeers),
+                    (&populated, Nobody, AskFate),
+                    (&populated, Nobody, WAIT),
+                    (&populated, Nobody, AskFate),
+                    (&populated, Nobody, WAIT),
+                    (&populated, Another, WAIT),
+                    (&populated, Nobody, AskFate),
                 ],
             ),
         ] {
-            let mut announcing = Announcing::new(NodeId(3), own(start));
-            for (n, (state, leads, next)) in steps.iter().enumerate() {
-                let step = announcing.next(state, *leads);
+            let mut announcing = Announcing::new(NodeId(3), joiner(incarnation));
+            for (n, (state, leader, next)) in steps.iter().enumerate() {
+                let step = announcing.next(state, *leader);
                 assert_eq!(step, *next, "step {n} of {steps:?}");
             }
         }
@@ -233,25 +240,25 @@ mod tests {
 
     #[test]
     fn a_refused_member_asks_for_its_fate_and_then_again() {
-        let known = cluster(3);
-        let mut announcing = Announcing::new(NodeId(3), own(Incarnation(2)));
+        let populated = cluster(3);
+        let mut announcing = Announcing::new(NodeId(3), joiner(Incarnation(2)));
         for _ in 0..2 {
-            let next = announcing.next(&known, Leads::Another);
+            let next = announcing.next(&populated, Leads::Another);
             assert_eq!(next, Next::AskOthers);
             announcing.refused();
             for next in [Next::AskFate, Next::Pause] {
-                assert_eq!(announcing.next(&known, Leads::Another), next);
+                assert_eq!(announcing.next(&populated, Leads::Another), next);
             }
         }
     }
 
     #[test]
     fn a_member_says_that_it_votes_last_once_the_cluster_keeps_that() {
-        let last = Joiner {
+        let non_preferred_voter = Joiner {
             votes_last: true,
-            ..own(Incarnation(1))
+            ..joiner(Incarnation(1))
         };
-        let mut announcing = Announcing::new(NodeId(3), last);
+        let mut announcing = Announcing::new(NodeId(3), non_preferred_voter);
         let mut state = State::found(Founding {
             cluster: ClusterId(1),
             supersedes: Vec::new(),

@@ -46,20 +46,20 @@ pub fn look(state: &State, directories: &[Lying]) -> Vec<Step> {
     let mut marked = Vec::new();
     for Lying {
         directory,
-        marked: since,
+        marked: age,
     } in directories
     {
-        match (is_in_use(directory), since) {
+        match (is_in_use(directory), age) {
             (true, Some(_)) => steps.push(Step::Unmark(directory.clone())),
             (true, None) => {}
             (false, None) => steps.push(Step::Mark(directory.clone())),
-            (false, Some(since)) => marked.push((*since, directory)),
+            (false, Some(age)) => marked.push((*age, directory)),
         }
     }
     marked.sort_unstable();
     let due = marked.into_iter().skip(KEPT_DIRECTORIES).rev();
     let due = due
-        .filter(|(since, _)| *since >= KEPT_FOR)
+        .filter(|(age, _)| *age >= KEPT_FOR)
         .take(CHECKED_AT_ONCE);
     steps.extend(due.map(|(_, directory)| Step::Check(directory.clone())));
     steps
@@ -69,9 +69,9 @@ pub fn look(state: &State, directories: &[Lying]) -> Vec<Step> {
 /// without a member implies a removal.
 #[must_use]
 pub fn is_removed(state: &State, cluster: ClusterId, node: NodeId) -> bool {
-    let is_gone = node < state.next_node() && state.member(node).is_none();
+    let is_absent = node < state.next_node() && state.member(node).is_none();
     if cluster == state.cluster() {
-        is_gone
+        is_absent
     } else {
         // A recovery removes all members of the previous cluster.
         state.supersedes().contains(&cluster)
@@ -116,31 +116,33 @@ mod tests {
         expected.extend(checked.map(|name| Step::Check(name.into())));
         assert_eq!(steps, expected);
         // Of nine orphans, only the oldest is checked, and only after a day.
-        let nine: Vec<_> = (0..9)
+        let nine_orphans: Vec<_> = (0..9)
             .map(|n| node_dir(&format!("gone-{n}"), Some(30 - n)))
             .collect();
-        assert_eq!(look(&state, &nine), [Step::Check("gone-0".into())]);
-        assert_eq!(look(&state, &nine[1..]), []);
-        let young: Vec<_> = (0..9)
+        assert_eq!(look(&state, &nine_orphans), [Step::Check("gone-0".into())]);
+        assert_eq!(look(&state, &nine_orphans[1..]), []);
+        let recent: Vec<_> = (0..9)
             .map(|n| node_dir(&format!("gone-{n}"), Some(n)))
             .collect();
-        assert_eq!(look(&state, &young), []);
+        assert_eq!(look(&state, &recent), []);
     }
 
     #[test]
     fn only_an_id_that_was_given_and_is_no_members_was_removed() {
         let mut state = cluster(3);
         let cluster = state.cluster();
-        let gone = NodeId(3);
-        assert!(!is_removed(&state, cluster, gone));
-        state.apply(&state.plan_fail_over(gone).unwrap()).unwrap();
-        assert!(!is_removed(&state, cluster, gone));
-        state.apply(&Command::RemoveMember(gone)).unwrap();
-        assert!(is_removed(&state, cluster, gone));
+        let removed = NodeId(3);
+        assert!(!is_removed(&state, cluster, removed));
+        state
+            .apply(&state.plan_fail_over(removed).unwrap())
+            .unwrap();
+        assert!(!is_removed(&state, cluster, removed));
+        state.apply(&Command::RemoveMember(removed)).unwrap();
+        assert!(is_removed(&state, cluster, removed));
         // The next ID may belong to a node that has just joined in a newer state.
         assert!(!is_removed(&state, cluster, state.next_node()));
-        assert!(!is_removed(&state, ClusterId(99), gone));
-        let before = state.supersedes()[0];
-        assert!(is_removed(&state, before, NodeId(1)));
+        assert!(!is_removed(&state, ClusterId(99), removed));
+        let predecessor = state.supersedes()[0];
+        assert!(is_removed(&state, predecessor, NodeId(1)));
     }
 }

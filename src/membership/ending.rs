@@ -36,10 +36,10 @@ impl From<Fate> for Ended {
     /// Converts the reason why a running member's Raft log is obsolete. A stale member may share its directory with a
     /// later incarnation, so it exits without modifying anything. The next process validates the Raft log before using
     /// it.
-    fn from(fate: Fate) -> Self {
-        match fate {
-            Fate::Superseded { .. } | Fate::Removed(_) => Self::Sealed(fate),
-            Fate::Stale { .. } => Self::Failed(fate.to_string()),
+    fn from(reason: Fate) -> Self {
+        match reason {
+            Fate::Superseded { .. } | Fate::Removed(_) => Self::Sealed(reason),
+            Fate::Stale { .. } => Self::Failed(reason.to_string()),
         }
     }
 }
@@ -101,26 +101,27 @@ impl Outliving {
 /// Whether a degraded node may exit, because member `node_id` is no longer needed in a state reported by a seed or
 /// member. `local_state` is the last state that this node applied.
 pub fn is_relieved<'a>(
-    known: &State,
-    own: NodeId,
+    local_state: &State,
+    node_id: NodeId,
     reported: impl IntoIterator<Item = &'a State>,
 ) -> bool {
     let mut reported = reported.into_iter();
-    reported.any(|reported| is_unneeded(reported, known, own))
+    reported.any(|reported| is_unneeded(reported, local_state, node_id))
 }
 
 /// Whether member `node_id` is no longer needed in the state `reported`. That is the case if the cluster was
 /// superseded, or if the member owns no partitions and either is down or removed, or `reported` is newer than
 /// `local_state`.
-fn is_unneeded(reported: &State, known: &State, own: NodeId) -> bool {
-    let old = known.cluster();
+fn is_unneeded(reported: &State, local_state: &State, node_id: NodeId) -> bool {
+    let old = local_state.cluster();
     if reported.cluster() != old {
         return reported.supersedes().contains(&old);
     }
-    let record = reported.member(own);
+    let record = reported.member(node_id);
     let is_down = record.is_none_or(|record| record.status == MemberStatus::Down);
-    let is_known = is_down && reported.epoch() >= known.epoch() || reported.epoch() > known.epoch();
-    is_known && reported.table().owned_by(own) == 0
+    let is_conclusive = is_down && reported.epoch() >= local_state.epoch()
+        || reported.epoch() > local_state.epoch();
+    is_conclusive && reported.table().owned_by(node_id) == 0
 }
 
 #[cfg(test)]
@@ -132,12 +133,13 @@ mod tests {
 
     #[test]
     fn a_node_is_relieved_by_a_topology_that_goes_on_without_it() {
-        let known = cluster(3);
-        let own = NodeId(3);
-        let mut other = known.clone();
+        let local_state = cluster(3);
+        let node_id = NodeId(3);
+        let mut other = local_state.clone();
         other.apply(&status(2, MemberStatus::Leaving)).unwrap();
-        let mut down = known.clone();
-        down.apply(&known.plan_fail_over(own).unwrap()).unwrap();
+        let mut down = local_state.clone();
+        down.apply(&local_state.plan_fail_over(node_id).unwrap())
+            .unwrap();
         let recovered = |supersedes| {
             State::found(Founding {
                 cluster: ClusterId(9),
@@ -146,25 +148,44 @@ mod tests {
                 first: named("x"),
             })
         };
-        let successor = recovered(vec![known.cluster()]);
+        let successor = recovered(vec![local_state.cluster()]);
         let unrelated = recovered(Vec::new());
-        for (what, reported, known, is_expected) in [
+        for (case, reported, local_state, is_expected) in [
             // The absence of responses never permits an exit.
-            ("no response", vec![], &known, false),
-            ("it is up, and owns", vec![&known], &known, false),
-            ("a newer one in which it owns", vec![&other], &known, false),
-            ("it is down", vec![&known, &down], &known, true),
-            ("it knew before its log failed", vec![&down], &down, true),
+            ("no response", vec![], &local_state, false),
+            (
+                "up, with partitions",
+                vec![&local_state],
+                &local_state,
+                false,
+            ),
+            (
+                "a newer state, with partitions",
+                vec![&other],
+                &local_state,
+                false,
+            ),
+            ("marked down", vec![&local_state, &down], &local_state, true),
+            (
+                "marked down before the log failed",
+                vec![&down],
+                &down,
+                true,
+            ),
             (
                 "an older topology proves nothing",
-                vec![&known],
+                vec![&local_state],
                 &down,
                 false,
             ),
-            ("its cluster was recovered", vec![&successor], &known, true),
-            ("another cluster", vec![&unrelated], &known, false),
+            ("cluster recovered", vec![&successor], &local_state, true),
+            ("another cluster", vec![&unrelated], &local_state, false),
         ] {
-            assert_eq!(is_relieved(known, own, reported), is_expected, "{what}");
+            assert_eq!(
+                is_relieved(local_state, node_id, reported),
+                is_expected,
+                "{case}"
+            );
         }
     }
 

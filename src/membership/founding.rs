@@ -34,30 +34,32 @@ pub struct Candidate<'a> {
 ///
 /// # Errors
 /// The reason why the node may not bootstrap, and the remedy.
-pub fn may_found(own: &Candidate<'_>, seeds: &[SeedStatus]) -> Result<(), Reason> {
-    if own.is_founder {
+pub fn may_found(candidate: &Candidate<'_>, seeds: &[SeedStatus]) -> Result<(), Reason> {
+    if candidate.is_founder {
         return Ok(());
     }
-    if !own.is_seed {
-        let mut why = "no seed belongs to a cluster yet, and this node is not a seed".to_owned();
-        if let Some(name) = own.unresolved.first() {
-            why = format!("{why}: {name} has no address yet");
+    if !candidate.is_seed {
+        let mut reason = "no seed belongs to a cluster yet, and this node is not a seed".to_owned();
+        if let Some(name) = candidate.unresolved.first() {
+            reason = format!("{reason}: {name} has no address yet");
         }
-        return Err(why);
+        return Err(reason);
     }
     // An unresolved name represents at least one node.
-    let all = own.places + own.unresolved.len();
-    let others = seeds.iter().filter(|seed| seed.root == Some(own.root));
+    let seed_count = candidate.places + candidate.unresolved.len();
+    let others = seeds
+        .iter()
+        .filter(|seed| seed.root == Some(candidate.root));
     let sharing = others.clone().count() + 1;
-    if sharing * 2 <= all {
+    if sharing * 2 <= seed_count {
         return Err(format!(
-            "{sharing} of {all} seeds are known to share this data directory: bootstrapping a cluster requires \
+            "{sharing} of {seed_count} seeds are known to share this data directory: bootstrapping a cluster requires \
              more than half, or --bootstrap-expect on every node"
         ));
     }
     // One node may have several addresses.
-    let is_seen = others.clone().any(|seed| seed.name != own.name);
-    if is_seen || own.is_fixed {
+    let has_other_node = others.clone().any(|seed| seed.name != candidate.name);
+    if has_other_node || candidate.is_fixed {
         return Ok(());
     }
     Err(
@@ -94,14 +96,14 @@ mod tests {
         }
     }
 
-    fn shares(name: &str) -> SeedStatus {
+    fn shared_directory(name: &str) -> SeedStatus {
         SeedStatus {
             root: Some(ROOT),
             ..seed(name)
         }
     }
 
-    fn has_own(name: &str) -> SeedStatus {
+    fn separate_directory(name: &str) -> SeedStatus {
         SeedStatus {
             root: Some(ROOT + 1),
             ..seed(name)
@@ -127,7 +129,7 @@ mod tests {
             places: 1,
             ..candidate()
         };
-        let waits = Candidate {
+        let unresolved_seeds = Candidate {
             places: 2,
             unresolved: vec!["x:1".to_owned(), "y:1".to_owned()],
             ..candidate()
@@ -137,14 +139,14 @@ mod tests {
             is_fixed: false,
             ..candidate()
         };
-        for (own, seeds, refused) in [
+        for (node, seeds, expected_error) in [
             (&bootstrapper, vec![], None),
             (&alone, vec![], None),
-            (&candidate(), vec![shares("b")], None),
+            (&candidate(), vec![shared_directory("b")], None),
             (&candidate(), vec![], Some("1 of 3 seeds are known")),
             (
                 &candidate(),
-                vec![has_own("b"), has_own("c")],
+                vec![separate_directory("b"), separate_directory("c")],
                 Some("1 of 3 seeds"),
             ),
             (
@@ -152,10 +154,14 @@ mod tests {
                 vec![seed("b"), seed("c")],
                 Some("1 of 3 seeds"),
             ),
-            (&waits, vec![shares("b")], Some("2 of 4 seeds are known")),
+            (
+                &unresolved_seeds,
+                vec![shared_directory("b")],
+                Some("2 of 4 seeds are known"),
+            ),
             (
                 &outsider,
-                vec![shares("b"), shares("c")],
+                vec![shared_directory("b"), shared_directory("c")],
                 Some("this node is not a seed"),
             ),
             (&early, vec![], Some("cache:8001 has no address yet")),
@@ -166,18 +172,18 @@ mod tests {
             ),
             (
                 &by_name,
-                vec![shares("a")],
+                vec![shared_directory("a")],
                 Some("the seed names do not yet resolve to another node"),
             ),
-            (&by_name, vec![shares("b")], None),
+            (&by_name, vec![shared_directory("b")], None),
         ] {
-            let why = may_found(own, &seeds).err();
-            let is_expected = match (&why, refused) {
+            let reason = may_found(node, &seeds).err();
+            let is_expected = match (&reason, expected_error) {
                 (None, None) => true,
-                (Some(why), Some(part)) => why.contains(part),
+                (Some(reason), Some(part)) => reason.contains(part),
                 _ => false,
             };
-            assert!(is_expected, "{own:?} with {seeds:?}: {why:?}");
+            assert!(is_expected, "{node:?} with {seeds:?}: {reason:?}");
         }
     }
 

@@ -26,14 +26,14 @@ pub enum Beginning {
 pub fn begin(
     directory_cluster: Option<ClusterId>,
     seeds: &[SeedStatus],
-    own: &Candidate<'_>,
+    candidate: &Candidate<'_>,
 ) -> Beginning {
-    let known = directory_cluster.or_else(|| seeds.iter().find_map(|seed| seed.cluster));
-    match known {
+    let known_cluster = directory_cluster.or_else(|| seeds.iter().find_map(|seed| seed.cluster));
+    match known_cluster {
         Some(cluster) => Beginning::Enter(cluster),
-        None => match may_found(own, seeds) {
+        None => match may_found(candidate, seeds) {
             Ok(()) => Beginning::Found,
-            Err(why) => Beginning::Wait(why),
+            Err(reason) => Beginning::Wait(reason),
         },
     }
 }
@@ -59,7 +59,7 @@ mod tests {
 
     #[test]
     fn the_latch_comes_before_the_seeds_and_a_cluster_before_founding() {
-        let [one, two, three] = [1, 2, 3].map(ClusterId);
+        let [cluster_1, cluster_2, cluster_3] = [1, 2, 3].map(ClusterId);
         let member_of = |cluster| SeedStatus {
             cluster: Some(cluster),
             ..seed("b")
@@ -73,47 +73,52 @@ mod tests {
             unresolved: Vec::new(),
             is_fixed: true,
         };
-        let refused = Candidate {
+        let ineligible = Candidate {
             is_founder: false,
             ..bootstrapper.clone()
         };
-        for (directory_cluster, seeds, own, begins) in [
+        for (directory_cluster, seeds, candidate, expected) in [
             (None, vec![], &bootstrapper, Beginning::Found),
             (None, vec![seed("b")], &bootstrapper, Beginning::Found),
-            (Some(one), vec![], &bootstrapper, Beginning::Enter(one)),
             (
-                Some(one),
-                vec![member_of(two)],
+                Some(cluster_1),
+                vec![],
                 &bootstrapper,
-                Beginning::Enter(one),
+                Beginning::Enter(cluster_1),
+            ),
+            (
+                Some(cluster_1),
+                vec![member_of(cluster_2)],
+                &bootstrapper,
+                Beginning::Enter(cluster_1),
             ),
             (
                 None,
-                vec![member_of(two)],
+                vec![member_of(cluster_2)],
                 &bootstrapper,
-                Beginning::Enter(two),
+                Beginning::Enter(cluster_2),
             ),
             // A node resolves such a split before it calls `begin`.
             (
                 None,
-                vec![seed("c"), member_of(three), member_of(two)],
-                &refused,
-                Beginning::Enter(three),
+                vec![seed("c"), member_of(cluster_3), member_of(cluster_2)],
+                &ineligible,
+                Beginning::Enter(cluster_3),
             ),
         ] {
             assert_eq!(
-                begin(directory_cluster, &seeds, own),
-                begins,
+                begin(directory_cluster, &seeds, candidate),
+                expected,
                 "{directory_cluster:?} {seeds:?}"
             );
         }
-        assert!(matches!(begin(None, &[], &refused), Beginning::Wait(_)));
+        assert!(matches!(begin(None, &[], &ineligible), Beginning::Wait(_)));
     }
 
     #[test]
     fn a_node_begins_no_log_of_another_cluster_than_its_directorys() {
         assert_eq!(may_begin_in(ClusterId(1), ClusterId(1)), Ok(()));
-        let refused = may_begin_in(ClusterId(1), ClusterId(2)).unwrap_err();
-        assert!(refused.contains("the seeds belong to"), "{refused}");
+        let error = may_begin_in(ClusterId(1), ClusterId(2)).unwrap_err();
+        assert!(error.contains("the seeds belong to"), "{error}");
     }
 }

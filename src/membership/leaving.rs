@@ -27,7 +27,7 @@ use crate::topology::state::State;
 pub const SAY_EVERY_MS: u64 = 200;
 
 /// How long a leaving member waits for a leader, in milliseconds: other nodes may be stopping too.
-const LEADERLESS_MAX_MS: u64 = 3_000;
+const LEADERLESS_TIMEOUT_MS: u64 = 3_000;
 
 /// Time reserved for settling the handoff after entries are transferred, in milliseconds; capped at half the timeout.
 /// Settling takes a few commits, which all members must apply.
@@ -37,7 +37,7 @@ const MAX_SETTLE_MS: u64 = 5_000;
 pub(crate) const READER_HANDOVER_MS: u64 = 5_000;
 
 /// The total time allowed for the change reader to resign, in milliseconds.
-const READER_RESIGNS_MS: u64 = READER_HANDOVER_MS + 2_000;
+const READER_RESIGN_TIMEOUT_MS: u64 = READER_HANDOVER_MS + 2_000;
 
 /// The progress of a graceful leave.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -95,9 +95,9 @@ pub enum Obstacle {
 /// The state machine of a leaving member.
 #[derive(Clone, Debug)]
 pub struct Leaving {
-    own: NodeId,
+    node_id: NodeId,
     incarnation: Incarnation,
-    began: Millis,
+    started_at: Millis,
     /// When a leader was last known.
     leader_seen_at: Millis,
     /// The first epoch in which the member owned no partitions. Only this epoch must settle, because newer epochs can
@@ -106,13 +106,13 @@ pub struct Leaving {
 }
 
 impl Leaving {
-    /// Starts the leave of this `incarnation` of member `own`.
+    /// Starts the leave of this `incarnation` of member `node_id`.
     #[must_use]
-    pub fn new(own: NodeId, incarnation: Incarnation, now: Millis) -> Self {
+    pub fn new(node_id: NodeId, incarnation: Incarnation, now: Millis) -> Self {
         Self {
-            own,
+            node_id,
             incarnation,
-            began: now,
+            started_at: now,
             leader_seen_at: now,
             drained_at: None,
         }
@@ -122,30 +122,30 @@ impl Leaving {
     #[must_use]
     pub fn command(&self) -> Command {
         Command::SetStatus(SetStatus {
-            id: self.own,
+            id: self.node_id,
             status: MemberStatus::Leaving,
             incarnation: self.incarnation,
         })
     }
 
     /// The next step.
-    pub fn next(&mut self, now: Millis, seen: &Seen<'_>) -> Next {
-        let state = seen.state;
-        let can_transfer_vote = may_give_vote(state, self.own);
-        let handoff = self.handoff(seen);
-        if seen.leads != Leads::Nobody {
+    pub fn next(&mut self, now: Millis, inputs: &Seen<'_>) -> Next {
+        let state = inputs.state;
+        let can_transfer_vote = may_give_vote(state, self.node_id);
+        let handoff = self.handoff(inputs);
+        if inputs.leads != Leads::Nobody {
             self.leader_seen_at = now;
         }
         // Announce a permanent leave even while paused, because other leaving members rely on it.
         let should_announce = match handoff {
             Handoff::Blocked(Obstacle::NobodyElse) => can_transfer_vote,
-            Handoff::Blocked(_) => leaves_permanently(state, self.own),
+            Handoff::Blocked(_) => leaves_permanently(state, self.node_id),
             Handoff::InProgress | Handoff::Complete => true,
         };
-        if !is_announced(state, self.own) && should_announce {
+        if !is_announced(state, self.node_id) && should_announce {
             // A long time without a leader suggests that others are stopping too. Give up, unless that would lose a
             // vote.
-            return match seen.leads {
+            return match inputs.leads {
                 Leads::Itself => Next::CommitHere,
                 Leads::Nobody if !can_transfer_vote && self.is_leaderless(now) => {
                     Next::GiveUp(Obstacle::Leaderless)
@@ -157,8 +157,8 @@ impl Leaving {
             Handoff::InProgress if can_transfer_vote || !self.is_leaderless(now) => Next::Wait,
             Handoff::InProgress => Next::GiveUp(Obstacle::Leaderless),
             _ if can_transfer_vote
-                && seen.leads == Leads::Itself
-                && is_another_voter_up(state, self.own) =>
+                && inputs.leads == Leads::Itself
+                && is_another_voter_up(state, self.node_id) =>
             {
                 Next::HandOver
             }
@@ -170,18 +170,18 @@ impl Leaving {
     }
 
     /// Returns the progress of the partition handoff.
-    fn handoff(&mut self, seen: &Seen<'_>) -> Handoff {
-        let state = seen.state;
-        let owned = state.table().owned_by(self.own);
-        let is_drained = is_announced(state, self.own) && owned == 0;
+    fn handoff(&mut self, inputs: &Seen<'_>) -> Handoff {
+        let state = inputs.state;
+        let owned = state.table().owned_by(self.node_id);
+        let is_drained = is_announced(state, self.node_id) && owned == 0;
         self.drained_at = is_drained.then(|| self.drained_at.unwrap_or(state.epoch()));
-        if self.drained_at.is_some_and(|epoch| seen.settled >= epoch) {
+        if self.drained_at.is_some_and(|epoch| inputs.settled >= epoch) {
             return Handoff::Complete;
         }
-        if !is_another_up(state, self.own) {
+        if !is_another_up(state, self.node_id) {
             return Handoff::Blocked(Obstacle::NobodyElse);
         }
-        if state.is_paused() && owned > 0 && !has_outgoing_move(state, self.own) {
+        if state.is_paused() && owned > 0 && !has_outgoing_move(state, self.node_id) {
             return Handoff::Blocked(Obstacle::Paused(owned));
         }
         Handoff::InProgress
@@ -190,15 +190,15 @@ impl Leaving {
     /// Whether the member is still the change reader, and another can soon succeed it.
     fn is_handing_stream_over(&self, now: Millis, state: &State) -> bool {
         let reader = state.changes().reader;
-        reader.is_some_and(|reader| reader.node == self.own)
-            && is_another_up(state, self.own)
+        reader.is_some_and(|reader| reader.node == self.node_id)
+            && is_another_up(state, self.node_id)
             && !self.is_leaderless(now)
-            && now.since(self.began) < READER_RESIGNS_MS
+            && now.since(self.started_at) < READER_RESIGN_TIMEOUT_MS
     }
 
     /// Whether the wait for a leader has timed out.
     fn is_leaderless(&self, now: Millis) -> bool {
-        now.since(self.leader_seen_at) > LEADERLESS_MAX_MS
+        now.since(self.leader_seen_at) > LEADERLESS_TIMEOUT_MS
     }
 }
 
@@ -211,40 +211,40 @@ enum Handoff {
     Blocked(Obstacle),
 }
 
-/// Whether member `own` is leaving, down or removed.
-fn is_announced(state: &State, own: NodeId) -> bool {
-    let member = state.member(own);
+/// Whether member `node_id` is leaving, down or removed.
+fn is_announced(state: &State, node_id: NodeId) -> bool {
+    let member = state.member(node_id);
     member.is_none_or(|member| matches!(member.status, MemberStatus::Leaving | MemberStatus::Down))
 }
 
-/// Whether member `own` has `leave_on_term`.
-fn leaves_permanently(state: &State, own: NodeId) -> bool {
+/// Whether member `node_id` has `leave_on_term`.
+fn leaves_permanently(state: &State, node_id: NodeId) -> bool {
     state
-        .member(own)
+        .member(node_id)
         .is_some_and(|member| member.leaves_on_term)
 }
 
-/// Whether a voter other than `own` is up.
-fn is_another_voter_up(state: &State, own: NodeId) -> bool {
+/// Whether a voter other than `node_id` is up.
+fn is_another_voter_up(state: &State, node_id: NodeId) -> bool {
     let mut voters = state.quorum().voters.iter();
-    voters.any(|voter| *voter != own && state.is_up(*voter))
+    voters.any(|voter| *voter != node_id && state.is_up(*voter))
 }
 
-/// Whether a partition is moving from member `own`. Moves in progress continue while rebalancing is paused.
-fn has_outgoing_move(state: &State, own: NodeId) -> bool {
+/// Whether a partition is moving from member `node_id`. Moves in progress continue while rebalancing is paused.
+fn has_outgoing_move(state: &State, node_id: NodeId) -> bool {
     let mut table = state.table().iter();
-    table.any(|(_, at)| at.owner == Some(own) && at.move_to.is_some())
+    table.any(|(_, assignment)| assignment.owner == Some(node_id) && assignment.move_to.is_some())
 }
 
-fn is_another_up(state: &State, own: NodeId) -> bool {
-    let mut others = state.members().filter(|member| member.id != own);
+fn is_another_up(state: &State, node_id: NodeId) -> bool {
+    let mut others = state.members().filter(|member| member.id != node_id);
     others.any(|member| member.status == MemberStatus::Up)
 }
 
 /// Enforces the leave timeout during shutdown.
 #[derive(Clone, Debug)]
 pub struct Stopping {
-    began: Millis,
+    started_at: Millis,
     timeout_ms: u64,
     has_reported: bool,
 }
@@ -269,9 +269,9 @@ impl Stopping {
     /// control plane has stopped, or the timeout is zero.
     #[must_use]
     pub fn begin(now: Millis, timeout_ms: u64, is_member: bool, has_ended: bool) -> Option<Self> {
-        let leaves = is_member && !has_ended && timeout_ms > 0;
-        leaves.then_some(Self {
-            began: now,
+        let should_leave = is_member && !has_ended && timeout_ms > 0;
+        should_leave.then_some(Self {
+            started_at: now,
             timeout_ms,
             has_reported: false,
         })
@@ -280,19 +280,19 @@ impl Stopping {
     /// Returns the next step. Transfers may use all but the last few seconds of the timeout.
     pub fn next(&mut self, now: Millis, stage: Stage) -> StopNext {
         let reserved = MAX_SETTLE_MS.min(self.timeout_ms / 2);
-        let sends_until = self.began.plus(self.timeout_ms - reserved);
-        let until = self.began.plus(self.timeout_ms);
+        let transfer_deadline = self.started_at.plus(self.timeout_ms - reserved);
+        let deadline = self.started_at.plus(self.timeout_ms);
         match stage {
             Stage::HasLeft => StopNext::HasLeft,
             Stage::GaveUp => StopNext::GaveUp,
             Stage::Stays | Stage::Leaves if !self.has_reported => {
-                if now < sends_until {
-                    return StopNext::Wait(sends_until);
+                if now < transfer_deadline {
+                    return StopNext::Wait(transfer_deadline);
                 }
                 self.has_reported = true;
                 StopNext::StopsSoon
             }
-            Stage::Stays | Stage::Leaves if now < until => StopNext::Wait(until),
+            Stage::Stays | Stage::Leaves if now < deadline => StopNext::Wait(deadline),
             Stage::Stays | Stage::Leaves => StopNext::TimeIsUp,
         }
     }

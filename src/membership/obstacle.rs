@@ -69,8 +69,8 @@ impl Kind {
     #[must_use]
     pub fn label(self) -> &'static str {
         let labels = Self::ALL.iter();
-        let mut own = labels.filter(|(kind, _)| *kind == self);
-        own.next().map_or("refused", |(_, label)| label)
+        let mut matching = labels.filter(|(kind, _)| *kind == self);
+        matching.next().map_or("refused", |(_, label)| label)
     }
 
     /// Parses a label. A missing or unknown label, as from another release, becomes [`Refused`](Self::Refused).
@@ -132,22 +132,22 @@ impl fmt::Display for Obstacle {
 impl Obstacle {
     /// Creates an obstacle.
     #[must_use]
-    pub fn new(kind: Kind, why: impl Into<Reason>) -> Self {
-        let why = why.into();
-        Self { kind, why }
+    pub fn new(kind: Kind, reason: impl Into<Reason>) -> Self {
+        let reason = reason.into();
+        Self { kind, why: reason }
     }
 
     /// The node may not bootstrap a cluster, for the given `reason`. `responded` counts the responses from the
     /// `queried` seeds.
     #[must_use]
-    pub fn before_founding(why: Reason, queried: &[String], responded: usize) -> Self {
+    pub fn before_founding(reason: Reason, queried: &[String], responded: usize) -> Self {
         if queried.is_empty() || responded > 0 {
-            return Self::new(Kind::NotFounded, why);
+            return Self::new(Kind::NotFounded, reason);
         }
         let seeds = listed(queried);
         Self::new(
             Kind::SilentSeeds,
-            format!("{why}; no response from {seeds}"),
+            format!("{reason}; no response from {seeds}"),
         )
     }
 
@@ -173,8 +173,8 @@ impl Obstacle {
     /// A seed rejected this node because their cluster names differ. `reason` includes the seed's address and both
     /// names.
     #[must_use]
-    pub fn of_other_name(why: impl fmt::Display) -> Self {
-        Self::new(Kind::OtherName, why.to_string())
+    pub fn of_other_name(reason: impl fmt::Display) -> Self {
+        Self::new(Kind::OtherName, reason.to_string())
     }
 
     /// The join was accepted, but the member's Raft log does not show it as up. `address` is its Raft address.
@@ -212,8 +212,8 @@ impl Obstacle {
 /// Formats a list of seeds, truncating a long one.
 #[must_use]
 pub fn listed(seeds: &[String]) -> String {
-    let named = seeds.iter().take(MAX_LISTED);
-    let mut text = named.map(String::as_str).collect::<Vec<_>>().join(", ");
+    let shown = seeds.iter().take(MAX_LISTED);
+    let mut text = shown.map(String::as_str).collect::<Vec<_>>().join(", ");
     match seeds.len() {
         0 => text.push_str("(no seed has an address)"),
         more if more > MAX_LISTED => {
@@ -275,19 +275,28 @@ mod tests {
     #[test]
     fn seeds_that_answer_nothing_are_named() {
         let seeds: Vec<String> = (1..=10).map(|seed| format!("n{seed}:8001")).collect();
-        let one = &seeds[..1];
-        let (no, yes) = (0, 1);
-        let before = |queried, responded| {
+        let single_seed = &seeds[..1];
+        let (no_response, one_response) = (0, 1);
+        let bootstrap_obstacle = |queried, responded| {
             let obstacle = Obstacle::before_founding("alone".into(), queried, responded);
             (obstacle.kind, obstacle.why)
         };
-        assert_eq!(before(&[], no), (Kind::NotFounded, "alone".into()));
-        assert_eq!(before(one, yes), (Kind::NotFounded, "alone".into()));
+        assert_eq!(
+            bootstrap_obstacle(&[], no_response),
+            (Kind::NotFounded, "alone".into())
+        );
+        assert_eq!(
+            bootstrap_obstacle(single_seed, one_response),
+            (Kind::NotFounded, "alone".into())
+        );
         let silent = "alone; no response from n1:8001".into();
-        assert_eq!(before(one, no), (Kind::SilentSeeds, silent));
-        let entering = |responded| Obstacle::before_entering(ClusterId(1), &seeds, responded);
-        assert_eq!(entering(yes).kind, Kind::NoLeader);
-        let silent = entering(no);
+        assert_eq!(
+            bootstrap_obstacle(single_seed, no_response),
+            (Kind::SilentSeeds, silent)
+        );
+        let join_obstacle = |responded| Obstacle::before_entering(ClusterId(1), &seeds, responded);
+        assert_eq!(join_obstacle(one_response).kind, Kind::NoLeader);
+        let silent = join_obstacle(no_response);
         assert_eq!(silent.kind, Kind::SilentSeeds);
         assert!(silent.why.ends_with("n8:8001 and 2 more"), "{silent}");
     }

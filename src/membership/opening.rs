@@ -58,7 +58,7 @@ pub enum Opening<L> {
 
 /// Returns the next step for the log `found` in `directory`.
 #[must_use]
-pub fn open<L>(found: Found<L>, own: &Joiner, directory: &Path) -> Opening<L> {
+pub fn open<L>(found: Found<L>, joiner: &Joiner, directory: &Path) -> Opening<L> {
     let refuse = |kind, reason: Reason| Opening::Refuse(Obstacle::new(kind, reason));
     match found {
         Found::Nothing => Opening::Begin,
@@ -72,28 +72,28 @@ pub fn open<L>(found: Found<L>, own: &Joiner, directory: &Path) -> Opening<L> {
         // addresses.
         Found::Log(FoundLog {
             node,
-            name: Some(other),
+            name: Some(log_node_name),
             ..
-        }) if other != own.name => refuse(
+        }) if log_node_name != joiner.name => refuse(
             Kind::Directory,
             format!(
-                "{} belongs to member {node}, \"{other}\", not to \"{}\": move the directories back to their \
+                "{} belongs to member {node}, \"{log_node_name}\", not to \"{}\": move the directories back to their \
                  original locations",
                 directory.display(),
-                own.name,
+                joiner.name,
             ),
         ),
         // All other members would reject a node with a different cluster name.
         Found::Log(FoundLog {
-            cluster_name: Some(theirs),
+            cluster_name: Some(log_cluster_name),
             ..
-        }) if Some(&theirs) != own.cluster_name.as_ref() => refuse(
+        }) if Some(&log_cluster_name) != joiner.cluster_name.as_ref() => refuse(
             Kind::OtherName,
             format!(
-                "{} contains a Raft log of cluster \"{theirs}\", but cluster.name is \"{}\": set it to \
-                 \"{theirs}\", or use another data directory",
+                "{} contains a Raft log of cluster \"{log_cluster_name}\", but cluster.name is \"{}\": set it to \
+                 \"{log_cluster_name}\", or use another data directory",
                 directory.display(),
-                own.cluster_name.as_deref().unwrap_or_default(),
+                joiner.cluster_name.as_deref().unwrap_or_default(),
             ),
         ),
         Found::Log(found) => Opening::AskFate(found.log),
@@ -107,7 +107,7 @@ mod tests {
 
     #[test]
     fn only_an_intact_log_of_this_member_and_this_cluster_is_run() {
-        let own = FoundLog {
+        let valid_log = FoundLog {
             log: (),
             cluster: ClusterId(1),
             latched: ClusterId(1),
@@ -119,19 +119,19 @@ mod tests {
             cluster_name: Some("east".into()),
             ..named("a")
         };
-        let with = |change: fn(&mut FoundLog<()>)| {
-            let mut log = own.clone();
+        let modified = |change: fn(&mut FoundLog<()>)| {
+            let mut log = valid_log.clone();
             change(&mut log);
             Found::Log(log)
         };
         let newer = "the snapshot cannot be used: version 9 is in use";
-        let mine = with(|_| {});
-        let young = with(|log| log.name = None);
-        let swapped = with(|log| log.name = Some("b".into()));
-        let foreign = with(|log| log.latched = ClusterId(2));
-        let unnamed = with(|log| log.cluster_name = None);
-        let renamed = with(|log| log.cluster_name = Some("west".into()));
-        let both = with(|log| {
+        let matching = modified(|_| {});
+        let no_snapshot = modified(|log| log.name = None);
+        let swapped = modified(|log| log.name = Some("b".into()));
+        let foreign = modified(|log| log.latched = ClusterId(2));
+        let unnamed = modified(|log| log.cluster_name = None);
+        let renamed = modified(|log| log.cluster_name = Some("west".into()));
+        let both = modified(|log| {
             log.latched = ClusterId(2);
             log.name = Some("b".into());
         });
@@ -145,8 +145,8 @@ mod tests {
             // After a downgrade the log is still intact.
             (Found::Unusable(newer.into()), "refuse", newer),
             (Found::Unusable("no space".into()), "refuse", "no space"),
-            (mine, "query", ""),
-            (young, "query", ""),
+            (matching, "query", ""),
+            (no_snapshot, "query", ""),
             (unnamed, "query", ""),
             (
                 renamed,
@@ -162,14 +162,14 @@ mod tests {
             ),
         ] {
             let text = format!("{found:?}");
-            let (action, why) = match open(found, &node, Path::new("/data/nodes/a")) {
+            let (action, message) = match open(found, &node, Path::new("/data/nodes/a")) {
                 Opening::Begin => ("begin", String::new()),
-                Opening::SetAside(why) => ("quarantine", why),
+                Opening::SetAside(message) => ("quarantine", message),
                 Opening::Refuse(obstacle) => ("refuse", obstacle.why),
                 Opening::AskFate(()) => ("query", String::new()),
             };
             assert_eq!(action, expected, "{text}");
-            assert!(why.contains(reason), "{text}: {why}");
+            assert!(message.contains(reason), "{text}: {message}");
         }
     }
 }

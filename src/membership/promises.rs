@@ -119,17 +119,19 @@ pub enum Staleness {
 impl fmt::Display for Staleness {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Agreed(start) => write!(
+            Self::Agreed(incarnation) => write!(
                 f,
-                "the cluster has already committed its incarnation {start}"
+                "the cluster has already committed its incarnation {incarnation}"
             ),
-            Self::Runs(start) => {
+            Self::Runs(incarnation) => {
                 write!(
                     f,
-                    "another process is running as this member, with incarnation {start}"
+                    "another process is running as this member, with incarnation {incarnation}"
                 )
             }
-            Self::Started(start) => write!(f, "a peer has already seen its incarnation {start}"),
+            Self::Started(incarnation) => {
+                write!(f, "a peer has already seen its incarnation {incarnation}")
+            }
             Self::Forgotten { term, index } => write!(
                 f,
                 "a peer has received votes or acknowledgments from it (term {term}, up to entry {index}) that the \
@@ -145,50 +147,53 @@ impl fmt::Display for Staleness {
 
 /// Checks the seeds' reports and states for evidence that `local_log` is an outdated copy.
 pub fn stale<'a>(
-    own: &OwnLog,
-    witnesses: &[Witness],
+    local_log: &OwnLog,
+    reports: &[Witness],
     states: impl IntoIterator<Item = &'a State>,
 ) -> Option<Fate> {
-    let OwnLog { cluster, node, .. } = *own;
+    let OwnLog { cluster, node, .. } = *local_log;
     let mut states = states
         .into_iter()
         .filter(|state| state.cluster() == cluster);
-    let agreed = states.find_map(|state| {
-        let start = state.member(node)?.incarnation;
-        (start >= own.incarnation).then_some(Staleness::Agreed(start))
+    let committed = states.find_map(|state| {
+        let known_incarnation = state.member(node)?.incarnation;
+        (known_incarnation >= local_log.incarnation).then_some(Staleness::Agreed(known_incarnation))
     });
-    let mut witnesses = witnesses
-        .iter()
-        .filter(|witness| witness.cluster == cluster);
-    let why = agreed.or_else(|| witnesses.find_map(|witness| find_rollback(own, witness)));
-    why.map(|why| Fate::Stale { node, why })
+    let mut reports = reports.iter().filter(|report| report.cluster == cluster);
+    let evidence =
+        committed.or_else(|| reports.find_map(|report| find_rollback(local_log, report)));
+    evidence.map(|evidence| Fate::Stale {
+        node,
+        why: evidence,
+    })
 }
 
 /// Checks `local_log` against the report of one member of the same cluster.
-fn find_rollback(own: &OwnLog, witness: &Witness) -> Option<Staleness> {
-    let start = witness.incarnation;
-    if witness.node == own.node {
-        return (start >= own.incarnation).then_some(Staleness::Runs(start));
+fn find_rollback(local_log: &OwnLog, report: &Witness) -> Option<Staleness> {
+    let known_incarnation = report.incarnation;
+    if report.node == local_log.node {
+        return (known_incarnation >= local_log.incarnation)
+            .then_some(Staleness::Runs(known_incarnation));
     }
     let Promised {
         incarnation,
         term,
         index,
         has_voted,
-    } = witness.promised;
-    if incarnation >= own.incarnation {
+    } = report.promised;
+    if incarnation >= local_log.incarnation {
         return Some(Staleness::Started(incarnation));
     }
     // A leader never retracts entries within its term, so acknowledged entries must still be present.
-    let is_forgotten =
-        (term, index) > (own.term, own.last) || (term == own.term && has_voted && !own.has_voted);
-    if is_forgotten {
+    let is_rolled_back = (term, index) > (local_log.term, local_log.last)
+        || (term == local_log.term && has_voted && !local_log.has_voted);
+    if is_rolled_back {
         return Some(Staleness::Forgotten { term, index });
     }
-    let (term, commit) = (witness.term, witness.commit);
+    let (term, commit) = (report.term, report.commit);
     // No term begins and nothing is committed without the only voter.
-    let is_outvoted = own.is_alone && (term > own.term || commit > own.last);
-    is_outvoted.then_some(Staleness::Outvoted { term, commit })
+    let is_peer_ahead = local_log.is_alone && (term > local_log.term || commit > local_log.last);
+    is_peer_ahead.then_some(Staleness::Outvoted { term, commit })
 }
 
 #[cfg(test)]
@@ -199,7 +204,7 @@ mod tests {
 
     const NODE: NodeId = NodeId(3);
 
-    fn own(state: &State) -> OwnLog {
+    fn local_log(state: &State) -> OwnLog {
         OwnLog {
             cluster: state.cluster(),
             node: NODE,
@@ -230,92 +235,99 @@ mod tests {
     #[test]
     fn a_log_that_has_forgotten_a_promise_is_an_old_copy() {
         let state = cluster(3);
-        let (own, peer) = (own(&state), peer(&state));
+        let (local_log, peer) = (local_log(&state), peer(&state));
         let promised = |change: fn(&mut Promised)| {
             let mut peer = peer.clone();
             change(&mut peer.promised);
             peer
         };
-        let is_stale = |own: &OwnLog, witness: Witness| stale(own, &[witness], []).is_some();
+        let is_stale =
+            |local_log: &OwnLog, report: Witness| stale(local_log, &[report], []).is_some();
         // Peers may be far ahead of an intact log.
-        assert!(!is_stale(&own, peer.clone()));
+        assert!(!is_stale(&local_log, peer.clone()));
         assert!(!is_stale(
-            &own,
-            promised(|it| (it.term, it.index) = (6, 99))
+            &local_log,
+            promised(|state| (state.term, state.index) = (6, 99))
         ));
         for change in [
-            (|it| it.incarnation = Incarnation(4)) as fn(&mut Promised),
-            |it| it.term = 8,
-            |it| it.index = 51,
-            |it| it.has_voted = true,
+            (|state| state.incarnation = Incarnation(4)) as fn(&mut Promised),
+            |state| state.term = 8,
+            |state| state.index = 51,
+            |state| state.has_voted = true,
         ] {
-            let witness = promised(change);
-            assert!(is_stale(&own, witness.clone()), "{witness:?}");
-            let mut outsider = witness;
-            outsider.cluster = ClusterId(1);
-            assert!(!is_stale(&own, outsider));
+            let report = promised(change);
+            assert!(is_stale(&local_log, report.clone()), "{report:?}");
+            let mut other_cluster = report;
+            other_cluster.cluster = ClusterId(1);
+            assert!(!is_stale(&local_log, other_cluster));
         }
         let voted = OwnLog {
             has_voted: true,
-            ..own.clone()
+            ..local_log.clone()
         };
-        assert!(!is_stale(&voted, promised(|it| it.has_voted = true)));
+        assert!(!is_stale(&voted, promised(|state| state.has_voted = true)));
     }
 
     #[test]
     fn nothing_is_agreed_without_the_only_voter() {
         let state = cluster(3);
-        let own = OwnLog {
+        let local_log = OwnLog {
             is_alone: true,
-            ..own(&state)
+            ..local_log(&state)
         };
-        let level = Witness {
+        let in_sync = Witness {
             term: 7,
             commit: 50,
             ..peer(&state)
         };
-        assert_eq!(stale(&own, std::slice::from_ref(&level), []), None);
-        let (mut later, mut longer) = (level.clone(), level);
-        later.term = 8;
-        longer.commit = 51;
-        for witness in [later, longer] {
-            let why = Staleness::Outvoted {
-                term: witness.term,
-                commit: witness.commit,
+        assert_eq!(stale(&local_log, std::slice::from_ref(&in_sync), []), None);
+        let (mut higher_term, mut higher_commit) = (in_sync.clone(), in_sync);
+        higher_term.term = 8;
+        higher_commit.commit = 51;
+        for report in [higher_term, higher_commit] {
+            let evidence = Staleness::Outvoted {
+                term: report.term,
+                commit: report.commit,
             };
             let node = NODE;
-            assert_eq!(stale(&own, &[witness], []), Some(Fate::Stale { node, why }));
+            assert_eq!(
+                stale(&local_log, &[report], []),
+                Some(Fate::Stale {
+                    node,
+                    why: evidence
+                })
+            );
         }
     }
 
     #[test]
     fn a_start_that_is_known_already_is_no_new_one() {
         let mut state = cluster(3);
-        let start = |n| {
+        let resume = |n| {
             let node = Joiner {
                 incarnation: Incarnation(n),
                 ..named("node-3")
             };
             Command::Resume(Resume { id: NODE, node })
         };
-        let own = own(&state);
-        state.apply(&start(3)).unwrap();
-        assert_eq!(stale(&own, &[], [&state]), None);
-        state.apply(&start(4)).unwrap();
-        assert!(stale(&own, &[], [&state]).is_some());
+        let local_log = local_log(&state);
+        state.apply(&resume(3)).unwrap();
+        assert_eq!(stale(&local_log, &[], [&state]), None);
+        state.apply(&resume(4)).unwrap();
+        assert!(stale(&local_log, &[], [&state]).is_some());
         // The previous, exiting process is no evidence of a rollback, but a process with the same incarnation is.
-        let mut itself = peer(&state);
-        (itself.node, itself.incarnation) = (NODE, Incarnation(3));
-        assert_eq!(stale(&own, &[itself.clone()], []), None);
-        itself.incarnation = Incarnation(4);
-        assert!(stale(&own, &[itself], []).is_some());
+        let mut same_member = peer(&state);
+        (same_member.node, same_member.incarnation) = (NODE, Incarnation(3));
+        assert_eq!(stale(&local_log, &[same_member.clone()], []), None);
+        same_member.incarnation = Incarnation(4);
+        assert!(stale(&local_log, &[same_member], []).is_some());
     }
 
     #[test]
     fn a_later_term_begins_with_no_promise() {
         let mut promised = Promised::default();
-        let start = Incarnation(2);
-        for (term, promise, then) in [
+        let incarnation = Incarnation(2);
+        for (term, promise, expected) in [
             (4, Promise::Acknowledges(9), (4, 9, false)),
             (4, Promise::Acknowledges(8), (4, 9, false)),
             (3, Promise::Votes, (4, 9, false)),
@@ -323,10 +335,10 @@ mod tests {
             (5, Promise::Votes, (5, 0, true)),
             (5, Promise::Acknowledges(3), (5, 3, true)),
         ] {
-            promised.note(start, term, promise);
-            let found = (promised.term, promised.index, promised.has_voted);
-            assert_eq!(found, then);
+            promised.note(incarnation, term, promise);
+            let actual = (promised.term, promised.index, promised.has_voted);
+            assert_eq!(actual, expected);
         }
-        assert_eq!(promised.incarnation, start);
+        assert_eq!(promised.incarnation, incarnation);
     }
 }

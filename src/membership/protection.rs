@@ -6,10 +6,10 @@ use crate::ids::NodeId;
 use crate::topology::model::member::MemberStatus;
 use crate::topology::state::State;
 
-/// Returns why member `own` currently needs protection, or `None` if it may be stopped.
+/// Returns why member `node_id` currently needs protection, or `None` if it may be stopped.
 #[must_use]
-pub fn hold(state: &State, own: NodeId) -> Option<&'static str> {
-    let member = state.member(own)?;
+pub fn hold(state: &State, node_id: NodeId) -> Option<&'static str> {
+    let member = state.member(node_id)?;
     if member.status == MemberStatus::Leaving {
         return None;
     }
@@ -18,25 +18,27 @@ pub fn hold(state: &State, own: NodeId) -> Option<&'static str> {
     let is_another_voter_down = quorum
         .voters
         .iter()
-        .any(|&id| id != own && !state.is_up(id));
-    let is_needed = quorum.is_voter(own) && !quorum.is_quorum(|id| id != own && state.is_up(id));
+        .any(|&id| id != node_id && !state.is_up(id));
+    let is_needed =
+        quorum.is_voter(node_id) && !quorum.is_quorum(|id| id != node_id && state.is_up(id));
     if is_another_voter_down && is_needed {
         return Some("another voter is not up, and stopping this one would lose the quorum");
     }
     // The target of a move needs no protection, because the owner still has the entries. In a deployment, new tasks
     // would also exhaust ECS's protection limit, which is the desired task count.
     let mut table = state.table().iter();
-    let has_outgoing_move = table.any(|(_, it)| it.owner == Some(own) && it.move_to.is_some());
+    let has_outgoing_move = table
+        .any(|(_, assignment)| assignment.owner == Some(node_id) && assignment.move_to.is_some());
     has_outgoing_move.then_some("partitions are being moved from this node")
 }
 
-/// Returns the rank of `own` among the voters (0 for a learner), so that they do not all become stoppable at once.
+/// Returns the rank of `node_id` among the voters (0 for a learner), so that they do not all become stoppable at once.
 #[must_use]
-pub fn turn(state: &State, own: NodeId) -> u32 {
+pub fn turn(state: &State, node_id: NodeId) -> u32 {
     let voters = &state.quorum().voters;
-    let before = voters.iter().take_while(|&&id| id != own).count();
-    if voters.contains(&own) {
-        u32::try_from(before).unwrap_or_default()
+    let rank = voters.iter().take_while(|&&id| id != node_id).count();
+    if voters.contains(&node_id) {
+        u32::try_from(rank).unwrap_or_default()
     } else {
         0
     }
@@ -68,21 +70,21 @@ mod tests {
 
     #[test]
     fn a_voter_stays_while_another_is_missed() {
-        let four = || voting(cluster(4), &[1, 2, 3]);
-        for (state, own, is_protected) in [
-            (four(), N1, false),
-            (down(four(), 2), N1, true),
-            (down(four(), 2), NodeId(4), false),
-            (down(four(), 4), N1, false),
-            (down(four(), 2), NodeId(2), false),
+        let four_members = || voting(cluster(4), &[1, 2, 3]);
+        for (state, node_id, is_protected) in [
+            (four_members(), N1, false),
+            (down(four_members(), 2), N1, true),
+            (down(four_members(), 2), NodeId(4), false),
+            (down(four_members(), 4), N1, false),
+            (down(four_members(), 2), NodeId(2), false),
             (voting(cluster(1), &[1]), N1, false),
             (voting(cluster(2), &[1, 2]), N1, false),
-            (four(), NodeId(9), false),
+            (four_members(), NodeId(9), false),
         ] {
             assert_eq!(
-                hold(&state, own).is_some(),
+                hold(&state, node_id).is_some(),
                 is_protected,
-                "{own}: {state:?}"
+                "{node_id}: {state:?}"
             );
         }
     }
@@ -91,25 +93,27 @@ mod tests {
     fn who_gives_partitions_stays_until_they_are_moved() {
         let mut state = cluster(2);
         for n in [3, 4] {
-            let joins =
+            let join =
                 crate::topology::commands::Command::Join(crate::topology::fixtures::joiner(n));
-            state.apply(&joins).unwrap();
+            state.apply(&join).unwrap();
             state.apply(&status(n, MemberStatus::Up)).unwrap();
         }
         let state = voting(state, &[1, 2, 3]);
-        let plan = state.plan_moves(1).expect("the newcomers own nothing yet");
+        let plan = state
+            .plan_moves(1)
+            .expect("the new members own no partitions yet");
         let mut state = state;
         state.apply(&plan).unwrap();
         let (_, moved) = state
             .table()
             .iter()
-            .find(|(_, one)| one.move_to.is_some())
+            .find(|(_, assignment)| assignment.move_to.is_some())
             .unwrap();
         let from = moved.owner.unwrap();
-        let held: BTreeSet<_> = (1..=4)
+        let protected: BTreeSet<_> = (1..=4)
             .map(NodeId)
             .filter(|&id| hold(&state, id).is_some())
             .collect();
-        assert_eq!(held, BTreeSet::from([from]));
+        assert_eq!(protected, BTreeSet::from([from]));
     }
 }

@@ -64,10 +64,10 @@ pub type Check = (&'static str, Verdict);
 
 /// Whether member `node` is up in `state`, with this `incarnation` or a later one.
 #[must_use]
-pub fn is_up(state: &State, node: NodeId, own: Incarnation) -> bool {
-    state
-        .member(node)
-        .is_some_and(|member| member.incarnation >= own && member.status == MemberStatus::Up)
+pub fn is_up(state: &State, node: NodeId, incarnation: Incarnation) -> bool {
+    state.member(node).is_some_and(|member| {
+        member.incarnation >= incarnation && member.status == MemberStatus::Up
+    })
 }
 
 /// The checks of a node's membership.
@@ -87,13 +87,15 @@ pub fn checks(membership: Membership, stage: Stage, is_isolated: bool) -> [Check
 
 fn raft(membership: Membership) -> Verdict {
     match membership {
-        Membership::None(Some(why)) => Verdict::Unready(format!("no cluster joined yet: {why}")),
+        Membership::None(Some(reason)) => {
+            Verdict::Unready(format!("no cluster joined yet: {reason}"))
+        }
         Membership::None(None) => Verdict::Unready("no cluster found yet".into()),
         Membership::Ended {
-            why,
+            why: reason,
             has_been_up: true,
-        } => Verdict::Wrong(format!("ended: {why}")),
-        Membership::Ended { why, .. } => Verdict::Unready(format!("ended: {why}")),
+        } => Verdict::Wrong(format!("ended: {reason}")),
+        Membership::Ended { why: reason, .. } => Verdict::Unready(format!("ended: {reason}")),
         Membership::Member {
             node,
             cluster,
@@ -102,14 +104,14 @@ fn raft(membership: Membership) -> Verdict {
             has_been_up,
             obstacle,
         } => {
-            let named = leader.map_or("none".into(), |leader| leader.to_string());
-            let text = format!("member {node} of {cluster}, term {term}, leader {named}");
+            let leader_name = leader.map_or("none".into(), |leader| leader.to_string());
+            let text = format!("member {node} of {cluster}, term {term}, leader {leader_name}");
             match (has_been_up, leader) {
                 (true, Some(_)) => Verdict::Well(Some(text)),
                 (true, None) => Verdict::Wrong(text),
                 (false, _) => {
-                    let why = obstacle.map_or_else(String::new, |why| format!(": {why}"));
-                    Verdict::Unready(format!("{text}, not up yet{why}"))
+                    let reason = obstacle.map_or_else(String::new, |reason| format!(": {reason}"));
+                    Verdict::Unready(format!("{text}, not up yet{reason}"))
                 }
             }
         }
@@ -136,9 +138,9 @@ mod tests {
     #[test]
     fn a_node_is_ready_from_when_it_has_been_up_until_it_leaves() {
         let text = format!("member 3 of {}, term 5, leader", ClusterId(7));
-        let unready = |why: &str| Verdict::Unready(why.to_owned());
-        let wrong = |why: &str| Verdict::Wrong(why.to_owned());
-        let refused = "refused by n1: too old";
+        let unready = |reason: &str| Verdict::Unready(reason.to_owned());
+        let degraded = |reason: &str| Verdict::Wrong(reason.to_owned());
+        let rejection = "refused by n1: too old";
         let ended = |has_been_up| Membership::Ended {
             why: "no space".into(),
             has_been_up,
@@ -146,28 +148,28 @@ mod tests {
         for (membership, raft) in [
             (Membership::None(None), unready("no cluster found yet")),
             (
-                Membership::None(Some(refused.into())),
-                unready(&format!("no cluster joined yet: {refused}")),
+                Membership::None(Some(rejection.into())),
+                unready(&format!("no cluster joined yet: {rejection}")),
             ),
             (
                 member(Some(NodeId(1)), false, None),
                 unready(&format!("{text} 1, not up yet")),
             ),
             (
-                member(None, false, Some(refused)),
-                unready(&format!("{text} none, not up yet: {refused}")),
+                member(None, false, Some(rejection)),
+                unready(&format!("{text} none, not up yet: {rejection}")),
             ),
             (
                 member(Some(NodeId(1)), true, None),
                 Verdict::Well(Some(format!("{text} 1"))),
             ),
             // Reads need no quorum.
-            (member(None, true, None), wrong(&format!("{text} none"))),
-            (ended(true), wrong("ended: no space")),
+            (member(None, true, None), degraded(&format!("{text} none"))),
+            (ended(true), degraded("ended: no space")),
             (ended(false), unready("ended: no space")),
         ] {
             for (is_isolated, lease) in [
-                (true, wrong("none: isolated")),
+                (true, degraded("none: isolated")),
                 (false, Verdict::Well(Some("valid".into()))),
             ] {
                 for (stage, ring) in [
@@ -191,21 +193,24 @@ mod tests {
     fn a_node_is_up_once_its_own_state_has_its_own_start() {
         let mut state = cluster(3);
         let (node, first, second) = (NodeId(2), Incarnation(1), Incarnation(2));
-        let is = |state: &State, own| is_up(state, node, own);
+        let is_node_up = |state: &State, incarnation| is_up(state, node, incarnation);
         assert!(!is_up(&State::unknown(ClusterId(1)), node, first));
-        assert!(is(&state, first));
-        assert!(!is(&state, second), "an earlier incarnation does not count");
-        let again = Resume {
+        assert!(is_node_up(&state, first));
+        assert!(
+            !is_node_up(&state, second),
+            "an earlier incarnation does not count"
+        );
+        let resume = Resume {
             id: node,
             node: Joiner {
                 incarnation: second,
                 ..named("node-2")
             },
         };
-        state.apply(&Command::Resume(again)).unwrap();
-        assert!(is(&state, second));
+        state.apply(&Command::Resume(resume)).unwrap();
+        assert!(is_node_up(&state, second));
         let fail_over = state.plan_fail_over(node).unwrap();
         state.apply(&fail_over).unwrap();
-        assert!(!is(&state, second));
+        assert!(!is_node_up(&state, second));
     }
 }

@@ -22,10 +22,10 @@ pub struct SeedStatus {
 }
 
 impl SeedStatus {
-    /// Whether the seed is a member of `cluster` other than `own`, and has a Raft port.
+    /// Whether the seed is a member of `cluster` other than `node_id`, and has a Raft port.
     #[must_use]
-    pub fn is_peer_of(&self, cluster: ClusterId, own: NodeId) -> bool {
-        self.cluster == Some(cluster) && self.node != own && self.raft_port != 0
+    pub fn is_peer_of(&self, cluster: ClusterId, node_id: NodeId) -> bool {
+        self.cluster == Some(cluster) && self.node != node_id && self.raft_port != 0
     }
 }
 
@@ -47,24 +47,25 @@ mod tests {
 
     #[test]
     fn a_peer_is_another_member_of_the_same_cluster_with_a_port() {
-        let (cluster, own) = (ClusterId(7), NodeId(1));
+        let (cluster, node_id) = (ClusterId(7), NodeId(1));
         let peer = SeedStatus {
             cluster: Some(cluster),
             node: NodeId(2),
             ..seed("b")
         };
-        let (mut outsider, mut itself, mut portless) = (peer.clone(), peer.clone(), peer.clone());
-        outsider.cluster = Some(ClusterId(8));
-        itself.node = own;
+        let (mut other_cluster, mut same_member, mut portless) =
+            (peer.clone(), peer.clone(), peer.clone());
+        other_cluster.cluster = Some(ClusterId(8));
+        same_member.node = node_id;
         portless.raft_port = 0;
         for (status, is_peer) in [
             (peer, true),
-            (outsider, false),
-            (itself, false),
+            (other_cluster, false),
+            (same_member, false),
             (portless, false),
             (seed("b"), false),
         ] {
-            assert_eq!(status.is_peer_of(cluster, own), is_peer, "{status:?}");
+            assert_eq!(status.is_peer_of(cluster, node_id), is_peer, "{status:?}");
         }
     }
 }

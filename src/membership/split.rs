@@ -67,7 +67,7 @@ pub(crate) enum Selection {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Split {
     seeds: BTreeMap<ClusterId, Vec<String>>,
-    own: Option<ClusterId>,
+    local_cluster: Option<ClusterId>,
 }
 
 impl fmt::Display for Split {
@@ -75,12 +75,12 @@ impl fmt::Display for Split {
         f.write_str("the seeds belong to different clusters: ")?;
         for (index, (cluster, seeds)) in self.seeds.iter().take(MAX_LISTED).enumerate() {
             let separator = if index == 0 { "" } else { " and " };
-            let holders = match (self.own == Some(*cluster), seeds.is_empty()) {
+            let locations = match (self.local_cluster == Some(*cluster), seeds.is_empty()) {
                 (true, true) => "this process".to_owned(),
                 (true, false) => format!("this process, {}", listed(seeds)),
                 (false, _) => listed(seeds),
             };
-            write!(f, "{separator}{cluster} ({holders})")?;
+            write!(f, "{separator}{cluster} ({locations})")?;
         }
         if self.seeds.len() > MAX_LISTED {
             write!(f, " and {} more", self.seeds.len() - MAX_LISTED)?;
@@ -164,9 +164,9 @@ impl SeedClusters {
     }
 
     /// The distinct clusters of the seeds and of this process.
-    pub(crate) fn clusters(&self, own: Option<ClusterId>) -> BTreeSet<ClusterId> {
+    pub(crate) fn clusters(&self, local_cluster: Option<ClusterId>) -> BTreeSet<ClusterId> {
         let seeds = self.reports().map(|(_, report)| report.cluster);
-        seeds.chain(own).collect()
+        seeds.chain(local_cluster).collect()
     }
 
     /// The seeds whose state is needed: if the seeds disagree, the most current responsive seed of each cluster whose
@@ -199,14 +199,17 @@ impl SeedClusters {
 
     /// Returns the split, if the seeds and this process (in `local_cluster`) belong to several clusters. A superseded
     /// cluster counts while its nodes respond, because it can still serve clients.
-    pub(crate) fn split(&self, own: Option<ClusterId>) -> Option<Split> {
+    pub(crate) fn split(&self, local_cluster: Option<ClusterId>) -> Option<Split> {
         let mut seeds: BTreeMap<ClusterId, Vec<String>> = BTreeMap::new();
-        seeds.extend(own.map(|own| (own, Vec::new())));
+        seeds.extend(local_cluster.map(|local_cluster| (local_cluster, Vec::new())));
         for (address, report) in self.reports() {
             let addresses = seeds.entry(report.cluster).or_default();
             addresses.push(address.to_owned());
         }
-        (seeds.len() > 1).then_some(Split { seeds, own })
+        (seeds.len() > 1).then_some(Split {
+            seeds,
+            local_cluster,
+        })
     }
 
     /// Selects the cluster to use. The result does not depend on the order of the responses.
@@ -310,16 +313,18 @@ mod tests {
 
     #[test]
     fn the_message_names_each_cluster_with_its_seeds_and_this_process() {
-        let (one, two) = (ClusterId(1), ClusterId(2));
-        let message = |clusters: &[u128], own| seeds(clusters).split(own).unwrap().to_string();
+        let (cluster_1, cluster_2) = (ClusterId(1), ClusterId(2));
+        let message = |clusters: &[u128], local_cluster| {
+            seeds(clusters).split(local_cluster).unwrap().to_string()
+        };
         let prefix = "the seeds belong to different clusters";
         assert_eq!(
-            message(&[2, 1, 2], Some(two)),
-            format!("{prefix}: {one} (s1) and {two} (this process, s0, s2)")
+            message(&[2, 1, 2], Some(cluster_2)),
+            format!("{prefix}: {cluster_1} (s1) and {cluster_2} (this process, s0, s2)")
         );
         assert_eq!(
-            message(&[2], Some(one)),
-            format!("{prefix}: {one} (this process) and {two} (s0)")
+            message(&[2], Some(cluster_1)),
+            format!("{prefix}: {cluster_1} (this process) and {cluster_2} (s0)")
         );
         let many: Vec<u128> = (1..=10).collect();
         assert!(message(&many, None).ends_with("(s7) and 2 more"));

@@ -39,10 +39,13 @@ impl fmt::Display for Fate {
                 write!(f, "cluster {old} was recovered as cluster {new}")
             }
             Self::Removed(node) => write!(f, "member {node} was removed from the cluster"),
-            Self::Stale { node, why } => {
+            Self::Stale {
+                node,
+                why: evidence,
+            } => {
                 write!(
                     f,
-                    "the Raft log of member {node} is an outdated copy: {why}"
+                    "the Raft log of member {node} is an outdated copy: {evidence}"
                 )
             }
         }
@@ -81,16 +84,19 @@ where
         let new = successor.cluster();
         return Some(Fate::Superseded { old, new });
     }
-    let mut own = states.filter(|state| state.cluster() == old);
-    if own.clone().any(|state| state.is_tombstone(node)) {
+    let mut cluster_states = states.filter(|state| state.cluster() == old);
+    if cluster_states.clone().any(|state| state.is_tombstone(node)) {
         return Some(Fate::Removed(node));
     }
-    let later = own.find_map(|state| {
-        let known = state.member(node)?.incarnation;
-        (known > incarnation).then_some(known)
+    let later = cluster_states.find_map(|state| {
+        let committed = state.member(node)?.incarnation;
+        (committed > incarnation).then_some(committed)
     });
-    let why = Staleness::Agreed(later?);
-    Some(Fate::Stale { node, why })
+    let evidence = Staleness::Agreed(later?);
+    Some(Fate::Stale {
+        node,
+        why: evidence,
+    })
 }
 
 #[cfg(test)]
@@ -103,24 +109,24 @@ mod tests {
 
     #[test]
     fn a_recovery_counts_before_a_removal_and_that_before_a_later_start() {
-        let known = cluster(3);
-        let (old, node) = (known.cluster(), NodeId(3));
+        let initial = cluster(3);
+        let (old, node) = (initial.cluster(), NodeId(3));
         let removed = {
-            let mut state = known.clone();
+            let mut state = initial.clone();
             let fail_over = state.plan_fail_over(node).unwrap();
             state.apply(&fail_over).unwrap();
             state.apply(&Command::RemoveMember(node)).unwrap();
             state
         };
         let restarted = {
-            let mut state = known.clone();
-            let again = Joiner {
+            let mut state = initial.clone();
+            let joiner = Joiner {
                 incarnation: Incarnation(2),
                 ..named("node-3")
             };
             let resume = Resume {
                 id: node,
-                node: again,
+                node: joiner,
             };
             state.apply(&Command::Resume(resume)).unwrap();
             state
@@ -133,26 +139,37 @@ mod tests {
                 first: named("x"),
             })
         };
-        let (successor, outsider) = (recovered(vec![ClusterId(4), old]), recovered(Vec::new()));
+        let (successor, unrelated) = (recovered(vec![ClusterId(4), old]), recovered(Vec::new()));
         let new = successor.cluster();
         let superseded = Some(Fate::Superseded { old, new });
-        let why = Staleness::Agreed(Incarnation(2));
-        let later = Some(Fate::Stale { node, why });
-        for (what, states, found) in [
+        let evidence = Staleness::Agreed(Incarnation(2));
+        let later = Some(Fate::Stale {
+            node,
+            why: evidence,
+        });
+        for (case, states, expected) in [
             ("no seed responds", vec![], None),
-            ("it is a member", vec![&known], None),
-            ("another cluster", vec![&outsider], None),
+            ("still a member", vec![&initial], None),
+            ("another cluster", vec![&unrelated], None),
             ("a later incarnation", vec![&restarted], later),
             (
-                "removed after that",
+                "restarted, then removed",
                 vec![&restarted, &removed],
                 Some(Fate::Removed(node)),
             ),
-            ("removed", vec![&known, &removed], Some(Fate::Removed(node))),
-            ("recovered", vec![&known, &successor], superseded),
+            (
+                "removed",
+                vec![&initial, &removed],
+                Some(Fate::Removed(node)),
+            ),
+            ("recovered", vec![&initial, &successor], superseded),
             ("both", vec![&removed, &successor], superseded),
         ] {
-            assert_eq!(fate(old, (node, Incarnation(1)), states), found, "{what}");
+            assert_eq!(
+                fate(old, (node, Incarnation(1)), states),
+                expected,
+                "{case}"
+            );
         }
         // The latest incarnation itself is not stale.
         assert_eq!(fate(old, (node, Incarnation(2)), [&restarted]), None);

@@ -20,7 +20,7 @@ mod seeds;
 pub use self::report::{Phase, Report, SeedList};
 pub use self::seeds::{Failure, Peer, Response, SeedPoll};
 
-use self::seeds::{Initial, meet};
+use self::seeds::{InitialMember, initial_members};
 use super::obstacle::{Kind, Obstacle};
 use crate::ids::ClusterId;
 use crate::topology::state::State;
@@ -100,9 +100,10 @@ impl Bootstrap {
         }
         let action = match self.join(polls) {
             Some(action) => action,
-            None => match meet(&self.report, polls) {
+            None => match initial_members(&self.report, polls) {
                 Ok(members) => {
-                    let mut processes: Vec<_> = members.iter().map(|it| it.process).collect();
+                    let mut processes: Vec<_> =
+                        members.iter().map(|member| member.process).collect();
                     processes.sort_unstable();
                     let is_stable = previous.as_ref() == Some(&processes);
                     self.previous = Some(processes);
@@ -144,9 +145,11 @@ impl Bootstrap {
     }
 
     /// Votes or counts the votes, once all initial `members` have been discovered.
-    fn elect(&self, members: &[Initial<'_>], is_stable: bool) -> Action {
+    fn elect(&self, members: &[InitialMember<'_>], is_stable: bool) -> Action {
         let bootstrapper = members.iter().min_by_key(|member| member.name);
-        let is_seed = members.iter().any(|it| it.process == self.report.process);
+        let is_seed = members
+            .iter()
+            .any(|member| member.process == self.report.process);
         let Some(bootstrapper) = bootstrapper.filter(|_| is_seed) else {
             return wait(
                 "this node is not a seed, so it waits for the seeds to create the cluster",
@@ -155,19 +158,22 @@ impl Bootstrap {
         if self.may_vote_for(bootstrapper.name, members) {
             return Action::Vote(bootstrapper.name.to_owned());
         }
-        let is_known = |name: &str| members.iter().any(|member| member.name == name);
-        for Initial {
+        let is_member = |name: &str| members.iter().any(|member| member.name == name);
+        for InitialMember {
             seed, name, vote, ..
         } in members
         {
-            if let Some(vote) = vote.filter(|vote| !is_known(vote)) {
+            if let Some(vote) = vote.filter(|vote| !is_member(vote)) {
                 return wait(format!(
                     "seed {seed} has voted for node {vote}, which is no longer a seed and may have created a \
                      cluster: if that node is gone for good, delete nodes/{name}/VOTE in the seed's data directory"
                 ));
             }
         }
-        if let Some(member) = members.iter().find(|it| it.vote != Some(bootstrapper.name)) {
+        if let Some(member) = members
+            .iter()
+            .find(|member| member.vote != Some(bootstrapper.name))
+        {
             return wait(format!(
                 "waiting for seed {} to reach all seeds and vote for {}",
                 member.seed, bootstrapper.name
@@ -185,11 +191,11 @@ impl Bootstrap {
     /// Whether this node casts its first vote, or moves it from a node that can no longer create a cluster.
     ///
     /// Votes move only to lower names, so a node that has voted for a lower name than its own never gets all votes.
-    fn may_vote_for(&self, bootstrapper: &str, members: &[Initial<'_>]) -> bool {
+    fn may_vote_for(&self, bootstrapper: &str, members: &[InitialMember<'_>]) -> bool {
         let Some(current) = self.report.vote.as_deref() else {
             return true;
         };
-        let has_withdrawn = |member: &Initial<'_>| {
+        let has_withdrawn = |member: &InitialMember<'_>| {
             member.name == current && member.vote.is_some_and(|vote| vote < current)
         };
         bootstrapper < current && (current == self.name || members.iter().any(has_withdrawn))
@@ -202,8 +208,8 @@ pub(crate) fn is_past_bootstrap(state: &State) -> bool {
     !state.supersedes().is_empty() || !state.tombstones().is_empty()
 }
 
-fn wait(why: impl Into<String>) -> Action {
-    Action::Wait(Obstacle::new(Kind::NotFounded, why))
+fn wait(reason: impl Into<String>) -> Action {
+    Action::Wait(Obstacle::new(Kind::NotFounded, reason))
 }
 
 #[cfg(test)]

@@ -73,7 +73,9 @@ impl Report {
         let digest = fields.next()?.parse().ok()?;
         let process = fields.next()?.parse().ok()?;
         let label = fields.next()?;
-        let phase = Phase::ALL.into_iter().find(|it| it.label() == label)?;
+        let phase = Phase::ALL
+            .into_iter()
+            .find(|phase| phase.label() == label)?;
         let vote = match fields.next()? {
             "-" => None,
             name if is_name(name) => Some(name.to_owned()),

@@ -8,7 +8,7 @@ use crate::ids::ClusterId;
 use crate::membership::obstacle::{Kind, Obstacle};
 
 /// Maximum number of seed problems listed in a message.
-const LISTED_MAX: usize = 5;
+const MAX_LISTED: usize = 5;
 
 /// The result of polling one seed.
 #[derive(Clone, Debug)]
@@ -52,7 +52,7 @@ pub struct Failure {
 }
 
 /// An initial member that has no state.
-pub(super) struct Initial<'a> {
+pub(super) struct InitialMember<'a> {
     pub(super) seed: &'a str,
     pub(super) name: &'a str,
     pub(super) process: u64,
@@ -61,7 +61,9 @@ pub(super) struct Initial<'a> {
 
 impl Peer {
     pub(super) fn is_process(&self, process: u64) -> bool {
-        self.report.as_ref().is_some_and(|it| it.process == process)
+        self.report
+            .as_ref()
+            .is_some_and(|report| report.process == process)
     }
 }
 
@@ -76,18 +78,20 @@ impl SeedPoll {
         // A dual-stack host may listen on one address family only. Any other unresponsive address may be a second node.
         let family_responds = |address: IpAddr| {
             let mut responses = self.responses.iter();
-            responses.any(|it| it.result.is_ok() && it.address.is_ipv4() == address.is_ipv4())
+            responses.any(|response| {
+                response.result.is_ok() && response.address.is_ipv4() == address.is_ipv4()
+            })
         };
         let has_peer = self.peers().next().is_some();
         for Response { address, result } in &self.responses {
             match result {
                 Err(failure) if failure.is_other_name => {
-                    let why = format!("rejects this node ({})", failure.error);
-                    return Err(self.problem(Kind::OtherName, &why));
+                    let reason = format!("rejects this node ({})", failure.error);
+                    return Err(self.problem(Kind::OtherName, &reason));
                 }
                 Err(failure) if !has_peer || family_responds(*address) => {
-                    let why = format!("does not respond ({})", failure.error);
-                    return Err(self.problem(Kind::SilentSeeds, &why));
+                    let reason = format!("does not respond ({})", failure.error);
+                    return Err(self.problem(Kind::SilentSeeds, &reason));
                 }
                 _ => {}
             }
@@ -97,34 +101,36 @@ impl SeedPoll {
         };
         let process = |peer: &Peer| peer.report.as_ref().map(|report| report.process);
         if let Some(other) = self.peers().find(|peer| process(peer) != process(first)) {
-            let why = format!(
+            let reason = format!(
                 "resolves to several nodes ({} and {}), but must name exactly one",
                 first.name, other.name
             );
-            return Err(self.problem(Kind::OtherSettings, &why));
+            return Err(self.problem(Kind::OtherSettings, &reason));
         }
         Ok(first)
     }
 
     /// Returns the initial member behind this seed, if it has no state and its settings match `local_report`.
-    fn initial(&self, own: &Report) -> Result<Initial<'_>, Obstacle> {
+    fn initial_member(&self, local_report: &Report) -> Result<InitialMember<'_>, Obstacle> {
         let peer = self.node()?;
         let Some(report) = &peer.report else {
-            let why = "runs without cluster.bootstrap_expect, or runs an older release";
-            return Err(self.problem(Kind::OtherSettings, why));
+            let reason = "runs without cluster.bootstrap_expect, or runs an older release";
+            return Err(self.problem(Kind::OtherSettings, reason));
         };
-        if report.seeds.count != own.seeds.count {
-            let (theirs, ours) = (report.seeds.count, own.seeds.count);
-            let why = format!("has cluster.bootstrap_expect = {theirs}, but this node has {ours}");
-            return Err(self.problem(Kind::OtherSettings, &why));
+        if report.seeds.count != local_report.seeds.count {
+            let (peer_count, local_count) = (report.seeds.count, local_report.seeds.count);
+            let reason = format!(
+                "has cluster.bootstrap_expect = {peer_count}, but this node has {local_count}"
+            );
+            return Err(self.problem(Kind::OtherSettings, &reason));
         }
-        if report.seeds != own.seeds {
-            let why = "has different cluster.seeds than this node";
-            return Err(self.problem(Kind::OtherSettings, why));
+        if report.seeds != local_report.seeds {
+            let reason = "has different cluster.seeds than this node";
+            return Err(self.problem(Kind::OtherSettings, reason));
         }
-        let why = match report.phase {
+        let reason = match report.phase {
             Phase::Empty => {
-                return Ok(Initial {
+                return Ok(InitialMember {
                     seed: &self.seed,
                     name: &peer.name,
                     process: report.process,
@@ -137,11 +143,11 @@ impl SeedPoll {
                 "has the data directory of an existing cluster, but has not rejoined it"
             }
         };
-        Err(self.problem(Kind::NotFounded, why))
+        Err(self.problem(Kind::NotFounded, reason))
     }
 
-    fn problem(&self, kind: Kind, why: &str) -> Obstacle {
-        Obstacle::new(kind, format!("seed {} {why}", self.seed))
+    fn problem(&self, kind: Kind, reason: &str) -> Obstacle {
+        Obstacle::new(kind, format!("seed {} {reason}", self.seed))
     }
 }
 
@@ -149,41 +155,54 @@ impl SeedPoll {
 ///
 /// # Errors
 /// An obstacle that lists the seeds that this node is waiting for, with the reason for each.
-pub(super) fn meet<'a>(own: &Report, polls: &'a [SeedPoll]) -> Result<Vec<Initial<'a>>, Obstacle> {
+pub(super) fn initial_members<'a>(
+    local_report: &Report,
+    polls: &'a [SeedPoll],
+) -> Result<Vec<InitialMember<'a>>, Obstacle> {
     let (mut members, mut problems) = (Vec::new(), Vec::new());
     for poll in polls {
-        match poll.initial(own).and_then(|it| distinct(it, &members)) {
+        match poll
+            .initial_member(local_report)
+            .and_then(|member| check_distinct(member, &members))
+        {
             Ok(member) => members.push(member),
             Err(problem) => problems.push(problem),
         }
     }
-    if members.len() == own.seeds.count {
+    if members.len() == local_report.seeds.count {
         return Ok(members);
     }
     // Misconfiguration comes first, because waiting does not fix it.
     let is_transient = |kind| matches!(kind, Kind::SilentSeeds | Kind::NotFounded);
     problems.sort_by_key(|problem| is_transient(problem.kind));
-    let is_alone = members.iter().all(|it| it.process == own.process)
-        && problems.iter().all(|it| it.kind == Kind::SilentSeeds);
+    let is_alone = members
+        .iter()
+        .all(|member| member.process == local_report.process)
+        && problems
+            .iter()
+            .all(|problem| problem.kind == Kind::SilentSeeds);
     let kind = match problems.first() {
         Some(first) if is_alone || !is_transient(first.kind) => first.kind,
         _ => Kind::NotFounded,
     };
     let mut listed: Vec<_> = problems.into_iter().map(|problem| problem.why).collect();
-    if listed.len() > LISTED_MAX {
-        let more = listed.split_off(LISTED_MAX).len();
+    if listed.len() > MAX_LISTED {
+        let more = listed.split_off(MAX_LISTED).len();
         listed.push(format!("and {more} more"));
     }
-    let why = format!(
+    let reason = format!(
         "waiting for all {} initial members: {}",
-        own.seeds.count,
+        local_report.seeds.count,
         listed.join("; ")
     );
-    Err(Obstacle::new(kind, why))
+    Err(Obstacle::new(kind, reason))
 }
 
 /// Returns `member`, unless one of `others` has the same name.
-fn distinct<'a>(member: Initial<'a>, others: &[Initial<'_>]) -> Result<Initial<'a>, Obstacle> {
+fn check_distinct<'a>(
+    member: InitialMember<'a>,
+    others: &[InitialMember<'_>],
+) -> Result<InitialMember<'a>, Obstacle> {
     let Some(other) = others.iter().find(|other| other.name == member.name) else {
         return Ok(member);
     };
@@ -192,9 +211,9 @@ fn distinct<'a>(member: Initial<'a>, others: &[Initial<'_>]) -> Result<Initial<'
     } else {
         "need different --id values, but both are named"
     };
-    let why = format!(
+    let reason = format!(
         "seeds {} and {} {problem} {}",
         other.seed, member.seed, member.name
     );
-    Err(Obstacle::new(Kind::OtherSettings, why))
+    Err(Obstacle::new(Kind::OtherSettings, reason))
 }

@@ -28,22 +28,22 @@ fn peer(name: &str, process: u64) -> Peer {
     }
 }
 
-fn at(result: Result<Peer, Failure>) -> Response {
+fn response(result: Result<Peer, Failure>) -> Response {
     let address = Ipv4Addr::LOCALHOST.into();
     Response { address, result }
 }
 
-fn silent() -> Response {
-    at(Err(Failure {
+fn unresponsive() -> Response {
+    response(Err(Failure {
         error: "refused".into(),
         is_other_name: false,
     }))
 }
 
-fn changed(change: impl FnOnce(&mut Report)) -> Vec<Response> {
+fn modified_report(change: impl FnOnce(&mut Report)) -> Vec<Response> {
     let mut peer = peer("n2", 2);
     change(peer.report.as_mut().unwrap());
-    vec![at(Ok(peer))]
+    vec![response(Ok(peer))]
 }
 
 /// Returns the action of n1 (seed `a`) in its second round, given these responses from seed `b`.
@@ -52,7 +52,10 @@ fn decide(responses: Vec<Response>) -> Action {
         seed: seed.into(),
         responses,
     };
-    let polls = [poll("a", vec![at(Ok(peer("n1", 1)))]), poll("b", responses)];
+    let polls = [
+        poll("a", vec![response(Ok(peer("n1", 1)))]),
+        poll("b", responses),
+    ];
     let mut node = Bootstrap::new("n1".into(), 1, list(&["a", "b"]));
     let mut round = || {
         node.begin_round(Stored {
@@ -71,23 +74,23 @@ fn a_waiting_node_names_the_seed_and_the_cause() {
         report: None,
         ..peer("n2", 2)
     };
-    let n2 = || at(Ok(peer("n2", 2)));
+    let n2 = || response(Ok(peer("n2", 2)));
     let (settings, unformed) = (Kind::OtherSettings, Kind::NotFounded);
     #[rustfmt::skip]
     let cases = [
         (vec![], Kind::SilentSeeds, "seed b has no address yet"),
-        (vec![silent()], Kind::SilentSeeds, "seed b does not respond (refused)"),
-        (vec![n2(), silent()], Kind::SilentSeeds, "seed b does not respond"),
-        (vec![n2(), at(Ok(peer("n3", 3)))], settings, "seed b resolves to several nodes (n2 and n3)"),
-        (vec![at(Ok(peer("n1", 1)))], settings, "seeds a and b are the same node n1"),
-        (vec![at(Ok(peer("n1", 2)))], settings, "seeds a and b need different --id values"),
-        (vec![at(Ok(older))], settings, "seed b runs without cluster.bootstrap_expect"),
-        (changed(|it| it.seeds = list(&["b"])), settings, "seed b has cluster.bootstrap_expect = 1"),
-        (changed(|it| it.seeds = list(&["b", "c"])), settings, "seed b has different cluster.seeds"),
-        (changed(|it| it.phase = Phase::Starting), unformed, "seed b is still opening"),
-        (changed(|it| it.phase = Phase::HasState), unformed, "seed b has the data directory"),
-        (changed(|it| it.vote = None), unformed, "waiting for seed b to reach all seeds"),
-        (changed(|it| it.vote = Some("gone".into())), unformed, "delete nodes/n2/VOTE"),
+        (vec![unresponsive()], Kind::SilentSeeds, "seed b does not respond (refused)"),
+        (vec![n2(), unresponsive()], Kind::SilentSeeds, "seed b does not respond"),
+        (vec![n2(), response(Ok(peer("n3", 3)))], settings, "seed b resolves to several nodes (n2 and n3)"),
+        (vec![response(Ok(peer("n1", 1)))], settings, "seeds a and b are the same node n1"),
+        (vec![response(Ok(peer("n1", 2)))], settings, "seeds a and b need different --id values"),
+        (vec![response(Ok(older))], settings, "seed b runs without cluster.bootstrap_expect"),
+        (modified_report(|report| report.seeds = list(&["b"])), settings, "seed b has cluster.bootstrap_expect = 1"),
+        (modified_report(|report| report.seeds = list(&["b", "c"])), settings, "seed b has different cluster.seeds"),
+        (modified_report(|report| report.phase = Phase::Starting), unformed, "seed b is still opening"),
+        (modified_report(|report| report.phase = Phase::HasState), unformed, "seed b has the data directory"),
+        (modified_report(|report| report.vote = None), unformed, "waiting for seed b to reach all seeds"),
+        (modified_report(|report| report.vote = Some("gone".into())), unformed, "delete nodes/n2/VOTE"),
     ];
     for (responses, kind, cause) in cases {
         let Action::Wait(obstacle) = decide(responses) else {
@@ -100,10 +103,10 @@ fn a_waiting_node_names_the_seed_and_the_cause() {
 
 #[test]
 fn a_seed_may_have_several_addresses_and_be_silent_in_one_family() {
-    let n2 = || at(Ok(peer("n2", 2)));
+    let n2 = || response(Ok(peer("n2", 2)));
     let other_family = Response {
         address: Ipv6Addr::LOCALHOST.into(),
-        ..silent()
+        ..unresponsive()
     };
     assert_eq!(decide(vec![other_family, n2(), n2()]), Action::Create);
 }
@@ -115,12 +118,15 @@ fn a_cluster_of_an_older_release_is_joined() {
         report: None,
         ..peer("n2", 2)
     };
-    assert_eq!(decide(vec![at(Ok(member))]), Action::Join(ClusterId(7)));
+    assert_eq!(
+        decide(vec![response(Ok(member))]),
+        Action::Join(ClusterId(7))
+    );
 }
 
 #[test]
 fn a_recovery_or_a_removal_ends_the_wait_for_a_majority() {
-    let found = |supersedes| {
+    let bootstrap = |supersedes| {
         State::found(Founding {
             cluster: ClusterId(1),
             supersedes,
@@ -128,8 +134,8 @@ fn a_recovery_or_a_removal_ends_the_wait_for_a_majority() {
             first: named("n1"),
         })
     };
-    assert!(is_past_bootstrap(&found(vec![ClusterId(7)])));
-    let mut state = found(Vec::new());
+    assert!(is_past_bootstrap(&bootstrap(vec![ClusterId(7)])));
+    let mut state = bootstrap(Vec::new());
     let second = NodeId(2);
     state.apply(&Command::Join(named("n2"))).unwrap();
     state.apply(&status(2, MemberStatus::Up)).unwrap();

@@ -5,14 +5,14 @@ use crate::topology::commands::{Joiner, Resume};
 use crate::topology::fixtures::{cluster, named, status};
 use crate::topology::model::quorum::Quorum;
 
-const OWN: NodeId = NodeId(3);
+const NODE_ID: NodeId = NodeId(3);
 
 fn leaving() -> Leaving {
-    Leaving::new(OWN, Incarnation(1), Millis(0))
+    Leaving::new(NODE_ID, Incarnation(1), Millis(0))
 }
 
 /// Combines `state` with the settled epoch and the known leader.
-fn seen(state: &State, settled: Epoch, leads: Leads) -> Seen<'_> {
+fn inputs(state: &State, settled: Epoch, leads: Leads) -> Seen<'_> {
     Seen {
         state,
         settled,
@@ -45,18 +45,12 @@ fn a_member_has_left_once_others_own_all_and_every_member_knows() {
     use Leads::{Another, Itself, Nobody};
     let (up, announced, drained) = (cluster(3), announced(3), drained(3));
     let old = Epoch(0);
-    for (what, state, settled, leads, next) in [
-        ("it is the leader", &up, old, Itself, Next::CommitHere),
-        ("another leads", &up, old, Another, Next::AskOthers),
+    for (case, state, settled, leads, next) in [
+        ("is the leader", &up, old, Itself, Next::CommitHere),
+        ("is a follower", &up, old, Another, Next::AskOthers),
+        ("no known leader", &up, old, Nobody, Next::AskOthers),
         (
-            "others may know the leader",
-            &up,
-            old,
-            Nobody,
-            Next::AskOthers,
-        ),
-        (
-            "it still owns partitions",
+            "still owns partitions",
             &announced,
             announced.epoch(),
             Another,
@@ -78,22 +72,22 @@ fn a_member_has_left_once_others_own_all_and_every_member_knows() {
             Next::HasLeft,
         ),
     ] {
-        let step = leaving().next(Millis(0), &seen(state, settled, leads));
-        assert_eq!(step, next, "{what}");
+        let step = leaving().next(Millis(0), &inputs(state, settled, leads));
+        assert_eq!(step, next, "{case}");
     }
 }
 
 /// A cluster of `count` members with `leave_on_term`. Members 1 to `voters` vote.
-fn tasks(count: u64, voters: u64) -> State {
+fn ephemeral_cluster(count: u64, voters: u64) -> State {
     let mut state = cluster(count);
     for id in 1..=count {
-        let again = Joiner {
+        let joiner = Joiner {
             incarnation: Incarnation(2),
             leaves_on_term: true,
             ..named(&format!("node-{id}"))
         };
         let id = NodeId(id);
-        let resume = Command::Resume(Resume { id, node: again });
+        let resume = Command::Resume(Resume { id, node: joiner });
         state.apply(&resume).unwrap();
     }
     state.set_quorum(Quorum {
@@ -105,7 +99,7 @@ fn tasks(count: u64, voters: u64) -> State {
 }
 
 /// Sets the status of member `id` to `leaving`.
-fn leaves(state: &mut State, id: u64) {
+fn announce_leave(state: &mut State, id: u64) {
     let leaving = SetStatus {
         id: NodeId(id),
         status: MemberStatus::Leaving,
@@ -117,65 +111,72 @@ fn leaves(state: &mut State, id: u64) {
 #[test]
 fn a_voter_that_leaves_for_good_waits_until_another_has_its_vote() {
     use Leads::{Another, Itself, Nobody};
-    let with = |count, voters, leaving: &[u64]| {
-        let mut state = tasks(count, voters);
-        leaves(&mut state, 1);
+    let scenario = |count, voters, leaving: &[u64]| {
+        let mut state = ephemeral_cluster(count, voters);
+        announce_leave(&mut state, 1);
         let drained = state.plan_fail_over(NodeId(1)).unwrap();
         state.apply(&drained).unwrap();
-        leaving.iter().for_each(|id| leaves(&mut state, *id));
+        leaving
+            .iter()
+            .for_each(|id| announce_leave(&mut state, *id));
         state
     };
-    let mut died = with(3, 3, &[]);
-    let fail_over = died.plan_fail_over(NodeId(2)).unwrap();
-    died.apply(&fail_over).unwrap();
-    for (what, state, leads, next) in [
-        ("a learner can vote", with(4, 3, &[]), Another, Next::Wait),
+    let mut voter_down = scenario(3, 3, &[]);
+    let fail_over = voter_down.plan_fail_over(NodeId(2)).unwrap();
+    voter_down.apply(&fail_over).unwrap();
+    for (case, state, leads, next) in [
         (
-            "a leader steps down",
-            with(4, 3, &[]),
-            Itself,
-            Next::HandOver,
-        ),
-        ("without a leader", with(4, 3, &[]), Nobody, Next::Wait),
-        (
-            "its successor must be promoted first",
-            with(2, 1, &[]),
-            Itself,
-            Next::Wait,
-        ),
-        (
-            "two votes become one",
-            with(2, 2, &[]),
-            Itself,
-            Next::HandOver,
-        ),
-        (
-            "three votes become one",
-            with(3, 3, &[2]),
+            "a learner can vote",
+            scenario(4, 3, &[]),
             Another,
             Next::Wait,
         ),
         (
-            "three votes become one, one died",
-            died,
+            "a leader steps down",
+            scenario(4, 3, &[]),
+            Itself,
+            Next::HandOver,
+        ),
+        ("without a leader", scenario(4, 3, &[]), Nobody, Next::Wait),
+        (
+            "a learner must be promoted first",
+            scenario(2, 1, &[]),
+            Itself,
+            Next::Wait,
+        ),
+        (
+            "two voters shrink to one",
+            scenario(2, 2, &[]),
+            Itself,
+            Next::HandOver,
+        ),
+        (
+            "three voters shrink to one",
+            scenario(3, 3, &[2]),
+            Another,
+            Next::Wait,
+        ),
+        (
+            "three voters shrink to one, with one down",
+            voter_down,
             Another,
             Next::Wait,
         ),
         (
             "no replacement voter",
-            with(3, 3, &[]),
+            scenario(3, 3, &[]),
             Another,
             Next::HasLeft,
         ),
         (
             "all members leave",
-            with(3, 3, &[2, 3]),
+            scenario(3, 3, &[2, 3]),
             Another,
             Next::HasLeft,
         ),
         (
-            "it has no vote any more",
-            with(4, 0, &[]),
+            "no longer a voter",
+            scenario(4, 0, &[]),
             Another,
             Next::HasLeft,
         ),
@@ -183,8 +184,8 @@ fn a_voter_that_leaves_for_good_waits_until_another_has_its_vote() {
         let mut leaving = Leaving::new(NodeId(1), Incarnation(2), Millis(0));
         // There is no timeout here, because `Stopping` enforces one.
         for now in [0, 60_000] {
-            let seen = seen(&state, state.epoch(), leads);
-            assert_eq!(leaving.next(Millis(now), &seen), next, "{what}");
+            let inputs = inputs(&state, state.epoch(), leads);
+            assert_eq!(leaving.next(Millis(now), &inputs), next, "{case}");
         }
     }
 }
@@ -192,16 +193,17 @@ fn a_voter_that_leaves_for_good_waits_until_another_has_its_vote() {
 #[test]
 fn a_paused_ring_holds_partitions_and_no_votes() {
     // Other leaving members rely on the announcement, even if the vote cannot be transferred.
-    let no_learner = paused(tasks(3, 3));
+    let no_learner = paused(ephemeral_cluster(3, 3));
     let mut leaving = Leaving::new(NodeId(1), Incarnation(2), Millis(0));
-    let next = leaving.next(Millis(0), &seen(&no_learner, Epoch(0), Leads::Another));
+    let next = leaving.next(Millis(0), &inputs(&no_learner, Epoch(0), Leads::Another));
     assert_eq!(next, Next::AskOthers);
-    let mut state = paused(tasks(4, 3));
+    let mut state = paused(ephemeral_cluster(4, 3));
     let owned = state.table().owned_by(NodeId(1));
     let mut leaving = Leaving::new(NodeId(1), Incarnation(2), Millis(0));
-    let mut next = |state: &State| leaving.next(Millis(0), &seen(state, Epoch(0), Leads::Another));
+    let mut next =
+        |state: &State| leaving.next(Millis(0), &inputs(state, Epoch(0), Leads::Another));
     assert_eq!(next(&state), Next::AskOthers);
-    leaves(&mut state, 1);
+    announce_leave(&mut state, 1);
     assert_eq!(next(&state), Next::Wait);
     state.set_quorum(Quorum {
         voters: [2, 3, 4].map(NodeId).into(),
@@ -214,14 +216,14 @@ fn a_paused_ring_holds_partitions_and_no_votes() {
 #[test]
 fn a_voter_that_comes_back_keeps_its_vote() {
     let mut state = cluster(2);
-    let own = NodeId(1);
+    let node_id = NodeId(1);
     state.apply(&status(1, MemberStatus::Leaving)).unwrap();
-    let plan = state.plan_fail_over(own).unwrap();
+    let plan = state.plan_fail_over(node_id).unwrap();
     state.apply(&plan).unwrap();
-    assert!(state.quorum().voters.contains(&own));
-    let mut leaving = Leaving::new(own, Incarnation(1), Millis(0));
-    let seen = seen(&state, state.epoch(), Leads::Itself);
-    assert_eq!(leaving.next(Millis(0), &seen), Next::HasLeft);
+    assert!(state.quorum().voters.contains(&node_id));
+    let mut leaving = Leaving::new(node_id, Incarnation(1), Millis(0));
+    let inputs = inputs(&state, state.epoch(), Leads::Itself);
+    assert_eq!(leaving.next(Millis(0), &inputs), Next::HasLeft);
 }
 
 #[test]
@@ -232,17 +234,17 @@ fn a_member_gives_up_where_nothing_can_move() {
         state.apply(&status(1, MemberStatus::Leaving)).unwrap();
         state
     };
-    let held = paused(announced(3));
-    let owned = held.table().owned_by(OWN);
+    let paused_state = paused(announced(3));
+    let owned = paused_state.table().owned_by(NODE_ID);
     assert!(owned > 0);
-    for (what, own, state, obstacle) in [
+    for (case, node_id, state, obstacle) in [
         ("alone", 1, &alone, Obstacle::NobodyElse),
         ("all leave", 2, &all_leave, Obstacle::NobodyElse),
-        ("paused", 3, &held, Obstacle::Paused(owned)),
+        ("paused", 3, &paused_state, Obstacle::Paused(owned)),
     ] {
-        let mut leaving = Leaving::new(NodeId(own), Incarnation(1), Millis(0));
-        let next = leaving.next(Millis(0), &seen(state, Epoch(0), Leads::Another));
-        assert_eq!(next, Next::GiveUp(obstacle), "{what}");
+        let mut leaving = Leaving::new(NodeId(node_id), Incarnation(1), Millis(0));
+        let next = leaving.next(Millis(0), &inputs(state, Epoch(0), Leads::Another));
+        assert_eq!(next, Next::GiveUp(obstacle), "{case}");
     }
     // A pause blocks neither moves in progress nor a member without partitions.
     let moving = {
@@ -252,7 +254,7 @@ fn a_member_gives_up_where_nothing_can_move() {
         paused(state)
     };
     for state in [moving, paused(drained(3))] {
-        let next = leaving().next(Millis(0), &seen(&state, Epoch(0), Leads::Another));
+        let next = leaving().next(Millis(0), &inputs(&state, Epoch(0), Leads::Another));
         assert_eq!(next, Next::Wait);
     }
 }
@@ -268,7 +270,7 @@ fn a_member_waits_three_seconds_for_a_leader() {
         (6_100, Leads::Nobody, Next::Wait),
         (6_101, Leads::Nobody, Next::GiveUp(Obstacle::Leaderless)),
     ] {
-        let step = leaving.next(Millis(now), &seen(&state, Epoch(0), leads));
+        let step = leaving.next(Millis(now), &inputs(&state, Epoch(0), leads));
         assert_eq!(step, next, "at {now} ms");
     }
 }
@@ -278,17 +280,17 @@ fn later_epochs_are_not_waited_for() {
     let mut state = drained(3);
     let mut leaving = leaving();
     let first = state.epoch();
-    let next = leaving.next(Millis(0), &seen(&state, Epoch(0), Leads::Another));
+    let next = leaving.next(Millis(0), &inputs(&state, Epoch(0), Leads::Another));
     assert_eq!(next, Next::Wait);
     state.apply(&Command::SetPaused(true)).unwrap();
     assert!(state.epoch() > first);
-    let next = leaving.next(Millis(0), &seen(&state, first, Leads::Another));
+    let next = leaving.next(Millis(0), &inputs(&state, first, Leads::Another));
     assert_eq!(next, Next::HasLeft);
 }
 
 #[test]
 fn a_process_waits_only_for_a_member_whose_control_plane_works() {
-    for (timeout, is_member, has_ended, waits) in [
+    for (timeout, is_member, has_ended, should_wait) in [
         (90_000, true, false, true),
         (90_000, false, false, false),
         (90_000, true, true, false),
@@ -297,7 +299,7 @@ fn a_process_waits_only_for_a_member_whose_control_plane_works() {
         let stopping = Stopping::begin(Millis(5), timeout, is_member, has_ended);
         assert_eq!(
             stopping.is_some(),
-            waits,
+            should_wait,
             "{timeout} {is_member} {has_ended}"
         );
     }
@@ -306,19 +308,20 @@ fn a_process_waits_only_for_a_member_whose_control_plane_works() {
 #[test]
 fn a_process_reserves_time_for_the_agreement() {
     use StopNext::{StopsSoon, TimeIsUp, Wait};
-    for (timeout, sends_until) in [(90_000, 85_000), (10_000, 5_000), (4_000, 2_000), (1, 1)] {
-        let (sends_until, until) = (Millis(7 + sends_until), Millis(7 + timeout));
+    for (timeout, transfer_deadline) in [(90_000, 85_000), (10_000, 5_000), (4_000, 2_000), (1, 1)]
+    {
+        let (transfer_deadline, deadline) = (Millis(7 + transfer_deadline), Millis(7 + timeout));
         let mut stopping = Stopping::begin(Millis(7), timeout, true, false).unwrap();
-        let last = if until > sends_until {
-            Wait(until)
+        let last = if deadline > transfer_deadline {
+            Wait(deadline)
         } else {
             TimeIsUp
         };
         for (now, next) in [
-            (Millis(7), Wait(sends_until)),
-            (sends_until, StopsSoon),
-            (sends_until, last),
-            (until, TimeIsUp),
+            (Millis(7), Wait(transfer_deadline)),
+            (transfer_deadline, StopsSoon),
+            (transfer_deadline, last),
+            (deadline, TimeIsUp),
         ] {
             assert_eq!(
                 stopping.next(now, Stage::Leaves),
@@ -351,26 +354,30 @@ fn a_change_reader_leaves_once_it_has_resigned_or_its_time_is_up() {
     let mut state = following(3);
     let assign = FollowCommand::SetReader {
         expected_term: 0,
-        reader: assignee(OWN),
+        reader: assignee(NODE_ID),
         spare: assignee(NodeId(1)),
     };
     state.apply(&assign.into()).unwrap();
     state.apply(&status(3, MemberStatus::Leaving)).unwrap();
-    let plan = state.plan_fail_over(OWN).unwrap();
+    let plan = state.plan_fail_over(NODE_ID).unwrap();
     state.apply(&plan).unwrap();
-    let next =
-        |state: &State, now, leads| leaving().next(Millis(now), &seen(state, state.epoch(), leads));
+    let next = |state: &State, now, leads| {
+        leaving().next(Millis(now), &inputs(state, state.epoch(), leads))
+    };
     assert_eq!(next(&state, READER_HANDOVER_MS, Leads::Another), Next::Wait);
     assert_eq!(
         next(&state, READER_HANDOVER_MS, Leads::Nobody),
         Next::HasLeft
     );
     assert_eq!(
-        next(&state, READER_RESIGNS_MS, Leads::Another),
+        next(&state, READER_RESIGN_TIMEOUT_MS, Leads::Another),
         Next::HasLeft
     );
 
-    let resign = FollowCommand::Resign { node: OWN, term: 1 };
+    let resign = FollowCommand::Resign {
+        node: NODE_ID,
+        term: 1,
+    };
     state.apply(&resign.into()).unwrap();
     assert_eq!(next(&state, 0, Leads::Another), Next::HasLeft);
 }
