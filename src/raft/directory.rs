@@ -135,11 +135,11 @@ impl Directory {
             return Ok(nonce);
         }
         let nonce = fastrand::u64(1..);
-        let written = File::create(&path).and_then(|mut file| {
+        let result = File::create(&path).and_then(|mut file| {
             writeln!(file, "{nonce}")?;
             file.sync_all()
         });
-        written
+        result
             .and_then(|()| sync(&self.path()))
             .map_err(failed("write", &path))?;
         Ok(nonce)
@@ -158,14 +158,14 @@ impl Directory {
     }
 
     /// Replaces the bootstrap vote atomically and durably. The caller holds the lock of the Raft log.
-    pub(crate) fn store_vote(&self, founder: &str) -> Result<(), DirectoryError> {
+    pub(crate) fn store_vote(&self, bootstrap_node: &str) -> Result<(), DirectoryError> {
         let path = self.path().join(VOTE_FILE);
         let temporary = path.with_extension("tmp");
-        let written = File::create(&temporary).and_then(|mut file| {
-            writeln!(file, "{founder}")?;
+        let result = File::create(&temporary).and_then(|mut file| {
+            writeln!(file, "{bootstrap_node}")?;
             file.sync_all()
         });
-        written
+        result
             .and_then(|()| std::fs::rename(&temporary, &path))
             .and_then(|()| sync(&self.path()))
             .map_err(failed("write", &path))
@@ -215,20 +215,20 @@ impl Directory {
     /// [`DirectoryError::TooMany`], [`DirectoryError::Failed`].
     pub fn set_aside(&self, reason: &str) -> Result<PathBuf, DirectoryError> {
         let path = self.path();
-        let aside = (1..=MAX_SET_ASIDE)
+        let new_path = (1..=MAX_SET_ASIDE)
             .map(|n| self.nodes.join(format!("{}~{n}", self.name)))
-            .find(|aside| aside.symlink_metadata().is_err())
+            .find(|new_path| new_path.symlink_metadata().is_err())
             .ok_or_else(|| DirectoryError::TooMany { path: path.clone() })?;
-        std::fs::rename(&path, &aside)
+        std::fs::rename(&path, &new_path)
             .and_then(|()| sync(&self.nodes))
             .map_err(failed("quarantine", &path))?;
         // The reason file is only informational, so a failure is not fatal. Write it first, so that it exists when the
         // quarantine is logged.
-        if let Err(error) = write_reason(&aside, reason) {
-            tracing::warn!(aside = %aside.display(), %error, "failed to record why a raft log was quarantined");
+        if let Err(error) = write_reason(&new_path, reason) {
+            tracing::warn!(aside = %new_path.display(), %error, "failed to record why a raft log was quarantined");
         }
-        tracing::error!(path = %path.display(), aside = %aside.display(), reason, "quarantined a raft log");
-        Ok(aside)
+        tracing::error!(path = %path.display(), aside = %new_path.display(), reason, "quarantined a raft log");
+        Ok(new_path)
     }
 }
 
@@ -237,13 +237,13 @@ fn sync(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }
 
-fn write_reason(aside: &Path, reason: &str) -> io::Result<()> {
+fn write_reason(quarantine_path: &Path, reason: &str) -> io::Result<()> {
     let mut options = File::options();
     let mut file = options
         .create(true)
         .append(true)
         .mode(0o600)
-        .open(aside.join(REASON_FILE))?;
+        .open(quarantine_path.join(REASON_FILE))?;
     writeln!(file, "{reason}")
 }
 
@@ -272,9 +272,9 @@ mod tests {
         for name in [
             "", ".", "..", "a/b", "../a", ".a", "a~1", "a\0", "a b", "é", &long,
         ] {
-            let refused = Directory::new(root, name);
+            let result = Directory::new(root, name);
             assert!(
-                matches!(refused, Err(DirectoryError::Name { .. })),
+                matches!(result, Err(DirectoryError::Name { .. })),
                 "{name:?}"
             );
         }
@@ -314,8 +314,8 @@ mod tests {
         for n in 1..=3 {
             directory.create().unwrap();
             std::fs::write(directory.path().join("row"), [n]).unwrap();
-            let aside = directory.set_aside("a wrong checksum").unwrap();
-            assert!(aside.ends_with(format!("nodes/a~{n}")));
+            let quarantine_path = directory.set_aside("a wrong checksum").unwrap();
+            assert!(quarantine_path.ends_with(format!("nodes/a~{n}")));
             assert!(!directory.path().exists());
         }
         let first = root.path().join("nodes/a~1");
@@ -334,8 +334,8 @@ mod tests {
             std::fs::create_dir_all(root.path().join(format!("nodes/a~{n}"))).unwrap();
         }
         directory.create().unwrap();
-        let refused = directory.set_aside("").unwrap_err();
-        assert!(matches!(refused, DirectoryError::TooMany { .. }));
+        let error = directory.set_aside("").unwrap_err();
+        assert!(matches!(error, DirectoryError::TooMany { .. }));
         assert!(directory.path().exists());
     }
 }

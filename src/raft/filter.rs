@@ -108,8 +108,8 @@ fn check_kind(message: &Message) -> Result<(), MessageRefusal> {
             if snapshot.get_metadata().term > message.term {
                 return Err(MessageRefusal::Malformed);
             }
-            let read = snapshot::read(snapshot.get_metadata(), snapshot.get_data());
-            read.map(|_| ()).map_err(|_| MessageRefusal::Malformed)
+            let state = snapshot::read(snapshot.get_metadata(), snapshot.get_data());
+            state.map(|_| ()).map_err(|_| MessageRefusal::Malformed)
         }
         // gcache followers never request a snapshot.
         MessageType::MsgAppendResponse if message.request_snapshot != 0 => {
@@ -139,14 +139,14 @@ fn check_kind(message: &Message) -> Result<(), MessageRefusal> {
 
 /// Checks that the entries directly follow `message.index` without gaps, and have valid terms and types.
 fn check_entries(message: &Message) -> Result<(), MessageRefusal> {
-    let mut before = (message.index, message.log_term);
+    let mut previous = (message.index, message.log_term);
     for entry in message.get_entries() {
-        let follows = before.0.checked_add(1) == Some(entry.index);
+        let follows = previous.0.checked_add(1) == Some(entry.index);
         let is_known = EntryType::from_i32(entry.entry_type).is_some();
-        if !is_known || !follows || entry.term < before.1 || entry.term > message.term {
+        if !is_known || !follows || entry.term < previous.1 || entry.term > message.term {
             return Err(MessageRefusal::Malformed);
         }
-        before = (entry.index, entry.term);
+        previous = (entry.index, entry.term);
     }
     Ok(())
 }

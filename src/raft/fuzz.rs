@@ -16,9 +16,9 @@ pub(crate) const PROPERTIES: &[Property] = &[Property {
 
 /// Re-encoding an accepted snapshot's state yields the same data.
 fn round_trip(input: &[u8]) {
-    if let Ok(read) = Snapshot::decode(input)
-        && let Ok(state) = snapshot::read(read.get_metadata(), &read.data)
+    if let Ok(decoded) = Snapshot::decode(input)
+        && let Ok(state) = snapshot::read(decoded.get_metadata(), &decoded.data)
     {
-        assert_eq!(snapshot::data(&state), read.data);
+        assert_eq!(snapshot::data(&state), decoded.data);
     }
 }

@@ -61,7 +61,7 @@ impl Graveyard {
     }
 
     fn marked(&self, directory: &str) -> Option<Duration> {
-        let text = fs::read_to_string(self.mark_of(directory)).ok()?;
+        let text = fs::read_to_string(self.mark_path(directory)).ok()?;
         let since = Duration::from_secs(text.trim().parse().ok()?);
         // Clock skew between machines can put a mark in the future.
         Some(now().saturating_sub(since))
@@ -72,7 +72,7 @@ impl Graveyard {
     /// # Errors
     /// A file system operation failed.
     pub fn mark(&self, directory: &str) -> io::Result<()> {
-        fs::write(self.mark_of(directory), format!("{}\n", now().as_secs()))
+        fs::write(self.mark_path(directory), format!("{}\n", now().as_secs()))
     }
 
     /// Removes a directory's mark, if any.
@@ -80,7 +80,7 @@ impl Graveyard {
     /// # Errors
     /// A file system operation failed.
     pub fn unmark(&self, directory: &str) -> io::Result<()> {
-        match fs::remove_file(self.mark_of(directory)) {
+        match fs::remove_file(self.mark_path(directory)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(()),
         }
@@ -118,7 +118,7 @@ impl Graveyard {
         Ok(true)
     }
 
-    fn mark_of(&self, directory: &str) -> PathBuf {
+    fn mark_path(&self, directory: &str) -> PathBuf {
         self.nodes.join(directory).join(MARK_FILE)
     }
 }
@@ -146,10 +146,10 @@ mod tests {
         RocksDisk::open_now(&directory.log()).unwrap()
     }
 
-    fn names(graveyard: &Graveyard) -> Vec<(String, bool)> {
-        let directories = graveyard.look().unwrap().into_iter();
+    fn names(collector: &Graveyard) -> Vec<(String, bool)> {
+        let directories = collector.look().unwrap().into_iter();
         let mut names: Vec<_> = directories
-            .map(|it| (it.directory, it.marked.is_some()))
+            .map(|entry| (entry.directory, entry.marked.is_some()))
             .collect();
         names.sort_unstable();
         names
@@ -166,7 +166,7 @@ mod tests {
         fs::create_dir_all(&bad).unwrap();
         fs::write(bad.join("CURRENT"), "nonsense").unwrap();
         let busy = disk(root.path(), "busy");
-        let graveyard = Graveyard::of(root.path());
+        let collector = Graveyard::of(root.path());
         let is_removed = |ident: &Ident| ident.node == NodeId(3);
         for (name, is_deleted) in [
             ("gone", true),
@@ -175,12 +175,12 @@ mod tests {
             ("never", true),
             ("bad", false),
         ] {
-            let collected = graveyard.collect(name, is_removed);
+            let collected = collector.collect(name, is_removed);
             assert_eq!(collected.unwrap_or(false), is_deleted, "{name}");
             assert_eq!(root.path().join("nodes").join(name).exists(), !is_deleted);
         }
         drop(busy);
-        assert!(graveyard.collect("busy", is_removed).unwrap());
+        assert!(collector.collect("busy", is_removed).unwrap());
     }
 
     #[test]
@@ -190,20 +190,20 @@ mod tests {
         for name in ["a", "a~1", ".recovery~a", ".collected~b", "file"] {
             fs::create_dir_all(nodes.join(name)).unwrap();
         }
-        let graveyard = Graveyard::of(root.path());
-        graveyard.mark("a~1").unwrap();
+        let collector = Graveyard::of(root.path());
+        collector.mark("a~1").unwrap();
         let expected = [("a", false), ("a~1", true), ("file", false)];
         let expected = expected.map(|(name, marked)| (name.to_owned(), marked));
-        assert_eq!(names(&graveyard), expected);
+        assert_eq!(names(&collector), expected);
         assert!(!nodes.join(".collected~b").exists());
         fs::write(nodes.join("a/UNUSED-SINCE"), "1000\n").unwrap();
-        let marked = graveyard.marked("a").unwrap();
+        let marked = collector.marked("a").unwrap();
         assert!(marked > Duration::from_hours(24 * 365));
-        for _twice in 0..2 {
-            graveyard.unmark("a").unwrap();
+        for _ in 0..2 {
+            collector.unmark("a").unwrap();
         }
-        assert_eq!(graveyard.marked("a"), None);
+        assert_eq!(collector.marked("a"), None);
         fs::write(nodes.join("a/UNUSED-SINCE"), "soon\n").unwrap();
-        assert_eq!(graveyard.marked("a"), None);
+        assert_eq!(collector.marked("a"), None);
     }
 }

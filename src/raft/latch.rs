@@ -18,7 +18,7 @@ use crate::ids::ClusterId;
 const LATCH_FILE: &str = "CLUSTER";
 
 /// The file that holds the sole voter's address.
-const FOUNDER_FILE: &str = "FOUNDER";
+const BOOTSTRAP_NODE_FILE: &str = "FOUNDER";
 
 /// Maximum size of the address file. Enough for any DNS name and port.
 const MAX_ADDRESS_BYTES: usize = 300;
@@ -70,12 +70,14 @@ impl Root {
     /// [`RootError`].
     pub fn open(path: &Path) -> Result<Self, RootError> {
         std::fs::create_dir_all(path).map_err(failed("create", path))?;
-        let own = path.join("ROOT");
-        if read_id(&own)?.is_none() {
+        let id_path = path.join("ROOT");
+        if read_id(&id_path)?.is_none() {
             // If another process wins the race, its ID is used.
-            publish(path, &own, Uuid::new_v4())?;
+            publish(path, &id_path, Uuid::new_v4())?;
         }
-        let id = read_id(&own)?.ok_or_else(|| RootError::Foreign { path: own.clone() })?;
+        let id = read_id(&id_path)?.ok_or_else(|| RootError::Foreign {
+            path: id_path.clone(),
+        })?;
         Ok(Self {
             path: path.to_owned(),
             id,
@@ -142,7 +144,7 @@ impl Root {
     /// # Errors
     /// [`RootError`]. The write may still have taken effect.
     pub fn name_founder(&self, address: &str) -> Result<(), RootError> {
-        let path = self.path.join(FOUNDER_FILE);
+        let path = self.path.join(BOOTSTRAP_NODE_FILE);
         let temp_file = temp_file(&self.path, address);
         temp_file
             .and_then(|temp_file| std::fs::rename(temp_file, &path))
@@ -155,7 +157,7 @@ impl Root {
     /// # Errors
     /// [`RootError`].
     pub fn founder(&self) -> Result<Option<String>, RootError> {
-        let path = self.path.join(FOUNDER_FILE);
+        let path = self.path.join(BOOTSTRAP_NODE_FILE);
         match std::fs::read_to_string(&path) {
             Ok(text) if text.len() <= MAX_ADDRESS_BYTES => Ok(Some(text.trim().to_owned())),
             Ok(_) => Ok(None),
@@ -171,17 +173,17 @@ impl Root {
 
 /// Atomically and durably creates `path` in `root` with the content `id`, unless it exists.
 fn publish(root: &Path, path: &Path, id: Uuid) -> Result<(), RootError> {
-    let written = temp_file(root, &id_text(id)).and_then(|temp_file| {
+    let result = temp_file(root, &id_text(id)).and_then(|temp_file| {
         let linked = match std::fs::hard_link(&temp_file, path) {
             // After a lost NFS response, a successful link can return `EEXIST`. The caller checks the content.
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
             _ => File::open(root)?.sync_all(),
         };
         // A leftover temporary file is harmless.
-        let _left = std::fs::remove_file(&temp_file);
+        let _result = std::fs::remove_file(&temp_file);
         linked
     });
-    written.map_err(failed("write", path))
+    result.map_err(failed("write", path))
 }
 
 fn id_text(id: Uuid) -> String {
@@ -227,8 +229,8 @@ mod tests {
 
     #[test]
     fn a_directory_belongs_to_one_cluster_for_ever() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("deep/root");
+        let temp_dir = tempfile::tempdir().unwrap();
+        let path = temp_dir.path().join("deep/root");
         let root = Root::open(&path).unwrap();
         assert_eq!(root.cluster().unwrap(), None);
         assert_eq!(root.publish(ClusterId(5)).unwrap(), Published::Won);
@@ -243,8 +245,8 @@ mod tests {
 
     #[test]
     fn only_a_recovery_makes_it_another_clusters() {
-        let folder = tempfile::tempdir().unwrap();
-        let root = Root::open(folder.path()).unwrap();
+        let temp_dir = tempfile::tempdir().unwrap();
+        let root = Root::open(temp_dir.path()).unwrap();
         // This also works without a latch file, which may itself have been lost.
         for id in [5, 6, 6] {
             root.replace(ClusterId(id)).unwrap();
@@ -252,13 +254,13 @@ mod tests {
         }
         let lost = Published::Lost(ClusterId(6));
         assert_eq!(root.publish(ClusterId(5)).unwrap(), lost);
-        assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 2);
+        assert_eq!(std::fs::read_dir(temp_dir.path()).unwrap().count(), 2);
     }
 
     #[test]
     fn where_the_founder_is_is_said_anew_each_time() {
-        let folder = tempfile::tempdir().unwrap();
-        let root = Root::open(folder.path()).unwrap();
+        let temp_dir = tempfile::tempdir().unwrap();
+        let root = Root::open(temp_dir.path()).unwrap();
         assert_eq!(root.founder().unwrap(), None);
         for address in ["10.0.0.7:8001", "[::1]:8001"] {
             root.name_founder(address).unwrap();
@@ -268,35 +270,35 @@ mod tests {
         root.name_founder(&long).unwrap();
         assert_eq!(root.founder().unwrap(), None);
         assert_eq!(root.cluster().unwrap(), None);
-        assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 2);
+        assert_eq!(std::fs::read_dir(temp_dir.path()).unwrap().count(), 2);
     }
 
     #[test]
     fn of_many_founders_one_wins() {
-        let folder = tempfile::tempdir().unwrap();
-        let won: Vec<_> = std::thread::scope(|scope| {
-            let found = |id| {
-                let path = folder.path();
+        let temp_dir = tempfile::tempdir().unwrap();
+        let results: Vec<_> = std::thread::scope(|scope| {
+            let spawn_publisher = |id| {
+                let path = temp_dir.path();
                 scope.spawn(move || {
                     let root = Root::open(path).unwrap();
                     (root.id(), root.publish(ClusterId(id)).unwrap())
                 })
             };
-            let founders: Vec<_> = (1..=8).map(found).collect();
-            founders.into_iter().map(|f| f.join().unwrap()).collect()
+            let threads: Vec<_> = (1..=8).map(spawn_publisher).collect();
+            threads.into_iter().map(|f| f.join().unwrap()).collect()
         });
-        let winners = won
+        let winners = results
             .iter()
             .filter(|(_, published)| *published == Published::Won);
         assert_eq!(winners.count(), 1);
-        assert!(won.iter().all(|(id, _)| *id == won[0].0));
+        assert!(results.iter().all(|(id, _)| *id == results[0].0));
     }
 
     #[test]
     fn another_content_is_reported_and_kept() {
-        let folder = tempfile::tempdir().unwrap();
-        let root = Root::open(folder.path()).unwrap();
-        let latch = folder.path().join("CLUSTER");
+        let temp_dir = tempfile::tempdir().unwrap();
+        let root = Root::open(temp_dir.path()).unwrap();
+        let latch = temp_dir.path().join("CLUSTER");
         for content in [&b"production"[..], b"\xff\x00"] {
             std::fs::write(&latch, content).unwrap();
             assert!(matches!(root.cluster(), Err(RootError::Foreign { .. })));

@@ -111,9 +111,9 @@ impl<L> From<RocksError> for Found<L> {
 }
 
 impl RocksError {
-    fn of(path: &Path, error: &Error) -> Self {
+    fn from_rocksdb(path: &Path, error: &Error) -> Self {
         let (path, reason) = (path.to_owned(), error.to_string());
-        if is_held(&reason) {
+        if is_lock_error(&reason) {
             let waited = Duration::ZERO;
             return Self::Held {
                 path,
@@ -150,17 +150,17 @@ impl RocksDisk {
     /// # Errors
     /// [`RocksError`].
     pub async fn open(path: &Path, shutdown: &Shutdown) -> Result<Self, RocksError> {
-        let began = Instant::now();
-        let deadline = began + LOCK_PATIENCE;
+        let started_at = Instant::now();
+        let deadline = started_at + LOCK_PATIENCE;
         let stopped = || RocksError::Stopped {
             path: path.to_owned(),
         };
-        let mut wait = LOCK_BACKOFF_MIN;
+        let mut backoff = LOCK_BACKOFF_MIN;
         loop {
             let attempt = tokio::select! {
                 biased;
                 () = shutdown.begun() => return Err(stopped()),
-                attempt = blocking(path) => attempt,
+                attempt = open_in_background(path) => attempt,
             };
             let (path, reason) = match attempt {
                 Err(RocksError::Held { path, reason, .. }) => (path, reason),
@@ -168,22 +168,22 @@ impl RocksDisk {
             };
             let now = Instant::now();
             if now >= deadline {
-                let waited = now - began;
+                let waited = now - started_at;
                 return Err(RocksError::Held {
                     path,
                     waited,
                     reason,
                 });
             }
-            if wait == LOCK_BACKOFF_MIN {
+            if backoff == LOCK_BACKOFF_MIN {
                 tracing::warn!(path = %path.display(), reason, "raft log is locked by another process");
             }
             tokio::select! {
                 biased;
                 () = shutdown.begun() => return Err(stopped()),
-                () = tokio::time::sleep_until((now + wait).min(deadline)) => {}
+                () = tokio::time::sleep_until((now + backoff).min(deadline)) => {}
             }
-            wait = (wait * 2).min(LOCK_BACKOFF_MAX);
+            backoff = (backoff * 2).min(LOCK_BACKOFF_MAX);
         }
     }
 
@@ -192,18 +192,18 @@ impl RocksDisk {
     /// # Errors
     /// [`RocksError`]. [`RocksError::Held`] may be transient.
     pub fn open_now(path: &Path) -> Result<Self, RocksError> {
-        let damage = tail::damage(path).map_err(|error| RocksError::Failed {
+        let corruption = tail::find_corruption(path).map_err(|error| RocksError::Failed {
             path: path.to_owned(),
             reason: error.to_string(),
         })?;
-        if let Some(reason) = damage {
+        if let Some(reason) = corruption {
             let path = path.to_owned();
             return Err(RocksError::Corrupt { path, reason });
         }
         let columns =
             Column::ALL.map(|column| ColumnFamilyDescriptor::new(name(column), column_options()));
         let db = DB::open_cf_descriptors(&database_options(), path, columns)
-            .map_err(|error| RocksError::of(path, &error))?;
+            .map_err(|error| RocksError::from_rocksdb(path, &error))?;
         let mut synced = WriteOptions::default();
         synced.set_sync(true);
         let disk = Self {
@@ -214,7 +214,7 @@ impl RocksDisk {
         };
         for column in Column::ALL {
             disk.read(column)
-                .map_err(|error| RocksError::of(path, &error))?;
+                .map_err(|error| RocksError::from_rocksdb(path, &error))?;
         }
         Ok(disk)
     }
@@ -280,12 +280,12 @@ impl Disk for RocksDisk {
         } else {
             &self.unsynced
         };
-        let began = is_synced.then(Instant::now);
-        let written = self.db.write_opt(writes, options).map_err(DiskError::new);
-        if let Some((syncs, began)) = self.syncs.as_ref().zip(began) {
-            syncs.record(began.elapsed());
+        let started_at = is_synced.then(Instant::now);
+        let result = self.db.write_opt(writes, options).map_err(DiskError::new);
+        if let Some((syncs, started_at)) = self.syncs.as_ref().zip(started_at) {
+            syncs.record(started_at.elapsed());
         }
-        written
+        result
     }
 
     fn register(&mut self, registry: &Registry) {
@@ -293,7 +293,7 @@ impl Disk for RocksDisk {
     }
 }
 
-async fn blocking(path: &Path) -> Result<RocksDisk, RocksError> {
+async fn open_in_background(path: &Path) -> Result<RocksDisk, RocksError> {
     let path = path.to_owned();
     tokio::task::spawn_blocking(move || RocksDisk::open_now(&path))
         .await
@@ -307,10 +307,10 @@ fn name(column: Column) -> &'static str {
     }
 }
 
-fn is_held(message: &str) -> bool {
+fn is_lock_error(message: &str) -> bool {
     message.starts_with("IO error")
         && message.contains("lock")
-        && LOCK_HELD.iter().any(|held| message.contains(held))
+        && LOCK_HELD.iter().any(|pattern| message.contains(pattern))
 }
 
 fn database_options() -> Options {

@@ -68,11 +68,11 @@ impl<D: Disk> Driver<D> {
             EntryType::EntryNormal if entry.data.is_empty() => Ok(None),
             EntryType::EntryNormal => {
                 let command = match LogCommand::decode(&entry.data) {
-                    Ok(command) => self.as_applied(command),
+                    Ok(command) => self.inject_clock_bug(command),
                     Err(_) if self.has_bug(Mistake::UnknownCommandSkipped) => return Ok(None),
                     Err(error) => {
                         return self
-                            .refuse_unknown(&error)
+                            .reject_unknown(&error)
                             .ok_or_else(|| unreadable(error.to_string()));
                     }
                 };
@@ -85,7 +85,7 @@ impl<D: Disk> Driver<D> {
                     state.apply_entry(&command)
                 };
                 if is_applied_twice {
-                    let _again = state.apply_entry(&command);
+                    let _result = state.apply_entry(&command);
                 }
                 self.forget_ids();
                 Ok(Some(result))
@@ -103,7 +103,7 @@ impl<D: Disk> Driver<D> {
 
     /// Rejects a command of an unknown version if the state lists any member, including this node, without support for
     /// that version. All members then reject the command. Returns `None` if other members will apply it.
-    fn refuse_unknown(&self, error: &DecodeError) -> Option<Option<Result<Change, Refusal>>> {
+    fn reject_unknown(&self, error: &DecodeError) -> Option<Option<Result<Change, Refusal>>> {
         let DecodeError::UnknownVersion { found, .. } = *error else {
             return None;
         };
@@ -182,10 +182,12 @@ impl<D: Disk> Driver<D> {
 
     /// Compacts the log on request, or when the entry count or size threshold is reached.
     pub(super) fn compact_if_due(&mut self, effects: Sink<'_>) -> Result<(), Fatal> {
-        let since = self.applied - self.snapshot_index;
-        let is_long = since >= self.settings.snapshot_every;
+        let entries_since_snapshot = self.applied - self.snapshot_index;
+        let is_log_long = entries_since_snapshot >= self.settings.snapshot_every;
         let requested = std::mem::take(&mut self.compactions);
-        if since > 0 && (is_long || !requested.is_empty() || self.is_log_large()) {
+        if entries_since_snapshot > 0
+            && (is_log_long || !requested.is_empty() || self.is_log_large())
+        {
             self.compact()?;
         }
         for request in requested {
@@ -209,7 +211,7 @@ impl<D: Disk> Driver<D> {
     }
 
     /// Returns `command` unchanged, unless the `ClockApplied` bug is injected.
-    fn as_applied(&self, mut command: LogCommand) -> LogCommand {
+    fn inject_clock_bug(&self, mut command: LogCommand) -> LogCommand {
         if self.has_bug(Mistake::ClockApplied)
             && let LogCommand::SetGroups(set) = &mut command
         {

@@ -25,9 +25,9 @@ impl Election {
 
     /// Overrides any timeout that raft-rs has drawn. Must be called after every step.
     pub(super) fn pin<S: Storage>(&mut self, raft: &mut Raft<S>) {
-        let now = (raft.term, raft.state, raft.leader_id);
-        if self.drawn_for != Some(now) {
-            self.drawn_for = Some(now);
+        let current = (raft.term, raft.state, raft.leader_id);
+        if self.drawn_for != Some(current) {
+            self.drawn_for = Some(current);
             self.draw();
         }
         raft.set_randomized_election_timeout(self.ticks);

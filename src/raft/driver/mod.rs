@@ -151,7 +151,7 @@ impl<D: Disk> Driver<D> {
         if self.is_alone() && !self.is_leader() {
             // A sole voter need not wait for the election timeout. The campaign has no effect until committed
             // configuration changes are applied.
-            let _too_early = self.raw.campaign();
+            let _result = self.raw.campaign();
         }
         // A leader timeout produces no `Ready` on a learner, so report it here. A new term is reported only after it is
         // persisted.
@@ -197,12 +197,15 @@ impl<D: Disk> Driver<D> {
         }
         if let Some((index, hash)) = envelope.checkpoint
             && !self.has_bug(Mistake::StatesNotCompared)
-            && self.checkpoints.get(&index).is_some_and(|own| *own != hash)
+            && self
+                .checkpoints
+                .get(&index)
+                .is_some_and(|local_hash| *local_hash != hash)
         {
             effects(Effect::Diverged(from, index));
         }
         // An error here only means that the message is stale.
-        let _late = self.raw.step(message);
+        let _result = self.raw.step(message);
     }
 
     /// Whether a heartbeat commits entries that this node lacks. The leader caps the commit index at the entries that
@@ -298,10 +301,10 @@ impl<D: Disk> Driver<D> {
     /// raft-rs retains its leader indefinitely.
     fn leader(&self) -> Option<NodeId> {
         let raft = &self.raw.raft;
-        let is_silent =
+        let has_timed_out =
             !self.is_leader() && raft.election_elapsed >= 2 * self.settings.election_ticks;
         let leader = raft.leader_id;
-        (leader != raft::INVALID_ID && !is_silent).then_some(NodeId(leader))
+        (leader != raft::INVALID_ID && !has_timed_out).then_some(NodeId(leader))
     }
 
     /// Decodes a rejected message if an injected bug disables the check that rejected it.

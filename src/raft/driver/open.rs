@@ -63,7 +63,7 @@ impl<D: Disk> Driver<D> {
     pub fn open(disk: D, settings: Settings) -> Result<Self, OpenError> {
         let mut log = Log::read(disk)?;
         // Decode the state before incrementing the incarnation, so that a newer version's log is not modified.
-        state_of(&log)?;
+        decode_state(&log)?;
         log.count_start()?;
         if settings.has_bug(Mistake::DiskErrorIgnored) {
             log.ignore_failures();
@@ -76,7 +76,7 @@ impl<D: Disk> Driver<D> {
         let ident = log.ident().clone();
         let meta = log.snapshot_meta();
         let (applied, applied_term) = (meta.index, meta.term);
-        let state = state_of(&log)?;
+        let state = decode_state(&log)?;
         let config = settings.raft_config(ident.node, applied);
         let logger = settings.logger();
         let raw = RawNode::new(&config, log, &logger)
@@ -106,7 +106,7 @@ impl<D: Disk> Driver<D> {
 }
 
 /// Decodes the state in the log's snapshot.
-fn state_of<D: Disk>(log: &Log<D>) -> Result<State, OpenError> {
+fn decode_state<D: Disk>(log: &Log<D>) -> Result<State, OpenError> {
     let meta = log.snapshot_meta();
     if meta.index == 0 {
         return Ok(State::unknown(log.ident().cluster));

@@ -62,7 +62,7 @@ impl<D: Disk> Driver<D> {
             log.entries(first, last + 1, None, GetEntriesContext::empty(false))
                 .map_err(|error| OpenError::Corrupt(error.to_string()))?
         };
-        let changes =
+        let is_conf_change =
             |entry: &raft::eraftpb::Entry| entry.get_entry_type() != EntryType::EntryNormal;
         let is_alone = self.state.quorum().is_alone(self.ident.node);
         Ok(OwnLog {
@@ -72,7 +72,7 @@ impl<D: Disk> Driver<D> {
             term: hard.term,
             has_voted: hard.vote != 0,
             last,
-            is_alone: is_alone && !entries.iter().any(changes),
+            is_alone: is_alone && !entries.iter().any(is_conf_change),
         })
     }
 }

@@ -33,15 +33,15 @@ impl<D: Disk> Driver<D> {
             tracing::warn!(%error, "failed to decode a proposed command");
             Outcome::Refused("failed to decode the command")
         })?;
-        let is_unused = self.state.check_version(&decoded).is_err();
-        if is_unused && !self.has_bug(Mistake::UnknownCommandApplied) {
+        let is_unsupported = self.state.check_version(&decoded).is_err();
+        if is_unsupported && !self.has_bug(Mistake::UnknownCommandApplied) {
             return Err(Outcome::Refused(
                 "not every member supports this command yet, or its version is not finalized",
             ));
         }
         self.raw
             .propose(Vec::new(), command.to_vec())
-            .map_err(|error| self.dropped(&error))?;
+            .map_err(|error| self.rejection_outcome(&error))?;
         self.track_proposal(request, effects);
         Ok(())
     }
@@ -57,7 +57,7 @@ impl<D: Disk> Driver<D> {
         Ok(())
     }
 
-    fn dropped(&self, error: &Error) -> Outcome {
+    fn rejection_outcome(&self, error: &Error) -> Outcome {
         match error {
             Error::ProposalDropped => Outcome::Refused(DROPPED),
             _ => Outcome::NotLeader(self.leader()),
@@ -67,9 +67,9 @@ impl<D: Disk> Driver<D> {
     /// Associates `request` with the entry that was just appended.
     fn track_proposal(&mut self, request: RequestId, effects: Sink<'_>) {
         let (index, term) = (self.last_index(), self.term());
-        if let Some(lost) = self.requests.proposed(index, term, request) {
+        if let Some(displaced) = self.requests.proposed(index, term, request) {
             let outcome = Outcome::NotLeader(self.leader());
-            effects(Effect::Resolved(lost, outcome));
+            effects(Effect::Resolved(displaced, outcome));
         }
     }
 
@@ -99,7 +99,7 @@ impl<D: Disk> Driver<D> {
         self.check_quorum_change(change).map_err(Outcome::Refused)?;
         self.raw
             .propose_conf_change(Vec::new(), conf_change(change))
-            .map_err(|error| self.dropped(&error))?;
+            .map_err(|error| self.rejection_outcome(&error))?;
         self.track_proposal(request, effects);
         Ok(())
     }
@@ -119,10 +119,10 @@ impl<D: Disk> Driver<D> {
         if self.has_bug(Mistake::LeaderRemovesItself) {
             return Ok(());
         }
-        let is_own = |(node, role): &(NodeId, QuorumRole)| {
+        let removes_self = |(node, role): &(NodeId, QuorumRole)| {
             *node == self.ident.node && *role != QuorumRole::Voter
         };
-        if change.changes.iter().any(is_own) {
+        if change.changes.iter().any(removes_self) {
             return Err("the leader cannot remove itself: transfer leadership first");
         }
         let voters = quorum.voters_after(change);
@@ -139,9 +139,9 @@ impl<D: Disk> Driver<D> {
     /// Whether `peer` is this node or has sent a message recently.
     fn is_recently_active(&self, peer: NodeId) -> bool {
         let activity = self.activity.get(&peer);
-        let silent_ticks = 2 * self.settings.election_ticks as u64;
+        let max_idle_ticks = 2 * self.settings.election_ticks as u64;
         peer == self.ident.node
-            || activity.is_some_and(|activity| self.ticks - activity.tick <= silent_ticks)
+            || activity.is_some_and(|activity| self.ticks - activity.tick <= max_idle_ticks)
     }
 
     /// Leaves a joint configuration as soon as possible. Any leader does this, because the one that entered it may have
@@ -159,7 +159,7 @@ impl<D: Disk> Driver<D> {
         if quorum.voters.contains(&self.ident.node) || self.has_bug(Mistake::LeaderRemovesItself) {
             let leave = conf_change(&QuorumChange::default());
             // Tried again on the next turn if it is dropped.
-            let _dropped = self.raw.propose_conf_change(Vec::new(), leave);
+            let _result = self.raw.propose_conf_change(Vec::new(), leave);
             return;
         }
         let candidates = quorum

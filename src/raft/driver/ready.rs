@@ -80,8 +80,8 @@ impl<D: Disk> Driver<D> {
     /// write: a sole voter becomes leader in the step in which it campaigns, and losing its vote would allow a second
     /// leader in the same term.
     fn is_new_vote(&self, hard: &HardState) -> bool {
-        let written = self.raw.store().hard_state();
-        (hard.term, hard.vote) != (written.term, written.vote)
+        let persisted = self.raw.store().hard_state();
+        (hard.term, hard.vote) != (persisted.term, persisted.vote)
     }
 
     /// Returns the hard state to persist: `hard` itself, unless the `VoteNotPersisted` bug is injected.

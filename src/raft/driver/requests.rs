@@ -52,8 +52,8 @@ impl Requests {
         term: u64,
         request: RequestId,
     ) -> Option<RequestId> {
-        let before = self.proposals.insert(index, (term, request));
-        before.map(|(_, request)| request)
+        let previous = self.proposals.insert(index, (term, request));
+        previous.map(|(_, request)| request)
     }
 
     /// Removes the proposal pending at `index`, and returns it with its term.
@@ -110,8 +110,8 @@ impl Requests {
     /// Removes and returns the confirmed reads with an index up to `applied`.
     pub(super) fn readable(&mut self, applied: u64) -> Vec<RequestId> {
         let later = self.confirmed.split_off(&(applied + 1));
-        let now = std::mem::replace(&mut self.confirmed, later);
-        let reads: Vec<_> = now.into_values().flatten().collect();
+        let ready = std::mem::replace(&mut self.confirmed, later);
+        let reads: Vec<_> = ready.into_values().flatten().collect();
         self.reads -= reads.len();
         reads
     }
@@ -132,12 +132,12 @@ impl Requests {
 
     /// Removes and returns all unconfirmed reads, after a loss of leadership.
     pub(super) fn abort_reads(&mut self) -> Vec<RequestId> {
-        let mut lost = std::mem::take(&mut self.queued);
+        let mut aborted = std::mem::take(&mut self.queued);
         for (_, (_, reads)) in std::mem::take(&mut self.unconfirmed) {
-            lost.extend(reads);
+            aborted.extend(reads);
         }
-        self.reads -= lost.len();
-        lost
+        self.reads -= aborted.len();
+        aborted
     }
 }
 

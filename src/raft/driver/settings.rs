@@ -59,8 +59,8 @@ impl Default for Settings {
 impl Settings {
     /// Whether this bug is injected.
     #[cfg(feature = "simulation")]
-    pub(super) fn has_bug(&self, mistake: Mistake) -> bool {
-        self.mistake == Some(mistake)
+    pub(super) fn has_bug(&self, bug: Mistake) -> bool {
+        self.mistake == Some(bug)
     }
 
     /// Always false: bugs are injected only in simulations.

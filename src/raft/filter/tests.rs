@@ -61,19 +61,19 @@ fn refusal(envelope: &Envelope, last_incarnation: Option<u64>) -> Option<Message
 
 #[test]
 fn only_what_nodes_send_each_other_passes() {
-    let mut passed = Vec::new();
+    let mut accepted = Vec::new();
     for number in 0..40 {
         let mut message = message(MessageType::MsgHeartbeat);
         message.msg_type = number;
-        let refused = refusal(&envelope(&message), None);
-        match refused {
-            None => passed.push(message.get_msg_type()),
+        let result = refusal(&envelope(&message), None);
+        match result {
+            None => accepted.push(message.get_msg_type()),
             Some(MessageRefusal::Kind) => {}
             // An empty snapshot is malformed.
             other => assert_eq!((number, other), (7, Some(MessageRefusal::Malformed))),
         }
     }
-    let wanted = [
+    let expected = [
         MessageType::MsgAppend,
         MessageType::MsgAppendResponse,
         MessageType::MsgRequestVote,
@@ -84,34 +84,34 @@ fn only_what_nodes_send_each_other_passes() {
         MessageType::MsgRequestPreVote,
         MessageType::MsgRequestPreVoteResponse,
     ];
-    assert_eq!(passed, wanted);
+    assert_eq!(accepted, expected);
 }
 
 #[test]
 fn an_envelope_is_of_this_cluster_for_this_node_and_not_from_it() {
-    let right = envelope(&message(MessageType::MsgHeartbeat));
-    assert_eq!(refusal(&right, None), None);
+    let valid = envelope(&message(MessageType::MsgHeartbeat));
+    assert_eq!(refusal(&valid, None), None);
     let other = Envelope {
         cluster: ClusterId(6),
-        ..right.clone()
+        ..valid.clone()
     };
     assert_eq!(refusal(&other, None), Some(MessageRefusal::Cluster));
     let other = Envelope {
         to: NodeId(3),
-        ..right.clone()
+        ..valid.clone()
     };
     assert_eq!(refusal(&other, None), Some(MessageRefusal::Addressee));
     let other = Envelope {
         from: NodeId(2),
-        ..right
+        ..valid
     };
     assert_eq!(refusal(&other, None), Some(MessageRefusal::Addressee));
 }
 
 #[test]
 fn an_older_start_of_the_sender_is_refused() {
-    let right = envelope(&message(MessageType::MsgHeartbeat));
-    for (incarnation, last_incarnation, wanted) in [
+    let valid = envelope(&message(MessageType::MsgHeartbeat));
+    for (incarnation, last_incarnation, expected) in [
         (3, None, None),
         (4, None, None),
         (2, None, Some(MessageRefusal::Incarnation)),
@@ -121,11 +121,11 @@ fn an_older_start_of_the_sender_is_refused() {
     ] {
         let envelope = Envelope {
             incarnation: Incarnation(incarnation),
-            ..right.clone()
+            ..valid.clone()
         };
         assert_eq!(
             refusal(&envelope, last_incarnation),
-            wanted,
+            expected,
             "{incarnation} {last_incarnation:?}"
         );
     }
@@ -156,7 +156,7 @@ fn a_message_agrees_with_its_envelope_and_with_itself() {
 }
 
 /// Filters an append of these (index, term) pairs that follows entry 7 of term 2.
-fn sent(entries: &[(u64, u64)], entry_type: i32) -> Option<MessageRefusal> {
+fn filter_append(entries: &[(u64, u64)], entry_type: i32) -> Option<MessageRefusal> {
     let mut append = message(MessageType::MsgAppend);
     append.index = 7;
     append.log_term = 2;
@@ -172,44 +172,48 @@ fn sent(entries: &[(u64, u64)], entry_type: i32) -> Option<MessageRefusal> {
 
 #[test]
 fn entries_follow_each_other() {
-    let append = |entries: &[(u64, u64)]| sent(entries, 0);
-    assert_eq!(sent(&[(8, 2)], 2), None);
-    assert_eq!(sent(&[(8, 2)], 9), Some(MessageRefusal::Malformed));
+    let append = |entries: &[(u64, u64)]| filter_append(entries, 0);
+    assert_eq!(filter_append(&[(8, 2)], 2), None);
+    assert_eq!(filter_append(&[(8, 2)], 9), Some(MessageRefusal::Malformed));
     assert_eq!(append(&[]), None);
     assert_eq!(append(&[(8, 2), (9, 3), (10, 4)]), None);
-    for wrong in [
+    for invalid in [
         &[(9, 2)][..],
         &[(8, 2), (10, 2)],
         &[(8, 1)],
         &[(8, 3), (9, 2)],
         &[(8, 5)],
     ] {
-        assert_eq!(append(wrong), Some(MessageRefusal::Malformed), "{wrong:?}");
+        assert_eq!(
+            append(invalid),
+            Some(MessageRefusal::Malformed),
+            "{invalid:?}"
+        );
     }
 }
 
 #[test]
 fn a_snapshot_is_what_its_sender_hashed() {
-    let sent = |snapshot: Snapshot| {
+    let filter_snapshot = |snapshot: Snapshot| {
         let mut message = message(MessageType::MsgSnapshot);
         message.set_snapshot(snapshot);
         refusal(&envelope(&message), None)
     };
-    let right = snapshots::of(&state(), 9, 4);
-    assert_eq!(sent(right.clone()), None);
-    let mut wrong = right.clone();
-    let last = wrong.data.len() - 1;
-    wrong.data[last] ^= 1;
-    assert_eq!(sent(wrong), Some(MessageRefusal::Malformed));
-    let mut wrong = right.clone();
-    wrong.mut_metadata().mut_conf_state().voters.push(2);
-    assert_eq!(sent(wrong), Some(MessageRefusal::Malformed));
-    let mut wrong = right.clone();
-    wrong.mut_metadata().term = 5;
-    assert_eq!(sent(wrong), Some(MessageRefusal::Malformed));
-    let mut wrong = right;
-    wrong.mut_metadata().index = 0;
-    assert_eq!(sent(wrong), Some(MessageRefusal::Malformed));
+    let valid = snapshots::of(&state(), 9, 4);
+    assert_eq!(filter_snapshot(valid.clone()), None);
+    let mut invalid = valid.clone();
+    let last = invalid.data.len() - 1;
+    invalid.data[last] ^= 1;
+    assert_eq!(filter_snapshot(invalid), Some(MessageRefusal::Malformed));
+    let mut invalid = valid.clone();
+    invalid.mut_metadata().mut_conf_state().voters.push(2);
+    assert_eq!(filter_snapshot(invalid), Some(MessageRefusal::Malformed));
+    let mut invalid = valid.clone();
+    invalid.mut_metadata().term = 5;
+    assert_eq!(filter_snapshot(invalid), Some(MessageRefusal::Malformed));
+    let mut invalid = valid;
+    invalid.mut_metadata().index = 0;
+    assert_eq!(filter_snapshot(invalid), Some(MessageRefusal::Malformed));
 }
 
 #[test]

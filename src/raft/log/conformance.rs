@@ -58,28 +58,28 @@ impl Operation {
 /// The log differs from the reference, fails to open, or loses a synced write.
 pub fn check(machine: &mut impl Machine, seed: u64, operations: usize) {
     let mut rng = Rng::with_seed(seed);
-    let mut done = begin(machine, &mut rng);
+    let mut history = initialize(machine, &mut rng);
     // The number of operations in `history` that must survive a power loss.
-    let mut durable = done.len();
+    let mut durable = history.len();
     let mut starts = 1;
     let mut log = Log::open(machine.start()).expect("a new log opens");
     for number in 0..operations {
-        let at = format!("seed {seed}, operation {number}");
-        let operation = draw(&mut rng, &Reference::after(&done));
+        let context = format!("seed {seed}, operation {number}");
+        let operation = random_operation(&mut rng, &Reference::after(&history));
         let is_synced = rng.u8(..4) > 0;
         let (writes, syncs) = (log.writes(), log.syncs());
         let applied = apply(&mut log, &operation, is_synced);
-        assert_eq!(applied, Ok(()), "{at}: {operation:?}");
-        assert!(log.writes() <= writes + 1, "{at}: more than one batch");
+        assert_eq!(applied, Ok(()), "{context}: {operation:?}");
+        assert!(log.writes() <= writes + 1, "{context}: more than one batch");
         if log.writes() > writes {
             let is_durable = operation.is_durable(is_synced);
-            done.push(operation);
+            history.push(operation);
             if is_durable {
-                assert_eq!(log.syncs(), syncs + 1, "{at}: not synced");
-                durable = done.len();
+                assert_eq!(log.syncs(), syncs + 1, "{context}: not synced");
+                durable = history.len();
             }
         }
-        compare(&log, &Reference::after(&done), &mut rng, &at);
+        compare(&log, &Reference::after(&history), &mut rng, &context);
         let restart_kind = rng.u8(..6);
         if restart_kind > 1 && number + 1 < operations {
             continue;
@@ -87,29 +87,29 @@ pub fn check(machine: &mut impl Machine, seed: u64, operations: usize) {
         drop(log);
         if restart_kind == 1 {
             let lost = machine.cut_power(&mut rng);
-            assert!(lost <= done.len() - durable, "{at}: {lost} lost");
-            done.truncate(done.len() - lost);
+            assert!(lost <= history.len() - durable, "{context}: {lost} lost");
+            history.truncate(history.len() - lost);
         }
         starts += 1;
-        log = Log::open(machine.start()).unwrap_or_else(|error| panic!("{at}: {error}"));
-        durable = done.len();
-        assert_eq!(log.ident(), &ident(starts), "{at}");
-        compare(&log, &Reference::after(&done), &mut rng, &at);
+        log = Log::open(machine.start()).unwrap_or_else(|error| panic!("{context}: {error}"));
+        durable = history.len();
+        assert_eq!(log.ident(), &ident(starts), "{context}");
+        compare(&log, &Reference::after(&history), &mut rng, &context);
     }
 }
 
 /// Initializes the log by a bootstrap or a join, and returns the equivalent operations.
-fn begin(machine: &mut impl Machine, rng: &mut Rng) -> Vec<Operation> {
+fn initialize(machine: &mut impl Machine, rng: &mut Rng) -> Vec<Operation> {
     let mut disk = machine.start();
     if rng.bool() {
         Log::join(&mut disk, &ident(0)).expect("join succeeds on an empty disk");
         return Vec::new();
     }
-    let at = Position {
+    let position = Position {
         index: rng.u64(1..10),
         term: rng.u64(1..3),
     };
-    let snapshot = snapshot(rng, at);
+    let snapshot = snapshot(rng, position);
     Log::found(&mut disk, &ident(0), &snapshot).expect("bootstrap succeeds on an empty disk");
     vec![Operation::Persist {
         snapshot: Some(snapshot),
@@ -201,18 +201,25 @@ impl Reference {
     }
 
     fn compact(&mut self, snapshot: &Snapshot, keep: u64) {
-        let at = Position::of(snapshot);
-        let cut = at.index.saturating_sub(keep).max(self.truncated.index);
-        self.truncated = self.at(cut);
-        let is_all = cut == self.last().index;
+        let position = Position::of(snapshot);
+        let truncate_index = position
+            .index
+            .saturating_sub(keep)
+            .max(self.truncated.index);
+        self.truncated = self.at(truncate_index);
+        let is_fully_compacted = truncate_index == self.last().index;
         let mut core = self.storage.wl();
-        let commit = core.hard_state().commit.max(at.index);
-        if is_all && cut >= core.hard_state().commit && cut == at.index {
+        let commit = core.hard_state().commit.max(position.index);
+        if is_fully_compacted
+            && truncate_index >= core.hard_state().commit
+            && truncate_index == position.index
+        {
             // An empty `MemStorage` loses its position unless it was emptied by applying a snapshot.
             let received = core.apply_snapshot(snapshot.clone());
             assert!(received.is_ok() || self.snapshot == *snapshot);
         } else {
-            core.compact(cut + 1).expect("the index is in the log");
+            core.compact(truncate_index + 1)
+                .expect("the index is in the log");
         }
         core.mut_hard_state().commit = commit;
         core.set_conf_state(snapshot.get_metadata().get_conf_state().clone());
@@ -241,29 +248,33 @@ impl Reference {
 }
 
 /// Generates a random operation that a correct driver could perform next.
-fn draw(rng: &mut Rng, now: &Reference) -> Operation {
-    let (hard, last, snapshot_index) = (now.hard(), now.last(), Position::of(&now.snapshot).index);
+fn random_operation(rng: &mut Rng, reference: &Reference) -> Operation {
+    let (hard, last, snapshot_index) = (
+        reference.hard(),
+        reference.last(),
+        Position::of(&reference.snapshot).index,
+    );
     match rng.u8(..10) {
         0..4 => {
             let first = rng.u64(hard.commit + 1..=last.index + 1);
-            ready(rng, &hard, None, now.at(first - 1))
+            ready(rng, &hard, None, reference.at(first - 1))
         }
         4 => ready(rng, &hard, None, last),
         5..7 => Operation::Commit(rng.u64(hard.commit..=last.index)),
         7..9 if last.index > snapshot_index => {
             let index = rng.u64(snapshot_index + 1..=last.index);
             Operation::Compact {
-                snapshot: snapshot(rng, now.at(index)),
+                snapshot: snapshot(rng, reference.at(index)),
                 keep: rng.u64(..last.index + 1),
             }
         }
         _ => {
-            let at = Position {
+            let position = Position {
                 index: hard.commit + rng.u64(1..10),
                 term: hard.term.max(1) + rng.u64(..2),
             };
-            let snapshot = snapshot(rng, at);
-            ready(rng, &hard, Some(snapshot), at)
+            let snapshot = snapshot(rng, position);
+            ready(rng, &hard, Some(snapshot), position)
         }
     }
 }
@@ -292,16 +303,16 @@ fn ready(
             ..Entry::default()
         });
     }
-    let floor = snapshot
-        .as_ref()
-        .map_or(hard.commit, |at| hard.commit.max(at.get_metadata().index));
+    let floor = snapshot.as_ref().map_or(hard.commit, |snapshot| {
+        hard.commit.max(snapshot.get_metadata().index)
+    });
     let vote = if term == hard.term && hard.vote != 0 {
         hard.vote
     } else {
         rng.u64(..4)
     };
-    let is_alone = entries.is_empty() && snapshot.is_none();
-    let has_hard = is_alone || term > old_term || rng.bool();
+    let is_hard_state_only = entries.is_empty() && snapshot.is_none();
+    let has_hard = is_hard_state_only || term > old_term || rng.bool();
     Operation::Persist {
         snapshot,
         entries,
@@ -314,14 +325,14 @@ fn ready(
 }
 
 /// Generates a snapshot with a random configuration and data.
-fn snapshot(rng: &mut Rng, at: Position) -> Snapshot {
+fn snapshot(rng: &mut Rng, position: Position) -> Snapshot {
     let mut snapshot = Snapshot {
         data: vec![rng.u8(..); rng.usize(..100)],
         ..Snapshot::default()
     };
     let metadata = snapshot.mut_metadata();
-    metadata.index = at.index;
-    metadata.term = at.term;
+    metadata.index = position.index;
+    metadata.term = position.term;
     metadata.set_conf_state(ConfState {
         voters: (1..=rng.u64(1..6)).collect(),
         learners: (10..10 + rng.u64(..3)).collect(),
@@ -330,35 +341,35 @@ fn snapshot(rng: &mut Rng, at: Position) -> Snapshot {
     snapshot
 }
 
-fn compare<D: Disk>(log: &Log<D>, reference: &Reference, rng: &mut Rng, at: &str) {
+fn compare<D: Disk>(log: &Log<D>, reference: &Reference, rng: &mut Rng, context: &str) {
     let (first, last) = (reference.truncated.index + 1, reference.last().index);
-    assert_eq!(log.first_index(), Ok(first), "{at}");
-    assert_eq!(log.last_index(), Ok(last), "{at}");
-    assert_eq!(log.hard_state(), &reference.hard(), "{at}");
+    assert_eq!(log.first_index(), Ok(first), "{context}");
+    assert_eq!(log.last_index(), Ok(last), "{context}");
+    assert_eq!(log.hard_state(), &reference.hard(), "{context}");
     assert_eq!(
         log.snapshot_meta(),
         reference.snapshot.get_metadata(),
-        "{at}"
+        "{context}"
     );
-    assert_eq!(log.snapshot_data(), reference.snapshot.data, "{at}");
+    assert_eq!(log.snapshot_data(), reference.snapshot.data, "{context}");
 
     let state = log.initial_state().expect("in-memory reads cannot fail");
-    assert_eq!(state.hard_state, reference.hard(), "{at}");
+    assert_eq!(state.hard_state, reference.hard(), "{context}");
     let conf_state = reference.snapshot.get_metadata().get_conf_state();
-    assert_eq!(&state.conf_state, conf_state, "{at}");
+    assert_eq!(&state.conf_state, conf_state, "{context}");
 
     for index in first - 1..=last {
-        assert_eq!(log.term(index), Ok(reference.at(index).term), "{at}");
+        assert_eq!(log.term(index), Ok(reference.at(index).term), "{context}");
     }
     let unavailable = Error::Store(StorageError::Unavailable);
-    assert_eq!(log.term(last + 1), Err(unavailable), "{at}");
+    assert_eq!(log.term(last + 1), Err(unavailable), "{context}");
     let compacted = || Error::Store(StorageError::Compacted);
     if first > 1 {
-        assert_eq!(log.term(first - 2), Err(compacted()), "{at}");
+        assert_eq!(log.term(first - 2), Err(compacted()), "{context}");
     }
-    let none = || GetEntriesContext::empty(false);
-    let below = log.entries(first - 1, last + 1, None, none());
-    assert_eq!(below, Err(compacted()), "{at}");
+    let fetch_context = || GetEntriesContext::empty(false);
+    let below = log.entries(first - 1, last + 1, None, fetch_context());
+    assert_eq!(below, Err(compacted()), "{context}");
     if first <= last {
         let low = rng.u64(first..=last);
         let high = rng.u64(low..=last) + 1;
@@ -367,8 +378,14 @@ fn compare<D: Disk>(log: &Log<D>, reference: &Reference, rng: &mut Rng, at: &str
             (low, high, Some(rng.u64(..200))),
             (low, low, Some(0)),
         ] {
-            let expected = reference.storage.entries(low, high, max_bytes, none());
-            assert_eq!(log.entries(low, high, max_bytes, none()), expected, "{at}");
+            let expected = reference
+                .storage
+                .entries(low, high, max_bytes, fetch_context());
+            assert_eq!(
+                log.entries(low, high, max_bytes, fetch_context()),
+                expected,
+                "{context}"
+            );
         }
     }
 }

@@ -34,7 +34,7 @@ impl Position {
     }
 
     /// Returns the position of `entry`.
-    pub(super) fn of_entry(entry: &Entry) -> Self {
+    pub(super) fn from_entry(entry: &Entry) -> Self {
         Self {
             index: entry.index,
             term: entry.term,
@@ -44,7 +44,7 @@ impl Position {
 
 /// The boundary positions and hard state of a log.
 #[derive(Clone, Debug)]
-pub(super) struct Shape {
+pub(super) struct LogBounds {
     /// The last compacted entry.
     pub(super) truncated: Position,
     /// The latest snapshot.
@@ -55,7 +55,7 @@ pub(super) struct Shape {
     pub(super) hard: HardState,
 }
 
-impl Shape {
+impl LogBounds {
     /// Checks that the positions and the hard state are consistent.
     pub(super) fn check(&self) -> Result<(), String> {
         let Self {
@@ -108,10 +108,10 @@ pub(super) fn check_vote(before: &HardState, after: &HardState) -> Result<(), St
 }
 
 /// Checks that `entries` follow `before` without gaps and with non-decreasing terms.
-pub(super) fn check_run(before: Position, entries: &[Entry]) -> Result<(), String> {
+pub(super) fn check_contiguous(before: Position, entries: &[Entry]) -> Result<(), String> {
     let mut last = before;
     for entry in entries {
-        let next = Position::of_entry(entry);
+        let next = Position::from_entry(entry);
         if last.index.checked_add(1) != Some(next.index) {
             return Err(format!(
                 "entry {} is out of order after entry {}",

@@ -11,7 +11,7 @@ use crate::membership::opening::Found;
 use crate::raft::disk::{Column, Disk, DiskError, Row};
 
 use super::ident::Ident;
-use super::invariants::{self, Position, Shape};
+use super::invariants::{self, LogBounds, Position};
 use super::rows::FORMAT;
 use super::rows::{self, BadRow};
 
@@ -107,7 +107,7 @@ pub(super) fn load(disk: &impl Disk) -> Result<Loaded, OpenError> {
         ident: meta.take(rows::IDENT_KEY, rows::ident)?,
         hard: meta.take(rows::HARD_KEY, |value| rows::message(rows::HARD_KEY, value))?,
         snapshot: meta
-            .take_if_any(rows::SNAPSHOT_KEY, |value| {
+            .take_optional(rows::SNAPSHOT_KEY, |value| {
                 rows::message(rows::SNAPSHOT_KEY, value)
             })?
             .unwrap_or_default(),
@@ -128,17 +128,17 @@ impl Loaded {
         if self.snapshot != Snapshot::default() {
             invariants::check_snapshot(&self.snapshot)?;
         }
-        invariants::check_run(self.truncated, &self.entries)?;
-        let last = self.entries.last().map(Position::of_entry);
-        let shape = Shape {
+        invariants::check_contiguous(self.truncated, &self.entries)?;
+        let last = self.entries.last().map(Position::from_entry);
+        let bounds = LogBounds {
             truncated: self.truncated,
             snapshot,
             last: last.unwrap_or(self.truncated),
             hard: self.hard.clone(),
         };
-        shape.check()?;
-        let mut known = self.entries.iter().map(Position::of_entry);
-        let at_snapshot = known.find(|at| at.index == snapshot.index);
+        bounds.check()?;
+        let mut positions = self.entries.iter().map(Position::from_entry);
+        let at_snapshot = positions.find(|position| position.index == snapshot.index);
         // If no entry has the snapshot's index, the log must start right after the snapshot.
         let at_snapshot = at_snapshot.unwrap_or(self.truncated);
         if at_snapshot != snapshot {
@@ -159,11 +159,11 @@ impl Meta {
         key: &[u8],
         read: impl FnOnce(&[u8]) -> Result<T, BadRow>,
     ) -> Result<T, OpenError> {
-        self.take_if_any(key, read)?
+        self.take_optional(key, read)?
             .ok_or_else(|| corrupt(format!("row {} is missing", escape_key(key))))
     }
 
-    fn take_if_any<T>(
+    fn take_optional<T>(
         &mut self,
         key: &[u8],
         read: impl FnOnce(&[u8]) -> Result<T, BadRow>,
@@ -173,22 +173,22 @@ impl Meta {
         };
         match read(&value) {
             Ok(read) => Ok(Some(read)),
-            Err(bad) => Err(corrupt(format!(
+            Err(error) => Err(corrupt(format!(
                 "row {} has {}",
                 escape_key(key),
-                bad.describe()
+                error.describe()
             ))),
         }
     }
 }
 
 fn entry(row: &Row) -> Result<Entry, OpenError> {
-    rows::entry(row).map_err(|bad| {
+    rows::entry(row).map_err(|error| {
         let index = match row.0[..].try_into() {
             Ok(bytes) => u64::from_be_bytes(bytes).to_string(),
             Err(_) => escape_key(&row.0),
         };
-        corrupt(format!("entry {index} has {}", bad.describe()))
+        corrupt(format!("entry {index} has {}", error.describe()))
     })
 }
 

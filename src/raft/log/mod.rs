@@ -24,7 +24,7 @@ use crate::ids::Incarnation;
 use crate::metrics::Registry;
 
 use super::disk::{Batch, Disk, DiskError};
-use invariants::Shape;
+use invariants::LogBounds;
 use load::Loaded;
 
 pub use ident::Ident;
@@ -71,16 +71,16 @@ impl<D: Disk> Log<D> {
     /// [`OpenError::Occupied`], a disk error, or [`OpenError::Unfit`] if the snapshot has index 0, term 0 or no voters.
     pub fn found(disk: &mut D, ident: &Ident, snapshot: &Snapshot) -> Result<(), OpenError> {
         invariants::check_snapshot(snapshot).map_err(OpenError::Unfit)?;
-        let at = Position::of(snapshot);
-        if at.term == 0 {
+        let position = Position::of(snapshot);
+        if position.term == 0 {
             return Err(OpenError::Unfit("the snapshot has term 0".to_owned()));
         }
         let hard = HardState {
-            term: at.term,
+            term: position.term,
             vote: 0,
-            commit: at.index,
+            commit: position.index,
         };
-        begin(disk, ident, &hard, Some(snapshot), at)
+        initialize(disk, ident, &hard, Some(snapshot), position)
     }
 
     /// Creates a joining node's log on an empty disk, in one synced batch. It stays empty until a snapshot arrives.
@@ -88,7 +88,7 @@ impl<D: Disk> Log<D> {
     /// # Errors
     /// [`OpenError::Occupied`] or a disk error.
     pub fn join(disk: &mut D, ident: &Ident) -> Result<(), OpenError> {
-        begin(
+        initialize(
             disk,
             ident,
             &HardState::default(),
@@ -113,10 +113,10 @@ impl<D: Disk> Log<D> {
     /// # Errors
     /// The disk failed, or the counter overflowed.
     pub fn count_start(&mut self) -> Result<(), OpenError> {
-        let starts = self.ident.incarnation.0.checked_add(1);
-        let starts = starts
+        let incarnation = self.ident.incarnation.0.checked_add(1);
+        let incarnation = incarnation
             .ok_or_else(|| OpenError::Corrupt("the incarnation counter overflowed".to_owned()))?;
-        self.ident.incarnation = Incarnation(starts);
+        self.ident.incarnation = Incarnation(incarnation);
         let mut batch = Batch::new();
         rows::put_ident(&mut batch, &self.ident);
         self.write(&batch, true)?;
@@ -139,7 +139,7 @@ impl<D: Disk> Log<D> {
             disk,
             ident,
             hard,
-            applied: applied_by(&snapshot),
+            applied: applied_from_snapshot(&snapshot),
             snapshot,
             truncated,
             entries,
@@ -233,25 +233,25 @@ impl<D: Disk> Log<D> {
         later.unwrap_or_default().iter().map(bytes).sum()
     }
 
-    /// Returns how many entries fit in `bytes_max`, counting backward from `index`.
+    /// Returns how many entries fit in `max_bytes`, counting backward from `index`.
     #[must_use]
-    pub fn fitting(&self, index: u64, bytes_max: u64) -> u64 {
+    pub fn fitting(&self, index: u64, max_bytes: u64) -> u64 {
         let earlier = self.entries.get(..self.offset(index + 1));
-        let mut left = bytes_max;
+        let mut remaining = max_bytes;
         let fits = earlier
             .unwrap_or_default()
             .iter()
             .rev()
             .take_while(|entry| {
-                let rest = left.checked_sub(bytes(entry));
-                left = rest.unwrap_or(0);
+                let rest = remaining.checked_sub(bytes(entry));
+                remaining = rest.unwrap_or(0);
                 rest.is_some()
             });
         fits.count() as u64
     }
 
-    fn shape(&self) -> Shape {
-        Shape {
+    fn bounds(&self) -> LogBounds {
+        LogBounds {
             truncated: self.truncated,
             snapshot: Position::of(&self.snapshot),
             last: self.last(),
@@ -260,7 +260,7 @@ impl<D: Disk> Log<D> {
     }
 
     fn last(&self) -> Position {
-        let last = self.entries.last().map(Position::of_entry);
+        let last = self.entries.last().map(Position::from_entry);
         last.unwrap_or(self.truncated)
     }
 
@@ -291,7 +291,7 @@ impl<D: Disk> std::fmt::Debug for Log<D> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Log")
             .field("ident", &self.ident)
-            .field("shape", &self.shape())
+            .field("shape", &self.bounds())
             .finish_non_exhaustive()
     }
 }
@@ -302,7 +302,7 @@ fn bytes(entry: &Entry) -> u64 {
 }
 
 /// Writes the initial batch of a log.
-fn begin(
+fn initialize(
     disk: &mut impl Disk,
     ident: &Ident,
     hard: &HardState,
@@ -324,7 +324,7 @@ fn begin(
 }
 
 /// Returns the applied state that a persisted snapshot represents. It is valid until later entries are applied.
-fn applied_by(snapshot: &Snapshot) -> Option<Applied> {
+fn applied_from_snapshot(snapshot: &Snapshot) -> Option<Applied> {
     let metadata = snapshot.get_metadata();
     let data = snapshot.data.clone();
     (metadata.index > 0).then(|| Applied {

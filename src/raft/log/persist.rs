@@ -6,9 +6,9 @@ use raft::eraftpb::{Entry, HardState, Snapshot};
 
 use crate::raft::disk::{Batch, Column, Disk, DiskError};
 
-use super::invariants::{self, Position, Shape};
+use super::invariants::{self, LogBounds, Position};
 use super::rows::{self, entry_key};
-use super::{Log, applied_by};
+use super::{Log, applied_from_snapshot};
 
 impl<D: Disk> Log<D> {
     /// Writes the contents of a `Ready` in one batch: the snapshot, which replaces the whole log, then the entries,
@@ -25,22 +25,22 @@ impl<D: Disk> Log<D> {
         is_synced: bool,
     ) -> Result<(), DiskError> {
         let mut batch = Batch::new();
-        let mut after = self.shape();
+        let mut after = self.bounds();
         if let Some(snapshot) = snapshot {
-            self.put_received(&mut batch, &mut after, snapshot)?;
+            self.put_snapshot(&mut batch, &mut after, snapshot)?;
         }
         if !entries.is_empty() {
             self.put_entries(&mut batch, &mut after, entries)?;
         }
         if let Some(hard) = hard {
-            invariants::check_vote(&after.hard, hard).map_err(refuse)?;
+            invariants::check_vote(&after.hard, hard).map_err(reject)?;
             let commit = after.hard.commit.max(hard.commit);
             after.hard = HardState {
                 commit,
                 ..hard.clone()
             };
         }
-        after.check().map_err(refuse)?;
+        after.check().map_err(reject)?;
         if hard.is_some() || after.hard != self.hard {
             rows::put_message(&mut batch, rows::HARD_KEY, &after.hard);
         }
@@ -52,7 +52,7 @@ impl<D: Disk> Log<D> {
         if let Some(snapshot) = snapshot {
             self.entries.clear();
             self.snapshot = snapshot.clone();
-            self.applied = applied_by(snapshot);
+            self.applied = applied_from_snapshot(snapshot);
         }
         self.truncated = after.truncated;
         if let Some(first) = entries.first() {
@@ -84,77 +84,82 @@ impl<D: Disk> Log<D> {
     /// # Errors
     /// As [`Log::persist`]. Also fails if the log has no entry at the snapshot's position.
     pub fn compact(&mut self, snapshot: Snapshot, keep: u64) -> Result<(), DiskError> {
-        let at = Position::of(&snapshot);
-        if at.index <= self.snapshot_meta().index {
+        let position = Position::of(&snapshot);
+        if position.index <= self.snapshot_meta().index {
             return Ok(());
         }
-        invariants::check_snapshot(&snapshot).map_err(refuse)?;
-        if self.term_at(at.index) != Some(at.term) {
-            return Err(refuse(format!("the log has no entry {at} to compact at")));
+        invariants::check_snapshot(&snapshot).map_err(reject)?;
+        if self.term_at(position.index) != Some(position.term) {
+            return Err(reject(format!(
+                "the log has no entry {position} to compact at"
+            )));
         }
-        let mut after = self.shape();
-        after.snapshot = at;
-        after.hard.commit = after.hard.commit.max(at.index);
-        let cut = at.index.saturating_sub(keep).max(self.truncated.index);
+        let mut after = self.bounds();
+        after.snapshot = position;
+        after.hard.commit = after.hard.commit.max(position.index);
+        let truncate_index = position
+            .index
+            .saturating_sub(keep)
+            .max(self.truncated.index);
         after.truncated = Position {
-            index: cut,
+            index: truncate_index,
             term: self
-                .term_at(cut)
+                .term_at(truncate_index)
                 .expect("the index is between the truncated index and the snapshot"),
         };
-        after.check().map_err(refuse)?;
+        after.check().map_err(reject)?;
 
         let mut batch = Batch::new();
         rows::put_message(&mut batch, rows::SNAPSHOT_KEY, &snapshot);
         rows::put_message(&mut batch, rows::HARD_KEY, &after.hard);
         rows::put_truncated(&mut batch, after.truncated);
-        delete_entries(&mut batch, self.truncated.index, cut);
+        delete_entries(&mut batch, self.truncated.index, truncate_index);
         self.write(&batch, true)?;
 
-        self.entries.drain(..self.offset(cut + 1));
+        self.entries.drain(..self.offset(truncate_index + 1));
         self.truncated = after.truncated;
         self.snapshot = snapshot;
         self.hard = after.hard;
         Ok(())
     }
 
-    fn put_received(
+    fn put_snapshot(
         &self,
         batch: &mut Batch,
-        after: &mut Shape,
+        after: &mut LogBounds,
         snapshot: &Snapshot,
     ) -> Result<(), DiskError> {
-        invariants::check_snapshot(snapshot).map_err(refuse)?;
-        let at = Position::of(snapshot);
-        if at.index < self.hard.commit {
-            return Err(refuse(format!(
+        invariants::check_snapshot(snapshot).map_err(reject)?;
+        let position = Position::of(snapshot);
+        if position.index < self.hard.commit {
+            return Err(reject(format!(
                 "the snapshot at index {} is older than commit index {}",
-                at.index, self.hard.commit
+                position.index, self.hard.commit
             )));
         }
-        after.snapshot = at;
-        after.truncated = at;
-        after.last = at;
-        after.hard.commit = at.index;
-        if after.hard.term < at.term {
-            after.hard.term = at.term;
+        after.snapshot = position;
+        after.truncated = position;
+        after.last = position;
+        after.hard.commit = position.index;
+        if after.hard.term < position.term {
+            after.hard.term = position.term;
             after.hard.vote = 0;
         }
         delete_entries(batch, self.truncated.index, self.last().index);
         rows::put_message(batch, rows::SNAPSHOT_KEY, snapshot);
-        rows::put_truncated(batch, at);
+        rows::put_truncated(batch, position);
         Ok(())
     }
 
     fn put_entries(
         &self,
         batch: &mut Batch,
-        after: &mut Shape,
+        after: &mut LogBounds,
         entries: &[Entry],
     ) -> Result<(), DiskError> {
         let first = entries[0].index;
         if first <= after.hard.commit {
-            return Err(refuse(format!(
+            return Err(reject(format!(
                 "entry {first} cannot be overwritten: entries up to {} are committed",
                 after.hard.commit
             )));
@@ -165,16 +170,16 @@ impl<D: Disk> Log<D> {
             Ordering::Greater => None,
         };
         let before = before.ok_or_else(|| {
-            refuse(format!(
+            reject(format!(
                 "entry {first} would leave a gap after entry {}",
                 after.last.index
             ))
         })?;
-        invariants::check_run(before, entries).map_err(refuse)?;
+        invariants::check_contiguous(before, entries).map_err(reject)?;
         delete_entries(batch, first - 1, self.last().index);
         for entry in entries {
             rows::put_entry(batch, entry);
-            after.last = Position::of_entry(entry);
+            after.last = Position::from_entry(entry);
         }
         Ok(())
     }
@@ -202,6 +207,6 @@ fn delete_entries(batch: &mut Batch, after: u64, last: u64) {
     }
 }
 
-fn refuse(reason: impl std::fmt::Display) -> DiskError {
+fn reject(reason: impl std::fmt::Display) -> DiskError {
     DiskError::new(format_args!("Raft log write rejected: {reason}"))
 }

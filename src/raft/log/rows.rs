@@ -147,9 +147,9 @@ pub(super) fn ident(value: &[u8]) -> Result<Ident, BadRow> {
 }
 
 /// Writes the position of the last compacted entry.
-pub(super) fn put_truncated(batch: &mut Batch, at: Position) {
-    let mut payload = at.index.to_le_bytes().to_vec();
-    payload.extend_from_slice(&at.term.to_le_bytes());
+pub(super) fn put_truncated(batch: &mut Batch, position: Position) {
+    let mut payload = position.index.to_le_bytes().to_vec();
+    payload.extend_from_slice(&position.term.to_le_bytes());
     put(batch, Column::Meta, TRUNCATED_KEY, payload);
 }
 

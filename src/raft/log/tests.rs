@@ -14,7 +14,7 @@ use crate::raft::disk::{Column, Row, Write};
 
 /// All batches ever written, and how many of them are synced.
 #[derive(Debug, Default)]
-struct Written {
+struct WriteHistory {
     batches: Vec<Batch>,
     synced: usize,
     is_failing: bool,
@@ -22,11 +22,11 @@ struct Written {
 
 /// An in-memory disk. Clones share the contents.
 #[derive(Clone, Debug, Default)]
-struct MemoryDisk(Arc<Mutex<Written>>);
+struct MemoryDisk(Arc<Mutex<WriteHistory>>);
 
 impl MemoryDisk {
     /// A disk with these batches.
-    fn of(batches: &[Batch]) -> Self {
+    fn from_batches(batches: &[Batch]) -> Self {
         let disk = Self::default();
         disk.0.lock().batches = batches.to_vec();
         disk
@@ -41,7 +41,7 @@ impl MemoryDisk {
         }
         let mut batches = self.0.lock().batches.clone();
         batches.push(batch);
-        Self::of(&batches)
+        Self::from_batches(&batches)
     }
 
     fn value(&self, column: Column, key: &[u8]) -> Vec<u8> {
@@ -56,17 +56,17 @@ impl Disk for MemoryDisk {
         for write in self.0.lock().batches.iter().flat_map(Batch::writes) {
             match write {
                 Write::Put {
-                    column: at,
+                    column: write_column,
                     key,
                     value,
-                } if *at == column => {
+                } if *write_column == column => {
                     rows.insert(key.clone(), value.clone());
                 }
                 Write::DeleteRange {
-                    column: at,
+                    column: write_column,
                     from,
                     to,
-                } if *at == column => rows.retain(|key, _| key < from || key >= to),
+                } if *write_column == column => rows.retain(|key, _| key < from || key >= to),
                 _ => {}
             }
         }
@@ -74,13 +74,13 @@ impl Disk for MemoryDisk {
     }
 
     fn write(&mut self, batch: &Batch, is_synced: bool) -> Result<(), DiskError> {
-        let mut written = self.0.lock();
-        if written.is_failing {
+        let mut history = self.0.lock();
+        if history.is_failing {
             return Err(DiskError::new("no space left on device"));
         }
-        written.batches.push(batch.clone());
+        history.batches.push(batch.clone());
         if is_synced {
-            written.synced = written.batches.len();
+            history.synced = history.batches.len();
         }
         Ok(())
     }
@@ -94,10 +94,10 @@ impl Machine for MemoryDisk {
     }
 
     fn cut_power(&mut self, rng: &mut Rng) -> usize {
-        let mut written = self.0.lock();
-        let lost = rng.usize(..=written.batches.len() - written.synced);
-        let left = written.batches.len() - lost;
-        written.batches.truncate(left);
+        let mut history = self.0.lock();
+        let lost = rng.usize(..=history.batches.len() - history.synced);
+        let surviving = history.batches.len() - lost;
+        history.batches.truncate(surviving);
         lost
     }
 }
@@ -164,9 +164,9 @@ fn it_opens_after_a_crash_between_any_two_writes() {
         let mut disk = MemoryDisk::default();
         conformance::check(&mut disk, seed, 60);
         let batches = disk.0.lock().batches.clone();
-        for kept in 1..=batches.len() {
-            let opened = Log::open(MemoryDisk::of(&batches[..kept]));
-            assert!(opened.is_ok(), "seed {seed}, batch {kept}: {opened:?}");
+        for count in 1..=batches.len() {
+            let opened = Log::open(MemoryDisk::from_batches(&batches[..count]));
+            assert!(opened.is_ok(), "seed {seed}, batch {count}: {opened:?}");
         }
     }
 }
@@ -176,25 +176,25 @@ fn a_disk_without_rows_is_empty_and_one_with_rows_is_occupied() {
     let mut disk = MemoryDisk::default();
     assert_eq!(Log::open(disk.clone()).unwrap_err(), OpenError::Empty);
     Log::join(&mut disk, &ident()).unwrap();
-    let again = Log::join(&mut disk, &ident());
-    assert_eq!(again, Err(OpenError::Occupied));
+    let result = Log::join(&mut disk, &ident());
+    assert_eq!(result, Err(OpenError::Occupied));
     let bootstrapped = Log::found(&mut disk, &ident(), &snapshot(1, 1, &[1]));
     assert_eq!(bootstrapped, Err(OpenError::Occupied));
 }
 
 #[test]
 fn no_cluster_is_founded_on_nothing() {
-    for unfit in [
+    for invalid in [
         snapshot(0, 1, &[1]),
         snapshot(1, 0, &[1]),
         snapshot(1, 1, &[]),
         snapshot(u64::MAX, 1, &[1]),
     ] {
         let mut disk = MemoryDisk::default();
-        let bootstrapped = Log::found(&mut disk, &ident(), &unfit);
+        let bootstrapped = Log::found(&mut disk, &ident(), &invalid);
         assert!(
             matches!(bootstrapped, Err(OpenError::Unfit(_))),
-            "{unfit:?}"
+            "{invalid:?}"
         );
         assert_eq!(Log::open(disk).unwrap_err(), OpenError::Empty);
     }
@@ -205,12 +205,12 @@ fn every_start_counts_before_it_is_answered() {
     let (log, disk) = log();
     assert_eq!(log.ident().incarnation, Incarnation(1));
     drop(log);
-    let again = Log::open(disk.clone()).unwrap();
-    assert_eq!(again.ident().incarnation, Incarnation(2));
-    assert_eq!(again.ident().cluster, CLUSTER);
-    assert_eq!((again.writes(), again.syncs()), (1, 1));
-    let written = disk.0.lock();
-    assert_eq!(written.synced, written.batches.len());
+    let reopened = Log::open(disk.clone()).unwrap();
+    assert_eq!(reopened.ident().incarnation, Incarnation(2));
+    assert_eq!(reopened.ident().cluster, CLUSTER);
+    assert_eq!((reopened.writes(), reopened.syncs()), (1, 1));
+    let history = disk.0.lock();
+    assert_eq!(history.synced, history.batches.len());
 }
 
 #[test]
@@ -267,55 +267,55 @@ fn another_format_is_named() {
     let next = (FORMAT + 1).to_le_bytes().to_vec();
     rows::put(&mut batch, Column::Meta, rows::FORMAT_KEY, next);
     disk.0.lock().batches.push(batch);
-    let refused = Log::open(disk).unwrap_err();
+    let error = Log::open(disk).unwrap_err();
     let (found, known) = (FORMAT + 1, FORMAT);
-    assert_eq!(refused, OpenError::Format { found, known });
+    assert_eq!(error, OpenError::Format { found, known });
 }
 
 #[test]
 fn rows_that_contradict_each_other_are_refused() {
-    let at = |index, term| Position { index, term };
+    let position = |index, term| Position { index, term };
     let cases: [(&str, HardState, Position, Snapshot); 7] = [
         (
             "commit index 6 is outside the range",
             hard(1, 0, 6),
-            at(1, 1),
+            position(1, 1),
             snapshot(1, 1, &[1]),
         ),
         (
             "commit index 1 is outside the range",
             hard(1, 0, 1),
-            at(1, 1),
+            position(1, 1),
             snapshot(3, 1, &[1]),
         ),
         (
             "the current term 0 is lower",
             hard(0, 0, 4),
-            at(1, 1),
+            position(1, 1),
             snapshot(1, 1, &[1]),
         ),
         (
             "before its snapshot",
             hard(1, 0, 4),
-            at(1, 1),
+            position(1, 1),
             snapshot(6, 1, &[1]),
         ),
         (
             "beyond its snapshot at",
             hard(3, 0, 4),
-            at(1, 1),
+            position(1, 1),
             snapshot(3, 0, &[1]),
         ),
         (
             "entry 2 is out of order after entry 2",
             hard(1, 0, 4),
-            at(2, 1),
+            position(2, 1),
             snapshot(3, 1, &[1]),
         ),
         (
             "has no voters",
             hard(1, 0, 4),
-            at(1, 1),
+            position(1, 1),
             snapshot(1, 1, &[]),
         ),
     ];
@@ -337,10 +337,10 @@ fn rows_that_contradict_each_other_are_refused() {
 #[test]
 fn entries_of_falling_terms_are_refused() {
     let (mut log, _) = log();
-    let falling = [entry(6, 1), entry(7, 0)];
-    let refused = log.persist(None, &falling, None, true).unwrap_err();
+    let decreasing = [entry(6, 1), entry(7, 0)];
+    let error = log.persist(None, &decreasing, None, true).unwrap_err();
     assert_eq!(
-        refused.0,
+        error.0,
         "Raft log write rejected: entry 7 has term 0, lower than the previous entry's term 1"
     );
 }
@@ -348,8 +348,8 @@ fn entries_of_falling_terms_are_refused() {
 #[test]
 fn what_could_not_be_opened_again_is_refused_and_changes_nothing() {
     let (mut log, disk) = log();
-    let before = (log.shape().last, log.hard_state().clone(), log.writes());
-    let refused = [
+    let before = (log.bounds().last, log.hard_state().clone(), log.writes());
+    let results = [
         log.persist(None, &[entry(7, 1)], None, true),
         log.persist(None, &[entry(4, 1)], None, true),
         log.persist(None, &[entry(6, 1), entry(8, 1)], None, true),
@@ -365,14 +365,14 @@ fn what_could_not_be_opened_again_is_refused_and_changes_nothing() {
         log.compact(snapshot(6, 1, &[1]), 0),
         log.compact(snapshot(3, 2, &[1]), 0),
     ];
-    for (case, refused) in refused.into_iter().enumerate() {
-        let reason = refused.unwrap_err().0;
+    for (case, result) in results.into_iter().enumerate() {
+        let reason = result.unwrap_err().0;
         assert!(
             reason.starts_with("Raft log write rejected: "),
             "case {case}: {reason}"
         );
     }
-    let after = (log.shape().last, log.hard_state().clone(), log.writes());
+    let after = (log.bounds().last, log.hard_state().clone(), log.writes());
     assert_eq!(after, before);
     assert!(Log::open(disk).is_ok());
 }
@@ -393,28 +393,40 @@ fn nothing_is_in_memory_or_written_after_the_disk_has_failed() {
 #[test]
 fn a_snapshot_for_a_peer_is_of_what_is_applied_and_names_the_peer() {
     let (mut log, _) = log();
-    let of = |log: &Log<MemoryDisk>, request, to| log.snapshot(request, to);
-    let none = Err(raft::Error::Store(
+    let snapshot_for = |log: &Log<MemoryDisk>, request, to| log.snapshot(request, to);
+    let unavailable = Err(raft::Error::Store(
         StorageError::SnapshotTemporarilyUnavailable,
     ));
-    assert_eq!(of(&log, 0, 1), Ok(snapshot(1, 1, &[1])));
+    assert_eq!(snapshot_for(&log, 0, 1), Ok(snapshot(1, 1, &[1])));
     let mut conf_state = ConfState::from((vec![1], vec![2]));
     conf_state.voters_outgoing = vec![3];
     let encode = |state: &'static [u8]| -> EncodeState { Box::new(|| state.to_vec()) };
     log.set_applied(4, conf_state.clone(), encode(b"four"));
     log.set_applied(3, conf_state, encode(b"three"));
     for to in [1, 2, 3] {
-        let made = of(&log, 4, to).unwrap();
+        let built = snapshot_for(&log, 4, to).unwrap();
         assert_eq!(
-            (made.get_metadata().index, &made.data[..]),
+            (built.get_metadata().index, &built.data[..]),
             (4, &b"four"[..])
         );
-        assert_eq!(made.get_metadata().term, 1);
+        assert_eq!(built.get_metadata().term, 1);
     }
-    assert_eq!(of(&log, 4, 4), none, "the peer is not a member");
-    assert_eq!(of(&log, 5, 1), none, "older than the requested index");
+    assert_eq!(
+        snapshot_for(&log, 4, 4),
+        unavailable,
+        "the peer is not a member"
+    );
+    assert_eq!(
+        snapshot_for(&log, 5, 1),
+        unavailable,
+        "older than the requested index"
+    );
     log.set_applied(9, ConfState::from((vec![1], vec![])), encode(b"ahead"));
-    assert_eq!(of(&log, 0, 1), none, "the index is not in the log");
+    assert_eq!(
+        snapshot_for(&log, 0, 1),
+        unavailable,
+        "the index is not in the log"
+    );
 }
 
 #[test]
@@ -455,11 +467,14 @@ fn compaction_keeps_a_tail_and_never_goes_back() {
 #[test]
 fn entries_out_of_reach_are_reported_and_do_not_panic() {
     let (log, _) = log();
-    let of = |low, high| log.entries(low, high, None, GetEntriesContext::empty(false));
-    assert_eq!(of(1, 3), Err(raft::Error::Store(StorageError::Compacted)));
+    let entries = |low, high| log.entries(low, high, None, GetEntriesContext::empty(false));
+    assert_eq!(
+        entries(1, 3),
+        Err(raft::Error::Store(StorageError::Compacted))
+    );
     for (low, high) in [(2, 7), (6, 7), (4, 2), (9, 9)] {
         let unavailable = Err(raft::Error::Store(StorageError::Unavailable));
-        assert_eq!(of(low, high), unavailable, "{low}..{high}");
+        assert_eq!(entries(low, high), unavailable, "{low}..{high}");
     }
-    assert_eq!(of(6, 6), Ok(Vec::new()));
+    assert_eq!(entries(6, 6), Ok(Vec::new()));
 }

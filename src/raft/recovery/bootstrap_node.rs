@@ -41,15 +41,17 @@ impl Founder {
     /// same name. A new node copies another member's ports and weight, and uses its name as its host.
     pub(super) fn joiner(&self, state: &State) -> Joiner {
         let mut named = state.members().filter(|member| *member.name == *self.name);
-        let own = named.find(|member| member.replaced_by.is_none());
-        let template = own.or_else(|| state.members().next());
-        let (host, zone) = match own {
-            Some(own) => (own.host.clone(), own.zone.clone()),
+        let former_member = named.find(|member| member.replaced_by.is_none());
+        let template = former_member.or_else(|| state.members().next());
+        let (host, zone) = match former_member {
+            Some(former_member) => (former_member.host.clone(), former_member.zone.clone()),
             None => (self.name.as_str().into(), Zone::new(DEFAULT_ZONE)),
         };
         Joiner {
             name: self.name.as_str().into(),
-            host: self.address.map_or(host, |it| it.to_string().into()),
+            host: self
+                .address
+                .map_or(host, |address| address.to_string().into()),
             raft_port: template.map_or(RAFT_PORT, |template| template.raft_port),
             grpc_port: template.map_or(GRPC_PORT, |template| template.grpc_port),
             admin_port: template.map_or(0, |template| template.admin_port),
@@ -75,17 +77,23 @@ mod tests {
     fn a_new_node_is_like_a_member_and_where_it_says() {
         let state = cluster(2);
         let member = state.members().next().unwrap();
-        let known = Founder::from(&*member.name).joiner(&state);
-        assert_eq!((&known.host, &known.zone), (&member.host, &member.zone));
+        let existing = Founder::from(&*member.name).joiner(&state);
+        assert_eq!(
+            (&existing.host, &existing.zone),
+            (&member.host, &member.zone)
+        );
         let new = Founder::from("n9").joiner(&state);
         assert_eq!((&*new.host, &new.zone), ("n9", &Zone::new(DEFAULT_ZONE)));
         assert_eq!(new.weight, member.weight);
-        let placed = Founder {
+        let customized = Founder {
             address: Some([10, 0, 0, 7].into()),
             zone: Some("b".to_owned()),
             ..Founder::from("n9")
         };
-        let placed = placed.joiner(&state);
-        assert_eq!((&*placed.host, placed.zone.as_str()), ("10.0.0.7", "b"));
+        let customized = customized.joiner(&state);
+        assert_eq!(
+            (&*customized.host, customized.zone.as_str()),
+            ("10.0.0.7", "b")
+        );
     }
 }

@@ -97,12 +97,12 @@ impl Survey {
     /// # Errors
     /// [`RecoveryError::Running`] if a log is in use, [`RecoveryError::NoDirectory`], or a file system error. A corrupt
     /// log is not an error, but is [reported](Found::log).
-    pub fn take(root: &Path, is_needed: bool) -> Result<Self, RecoveryError> {
+    pub fn take(root: &Path, must_exist: bool) -> Result<Self, RecoveryError> {
         let latched = Root::peek(root)?;
         let nodes = root.join("nodes");
         let mut names = match std::fs::read_dir(&nodes) {
-            Ok(entries) => names(entries, &nodes)?,
-            Err(error) if error.kind() == io::ErrorKind::NotFound && is_needed => {
+            Ok(entries) => directory_names(entries, &nodes)?,
+            Err(error) if error.kind() == io::ErrorKind::NotFound && must_exist => {
                 let path = root.to_owned();
                 return Err(RecoveryError::NoDirectory { path });
             }
@@ -118,9 +118,9 @@ impl Survey {
         };
         for directory in names {
             let mut found = read(directory, &nodes)?;
-            if let Some(founder) = found.directory.strip_prefix(DRAFT_PREFIX) {
-                let founder = founder.to_owned();
-                survey.take_draft(founder, found.log);
+            if let Some(node_name) = found.directory.strip_prefix(DRAFT_PREFIX) {
+                let node_name = node_name.to_owned();
+                survey.take_draft(node_name, found.log);
                 continue;
             }
             if let (true, Ok(log)) = (found.is_aside(), &mut found.log) {
@@ -130,18 +130,18 @@ impl Survey {
             survey.found.push(found);
         }
         // If ranking fails, `plan` reports the error.
-        for (rating, position) in survey.order().unwrap_or_default().into_iter().enumerate() {
-            survey.found[position].rating = Some(rating + 1);
+        for (rank, position) in survey.order().unwrap_or_default().into_iter().enumerate() {
+            survey.found[position].rating = Some(rank + 1);
         }
         Ok(survey)
     }
 
     /// Records a draft as an unfinished recovery if the latch names its cluster. Other drafts were never published.
-    fn take_draft(&mut self, founder: String, log: Result<Orphan<RocksDisk>, String>) {
+    fn take_draft(&mut self, node_name: String, log: Result<Orphan<RocksDisk>, String>) {
         if let Ok(log) = log
             && Some(log.ident().cluster) == self.latched
         {
-            self.unfinished = Some((founder, log));
+            self.unfinished = Some((node_name, log));
         }
     }
 
@@ -160,11 +160,11 @@ impl Survey {
     /// The bootstrap node and initial state of an unfinished recovery, if any.
     #[must_use]
     pub fn unfinished(&self) -> Option<(&str, &State)> {
-        let (founder, log) = self.unfinished.as_ref()?;
-        Some((founder, log.state()))
+        let (node_name, log) = self.unfinished.as_ref()?;
+        Some((node_name, log.state()))
     }
 
-    /// Plans a recovery from the state `saved`, with `founder` as bootstrap node. They default to the state and the
+    /// Plans a recovery from the state `saved`, with the given `bootstrap_node`. They default to the state and the
     /// node of the most up-to-date log.
     ///
     /// # Errors
@@ -172,7 +172,7 @@ impl Survey {
     pub fn plan(
         &self,
         saved: Option<State>,
-        founder: Option<&Founder>,
+        bootstrap_node: Option<&Founder>,
     ) -> Result<Plan, RecoveryError> {
         let best = self.best();
         let node = best
@@ -186,21 +186,21 @@ impl Survey {
                 (Arc::clone(log.state()), Some(found.directory.clone()))
             }
         };
-        let founder = founder.cloned().or(node);
-        let founder = founder.ok_or_else(|| RecoveryError::NoFounder {
-            known: known(&from),
+        let bootstrap_node = bootstrap_node.cloned().or(node);
+        let bootstrap_node = bootstrap_node.ok_or_else(|| RecoveryError::NoFounder {
+            known: member_names(&from),
         })?;
         let mut waiting = self.found.iter().filter(|found| found.is_waiting);
-        if let Some(found) = waiting.find(|found| found.directory == founder.name) {
+        if let Some(found) = waiting.find(|found| found.directory == bootstrap_node.name) {
             return Err(RecoveryError::Running {
-                node: founder.name,
+                node: bootstrap_node.name,
                 path: self.root.join("nodes").join(&found.directory),
             });
         }
         let recovery = Recovery {
             cluster: ClusterId(uuid::Uuid::new_v4().as_u128()),
             latched: self.latched,
-            founder: founder.joiner(&from),
+            founder: bootstrap_node.joiner(&from),
         };
         // Validate now, before anything is modified.
         from.recover(recovery.clone())?;
@@ -231,7 +231,7 @@ impl Survey {
                     cluster: log.ident().cluster,
                     supersedes: log.state().supersedes().to_vec(),
                     end: log.end(),
-                    is_aside: found.is_aside(),
+                    is_quarantined: found.is_aside(),
                 };
                 (summary.end.index > 0).then_some((position, summary))
             })
@@ -250,7 +250,7 @@ impl Survey {
                 "{}: the node had not received any cluster state yet",
                 found.directory
             ),
-            Err(why) => format!("{}: {why}", found.directory),
+            Err(reason) => format!("{}: {reason}", found.directory),
         });
         let reasons: Vec<_> = reasons.collect();
         if reasons.is_empty() {
@@ -260,16 +260,16 @@ impl Survey {
     }
 }
 
-fn known(state: &State) -> Vec<Arc<str>> {
+fn member_names(state: &State) -> Vec<Arc<str>> {
     let members = state.members();
-    let mut known: Vec<_> = members.map(|member| member.name.clone()).collect();
-    known.sort_unstable();
-    known.dedup();
-    known
+    let mut names: Vec<_> = members.map(|member| member.name.clone()).collect();
+    names.sort_unstable();
+    names.dedup();
+    names
 }
 
 /// Lists the names of node directories, quarantined directories and drafts.
-fn names(entries: std::fs::ReadDir, nodes: &Path) -> Result<Vec<String>, RecoveryError> {
+fn directory_names(entries: std::fs::ReadDir, nodes: &Path) -> Result<Vec<String>, RecoveryError> {
     let mut names = Vec::new();
     for entry in entries {
         let entry = entry.map_err(|error| RecoveryError::Failed {
@@ -279,9 +279,11 @@ fn names(entries: std::fs::ReadDir, nodes: &Path) -> Result<Vec<String>, Recover
         let Ok(name) = entry.file_name().into_string() else {
             continue;
         };
-        let own = name.strip_prefix(DRAFT_PREFIX).unwrap_or(&name);
-        let own = own.split_once('~').map_or(own, |(own, _)| own);
-        if Directory::new(nodes, own).is_ok() && entry.path().is_dir() {
+        let node_name = name.strip_prefix(DRAFT_PREFIX).unwrap_or(&name);
+        let node_name = node_name
+            .split_once('~')
+            .map_or(node_name, |(node_name, _)| node_name);
+        if Directory::new(nodes, node_name).is_ok() && entry.path().is_dir() {
             names.push(name);
         }
     }

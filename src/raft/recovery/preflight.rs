@@ -48,9 +48,10 @@ impl Survey {
     /// [`RecoveryError::Intact`], or [`RecoveryError::NotStarted`] after a recovery. Both mean that starting the nodes
     /// would suffice. An operator can override the check if the nodes cannot be started.
     pub fn check_loss(&self) -> Result<(), RecoveryError> {
-        if let Some((founder, _)) = self.done() {
-            let founder = founder.to_owned();
-            return Err(RecoveryError::NotStarted { founder });
+        if let Some((name, _)) = self.done() {
+            return Err(RecoveryError::NotStarted {
+                founder: name.to_owned(),
+            });
         }
         match self.intact() {
             Some(voters) => Err(RecoveryError::Intact { voters }),

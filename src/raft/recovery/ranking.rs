@@ -12,7 +12,7 @@ pub(super) struct LogSummary {
     /// The clusters from which this log's cluster was recovered.
     pub(super) supersedes: Vec<ClusterId>,
     pub(super) end: Position,
-    pub(super) is_aside: bool,
+    pub(super) is_quarantined: bool,
 }
 
 /// Returns the indexes of the lost cluster's logs, most up to date first.
@@ -26,22 +26,26 @@ pub(super) fn order(
     latched: Option<ClusterId>,
     logs: &[LogSummary],
 ) -> Result<Vec<usize>, Vec<ClusterId>> {
-    let Some(lost) = lost(latched, logs)? else {
+    let Some(lost_cluster) = lost_cluster(latched, logs)? else {
         return Ok(Vec::new());
     };
     let mut positions: Vec<_> = (0..logs.len())
-        .filter(|position| logs[*position].cluster == lost)
+        .filter(|position| logs[*position].cluster == lost_cluster)
         .collect();
     positions.sort_by_key(|position| {
-        let LogSummary { end, is_aside, .. } = logs[*position];
-        (Reverse((end.term, end.index)), is_aside)
+        let LogSummary {
+            end,
+            is_quarantined,
+            ..
+        } = logs[*position];
+        (Reverse((end.term, end.index)), is_quarantined)
     });
     Ok(positions)
 }
 
 /// Identifies the lost cluster: the latched one if it has a log, otherwise the one that no other supersedes. Active
 /// logs take precedence over quarantined ones.
-fn lost(
+fn lost_cluster(
     latched: Option<ClusterId>,
     logs: &[LogSummary],
 ) -> Result<Option<ClusterId>, Vec<ClusterId>> {
@@ -53,9 +57,11 @@ fn lost(
         let mut later = logs.iter();
         !later.any(|later| later.supersedes.contains(&log.cluster))
     };
-    for is_aside in [false, true] {
-        let of_class = logs.iter().filter(|log| log.is_aside == is_aside);
-        let mut clusters: Vec<_> = of_class.filter(is_last).map(|log| log.cluster).collect();
+    for is_quarantined in [false, true] {
+        let candidates = logs
+            .iter()
+            .filter(|log| log.is_quarantined == is_quarantined);
+        let mut clusters: Vec<_> = candidates.filter(is_last).map(|log| log.cluster).collect();
         clusters.sort_unstable();
         clusters.dedup();
         match clusters[..] {
@@ -71,12 +77,12 @@ fn lost(
 mod tests {
     use super::*;
 
-    fn summary(cluster: u128, term: u64, index: u64, is_aside: bool) -> LogSummary {
+    fn summary(cluster: u128, term: u64, index: u64, is_quarantined: bool) -> LogSummary {
         LogSummary {
             cluster: ClusterId(cluster),
             supersedes: Vec::new(),
             end: Position { index, term },
-            is_aside,
+            is_quarantined,
         }
     }
 
@@ -118,10 +124,10 @@ mod tests {
         // The latch takes precedence.
         assert_eq!(order(Some(ClusterId(1)), &logs), Ok(vec![0]));
         // A quarantined log of another cluster is considered only if no active log remains.
-        logs[0].is_aside = true;
+        logs[0].is_quarantined = true;
         logs[1].supersedes.clear();
         assert_eq!(order(None, &logs), Ok(vec![2, 1]));
-        logs[2].is_aside = true;
+        logs[2].is_quarantined = true;
         assert!(order(None, &logs).is_err());
     }
 }

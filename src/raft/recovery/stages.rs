@@ -21,7 +21,7 @@ pub(super) const STAGES: [Stage; 5] = [
     RecoveryRun::clear,
     RecoveryRun::draft,
     RecoveryRun::latch,
-    RecoveryRun::set_aside,
+    RecoveryRun::quarantine,
     RecoveryRun::adopt,
 ];
 
@@ -31,10 +31,11 @@ const FIRST_STAGE_AFTER_COMMIT: usize = 3;
 /// A recovery in progress. It holds the locks of all logs.
 pub(super) struct RecoveryRun {
     survey: Survey,
-    founder: Directory,
+    /// The bootstrap node's directory.
+    directory: Directory,
     plan: Option<Plan>,
     state: Option<State>,
-    aside: Option<PathBuf>,
+    quarantine_path: Option<PathBuf>,
 }
 
 impl Survey {
@@ -44,11 +45,11 @@ impl Survey {
     /// # Errors
     /// [`RecoveryError::Begun`] if an earlier recovery is unfinished, or a file system error.
     pub fn recover(self, plan: Plan) -> Result<Recovered, RecoveryError> {
-        let mut work = RecoveryRun::begin(self, plan)?;
+        let mut run = RecoveryRun::begin(self, plan)?;
         for stage in STAGES {
-            stage(&mut work)?;
+            stage(&mut run)?;
         }
-        Ok(work.end())
+        Ok(run.end())
     }
 
     /// Completes an unfinished recovery, or returns `None` if there is none. `id` is the bootstrap node that the
@@ -57,44 +58,45 @@ impl Survey {
     /// # Errors
     /// [`RecoveryError::Begun`] if the recovery has a different bootstrap node, or a file system error.
     pub fn finish(self, id: Option<&str>) -> Result<Option<Recovered>, RecoveryError> {
-        let Some(mut work) = RecoveryRun::resume(self, id)? else {
+        let Some(mut run) = RecoveryRun::resume(self, id)? else {
             return Ok(None);
         };
         for stage in &STAGES[FIRST_STAGE_AFTER_COMMIT..] {
-            stage(&mut work)?;
+            stage(&mut run)?;
         }
-        Ok(Some(work.end()))
+        Ok(Some(run.end()))
     }
 }
 
 impl RecoveryRun {
     pub(super) fn begin(survey: Survey, plan: Plan) -> Result<Self, RecoveryError> {
-        if let Some((founder, _)) = &survey.unfinished {
-            let founder = founder.clone();
-            return Err(RecoveryError::Begun { founder });
+        if let Some((name, _)) = &survey.unfinished {
+            return Err(RecoveryError::Begun {
+                founder: name.clone(),
+            });
         }
         Ok(Self {
-            founder: Directory::new(&survey.root, &plan.recovery.founder.name)?,
+            directory: Directory::new(&survey.root, &plan.recovery.founder.name)?,
             survey,
             plan: Some(plan),
             state: None,
-            aside: None,
+            quarantine_path: None,
         })
     }
 
     fn resume(mut survey: Survey, id: Option<&str>) -> Result<Option<Self>, RecoveryError> {
-        let Some((founder, log)) = survey.unfinished.take() else {
+        let Some((name, log)) = survey.unfinished.take() else {
             return Ok(None);
         };
-        if id.is_some_and(|id| id != founder) {
-            return Err(RecoveryError::Begun { founder });
+        if id.is_some_and(|id| id != name) {
+            return Err(RecoveryError::Begun { founder: name });
         }
         Ok(Some(Self {
-            founder: Directory::new(&survey.root, &founder)?,
+            directory: Directory::new(&survey.root, &name)?,
             survey,
             plan: None,
             state: Some(State::clone(log.state())),
-            aside: None,
+            quarantine_path: None,
         }))
     }
 
@@ -107,8 +109,8 @@ impl RecoveryRun {
         for entry in entries.flatten() {
             let name = entry.file_name();
             let name = name.to_string_lossy();
-            if let Some(founder) = name.strip_prefix(DRAFT_PREFIX) {
-                Directory::new(&self.survey.root, founder)?
+            if let Some(node_name) = name.strip_prefix(DRAFT_PREFIX) {
+                Directory::new(&self.survey.root, node_name)?
                     .draft()
                     .erase()?;
             }
@@ -121,14 +123,14 @@ impl RecoveryRun {
         let Some(plan) = &self.plan else {
             return Ok(());
         };
-        let draft = self.founder.draft();
+        let draft = self.directory.draft();
         draft.create()?;
         let mut recovery = plan.recovery.clone();
         recovery.founder.nonce = draft.nonce()?;
         let cluster = recovery.cluster;
         let state = plan.from.recover(recovery)?;
         let mut disk = RocksDisk::open_now(&draft.log())?;
-        Driver::found(&mut disk, cluster, founder(&state), &state)?;
+        Driver::found(&mut disk, cluster, bootstrap_node_id(&state), &state)?;
         self.state = Some(state);
         Ok(())
     }
@@ -139,22 +141,22 @@ impl RecoveryRun {
     }
 
     /// Quarantines the bootstrap node's current directory, if it has one.
-    fn set_aside(&mut self) -> Result<(), RecoveryError> {
+    fn quarantine(&mut self) -> Result<(), RecoveryError> {
         // Release the old log's lock. The log is no longer needed.
-        let founder = self.founder.path();
-        let name = founder.file_name().map(|name| name.to_string_lossy());
+        let path = self.directory.path();
+        let name = path.file_name().map(|name| name.to_string_lossy());
         let name = name.unwrap_or_default().into_owned();
         self.survey.found.retain(|found| found.directory != name);
-        if founder.symlink_metadata().is_ok() {
+        if path.symlink_metadata().is_ok() {
             let reason = format!("the cluster was recovered as {}", self.cluster());
-            self.aside = Some(self.founder.set_aside(&reason)?);
+            self.quarantine_path = Some(self.directory.set_aside(&reason)?);
         }
         Ok(())
     }
 
     /// Renames the draft to the bootstrap node's directory.
     fn adopt(&mut self) -> Result<(), RecoveryError> {
-        Ok(self.founder.adopt(&self.founder.draft())?)
+        Ok(self.directory.adopt(&self.directory.draft())?)
     }
 
     fn cluster(&self) -> ClusterId {
@@ -165,15 +167,15 @@ impl RecoveryRun {
     fn end(self) -> Recovered {
         let state = self.state.expect("the draft stage has run");
         Recovered {
-            founder: founder(&state),
+            founder: bootstrap_node_id(&state),
             state,
-            aside: self.aside,
+            aside: self.quarantine_path,
         }
     }
 }
 
 /// Returns the ID of a recovered cluster's only member.
-fn founder(state: &State) -> NodeId {
-    let founder = state.members().next().map(|member| member.id);
-    founder.expect("a recovered cluster has one member")
+fn bootstrap_node_id(state: &State) -> NodeId {
+    let id = state.members().next().map(|member| member.id);
+    id.expect("a recovered cluster has one member")
 }

@@ -17,7 +17,7 @@ use crate::topology::state::Founding;
 const OLD: ClusterId = ClusterId(1);
 
 /// The state of a cluster whose members are n1, n2 and n3.
-fn three() -> State {
+fn three_member_state() -> State {
     let mut state = State::found(Founding {
         cluster: OLD,
         supersedes: Vec::new(),
@@ -73,7 +73,11 @@ fn write(root: &TempDir, name: &str, cluster: ClusterId, commands: &[LogCommand]
         settings: Agreed::ours(),
         first: named("n1"),
     });
-    let state = if cluster == OLD { three() } else { state };
+    let state = if cluster == OLD {
+        three_member_state()
+    } else {
+        state
+    };
     Driver::found(&mut disk, cluster, NodeId(1), &state).unwrap();
     if commands.is_empty() {
         return;
@@ -92,7 +96,7 @@ fn write(root: &TempDir, name: &str, cluster: ClusterId, commands: &[LogCommand]
 }
 
 /// A data directory of three nodes, in which n2 has the longest log and n3 an empty one.
-fn lost() -> TempDir {
+fn lost_cluster() -> TempDir {
     let root = tempfile::tempdir().unwrap();
     let reset = Command::ResetGroup(GroupRef::Name("scores".into()));
     write(&root, "n1", OLD, &[groups()]);
@@ -146,7 +150,7 @@ fn assert_recovered(root: &TempDir, context: &str) {
 
 #[test]
 fn the_most_advanced_log_is_continued_and_kept_aside() {
-    let root = lost();
+    let root = lost_cluster();
     let plan = survey(&root).plan(None, None).unwrap();
     assert_eq!(plan.log.as_deref(), Some("n2"));
     let recovered = recover(&root);
@@ -154,31 +158,31 @@ fn the_most_advanced_log_is_continued_and_kept_aside() {
     assert_eq!(recovered.founder, NodeId(4));
     assert_recovered(&root, "once");
     // The other logs are untouched. Their nodes quarantine them at startup.
-    let ours = Root::open(root.path()).unwrap();
-    let latched = ours.cluster().unwrap().unwrap();
-    assert_eq!(ours.publish(OLD).unwrap(), Published::Lost(latched));
+    let data_root = Root::open(root.path()).unwrap();
+    let latched = data_root.cluster().unwrap().unwrap();
+    assert_eq!(data_root.publish(OLD).unwrap(), Published::Lost(latched));
     assert!(root.path().join("nodes/n1/log").exists());
 }
 
 #[test]
 fn after_a_crash_at_any_point_the_same_command_goes_on() {
-    for done in 0..=STAGES.len() {
-        let root = lost();
+    for completed in 0..=STAGES.len() {
+        let root = lost_cluster();
         let survey = survey(&root);
         let plan = survey.plan(None, None).unwrap();
         let cluster = plan.recovery.cluster;
-        let mut work = RecoveryRun::begin(survey, plan).unwrap();
-        for stage in &STAGES[..done] {
-            stage(&mut work).unwrap();
+        let mut run = RecoveryRun::begin(survey, plan).unwrap();
+        for stage in &STAGES[..completed] {
+            stage(&mut run).unwrap();
         }
-        drop(work);
-        let context = format!("after {done} stages");
-        if done < STAGES.len() {
+        drop(run);
+        let context = format!("after {completed} stages");
+        if completed < STAGES.len() {
             recover(&root);
         }
         assert_recovered(&root, &context);
         let latched = Root::peek(root.path()).unwrap();
-        assert_eq!(latched == Some(cluster), done > 2, "{context}");
+        assert_eq!(latched == Some(cluster), completed > 2, "{context}");
         assert!(
             !root.path().join("nodes/.recovery~n2").exists(),
             "{context}"
@@ -188,7 +192,7 @@ fn after_a_crash_at_any_point_the_same_command_goes_on() {
 
 #[test]
 fn a_draft_that_was_not_written_whole_is_made_anew() {
-    let root = lost();
+    let root = lost_cluster();
     let draft = root.path().join("nodes/.recovery~n2/log");
     std::fs::create_dir_all(&draft).unwrap();
     std::fs::write(draft.join("CURRENT"), "MANIFEST-0000").unwrap();
@@ -198,14 +202,14 @@ fn a_draft_that_was_not_written_whole_is_made_anew() {
 
 #[test]
 fn nodes_that_started_too_early_do_no_harm() {
-    let root = lost();
+    let root = lost_cluster();
     let survey = survey(&root);
     let plan = survey.plan(None, None).unwrap();
-    let mut work = RecoveryRun::begin(survey, plan).unwrap();
+    let mut run = RecoveryRun::begin(survey, plan).unwrap();
     for stage in &STAGES[..3] {
-        stage(&mut work).unwrap();
+        stage(&mut run).unwrap();
     }
-    drop(work);
+    drop(run);
     // Each node sees another cluster in the latch, quarantines its log, and waits with an empty one.
     for name in ["n1", "n2", "n3"] {
         let directory = Directory::new(root.path(), name).unwrap();
@@ -218,19 +222,19 @@ fn nodes_that_started_too_early_do_no_harm() {
 
 #[test]
 fn a_begun_recovery_has_one_founder() {
-    let root = lost();
+    let root = lost_cluster();
     let first = survey(&root);
     let plan = first.plan(None, None).unwrap();
-    let mut work = RecoveryRun::begin(first, plan).unwrap();
+    let mut run = RecoveryRun::begin(first, plan).unwrap();
     for stage in &STAGES[..4] {
-        stage(&mut work).unwrap();
+        stage(&mut run).unwrap();
     }
-    drop(work);
-    let refused = survey(&root).finish(Some("n1")).unwrap_err();
-    assert!(matches!(refused, RecoveryError::Begun { .. }));
+    drop(run);
+    let error = survey(&root).finish(Some("n1")).unwrap_err();
+    assert!(matches!(error, RecoveryError::Begun { .. }));
     let plan = survey(&root).plan(None, Some(&"n1".into())).unwrap();
-    let refused = survey(&root).recover(plan).unwrap_err();
-    assert!(matches!(refused, RecoveryError::Begun { .. }));
+    let error = survey(&root).recover(plan).unwrap_err();
+    assert!(matches!(error, RecoveryError::Begun { .. }));
     assert!(survey(&root).finish(Some("n2")).unwrap().is_some());
     assert_recovered(&root, "finished");
     assert!(survey(&root).finish(None).unwrap().is_none());
@@ -238,33 +242,30 @@ fn a_begun_recovery_has_one_founder() {
 
 #[test]
 fn a_log_in_use_refuses_the_whole() {
-    let root = lost();
-    let held = disk(&root, "n1");
-    let refused = Survey::take(root.path(), true).unwrap_err();
-    assert!(
-        refused.to_string().starts_with("n1 is running"),
-        "{refused}"
-    );
-    drop(held);
+    let root = lost_cluster();
+    let open_disk = disk(&root, "n1");
+    let error = Survey::take(root.path(), true).unwrap_err();
+    assert!(error.to_string().starts_with("n1 is running"), "{error}");
+    drop(open_disk);
     survey(&root);
-    let nowhere = root.path().join("nowhere");
-    let refused = Survey::take(&nowhere, true).unwrap_err();
-    assert!(matches!(refused, RecoveryError::NoDirectory { .. }));
-    assert!(!nowhere.exists());
+    let missing = root.path().join("nowhere");
+    let error = Survey::take(&missing, true).unwrap_err();
+    assert!(matches!(error, RecoveryError::NoDirectory { .. }));
+    assert!(!missing.exists());
 }
 
 #[test]
 fn the_log_that_holds_the_most_is_taken_though_its_node_has_set_it_aside() {
-    let root = lost();
+    let root = lost_cluster();
     Directory::new(root.path(), "n2")
         .unwrap()
         .set_aside("an executable of an earlier version could not read it")
         .unwrap();
     // The node then created an empty log.
     drop(disk(&root, "n2"));
-    let taken = survey(&root);
-    let rated = taken.found().iter();
-    let rated: Vec<_> = rated
+    let scan = survey(&root);
+    let ranks = scan.found().iter();
+    let ranks: Vec<_> = ranks
         .map(|found| (&*found.directory, found.rating))
         .collect();
     let expected = [
@@ -273,22 +274,22 @@ fn the_log_that_holds_the_most_is_taken_though_its_node_has_set_it_aside() {
         ("n2~1", Some(1)),
         ("n3", None),
     ];
-    assert_eq!(rated, expected);
-    let plan = taken.plan(None, None).unwrap();
+    assert_eq!(ranks, expected);
+    let plan = scan.plan(None, None).unwrap();
     assert_eq!(plan.log.as_deref(), Some("n2~1"));
     assert_eq!(&*plan.recovery.founder.name, "n2");
-    drop(taken);
+    drop(scan);
     recover(&root);
     assert_recovered(&root, "from a quarantined log");
 }
 
 #[test]
 fn where_every_voters_log_is_in_place_nothing_is_lost() {
-    let root = lost();
-    let refused = survey(&root).check_loss().unwrap_err().to_string();
+    let root = lost_cluster();
+    let error = survey(&root).check_loss().unwrap_err().to_string();
     assert!(
-        refused.starts_with("the Raft log of the only voter, n1, is intact"),
-        "{refused}"
+        error.starts_with("the Raft log of the only voter, n1, is intact"),
+        "{error}"
     );
     // A log does not count as intact if it is quarantined, or would be at startup.
     let latch = Root::open(root.path()).unwrap();
@@ -305,20 +306,20 @@ fn where_every_voters_log_is_in_place_nothing_is_lost() {
 
 #[test]
 fn a_recovery_is_recognised_until_its_founder_has_started() {
-    let root = lost();
+    let root = lost_cluster();
     assert!(survey(&root).done().is_none());
     let recovered = recover(&root);
-    let again = survey(&root);
-    let (founder, done) = again.done().unwrap();
-    assert_eq!((founder, done.state), ("n2", recovered.state));
-    let refused = again.check_loss().unwrap_err();
-    assert!(matches!(refused, RecoveryError::NotStarted { .. }));
-    drop(again);
+    let repeated = survey(&root);
+    let (name, done) = repeated.done().unwrap();
+    assert_eq!((name, done.state), ("n2", recovered.state));
+    let error = repeated.check_loss().unwrap_err();
+    assert!(matches!(error, RecoveryError::NotStarted { .. }));
+    drop(repeated);
     drop(Driver::open(disk(&root, "n2"), Settings::default()).unwrap());
     let started = survey(&root);
     assert!(started.done().is_none());
-    let refused = started.check_loss().unwrap_err();
-    assert!(matches!(refused, RecoveryError::Intact { .. }), "{refused}");
+    let error = started.check_loss().unwrap_err();
+    assert!(matches!(error, RecoveryError::Intact { .. }), "{error}");
     drop(started);
     // Simulate the loss of the recovered cluster too.
     std::fs::remove_dir_all(root.path().join("nodes/n2")).unwrap();
@@ -327,22 +328,24 @@ fn a_recovery_is_recognised_until_its_founder_has_started() {
 
 #[test]
 fn a_damaged_log_is_reported() {
-    let root = lost();
+    let root = lost_cluster();
     std::fs::remove_dir_all(root.path().join("nodes/n2")).unwrap();
     std::fs::write(root.path().join("nodes/n1/log/CURRENT"), "nonsense").unwrap();
-    let refused = survey(&root).plan(None, None).unwrap_err().to_string();
-    for words in [
+    let error = survey(&root).plan(None, None).unwrap_err().to_string();
+    for expected in [
         "n1: ",
         "n3: the node had not received any cluster state yet",
         "--from",
     ] {
-        assert!(refused.contains(words), "{words} in {refused}");
+        assert!(error.contains(expected), "{expected} in {error}");
     }
     // A snapshot file suffices if the bootstrap node is specified.
-    let refused = survey(&root).plan(Some(three()), None).unwrap_err();
-    assert!(matches!(refused, RecoveryError::NoFounder { .. }));
+    let error = survey(&root)
+        .plan(Some(three_member_state()), None)
+        .unwrap_err();
+    assert!(matches!(error, RecoveryError::NoFounder { .. }));
     let plan = survey(&root)
-        .plan(Some(three()), Some(&"n3".into()))
+        .plan(Some(three_member_state()), Some(&"n3".into()))
         .unwrap();
     let recovered = survey(&root).recover(plan).unwrap();
     assert_eq!(recovered.state.supersedes(), [OLD]);
@@ -350,15 +353,18 @@ fn a_damaged_log_is_reported() {
 
 #[test]
 fn any_node_founds_also_one_that_was_no_member() {
-    let root = lost();
-    let refused = survey(&root).plan(None, Some(&"no name".into()));
-    assert!(matches!(refused, Err(RecoveryError::Refused(_))));
-    for (name, aside) in [("n1", Some("nodes/n1~1")), ("task-7", None)] {
-        let root = lost();
+    let root = lost_cluster();
+    let result = survey(&root).plan(None, Some(&"no name".into()));
+    assert!(matches!(result, Err(RecoveryError::Refused(_))));
+    for (name, quarantine_path) in [("n1", Some("nodes/n1~1")), ("task-7", None)] {
+        let root = lost_cluster();
         let plan = survey(&root).plan(None, Some(&name.into())).unwrap();
         assert_eq!(plan.log.as_deref(), Some("n2"));
         let recovered = survey(&root).recover(plan).unwrap();
-        assert_eq!(recovered.aside, aside.map(|aside| root.path().join(aside)));
+        assert_eq!(
+            recovered.aside,
+            quarantine_path.map(|quarantine_path| root.path().join(quarantine_path))
+        );
         assert!(root.path().join("nodes/n2/log").exists());
         let survey = survey(&root);
         assert!(survey.member(name).is_some() && survey.member("n2").is_none());
@@ -368,24 +374,24 @@ fn any_node_founds_also_one_that_was_no_member() {
 
 #[test]
 fn a_node_that_waits_to_join_is_in_nobodys_way_and_founds_nothing_itself() {
-    let root = lost();
+    let root = lost_cluster();
     let waiting = disk(&root, "task-8");
-    let taken = survey(&root);
-    let mut found = taken.found().iter();
+    let scan = survey(&root);
+    let mut found = scan.found().iter();
     let empty = found.find(|found| found.directory == "task-8").unwrap();
     assert!(empty.is_waiting && empty.log.is_err());
-    let refused = taken.plan(None, Some(&"task-8".into())).unwrap_err();
-    assert!(matches!(refused, RecoveryError::Running { .. }));
-    drop(taken);
+    let error = scan.plan(None, Some(&"task-8".into())).unwrap_err();
+    assert!(matches!(error, RecoveryError::Running { .. }));
+    drop(scan);
     recover(&root);
     assert_recovered(&root, "while a node waits");
     // A node that has initialized its log counts as running.
     let mut waiting = waiting;
     let latched = Root::peek(root.path()).unwrap().unwrap();
     Driver::join(&mut waiting, latched, NodeId(5)).unwrap();
-    let refused = Survey::take(root.path(), true).unwrap_err();
+    let error = Survey::take(root.path(), true).unwrap_err();
     assert!(
-        refused.to_string().starts_with("task-8 is running"),
-        "{refused}"
+        error.to_string().starts_with("task-8 is running"),
+        "{error}"
     );
 }

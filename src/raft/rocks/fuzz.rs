@@ -1,6 +1,6 @@
 //! Fuzz property for the check that distinguishes a truncated RocksDB WAL from a corrupt one.
 
-use super::tail::{checksum, damaged_at};
+use super::tail::{checksum, corruption_offset};
 use crate::property::{Property, take};
 
 pub(crate) const PROPERTIES: &[Property] = &[Property {
@@ -31,14 +31,14 @@ fn record(payload: &[u8]) -> Vec<u8> {
 ///
 /// The input is checked as a WAL, and then provides a position and a payload.
 fn wal(mut input: &[u8]) {
-    assert!(damaged_at(input).is_none_or(|offset| offset < input.len()));
+    assert!(corruption_offset(input).is_none_or(|offset| offset < input.len()));
     let position = take::<2>(&mut input) as usize;
     // Use text, which has no record type bytes: a record embedded in the payload would look like a later record.
     let payload: Vec<u8> = input.iter().take(256).map(|byte| byte | 0x20).collect();
     let mut log = record(&payload).repeat(3);
-    assert_eq!(damaged_at(&log[..position % (log.len() + 1)]), None);
+    assert_eq!(corruption_offset(&log[..position % (log.len() + 1)]), None);
     let second = log.len() / 3;
     // The highest bit of the length, which follows the four bytes of the checksum.
     log[second + 5] |= 0x80;
-    assert_eq!(damaged_at(&log), Some(second));
+    assert_eq!(corruption_offset(&log), Some(second));
 }

@@ -23,14 +23,14 @@ const POLYNOMIAL: u32 = 0x82f6_3b78;
 ///
 /// # Errors
 /// A file cannot be read.
-pub(super) fn damage(directory: &Path) -> io::Result<Option<String>> {
+pub(super) fn find_corruption(directory: &Path) -> io::Result<Option<String>> {
     let files = match std::fs::read_dir(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         files => files?,
     };
     for file in files {
         let path = file?.path();
-        if path.extension().is_none_or(|found| found != "log") {
+        if path.extension().is_none_or(|extension| extension != "log") {
             continue;
         }
         let bytes = match std::fs::read(&path) {
@@ -38,9 +38,9 @@ pub(super) fn damage(directory: &Path) -> io::Result<Option<String>> {
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             bytes => bytes?,
         };
-        if let Some(at) = damaged_at(&bytes) {
+        if let Some(offset) = corruption_offset(&bytes) {
             let reason = format!(
-                "{}: a corrupt record at offset {at} makes later records unreadable",
+                "{}: a corrupt record at offset {offset} makes later records unreadable",
                 path.display()
             );
             return Ok(Some(reason));
@@ -50,36 +50,36 @@ pub(super) fn damage(directory: &Path) -> io::Result<Option<String>> {
 }
 
 /// Returns the offset of a record that extends past the end of `log` although complete records follow it.
-pub(super) fn damaged_at(log: &[u8]) -> Option<usize> {
-    let begin = log.len().checked_sub(1)? / BLOCK * BLOCK;
-    let block = log.get(begin..)?;
-    let mut at = 0;
-    while let Some(length) = record_bytes(block, at) {
-        if length == HEADER && block[at..at + HEADER].iter().all(|byte| *byte == 0) {
+pub(super) fn corruption_offset(log: &[u8]) -> Option<usize> {
+    let block_start = log.len().checked_sub(1)? / BLOCK * BLOCK;
+    let block = log.get(block_start..)?;
+    let mut offset = 0;
+    while let Some(length) = record_bytes(block, offset) {
+        if length == HEADER && block[offset..offset + HEADER].iter().all(|byte| *byte == 0) {
             // Preallocated space that was never written.
             return None;
         }
-        at += length;
-        if at > block.len() {
-            let begun = at - length;
-            let follows = |later: usize| is_valid_record(block, later);
-            return (begun + 1..block.len())
-                .any(follows)
-                .then_some(begin + begun);
+        offset += length;
+        if offset > block.len() {
+            let record_start = offset - length;
+            let starts_record = |later: usize| is_valid_record(block, later);
+            return (record_start + 1..block.len())
+                .any(starts_record)
+                .then_some(block_start + record_start);
         }
     }
     None
 }
 
-/// Returns the declared size of the record at `at`, or `None` if its header is incomplete.
-fn record_bytes(block: &[u8], at: usize) -> Option<usize> {
-    let header = block.get(at..at + HEADER)?;
+/// Returns the declared size of the record at `offset`, or `None` if its header is incomplete.
+fn record_bytes(block: &[u8], offset: usize) -> Option<usize> {
+    let header = block.get(offset..offset + HEADER)?;
     Some(HEADER + usize::from(u16::from_le_bytes([header[4], header[5]])))
 }
 
-/// Whether a complete record with a valid checksum starts at `at`.
-fn is_valid_record(block: &[u8], at: usize) -> bool {
-    let record = record_bytes(block, at).and_then(|length| block.get(at..at + length));
+/// Whether a complete record with a valid checksum starts at `offset`.
+fn is_valid_record(block: &[u8], offset: usize) -> bool {
+    let record = record_bytes(block, offset).and_then(|length| block.get(offset..offset + length));
     record.is_some_and(|record| {
         let stored = u32::from_le_bytes([record[0], record[1], record[2], record[3]]);
         TYPES.contains(&record[6]) && stored == checksum(&record[6..])

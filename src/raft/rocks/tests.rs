@@ -39,7 +39,7 @@ fn put(key: &str, value: &[u8]) -> Batch {
 }
 
 /// Creates and closes a database with `rows` synced batches, each of one `Meta` row.
-fn written(rows: usize) -> TempDir {
+fn database_with_rows(rows: usize) -> TempDir {
     let root = tempfile::tempdir().unwrap();
     let mut disk = RocksDisk::open_now(root.path()).unwrap();
     for row in 0..rows {
@@ -50,12 +50,12 @@ fn written(rows: usize) -> TempDir {
     root
 }
 
-/// The newest file with the suffix `ending`.
-fn newest(root: &TempDir, ending: &str) -> PathBuf {
+/// The newest file with the suffix `suffix`.
+fn newest(root: &TempDir, suffix: &str) -> PathBuf {
     let files = fs::read_dir(root.path()).unwrap().map(|file| file.unwrap());
     let found = files
         .map(|file| file.path())
-        .filter(|path| path.to_str().unwrap().ends_with(ending));
+        .filter(|path| path.to_str().unwrap().ends_with(suffix));
     found.max().unwrap()
 }
 
@@ -74,10 +74,10 @@ fn it_is_what_rafts_own_storage_is() {
 
 #[test]
 fn a_torn_tail_is_tolerated() {
-    let root = written(10);
+    let root = database_with_rows(10);
     change(&newest(&root, ".log"), |wal| {
-        let left = wal.len() - 100;
-        wal.truncate(left);
+        let new_length = wal.len() - 100;
+        wal.truncate(new_length);
     });
     let disk = RocksDisk::open_now(root.path()).unwrap();
     assert_eq!(disk.rows(Column::Meta).unwrap().len(), 9);
@@ -85,7 +85,7 @@ fn a_torn_tail_is_tolerated() {
 
 #[test]
 fn a_flipped_bit_in_the_middle_is_refused_and_nothing_is_repaired() {
-    let root = written(10);
+    let root = database_with_rows(10);
     let wal = newest(&root, ".log");
     change(&wal, |wal| {
         let middle = wal.len() / 2;
@@ -93,40 +93,42 @@ fn a_flipped_bit_in_the_middle_is_refused_and_nothing_is_repaired() {
     });
     let before = fs::read(&wal).unwrap();
     for _ in 0..2 {
-        let refused = RocksDisk::open_now(root.path()).unwrap_err();
-        assert!(matches!(refused, RocksError::Corrupt { .. }), "{refused}");
+        let error = RocksDisk::open_now(root.path()).unwrap_err();
+        assert!(matches!(error, RocksError::Corrupt { .. }), "{error}");
         assert_eq!(fs::read(&wal).unwrap(), before);
     }
 }
 
 #[test]
 fn a_flipped_bit_in_the_last_record_is_refused() {
-    let root = written(10);
+    let root = database_with_rows(10);
     change(&newest(&root, ".log"), |wal| {
         let last = wal.len() - 100;
         wal[last] ^= 1;
     });
-    let refused = RocksDisk::open_now(root.path()).unwrap_err();
-    assert!(matches!(refused, RocksError::Corrupt { .. }), "{refused}");
+    let error = RocksDisk::open_now(root.path()).unwrap_err();
+    assert!(matches!(error, RocksError::Corrupt { .. }), "{error}");
 }
 
 /// RocksDB itself treats an excessive length as a torn write, and discards the later records.
 #[test]
 fn a_flipped_bit_in_the_length_of_a_record_hides_nothing_that_follows() {
-    let root = written(10);
+    let root = database_with_rows(10);
     let wal = newest(&root, ".log");
     let intact = fs::read(&wal).unwrap();
-    let (mut at, mut records) = (0, 0);
-    let length = |at: usize| 7 + usize::from(u16::from_le_bytes([intact[at + 4], intact[at + 5]]));
-    while at + length(at) < intact.len() {
+    let (mut offset, mut records) = (0, 0);
+    let length = |offset: usize| {
+        7 + usize::from(u16::from_le_bytes([intact[offset + 4], intact[offset + 5]]))
+    };
+    while offset + length(offset) < intact.len() {
         for bit in 0..16 {
-            change(&wal, |wal| wal[at + 4 + bit / 8] ^= 1 << (bit % 8));
+            change(&wal, |wal| wal[offset + 4 + bit / 8] ^= 1 << (bit % 8));
             let opened = RocksDisk::open_now(root.path());
             let is_refused = matches!(opened, Err(RocksError::Corrupt { .. }));
             assert!(is_refused, "bit {bit} of record {records}");
             fs::write(&wal, &intact).unwrap();
         }
-        at += length(at);
+        offset += length(offset);
         records += 1;
     }
     assert!(records >= 9, "{records}");
@@ -159,31 +161,31 @@ fn a_lock_is_distinguished_from_other_errors() {
         ),
         ("Corruption: Resource temporarily unavailable: lock", false),
     ] {
-        assert_eq!(is_held(message), expected, "{message}");
+        assert_eq!(is_lock_error(message), expected, "{message}");
     }
 }
 
 #[test]
 fn a_flipped_bit_in_a_table_is_refused() {
-    let root = written(10);
+    let root = database_with_rows(10);
     let disk = RocksDisk::open_now(root.path()).unwrap();
     disk.db.flush_cf(disk.family(Column::Meta)).unwrap();
     drop(disk);
     change(&newest(&root, ".sst"), |table| table[20] ^= 1);
-    let refused = RocksDisk::open_now(root.path()).unwrap_err();
-    assert!(matches!(refused, RocksError::Corrupt { .. }), "{refused}");
+    let error = RocksDisk::open_now(root.path()).unwrap_err();
+    assert!(matches!(error, RocksError::Corrupt { .. }), "{error}");
 }
 
 #[test]
 fn somebody_elses_database_is_refused() {
-    let root = written(1);
+    let root = database_with_rows(1);
     let mut options = Options::default();
     options.create_missing_column_families(true);
     drop(DB::open_cf(&options, root.path(), ["default", "log", "meta", "other"]).unwrap());
-    let refused = RocksDisk::open_now(root.path()).unwrap_err();
+    let error = RocksDisk::open_now(root.path()).unwrap_err();
     // The database may belong to a newer version, so it is not quarantined.
-    assert!(matches!(refused, RocksError::Unknown { .. }), "{refused}");
-    let found = Found::<()>::from(refused);
+    assert!(matches!(error, RocksError::Unknown { .. }), "{error}");
+    let found = Found::<()>::from(error);
     assert!(matches!(found, Found::Unusable(_)), "{found:?}");
 }
 
@@ -215,9 +217,9 @@ fn a_log_with_a_hole_is_refused() {
     let mut batch = Batch::new();
     batch.delete_range(Column::Log, 2_u64.to_be_bytes(), 3_u64.to_be_bytes());
     disk.write(&batch, true).unwrap();
-    let refused = Log::open(disk).unwrap_err();
+    let error = Log::open(disk).unwrap_err();
     assert_eq!(
-        refused,
+        error,
         OpenError::Corrupt("entry 3 is out of order after entry 1".to_owned())
     );
 }
@@ -225,13 +227,13 @@ fn a_log_with_a_hole_is_refused() {
 #[test]
 fn a_path_that_cannot_be_a_directory_is_an_error() {
     let file = tempfile::NamedTempFile::new().unwrap();
-    let refused = RocksDisk::open_now(&file.path().join("log")).unwrap_err();
-    assert!(matches!(refused, RocksError::Failed { .. }), "{refused}");
+    let error = RocksDisk::open_now(&file.path().join("log")).unwrap_err();
+    assert!(matches!(error, RocksError::Failed { .. }), "{error}");
 }
 
 #[test]
 fn no_log_file_of_rocksdb_lies_in_the_directory() {
-    let root = written(1);
+    let root = database_with_rows(1);
     assert!(!root.path().join("LOG").exists());
 }
 
@@ -252,14 +254,14 @@ async fn a_lock_is_waited_for() {
 async fn a_lock_that_stays_is_an_error_after_the_patience_is_over() {
     let root = tempfile::tempdir().unwrap();
     let _holder = RocksDisk::open_now(root.path()).unwrap();
-    let began = Instant::now();
-    let refused = RocksDisk::open(root.path(), &Shutdown::new()).await;
-    let reason = refused.unwrap_err().to_string();
+    let started_at = Instant::now();
+    let result = RocksDisk::open(root.path(), &Shutdown::new()).await;
+    let reason = result.unwrap_err().to_string();
     assert!(
         reason.contains("still locked by another process after 180s"),
         "{reason}"
     );
-    assert_eq!(began.elapsed().as_secs(), LOCK_PATIENCE.as_secs());
+    assert_eq!(started_at.elapsed().as_secs(), LOCK_PATIENCE.as_secs());
 }
 
 #[tokio::test(start_paused = true)]
@@ -271,8 +273,8 @@ async fn whoever_is_asked_to_stop_waits_for_no_lock() {
         tokio::time::sleep(Duration::from_secs(1)).await;
         shutdown.begin();
     };
-    let began = Instant::now();
+    let started_at = Instant::now();
     let (stopped, ()) = tokio::join!(RocksDisk::open(root.path(), &shutdown), stopping);
     assert!(matches!(stopped, Err(RocksError::Stopped { .. })));
-    assert!(began.elapsed() < LOCK_BACKOFF_MAX);
+    assert!(started_at.elapsed() < LOCK_BACKOFF_MAX);
 }

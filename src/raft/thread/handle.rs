@@ -68,7 +68,7 @@ impl Inbox {
     /// Reports that a message to `peer` was lost. If the inbox is full, the report is dropped; the next loss repeats
     /// it.
     pub fn unreachable(&self, peer: NodeId) {
-        let _full = self.put(Event::Unreachable(peer));
+        let _is_queued = self.put(Event::Unreachable(peer));
     }
 
     /// Reports the outcome of a snapshot transfer to `peer`.
@@ -194,8 +194,8 @@ impl Handle {
             while self.inbox.try_send(Input::Stop).is_err() && end.borrow().is_none() {
                 tokio::time::sleep(STOP_RETRY_INTERVAL).await;
             }
-            let _gone = end.wait_for(Option::is_some).await;
+            let _result = end.wait_for(Option::is_some).await;
         };
-        let _hangs = tokio::time::timeout(timeout, stopped).await;
+        let _timeout_result = tokio::time::timeout(timeout, stopped).await;
     }
 }

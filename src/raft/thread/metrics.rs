@@ -56,7 +56,7 @@ impl Metrics {
         }
     }
 
-    pub(super) fn record_turn<D: Disk>(&self, driver: &Driver<D>, took: Duration) {
+    pub(super) fn record_turn<D: Disk>(&self, driver: &Driver<D>, duration: Duration) {
         let role = driver.role();
         self.term.set(role.term as f64);
         self.is_leader.set(f64::from(u8::from(role.is_leader)));
@@ -64,15 +64,15 @@ impl Metrics {
         self.applied.set(driver.applied() as f64);
         let entries = driver.last_index() + 1 - driver.first_index();
         self.entries.set(entries as f64);
-        self.turns.record(took);
+        self.turns.record(duration);
         let (writes, syncs) = driver.writes();
         self.writes.absolute(writes);
         self.syncs.absolute(syncs);
     }
 
-    pub(super) fn resolved(&self, outcome: &Outcome, took: Duration) {
+    pub(super) fn resolved(&self, outcome: &Outcome, duration: Duration) {
         if let Outcome::Applied { .. } = outcome {
-            self.commits.record(took);
+            self.commits.record(duration);
         }
         let counter = match outcome {
             Outcome::Applied { result: Ok(_), .. } | Outcome::Readable(_) | Outcome::Done => {
@@ -87,8 +87,8 @@ impl Metrics {
     }
 
     pub(super) fn refused(&self, refusal: MessageRefusal) {
-        for (known, counter) in &self.messages {
-            if *known == refusal {
+        for (reason, counter) in &self.messages {
+            if *reason == refusal {
                 counter.increment(1);
             }
         }

@@ -45,11 +45,11 @@ pub const TICK: Duration = Duration::from_millis(TICK_MS);
 pub const INBOX_MAX: usize = 4096;
 
 /// Maximum number of events per turn, which limits the delay of ticks and responses.
-const TURN_EVENTS_MAX: usize = 512;
+const MAX_TURN_EVENTS: usize = 512;
 
 /// Maximum number of missed ticks that a turn catches up on. A delayed thread must not start an election while the
 /// leader's heartbeats are still in its inbox.
-const TICKS_MAX: u32 = ELECTION_TICKS as u32 / 2;
+const MAX_CATCH_UP_TICKS: u32 = ELECTION_TICKS as u32 / 2;
 
 /// The outbound message sink. Its methods must not block.
 pub trait Post: Send {
@@ -69,30 +69,30 @@ pub fn start<D: Disk + 'static>(
     registry: &Registry,
     post: impl Post + 'static,
 ) -> std::io::Result<Handle> {
-    start_watched(driver, registry, post, STALL_MAX)
+    start_with_stall_timeout(driver, registry, post, STALL_MAX)
 }
 
-/// Like [`start`], with `stall_max` as the stall timeout.
-fn start_watched<D: Disk + 'static>(
+/// Like [`start`], with a custom stall timeout.
+fn start_with_stall_timeout<D: Disk + 'static>(
     mut driver: Driver<D>,
     registry: &Registry,
     post: impl Post + 'static,
-    stall_max: Duration,
+    stall_timeout: Duration,
 ) -> std::io::Result<Handle> {
     driver.register(registry);
     let (inbox, events) = sync_channel(INBOX_MAX);
-    let (states, state) = watch::channel(driver.state().clone());
-    let (standings, standing) = watch::channel(Standing::default());
-    let (ends, end) = watch::channel(None);
-    let watchdog = Watchdog::start(ends.clone(), stall_max)?;
+    let (state_tx, state) = watch::channel(driver.state().clone());
+    let (status_tx, standing) = watch::channel(Standing::default());
+    let (end_tx, end) = watch::channel(None);
+    let watchdog = Watchdog::start(end_tx.clone(), stall_timeout)?;
     let thread = Thread {
         driver,
         post: Box::new(post),
         pending: BTreeMap::new(),
         next_request: 0,
         metrics: Metrics::register(registry),
-        states,
-        standings,
+        state_tx,
+        status_tx,
         watchdog: watchdog.clone(),
     };
     let handle = Handle::new(inbox, state, standing, end);
@@ -105,9 +105,9 @@ fn start_watched<D: Disk + 'static>(
                 End::Stopped => tracing::info!("raft thread stopped"),
                 end => tracing::error!(%end, "raft thread failed"),
             }
-            ends.send_if_modified(|known| {
-                let is_first = known.is_none();
-                known.get_or_insert(end);
+            end_tx.send_if_modified(|current| {
+                let is_first = current.is_none();
+                current.get_or_insert(end);
                 is_first
             });
         })?;
@@ -116,7 +116,7 @@ fn start_watched<D: Disk + 'static>(
 
 /// A request that waits for its outcome.
 struct PendingRequest {
-    at: Instant,
+    submitted_at: Instant,
     reply: oneshot::Sender<Outcome>,
 }
 
@@ -126,8 +126,8 @@ struct Thread<D: Disk> {
     pending: BTreeMap<RequestId, PendingRequest>,
     next_request: u64,
     metrics: Metrics,
-    states: watch::Sender<Arc<State>>,
-    standings: watch::Sender<Standing>,
+    state_tx: watch::Sender<Arc<State>>,
+    status_tx: watch::Sender<Standing>,
     watchdog: Arc<Watchdog>,
 }
 
@@ -146,7 +146,7 @@ impl<D: Disk> Thread<D> {
             for input in first
                 .into_iter()
                 .chain(inbox.try_iter())
-                .take(TURN_EVENTS_MAX)
+                .take(MAX_TURN_EVENTS)
             {
                 match self.event(input) {
                     Some(event) => events.push(event),
@@ -155,13 +155,13 @@ impl<D: Disk> Thread<D> {
             }
             let due = last_tick.elapsed().as_millis() / TICK.as_millis();
             let due = u32::try_from(due).unwrap_or(u32::MAX);
-            if due > TICKS_MAX {
+            if due > MAX_CATCH_UP_TICKS {
                 // Discard the excess ticks.
                 last_tick = Instant::now();
             } else {
                 last_tick += TICK * due;
             }
-            events.extend((0..due.min(TICKS_MAX)).map(|_| Event::Tick));
+            events.extend((0..due.min(MAX_CATCH_UP_TICKS)).map(|_| Event::Tick));
             if let Err(end) = self.turn(events) {
                 return end;
             }
@@ -175,8 +175,14 @@ impl<D: Disk> Thread<D> {
             Input::Operation(operation, reply) => {
                 let request = RequestId(self.next_request);
                 self.next_request += 1;
-                let at = Instant::now();
-                self.pending.insert(request, PendingRequest { at, reply });
+                let submitted_at = Instant::now();
+                self.pending.insert(
+                    request,
+                    PendingRequest {
+                        submitted_at,
+                        reply,
+                    },
+                );
                 Some(operation.event(request))
             }
             Input::Stop => None,
@@ -189,24 +195,28 @@ impl<D: Disk> Thread<D> {
             post,
             pending,
             metrics,
-            states,
+            state_tx,
             watchdog,
             ..
         } = self;
-        let began = Instant::now();
+        let started_at = Instant::now();
         let mut effects = |effect| match effect {
             // A write returned after the watchdog declared the thread failed. Suppress all effects.
             _ if watchdog.has_timed_out() => {}
             Effect::Send(lane, envelope) => post.send(lane, envelope),
             Effect::Resolved(request, outcome) => {
-                if let Some(PendingRequest { at, reply }) = pending.remove(&request) {
-                    metrics.resolved(&outcome, at.elapsed());
+                if let Some(PendingRequest {
+                    submitted_at,
+                    reply,
+                }) = pending.remove(&request)
+                {
+                    metrics.resolved(&outcome, submitted_at.elapsed());
                     // The caller may have stopped waiting.
-                    let _left = reply.send(outcome);
+                    let _result = reply.send(outcome);
                 }
             }
             Effect::Applied(state) => {
-                states.send_replace(state);
+                state_tx.send_replace(state);
             }
             Effect::Role(role) => {
                 metrics.record_leader_change(role.is_leader);
@@ -231,19 +241,19 @@ impl<D: Disk> Thread<D> {
         if watchdog.has_timed_out() {
             return Err(End::Stalled);
         }
-        result.map_err(|panic| End::Panicked(message_of(panic.as_ref())))??;
-        self.metrics.record_turn(&self.driver, began.elapsed());
+        result.map_err(|panic| End::Panicked(panic_message(panic.as_ref())))??;
+        self.metrics.record_turn(&self.driver, started_at.elapsed());
         self.publish();
         Ok(())
     }
 
     fn publish(&self) {
-        self.standings.send_replace(self.driver.standing());
+        self.status_tx.send_replace(self.driver.standing());
     }
 }
 
 /// The message of a panic.
-fn message_of(panic: &(dyn std::any::Any + Send)) -> String {
+fn panic_message(panic: &(dyn std::any::Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
     let text = text.or_else(|| panic.downcast_ref::<String>().cloned());
     text.unwrap_or_else(|| "no message".into())

@@ -26,7 +26,10 @@ struct FaultyDisk {
 
 impl Disk for FaultyDisk {
     fn rows(&self, column: Column) -> Result<Vec<Row>, DiskError> {
-        let rows = self.rows.iter().filter(|((of, _), _)| *of == column);
+        let rows = self
+            .rows
+            .iter()
+            .filter(|((row_column, _), _)| *row_column == column);
         Ok(rows
             .map(|((_, key), value)| (key.clone(), value.clone()))
             .collect())
@@ -36,7 +39,7 @@ impl Disk for FaultyDisk {
         while self.hangs.load(Ordering::SeqCst) {
             std::thread::yield_now();
         }
-        assert!(!self.panics.load(Ordering::SeqCst), "the disk is on fire");
+        assert!(!self.panics.load(Ordering::SeqCst), "injected disk panic");
         if self.fails.load(Ordering::SeqCst) {
             return Err(DiskError::new("input/output error"));
         }
@@ -47,7 +50,7 @@ impl Disk for FaultyDisk {
                 }
                 Write::DeleteRange { column, from, to } => self
                     .rows
-                    .retain(|(of, key), _| of != column || key < from || key >= to),
+                    .retain(|(row_column, key), _| row_column != column || key < from || key >= to),
             }
         }
         Ok(())
@@ -76,7 +79,7 @@ async fn single_node() -> SingleNode {
 }
 
 /// Like `single_node`, with a custom stall timeout.
-async fn single_node_with_timeout(stall_max: Duration) -> SingleNode {
+async fn single_node_with_timeout(stall_timeout: Duration) -> SingleNode {
     let cluster = ClusterId(1);
     let state = State::found(Founding {
         cluster,
@@ -92,10 +95,13 @@ async fn single_node_with_timeout(stall_max: Duration) -> SingleNode {
     let hangs = disk.hangs.clone();
     Driver::found(&mut disk, cluster, NodeId(1), &state).unwrap();
     let driver = Driver::open(disk, Settings::default()).unwrap();
-    let raft = start_watched(driver, &Registry::new(), NullSink, stall_max).unwrap();
+    let raft = start_with_stall_timeout(driver, &Registry::new(), NullSink, stall_timeout).unwrap();
     let mut standing = raft.standing();
-    let leads = standing.wait_for(|standing| standing.role.is_leader && standing.applied > 1);
-    tokio::time::timeout(TIMEOUT, leads).await.unwrap().unwrap();
+    let elected = standing.wait_for(|standing| standing.role.is_leader && standing.applied > 1);
+    tokio::time::timeout(TIMEOUT, elected)
+        .await
+        .unwrap()
+        .unwrap();
     SingleNode {
         raft,
         hangs,
@@ -152,7 +158,7 @@ async fn a_panic_ends_the_thread_and_not_the_process() {
     let outcome = single_node.raft.propose(&command(), TIMEOUT).await;
     assert_eq!(outcome, Outcome::Unknown);
     let ended = end(&single_node.raft).await;
-    assert_eq!(ended, End::Panicked("the disk is on fire".into()));
+    assert_eq!(ended, End::Panicked("injected disk panic".into()));
 }
 
 #[tokio::test]

@@ -18,54 +18,54 @@ pub const STALL_NOTICED: Duration = Duration::from_secs(1);
 /// The watchdog's polling interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The value of `began` while no turn is in progress.
+/// The value of `started_at` while no turn is in progress.
 const IDLE: u64 = u64::MAX;
 
 /// State shared between the Raft thread and the watchdog thread.
 pub(super) struct Watchdog {
-    zero: Instant,
+    created_at: Instant,
     /// The stall timeout, normally [`STALL_MAX`](super::STALL_MAX).
     max: Duration,
-    /// Start of the current turn, in milliseconds since `zero`.
-    began: AtomicU64,
+    /// Start of the current turn, in milliseconds since `created_at`.
+    started_at: AtomicU64,
     has_timed_out: AtomicBool,
     is_stopped: AtomicBool,
 }
 
 impl Watchdog {
-    /// Starts the watchdog thread, which reports a stall timeout on `ends`.
+    /// Starts the watchdog thread, which reports a stall timeout on `end_tx`.
     pub(super) fn start(
-        ends: watch::Sender<Option<End>>,
+        end_tx: watch::Sender<Option<End>>,
         max: Duration,
     ) -> std::io::Result<Arc<Self>> {
         let watchdog = Arc::new(Self {
-            zero: Instant::now(),
+            created_at: Instant::now(),
             max,
-            began: AtomicU64::new(IDLE),
+            started_at: AtomicU64::new(IDLE),
             has_timed_out: AtomicBool::new(false),
             is_stopped: AtomicBool::new(false),
         });
         let watched = watchdog.clone();
         std::thread::Builder::new()
             .name("raft-watchdog".into())
-            .spawn(move || watched.watch(&ends))?;
+            .spawn(move || watched.watch(&end_tx))?;
         Ok(watchdog)
     }
 
-    fn watch(&self, ends: &watch::Sender<Option<End>>) {
+    fn watch(&self, end_tx: &watch::Sender<Option<End>>) {
         let mut warned_for = IDLE;
         while !self.is_stopped.load(Ordering::Acquire) {
             std::thread::park_timeout(POLL_INTERVAL);
-            let began = self.began.load(Ordering::Acquire);
-            let health = classify(began, self.now(), self.max);
-            if health != TurnHealth::Healthy && warned_for != began {
-                warned_for = began;
+            let started_at = self.started_at.load(Ordering::Acquire);
+            let health = classify(started_at, self.now(), self.max);
+            if health != TurnHealth::Healthy && warned_for != started_at {
+                warned_for = started_at;
                 tracing::warn!("raft thread is blocked on disk I/O");
             }
             if health == TurnHealth::TimedOut && !self.has_timed_out.swap(true, Ordering::AcqRel) {
                 tracing::error!("raft thread stalled for too long, treating it as failed");
-                ends.send_if_modified(|known| {
-                    known.get_or_insert(End::Stalled);
+                end_tx.send_if_modified(|current| {
+                    current.get_or_insert(End::Stalled);
                     true
                 });
                 return;
@@ -74,15 +74,15 @@ impl Watchdog {
     }
 
     fn now(&self) -> u64 {
-        crate::ids::as_millis(self.zero.elapsed())
+        crate::ids::as_millis(self.created_at.elapsed())
     }
 
     pub(super) fn begin(&self) {
-        self.began.store(self.now(), Ordering::Release);
+        self.started_at.store(self.now(), Ordering::Release);
     }
 
     pub(super) fn finish(&self) {
-        self.began.store(IDLE, Ordering::Release);
+        self.started_at.store(IDLE, Ordering::Release);
     }
 
     /// Whether the stall timeout has expired. No messages may be sent afterwards.
@@ -103,9 +103,9 @@ enum TurnHealth {
 }
 
 /// Classifies a turn by its duration so far.
-fn classify(began: u64, now: u64, max: Duration) -> TurnHealth {
-    let duration = Duration::from_millis(now.saturating_sub(began));
-    if began == IDLE || duration < STALL_NOTICED.min(max) {
+fn classify(started_at: u64, now: u64, max: Duration) -> TurnHealth {
+    let duration = Duration::from_millis(now.saturating_sub(started_at));
+    if started_at == IDLE || duration < STALL_NOTICED.min(max) {
         TurnHealth::Healthy
     } else if duration < max {
         TurnHealth::Slow

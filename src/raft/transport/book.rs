@@ -150,7 +150,7 @@ mod tests {
         }
     }
 
-    fn of(book: &AddressBook, node: u64) -> Option<String> {
+    fn lookup(book: &AddressBook, node: u64) -> Option<String> {
         let address = book.addresses().remove(&NodeId(node));
         address.map(|address| address.to_string())
     }
@@ -180,12 +180,12 @@ mod tests {
         );
         book.replace([listing(2, 5, "old:7000")]);
         assert_eq!(
-            of(&book, 2).unwrap(),
+            lookup(&book, 2).unwrap(),
             "new:7000",
             "the state has not caught up"
         );
         book.replace([listing(2, 6, "agreed:7000")]);
-        assert_eq!(of(&book, 2).unwrap(), "agreed:7000");
+        assert_eq!(lookup(&book, 2).unwrap(), "agreed:7000");
     }
 
     #[test]
@@ -193,7 +193,7 @@ mod tests {
         let mut book = AddressBook::default();
         assert!(book.learn(listing(1, 3, "leader:7000")));
         book.replace([]);
-        assert_eq!(of(&book, 1).as_deref(), Some("leader:7000"));
+        assert_eq!(lookup(&book, 1).as_deref(), Some("leader:7000"));
         book.replace([listing(1, 3, "leader:7000"), listing(2, 1, "own:7000")]);
         assert_eq!(book.addresses().len(), 2);
     }
@@ -206,7 +206,7 @@ mod tests {
             "there is no state"
         );
         book.replace([listing(2, 1, "a:7000")]);
-        assert_eq!(of(&book, 1), None);
+        assert_eq!(lookup(&book, 1), None);
         assert!(!book.learn(listing(1, 9, "b:7000")));
     }
 

@@ -41,8 +41,8 @@ pub(super) async fn connect(
         .keep_alive_timeout(KEEPALIVE_TIMEOUT)
         .keep_alive_while_idle(true);
     let (target, caller) = (address.clone(), from.clone());
-    let until = Arc::new(OnceLock::new());
-    let recorded = Arc::clone(&until);
+    let expires_at = Arc::new(OnceLock::new());
+    let recorded = Arc::clone(&expires_at);
     let connector = tower::service_fn(move |_: Uri| {
         let (target, caller) = (target.clone(), caller.clone());
         let recorded = Arc::clone(&recorded);
@@ -61,6 +61,6 @@ pub(super) async fn connect(
     let client = RaftClient::new(from.over(channel))
         .max_encoding_message_size(MAX_WIRE_BYTES)
         .max_decoding_message_size(MAX_NACK_BYTES);
-    let expiry = Expiry::new(&from.security, until.get().copied().flatten());
+    let expiry = Expiry::new(&from.security, expires_at.get().copied().flatten());
     Ok((client, expiry))
 }

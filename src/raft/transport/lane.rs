@@ -72,11 +72,11 @@ impl LaneSender {
                     self.discard_queued();
                     self.log_unreachable(&mut is_reachable, &reason);
                 }
-                StreamEnd::Broken(reason, lasted) => {
+                StreamEnd::Broken(reason, lifetime) => {
                     self.loss.notify_one();
                     self.log_unreachable(&mut is_reachable, &reason);
                     // Reset the backoff after a long-lived stream.
-                    if lasted > RECONNECT_MAX {
+                    if lifetime > RECONNECT_MAX {
                         backoff = RECONNECT_MIN;
                     }
                 }
@@ -114,29 +114,29 @@ impl LaneSender {
         // Release messages only now. A frozen peer would otherwise receive a stale backlog when it resumes.
         self.queue.open();
         let _open = self.local.metrics.lane(self.lane).opened();
-        let began = Instant::now();
+        let started_at = Instant::now();
         let reason = tokio::select! {
             reason = receive_refusals(&self.local, self.peer, inbound) => reason,
             _ = address.changed() => return StreamEnd::Moved,
             // Reconnect with renewed certificates.
             () = expiry.due() => return StreamEnd::Moved,
         };
-        StreamEnd::Broken(reason, began.elapsed())
+        StreamEnd::Broken(reason, started_at.elapsed())
     }
 
     /// Connects, opens the stream and waits for the response headers. They prove that the peer is running, whereas the
     /// kernel accepts connections even for a frozen process.
     async fn open(&self, address: &Address) -> Result<(Streaming<proto::Nack>, Expiry), String> {
         let (mut client, expiry) = connect(address, &self.local.from).await?;
-        let sending = RequestStream {
+        let requests = RequestStream {
             reader: self.queue.read(),
             lane: self.lane,
             local: Arc::clone(&self.local),
             has_sent_address: false,
         };
         let opened = match self.lane {
-            Lane::Heartbeat => client.heartbeats(sending).await,
-            Lane::Append | Lane::Snapshot => client.appends(sending).await,
+            Lane::Heartbeat => client.heartbeats(requests).await,
+            Lane::Append | Lane::Snapshot => client.appends(requests).await,
         };
         match opened {
             Ok(response) => Ok((response.into_inner(), expiry)),
@@ -147,8 +147,8 @@ impl LaneSender {
     /// Discards the queue after a failed connection attempt. Raft will send newer messages.
     fn discard_queued(&self) {
         let lost = self.queue.drain();
-        let counts = self.local.metrics.lane(self.lane);
-        counts.lost(DropReason::Unreachable, lost);
+        let metrics = self.local.metrics.lane(self.lane);
+        metrics.lost(DropReason::Unreachable, lost);
         self.loss.notify_one();
     }
 
@@ -201,9 +201,9 @@ impl Stream for RequestStream {
         let next = self.reader.poll_next(cx);
         next.map(|envelope| {
             let envelope = envelope?;
-            let counts = self.local.metrics.lane(self.lane);
-            counts.sent.increment(1);
-            counts.sent_bytes.increment(envelope.message.len() as u64);
+            let metrics = self.local.metrics.lane(self.lane);
+            metrics.sent.increment(1);
+            metrics.sent_bytes.increment(envelope.message.len() as u64);
             let is_first = !std::mem::replace(&mut self.has_sent_address, true);
             let address = self.local.address.as_ref().filter(|_| is_first);
             Some(encode(envelope, address))

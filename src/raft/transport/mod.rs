@@ -121,19 +121,19 @@ impl Transport {
             shutdown: shutdown.clone(),
             runtime: Handle::current(),
         });
-        let serving = server::serve(
+        let server_task = server::serve(
             parts.listener,
             parts.gate,
             parts.inbox,
             Arc::clone(&shared),
             shutdown.clone(),
         );
-        shutdown.spawn_critical("Raft port", serving);
-        let ending = Arc::clone(&shared);
+        shutdown.spawn_critical("Raft port", server_task);
+        let state = Arc::clone(&shared);
         shutdown.spawn_critical("Raft transport shutdown", async move {
-            ending.shutdown.begun().await;
-            let _book = ending.book.lock();
-            ending.peers.write().clear();
+            state.shutdown.begun().await;
+            let _book = state.book.lock();
+            state.peers.write().clear();
         });
         Self { shared }
     }

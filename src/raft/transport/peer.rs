@@ -40,7 +40,7 @@ impl Peer {
     ) -> Self {
         let queue = |limits: QueueLimits| Arc::new(Queue::new(limits));
         // One snapshot in flight and one queued.
-        let (snapshots, waiting) = mpsc::channel(1);
+        let (snapshots, snapshot_rx) = mpsc::channel(1);
         let peer = Self {
             node,
             local: Arc::clone(&local),
@@ -68,13 +68,13 @@ impl Peer {
                 .spawn_critical("Raft peer connection", lane_task);
         }
         let (address, shutdown) = (peer.address.subscribe(), peer.shutdown.clone());
-        let sending = snapshot::run(Arc::clone(&local), waiting, address, shutdown);
+        let snapshot_task = snapshot::run(Arc::clone(&local), snapshot_rx, address, shutdown);
         peer.shutdown
-            .spawn_critical("Raft snapshot sender", sending);
+            .spawn_critical("Raft snapshot sender", snapshot_task);
         let (loss, shutdown) = (Arc::clone(&peer.loss), peer.shutdown.clone());
-        let reporting = report_losses(node, local, loss, shutdown);
+        let report_task = report_losses(node, local, loss, shutdown);
         peer.shutdown
-            .spawn_critical("Raft message loss reporter", reporting);
+            .spawn_critical("Raft message loss reporter", report_task);
         peer
     }
 

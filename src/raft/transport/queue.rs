@@ -30,7 +30,7 @@ pub(super) struct Queue {
 
 #[derive(Debug, Default)]
 struct State {
-    waiting: VecDeque<Envelope>,
+    envelopes: VecDeque<Envelope>,
     bytes: usize,
     /// The number of the current reader.
     reader: u64,
@@ -51,12 +51,12 @@ impl Queue {
     /// Enqueues an envelope. Returns false if it would exceed the capacity.
     pub(super) fn push(&self, envelope: Envelope) -> bool {
         let mut state = self.state.lock();
-        let bytes = state.bytes + weight(&envelope);
-        if state.waiting.len() >= self.limits.messages || bytes > self.limits.bytes {
+        let bytes = state.bytes + queued_size(&envelope);
+        if state.envelopes.len() >= self.limits.messages || bytes > self.limits.bytes {
             return false;
         }
         state.bytes = bytes;
-        state.waiting.push_back(envelope);
+        state.envelopes.push_back(envelope);
         wake(state);
         true
     }
@@ -65,14 +65,14 @@ impl Queue {
     pub(super) fn drain(&self) -> usize {
         let mut state = self.state.lock();
         state.bytes = 0;
-        std::mem::take(&mut state.waiting).len()
+        std::mem::take(&mut state.envelopes).len()
     }
 
     /// Waits until the queue is non-empty. Cancel-safe. Must not be called while a reader is active.
     pub(super) async fn filled(&self) {
         std::future::poll_fn(|cx| {
             let mut state = self.state.lock();
-            if state.waiting.is_empty() {
+            if state.envelopes.is_empty() {
                 state.waker = Some(cx.waker().clone());
                 return Poll::Pending;
             }
@@ -116,7 +116,7 @@ fn wake(mut state: MutexGuard<'_, State>) {
     }
 }
 
-fn weight(envelope: &Envelope) -> usize {
+fn queued_size(envelope: &Envelope) -> usize {
     ENVELOPE_BYTES + envelope.message.len()
 }
 
@@ -135,12 +135,12 @@ impl Reader {
             return Poll::Ready(None);
         }
         let is_open = state.is_open;
-        let next = is_open.then(|| state.waiting.pop_front()).flatten();
+        let next = is_open.then(|| state.envelopes.pop_front()).flatten();
         let Some(envelope) = next else {
             state.waker = Some(cx.waker().clone());
             return Poll::Pending;
         };
-        state.bytes -= weight(&envelope);
+        state.bytes -= queued_size(&envelope);
         Poll::Ready(Some(envelope))
     }
 }

@@ -156,11 +156,11 @@ impl Service {
         let (nacks, responses) = mpsc::channel(NACK_QUEUE_CAPACITY);
         let (service, shutdown) = (self.clone(), self.shutdown.clone());
         self.shutdown.spawn(async move {
-            let ended = tokio::select! {
-                ended = service.read(lane, inbound, &nacks) => ended,
+            let result = tokio::select! {
+                result = service.read(lane, inbound, &nacks) => result,
                 () = shutdown.begun() => Ok(()),
             };
-            if let Err(status) = ended {
+            if let Err(status) = result {
                 tracing::debug!(lane = label(lane), reason = %status, "raft stream ended");
                 // The sender may already have disconnected.
                 let _ = nacks.try_send(Err(status));
@@ -210,7 +210,7 @@ impl Service {
 
     /// Checks the lane's size limit, passes the envelope to Raft, and records the result in the metrics.
     fn deliver(&self, lane: Lane, envelope: Envelope) -> Result<(), DropReason> {
-        let counts = self.shared.local.metrics.lane(lane);
+        let metrics = self.shared.local.metrics.lane(lane);
         let bytes = envelope.message.len();
         let outcome = if bytes > max_bytes(lane) {
             Err(DropReason::TooLarge)
@@ -219,18 +219,19 @@ impl Service {
         };
         match outcome {
             Ok(()) => {
-                counts.received.increment(1);
-                counts.received_bytes.increment(bytes as u64);
+                metrics.received.increment(1);
+                metrics.received_bytes.increment(bytes as u64);
             }
-            Err(reason) => counts.lost(reason, 1),
+            Err(reason) => metrics.lost(reason, 1),
         }
         outcome
     }
 
     /// Records the sender's announced address, if the envelope is for this cluster and node.
     fn learn(&self, envelope: &Envelope, address: &str) {
-        let is_ours = envelope.cluster == self.shared.cluster && envelope.to == self.shared.node;
-        if !is_ours || address.is_empty() {
+        let is_for_this_node =
+            envelope.cluster == self.shared.cluster && envelope.to == self.shared.node;
+        if !is_for_this_node || address.is_empty() {
             return;
         }
         match address.parse::<Address>() {
@@ -252,7 +253,7 @@ impl Service {
     ) -> Result<(), Status> {
         let (_, connection, mut inbound) = inbound.into_parts();
         let lane = Lane::Snapshot;
-        let counts = self.shared.local.metrics.lane(lane);
+        let metrics = self.shared.local.metrics.lane(lane);
         let Ok(_slot) = self.snapshots.try_acquire() else {
             return Err(Status::resource_exhausted("too many concurrent snapshots"));
         };
@@ -275,20 +276,20 @@ impl Service {
             }
             data.extend_from_slice(&chunk.data);
             if total.max(data.len() as u64) > MAX_SNAPSHOT_BYTES as u64 {
-                counts.lost(DropReason::TooLarge, 1);
+                metrics.lost(DropReason::TooLarge, 1);
                 return Err(Status::out_of_range("the snapshot exceeds the size limit"));
             }
         }
         let head = head.ok_or_else(|| self.malformed(lane, &Malformed::MissingHeader))?;
         if data.len() as u64 != total {
-            counts.lost(DropReason::Interrupted, 1);
+            metrics.lost(DropReason::Interrupted, 1);
             return Err(Status::data_loss("the snapshot is incomplete"));
         }
-        let whole = Envelope {
+        let snapshot = Envelope {
             message: data.freeze(),
             ..head
         };
-        match self.deliver(lane, whole) {
+        match self.deliver(lane, snapshot) {
             Ok(()) => Ok(()),
             Err(_) => Err(Status::resource_exhausted(
                 "Raft is not accepting messages right now",
@@ -307,7 +308,7 @@ impl Service {
         let name = self.shared.names.read().get(&envelope.from).cloned();
         match name {
             Some(name) if !speaks_for(connection, &name) => {
-                let _counted = self.malformed(lane, &Malformed::IdentityMismatch);
+                let _status = self.malformed(lane, &Malformed::IdentityMismatch);
                 Err(Status::permission_denied(
                     Malformed::IdentityMismatch.to_string(),
                 ))
@@ -317,18 +318,18 @@ impl Service {
     }
 
     fn malformed(&self, lane: Lane, error: &Malformed) -> Status {
-        let counts = self.shared.local.metrics.lane(lane);
-        counts.lost(DropReason::Malformed, 1);
+        let metrics = self.shared.local.metrics.lane(lane);
+        metrics.lost(DropReason::Malformed, 1);
         Status::invalid_argument(error.to_string())
     }
 
     /// Counts a read error as a dropped message. A broken connection counts only for snapshots.
     fn record_read_error(&self, lane: Lane, status: Status) -> Status {
-        let counts = self.shared.local.metrics.lane(lane);
+        let metrics = self.shared.local.metrics.lane(lane);
         match status.code() {
-            Code::OutOfRange => counts.lost(DropReason::TooLarge, 1),
-            Code::Internal | Code::InvalidArgument => counts.lost(DropReason::Malformed, 1),
-            _ if lane == Lane::Snapshot => counts.lost(DropReason::Interrupted, 1),
+            Code::OutOfRange => metrics.lost(DropReason::TooLarge, 1),
+            Code::Internal | Code::InvalidArgument => metrics.lost(DropReason::Malformed, 1),
+            _ if lane == Lane::Snapshot => metrics.lost(DropReason::Interrupted, 1),
             _ => {}
         }
         status

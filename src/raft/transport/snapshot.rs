@@ -52,15 +52,15 @@ impl SnapshotGuard {
 
 impl Drop for SnapshotGuard {
     fn drop(&mut self) {
-        let counts = self.local.metrics.lane(Lane::Snapshot);
+        let metrics = self.local.metrics.lane(Lane::Snapshot);
         match self.outcome {
             Ok(bytes) => {
-                counts.sent.increment(1);
-                counts.sent_bytes.increment(bytes as u64);
+                metrics.sent.increment(1);
+                metrics.sent_bytes.increment(bytes as u64);
                 tracing::info!(peer = %self.to, bytes, "raft snapshot delivered");
             }
             Err(reason) => {
-                counts.lost(reason, 1);
+                metrics.lost(reason, 1);
                 tracing::warn!(peer = %self.to, reason = reason.label(), "failed to deliver raft snapshot");
             }
         }
@@ -74,13 +74,13 @@ impl Drop for SnapshotGuard {
 /// Sends one peer's snapshots, one after the other, until shutdown.
 pub(super) async fn run(
     local: Arc<LocalNode>,
-    mut waiting: mpsc::Receiver<(SnapshotGuard, Envelope)>,
+    mut snapshot_rx: mpsc::Receiver<(SnapshotGuard, Envelope)>,
     address: watch::Receiver<Address>,
     shutdown: Shutdown,
 ) {
     loop {
         let (report_guard, envelope) = tokio::select! {
-            next = waiting.recv() => match next {
+            next = snapshot_rx.recv() => match next {
                 Some(next) => next,
                 None => return,
             },
@@ -109,10 +109,10 @@ async fn send(
     to: &Address,
     envelope: Envelope,
 ) -> Result<(), (DropReason, String)> {
-    let late = |_| (DropReason::Unreachable, timeout_message(OPEN_TIMEOUT));
+    let timed_out = |_| (DropReason::Unreachable, timeout_message(OPEN_TIMEOUT));
     let (mut client, _) = timeout(OPEN_TIMEOUT, connect(to, &local.from))
         .await
-        .map_err(late)?
+        .map_err(timed_out)?
         .map_err(|reason| (DropReason::Unreachable, reason))?;
     let _open = local.metrics.lane(Lane::Snapshot).opened();
     // The HTTP/2 library would keep sending the body after this future is dropped.

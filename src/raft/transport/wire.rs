@@ -37,8 +37,8 @@ impl Refusal {
 
     /// The name used in metrics and logs.
     pub(crate) fn name(self) -> &'static str {
-        let named = Self::ALL.iter().find(|(refusal, _)| *refusal == self);
-        named.expect("ALL lists every refusal").1
+        let entry = Self::ALL.iter().find(|(refusal, _)| *refusal == self);
+        entry.expect("ALL lists every refusal").1
     }
 }
 
@@ -177,8 +177,8 @@ mod tests {
         for (refusal, _) in Refusal::ALL {
             assert_eq!(Refusal::from(proto::Nack::from(refusal)), refusal);
         }
-        let novel = proto::Nack { reason: 99 };
-        assert_eq!(Refusal::from(novel), Refusal::Unexplained);
+        let unknown = proto::Nack { reason: 99 };
+        assert_eq!(Refusal::from(unknown), Refusal::Unexplained);
     }
 
     #[test]

@@ -24,7 +24,7 @@ pub(super) const CLUSTER: ClusterId = ClusterId(77);
 pub(super) enum JournalEvent {
     Wrote { is_synced: bool },
     Sent(MessageType),
-    Led { term: u64 },
+    BecameLeader { term: u64 },
 }
 
 pub(super) type Journal = Arc<Mutex<Vec<JournalEvent>>>;
@@ -51,7 +51,10 @@ impl MemoryDisk {
 impl Disk for MemoryDisk {
     fn rows(&self, column: Column) -> Result<Vec<Row>, DiskError> {
         let content = self.content.lock();
-        let rows = content.rows.iter().filter(|((of, _), _)| *of == column);
+        let rows = content
+            .rows
+            .iter()
+            .filter(|((row_column, _), _)| *row_column == column);
         Ok(rows
             .map(|((_, key), value)| (key.clone(), value.clone()))
             .collect())
@@ -69,7 +72,7 @@ impl Disk for MemoryDisk {
                 }
                 Write::DeleteRange { column, from, to } => content
                     .rows
-                    .retain(|(of, key), _| of != column || key < from || key >= to),
+                    .retain(|(row_column, key), _| row_column != column || key < from || key >= to),
             }
         }
         self.journal.lock().push(JournalEvent::Wrote { is_synced });
@@ -146,7 +149,7 @@ impl Cluster {
     }
 
     /// A cluster of three voters, led by the first.
-    pub(super) fn of_three() -> Self {
+    pub(super) fn with_three_voters() -> Self {
         let mut cluster = Self::bootstrapped();
         for name in ["n2", "n3"] {
             cluster.join(name);
@@ -221,7 +224,9 @@ impl Cluster {
             }
             Effect::Diverged(peer, index) => self.diverged.push((peer, index)),
             Effect::Role(role) if role.is_leader => {
-                journal.lock().push(JournalEvent::Led { term: role.term });
+                journal
+                    .lock()
+                    .push(JournalEvent::BecameLeader { term: role.term });
             }
             Effect::Applied(_) | Effect::Role(_) | Effect::Refused(..) => {}
         };

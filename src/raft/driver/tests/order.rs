@@ -9,57 +9,57 @@ use crate::ids::NodeId;
 use crate::raft::driver::{Fatal, Settings};
 use crate::raft::event::{Event, RequestId};
 
-fn index_of(journal: &[JournalEvent], wanted: impl Fn(&JournalEvent) -> bool) -> usize {
-    let found = journal.iter().position(wanted);
+fn index_of(journal: &[JournalEvent], predicate: impl Fn(&JournalEvent) -> bool) -> usize {
+    let found = journal.iter().position(predicate);
     found.unwrap_or_else(|| panic!("event not found in {journal:?}"))
 }
 
 #[test]
 fn a_leader_sends_entries_before_it_writes_them() {
-    let mut cluster = Cluster::of_three();
+    let mut cluster = Cluster::with_three_voters();
     cluster.journal(1);
     cluster.propose(1);
     let journal = cluster.journal(1);
-    let sent = index_of(&journal, |seen| {
-        *seen == JournalEvent::Sent(MessageType::MsgAppend)
+    let send_index = index_of(&journal, |event| {
+        *event == JournalEvent::Sent(MessageType::MsgAppend)
     });
-    let wrote = index_of(&journal, |seen| {
-        *seen == JournalEvent::Wrote { is_synced: true }
+    let write_index = index_of(&journal, |event| {
+        *event == JournalEvent::Wrote { is_synced: true }
     });
-    assert!(sent < wrote, "{journal:?}");
+    assert!(send_index < write_index, "{journal:?}");
 }
 
 #[test]
 fn an_acknowledgement_leaves_after_its_entries_are_synced() {
-    let mut cluster = Cluster::of_three();
+    let mut cluster = Cluster::with_three_voters();
     cluster.propose(1);
     cluster.journal(2);
     cluster.settle();
     let journal = cluster.journal(2);
-    let ack = |seen: &JournalEvent| *seen == JournalEvent::Sent(MessageType::MsgAppendResponse);
-    let wrote = index_of(&journal, |seen| {
-        *seen == JournalEvent::Wrote { is_synced: true }
+    let ack = |event: &JournalEvent| *event == JournalEvent::Sent(MessageType::MsgAppendResponse);
+    let write_index = index_of(&journal, |event| {
+        *event == JournalEvent::Wrote { is_synced: true }
     });
-    assert!(wrote < index_of(&journal, ack), "{journal:?}");
+    assert!(write_index < index_of(&journal, ack), "{journal:?}");
 }
 
 #[test]
 fn a_vote_leaves_after_it_is_synced() {
-    let mut cluster = Cluster::of_three();
+    let mut cluster = Cluster::with_three_voters();
     cluster.isolated.push(NodeId(1));
     for node in [2, 3] {
         cluster.journal(node);
     }
     let leader = cluster.tick_until_other_leader(cluster.driver(2).term());
     let journal = cluster.journal(5 - leader);
-    let vote = index_of(&journal, |seen| {
-        *seen == JournalEvent::Sent(MessageType::MsgRequestVoteResponse)
+    let vote = index_of(&journal, |event| {
+        *event == JournalEvent::Sent(MessageType::MsgRequestVoteResponse)
     });
     let synced = JournalEvent::Wrote { is_synced: true };
     assert!(journal[..vote].contains(&synced), "{journal:?}");
     let journal = cluster.journal(leader);
-    let requested = index_of(&journal, |seen| {
-        *seen == JournalEvent::Sent(MessageType::MsgRequestVote)
+    let requested = index_of(&journal, |event| {
+        *event == JournalEvent::Sent(MessageType::MsgRequestVote)
     });
     assert!(journal[..requested].contains(&synced), "{journal:?}");
 }
@@ -74,20 +74,23 @@ fn a_lone_voter_says_nothing_before_its_vote_is_synced() {
     while !cluster.driver(1).role().is_leader {
         cluster.tick(1);
     }
-    assert!(cluster.queue.iter().any(|sent| sent.to == learner));
+    assert!(cluster.queue.iter().any(|envelope| envelope.to == learner));
     let journal = cluster.journal(1);
-    let synced = index_of(&journal, |seen| {
-        *seen == JournalEvent::Wrote { is_synced: true }
+    let synced = index_of(&journal, |event| {
+        *event == JournalEvent::Wrote { is_synced: true }
     });
-    let first_output = index_of(&journal, |seen| {
-        matches!(seen, JournalEvent::Sent(_) | JournalEvent::Led { .. })
+    let first_output = index_of(&journal, |event| {
+        matches!(
+            event,
+            JournalEvent::Sent(_) | JournalEvent::BecameLeader { .. }
+        )
     });
     assert!(synced < first_output, "{journal:?}");
 }
 
 #[test]
 fn a_commit_index_alone_is_not_synced() {
-    let mut cluster = Cluster::of_three();
+    let mut cluster = Cluster::with_three_voters();
     cluster.propose(1);
     cluster.settle();
     let (writes, syncs) = cluster.driver(2).writes();
@@ -96,13 +99,16 @@ fn a_commit_index_alone_is_not_synced() {
     cluster.settle();
     cluster.propose(1);
     cluster.settle();
-    let (later, synced) = cluster.driver(2).writes();
-    assert!(later - writes > synced - syncs, "{later} {synced}");
+    let (later_writes, later_syncs) = cluster.driver(2).writes();
+    assert!(
+        later_writes - writes > later_syncs - syncs,
+        "{later_writes} {later_syncs}"
+    );
 }
 
 #[test]
 fn a_disk_that_fails_ends_the_driver_and_nothing_is_promised() {
-    let mut cluster = Cluster::of_three();
+    let mut cluster = Cluster::with_three_voters();
     cluster.propose(1);
     cluster.journal(2);
     cluster.disk(2).fail();
@@ -111,15 +117,15 @@ fn a_disk_that_fails_ends_the_driver_and_nothing_is_promised() {
         .iter()
         .find(|envelope| envelope.to == NodeId(2));
     let append = Event::Receive(append.unwrap().clone());
-    let ended = cluster.turn(2, vec![append.clone()]);
-    assert!(matches!(ended, Err(Fatal::Disk(_))), "{ended:?}");
+    let result = cluster.turn(2, vec![append.clone()]);
+    assert!(matches!(result, Err(Fatal::Disk(_))), "{result:?}");
     assert_eq!(cluster.journal(2), []);
-    assert_eq!(cluster.turn(2, vec![append, Event::Tick]), ended);
+    assert_eq!(cluster.turn(2, vec![append, Event::Tick]), result);
     assert_eq!(cluster.journal(2), []);
 }
 
 /// Delivers a committed entry containing `command` to node 2, and returns the result of its turn.
-fn receives(cluster: &mut Cluster, command: Vec<u8>) -> Result<(), Fatal> {
+fn deliver_committed(cluster: &mut Cluster, command: Vec<u8>) -> Result<(), Fatal> {
     cluster.propose(1);
     let index = cluster
         .queue
@@ -135,18 +141,18 @@ fn receives(cluster: &mut Cluster, command: Vec<u8>) -> Result<(), Fatal> {
 
 #[test]
 fn an_entry_that_cannot_be_read_ends_the_driver() {
-    let mut cluster = Cluster::of_three();
-    let ended = receives(&mut cluster, vec![0x08, 0x01]);
-    assert!(matches!(ended, Err(Fatal::Entry { .. })), "{ended:?}");
+    let mut cluster = Cluster::with_three_voters();
+    let result = deliver_committed(&mut cluster, vec![0x08, 0x01]);
+    assert!(matches!(result, Err(Fatal::Entry { .. })), "{result:?}");
 }
 
 /// The leader can propose a command before it learns that a member does not support it. All members reject it.
 #[test]
 fn an_entry_that_a_member_does_not_know_changes_nothing() {
-    let mut cluster = Cluster::of_three();
+    let mut cluster = Cluster::with_three_voters();
     let before = cluster.driver(2).state().clone();
     // A command of a future version.
-    receives(&mut cluster, vec![0x08, 0x7f]).unwrap();
+    deliver_committed(&mut cluster, vec![0x08, 0x7f]).unwrap();
     assert_eq!(*cluster.driver(2).state(), before);
     assert!(cluster.driver(2).applied() > cluster.driver(1).applied());
     let request = RequestId(9_000);
@@ -159,17 +165,20 @@ fn an_entry_that_a_member_does_not_know_changes_nothing() {
 
 #[test]
 fn a_node_whose_log_was_lost_ends_when_the_leader_counts_on_it() {
-    let mut cluster = Cluster::of_three();
+    let mut cluster = Cluster::with_three_voters();
     cluster.tick(1);
-    let heartbeat = cluster.queue.iter().find(|sent| sent.to == NodeId(2));
+    let heartbeat = cluster
+        .queue
+        .iter()
+        .find(|envelope| envelope.to == NodeId(2));
     let mut envelope = heartbeat.unwrap().clone();
     let mut message = Message::decode(&envelope.message[..]).unwrap();
     assert_eq!(message.get_msg_type(), MessageType::MsgHeartbeat);
     message.commit = cluster.driver(2).last_index() + 1;
     envelope.message = message.encode_to_vec().into();
-    let ended = cluster.turn(2, vec![Event::Receive(envelope)]);
-    let Err(Fatal::Raft(reason)) = ended else {
-        panic!("{ended:?}");
+    let result = cluster.turn(2, vec![Event::Receive(envelope)]);
+    let Err(Fatal::Raft(reason)) = result else {
+        panic!("{result:?}");
     };
     assert!(reason.contains("the local Raft log ends at"), "{reason}");
 }
@@ -206,7 +215,7 @@ fn raft_is_set_up_with_every_limit_and_no_lease_reads() {
 /// The leader is isolated for longer than the default election timeout.
 #[test]
 fn a_node_that_is_set_to_wait_longer_keeps_its_leader_for_longer() {
-    let mut cluster = Cluster::of_three();
+    let mut cluster = Cluster::with_three_voters();
     cluster.settings.election_ticks = 30;
     for node in [1, 2, 3] {
         cluster.start(node);

@@ -16,7 +16,7 @@ fn read(cluster: &Cluster, node: u64) -> Orphan<MemoryDisk> {
 
 #[test]
 fn every_log_says_in_the_end_what_its_node_knew() {
-    let mut cluster = Cluster::of_three();
+    let mut cluster = Cluster::with_three_voters();
     cluster.settings = Settings {
         snapshot_every: 4,
         keep: 0,
@@ -28,11 +28,11 @@ fn every_log_says_in_the_end_what_its_node_knew() {
         cluster.settle();
     }
     cluster.tick_all();
-    let known = cluster.driver(1).state().clone();
+    let expected = cluster.driver(1).state().clone();
     for node in [1, 2, 3] {
         let orphan = read(&cluster, node);
         // Configuration changes are replayed too.
-        assert_eq!(**orphan.state(), *known, "node {node}");
+        assert_eq!(**orphan.state(), *expected, "node {node}");
         assert_eq!(orphan.end().index, cluster.driver(node).last_index());
         assert_eq!(orphan.commit(), cluster.driver(node).commit());
     }
@@ -40,7 +40,7 @@ fn every_log_says_in_the_end_what_its_node_knew() {
 
 #[test]
 fn what_nobody_knows_to_be_committed_counts() {
-    let mut cluster = Cluster::of_three();
+    let mut cluster = Cluster::with_three_voters();
     let join = Command::Join(joiner("n4")).encode();
     cluster.request(1, |id| Event::Propose(id, join.clone()));
     let shorter = read(&cluster, 2);
@@ -59,7 +59,7 @@ fn what_nobody_knows_to_be_committed_counts() {
 
 #[test]
 fn who_looks_writes_nothing_and_counts_no_start() {
-    let cluster = Cluster::of_three();
+    let cluster = Cluster::with_three_voters();
     let rows = |disk: &MemoryDisk| Column::ALL.map(|column| disk.rows(column).unwrap());
     let before = rows(cluster.disk(2));
     let orphan = read(&cluster, 2);
@@ -73,8 +73,8 @@ fn a_joiner_that_heard_nothing_knows_nobody_and_an_empty_disk_is_no_log() {
     let mut disk = MemoryDisk::default();
     let empty = Orphan::read(disk.clone()).unwrap_err();
     assert_eq!(empty, OpenError::Empty);
-    let own = cluster.driver(1).ident().cluster;
-    Driver::join(&mut disk, own, NodeId(2)).unwrap();
+    let cluster_id = cluster.driver(1).ident().cluster;
+    Driver::join(&mut disk, cluster_id, NodeId(2)).unwrap();
     let orphan = Orphan::read(disk).unwrap();
     assert_eq!(orphan.state().members().len(), 0);
     assert_eq!(orphan.end().index, 0);

@@ -7,21 +7,21 @@ use crate::topology::commands::{Change, Command};
 use crate::topology::model::quorum::QuorumRole::{Learner, Removed, Voter};
 use crate::topology::model::quorum::{QuorumChange, QuorumRole};
 
-fn change(cluster: &mut Cluster, node: u64, wanted: &[(u64, QuorumRole)]) -> RequestId {
-    let wanted: QuorumChange = changes(wanted);
-    cluster.request(node, |id| Event::ChangeQuorum(id, wanted.clone()))
+fn change(cluster: &mut Cluster, node: u64, roles: &[(u64, QuorumRole)]) -> RequestId {
+    let roles: QuorumChange = changes(roles);
+    cluster.request(node, |id| Event::ChangeQuorum(id, roles.clone()))
 }
 
 fn refusal(cluster: &Cluster, request: RequestId) -> &'static str {
     match cluster.outcomes.get(&request) {
-        Some(Outcome::Refused(why)) => why,
+        Some(Outcome::Refused(reason)) => reason,
         other => panic!("not refused: {other:?}"),
     }
 }
 
 #[test]
 fn one_change_is_under_way_at_a_time() {
-    let mut cluster = Cluster::of_three();
+    let mut cluster = Cluster::with_three_voters();
     let first = change(&mut cluster, 1, &[(3, Learner)]);
     let second = change(&mut cluster, 1, &[(2, Learner)]);
     assert!(refusal(&cluster, second).contains("in progress"));
@@ -39,7 +39,7 @@ fn one_change_is_under_way_at_a_time() {
 
 #[test]
 fn several_changes_pass_through_a_joint_configuration_that_is_left() {
-    let mut cluster = Cluster::of_three();
+    let mut cluster = Cluster::with_three_voters();
     let fourth = cluster.join("n4");
     let swap = change(&mut cluster, 1, &[(fourth.0, Voter), (3, Removed)]);
     cluster.settle();
@@ -48,21 +48,22 @@ fn several_changes_pass_through_a_joint_configuration_that_is_left() {
         cluster.tick_all();
     }
     let quorum = cluster.driver(2).state().quorum();
-    let wanted = [1, 2, 4].map(NodeId);
-    assert!(quorum.voters.iter().eq(&wanted), "{quorum:?}");
+    let expected = [1, 2, 4].map(NodeId);
+    assert!(quorum.voters.iter().eq(&expected), "{quorum:?}");
     assert!(!quorum.is_joint() && !quorum.contains(NodeId(3)));
 }
 
 #[test]
 fn a_new_leader_leaves_the_joint_configuration_of_the_old_one() {
-    let mut cluster = Cluster::of_three();
+    let mut cluster = Cluster::with_three_voters();
     let fourth = cluster.join("n4");
     change(&mut cluster, 1, &[(fourth.0, Voter), (3, Removed)]);
     // Isolate the leader once the other nodes have the entry that enters the joint configuration, but not the entry
     // that leaves it.
     for _ in 0..500 {
-        let known = |node| cluster.driver(node).last_index() >= cluster.driver(1).last_index();
-        if known(2) && known(3) && known(4) {
+        let is_caught_up =
+            |node| cluster.driver(node).last_index() >= cluster.driver(1).last_index();
+        if is_caught_up(2) && is_caught_up(3) && is_caught_up(4) {
             break;
         }
         assert!(cluster.deliver());
@@ -74,8 +75,8 @@ fn a_new_leader_leaves_the_joint_configuration_of_the_old_one() {
     for _ in 0..40 {
         cluster.tick_all();
     }
-    let alive = if leader == 3 { 2 } else { leader };
-    let quorum = cluster.driver(alive).state().quorum();
+    let survivor = if leader == 3 { 2 } else { leader };
+    let quorum = cluster.driver(survivor).state().quorum();
     assert!(!quorum.is_joint(), "{quorum:?}");
     assert!(quorum.voters.contains(&fourth), "{quorum:?}");
     assert!(!cluster.driver(3).role().is_leader);
@@ -83,7 +84,7 @@ fn a_new_leader_leaves_the_joint_configuration_of_the_old_one() {
 
 #[test]
 fn a_leader_neither_removes_nor_demotes_itself() {
-    let mut cluster = Cluster::of_three();
+    let mut cluster = Cluster::with_three_voters();
     for role in [Removed, Learner] {
         let request = change(&mut cluster, 1, &[(1, role)]);
         assert!(refusal(&cluster, request).contains("transfer"));
@@ -99,10 +100,10 @@ fn a_leader_neither_removes_nor_demotes_itself() {
 
 #[test]
 fn a_voter_that_is_elected_to_commit_its_own_removal_steps_down() {
-    let mut cluster = Cluster::of_three();
+    let mut cluster = Cluster::with_three_voters();
     change(&mut cluster, 1, &[(3, Removed)]);
     // Deliver the entry only to the node being removed, then isolate the leader.
-    cluster.queue.retain(|sent| sent.to == NodeId(3));
+    cluster.queue.retain(|envelope| envelope.to == NodeId(3));
     cluster.deliver();
     cluster.queue.clear();
     cluster.isolated.push(NodeId(1));
@@ -129,7 +130,7 @@ fn a_voter_that_is_elected_to_commit_its_own_removal_steps_down() {
 
 #[test]
 fn the_quorum_is_not_given_to_the_silent() {
-    let mut cluster = Cluster::of_three();
+    let mut cluster = Cluster::with_three_voters();
     cluster.isolated.push(NodeId(3));
     for _ in 0..25 {
         cluster.tick_all();
@@ -143,7 +144,7 @@ fn the_quorum_is_not_given_to_the_silent() {
 
 #[test]
 fn a_removed_member_is_refused_by_all() {
-    let mut cluster = Cluster::of_three();
+    let mut cluster = Cluster::with_three_voters();
     change(&mut cluster, 1, &[(3, Removed)]);
     cluster.settle();
     let remove = Command::RemoveMember(NodeId(3)).encode();
@@ -162,7 +163,7 @@ fn a_removed_member_is_refused_by_all() {
 
 #[test]
 fn nobody_joins_the_quorum_who_is_no_member() {
-    let mut cluster = Cluster::of_three();
+    let mut cluster = Cluster::with_three_voters();
     let request = change(&mut cluster, 1, &[(9, Learner)]);
     assert!(refusal(&cluster, request).contains("not a member"));
     let request = change(&mut cluster, 1, &[]);
@@ -171,7 +172,7 @@ fn nobody_joins_the_quorum_who_is_no_member() {
 
 #[test]
 fn leadership_goes_to_voters_only() {
-    let mut cluster = Cluster::of_three();
+    let mut cluster = Cluster::with_three_voters();
     let learner = cluster.join("n4");
     let request = cluster.request(1, |id| Event::Transfer(id, learner));
     assert!(refusal(&cluster, request).contains("voter"));

@@ -12,7 +12,7 @@ use crate::topology::commands::{Agreed, Command, Joiner};
 use crate::topology::state::codec::as_version;
 use crate::topology::state::{Founding, State};
 
-fn eager() -> Settings {
+fn frequent_snapshots() -> Settings {
     Settings {
         snapshot_every: 10,
         keep: 3,
@@ -31,7 +31,7 @@ fn assert_converged(cluster: &Cluster) {
 
 #[test]
 fn a_cluster_begins_with_a_snapshot_and_a_joiner_gets_one_with_itself_in_it() {
-    let cluster = Cluster::of_three();
+    let cluster = Cluster::with_three_voters();
     // The bootstrap node's log starts after a snapshot, so a joining node always needs one.
     assert_eq!(cluster.driver(1).first_index(), 2);
     assert!(cluster.driver(3).first_index() > 2);
@@ -44,7 +44,7 @@ fn a_cluster_begins_with_a_snapshot_and_a_joiner_gets_one_with_itself_in_it() {
 
 #[test]
 fn a_node_that_starts_again_has_the_state_that_it_had() {
-    let mut cluster = Cluster::of_three();
+    let mut cluster = Cluster::with_three_voters();
     for _ in 0..5 {
         cluster.propose(1);
     }
@@ -71,7 +71,7 @@ fn a_node_that_starts_again_has_the_state_that_it_had() {
 #[test]
 #[cfg(feature = "simulation")]
 fn a_log_of_a_later_version_is_refused_with_both_versions_and_left_as_it_is() {
-    let founder = Joiner {
+    let bootstrap_node = Joiner {
         version: 2,
         ..joiner("n1")
     };
@@ -79,7 +79,7 @@ fn a_log_of_a_later_version_is_refused_with_both_versions_and_left_as_it_is() {
         cluster: CLUSTER,
         supersedes: Vec::new(),
         settings: Agreed::ours(),
-        first: founder,
+        first: bootstrap_node,
     });
     state.apply(&Command::SetPaused(true)).unwrap();
     let mut disk = MemoryDisk::default();
@@ -87,12 +87,12 @@ fn a_log_of_a_later_version_is_refused_with_both_versions_and_left_as_it_is() {
     let rows = || Column::ALL.map(|column| disk.rows(column).unwrap());
     let before = rows();
     let open = || Driver::open(disk.clone(), Settings::default());
-    let refused = as_version(1, open).err().unwrap();
+    let error = as_version(1, open).err().unwrap();
     let (found, known) = (2, 1);
-    assert_eq!(refused, OpenError::Newer { found, known });
-    let text = refused.to_string();
+    assert_eq!(error, OpenError::Newer { found, known });
+    let text = error.to_string();
     assert!(text.contains("version 2 is in use there"), "{text}");
-    let found = Found::<()>::from(refused);
+    let found = Found::<()>::from(error);
     assert!(matches!(found, Found::Unusable(_)), "{found:?}");
     assert_eq!(rows(), before);
     assert_eq!(*open().unwrap().state().as_ref(), state);
@@ -100,9 +100,9 @@ fn a_log_of_a_later_version_is_refused_with_both_versions_and_left_as_it_is() {
 
 #[test]
 fn the_log_is_compacted_and_keeps_a_tail() {
-    let mut cluster = Cluster::of_three();
+    let mut cluster = Cluster::with_three_voters();
     for node in 1..=3 {
-        cluster.settings = eager();
+        cluster.settings = frequent_snapshots();
         cluster.start(node);
     }
     let leader = cluster.tick_until_other_leader(0);
@@ -112,8 +112,8 @@ fn the_log_is_compacted_and_keeps_a_tail() {
     }
     cluster.tick_all();
     for driver in cluster.drivers.values() {
-        let kept = driver.last_index() + 1 - driver.first_index();
-        assert!((3..=13).contains(&kept), "{kept}");
+        let retained = driver.last_index() + 1 - driver.first_index();
+        assert!((3..=13).contains(&retained), "{retained}");
     }
     cluster.start(2);
     cluster.tick_all();
@@ -122,9 +122,9 @@ fn the_log_is_compacted_and_keeps_a_tail() {
 
 #[test]
 fn whoever_lags_behind_the_log_gets_a_snapshot_of_what_is_applied() {
-    let mut cluster = Cluster::of_three();
+    let mut cluster = Cluster::with_three_voters();
     for node in 1..=3 {
-        cluster.settings = eager();
+        cluster.settings = frequent_snapshots();
         cluster.start(node);
     }
     let leader = cluster.tick_until_other_leader(0);
@@ -146,7 +146,7 @@ fn whoever_lags_behind_the_log_gets_a_snapshot_of_what_is_applied() {
 
 #[test]
 fn a_peer_with_another_state_at_the_same_index_is_found_out() {
-    let mut cluster = Cluster::of_three();
+    let mut cluster = Cluster::with_three_voters();
     for _ in 0..CHECKPOINT_EVERY {
         cluster.propose(1);
         cluster.settle();
@@ -154,7 +154,10 @@ fn a_peer_with_another_state_at_the_same_index_is_found_out() {
     cluster.tick_all();
     assert_eq!(cluster.diverged, []);
     cluster.tick(1);
-    let heartbeat = cluster.queue.iter_mut().find(|sent| sent.to == NodeId(3));
+    let heartbeat = cluster
+        .queue
+        .iter_mut()
+        .find(|envelope| envelope.to == NodeId(3));
     let (index, hash) = heartbeat.unwrap().checkpoint.as_mut().unwrap();
     *hash ^= 1;
     let index = *index;
@@ -171,16 +174,16 @@ fn large_entries_are_compacted_early_and_not_kept() {
     for _ in 0..100 {
         cluster.propose(1);
         let driver = cluster.driver(1);
-        let held = driver.last_index() + 1 - driver.first_index();
+        let retained = driver.last_index() + 1 - driver.first_index();
         // At most `log_bytes` after the last snapshot, plus `log_bytes` retained before it.
-        assert!(held <= 50, "{held}");
+        assert!(retained <= 50, "{retained}");
     }
     assert!(cluster.driver(1).first_index() > 50);
 }
 
 #[test]
 fn a_snapshot_can_be_asked_for() {
-    let mut cluster = Cluster::of_three();
+    let mut cluster = Cluster::with_three_voters();
     for _ in 0..8 {
         cluster.propose(1);
         cluster.settle();
@@ -195,30 +198,30 @@ fn a_snapshot_can_be_asked_for() {
 
 #[test]
 fn a_snapshot_that_could_not_be_written_is_not_said_to_be_taken() {
-    let mut cluster = Cluster::of_three();
+    let mut cluster = Cluster::with_three_voters();
     cluster.propose(1);
     cluster.settle();
     cluster.disk(1).fail();
     let request = RequestId(9_000);
-    let ended = cluster.turn(1, vec![Event::Compact(request)]);
-    assert!(matches!(ended, Err(Fatal::Disk(_))), "{ended:?}");
+    let result = cluster.turn(1, vec![Event::Compact(request)]);
+    assert!(matches!(result, Err(Fatal::Disk(_))), "{result:?}");
     assert!(!cluster.outcomes.contains_key(&request));
 }
 
 #[test]
 fn who_votes_alone_leads_at_its_first_tick_and_no_other_does() {
-    let mut alone = Cluster::bootstrapped();
-    let term = alone.driver(1).term();
-    alone.start(1);
-    assert!(!alone.driver(1).role().is_leader);
-    alone.tick(1);
-    assert!(alone.driver(1).role().is_leader);
-    assert_eq!(alone.driver(1).term(), term + 1);
-    let mut three = Cluster::of_three();
-    three.start(1);
-    three.tick(1);
-    three.settle();
-    assert!(!three.driver(1).role().is_leader);
+    let mut single_node = Cluster::bootstrapped();
+    let term = single_node.driver(1).term();
+    single_node.start(1);
+    assert!(!single_node.driver(1).role().is_leader);
+    single_node.tick(1);
+    assert!(single_node.driver(1).role().is_leader);
+    assert_eq!(single_node.driver(1).term(), term + 1);
+    let mut three_nodes = Cluster::with_three_voters();
+    three_nodes.start(1);
+    three_nodes.tick(1);
+    three_nodes.settle();
+    assert!(!three_nodes.driver(1).role().is_leader);
     // Replaying the log before any contact with peers still yields three voters.
-    assert_eq!(three.driver(1).state().quorum().voters.len(), 3);
+    assert_eq!(three_nodes.driver(1).state().quorum().voters.len(), 3);
 }

@@ -10,7 +10,7 @@ use crate::raft::event::{Event, Outcome};
 
 #[test]
 fn a_proposal_is_done_when_its_entry_is_applied() {
-    let mut cluster = Cluster::of_three();
+    let mut cluster = Cluster::with_three_voters();
     let request = cluster.propose(1);
     assert!(!cluster.outcomes.contains_key(&request));
     cluster.settle();
@@ -22,17 +22,17 @@ fn a_proposal_is_done_when_its_entry_is_applied() {
 
 #[test]
 fn only_a_leader_takes_a_proposal_or_a_read() {
-    let mut cluster = Cluster::of_three();
-    let wanted = Outcome::NotLeader(Some(NodeId(1)));
+    let mut cluster = Cluster::with_three_voters();
+    let expected = Outcome::NotLeader(Some(NodeId(1)));
     let proposal = cluster.propose(2);
     let read = cluster.request(3, Event::Read);
-    assert_eq!(cluster.outcomes[&proposal], wanted);
-    assert_eq!(cluster.outcomes[&read], wanted);
+    assert_eq!(cluster.outcomes[&proposal], expected);
+    assert_eq!(cluster.outcomes[&read], expected);
 }
 
 #[test]
 fn a_proposal_whose_index_another_leader_took_is_lost_for_certain() {
-    let mut cluster = Cluster::of_three();
+    let mut cluster = Cluster::with_three_voters();
     cluster.isolated.push(NodeId(1));
     let request = cluster.propose(1);
     cluster.settle();
@@ -44,13 +44,13 @@ fn a_proposal_whose_index_another_leader_took_is_lost_for_certain() {
     for _ in 0..5 {
         cluster.tick_all();
     }
-    let wanted = Outcome::NotLeader(Some(NodeId(leader)));
-    assert_eq!(cluster.outcomes[&request], wanted);
+    let expected = Outcome::NotLeader(Some(NodeId(leader)));
+    assert_eq!(cluster.outcomes[&request], expected);
 }
 
 #[test]
 fn a_proposal_that_a_snapshot_skipped_is_unknown() {
-    let mut cluster = Cluster::of_three();
+    let mut cluster = Cluster::with_three_voters();
     for node in [2, 3] {
         cluster.settings = Settings {
             snapshot_every: 5,
@@ -76,7 +76,7 @@ fn a_proposal_that_a_snapshot_skipped_is_unknown() {
 
 #[test]
 fn a_read_is_answered_after_a_quorum_was_asked() {
-    let mut cluster = Cluster::of_three();
+    let mut cluster = Cluster::with_three_voters();
     let request = cluster.request(1, Event::Read);
     assert!(!cluster.outcomes.contains_key(&request));
     cluster.settle();
@@ -86,7 +86,7 @@ fn a_read_is_answered_after_a_quorum_was_asked() {
 
 #[test]
 fn a_leader_that_is_cut_off_answers_no_read() {
-    let mut cluster = Cluster::of_three();
+    let mut cluster = Cluster::with_three_voters();
     cluster.isolated.push(NodeId(1));
     let request = cluster.request(1, Event::Read);
     cluster.settle();
@@ -102,13 +102,13 @@ fn a_leader_that_is_cut_off_answers_no_read() {
 
 #[test]
 fn the_answer_to_an_old_question_confirms_no_new_one() {
-    let mut cluster = Cluster::of_three();
+    let mut cluster = Cluster::with_three_voters();
     let first = cluster.request(1, Event::Read);
     let late: Vec<_> = {
         while cluster
             .queue
             .front()
-            .is_some_and(|sent| sent.from == NodeId(1))
+            .is_some_and(|envelope| envelope.from == NodeId(1))
         {
             cluster.deliver();
         }
@@ -116,7 +116,7 @@ fn the_answer_to_an_old_question_confirms_no_new_one() {
     };
     assert!(
         late.iter()
-            .all(|sent| kind(sent) == MessageType::MsgHeartbeatResponse)
+            .all(|envelope| kind(envelope) == MessageType::MsgHeartbeatResponse)
     );
     cluster.isolated.push(NodeId(1));
     let second = cluster.request(1, Event::Read);
@@ -131,7 +131,7 @@ fn the_answer_to_an_old_question_confirms_no_new_one() {
 
 #[test]
 fn a_leader_without_a_commit_of_its_own_answers_no_read() {
-    let mut cluster = Cluster::of_three();
+    let mut cluster = Cluster::with_three_voters();
     cluster.isolated.push(NodeId(1));
     let term = cluster.driver(2).term();
     while !cluster.driver(2).role().is_leader && !cluster.driver(3).role().is_leader {
@@ -142,7 +142,7 @@ fn a_leader_without_a_commit_of_its_own_answers_no_read() {
             let is_append = cluster
                 .queue
                 .front()
-                .is_some_and(|sent| kind(sent) == MessageType::MsgAppend);
+                .is_some_and(|envelope| kind(envelope) == MessageType::MsgAppend);
             if is_append {
                 cluster.queue.pop_front();
             } else {
@@ -157,15 +157,15 @@ fn a_leader_without_a_commit_of_its_own_answers_no_read() {
     };
     assert!(cluster.driver(leader).term() > term);
     let request = cluster.request(leader, Event::Read);
-    let Outcome::Refused(why) = cluster.outcomes[&request] else {
+    let Outcome::Refused(reason) = cluster.outcomes[&request] else {
         panic!("{:?}", cluster.outcomes[&request]);
     };
-    assert!(why.contains("not committed"), "{why}");
+    assert!(reason.contains("not committed"), "{reason}");
 }
 
 #[test]
 fn a_learner_that_is_cut_off_forgets_who_leads() {
-    let mut cluster = Cluster::of_three();
+    let mut cluster = Cluster::with_three_voters();
     let learner = cluster.join("n4").0;
     assert_eq!(cluster.driver(learner).role().leader, Some(NodeId(1)));
     cluster.isolated.push(NodeId(learner));
@@ -180,7 +180,7 @@ fn a_learner_that_is_cut_off_forgets_who_leads() {
 
 #[test]
 fn requests_are_bounded() {
-    let mut cluster = Cluster::of_three();
+    let mut cluster = Cluster::with_three_voters();
     cluster.settings.pending_max = 2;
     cluster.start(1);
     let leader = cluster.tick_until_other_leader(1);

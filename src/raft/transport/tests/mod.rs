@@ -48,7 +48,7 @@ impl Node {
     fn start_at(id: u64, address: SocketAddr) -> Self {
         let listener = listen(address, "Raft", BACKLOG).unwrap();
         let address = listener.local_addr().unwrap();
-        let (into, received) = mpsc::unbounded_channel();
+        let (inbox_tx, received) = mpsc::unbounded_channel();
         let (reporter, reports) = mpsc::unbounded_channel();
         let is_full = Arc::new(AtomicBool::new(false));
         let (full, registry, shutdown) = (is_full.clone(), Registry::new(), Shutdown::new());
@@ -63,7 +63,7 @@ impl Node {
                 if full.load(Ordering::SeqCst) {
                     return Err(Full);
                 }
-                into.send(envelope).map_err(|_| Full)
+                inbox_tx.send(envelope).map_err(|_| Full)
             }),
             report: Arc::new(move |report| {
                 // The receiver is dropped when the test ends.
@@ -127,10 +127,10 @@ impl Node {
 
 /// Starts nodes 1 and 2, each with the other's address.
 fn pair() -> (Node, Node) {
-    let (one, two) = (Node::start(1), Node::start(2));
-    one.set_peers(&[(2, two.address)]);
-    two.set_peers(&[(1, one.address)]);
-    (one, two)
+    let (node_1, node_2) = (Node::start(1), Node::start(2));
+    node_1.set_peers(&[(2, node_2.address)]);
+    node_2.set_peers(&[(1, node_1.address)]);
+    (node_1, node_2)
 }
 
 fn listing(id: u64, incarnation: u64, address: SocketAddr) -> Listing {
@@ -157,8 +157,8 @@ fn pattern(len: usize) -> Bytes {
     (0..len).map(|i| (i % 251) as u8).collect()
 }
 
-async fn with_timeout<T>(description: &str, what: impl Future<Output = T>) -> T {
-    match timeout(TIMEOUT, what).await {
+async fn with_timeout<T>(description: &str, future: impl Future<Output = T>) -> T {
+    match timeout(TIMEOUT, future).await {
         Ok(value) => value,
         Err(_) => panic!("not within {TIMEOUT:?}: {description}"),
     }
@@ -189,25 +189,25 @@ impl Proxy {
     /// Starts a proxy to `target` that closes each connection after `limit` bytes from the client.
     async fn to(target: SocketAddr, limit: usize) -> (Self, mpsc::Receiver<()>) {
         let listener = TcpListener::bind((LOOPBACK, 0)).await.unwrap();
-        let (connections, made) = mpsc::channel(64);
+        let (connections, accepted_rx) = mpsc::channel(64);
         let proxy = Self {
             address: listener.local_addr().unwrap(),
             is_stalled: Arc::default(),
             blackholes_new: Arc::default(),
             connections,
         };
-        let this = proxy.clone();
+        let acceptor = proxy.clone();
         tokio::spawn(async move {
             while let Ok((caller, _)) = listener.accept().await {
-                let _ = this.connections.try_send(());
-                let mut proxy = this.clone();
+                let _ = acceptor.connections.try_send(());
+                let mut proxy = acceptor.clone();
                 if proxy.blackholes_new.load(Ordering::SeqCst) {
                     proxy.is_stalled = Arc::new(AtomicBool::new(true));
                 }
                 tokio::spawn(proxy.forward(caller, target, limit));
             }
         });
-        (proxy, made)
+        (proxy, accepted_rx)
     }
 
     async fn forward(self, caller: TcpStream, target: SocketAddr, limit: usize) {
@@ -217,7 +217,7 @@ impl Proxy {
         let (mut caller, mut caller_out) = caller.into_split();
         let (mut callee, mut callee_out) = callee.into_split();
         let stalled = self.is_stalled.clone();
-        let back = async move {
+        let downstream = async move {
             let mut bytes = vec![0; 16 << 10];
             while let Ok(count @ 1..) = callee.read(&mut bytes).await {
                 let is_stalled = stalled.load(Ordering::SeqCst);
@@ -226,20 +226,22 @@ impl Proxy {
                 }
             }
         };
-        let there = async {
+        let upstream = async {
             let (mut bytes, mut total) = (vec![0; 16 << 10], 0);
             while let Ok(count @ 1..) = caller.read(&mut bytes).await {
                 total += count;
                 let is_stalled = self.is_stalled.load(Ordering::SeqCst);
-                let is_over = total > limit;
-                if is_over || !is_stalled && callee_out.write_all(&bytes[..count]).await.is_err() {
+                let exceeds_limit = total > limit;
+                if exceeds_limit
+                    || !is_stalled && callee_out.write_all(&bytes[..count]).await.is_err()
+                {
                     return;
                 }
             }
         };
         tokio::select! {
-            () = back => {}
-            () = there => {}
+            () = downstream => {}
+            () = upstream => {}
         }
     }
 }

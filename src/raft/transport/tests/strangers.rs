@@ -30,29 +30,32 @@ async fn appends(node: &Node, envelopes: Vec<proto::Envelope>) -> Option<Code> {
 
 #[tokio::test]
 async fn garbage_on_the_port_harms_nobody() {
-    let (one, mut two) = pair();
-    one.send(Lane::Append, 2, "before");
-    assert_eq!(two.next_text().await, "before");
+    let (node_1, mut node_2) = pair();
+    node_1.send(Lane::Append, 2, "before");
+    assert_eq!(node_2.next_text().await, "before");
     for garbage in [
         b"GET / HTTP/1.1\r\nHost: a\r\n\r\n".to_vec(),
         vec![0xff; 100_000],
         b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\nnonsense that is no frame".to_vec(),
     ] {
-        let mut stream = TcpStream::connect(two.address).await.unwrap();
+        let mut stream = TcpStream::connect(node_2.address).await.unwrap();
         // The server may close the connection before the write completes.
         let _ = stream.write_all(&garbage).await;
         let mut rest = Vec::new();
         let _ = with_timeout("the server closes", stream.read_to_end(&mut rest)).await;
     }
-    let _silent = TcpStream::connect(two.address).await.unwrap();
-    one.send(Lane::Append, 2, "after");
-    assert_eq!(two.next_text().await, "after");
-    assert_eq!(one.count(r#"gcache_raft_connects_total{lane="append"}"#), 1);
+    let _silent = TcpStream::connect(node_2.address).await.unwrap();
+    node_1.send(Lane::Append, 2, "after");
+    assert_eq!(node_2.next_text().await, "after");
+    assert_eq!(
+        node_1.count(r#"gcache_raft_connects_total{lane="append"}"#),
+        1
+    );
 }
 
 #[tokio::test]
 async fn what_is_no_envelope_ends_its_stream() {
-    let mut two = Node::start(2);
+    let mut node_2 = Node::start(2);
     let valid = || encode(envelope(1, 2, "sound"), None);
     let no_cluster = proto::Envelope {
         cluster: Bytes::from_static(b"abc"),
@@ -60,15 +63,16 @@ async fn what_is_no_envelope_ends_its_stream() {
     };
     let other_sender = proto::Envelope { from: 3, ..valid() };
     let other_addressee = proto::Envelope { to: 3, ..valid() };
-    for wrong in [no_cluster, other_sender, other_addressee] {
-        let ended = appends(&two, vec![valid(), wrong]).await;
-        assert_eq!(ended, Some(Code::InvalidArgument));
-        assert_eq!(two.next_text().await, "sound", "earlier messages arrive");
+    for invalid in [no_cluster, other_sender, other_addressee] {
+        let code = appends(&node_2, vec![valid(), invalid]).await;
+        assert_eq!(code, Some(Code::InvalidArgument));
+        assert_eq!(node_2.next_text().await, "sound", "earlier messages arrive");
     }
-    assert_eq!(two.dropped("append", "malformed"), 3);
-    assert_eq!(appends(&two, vec![valid()]).await, None);
+    assert_eq!(node_2.dropped("append", "malformed"), 3);
+    assert_eq!(appends(&node_2, vec![valid()]).await, None);
     until("all streams are unregistered", || {
-        !two.transport
+        !node_2
+            .transport
             .refuse(Sender::from(&envelope(1, 2, "")), Refusal::Removed)
     })
     .await;
@@ -76,35 +80,35 @@ async fn what_is_no_envelope_ends_its_stream() {
 
 #[tokio::test]
 async fn an_envelope_too_large_is_refused_and_counted() {
-    let (one, mut two) = pair();
+    let (node_1, mut node_2) = pair();
     let huge = encode(envelope(1, 2, pattern(MAX_WIRE_BYTES)), None);
-    assert_eq!(appends(&two, vec![huge]).await, Some(Code::OutOfRange));
-    assert_eq!(two.dropped("append", "too-large"), 1);
-    one.send(Lane::Append, 2, "small");
-    assert_eq!(two.next_text().await, "small");
+    assert_eq!(appends(&node_2, vec![huge]).await, Some(Code::OutOfRange));
+    assert_eq!(node_2.dropped("append", "too-large"), 1);
+    node_1.send(Lane::Append, 2, "small");
+    assert_eq!(node_2.next_text().await, "small");
 }
 
 #[tokio::test]
 async fn a_snapshot_that_does_not_add_up_is_refused() {
-    let mut two = Node::start(2);
+    let mut node_2 = Node::start(2);
     let snapshot = || chunks(envelope(1, 2, pattern(3 * SNAPSHOT_CHUNK_BYTES)));
-    let mut claims_more: Vec<_> = snapshot().collect();
-    claims_more[0].total_bytes = MAX_SNAPSHOT_BYTES as u64 + 1;
+    let mut oversized: Vec<_> = snapshot().collect();
+    oversized[0].total_bytes = MAX_SNAPSHOT_BYTES as u64 + 1;
     let short = snapshot().take(2).collect();
     let headless = snapshot().skip(1).collect();
-    for (wrong, code) in [
-        (claims_more, Code::OutOfRange),
+    for (invalid, code) in [
+        (oversized, Code::OutOfRange),
         (short, Code::DataLoss),
         (headless, Code::InvalidArgument),
         (Vec::new(), Code::InvalidArgument),
     ] {
-        let sent = client(&two).await.snapshot(stream::iter(wrong)).await;
-        assert_eq!(sent.unwrap_err().code(), code);
+        let result = client(&node_2).await.snapshot(stream::iter(invalid)).await;
+        assert_eq!(result.unwrap_err().code(), code);
     }
-    assert!(two.received.try_recv().is_err());
+    assert!(node_2.received.try_recv().is_err());
     let endless = chunks(envelope(1, 2, pattern(SNAPSHOT_CHUNK_BYTES))).cycle_data();
-    let sent = client(&two).await.snapshot(stream::iter(endless)).await;
-    assert_eq!(sent.unwrap_err().code(), Code::OutOfRange);
+    let result = client(&node_2).await.snapshot(stream::iter(endless)).await;
+    assert_eq!(result.unwrap_err().code(), Code::OutOfRange);
 }
 
 /// Extends a snapshot with an endless sequence of chunks.
@@ -123,19 +127,19 @@ impl<I: Iterator<Item = proto::SnapshotChunk> + Send + 'static> CycleData for I 
 
 #[tokio::test]
 async fn only_so_many_snapshots_are_received_at_once() {
-    let two = Node::start(2);
+    let node_2 = Node::start(2);
     let stalled = || stream::pending::<proto::SnapshotChunk>();
     let mut open = Vec::new();
-    let mut refused = None;
-    while refused.is_none() {
-        let mut client = client(&two).await;
+    let mut rejection = None;
+    while rejection.is_none() {
+        let mut client = client(&node_2).await;
         let mut call = Box::pin(async move { client.snapshot(stalled()).await });
         // An accepted call stays open.
         match timeout(Duration::from_millis(200), &mut call).await {
-            Ok(response) => refused = Some(response.unwrap_err().code()),
+            Ok(response) => rejection = Some(response.unwrap_err().code()),
             Err(_) => open.push(call),
         }
         assert!(open.len() < 20, "no limit was enforced");
     }
-    assert_eq!(refused, Some(Code::ResourceExhausted));
+    assert_eq!(rejection, Some(Code::ResourceExhausted));
 }
