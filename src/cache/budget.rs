@@ -13,7 +13,7 @@ const SLOT_BYTES: usize = 40;
 /// Additional overhead of an entry in the LRU list.
 const LRU_BYTES: usize = 71;
 
-/// Bytes that `entry` is charged while the cache holds it.
+/// Returns the bytes charged to the budget while `entry` is cached.
 pub(super) fn charge(entry: &Entry) -> u64 {
     let lru_bytes = if entry.is_lru() { LRU_BYTES } else { 0 };
     (class_bytes(HEADER_BYTES + entry.payload_bytes()) + SLOT_BYTES + lru_bytes) as u64

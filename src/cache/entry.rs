@@ -36,13 +36,13 @@ pub enum Phase {
     Stale,
     /// Past `stale`, within `stale_if_error`: served only if the origin fails.
     StaleOnError,
-    /// Beyond every window: never served again.
+    /// Past the TTL and all stale windows: never served again.
     Dead,
 }
 
 /// The fields of an entry, as transferred between members.
 ///
-/// No entry is served more than `u32::MAX` ms (49.7 days) after it was filled, whatever its windows are.
+/// No entry is served more than `u32::MAX` ms (49.7 days) after it was filled, regardless of its TTL and stale windows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EntryParts<'a> {
     /// The partition of the key.
@@ -55,7 +55,7 @@ pub struct EntryParts<'a> {
     pub value: &'a [u8],
     /// The kind of result.
     pub kind: Kind,
-    /// Filled by a standby in place of the owner: invisible to an owner.
+    /// Whether a standby filled the entry in place of the owner. An owner never serves such an entry.
     pub standby: bool,
     /// The partition's tenure when the load started.
     pub tenure: Tenure,
@@ -63,11 +63,11 @@ pub struct EntryParts<'a> {
     pub generation: Generation,
     /// When the value arrived, on this process's clock.
     pub filled_at: Millis,
-    /// How long after `filled_at` it is fresh.
+    /// The TTL, measured from `filled_at`.
     pub fresh_ms: u32,
-    /// How long after that it may be served while one refresh runs.
+    /// The stale-while-revalidate window, measured from the end of the TTL.
     pub stale_ms: u32,
-    /// How long after `fresh_ms` it may be served if the origin fails.
+    /// The stale-if-error window, measured from the end of the TTL.
     pub stale_if_error_ms: u32,
 }
 
@@ -92,7 +92,7 @@ struct Meta {
 /// Flags an entry that uses LRU eviction. Set before the entry is stored.
 const IS_LRU: u8 = 1;
 
-/// The age at which every entry is dead, whatever its TTL and stale windows are: 49.7 days.
+/// The age at which every entry expires, regardless of its TTL and stale windows: 49.7 days.
 pub(crate) const LIFETIME_MAX_MS: u64 = u32::MAX as u64;
 
 /// The largest representable fill time: 34 years.
@@ -112,8 +112,7 @@ const _: () = assert!(size_of::<Meta>() == 24, "memory per entry is accounted fo
 /// Size of a CPU cache line.
 const LINE_BYTES: usize = 64;
 
-/// Bytes of every entry's allocation that are neither key nor value: the metadata, the reference
-/// count and the length.
+/// Per-entry allocation overhead in bytes: the metadata, the reference count and the length.
 pub(super) const HEADER_BYTES: usize = size_of::<Meta>() + 2 * size_of::<usize>();
 
 /// A cached result. Cloning is one atomic increment; the bytes are shared and immutable.
@@ -227,7 +226,7 @@ impl Entry {
         self.content().0
     }
 
-    /// The hash of a large value, computed when the entry was made.
+    /// The hash of a large value, computed when the entry was created.
     #[inline]
     pub(crate) fn content_hash(&self) -> Option<ContentHash> {
         self.content().1.copied()
@@ -266,7 +265,7 @@ impl Entry {
         self.shared().group
     }
 
-    /// The partition of the key, by its hash.
+    /// The partition of the key, computed from its hash.
     #[must_use]
     pub fn partition(&self) -> Partition {
         KeyHash::of(self.group(), self.key()).partition()
@@ -282,25 +281,25 @@ impl Entry {
         self.meta().flags.load(Ordering::Relaxed) & IS_LRU != 0
     }
 
-    /// The tenure under which it was filled.
+    /// The tenure under which the entry was filled.
     #[must_use]
     pub fn tenure(&self) -> Tenure {
         self.shared().tenure
     }
 
-    /// The group generation that it belongs to.
+    /// The group generation that the entry belongs to.
     #[must_use]
     pub fn generation(&self) -> Generation {
         self.shared().generation
     }
 
-    /// Whether a standby filled it in place of the owner.
+    /// Whether a standby filled the entry in place of the owner.
     #[must_use]
     pub fn is_standby(&self) -> bool {
         self.shared().source == FillSource::Standby
     }
 
-    /// Whether it was received as a standby's copy of the owner's entry.
+    /// Whether this is a standby's copy of the owner's entry.
     #[must_use]
     pub fn is_copy(&self) -> bool {
         self.shared().source == FillSource::Copy
@@ -317,14 +316,14 @@ impl Entry {
         after != before
     }
 
-    /// Returns when it was filled.
+    /// Returns when the entry was filled.
     #[must_use]
     pub fn filled_at(&self) -> Millis {
         let meta = self.meta();
         Millis(u64::from(meta.filled_high) << u32::BITS | u64::from(meta.filled_low))
     }
 
-    /// Milliseconds since it was filled; 0 if `now` is earlier.
+    /// Milliseconds since the entry was filled; 0 if `now` is earlier.
     #[must_use]
     pub fn age_ms(&self, now: Millis) -> u64 {
         now.since(self.filled_at())
@@ -399,7 +398,7 @@ impl Entry {
         self.shared().group == group && self.key() == key
     }
 
-    /// Whether a caller with these stamps and this role may serve it, freshness aside.
+    /// Whether a caller with these stamps and this role may serve the entry, ignoring freshness.
     pub(super) fn is_valid(&self, stamps: &Stamps, role: Role) -> bool {
         let shared = self.shared();
         let accepts = match (role, shared.source) {
@@ -427,7 +426,7 @@ impl Entry {
                 && stamps.copies != Some(shared.tenure))
     }
 
-    /// Whether its tenure or generation is higher than the given one.
+    /// Whether the entry's tenure or generation is higher than the given one.
     pub(super) fn is_newer_than(&self, tenure: Tenure, generation: Generation) -> bool {
         self.tenure() > tenure || self.generation() > generation
     }

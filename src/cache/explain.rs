@@ -15,7 +15,7 @@ use crate::topology::view::Stamps;
 pub enum Worth {
     /// Servable in the given role, subject to its lifetime.
     Valid,
-    /// Invalid under this and every later view. The next lookup removes it.
+    /// Obsolete: invalid under this and every later view. The next lookup removes the entry.
     Void,
     /// Not servable in this role, but possibly in another role or under a newer view.
     Unused,

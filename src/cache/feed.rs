@@ -40,11 +40,11 @@ pub enum Item {
     Entry(Entry, Usage),
     /// An invalidation.
     Void(Void),
-    /// Adds these partitions to the feed. Their copies get this stamp.
+    /// Announces that these partitions are now replicated on this feed. Their copies get this stamp.
     Keep(Box<[Partition]>, Tenure),
 }
 
-/// How an entry was used at its owner.
+/// An entry's access statistics at its owner.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
     /// Recency and frequency of access.
@@ -60,7 +60,7 @@ pub struct Void {
     pub group: GroupId,
     /// The key.
     pub key: Box<[u8]>,
-    /// Its hash.
+    /// The key's hash.
     pub hash: KeyHash,
     /// Delete or expire.
     pub verb: Verb,
@@ -133,7 +133,7 @@ struct State {
 /// The acknowledgement status of an invalidation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Heard {
-    /// The receiver has applied it.
+    /// The receiver has applied the invalidation.
     Applied,
     /// The acknowledgement is pending.
     Waits,

@@ -45,7 +45,7 @@ pub struct LoadOutcome {
     pub entry: Entry,
     /// Whether the entry was stored.
     pub stored: bool,
-    /// Whether it came from the previous owner instead of the origin.
+    /// Whether the entry came from the previous owner instead of the origin.
     pub peeked: bool,
     /// The load's span, if it is traced. Waiters link their spans to it.
     pub trace: Option<SpanContext>,
@@ -128,7 +128,7 @@ impl Flight {
         self.dispatched_at.store(now.0, Ordering::SeqCst);
     }
 
-    /// Whether the origin is queried after `moment`, which must not be in the future.
+    /// Whether the origin is queried after `time`, which must not be in the future.
     pub(super) fn queries_after(&self, moment: Millis) -> bool {
         self.dispatched_at.load(Ordering::SeqCst) > moment.0
     }

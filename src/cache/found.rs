@@ -20,7 +20,7 @@ pub enum Found {
         /// servable.
         refresh: Option<Lead>,
     },
-    /// A miss that this caller must load: spawn the load with `lead`, then wait like the others.
+    /// A miss that this caller must load: spawn the load with `lead`, then await `wait` like any other waiter.
     Lead {
         /// To be finished by a separate task, so that cancelling this caller does not cancel the load.
         lead: Lead,

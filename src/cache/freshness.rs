@@ -8,7 +8,7 @@ use crate::ids::Millis;
 use crate::topology::model::group::GroupDefinition;
 use crate::topology::view::Stamps;
 
-/// A group's freshness rules. Made once per view, not per fill.
+/// A group's freshness settings. Computed once per view, not per fill.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Freshness {
     /// How long a value is fresh, before jitter.
@@ -23,12 +23,12 @@ pub struct Freshness {
     pub negative_ttl_ms: u32,
     /// The TTL of a cached error.
     pub error_ttl_ms: u32,
-    /// A larger value is served and not stored.
+    /// The size limit for cached values. A larger value is served but not stored.
     pub max_value_bytes: u64,
 }
 
 impl Freshness {
-    /// The rules of a group. Lifetimes above 49.7 days become 49.7 days.
+    /// Returns a group's freshness settings. Lifetimes are capped at 49.7 days.
     #[must_use]
     pub(crate) fn for_group(definition: &GroupDefinition) -> Self {
         Self {
@@ -57,9 +57,9 @@ impl Freshness {
 pub struct Fill {
     /// The current stamps, from a view taken after the load completed.
     pub stamps: Stamps,
-    /// The group's rules.
+    /// The group's freshness settings.
     pub freshness: Freshness,
-    /// The end of the load.
+    /// The time at which the load completed.
     pub now: Millis,
     /// The start of the origin query, or an earlier time.
     pub load_started: Millis,

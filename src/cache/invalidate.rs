@@ -35,7 +35,7 @@ impl Round {
 /// The result of invalidating a key.
 #[derive(Debug)]
 pub struct Voided {
-    /// There was an entry, servable or not.
+    /// Whether the key had an entry, servable or not.
     pub found: bool,
     /// One receipt for each member that must apply the invalidation before it is acknowledged.
     pub receipts: Vec<Receipt>,

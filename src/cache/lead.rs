@@ -45,13 +45,13 @@ impl Lead {
         &self.flight.key
     }
 
-    /// Its group.
+    /// The key's group.
     #[must_use]
     pub fn group(&self) -> GroupId {
         self.flight.group
     }
 
-    /// Its hash.
+    /// The key's hash.
     #[must_use]
     pub fn hash(&self) -> KeyHash {
         self.flight.hash

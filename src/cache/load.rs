@@ -6,7 +6,7 @@ pub const MAX_MESSAGE_BYTES: usize = 512;
 /// The result of loading a key from the origin.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Loaded<'a> {
-    /// The key's value. Copied; the buffer is not kept.
+    /// The key's value. It is copied into the entry, so the buffer is not retained.
     Value(&'a [u8]),
     /// The origin has no such key.
     Absent,
@@ -14,7 +14,7 @@ pub enum Loaded<'a> {
     Failed(LoadError),
 }
 
-/// Whether an unreachable primary affected a load. Only the outcome of [`Fallback::None`] may be stored.
+/// Whether an unreachable primary affected a load. An outcome may be stored only with [`Fallback::None`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fallback {
     /// The load was unaffected, or the group has no fallback.

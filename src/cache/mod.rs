@@ -121,7 +121,7 @@ struct Inner {
 }
 
 impl Cache {
-    /// An empty cache.
+    /// Creates an empty cache.
     #[must_use]
     pub fn new(limits: Limits) -> Self {
         let hit_rates = Arc::new(HitRates::default());

@@ -57,7 +57,7 @@ impl Cache {
         }
     }
 
-    /// Prefetches the entries of up to [`PREFETCH_KEYS`] keys, and notes their slots in the probes.
+    /// Prefetches the entries of up to [`PREFETCH_KEYS`] keys, and records their slots in the probes.
     pub(crate) fn prefetch(&self, probes: &mut [Probe]) {
         if probes.len() < MIN_PREFETCH_KEYS {
             return;

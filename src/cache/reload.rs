@@ -1,4 +1,4 @@
-//! Reloading a hot key right after its invalidation, before a reader misses it.
+//! Reloads a hot key right after its invalidation, before a read causes a cache miss.
 
 // A cycle with the parent module: this file holds more methods of `Cache`.
 use super::Cache;

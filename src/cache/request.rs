@@ -9,22 +9,22 @@ use crate::topology::view::Stamps;
 pub struct Limits {
     /// The memory budget. The total charge of all entries never exceeds it.
     pub memory_bytes: u64,
-    /// How many callers may wait on one flight.
+    /// Maximum number of waiters per flight.
     pub max_waiters_per_key: usize,
-    /// How many callers may wait on all flights of one group.
+    /// Maximum number of waiters across all flights of one group.
     pub max_waiters_per_group: usize,
-    /// How many callers may wait in total. A group gets another slot only while it holds fewer than remain free.
+    /// Maximum number of waiters in total. A group gets another slot only while it holds fewer slots than remain free.
     pub max_waiters: usize,
 }
 
 /// The role in which this node serves a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Role {
-    /// It owns the key.
+    /// This node owns the key.
     Owner,
-    /// It substitutes for an unreachable owner, and serves copies of the owner's entries and its own loads. It caches
-    /// its loads for [`STANDBY_MS`] from their start, without stale windows, and joins no older flight. A copy past its
-    /// TTL is served only if the origin fails.
+    /// This node substitutes for an unreachable owner, and serves copies of the owner's entries and its own loads. It
+    /// caches its loads for [`STANDBY_MS`] from their start, without stale windows, and does not join flights older
+    /// than that. A copy past its TTL is served only if the origin fails.
     Standby,
     /// The owner and standby are unreachable, or this node is isolated. Loads are coalesced, but the cache is neither
     /// read nor filled. Flights older than [`STANDBY_MS`] are not joined.

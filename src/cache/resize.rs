@@ -6,7 +6,7 @@ use super::Cache;
 use crate::hash::SHARDS;
 
 impl Cache {
-    /// Returns the budget.
+    /// Returns the memory budget in bytes.
     #[must_use]
     pub fn memory(&self) -> u64 {
         self.inner.budget.limit()

@@ -16,7 +16,7 @@ use crate::topology::view::{Stamps, View};
 /// How a lookup treats entries of earlier generations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Retention {
-    /// The oldest generation that is kept.
+    /// The oldest retained generation.
     pub(crate) from: Generation,
     /// Whether this lookup may return a retained entry. Otherwise it is a miss, and the entry stays until it is
     /// replaced.
@@ -48,7 +48,7 @@ impl Retention {
         })
     }
 
-    /// Whether `entry` stays in its slot when its reload fails.
+    /// Whether `entry` stays cached when its reload fails.
     pub(super) fn keeps(self, entry: &Entry, now: Millis) -> bool {
         entry.generation() >= self.from
             && entry.phase(now) == Phase::Fresh

@@ -283,7 +283,7 @@ impl Shard {
         self.entries.len()
     }
 
-    /// Adds this shard's share to `stats`.
+    /// Adds this shard's statistics to `stats`.
     pub(super) fn add_to(&self, stats: &mut Stats) {
         stats.bytes += self.bytes;
         stats.entries += self.entries.len() as u64;

@@ -34,11 +34,11 @@ pub(super) struct SharedMetadata {
 /// Which member an entry comes from, and in what role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FillSource {
-    /// This member as the owner, or the previous owner.
+    /// Loaded by this member as the owner, or transferred from the previous owner.
     Owner,
-    /// This member, in place of the owner.
+    /// Loaded by this member as a standby, in place of the owner.
     Standby,
-    /// The owner, with this member as its standby.
+    /// Copied from the owner to this member as its standby.
     Copy,
 }
 

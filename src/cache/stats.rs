@@ -28,7 +28,7 @@ impl Ages {
 /// Totals over all shards. Each shard is read atomically, but at a slightly different time.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Stats {
-    /// Charges of all entries: at most [`Limits::memory_bytes`](super::Limits::memory_bytes).
+    /// The total charge of all entries; at most [`Limits::memory_bytes`](super::Limits::memory_bytes).
     pub bytes: u64,
     /// Entries, including expired ones that have not been swept.
     pub entries: u64,
@@ -45,15 +45,15 @@ pub struct Stats {
 /// The statistics of one group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct GroupStats {
-    /// Charges of its entries.
+    /// The total charge of the group's entries.
     pub bytes: u64,
-    /// Its entries.
+    /// The number of entries.
     pub entries: u64,
-    /// Charges of entries received as standby copies.
+    /// The total charge of entries received as standby copies.
     pub copied_bytes: u64,
     /// Entries received as standby copies.
     pub copies: u64,
-    /// Callers waiting for its keys.
+    /// Callers waiting for the group's keys.
     pub waiters: u64,
 }
 

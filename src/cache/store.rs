@@ -34,7 +34,7 @@ impl Cache {
         self.put_locked(&mut self.shard(hash), hash, entry, insertion)
     }
 
-    /// [`put`](Self::put), under the lock of its shard.
+    /// As [`put`](Self::put), for a caller that holds the shard lock.
     pub(super) fn put_locked(
         &self,
         shard: &mut Shard,

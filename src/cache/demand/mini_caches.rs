@@ -50,7 +50,7 @@ struct Ghost {
     hash: KeyHash,
     /// 0 during the first load.
     bytes: u32,
-    /// Whether it uses LRU eviction.
+    /// Whether the entry uses LRU eviction.
     is_lru: bool,
     generation: Generation,
     tenure: Tenure,

@@ -47,9 +47,9 @@ pub const HOTTEST: [usize; 3] = [1, 10, 100];
 pub struct Estimate {
     /// Lookups per second.
     pub calls_per_second: f64,
-    /// At the current cache size.
+    /// The ratios at the current cache size.
     pub present: AtSize,
-    /// At each of [`SIZES`].
+    /// The ratios at each of [`SIZES`].
     pub sizes: [AtSize; SIZES.len()],
 }
 
@@ -65,7 +65,7 @@ pub struct AtSize {
 /// A frequently requested key.
 #[derive(Clone, Debug, PartialEq)]
 pub struct HotKey {
-    /// Its group.
+    /// The key's group.
     pub group: GroupId,
     /// The key.
     pub key: Box<[u8]>,
@@ -78,7 +78,7 @@ pub struct HotKey {
 pub(super) struct Stride {
     left: u32,
     state: u32,
-    /// When the current stride began; none for the first.
+    /// The start time of the current stride; `None` for the first stride.
     began: Option<Millis>,
     /// Whether every lookup of this stride is counted. Decided before the stride, so the estimate is unbiased.
     is_exact: bool,
@@ -89,7 +89,7 @@ pub(super) struct Stride {
 pub(super) struct Sampling {
     /// The lookup's weight in the hit ratio; 0 if it is not counted.
     weight: u32,
-    /// Whether it is in the hot key sample.
+    /// Whether the lookup is in the hot key sample.
     is_key_sampled: bool,
 }
 
@@ -156,7 +156,7 @@ impl Cache {
     }
 }
 
-/// The samples of a cache.
+/// The workload samples of a cache.
 pub(super) struct Demand {
     /// A copy of the key sampling interval, readable without the lock.
     sample_interval: AtomicU64,
@@ -224,7 +224,7 @@ impl Demand {
         }
     }
 
-    /// As [`record_lookup`](Self::record_lookup), for a lookup that has found `entry` fresh.
+    /// As [`record_lookup`](Self::record_lookup), for a fresh hit on `entry`.
     #[inline(always)]
     pub(super) fn hit(&self, request: &Request<'_>, entry: &Entry, sampling: Sampling) {
         if sampling.weight > 0 || self.is_key_in_sample(request.hash) {
@@ -331,7 +331,7 @@ fn id_of(number: u64) -> GroupId {
     GroupId(u32::try_from(number).expect("the number was converted from a group ID"))
 }
 
-/// `part / all`, clamped to 0..=1; 0 if `all` is 0.
+/// Returns `part / total`, clamped to 0..=1, or 0 if `total` is 0.
 fn share(part: f64, all: f64) -> f64 {
     if all > 0.0 {
         (part / all).clamp(0.0, 1.0)

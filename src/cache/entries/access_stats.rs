@@ -1,6 +1,7 @@
 //! Per-entry access statistics in three bytes: last access time, long-term frequency and recent frequency.
 
-/// A shard's logical time. Only evictions advance it, except those for transferred entries with a [`History`].
+/// A shard's logical time. Only evictions advance it, except evictions on behalf of transferred entries with a
+/// [`History`].
 pub(super) type Tick = u32;
 
 /// Ticks per turnover, in which as many entries are replaced as the shard holds.
@@ -65,7 +66,7 @@ pub struct History(pub u32);
 const KNOWN: u32 = 1 << STATS_BITS;
 
 impl History {
-    /// Whether it contains statistics.
+    /// Whether the history contains statistics.
     #[must_use]
     pub fn is_known(self) -> bool {
         self.0 & KNOWN != 0

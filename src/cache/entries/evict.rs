@@ -125,8 +125,8 @@ impl<V: SlotValue> Entries<V> {
     /// Whether an entry of `bytes` bytes outscores the eviction candidate. Call this before evicting, and only for
     /// entries larger than a shard's share of the budget; the others pass through the admission window.
     ///
-    /// A rejected entry is remembered, and is admitted by its fourth miss in quick succession. Learned hit rates alone
-    /// could reject it forever: resident entries do not age while nothing is evicted.
+    /// A rejected entry is recorded as a ghost, and is admitted by its fourth miss in quick succession. Learned hit
+    /// rates alone could reject it forever: resident entries do not age while nothing is evicted.
     pub(in super::super) fn admits(&mut self, hash: KeyHash, bytes: usize, now: Millis) -> bool {
         self.ghosts.fit(self.slots.len());
         let tag = tag(hash);

@@ -12,8 +12,8 @@ pub(in crate::cache) struct ExportCursor {
 }
 
 impl<V: SlotValue> Entries<V> {
-    /// Passes entries of the partitions that satisfy `is_selected` to `visit`, until it returns false. Visits at most
-    /// `entries` entries in `slots` slots. Returns whether the export is complete.
+    /// Passes entries of the partitions that satisfy `is_selected` to `visit`, until it returns false. Scans at most
+    /// `max_slots` slots and visits at most `max_entries` entries. Returns whether the export is complete.
     ///
     /// The table may change between calls. Every entry that exists throughout is visited at least once, unless it gains
     /// four or more accesses between the two passes.

@@ -60,7 +60,7 @@ fn expiry_tick(expires_at: Millis) -> u32 {
 
 /// A value that the table can store.
 pub(super) trait SlotValue {
-    /// Bytes freed by its removal.
+    /// Returns the bytes that removing the value frees.
     fn bytes(&self) -> usize;
 
     /// Prefetches any out-of-line data that a lookup reads.
@@ -89,7 +89,7 @@ impl Insertion {
     }
 }
 
-/// The position of a descending scan: the lower slots remain. The default is the start.
+/// The position of a descending scan: the slots below it are still to be visited. The default is the start of a scan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Cursor(usize);
 
@@ -189,7 +189,7 @@ impl<V: SlotValue> Entries<V> {
         Some(&self.slots[slot].value)
     }
 
-    /// As [`get`](Self::get), but it tries the slot `hint` before the index.
+    /// As [`get`](Self::get), but tries the slot `hint` before the index.
     #[inline(always)]
     pub(super) fn get_near(
         &mut self,
@@ -218,7 +218,7 @@ impl<V: SlotValue> Entries<V> {
         slot.is_some_and(|slot| self.slots[slot].policy.stats().is_frequent())
     }
 
-    /// Removes one entry with this tag if the collision limit is reached, which takes adversarial keys.
+    /// Removes one entry with this tag if the collision limit is reached, which only adversarial keys can cause.
     pub(super) fn take_collision(&mut self, hash: KeyHash) -> Option<V> {
         let seen = Cell::new(0);
         let slot = self.find(tag(hash), |_| {

@@ -5,7 +5,8 @@ use std::ops::ControlFlow;
 use super::{Cursor, Entries, SlotValue};
 
 impl<V: SlotValue> Entries<V> {
-    /// Advances until `replacement` breaks. Each value that it returns replaces the entry, which is appended to `old`.
+    /// Advances until `replacement` breaks. Each value that it returns replaces the visited entry, and the replaced
+    /// entry is appended to `old`.
     pub(in crate::cache) fn replace_each(
         &mut self,
         cursor: &mut Cursor,

@@ -140,7 +140,7 @@ impl World {
         }
     }
 
-    /// Whether stamps of a fill are valid now.
+    /// Whether a fill's stamps are still valid.
     fn is_valid(&self, key: u8, tenure: Tenure, generation: Generation) -> bool {
         let stamps = self.stamps(key);
         generation == stamps.generation

@@ -61,7 +61,7 @@ fn a_standbys_flight_older_than_two_seconds_takes_no_joiners() {
 
 #[test]
 fn a_last_resorts_flight_older_than_two_seconds_takes_no_joiners() {
-    // A delete acknowledged by the owner meanwhile closed no flight here.
+    // A delete that the owner acknowledges in the meantime would not close this flight.
     let mut bench = Bench::new();
     bench.role = Role::LastResort;
     let (_old, _first) = bench.lead("k");
