@@ -25,7 +25,7 @@ pub(super) const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 const FRAME_BYTES: u32 = 1 << 20;
 /// The HTTP/2 flow-control window of a connection.
 pub(super) const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
-/// Enough for the headers of any call here.
+/// Maximum size of a header list. It is sufficient for every call of these services.
 pub(super) const MAX_HEADER_LIST_BYTES: u32 = 16 << 10;
 
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
@@ -43,7 +43,7 @@ pub struct Target {
 }
 
 impl Target {
-    /// The target at a host, which is an IP address or a DNS name.
+    /// Creates a target for `host`, which is an IP address or a DNS name.
     #[must_use]
     pub fn new(host: impl Into<String>, port: u16, from: impl Into<Caller>) -> Self {
         Self {
@@ -53,19 +53,19 @@ impl Target {
         }
     }
 
-    /// The target at a member's advertised address.
+    /// Creates a target for a member's advertised address.
     #[must_use]
     pub fn of(member: &Member, from: &Caller) -> Self {
         Self::new(&*member.host, member.grpc_port, from.clone())
     }
 
-    /// The target at an address.
+    /// Creates a target for `address`.
     #[must_use]
     pub fn at(address: NodeAddress, from: &Caller) -> Self {
         Self::new(address.host, address.port, from.clone())
     }
 
-    /// The target at `text`, which is `HOST:PORT` with an IPv6 address in brackets.
+    /// Parses `HOST:PORT`, where an IPv6 address is in brackets.
     #[must_use]
     pub fn parse(text: &str, from: &Caller) -> Option<Self> {
         let (host, port) = text.rsplit_once(':')?;

@@ -1,4 +1,4 @@
-//! Properties of the messages of pipelines, lease streams and transfers.
+//! Fuzz properties for the messages of pipelines, lease streams and transfers.
 
 use std::fmt::Debug;
 
@@ -111,7 +111,7 @@ fn timeout_header(input: &[u8]) {
 /// Bytes before a message in a gRPC stream.
 const GRPC_HEADER_BYTES: usize = 5;
 
-/// The longest value that may be assembled from parts.
+/// Maximum size of a value reassembled from parts.
 const MAX_VALUE_BYTES: usize = 64;
 
 fn request_seeds() -> Vec<Vec<u8>> {
@@ -359,7 +359,7 @@ fn batch(input: &[u8]) {
     }
 }
 
-/// No request obtains more than the longest lease, or confirms a recall in advance.
+/// No request obtains more than the maximum lease term, or confirms a recall in advance.
 fn lease_request(input: &[u8]) {
     let Ok(request) = LeaseRequest::decode(input) else {
         return;
@@ -387,14 +387,14 @@ fn lease_request(input: &[u8]) {
     assert_eq!(must_wait, request.term_ms != 0);
 }
 
-/// The conversions of an update lose nothing.
+/// An update survives a round trip through its wire type.
 fn lease_update(input: &[u8]) {
     if let Ok(message) = LeaseUpdate::decode(input) {
         assert_eq!(LeaseUpdate::from(Update::from(message.clone())), message);
     }
 }
 
-/// A transferred entry expires when the original does, whatever the receiver's clock shows.
+/// A transferred entry expires when the original does, regardless of the receiver's clock.
 ///
 /// The input is the fill time, the three lifetimes, the age, the receiver's time and a delay.
 fn age(mut input: &[u8]) {

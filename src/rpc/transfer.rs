@@ -40,7 +40,7 @@ impl CameEntry {
         }
     }
 
-    /// The partition of its key.
+    /// The partition of the entry's key.
     #[must_use]
     pub fn partition(&self) -> Partition {
         KeyHash::of(GroupId(self.record.group), &self.key).partition()
@@ -53,7 +53,7 @@ impl CameEntry {
     #[must_use]
     pub fn parts(&self, now: Millis, tenure: Tenure) -> EntryParts<'_> {
         let group = GroupId(self.record.group);
-        // The part of the age that lies before the clock's zero comes off the lifetimes instead.
+        // Any part of the age that predates the clock's origin is subtracted from the lifetimes instead.
         let lost_ms = u32::try_from(self.record.age_ms.saturating_sub(now.0)).unwrap_or(u32::MAX);
         let stale_for_ms = lost_ms.saturating_sub(self.record.fresh_ms);
         let remaining = |window_ms: u32| {
@@ -97,7 +97,7 @@ pub fn weight(item: &Item) -> usize {
         }
 }
 
-/// A batch of these items, sent at `now`.
+/// Encodes these items as a batch that is sent at `now`.
 #[must_use]
 pub fn batch(items: &[Item], mark: u64, is_warm: bool, now: Millis) -> HandOverBatch {
     let mut bytes = BytesMut::with_capacity(items.iter().map(weight).sum());
@@ -287,7 +287,7 @@ mod tests {
         assert!(
             matches!(last, Some(Came::Keep(decoded, Tenure(stamp))) if *decoded == *all && stamp == 1 << 40)
         );
-        // By the receiver's clock.
+        // Times are relative to the receiver's clock.
         let expected = EntryParts {
             tenure: Tenure(9),
             filled_at: Millis(70_000 - 40),

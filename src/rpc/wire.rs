@@ -71,7 +71,7 @@ impl AsRef<[u8]> for AnswerItem {
 pub struct Reply {
     /// The record.
     pub answer: Answer,
-    /// The value: a slice of the frame it came in.
+    /// The value, as a slice of the received frame.
     pub value: Bytes,
 }
 
@@ -96,7 +96,7 @@ pub(super) fn trace_of(place: usize, context: SpanContext) -> Trace {
     }
 }
 
-/// The caller's span that a trace record names.
+/// Decodes the caller's span from a trace record.
 pub(crate) fn context_of(trace: &Trace) -> SpanContext {
     SpanContext {
         trace: [trace.high, trace.low],
@@ -199,10 +199,10 @@ pub(super) fn short(len: usize) -> u32 {
     u32::try_from(len).expect("keys and values are bounded far below 4 GiB")
 }
 
-/// The calls of a message, each with its key.
+/// Returns the calls of a message, each with its key.
 ///
 /// # Errors
-/// [`Malformed`]: nothing of the message is used.
+/// [`Malformed`]: the whole message is rejected.
 pub fn calls(message: PipelineRequest) -> Result<impl Iterator<Item = Came>, Malformed> {
     check_keys(&message)?;
     let mut keys = message.keys;
@@ -231,10 +231,10 @@ pub fn hashes(message: &PipelineRequest) -> impl Iterator<Item = KeyHash> {
     })
 }
 
-/// The responses in a message, each with its value.
+/// Returns the responses in a message, each with its value.
 ///
 /// # Errors
-/// [`Malformed`]: nothing of the message is used.
+/// [`Malformed`]: the whole message is rejected.
 pub fn replies(message: PipelineReply) -> Result<impl Iterator<Item = Reply>, Malformed> {
     check_values(&message.answers, message.values.len())?;
     let mut values = message.values;
@@ -244,7 +244,7 @@ pub fn replies(message: PipelineReply) -> Result<impl Iterator<Item = Reply>, Ma
     }))
 }
 
-/// Checks that `answers` use exactly the `present` value bytes of their message.
+/// Checks that the value lengths of `answers` add up to `present`, the size of the message's payload.
 pub(super) fn check_values(answers: &[Answer], present: usize) -> Result<(), Malformed> {
     let lengths = answers.iter().map(|answer| answer.value_bytes as usize);
     check(lengths.sum(), present)

@@ -40,7 +40,7 @@ pub(crate) struct ChangedKey {
 /// A message or connection event from a node to the reader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum NodeMessage {
-    /// The node has opened a stream. `highest` is the highest position of a barrier that it has recorded.
+    /// The node has opened a stream. `highest` is the highest barrier position that the node has recorded.
     Connected {
         highest: Option<Position>,
     },
@@ -70,7 +70,7 @@ pub(crate) enum ReaderMessage {
 pub(crate) enum SpareStatus {
     #[default]
     Waiting,
-    /// It has a copy of this stream's slot.
+    /// The spare has a copy of this stream's replication slot.
     Ready { stream: u64 },
     /// The last attempt to copy the slot failed.
     Failed { reason: String },
@@ -86,7 +86,7 @@ pub(crate) struct Malformed(&'static str);
 /// Requests the status of the node at `target`. Connecting and the response may each take `timeout`.
 ///
 /// # Errors
-/// The node does not respond, or is of an older release.
+/// The node does not respond, or runs an older release.
 pub(crate) async fn status(
     target: &Target,
     timeout: Duration,
@@ -99,7 +99,7 @@ pub(crate) async fn status(
 }
 
 impl NodeMessage {
-    /// Decodes a message after the stream's `Hello`. Returns `None` for a kind that is unknown or out of place.
+    /// Decodes a message after the stream's `Hello`. Returns `None` for an unknown or unexpected message type.
     pub(crate) fn decode(message: wire::NodeMessage) -> Option<Self> {
         match message.message? {
             Upstream::Hello(_) => None,
@@ -148,10 +148,10 @@ impl wire::Invalidate {
         }
     }
 
-    /// The keys, as slices of the message.
+    /// Returns the keys as slices of the message.
     ///
     /// # Errors
-    /// There are too many, or the lengths do not match.
+    /// There are too many keys, or their lengths do not match the payload.
     pub(crate) fn into_keys(mut self) -> Result<Vec<ChangedKey>, Malformed> {
         if self.groups.len() > MAX_BATCH_KEYS {
             return Err(Malformed("too many keys"));
@@ -206,6 +206,8 @@ impl From<Barrier> for wire::Barrier {
 }
 
 impl wire::Barrier {
+    /// Decodes the barrier.
+    ///
     /// # Errors
     /// A field is missing or has the wrong length.
     pub(crate) fn into_barrier(self) -> Result<Barrier, Malformed> {

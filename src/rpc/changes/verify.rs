@@ -9,16 +9,16 @@ use super::wire::{VerifyProgress, VerifyRequest};
 use crate::rpc::connect::Target;
 use crate::rpc::control::call_node;
 
-/// How long a node may take to accept the connection, and then the call.
+/// Timeout for connecting, and again for the call's response headers.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a node may be silent. It reports after each query of at most 30 s, and after each wait of at most 10 s.
+/// Timeout between progress reports. A node reports after each query (at most 30 s) and after each wait (at most 10 s).
 const PROGRESS_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Runs a verification on the node at `target`, and passes each of its reports to `report`.
 ///
 /// # Errors
-/// Why the verification did not finish.
+/// Returns the reason if the verification did not finish.
 pub(crate) async fn verify(
     target: &Target,
     request: VerifyRequest,

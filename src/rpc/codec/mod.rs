@@ -139,7 +139,7 @@ impl<T: Encoding, U: Encoding> tonic::codec::Codec for Codec<T, U> {
     }
 }
 
-/// One direction of a [`Codec`].
+/// The encoder or decoder of a [`Codec`].
 pub struct Half<T>(PhantomData<T>);
 
 impl<T: Encoding> Encoder for Half<T> {

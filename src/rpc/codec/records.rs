@@ -19,7 +19,7 @@ pub(in crate::rpc) trait Record: Message + Default {
     /// Calls `put` with each field's number and value, in order. Inlining reduces each call to a few instructions.
     fn each(&self, put: impl FnMut(u32, u64));
 
-    /// Builds a record from the fields that `get` returns, in their order. Narrower types are truncated, as in
+    /// Builds a record by calling `get` with each field number, in order. Values are truncated to narrower types, as in
     /// protobuf.
     fn of(get: impl FnMut(u32) -> u64) -> Self;
 }
@@ -99,12 +99,12 @@ impl Record for Answer {
     }
 }
 
-/// An `int32` or an `enum`: ten bytes if it is negative.
+/// Encodes an `int32` or an `enum`. A negative value takes ten bytes.
 fn signed(value: i32) -> u64 {
     i64::from(value) as u64
 }
 
-/// An `sint64`.
+/// Encodes an `sint64`.
 fn zigzag(value: i64) -> u64 {
     (value << 1 ^ value >> 63) as u64
 }
@@ -127,7 +127,7 @@ const fn key(field: u32, wire_type: u8) -> u8 {
 /// A buffer that fits any record and its prefix. A `u8` indexes it without a bounds check.
 type Window = [u8; 256];
 
-/// Records are gathered on the stack, and appended once they have this many bytes.
+/// Records are buffered on the stack, and flushed once they exceed this many bytes.
 const BLOCK_BYTES: usize = 512;
 
 /// Appends `records` as the repeated field `field`.
@@ -193,7 +193,7 @@ fn fill(window: &mut Window, record: &impl Record) -> u8 {
 pub(in crate::rpc) fn read<R: Record>(field: u32, bytes: &[u8], records: &mut Vec<R>) -> usize {
     let next = |bytes| next(field, bytes);
     if records.capacity() == 0 {
-        // Counting them costs less than growing the list.
+        // Counting the records costs less than growing the vector.
         records.reserve(successors(next(bytes), |(_, tail)| next(tail)).count());
     }
     let mut left = bytes;
@@ -227,7 +227,8 @@ fn parse<R: Record>(mut bytes: &[u8]) -> Option<R> {
     bytes.is_empty().then_some(record)
 }
 
-/// Takes this field if it is the next one and has at most 63 bits. Otherwise returns 0, the value of an absent field.
+/// Consumes `field` if it is next in `bytes` and has at most 63 bits. Otherwise returns 0, the value of an absent
+/// field.
 #[inline(always)]
 fn take_field(field: u32, bytes: &mut &[u8]) -> u64 {
     let all = *bytes;

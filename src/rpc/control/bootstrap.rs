@@ -1,4 +1,4 @@
-//! Carries a node's bootstrap [`Report`] in a header of the `Status` response, whose released type cannot get fields.
+//! Carries a node's bootstrap [`Report`] in a header of the `Status` response, whose released type is frozen.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -34,7 +34,7 @@ pub(crate) async fn poll(target: &Target, timeout: Duration) -> Result<Peer, Fai
     let header = response.metadata().get(REPORT_HEADER);
     let report = header.and_then(|value| Report::parse(value.to_str().ok()?));
     let status = response.into_inner();
-    // The name may be stored as a vote.
+    // Validate the name, because it may be persisted as a vote.
     if report.is_some() && !is_name(&status.name) {
         return Err(Failure {
             error: format!("{target}: invalid node name"),

@@ -10,7 +10,7 @@ use crate::rpc::control_proto::{FollowersReply, FollowersRequest, Process};
 /// On a `Watch` request: a [`StopNotice`].
 const STOP_HEADER: &str = "gcache-stop";
 
-/// On a `Followers` request: makes the node append the lost and then the stopped followers to its list.
+/// On a `Followers` request: the node appends its lost followers to the list, followed by its stopped followers.
 const DEPARTURES_HEADER: &str = "gcache-departures";
 
 /// On a `Followers` response: the lengths of the appended parts.
@@ -22,7 +22,7 @@ const STOPPED_HEADER: &str = "gcache-stopped";
 pub(crate) enum StopNotice {
     /// The client will announce a graceful shutdown, so any other end of the stream may be a crash.
     Promised,
-    /// The client is shutting down gracefully, and wants no topology.
+    /// The client is shutting down gracefully, and does not need the topology.
     Stopping,
 }
 

@@ -26,7 +26,7 @@ impl Search {
         }
     }
 
-    /// Makes the leader in `redirect` the next target. Returns false if it names none.
+    /// Makes the leader in `redirect` the next target. Returns false if the redirect has no leader.
     pub fn follow(&mut self, redirect: &Redirect) -> bool {
         let leader = named_leader(redirect, &self.from);
         let is_named = leader.is_some();
@@ -44,7 +44,7 @@ impl Iterator for Search {
     }
 }
 
-/// The leader that `redirect` names, to be called by `from`; none if no leader is known.
+/// Returns the target for the leader in `redirect`, with `from` as the caller; `None` if no leader is known.
 #[must_use]
 pub fn named_leader(redirect: &Redirect, from: &Caller) -> Option<Target> {
     Target::parse(&redirect.leader, from)

@@ -75,7 +75,7 @@ impl Unanswered {
     }
 }
 
-/// Summarizes several failures: each distinct reason once, with the first node that had it.
+/// Summarizes several failures. Each distinct reason appears once, with the first node that failed for that reason.
 #[must_use]
 pub fn reasons(unanswered: &[Unanswered]) -> String {
     let mut distinct: Vec<&Unanswered> = Vec::new();
@@ -99,7 +99,7 @@ pub async fn status(target: &Target, timeout: Duration) -> Result<StatusReply, U
     .await
 }
 
-/// The header of a status response with the node's advertised host, which `raft_port` belongs to.
+/// The `Status` response header that carries the node's advertised host, which is the host for `raft_port`.
 const ADVERTISED_HOST: &str = "gcache-advertised-host";
 
 /// Adds the advertised `host` to the headers of a status response.
@@ -109,7 +109,7 @@ pub(crate) fn advertise(headers: &mut MetadataMap, host: &str) {
     }
 }
 
-/// As [`status`], and also returns the node's advertised host. For an older release, that is the target's.
+/// As [`status`], but also returns the node's advertised host, or the target's host if the node runs an older release.
 pub(crate) async fn status_and_host(
     target: &Target,
     timeout: Duration,
@@ -266,7 +266,7 @@ pub async fn followers(target: &Target, timeout: Duration) -> Result<Vec<Process
     Ok(reply.followers)
 }
 
-/// Like [`followers`], but includes those that recently departed.
+/// Like [`followers`], but includes recently departed followers.
 pub(crate) async fn list_followers(
     target: &Target,
     timeout: Duration,
@@ -309,8 +309,8 @@ pub fn process(member: &MemberRecord) -> Process {
     }
 }
 
-/// Checks whether the origin of the node at `target` can load the groups in `command`, an encoded `SetDefinitions`. Changes
-/// nothing.
+/// Checks whether the origin of the node at `target` can load the groups in `command`, an encoded `SetDefinitions`. Has
+/// no side effects.
 ///
 /// # Errors
 /// The request fails or times out.
@@ -407,14 +407,14 @@ fn check_size(target: &Target, bytes: usize) -> Result<(), Unanswered> {
 /// A control client for one node.
 pub(super) type Client = ControlClient<Connection>;
 
-/// The control service over `channel`.
+/// Creates a control client on `channel`.
 fn client(channel: Connection) -> Client {
     ControlClient::new(channel)
         .max_decoding_message_size(MAX_CONTROL_BYTES)
         .max_encoding_message_size(MAX_CONTROL_BYTES)
 }
 
-/// A connection to the node at `target`, made within `timeout`, and the time at which to replace it.
+/// Connects to the node at `target` within `timeout`. Also returns the time at which to replace the connection.
 async fn channel(target: &Target, timeout: Duration) -> Result<(Connection, Expiry), Unanswered> {
     let opened = renewal::open(target, timeout).await;
     opened.map_err(|reason| Unanswered::unsent(target, reason))

@@ -30,7 +30,7 @@ pub(crate) fn is_probe(headers: &MetadataMap) -> bool {
 /// Whether the node at `target` reaches the origin; `None` if the node does not respond. Cancel-safe.
 pub(crate) async fn reaches_origin(target: Target) -> Option<bool> {
     let mut request = tonic::Request::new(stream::iter([WatchRequest {
-        // No topology is newer, so none is sent.
+        // No topology has a higher epoch, so the node sends no state.
         epoch: u64::MAX,
         ..WatchRequest::default()
     }]));

@@ -7,16 +7,16 @@ use tokio::time::{sleep, timeout};
 use crate::net::{Connection, Expiry, chain, jittered};
 use crate::rpc::connect::{Activity, Target, connect};
 
-/// The released name of this module in log filters.
+/// The log target. It differs from the module path so that existing log filters keep working.
 const LOG_TARGET: &str = "gcache::rpc::renewal";
 
-/// The longest pause between two attempts to replace a connection.
+/// Maximum delay between attempts to replace a connection.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Connects to `target` within `limit`. Returns the connection and the time at which to replace it. Cancel-safe.
 ///
 /// # Errors
-/// The reason why the connection could not be opened.
+/// Returns the reason if the connection cannot be opened.
 pub(crate) async fn open(target: &Target, limit: Duration) -> Result<(Connection, Expiry), String> {
     let activity = Activity::default();
     let connection = timeout(limit, connect(target, limit, &activity))

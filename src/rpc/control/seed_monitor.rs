@@ -19,10 +19,10 @@ use crate::rpc::connect::Target;
 use crate::topology::model::member::MemberStatus;
 use crate::topology::view::View;
 
-/// The released name of this module in log filters.
+/// The log target. It differs from the module path so that existing log filters keep working.
 const LOG_TARGET: &str = "gcache::rpc::seed_monitor";
 
-/// How long a process waits for a seed. An unreachable seed delays a frontend's start by this much.
+/// Timeout for querying a seed. An unreachable seed delays a frontend's start by this much.
 const SEED_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Maximum interval between rounds; jitter shortens it by up to half.
@@ -60,20 +60,20 @@ impl Default for SeedMonitor {
 }
 
 impl SeedMonitor {
-    /// The results so far.
+    /// Returns a snapshot of the results so far.
     pub(crate) fn known(&self) -> SeedClusters {
         self.known.lock().clone()
     }
 
-    /// Like [`query`](Self::query) for all of a process's seeds, and forgets any other address.
+    /// Like [`query`](Self::query) for all of a process's seeds, but also discards the results for any other address.
     pub(crate) async fn refresh(&self, seeds: &[Target]) -> Vec<Unanswered> {
         self.retain(seeds);
         self.query(seeds, SEED_TIMEOUT).await
     }
 
-    /// Queries `seeds` concurrently and waits up to `limit` for all of them, so that the fastest has no advantage.
-    /// If they disagree, fetching their states can take another `limit`. Returns why seeds reported no cluster.
-    /// Cancel-safe.
+    /// Queries `seeds` concurrently and waits up to `limit` for all of them, so that the fastest has no advantage. If
+    /// they disagree, fetching their states can take another `limit`. Returns an error for each seed that reported no
+    /// cluster. Cancel-safe.
     pub(crate) async fn query(&self, seeds: &[Target], limit: Duration) -> Vec<Unanswered> {
         let mut queries = Vec::new();
         for seed in seeds {
@@ -112,7 +112,8 @@ impl SeedMonitor {
         failures
     }
 
-    /// Without the summary, the cluster is not known to supersede another, which errs toward selecting none.
+    /// Fetches and records the summary of `source`'s cluster. Failure is safe: a cluster without a summary cannot
+    /// supersede another, so at worst no cluster is selected.
     async fn fetch_summary(&self, source: Target, limit: Duration) {
         if let Ok(Ok(state)) = timeout(limit, shown(&source, limit)).await {
             let summary = Summary::from(&state);
@@ -136,10 +137,11 @@ impl SeedMonitor {
         gauge.set(u32::try_from(clusters).unwrap_or(u32::MAX));
     }
 
-    /// Queries the seeds until it is dropped, exports the number of clusters, and logs each change of a split.
+    /// Polls the seeds until the future is dropped. Exports the number of clusters, and logs when a split appears,
+    /// changes or ends.
     pub(crate) async fn run(&self, gauge: Gauge, next_round: impl Fn() -> Round) {
         let mut logged = None;
-        // A random start spreads the processes over the seeds.
+        // A random first round spreads the queries of different processes over the seeds.
         for number in usize::from(fastrand::u16(..)).. {
             sleep(jittered(INTERVAL)).await;
             let round = next_round();
@@ -162,7 +164,7 @@ impl SeedMonitor {
     }
 }
 
-/// The seeds to query in the round with this number. Successive rounds rotate through all of them.
+/// Returns the seeds to query in round `number`. Successive rounds rotate through all of them.
 ///
 /// A seed is confirmed if it is an `up` member of the process's own cluster and has not reported another cluster.
 fn due(known: &SeedClusters, round: Round, number: usize) -> Vec<Target> {
@@ -185,7 +187,7 @@ fn due(known: &SeedClusters, round: Round, number: usize) -> Vec<Target> {
     due
 }
 
-/// The `index`th run of up to `size` seeds, wrapping around.
+/// Returns the `index`th window of up to `size` seeds, wrapping around.
 fn window(mut seeds: Vec<Target>, index: usize, size: usize) -> Vec<Target> {
     let start = index.wrapping_mul(size).checked_rem(seeds.len());
     seeds.rotate_left(start.unwrap_or_default());
@@ -193,7 +195,7 @@ fn window(mut seeds: Vec<Target>, index: usize, size: usize) -> Vec<Target> {
     seeds
 }
 
-/// The membership of the node at `seed`; `None` if it has not joined a cluster.
+/// Queries the cluster membership of the node at `seed`. Returns `None` if it has not joined a cluster.
 async fn query_one(seed: &Target, limit: Duration) -> Result<Option<Report>, Unanswered> {
     let reply = timeout(limit, status(seed, limit)).await;
     let reply =

@@ -122,7 +122,7 @@ impl Watch {
         })
     }
 
-    /// Opens the next call once `expiry` is due. Retries until it is dropped.
+    /// Opens a replacement call once `expiry` is due. Retries until it succeeds or the future is dropped.
     fn replacement(self, expiry: Expiry) -> BoxFuture<'static, (Self, Call)> {
         Box::pin(async move {
             expiry.due().await;

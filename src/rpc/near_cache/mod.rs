@@ -23,7 +23,7 @@ use crate::near_cache::{Grant, Renewal, Update};
 /// The `borrow_ms` value that requests a near-cache fill. Send it only to a node that has made an [`Offer`].
 pub(crate) const FILL: u32 = u32::MAX;
 
-/// The `confirmed` of a frontend that has dropped its holder, so that no invalidation needs to wait for its lease.
+/// The `confirmed` value that releases the lease: the frontend has dropped its holder, so invalidations need not wait.
 pub(crate) const RELEASED: u64 = u64::MAX;
 
 /// Maximum `hot_keys` per request.
@@ -32,7 +32,7 @@ pub(crate) const MAX_HOT_KEYS: usize = 1_024;
 const ID_HEADER: &str = "gcache-lease-id";
 const MAX_AGE_HEADER: &str = "gcache-lease-max-age-ms";
 
-/// Names a pipeline to its lease stream. It is random, so that it matches no pipeline of another start or frontend.
+/// Associates a lease stream with its pipeline. Random, so that it is unique across restarts and frontends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct LeaseId(u128);
 
@@ -41,7 +41,7 @@ impl LeaseId {
         Self(uuid::Uuid::new_v4().as_u128())
     }
 
-    /// Adds it to the metadata of a `Lease` request.
+    /// Adds the ID to the metadata of a `Lease` request.
     pub(crate) fn write(self, metadata: &mut MetadataMap) {
         let value = format!("{:032x}", self.0).parse();
         metadata.insert(ID_HEADER, value.expect("hex digits are valid metadata"));
@@ -67,7 +67,7 @@ impl Offer {
         metadata.insert(MAX_AGE_HEADER, self.max_age_ms.into());
     }
 
-    /// Returns `None` for a node of an older release.
+    /// Parses the offer. Returns `None` if the node runs an older release.
     pub(crate) fn read(metadata: &MetadataMap) -> Option<Self> {
         Some(Self {
             id: LeaseId::read(metadata)?,
@@ -77,7 +77,7 @@ impl Offer {
 }
 
 impl wire::LeaseRequest {
-    /// A message with an optional renewal, and the number of recalls that the frontend has applied.
+    /// Creates a request with an optional renewal and the number of recalls that the frontend has applied.
     pub(crate) fn new(renewal: Option<Renewal>, confirmed: u64) -> Self {
         Self {
             sent_at_ms: renewal.map_or(0, |renewal| renewal.sent_at.0),

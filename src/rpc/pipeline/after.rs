@@ -1,7 +1,7 @@
-//! The wire format of `Gcache-After` in a pipeline's call: an operation of its own, and a suffix of the key.
+//! The wire format of `Gcache-After` in a pipeline call: a dedicated operation and a key suffix.
 //!
-//! The released `Call` cannot have another field. Only followed groups accept the header, and they exist only once
-//! every node knows this format.
+//! The released `Call` cannot have another field. Only followed groups accept the header, and they can exist only once
+//! every node supports this format.
 
 use bytes::{Buf, BufMut, Bytes};
 
@@ -12,10 +12,10 @@ use crate::rpc::proto::{Call, Op};
 /// The name of the HTTP header, and of the metadata of a unary call.
 pub(crate) const HEADER: &str = "gcache-after";
 
-/// A timeline and an LSN. Timelines start at 1, so 0 stands for [`After::Now`].
+/// Size of the key suffix: a timeline and an LSN. Timelines start at 1, so 0 stands for [`After::Now`].
 const SUFFIX_BYTES: usize = 12;
 
-/// Why the header of a read is rejected.
+/// An invalid or unsupported `Gcache-After` header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum AfterError {
     #[error("invalid Gcache-After: {0}")]
@@ -28,7 +28,7 @@ pub(crate) enum AfterError {
     NotFollowed,
 }
 
-/// Parses the values of the header in a read of a group.
+/// Parses a read's `Gcache-After` values. `is_followed` is whether the group follows the database.
 pub(crate) fn parse<'a>(
     mut values: impl Iterator<Item = &'a [u8]>,
     is_followed: bool,

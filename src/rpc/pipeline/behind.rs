@@ -9,7 +9,7 @@ use super::kinds::Mark;
 use super::replica_read::DETAIL_HEADER;
 use crate::rpc::proto::{Answer, Detail};
 
-/// The `standing` of a retained entry in an explanation. The released enum cannot gain a variant for it.
+/// The `standing` of a retained entry in an `Explain` response. The released enum cannot gain a variant for it.
 pub(crate) const STANDING_RETAINED: i32 = 3;
 
 /// The request header that declares support for the mark.

@@ -13,7 +13,7 @@ use crate::hash::ContentHash;
 use crate::rpc::proto::{Answer, Call, Status};
 use crate::rpc::wire::AnswerItem;
 
-/// The response header of a pipeline.
+/// The pipeline response header that declares support for content hashes.
 const HEADER: &str = "gcache-content-hashes";
 
 /// Flags of [`Call::op`].
@@ -21,7 +21,7 @@ const OP_WANTS_HASH: i32 = 0x10;
 const OP_IF_NONE_MATCH: i32 = 0x20;
 const OP_FLAGS: i32 = OP_WANTS_HASH | OP_IF_NONE_MATCH;
 
-/// Declares in `headers` that this node understands a [`Validator`].
+/// Declares in `headers` that this node supports a [`Validator`].
 pub(in crate::rpc) fn offer(headers: &mut MetadataMap) {
     headers.insert(HEADER, MetadataValue::from_static("true"));
 }
@@ -31,7 +31,7 @@ pub(in crate::rpc) fn is_offered(headers: &MetadataMap) -> bool {
     headers.contains_key(HEADER)
 }
 
-/// A read's request for, or condition on, the stored hash of a large value. It has no effect on a small value.
+/// Requests the stored hash of a large value, or makes a read conditional on it. Has no effect for a small value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Validator {
     #[default]
@@ -43,8 +43,8 @@ pub(crate) enum Validator {
 }
 
 impl Validator {
-    /// Adds it to an otherwise complete read, and returns the bytes to send as its key. A read that fills the near
-    /// cache needs the value, so it is never conditional.
+    /// Adds the validator to an otherwise complete read, and returns the bytes to send as its key. A read that fills
+    /// the near cache needs the value, so it is never conditional.
     #[inline]
     pub(crate) fn attach(self, call: &mut Call, key: Bytes) -> Bytes {
         match self {
@@ -99,7 +99,7 @@ pub(crate) fn request_hash(call: &mut Call) {
     call.op |= OP_WANTS_HASH;
 }
 
-/// The hash that the node has sent with a response.
+/// Returns the content hash of a response, if the node sent one.
 #[inline]
 pub(crate) fn hash_of(answer: &Answer) -> Option<ContentHash> {
     if answer.message.is_empty() || answer.status() != Status::Ok {

@@ -23,12 +23,12 @@ pub enum CallError {
 
 /// The result of one call.
 pub(crate) struct Delivery {
-    /// The caller's number for the call.
+    /// The caller's identifier for the call.
     pub(crate) tag: u64,
     pub(crate) result: Result<Reply, CallError>,
 }
 
-/// Results that their task has not taken yet. There is at most one per call, so the limits on calls bound it.
+/// Results that the receiving task has not collected yet. There is at most one per call, so the call limits bound it.
 #[derive(Default)]
 pub(crate) struct Inbox(Mutex<State>);
 
@@ -52,7 +52,7 @@ impl Inbox {
         }
     }
 
-    /// Exchanges the deliveries for the caller's empty buffer, and registers `waker` for the next one.
+    /// Swaps the deliveries into the caller's empty buffer, and registers `waker` for the next delivery.
     pub(crate) fn take(&self, buffer: &mut Vec<Delivery>, waker: &Waker) {
         debug_assert!(buffer.is_empty());
         let mut state = self.0.lock();

@@ -1,7 +1,7 @@
 //! Exhaustive enums for the operation of a call and the mark of a response. Pure.
 //!
-//! The released `Op` and `Detail` enums are frozen, so the wire has values that they lack, and their generated getters
-//! read those as a plain, unmarked read. Clippy bans the getters in favor of these.
+//! The released `Op` and `Detail` enums are frozen, so they lack some wire values, which their generated getters decode
+//! as a plain, unmarked read. Clippy bans those getters in favor of the ones defined here.
 
 use crate::rpc::proto::{Answer, Call, Detail, Op};
 
@@ -38,7 +38,7 @@ pub(crate) enum Mark {
 }
 
 impl Call {
-    /// An unknown value reads as `Get`, the protobuf default.
+    /// Returns the call's operation. An unknown value decodes as `Get`, the protobuf default.
     #[inline]
     pub(crate) fn operation(&self) -> Operation {
         match self.op {
@@ -53,7 +53,8 @@ impl Call {
 }
 
 impl Answer {
-    /// An unknown value reads as `None`, so a node sends a new mark only to frontends that have declared support.
+    /// Returns the response's mark. An unknown value decodes as `None`, so a node sends a new mark only to frontends
+    /// that have declared support.
     #[inline]
     pub(crate) fn mark(&self) -> Mark {
         match self.detail {

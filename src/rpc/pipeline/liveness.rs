@@ -37,7 +37,7 @@ const MAX_TICK_DELAY: Duration = Duration::from_millis(25);
 /// A starved node is also late on the pipeline, but responds to out-of-band pings
 /// ([`PingChannel`](super::ping_channel::PingChannel)). While it does, it counts as reachable until the stream is closed.
 pub(in crate::rpc) struct FailureDetector {
-    /// How many pings were sent.
+    /// The number of pings sent.
     number: u64,
     /// Send time of the outstanding ping. One is enough, because the stream is reliable.
     ping_sent: Option<Instant>,

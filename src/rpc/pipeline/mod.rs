@@ -47,7 +47,7 @@ use crate::ids::{GroupId, SpanContext};
 use crate::metrics::Histogram;
 use crate::shutdown::Shutdown;
 
-/// A pipeline to one node. Clones share it; it ends with the shutdown it was opened under.
+/// A pipeline to one node. Clones share it. It is closed when the `Shutdown` passed to `open` begins.
 #[derive(Clone)]
 pub struct Pipeline {
     shared: Arc<PipelineState>,
@@ -104,7 +104,7 @@ impl Pipeline {
         !self.is_reachable() && self.shared.is_silent.load(Ordering::Relaxed)
     }
 
-    /// The node's reason, if it refuses this pipeline because it has reached its connection limit.
+    /// Returns the node's error message if it refuses this pipeline because of its connection limit.
     pub(crate) fn refusal(&self) -> Option<Arc<str>> {
         self.shared.refusal.lock().clone()
     }
@@ -115,7 +115,7 @@ impl Pipeline {
         &self.shared.borrowing
     }
 
-    /// Fills the near cache from this pipeline.
+    /// The pipeline's near-cache lease state.
     pub(crate) fn lessee(&self) -> &Lessee {
         &self.shared.lessee
     }
@@ -183,8 +183,8 @@ impl Pipeline {
         })
     }
 
-    /// Sends between one and [`MAX_BATCH_CALLS`] calls of `group` with one acquisition of each lock; `call.id` is chosen
-    /// here.
+    /// Sends between one and [`MAX_BATCH_CALLS`] calls of `group` with one acquisition of each lock. Assigns each
+    /// `call.id`.
     ///
     /// The reply or error of the call at index `i`, including a refusal to send it, arrives in `inbox` with the tag
     /// `first_tag + i`. As with [`call`](Self::call), the caller enforces the deadline. `calls` is consumed under a
@@ -224,12 +224,12 @@ impl Pipeline {
     }
 }
 
-/// Calls whose results go to an [`Inbox`]. Dropping it cancels those that wait, but removes no delivered result.
+/// Calls whose results go to an [`Inbox`]. Dropping the batch cancels pending calls, but keeps delivered results.
 pub(crate) struct Batch {
     shared: Arc<PipelineState>,
-    /// `None` if no call can be waiting.
+    /// `None` if no call can be pending.
     first_id: Option<u64>,
-    /// The calls that are timed, and when they began.
+    /// The calls sampled for latency, and their start time.
     timed: Option<(Mask, Instant)>,
 }
 
@@ -239,7 +239,8 @@ impl Batch {
         &self.shared.lessee
     }
 
-    /// Records that the node's reply to the call at `index` has been delivered.
+    /// Records the latency of the call at `index`, if it is sampled. Call this when the node's reply has been
+    /// delivered.
     #[inline]
     pub(crate) fn answered(&self, index: usize) {
         if let Some((timed, began)) = self.timed
@@ -266,7 +267,7 @@ impl Drop for Batch {
 /// An in-flight call, which resolves to its response or to [`CallError::Lost`].
 pub struct Begun<'a> {
     ticket: Ticket<'a>,
-    /// When it began, if it is timed.
+    /// The start time, if the call is sampled for latency.
     timed: Option<Instant>,
     times: &'a Histogram,
 }

@@ -56,7 +56,7 @@ impl PipelineGauges {
         self.change(|own| own.is_reachable = is_reachable)
     }
 
-    /// Records whether the peer refuses this pipeline. Returns true if it is the only refused one, and was not before.
+    /// Records whether the peer refuses this pipeline. Returns true if it does and no pipeline was refused before.
     pub(in crate::rpc) fn refused(&self, is_refused: bool) -> bool {
         let mut pipelines = self.peer.pipelines.lock();
         let is_first = is_refused && pipelines.iter().all(|own| !own.is_refused);

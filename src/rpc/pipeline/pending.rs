@@ -1,7 +1,7 @@
 //! The table of a pipeline's in-flight calls.
 //!
-//! The table has one entry for a single call or a whole batch. A call's id is the number of its entry, followed by
-//! [`INDEX_BITS`] for its index in the batch.
+//! The table has one entry for a single call or a whole batch. A call's ID is the number of its entry, followed by
+//! [`INDEX_BITS`] bits for its index in the batch.
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::BuildHasherDefault;
@@ -62,7 +62,7 @@ struct Waiting {
     outstanding: Mask,
 }
 
-/// Where the results of an entry go.
+/// The destination of an entry's results.
 enum Caller {
     Single(oneshot::Sender<Reply>),
     /// The result of the call at index `i` gets the tag `first_tag + i`.
@@ -75,7 +75,7 @@ enum Caller {
 impl Waiting {
     fn fail(self, error: CallError) {
         match self.caller {
-            // Dropping the sender is the failure.
+            // Dropping the sender signals the failure.
             Caller::Single(_) => {}
             Caller::Batched { inbox, first_tag } => {
                 fail_all(&inbox, first_tag, self.outstanding, error);
@@ -150,7 +150,7 @@ impl Table {
         }
     }
 
-    /// Delivers `first` and the replies of the same batch that follow it. Returns the first other reply.
+    /// Delivers `first` and the consecutive replies of the same batch. Returns the next undelivered reply.
     #[inline]
     fn deliver_run(
         &mut self,
@@ -255,8 +255,8 @@ impl Pending {
         })
     }
 
-    /// Registers as many as possible of `count` calls, at most [`MAX_BATCH_CALLS`]. Their results, including errors for the
-    /// rejected calls, go to `inbox` with tags starting at `first_tag`.
+    /// Registers as many as possible of `count` calls, at most [`MAX_BATCH_CALLS`]. Their results, including errors for
+    /// the rejected calls, go to `inbox` with tags starting at `first_tag`.
     pub(in crate::rpc) fn enter_all(
         &self,
         inbox: &Arc<Inbox>,
@@ -305,7 +305,7 @@ impl Pending {
         }
     }
 
-    /// Declares the node reachable. True if it was not.
+    /// Marks the node reachable. Returns true if it was not reachable before.
     pub(in crate::rpc) fn open(&self) -> bool {
         let mut table = self.table.lock();
         table.is_probed = true;
@@ -321,7 +321,7 @@ impl Pending {
         table.open = false;
     }
 
-    /// Declares the node unreachable and fails every waiting call.
+    /// Marks the node unreachable and fails every pending call.
     pub(in crate::rpc) fn close(&self) -> Closed {
         let mut table = self.table.lock();
         table.is_probed = true;
@@ -336,7 +336,7 @@ impl Pending {
             table.release(waiting.group, waiting.outstanding);
         }
         drop(table);
-        // Outside the lock, since it wakes the callers.
+        // Fail the calls outside the lock, because this wakes their callers.
         for waiting in failed.into_values() {
             waiting.fail(CallError::Lost);
         }
@@ -465,7 +465,7 @@ mod tests {
         );
     }
 
-    /// Each delivery's tag, with its call's id or its error.
+    /// Drains the inbox. Returns each delivery's tag with its call ID or error.
     fn taken(inbox: &Inbox) -> Vec<(u64, Result<u64, CallError>)> {
         let mut deliveries = Vec::new();
         inbox.take(&mut deliveries, Waker::noop());

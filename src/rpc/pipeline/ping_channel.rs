@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 use crate::net::{PING, open};
 use crate::rpc::connect::Target;
 
-/// The released name of this module in log filters.
+/// The log target. It differs from the module path so that existing log filters keep working.
 const LOG_TARGET: &str = "gcache::rpc::lane";
 
 /// Reconnect delay after the node closes the connection, which older releases do immediately.

@@ -11,7 +11,7 @@ use crate::rpc::proto::{Answer, Via};
 /// The request header that declares support for the mark.
 const ACCEPT_HEADER: &str = "gcache-marks-replica-reads";
 
-/// The metadata of a unary response. `NOT_FOUND` has no message that could carry the mark.
+/// The metadata key for the mark in a unary response. A `NOT_FOUND` response has no message that could carry it.
 pub(in crate::rpc) const DETAIL_HEADER: &str = "gcache-detail";
 
 /// The name of the mark in `Cache-Status`, multi-get results and gRPC metadata.

@@ -39,7 +39,7 @@ use crate::rpc::server::connection_limit::{is_refusal, mark_replacement};
 use crate::rpc::wire::CallItem;
 use crate::shutdown::Shutdown;
 
-/// The released name of this module in log filters.
+/// The log target. It differs from the module path so that existing log filters keep working.
 const LOG_TARGET: &str = "gcache::rpc::stream";
 
 /// Metrics of the pipelines to one peer. The `peer` label is the member's name.
@@ -92,14 +92,14 @@ pub(in crate::rpc) struct PipelineState {
     pub(in crate::rpc) cluster: Arc<str>,
     pub(in crate::rpc) settings: Settings,
     pub(in crate::rpc) pending: Arc<Pending>,
-    /// The per-key loans of a node without stream leases.
+    /// Per-key loans, used if the node does not support stream leases.
     pub(in crate::rpc) borrowing: Borrowing,
     pub(in crate::rpc) lessee: Lessee,
     /// The send queue of the current stream.
     pub(in crate::rpc) outbox: Mutex<Option<Outbox<PipelineRequest>>>,
-    /// The node's reason, while it refuses this pipeline.
+    /// The node's error message while it refuses this pipeline.
     pub(in crate::rpc) refusal: Mutex<Option<Arc<str>>>,
-    /// The node times out, as opposed to refusing or closing connections.
+    /// Whether the node times out, as opposed to refusing or closing connections.
     pub(in crate::rpc) is_silent: AtomicBool,
     pub(in crate::rpc) metrics: Metrics,
     /// This pipeline's contribution to the peer's gauges.
@@ -111,7 +111,7 @@ pub(in crate::rpc) struct PipelineState {
 /// How a stream ended.
 struct Ended {
     reason: String,
-    /// How long it was open; 0 if it never was.
+    /// How long the stream was open; zero if it never opened.
     lasted: Duration,
 }
 
@@ -257,18 +257,19 @@ async fn when_woken<T>(future: impl Future<Output = T>) -> T {
     set.next().await.expect("the set holds one future")
 }
 
-/// Runs the lease stream until this is dropped, and notifies `failed` if it fails.
+/// Runs the lease stream until the future is dropped. Notifies `failed` if the stream fails.
 async fn run_lease(shared: &PipelineState, session: Session<'_>, failed: &Notify) -> Infallible {
     let status = session.run().await;
-    // Usually the pipeline stream is ending too, and its last responses arrive meanwhile.
+    // Delay the replacement: usually the pipeline stream is also ending, and its last responses arrive during the
+    // delay.
     tokio::time::sleep(jittered(shared.settings.reconnect_max)).await;
     tracing::debug!(target: LOG_TARGET, peer = %shared.target, %status, "near-cache lease stream failed");
     failed.notify_one();
     std::future::pending().await
 }
 
-/// Opens a replacement stream when certificate renewal is due or the lease stream has failed. `until` is the expiry
-/// time of the node's certificate.
+/// Opens a replacement stream when certificate renewal is due or the lease stream has failed. `cert_expiry` is the
+/// expiry time of the node's certificate.
 async fn next(shared: &PipelineState, until: Option<SystemTime>, lease_failed: &Notify) -> Stream {
     let expiry = Expiry::new(&shared.target.from.security, until);
     tokio::select! {
@@ -380,7 +381,7 @@ async fn start_one(shared: &PipelineState, is_replacement: bool) -> Result<(Open
     let opened = body::open(channel.clone(), metadata, sending, max_bytes).await;
     match &opened {
         Ok(_) => set_refusal(shared, None),
-        // A refused replacement leaves the pipeline in use.
+        // If only a replacement is refused, the current stream stays in use.
         Err(status) if is_refusal(status) && !is_replacement => {
             set_refusal(shared, Some(status.message()));
         }

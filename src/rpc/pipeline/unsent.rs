@@ -110,7 +110,7 @@ impl Unsent {
     }
 }
 
-/// A load has taken too long.
+/// The error returned when a load exceeds its timeout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TimedOut;
 

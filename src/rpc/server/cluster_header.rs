@@ -6,7 +6,7 @@
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
-/// Carries the cluster ID in the format of the view.
+/// Carries the cluster ID, formatted as in the view.
 const HEADER: &str = "gcache-cluster-id";
 
 /// Sets the expected cluster ID in `headers`.

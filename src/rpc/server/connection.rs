@@ -1,7 +1,7 @@
 //! Serves one HTTP/2 connection of a node's gRPC port.
 //!
-//! tonic's server spawns its tasks on the current runtime, from where they cannot move to another worker. So this
-//! drives hyper directly, with the same limits on calls and the same statuses.
+//! tonic's server spawns its tasks on the current runtime, from where they cannot move to another worker. This module
+//! therefore drives hyper directly, with the same call limits and statuses as tonic.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -53,7 +53,7 @@ impl Server {
         };
         let builder = self.bounds.http2(affinity);
         let mut connection = Box::pin(builder.serve_connection(TokioIo::new(stream), calls));
-        // Polled only when it is woken, because it takes a lock that all connections share.
+        // Poll the cancellation only after its own wakeups, because polling takes a lock that all connections share.
         let mut end = FuturesUnordered::from_iter([self.end.clone().cancelled_owned()]);
         Box::pin(std::future::poll_fn(move |cx| {
             if end.poll_next_unpin(cx) == Poll::Ready(Some(())) {
@@ -68,7 +68,7 @@ impl Server {
     }
 }
 
-/// The calls of one connection.
+/// The hyper service that handles the calls of one connection.
 struct Calls {
     routes: Services,
     info: Info,
@@ -103,7 +103,7 @@ impl hyper::service::Service<Request<Incoming>> for Calls {
     }
 }
 
-/// The `grpc-timeout` header: up to eight digits and a unit. An invalid one is ignored.
+/// Parses the `grpc-timeout` header: up to eight digits and a unit. An invalid header is ignored.
 pub(in crate::rpc) fn client_timeout(headers: &HeaderMap) -> Option<Duration> {
     let text = headers.get("grpc-timeout")?.to_str().ok()?;
     let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;

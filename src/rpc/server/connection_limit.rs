@@ -23,7 +23,7 @@ pub(super) use self::capacity::Capacity;
 pub(super) use self::connection::{Info, Limited, identify};
 use crate::metrics::{NODE_REFUSED_CALLS, Registry};
 
-/// The request header of a call that replaces one on another connection, which will then be closed.
+/// The request header that marks a call as replacing a call on another connection, which the client then closes.
 const REPLACEMENT_HEADER: &str = "gcache-replacement";
 
 /// How long a connection that is idle, or that only watches the topology, stays outside the limits. This is long enough
@@ -116,7 +116,7 @@ impl ConnectionLimiter {
     }
 }
 
-/// A count of connections whose limit is chosen for each attempt.
+/// A connection counter. The caller passes the limit with each acquisition.
 #[derive(Default)]
 struct Slots(Arc<AtomicUsize>);
 
@@ -143,7 +143,8 @@ impl Drop for Slot {
 enum State {
     /// No calls so far, or only calls that give no access to the reserve, such as a rejected lookup.
     Idle,
-    /// The connection watches the topology without naming a frontend: an operator, or a frontend of an older release.
+    /// The connection watches the topology without identifying itself as a frontend: an operator, or a frontend of an
+    /// older release.
     Watching,
     /// The connection has made a call that [uses the reserve](uses_reserve).
     Exempt,
@@ -179,7 +180,7 @@ impl Connection {
 
     /// Records a call of the gRPC method at `path`.
     fn called(&self, path: &str) {
-        // Nothing waits for these states.
+        // Return false to skip the notification, because no task waits for these states.
         self.state.send_if_modified(|state| {
             if matches!(state, State::Idle | State::Watching) {
                 if path == "/gcache.control.v1.Control/Watch" {
@@ -241,7 +242,7 @@ impl Connection {
         if self.is_admitted() {
             return false;
         }
-        // Limited, or clients that reconnect in a loop could fill the reserve with refused connections.
+        // Limit lingering connections, or clients that reconnect in a loop could fill the reserve with them.
         if let Some(_slot) = self.port.lingering.take(self.port.capacity.refused) {
             sleep(LINGER).await;
         }

@@ -47,7 +47,7 @@ use crate::security::{Port, Security};
 
 /// Maximum concurrent streams per connection. A frontend needs two.
 const MAX_STREAMS: u32 = 256;
-/// A lease request is a few numbers and at most 8 KiB of hashes.
+/// Maximum size of a lease request, which holds a few integers and at most 8 KiB of hashes.
 const MAX_LEASE_REQUEST_BYTES: usize = 64 << 10;
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -55,8 +55,8 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Limits of a node's gRPC port.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// Connections of frontends and other clients; further ones are refused. Nodes and operators have a reserve beyond
-    /// it.
+    /// Maximum connections of frontends and other clients; further ones are refused. Nodes and operators have an
+    /// additional reserve.
     pub max_connections: usize,
     /// Maximum message size in either direction.
     pub max_message_bytes: usize,
@@ -121,7 +121,7 @@ struct Services<C, K> {
 }
 
 impl<C: Cache, K: Control> Services<C, K> {
-    /// Returns the server of these services, which shuts down at `end`.
+    /// Builds the server for these services. It shuts down when `shutdown` is cancelled.
     fn into_server(self, end: CancellationToken) -> Result<Server, ServeError> {
         let limits = self.limits;
         let descriptors = [DESCRIPTORS, tonic_health::pb::FILE_DESCRIPTOR_SET];
@@ -141,7 +141,7 @@ impl<C: Cache, K: Control> Services<C, K> {
             .optional
             .internal
             .add_service(HealthServer::new(HealthAdapter::new(&self.health)))
-            // Both versions: older clients know only the second.
+            // Serve both reflection versions, because older clients support only v1alpha.
             .add_service(builder(()).build_v1()?)
             .add_service(builder(()).build_v1alpha()?)
             .add_service(
@@ -168,7 +168,7 @@ impl<C: Cache, K: Control> Services<C, K> {
     }
 }
 
-/// Serves the connections that arrive until the server's shutdown, then until their calls have ended.
+/// Serves incoming connections until shutdown, then waits for their calls to finish.
 async fn serve_connections(server: Server, accepted: impl Stream<Item = (Limited, Affinity)>) {
     let connections = TaskTracker::new();
     accepted
@@ -182,7 +182,7 @@ async fn serve_connections(server: Server, accepted: impl Stream<Item = (Limited
     connections.wait().await;
 }
 
-/// The limits of the port. Warns if the open file limit lowers them.
+/// Computes the port's connection limits. Warns if the open file limit lowers them.
 fn capacity(max_connections: usize) -> Capacity {
     let open_files = open_file_limit();
     let capacity = Capacity::new(max_connections, open_files);
@@ -263,8 +263,8 @@ pub(crate) async fn serve_with<C: Cache, K: Control + Clone>(
     ));
     let passing = async {
         while let Some(accepted) = accepted.next().await {
-            // Inactive cores count too. A connection keeps this core's services wherever it moves, and connections on
-            // different threads should not share them.
+            // Inactive cores are also candidates. A connection keeps this core's services when it migrates, and
+            // connections on different threads should not share services.
             let core = cores.freest();
             // Ignore connections that have already failed.
             if let Ok(passing) = accepted.and_then(|accepted| accepted.pass(core)) {

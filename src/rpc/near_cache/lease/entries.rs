@@ -16,10 +16,10 @@ use crate::rpc::wire::Reply;
 /// The largest value that is stored inside its entry. A hit copies it, which costs less than following a pointer.
 const INLINE_MAX_BYTES: usize = 512;
 
-/// The reference count that a larger value gets at its first hit.
+/// Size of the reference count that `Bytes` allocates for a larger value on its first hit.
 const SHARING_BYTES: usize = 32;
 
-/// A value or an absent row, as the node described it when it was requested.
+/// A cached value or absent row, with the age and TTL from the node's response.
 pub(crate) struct Stored {
     /// `None` if the value is the entry's inline bytes.
     shared: Option<Box<SharedValue>>,
@@ -29,7 +29,7 @@ pub(crate) struct Stored {
     ttl_ms: u32,
 }
 
-/// A value that hits share.
+/// An out-of-line value, shared by all hits.
 struct SharedValue {
     value: Bytes,
     content_hash: Option<ContentHash>,
@@ -137,7 +137,7 @@ impl NearCache {
         self.store.prefetch()
     }
 
-    /// Copies a response that the node has lent and that fits.
+    /// Converts a response to a near-cache entry. Returns `None` if it is not lent, has expired or is too large.
     pub(super) fn loan<'a>(&self, Reply { answer, value }: &'a Reply) -> Option<Loan<'a, Stored>> {
         let is_lent = answer.lent_ms != 0 && matches!(answer.status(), Status::Ok | Status::Absent);
         let (inline, bytes) = if value.len() <= INLINE_MAX_BYTES {

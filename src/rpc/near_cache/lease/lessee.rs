@@ -20,12 +20,12 @@ use crate::topology::model::group::CacheGroup;
 /// The permission to store the response to one call.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Fill {
-    /// The stream whose holder issued it.
+    /// The number of the pipeline stream on which the fill began.
     stream: NonZeroU64,
     fill: near_cache::Fill,
 }
 
-/// The lease stream of a pipeline's current stream.
+/// The state of the lease stream that belongs to a pipeline's current stream.
 pub(super) enum Phase {
     /// No lease stream is open, and none can be opened now.
     Closed,
@@ -35,12 +35,12 @@ pub(super) enum Phase {
 }
 
 pub(super) struct State {
-    /// Counts the pipeline's streams.
+    /// The number of the current pipeline stream.
     pub(super) stream: NonZeroU64,
     pub(super) phase: Phase,
-    /// Both ends set `hot.max_age`.
+    /// Whether both the frontend and the node set `hot.max_age`.
     pub(super) lends_all_groups: bool,
-    /// The session renews the lease without being woken.
+    /// Whether the session is renewing the lease periodically, so that a fill need not wake it.
     pub(super) is_renewing: bool,
     is_retired: bool,
 }
@@ -54,11 +54,11 @@ impl State {
     }
 }
 
-/// Fills the near cache from one pipeline.
+/// The near-cache lease state of one pipeline, which controls its fills.
 pub(crate) struct Lessee {
     /// `None` for a pipeline that is not a frontend's.
     pub(super) cache: Option<Arc<NearCache>>,
-    /// Only the pipeline's own core locks it, unless that core substitutes for another.
+    /// Locked only by the pipeline's own core, unless that core substitutes for another.
     pub(super) state: Mutex<State>,
     /// Wakes the session: to open the lease stream, and then to start renewing.
     pub(super) demand: Notify,
@@ -82,7 +82,7 @@ impl Lessee {
         }
     }
 
-    /// Whether the node is of an older release, which has only [per-key loans](crate::rpc::near_cache::loans).
+    /// Whether the node runs an older release, which supports only [per-key loans](crate::rpc::near_cache::loans).
     pub(crate) fn is_per_key(&self) -> bool {
         self.is_per_key.load(Ordering::Relaxed)
     }
@@ -95,7 +95,7 @@ impl Lessee {
         }
     }
 
-    /// Stores the reply to the call of `fill`, if it is lent and nothing has revoked it since.
+    /// Completes `fill`: stores the reply if the node has lent it and it has not been revoked since.
     pub(crate) fn finish(&self, fill: Fill, key: &Key<'_>, reply: &Reply) {
         let Some(cache) = &self.cache else {
             return;
@@ -118,7 +118,7 @@ impl Lessee {
         self.state.lock().reset();
     }
 
-    /// As [`reset`](Self::reset), and stores nothing from now on.
+    /// As [`reset`](Self::reset), and also disables further fills.
     pub(crate) fn retire(&self) {
         let mut state = self.state.lock();
         state.is_retired = true;
@@ -133,7 +133,8 @@ pub(crate) struct Fills<'a> {
 }
 
 impl Fills<'_> {
-    /// Marks `call` as a near-cache fill, if its group is eligible. The call must be sent after this and after `now`.
+    /// Marks `call` as a near-cache fill, if its group is eligible. The call must be sent after this method returns,
+    /// and no earlier than `now`.
     pub(crate) fn begin(
         &mut self,
         call: &mut Call,

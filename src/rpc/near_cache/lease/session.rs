@@ -27,7 +27,7 @@ use crate::shutdown::Shutdown;
 /// Renewals are frequent enough for a lease to survive one or two late grants.
 const RENEWALS_PER_TERM: u64 = 4;
 
-/// Limits the messages that a very short `hot.max_age` causes.
+/// Limits the renewal rate when `hot.max_age` is very short.
 const MIN_RENEWAL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Timeout for opening a lease stream, after which the pipeline reconnects. Reads do not wait for the lease stream.
@@ -48,8 +48,10 @@ pub(in crate::rpc) struct Session<'a> {
 }
 
 impl<'a> Session<'a> {
-    /// Calls must already go to the new stream, or its fills could be tracked on the previous one. The previous session
-    /// must have been dropped. `ticket` is `None` for a node of an older release.
+    /// Creates the session of a new pipeline stream. `ticket` is `None` if the node runs an older release.
+    ///
+    /// Calls must already be routed to the new stream, or the node could track this session's fills on the previous
+    /// stream. The previous session must have been dropped.
     pub(in crate::rpc) fn new(
         lessee: &'a Lessee,
         ticket: Option<Ticket>,
@@ -122,10 +124,10 @@ impl Drop for Session<'_> {
         let Some((requests, mut updates)) = self.stream.take() else {
             return;
         };
-        // With the holder gone, no invalidation needs to wait for the rest of the lease.
+        // The holder has been dropped, so invalidations need not wait for the lease to expire.
         requests.confirm(RELEASED, Vec::new());
-        // Dropping the response would reset the stream and discard that message. It is of no use once the lease is
-        // over.
+        // Drain the response stream, because dropping it would reset the stream and discard that confirmation. The
+        // confirmation is useless once the lease has expired, hence the timeout.
         let draining = async move { while let Ok(Some(_)) = updates.message().await {} };
         self.shutdown.spawn(async move {
             let _late = timeout(Duration::from_millis(LOAN_MAX_MS), draining).await;
@@ -167,7 +169,7 @@ fn needs_lease(lessee: &Lessee, cache: &NearCache) -> bool {
     state.is_renewing
 }
 
-/// The sending direction, which ends when this is dropped. It buffers one message, into which later ones are merged.
+/// The sending side of a lease stream, which ends on drop. It buffers one message, into which later ones are merged.
 struct Requests {
     unsent: Arc<Mutex<Unsent>>,
     signal: mpsc::Sender<()>,

@@ -4,13 +4,13 @@ use std::collections::VecDeque;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-/// Consecutive chunks below this size are joined, so that the handles never outweigh the bytes.
+/// Consecutive chunks below this size are merged, so that per-chunk overhead does not exceed the data.
 const SMALL_CHUNK_BYTES: usize = 64;
 
 /// A queue of bytes. Taking a range that lies within one chunk copies nothing.
 #[derive(Default)]
 pub(super) struct Chunks {
-    /// Empty only if the queue is.
+    /// Empty only if the whole queue is empty.
     front: Bytes,
     rest: VecDeque<Bytes>,
     len: usize,

@@ -13,7 +13,7 @@ use crate::rpc::wire::{self, Malformed, Reply};
 /// Response capacity retained between messages: the highest `pipeline.max_batch`, plus one part.
 const RETAINED_CAPACITY: usize = 4_097;
 
-/// Why a stream cannot be read any further.
+/// A fatal error in decoding a stream.
 #[derive(Debug, thiserror::Error)]
 pub(in crate::rpc) enum Error {
     #[error("malformed message: it is compressed, which was not negotiated")]
@@ -35,7 +35,7 @@ pub(in crate::rpc) struct Received {
 }
 
 impl Received {
-    /// The size of the message, as the metrics count it.
+    /// The approximate size of the message in bytes, for metrics.
     pub(in crate::rpc) fn weight(&self) -> usize {
         self.values.remaining() + self.fields.answers.len() * wire::RECORD_BYTES
     }
@@ -43,7 +43,7 @@ impl Received {
     /// Drains the responses, each with its value.
     ///
     /// # Errors
-    /// [`Malformed`]: nothing of the message is used.
+    /// [`Malformed`]: the whole message is rejected.
     pub(in crate::rpc) fn replies(&mut self) -> Result<impl Iterator<Item = Reply>, Malformed> {
         let Self { fields, values } = self;
         wire::check_values(&fields.answers, values.remaining())?;
@@ -84,7 +84,7 @@ impl Received {
         let len = usize::try_from(decode_varint(bytes)?).ok();
         let len = len.filter(|len| *len <= bytes.remaining());
         let mut remaining = len.ok_or(Error::Truncated)?;
-        // In protobuf, the last occurrence of a field counts.
+        // In protobuf, the last occurrence of a field wins.
         self.values.clear();
         while remaining > 0 {
             let chunk = bytes.copy_to_bytes(remaining.min(bytes.chunk().len()));

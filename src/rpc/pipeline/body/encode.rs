@@ -19,8 +19,8 @@ use crate::rpc::pipeline::outbox::{self, Ahead, Sending};
 use crate::rpc::proto::{PipelineReply, PipelineRequest};
 use crate::rpc::wire::{AnswerItem, CallItem, RECORD_BYTES, short, trace_of};
 
-/// Each DATA frame takes a system call. Messages that are ready share a frame until it has this size, and a value of
-/// this size is worth a frame of its own, which needs no copy.
+/// The target size of a DATA frame, since each frame costs a system call. Ready messages share a frame until it reaches
+/// this size. A value of at least this size gets its own frame and is not copied.
 pub(super) const CHUNK_BYTES: usize = 64 << 10;
 
 /// The initial size of a stream's buffer. It is reused once its frames are written.
@@ -28,7 +28,7 @@ const BUFFER_BYTES: usize = 16 << 10;
 
 /// Encoded bytes that the transport has not taken yet.
 pub(super) struct Output {
-    /// They precede `buffer`.
+    /// Completed chunks, which precede `buffer`.
     chunks: VecDeque<Bytes>,
     buffer: BytesMut,
 }
@@ -66,13 +66,13 @@ pub(super) trait Encode {
     /// Whether the stream ends with a status.
     const IS_RESPONSE: bool;
 
-    /// Appends a message that decodes to what [`assemble`](outbox::Frame::assemble) returns, and empties `items`.
+    /// Appends a message equivalent to the result of [`assemble`](outbox::Frame::assemble), and empties `items`.
     fn encode(&self, ahead: Ahead, items: &mut Items<Self>, output: &mut Output);
 }
 
-/// From a frontend to a node.
+/// Encodes calls from a frontend to a node.
 pub(super) struct Calls {
-    /// Whether the node understands a [`Validator`]. Set before the first call is queued.
+    /// Whether the node supports a [`Validator`]. Set before the first call is queued.
     pub(super) has_validators: Arc<AtomicBool>,
 }
 
@@ -114,7 +114,7 @@ impl Encode for Calls {
     }
 }
 
-/// From a node to a frontend.
+/// Encodes responses from a node to a frontend.
 pub(super) struct Answers;
 
 impl Encode for Answers {
@@ -167,7 +167,7 @@ pub(super) struct Encoded<E: Encode> {
     has_ended: bool,
 }
 
-// Nothing in it is ever pinned.
+// No field is structurally pinned.
 impl<E: Encode> Unpin for Encoded<E> {}
 
 impl<E: Encode> Encoded<E> {

@@ -37,7 +37,7 @@ const PATH: &str = "/gcache.v1.Cache/Pipeline";
 /// The bytes before each message: a compression flag and the length.
 const PREFIX_BYTES: usize = 5;
 
-/// A response extension: the body that replaces the one of the generated server.
+/// A response extension that carries a body to replace the generated server's body.
 #[derive(Clone)]
 struct Replacement(Arc<Mutex<Option<Body>>>);
 
@@ -101,8 +101,8 @@ pub(in crate::rpc) async fn open(
     Ok((metadata, Replies { body, decoder }))
 }
 
-/// Copies a received value that shares its frame with others. A client that stalls would otherwise keep the whole frame
-/// in memory, which no limit counts.
+/// Copies a received value that shares its frame with other values. A stalled client would otherwise keep the whole
+/// frame in memory, outside any memory limit.
 #[inline]
 pub(in crate::rpc) fn release_frame(value: &mut Bytes) {
     if value.len() < CHUNK_BYTES {
@@ -120,7 +120,7 @@ impl Replies {
     /// Waits for the next message. Cancel-safe.
     ///
     /// # Errors
-    /// The reason why the stream has ended.
+    /// Returns the reason when the stream ends.
     pub(in crate::rpc) async fn next(&mut self) -> Result<&mut Received, String> {
         std::future::poll_fn(|cx| self.poll_message(cx)).await?;
         Ok(self.decoder.message())

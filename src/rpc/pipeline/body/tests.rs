@@ -1,4 +1,4 @@
-//! The bodies agree with prost, and large values are not copied.
+//! Tests that the bodies are wire-compatible with prost and do not copy large values.
 
 use bytes::Buf;
 use futures_util::{FutureExt, StreamExt};

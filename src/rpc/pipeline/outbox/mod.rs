@@ -52,7 +52,7 @@ pub trait Frame: Sized + Send + 'static {
 pub struct Ahead {
     /// The sequence number of a ping or pong; 0 if none.
     pub ping: u64,
-    /// The sender is about to stop.
+    /// Whether the sender is shutting down.
     pub draining: bool,
     /// Forces a message as a heartbeat, even if it is otherwise empty.
     pub alive: bool,
@@ -140,7 +140,7 @@ struct State<T> {
     waiting_bytes: usize,
     /// Items above this weight are sent in parts.
     long_above: usize,
-    /// Messages that the stream has taken.
+    /// The number of batches dequeued so far.
     messages: u64,
     /// The queue length that triggers the next filtering.
     review_at: usize,
@@ -235,12 +235,12 @@ pub fn outbox<F: Frame>(
 }
 
 impl<F: Frame> Outbox<F> {
-    /// Queues an item. False if the stream has ended: nothing was queued.
+    /// Queues an item. Returns false, without queuing it, if the stream has ended.
     pub fn push(&self, item: F::Item) -> bool {
         self.push_all(std::iter::once(item))
     }
 
-    /// Queues items under one lock. False if the stream has ended: nothing was queued.
+    /// Queues items under one lock. Returns false, without queuing any, if the stream has ended.
     pub fn push_all(&self, items: impl IntoIterator<Item = F::Item>) -> bool {
         let mut state = self.state.lock();
         if state.closed {
@@ -263,14 +263,15 @@ impl<F: Frame> Outbox<F> {
                 state.review_at = MIN_REVIEW_LEN.max(state.waiting.len() * 2);
             }
             Care::Review(_) => {}
-            // Under the lock, so that nothing is taken before it is counted.
+            // Account under the lock, so that no item is dequeued before it is counted.
             Care::Count { unsent, .. } => unsent.add(state.waiting_bytes - before),
         }
         wake(state);
         true
     }
 
-    /// Sends a ping's number, ahead of the items, with the next message. A later one replaces it.
+    /// Sends a ping's sequence number with the next message, ahead of queued items. A later ping replaces an unsent
+    /// one.
     pub fn ping(&self, number: u64) {
         let mut state = self.state.lock();
         state.ahead.ping = number;
@@ -341,7 +342,7 @@ impl<F: Frame> Outbox<F> {
             .await;
     }
 
-    /// The bytes that are queued.
+    /// Returns the number of queued bytes.
     #[must_use]
     pub fn waiting_bytes(&self) -> usize {
         self.state.lock().waiting_bytes

@@ -15,10 +15,10 @@ use super::{Ahead, BatchLimits, Care, Frame, Sent, State};
 /// Backlog duration after which a queue of cancellable items switches to LIFO.
 pub(super) const LIFO_THRESHOLD: Duration = Duration::from_millis(100);
 
-/// The smallest part, however full its message is, is the byte limit divided by this.
+/// A part is at least 1/N of the byte limit, even if its message is already full.
 const MIN_PART_DIVISOR: usize = 4;
 
-/// Other items of at most the byte limit divided by this leave a message nearly empty.
+/// A message is nearly empty if its other items total at most 1/N of the byte limit.
 const NEARLY_EMPTY_DIVISOR: usize = 16;
 
 /// A stream of messages that ends once the outbox is closed and empty.
@@ -112,7 +112,7 @@ enum End {
     Back,
 }
 
-/// Moves one message's items from `end` into the empty `taken`, preserving their order. Returns their weight.
+/// Moves one message's items from `end` into the empty `batch`, preserving their order. Returns their weight.
 fn take<F: Frame>(
     state: &mut State<F::Item>,
     limits: BatchLimits,
@@ -154,7 +154,8 @@ fn take<F: Frame>(
     bytes
 }
 
-/// Takes the next part of the first long item, for a message of `max` bytes that has `taken` already.
+/// Takes the next part of the first oversized item, for a message that is limited to `max` bytes and already holds
+/// `used` bytes.
 fn next_part<F: Frame>(
     state: &mut State<F::Item>,
     max: usize,

@@ -5,7 +5,7 @@ use futures_util::{FutureExt, StreamExt};
 use super::sending::LIFO_THRESHOLD;
 use super::*;
 
-/// A message as its ping and the items in it, each weighing its own value.
+/// A test message: its ping number and its items. An item's value is also its weight.
 #[derive(Debug, PartialEq)]
 struct Message(u64, Vec<usize>);
 

@@ -16,7 +16,7 @@ use crate::rpc::pipeline::parts::Reassembler;
 use crate::rpc::pipeline::ping_channel::PingChannel;
 use crate::rpc::proto::PipelineRequest;
 
-/// The released name of this module in log filters.
+/// The log target. It differs from the module path so that existing log filters keep working.
 const LOG_TARGET: &str = "gcache::rpc::stream::listener";
 
 /// Delivers responses and sends pings until the stream ends or times out.

@@ -2,11 +2,12 @@
 
 use crate::topology::model::member::MAX_MEMBERS;
 
-/// Connections that frontends can never hold. Each member needs one for its lease, one for replication and one for a
-/// transfer. The rest is for their replacements, operators, health checks and connections that are being opened.
+/// Connections that frontends can never use. Each member needs one for its lease, one for replication and
+/// one for a transfer. The rest is for their replacements, operators, health checks and connections that are being
+/// opened.
 const RESERVE: usize = 4 * MAX_MEMBERS;
 
-/// File descriptors left for the Raft port, the admin port, outgoing connections and files, at most.
+/// Maximum file descriptors reserved for the Raft port, the admin port, outgoing connections and files.
 const OTHER_FILES: usize = 2_048;
 
 /// The limits of the gRPC port, in connections.

@@ -8,7 +8,7 @@ use super::*;
 const WATCH: &str = "/gcache.control.v1.Control/Watch";
 const RENEW: &str = "/gcache.control.v1.Control/Renew";
 
-/// A port for one client.
+/// Creates a limiter that admits one client.
 fn port() -> Arc<ConnectionLimiter> {
     ConnectionLimiter::new(Capacity::new(1, 1 << 20), &Registry::new())
 }
