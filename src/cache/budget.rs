@@ -54,12 +54,12 @@ impl Budget {
     /// Reserves `bytes` if they fit. Relaxed ordering suffices, because the shard locks protect the entries.
     pub(super) fn try_reserve(&self, bytes: u64) -> bool {
         let limit = self.limit();
-        let taken = self
+        let result = self
             .used
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |used| {
                 used.checked_add(bytes).filter(|&sum| sum <= limit)
             });
-        taken.is_ok()
+        result.is_ok()
     }
 
     /// Whether `bytes` would fit now.

@@ -131,16 +131,16 @@ impl Entry {
         } else {
             FillSource::Owner
         };
-        Self::filled(parts, source)
+        Self::with_source(parts, source)
     }
 
     /// As [`new`](Self::new), for a standby's copy of the owner's entry.
     #[must_use]
     pub(super) fn copy(parts: &EntryParts<'_>) -> Self {
-        Self::filled(parts, FillSource::Copy)
+        Self::with_source(parts, FillSource::Copy)
     }
 
-    fn filled(parts: &EntryParts<'_>, source: FillSource) -> Self {
+    fn with_source(parts: &EntryParts<'_>, source: FillSource) -> Self {
         let shared = SharedMetadata {
             group: parts.group,
             generation: parts.generation,
@@ -207,9 +207,9 @@ impl Entry {
     /// Prefetches the header, the key and a short value, without reading them.
     #[inline]
     pub(super) fn prefetch(&self) {
-        let begin = self.0.heap_ptr();
+        let start = self.0.heap_ptr();
         for line in 0..3 {
-            prefetch(begin.wrapping_byte_add(line * LINE_BYTES));
+            prefetch(start.wrapping_byte_add(line * LINE_BYTES));
         }
     }
 
@@ -401,7 +401,7 @@ impl Entry {
     /// Whether a caller with these stamps and this role may serve the entry, ignoring freshness.
     pub(super) fn is_valid(&self, stamps: &Stamps, role: Role) -> bool {
         let shared = self.shared();
-        let accepts = match (role, shared.source) {
+        let is_tenure_valid = match (role, shared.source) {
             // `inherits` applies while a failover to this member is not yet settled. The previous owner no longer
             // acknowledges invalidations.
             (Role::Standby, FillSource::Copy) => {
@@ -411,7 +411,7 @@ impl Entry {
             (Role::Owner | Role::LastResort, FillSource::Standby) => false,
             _ => stamps.accept_tenure(shared.tenure),
         };
-        shared.generation == stamps.generation && accepts
+        shared.generation == stamps.generation && is_tenure_valid
     }
 
     /// Whether the entry is invalid under `stamps` and every later view.

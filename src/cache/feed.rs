@@ -126,7 +126,7 @@ struct State {
     acknowledged: u64,
     /// One per unacknowledged invalidation, in order; at most [`FEED_VOIDS_MAX`].
     waiters: Waiters,
-    left_out: u64,
+    dropped_entries: u64,
     end: Option<End>,
 }
 
@@ -199,7 +199,7 @@ impl Feed {
             return false;
         }
         if state.entry_bytes >= self.bytes_max() {
-            state.left_out += 1;
+            state.dropped_entries += 1;
             return false;
         }
         state.entry_bytes += charge(entry);
@@ -329,7 +329,7 @@ impl Feed {
     /// Returns the number of entries dropped because the feed was full or ended before they were sent.
     #[must_use]
     pub fn left_out(&self) -> u64 {
-        self.0.state.lock().left_out
+        self.0.state.lock().dropped_entries
     }
 
     pub(super) fn is(&self, other: &Self) -> bool {
@@ -344,7 +344,7 @@ impl State {
         if self.end.is_none() {
             self.end = Some(end);
             let is_entry = |item: &&Item| matches!(item, Item::Entry(..));
-            self.left_out += self.items.iter().filter(is_entry).count() as u64;
+            self.dropped_entries += self.items.iter().filter(is_entry).count() as u64;
             self.items.clear();
             self.used.clear();
             self.entry_bytes = 0;

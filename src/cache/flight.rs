@@ -116,11 +116,11 @@ impl Flight {
     /// Publishes the outcome to current and future waiters. Must be called only once.
     pub(super) fn complete(&self, outcome: LoadOutcome, fallback: Fallback) {
         // Set the outcome first, so that a waiter that misses the notification still finds it.
-        let first = self
+        let is_first = self
             .outcome
             .set(CompletedLoad { outcome, fallback })
             .is_ok();
-        debug_assert!(first, "a flight completes once");
+        debug_assert!(is_first, "a flight completes once");
         self.completed.notify_waiters();
     }
 
@@ -129,8 +129,8 @@ impl Flight {
     }
 
     /// Whether the origin is queried after `time`, which must not be in the future.
-    pub(super) fn queries_after(&self, moment: Millis) -> bool {
-        self.dispatched_at.load(Ordering::SeqCst) > moment.0
+    pub(super) fn queries_after(&self, time: Millis) -> bool {
+        self.dispatched_at.load(Ordering::SeqCst) > time.0
     }
 
     pub(super) fn is_awaited(&self) -> bool {
@@ -152,9 +152,9 @@ impl Flight {
     fn serves(&self, request: &Request<'_>) -> bool {
         let stamps = &request.stamps;
         // Only an owner closes flights on a delete, so flights in other roles are joinable only for a limited time.
-        let in_time = self.role == Role::Owner || request.now.since(self.started) <= STANDBY_MS;
+        let is_joinable = self.role == Role::Owner || request.now.since(self.started) <= STANDBY_MS;
         let tenure = self.token.tenure;
-        in_time
+        is_joinable
             && self.token.generation >= stamps.generation
             && (tenure > stamps.tenure || stamps.accept_tenure(tenure))
     }

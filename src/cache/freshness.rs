@@ -80,9 +80,9 @@ impl Lifetimes {
     ///
     /// Only values have stale windows, because outdated negative entries and errors are tolerable only briefly. A last
     /// resort's result goes to its waiters and is not cached.
-    pub(super) fn of(kind: Kind, role: Role, fill: &Fill) -> Self {
+    pub(super) fn new(kind: Kind, role: Role, fill: &Fill) -> Self {
         let rules = &fill.freshness;
-        let own = match kind {
+        let full = match kind {
             Kind::Value => Self {
                 fresh_ms: rules.jittered_ttl_ms(fill.random),
                 stale_ms: rules.stale_ms,
@@ -99,11 +99,11 @@ impl Lifetimes {
             Kind::Error(_) => Self::default(),
         };
         match role {
-            Role::Owner => own,
+            Role::Owner => full,
             Role::Standby => {
-                let left = STANDBY_MS.saturating_sub(fill.now.since(fill.load_started));
+                let remaining_ms = STANDBY_MS.saturating_sub(fill.now.since(fill.load_started));
                 Self {
-                    fresh_ms: own.fresh_ms.min(saturated(left)),
+                    fresh_ms: full.fresh_ms.min(saturated(remaining_ms)),
                     ..Self::default()
                 }
             }
@@ -162,11 +162,11 @@ mod tests {
         assert_eq!(rules().jittered_ttl_ms(0), high);
         assert_eq!(rules().jittered_ttl_ms(u64::MAX), low);
         let step = u64::MAX / 1_000;
-        let all: Vec<u32> = (0..1_000)
+        let ttls: Vec<u32> = (0..1_000)
             .map(|i| rules().jittered_ttl_ms(i * step))
             .collect();
-        assert!(all.iter().all(|ms| (low..=high).contains(ms)));
-        let mean = all.iter().map(|&ms| u64::from(ms)).sum::<u64>() / 1_000;
+        assert!(ttls.iter().all(|ms| (low..=high).contains(ms)));
+        let mean = ttls.iter().map(|&ms| u64::from(ms)).sum::<u64>() / 1_000;
         assert!(
             (52_400..=52_600).contains(&mean),
             "mean {mean} is not the middle"
@@ -175,24 +175,24 @@ mod tests {
 
     #[test]
     fn jitter_of_nothing_or_of_the_longest_ttl_is_in_range() {
-        let none = Freshness {
+        let no_jitter = Freshness {
             jitter: 0,
             ..rules()
         };
-        assert_eq!(none.jittered_ttl_ms(u64::MAX), 60_000);
-        let longest = Freshness {
+        assert_eq!(no_jitter.jittered_ttl_ms(u64::MAX), 60_000);
+        let max_ttl = Freshness {
             ttl_ms: u32::MAX,
             jitter: 32_768,
             ..rules()
         };
-        assert_eq!(longest.jittered_ttl_ms(u64::MAX), u32::MAX - u32::MAX / 2);
+        assert_eq!(max_ttl.jittered_ttl_ms(u64::MAX), u32::MAX - u32::MAX / 2);
     }
 
     #[test]
     fn only_values_have_windows() {
-        let of = |kind| Lifetimes::of(kind, Role::Owner, &fill(0));
+        let lifetimes = |kind| Lifetimes::new(kind, Role::Owner, &fill(0));
         assert_eq!(
-            of(Kind::Value),
+            lifetimes(Kind::Value),
             Lifetimes {
                 fresh_ms: 60_000,
                 stale_ms: 30_000,
@@ -200,48 +200,51 @@ mod tests {
             }
         );
         assert_eq!(
-            of(Kind::Negative),
+            lifetimes(Kind::Negative),
             Lifetimes {
                 fresh_ms: 5_000,
                 ..Lifetimes::default()
             }
         );
         assert_eq!(
-            of(Kind::Error(LoadErrorKind::Timeout)),
+            lifetimes(Kind::Error(LoadErrorKind::Timeout)),
             Lifetimes {
                 fresh_ms: 500,
                 ..Lifetimes::default()
             }
         );
         assert_eq!(
-            of(Kind::Error(LoadErrorKind::Overloaded)),
+            lifetimes(Kind::Error(LoadErrorKind::Overloaded)),
             Lifetimes::default()
         );
     }
 
     #[test]
     fn a_standbys_answer_lives_two_seconds_from_the_loads_start() {
-        let of = |kind, fill| Lifetimes::of(kind, Role::Standby, fill);
+        let lifetimes = |kind, fill| Lifetimes::new(kind, Role::Standby, fill);
         let soon = fill(0);
         assert_eq!(
-            of(Kind::Value, &soon),
+            lifetimes(Kind::Value, &soon),
             Lifetimes {
                 fresh_ms: 1_500,
                 ..Lifetimes::default()
             }
         );
-        assert_eq!(of(Kind::Error(LoadErrorKind::Timeout), &soon).fresh_ms, 500);
+        assert_eq!(
+            lifetimes(Kind::Error(LoadErrorKind::Timeout), &soon).fresh_ms,
+            500
+        );
         let late = Fill {
             now: Millis(11_500),
             ..soon
         };
-        assert_eq!(of(Kind::Value, &late), Lifetimes::default());
+        assert_eq!(lifetimes(Kind::Value, &late), Lifetimes::default());
     }
 
     #[test]
     fn a_last_resorts_answer_lives_for_no_one() {
         assert_eq!(
-            Lifetimes::of(Kind::Value, Role::LastResort, &fill(0)),
+            Lifetimes::new(Kind::Value, Role::LastResort, &fill(0)),
             Lifetimes::default()
         );
     }

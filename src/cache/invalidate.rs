@@ -141,7 +141,7 @@ impl Cache {
         let is_older = |group: GroupId, generation: Generation| {
             resets
                 .get(&group)
-                .is_some_and(|present| generation < *present)
+                .is_some_and(|current| generation < *current)
         };
         self.invalidate_where(
             |flight| is_older(flight.group, flight.token.generation),

@@ -95,19 +95,19 @@ impl Lead {
 
     /// Completes the flight and returns the outcome, which all waiters also receive. The result is stored if:
     /// - the flight was not closed by a delete, expire, reset or loss of ownership,
-    /// - its token is valid under `at.stamps`,
+    /// - its token is valid under `fill.stamps`,
     /// - its lifetime is nonzero, and it fits within `max_value_bytes` and the budget,
     /// - it fits in one shard's share of the budget, or passes the admission check,
     /// - and, for an error, no cached value can be served instead. Such a value is kept, and reloads are suspended for
     ///   `error_ttl`.
-    pub fn finish(mut self, loaded: Loaded<'_>, at: &Fill) -> LoadOutcome {
-        let entry = self.entry(&loaded, at);
-        self.complete(entry, at, false)
+    pub fn finish(mut self, loaded: Loaded<'_>, fill: &Fill) -> LoadOutcome {
+        let entry = self.entry(&loaded, fill);
+        self.complete(entry, fill, false)
     }
 
     /// As [`finish`](Self::finish), with an entry from the previous owner. The entry keeps its age and remaining
     /// lifetimes, and gets this flight's stamps.
-    pub fn finish_moved(mut self, parts: &EntryParts<'_>, at: &Fill) -> LoadOutcome {
+    pub fn finish_moved(mut self, parts: &EntryParts<'_>, fill: &Fill) -> LoadOutcome {
         let token = self.flight.token;
         let entry = Entry::new(&EntryParts {
             partition: self.flight.hash.partition(),
@@ -118,7 +118,7 @@ impl Lead {
             generation: token.generation,
             ..*parts
         });
-        self.complete(entry, at, true)
+        self.complete(entry, fill, true)
     }
 
     /// Completes the flight without caching the result. Any existing entry is unchanged.
@@ -139,8 +139,8 @@ impl Lead {
         self.flight.complete(outcome, fallback);
     }
 
-    fn complete(&mut self, entry: Entry, at: &Fill, peeked: bool) -> LoadOutcome {
-        let stored = self.cache.store_result(&self.flight, &entry, at);
+    fn complete(&mut self, entry: Entry, fill: &Fill, peeked: bool) -> LoadOutcome {
+        let stored = self.cache.store_result(&self.flight, &entry, fill);
         self.finished = true;
         let outcome = LoadOutcome {
             entry,
@@ -153,13 +153,13 @@ impl Lead {
     }
 
     /// Builds the entry. Called outside the shard lock, because copying a large value is slow.
-    fn entry(&self, loaded: &Loaded<'_>, at: &Fill) -> Entry {
+    fn entry(&self, loaded: &Loaded<'_>, fill: &Fill) -> Entry {
         let (kind, value) = contents(loaded);
         self.stamped(
             kind,
             value,
-            at.now,
-            Lifetimes::of(kind, self.flight.role, at),
+            fill.now,
+            Lifetimes::new(kind, self.flight.role, fill),
         )
     }
 

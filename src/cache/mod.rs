@@ -182,7 +182,7 @@ impl Cache {
             .subscriptions
             .record_access(&entry, request.hash, request.now);
         let sampling = shard.stride.advance(request.now);
-        self.inner.demand.hit(request, &entry, sampling);
+        self.inner.demand.record_hit(request, &entry, sampling);
         Some(entry)
     }
 

@@ -38,8 +38,8 @@ impl Probe {
 
 /// Prefetches the cache line that contains the address. An invalid address is harmless.
 #[inline]
-pub(super) fn prefetch<T>(at: *const T) {
-    prefetch_read_data::<T, 0>(at);
+pub(super) fn prefetch<T>(address: *const T) {
+    prefetch_read_data::<T, 0>(address);
 }
 
 impl Cache {

@@ -42,14 +42,14 @@ impl Retention {
     /// its TTL, and not an error.
     pub(crate) fn stamps_for(self, entry: &Entry, stamps: &Stamps, now: Millis) -> Option<Stamps> {
         let generation = entry.generation();
-        (generation < stamps.generation && self.keeps(entry, now)).then_some(Stamps {
+        (generation < stamps.generation && self.retains(entry, now)).then_some(Stamps {
             generation,
             ..*stamps
         })
     }
 
     /// Whether `entry` stays cached when its reload fails.
-    pub(super) fn keeps(self, entry: &Entry, now: Millis) -> bool {
+    pub(super) fn retains(self, entry: &Entry, now: Millis) -> bool {
         entry.generation() >= self.from
             && entry.phase(now) == Phase::Fresh
             && !matches!(entry.kind(), Kind::Error(_))
@@ -71,8 +71,8 @@ impl Cache {
             return None;
         }
         let mut shard = self.shard(request.hash);
-        let present = shard.peek((request.group, request.key, request.hash))?;
-        if !present.is_same(entry) {
+        let current = shard.peek((request.group, request.key, request.hash))?;
+        if !current.is_same(entry) {
             return None;
         }
         self.refresh(&mut shard, request, retention)

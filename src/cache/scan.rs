@@ -10,7 +10,7 @@ use crate::hash::SHARDS;
 const CHUNK: usize = 128;
 
 /// Maximum entries examined for one sample.
-const MAX_SAMPLE_EFFORT: usize = 4_096;
+const MAX_EXAMINED_PER_SAMPLE: usize = 4_096;
 
 /// The position of a scan over all shards.
 #[derive(Clone, Copy, Debug)]
@@ -54,12 +54,14 @@ impl Cache {
     /// Returns a random entry that matches `filter`. May return `None` if matches are rare.
     pub(crate) fn sample(&self, random: usize, filter: impl Fn(&Entry) -> bool) -> Option<Entry> {
         let (before, after) = self.inner.shards.split_at(random % SHARDS);
-        let mut effort = 0;
+        let mut examined = 0;
         for shard in after.iter().chain(before) {
             let shard = shard.lock();
             let window = shard.entries.window(random / SHARDS, CHUNK);
-            let found = window.inspect(|_| effort += 1).find(|entry| filter(entry));
-            if found.is_some() || effort >= MAX_SAMPLE_EFFORT {
+            let found = window
+                .inspect(|_| examined += 1)
+                .find(|entry| filter(entry));
+            if found.is_some() || examined >= MAX_EXAMINED_PER_SAMPLE {
                 return found.cloned();
             }
         }

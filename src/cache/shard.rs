@@ -174,7 +174,7 @@ impl Shard {
         budget: &Budget,
     ) -> bool {
         let removed = self.entries.remove(hash, |entry| entry.is_for(group, key));
-        self.drop_one(removed, cause, budget)
+        self.account_if_removed(removed, cause, budget)
     }
 
     /// Evicts one entry. Returns false if there is no candidate.
@@ -198,7 +198,12 @@ impl Shard {
         true
     }
 
-    fn drop_one(&mut self, entry: Option<Entry>, cause: RemovalCause, budget: &Budget) -> bool {
+    fn account_if_removed(
+        &mut self,
+        entry: Option<Entry>,
+        cause: RemovalCause,
+        budget: &Budget,
+    ) -> bool {
         if let Some(entry) = &entry {
             self.account_removal(entry, cause, budget);
         }
@@ -224,11 +229,11 @@ impl Shard {
             .set_expiry(hash, |entry| entry.is_for(group, key), expires_at)
     }
 
-    /// Examines up to `scan_budget` slots and removes up to `entries` expired entries. Returns the number removed.
+    /// Examines up to `scan_budget` slots and removes up to `max_entries` expired entries. Returns the number removed.
     pub(super) fn sweep_some(
         &mut self,
         cursor: &mut Cursor,
-        (entries, mut scan_budget): (usize, usize),
+        (max_entries, mut scan_budget): (usize, usize),
         now: Millis,
         budget: &Budget,
     ) -> usize {
@@ -237,7 +242,7 @@ impl Shard {
             return 0;
         }
         let mut dropped = 0;
-        while dropped < entries
+        while dropped < max_entries
             && let Some(entry) = self.entries.take_expired(cursor, &mut scan_budget, now)
         {
             self.account_removal(&entry, RemovalCause::Expired, budget);
@@ -289,12 +294,12 @@ impl Shard {
         stats.entries += self.entries.len() as u64;
         stats.flights += self.flights.len() as u64;
         stats.counts.add(&self.counts);
-        for (&group, own) in &self.groups {
+        for (&group, shard_stats) in &self.groups {
             let sum = stats.groups.entry(group).or_default();
-            sum.bytes += own.bytes;
-            sum.entries += own.entries;
-            sum.copied_bytes += own.copied_bytes;
-            sum.copies += own.copies;
+            sum.bytes += shard_stats.bytes;
+            sum.entries += shard_stats.entries;
+            sum.copied_bytes += shard_stats.copied_bytes;
+            sum.copies += shard_stats.copies;
         }
     }
 
@@ -305,7 +310,7 @@ impl Shard {
         let group = self
             .groups
             .get_mut(&entry.group())
-            .expect("a group with entries has a sum");
+            .expect("a group with entries has statistics");
         group.bytes -= bytes;
         group.entries -= 1;
         if entry.is_copy() {

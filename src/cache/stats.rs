@@ -90,8 +90,8 @@ impl Counts {
         self.rejected += other.rejected;
         let ages = &other.evicted_ages;
         self.evicted_ages.sum_ms += ages.sum_ms;
-        for (count, more) in self.evicted_ages.counts.iter_mut().zip(ages.counts) {
-            *count += more;
+        for (count, other_count) in self.evicted_ages.counts.iter_mut().zip(ages.counts) {
+            *count += other_count;
         }
     }
 }

@@ -58,10 +58,10 @@ impl Cache {
     }
 
     /// Atomically closes a flight and stores its result if permitted. Returns whether it was stored.
-    pub(super) fn store_result(&self, flight: &Arc<Flight>, entry: &Entry, at: &Fill) -> bool {
+    pub(super) fn store_result(&self, flight: &Arc<Flight>, entry: &Entry, fill: &Fill) -> bool {
         self.assign_policy(entry);
         let is_too_large = matches!(entry.kind(), Kind::Value)
-            && entry.value().len() as u64 > at.freshness.max_value_bytes
+            && entry.value().len() as u64 > fill.freshness.max_value_bytes
             || self.fails_admission(flight.hash, entry);
         if !is_too_large {
             self.evict_for_large(flight.hash, entry, Insertion::Loaded);
@@ -69,23 +69,24 @@ impl Cache {
         let mut guard = self.shard(flight.hash);
         let shard = &mut *guard;
         let was_open = shard.flights.remove(flight);
-        if !was_open || flight.role == Role::LastResort || !flight.token.is_valid(&at.stamps) {
+        if !was_open || flight.role == Role::LastResort || !flight.token.is_valid(&fill.stamps) {
             return false;
         }
         if let Some(old) = shard.peek((flight.group, &flight.key, flight.hash)) {
-            if takes_precedence(old, entry, flight, at) {
+            if takes_precedence(old, entry, flight, fill) {
                 return false;
             }
             if let Kind::Error(kind) = entry.kind()
-                && (survives_failure(old, flight.role, at) || flight.retention.keeps(old, at.now))
+                && (survives_failure(old, flight.role, fill)
+                    || flight.retention.retains(old, fill.now))
             {
                 if kind.is_remembered() {
-                    old.back_off(at.now, at.freshness.error_ttl_ms);
+                    old.back_off(fill.now, fill.freshness.error_ttl_ms);
                 }
                 return false;
             }
         }
-        if is_too_large || entry.expires_at() <= at.now {
+        if is_too_large || entry.expires_at() <= fill.now {
             shard.counts.rejected += u64::from(is_too_large);
             // The result supersedes the existing entry, although it is not stored.
             self.remove_superseded(shard, flight, entry);
@@ -184,17 +185,17 @@ impl Cache {
         let key = (entry.group(), entry.key(), hash);
         let old = self.shard(hash).peek(key).map_or(0, charge);
         let missing = bytes.saturating_sub(old);
-        let mut empty = 0;
-        while !budget.fits(missing) && empty < SHARDS {
+        let mut empty_shards = 0;
+        while !budget.fits(missing) && empty_shards < SHARDS {
             let index = self
                 .inner
                 .next_eviction_shard
                 .fetch_add(1, Ordering::Relaxed)
                 % SHARDS;
             let mut shard = self.inner.shards[index].lock();
-            let mut drops_one = || !budget.fits(missing) && shard.evict_for(insertion, budget);
-            let has_dropped = (0..EVICTIONS_PER_SHARD).take_while(|_| drops_one()).count() > 0;
-            empty = if has_dropped { 0 } else { empty + 1 };
+            let mut evict_one = || !budget.fits(missing) && shard.evict_for(insertion, budget);
+            let has_evicted = (0..EVICTIONS_PER_SHARD).take_while(|_| evict_one()).count() > 0;
+            empty_shards = if has_evicted { 0 } else { empty_shards + 1 };
         }
     }
 
@@ -204,7 +205,7 @@ impl Cache {
     /// are skipped.
     fn evict_from_other_shards(&self, bytes: u64, insertion: Insertion) -> bool {
         let budget = &self.inner.budget;
-        let mut has_dropped = false;
+        let mut has_evicted = false;
         for _ in 0..SHARDS {
             let index = self
                 .inner
@@ -221,16 +222,16 @@ impl Cache {
                 if !other.evict_for(insertion, budget) {
                     break;
                 }
-                has_dropped = true;
+                has_evicted = true;
             }
         }
-        has_dropped || budget.fits(bytes)
+        has_evicted || budget.fits(bytes)
     }
 }
 
 /// Whether `old` takes precedence over the loaded entry `new`, because it is newer than the flight.
-fn takes_precedence(old: &Entry, new: &Entry, flight: &Flight, at: &Fill) -> bool {
-    let phase = old.phase(at.now);
+fn takes_precedence(old: &Entry, new: &Entry, flight: &Flight, fill: &Fill) -> bool {
+    let phase = old.phase(fill.now);
     let is_newer = old.is_newer_than(flight.token.tenure, flight.token.generation);
     if phase == Phase::Dead {
         // The result must not depend on whether the entry has been swept.
@@ -239,13 +240,13 @@ fn takes_precedence(old: &Entry, new: &Entry, flight: &Flight, at: &Fill) -> boo
     if !old.is_copy() {
         // A standby cannot serve an entry transferred ahead of a move. If that entry blocked the standby's results,
         // every request would reload. An error leaves it in place for use after the move.
-        let is_sent_ahead = flight.role == Role::Standby && !old.is_standby();
+        let is_pretransferred = flight.role == Role::Standby && !old.is_standby();
         let is_success = !matches!(new.kind(), Kind::Error(_));
-        return is_newer && !(is_sent_ahead && is_success);
+        return is_newer && !(is_pretransferred && is_success);
     }
     // An invalid copy never takes precedence. A valid, fresh copy at a standby must have arrived during the load,
     // whatever its stamp, because the lookup would otherwise have hit.
-    old.is_valid(&at.stamps, flight.role)
+    old.is_valid(&fill.stamps, flight.role)
         && match flight.role {
             Role::Standby => phase == Phase::Fresh,
             Role::Owner | Role::LastResort => is_newer,
@@ -254,7 +255,7 @@ fn takes_precedence(old: &Entry, new: &Entry, flight: &Flight, at: &Fill) -> boo
 
 /// Whether `old` is kept after a failed reload: it can be served instead of the error, in this role or once this
 /// member's ownership is settled.
-fn survives_failure(old: &Entry, role: Role, at: &Fill) -> bool {
-    let is_valid_as = |role| old.is_valid(&at.stamps, role);
-    old.serves_on_error(at.now) && (is_valid_as(role) || is_valid_as(Role::Owner))
+fn survives_failure(old: &Entry, role: Role, fill: &Fill) -> bool {
+    let is_valid_as = |role| old.is_valid(&fill.stamps, role);
+    old.serves_on_error(fill.now) && (is_valid_as(role) || is_valid_as(Role::Owner))
 }

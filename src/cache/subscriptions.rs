@@ -32,8 +32,8 @@ impl PartitionSet {
     /// Whether the set contains `partition`.
     #[must_use]
     pub fn contains(&self, partition: Partition) -> bool {
-        let at = usize::from(partition.0);
-        self.0[at / 64] >> (at % 64) & 1 == 1
+        let index = usize::from(partition.0);
+        self.0[index / 64] >> (index % 64) & 1 == 1
     }
 
     /// The number of partitions in the set.
@@ -59,8 +59,8 @@ impl FromIterator<Partition> for PartitionSet {
     fn from_iter<I: IntoIterator<Item = Partition>>(partitions: I) -> Self {
         let mut words = Box::new([0; PARTITIONS / 64]);
         for partition in partitions {
-            let at = usize::from(partition.0);
-            words[at / 64] |= 1 << (at % 64);
+            let index = usize::from(partition.0);
+            words[index / 64] |= 1 << (index % 64);
         }
         Self(words)
     }
@@ -69,9 +69,9 @@ impl FromIterator<Partition> for PartitionSet {
 /// The subscriptions of a cache.
 #[derive(Default)]
 pub(super) struct Subscriptions {
-    any: AtomicBool,
+    has_subscribers: AtomicBool,
     /// Whether any subscriber is a standby.
-    any_copied: AtomicBool,
+    has_standbys: AtomicBool,
     list: RwLock<Vec<Subscription>>,
     /// Signals every change of the subscriptions.
     changes: watch::Sender<()>,
@@ -99,7 +99,10 @@ impl Subscriptions {
     /// Copies are not forwarded. This member may still be transferring the partition while the new owner already sends
     /// it copies as the future standby. A forwarded copy would return to the owner, possibly after a delete of its key.
     pub(super) fn offer(&self, entry: &Entry, hash: KeyHash) {
-        if !self.any.load(Ordering::Acquire) || !is_transferable(entry) || entry.is_copy() {
+        if !self.has_subscribers.load(Ordering::Acquire)
+            || !is_transferable(entry)
+            || entry.is_copy()
+        {
             return;
         }
         for subscription in self.list.read().iter() {
@@ -113,7 +116,7 @@ impl Subscriptions {
     /// Reports a hit to standbys, rate-limited per entry.
     #[inline]
     pub(super) fn record_access(&self, entry: &Entry, hash: KeyHash, now: Millis) {
-        if self.any_copied.load(Ordering::Relaxed) && entry.take_report_due(now) {
+        if self.has_standbys.load(Ordering::Relaxed) && entry.take_report_due(now) {
             self.report_access(entry, hash);
         }
     }
@@ -139,7 +142,7 @@ impl Subscriptions {
         (group, partition): (GroupId, Partition),
         from: Option<(NodeId, bool)>,
     ) -> Vec<Receipt> {
-        if !self.any.load(Ordering::Acquire) {
+        if !self.has_subscribers.load(Ordering::Acquire) {
             return Vec::new();
         }
         let subscriptions = self.list.read();
@@ -158,12 +161,15 @@ impl Subscriptions {
 }
 
 impl Subscriptions {
-    fn update_summary(&self, all: &[Subscription]) {
-        all.iter()
-            .for_each(|subscription| subscription.feed.set_feed_count(all.len()));
-        let any_copied = all.iter().any(|subscription| subscription.groups.is_some());
-        self.any_copied.store(any_copied, Ordering::Release);
-        self.any.store(!all.is_empty(), Ordering::Release);
+    fn update_summary(&self, list: &[Subscription]) {
+        list.iter()
+            .for_each(|subscription| subscription.feed.set_feed_count(list.len()));
+        let has_standbys = list
+            .iter()
+            .any(|subscription| subscription.groups.is_some());
+        self.has_standbys.store(has_standbys, Ordering::Release);
+        self.has_subscribers
+            .store(!list.is_empty(), Ordering::Release);
         self.changes.send_replace(());
     }
 }
@@ -181,7 +187,7 @@ pub struct Walk {
     /// The cursor of each shard; `None` once it is finished.
     cursors: Vec<Option<ExportCursor>>,
     next: usize,
-    left: usize,
+    remaining_shards: usize,
     /// See [`Usage::is_spare`].
     is_spare: bool,
     /// Work done so far, in slots scanned. An inspected entry counts as `SLOTS_PER_STEP / ENTRIES_PER_STEP` slots.
@@ -196,7 +202,7 @@ impl Walk {
             partitions,
             cursors: vec![Some(ExportCursor::default()); SHARDS],
             next: 0,
-            left: SHARDS,
+            remaining_shards: SHARDS,
             is_spare: false,
             work: 0,
         }
@@ -214,7 +220,7 @@ impl Walk {
     /// Whether the walk is complete.
     #[must_use]
     pub fn is_over(&self) -> bool {
-        self.left == 0
+        self.remaining_shards == 0
     }
 }
 
@@ -249,18 +255,18 @@ impl Cache {
     }
 
     fn subscribe(&self, subscription: Subscription) {
-        let mut all = self.inner.subscriptions.list.write();
-        all.retain(|other| !other.feed.is(&subscription.feed));
-        all.push(subscription);
-        self.inner.subscriptions.update_summary(&all);
+        let mut list = self.inner.subscriptions.list.write();
+        list.retain(|other| !other.feed.is(&subscription.feed));
+        list.push(subscription);
+        self.inner.subscriptions.update_summary(&list);
     }
 
     /// Unsubscribes `feed`. A concurrent insertion or invalidation may still reach it.
     pub fn untap(&self, feed: &Feed) {
         let subscriptions = &self.inner.subscriptions;
-        let mut all = subscriptions.list.write();
-        all.retain(|subscription| !subscription.feed.is(feed));
-        subscriptions.update_summary(&all);
+        let mut list = subscriptions.list.write();
+        list.retain(|subscription| !subscription.feed.is(feed));
+        subscriptions.update_summary(&list);
     }
 
     /// Returns a receiver that is notified whenever the subscriptions change.
@@ -326,7 +332,7 @@ impl Cache {
         now: Millis,
         is_selected: impl Fn(&Entry) -> bool,
     ) -> u64 {
-        while walk.left > 0 && feed.has_room() {
+        while walk.remaining_shards > 0 && feed.has_room() {
             let index = walk.next;
             walk.next = (index + 1) % SHARDS;
             let Some(mut export) = walk.cursors[index] else {
@@ -354,7 +360,7 @@ impl Cache {
                 is_queued
             });
             walk.cursors[index] = (!is_over).then_some(export);
-            walk.left -= usize::from(is_over);
+            walk.remaining_shards -= usize::from(is_over);
             return bytes;
         }
         0

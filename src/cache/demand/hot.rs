@@ -36,8 +36,8 @@ impl HotKeys {
         }
         let min_count = self.counts.iter().copied().min().unwrap_or_default();
         let is_full = self.keys.len() >= CAPACITY;
-        let taken = self.counts.iter().position(|count| *count == min_count);
-        let Some(index) = taken.filter(|_| is_full) else {
+        let min_index = self.counts.iter().position(|count| *count == min_count);
+        let Some(index) = min_index.filter(|_| is_full) else {
             self.indexes.insert(hash.0, self.keys.len());
             self.counts.push(1);
             return self.keys.push(TrackedKey {
@@ -71,8 +71,8 @@ impl HotKeys {
 
     /// Returns each key's guaranteed minimum count and its hash.
     pub(super) fn counts(&self) -> impl Iterator<Item = (u32, KeyHash)> {
-        let all = self.counts.iter().zip(&self.keys);
-        all.map(|(count, hot)| (count - hot.inherited, hot.hash))
+        let tracked = self.counts.iter().zip(&self.keys);
+        tracked.map(|(count, hot)| (count - hot.inherited, hot.hash))
     }
 
     /// Returns the key with this hash, if it is tracked.
@@ -103,9 +103,9 @@ mod tests {
         }
         let mut found: Vec<_> = hot.counts().collect();
         found.sort_unstable_by(|a, b| b.cmp(a));
-        let named = |index: usize| (found[index].0, hot.key(found[index].1).unwrap());
-        assert_eq!(named(0), (10_000, &b"first"[..]));
-        assert_eq!(named(1), (5_000, &b"second"[..]));
+        let rank = |index: usize| (found[index].0, hot.key(found[index].1).unwrap());
+        assert_eq!(rank(0), (10_000, &b"first"[..]));
+        assert_eq!(rank(1), (5_000, &b"second"[..]));
         assert!(found[2].0 <= 1, "counts are never overestimated");
         assert_eq!(found.len(), CAPACITY);
         hot.halve();

@@ -17,7 +17,7 @@ use crate::ids::{Generation, Millis, Tenure};
 use crate::topology::view::Stamps;
 
 /// Maximum keys in the largest miniature cache, at about 100 bytes each. The others together hold slightly more.
-const KEYS_MAX: usize = 8_192;
+const MAX_KEYS: usize = 8_192;
 
 /// Bytes of real cache per sampled key. Keeps the miniature caches below 4% of the budget.
 const MEMORY_PER_KEY: u64 = 6_144;
@@ -68,7 +68,7 @@ impl SlotValue for Ghost {
 }
 
 impl Ghost {
-    fn of(hash: KeyHash, entry: &Entry) -> Self {
+    fn from_entry(hash: KeyHash, entry: &Entry) -> Self {
         let parts = entry.parts();
         let saturate = |bytes| u32::try_from(bytes).unwrap_or(u32::MAX);
         Self {
@@ -198,12 +198,13 @@ impl MiniCache {
 
     fn record_insert(&mut self, entry: &Ghost) {
         // The simulated load time can differ from the real one. Keep it while the simulated entry is fresh.
-        let own = self.peek(entry.hash).filter(|own| {
-            let is_same = (own.generation, own.tenure) == (entry.generation, entry.tenure);
-            let age = entry.filled_at.since(own.filled_at);
-            is_same && !own.is_loading() && age < own.fresh_ms.get().into()
+        let simulated = self.peek(entry.hash).filter(|simulated| {
+            let is_same =
+                (simulated.generation, simulated.tenure) == (entry.generation, entry.tenure);
+            let age = entry.filled_at.since(simulated.filled_at);
+            is_same && !simulated.is_loading() && age < simulated.fresh_ms.get().into()
         });
-        let filled_at = own.map_or(entry.filled_at, |own| own.filled_at);
+        let filled_at = simulated.map_or(entry.filled_at, |simulated| simulated.filled_at);
         self.put(Ghost {
             filled_at,
             ..entry.clone()
@@ -239,10 +240,10 @@ impl MiniCache {
 /// One miniature cache per simulated size.
 pub(super) struct MiniCaches {
     memory_bytes: u64,
-    keys_max: usize,
+    max_keys: usize,
     sample_interval: u64,
     mini: [MiniCache; MiniCache::COUNT],
-    next_swept: usize,
+    next_to_sweep: usize,
     /// Time of the last lookup.
     now: Millis,
 }
@@ -256,13 +257,13 @@ pub(super) fn is_sampled(hash: u64, sample_interval: u64) -> bool {
 
 impl MiniCaches {
     pub(super) fn new(memory_bytes: u64) -> Self {
-        let by_memory = usize::try_from(memory_bytes / MEMORY_PER_KEY).unwrap_or(KEYS_MAX);
+        let by_memory = usize::try_from(memory_bytes / MEMORY_PER_KEY).unwrap_or(MAX_KEYS);
         Self {
             memory_bytes,
-            keys_max: by_memory.min(KEYS_MAX),
+            max_keys: by_memory.min(MAX_KEYS),
             sample_interval: MIN_SAMPLE_INTERVAL,
             mini: MiniCache::HALVES.map(MiniCache::new),
-            next_swept: 0,
+            next_to_sweep: 0,
             now: Millis(0),
         }
     }
@@ -290,8 +291,8 @@ impl MiniCaches {
         }
         self.now = request.now;
         let outcomes = self.mini.each_mut().map(|mini| mini.lookup(request));
-        let is_loaded = |outcome| matches!(outcome, None | Some(Outcome::Refresh));
-        if !outcomes.into_iter().any(is_loaded) {
+        let needs_load = |outcome| matches!(outcome, None | Some(Outcome::Refresh));
+        if !outcomes.into_iter().any(needs_load) {
             return outcomes.map(|outcome| outcome.unwrap_or(Outcome::None));
         }
         let ghost = match self.known_entry(hash, found) {
@@ -302,7 +303,7 @@ impl MiniCaches {
             None => Ghost::loading(request),
         };
         for (mini, outcome) in self.mini.iter_mut().zip(outcomes) {
-            if is_loaded(outcome) {
+            if needs_load(outcome) {
                 mini.put(ghost.clone());
             }
         }
@@ -318,10 +319,12 @@ impl MiniCaches {
             | Found::Wait { fallback, .. }
             | Found::Refused { fallback, .. } => fallback.as_ref(),
         };
-        entry.map(|entry| Ghost::of(hash, entry)).or_else(|| {
-            let mut all = self.mini.iter().filter_map(|mini| mini.peek(hash));
-            all.find(|ghost| !ghost.is_loading()).cloned()
-        })
+        entry
+            .map(|entry| Ghost::from_entry(hash, entry))
+            .or_else(|| {
+                let mut ghosts = self.mini.iter().filter_map(|mini| mini.peek(hash));
+                ghosts.find(|ghost| !ghost.is_loading()).cloned()
+            })
     }
 
     fn limit(&self, mini: &MiniCache) -> u64 {
@@ -336,7 +339,7 @@ impl MiniCaches {
         if !is_sampled(hash.0, self.sample_interval) {
             return;
         }
-        let ghost = Ghost::of(hash, entry);
+        let ghost = Ghost::from_entry(hash, entry);
         let is_large = self.is_large(&ghost);
         for mini in &mut self.mini {
             if is_large {
@@ -368,14 +371,14 @@ impl MiniCaches {
 
     /// Removes expired entries from one miniature cache per call, in round-robin order.
     pub(super) fn sweep(&mut self, now: Millis) {
-        let mini = &mut self.mini[self.next_swept];
+        let mini = &mut self.mini[self.next_to_sweep];
         mini.retain(|ghost| ghost.expires_at() > now);
-        self.next_swept = (self.next_swept + 1) % MiniCache::COUNT;
+        self.next_to_sweep = (self.next_to_sweep + 1) % MiniCache::COUNT;
         // Raise the sampling rate again once the key count has dropped.
         let is_sparse = self
             .mini
             .iter()
-            .all(|mini| mini.keys.len() < self.keys_max / 4);
+            .all(|mini| mini.keys.len() < self.max_keys / 4);
         if is_sparse && self.sample_interval > MIN_SAMPLE_INTERVAL {
             self.sample_interval /= 2;
         }
@@ -398,7 +401,7 @@ impl MiniCaches {
             if self
                 .mini
                 .iter()
-                .all(|mini| mini.keys.len() <= self.keys_max)
+                .all(|mini| mini.keys.len() <= self.max_keys)
             {
                 return;
             }

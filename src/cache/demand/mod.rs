@@ -76,10 +76,10 @@ pub struct HotKey {
 /// Selects which of a shard's lookups are sampled. The interval is random, to avoid aliasing with cyclic access
 /// patterns.
 pub(super) struct Stride {
-    left: u32,
+    remaining: u32,
     state: u32,
     /// The start time of the current stride; `None` for the first stride.
-    began: Option<Millis>,
+    started_at: Option<Millis>,
     /// Whether every lookup of this stride is counted. Decided before the stride, so the estimate is unbiased.
     is_exact: bool,
 }
@@ -98,9 +98,9 @@ impl Stride {
     pub(super) fn new(shard: usize) -> Self {
         let state = u32::try_from(shard).unwrap_or_default() + 1;
         let mut stride = Self {
-            left: 0,
+            remaining: 0,
             state: state.wrapping_mul(0x9e37_79b9),
-            began: None,
+            started_at: None,
             is_exact: false,
         };
         stride.choose_interval();
@@ -112,22 +112,23 @@ impl Stride {
         self.state ^= self.state << 13;
         self.state ^= self.state >> 17;
         self.state ^= self.state << 5;
-        self.left = 1 + self.state % (2 * MEAN_STRIDE - 1);
+        self.remaining = 1 + self.state % (2 * MEAN_STRIDE - 1);
     }
 
     /// Advances by one lookup and returns how it is counted.
     #[inline]
     pub(super) fn advance(&mut self, now: Millis) -> Sampling {
-        self.left -= 1;
-        if self.left > 0 {
+        self.remaining -= 1;
+        if self.remaining > 0 {
             return Sampling {
                 weight: self.is_exact.into(),
                 is_key_sampled: false,
             };
         }
         let weight = if self.is_exact { 1 } else { MEAN_STRIDE };
-        let began = self.began.replace(now);
-        self.is_exact = began.is_some_and(|began| now.since(began) >= SLOW_STRIDE_MS);
+        let started_at = self.started_at.replace(now);
+        self.is_exact =
+            started_at.is_some_and(|started_at| now.since(started_at) >= SLOW_STRIDE_MS);
         self.choose_interval();
         Sampling {
             weight,
@@ -207,9 +208,9 @@ impl Demand {
         is_sampled(hash.0, self.sample_interval.load(Ordering::Relaxed))
     }
 
-    fn change(&self, act: impl FnOnce(&mut Sample)) {
+    fn update(&self, apply: impl FnOnce(&mut Sample)) {
         let mut sample = self.sample.lock();
-        act(&mut sample);
+        apply(&mut sample);
         self.sample_interval
             .store(sample.ghosts.sample_interval(), Ordering::Relaxed);
     }
@@ -220,13 +221,13 @@ impl Demand {
         if (sampling.weight > 0 || self.is_key_in_sample(request.hash))
             && request.role == Role::Owner
         {
-            self.change(|sample| sample.record_lookup(request, found, sampling));
+            self.update(|sample| sample.record_lookup(request, found, sampling));
         }
     }
 
     /// As [`record_lookup`](Self::record_lookup), for a fresh hit on `entry`.
     #[inline(always)]
-    pub(super) fn hit(&self, request: &Request<'_>, entry: &Entry, sampling: Sampling) {
+    pub(super) fn record_hit(&self, request: &Request<'_>, entry: &Entry, sampling: Sampling) {
         if sampling.weight > 0 || self.is_key_in_sample(request.hash) {
             self.record_lookup(request, &Found::Fresh(entry.clone()), sampling);
         }
@@ -236,7 +237,7 @@ impl Demand {
     #[inline]
     pub(super) fn record_insert(&self, hash: KeyHash, entry: &Entry) {
         if self.is_key_in_sample(hash) {
-            self.change(|sample| sample.ghosts.record_insert(hash, entry));
+            self.update(|sample| sample.ghosts.record_insert(hash, entry));
         }
     }
 
@@ -258,17 +259,17 @@ impl Demand {
 
     /// Applies a change of the cache's budget.
     pub(super) fn resize(&self, memory_bytes: u64) {
-        self.change(|sample| sample.ghosts.resize(memory_bytes));
+        self.update(|sample| sample.ghosts.resize(memory_bytes));
     }
 
     /// Removes some expired entries from the samples.
     pub(super) fn sweep(&self, now: Millis) {
-        self.change(|sample| sample.ghosts.sweep(now));
+        self.update(|sample| sample.ghosts.sweep(now));
     }
 
     /// Discards all samples.
     pub(super) fn clear(&self) {
-        self.change(|sample| {
+        self.update(|sample| {
             sample.ghosts.clear();
             sample.groups.clear();
             (sample.halved_at, sample.span_ms) = (None, 0);
@@ -281,16 +282,22 @@ impl Demand {
         let seconds = sample.age(now);
         let groups = sample.groups.iter();
         groups
-            .map(|(id, group)| (id_of(*id), group.estimate(seconds)))
+            .map(|(id, group)| (group_id(*id), group.estimate(seconds)))
             .collect()
     }
 
     /// See [`Cache::hottest`]. Keys sampled only once are omitted as noise.
-    pub(super) fn hottest(&self, now: Millis, only: Option<GroupId>, max: usize) -> Vec<HotKey> {
+    pub(super) fn hottest(
+        &self,
+        now: Millis,
+        group_filter: Option<GroupId>,
+        max: usize,
+    ) -> Vec<HotKey> {
         let mut sample = self.sample.lock();
         let seconds = sample.age(now);
         let groups = sample.groups.iter();
-        let groups = groups.filter(|(id, _)| only.is_none_or(|only| only == id_of(**id)));
+        let groups =
+            groups.filter(|(id, _)| group_filter.is_none_or(|selected| selected == group_id(**id)));
         let counts = groups.flat_map(|(id, group)| group.hot.counts().map(move |hot| (hot, *id)));
         let mut counts: Vec<_> = counts.filter(|((count, _), _)| *count > 1).collect();
         // Lookups take this lock, so sort outside it.
@@ -298,15 +305,15 @@ impl Demand {
         counts.sort_unstable_by(|a, b| b.cmp(a));
         counts.truncate(max);
         let sample = self.sample.lock();
-        let named = counts.into_iter().filter_map(|((count, hash), id)| {
+        let hot_keys = counts.into_iter().filter_map(|((count, hash), id)| {
             let key = sample.groups.get(&id)?.hot.key(hash)?;
             Some(HotKey {
-                group: id_of(id),
+                group: group_id(id),
                 key: key.into(),
                 calls_per_second: f64::from(count) * f64::from(MEAN_STRIDE) / seconds,
             })
         });
-        named.collect()
+        hot_keys.collect()
     }
 
     /// See [`Cache::hot_shares`].
@@ -327,14 +334,14 @@ impl Demand {
     }
 }
 
-fn id_of(number: u64) -> GroupId {
+fn group_id(number: u64) -> GroupId {
     GroupId(u32::try_from(number).expect("the number was converted from a group ID"))
 }
 
 /// Returns `part / total`, clamped to 0..=1, or 0 if `total` is 0.
-fn share(part: f64, all: f64) -> f64 {
-    if all > 0.0 {
-        (part / all).clamp(0.0, 1.0)
+fn share(part: f64, total: f64) -> f64 {
+    if total > 0.0 {
+        (part / total).clamp(0.0, 1.0)
     } else {
         0.0
     }
@@ -412,17 +419,17 @@ impl GroupSample {
     /// Adds the simulated difference between sizes to the real cache's counts. Sampling bias affects all simulated
     /// sizes, so it cancels out (the SHARDS adjustment).
     fn estimate(&self, seconds: f64) -> Estimate {
-        let outcome = |mini: &Counts| {
-            let present = &self.mini[MiniCache::CURRENT];
+        let at_size = |mini: &Counts| {
+            let current = &self.mini[MiniCache::CURRENT];
             AtSize {
-                hit_ratio: share(self.counts.hits + mini.hits - present.hits, self.calls),
-                load_ratio: share(self.counts.loads + mini.loads - present.loads, self.calls),
+                hit_ratio: share(self.counts.hits + mini.hits - current.hits, self.calls),
+                load_ratio: share(self.counts.loads + mini.loads - current.loads, self.calls),
             }
         };
         Estimate {
             calls_per_second: self.calls / seconds,
-            present: outcome(&self.mini[MiniCache::CURRENT]),
-            sizes: MiniCache::OTHERS.map(|index| outcome(&self.mini[index])),
+            present: at_size(&self.mini[MiniCache::CURRENT]),
+            sizes: MiniCache::OTHERS.map(|index| at_size(&self.mini[index])),
         }
     }
 }

@@ -50,8 +50,8 @@ impl AccessClass {
     /// The prior hit rate, which assumes that past accesses predict future ones.
     pub(super) fn prior(self) -> f32 {
         let (age, frequency) = (self.0 / 128, self.0 / 8 % 16);
-        let turns = f32::from(age.saturating_sub(7));
-        0.05 * (0.5 * (f32::from(frequency) - turns)).exp2()
+        let age_doublings = f32::from(age.saturating_sub(7));
+        0.05 * (0.5 * (f32::from(frequency) - age_doublings)).exp2()
     }
 }
 
@@ -182,12 +182,12 @@ fn stamp(tick: Tick) -> u16 {
 
 /// Adds one access to a logarithmic counter: `8 · log2(1 + 2^(x/8))`, where `x` is its decayed value.
 fn increment(count: u8, decay: u32, random: u32) -> u32 {
-    let left = i32::from(count) - decay as i32;
-    let distance = left.unsigned_abs() as usize;
+    let decayed = i32::from(count) - decay as i32;
+    let distance = decayed.unsigned_abs() as usize;
     let delta = INCREMENTS
         .get(distance)
         .map_or(0, |delta| u32::from(*delta));
-    left.max(0) as u32 + (delta + random % 32) / 32
+    decayed.max(0) as u32 + (delta + random % 32) / 32
 }
 
 #[cfg(test)]

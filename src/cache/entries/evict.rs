@@ -71,8 +71,8 @@ impl CandidatePool {
                 self.0[position + 1] = self.0[position];
             }
         }
-        if let Some(worse) = self.0.get_mut(position) {
-            *worse = candidate;
+        if let Some(cell) = self.0.get_mut(position) {
+            *cell = candidate;
         }
     }
 }
@@ -87,7 +87,7 @@ impl<V: SlotValue> Entries<V> {
     /// Evicts for an insertion of the given kind. Transferred entries with a history do not advance the logical clock:
     /// they aged on the sender, and resident entries would appear older than they are.
     pub(in super::super) fn evict_for(&mut self, insertion: Insertion, now: Millis) -> Option<V> {
-        let (removed, units) = self.take_worst(now)?;
+        let (removed, units) = self.take_victim(now)?;
         if !insertion.has_history() {
             self.advance_clock(units);
         }
@@ -95,12 +95,12 @@ impl<V: SlotValue> Entries<V> {
     }
 
     /// Removes the victim. Also returns the clock increment that applies if it is evicted for a load.
-    fn take_worst(&mut self, now: Millis) -> Option<(V, u32)> {
+    fn take_victim(&mut self, now: Millis) -> Option<(V, u32)> {
         self.ghosts.fit(self.slots.len());
         let worst = self.worst(now);
-        let in_order = |tag, segment| self.find_in(tag, segment);
+        let find_slot = |tag, segment| self.find_in(tag, segment);
         let lru = self.lru.oldest();
-        let lru = lru.and_then(|tag| in_order(tag, Segment::Lru));
+        let lru = lru.and_then(|tag| find_slot(tag, Segment::Lru));
         let worst = match lru.map(|slot| (self.score(slot), slot)) {
             Some(lru) if worst.is_none_or(|worst| lru.0 <= worst.0) => Some(lru),
             _ => worst,
@@ -109,7 +109,7 @@ impl<V: SlotValue> Entries<V> {
             Some(_) if self.window.len() < self.window_max() => None,
             _ => {
                 let oldest = self.window.oldest();
-                oldest.and_then(|tag| in_order(tag, Segment::Window))
+                oldest.and_then(|tag| find_slot(tag, Segment::Window))
             }
         };
         if let Some(window_victim) = window_victim {
@@ -136,7 +136,7 @@ impl<V: SlotValue> Entries<V> {
             None => AccessStats::new(self.now),
         };
         self.ghosts.add(tag, stats, self.now);
-        let score = self.score_of(PolicyBits::new(stats, bytes, Segment::Main));
+        let score = self.policy_score(PolicyBits::new(stats, bytes, Segment::Main));
         stats.is_recently_frequent() || self.worst(now).is_none_or(|worst| score > worst.0)
     }
 
@@ -147,26 +147,26 @@ impl<V: SlotValue> Entries<V> {
     /// Returns the lowest score and its slot among a new sample and the candidate pool, and refills the pool.
     fn worst(&mut self, now: Millis) -> Option<(f32, usize)> {
         let now = tick(now);
-        let all = self.slots.len();
+        let len = self.slots.len();
         // Choose an aligned block, so that entries are sampled equally often.
-        let blocks = all.div_ceil(SAMPLE_SIZE) as u64;
+        let blocks = len.div_ceil(SAMPLE_SIZE) as u64;
         let block = ((u64::from(self.next_random()) * blocks) >> u32::BITS) as usize;
-        let from = (block * SAMPLE_SIZE).min(all.saturating_sub(SAMPLE_SIZE));
-        let to = (from + SAMPLE_SIZE).min(all);
+        let from = (block * SAMPLE_SIZE).min(len.saturating_sub(SAMPLE_SIZE));
+        let to = (from + SAMPLE_SIZE).min(len);
         let is_training_sample = is_training_sample(self.next_random());
-        let mut found = CandidatePool::default();
+        let mut pool = CandidatePool::default();
         let (mut score_sum, mut sampled) = (0.0, 0.0);
         let expiry = &self.expiry[from..to];
-        for ((number, slot), expiry) in (from..).zip(&self.slots[from..to]).zip(expiry) {
+        for ((index, slot), expiry) in (from..).zip(&self.slots[from..to]).zip(expiry) {
             let policy = slot.policy;
             if policy.segment() != Segment::Main {
                 continue;
             }
-            let score = self.score_of(policy);
+            let score = self.policy_score(policy);
             score_sum += score;
-            found.offer(EvictionCandidate {
+            pool.offer(EvictionCandidate {
                 score: if *expiry <= now { 0.0 } else { score },
-                slot: number as u32,
+                slot: index as u32,
                 tag: slot.tag,
             });
             sampled += 1.0;
@@ -179,19 +179,19 @@ impl<V: SlotValue> Entries<V> {
         if is_training_sample {
             self.observe_ghosts(to - from);
         }
-        for before in self.candidates.0 {
-            let slot = before.slot as usize;
+        for previous in self.candidates.0 {
+            let slot = previous.slot as usize;
             let is_resident =
-                |slot: &Slot<V>| slot.tag == before.tag && slot.policy.segment() == Segment::Main;
+                |slot: &Slot<V>| slot.tag == previous.tag && slot.policy.segment() == Segment::Main;
             if !(from..to).contains(&slot) && self.slots.get(slot).is_some_and(is_resident) {
                 let mut candidate = self.candidate(slot);
                 if self.expiry[slot] <= now {
                     candidate.score = 0.0;
                 }
-                found.offer(candidate);
+                pool.offer(candidate);
             }
         }
-        self.candidates = found;
+        self.candidates = pool;
         let worst = self.candidates.0[0];
         worst
             .score
@@ -203,10 +203,10 @@ impl<V: SlotValue> Entries<V> {
     /// rejections.
     fn observe_ghosts(&self, size: usize) {
         let (ghosts, sets) = self.ghosts.sample(self.random);
-        let each = (sets * size).div_ceil(self.slots.len().max(1)) as u32;
+        let weight = (sets * size).div_ceil(self.slots.len().max(1)) as u32;
         ghosts.for_each(|ghost| {
             self.hit_rates
-                .record_observations(ghost.class(self.now), each)
+                .record_observations(ghost.class(self.now), weight)
         });
     }
 
@@ -221,11 +221,11 @@ impl<V: SlotValue> Entries<V> {
 
     #[inline]
     fn score(&self, slot: usize) -> f32 {
-        self.score_of(self.slots[slot].policy)
+        self.policy_score(self.slots[slot].policy)
     }
 
     #[inline]
-    fn score_of(&self, policy: PolicyBits) -> f32 {
+    fn policy_score(&self, policy: PolicyBits) -> f32 {
         let stats = policy.stats();
         let age = stats.age(self.now) + 1;
         // The position of `age` between two powers of two, from 0 to 1.
@@ -236,9 +236,11 @@ impl<V: SlotValue> Entries<V> {
 
     /// Advances the logical clock. One replacement equals [`UNITS_PER_REPLACEMENT`] units.
     fn advance_clock(&mut self, units: u32) {
-        let all = (self.slots.len() as u32).max(16) * UNITS_PER_REPLACEMENT;
+        let units_per_turnover = (self.slots.len() as u32).max(16) * UNITS_PER_REPLACEMENT;
         self.tick_remainder += TICKS_PER_TURNOVER * units;
-        self.now = self.now.wrapping_add(self.tick_remainder / all);
-        self.tick_remainder %= all;
+        self.now = self
+            .now
+            .wrapping_add(self.tick_remainder / units_per_turnover);
+        self.tick_remainder %= units_per_turnover;
     }
 }

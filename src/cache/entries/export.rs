@@ -20,12 +20,12 @@ impl<V: SlotValue> Entries<V> {
     pub(in crate::cache) fn export_batch(
         &self,
         export: &mut ExportCursor,
-        (slots, entries): (usize, usize),
+        (max_slots, max_entries): (usize, usize),
         is_selected: impl Fn(Partition) -> bool,
         mut visit: impl FnMut(&V, History) -> bool,
     ) -> bool {
         let mut visited = 0;
-        for _ in 0..slots {
+        for _ in 0..max_slots {
             let next = export.cursor.0.min(self.slots.len());
             let Some(next) = next.checked_sub(1) else {
                 let is_finished = export.is_second_pass;
@@ -48,7 +48,7 @@ impl<V: SlotValue> Entries<V> {
                 stats.is_frequent()
             };
             if is_due && is_selected(partition) {
-                if visited == entries || !visit(&slot.value, stats.history(self.now)) {
+                if visited == max_entries || !visit(&slot.value, stats.history(self.now)) {
                     return false;
                 }
                 visited += 1;

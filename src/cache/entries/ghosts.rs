@@ -49,7 +49,7 @@ impl Ghosts {
             0 => u32::MAX,
             ghost => unpack(ghost).age(now),
         };
-        let set = self.set_of(tag);
+        let set = self.set_index(tag);
         let set = self.sets.get_mut(set).into_iter().flatten();
         if let Some(oldest) = set.max_by_key(|ghost| age(**ghost)) {
             *oldest = pack(tag, stats);
@@ -59,7 +59,7 @@ impl Ghosts {
     /// Removes the tag's ghost and returns its statistics.
     pub(super) fn take(&mut self, tag: u32) -> Option<AccessStats> {
         let fingerprint = tag << (u32::BITS - FINGERPRINT_BITS);
-        let set = self.set_of(tag);
+        let set = self.set_index(tag);
         let mut set = self.sets.get_mut(set)?.iter_mut();
         let is_match = |ghost: &&mut u32| {
             **ghost != 0 && (**ghost ^ fingerprint) >> (u32::BITS - FINGERPRINT_BITS) == 0
@@ -85,7 +85,7 @@ impl Ghosts {
         self.sets.capacity() * size_of::<[u32; WAYS]>()
     }
 
-    fn set_of(&self, tag: u32) -> usize {
+    fn set_index(&self, tag: u32) -> usize {
         ((u64::from(tag.wrapping_mul(0xc2b2_ae35)) * self.sets.len() as u64) >> u32::BITS) as usize
     }
 }

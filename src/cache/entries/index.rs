@@ -49,12 +49,12 @@ impl IndexHint {
     #[inline]
     pub(super) fn prefetch(&self, tag: u32) {
         let (factor, len) = (self.factor.load(Relaxed), self.len.load(Relaxed));
-        let bucket = bucket_of(tag, factor, len.into());
+        let bucket = bucket_index(tag, factor, len.into());
         prefetch(self.buckets.load(Relaxed).wrapping_add(bucket));
     }
 }
 
-fn bucket_of(tag: u32, factor: u32, buckets: u64) -> usize {
+fn bucket_index(tag: u32, factor: u32, buckets: u64) -> usize {
     ((u64::from(tag.wrapping_mul(factor)) * buckets) >> u32::BITS) as usize
 }
 
@@ -63,9 +63,10 @@ fn pack(tag: u32, slot: usize) -> u32 {
 }
 
 impl Index {
-    fn buckets_of(&self, tag: u32) -> [usize; 2] {
+    fn candidate_buckets(&self, tag: u32) -> [usize; 2] {
         let buckets = self.buckets.len() as u64;
-        self.factors.map(|factor| bucket_of(tag, factor, buckets))
+        self.factors
+            .map(|factor| bucket_index(tag, factor, buckets))
     }
 
     /// Writes to `hint` only after a rebuild, because all cores read it.
@@ -86,20 +87,20 @@ impl Index {
             return None;
         }
         let hint = pack(tag, 0) & ((1 << HINT_BITS) - 1);
-        let [first, second] = self.buckets_of(tag);
-        let both = [Some(first), (second != first).then_some(second)];
-        for bucket in both.into_iter().flatten() {
+        let [first, second] = self.candidate_buckets(tag);
+        let candidates = [Some(first), (second != first).then_some(second)];
+        for bucket in candidates.into_iter().flatten() {
             let bucket = &self.buckets[bucket];
             // Written so that the compiler vectorizes all 16 comparisons.
             let matches_hint = |cell: u32| cell & ((1 << HINT_BITS) - 1) == hint;
-            let marks = std::array::from_fn::<u32, WAYS, _>(|way| {
+            let bits = std::array::from_fn::<u32, WAYS, _>(|way| {
                 if matches_hint(bucket[way]) {
                     1 << way
                 } else {
                     0
                 }
             });
-            let mut matches = marks.into_iter().fold(0, |all, mark| all | mark);
+            let mut matches = bits.into_iter().fold(0, |mask, bit| mask | bit);
             while matches != 0 {
                 let cell = bucket[matches.trailing_zeros() as usize];
                 if cell != 0 && has_tag((cell >> HINT_BITS) as usize - 1) {
@@ -117,7 +118,7 @@ impl Index {
             return false;
         }
         let used = |bucket: &[u32; WAYS]| bucket.iter().filter(|cell| **cell != 0).count();
-        let [first, second] = self.buckets_of(tag);
+        let [first, second] = self.candidate_buckets(tag);
         let in_first = used(&self.buckets[first]);
         let is_first =
             in_first <= FIRST_BUCKET_THRESHOLD || in_first <= used(&self.buckets[second]);
@@ -129,8 +130,8 @@ impl Index {
     /// Remaps `tag` from `slot` to `to`, or removes it if `to` is `None`.
     pub(super) fn remap(&mut self, tag: u32, slot: usize, to: Option<usize>) {
         let old = pack(tag, slot);
-        let both = self.buckets_of(tag);
-        let found = both.into_iter().find_map(|bucket| {
+        let candidates = self.candidate_buckets(tag);
+        let found = candidates.into_iter().find_map(|bucket| {
             let way = self.buckets[bucket].iter().position(|cell| *cell == old)?;
             Some((bucket, way))
         });

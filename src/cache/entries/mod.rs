@@ -267,11 +267,11 @@ impl<V: SlotValue> Entries<V> {
         is_match: impl Fn(&V) -> bool,
         (value, expires_at): (V, Millis),
     ) -> Option<V> {
-        let number = self.find(tag(hash), |slot| is_match(&slot.value))?;
+        let position = self.find(tag(hash), |slot| is_match(&slot.value))?;
         let expiry = expiry_tick(expires_at);
         self.earliest_expiry = self.earliest_expiry.min(expiry);
-        self.expiry[number] = expiry;
-        let slot = &mut self.slots[number];
+        self.expiry[position] = expiry;
+        let slot = &mut self.slots[position];
         slot.policy = PolicyBits::new(slot.policy.stats(), value.bytes(), slot.policy.segment());
         Some(std::mem::replace(&mut slot.value, value))
     }
@@ -405,39 +405,40 @@ impl<V: SlotValue> Entries<V> {
             // A ghost hit: the lookup would have hit if the entry were still cached.
             self.hit_rates.record_hit(ghost.class(self.now));
         }
-        let before = match insertion {
+        let previous = match insertion {
             Insertion::Moved(history) => match AccessStats::from_history(history, self.now) {
                 Some(stats) => return stats,
                 None => ghost.or(Some(AccessStats::new(self.now))),
             },
             _ => ghost,
         };
-        before.map_or(AccessStats::new(self.now), |stats| {
+        previous.map_or(AccessStats::new(self.now), |stats| {
             stats.after_access(self.now, random)
         })
     }
 
     fn push(&mut self, slot: Slot<V>, expiry: u32) {
-        let (tag, number) = (slot.tag, self.slots.len());
-        if number == self.slots.capacity() {
+        let (tag, position) = (slot.tag, self.slots.len());
+        if position == self.slots.capacity() {
             // Grow by 12.5% instead of doubling, to limit unused capacity.
-            self.slots.reserve_exact(number / 8 + 4);
-            self.expiry.reserve_exact(number / 8 + 4);
+            self.slots.reserve_exact(position / 8 + 4);
+            self.expiry.reserve_exact(position / 8 + 4);
         }
         self.slots.push(slot);
         self.expiry.push(expiry);
-        if !self.index.add(tag, number) {
+        if !self.index.add(tag, position) {
             self.index.rebuild(self.slots.iter().map(|slot| slot.tag));
         }
     }
 
     /// Removes the entry in a slot, and moves the last entry there.
-    fn take(&mut self, number: usize) -> V {
-        let slot = self.slots.swap_remove(number);
-        self.expiry.swap_remove(number);
-        self.index.remap(slot.tag, number, None);
-        if let Some(moved) = self.slots.get(number) {
-            self.index.remap(moved.tag, self.slots.len(), Some(number));
+    fn take(&mut self, position: usize) -> V {
+        let slot = self.slots.swap_remove(position);
+        self.expiry.swap_remove(position);
+        self.index.remap(slot.tag, position, None);
+        if let Some(moved) = self.slots.get(position) {
+            self.index
+                .remap(moved.tag, self.slots.len(), Some(position));
         }
         match slot.policy.segment() {
             Segment::Main => {}

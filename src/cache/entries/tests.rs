@@ -44,7 +44,7 @@ impl Entries<Value> {
 
     /// Reads through a cache of `capacity` entries. Returns true on a hit.
     fn read(&mut self, key: u64, capacity: usize) -> bool {
-        let is_hit = self.get(hash(key), is(key)).is_some();
+        let is_hit = self.get(hash(key), has_key(key)).is_some();
         if !is_hit {
             while self.len() >= capacity {
                 self.evict(Millis(0)).expect("the table is not empty");
@@ -71,7 +71,7 @@ impl Entries<Value> {
                 self.find(slot.tag, |slot| slot.value == value),
                 Some(number)
             );
-            assert_eq!(self.peek(value.hash(), is(value.0)), Some(&value));
+            assert_eq!(self.peek(value.hash(), has_key(value.0)), Some(&value));
         }
     }
 }
@@ -79,16 +79,16 @@ impl Entries<Value> {
 const NEVER: Millis = Millis(u64::MAX);
 
 /// Converts an expiry tick to a time.
-fn at(tick: u32) -> Millis {
+fn tick_time(tick: u32) -> Millis {
     Millis(256 * u64::from(tick))
 }
 
-fn is(key: u64) -> impl Fn(&Value) -> bool {
+fn has_key(key: u64) -> impl Fn(&Value) -> bool {
     move |value| value.0 == key
 }
 
 /// A deterministic generator, so that failures are reproducible.
-fn next(random: &mut u64) -> u64 {
+fn next_random(random: &mut u64) -> u64 {
     *random = random
         .wrapping_mul(6_364_136_223_846_793_005)
         .wrapping_add(1);
@@ -100,32 +100,33 @@ fn it_holds_what_a_map_holds() {
     for seed in 1..=8 {
         let (mut store, mut model, mut random) = (store(), BTreeMap::new(), seed);
         for step in 0..20_000u32 {
-            let key = next(&mut random) % 900;
-            let removed = match next(&mut random) % 16 {
+            let key = next_random(&mut random) % 900;
+            let removed = match next_random(&mut random) % 16 {
                 0..=5 => {
                     assert_eq!(
-                        store.get(hash(key), is(key)).is_some(),
+                        store.get(hash(key), has_key(key)).is_some(),
                         model.contains_key(&hash(key))
                     );
                     None
                 }
                 6..=11 if !model.contains_key(&hash(key)) => {
-                    let expiry = step + next(&mut random) as u32 % 5_000;
-                    let transferred = History(next(&mut random) as u32);
-                    let entrances = [
+                    let expiry = step + next_random(&mut random) as u32 % 5_000;
+                    let transferred = History(next_random(&mut random) as u32);
+                    let insertions = [
                         Insertion::Loaded,
                         Insertion::Moved(transferred),
                         Insertion::Lru,
                     ];
-                    let insertion = entrances[next(&mut random) as usize % 3];
-                    store.insert(hash(key), Value(key), at(expiry), insertion);
+                    let insertion = insertions[next_random(&mut random) as usize % 3];
+                    store.insert(hash(key), Value(key), tick_time(expiry), insertion);
                     model.insert(hash(key), expiry);
                     None
                 }
-                12 => store.remove(hash(key), is(key)),
+                12 => store.remove(hash(key), has_key(key)),
                 13 => store.evict(Millis(0)),
                 14 => {
-                    let removed = store.take_expired(&mut Cursor::default(), &mut 1_000, at(step));
+                    let removed =
+                        store.take_expired(&mut Cursor::default(), &mut 1_000, tick_time(step));
                     let has_expired = |value: Value| model[&value.hash()] <= step;
                     assert!(
                         removed.map_or(model.values().all(|expiry| *expiry > step), has_expired)
@@ -165,7 +166,7 @@ fn a_walk_that_pauses_sees_all_that_stay_and_first_what_is_used_most() {
     let (mut store, mut random) = (store(), 3);
     (0..1_000).for_each(|key| store.load(key, Insertion::Loaded));
     for key in (0..100).cycle().take(500) {
-        store.get(hash(key), is(key));
+        store.get(hash(key), has_key(key));
     }
     let (mut export, mut seen, mut is_finished) = (ExportCursor::default(), Vec::new(), false);
     while !is_finished {
@@ -180,8 +181,8 @@ fn a_walk_that_pauses_sees_all_that_stay_and_first_what_is_used_most() {
         );
         // Keys below 500 are never removed.
         for new in 0..5 {
-            let removed = 500 + next(&mut random) % 500;
-            store.remove(hash(removed), is(removed));
+            let removed = 500 + next_random(&mut random) % 500;
+            store.remove(hash(removed), has_key(removed));
             store.load(10_000 + seen.len() as u64 * 5 + new, Insertion::Loaded);
         }
     }
@@ -197,10 +198,10 @@ fn what_comes_with_its_history_is_no_hit_of_what_was_here() {
     store.evict(Millis(0));
     let stats = AccessStats::new(store.now);
     let rate = |store: &Entries<Value>| store.hit_rates.score(stats.class(store.now), 0).to_bits();
-    let again = |store: &mut Entries<Value>, insertion| {
+    let reinsert = |store: &mut Entries<Value>, insertion| {
         let before = rate(store);
         for key in (0..500)
-            .filter(|key| store.remove(hash(*key), is(*key)).is_some())
+            .filter(|key| store.remove(hash(*key), has_key(*key)).is_some())
             .collect::<Vec<_>>()
         {
             store.load(key, insertion);
@@ -208,26 +209,26 @@ fn what_comes_with_its_history_is_no_hit_of_what_was_here() {
         before != rate(store)
     };
     let transferred = stats.history(store.now);
-    assert!(!again(&mut store, Insertion::Moved(transferred)));
-    assert!(again(&mut store, Insertion::Loaded));
+    assert!(!reinsert(&mut store, Insertion::Moved(transferred)));
+    assert!(reinsert(&mut store, Insertion::Loaded));
 }
 
 #[test]
 fn keys_that_share_half_of_their_hashes_live_beside_each_other() {
     let mut store = store();
-    let same = hash(1);
+    let shared_hash = hash(1);
     for key in 0..8 {
-        assert_eq!(store.take_collision(same), None);
-        store.insert(same, Value(key), NEVER, Insertion::Loaded);
+        assert_eq!(store.take_collision(shared_hash), None);
+        store.insert(shared_hash, Value(key), NEVER, Insertion::Loaded);
     }
-    assert!((0..8).all(|key| store.get(same, is(key)).is_some()));
+    assert!((0..8).all(|key| store.get(shared_hash, has_key(key)).is_some()));
     assert!(
-        store.take_collision(same).is_some(),
-        "one more would be too many"
+        store.take_collision(shared_hash).is_some(),
+        "the collision limit is reached"
     );
-    assert_eq!(store.take_collision(same), None);
-    let left = std::iter::from_fn(|| store.evict(Millis(0))).count();
-    assert_eq!(left, 7);
+    assert_eq!(store.take_collision(shared_hash), None);
+    let remaining = std::iter::from_fn(|| store.evict(Millis(0))).count();
+    assert_eq!(remaining, 7);
 }
 
 #[test]
@@ -237,31 +238,34 @@ fn what_has_ended_goes_first() {
     store.insert(
         hash(50),
         Value(50),
-        at(9),
+        tick_time(9),
         Insertion::Moved(History::default()),
     );
     for _ in 0..10 {
-        store.get(hash(50), is(50));
+        store.get(hash(50), has_key(50));
     }
-    assert!(store.may_have_expired(at(9)) && !store.may_have_expired(at(8)));
-    assert_eq!(store.evict(at(9)), Some(Value(50)));
+    assert!(store.may_have_expired(tick_time(9)) && !store.may_have_expired(tick_time(8)));
+    assert_eq!(store.evict(tick_time(9)), Some(Value(50)));
 }
 
 #[test]
 fn what_is_used_outlives_a_scan() {
-    const ROOM: usize = 400;
+    const CAPACITY: usize = 400;
     let mut store = store();
-    let mut lost = 0;
+    let mut misses = 0;
     for round in 0..100u64 {
-        lost += (0..200).filter(|key| !store.read(*key, ROOM)).count();
-        (0..100).for_each(|key| assert!(!store.read(1_000 + round * 100 + key, ROOM)));
+        misses += (0..200).filter(|key| !store.read(*key, CAPACITY)).count();
+        (0..100).for_each(|key| assert!(!store.read(1_000 + round * 100 + key, CAPACITY)));
     }
-    (0..10_000).for_each(|key| assert!(!store.read(100_000 + key, ROOM)));
-    let left = (0..200)
-        .filter(|key| store.peek(hash(*key), is(*key)).is_some())
+    (0..10_000).for_each(|key| assert!(!store.read(100_000 + key, CAPACITY)));
+    let remaining = (0..200)
+        .filter(|key| store.peek(hash(*key), has_key(*key)).is_some())
         .count();
     // The first 200 are compulsory misses.
-    assert!(lost < 300 && left > 180, "{lost} misses, {left} left");
+    assert!(
+        misses < 300 && remaining > 180,
+        "{misses} misses, {remaining} left"
+    );
 }
 
 /// A single shard learns slowly; 256 shards that share their hit rates converge much faster.
@@ -278,7 +282,7 @@ fn a_loop_longer_than_the_cache_is_hit_for_the_most_part() {
 fn listed_entries_go_in_the_order_of_their_use() {
     let mut store = store();
     (0..100).for_each(|key| store.load(key, Insertion::Lru));
-    (0..50).for_each(|key| assert!(store.get(hash(key), is(key)).is_some()));
+    (0..50).for_each(|key| assert!(store.get(hash(key), has_key(key)).is_some()));
     let removed: Vec<KeyHash> = (0..100)
         .map_while(|_| store.evict(Millis(0)))
         .map(|value| value.hash())
@@ -304,7 +308,7 @@ fn it_takes_at_most_forty_bytes_per_entry_at_any_size() {
         }
     }
     for key in 0..59_900 {
-        store.remove(hash(key), is(key));
+        store.remove(hash(key), has_key(key));
     }
     assert!(
         store.bytes() < 40_000,

@@ -6,42 +6,42 @@ const MEMORY_BYTES: usize = 2 << 20;
 const SMALL_KEYS: u32 = 16_000;
 
 /// Reads a key, loading `bytes` bytes on a miss. Returns whether it was a hit.
-fn read(bench: &Bench, key: &str, bytes: usize) -> bool {
-    let Found::Lead { lead, .. } = bench.lookup(key) else {
+fn read(fixture: &Fixture, key: &str, bytes: usize) -> bool {
+    let Found::Lead { lead, .. } = fixture.lookup(key) else {
         return true;
     };
-    lead.finish(Loaded::Value(&vec![7; bytes]), &bench.fill());
+    lead.finish(Loaded::Value(&vec![7; bytes]), &fixture.fill());
     false
 }
 
-fn read_small_values(bench: &Bench, random: &mut fastrand::Rng, count: u32) {
+fn read_small_values(fixture: &Fixture, random: &mut fastrand::Rng, count: u32) {
     for _ in 0..count {
-        read(bench, &random.u32(..SMALL_KEYS).to_string(), 100);
+        read(fixture, &random.u32(..SMALL_KEYS).to_string(), 100);
     }
 }
 
 #[test]
 fn a_full_cache_admits_a_popular_large_value_but_not_one_that_is_read_once() {
-    let bench = Bench::limited(MEMORY_BYTES as u64, 10, 10);
+    let fixture = Fixture::limited(MEMORY_BYTES as u64, 10, 10);
     let mut random = fastrand::Rng::with_seed(1);
-    read_small_values(&bench, &mut random, 4 * SMALL_KEYS);
+    read_small_values(&fixture, &mut random, 4 * SMALL_KEYS);
     let stored_at_once = (0..20).filter(|key| {
         let key = format!("once-{key}");
-        read(&bench, &key, 1_000_000);
-        bench.get(&key).is_some()
+        read(&fixture, &key, 1_000_000);
+        fixture.get(&key).is_some()
     });
     assert_eq!(stored_at_once.count(), 0);
     for bytes in [10_000, 100_000, 1_000_000] {
         for other_reads in [0, 20] {
             let key = format!("popular-{bytes}-{other_reads}");
             let hits = [(); 5].map(|()| {
-                read_small_values(&bench, &mut random, other_reads);
-                read(&bench, &key, bytes)
+                read_small_values(&fixture, &mut random, other_reads);
+                read(&fixture, &key, bytes)
             });
             assert!(hits[4], "{key}: {hits:?}");
-            bench.delete(&key);
-            read_small_values(&bench, &mut random, 2 * SMALL_KEYS);
+            fixture.delete(&key);
+            read_small_values(&fixture, &mut random, 2 * SMALL_KEYS);
         }
     }
-    bench.assert_settled();
+    fixture.assert_settled();
 }

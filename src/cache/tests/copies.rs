@@ -8,19 +8,19 @@ use crate::ids::Partition;
 const STAMP: Tenure = Tenure(12);
 
 /// A standby with copies.
-fn standby() -> Bench {
+fn standby() -> Fixture {
     let stamps = Stamps {
         copies: Some(STAMP),
         ..STAMPS
     };
-    Bench {
+    Fixture {
         role: Role::Standby,
         stamps,
-        ..Bench::new()
+        ..Fixture::new()
     }
 }
 
-impl Bench {
+impl Fixture {
     fn expect_copies(&self, key: &str, stamp: Tenure) {
         let partitions = [hash(key).partition()];
         self.cache
@@ -48,7 +48,7 @@ impl Bench {
     }
 
     /// Promotes the standby to owner.
-    fn inherits(&mut self, stamp: Tenure) {
+    fn promote(&mut self, stamp: Tenure) {
         self.role = Role::Owner;
         self.stamps = Stamps {
             tenure: Tenure(20),
@@ -58,7 +58,7 @@ impl Bench {
         };
     }
 
-    fn tap_group(&self, key: &str) -> Feed {
+    fn subscribe_group(&self, key: &str) -> Feed {
         let feed = Feed::new();
         let partitions = [hash(key).partition()].into_iter().collect();
         self.cache
@@ -69,72 +69,72 @@ impl Bench {
 
 #[test]
 fn a_standby_serves_copies_of_its_time_and_no_others() {
-    let mut bench = standby();
-    assert!(!bench.copy("a", "unexpected", STAMP, 0));
-    bench.expect_copies("a", STAMP);
-    assert!(!bench.copy("a", "of another time", Tenure(11), 0));
-    assert!(bench.copy("a", "1", STAMP, 300));
-    let entry = bench.get("a").unwrap();
-    assert_eq!((entry.value(), entry.age_ms(bench.now)), (&b"1"[..], 300));
-    bench.stamps.copies = Some(Tenure(13));
+    let mut fixture = standby();
+    assert!(!fixture.copy("a", "unexpected", STAMP, 0));
+    fixture.expect_copies("a", STAMP);
+    assert!(!fixture.copy("a", "another stamp", Tenure(11), 0));
+    assert!(fixture.copy("a", "1", STAMP, 300));
+    let entry = fixture.get("a").unwrap();
+    assert_eq!((entry.value(), entry.age_ms(fixture.now)), (&b"1"[..], 300));
+    fixture.stamps.copies = Some(Tenure(13));
     assert!(
-        bench.get("a").is_none(),
+        fixture.get("a").is_none(),
         "the standby assignment has changed"
     );
-    bench.stamps.copies = None;
-    assert!(bench.get("a").is_none(), "it has no copies by its view");
-    bench.role = Role::Owner;
-    assert!(bench.get("a").is_none(), "an owner loads by itself");
+    fixture.stamps.copies = None;
+    assert!(fixture.get("a").is_none(), "the view assigns no copies");
+    fixture.role = Role::Owner;
+    assert!(fixture.get("a").is_none(), "an owner does not serve copies");
 }
 
 #[test]
 fn a_copy_past_its_time_is_not_served_and_keeps_nothing_out() {
-    let mut bench = standby();
-    bench.expect_copies("a", STAMP);
-    assert!(bench.copy("a", "1", STAMP, 999));
-    bench.later(1);
-    assert!(bench.load_value("a", "2").stored);
-    assert_eq!(bench.get("a").unwrap().value(), b"2");
-    assert!(bench.copy("a", "3", STAMP, 0), "a copy takes precedence");
-    assert_eq!(bench.get("a").unwrap().value(), b"3");
-    bench.assert_settled();
+    let mut fixture = standby();
+    fixture.expect_copies("a", STAMP);
+    assert!(fixture.copy("a", "1", STAMP, 999));
+    fixture.advance(1);
+    assert!(fixture.load_value("a", "2").stored);
+    assert_eq!(fixture.get("a").unwrap().value(), b"2");
+    assert!(fixture.copy("a", "3", STAMP, 0), "a copy takes precedence");
+    assert_eq!(fixture.get("a").unwrap().value(), b"3");
+    fixture.assert_settled();
 }
 
 #[test]
 fn who_inherits_serves_copies_and_expects_no_more_of_them() {
-    let mut bench = standby();
-    bench.expect_copies("a", STAMP);
-    assert!(bench.copy("a", "1", STAMP, 0));
-    bench.inherits(STAMP);
-    bench
+    let mut fixture = standby();
+    fixture.expect_copies("a", STAMP);
+    assert!(fixture.copy("a", "1", STAMP, 0));
+    fixture.promote(STAMP);
+    fixture
         .cache
         .expect_no_more_copies(|_, stamp, _| stamp == STAMP);
-    assert_eq!(bench.get("a").unwrap().value(), b"1");
-    bench.delete("a");
-    assert!(!bench.copy("a", "1", STAMP, 0), "a late copy is rejected");
-    assert!(bench.get("a").is_none());
+    assert_eq!(fixture.get("a").unwrap().value(), b"1");
+    fixture.delete("a");
+    assert!(!fixture.copy("a", "1", STAMP, 0), "a late copy is rejected");
+    assert!(fixture.get("a").is_none());
 }
 
 #[test]
 fn an_heir_that_is_not_known_yet_serves_what_it_inherits_and_loads_nothing_over_it() {
-    let mut bench = standby();
-    bench.expect_copies("a", STAMP);
-    assert!(bench.copy("a", "1", STAMP, 0));
-    bench.inherits(STAMP);
-    bench.role = Role::Standby;
-    bench.stamps.copies = Some(Tenure(20));
-    assert_eq!(bench.get("a").unwrap().value(), b"1");
-    bench.role = Role::Owner;
-    assert_eq!(bench.get("a").unwrap().value(), b"1");
+    let mut fixture = standby();
+    fixture.expect_copies("a", STAMP);
+    assert!(fixture.copy("a", "1", STAMP, 0));
+    fixture.promote(STAMP);
+    fixture.role = Role::Standby;
+    fixture.stamps.copies = Some(Tenure(20));
+    assert_eq!(fixture.get("a").unwrap().value(), b"1");
+    fixture.role = Role::Owner;
+    assert_eq!(fixture.get("a").unwrap().value(), b"1");
 }
 
 #[test]
 fn what_is_taken_back_by_the_owner_is_taken_back_here() {
-    let bench = standby();
-    bench.expect_copies("a", STAMP);
-    assert!(bench.copy("a", "1", STAMP, 0));
-    let owner = Bench::new();
-    let feed = owner.tap_group("a");
+    let fixture = standby();
+    fixture.expect_copies("a", STAMP);
+    assert!(fixture.copy("a", "1", STAMP, 0));
+    let owner = Fixture::new();
+    let feed = owner.subscribe_group("a");
     let deleted = owner.cache.delete(GROUP, b"a", hash("a"));
     assert_eq!(deleted.receipts.len(), 1);
     for item in feed.take(9).items {
@@ -142,27 +142,27 @@ fn what_is_taken_back_by_the_owner_is_taken_back_here() {
             panic!("{item:?}");
         };
         assert!(
-            bench
+            fixture
                 .cache
-                .apply_void(&invalidation, OTHER, bench.now)
+                .apply_void(&invalidation, OTHER, fixture.now)
                 .is_empty()
         );
     }
-    assert!(bench.get("a").is_none());
+    assert!(fixture.get("a").is_none());
 }
 
 #[test]
 fn groups_that_are_not_copied_are_not_reported() {
-    let bench = Bench::new();
+    let fixture = Fixture::new();
     let feed = Feed::new();
     let partitions = [hash("a").partition()].into_iter().collect();
     let other = [GroupId(GROUP.0 + 1)].into();
-    bench
+    fixture
         .cache
         .tap_groups(OTHER, partitions, other, feed.clone());
-    bench.load_value("a", "1");
+    fixture.load_value("a", "1");
     assert!(
-        bench
+        fixture
             .cache
             .delete(GROUP, b"a", hash("a"))
             .receipts
@@ -171,17 +171,17 @@ fn groups_that_are_not_copied_are_not_reported() {
     assert!(feed.take(9).items.is_empty());
     // Subscribing the same feed again replaces its subscription.
     let partitions = [hash("a").partition()].into_iter().collect();
-    bench
+    fixture
         .cache
         .tap_groups(OTHER, partitions, [GROUP].into(), feed.clone());
-    bench.load_value("a", "2");
+    fixture.load_value("a", "2");
     assert_eq!(feed.take(9).items.len(), 1);
 }
 
 #[test]
 fn use_is_reported_once_in_a_while_and_keeps_a_copy_as_long_as_its_original() {
-    let mut owner = Bench::new();
-    let feed = owner.tap_group("a");
+    let mut owner = Fixture::new();
+    let feed = owner.subscribe_group("a");
     owner.rules.ttl_ms = 60_000;
     owner.load_value("a", "1");
     assert!(feed.take(9).used.is_empty());
@@ -191,68 +191,72 @@ fn use_is_reported_once_in_a_while_and_keeps_a_copy_as_long_as_its_original() {
     }
     assert_eq!(feed.take(9).used, [hash("a")]);
     assert!(matches!(owner.lookup("a"), Found::Fresh(_)));
-    assert!(feed.take(9).used.is_empty(), "it was reported a moment ago");
-    owner.later(REPORTED_EVERY_MS);
+    assert!(feed.take(9).used.is_empty(), "reports are rate-limited");
+    owner.advance(REPORTED_EVERY_MS);
     assert!(matches!(owner.lookup("a"), Found::Fresh(_)));
     assert_eq!(feed.take(9).used, [hash("a")]);
 
-    let bench = standby();
-    assert_eq!(bench.cache.used(&[hash("a")]), [hash("a")], "it is missing");
+    let fixture = standby();
+    assert_eq!(
+        fixture.cache.used(&[hash("a")]),
+        [hash("a")],
+        "the key is not cached"
+    );
     owner
         .cache
         .offer_again(&[hash("a"), hash("b")], &feed, owner.now, |_| true);
     assert_eq!(feed.take(9).items.len(), 1);
-    bench.expect_copies("a", STAMP);
-    assert!(bench.copy("a", "1", STAMP, 0));
-    assert!(bench.cache.used(&[hash("a")]).is_empty());
+    fixture.expect_copies("a", STAMP);
+    assert!(fixture.copy("a", "1", STAMP, 0));
+    assert!(fixture.cache.used(&[hash("a")]).is_empty());
 }
 
 #[test]
 fn copies_are_counted_by_themselves() {
-    let bench = standby();
-    bench.expect_copies("a", STAMP);
-    assert!(bench.copy("a", "1", STAMP, 0));
-    bench.load_value("b", "2");
-    let stats = bench.cache.stats().groups[&GROUP];
+    let fixture = standby();
+    fixture.expect_copies("a", STAMP);
+    assert!(fixture.copy("a", "1", STAMP, 0));
+    fixture.load_value("b", "2");
+    let stats = fixture.cache.stats().groups[&GROUP];
     assert_eq!((stats.entries, stats.copies), (2, 1));
     assert!(0 < stats.copied_bytes && stats.copied_bytes < stats.bytes);
-    bench.delete("a");
-    let stats = bench.cache.stats().groups[&GROUP];
+    fixture.delete("a");
+    let stats = fixture.cache.stats().groups[&GROUP];
     assert_eq!((stats.entries, stats.copies, stats.copied_bytes), (1, 0, 0));
-    bench.cache.check();
+    fixture.cache.check();
 }
 
 #[test]
 fn a_later_stamp_takes_the_place_of_an_earlier_one_and_an_owner_expects_nothing() {
-    let bench = standby();
-    bench.expect_copies("a", STAMP);
-    bench.expect_copies("a", Tenure(11));
-    assert!(bench.copy("a", "1", STAMP, 0));
-    bench.expect_copies("a", Tenure(14));
-    assert!(!bench.copy("a", "2", STAMP, 0) && bench.copy("a", "2", Tenure(14), 0));
-    let of_b: Partition = hash("b").partition();
-    bench
+    let fixture = standby();
+    fixture.expect_copies("a", STAMP);
+    fixture.expect_copies("a", Tenure(11));
+    assert!(fixture.copy("a", "1", STAMP, 0));
+    fixture.expect_copies("a", Tenure(14));
+    assert!(!fixture.copy("a", "2", STAMP, 0) && fixture.copy("a", "2", Tenure(14), 0));
+    let partition_b: Partition = hash("b").partition();
+    fixture
         .cache
-        .expect_copies([of_b], (STAMP, STREAM), |_| false);
-    assert!(!bench.copy("b", "1", STAMP, 0));
+        .expect_copies([partition_b], (STAMP, STREAM), |_| false);
+    assert!(!fixture.copy("b", "1", STAMP, 0));
 }
 
 #[test]
 fn what_is_still_on_its_way_of_an_owner_that_was_started_again_is_not_kept() {
-    let bench = standby();
-    bench.expect_copies("a", STAMP);
+    let fixture = standby();
+    fixture.expect_copies("a", STAMP);
     let partitions = [hash("a").partition()];
     let later = stream(8);
-    bench
+    fixture
         .cache
         .expect_copies(partitions, (STAMP, later), |_| true);
-    assert!(!bench.copy("a", "1", STAMP, 0));
+    assert!(!fixture.copy("a", "1", STAMP, 0));
     // The older stream is also rejected if it is registered last.
-    bench.expect_copies("a", STAMP);
-    bench
+    fixture.expect_copies("a", STAMP);
+    fixture
         .cache
         .expect_no_more_copies(|_, _, stream| stream == STREAM);
-    assert!(!bench.copy("a", "1", STAMP, 0));
+    assert!(!fixture.copy("a", "1", STAMP, 0));
     let restarted = StreamId {
         start: Incarnation(4),
         number: 0,
@@ -262,8 +266,8 @@ fn what_is_still_on_its_way_of_an_owner_that_was_started_again_is_not_kept() {
 
 #[test]
 fn a_member_that_reports_a_delete_hears_nothing_of_it_again() {
-    let bench = Bench::new();
-    let feed = bench.tap_group("a");
+    let fixture = Fixture::new();
+    let feed = fixture.subscribe_group("a");
     let invalidation = Void {
         group: GROUP,
         key: b"a"[..].into(),
@@ -272,17 +276,17 @@ fn a_member_that_reports_a_delete_hears_nothing_of_it_again() {
         is_echo: false,
     };
     assert!(
-        bench
+        fixture
             .cache
-            .apply_void(&invalidation, OTHER, bench.now)
+            .apply_void(&invalidation, OTHER, fixture.now)
             .is_empty()
     );
     assert!(feed.take(9).items.is_empty());
-    let another = NodeId(OTHER.0 + 1);
+    let third_member = NodeId(OTHER.0 + 1);
     assert_eq!(
-        bench
+        fixture
             .cache
-            .apply_void(&invalidation, another, bench.now)
+            .apply_void(&invalidation, third_member, fixture.now)
             .len(),
         1
     );
@@ -290,27 +294,31 @@ fn a_member_that_reports_a_delete_hears_nothing_of_it_again() {
 
 #[test]
 fn a_copy_that_does_not_count_keeps_nothing_out() {
-    let mut bench = standby();
-    bench.expect_copies("a", Tenure(30));
-    assert!(bench.copy("a", "1", Tenure(30), 0));
+    let mut fixture = standby();
+    fixture.expect_copies("a", Tenure(30));
+    assert!(fixture.copy("a", "1", Tenure(30), 0));
     assert!(
-        bench.load_value("a", "2").stored,
-        "by its view it has no such copies"
+        fixture.load_value("a", "2").stored,
+        "the view assigns no copies with this stamp"
     );
-    assert!(bench.copy("a", "3", Tenure(30), 0));
-    bench.inherits(STAMP);
-    assert!(bench.load_value("a", "4").stored, "it inherits others");
-    assert_eq!(bench.get("a").unwrap().value(), b"4");
+    assert!(fixture.copy("a", "3", Tenure(30), 0));
+    fixture.promote(STAMP);
+    assert!(
+        fixture.load_value("a", "4").stored,
+        "a different stamp is inherited"
+    );
+    assert_eq!(fixture.get("a").unwrap().value(), b"4");
 }
 
 #[test]
 fn what_was_there_before_takes_no_room_from_what_is_in_use() {
-    let bench = Bench {
-        cache: Bench::limited(1_000, 10, 10).cache,
+    let fixture = Fixture {
+        cache: Fixture::limited(1_000, 10, 10).cache,
         ..standby()
     };
     let keys = ["a", "b", "c", "d", "e", "f", "g", "h"];
-    keys.iter().for_each(|key| bench.expect_copies(key, STAMP));
+    keys.iter()
+        .for_each(|key| fixture.expect_copies(key, STAMP));
     let spare = |key: &str| {
         let entry = EntryParts {
             partition: hash(key).partition(),
@@ -321,7 +329,7 @@ fn what_was_there_before_takes_no_room_from_what_is_in_use() {
             standby: false,
             tenure: STAMP,
             generation: STAMPS.generation,
-            filled_at: bench.now,
+            filled_at: fixture.now,
             fresh_ms: 1_000,
             stale_ms: 0,
             stale_if_error_ms: 0,
@@ -330,41 +338,46 @@ fn what_was_there_before_takes_no_room_from_what_is_in_use() {
             is_spare: true,
             ..Usage::default()
         };
-        bench.cache.import_copy(&entry, (STREAM, usage), bench.now)
+        fixture
+            .cache
+            .import_copy(&entry, (STREAM, usage), fixture.now)
     };
-    let kept = keys.iter().filter(|key| spare(key)).count();
-    assert!(0 < kept && kept < keys.len(), "{kept}");
-    let before = bench.cache.stats().counts.evicted;
-    assert!(bench.copy("h", "in use", STAMP, 0));
-    assert_eq!((before, bench.cache.stats().counts.evicted > 0), (0, true));
+    let stored = keys.iter().filter(|key| spare(key)).count();
+    assert!(0 < stored && stored < keys.len(), "{stored}");
+    let before = fixture.cache.stats().counts.evicted;
+    assert!(fixture.copy("h", "in use", STAMP, 0));
+    assert_eq!(
+        (before, fixture.cache.stats().counts.evicted > 0),
+        (0, true)
+    );
 }
 
 #[test]
 fn a_failed_load_of_a_standby_leaves_its_copy_which_answers_in_its_place() {
     // Within the `stale` window, and after it ends.
     for age in [1_200, 1_600] {
-        let mut bench = standby();
-        bench.expect_copies("a", STAMP);
-        assert!(bench.copy("a", "1", STAMP, age));
-        let Found::Lead { lead, fallback, .. } = bench.lookup("a") else {
-            panic!("nothing is served while it is loaded");
+        let mut fixture = standby();
+        fixture.expect_copies("a", STAMP);
+        assert!(fixture.copy("a", "1", STAMP, age));
+        let Found::Lead { lead, fallback, .. } = fixture.lookup("a") else {
+            panic!("a standby must not serve a stale copy during the load");
         };
         assert_eq!(fallback.unwrap().value(), b"1");
-        assert!(!lead.finish(failed(UNAVAILABLE), &bench.fill()).stored);
-        let Found::Stale { entry, refresh } = bench.lookup("a") else {
-            panic!("the origin failed a moment ago");
+        assert!(!lead.finish(failed(UNAVAILABLE), &fixture.fill()).stored);
+        let Found::Stale { entry, refresh } = fixture.lookup("a") else {
+            panic!("expected a backoff after the origin failure");
         };
         assert!(entry.value() == b"1" && refresh.is_none());
-        bench.later(u64::from(RULES.error_ttl_ms));
-        assert!(!bench.load("a", failed(UNAVAILABLE)).stored);
+        fixture.advance(u64::from(RULES.error_ttl_ms));
+        assert!(!fixture.load("a", failed(UNAVAILABLE)).stored);
         // After promotion, the copy and its backoff still apply.
-        bench.inherits(STAMP);
+        fixture.promote(STAMP);
         assert!(matches!(
-            bench.lookup("a"),
+            fixture.lookup("a"),
             Found::Stale { refresh: None, .. }
         ));
-        bench.later(u64::from(RULES.error_ttl_ms));
-        let Found::Lead { fallback, .. } = bench.lookup("a") else {
+        fixture.advance(u64::from(RULES.error_ttl_ms));
+        let Found::Lead { fallback, .. } = fixture.lookup("a") else {
             panic!("the origin may have recovered");
         };
         assert_eq!(fallback.unwrap().value(), b"1");
@@ -373,31 +386,31 @@ fn a_failed_load_of_a_standby_leaves_its_copy_which_answers_in_its_place() {
 
 #[test]
 fn a_failed_load_of_an_heir_that_is_not_known_yet_leaves_what_was_handed_over() {
-    let mut bench = Bench::new();
-    assert!(bench.load_value("a", "handed over").stored);
-    bench.inherits(STAMPS.tenure);
-    bench.role = Role::Standby;
-    assert!(!bench.load("a", failed(UNAVAILABLE)).stored);
-    bench.role = Role::Owner;
-    assert_eq!(bench.get("a").unwrap().value(), b"handed over");
+    let mut fixture = Fixture::new();
+    assert!(fixture.load_value("a", "handed over").stored);
+    fixture.promote(STAMPS.tenure);
+    fixture.role = Role::Standby;
+    assert!(!fixture.load("a", failed(UNAVAILABLE)).stored);
+    fixture.role = Role::Owner;
+    assert_eq!(fixture.get("a").unwrap().value(), b"handed over");
 }
 
 #[test]
 fn a_copy_that_comes_while_the_standby_loads_stays_whatever_its_stamp() {
     for stamp in [9, 10, 12].map(Tenure) {
-        let mut bench = standby();
-        bench.stamps.copies = Some(stamp);
-        bench.expect_copies("a", stamp);
+        let mut fixture = standby();
+        fixture.stamps.copies = Some(stamp);
+        fixture.expect_copies("a", stamp);
         for loaded in [
             Loaded::Value(b"loaded"),
             Loaded::Absent,
             failed(UNAVAILABLE),
         ] {
-            let (lead, _wait) = bench.lead("a");
-            assert!(bench.copy("a", "copied", stamp, 0));
-            assert!(!lead.finish(loaded, &bench.fill()).stored, "{stamp}");
-            assert_eq!(bench.get("a").unwrap().value(), b"copied", "{stamp}");
-            bench.later(10_000);
+            let (lead, _wait) = fixture.lead("a");
+            assert!(fixture.copy("a", "copied", stamp, 0));
+            assert!(!lead.finish(loaded, &fixture.fill()).stored, "{stamp}");
+            assert_eq!(fixture.get("a").unwrap().value(), b"copied", "{stamp}");
+            fixture.advance(10_000);
         }
     }
 }
@@ -405,13 +418,13 @@ fn a_copy_that_comes_while_the_standby_loads_stays_whatever_its_stamp() {
 #[test]
 fn a_copy_takes_the_place_of_what_the_standby_loaded_whatever_its_stamp() {
     for stamp in [9, 10, 12].map(Tenure) {
-        let mut bench = standby();
-        bench.stamps.copies = Some(stamp);
-        bench.expect_copies("a", stamp);
-        assert!(bench.load_value("a", "loaded").stored);
-        bench.later(5);
-        assert!(bench.copy("a", "copied", stamp, 100), "{stamp}");
-        assert_eq!(bench.get("a").unwrap().value(), b"copied", "{stamp}");
-        bench.assert_settled();
+        let mut fixture = standby();
+        fixture.stamps.copies = Some(stamp);
+        fixture.expect_copies("a", stamp);
+        assert!(fixture.load_value("a", "loaded").stored);
+        fixture.advance(5);
+        assert!(fixture.copy("a", "copied", stamp, 100), "{stamp}");
+        assert_eq!(fixture.get("a").unwrap().value(), b"copied", "{stamp}");
+        fixture.assert_settled();
     }
 }

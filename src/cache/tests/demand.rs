@@ -5,19 +5,19 @@ use super::*;
 /// Cycles through more keys than fit, deleting each immediately if `is_deleted`. Returns the estimated hit ratio at the
 /// largest size, where all keys would fit.
 fn cyclic_hit_ratio(is_deleted: bool) -> f64 {
-    let mut bench = Bench::limited(1 << 20, 100, 100);
-    bench.rules.ttl_ms = 600_000;
+    let mut fixture = Fixture::limited(1 << 20, 100, 100);
+    fixture.rules.ttl_ms = 600_000;
     let keys: Vec<String> = (0..10_000).map(|number| format!("key-{number}")).collect();
     for key in keys.iter().cycle().take(40_000) {
-        bench.later(1);
-        if let Found::Lead { lead, .. } = bench.lookup(key) {
-            lead.finish(Loaded::Value(b"value"), &bench.fill());
+        fixture.advance(1);
+        if let Found::Lead { lead, .. } = fixture.lookup(key) {
+            lead.finish(Loaded::Value(b"value"), &fixture.fill());
         }
         if is_deleted {
-            bench.delete(key);
+            fixture.delete(key);
         }
     }
-    let estimate = &bench.cache.estimates(bench.now)[&GROUP];
+    let estimate = &fixture.cache.estimates(fixture.now)[&GROUP];
     estimate.sizes[SIZES.len() - 1].hit_ratio
 }
 
@@ -29,35 +29,38 @@ fn a_key_that_was_taken_back_is_a_miss_with_any_memory() {
 
 #[test]
 fn a_large_value_leaves_the_estimates_of_others_alone() {
-    let mut bench = Bench::limited(8 << 20, 100, 100);
-    bench.rules.ttl_ms = 600_000;
+    let mut fixture = Fixture::limited(8 << 20, 100, 100);
+    fixture.rules.ttl_ms = 600_000;
     let large = vec![0; 1 << 19];
     // Enough keys that some are sampled.
     for number in 0..400 {
-        bench.later(1);
-        bench.load(&format!("large-{number}"), Loaded::Value(&large));
+        fixture.advance(1);
+        fixture.load(&format!("large-{number}"), Loaded::Value(&large));
         for other in 0..50 {
-            let found = bench.lookup(&format!("small-{other}"));
+            let found = fixture.lookup(&format!("small-{other}"));
             if let Found::Lead { lead, .. } = found {
-                lead.finish(Loaded::Value(b"value"), &bench.fill());
+                lead.finish(Loaded::Value(b"value"), &fixture.fill());
             }
         }
     }
-    let estimate = &bench.cache.estimates(bench.now)[&GROUP];
+    let estimate = &fixture.cache.estimates(fixture.now)[&GROUP];
     let gained = estimate.sizes[SIZES.len() - 1].hit_ratio - estimate.present.hit_ratio;
     assert!(gained.abs() < 0.02, "{estimate:?}");
 }
 
 #[test]
 fn what_nobody_asks_for_any_more_is_forgotten() {
-    let mut bench = Bench::new();
-    bench.load_value("once", "value");
+    let mut fixture = Fixture::new();
+    fixture.load_value("once", "value");
     for _ in 0..200 {
-        assert!(matches!(bench.lookup("once"), Found::Fresh(_)));
+        assert!(matches!(fixture.lookup("once"), Found::Fresh(_)));
     }
-    assert_eq!(bench.cache.estimates(bench.now).len(), 1);
-    assert_eq!(&*bench.cache.hottest(bench.now, None, 10)[0].key, b"once");
-    bench.later(3_600_000);
-    assert!(bench.cache.estimates(bench.now).is_empty());
-    assert!(bench.cache.hottest(bench.now, None, 10).is_empty());
+    assert_eq!(fixture.cache.estimates(fixture.now).len(), 1);
+    assert_eq!(
+        &*fixture.cache.hottest(fixture.now, None, 10)[0].key,
+        b"once"
+    );
+    fixture.advance(3_600_000);
+    assert!(fixture.cache.estimates(fixture.now).is_empty());
+    assert!(fixture.cache.hottest(fixture.now, None, 10).is_empty());
 }

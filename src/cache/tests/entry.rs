@@ -36,7 +36,7 @@ fn what_goes_in_comes_out() {
 #[test]
 fn phases_follow_one_another_at_their_exact_moments() {
     let entry = Entry::new(&parts(b"k", b"v"));
-    for (now, phase, left) in [
+    for (now, phase, ttl_left_ms) in [
         (0, Phase::Fresh, 100),
         (1_099, Phase::Fresh, 1),
         (1_100, Phase::Stale, 0),
@@ -46,7 +46,7 @@ fn phases_follow_one_another_at_their_exact_moments() {
         (1_300, Phase::Dead, -200),
     ] {
         assert_eq!(entry.phase(Millis(now)), phase, "at {now}");
-        assert_eq!(entry.ttl_left_ms(Millis(now)), left, "at {now}");
+        assert_eq!(entry.ttl_left_ms(Millis(now)), ttl_left_ms, "at {now}");
     }
     assert_eq!(entry.expires_at(), Millis(1_300));
 }
@@ -77,6 +77,6 @@ fn lifetimes_together_stay_within_32_bits() {
 
 #[test]
 fn debug_output_keeps_key_and_value_private() {
-    let shown = format!("{:?}", Entry::new(&parts(b"secret-key", b"secret-value")));
-    assert!(!shown.contains("secret"), "{shown}");
+    let output = format!("{:?}", Entry::new(&parts(b"secret-key", b"secret-value")));
+    assert!(!output.contains("secret"), "{output}");
 }

@@ -2,7 +2,7 @@
 
 use super::*;
 
-impl Bench {
+impl Fixture {
     fn peek(&self, key: &str) -> Option<Entry> {
         self.cache.peek(GROUP, key.as_bytes(), hash(key))
     }
@@ -10,31 +10,31 @@ impl Bench {
 
 #[test]
 fn a_peek_counts_nothing_and_opens_no_flight() {
-    let bench = Bench::new();
-    bench.load_value("k", "v");
-    let before = bench.cache.stats();
-    assert_eq!(bench.peek("k").unwrap().value(), b"v");
-    assert!(bench.peek("other").is_none());
-    assert_eq!(bench.cache.stats(), before);
-    bench.assert_settled();
+    let fixture = Fixture::new();
+    fixture.load_value("k", "v");
+    let before = fixture.cache.stats();
+    assert_eq!(fixture.peek("k").unwrap().value(), b"v");
+    assert!(fixture.peek("other").is_none());
+    assert_eq!(fixture.cache.stats(), before);
+    fixture.assert_settled();
 }
 
 #[test]
 fn a_peek_keeps_no_entry_from_being_evicted() {
     // Four times as many keys as fit. The first 100 are read throughout.
     let keys: Vec<String> = (0..4_000).map(|number| number.to_string()).collect();
-    let left = |access: fn(&Bench, &str)| {
-        let bench = Bench::limited(200 << 10, 10, 10);
+    let survivors = |access: fn(&Fixture, &str)| {
+        let fixture = Fixture::limited(200 << 10, 10, 10);
         for key in &keys {
-            bench.load_value(key, "a value of some length");
-            keys[..100].iter().for_each(|key| access(&bench, key));
+            fixture.load_value(key, "a value of some length");
+            keys[..100].iter().for_each(|key| access(&fixture, key));
         }
-        let left = keys[..100].iter().filter(|key| bench.peek(key).is_some());
-        left.count()
+        let survivors = keys[..100].iter().filter(|key| fixture.peek(key).is_some());
+        survivors.count()
     };
     let (hit, peeked) = (
-        left(|bench, key| drop(bench.get(key))),
-        left(|bench, key| drop(bench.peek(key))),
+        survivors(|fixture, key| drop(fixture.get(key))),
+        survivors(|fixture, key| drop(fixture.peek(key))),
     );
     assert!(hit > 80, "hits keep them: {hit}");
     assert!(peeked < 60, "peeks do not: {peeked}");
@@ -42,34 +42,34 @@ fn a_peek_keeps_no_entry_from_being_evicted() {
 
 #[test]
 fn what_has_ended_or_is_void_is_still_shown() {
-    let mut bench = Bench::new();
-    bench.load_value("k", "v");
-    bench.later(60_000);
-    let entry = bench.peek("k").unwrap();
-    assert_eq!(entry.phase(bench.now), Phase::Dead);
+    let mut fixture = Fixture::new();
+    fixture.load_value("k", "v");
+    fixture.advance(60_000);
+    let entry = fixture.peek("k").unwrap();
+    assert_eq!(entry.phase(fixture.now), Phase::Dead);
     let owner = Some(Role::Owner);
-    assert_eq!(entry.worth(&bench.stamps, owner), Worth::Valid);
-    bench.stamps.generation.0 += 1;
+    assert_eq!(entry.worth(&fixture.stamps, owner), Worth::Valid);
+    fixture.stamps.generation.0 += 1;
     assert_eq!(
-        bench.peek("k").unwrap().worth(&bench.stamps, owner),
+        fixture.peek("k").unwrap().worth(&fixture.stamps, owner),
         Worth::Void
     );
-    assert!(bench.get("k").is_none());
-    assert!(bench.peek("k").is_none(), "the lookup removed it");
+    assert!(fixture.get("k").is_none());
+    assert!(fixture.peek("k").is_none(), "the lookup removed it");
 }
 
 #[test]
 fn an_entry_of_another_role_or_a_newer_view_is_unused() {
-    let mut bench = Bench::new();
-    bench.role = Role::Standby;
-    bench.load_value("k", "v");
-    let entry = bench.peek("k").unwrap();
-    for (role, worth) in [
+    let mut fixture = Fixture::new();
+    fixture.role = Role::Standby;
+    fixture.load_value("k", "v");
+    let entry = fixture.peek("k").unwrap();
+    for (role, validity) in [
         (Some(Role::Standby), Worth::Valid),
         (Some(Role::Owner), Worth::Unused),
         (None, Worth::Unused),
     ] {
-        assert_eq!(entry.worth(&bench.stamps, role), worth, "{role:?}");
+        assert_eq!(entry.worth(&fixture.stamps, role), validity, "{role:?}");
     }
     let older = Stamps {
         tenure: Tenure(9),

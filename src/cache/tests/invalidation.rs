@@ -2,58 +2,60 @@
 
 use super::*;
 
-/// Runs `meanwhile` during a load of `k`. Asserts that existing waiters receive the result, that it is not stored, and
-/// that later callers start a new load.
+/// Runs `during_load` during a load of `k`. Asserts that existing waiters receive the result, that it is not stored,
+/// and that later callers start a new load.
 #[track_caller]
-fn assert_invalidates_pending_load(meanwhile: impl FnOnce(&mut Bench)) {
-    let mut bench = Bench::new();
-    let (lead, before) = bench.lead("k");
-    meanwhile(&mut bench);
-    let (successor, after) = bench.lead("k");
-    assert!(!lead.finish(Loaded::Value(b"old"), &bench.fill()).stored);
+fn assert_invalidates_pending_load(during_load: impl FnOnce(&mut Fixture)) {
+    let mut fixture = Fixture::new();
+    let (lead, before) = fixture.lead("k");
+    during_load(&mut fixture);
+    let (successor, after) = fixture.lead("k");
+    assert!(!lead.finish(Loaded::Value(b"old"), &fixture.fill()).stored);
     assert_eq!(value(&outcome_now(before).unwrap()), "old");
-    assert!(bench.get("k").is_none(), "the old value was stored");
+    assert!(fixture.get("k").is_none(), "the old value was stored");
     assert!(
         successor
-            .finish(Loaded::Value(b"new"), &bench.fill())
+            .finish(Loaded::Value(b"new"), &fixture.fill())
             .stored
     );
     assert_eq!(value(&outcome_now(after).unwrap()), "new");
-    assert_eq!(bench.get("k").unwrap().value(), b"new");
-    bench.assert_settled();
+    assert_eq!(fixture.get("k").unwrap().value(), b"new");
+    fixture.assert_settled();
 }
 
 #[test]
 fn a_load_during_a_delete_is_not_stored() {
-    assert_invalidates_pending_load(|bench| {
-        bench.delete("k");
+    assert_invalidates_pending_load(|fixture| {
+        fixture.delete("k");
     });
 }
 
 #[test]
 fn a_load_during_an_expire_is_not_stored() {
-    assert_invalidates_pending_load(|bench| {
-        bench.expire("k");
+    assert_invalidates_pending_load(|fixture| {
+        fixture.expire("k");
     });
 }
 
 #[test]
 fn a_load_during_a_reset_is_not_stored() {
-    assert_invalidates_pending_load(|bench| {
-        bench.stamps.generation.0 += 1;
-        bench
+    assert_invalidates_pending_load(|fixture| {
+        fixture.stamps.generation.0 += 1;
+        fixture
             .cache
-            .reset(&[(GROUP, bench.stamps.generation)].into());
+            .reset(&[(GROUP, fixture.stamps.generation)].into());
     });
 }
 
 #[test]
 fn a_load_during_a_change_of_ownership_is_not_stored() {
-    assert_invalidates_pending_load(|bench| {
-        bench.stamps.tenure.0 += 1;
+    assert_invalidates_pending_load(|fixture| {
+        fixture.stamps.tenure.0 += 1;
         let lost = hash("k").partition();
         assert_eq!(
-            bench.cache.close_partitions(|partition| partition == lost),
+            fixture
+                .cache
+                .close_partitions(|partition| partition == lost),
             1
         );
     });
@@ -61,90 +63,92 @@ fn a_load_during_a_change_of_ownership_is_not_stored() {
 
 #[test]
 fn stamps_alone_keep_later_callers_out_of_an_older_flight() {
-    assert_invalidates_pending_load(|bench| bench.stamps.tenure.0 += 1);
-    assert_invalidates_pending_load(|bench| bench.stamps.generation.0 += 1);
+    assert_invalidates_pending_load(|fixture| fixture.stamps.tenure.0 += 1);
+    assert_invalidates_pending_load(|fixture| fixture.stamps.generation.0 += 1);
 }
 
 #[test]
 fn a_token_that_no_longer_holds_stores_nothing_even_if_its_flight_is_open() {
-    let mut bench = Bench::new();
-    let (lead, _wait) = bench.lead("k");
-    bench.stamps.tenure.0 += 1;
-    assert!(!lead.finish(Loaded::Value(b"v"), &bench.fill()).stored);
-    assert_eq!(bench.cache.stats().entries, 0);
+    let mut fixture = Fixture::new();
+    let (lead, _wait) = fixture.lead("k");
+    fixture.stamps.tenure.0 += 1;
+    assert!(!lead.finish(Loaded::Value(b"v"), &fixture.fill()).stored);
+    assert_eq!(fixture.cache.stats().entries, 0);
 }
 
 #[test]
 fn losing_other_partitions_closes_nothing() {
-    let bench = Bench::new();
-    let (lead, _wait) = bench.lead("k");
-    let kept = hash("k").partition();
+    let fixture = Fixture::new();
+    let (lead, _wait) = fixture.lead("k");
+    let owned = hash("k").partition();
     assert_eq!(
-        bench.cache.close_partitions(|partition| partition != kept),
+        fixture
+            .cache
+            .close_partitions(|partition| partition != owned),
         0
     );
-    assert!(lead.finish(Loaded::Value(b"v"), &bench.fill()).stored);
+    assert!(lead.finish(Loaded::Value(b"v"), &fixture.fill()).stored);
 }
 
 #[test]
 fn a_deleted_entry_is_gone_and_a_delete_says_whether_there_was_one() {
-    let bench = Bench::new();
-    bench.load_value("k", "v");
-    assert!(bench.delete("k"));
-    assert!(bench.get("k").is_none());
-    assert!(!bench.delete("k"));
-    bench.assert_settled();
+    let fixture = Fixture::new();
+    fixture.load_value("k", "v");
+    assert!(fixture.delete("k"));
+    assert!(fixture.get("k").is_none());
+    assert!(!fixture.delete("k"));
+    fixture.assert_settled();
 }
 
 #[test]
 fn an_expired_entry_is_stale_from_now_and_its_windows_begin_now() {
-    let mut bench = Bench::new();
-    bench.load_value("k", "v");
-    bench.later(100);
-    assert!(bench.expire("k"));
+    let mut fixture = Fixture::new();
+    fixture.load_value("k", "v");
+    fixture.advance(100);
+    assert!(fixture.expire("k"));
     let Found::Stale {
         entry,
         refresh: Some(refresh),
-    } = bench.lookup("k")
+    } = fixture.lookup("k")
     else {
         panic!()
     };
-    assert_eq!(entry.ttl_left_ms(bench.now), 0);
+    assert_eq!(entry.ttl_left_ms(fixture.now), 0);
     drop(refresh);
-    bench.later(500);
+    fixture.advance(500);
     let Found::Lead {
         fallback: Some(_), ..
-    } = bench.lookup("k")
+    } = fixture.lookup("k")
     else {
         panic!()
     };
-    bench.later(4_500);
-    let Found::Lead { fallback: None, .. } = bench.lookup("k") else {
+    fixture.advance(4_500);
+    let Found::Lead { fallback: None, .. } = fixture.lookup("k") else {
         panic!()
     };
-    bench.assert_settled();
+    fixture.assert_settled();
 }
 
 #[test]
 fn what_has_no_windows_is_dropped_by_expire() {
-    let bench = Bench::new();
-    bench.load("absent", Loaded::Absent);
-    bench.load("failed", failed(UNAVAILABLE));
-    assert!(bench.expire("absent") && bench.expire("failed"));
-    assert_eq!(bench.cache.stats().entries, 0);
-    assert!(!bench.expire("absent"));
-    bench.assert_settled();
+    let fixture = Fixture::new();
+    fixture.load("absent", Loaded::Absent);
+    fixture.load("failed", failed(UNAVAILABLE));
+    assert!(fixture.expire("absent") && fixture.expire("failed"));
+    assert_eq!(fixture.cache.stats().entries, 0);
+    assert!(!fixture.expire("absent"));
+    fixture.assert_settled();
 }
 
 #[test]
 fn entries_of_an_earlier_ownership_are_void_when_it_comes_back() {
-    let mut bench = Bench::new();
-    bench.load_value("k", "first ownership");
+    let mut fixture = Fixture::new();
+    fixture.load_value("k", "first ownership");
     // The partition moved to another member for one tenure, then moved back.
-    bench.stamps.tenure.0 += 2;
-    let (_lead, _wait) = bench.lead("k");
+    fixture.stamps.tenure.0 += 2;
+    let (_lead, _wait) = fixture.lead("k");
     assert_eq!(
-        bench.cache.stats().counts.voided,
+        fixture.cache.stats().counts.voided,
         1,
         "the entry's memory is released"
     );
@@ -152,91 +156,91 @@ fn entries_of_an_earlier_ownership_are_void_when_it_comes_back() {
 
 #[test]
 fn entries_and_flights_of_an_inherited_tenure_stay_valid() {
-    let mut bench = Bench::new();
-    bench.load_value("k", "copy");
-    let (lead, wait) = bench.lead("loading");
-    bench.stamps.inherits = Some(bench.stamps.tenure);
-    bench.stamps.tenure.0 += 5;
-    assert_eq!(bench.get("k").unwrap().value(), b"copy");
-    drop(bench.join("loading"));
-    assert!(lead.finish(Loaded::Value(b"v"), &bench.fill()).stored);
-    assert_eq!(bench.get("loading").unwrap().tenure(), STAMPS.tenure);
+    let mut fixture = Fixture::new();
+    fixture.load_value("k", "copy");
+    let (lead, wait) = fixture.lead("loading");
+    fixture.stamps.inherits = Some(fixture.stamps.tenure);
+    fixture.stamps.tenure.0 += 5;
+    assert_eq!(fixture.get("k").unwrap().value(), b"copy");
+    drop(fixture.join("loading"));
+    assert!(lead.finish(Loaded::Value(b"v"), &fixture.fill()).stored);
+    assert_eq!(fixture.get("loading").unwrap().tenure(), STAMPS.tenure);
     drop(wait);
-    bench.stamps.inherits = None;
-    assert!(bench.get("k").is_none());
-    bench.assert_settled();
+    fixture.stamps.inherits = None;
+    assert!(fixture.get("k").is_none());
+    fixture.assert_settled();
 }
 
 #[test]
 fn a_caller_with_a_late_view_neither_sees_nor_drops_nor_displaces_newer_entries() {
-    let mut bench = Bench::new();
-    let late = bench.stamps;
-    let (lead, wait) = bench.lead("k");
+    let mut fixture = Fixture::new();
+    let late = fixture.stamps;
+    let (lead, wait) = fixture.lead("k");
     drop(wait);
-    bench.stamps.tenure.0 += 1;
-    bench.load_value("k", "new");
-    let current = std::mem::replace(&mut bench.stamps, late);
-    assert!(bench.get("k").is_none());
-    assert!(!lead.finish(Loaded::Value(b"old"), &bench.fill()).stored);
-    assert!(!bench.load_value("k", "old again").stored);
-    bench.stamps = current;
-    assert_eq!(bench.get("k").unwrap().value(), b"new");
-    bench.assert_settled();
+    fixture.stamps.tenure.0 += 1;
+    fixture.load_value("k", "new");
+    let current = std::mem::replace(&mut fixture.stamps, late);
+    assert!(fixture.get("k").is_none());
+    assert!(!lead.finish(Loaded::Value(b"old"), &fixture.fill()).stored);
+    assert!(!fixture.load_value("k", "old again").stored);
+    fixture.stamps = current;
+    assert_eq!(fixture.get("k").unwrap().value(), b"new");
+    fixture.assert_settled();
 }
 
 #[test]
 fn a_reset_gives_back_the_memory_of_its_group_only() {
-    let mut bench = Bench::new();
+    let mut fixture = Fixture::new();
     let other = GroupId(2);
     for i in 0..3_000 {
         let key = format!("{i}");
-        bench.load_value(&key, "v");
+        fixture.load_value(&key, "v");
         let request = Request {
             group: other,
             hash: KeyHash::of(other, key.as_bytes()),
-            ..bench.request(&key)
+            ..fixture.request(&key)
         };
-        let Found::Lead { lead, .. } = bench.cache.get_or_join(&request) else {
+        let Found::Lead { lead, .. } = fixture.cache.get_or_join(&request) else {
             panic!()
         };
-        lead.finish(Loaded::Value(b"v"), &bench.fill());
+        lead.finish(Loaded::Value(b"v"), &fixture.fill());
     }
-    let before = bench.cache.stats();
-    bench.stamps.generation.0 += 1;
-    bench.load_value("new", "v");
-    let reset = bench
+    let before = fixture.cache.stats();
+    fixture.stamps.generation.0 += 1;
+    fixture.load_value("new", "v");
+    let reset = fixture
         .cache
-        .reset(&[(GROUP, bench.stamps.generation)].into());
-    let after = bench.cache.stats();
+        .reset(&[(GROUP, fixture.stamps.generation)].into());
+    let after = fixture.cache.stats();
     assert_eq!(reset.entries, 3_000);
     assert_eq!(reset.bytes, before.groups[&GROUP].bytes);
     assert_eq!(
         (after.groups[&GROUP].entries, after.groups[&other].entries),
         (1, 3_000)
     );
-    assert!(bench.get("new").is_some());
+    assert!(fixture.get("new").is_some());
     assert_eq!(
-        bench
+        fixture
             .cache
-            .reset(&[(GROUP, bench.stamps.generation)].into()),
+            .reset(&[(GROUP, fixture.stamps.generation)].into()),
         Reset::default()
     );
-    bench.assert_settled();
+    fixture.assert_settled();
 }
 
 #[test]
 fn a_newer_entry_keeps_an_inherited_load_out_only_while_it_lives() {
     for (elapsed_ms, is_stored) in [(1_999, false), (2_000, true)] {
-        let mut bench = Bench::new();
-        bench.rules.ttl_ms = 60_000;
-        let (lead, _wait) = bench.lead("k");
-        bench.stamps.inherits = Some(bench.stamps.tenure);
-        bench.stamps.tenure.0 += 1;
-        bench.role = Role::Standby;
-        bench.load_value("k", "newer");
-        bench.later(elapsed_ms);
+        let mut fixture = Fixture::new();
+        fixture.rules.ttl_ms = 60_000;
+        let (lead, _wait) = fixture.lead("k");
+        fixture.stamps.inherits = Some(fixture.stamps.tenure);
+        fixture.stamps.tenure.0 += 1;
+        fixture.role = Role::Standby;
+        fixture.load_value("k", "newer");
+        fixture.advance(elapsed_ms);
         assert_eq!(
-            lead.finish(Loaded::Value(b"v"), &bench.fill()).stored,
+            lead.finish(Loaded::Value(b"v"), &fixture.fill()).stored,
             is_stored
         );
     }
@@ -244,9 +248,9 @@ fn a_newer_entry_keeps_an_inherited_load_out_only_while_it_lives() {
 
 #[test]
 fn a_load_while_all_is_cleared_is_not_stored_and_nothing_is_left() {
-    assert_invalidates_pending_load(|bench| {
-        bench.load_value("other", "v");
-        assert_eq!(bench.cache.clear().entries, 1);
-        assert_eq!(bench.cache.stats().entries, 0);
+    assert_invalidates_pending_load(|fixture| {
+        fixture.load_value("other", "v");
+        assert_eq!(fixture.cache.clear().entries, 1);
+        assert_eq!(fixture.cache.stats().entries, 0);
     });
 }

@@ -16,20 +16,20 @@ const MEMORY: u64 = 2 << 20;
 const WARM_UP: usize = 300_000;
 
 /// A Zipf workload over all keys. Each member owns alternate partitions.
-struct Load(Xoshiro256PlusPlus, Zipf<f64>);
+struct Workload(Xoshiro256PlusPlus, Zipf<f64>);
 
-impl Load {
+impl Workload {
     fn next(&mut self) -> String {
         format!("account:{}", self.1.sample(&mut self.0))
     }
 
     /// Returns the hit percentage of `requests` reads, routed by `member`.
-    fn hits(&mut self, requests: usize, member: impl Fn(Partition) -> Bench) -> f64 {
+    fn hits(&mut self, requests: usize, member: impl Fn(Partition) -> Fixture) -> f64 {
         let is_hit = |key: String| {
-            let bench = member(hash(&key).partition());
-            let is_hit = bench.get(&key).is_some();
+            let fixture = member(hash(&key).partition());
+            let is_hit = fixture.get(&key).is_some();
             if !is_hit {
-                bench.load_value(&key, &"v".repeat(150));
+                fixture.load_value(&key, &"v".repeat(150));
             }
             is_hit
         };
@@ -42,19 +42,19 @@ fn is_moved(partition: Partition) -> bool {
     partition.0 % 2 == 1
 }
 
-fn member() -> Bench {
-    Bench {
+fn member() -> Fixture {
+    Fixture {
         rules: Freshness {
             ttl_ms: 1_000_000,
             ..RULES
         },
-        ..Bench::limited(MEMORY, 10, 10)
+        ..Fixture::limited(MEMORY, 10, 10)
     }
 }
 
-impl Bench {
+impl Fixture {
     /// The same cache, accessed under another tenure.
-    fn under(&self, tenure: Tenure) -> Self {
+    fn with_tenure(&self, tenure: Tenure) -> Self {
         Self {
             cache: self.cache.clone(),
             stamps: Stamps { tenure, ..STAMPS },
@@ -67,19 +67,19 @@ impl Bench {
 fn a_member_keeps_what_is_worth_most_of_its_own_and_of_what_another_hands_over() {
     const NEXT: Tenure = Tenure(20);
     let zipf = Zipf::new(KEYS, 0.99).expect("there are keys");
-    let mut load = Load(Xoshiro256PlusPlus::seed_from_u64(1), zipf);
-    let (sender, receiver, alone) = (member(), member(), member());
-    load.hits(WARM_UP, |partition| {
+    let mut workload = Workload(Xoshiro256PlusPlus::seed_from_u64(1), zipf);
+    let (sender, receiver, baseline) = (member(), member(), member());
+    workload.hits(WARM_UP, |partition| {
         if is_moved(partition) {
-            sender.under(STAMPS.tenure)
+            sender.with_tenure(STAMPS.tenure)
         } else {
-            receiver.under(STAMPS.tenure)
+            receiver.with_tenure(STAMPS.tenure)
         }
     });
-    load.hits(WARM_UP, |_| alone.under(STAMPS.tenure));
+    workload.hits(WARM_UP, |_| baseline.with_tenure(STAMPS.tenure));
 
-    let all = || (0..=u16::MAX).take(crate::hash::PARTITIONS).map(Partition);
-    let moved = || all().filter(|partition| is_moved(*partition));
+    let all_partitions = || (0..=u16::MAX).take(crate::hash::PARTITIONS).map(Partition);
+    let moved = || all_partitions().filter(|partition| is_moved(*partition));
     receiver.cache.expect(moved(), (NEXT, STREAM), |_| true);
     let (feed, mut walk) = (Feed::new(), Walk::over(moved().collect()));
     while !walk.is_over() {
@@ -100,13 +100,16 @@ fn a_member_keeps_what_is_worth_most_of_its_own_and_of_what_another_hands_over()
         }
     }
 
-    let merged = load.hits(20_000, |partition| {
+    let merged_hits = workload.hits(20_000, |partition| {
         if is_moved(partition) {
-            receiver.under(NEXT)
+            receiver.with_tenure(NEXT)
         } else {
-            receiver.under(STAMPS.tenure)
+            receiver.with_tenure(STAMPS.tenure)
         }
     });
-    let always = load.hits(20_000, |_| alone.under(STAMPS.tenure));
-    assert!(merged > always - 1.0, "{merged} % in place of {always} %");
+    let baseline_hits = workload.hits(20_000, |_| baseline.with_tenure(STAMPS.tenure));
+    assert!(
+        merged_hits > baseline_hits - 1.0,
+        "{merged_hits} % instead of {baseline_hits} %"
+    );
 }

@@ -57,7 +57,7 @@ const fn stream(number: u64) -> StreamId {
 const OTHER: NodeId = NodeId(2);
 
 /// A cache and the request context, which tests may modify.
-struct Bench {
+struct Fixture {
     cache: Cache,
     now: Millis,
     stamps: Stamps,
@@ -65,7 +65,7 @@ struct Bench {
     role: Role,
 }
 
-impl Bench {
+impl Fixture {
     fn new() -> Self {
         Self::limited(16 << 20, 20_000, 40_000)
     }
@@ -154,7 +154,7 @@ impl Bench {
             .found
     }
 
-    fn later(&mut self, ms: u64) {
+    fn advance(&mut self, ms: u64) {
         self.now = self.now.plus(ms);
     }
 

@@ -12,14 +12,14 @@ const SMALL_BUDGET: u64 = 6_000;
 #[derive(Clone, Debug)]
 enum Step {
     Lookup { key: u8, role: Role },
-    Finish { which: usize, loaded: Reply },
-    Abandon { which: usize },
-    Leave { which: usize },
+    Finish { index: usize, loaded: Reply },
+    Abandon { index: usize },
+    Leave { index: usize },
     Delete { key: u8 },
     Expire { key: u8 },
     Reset { group: u32 },
     NewTenure { inherits: bool },
-    Later { ms: u64 },
+    Advance { ms: u64 },
     Sweep { max: usize },
 }
 
@@ -40,24 +40,24 @@ fn step() -> impl Strategy<Value = Step> {
         2 => Just(Reply::Failed(UNAVAILABLE)),
         1 => Just(Reply::Failed(LoadErrorKind::Overloaded)),
     ];
-    let which = 0usize..8;
+    let index = 0usize..8;
     prop_oneof![
         30 => (0..KEYS, role).prop_map(|(key, role)| Step::Lookup { key, role }),
-        24 => (which.clone(), reply).prop_map(|(which, loaded)| Step::Finish { which, loaded }),
-        2 => which.clone().prop_map(|which| Step::Abandon { which }),
-        4 => which.prop_map(|which| Step::Leave { which }),
+        24 => (index.clone(), reply).prop_map(|(index, loaded)| Step::Finish { index, loaded }),
+        2 => index.clone().prop_map(|index| Step::Abandon { index }),
+        4 => index.prop_map(|index| Step::Leave { index }),
         4 => (0..KEYS).prop_map(|key| Step::Delete { key }),
         3 => (0..KEYS).prop_map(|key| Step::Expire { key }),
         1 => (0u32..2).prop_map(|group| Step::Reset { group }),
         2 => any::<bool>().prop_map(|inherits| Step::NewTenure { inherits }),
-        10 => prop_oneof![0u64..50, 100u64..700, 1_000u64..6_000].prop_map(|ms| Step::Later { ms }),
+        10 => prop_oneof![0u64..50, 100u64..700, 1_000u64..6_000].prop_map(|ms| Step::Advance { ms }),
         2 => (0usize..5).prop_map(|max| Step::Sweep { max }),
     ]
 }
 
 /// The model's entry for a key.
 #[derive(Clone, Debug)]
-struct Known {
+struct ModelEntry {
     value: Vec<u8>,
     kind: Kind,
     standby: bool,
@@ -69,7 +69,7 @@ struct Known {
     retry_at: u64,
 }
 
-impl Known {
+impl ModelEntry {
     fn phase(&self, now: u64) -> Phase {
         if now < self.fresh_until {
             Phase::Fresh
@@ -93,12 +93,12 @@ struct Load {
     lead: Lead,
 }
 
-struct World {
-    bench: Bench,
+struct Model {
+    fixture: Fixture,
     /// The budget is large enough that nothing is evicted or rejected.
     is_exact: bool,
     generations: [Generation; 2],
-    known: BTreeMap<u8, Known>,
+    entries: BTreeMap<u8, ModelEntry>,
     loads: Vec<Load>,
     waits: Vec<(u32, Wait)>,
     flights: u32,
@@ -113,15 +113,15 @@ fn hash_of(key: u8) -> KeyHash {
     KeyHash::of(group_of(key), &[key])
 }
 
-impl World {
+impl Model {
     fn new(memory_bytes: u64, is_exact: bool) -> Self {
-        let mut bench = Bench::limited(memory_bytes, 1_000, 1_000);
-        bench.rules.max_value_bytes = 7_000;
+        let mut fixture = Fixture::limited(memory_bytes, 1_000, 1_000);
+        fixture.rules.max_value_bytes = 7_000;
         Self {
-            bench,
+            fixture,
             is_exact,
             generations: [Generation(1); 2],
-            known: BTreeMap::new(),
+            entries: BTreeMap::new(),
             loads: Vec::new(),
             waits: Vec::new(),
             flights: 0,
@@ -130,13 +130,13 @@ impl World {
     }
 
     fn now(&self) -> u64 {
-        self.bench.now.0
+        self.fixture.now.0
     }
 
     fn stamps(&self, key: u8) -> Stamps {
         Stamps {
             generation: self.generations[usize::from(key % 2)],
-            ..self.bench.stamps
+            ..self.fixture.stamps
         }
     }
 
@@ -147,27 +147,30 @@ impl World {
             && (tenure == stamps.tenure || Some(tenure) == stamps.inherits)
     }
 
-    fn servable(&self, key: u8, role: Role) -> Option<(&Known, Phase)> {
-        let known = self.known.get(&key)?;
-        let phase = known.phase(self.now());
-        let is_seen = self.is_valid(key, known.tenure, known.generation)
-            && known.standby == (role == Role::Standby)
+    fn servable(&self, key: u8, role: Role) -> Option<(&ModelEntry, Phase)> {
+        let model_entry = self.entries.get(&key)?;
+        let phase = model_entry.phase(self.now());
+        let is_visible = self.is_valid(key, model_entry.tenure, model_entry.generation)
+            && model_entry.standby == (role == Role::Standby)
             && role != Role::LastResort
             && phase != Phase::Dead;
-        is_seen.then_some((known, phase))
+        is_visible.then_some((model_entry, phase))
     }
 
     /// Returns the open flight that a caller may join. Closes an outdated flight.
-    fn joined(&mut self, key: u8, role: Role) -> Option<u32> {
-        let at = self
+    fn joinable_flight(&mut self, key: u8, role: Role) -> Option<u32> {
+        let position = self
             .loads
             .iter()
             .position(|f| f.is_open && f.key == key && f.role == role)?;
-        let token = self.loads[at].token;
-        let age = self.bench.now.since(self.loads[at].started);
+        let token = self.loads[position].token;
+        let age = self.fixture.now.since(self.loads[position].started);
         let is_in_time = role == Role::Owner || age <= STANDBY_MS;
-        self.loads[at].is_open = is_in_time && self.is_valid(key, token.tenure, token.generation);
-        self.loads[at].is_open.then_some(self.loads[at].number)
+        self.loads[position].is_open =
+            is_in_time && self.is_valid(key, token.tenure, token.generation);
+        self.loads[position]
+            .is_open
+            .then_some(self.loads[position].number)
     }
 
     fn lookup(&mut self, key: u8, role: Role) {
@@ -178,9 +181,9 @@ impl World {
             hash: hash_of(key),
             role,
             stamps: self.stamps(key),
-            now: self.bench.now,
+            now: self.fixture.now,
         };
-        let found = self.bench.cache.get_or_join(&request);
+        let found = self.fixture.cache.get_or_join(&request);
         let served = match &found {
             Found::Fresh(entry) | Found::Stale { entry, .. } => Some(entry),
             Found::Lead { fallback, .. }
@@ -190,26 +193,28 @@ impl World {
         if served.is_none() && !self.is_exact {
             // If the model has a servable entry for this key, the real cache evicted it.
             if self.servable(key, role).is_some() {
-                self.known.remove(&key);
+                self.entries.remove(&key);
             }
         }
         let expected = self
             .servable(key, role)
-            .map(|(known, phase)| (known.clone(), phase));
+            .map(|(model_entry, phase)| (model_entry.clone(), phase));
         assert_eq!(
             served.map(|entry| (
                 entry.value().to_vec(),
                 entry.kind(),
-                entry.phase(self.bench.now)
+                entry.phase(self.fixture.now)
             )),
-            expected
-                .as_ref()
-                .map(|(known, phase)| (known.value.clone(), known.kind, *phase)),
-            "what is served for {key} as {role:?}"
+            expected.as_ref().map(|(model_entry, phase)| (
+                model_entry.value.clone(),
+                model_entry.kind,
+                *phase
+            )),
+            "entry served for {key} as {role:?}"
         );
         let backoff = expected
             .as_ref()
-            .is_some_and(|(known, _)| self.now() < known.retry_at);
+            .is_some_and(|(model_entry, _)| self.now() < model_entry.retry_at);
         let phase = expected.map(|(_, phase)| phase);
         match (found, phase) {
             (Found::Fresh(_), Some(Phase::Fresh)) => {}
@@ -217,7 +222,7 @@ impl World {
             (Found::Stale { refresh, .. }, Some(Phase::Stale)) if !backoff => {
                 assert_eq!(
                     refresh.is_none(),
-                    self.joined(key, role).is_some(),
+                    self.joinable_flight(key, role).is_some(),
                     "one refresher"
                 );
                 if let Some(lead) = refresh {
@@ -225,17 +230,21 @@ impl World {
                 }
             }
             (Found::Lead { lead, wait, .. }, None | Some(Phase::StaleOnError)) if !backoff => {
-                assert_eq!(self.joined(key, role), None, "a second load of {key}");
+                assert_eq!(
+                    self.joinable_flight(key, role),
+                    None,
+                    "a second load of {key}"
+                );
                 let number = self.start(key, lead);
                 self.waits.push((number, wait));
             }
             (Found::Wait { wait, .. }, None | Some(Phase::StaleOnError)) if !backoff => {
                 let number = self
-                    .joined(key, role)
+                    .joinable_flight(key, role)
                     .expect("there is no flight to wait for");
                 self.waits.push((number, wait));
             }
-            (found, phase) => panic!("{found:?} in phase {phase:?}, held: {backoff}"),
+            (found, phase) => panic!("{found:?} in phase {phase:?}, in backoff: {backoff}"),
         }
     }
 
@@ -254,11 +263,11 @@ impl World {
         self.flights
     }
 
-    fn finish(&mut self, which: usize, reply: &Reply) {
+    fn finish(&mut self, index: usize, reply: &Reply) {
         if self.loads.is_empty() {
             return;
         }
-        let load = self.loads.swap_remove(which % self.loads.len());
+        let load = self.loads.swap_remove(index % self.loads.len());
         self.values += 1;
         let mut bytes = self.values.to_le_bytes().to_vec();
         let (kind, loaded) = match reply {
@@ -278,7 +287,7 @@ impl World {
         let fill = Fill {
             stamps: self.stamps(load.key),
             load_started: load.started,
-            ..self.bench.fill()
+            ..self.fixture.fill()
         };
         let value = bytes.clone();
         let outcome = load.lead.finish(loaded, &fill);
@@ -289,73 +298,85 @@ impl World {
         self.deliver(load.number, &outcome);
         if !self.is_exact && outcome.stored {
             // Any entry that the model would have kept instead was evicted.
-            self.known.remove(&load.key);
+            self.entries.remove(&load.key);
         }
         let flight = (load.key, load.role, load.token, load.started);
-        let stored = load.is_open && self.keep(flight, kind, value);
+        let stored = load.is_open && self.apply_result(flight, kind, value);
         if self.is_exact {
             assert_eq!(outcome.stored, stored, "stored {kind:?} of {}", load.key);
         } else {
             assert!(stored || !outcome.stored, "stored {kind:?} of {}", load.key);
             if stored && !outcome.stored {
-                self.known.remove(&load.key);
+                self.entries.remove(&load.key);
             }
         }
     }
 
     /// Applies a completed flight to the model. Returns whether its result is stored.
-    fn keep(&mut self, flight: (u8, Role, Token, Millis), kind: Kind, value: Vec<u8>) -> bool {
+    fn apply_result(
+        &mut self,
+        flight: (u8, Role, Token, Millis),
+        kind: Kind,
+        value: Vec<u8>,
+    ) -> bool {
         let (key, role, token, started) = flight;
-        let rules = self.bench.rules;
+        let rules = self.fixture.rules;
         let now = self.now();
         if role == Role::LastResort || !self.is_valid(key, token.tenure, token.generation) {
             return false;
         }
-        let is_newer = |old: &Known| old.tenure > token.tenure || old.generation > token.generation;
+        let is_newer =
+            |old: &ModelEntry| old.tenure > token.tenure || old.generation > token.generation;
         let is_failure = matches!(kind, Kind::Error(_));
-        let stays = |old: &Known| role != Role::Standby || old.standby || is_failure;
-        let old = self.known.get(&key);
-        if old.is_some_and(|old| is_newer(old) && stays(old) && old.phase(now) != Phase::Dead) {
+        let is_preserved = |old: &ModelEntry| role != Role::Standby || old.standby || is_failure;
+        let old = self.entries.get(&key);
+        if old
+            .is_some_and(|old| is_newer(old) && is_preserved(old) && old.phase(now) != Phase::Dead)
+        {
             return false;
         }
         if let Kind::Error(error) = kind {
             // A standby's failed load also preserves an owner's value, which this member may inherit.
             let servable = |role| self.servable(key, role);
             let old = servable(role).or_else(|| servable(Role::Owner));
-            let is_better = old.is_some_and(|(k, _)| k.kind == Kind::Value);
-            if is_better && error.is_remembered() {
-                let known = self.known.get_mut(&key).expect("it is servable");
-                known.retry_at = now + u64::from(rules.error_ttl_ms);
+            let has_fallback = old.is_some_and(|(k, _)| k.kind == Kind::Value);
+            if has_fallback && error.is_remembered() {
+                let model_entry = self.entries.get_mut(&key).expect("it is servable");
+                model_entry.retry_at = now + u64::from(rules.error_ttl_ms);
             }
-            if is_better {
+            if has_fallback {
                 return false;
             }
         }
-        let lives = match kind {
+        let ttl_ms = match kind {
             Kind::Value => u64::from(rules.ttl_ms),
             Kind::Negative => u64::from(rules.negative_ttl_ms),
             Kind::Error(error) => u64::from(rules.error_ttl_ms) * u64::from(error.is_remembered()),
         };
         let is_standby = role == Role::Standby;
-        let left = (started.0 + STANDBY_MS).saturating_sub(now);
-        let lives = if is_standby { lives.min(left) } else { lives };
+        let remaining = (started.0 + STANDBY_MS).saturating_sub(now);
+        let ttl_ms = if is_standby {
+            ttl_ms.min(remaining)
+        } else {
+            ttl_ms
+        };
         let has_windows = kind == Kind::Value && !is_standby;
         let is_too_large = kind == Kind::Value && value.len() as u64 > rules.max_value_bytes;
-        if lives == 0 || is_too_large {
+        if ttl_ms == 0 || is_too_large {
             if !matches!(kind, Kind::Error(_)) {
-                self.known.remove(&key);
+                self.entries.remove(&key);
             }
             return false;
         }
-        self.known.insert(
+        self.entries.insert(
             key,
-            Known {
+            ModelEntry {
                 value,
                 kind,
                 standby: is_standby,
                 tenure: token.tenure,
                 generation: token.generation,
-                fresh_until: now + lives,
+                fresh_until: now + ttl_ms,
                 stale_ms: u64::from(has_windows) * u64::from(rules.stale_ms),
                 on_error_ms: u64::from(has_windows) * u64::from(rules.stale_if_error_ms),
                 retry_at: 0,
@@ -368,23 +389,24 @@ impl World {
     fn deliver(&mut self, number: u32, outcome: &LoadOutcome) {
         let (done, waiting) = std::mem::take(&mut self.waits)
             .into_iter()
-            .partition(|(of, _)| *of == number);
+            .partition(|(flight, _)| *flight == number);
         self.waits = waiting;
         let done: Vec<(u32, Wait)> = done;
         for (_, wait) in done {
-            let got = outcome_now(wait).expect("the flight is complete");
-            assert!(got.entry.is_same(&outcome.entry) && got.stored == outcome.stored);
+            let received = outcome_now(wait).expect("the flight is complete");
+            assert!(received.entry.is_same(&outcome.entry) && received.stored == outcome.stored);
         }
     }
 
-    fn abandon(&mut self, which: usize) {
+    fn abandon(&mut self, index: usize) {
         if self.loads.is_empty() {
             return;
         }
-        let Load { number, lead, .. } = self.loads.swap_remove(which % self.loads.len());
+        let Load { number, lead, .. } = self.loads.swap_remove(index % self.loads.len());
         drop(lead);
-        while let Some(at) = self.waits.iter().position(|(of, _)| *of == number) {
-            let outcome = outcome_now(self.waits.swap_remove(at).1).expect("it was abandoned");
+        while let Some(position) = self.waits.iter().position(|(flight, _)| *flight == number) {
+            let outcome =
+                outcome_now(self.waits.swap_remove(position).1).expect("it was abandoned");
             assert_eq!(outcome.entry.kind(), Kind::Error(LoadErrorKind::Internal));
         }
     }
@@ -399,38 +421,39 @@ impl World {
     fn expire(&mut self, key: u8) {
         let now = self.now();
         self.close(|load| load.key == key);
-        self.bench
+        self.fixture
             .cache
-            .expire(group_of(key), &[key], hash_of(key), self.bench.now);
-        if let Some(known) = self.known.get_mut(&key) {
-            known.fresh_until = known.fresh_until.min(now);
+            .expire(group_of(key), &[key], hash_of(key), self.fixture.now);
+        if let Some(model_entry) = self.entries.get_mut(&key) {
+            model_entry.fresh_until = model_entry.fresh_until.min(now);
         }
     }
 
     fn reset(&mut self, group: u32) {
         self.generations[group as usize].0 += 1;
         let generation = self.generations[group as usize];
-        self.bench
+        self.fixture
             .cache
             .reset(&[(GroupId(group), generation)].into());
         self.close(|load| group_of(load.key) == GroupId(group));
-        self.known.retain(|&key, _| group_of(key) != GroupId(group));
-        let left = self
-            .bench
+        self.entries
+            .retain(|&key, _| group_of(key) != GroupId(group));
+        let remaining = self
+            .fixture
             .cache
             .stats()
             .groups
             .get(&GroupId(group))
             .map_or(0, |g| g.bytes);
-        assert_eq!(left, 0, "a reset group has bytes");
+        assert_eq!(remaining, 0, "a reset group has bytes");
     }
 
     fn new_tenure(&mut self, inherits: bool) {
-        let old = self.bench.stamps.tenure;
-        self.bench.stamps.tenure.0 += 1;
-        self.bench.stamps.inherits = inherits.then_some(old);
+        let old = self.fixture.stamps.tenure;
+        self.fixture.stamps.tenure.0 += 1;
+        self.fixture.stamps.inherits = inherits.then_some(old);
         if !inherits {
-            self.bench.cache.close_partitions(|_| true);
+            self.fixture.cache.close_partitions(|_| true);
             self.close(|_| true);
         }
     }
@@ -438,24 +461,26 @@ impl World {
     fn step(&mut self, step: &Step) {
         match *step {
             Step::Lookup { key, role } => self.lookup(key, role),
-            Step::Finish { which, ref loaded } => self.finish(which, loaded),
-            Step::Abandon { which } => self.abandon(which),
-            Step::Leave { which } if !self.waits.is_empty() => {
-                drop(self.waits.swap_remove(which % self.waits.len()));
+            Step::Finish { index, ref loaded } => self.finish(index, loaded),
+            Step::Abandon { index } => self.abandon(index),
+            Step::Leave { index } if !self.waits.is_empty() => {
+                drop(self.waits.swap_remove(index % self.waits.len()));
             }
             Step::Leave { .. } => {}
             Step::Delete { key } => {
-                self.bench.cache.delete(group_of(key), &[key], hash_of(key));
+                self.fixture
+                    .cache
+                    .delete(group_of(key), &[key], hash_of(key));
                 self.close(|load| load.key == key);
-                self.known.remove(&key);
+                self.entries.remove(&key);
             }
             Step::Expire { key } => self.expire(key),
             Step::Reset { group } => self.reset(group),
             Step::NewTenure { inherits } => self.new_tenure(inherits),
-            Step::Later { ms } => self.bench.later(ms),
+            Step::Advance { ms } => self.fixture.advance(ms),
             Step::Sweep { max } => {
-                let (cache, mut round) = (&self.bench.cache, Round::default());
-                let dropped = (0..max).map(|_| cache.sweep_some(&mut round, self.bench.now));
+                let (cache, mut round) = (&self.fixture.cache, Round::default());
+                let dropped = (0..max).map(|_| cache.sweep_some(&mut round, self.fixture.now));
                 assert!(dropped.sum::<usize>() <= usize::from(KEYS));
             }
         }
@@ -463,9 +488,9 @@ impl World {
     }
 
     fn check(&self) {
-        self.bench.cache.check();
-        let stats = self.bench.cache.stats();
-        let sum = |of: fn(&GroupStats) -> u64| stats.groups.values().map(of).sum::<u64>();
+        self.fixture.cache.check();
+        let stats = self.fixture.cache.stats();
+        let sum = |field: fn(&GroupStats) -> u64| stats.groups.values().map(field).sum::<u64>();
         assert_eq!(stats.bytes, sum(|group| group.bytes));
         let open = self.loads.iter().filter(|load| load.is_open).count();
         let load = (self.waits.len() as u64, open as u64);
@@ -477,7 +502,7 @@ impl World {
         steps.iter().for_each(|step| self.step(step));
         self.loads.clear();
         self.waits.clear();
-        self.bench.assert_settled();
+        self.fixture.assert_settled();
     }
 }
 
@@ -488,13 +513,13 @@ proptest! {
     fn with_room_for_all_the_cache_answers_as_the_model_does(
         steps in prop::collection::vec(step(), 1..150),
     ) {
-        World::new(1 << 20, true).run(&steps);
+        Model::new(1 << 20, true).run(&steps);
     }
 
     #[test]
     fn with_little_room_the_cache_forgets_but_never_serves_what_the_model_forbids(
         steps in prop::collection::vec(step(), 1..150),
     ) {
-        World::new(SMALL_BUDGET, false).run(&steps);
+        Model::new(SMALL_BUDGET, false).run(&steps);
     }
 }

@@ -2,36 +2,36 @@
 
 use super::*;
 
-fn fresh_value(bench: &Bench, key: &str, probe: Probe) -> Option<Vec<u8>> {
-    let request = bench.request(key);
-    let entry = bench.cache.get_fresh_value(&request, probe, usize::MAX)?;
+fn fresh_value(fixture: &Fixture, key: &str, probe: Probe) -> Option<Vec<u8>> {
+    let request = fixture.request(key);
+    let entry = fixture.cache.get_fresh_value(&request, probe, usize::MAX)?;
     Some(entry.value().to_vec())
 }
 
 #[test]
 fn an_outdated_slot_hint_never_yields_another_keys_value() {
-    let bench = Bench::new();
+    let fixture = Fixture::new();
     let keys = (0..).map(|key| format!("key-{key}"));
     let keys: Vec<String> = keys.filter(|key| hash(key).shard() == 0).take(8).collect();
     for key in &keys {
-        bench.load_value(key, key);
+        fixture.load_value(key, key);
     }
     let mut probes: Vec<Probe> = keys.iter().map(|key| Probe::new(hash(key))).collect();
-    bench.cache.prefetch(&mut probes);
+    fixture.cache.prefetch(&mut probes);
     let slots: Vec<usize> = probes.iter().map(|probe| probe.slot).collect();
     assert_eq!(slots, (0..8).collect::<Vec<_>>());
     // The last entries move into the free slots.
-    assert!(bench.delete(&keys[0]) && bench.delete(&keys[1]));
+    assert!(fixture.delete(&keys[0]) && fixture.delete(&keys[1]));
     for (index, (key, probe)) in keys.iter().zip(probes).enumerate() {
         let expected = (index >= 2).then(|| key.as_bytes().to_vec());
-        assert_eq!(fresh_value(&bench, key, probe), expected);
+        assert_eq!(fresh_value(&fixture, key, probe), expected);
     }
-    bench.assert_settled();
+    fixture.assert_settled();
 }
 
 #[test]
 fn fast_hits_enter_the_estimates_and_the_eviction_policy_as_others_do() {
-    let (fast, general) = (Bench::new(), Bench::new());
+    let (fast, general) = (Fixture::new(), Fixture::new());
     let keys: Vec<String> = (0..200).map(|key| format!("key-{key}")).collect();
     for key in &keys {
         fast.load_value(key, "v");

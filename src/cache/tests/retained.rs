@@ -12,7 +12,7 @@ const STRICT: Retention = Retention {
     ..SERVING
 };
 
-impl Bench {
+impl Fixture {
     fn gap(&mut self) {
         self.stamps.generation.0 += 1;
     }
@@ -29,52 +29,56 @@ impl Bench {
 
 #[test]
 fn a_retained_entry_is_served_only_on_request_and_within_its_ttl() {
-    let mut bench = Bench::new();
-    bench.load_value("a", "old");
-    bench.load("error", failed(UNAVAILABLE));
-    bench.gap();
-    assert!(bench.find("a", STRICT).is_none());
-    let entry = bench.find("a", SERVING).expect("a strict read leaves it");
+    let mut fixture = Fixture::new();
+    fixture.load_value("a", "old");
+    fixture.load("error", failed(UNAVAILABLE));
+    fixture.gap();
+    assert!(fixture.find("a", STRICT).is_none());
+    let entry = fixture.find("a", SERVING).expect("a strict read leaves it");
     assert_eq!(entry.generation(), STAMPS.generation);
-    assert!(bench.find("error", SERVING).is_none());
-    bench.later(RULES.ttl_ms.into());
-    let found = bench.cache.get_or_join_with(&bench.request("a"), SERVING);
+    assert!(fixture.find("error", SERVING).is_none());
+    fixture.advance(RULES.ttl_ms.into());
+    let found = fixture
+        .cache
+        .get_or_join_with(&fixture.request("a"), SERVING);
     assert!(matches!(found, Found::Lead { fallback: None, .. }));
     drop(found);
-    assert_eq!(bench.cache.stats().entries, 0);
-    bench.assert_settled();
+    assert_eq!(fixture.cache.stats().entries, 0);
+    fixture.assert_settled();
 }
 
 #[test]
 fn a_delete_a_reset_or_a_new_tenure_ends_a_retained_entry() {
-    let mut bench = Bench::new();
+    let mut fixture = Fixture::new();
     for key in ["deleted", "reset", "moved"] {
-        bench.load_value(key, "old");
+        fixture.load_value(key, "old");
     }
-    bench.gap();
-    assert!(bench.delete("deleted"));
+    fixture.gap();
+    assert!(fixture.delete("deleted"));
     let reset = Retention {
-        from: bench.stamps.generation,
+        from: fixture.stamps.generation,
         ..SERVING
     };
-    assert!(bench.find("reset", reset).is_none());
-    bench.stamps.tenure.0 += 1;
-    assert!(bench.find("moved", SERVING).is_none());
-    assert_eq!(bench.cache.stats().entries, 0);
+    assert!(fixture.find("reset", reset).is_none());
+    fixture.stamps.tenure.0 += 1;
+    assert!(fixture.find("moved", SERVING).is_none());
+    assert_eq!(fixture.cache.stats().entries, 0);
 }
 
 #[test]
 fn a_retained_entry_outlives_failed_reloads_until_one_succeeds() {
     for loaded in [Loaded::Value(b"old"), Loaded::Absent] {
-        let mut bench = Bench::new();
-        bench.load("a", loaded);
-        bench.gap();
-        let lead = bench.revalidate("a").expect("the first reader reloads");
-        assert!(bench.revalidate("a").is_none(), "one reload at a time");
-        lead.finish(failed(UNAVAILABLE), &bench.fill());
-        assert!(bench.revalidate("a").is_none(), "not within error_ttl");
+        let mut fixture = Fixture::new();
+        fixture.load("a", loaded);
+        fixture.gap();
+        let lead = fixture.revalidate("a").expect("the first reader reloads");
+        assert!(fixture.revalidate("a").is_none(), "one reload at a time");
+        lead.finish(failed(UNAVAILABLE), &fixture.fill());
+        assert!(fixture.revalidate("a").is_none(), "not within error_ttl");
 
-        let strict = bench.cache.get_or_join_with(&bench.request("a"), STRICT);
+        let strict = fixture
+            .cache
+            .get_or_join_with(&fixture.request("a"), STRICT);
         let Found::Lead {
             lead,
             wait,
@@ -83,44 +87,48 @@ fn a_retained_entry_outlives_failed_reloads_until_one_succeeds() {
         else {
             panic!("a strict read loads without a fallback: {strict:?}");
         };
-        lead.finish(failed(UNAVAILABLE), &bench.fill());
+        lead.finish(failed(UNAVAILABLE), &fixture.fill());
         drop(wait);
 
-        bench.later(RULES.error_ttl_ms.into());
-        let lead = bench.revalidate("a").expect("error_ttl is over");
-        lead.finish(Loaded::Value(b"new"), &bench.fill());
-        assert_eq!(bench.find("a", STRICT).unwrap().value(), b"new");
-        bench.assert_settled();
+        fixture.advance(RULES.error_ttl_ms.into());
+        let lead = fixture.revalidate("a").expect("error_ttl is over");
+        lead.finish(Loaded::Value(b"new"), &fixture.fill());
+        assert_eq!(fixture.find("a", STRICT).unwrap().value(), b"new");
+        fixture.assert_settled();
     }
 }
 
 #[test]
 fn a_standby_serves_a_retained_copy_and_does_not_reload_it() {
-    let mut bench = Bench::new();
+    let mut fixture = Fixture::new();
     let (stamp, partition) = (Tenure(12), hash("a").partition());
-    (bench.role, bench.stamps.copies) = (Role::Standby, Some(stamp));
-    bench.gap();
-    bench
+    (fixture.role, fixture.stamps.copies) = (Role::Standby, Some(stamp));
+    fixture.gap();
+    fixture
         .cache
         .expect_copies([partition], (stamp, STREAM), |_| true);
-    assert!(bench.copy("a", "old", stamp, 0));
-    assert!(bench.find("a", STRICT).is_none());
-    assert!(bench.revalidate("a").is_none());
+    assert!(fixture.copy("a", "old", stamp, 0));
+    assert!(fixture.find("a", STRICT).is_none());
+    assert!(fixture.revalidate("a").is_none());
 }
 
 #[test]
 fn a_read_of_the_primary_joins_only_a_query_that_starts_after_it() {
-    let mut bench = Bench::new();
-    bench.load_value("a", "cached");
-    let read = |bench: &Bench, since| bench.cache.join_started_after(&bench.request("a"), since);
-    let arrived = bench.now;
-    let Found::Lead { lead, .. } = read(&bench, arrived) else {
+    let mut fixture = Fixture::new();
+    fixture.load_value("a", "cached");
+    let read = |fixture: &Fixture, since| {
+        fixture
+            .cache
+            .join_started_after(&fixture.request("a"), since)
+    };
+    let arrived = fixture.now;
+    let Found::Lead { lead, .. } = read(&fixture, arrived) else {
         panic!("the entry is ignored");
     };
-    bench.later(5);
-    let queued = read(&bench, bench.now);
+    fixture.advance(5);
+    let queued = read(&fixture, fixture.now);
     assert!(matches!(queued, Found::Wait { fallback: None, .. }));
-    lead.dispatch(bench.now);
-    assert!(matches!(read(&bench, arrived), Found::Wait { .. }));
-    assert!(matches!(read(&bench, bench.now), Found::Lead { .. }));
+    lead.dispatch(fixture.now);
+    assert!(matches!(read(&fixture, arrived), Found::Wait { .. }));
+    assert!(matches!(read(&fixture, fixture.now), Found::Lead { .. }));
 }

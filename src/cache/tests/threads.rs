@@ -9,7 +9,7 @@ use super::*;
 fn each_key_is_loaded_by_one_thread() {
     const THREADS: usize = 8;
     const KEYS: usize = 200;
-    let bench = Bench::new();
+    let fixture = Fixture::new();
     let loads: Vec<AtomicUsize> = (0..KEYS).map(|_| AtomicUsize::new(0)).collect();
     let start = Barrier::new(THREADS);
     std::thread::scope(|scope| {
@@ -17,10 +17,10 @@ fn each_key_is_loaded_by_one_thread() {
             scope.spawn(|| {
                 start.wait();
                 for (i, loads) in loads.iter().enumerate() {
-                    match bench.lookup(&format!("{i}")) {
+                    match fixture.lookup(&format!("{i}")) {
                         Found::Lead { lead, .. } => {
                             loads.fetch_add(1, Ordering::Relaxed);
-                            lead.finish(Loaded::Value(b"v"), &bench.fill());
+                            lead.finish(Loaded::Value(b"v"), &fixture.fill());
                         }
                         Found::Fresh(_) | Found::Wait { .. } => {}
                         other => panic!("{other:?}"),
@@ -30,55 +30,55 @@ fn each_key_is_loaded_by_one_thread() {
         }
     });
     assert!(loads.iter().all(|count| count.load(Ordering::Relaxed) == 1));
-    bench.assert_settled();
+    fixture.assert_settled();
 }
 
 #[test]
 fn threads_that_fill_evict_and_delete_keep_the_books_and_the_budget() {
     const BUDGET: u64 = 300_000;
-    let bench = Bench::limited(BUDGET, 100, 100);
+    let fixture = Fixture::limited(BUDGET, 100, 100);
     std::thread::scope(|scope| {
         for thread in 0..4u64 {
-            let bench = &bench;
+            let fixture = &fixture;
             scope.spawn(move || {
                 let mut random = fastrand::Rng::with_seed(thread);
                 for _ in 0..5_000 {
                     let key = format!("{}", random.u32(..2_000));
                     let large = random.u32(..200) == 0;
                     let value = vec![0; if large { 20_000 } else { random.usize(..200) }];
-                    match bench.lookup(&key) {
+                    match fixture.lookup(&key) {
                         Found::Lead { lead, .. } => {
-                            lead.finish(Loaded::Value(&value), &bench.fill());
+                            lead.finish(Loaded::Value(&value), &fixture.fill());
                         }
                         Found::Fresh(_) if random.bool() => {
-                            bench.delete(&key);
+                            fixture.delete(&key);
                         }
                         _ => {}
                     }
-                    assert!(bench.cache.inner.budget.used() <= BUDGET);
+                    assert!(fixture.cache.inner.budget.used() <= BUDGET);
                 }
             });
         }
     });
-    bench.assert_settled();
-    assert!(bench.cache.stats().counts.evicted > 0);
+    fixture.assert_settled();
+    assert!(fixture.cache.stats().counts.evicted > 0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_landing_between_a_waiters_look_and_his_sleep_is_not_missed() {
-    let bench = Bench::new();
+    let fixture = Fixture::new();
     for round in 0..5_000 {
         let key = format!("{round}");
-        let (lead, first) = bench.lead(&key);
+        let (lead, first) = fixture.lead(&key);
         let waiting = [
             tokio::spawn(first.outcome()),
-            tokio::spawn(bench.join(&key).outcome()),
+            tokio::spawn(fixture.join(&key).outcome()),
         ];
-        lead.finish(Loaded::Value(b"v"), &bench.fill());
+        lead.finish(Loaded::Value(b"v"), &fixture.fill());
         for task in waiting {
             let outcome = tokio::time::timeout(std::time::Duration::from_secs(10), task);
             assert_eq!(value(&outcome.await.unwrap().unwrap()), "v");
         }
     }
-    bench.assert_settled();
+    fixture.assert_settled();
 }
