@@ -96,7 +96,7 @@ impl std::fmt::Display for Target {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Activity {
     received: Arc<AtomicBool>,
-    until: Arc<OnceLock<SystemTime>>,
+    cert_expiry: Arc<OnceLock<SystemTime>>,
 }
 
 impl Activity {
@@ -106,8 +106,8 @@ impl Activity {
     }
 
     /// The expiry time of the node's certificate, if it has presented one.
-    pub(super) fn until(&self) -> Option<SystemTime> {
-        self.until.get().copied()
+    pub(super) fn cert_expiry(&self) -> Option<SystemTime> {
+        self.cert_expiry.get().copied()
     }
 }
 
@@ -130,8 +130,8 @@ pub(super) async fn connect(
         let (target, activity) = (target.clone(), activity.clone());
         async move {
             let stream = dial(&target.host, target.port, &target.from).await?;
-            if let Some(until) = stream.until() {
-                let _first = activity.until.set(until);
+            if let Some(expiry) = stream.until() {
+                let _already_set = activity.cert_expiry.set(expiry);
             }
             Ok::<_, io::Error>(TokioIo::new(MonitoredStream { stream, activity }))
         }
@@ -141,7 +141,7 @@ pub(super) async fn connect(
 }
 
 /// Whether a connection attempt failed without any response from the host.
-pub(super) fn is_silence(error: &tonic::transport::Error) -> bool {
+pub(super) fn is_unresponsive(error: &tonic::transport::Error) -> bool {
     use io::ErrorKind::{HostUnreachable, NetworkUnreachable, TimedOut};
     let first: &dyn std::error::Error = error;
     std::iter::successors(first.source(), |error| error.source())
@@ -194,15 +194,15 @@ mod tests {
         let (stream, peer) = tokio::join!(dial("127.0.0.1", port, &from), listener.accept());
         let (stream, mut peer) = (stream.unwrap(), peer.unwrap().0);
         let activity = Activity::default();
-        let mut watched = MonitoredStream {
+        let mut monitored = MonitoredStream {
             stream,
             activity: activity.clone(),
         };
-        watched.write_all(b"ping").await.unwrap();
+        monitored.write_all(b"ping").await.unwrap();
         assert!(!activity.take_received(), "writes do not count as activity");
         for byte in *b"ab" {
             peer.write_all(&[byte]).await.unwrap();
-            assert_eq!(watched.read_u8().await.unwrap(), byte);
+            assert_eq!(monitored.read_u8().await.unwrap(), byte);
             assert!(activity.take_received());
             assert!(!activity.take_received(), "no new bytes arrived");
         }

@@ -168,7 +168,7 @@ fn batch_seeds() -> Vec<Vec<u8>> {
         history: History(5),
         is_spare: true,
     };
-    let void = Void {
+    let invalidation = Void {
         group: GroupId(3),
         hash: KeyHash::of(GroupId(3), b"Sam"),
         key: b"Sam"[..].into(),
@@ -177,7 +177,7 @@ fn batch_seeds() -> Vec<Vec<u8>> {
     };
     let items = [
         Item::Entry(entry(Millis(100), [60_000, 5_000, 9_000]), usage),
-        Item::Void(void),
+        Item::Void(invalidation),
         Item::Keep([Partition(17)].into(), Tenure(4)),
     ];
     vec![transfer::batch(&items, 1, true, Millis(900)).encode_to_vec()]
@@ -229,7 +229,7 @@ fn decode<M: Encoding + Clone + Debug + PartialEq>(input: &[u8]) -> Option<M> {
     let body = body
         .collect()
         .now_or_never()
-        .expect("nothing waits")
+        .expect("the body is ready")
         .expect("a short message");
     assert_eq!(
         M::decode(&body.to_bytes()[GRPC_HEADER_BYTES..])
@@ -318,13 +318,13 @@ fn reply(input: &[u8]) {
     let results = replies
         .into_iter()
         .map_while(|reply| reassembler.take(reply).ok());
-    for whole in results.flatten() {
+    for complete in results.flatten() {
         let (first, rest) = (
-            whole.answer.value_bytes as usize,
-            whole.answer.rest_bytes as usize,
+            complete.answer.value_bytes as usize,
+            complete.answer.rest_bytes as usize,
         );
-        assert_eq!(whole.value.len(), first + rest);
-        assert!(rest == 0 || whole.value.len() <= MAX_VALUE_BYTES);
+        assert_eq!(complete.value.len(), first + rest);
+        assert!(rest == 0 || complete.value.len() <= MAX_VALUE_BYTES);
     }
 }
 
@@ -347,7 +347,7 @@ fn batch(input: &[u8]) {
                     entry.serves_on_error(now),
                 );
             }
-            Came::Void(void) => assert!(void.key.len() <= MAX_KEY_BYTES),
+            Came::Void(invalidation) => assert!(invalidation.key.len() <= MAX_KEY_BYTES),
             Came::Keep(partitions, _) => {
                 assert!(
                     partitions
@@ -417,8 +417,11 @@ fn age(mut input: &[u8]) {
     let received = Entry::new(&message.parts(Millis(now), Tenure(9)));
     assert_eq!(received.age_ms(Millis(now)), age_ms.min(now));
     for later_ms in [0, delay_ms] {
-        let (theirs, ours) = (Millis(sent_at.0 + later_ms), Millis(now + later_ms));
-        assert_eq!(received.phase(ours), sent.phase(theirs));
-        assert_eq!(received.serves_on_error(ours), sent.serves_on_error(theirs));
+        let (sender_now, receiver_now) = (Millis(sent_at.0 + later_ms), Millis(now + later_ms));
+        assert_eq!(received.phase(receiver_now), sent.phase(sender_now));
+        assert_eq!(
+            received.serves_on_error(receiver_now),
+            sent.serves_on_error(sender_now)
+        );
     }
 }

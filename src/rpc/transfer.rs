@@ -54,14 +54,15 @@ impl CameEntry {
     pub fn parts(&self, now: Millis, tenure: Tenure) -> EntryParts<'_> {
         let group = GroupId(self.record.group);
         // Any part of the age that predates the clock's origin is subtracted from the lifetimes instead.
-        let lost_ms = u32::try_from(self.record.age_ms.saturating_sub(now.0)).unwrap_or(u32::MAX);
-        let stale_for_ms = lost_ms.saturating_sub(self.record.fresh_ms);
+        let excess_age_ms =
+            u32::try_from(self.record.age_ms.saturating_sub(now.0)).unwrap_or(u32::MAX);
+        let stale_for_ms = excess_age_ms.saturating_sub(self.record.fresh_ms);
         let remaining = |window_ms: u32| {
             let window_ms = window_ms.min(u32::MAX - self.record.fresh_ms);
             window_ms.saturating_sub(stale_for_ms)
         };
         let (stale_ms, stale_if_error_ms) = (self.record.stale_ms, self.record.stale_if_error_ms);
-        let (stale_ms, stale_if_error_ms) = if lost_ms == 0 {
+        let (stale_ms, stale_if_error_ms) = if excess_age_ms == 0 {
             (stale_ms, stale_if_error_ms)
         } else {
             (remaining(stale_ms), remaining(stale_if_error_ms))
@@ -79,7 +80,7 @@ impl CameEntry {
             tenure,
             generation: Generation(self.record.generation),
             filled_at: Millis(now.0.saturating_sub(self.record.age_ms)),
-            fresh_ms: self.record.fresh_ms.saturating_sub(lost_ms),
+            fresh_ms: self.record.fresh_ms.saturating_sub(excess_age_ms),
             stale_ms,
             stale_if_error_ms,
         }
@@ -120,7 +121,7 @@ pub fn batch(items: &[Item], mark: u64, is_warm: bool, now: Millis) -> HandOverB
             HandOverItem {
                 kind: kind.into(),
                 group: invalidation.group.0,
-                key_bytes: short(invalidation.key.len()),
+                key_bytes: len_u32(invalidation.key.len()),
                 is_echo: invalidation.is_echo,
                 ..HandOverItem::default()
             }
@@ -128,10 +129,12 @@ pub fn batch(items: &[Item], mark: u64, is_warm: bool, now: Millis) -> HandOverB
         Item::Keep(partitions, stamp) => {
             let before = bytes.len();
             bytes.put_u64_le(stamp.0);
-            partitions.iter().for_each(|at| bytes.put_u16_le(at.0));
+            partitions
+                .iter()
+                .for_each(|partition| bytes.put_u16_le(partition.0));
             HandOverItem {
                 kind: WireKind::Kept.into(),
-                key_bytes: short(bytes.len() - before),
+                key_bytes: len_u32(bytes.len() - before),
                 ..HandOverItem::default()
             }
         }
@@ -161,8 +164,8 @@ pub fn found(id: u64, entry: Option<&Entry>, now: Millis) -> HandOverFound {
 #[must_use]
 pub fn came(found: HandOverFound) -> Option<CameEntry> {
     let item = found.item?;
-    let mut all = items(vec![item], found.bytes)?;
-    match all.next()? {
+    let mut decoded = items(vec![item], found.bytes)?;
+    match decoded.next()? {
         Came::Entry(entry) => Some(entry),
         Came::Void(_) | Came::Keep(..) => None,
     }
@@ -220,8 +223,8 @@ fn record(entry: &Entry, now: Millis) -> HandOverItem {
     HandOverItem {
         kind: kind.into(),
         group: parts.group.0,
-        key_bytes: short(parts.key.len()),
-        value_bytes: short(parts.value.len()),
+        key_bytes: len_u32(parts.key.len()),
+        value_bytes: len_u32(parts.value.len()),
         generation: parts.generation.0,
         age_ms: entry.age_ms(now),
         fresh_ms: parts.fresh_ms,
@@ -233,7 +236,7 @@ fn record(entry: &Entry, now: Millis) -> HandOverItem {
     }
 }
 
-fn short(len: usize) -> u32 {
+fn len_u32(len: usize) -> u32 {
     u32::try_from(len).expect("keys and values are bounded far below 4 GiB")
 }
 
@@ -269,23 +272,23 @@ mod tests {
             history: History(0x00ab_cdef),
             is_spare: true,
         };
-        let all: Box<[_]> = [Partition(7), Partition(4_095)].into();
+        let partitions: Box<[_]> = [Partition(7), Partition(4_095)].into();
         let sent = [
             Item::Void(invalidation.clone()),
             Item::Entry(entry.clone(), usage),
-            Item::Keep(all.clone(), Tenure(1 << 40)),
+            Item::Keep(partitions.clone(), Tenure(1 << 40)),
         ];
         let message = batch(&sent, 7, true, Millis(1_040));
         assert_eq!((message.mark, message.is_warm), (7, true));
-        let mut came = items(message.items.clone(), message.bytes.clone()).unwrap();
-        assert!(matches!(came.next(), Some(Came::Void(decoded)) if decoded == invalidation));
-        let Some(Came::Entry(decoded)) = came.next() else {
+        let mut received = items(message.items.clone(), message.bytes.clone()).unwrap();
+        assert!(matches!(received.next(), Some(Came::Void(decoded)) if decoded == invalidation));
+        let Some(Came::Entry(decoded)) = received.next() else {
             panic!("the second is an entry");
         };
         assert_eq!(decoded.usage(), usage);
-        let last = came.next();
+        let last = received.next();
         assert!(
-            matches!(last, Some(Came::Keep(decoded, Tenure(stamp))) if *decoded == *all && stamp == 1 << 40)
+            matches!(last, Some(Came::Keep(decoded, Tenure(stamp))) if *decoded == *partitions && stamp == 1 << 40)
         );
         // Times are relative to the receiver's clock.
         let expected = EntryParts {
@@ -339,13 +342,13 @@ mod tests {
 
     #[test]
     fn a_key_that_no_caller_can_have_is_refused_with_its_message() {
-        for (bytes, is_taken) in [(MAX_KEY_BYTES, true), (MAX_KEY_BYTES + 1, false)] {
+        for (bytes, is_accepted) in [(MAX_KEY_BYTES, true), (MAX_KEY_BYTES + 1, false)] {
             let record = HandOverItem {
-                key_bytes: short(bytes),
+                key_bytes: len_u32(bytes),
                 ..HandOverItem::default()
             };
             let items = items(vec![record], vec![b'k'; bytes].into());
-            assert_eq!(items.is_some(), is_taken, "{bytes}");
+            assert_eq!(items.is_some(), is_accepted, "{bytes}");
         }
     }
 }

@@ -84,12 +84,12 @@ pub struct Malformed {
 }
 
 /// Builds the trace record for the call at the given index of a message.
-pub(super) fn trace_of(place: usize, context: SpanContext) -> Trace {
+pub(super) fn trace_record(index: usize, context: SpanContext) -> Trace {
     let [high, low] = context.trace;
     let span = context.span.map_or(0, Into::into);
-    let place = short(place);
+    let index = len_u32(index);
     Trace {
-        place,
+        place: index,
         high,
         low,
         span,
@@ -111,31 +111,31 @@ impl Frame for PipelineRequest {
         RECORD_BYTES + item.key.len()
     }
 
-    fn assemble(ahead: Ahead, items: Vec<CallItem>) -> Self {
+    fn assemble(control: Ahead, items: Vec<CallItem>) -> Self {
         let mut keys = BytesMut::with_capacity(items.iter().map(|item| item.key.len()).sum());
         let mut traces = Vec::new();
         let calls = items
             .into_iter()
             .enumerate()
-            .map(|(place, item)| {
+            .map(|(index, item)| {
                 let CallItem {
                     mut call,
                     key,
                     trace,
                     until: _,
                 } = item;
-                traces.extend(trace.map(|context| trace_of(place, context)));
-                call.key_bytes = short(key.len());
+                traces.extend(trace.map(|context| trace_record(index, context)));
+                call.key_bytes = len_u32(key.len());
                 keys.extend_from_slice(&key);
                 call
             })
             .collect();
         Self {
-            ping: ahead.ping,
+            ping: control.ping,
             calls,
             keys: keys.freeze(),
             traces,
-            returned: ahead.returned,
+            returned: control.returned,
         }
     }
 }
@@ -148,11 +148,11 @@ impl Frame for PipelineReply {
     }
 
     fn cut(item: &mut AnswerItem, bytes: usize) -> Option<AnswerItem> {
-        let left = item.bytes().len();
-        if left <= bytes {
+        let remaining = item.bytes().len();
+        if remaining <= bytes {
             return None;
         }
-        let rest = short(left - bytes);
+        let rest = len_u32(remaining - bytes);
         // The first part carries the response's fields.
         let tail = Answer {
             id: item.answer.id,
@@ -163,12 +163,12 @@ impl Frame for PipelineReply {
             answer: std::mem::replace(&mut item.answer, tail),
             value: item.value.clone(),
         };
-        first.answer.value_bytes = short(bytes);
+        first.answer.value_bytes = len_u32(bytes);
         first.answer.rest_bytes = rest;
         Some(first)
     }
 
-    fn assemble(ahead: Ahead, mut items: Vec<AnswerItem>) -> Self {
+    fn assemble(control: Ahead, mut items: Vec<AnswerItem>) -> Self {
         let values = match &items[..] {
             [only] if only.bytes().len() > MAX_COPIED_BYTES => Bytes::from_owner(only.clone()),
             _ => {
@@ -181,21 +181,21 @@ impl Frame for PipelineReply {
             }
         };
         for item in &mut items {
-            item.answer.value_bytes = short(item.bytes().len());
+            item.answer.value_bytes = len_u32(item.bytes().len());
         }
         Self {
-            pong: ahead.ping,
-            draining: ahead.draining,
+            pong: control.ping,
+            draining: control.draining,
             answers: items.into_iter().map(|item| item.answer).collect(),
             values,
-            recall: ahead.recall.number,
-            recalled: ahead.recall.hash,
+            recall: control.recall.number,
+            recalled: control.recall.hash,
         }
     }
 }
 
 #[inline]
-pub(super) fn short(len: usize) -> u32 {
+pub(super) fn len_u32(len: usize) -> u32 {
     u32::try_from(len).expect("keys and values are bounded far below 4 GiB")
 }
 
@@ -208,9 +208,9 @@ pub fn calls(message: PipelineRequest) -> Result<impl Iterator<Item = Came>, Mal
     let mut keys = message.keys;
     let mut traces = message.traces.into_iter().peekable();
     let calls = message.calls.into_iter().enumerate();
-    Ok(calls.map(move |(place, call)| {
+    Ok(calls.map(move |(index, call)| {
         let key = keys.split_to(call.key_bytes as usize);
-        let trace = traces.next_if(|trace| trace.place as usize == place);
+        let trace = traces.next_if(|trace| trace.place as usize == index);
         (call, key, trace.as_ref().map(context_of))
     }))
 }
@@ -292,7 +292,7 @@ mod tests {
             vec![item(1, b"Tom"), item(2, b""), item(3, b"x")],
         );
         assert_eq!(message.ping, 9);
-        let back: Vec<_> = calls(message)
+        let decoded: Vec<_> = calls(message)
             .unwrap()
             .map(|(call, key, trace)| (call.id, key, trace))
             .collect();
@@ -301,7 +301,7 @@ mod tests {
             (2, "".into(), Some(TRACE)),
             (3, "x".into(), None),
         ];
-        assert_eq!(back, expected);
+        assert_eq!(decoded, expected);
     }
 
     #[test]

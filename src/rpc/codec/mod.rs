@@ -172,7 +172,7 @@ mod tests {
     #[test]
     fn prost_reads_values_of_any_length_as_they_were_written() {
         for len in [0, 1, MAX_COPY_BYTES, MAX_COPY_BYTES + 1, 100_000] {
-            let values: Vec<u8> = (0..len).map(|at| (at % 251) as u8).collect();
+            let values: Vec<u8> = (0..len).map(|index| (index % 251) as u8).collect();
             let mut bytes = Vec::new();
             put_payload_header(len, &mut bytes);
             put_bytes(&values, &mut bytes);

@@ -17,11 +17,11 @@ pub(in crate::rpc) trait Record: Message + Default {
     fn is_numeric(&self) -> bool;
 
     /// Calls `put` with each field's number and value, in order. Inlining reduces each call to a few instructions.
-    fn each(&self, put: impl FnMut(u32, u64));
+    fn for_each_field(&self, put: impl FnMut(u32, u64));
 
     /// Builds a record by calling `get` with each field number, in order. Values are truncated to narrower types, as in
     /// protobuf.
-    fn of(get: impl FnMut(u32) -> u64) -> Self;
+    fn from_fields(get: impl FnMut(u32) -> u64) -> Self;
 }
 
 impl Record for Call {
@@ -31,7 +31,7 @@ impl Record for Call {
     }
 
     #[inline(always)]
-    fn each(&self, mut put: impl FnMut(u32, u64)) {
+    fn for_each_field(&self, mut put: impl FnMut(u32, u64)) {
         put(1, self.id);
         put(2, signed(self.op));
         put(3, signed(self.role));
@@ -43,7 +43,7 @@ impl Record for Call {
     }
 
     #[inline(always)]
-    fn of(mut get: impl FnMut(u32) -> u64) -> Self {
+    fn from_fields(mut get: impl FnMut(u32) -> u64) -> Self {
         Self {
             id: get(1),
             op: get(2) as i32,
@@ -64,7 +64,7 @@ impl Record for Answer {
     }
 
     #[inline(always)]
-    fn each(&self, mut put: impl FnMut(u32, u64)) {
+    fn for_each_field(&self, mut put: impl FnMut(u32, u64)) {
         put(1, self.id);
         put(2, signed(self.status));
         put(3, self.value_bytes.into());
@@ -80,7 +80,7 @@ impl Record for Answer {
     }
 
     #[inline(always)]
-    fn of(mut get: impl FnMut(u32) -> u64) -> Self {
+    fn from_fields(mut get: impl FnMut(u32) -> u64) -> Self {
         Self {
             id: get(1),
             status: get(2) as i32,
@@ -165,27 +165,27 @@ pub(in crate::rpc) fn write<'a, R: Record + 'a>(
 /// fields.
 #[inline(always)]
 fn fill(window: &mut Window, record: &impl Record) -> u8 {
-    let mut at = 2u8;
+    let mut offset = 2u8;
     let mut put = |byte| {
-        window[usize::from(at)] = byte;
-        at += 1;
+        window[usize::from(offset)] = byte;
+        offset += 1;
     };
-    record.each(
+    record.for_each_field(
         #[inline(always)]
         |field, number| {
             if number == 0 {
                 return;
             }
             put(key(field, VARINT));
-            let mut left = number;
-            while left >= 0x80 {
-                put(left as u8 | 0x80);
-                left >>= 7;
+            let mut remaining = number;
+            while remaining >= 0x80 {
+                put(remaining as u8 | 0x80);
+                remaining >>= 7;
             }
-            put(left as u8);
+            put(remaining as u8);
         },
     );
-    at - 2
+    offset - 2
 }
 
 /// Decodes the leading records of `field`, and returns the bytes consumed. Stops at any other field, or at a record
@@ -196,14 +196,14 @@ pub(in crate::rpc) fn read<R: Record>(field: u32, bytes: &[u8], records: &mut Ve
         // Counting the records costs less than growing the vector.
         records.reserve(successors(next(bytes), |(_, tail)| next(tail)).count());
     }
-    let mut left = bytes;
-    while let Some((record, tail)) = next(left)
+    let mut remaining = bytes;
+    while let Some((record, tail)) = next(remaining)
         && let Some(record) = parse(record)
     {
         records.push(record);
-        left = tail;
+        remaining = tail;
     }
-    bytes.len() - left.len()
+    bytes.len() - remaining.len()
 }
 
 /// Splits off the first record if it belongs to `field` and has a one-byte length. Also returns the remaining bytes.
@@ -220,7 +220,7 @@ fn next(field: u32, bytes: &[u8]) -> Option<(&[u8], &[u8])> {
 /// Parses a record, unless it needs prost.
 #[inline(always)]
 fn parse<R: Record>(mut bytes: &[u8]) -> Option<R> {
-    let record = R::of(
+    let record = R::from_fields(
         #[inline(always)]
         |field| take_field(field, &mut bytes),
     );
@@ -231,18 +231,18 @@ fn parse<R: Record>(mut bytes: &[u8]) -> Option<R> {
 /// field.
 #[inline(always)]
 fn take_field(field: u32, bytes: &mut &[u8]) -> u64 {
-    let all = *bytes;
-    if all.first() != Some(&key(field, VARINT)) {
+    let input = *bytes;
+    if input.first() != Some(&key(field, VARINT)) {
         return 0;
     }
     let mut number = 0;
     for index in 0..9 {
-        let Some(byte) = all.get(1 + index) else {
+        let Some(byte) = input.get(1 + index) else {
             break;
         };
         number |= u64::from(byte & 0x7f) << (7 * index);
         if *byte < 0x80 {
-            *bytes = &all[2 + index..];
+            *bytes = &input[2 + index..];
             return number;
         }
     }
@@ -263,7 +263,7 @@ mod tests {
 
     fn any_record<R: Record + std::fmt::Debug>() -> impl Strategy<Value = R> {
         prop::array::uniform16(any_number())
-            .prop_map(|numbers| R::of(|field| numbers[field as usize]))
+            .prop_map(|numbers| R::from_fields(|field| numbers[field as usize]))
     }
 
     fn any_answer() -> impl Strategy<Value = Answer> {
@@ -272,7 +272,7 @@ mod tests {
     }
 
     /// Decodes `bytes` with this codec and with prost.
-    fn both<M: Message + Default + crate::rpc::codec::Encoding>(
+    fn decode_both<M: Message + Default + crate::rpc::codec::Encoding>(
         bytes: Vec<u8>,
     ) -> (Option<M>, Option<M>) {
         (
@@ -299,7 +299,7 @@ mod tests {
         fn what_prost_writes_is_read_as_prost_reads_it_even_if_it_is_damaged(
             answers in prop::collection::vec(any_answer(), 0..9),
             (ping, values) in (any::<u64>(), prop::collection::vec(any::<u8>(), 0..99)),
-            (at, with) in (any::<prop::sample::Index>(), any::<Option<u8>>()),
+            (offset, replacement) in (any::<prop::sample::Index>(), any::<Option<u8>>()),
         ) {
             let message = PipelineReply {
                 pong: ping,
@@ -310,17 +310,17 @@ mod tests {
             };
             let mut bytes = message.encode_to_vec();
             if !bytes.is_empty() {
-                let at = at.index(bytes.len());
-                match with {
-                    Some(with) => bytes[at] = with,
-                    None => bytes.truncate(at),
+                let offset = offset.index(bytes.len());
+                match replacement {
+                    Some(replacement) => bytes[offset] = replacement,
+                    None => bytes.truncate(offset),
                 }
             }
-            let (ours, theirs) = both::<PipelineReply>(bytes.clone());
-            prop_assert_eq!(ours, theirs);
+            let (actual, expected) = decode_both::<PipelineReply>(bytes.clone());
+            prop_assert_eq!(actual, expected);
             // Decode the same bytes as a request, where most field numbers have other meanings.
-            let (ours, theirs) = both::<PipelineRequest>(bytes);
-            prop_assert_eq!(ours, theirs);
+            let (actual, expected) = decode_both::<PipelineRequest>(bytes);
+            prop_assert_eq!(actual, expected);
         }
     }
 
@@ -328,14 +328,14 @@ mod tests {
     fn a_record_of_a_later_version_is_read_without_what_is_new() {
         let mut bytes = Vec::new();
         // Unknown fields: one numbered below 16, one above, and a string.
-        for more in [&[0x78, 1][..], &[0x80, 1, 1], &[0x7a, 1, b'x']] {
+        for unknown_field in [&[0x78, 1][..], &[0x80, 1, 1], &[0x7a, 1, b'x']] {
             let mut record = vec![key(1, VARINT), 7];
-            record.extend_from_slice(more);
+            record.extend_from_slice(unknown_field);
             bytes.extend([key(2, LENGTH_DELIMITED), record.len() as u8]);
             bytes.extend(record);
         }
-        let (ours, theirs) = both::<PipelineRequest>(bytes);
-        assert_eq!(ours, theirs);
-        assert_eq!(ours.unwrap().calls.len(), 3);
+        let (actual, expected) = decode_both::<PipelineRequest>(bytes);
+        assert_eq!(actual, expected);
+        assert_eq!(actual.unwrap().calls.len(), 3);
     }
 }

@@ -52,7 +52,8 @@ pub(crate) async fn poll(target: &Target, timeout: Duration) -> Result<Peer, Fai
 /// Counts the members that have stored the cluster's state: a member is up or votes only after it has caught up.
 fn joined(status: &StatusReply) -> usize {
     let members = status.members.iter();
-    let stored = members.filter(|it| matches!(&*it.status, "up" | "leaving") || it.role == "voter");
-    let names: BTreeSet<_> = stored.map(|member| &member.name).collect();
+    let caught_up = members
+        .filter(|member| matches!(&*member.status, "up" | "leaving") || member.role == "voter");
+    let names: BTreeSet<_> = caught_up.map(|member| &member.name).collect();
     names.len()
 }

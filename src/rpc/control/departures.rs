@@ -59,13 +59,13 @@ pub(crate) struct FollowerList {
 impl FollowerList {
     /// Concatenates the lists of several nodes.
     pub(crate) fn merge(lists: Vec<Self>) -> Self {
-        let mut all = Self::default();
+        let mut merged = Self::default();
         for list in lists {
-            all.followers.extend(list.followers);
-            all.lost.extend(list.lost);
-            all.stopped.extend(list.stopped);
+            merged.followers.extend(list.followers);
+            merged.lost.extend(list.lost);
+            merged.stopped.extend(list.stopped);
         }
-        all
+        merged
     }
 
     /// Returns a request that includes departures.

@@ -29,9 +29,9 @@ impl Search {
     /// Makes the leader in `redirect` the next target. Returns false if the redirect has no leader.
     pub fn follow(&mut self, redirect: &Redirect) -> bool {
         let leader = named_leader(redirect, &self.from);
-        let is_named = leader.is_some();
+        let has_leader = leader.is_some();
         self.targets.extend(leader);
-        is_named
+        has_leader
     }
 }
 
@@ -60,7 +60,7 @@ mod tests {
         Target::new(host, 8001, FROM)
     }
 
-    fn to(leader: &str) -> Redirect {
+    fn redirect_to(leader: &str) -> Redirect {
         Redirect {
             leader: leader.into(),
         }
@@ -70,8 +70,8 @@ mod tests {
     fn the_leader_is_asked_next() {
         let mut search = Search::new(vec![target("a"), target("b")], 4, FROM.into());
         assert_eq!(search.next(), Some(target("b")));
-        assert!(search.follow(&to("c:8001")));
-        assert!(!search.follow(&to("")), "no leader is known");
+        assert!(search.follow(&redirect_to("c:8001")));
+        assert!(!search.follow(&redirect_to("")), "no leader is known");
         assert_eq!(search.next(), Some(target("c")));
         assert_eq!(search.next(), Some(target("a")));
         assert_eq!(search.next(), None);
@@ -83,7 +83,7 @@ mod tests {
         let mut attempts = 0;
         while let Some(node) = search.next() {
             attempts += 1;
-            search.follow(&to(&node.to_string()));
+            search.follow(&redirect_to(&node.to_string()));
         }
         assert_eq!(attempts, 3);
     }

@@ -77,11 +77,11 @@ impl Unanswered {
 
 /// Summarizes several failures. Each distinct reason appears once, with the first node that failed for that reason.
 #[must_use]
-pub fn reasons(unanswered: &[Unanswered]) -> String {
+pub fn reasons(errors: &[Unanswered]) -> String {
     let mut distinct: Vec<&Unanswered> = Vec::new();
-    for one in unanswered {
-        if distinct.iter().all(|other| other.reason != one.reason) {
-            distinct.push(one);
+    for error in errors {
+        if distinct.iter().all(|other| other.reason != error.reason) {
+            distinct.push(error);
         }
     }
     let distinct: Vec<_> = distinct.iter().map(ToString::to_string).collect();
@@ -291,10 +291,10 @@ pub(crate) async fn announce_stop(
         ..WatchRequest::default()
     }]));
     StopNotice::Stopping.write(request.metadata_mut());
-    let sent = call_control(target, timeout, async move |mut client| {
+    let call = call_control(target, timeout, async move |mut client| {
         client.watch(request).await
     });
-    sent.await.map(drop)
+    call.await.map(drop)
 }
 
 /// Converts a member record to a process description.
@@ -416,8 +416,8 @@ fn client(channel: Connection) -> Client {
 
 /// Connects to the node at `target` within `timeout`. Also returns the time at which to replace the connection.
 async fn channel(target: &Target, timeout: Duration) -> Result<(Connection, Expiry), Unanswered> {
-    let opened = renewal::open(target, timeout).await;
-    opened.map_err(|reason| Unanswered::unsent(target, reason))
+    let result = renewal::open(target, timeout).await;
+    result.map_err(|reason| Unanswered::unsent(target, reason))
 }
 
 pub(super) async fn call_control<T>(
@@ -434,7 +434,7 @@ pub(super) async fn call_node<T>(
     timeout: Duration,
     send: impl AsyncFnOnce(Connection) -> Result<tonic::Response<T>, tonic::Status>,
 ) -> Result<T, Unanswered> {
-    let unanswered = |reason: String| Unanswered::new(target, reason);
+    let failure = |reason: String| Unanswered::new(target, reason);
     let (channel, _) = channel(target, timeout).await?;
     let attempt = async {
         let result = send(channel).await;
@@ -442,7 +442,7 @@ pub(super) async fn call_node<T>(
     };
     let result = tokio::time::timeout(timeout, attempt).await;
     Ok(result
-        .map_err(|_| unanswered(format!("no response within {timeout:?}")))??
+        .map_err(|_| failure(format!("no response within {timeout:?}")))??
         .into_inner())
 }
 
@@ -464,14 +464,18 @@ mod tests {
 
     #[test]
     fn each_reason_is_told_once() {
-        let unanswered = [("a", "gone"), ("b", "of another name"), ("c", "gone")];
-        let unanswered = unanswered.map(|(target, reason)| Unanswered {
+        let errors = [
+            ("a", "timed out"),
+            ("b", "name mismatch"),
+            ("c", "timed out"),
+        ];
+        let errors = errors.map(|(target, reason)| Unanswered {
             target: target.to_owned(),
             reason: reason.to_owned(),
             is_sent: true,
             is_other_name: false,
         });
-        assert_eq!(reasons(&unanswered), "a: gone; b: of another name");
+        assert_eq!(reasons(&errors), "a: timed out; b: name mismatch");
         assert_eq!(reasons(&[]), "");
     }
 }

@@ -23,7 +23,7 @@ pub(crate) async fn open(target: &Target, limit: Duration) -> Result<(Connection
         .await
         .map_err(|_| format!("connection timed out after {limit:?}"))?
         .map_err(|error| chain(&error))?;
-    let expiry = Expiry::new(&target.from.security, activity.until());
+    let expiry = Expiry::new(&target.from.security, activity.cert_expiry());
     Ok((connection, expiry))
 }
 

@@ -101,10 +101,10 @@ impl SeedMonitor {
             }
             known.summary_sources()
         };
-        if let Some(any) = seeds.first() {
+        if let Some(first_seed) = seeds.first() {
             let mut fetches = Vec::new();
             for address in &sources {
-                let source = Target::parse(address, &any.from);
+                let source = Target::parse(address, &first_seed.from);
                 fetches.extend(source.map(|source| self.fetch_summary(source, limit)));
             }
             join_all(fetches).await;
@@ -131,9 +131,9 @@ impl SeedMonitor {
         registry.gauge("gcache_discovery_known_clusters", &[])
     }
 
-    /// Sets `gauge` to the number of clusters among the seeds and `own`.
-    pub(crate) fn export(&self, gauge: &Gauge, own: Option<ClusterId>) {
-        let clusters = self.known.lock().clusters(own).len();
+    /// Sets `gauge` to the number of clusters among the seeds and `own_cluster`.
+    pub(crate) fn export(&self, gauge: &Gauge, own_cluster: Option<ClusterId>) {
+        let clusters = self.known.lock().clusters(own_cluster).len();
         gauge.set(u32::try_from(clusters).unwrap_or(u32::MAX));
     }
 
@@ -149,9 +149,9 @@ impl SeedMonitor {
             let due = due(&self.known(), round, number);
             self.query(&due, SEED_TIMEOUT).await;
 
-            let (known, own) = (self.known(), next_round().own);
-            self.export(&gauge, own);
-            let split = known.split(own);
+            let (known, own_cluster) = (self.known(), next_round().own);
+            self.export(&gauge, own_cluster);
+            let split = known.split(own_cluster);
             if split != logged {
                 if let Some(split) = &split {
                     tracing::error!(target: LOG_TARGET, reason = %split, "split cluster detected");
@@ -168,15 +168,21 @@ impl SeedMonitor {
 ///
 /// A seed is confirmed if it is an `up` member of the process's own cluster and has not reported another cluster.
 fn due(known: &SeedClusters, round: Round, number: usize) -> Vec<Target> {
-    let Round { seeds, own, view } = round;
+    let Round {
+        seeds,
+        own: own_cluster,
+        view,
+    } = round;
     let is_confirmed = |seed: &Target| {
         let mut up = view
             .members()
             .iter()
-            .filter(|it| it.status == MemberStatus::Up);
+            .filter(|member| member.status == MemberStatus::Up);
         match known.report(&seed.to_string()) {
-            Some(report) => Some(report.cluster) == own && up.any(|it| *it.name == *report.node),
-            None => up.any(|it| *it.host == *seed.host && it.grpc_port == seed.port),
+            Some(report) => {
+                Some(report.cluster) == own_cluster && up.any(|member| *member.name == *report.node)
+            }
+            None => up.any(|member| *member.host == *seed.host && member.grpc_port == seed.port),
         }
     };
     let (confirmed, unconfirmed): (Vec<_>, Vec<_>) = seeds.into_iter().partition(is_confirmed);
@@ -217,7 +223,7 @@ mod tests {
     #[test]
     fn a_round_has_few_queries_and_unconfirmed_seeds_are_queried_most_often() {
         let state = cluster(3);
-        let (own, other) = (state.cluster(), ClusterId(state.cluster().0 + 1));
+        let (own_cluster, other) = (state.cluster(), ClusterId(state.cluster().0 + 1));
         let seeds: Vec<_> = (0..12)
             .map(|index| Target::new(format!("s{index}"), 8001, Ipv4Addr::UNSPECIFIED))
             .collect();
@@ -225,10 +231,10 @@ mod tests {
         // Two members, a member that now runs another cluster, and a node that the view lacks. The rest never
         // responded.
         let reports = [
-            ("node-1", own),
-            ("node-2", own),
+            ("node-1", own_cluster),
+            ("node-2", own_cluster),
             ("node-3", other),
-            ("node-9", own),
+            ("node-9", own_cluster),
         ];
         for (seed, (node, cluster)) in seeds.iter().zip(reports) {
             let report = Report {
@@ -242,14 +248,14 @@ mod tests {
         for number in 7..27 {
             let round = Round {
                 seeds: seeds.clone(),
-                own: Some(own),
+                own: Some(own_cluster),
                 view: Arc::new(state.view().unwrap()),
             };
             let due = due(&known, round, number);
             assert!(due.len() <= MAX_UNCONFIRMED + 1, "{due:?}");
             queried.extend(due);
         }
-        let count = |seed: &Target| queried.iter().filter(|it| *it == seed).count();
+        let count = |seed: &Target| queried.iter().filter(|target| *target == seed).count();
         let counts: Vec<_> = seeds.iter().map(count).collect();
         assert_eq!(counts, [5, 5, 6, 6, 6, 6, 6, 6, 6, 6, 6, 6]);
     }

@@ -47,8 +47,8 @@ where
         limit,
         epochs: Box::new(move || epochs().boxed()),
     };
-    let opened = watch.open(false).await;
-    let call = opened.map_err(|reason| Unanswered::new(target, reason))?;
+    let result = watch.open(false).await;
+    let call = result.map_err(|reason| Unanswered::new(target, reason))?;
     let replacement = watch.replacement(call.expiry.clone());
     let topologies = stream::unfold((call, replacement), |(mut call, mut next)| async move {
         loop {
@@ -127,8 +127,8 @@ impl Watch {
         Box::pin(async move {
             expiry.due().await;
             loop {
-                let opened = self.open(true).await;
-                match opened {
+                let result = self.open(true).await;
+                match result {
                     Ok(call) => return (self, call),
                     Err(reason) => renewal::back_off(&self.target, &reason).await,
                 }

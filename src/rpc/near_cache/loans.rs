@@ -40,10 +40,10 @@ pub struct Wish {
 }
 
 impl Borrowing {
-    pub(in crate::rpc) fn new(terms: &Terms) -> Self {
-        let borrowed = Borrowed::new(terms.borrow_ms.into(), terms.room.clone());
+    pub(in crate::rpc) fn new(settings: &Terms) -> Self {
+        let borrowed = Borrowed::new(settings.borrow_ms.into(), settings.room.clone());
         Self {
-            borrow_ms: terms.borrow_ms,
+            borrow_ms: settings.borrow_ms,
             borrowed: Mutex::new(borrowed),
         }
     }
@@ -71,7 +71,7 @@ impl Borrowing {
     }
 
     /// Caches the response to a loan request if the loan was granted.
-    pub fn keep(&self, wish: Wish, key: &Key<'_>, reply: &Reply) {
+    pub fn keep(&self, loan_request: Wish, key: &Key<'_>, reply: &Reply) {
         if reply.answer.lent_ms == 0 || reply.value.len() > MAX_VALUE_BYTES {
             return;
         }
@@ -80,11 +80,11 @@ impl Borrowing {
         // Copy the value, because a slice would keep the whole message in memory.
         let value = bytes::Bytes::copy_from_slice(&reply.value);
         let lent = Lent {
-            value: (Reply { answer, value }, wish.request.asked_at),
+            value: (Reply { answer, value }, loan_request.request.asked_at),
             bytes: reply.value.len(),
             term_ms: reply.answer.lent_ms.into(),
         };
-        self.borrowed.lock().keep(wish.request, key, lent);
+        self.borrowed.lock().keep(loan_request.request, key, lent);
     }
 
     /// Drops the entry for `hash`, or all entries for `None`.
@@ -144,9 +144,9 @@ mod tests {
     #[test]
     fn an_answer_on_loan_grows_older_and_says_where_it_is_from() {
         let borrowing = borrowing();
-        let wish = borrowing.wish(Millis(100));
-        assert_eq!(wish.borrow_ms, 500);
-        borrowing.keep(wish, &key(), &reply(500, 3));
+        let loan_request = borrowing.wish(Millis(100));
+        assert_eq!(loan_request.borrow_ms, 500);
+        borrowing.keep(loan_request, &key(), &reply(500, 3));
         let Look::Borrowed(found) = borrowing.look(&key(), Millis(350)) else {
             panic!("the entry is cached");
         };
@@ -160,8 +160,8 @@ mod tests {
     fn what_is_not_lent_or_too_long_is_not_kept() {
         let borrowing = borrowing();
         for reply in [reply(0, 3), reply(500, MAX_VALUE_BYTES + 1)] {
-            let wish = borrowing.wish(Millis(0));
-            borrowing.keep(wish, &key(), &reply);
+            let loan_request = borrowing.wish(Millis(0));
+            borrowing.keep(loan_request, &key(), &reply);
             assert!(matches!(borrowing.look(&key(), Millis(1)), Look::Cold));
         }
     }

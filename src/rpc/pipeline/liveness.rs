@@ -38,7 +38,7 @@ const MAX_TICK_DELAY: Duration = Duration::from_millis(25);
 /// ([`PingChannel`](super::ping_channel::PingChannel)). While it does, it counts as reachable until the stream is closed.
 pub(in crate::rpc) struct FailureDetector {
     /// The number of pings sent.
-    number: u64,
+    pings_sent: u64,
     /// Send time of the outstanding ping. One is enough, because the stream is reliable.
     ping_sent: Option<Instant>,
     /// Time of the last out-of-band pong while the stream was silent.
@@ -60,7 +60,7 @@ impl FailureDetector {
             .div_duration_f64(settings.ping_interval)
             .ceil();
         Self {
-            number: 0,
+            pings_sent: 0,
             ping_sent: None,
             out_of_band_pong_at: None,
             last_tick: Instant::now(),
@@ -91,8 +91,8 @@ impl FailureDetector {
         self.out_of_band_pong_at = Some(Instant::now());
     }
 
-    pub(in crate::rpc) fn wants_ping(&self, is_awaited: bool) -> bool {
-        self.ping_sent.is_none() && (is_awaited || self.ticks >= IDLE_PING_TICKS)
+    pub(in crate::rpc) fn wants_ping(&self, has_pending_calls: bool) -> bool {
+        self.ping_sent.is_none() && (has_pending_calls || self.ticks >= IDLE_PING_TICKS)
     }
 
     /// Records that a ping is being sent, and returns its sequence number.
@@ -100,8 +100,8 @@ impl FailureDetector {
         self.ping_sent = Some(Instant::now());
         self.ticks = 0;
         self.punctual_ticks = 0;
-        self.number += 1;
-        self.number
+        self.pings_sent += 1;
+        self.pings_sent
     }
 
     pub(in crate::rpc) fn tick(&mut self) -> Verdict {
@@ -113,9 +113,9 @@ impl FailureDetector {
         let Some(ping_sent) = self.ping_sent else {
             return Verdict::Alive;
         };
-        let silent = now - ping_sent;
+        let silent_for = now - ping_sent;
         let abandon = ABANDON_AFTER_TIMEOUTS;
-        if silent >= self.timeout * abandon && self.ticks >= self.ticks_needed * abandon {
+        if silent_for >= self.timeout * abandon && self.ticks >= self.ticks_needed * abandon {
             Verdict::Dead
         } else if now - self.out_of_band_pong_at.unwrap_or(ping_sent) >= self.timeout
             && self.punctual_ticks >= self.ticks_needed
@@ -194,8 +194,8 @@ mod tests {
         detector.ping_sent();
         tokio::time::advance(Duration::from_secs(20)).await;
         assert_eq!(detector.tick(), Verdict::Alive);
-        for late in [100, 140, 100, 160, 100, 100, 130] {
-            tokio::time::advance(Duration::from_millis(late)).await;
+        for delay_ms in [100, 140, 100, 160, 100, 100, 130] {
+            tokio::time::advance(Duration::from_millis(delay_ms)).await;
             assert_eq!(detector.tick(), Verdict::Alive);
         }
         let mut detector = FailureDetector::new(&settings());

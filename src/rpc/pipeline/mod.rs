@@ -130,7 +130,7 @@ impl Pipeline {
     /// Whether the first connection attempt has succeeded or failed.
     #[must_use]
     pub fn is_judged(&self) -> bool {
-        self.shared.pending.is_judged()
+        self.shared.pending.is_probed()
     }
 
     /// Sends a call with its deadline and optional trace context, and waits for the response. Assigns `call.id`.
@@ -161,10 +161,10 @@ impl Pipeline {
         key: Bytes,
         (until, trace): (Instant, Option<SpanContext>),
     ) -> Result<Begun<'_>, CallError> {
-        let ticket = self.shared.pending.enter(GroupId(call.group))?;
+        let ticket = self.shared.pending.register(GroupId(call.group))?;
         call.id = ticket.id;
         let timed = ticket.is_timed.then(Instant::now);
-        let sent = match &*self.shared.outbox.lock() {
+        let is_queued = match &*self.shared.outbox.lock() {
             Some(outbox) => outbox.push(CallItem {
                 call,
                 key,
@@ -173,13 +173,13 @@ impl Pipeline {
             }),
             None => false,
         };
-        if !sent {
+        if !is_queued {
             return Err(CallError::Unreachable);
         }
         Ok(Begun {
             ticket,
             timed,
-            times: &self.shared.metrics.calls,
+            latency: &self.shared.metrics.calls,
         })
     }
 
@@ -203,12 +203,13 @@ impl Pipeline {
             timed: None,
         };
         let pending = &self.shared.pending;
-        let Some(entered) = pending.enter_all(inbox, first_tag, group, calls.len()) else {
+        let Some(registration) = pending.register_batch(inbox, first_tag, group, calls.len())
+        else {
             return batch;
         };
-        batch.first_id = Some(entered.first_id);
-        batch.timed = (entered.timed != 0).then(|| (entered.timed, Instant::now()));
-        let ids = entered.first_id..entered.first_id + entered.count as u64;
+        batch.first_id = Some(registration.first_id);
+        batch.timed = (registration.timed != 0).then(|| (registration.timed, Instant::now()));
+        let ids = registration.first_id..registration.first_id + registration.count as u64;
         let calls = ids.zip(calls).map(|(id, mut item)| {
             item.call.id = id;
             item
@@ -218,7 +219,7 @@ impl Pipeline {
             None => false,
         };
         if !is_queued {
-            pending.fail_unsent(entered.first_id);
+            pending.fail_unsent(registration.first_id);
         }
         batch
     }
@@ -243,10 +244,10 @@ impl Batch {
     /// delivered.
     #[inline]
     pub(crate) fn answered(&self, index: usize) {
-        if let Some((timed, began)) = self.timed
+        if let Some((timed, started_at)) = self.timed
             && timed >> index & 1 == 1
         {
-            self.shared.metrics.calls.record(began.elapsed());
+            self.shared.metrics.calls.record(started_at.elapsed());
         }
     }
 
@@ -269,19 +270,19 @@ pub struct Begun<'a> {
     ticket: Ticket<'a>,
     /// The start time, if the call is sampled for latency.
     timed: Option<Instant>,
-    times: &'a Histogram,
+    latency: &'a Histogram,
 }
 
 impl Future for Begun<'_> {
     type Output = Result<Reply, CallError>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let answer = ready!(Pin::new(&mut self.ticket.answer).poll(cx));
-        let mut answer = answer.map_err(|_| CallError::Lost)?;
-        self::body::release_frame(&mut answer.value);
-        if let Some(began) = self.timed {
-            self.times.record(began.elapsed());
+        let reply = ready!(Pin::new(&mut self.ticket.answer).poll(cx));
+        let mut reply = reply.map_err(|_| CallError::Lost)?;
+        self::body::release_frame(&mut reply.value);
+        if let Some(started_at) = self.timed {
+            self.latency.record(started_at.elapsed());
         }
-        Poll::Ready(Ok(answer))
+        Poll::Ready(Ok(reply))
     }
 }

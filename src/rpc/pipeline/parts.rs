@@ -131,8 +131,8 @@ mod tests {
     fn a_value_in_parts_becomes_whole_whatever_short_ones_come_between() {
         let mut reassembler = Reassembler::new(MAX);
         let mut take = |part| {
-            let whole = reassembler.take(part).unwrap()?;
-            Some((whole.answer.id, whole.answer.age_ms, whole.value))
+            let reply = reassembler.take(part).unwrap()?;
+            Some((reply.answer.id, reply.answer.age_ms, reply.value))
         };
         assert_eq!(take(part(1, "Tom", 7)), None);
         assert_eq!(take(part(2, "x", 0)), Some((2, 0, "x".into())));

@@ -53,28 +53,28 @@ impl PipelineGauges {
     /// Records whether this pipeline reaches the peer. The peer counts as reachable only if all pipelines do. Returns
     /// whether that aggregate changed.
     pub(in crate::rpc) fn set_reachable(&self, is_reachable: bool) -> bool {
-        self.change(|own| own.is_reachable = is_reachable)
+        self.update(|state| state.is_reachable = is_reachable)
     }
 
     /// Records whether the peer refuses this pipeline. Returns true if it does and no pipeline was refused before.
-    pub(in crate::rpc) fn refused(&self, is_refused: bool) -> bool {
+    pub(in crate::rpc) fn set_refused(&self, is_refused: bool) -> bool {
         let mut pipelines = self.peer.pipelines.lock();
-        let is_first = is_refused && pipelines.iter().all(|own| !own.is_refused);
+        let is_first = is_refused && pipelines.iter().all(|state| !state.is_refused);
         pipelines[self.index].is_refused = is_refused;
         is_first
     }
 
     /// Records this pipeline's number of in-flight calls.
     pub(in crate::rpc) fn set_in_flight(&self, in_flight: usize) {
-        self.change(|own| own.in_flight = in_flight);
+        self.update(|state| state.in_flight = in_flight);
     }
 
-    fn change(&self, change: impl FnOnce(&mut State)) -> bool {
+    fn update(&self, update: impl FnOnce(&mut State)) -> bool {
         let mut pipelines = self.peer.pipelines.lock();
-        let was_reachable = pipelines.iter().all(|own| own.is_reachable);
-        change(&mut pipelines[self.index]);
-        let is_reachable = pipelines.iter().all(|own| own.is_reachable);
-        let in_flight: usize = pipelines.iter().map(|own| own.in_flight).sum();
+        let was_reachable = pipelines.iter().all(|state| state.is_reachable);
+        update(&mut pipelines[self.index]);
+        let is_reachable = pipelines.iter().all(|state| state.is_reachable);
+        let in_flight: usize = pipelines.iter().map(|state| state.in_flight).sum();
         self.peer.reachable.set(f64::from(u8::from(is_reachable)));
         self.peer.in_flight.set(in_flight as f64);
         is_reachable != was_reachable
@@ -98,11 +98,11 @@ mod tests {
             let line = format!("{name}{{peer=\"a\"}} {value}\n");
             assert!(registry.render().contains(&line), "{}", registry.render());
         };
-        for (gauges, (reached, waiting)) in parts.iter().zip([(0, 2), (1, 4)]) {
-            assert_eq!(gauges.set_reachable(true), reached == 1);
+        for (gauges, (reachable, in_flight)) in parts.iter().zip([(0, 2), (1, 4)]) {
+            assert_eq!(gauges.set_reachable(true), reachable == 1);
             gauges.set_in_flight(2);
-            assert_gauge("gcache_pipeline_reachable_peers", reached);
-            assert_gauge("gcache_pipeline_in_flight_calls", waiting);
+            assert_gauge("gcache_pipeline_reachable_peers", reachable);
+            assert_gauge("gcache_pipeline_in_flight_calls", in_flight);
         }
         assert!(parts[0].set_reachable(false) && !parts[1].set_reachable(false));
         assert_gauge("gcache_pipeline_reachable_peers", 0);

@@ -48,14 +48,14 @@ struct Table {
     is_probed: bool,
     next_entry: u64,
     /// Total calls registered. `len` counts those still pending.
-    entered: u64,
+    total_calls: u64,
     len: usize,
     shares: Shares,
-    waiting: HashMap<u64, Waiting, BuildHasherDefault<NumberHasher>>,
+    waiting: HashMap<u64, PendingEntry, BuildHasherDefault<NumberHasher>>,
 }
 
 /// A call or batch that awaits responses.
-struct Waiting {
+struct PendingEntry {
     caller: Caller,
     /// The group whose limit the calls count against.
     group: GroupId,
@@ -72,7 +72,7 @@ enum Caller {
     },
 }
 
-impl Waiting {
+impl PendingEntry {
     fn fail(self, error: CallError) {
         match self.caller {
             // Dropping the sender signals the failure.
@@ -96,7 +96,7 @@ fn fail_all(inbox: &Inbox, first_tag: u64, calls: Mask, error: CallError) {
 
 /// Calls that were registered together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::rpc) struct Entered {
+pub(in crate::rpc) struct Registration {
     /// The other calls have consecutive IDs.
     pub(in crate::rpc) first_id: u64,
     pub(in crate::rpc) count: usize,
@@ -105,30 +105,30 @@ pub(in crate::rpc) struct Entered {
 }
 
 impl Table {
-    /// Reserves between one and `wanted` slots for calls of `group`.
-    fn admit(&mut self, group: GroupId, wanted: usize) -> Result<usize, CallError> {
+    /// Reserves between one and `requested` slots for calls of `group`.
+    fn admit(&mut self, group: GroupId, requested: usize) -> Result<usize, CallError> {
         if !self.open {
             return Err(CallError::Unreachable);
         }
-        let granted = self.shares.enter_up_to(group, wanted);
+        let granted = self.shares.enter_up_to(group, requested);
         granted.map_err(CallError::Overloaded)
     }
 
     /// Adds the entry of `count` admitted calls.
-    fn insert(&mut self, caller: Caller, group: GroupId, count: usize) -> Entered {
+    fn insert(&mut self, caller: Caller, group: GroupId, count: usize) -> Registration {
         const EVERY_SIXTEENTH: Mask = Mask::MAX / ((1 << LATENCY_SAMPLE_INTERVAL) - 1);
         let (entry, outstanding) = (self.next_entry, first_calls(count));
-        let timed = EVERY_SIXTEENTH << (self.entered.wrapping_neg() % LATENCY_SAMPLE_INTERVAL);
+        let timed = EVERY_SIXTEENTH << (self.total_calls.wrapping_neg() % LATENCY_SAMPLE_INTERVAL);
         self.next_entry += 1;
-        self.entered += count as u64;
+        self.total_calls += count as u64;
         self.len += count;
-        let waiting = Waiting {
+        let waiting = PendingEntry {
             caller,
             group,
             outstanding,
         };
         self.waiting.insert(entry, waiting);
-        Entered {
+        Registration {
             first_id: entry << INDEX_BITS,
             count,
             timed: timed & outstanding,
@@ -136,7 +136,7 @@ impl Table {
     }
 
     /// Removes a call's entry, if present, and releases its slots.
-    fn remove(&mut self, id: u64) -> Option<Waiting> {
+    fn remove(&mut self, id: u64) -> Option<PendingEntry> {
         let waiting = self.waiting.remove(&locate(id).0)?;
         self.release(waiting.group, waiting.outstanding);
         Some(waiting)
@@ -225,14 +225,14 @@ impl Drop for Ticket<'_> {
 }
 
 impl Pending {
-    pub(in crate::rpc) fn new(bounds: Bounds) -> Self {
+    pub(in crate::rpc) fn new(limits: Bounds) -> Self {
         let table = Table {
             open: false,
             is_probed: false,
             next_entry: 0,
-            entered: 0,
+            total_calls: 0,
             len: 0,
-            shares: Shares::new(bounds),
+            shares: Shares::new(limits),
             waiting: HashMap::default(),
         };
         Self {
@@ -242,28 +242,28 @@ impl Pending {
     }
 
     /// Registers a call of `group`.
-    pub(in crate::rpc) fn enter(&self, group: GroupId) -> Result<Ticket<'_>, CallError> {
+    pub(in crate::rpc) fn register(&self, group: GroupId) -> Result<Ticket<'_>, CallError> {
         let mut table = self.table.lock();
         table.admit(group, 1)?;
         let (sender, answer) = oneshot::channel();
-        let entered = table.insert(Caller::Single(sender), group, 1);
+        let registration = table.insert(Caller::Single(sender), group, 1);
         Ok(Ticket {
             pending: self,
-            id: entered.first_id,
-            is_timed: entered.timed != 0,
+            id: registration.first_id,
+            is_timed: registration.timed != 0,
             answer,
         })
     }
 
     /// Registers as many as possible of `count` calls, at most [`MAX_BATCH_CALLS`]. Their results, including errors for
     /// the rejected calls, go to `inbox` with tags starting at `first_tag`.
-    pub(in crate::rpc) fn enter_all(
+    pub(in crate::rpc) fn register_batch(
         &self,
         inbox: &Arc<Inbox>,
         first_tag: u64,
         group: GroupId,
         count: usize,
-    ) -> Option<Entered> {
+    ) -> Option<Registration> {
         assert!((1..=MAX_BATCH_CALLS).contains(&count));
         let mut table = self.table.lock();
         let mut admitted = 0;
@@ -348,7 +348,7 @@ impl Pending {
     }
 
     /// Whether the node was found reachable or unreachable at least once.
-    pub(in crate::rpc) fn is_judged(&self) -> bool {
+    pub(in crate::rpc) fn is_probed(&self) -> bool {
         self.table.lock().is_probed
     }
 
@@ -383,10 +383,12 @@ const HOP_MARGIN: Duration = Duration::from_millis(20);
 
 /// The deadline to send to the node, in milliseconds. Never 0, which would select the node's own limit.
 fn time_left(until: Instant, now: Instant) -> u32 {
-    let left = until
+    let remaining = until
         .saturating_duration_since(now)
         .saturating_sub(HOP_MARGIN);
-    u32::try_from(as_millis(left)).unwrap_or(u32::MAX).max(1)
+    u32::try_from(as_millis(remaining))
+        .unwrap_or(u32::MAX)
+        .max(1)
 }
 
 #[cfg(test)]
@@ -424,15 +426,18 @@ mod tests {
     #[tokio::test]
     async fn every_waiting_call_fails_when_the_node_becomes_unreachable() {
         let pending = open(2);
-        let (mut a, mut b) = (pending.enter(GROUP).unwrap(), pending.enter(GROUP).unwrap());
+        let (mut a, mut b) = (
+            pending.register(GROUP).unwrap(),
+            pending.register(GROUP).unwrap(),
+        );
         assert_eq!(
-            pending.enter(GROUP).err(),
+            pending.register(GROUP).err(),
             Some(CallError::Overloaded(Full::PerGroup))
         );
         let closed = pending.close();
         assert_eq!((closed.was_open, closed.failed), (true, 2));
         assert!((&mut a.answer).await.is_err() && (&mut b.answer).await.is_err());
-        assert_eq!(pending.enter(GROUP).err(), Some(CallError::Unreachable));
+        assert_eq!(pending.register(GROUP).err(), Some(CallError::Unreachable));
         assert!(!pending.close().was_open, "it was closed already");
     }
 
@@ -440,7 +445,10 @@ mod tests {
     async fn a_call_that_goes_late_gets_the_time_that_is_left_and_none_goes_for_a_caller_that_left()
     {
         let pending = open(2);
-        let (left, active) = (pending.enter(GROUP).unwrap(), pending.enter(GROUP).unwrap());
+        let (cancelled, active) = (
+            pending.register(GROUP).unwrap(),
+            pending.register(GROUP).unwrap(),
+        );
         let until = Instant::now() + Duration::from_secs(1);
         let item = |id| CallItem {
             call: Call {
@@ -451,8 +459,8 @@ mod tests {
             trace: None,
             until,
         };
-        let mut calls = VecDeque::from([item(left.id), item(active.id)]);
-        drop(left);
+        let mut calls = VecDeque::from([item(cancelled.id), item(active.id)]);
+        drop(cancelled);
         let mut times = Vec::new();
         for wait in [0, 600, 600] {
             tokio::time::advance(Duration::from_millis(wait)).await;
@@ -466,43 +474,43 @@ mod tests {
     }
 
     /// Drains the inbox. Returns each delivery's tag with its call ID or error.
-    fn taken(inbox: &Inbox) -> Vec<(u64, Result<u64, CallError>)> {
+    fn drain_inbox(inbox: &Inbox) -> Vec<(u64, Result<u64, CallError>)> {
         let mut deliveries = Vec::new();
         inbox.take(&mut deliveries, Waker::noop());
         let deliveries = deliveries.into_iter();
         deliveries
-            .map(|one| (one.tag, one.result.map(|reply| reply.answer.id)))
+            .map(|delivery| (delivery.tag, delivery.result.map(|reply| reply.answer.id)))
             .collect()
     }
 
     #[test]
     fn each_call_of_a_batch_gets_one_result_unless_it_is_cancelled() {
         let (pending, inbox) = (open(4), Arc::default());
-        let entered = pending.enter_all(&inbox, 10, GROUP, 5).unwrap();
-        assert_eq!((entered.first_id, entered.count), (0, 4));
+        let registration = pending.register_batch(&inbox, 10, GROUP, 5).unwrap();
+        assert_eq!((registration.first_id, registration.count), (0, 4));
         assert_eq!(
-            taken(&inbox),
+            drain_inbox(&inbox),
             [(14, Err(CallError::Overloaded(Full::PerGroup)))]
         );
 
         pending.deliver([2, 2, 4, 64, 0].map(reply).into_iter());
-        assert_eq!(taken(&inbox), [(12, Ok(2)), (10, Ok(0))]);
+        assert_eq!(drain_inbox(&inbox), [(12, Ok(2)), (10, Ok(0))]);
         assert_eq!(pending.len(), 2);
 
-        let unsent = pending.enter_all(&inbox, 20, GROUP, 2).unwrap();
+        let unsent = pending.register_batch(&inbox, 20, GROUP, 2).unwrap();
         pending.fail_unsent(unsent.first_id);
         let unreachable = Err(CallError::Unreachable);
-        assert_eq!(taken(&inbox), [(20, unreachable), (21, unreachable)]);
+        assert_eq!(drain_inbox(&inbox), [(20, unreachable), (21, unreachable)]);
 
-        let cancelled = pending.enter_all(&inbox, 30, GROUP, 2).unwrap();
+        let cancelled = pending.register_batch(&inbox, 30, GROUP, 2).unwrap();
         pending.cancel(cancelled.first_id);
         pending.deliver([reply(cancelled.first_id + 1)].into_iter());
         assert_eq!(pending.close().failed, 2);
         let lost = Err(CallError::Lost);
-        assert_eq!(taken(&inbox), [(11, lost), (13, lost)]);
+        assert_eq!(drain_inbox(&inbox), [(11, lost), (13, lost)]);
 
-        assert_eq!(pending.enter_all(&inbox, 40, GROUP, 1), None);
-        assert_eq!(taken(&inbox), [(40, unreachable)]);
+        assert_eq!(pending.register_batch(&inbox, 40, GROUP, 1), None);
+        assert_eq!(drain_inbox(&inbox), [(40, unreachable)]);
         assert_eq!(pending.len(), 0);
     }
 
@@ -515,8 +523,8 @@ mod tests {
         pending.open();
         let (inbox, mut timed, mut calls) = (Arc::default(), Vec::new(), 0);
         for count in 1..=MAX_BATCH_CALLS {
-            let entered = pending.enter_all(&inbox, 0, GROUP, count).unwrap();
-            let indexes = (0..MAX_BATCH_CALLS).filter(|index| entered.timed >> index & 1 == 1);
+            let registration = pending.register_batch(&inbox, 0, GROUP, count).unwrap();
+            let indexes = (0..MAX_BATCH_CALLS).filter(|index| registration.timed >> index & 1 == 1);
             timed.extend(indexes.map(|index| calls + index));
             calls += count;
         }
@@ -526,7 +534,10 @@ mod tests {
     #[tokio::test]
     async fn an_answer_finds_its_call_and_a_late_one_nobody() {
         let pending = open(2);
-        let (late, mut active) = (pending.enter(GROUP).unwrap(), pending.enter(GROUP).unwrap());
+        let (late, mut active) = (
+            pending.register(GROUP).unwrap(),
+            pending.register(GROUP).unwrap(),
+        );
         let late_id = late.id;
         drop(late);
         assert_eq!(pending.len(), 1, "a cancelled call is removed");
@@ -534,7 +545,7 @@ mod tests {
         assert_eq!((&mut active.answer).await.unwrap().answer.id, active.id);
         pending.close();
         pending.open();
-        let fresh = pending.enter(GROUP).unwrap();
+        let fresh = pending.register(GROUP).unwrap();
         assert!(
             fresh.id > active.id,
             "IDs are never reused, so no late response can match"

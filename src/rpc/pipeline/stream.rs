@@ -29,7 +29,7 @@ use super::replica_read;
 use super::settings::Settings;
 use crate::metrics::{Histogram, Registry};
 use crate::net::{Expiry, chain, jittered};
-use crate::rpc::connect::{Activity, Target, connect, is_silence};
+use crate::rpc::connect::{Activity, Target, connect, is_unresponsive};
 use crate::rpc::near_cache::Offer;
 use crate::rpc::near_cache::lease::{Lessee, Session, Ticket};
 use crate::rpc::near_cache::loans::Borrowing;
@@ -109,28 +109,28 @@ pub(in crate::rpc) struct PipelineState {
 }
 
 /// How a stream ended.
-struct Ended {
+struct StreamEnd {
     reason: String,
     /// How long the stream was open; zero if it never opened.
-    lasted: Duration,
+    uptime: Duration,
 }
 
-impl Ended {
+impl StreamEnd {
     fn unopened(reason: impl Into<String>) -> Self {
         Self {
             reason: reason.into(),
-            lasted: Duration::ZERO,
+            uptime: Duration::ZERO,
         }
     }
 }
 
 /// Keeps a stream open until shutdown, reconnecting with exponential backoff.
 pub(in crate::rpc) async fn run(shared: Arc<PipelineState>, shutdown: Shutdown) {
-    let mut pause = shared.settings.reconnect_min;
+    let mut backoff = shared.settings.reconnect_min;
     loop {
         let ended = tokio::select! {
             ended = run_streams(&shared, &shutdown) => ended,
-            () = when_woken(shutdown.begun()) => Ended::unopened("shutdown"),
+            () = when_woken(shutdown.begun()) => StreamEnd::unopened("shutdown"),
         };
         // Half-close the stream explicitly. Dropping the outbox would not, because hyper owns the request body.
         if let Some(outbox) = shared.outbox.lock().take() {
@@ -143,22 +143,22 @@ pub(in crate::rpc) async fn run(shared: Arc<PipelineState>, shutdown: Shutdown) 
         fail(&shared, &ended.reason, &shared.metrics.closed);
         tracing::debug!(target: LOG_TARGET, peer = %shared.target, reason = %ended.reason, "pipeline ended");
         // Reset the backoff after a long-lived stream.
-        if ended.lasted > shared.settings.reconnect_max {
-            pause = shared.settings.reconnect_min;
+        if ended.uptime > shared.settings.reconnect_max {
+            backoff = shared.settings.reconnect_min;
         }
         tokio::select! {
-            () = tokio::time::sleep(jittered(pause)) => {}
-            () = shared.reconnect_now.notified() => pause = shared.settings.reconnect_min,
+            () = tokio::time::sleep(jittered(backoff)) => {}
+            () = shared.reconnect_now.notified() => backoff = shared.settings.reconnect_min,
             () = shutdown.begun() => return,
         }
-        pause = (pause * 2).min(shared.settings.reconnect_max);
+        backoff = (backoff * 2).min(shared.settings.reconnect_max);
     }
 }
 
 /// Records whether the node refuses this pipeline, and why. Logs it once for all pipelines to the node.
 fn set_refusal(shared: &PipelineState, reason: Option<&str>) {
     *shared.refusal.lock() = reason.map(Arc::from);
-    if shared.gauges.refused(reason.is_some()) {
+    if shared.gauges.set_refused(reason.is_some()) {
         tracing::warn!(target: LOG_TARGET, peer = %shared.target, reason, "node refused a pipeline");
     }
 }
@@ -199,12 +199,12 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 ///
 /// A stream is replaced before its certificates expire, and after its lease stream fails. New calls use the
 /// replacement, while pending calls complete on the old stream. Calls lost with the old stream time out.
-async fn run_streams(shared: &PipelineState, shutdown: &Shutdown) -> Ended {
-    let mut current = match begin(shared, false).await {
+async fn run_streams(shared: &PipelineState, shutdown: &Shutdown) -> StreamEnd {
+    let mut current = match activate_stream(shared, false).await {
         Ok(stream) => stream,
-        Err(reason) => return Ended::unopened(reason),
+        Err(reason) => return StreamEnd::unopened(reason),
     };
-    let opened = Instant::now();
+    let opened_at = Instant::now();
     let ping_channel = PingChannel::default();
     let mut pings = pin!(ping_channel.run(&shared.target));
     let mut replaced = FuturesUnordered::new();
@@ -217,36 +217,36 @@ async fn run_streams(shared: &PipelineState, shutdown: &Shutdown) -> Ended {
                 lease,
             },
         ) = current;
-        let until = activity.until();
+        let cert_expiry = activity.cert_expiry();
         let listener = Listener::new(shared, ping_channel.clone(), outbox.clone(), activity);
-        let mut listening = Box::pin(listener.run(replies));
+        let mut receive_loop = Box::pin(listener.run(replies));
         let lease_failed = Notify::new();
-        let mut leasing = pin!(run_lease(
+        let mut lease_loop = pin!(run_lease(
             shared,
             Session::new(&shared.lessee, lease, shutdown),
             &lease_failed
         ));
-        let mut next = pin!(next(shared, until, &lease_failed));
-        let upkeep = async {
+        let mut next = pin!(next(shared, cert_expiry, &lease_failed));
+        let maintenance = async {
             loop {
                 tokio::select! {
                     never = &mut pings => match never {},
-                    never = &mut leasing => match never {},
+                    never = &mut lease_loop => match never {},
                     Some(_ended) = replaced.next() => {}
                     next = &mut next => break next,
                 }
             }
         };
         current = tokio::select! {
-            reason = &mut listening => {
-                let lasted = opened.elapsed();
-                return Ended { reason, lasted };
+            reason = &mut receive_loop => {
+                let uptime = opened_at.elapsed();
+                return StreamEnd { reason, uptime };
             }
-            next = when_woken(upkeep) => next,
+            next = when_woken(maintenance) => next,
         };
         tracing::debug!(target: LOG_TARGET, peer = %shared.target, "pipeline replaced");
         outbox.close();
-        replaced.push(timeout(DRAIN_TIMEOUT, listening));
+        replaced.push(timeout(DRAIN_TIMEOUT, receive_loop));
     }
 }
 
@@ -270,14 +270,18 @@ async fn run_lease(shared: &PipelineState, session: Session<'_>, failed: &Notify
 
 /// Opens a replacement stream when certificate renewal is due or the lease stream has failed. `cert_expiry` is the
 /// expiry time of the node's certificate.
-async fn next(shared: &PipelineState, until: Option<SystemTime>, lease_failed: &Notify) -> Stream {
-    let expiry = Expiry::new(&shared.target.from.security, until);
+async fn next(
+    shared: &PipelineState,
+    cert_expiry: Option<SystemTime>,
+    lease_failed: &Notify,
+) -> Stream {
+    let expiry = Expiry::new(&shared.target.from.security, cert_expiry);
     tokio::select! {
         _ = expiry.due() => {}
         () = lease_failed.notified() => {}
     }
     loop {
-        match begin(shared, true).await {
+        match activate_stream(shared, true).await {
             Ok(stream) => return stream,
             Err(reason) => {
                 tracing::debug!(target: LOG_TARGET, peer = %shared.target, reason, "failed to replace pipeline")
@@ -288,24 +292,24 @@ async fn next(shared: &PipelineState, until: Option<SystemTime>, lease_failed: &
 }
 
 /// Opens a stream and directs new calls to it.
-async fn begin(shared: &PipelineState, is_replacement: bool) -> Result<Stream, String> {
-    let (unused, inbound) = start(shared, is_replacement).await?;
-    let outbox = unused.take();
+async fn activate_stream(shared: &PipelineState, is_replacement: bool) -> Result<Stream, String> {
+    let (guard, inbound) = open_balanced(shared, is_replacement).await?;
+    let outbox = guard.take();
     *shared.outbox.lock() = Some(outbox.clone());
     shared.metrics.connects.increment(1);
     Ok((outbox, inbound))
 }
 
 /// The outbox of a stream that is not in use yet. Closes the stream on drop, because hyper owns the request body.
-struct Unused(Option<Outbox<PipelineRequest>>);
+struct OutboxGuard(Option<Outbox<PipelineRequest>>);
 
-impl Unused {
+impl OutboxGuard {
     fn take(mut self) -> Outbox<PipelineRequest> {
-        self.0.take().expect("it is taken once")
+        self.0.take().expect("the outbox is taken only once")
     }
 }
 
-impl Drop for Unused {
+impl Drop for OutboxGuard {
     fn drop(&mut self) {
         if let Some(outbox) = &self.0 {
             outbox.close();
@@ -322,7 +326,7 @@ struct Inbound {
 }
 
 /// An open stream that carries no calls yet.
-type Opened = (Unused, Inbound);
+type OpenStream = (OutboxGuard, Inbound);
 
 type Stream = (Outbox<PipelineRequest>, Inbound);
 
@@ -330,21 +334,23 @@ type Stream = (Outbox<PipelineRequest>, Inbound);
 const MAX_REBALANCE_ATTEMPTS: usize = 2;
 
 /// Opens a stream, preferably on one of the node's least loaded cores.
-async fn start(shared: &PipelineState, is_replacement: bool) -> Result<Opened, String> {
-    let wait = shared.settings.connect_timeout;
-    let one = async |is_replacement: bool| {
-        let started = timeout(wait * 2, start_one(shared, is_replacement)).await;
-        started.map_err(|_| {
+async fn open_balanced(shared: &PipelineState, is_replacement: bool) -> Result<OpenStream, String> {
+    let connect_timeout = shared.settings.connect_timeout;
+    let attempt = async |is_replacement: bool| {
+        let result = timeout(connect_timeout * 2, open_stream(shared, is_replacement)).await;
+        result.map_err(|_| {
             shared.is_silent.store(true, Ordering::Relaxed);
-            format!("timed out opening a stream after twice the connect timeout of {wait:?}")
+            format!(
+                "timed out opening a stream after twice the connect timeout of {connect_timeout:?}"
+            )
         })?
     };
-    let (mut stream, mut is_crowded) = one(is_replacement).await?;
+    let (mut stream, mut is_crowded) = attempt(is_replacement).await?;
     for _ in 0..MAX_REBALANCE_ATTEMPTS {
         if !is_crowded {
             break;
         }
-        let Ok(next) = one(true).await else {
+        let Ok(next) = attempt(true).await else {
             break;
         };
         (stream, is_crowded) = next;
@@ -354,21 +360,26 @@ async fn start(shared: &PipelineState, is_replacement: bool) -> Result<Opened, S
 
 /// Connects and waits for the response headers, since a frozen node still accepts TCP connections. Also returns whether
 /// the node has a less loaded core.
-async fn start_one(shared: &PipelineState, is_replacement: bool) -> Result<(Opened, bool), String> {
+async fn open_stream(
+    shared: &PipelineState,
+    is_replacement: bool,
+) -> Result<(OpenStream, bool), String> {
     let settings = &shared.settings;
     let activity = Activity::default();
     let channel = connect(&shared.target, settings.connect_timeout, &activity)
         .await
         .inspect_err(|error| {
             set_refusal(shared, None);
-            shared.is_silent.store(is_silence(error), Ordering::Relaxed);
+            shared
+                .is_silent
+                .store(is_unresponsive(error), Ordering::Relaxed);
         })
         .map_err(|error| chain(&error))?;
     let pending = Arc::clone(&shared.pending);
     let review: Review<CallItem> = Arc::new(move |calls| pending.review(calls));
     let sent = shared.metrics.sent.clone();
     let (outbox, sending) = outbox(settings.batch(), sent, Care::Review(review));
-    let unused = Unused(Some(outbox));
+    let guard = OutboxGuard(Some(outbox));
     let mut metadata = MetadataMap::new();
     set_cluster_id(&shared.cluster, &mut metadata);
     accept_parts(&mut metadata);
@@ -378,8 +389,8 @@ async fn start_one(shared: &PipelineState, is_replacement: bool) -> Result<(Open
         mark_replacement(&mut metadata);
     }
     let max_bytes = settings.max_message_bytes;
-    let opened = body::open(channel.clone(), metadata, sending, max_bytes).await;
-    match &opened {
+    let result = body::open(channel.clone(), metadata, sending, max_bytes).await;
+    match &result {
         Ok(_) => set_refusal(shared, None),
         // If only a replacement is refused, the current stream stays in use.
         Err(status) if is_refusal(status) && !is_replacement => {
@@ -387,7 +398,7 @@ async fn start_one(shared: &PipelineState, is_replacement: bool) -> Result<(Open
         }
         Err(_) => {}
     }
-    let (metadata, replies) = opened.map_err(|status| status.to_string())?;
+    let (metadata, replies) = result.map_err(|status| status.to_string())?;
     let is_crowded = is_crowded(&metadata);
     let lease = Offer::read(&metadata).map(|offer| Ticket {
         connection: channel,
@@ -395,7 +406,7 @@ async fn start_one(shared: &PipelineState, is_replacement: bool) -> Result<(Open
     });
     Ok((
         (
-            unused,
+            guard,
             Inbound {
                 replies,
                 activity,

@@ -87,19 +87,19 @@ impl Unsent {
     ) -> Result<T, TimedOut> {
         let (mut load, mut end) = (pin!(load), pin!(sleep(limit)));
         let mut below_limit = pin!(self.0.below_limit.notified());
-        let mut paused: Option<Instant> = None;
+        let mut paused_at: Option<Instant> = None;
         std::future::poll_fn(|cx| {
             while self.is_full() {
-                paused.get_or_insert_with(Instant::now);
+                paused_at.get_or_insert_with(Instant::now);
                 // The future was created before the check, so no notification is missed.
                 if below_limit.as_mut().poll(cx).is_pending() {
                     return Poll::Pending;
                 }
                 below_limit.set(self.0.below_limit.notified());
             }
-            if let Some(since) = paused.take() {
-                let later = end.deadline() + since.elapsed();
-                end.as_mut().reset(later);
+            if let Some(since) = paused_at.take() {
+                let deadline = end.deadline() + since.elapsed();
+                end.as_mut().reset(deadline);
             }
             match load.as_mut().poll(cx) {
                 Poll::Ready(loaded) => Poll::Ready(Ok(loaded)),
@@ -139,16 +139,19 @@ mod tests {
         let unsent = Unsent::new(MAX);
         let mut waiting = [0; 3];
         for _ in 0..10_000 {
-            for own in &mut waiting {
-                if *own < unsent.allowance() {
+            for queued in &mut waiting {
+                if *queued < unsent.allowance() {
                     unsent.add(1000);
-                    *own += 1000;
+                    *queued += 1000;
                 }
             }
         }
         let share = MAX / 4;
         let fair = share - 4000..share + 4000;
-        assert!(waiting.iter().all(|own| fair.contains(own)), "{waiting:?}");
+        assert!(
+            waiting.iter().all(|queued| fair.contains(queued)),
+            "{waiting:?}"
+        );
         assert!(unsent.allowance() > share - 10_000);
     }
 
@@ -159,17 +162,17 @@ mod tests {
         let load = || unsent.paced(LIMIT, sleep(Duration::from_secs(4)));
         unsent.add(MAX);
         assert_eq!(load().await, Ok(()), "queued bytes do not pause loads");
-        let began = Instant::now();
+        let started_at = Instant::now();
         let read = async {
             sleep(Duration::from_secs(1)).await;
-            let (one, other) = (unsent.hold(MAX / 2), unsent.hold(1));
+            let (large, small) = (unsent.hold(MAX / 2), unsent.hold(1));
             sleep(Duration::from_secs(60)).await;
-            drop(other);
+            drop(small);
             sleep(Duration::from_secs(60)).await;
-            drop(one);
+            drop(large);
         };
         let (loaded, ()) = tokio::join!(load(), read);
-        assert_eq!((loaded, began.elapsed().as_secs()), (Ok(()), 121));
+        assert_eq!((loaded, started_at.elapsed().as_secs()), (Ok(()), 121));
         let late = unsent.paced(LIMIT, std::future::pending::<()>());
         assert_eq!(late.await, Err(TimedOut));
         assert_eq!(unsent.bytes(), MAX);

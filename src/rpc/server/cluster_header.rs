@@ -25,9 +25,9 @@ pub fn meant(headers: &MetadataMap) -> Option<&str> {
 
 /// The error for a pipeline that expects a different cluster than the node's.
 #[must_use]
-pub fn other(own: &str, meant: &str) -> Status {
+pub fn other(actual: &str, expected: &str) -> Status {
     Status::failed_precondition(format!(
-        "this node belongs to cluster {own}, but the pipeline is for cluster {meant}"
+        "this node belongs to cluster {actual}, but the pipeline is for cluster {expected}"
     ))
 }
 
@@ -38,7 +38,7 @@ mod tests {
     #[test]
     fn a_pipeline_says_which_cluster_it_is_meant_for() {
         let mut headers = MetadataMap::new();
-        assert_eq!(meant(&headers), None, "of an older frontend");
+        assert_eq!(meant(&headers), None, "an older frontend sends no ID");
         set_cluster_id("0123-ab", &mut headers);
         assert_eq!(meant(&headers), Some("0123-ab"));
         let refused = other("01", "02");

@@ -34,33 +34,33 @@ type Services = Instrumented<MapResponse<Routes, fn(Response<Body>) -> Response<
 /// State shared by the connections of a port.
 pub(super) struct Server {
     pub(super) routes: Services,
-    pub(super) bounds: PerConnection,
+    pub(super) limits: PerConnection,
     /// Timeout for a call's response headers.
     pub(super) call_timeout: Duration,
     /// Starts a graceful shutdown.
-    pub(super) end: CancellationToken,
+    pub(super) shutdown: CancellationToken,
 }
 
 impl Server {
     /// Serves `stream` until it closes, or until its calls have ended after a shutdown. Spawn it with `affinity`.
     pub(super) fn serve(&self, stream: Limited, affinity: Affinity) -> BoxFuture<'static, ()> {
-        let calls = Calls {
+        let service = ConnectionService {
             routes: self.routes.clone(),
             info: stream.connect_info(),
             affinity: affinity.clone(),
-            slots: Arc::new(Semaphore::new(self.bounds.streams as usize)),
+            slots: Arc::new(Semaphore::new(self.limits.streams as usize)),
             timeout: self.call_timeout,
         };
-        let builder = self.bounds.http2(affinity);
-        let mut connection = Box::pin(builder.serve_connection(TokioIo::new(stream), calls));
+        let builder = self.limits.http2(affinity);
+        let mut connection = Box::pin(builder.serve_connection(TokioIo::new(stream), service));
         // Poll the cancellation only after its own wakeups, because polling takes a lock that all connections share.
-        let mut end = FuturesUnordered::from_iter([self.end.clone().cancelled_owned()]);
+        let mut shutdown = FuturesUnordered::from_iter([self.shutdown.clone().cancelled_owned()]);
         Box::pin(std::future::poll_fn(move |cx| {
-            if end.poll_next_unpin(cx) == Poll::Ready(Some(())) {
+            if shutdown.poll_next_unpin(cx) == Poll::Ready(Some(())) {
                 connection.as_mut().graceful_shutdown();
             }
-            connection.as_mut().poll(cx).map(|ended| {
-                if let Err(error) = ended {
+            connection.as_mut().poll(cx).map(|result| {
+                if let Err(error) = result {
                     tracing::debug!(%error, "gRPC connection ended");
                 }
             })
@@ -69,7 +69,7 @@ impl Server {
 }
 
 /// The hyper service that handles the calls of one connection.
-struct Calls {
+struct ConnectionService {
     routes: Services,
     info: Info,
     affinity: Affinity,
@@ -78,7 +78,7 @@ struct Calls {
     timeout: Duration,
 }
 
-impl hyper::service::Service<Request<Incoming>> for Calls {
+impl hyper::service::Service<Request<Incoming>> for ConnectionService {
     type Response = Response<Body>;
     type Error = Infallible;
     type Future = BoxFuture<'static, Result<Response<Body>, Infallible>>;

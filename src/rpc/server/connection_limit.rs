@@ -64,7 +64,7 @@ impl Ticket {
     pub(crate) fn admit(self, purpose: Purpose) -> Result<(), Status> {
         match self.connection {
             Some(connection) if !connection.admit(purpose, self.is_replacement) => {
-                Err(connection.port.refusal(purpose))
+                Err(connection.limiter.refusal(purpose))
             }
             _ => Ok(()),
         }
@@ -125,11 +125,11 @@ struct Slot(Arc<AtomicUsize>);
 
 impl Slots {
     fn take(&self, limit: usize) -> Option<Slot> {
-        let add = |taken| (taken < limit).then_some(taken + 1);
-        let added = self
+        let add = |count| (count < limit).then_some(count + 1);
+        let result = self
             .0
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
-        added.is_ok().then(|| Slot(Arc::clone(&self.0)))
+        result.is_ok().then(|| Slot(Arc::clone(&self.0)))
     }
 }
 
@@ -166,20 +166,20 @@ fn uses_reserve(path: &str) -> bool {
 
 /// The limit state of one connection, shared by its socket and its requests.
 struct Connection {
-    port: Arc<ConnectionLimiter>,
+    limiter: Arc<ConnectionLimiter>,
     state: watch::Sender<State>,
 }
 
 impl Connection {
-    fn new(port: &Arc<ConnectionLimiter>) -> Arc<Self> {
+    fn new(limiter: &Arc<ConnectionLimiter>) -> Arc<Self> {
         Arc::new(Self {
-            port: Arc::clone(port),
+            limiter: Arc::clone(limiter),
             state: watch::Sender::new(State::Idle),
         })
     }
 
     /// Records a call of the gRPC method at `path`.
-    fn called(&self, path: &str) {
+    fn record_call(&self, path: &str) {
         // Return false to skip the notification, because no task waits for these states.
         self.state.send_if_modified(|state| {
             if matches!(state, State::Idle | State::Watching) {
@@ -195,12 +195,13 @@ impl Connection {
 
     /// Returns whether the connection is admitted. The first decision is final.
     fn admit(&self, purpose: Purpose, is_replacement: bool) -> bool {
-        let port = &self.port;
+        let limiter = &self.limiter;
         let slots = match purpose {
-            Purpose::Lookups => &port.lookups,
-            Purpose::Watch => &port.watches,
+            Purpose::Lookups => &limiter.lookups,
+            Purpose::Watch => &limiter.watches,
         };
-        let limit = port.capacity.clients + usize::from(is_replacement) * port.capacity.overlap;
+        let limit =
+            limiter.capacity.clients + usize::from(is_replacement) * limiter.capacity.overlap;
         self.state.send_if_modified(|state| {
             if matches!(state, State::Admitted { .. } | State::Refused) {
                 return false;
@@ -208,7 +209,7 @@ impl Connection {
             *state = if let Some(slot) = slots.take(limit) {
                 State::Admitted { _slot: slot }
             } else {
-                port.refused.increment(1);
+                limiter.refused.increment(1);
                 State::Refused
             };
             true
@@ -220,7 +221,7 @@ impl Connection {
         matches!(*self.state.borrow(), State::Admitted { .. })
     }
 
-    async fn decided(&self) {
+    async fn wait_for_decision(&self) {
         let is_decided = |state: &State| matches!(state, State::Admitted { .. } | State::Refused);
         let mut states = self.state.subscribe();
         drop(states.wait_for(is_decided).await);
@@ -228,7 +229,10 @@ impl Connection {
 
     /// Resolves to true when the connection must be closed, or to false once it is admitted.
     async fn must_close(self: Arc<Self>) -> bool {
-        if timeout(GRACE_PERIOD, self.decided()).await.is_err() {
+        if timeout(GRACE_PERIOD, self.wait_for_decision())
+            .await
+            .is_err()
+        {
             let purpose = match *self.state.borrow() {
                 State::Idle => Some(Purpose::Lookups),
                 State::Watching => Some(Purpose::Watch),
@@ -237,13 +241,13 @@ impl Connection {
             if let Some(purpose) = purpose {
                 return !self.admit(purpose, false);
             }
-            self.decided().await;
+            self.wait_for_decision().await;
         }
         if self.is_admitted() {
             return false;
         }
         // Limit lingering connections, or clients that reconnect in a loop could fill the reserve with them.
-        if let Some(_slot) = self.port.lingering.take(self.port.capacity.refused) {
+        if let Some(_slot) = self.limiter.lingering.take(self.limiter.capacity.refused) {
             sleep(LINGER).await;
         }
         true

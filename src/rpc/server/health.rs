@@ -35,7 +35,7 @@ impl Health for HealthAdapter {
         request: Request<HealthCheckRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
         match self.0.watch(request).await {
-            Ok(watching) => Ok(Response::new(watching.into_inner().boxed())),
+            Ok(response) => Ok(Response::new(response.into_inner().boxed())),
             Err(status) if status.code() == Code::NotFound => {
                 let status = ServingStatus::ServiceUnknown.into();
                 let first = stream::iter([Ok(HealthCheckResponse { status })]);

@@ -122,7 +122,7 @@ struct Services<C, K> {
 
 impl<C: Cache, K: Control> Services<C, K> {
     /// Builds the server for these services. It shuts down when `shutdown` is cancelled.
-    fn into_server(self, end: CancellationToken) -> Result<Server, ServeError> {
+    fn into_server(self, shutdown: CancellationToken) -> Result<Server, ServeError> {
         let limits = self.limits;
         let descriptors = [DESCRIPTORS, tonic_health::pb::FILE_DESCRIPTOR_SET];
         let builder = |()| {
@@ -131,7 +131,7 @@ impl<C: Cache, K: Control> Services<C, K> {
                 |builder, set| builder.register_encoded_file_descriptor_set(set),
             )
         };
-        let bounds = PerConnection {
+        let per_connection = PerConnection {
             streams: MAX_STREAMS,
             header_bytes: MAX_HEADER_LIST_BYTES,
             window_bytes: (STREAM_WINDOW_BYTES, CONNECTION_WINDOW_BYTES),
@@ -161,9 +161,9 @@ impl<C: Cache, K: Control> Services<C, K> {
                 routes.prepare(),
                 body::install as fn(_) -> _,
             )),
-            bounds,
+            limits: per_connection,
             call_timeout: limits.call_timeout,
-            end,
+            shutdown,
         })
     }
 }
@@ -172,7 +172,7 @@ impl<C: Cache, K: Control> Services<C, K> {
 async fn serve_connections(server: Server, accepted: impl Stream<Item = (Limited, Affinity)>) {
     let connections = TaskTracker::new();
     accepted
-        .take_until(server.end.cancelled())
+        .take_until(server.shutdown.cancelled())
         .for_each(|(stream, affinity)| {
             affinity.spawn(connections.track_future(server.serve(stream, affinity.clone())));
             ready(())
@@ -225,8 +225,8 @@ pub(crate) async fn serve_with<C: Cache, K: Control + Clone>(
 ) -> Result<(), ServeError> {
     let health = HealthReporter::new();
     set_health::<C>(&health, false).await;
-    let (metrics_layer, end) = (MetricsLayer::register(registry), CancellationToken::new());
-    let on = (security, Port::Grpc, Unknown::default());
+    let (metrics_layer, shutdown) = (MetricsLayer::register(registry), CancellationToken::new());
+    let port_security = (security, Port::Grpc, Unknown::default());
     let capacity = capacity(limits.max_connections);
     let limiter = ConnectionLimiter::new(capacity, registry);
     let (mut servers, mut senders) = (JoinSet::new(), Vec::new());
@@ -239,18 +239,19 @@ pub(crate) async fn serve_with<C: Cache, K: Control + Clone>(
             limits,
         };
         // Sized for the connection limit, so the channel is never full.
-        let (sender, passed) = mpsc::channel(capacity.total);
-        let accepted = ReceiverStream::new(passed).map(Passing::arrive);
+        let (sender, receiver) = mpsc::channel(capacity.total);
+        let accepted = ReceiverStream::new(receiver).map(Passing::arrive);
         let limiter = Arc::clone(&limiter);
-        let (all, home) = (cores.clone(), core.clone());
-        let accepted = secured(accepted, on.clone(), capacity.total).filter_map(move |accepted| {
-            ready(accepted.ok().map(|accepted| {
-                let affinity = Affinity::starting_on(&all, &home);
-                let stream = Limited::new(accepted.with_affinity(affinity.clone()), &limiter);
-                (stream, affinity)
-            }))
-        });
-        let server = services.into_server(end.clone())?;
+        let (all_cores, home) = (cores.clone(), core.clone());
+        let accepted =
+            secured(accepted, port_security.clone(), capacity.total).filter_map(move |accepted| {
+                ready(accepted.ok().map(|accepted| {
+                    let affinity = Affinity::starting_on(&all_cores, &home);
+                    let stream = Limited::new(accepted.with_affinity(affinity.clone()), &limiter);
+                    (stream, affinity)
+                }))
+            });
+        let server = services.into_server(shutdown.clone())?;
         servers.spawn_on(serve_connections(server, accepted), &core.runtime());
         senders.push(sender);
     }
@@ -268,7 +269,7 @@ pub(crate) async fn serve_with<C: Cache, K: Control + Clone>(
             let core = cores.freest();
             // Ignore connections that have already failed.
             if let Ok(passing) = accepted.and_then(|accepted| accepted.pass(core)) {
-                let _ended = senders[core.number()].try_send(passing);
+                let _send_result = senders[core.number()].try_send(passing);
             }
         }
     };
@@ -276,14 +277,14 @@ pub(crate) async fn serve_with<C: Cache, K: Control + Clone>(
         () = passing => {}
         () = stop => {}
         () = publish_health::<C>(health.clone(), serving) => {}
-        Some(ended) = servers.join_next() => return Ok(ended?),
+        Some(result) = servers.join_next() => return Ok(result?),
     }
     // Notify health watchers before the connections close.
     set_health::<C>(&health, false).await;
     drop(accepted);
-    end.cancel();
-    while let Some(ended) = servers.join_next().await {
-        ended?;
+    shutdown.cancel();
+    while let Some(result) = servers.join_next().await {
+        result?;
     }
     Ok(())
 }

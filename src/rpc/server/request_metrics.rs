@@ -15,7 +15,7 @@ use crate::metrics::catalogue::GRPC_METHODS;
 use crate::metrics::{Histogram, Registry};
 
 struct MethodMetrics {
-    done: Counter,
+    succeeded: Counter,
     failed: Counter,
     seconds: Histogram,
     open: Gauge,
@@ -27,20 +27,20 @@ pub(in crate::rpc) struct MetricsLayer(Arc<[MethodMetrics]>);
 
 impl MetricsLayer {
     pub(in crate::rpc) fn register(registry: &Registry) -> Self {
-        let of_method = |method| {
+        let method_metrics = |method| {
             let labels = [("method", method)];
             let result = |result| {
                 let labels = [("method", method), ("result", result)];
                 registry.counter("gcache_grpc_requests_total", &labels)
             };
             MethodMetrics {
-                done: result("ok"),
+                succeeded: result("ok"),
                 failed: result("error"),
                 seconds: registry.histogram("gcache_grpc_request_seconds", &labels),
                 open: registry.gauge("gcache_grpc_open_streams", &labels),
             }
         };
-        Self(GRPC_METHODS.iter().copied().map(of_method).collect())
+        Self(GRPC_METHODS.iter().copied().map(method_metrics).collect())
     }
 }
 
@@ -73,12 +73,12 @@ impl Drop for OpenStream {
 }
 
 /// The index in [`GRPC_METHODS`] for a request path of the form `/package.Service/Method`.
-fn method_of(path: &str) -> usize {
+fn method_index(path: &str) -> usize {
     let name = path
         .strip_prefix("/gcache.")
         .and_then(|rest| rest.split('/').nth(1));
-    let known = GRPC_METHODS.iter().position(|method| Some(*method) == name);
-    known.unwrap_or(GRPC_METHODS.len() - 1)
+    let index = GRPC_METHODS.iter().position(|method| Some(*method) == name);
+    index.unwrap_or(GRPC_METHODS.len() - 1)
 }
 
 impl<S> Service<Request<Body>> for Instrumented<S>
@@ -96,17 +96,17 @@ where
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        let method = method_of(request.uri().path());
+        let method = method_index(request.uri().path());
         let methods = Arc::clone(&self.methods);
-        let (began, response) = (Instant::now(), self.inner.call(request));
+        let (started_at, response) = (Instant::now(), self.inner.call(request));
         Box::pin(async move {
             let response = response.await?;
             let counts = &methods[method];
-            counts.seconds.record(began.elapsed());
+            counts.seconds.record(started_at.elapsed());
             // An immediate error has its status in the headers; `0` means OK.
             let status = response.headers().get("grpc-status");
             if status.is_none_or(|status| status == "0") {
-                counts.done.increment(1)
+                counts.succeeded.increment(1)
             } else {
                 counts.failed.increment(1)
             }
@@ -135,7 +135,7 @@ mod tests {
             ("/grpc.health.v1.Health/Watch", "other"),
             ("/", "other"),
         ] {
-            assert_eq!(GRPC_METHODS[method_of(path)], method, "{path}");
+            assert_eq!(GRPC_METHODS[method_index(path)], method, "{path}");
         }
     }
 
@@ -145,7 +145,11 @@ mod tests {
         for file in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/proto")).unwrap() {
             let path = file.unwrap().path();
             // Raft has its own port and metrics.
-            if path.extension().is_some_and(|it| it == "proto") && !path.ends_with("raft.proto") {
+            if path
+                .extension()
+                .is_some_and(|extension| extension == "proto")
+                && !path.ends_with("raft.proto")
+            {
                 let text = std::fs::read_to_string(path).unwrap();
                 let methods = text
                     .lines()

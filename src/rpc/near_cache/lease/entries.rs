@@ -17,7 +17,7 @@ use crate::rpc::wire::Reply;
 const INLINE_MAX_BYTES: usize = 512;
 
 /// Size of the reference count that `Bytes` allocates for a larger value on its first hit.
-const SHARING_BYTES: usize = 32;
+const REFCOUNT_BYTES: usize = 32;
 
 /// A cached value or absent row, with the age and TTL from the node's response.
 pub(crate) struct Stored {
@@ -121,7 +121,7 @@ impl NearCache {
         now: Millis,
         read: impl FnOnce(Option<&[u8]>) -> T,
     ) -> Option<T> {
-        let lend = |entry: &Entry<Stored>, _| {
+        let read_entry = |entry: &Entry<Stored>, _| {
             let stored = entry.value();
             let value = stored
                 .shared
@@ -129,7 +129,7 @@ impl NearCache {
                 .map_or(entry.inline(), |shared| &shared.value);
             read((!stored.is_absent).then_some(value))
         };
-        self.store.peek(key, now, lend)
+        self.store.peek(key, now, read_entry)
     }
 
     /// See [`Store::prefetch`].
@@ -145,7 +145,7 @@ impl NearCache {
         } else {
             (
                 &[][..],
-                size_of::<SharedValue>() + SHARING_BYTES + value.len(),
+                size_of::<SharedValue>() + REFCOUNT_BYTES + value.len(),
             )
         };
         if !is_lent || answer.ttl_ms <= 0 || bytes > self.store.max_value_bytes() {

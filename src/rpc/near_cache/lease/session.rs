@@ -130,7 +130,7 @@ impl Drop for Session<'_> {
         // confirmation is useless once the lease has expired, hence the timeout.
         let draining = async move { while let Ok(Some(_)) = updates.message().await {} };
         self.shutdown.spawn(async move {
-            let _late = timeout(Duration::from_millis(LOAN_MAX_MS), draining).await;
+            let _timed_out = timeout(Duration::from_millis(LOAN_MAX_MS), draining).await;
         });
     }
 }

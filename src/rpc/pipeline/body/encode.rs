@@ -17,7 +17,7 @@ use crate::rpc::codec::{RECORDS, put_bytes, put_payload_header, records};
 use crate::rpc::pipeline::etag::Validator;
 use crate::rpc::pipeline::outbox::{self, Ahead, Sending};
 use crate::rpc::proto::{PipelineReply, PipelineRequest};
-use crate::rpc::wire::{AnswerItem, CallItem, RECORD_BYTES, short, trace_of};
+use crate::rpc::wire::{AnswerItem, CallItem, RECORD_BYTES, len_u32, trace_record};
 
 /// The target size of a DATA frame, since each frame costs a system call. Ready messages share a frame until it reaches
 /// this size. A value of at least this size gets its own frame and is not copied.
@@ -45,7 +45,7 @@ impl Output {
     /// follow.
     fn begin_payload(&mut self, start: usize, len: usize) {
         put_payload_header(len, &mut self.buffer);
-        let total = short(self.buffer.len() - start - PREFIX_BYTES + len);
+        let total = len_u32(self.buffer.len() - start - PREFIX_BYTES + len);
         self.buffer[start + 1..start + PREFIX_BYTES].copy_from_slice(&total.to_be_bytes());
     }
 
@@ -67,25 +67,25 @@ pub(super) trait Encode {
     const IS_RESPONSE: bool;
 
     /// Appends a message equivalent to the result of [`assemble`](outbox::Frame::assemble), and empties `items`.
-    fn encode(&self, ahead: Ahead, items: &mut Items<Self>, output: &mut Output);
+    fn encode(&self, control: Ahead, items: &mut Items<Self>, output: &mut Output);
 }
 
 /// Encodes calls from a frontend to a node.
-pub(super) struct Calls {
+pub(super) struct CallEncoder {
     /// Whether the node supports a [`Validator`]. Set before the first call is queued.
     pub(super) has_validators: Arc<AtomicBool>,
 }
 
-impl Encode for Calls {
+impl Encode for CallEncoder {
     type Message = PipelineRequest;
 
     const IS_RESPONSE: bool = false;
 
-    fn encode(&self, ahead: Ahead, items: &mut VecDeque<CallItem>, output: &mut Output) {
+    fn encode(&self, control: Ahead, items: &mut VecDeque<CallItem>, output: &mut Output) {
         let has_validators = self.has_validators.load(Ordering::Relaxed);
         let mut fields = PipelineRequest {
-            ping: ahead.ping,
-            returned: ahead.returned,
+            ping: control.ping,
+            returned: control.returned,
             ..PipelineRequest::default()
         };
         let calls = items.make_contiguous();
@@ -96,10 +96,10 @@ impl Encode for Calls {
                 Validator::detach(&mut item.call, &mut key);
                 item.key.truncate(key.len());
             }
-            item.call.key_bytes = short(item.key.len());
+            item.call.key_bytes = len_u32(item.key.len());
             key_bytes += item.key.len();
             if let Some(context) = item.trace {
-                fields.traces.push(trace_of(index, context));
+                fields.traces.push(trace_record(index, context));
             }
         }
         let start = output.begin(calls.len() * RECORD_BYTES + key_bytes);
@@ -115,26 +115,26 @@ impl Encode for Calls {
 }
 
 /// Encodes responses from a node to a frontend.
-pub(super) struct Answers;
+pub(super) struct ResponseEncoder;
 
-impl Encode for Answers {
+impl Encode for ResponseEncoder {
     type Message = PipelineReply;
 
     const IS_RESPONSE: bool = true;
 
-    fn encode(&self, ahead: Ahead, items: &mut VecDeque<AnswerItem>, output: &mut Output) {
+    fn encode(&self, control: Ahead, items: &mut VecDeque<AnswerItem>, output: &mut Output) {
         let fields = PipelineReply {
-            pong: ahead.ping,
-            draining: ahead.draining,
-            recall: ahead.recall.number,
-            recalled: ahead.recall.hash,
+            pong: control.ping,
+            draining: control.draining,
+            recall: control.recall.number,
+            recalled: control.recall.hash,
             ..PipelineReply::default()
         };
         let answers = items.make_contiguous();
         let (mut value_bytes, mut copied_bytes) = (0, 0);
         for item in answers.iter_mut() {
             let len = item.bytes().len();
-            item.answer.value_bytes = short(len);
+            item.answer.value_bytes = len_u32(len);
             value_bytes += len;
             if len < CHUNK_BYTES {
                 copied_bytes += len;
@@ -189,7 +189,7 @@ impl<E: Encode> Encoded<E> {
         let output = &mut self.output;
         while output.chunks.is_empty() && output.buffer.len() < CHUNK_BYTES {
             match self.sending.poll_batch(cx, &mut self.items) {
-                Poll::Ready(Some(ahead)) => self.encoder.encode(ahead, &mut self.items, output),
+                Poll::Ready(Some(control)) => self.encoder.encode(control, &mut self.items, output),
                 _ if !output.buffer.is_empty() => break,
                 Poll::Ready(None) => return Poll::Ready(None),
                 Poll::Pending => return Poll::Pending,

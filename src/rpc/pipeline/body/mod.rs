@@ -26,7 +26,7 @@ use tonic::service::interceptor::ResponseBody;
 use tower::ServiceExt;
 
 pub(in crate::rpc) use self::decode::{Decoder, Received};
-use self::encode::{Answers, CHUNK_BYTES, Calls, Encoded};
+use self::encode::{CHUNK_BYTES, CallEncoder, Encoded, ResponseEncoder};
 use super::etag;
 use super::outbox::Sending;
 use crate::net::Connection;
@@ -45,7 +45,7 @@ struct Replacement(Arc<Mutex<Option<Body>>>);
 pub(crate) fn respond(
     sending: Sending<PipelineReply>,
 ) -> tonic::Response<BoxStream<'static, Result<PipelineReply, Status>>> {
-    let body = Body::new(Encoded::new(sending, Answers));
+    let body = Body::new(Encoded::new(sending, ResponseEncoder));
     let mut response = tonic::Response::new(Box::pin(stream::empty()) as BoxStream<'static, _>);
     let replacement = Replacement(Arc::new(Mutex::new(Some(body))));
     response.extensions_mut().insert(replacement);
@@ -73,7 +73,7 @@ pub(in crate::rpc) async fn open(
     max_message_bytes: usize,
 ) -> Result<(MetadataMap, Replies), Status> {
     let has_validators = Arc::new(AtomicBool::new(false));
-    let calls = Calls {
+    let calls = CallEncoder {
         has_validators: Arc::clone(&has_validators),
     };
     let mut request = http::Request::new(Body::new(Encoded::new(sending, calls)));

@@ -26,11 +26,11 @@ fn filled<F: Frame>(fill: impl Fn(&Outbox<F>)) -> Sending<F> {
         items: 40,
         bytes: 2 * CHUNK_BYTES,
     };
-    let care = Care::Count {
+    let policy = Care::Count {
         unsent: Unsent::new(usize::MAX),
         in_parts: true,
     };
-    let (outbox, sending) = outbox(limits, Sent::unseen(), care);
+    let (outbox, sending) = outbox(limits, Sent::unseen(), policy);
     fill(&outbox);
     outbox.close();
     sending
@@ -41,7 +41,7 @@ fn chunks<E: Encode>(sending: Sending<E::Message>, encoder: E) -> Vec<Bytes> {
     frames.map(Result::unwrap).collect().now_or_never().unwrap()
 }
 
-fn by_prost<M: Message + Default>(chunks: &[Bytes]) -> Vec<M> {
+fn decode_with_prost<M: Message + Default>(chunks: &[Bytes]) -> Vec<M> {
     let (mut bytes, mut messages) = (Bytes::from(chunks.concat()), Vec::new());
     while bytes.has_remaining() {
         assert_eq!(bytes.get_u8(), 0);
@@ -64,7 +64,7 @@ fn decoded(chunks: impl IntoIterator<Item = Bytes>) -> Vec<(Answer, Bytes)> {
 }
 
 fn answer(id: usize, len: usize) -> AnswerItem {
-    let value: Vec<u8> = (0..len).map(|at| ((at + id) % 251) as u8).collect();
+    let value: Vec<u8> = (0..len).map(|index| ((index + id) % 251) as u8).collect();
     let entry = Entry::new(&EntryParts {
         partition: Partition(7),
         group: GroupId(3),
@@ -106,8 +106,8 @@ proptest! {
             outbox.push_all(items.clone());
         };
         let expected: Vec<_> = filled(fill).collect().now_or_never().unwrap();
-        let chunks = chunks(filled(fill), Answers);
-        prop_assert!(by_prost::<PipelineReply>(&chunks) == expected);
+        let chunks = chunks(filled(fill), ResponseEncoder);
+        prop_assert!(decode_with_prost::<PipelineReply>(&chunks) == expected);
 
         let replies = expected.into_iter().flat_map(|message| wire::replies(message).unwrap());
         let expected: Vec<_> = replies.map(|reply| (reply.answer, reply.value)).collect();
@@ -119,7 +119,7 @@ proptest! {
 fn a_large_value_is_never_copied_and_a_small_one_releases_its_frame() {
     let items = [answer(1, 9), answer(2, CHUNK_BYTES), answer(3, 9)];
     let sending = filled(|outbox| assert!(outbox.push_all(items.clone())));
-    let frames = chunks(sending, Answers);
+    let frames = chunks(sending, ResponseEncoder);
     let mut replies = decoded(frames.clone());
     let is_in_frame = |value: &Bytes| frames[0].as_ptr_range().contains(&value.as_ptr());
     assert!(is_in_frame(&replies[0].1));
@@ -158,8 +158,8 @@ fn only_a_node_that_understands_validators_receives_them() {
     };
     for (is_offered, expected) in [(true, validators), (false, [Validator::None; 3])] {
         let has_validators = Arc::new(AtomicBool::new(is_offered));
-        let chunks = chunks(filled(fill), Calls { has_validators });
-        let message: PipelineRequest = by_prost(&chunks).remove(0);
+        let chunks = chunks(filled(fill), CallEncoder { has_validators });
+        let message: PipelineRequest = decode_with_prost(&chunks).remove(0);
         assert_eq!(message.ping, 9);
         let received = wire::calls(message).unwrap().map(|(mut call, key, span)| {
             let mut key = &key[..];

@@ -44,7 +44,7 @@ pub trait Frame: Sized + Send + 'static {
     }
 
     /// Builds a message from control fields and zero or more items.
-    fn assemble(ahead: Ahead, items: Vec<Self::Item>) -> Self;
+    fn assemble(control: Ahead, items: Vec<Self::Item>) -> Self;
 }
 
 /// The control fields of a message, which bypass the item queue.
@@ -133,20 +133,20 @@ const MIN_REVIEW_LEN: usize = 4_096;
 const READER_TIMEOUT: Duration = Duration::from_secs(1);
 
 struct State<T> {
-    waiting: VecDeque<T>,
+    queue: VecDeque<T>,
     /// Items sent in parts. They are not interleaved, because the receiver reassembles one at a time.
-    long: VecDeque<T>,
+    oversized: VecDeque<T>,
     /// Total weight of both queues.
     waiting_bytes: usize,
     /// Items above this weight are sent in parts.
-    long_above: usize,
+    split_threshold: usize,
     /// The number of batches dequeued so far.
     messages: u64,
     /// The queue length that triggers the next filtering.
     review_at: usize,
     /// Start of the current backlog; `None` if the last message emptied the queue.
     backlog_since: Option<Instant>,
-    ahead: Ahead,
+    control: Ahead,
     /// Total number of recalls issued.
     recalls: u64,
     closed: bool,
@@ -204,14 +204,14 @@ pub fn outbox<F: Frame>(
 ) -> (Outbox<F>, Sending<F>) {
     let in_parts = matches!(policy, Care::Count { in_parts: true, .. });
     let state = Arc::new(Mutex::new(State {
-        waiting: VecDeque::new(),
-        long: VecDeque::new(),
+        queue: VecDeque::new(),
+        oversized: VecDeque::new(),
         waiting_bytes: 0,
-        long_above: if in_parts { limits.bytes } else { usize::MAX },
+        split_threshold: if in_parts { limits.bytes } else { usize::MAX },
         messages: 0,
         review_at: MIN_REVIEW_LEN,
         backlog_since: None,
-        ahead: Ahead::default(),
+        control: Ahead::default(),
         recalls: 0,
         closed: false,
         sender: None,
@@ -250,17 +250,17 @@ impl<F: Frame> Outbox<F> {
         for item in items {
             let weight = F::weight(&item);
             state.waiting_bytes += weight;
-            if weight > state.long_above {
-                state.long.push_back(item)
+            if weight > state.split_threshold {
+                state.oversized.push_back(item)
             } else {
-                state.waiting.push_back(item)
+                state.queue.push_back(item)
             }
         }
         match &self.policy {
-            Care::Review(review) if state.waiting.len() > state.review_at => {
-                review(&mut state.waiting);
-                state.waiting_bytes = state.waiting.iter().map(F::weight).sum();
-                state.review_at = MIN_REVIEW_LEN.max(state.waiting.len() * 2);
+            Care::Review(review) if state.queue.len() > state.review_at => {
+                review(&mut state.queue);
+                state.waiting_bytes = state.queue.iter().map(F::weight).sum();
+                state.review_at = MIN_REVIEW_LEN.max(state.queue.len() * 2);
             }
             Care::Review(_) => {}
             // Account under the lock, so that no item is dequeued before it is counted.
@@ -274,21 +274,21 @@ impl<F: Frame> Outbox<F> {
     /// one.
     pub fn ping(&self, number: u64) {
         let mut state = self.state.lock();
-        state.ahead.ping = number;
+        state.control.ping = number;
         wake(state);
     }
 
     /// Notifies the peer, once, that this side is about to stop.
     pub fn drain(&self) {
         let mut state = self.state.lock();
-        state.ahead.draining = true;
+        state.control.draining = true;
         wake(state);
     }
 
     /// Sends a message as a heartbeat, even if it is empty.
     pub fn show_life(&self) {
         let mut state = self.state.lock();
-        state.ahead.alive = true;
+        state.control.alive = true;
         wake(state);
     }
 
@@ -299,7 +299,7 @@ impl<F: Frame> Outbox<F> {
         state.recalls += 1;
         let number = state.recalls;
         let hash = hash.0;
-        state.ahead.recall = Recall { number, hash };
+        state.control.recall = Recall { number, hash };
         wake(state);
         number
     }
@@ -307,7 +307,7 @@ impl<F: Frame> Outbox<F> {
     /// Confirms all recalls up to `number`.
     pub(in crate::rpc) fn returned(&self, number: u64) {
         let mut state = self.state.lock();
-        state.ahead.returned = number;
+        state.control.returned = number;
         wake(state);
     }
 
@@ -332,13 +332,13 @@ impl<F: Frame> Outbox<F> {
     ///
     /// This backpressure keeps a stalled receiver from exhausting memory.
     pub async fn room(&self) {
-        self.until(|state| self.has_capacity(state)).await;
+        self.wait_until(|state| self.has_capacity(state)).await;
     }
 
     /// Resolves once fewer than `bytes` are queued, or the stream has ended. Cancel-safe.
     #[deprecated(note = "use `room`")]
     pub async fn below(&self, bytes: usize) {
-        self.until(|state| state.waiting_bytes < bytes || state.closed)
+        self.wait_until(|state| state.waiting_bytes < bytes || state.closed)
             .await;
     }
 
@@ -348,15 +348,15 @@ impl<F: Frame> Outbox<F> {
         self.state.lock().waiting_bytes
     }
 
-    async fn until(&self, is_met: impl Fn(&State<F::Item>) -> bool) {
+    async fn wait_until(&self, is_met: impl Fn(&State<F::Item>) -> bool) {
         std::future::poll_fn(|cx| {
             let mut state = self.state.lock();
             if is_met(&state) {
                 return Poll::Ready(());
             }
             // The list is short: the task that reads calls, and the producer that holds the permit.
-            let is_known = |waker: &Waker| waker.will_wake(cx.waker());
-            if !state.drained.iter().any(is_known) {
+            let is_registered = |waker: &Waker| waker.will_wake(cx.waker());
+            if !state.drained.iter().any(is_registered) {
                 state.drained.push(cx.waker().clone());
             }
             Poll::Pending
@@ -375,8 +375,8 @@ impl<F: Frame> Outbox<F> {
             return Ok(());
         }
         let unsent = self.policy.unsent();
-        let _held = unsent.map(|unsent| unsent.hold(F::weight(&item)));
-        let mut room = std::pin::pin!(async {
+        let _guard = unsent.map(|unsent| unsent.hold(F::weight(&item)));
+        let mut capacity = std::pin::pin!(async {
             let push_lock = self.push_lock.acquire().await;
             self.room().await;
             push_lock
@@ -384,7 +384,7 @@ impl<F: Frame> Outbox<F> {
         let messages = || self.state.lock().messages;
         loop {
             let before = messages();
-            match timeout(READER_TIMEOUT, &mut room).await {
+            match timeout(READER_TIMEOUT, &mut capacity).await {
                 Ok(_permit) => {
                     self.push(item);
                     return Ok(());

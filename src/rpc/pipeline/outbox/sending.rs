@@ -34,8 +34,8 @@ impl<F: Frame> Stream for Sending<F> {
 
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<F>> {
         let mut items = VecDeque::new();
-        let ahead = self.poll_batch(cx, &mut items);
-        ahead.map(|ahead| Some(F::assemble(ahead?, items.into())))
+        let control = self.poll_batch(cx, &mut items);
+        control.map(|control| Some(F::assemble(control?, items.into())))
     }
 }
 
@@ -49,14 +49,14 @@ impl<F: Frame> Sending<F> {
         let review = self.policy.review();
         loop {
             let mut state = self.state.lock();
-            if state.is_empty() && state.ahead == Ahead::default() {
+            if state.is_empty() && state.control == Ahead::default() {
                 if state.closed {
                     return Poll::Ready(None);
                 }
                 state.sender = Some(cx.waker().clone());
                 return Poll::Pending;
             }
-            let end = if review.is_some() && state.is_late() {
+            let end = if review.is_some() && state.is_backlogged() {
                 End::Back
             } else {
                 End::Front
@@ -67,7 +67,7 @@ impl<F: Frame> Sending<F> {
                 bytes += part_bytes;
             }
             state.messages += 1;
-            let ahead = std::mem::take(&mut state.ahead);
+            let control = std::mem::take(&mut state.control);
             let drained = std::mem::take(&mut state.drained);
             drop(state);
             if let Some(unsent) = self.policy.unsent() {
@@ -75,11 +75,11 @@ impl<F: Frame> Sending<F> {
             }
             drained.into_iter().for_each(Waker::wake);
             if let Some(review) = review {
-                let taken = items.len();
+                let dequeued = items.len();
                 review(items);
-                if items.len() < taken {
+                if items.len() < dequeued {
                     bytes = items.iter().map(F::weight).sum();
-                    if items.is_empty() && ahead == Ahead::default() {
+                    if items.is_empty() && control == Ahead::default() {
                         continue;
                     }
                 }
@@ -88,18 +88,18 @@ impl<F: Frame> Sending<F> {
                 self.sent.items.record(items.len());
                 self.sent.bytes.increment(bytes as u64);
             }
-            return Poll::Ready(Some(ahead));
+            return Poll::Ready(Some(control));
         }
     }
 }
 
 impl<T> State<T> {
     fn is_empty(&self) -> bool {
-        self.waiting.is_empty() && self.long.is_empty()
+        self.queue.is_empty() && self.oversized.is_empty()
     }
 
     /// Whether the backlog has exceeded [`LIFO_THRESHOLD`]. Reads the clock only during a backlog.
-    fn is_late(&self) -> bool {
+    fn is_backlogged(&self) -> bool {
         self.backlog_since
             .is_some_and(|since| since.elapsed() > LIFO_THRESHOLD)
     }
@@ -117,23 +117,23 @@ fn take<F: Frame>(
     state: &mut State<F::Item>,
     limits: BatchLimits,
     end: End,
-    taken: &mut VecDeque<F::Item>,
+    batch: &mut VecDeque<F::Item>,
 ) -> usize {
-    let is_all = state.waiting.len() <= limits.items && state.waiting_bytes <= limits.bytes;
-    if is_all && state.long.is_empty() {
-        std::mem::swap(&mut state.waiting, taken);
+    let all_fit = state.queue.len() <= limits.items && state.waiting_bytes <= limits.bytes;
+    if all_fit && state.oversized.is_empty() {
+        std::mem::swap(&mut state.queue, batch);
         state.backlog_since = None;
         return std::mem::take(&mut state.waiting_bytes);
     }
-    let limit = limits.items.max(1).min(state.waiting.len());
+    let limit = limits.items.max(1).min(state.queue.len());
     let mut bytes = 0;
     let mut count = 0;
     while count < limit {
         let index = match end {
             End::Front => count,
-            End::Back => state.waiting.len() - 1 - count,
+            End::Back => state.queue.len() - 1 - count,
         };
-        let weight = F::weight(&state.waiting[index]);
+        let weight = F::weight(&state.queue[index]);
         if count > 0 && bytes + weight > limits.bytes {
             break;
         }
@@ -143,10 +143,10 @@ fn take<F: Frame>(
     state.waiting_bytes -= bytes;
     let first = match end {
         End::Front => 0,
-        End::Back => state.waiting.len() - count,
+        End::Back => state.queue.len() - count,
     };
-    taken.extend(state.waiting.drain(first..first + count));
-    state.backlog_since = if state.waiting.is_empty() {
+    batch.extend(state.queue.drain(first..first + count));
+    state.backlog_since = if state.queue.is_empty() {
         None
     } else {
         state.backlog_since.or_else(|| Some(Instant::now()))
@@ -159,20 +159,20 @@ fn take<F: Frame>(
 fn next_part<F: Frame>(
     state: &mut State<F::Item>,
     max: usize,
-    taken: usize,
+    used: usize,
 ) -> Option<(F::Item, usize)> {
-    let first = state.long.front_mut()?;
+    let first = state.oversized.front_mut()?;
     let before = F::weight(first);
     // An unsplit value is not copied. Only a nearly empty message takes a double-size part, so that it fits any
     // receiver that accepts the value itself.
-    let limit = if taken <= max / NEARLY_EMPTY_DIVISOR {
+    let limit = if used <= max / NEARLY_EMPTY_DIVISOR {
         max.saturating_mul(2)
     } else {
-        max.saturating_sub(taken).max(max / MIN_PART_DIVISOR)
+        max.saturating_sub(used).max(max / MIN_PART_DIVISOR)
     };
     let (part, bytes) = match F::cut(first, limit.max(1)) {
         Some(part) => (part, before - F::weight(first)),
-        None => (state.long.pop_front()?, before),
+        None => (state.oversized.pop_front()?, before),
     };
     state.waiting_bytes -= bytes;
     Some((part, bytes))
@@ -182,8 +182,8 @@ impl<F: Frame> Drop for Sending<F> {
     fn drop(&mut self) {
         let mut state = self.state.lock();
         state.closed = true;
-        state.waiting.clear();
-        state.long.clear();
+        state.queue.clear();
+        state.oversized.clear();
         let bytes = std::mem::take(&mut state.waiting_bytes);
         let drained = std::mem::take(&mut state.drained);
         drop(state);

@@ -19,24 +19,28 @@ impl Frame for Message {
     }
 
     fn cut(item: &mut usize, bytes: usize) -> Option<usize> {
-        *item = item.checked_sub(bytes).filter(|left| *left > 0)?;
+        *item = item.checked_sub(bytes).filter(|remaining| *remaining > 0)?;
         Some(bytes)
     }
 
-    fn assemble(ahead: Ahead, items: Vec<usize>) -> Self {
-        let first = if ahead.draining { DRAINING } else { ahead.ping };
+    fn assemble(control: Ahead, items: Vec<usize>) -> Self {
+        let first = if control.draining {
+            DRAINING
+        } else {
+            control.ping
+        };
         Self(first, items)
     }
 }
 
 fn pair(items: usize, bytes: usize) -> (Outbox<Message>, Sending<Message>) {
-    counted((items, bytes), MAX, false)
+    with_budget((items, bytes), MAX, false)
 }
 
 const MAX: usize = 1 << 30;
 
 /// An outbox with a budget of `max` unsent bytes.
-fn counted(
+fn with_budget(
     (items, bytes): (usize, usize),
     max: usize,
     in_parts: bool,
@@ -47,7 +51,7 @@ fn counted(
 }
 
 /// An outbox that treats odd items as cancelled.
-fn reviewed(items: usize) -> (Outbox<Message>, Sending<Message>) {
+fn with_cancellation(items: usize) -> (Outbox<Message>, Sending<Message>) {
     let limits = BatchLimits {
         items,
         bytes: usize::MAX,
@@ -58,7 +62,7 @@ fn reviewed(items: usize) -> (Outbox<Message>, Sending<Message>) {
 
 #[tokio::test]
 async fn what_nobody_wants_any_more_is_not_sent_and_makes_no_empty_message() {
-    let (outbox, mut sending) = reviewed(2);
+    let (outbox, mut sending) = with_cancellation(2);
     outbox.push_all([1, 3, 5, 6, 8, 7]);
     assert_eq!(sending.next().await, Some(Message(0, vec![6])));
     outbox.ping(9);
@@ -71,18 +75,18 @@ async fn what_nobody_wants_any_more_is_not_sent_and_makes_no_empty_message() {
 
 #[tokio::test]
 async fn however_many_lose_interest_the_queue_holds_twice_what_is_wanted() {
-    let (outbox, _sending) = reviewed(2);
+    let (outbox, _sending) = with_cancellation(2);
     outbox.push_all((0..3_000).map(|item| item * 2));
     for _ in 0..100_000 {
         outbox.push(1);
-        assert!(outbox.state.lock().waiting.len() <= 6_001);
+        assert!(outbox.state.lock().queue.len() <= 6_001);
     }
     assert!(outbox.state.lock().waiting_bytes < (0..3_000).sum::<usize>() * 2 + 6_001);
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_newest_go_first_while_a_backlog_lasts() {
-    let (outbox, mut sending) = reviewed(2);
+    let (outbox, mut sending) = with_cancellation(2);
     outbox.push_all([2, 4, 6, 8, 10, 12, 14, 16]);
     assert_eq!(sending.next().await, Some(Message(0, vec![2, 4])));
     tokio::time::advance(LIFO_THRESHOLD).await;
@@ -114,7 +118,7 @@ async fn what_waits_goes_in_one_message_within_its_bounds() {
 #[tokio::test]
 async fn a_waiting_stream_is_woken_by_items_pings_and_the_end() {
     let (outbox, mut sending) = pair(3, 100);
-    let pushed = async {
+    let producer = async {
         tokio::task::yield_now().await;
         outbox.push(1);
         tokio::task::yield_now().await;
@@ -122,8 +126,8 @@ async fn a_waiting_stream_is_woken_by_items_pings_and_the_end() {
         tokio::task::yield_now().await;
         outbox.close();
     };
-    let (all, ()) = tokio::join!(sending.by_ref().collect::<Vec<_>>(), pushed);
-    assert_eq!(all, [Message(0, vec![1]), Message(7, vec![])]);
+    let (messages, ()) = tokio::join!(sending.by_ref().collect::<Vec<_>>(), producer);
+    assert_eq!(messages, [Message(0, vec![1]), Message(7, vec![])]);
     assert!(!outbox.push(2), "nothing is queued on an ended stream");
 }
 
@@ -144,14 +148,14 @@ async fn a_recall_goes_at_once_and_takes_the_place_of_one_that_waits() {
     let numbers = [7, 8].map(|hash| outbox.recall(KeyHash(hash)));
     assert_eq!(numbers, [1, 2]);
     let recall = Recall { number: 2, hash: 8 };
-    assert_eq!(outbox.state.lock().ahead.recall, recall);
+    assert_eq!(outbox.state.lock().control.recall, recall);
     assert_eq!(sending.next().await, Some(Message(0, vec![])));
     assert_eq!(sending.next().now_or_never(), None);
 }
 
 #[tokio::test]
 async fn long_items_go_one_after_the_other_in_parts_beside_whatever_is_short() {
-    let (outbox, mut sending) = counted((10, 100), MAX, true);
+    let (outbox, mut sending) = with_budget((10, 100), MAX, true);
     outbox.push_all([525, 1, 220, 99, 2, 200]);
     outbox.ping(7);
     assert_eq!(sending.next().await, Some(Message(7, vec![1, 99, 25])));
@@ -171,27 +175,27 @@ const HALF: usize = 1 << 20;
 
 #[tokio::test]
 async fn a_pusher_waits_until_enough_is_sent_or_the_reader_is_gone() {
-    let (outbox, mut sending) = counted((1, HALF), 2 * HALF, false);
+    let (outbox, mut sending) = with_budget((1, HALF), 2 * HALF, false);
     outbox.push_all([HALF / 2, HALF / 2]);
     assert_eq!(outbox.room().now_or_never(), None);
     let (_, sent) = tokio::join!(outbox.room(), sending.next());
     assert_eq!(sent, Some(Message(0, vec![HALF / 2])));
     outbox.push_all([HALF]);
-    let drop_it = async {
+    let drop_stream = async {
         tokio::task::yield_now().await;
         drop(sending);
     };
-    tokio::join!(outbox.room(), drop_it);
+    tokio::join!(outbox.room(), drop_stream);
     assert!(!outbox.push(1));
     assert_eq!(outbox.policy.unsent().unwrap().bytes(), 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn what_needs_room_waits_for_a_reader_that_reads_and_for_no_other() {
-    let (outbox, mut sending) = counted((1, HALF), 2 * HALF, false);
+    let (outbox, mut sending) = with_budget((1, HALF), 2 * HALF, false);
     outbox.push_all([HALF / 2; 4]);
     assert_eq!(outbox.push_in_turn(HALF).await, Err(HALF), "reader stalled");
-    let slowly = async {
+    let slow_reader = async {
         let mut read = Vec::new();
         for _ in 0..7 {
             tokio::time::sleep(READER_TIMEOUT * 2 / 3).await;
@@ -200,7 +204,7 @@ async fn what_needs_room_waits_for_a_reader_that_reads_and_for_no_other() {
         read
     };
     let push = |item| outbox.push_in_turn(item);
-    let (one, two, three, read) = tokio::join!(push(1), push(2), push(3), slowly);
+    let (one, two, three, read) = tokio::join!(push(1), push(2), push(3), slow_reader);
     assert_eq!((one, two, three), (Ok(()), Ok(()), Ok(())));
     let half = HALF / 2;
     assert_eq!(read, [half, half, half, half, 1, 2, 3], "in their order");

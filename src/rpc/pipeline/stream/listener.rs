@@ -58,13 +58,13 @@ impl<'a> Listener<'a> {
         loop {
             let mut tick = pin!(when_woken(ticks.tick()));
             loop {
-                let ended = tokio::select! {
+                let result = tokio::select! {
                     // Poll responses first, so that a late tick does not time out a response that has arrived.
                     biased;
                     received = inbound.next() => received.and_then(|received| self.receive(received)),
                     _ = &mut tick => break,
                 };
-                if let Err(reason) = ended {
+                if let Err(reason) = result {
                     return reason;
                 }
             }
@@ -101,10 +101,10 @@ impl<'a> Listener<'a> {
             .map_err(|malformed| malformed.to_string())?;
         if has_parts {
             // Reassemble large values before locking the table of pending calls.
-            let whole = replies.filter_map(|reply| self.reassembler.take(reply).transpose());
-            let whole: Result<Vec<_>, _> = whole.collect();
-            let whole = whole.map_err(|malformed| malformed.to_string())?;
-            self.shared.pending.deliver(whole.into_iter());
+            let complete = replies.filter_map(|reply| self.reassembler.take(reply).transpose());
+            let complete: Result<Vec<_>, _> = complete.collect();
+            let complete = complete.map_err(|malformed| malformed.to_string())?;
+            self.shared.pending.deliver(complete.into_iter());
         } else {
             self.shared.pending.deliver(replies)
         }
@@ -114,8 +114,8 @@ impl<'a> Listener<'a> {
 
     /// Records receive activity, and the round-trip time if a ping was outstanding.
     fn record_activity(&mut self) {
-        if let Some(since) = self.detector.record_activity() {
-            self.shared.metrics.pings.record(since);
+        if let Some(round_trip) = self.detector.record_activity() {
+            self.shared.metrics.pings.record(round_trip);
         }
     }
 
@@ -132,8 +132,8 @@ impl<'a> Listener<'a> {
             // This stream was replaced, and its successor tracks liveness.
             return Ok(());
         }
-        let waiting = self.shared.pending.len();
-        self.shared.gauges.set_in_flight(waiting);
+        let in_flight = self.shared.pending.len();
+        self.shared.gauges.set_in_flight(in_flight);
         if self.activity.take_received() {
             self.record_activity();
         }
@@ -156,7 +156,7 @@ impl<'a> Listener<'a> {
             }
             Verdict::Dead => return Err("repeated pings timed out".into()),
         }
-        if self.detector.wants_ping(waiting > 0) {
+        if self.detector.wants_ping(in_flight > 0) {
             self.outbox.ping(self.detector.ping_sent());
         }
         self.end_if_drained();

@@ -2,9 +2,8 @@
 
 use crate::topology::model::member::MAX_MEMBERS;
 
-/// Connections that frontends can never use. Each member needs one for its lease, one for replication and
-/// one for a transfer. The rest is for their replacements, operators, health checks and connections that are being
-/// opened.
+/// Connections that frontends can never use. Each member needs one for its lease, one for replication and one for a
+/// transfer. The rest is for their replacements, operators, health checks and connections that are being opened.
 const RESERVE: usize = 4 * MAX_MEMBERS;
 
 /// Maximum file descriptors reserved for the Raft port, the admin port, outgoing connections and files.

@@ -24,8 +24,8 @@ pub(in crate::rpc) struct Limited {
 }
 
 impl Limited {
-    pub(in crate::rpc) fn new(stream: Accepted, port: &Arc<ConnectionLimiter>) -> Self {
-        let connection = Connection::new(port);
+    pub(in crate::rpc) fn new(stream: Accepted, limiter: &Arc<ConnectionLimiter>) -> Self {
+        let connection = Connection::new(limiter);
         Self {
             stream,
             must_close: Some(Box::pin(Arc::clone(&connection).must_close())),
@@ -56,7 +56,7 @@ impl Connected for Limited {
 /// of a [`Limited`] connection must pass through here: a request without a [`Peer`] is treated as plaintext.
 pub(in crate::rpc) fn identify(request: &mut http::Request<Body>, info: &Info) {
     let Info { peer, connection } = info.clone();
-    connection.called(request.uri().path());
+    connection.record_call(request.uri().path());
     request.extensions_mut().insert(peer);
     request.extensions_mut().insert(connection);
 }

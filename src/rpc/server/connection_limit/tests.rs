@@ -9,49 +9,51 @@ const WATCH: &str = "/gcache.control.v1.Control/Watch";
 const RENEW: &str = "/gcache.control.v1.Control/Renew";
 
 /// Creates a limiter that admits one client.
-fn port() -> Arc<ConnectionLimiter> {
+fn limiter() -> Arc<ConnectionLimiter> {
     ConnectionLimiter::new(Capacity::new(1, 1 << 20), &Registry::new())
 }
 
 fn admitted(
-    port: &Arc<ConnectionLimiter>,
+    limiter: &Arc<ConnectionLimiter>,
     purpose: Purpose,
-    replaces: bool,
+    is_replacement: bool,
 ) -> Option<Arc<Connection>> {
-    let connection = Connection::new(port);
-    connection.admit(purpose, replaces).then_some(connection)
+    let connection = Connection::new(limiter);
+    connection
+        .admit(purpose, is_replacement)
+        .then_some(connection)
 }
 
 #[test]
 fn lookups_and_watches_have_separate_limits_that_count_connections() {
-    let port = port();
-    let lookups = admitted(&port, Purpose::Lookups, false).unwrap();
+    let limiter = limiter();
+    let lookups = admitted(&limiter, Purpose::Lookups, false).unwrap();
     assert!(lookups.admit(Purpose::Lookups, false), "a second call");
-    assert!(admitted(&port, Purpose::Lookups, false).is_none());
-    let _watch = admitted(&port, Purpose::Watch, false).unwrap();
-    assert!(admitted(&port, Purpose::Watch, false).is_none());
+    assert!(admitted(&limiter, Purpose::Lookups, false).is_none());
+    let _watch = admitted(&limiter, Purpose::Watch, false).unwrap();
+    assert!(admitted(&limiter, Purpose::Watch, false).is_none());
     drop(lookups);
-    assert!(admitted(&port, Purpose::Lookups, false).is_some());
+    assert!(admitted(&limiter, Purpose::Lookups, false).is_some());
 }
 
 #[test]
 fn a_replacement_inherits_the_slot_of_the_connection_that_it_replaces() {
-    let port = port();
-    let old = admitted(&port, Purpose::Lookups, false).unwrap();
-    let _new = admitted(&port, Purpose::Lookups, true).unwrap();
-    assert!(admitted(&port, Purpose::Lookups, true).is_none());
+    let limiter = limiter();
+    let old = admitted(&limiter, Purpose::Lookups, false).unwrap();
+    let _new = admitted(&limiter, Purpose::Lookups, true).unwrap();
+    assert!(admitted(&limiter, Purpose::Lookups, true).is_none());
     drop(old);
-    assert!(admitted(&port, Purpose::Lookups, false).is_none());
+    assert!(admitted(&limiter, Purpose::Lookups, false).is_none());
 }
 
 #[tokio::test(start_paused = true)]
 async fn refused_connections_are_closed_and_only_some_of_them_linger() {
-    let port = port();
-    let holder = admitted(&port, Purpose::Lookups, false).unwrap();
+    let limiter = limiter();
+    let holder = admitted(&limiter, Purpose::Lookups, false).unwrap();
     assert!(!Arc::clone(&holder).must_close().await);
     let start = Instant::now();
-    let refused = (0..port.capacity.total).map(async |_| {
-        let connection = Connection::new(&port);
+    let refused = (0..limiter.capacity.total).map(async |_| {
+        let connection = Connection::new(&limiter);
         assert!(!connection.admit(Purpose::Lookups, false));
         assert!(connection.must_close().await);
         start.elapsed()
@@ -59,13 +61,13 @@ async fn refused_connections_are_closed_and_only_some_of_them_linger() {
     // Unconstrained, so that the cooperative budget does not let the paused clock advance.
     let closed = tokio::task::unconstrained(join_all(refused)).await;
     let lingered = closed.iter().filter(|after| !after.is_zero());
-    assert_eq!(lingered.count(), port.capacity.refused);
+    assert_eq!(lingered.count(), limiter.capacity.refused);
     assert!(closed.iter().all(|after| *after <= LINGER));
 }
 
 #[tokio::test(start_paused = true)]
 async fn connections_without_access_to_the_reserve_count_after_the_grace_period() {
-    let port = port();
+    let limiter = limiter();
     let mut open = Vec::new();
     for (path, must_close) in [
         (None, Some(false)),
@@ -81,9 +83,9 @@ async fn connections_without_access_to_the_reserve_count_after_the_grace_period(
         (Some("/gcache.v1.Cache/Pipeline"), Some(true)),
         (Some("/other.Service/Method"), Some(true)),
     ] {
-        let connection = Connection::new(&port);
+        let connection = Connection::new(&limiter);
         if let Some(path) = path {
-            connection.called(path);
+            connection.record_call(path);
         }
         let start = Instant::now();
         let decision = timeout(2 * GRACE_PERIOD, Arc::clone(&connection).must_close());
