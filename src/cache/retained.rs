@@ -31,7 +31,7 @@ impl Retention {
     };
 
     /// Returns the group's retention under `view`, for a lookup that accepts retained entries.
-    pub(crate) fn of(view: &View, group: GroupId) -> Self {
+    pub(crate) fn for_group(view: &View, group: GroupId) -> Self {
         view.following(group).map_or(Self::NONE, |following| Self {
             from: following.retained_from,
             serves_retained: true,

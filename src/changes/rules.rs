@@ -73,7 +73,7 @@ pub(crate) enum Spelling {
 
 impl Spelling {
     /// The conversion to keys of this format.
-    pub(crate) fn of(format: KeyFormat) -> Self {
+    pub(crate) fn from_format(format: KeyFormat) -> Self {
         match format {
             KeyFormat::Plain(_) | KeyFormat::Date => Self::Verbatim,
             KeyFormat::Char => Self::Char,

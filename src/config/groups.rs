@@ -527,7 +527,10 @@ mod tests {
             let groups = read(&format!("groups.a = {{ ttl='1s', {source} }}")).unwrap();
             let definition = &groups[0].1;
             assert_eq!(definition.has_extended_syntax, is_extended, "{source}");
-            assert_eq!(crate::topology::model::rules::wrong_field(definition), None);
+            assert_eq!(
+                crate::topology::model::rules::invalid_field(definition),
+                None
+            );
         }
     }
 

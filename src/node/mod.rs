@@ -414,7 +414,7 @@ fn serve(
     async move {
         let stop = shutdown.begun();
         let limits = (limits, &registry, security);
-        let optional = server::Optional::new(control, changes, leases);
+        let optional = server::SharedServices::new(control, changes, leases);
         let served = server::serve_with(
             port,
             |core| cache.for_core(core),

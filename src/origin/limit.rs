@@ -13,7 +13,7 @@ pub(crate) struct ValueLimit {
 
 impl ValueLimit {
     /// The limit of a group on a node that can send values of up to `transport_bytes`.
-    pub(crate) fn of(definition: &GroupDefinition, transport_bytes: u64) -> Self {
+    pub(crate) fn for_group(definition: &GroupDefinition, transport_bytes: u64) -> Self {
         let bytes = definition.max_value_bytes;
         if definition.on_oversize == OnOversize::Refuse && bytes <= transport_bytes {
             Self {

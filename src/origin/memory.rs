@@ -133,7 +133,7 @@ impl Memory {
 
     /// Finds a table by its exact name, or else by [`only_similar`].
     fn table(&self, requested: &str) -> Result<(&str, &Arc<Table>), LoadError> {
-        let plain = TableName::of(requested).name;
+        let plain = TableName::parse_or_literal(requested).name;
         let similar = || only_similar(self.tables.iter(), &plain);
         let entry = self.tables.get_key_value(requested);
         let entry = entry.or_else(|| self.tables.get_key_value(&plain));
@@ -287,7 +287,7 @@ impl Backend for Memory {
         Box::pin(async move {
             let lookup = match self.resolve(&group.definition.source) {
                 Ok(lookup) => lookup,
-                Err(error) => return Finding::of(Err(error)),
+                Err(error) => return Finding::from_check(Err(error)),
             };
             let index = self.index(&lookup).await?;
             let warnings = lookup.table.warnings.iter().map(String::as_str);

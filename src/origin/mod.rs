@@ -100,7 +100,7 @@ impl Finding {
     }
 
     /// Converts a check result: an invalid group becomes a finding, and an origin failure remains an error.
-    pub(crate) fn of(checked: Result<(), LoadError>) -> Result<Vec<Self>, LoadError> {
+    pub(crate) fn from_check(checked: Result<(), LoadError>) -> Result<Vec<Self>, LoadError> {
         match checked {
             Ok(()) => Ok(Vec::new()),
             Err(error) => match error.kind {
@@ -202,7 +202,7 @@ pub(crate) trait Backend: Send + Sync + std::fmt::Debug {
         &'a self,
         group: &'a CacheGroup,
     ) -> BoxFuture<'a, Result<Vec<Finding>, LoadError>> {
-        Box::pin(async { Finding::of(self.check(group).await) })
+        Box::pin(async { Finding::from_check(self.check(group).await) })
     }
 
     /// Warms up the origin, for example by opening connections. Optional: loads otherwise do this on demand.

@@ -199,7 +199,7 @@ impl Timelines {
             Change::Superseded(former) => tracing::warn!(
                 timeline = former.timeline,
                 highest = former.highest,
-                seen_on = former.witness.as_deref(),
+                seen_on = former.seen_on.as_deref(),
                 "database primary changed, closing connections to the previous primary"
             ),
             Change::Replaced { before, after } => {
@@ -224,8 +224,8 @@ impl Timelines {
 
 fn former_primary_error(server: &str, former: &FormerPrimary, is_finalized: bool) -> String {
     let (timeline, highest) = (former.timeline, former.highest);
-    let evidence = match &former.witness {
-        Some(witness) => format!("{witness} was seen on timeline {highest}"),
+    let evidence = match &former.seen_on {
+        Some(seen_on) => format!("{seen_on} was seen on timeline {highest}"),
         None => format!("the cluster has seen timeline {highest}"),
     };
     let command = if is_finalized {

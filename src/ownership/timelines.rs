@@ -25,7 +25,7 @@ pub(crate) struct FormerPrimary {
     pub(crate) timeline: u32,
     pub(crate) highest: u32,
     /// The server on the highest timeline, if this node has observed it.
-    pub(crate) witness: Option<String>,
+    pub(crate) seen_on: Option<String>,
 }
 
 /// Tracks the timelines that one node has observed or received from the cluster.
@@ -41,7 +41,7 @@ pub(crate) struct Tracker {
     /// The primary in use, until it is superseded.
     primary: Option<History>,
     /// The server that most recently raised a highest timeline.
-    witness: Option<(History, String)>,
+    seen_on: Option<(History, String)>,
 }
 
 impl Tracker {
@@ -59,7 +59,7 @@ impl Tracker {
     pub(crate) fn observe_primary(&mut self, history: History, server: &str) -> Option<Change> {
         if !self.known.covers(history) {
             self.known.record(history);
-            self.witness = Some((history, server.to_owned()));
+            self.seen_on = Some((history, server.to_owned()));
         }
         self.check_primary()
     }
@@ -113,7 +113,7 @@ impl Tracker {
         if replicated.restores != self.known.restores {
             self.known = replicated.clone();
             self.primary = None;
-            self.witness = None;
+            self.seen_on = None;
             return self.serving.map(|_| Change::RestoreAccepted);
         }
         for database in &replicated.known {
@@ -145,14 +145,14 @@ impl Tracker {
             timeline: self.highest(history.system_id),
             ..history
         };
-        let witness = self
-            .witness
+        let seen_on = self
+            .seen_on
             .as_ref()
             .filter(|(observed, _)| *observed == highest);
         (history.timeline < highest.timeline).then(|| FormerPrimary {
             timeline: history.timeline,
             highest: highest.timeline,
-            witness: witness.map(|(_, server)| server.clone()),
+            seen_on: seen_on.map(|(_, server)| server.clone()),
         })
     }
 
@@ -197,7 +197,7 @@ mod tests {
         let former = FormerPrimary {
             timeline: 1,
             highest: 2,
-            witness: Some("b".into()),
+            seen_on: Some("b".into()),
         };
         let change = tracker.observe_primary(at(7, 2), "b");
         assert_eq!(change, Some(Change::Superseded(former.clone())));

@@ -201,7 +201,7 @@ fn a_converted_value_is_a_valid_key(input: &[u8]) {
         KeyFormat::Timestamp,
         KeyFormat::Timestamptz,
     ] {
-        if let Some(key) = Spelling::of(format).convert(&output) {
+        if let Some(key) = Spelling::from_format(format).convert(&output) {
             assert_eq!(check_formats(&[format], key.as_bytes()), Ok(()));
         }
     }

@@ -108,7 +108,7 @@ fn followed_groups(file: &Path, is_undo: bool) -> Result<Vec<(String, GroupDefin
 
 /// Returns the user in `changes.url`, if the URL specifies one.
 fn reader_role(config: &RuntimeConfig) -> Option<String> {
-    Catalog::user_of(config.changes.url.as_ref()?)
+    Catalog::url_user(config.changes.url.as_ref()?)
 }
 
 fn open_catalog(config: &RuntimeConfig) -> Result<Catalog, Failure> {

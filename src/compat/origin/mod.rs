@@ -91,7 +91,7 @@ pub trait Origin: Send + Sync + std::fmt::Debug {
     /// # Errors
     /// The origin is unavailable or timed out. Problems with the group are returned as findings.
     fn inspect<'a>(&'a self, group: &'a Group) -> BoxFuture<'a, Result<Vec<Finding>, LoadError>> {
-        Box::pin(async { Finding::of(self.check(group).await) })
+        Box::pin(async { Finding::from_check(self.check(group).await) })
     }
 
     /// Warms up the origin, for example by opening connections. Optional: loads otherwise do this on demand.

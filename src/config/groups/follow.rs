@@ -203,7 +203,7 @@ mod tests {
     use super::*;
     use crate::config::{SourceFile, parse_groups};
     use crate::topology::model::group::GroupDefinition;
-    use crate::topology::model::rules::wrong_field;
+    use crate::topology::model::rules::invalid_field;
 
     const TABLE_GROUP: &str = "table = 't'\nkey_column = 'k'\nvalue = 'row'";
     const QUERY_GROUP: &str = "query = 'SELECT k, v FROM t WHERE k = ANY($1)'";
@@ -215,7 +215,7 @@ mod tests {
             text,
         });
         let definition = groups.map_err(|error| error.to_string())?.remove(0).1;
-        assert_eq!(wrong_field(&definition), None, "{options}");
+        assert_eq!(invalid_field(&definition), None, "{options}");
         Ok(definition)
     }
 

@@ -281,7 +281,7 @@ impl Control for Service {
         self.shared.gate.admit(&request, Whom::All)?;
         let from = request.extensions().get::<Peer>();
         let from = from.and_then(|peer| peer.address);
-        let ticket = Ticket::of(&request);
+        let ticket = Ticket::from_request(&request);
         let notice = StopNotice::read(request.metadata());
         let is_probe = is_probe(request.metadata());
         let mut requests = request.into_inner();

@@ -70,7 +70,7 @@ impl Explainer {
         let entry = group.and_then(|group| {
             let entry = self.cache.peek(id, key, hash)?;
             let (stamps, now) = (placement.stamps_of(group), self.clock.now());
-            let retained = Retention::of(&view, id).stamps_for(&entry, &stamps, now);
+            let retained = Retention::for_group(&view, id).stamps_for(&entry, &stamps, now);
             let mut cached = describe(&entry, &retained.unwrap_or(stamps), placement.role, now);
             if retained.is_some() && cached.standing() == EntryStanding::Valid {
                 cached.standing = STANDING_RETAINED;

@@ -20,7 +20,7 @@ use crate::origin::{Backend, Finding};
 use crate::rpc::control_proto::{self, CheckGroupsReply, CheckedGroup};
 use crate::topology::commands::LogCommand;
 use crate::topology::model::group::{CacheGroup, GroupDefinition, OnPrimaryDown};
-use crate::topology::model::rules::{MAX_GROUPS, is_group_name, wrong_field};
+use crate::topology::model::rules::{MAX_GROUPS, invalid_field, is_group_name};
 
 /// Maximum queued requests; further ones are rejected.
 const MAX_QUEUED: usize = 8;
@@ -189,7 +189,7 @@ fn validate_group((name, definition): (Arc<str>, GroupDefinition)) -> Result<Cac
             "{name:?} is not a valid group name"
         )));
     }
-    if let Some(field) = wrong_field(&definition) {
+    if let Some(field) = invalid_field(&definition) {
         return Err(Status::invalid_argument(format!(
             "group {name}: {field} is not valid"
         )));

@@ -39,7 +39,9 @@ fn list_groups(cache: &Cache, view: &View) {
 
 /// The oldest generation whose entries can still be served.
 fn oldest_retained(view: &View, group: &CacheGroup) -> Generation {
-    Retention::of(view, group.id).from.min(group.generation)
+    Retention::for_group(view, group.id)
+        .from
+        .min(group.generation)
 }
 
 /// Applies each new view until shutdown.

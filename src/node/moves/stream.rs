@@ -214,7 +214,8 @@ impl Moves {
         move |entry| {
             view.cache_group(entry.group()).is_some_and(|group| {
                 let stamps = view.stamps_of(entry.partition(), group);
-                let retained = Retention::of(&view, group.id).stamps_for(entry, &stamps, now);
+                let retained =
+                    Retention::for_group(&view, group.id).stamps_for(entry, &stamps, now);
                 entry.worth(&retained.unwrap_or(stamps), Some(Role::Owner)) == Worth::Valid
             })
         }

@@ -147,7 +147,7 @@ impl Cache for Service {
         self.gate.admit(&request, Whom::Servers)?;
         let expected_cluster = ExpectedCluster::new(meant(request.metadata()));
         expected_cluster.check(&self.path.view())?;
-        Ticket::of(&request).admit(Purpose::Lookups)?;
+        Ticket::from_request(&request).admit(Purpose::Lookups)?;
         self.startup.opened().await?;
         let accounting = Care::Count {
             unsent: self.unsent.clone(),
@@ -191,7 +191,7 @@ impl Cache for Service {
 
     async fn get(&self, request: Request<GetRequest>) -> Result<Response<GetReply>, Status> {
         self.gate.check_if_named(request.metadata())?;
-        Ticket::of(&request).admit(Purpose::Lookups)?;
+        Ticket::from_request(&request).admit(Purpose::Lookups)?;
         let traceparent = request.metadata().get("traceparent");
         let mut span = self
             .tracer

@@ -55,7 +55,7 @@ impl PgError {
 
     /// Reports an error in the group as a finding, and returns a failure of the database unchanged.
     pub(super) fn into_findings(self) -> Result<Vec<Finding>, Self> {
-        Finding::of(Err(self.clone().into())).map_err(|_| self)
+        Finding::from_check(Err(self.clone().into())).map_err(|_| self)
     }
 
     pub(super) fn caused_by(self, cause: Cause) -> Self {

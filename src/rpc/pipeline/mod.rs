@@ -243,7 +243,7 @@ impl Batch {
     /// Records the latency of the call at `index`, if it is sampled. Call this when the node's reply has been
     /// delivered.
     #[inline]
-    pub(crate) fn answered(&self, index: usize) {
+    pub(crate) fn record_latency(&self, index: usize) {
         if let Some((timed, started_at)) = self.timed
             && timed >> index & 1 == 1
         {

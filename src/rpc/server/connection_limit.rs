@@ -50,7 +50,7 @@ pub(crate) struct Ticket {
 }
 
 impl Ticket {
-    pub(crate) fn of<T>(request: &Request<T>) -> Self {
+    pub(crate) fn from_request<T>(request: &Request<T>) -> Self {
         Self {
             connection: request.extensions().get().cloned(),
             is_replacement: request.metadata().contains_key(REPLACEMENT_HEADER),

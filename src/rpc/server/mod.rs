@@ -92,13 +92,13 @@ type ServeError = Box<dyn std::error::Error + Send + Sync>;
 
 /// The services other than the cache, shared by all cores.
 #[derive(Clone)]
-pub(crate) struct Optional<K> {
+pub(crate) struct SharedServices<K> {
     control: Option<K>,
     /// Services that only gcache's own processes call.
     internal: Routes,
 }
 
-impl<K> Optional<K> {
+impl<K> SharedServices<K> {
     pub(crate) fn new(
         control: Option<K>,
         changes: impl Changes,
@@ -114,7 +114,7 @@ impl<K> Optional<K> {
 /// The services of one core.
 struct Services<C, K> {
     cache: C,
-    optional: Optional<K>,
+    optional: SharedServices<K>,
     health: HealthReporter,
     metrics_layer: MetricsLayer,
     limits: Limits,
@@ -210,7 +210,7 @@ pub async fn serve<C: Cache, K: Control + Clone>(
     stop: impl Future<Output = ()>,
 ) -> Result<(), ServeError> {
     let internal = Routes::default();
-    let optional = Optional { control, internal };
+    let optional = SharedServices { control, internal };
     serve_with(port, cache, optional, limits, serving, stop).await
 }
 
@@ -218,7 +218,7 @@ pub async fn serve<C: Cache, K: Control + Clone>(
 pub(crate) async fn serve_with<C: Cache, K: Control + Clone>(
     (listener, cores): (TcpListener, Cores),
     cache: impl Fn(&Core) -> C,
-    optional: Optional<K>,
+    optional: SharedServices<K>,
     (limits, registry, security): (Limits, &Registry, Security),
     serving: watch::Receiver<bool>,
     stop: impl Future<Output = ()>,

@@ -33,7 +33,7 @@ impl TableName {
     }
 
     /// Parses the `table` field of a table group. Text that does not parse is taken as a literal table name.
-    pub(crate) fn of(table: &str) -> Self {
+    pub(crate) fn parse_or_literal(table: &str) -> Self {
         Self::parse(table).unwrap_or_else(|| Self {
             schema: None,
             name: table.to_owned(),

@@ -217,7 +217,7 @@ fn is_follow_valid(definition: &GroupDefinition) -> bool {
 }
 
 /// The first field of `definition` that the groups file does not allow, if any.
-pub(crate) fn wrong_field(definition: &GroupDefinition) -> Option<&'static str> {
+pub(crate) fn invalid_field(definition: &GroupDefinition) -> Option<&'static str> {
     let is_window = |window: Duration| window <= MAX_TTL;
     // Reject -0.0: it equals 0.0 but is encoded differently, so equal states would have different bytes.
     let is_jitter = definition.ttl_jitter.is_sign_positive()

@@ -59,7 +59,7 @@ pub(super) fn select(
 
 /// Finds a table by its exact name, or else ignoring case. The `search_path` decides between schemas.
 fn find(tables: &[Table], candidates: &[usize], text: &str) -> Result<usize, String> {
-    let requested = TableName::of(text);
+    let requested = TableName::parse_or_literal(text);
     let tests: [fn(&str, &str) -> bool; 2] = [|a, b| a == b, |a, b| a.eq_ignore_ascii_case(b)];
     for is_same in tests {
         let is_match = |table: &Table| {

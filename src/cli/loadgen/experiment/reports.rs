@@ -6,7 +6,9 @@ use super::args::Reports;
 use crate::cli::failure::Failure;
 use crate::cli::print::write;
 use crate::file::read_text;
-use crate::loadgen::experiments::report::{compare_results, headline, markdown_of, save_results};
+use crate::loadgen::experiments::report::{
+    compare_results, headline, render_markdown, save_results,
+};
 use crate::loadgen::experiments::{Results, merge_results};
 use crate::telemetry::complain;
 
@@ -24,7 +26,7 @@ pub(in crate::cli) fn reports(command: Reports) -> Result<(), Failure> {
         Reports::Render { run } => {
             let results = read(&run)?;
             save_results(&results, &run)?;
-            write(markdown_of(&results).as_bytes(), false)
+            write(render_markdown(&results).as_bytes(), false)
         }
         Reports::Merge { out, runs } => check(&publish(&read_runs(&runs, &out)?, Some(&out))?),
     }
@@ -39,7 +41,7 @@ pub(super) fn publish(runs: &[Results], directory: Option<&Path>) -> Result<Resu
         }
     }
     let results = merge_results(runs);
-    write(markdown_of(&results).as_bytes(), false)?;
+    write(render_markdown(&results).as_bytes(), false)?;
     if let Some(directory) = directory {
         save_results(&results, &create(directory.to_owned())?)?;
         complain(&format!(

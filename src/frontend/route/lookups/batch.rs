@@ -129,7 +129,7 @@ impl<'a> Batch<'a> {
             let key = near_cache_key(&params.group, key, reads[index].hash);
             self.calls.lessee().finish(*fill, &key, reply);
         }
-        self.calls.answered(index);
+        self.calls.record_latency(index);
     }
 
     pub(super) fn is_complete(&self) -> bool {

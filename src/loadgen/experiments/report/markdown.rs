@@ -11,11 +11,11 @@ use crate::loadgen::experiments::analysis::results::Results;
 /// Renders a self-contained report: its chart is text, and it links to no other file.
 #[must_use]
 pub fn markdown(record: &Record) -> String {
-    markdown_of(&Results::from(record.clone()))
+    render_markdown(&Results::from(record.clone()))
 }
 
 /// Like [`markdown`], with each verdict's unit and scope.
-pub(crate) fn markdown_of(results: &Results) -> String {
+pub(crate) fn render_markdown(results: &Results) -> String {
     let mut text = format!(
         "# {}: {}\n\n{}\n{}\n",
         escape(&results.experiment),

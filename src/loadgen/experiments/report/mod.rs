@@ -24,7 +24,7 @@ use std::path::Path;
 use anyhow::Context;
 
 pub(crate) use self::compare::compare_results;
-pub(crate) use self::markdown::markdown_of;
+pub(crate) use self::markdown::render_markdown;
 pub(crate) use self::summary::headline;
 use crate::loadgen::experiments::analysis::record::Record;
 use crate::loadgen::experiments::analysis::results::Results;
@@ -41,7 +41,7 @@ pub fn save(record: &Record, dir: &Path) -> anyhow::Result<()> {
 pub(crate) fn save_results(results: &Results, dir: &Path) -> anyhow::Result<()> {
     let files = [
         ("report.json", Some(results.json())),
-        ("report.md", Some(markdown_of(results))),
+        ("report.md", Some(render_markdown(results))),
         ("report.html", Some(page::render_page(results))),
         (
             "summary.svg",

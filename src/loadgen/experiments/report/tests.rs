@@ -119,7 +119,7 @@ fn a_stampede_report_leads_with_the_result_and_a_chart_and_lists_exclusions() {
     };
     let results = built_in("stampede", record);
     let result = "50,010 callers of 30 keys caused 30 queries to the database.";
-    let text = markdown_of(&results);
+    let text = render_markdown(&results);
     assert!(
         text.starts_with(&format!("# stampede: {result}\n")),
         "{text}"
@@ -144,7 +144,7 @@ fn a_stampede_report_leads_with_the_result_and_a_chart_and_lists_exclusions() {
 fn a_fault_report_shows_the_worst_run_of_each_figure() {
     let results = merge_results(&[zone_run(20, 1.0), zone_run(5, 4.0), zone_run(0, 0.0)]);
     assert_in_order(
-        &markdown_of(&results),
+        &render_markdown(&results),
         &[
             "In 3 runs of 1 step, at worst 0.2% of requests failed (20 of 10,000 in \"partition\")",
             "took 4.0 s (ALB detection floor: 7 to 12 s)",
@@ -187,7 +187,7 @@ fn a_scaling_report_shows_eviction_and_states_the_scope_of_node_throughput() {
         stages: vec![stage(3, 1000.0), stage(6, 1700.0)],
         ..Record::default()
     };
-    let text = markdown_of(&built_in("scaling", record));
+    let text = render_markdown(&built_in("scaling", record));
     assert_in_order(
         &text,
         &[
@@ -233,7 +233,7 @@ fn an_event_that_never_occurred_is_not_shown_as_unmeasured() {
     let spec = Spec::read(&ZONE.replace("failed-percent", "settled-seconds")).unwrap();
     let results = evaluated(&spec, zone_run(0, 0.0).record);
     assert_in_order(
-        &markdown_of(&results),
+        &render_markdown(&results),
         &["| refuted |", "| < 1 s (refuted) |", "| never |"],
     );
 }
@@ -242,7 +242,7 @@ fn an_event_that_never_occurred_is_not_shown_as_unmeasured() {
 fn a_released_report_renders_and_lines_up_with_a_new_one() {
     let old: Results = serde_json::from_str(RELEASED).unwrap();
     assert_in_order(
-        &markdown_of(&old),
+        &render_markdown(&old),
         &[
             "| 30 (best run: 1) |",
             "| all | roll | there is no --driver |",
@@ -268,7 +268,7 @@ fn text_from_a_scenario_stays_text() {
         },
     );
     results.record.command = name.into();
-    let (text, page) = (markdown_of(&results), render_page(&results));
+    let (text, page) = (render_markdown(&results), render_page(&results));
     assert_in_order(
         &text,
         &[
@@ -293,7 +293,7 @@ fn a_report_without_measurements_says_so() {
         is_interrupted: true,
         ..Record::default()
     };
-    let text = markdown_of(&built_in("stampede", record));
+    let text = render_markdown(&built_in("stampede", record));
     assert_in_order(
         &text,
         &["Nothing was measured.", "interrupted", "| not measured |"],
@@ -317,7 +317,7 @@ fn every_recorded_report_loads_and_has_a_chart() {
         let text = std::fs::read_to_string(&path).unwrap();
         let results: Results =
             serde_json::from_str(&text).unwrap_or_else(|error| panic!("{path:?}: {error}"));
-        assert_in_order(&markdown_of(&results), &["█", "## Hypotheses"]);
+        assert_in_order(&render_markdown(&results), &["█", "## Hypotheses"]);
         assert_in_order(&render_page(&results), &["<svg", "<h2>Hypotheses"]);
     }
 }

@@ -45,7 +45,7 @@ pub(super) async fn run(
         .then(|| max_silence(&shared.settings, &batch));
     let mut batch: Vec<Option<PendingLoad>> = batch.into_iter().map(Some).collect();
     let mut failed = None;
-    let limit = ValueLimit::of(&group.definition, shared.settings.transport_bytes);
+    let limit = ValueLimit::for_group(&group.definition, shared.settings.transport_bytes);
     let mut complete = |index: usize, row: Row, fallback: Fallback| {
         let Some(pending) = batch.get_mut(index).and_then(Option::take) else {
             return;

@@ -158,7 +158,7 @@ impl Catalog {
     }
 
     /// Returns the user name in `url`, if the URL is valid and has one.
-    pub(crate) fn user_of(url: &config::PostgresUrl) -> Option<String> {
+    pub(crate) fn url_user(url: &config::PostgresUrl) -> Option<String> {
         let address = super::url::parse(url.expose()).ok()?;
         address.config.get_user().map(str::to_owned)
     }

@@ -139,7 +139,7 @@ impl<'a, 'keys, 'land> Load<'a, 'keys, 'land> {
         sink: &'a RowSink<'keys, 'land>,
         deadline: Instant,
     ) -> Self {
-        let max_value = ValueLimit::of(&group.definition, shared.transport_bytes);
+        let max_value = ValueLimit::for_group(&group.definition, shared.transport_bytes);
         let state = shared.group_state(group.id);
         // An oversize row is reloaded repeatedly. Only the follow-up statement for that row reserves memory for it.
         let max_cached = group.definition.max_value_bytes.min(max_value.bytes);

@@ -63,7 +63,7 @@ impl Plan {
                 key_type,
             } => {
                 let table = Table {
-                    name: TableName::of(table),
+                    name: TableName::parse_or_literal(table),
                     key_columns,
                     value,
                     key_type: *key_type,

@@ -147,7 +147,7 @@ async fn fingerprints(
 fn candidate_names(source: &GroupSource) -> BTreeSet<String> {
     match source {
         GroupSource::Table { table, .. } => {
-            let TableName { schema, name } = TableName::of(table);
+            let TableName { schema, name } = TableName::parse_or_literal(table);
             schema.into_iter().chain([name]).collect()
         }
         GroupSource::Query { statement, .. } => {

@@ -175,7 +175,7 @@ impl OriginState {
             drop(slot);
             result
         });
-        let limit = ValueLimit::of(&group.definition, self.transport_bytes);
+        let limit = ValueLimit::for_group(&group.definition, self.transport_bytes);
         let delivery = deliver_rows(rows, (key_set, sink), keys, limit.bytes);
         let summary = tokio::select! {
             summary = delivery => summary,

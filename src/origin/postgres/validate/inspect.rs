@@ -61,7 +61,7 @@ async fn warnings(
         ));
     }
     let source_table = match &definition.source {
-        GroupSource::Table { table, .. } => Some(TableName::of(table).sql()),
+        GroupSource::Table { table, .. } => Some(TableName::parse_or_literal(table).sql()),
         GroupSource::Query { .. } => None,
     };
     let tables = tables(connection, &tree, source_table).await?;

@@ -13,7 +13,7 @@ use crate::ids::{Epoch, Generation, GroupId};
 use crate::topology::commands::refusal::Refusal;
 use crate::topology::commands::{Change, GroupRef, GroupsChange, SetDefinitions};
 use crate::topology::model::group::{CacheGroup, GroupDefinition};
-use crate::topology::model::rules::{MAX_GROUPS, is_group_name, wrong_field};
+use crate::topology::model::rules::{MAX_GROUPS, invalid_field, is_group_name};
 use crate::topology::state::specs::{Pool, Specs, text_bytes};
 use crate::topology::state::{GroupsRevision, KEPT_REVISIONS, State};
 
@@ -135,7 +135,7 @@ pub(in crate::topology) fn check_spec(
     if !is_group_name(name) {
         return Err(Refusal::BadGroupName(name.clone()));
     }
-    match wrong_field(definition) {
+    match invalid_field(definition) {
         None => Ok(()),
         Some(field) => Err(Refusal::BadGroup {
             group: name.clone(),

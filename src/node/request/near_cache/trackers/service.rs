@@ -87,7 +87,7 @@ impl NearCache for LeaseService {
         request: Request<Streaming<LeaseRequest>>,
     ) -> Result<Response<Updates>, Status> {
         self.gate.admit(&request, Whom::Servers)?;
-        Ticket::of(&request).admit(Purpose::Lookups)?;
+        Ticket::from_request(&request).admit(Purpose::Lookups)?;
         let id = LeaseId::read(request.metadata()).ok_or_else(|| {
             Status::invalid_argument("the metadata gcache-lease-id is missing or malformed")
         })?;

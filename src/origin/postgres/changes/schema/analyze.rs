@@ -35,10 +35,10 @@ pub(super) async fn analyze(
     let entries = entries(spec);
     let mut names: Vec<_> = entries
         .iter()
-        .map(|entry| TableName::of(&entry.table))
+        .map(|entry| TableName::parse_or_literal(&entry.table))
         .collect();
     if let GroupSource::Table { table, .. } = source {
-        names.push(TableName::of(table));
+        names.push(TableName::parse_or_literal(table));
     }
     let read_oids = locked_relations(session, &without_keys(source)).await?;
     let mut relations = Relations::read(session, &read_oids, &names).await?;
@@ -106,7 +106,9 @@ pub(super) fn entries(spec: &GroupDefinition) -> Vec<FollowedTable> {
 /// Returns a query without parameters that reads the same relations as `source`.
 fn without_keys(source: &GroupSource) -> String {
     match source {
-        GroupSource::Table { table, .. } => format!("SELECT FROM {}", TableName::of(table).sql()),
+        GroupSource::Table { table, .. } => {
+            format!("SELECT FROM {}", TableName::parse_or_literal(table).sql())
+        }
         GroupSource::Query {
             statement,
             key_type,

@@ -280,7 +280,7 @@ fn key_part(
     }
     Ok(RuleColumn {
         name: name.to_owned(),
-        spelling: Spelling::of(format),
+        spelling: Spelling::from_format(format),
     })
 }
 

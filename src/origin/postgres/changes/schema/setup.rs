@@ -213,7 +213,9 @@ async fn followed_tables(
     specs: &[&GroupDefinition],
 ) -> Result<BTreeSet<QualifiedName>, PgError> {
     let entries = specs.iter().flat_map(|definition| entries(definition));
-    let names: Vec<_> = entries.map(|entry| TableName::of(&entry.table)).collect();
+    let names: Vec<_> = entries
+        .map(|entry| TableName::parse_or_literal(&entry.table))
+        .collect();
     let relations = Relations::read(session, &[], &names).await?;
     let roots = (0..names.len()).filter_map(|position| relations.named(position));
     let tables = roots.flat_map(|root| relations.tree(root.oid));
