@@ -41,7 +41,7 @@
 //    may serve the key (`src/ownership/`), and looks it up in `src/cache/`. A hit ends here.
 // 5. Concurrent misses share one load (`src/cache/flight.rs`). `src/node/request/loader.rs` batches loads, and
 //    `loader/call.rs` passes them to the `Backend`: `src/origin/postgres/mod.rs`, which queries in `query/load.rs`.
-// 6. `src/frontend/request/marks.rs` derives `Cache-Status` from the response.
+// 6. `src/frontend/request/cache_status.rs` derives `Cache-Status` from the response.
 //
 // ## A WAL change (groups with `follow`)
 //
@@ -58,7 +58,7 @@
 //
 // ## A topology change
 //
-// The leader (`src/topology/leader/`) or an operator (`src/node/control/operate.rs`) proposes a command.
+// The leader (`src/topology/leader/`) or an operator (`src/node/control/operator.rs`) proposes a command.
 // `src/raft/driver/` commits it, `src/topology/state/apply/` applies it, and `src/node/member/raft_link.rs` publishes the
 // new view, which frontends receive in `src/frontend/topology_watcher.rs`.
 

@@ -35,7 +35,7 @@ struct Process {
     token: CancellationToken,
     failure: OnceLock<Failed>,
     #[cfg(test)]
-    injector: parking_lot::Mutex<drill::FaultInjector>,
+    injector: parking_lot::Mutex<fault_injection::FaultInjector>,
 }
 
 /// The failure of a critical task.
@@ -164,7 +164,7 @@ impl Shutdown {
         let (token, process) = (self.token.clone(), Arc::clone(&self.process));
         async move {
             #[cfg(test)]
-            let task = drill::FaultInjector::apply(&process.injector, name, task);
+            let task = fault_injection::FaultInjector::apply(&process.injector, name, task);
             let reason = match AssertUnwindSafe(task).catch_unwind().await {
                 Ok(()) if token.is_cancelled() => return,
                 Ok(()) => "exited unexpectedly".to_owned(),
@@ -289,4 +289,4 @@ async fn recv_optional(signal: Option<&mut Signal>) {
 }
 
 #[cfg(test)]
-pub(crate) mod drill;
+pub(crate) mod fault_injection;

@@ -8,7 +8,7 @@ use metrics::Counter;
 use parking_lot::Mutex;
 
 use super::request::RouteError;
-use super::unread::{Reservation, ResponseBudget};
+use super::response_budget::{Reservation, ResponseBudget};
 use crate::ids::GroupId;
 use crate::metrics::{ByGroup, Registry};
 use crate::overload::shares::{self, Bounds, Full, Permits, Place};

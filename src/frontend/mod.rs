@@ -1,6 +1,5 @@
 //! The frontend: a stateless HTTP and RESP server that routes each key to the node that owns it.
 
-mod budget;
 mod gate;
 mod http;
 mod isolation;
@@ -8,10 +7,11 @@ mod nodes;
 mod ports;
 mod request;
 mod resp;
+mod response_budget;
+mod retry_budget;
 mod route;
 mod seeds;
 mod topology_watcher;
-mod unread;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -272,12 +272,13 @@ fn router(
     registry: &Registry,
 ) -> route::Router {
     let frontend = &config.frontend;
-    let budget = budget::RetryBudget::new(frontend.retry_ratio, frontend.retry_floor_per_second);
+    let budget =
+        retry_budget::RetryBudget::new(frontend.retry_ratio, frontend.retry_floor_per_second);
     let limits = Bounds {
         in_all: frontend.max_waiting,
         per_group: frontend.max_waiting_per_group,
     };
-    let response_budget = unread::ResponseBudget::new(frontend.max_unread.0);
+    let response_budget = response_budget::ResponseBudget::new(frontend.max_unread.0);
     let gate = gate::Gate::new(limits, response_budget, registry);
     route::Router::new(routing, isolation, budget, gate, near_cache, registry)
 }

@@ -10,11 +10,11 @@
 
 mod closed;
 mod connection;
+mod digests;
 pub mod experiments;
 mod failover;
 mod failures;
 mod keys;
-mod ledger;
 mod marks;
 mod open;
 mod pace;
@@ -58,8 +58,8 @@ pub(crate) use report::Outcome;
 pub(crate) use workload::{ReadCommand, Workload};
 
 use connection::{Protocol, Route, resp};
+use digests::ResponseDigests;
 use keys::Keys;
-use ledger::ResponseDigests;
 use pace::Schedule;
 use plan::{Pacing, Plan, Target};
 use progress::Progress;

@@ -1,6 +1,6 @@
 //! Classifies responses by their `Cache-Status` header. Pure.
 //!
-//! Parses the output of `frontend/request/marks`, such as `gcache; fwd=miss; ttl=59; stored; detail=standby`. Unknown
+//! Parses the output of `frontend/request/cache_status`, such as `gcache; fwd=miss; ttl=59; stored; detail=standby`. Unknown
 //! parameters are ignored.
 
 use serde::Serialize;

@@ -8,8 +8,8 @@ use futures_util::{StreamExt, stream};
 use serde::Serialize;
 use tokio::time::timeout;
 
+use super::digests::{Digest, ResponseDigests};
 use super::keys::Keys;
-use super::ledger::{Digest, ResponseDigests};
 use crate::cache::{LoadError, LoadErrorKind};
 use crate::origin::{Backend, Row, load_rows};
 use crate::topology::model::group::CacheGroup;

@@ -11,9 +11,9 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::connection::{AttemptResult, Route};
+use super::digests::ResponseDigests;
 use super::failures::Client;
 use super::keys::Keys;
-use super::ledger::ResponseDigests;
 use super::pace::ScheduledRequest;
 use super::plan::Plan;
 use super::record::Record;

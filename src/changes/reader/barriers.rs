@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use super::groups::Groups;
 use super::interface::{Action, Output, ReaderSettings};
-use super::ledger::PendingWork;
+use super::pending_work::PendingWork;
 use super::requests::{RequestBatch, Requests};
 use crate::changes::{Barrier, GroupStart, Lsn, PartitionSet, Position};
 use crate::ids::Millis;

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::interface::{Action, Output};
-use super::ledger::{Key, PendingWork};
+use super::pending_work::{Key, PendingWork};
 use crate::changes::Lsn;
 use crate::hash::PARTITIONS;
 use crate::ids::{GroupId, Millis, NodeId, Partition};

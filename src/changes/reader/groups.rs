@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::interface::{Action, Output};
-use super::ledger::PendingWork;
+use super::pending_work::PendingWork;
 use crate::changes::{GroupStart, Lsn};
 use crate::ids::{Epoch, GroupId, Millis};
 use crate::topology::model::follow::ResetReason;

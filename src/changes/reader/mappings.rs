@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::interface::{Action, Output};
-use super::ledger::{Input, PendingWork};
+use super::pending_work::{Input, PendingWork};
 use crate::changes::Lsn;
 use crate::ids::GroupId;
 

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::mem;
 
-use super::ledger::{Input, Key, PendingWork, cost};
+use super::pending_work::{Input, Key, PendingWork, cost};
 use crate::changes::{Lsn, Snapshot, Work};
 use crate::ids::{GroupId, Millis};
 use crate::topology::model::follow::ResetReason;

@@ -8,7 +8,7 @@ use super::*;
 use crate::config::{Flag, Layers, LoadedConfig, load_layers};
 use crate::origin::from_csv;
 use crate::origin::memory::Faults;
-use crate::shutdown::drill::ExitMode;
+use crate::shutdown::fault_injection::ExitMode;
 
 /// The critical tasks of two nodes and a frontend in one process. Discovery runs a task only if a seed is a name that
 /// must be resolved.

@@ -11,7 +11,7 @@ use super::caching::NO_STORE;
 use super::json::{self, Value};
 use super::keys::Name;
 use crate::frontend::request::{Marks, Operation, Outcome, Problem, RouteError};
-use crate::frontend::unread::Reservation;
+use crate::frontend::response_budget::Reservation;
 use crate::http::{Reply, with_type};
 
 /// A larger response is encoded on a blocking thread, because that takes a millisecond or more.

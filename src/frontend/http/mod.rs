@@ -9,11 +9,11 @@ mod delete_many;
 pub(crate) mod fuzz;
 // Adds the fast path to `Service`, which tries it first for every request.
 mod get;
+mod get_many;
 mod host;
 mod json;
 mod keys;
 mod list;
-mod many;
 mod path;
 mod problem;
 mod query;

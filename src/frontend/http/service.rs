@@ -17,7 +17,7 @@ use super::get::FastPath;
 use super::host::has_host;
 use super::path::{self, Path};
 use super::respond::{ValueRequest, respond};
-use super::{auth, delete_many, keys, many, query};
+use super::{auth, delete_many, get_many, keys, query};
 use crate::admin::{DEV_PATH, Probe};
 use crate::changes::After;
 use crate::config::Scope;
@@ -396,13 +396,13 @@ impl Service {
             query::format(head.uri.query()).map_err(|excerpt| Problem::bad_format(&excerpt))?;
         let names = self.names(head, body).await?;
         let after = parse_after_header(head, operation.group)?;
-        let request = many::Request {
+        let request = get_many::Request {
             names,
             format,
             mode: self.read_mode(head, operation.group).after(after),
             max_value_bytes: self.core.limits.max_value_bytes,
         };
-        let response = many::handle(operation, request).await;
+        let response = get_many::handle(operation, request).await;
         response.map_err(|reason| operation.route_problem(reason))
     }
 

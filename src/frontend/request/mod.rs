@@ -4,8 +4,8 @@
 
 mod access;
 mod access_log;
+mod cache_status;
 mod key;
-mod marks;
 mod metrics;
 mod route_error;
 // Imports `Core`, which creates each `Operation` and implements its steps.
@@ -21,8 +21,8 @@ use bytes::Bytes;
 pub use self::access::{Access, TokenError};
 pub(super) use self::access::{Credential, Grant, Guard, Refusal};
 pub(super) use self::access_log::{AccessLog, LogLine, MAX_LOGGED_CHARS, MAX_LOGGED_KEY_CHARS};
+pub(super) use self::cache_status::{Marks, cache_status, has_cache_status};
 pub(super) use self::key::{KeyError, check_key};
-pub(super) use self::marks::{Marks, cache_status, has_cache_status};
 pub(super) use self::metrics::{Metrics, Op, Outcome, Protocol, RequestLabels};
 pub(super) use self::operation::Operation;
 pub(super) use self::problem::Problem;
@@ -261,7 +261,7 @@ impl Core {
     /// Counts a response to a read if it is degraded, and returns its outcome.
     #[inline]
     pub(super) fn record(&self, routed: &Routed) -> Outcome {
-        if let Some(detail) = marks::detail(&routed.reply.answer, routed.role) {
+        if let Some(detail) = cache_status::detail(&routed.reply.answer, routed.role) {
             self.metrics.degraded(detail);
         }
         Outcome::from_response(&routed.reply.answer)

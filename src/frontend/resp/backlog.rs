@@ -5,7 +5,7 @@
 
 use super::output::Output;
 use super::window::{BACKLOG_MIN_BYTES, backlog_limit};
-use crate::frontend::unread::Reservation;
+use crate::frontend::response_budget::Reservation;
 
 /// Values of this size may be in flight without a reservation.
 const UNRESERVED_BYTES: usize = 256 << 10;

@@ -10,7 +10,7 @@ use super::output::{self, Version};
 use super::parser::Args;
 use crate::config::Scope;
 use crate::frontend::request::{Core, Credential, Problem, RouteError};
-use crate::frontend::unread::Reservation;
+use crate::frontend::response_budget::Reservation;
 
 /// The Redis version that is reported. Clients choose commands by it, and from 7.4 some expect `CLIENT TRACKING`.
 const REDIS_VERSION: &str = "7.2.4";

@@ -12,8 +12,8 @@ use http::HeaderValue;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout, timeout_at};
 
+use super::digests::Digest;
 use super::keys::Keys;
-use super::ledger::Digest;
 use super::workload::Request;
 use crate::security::{Stream, Visitor};
 

@@ -9,7 +9,7 @@ use tonic::{Extensions, Request, Response, Status, Streaming};
 
 use super::audit::actor_name;
 use super::watchers::{self, Topologies, Watchers};
-use super::{grant, operate, remove};
+use super::{grant, operator, remove};
 use crate::admin::Readiness;
 use crate::config::is_loopback_host;
 use crate::ids::{ClusterId, Epoch, NodeId};
@@ -370,7 +370,7 @@ impl Control for Service {
         self.shared.gate.admit(&request, Whom::Operators)?;
         let to = NodeId(request.into_inner().node);
         let reply = match self.shared.active_member() {
-            Some(active_member) => operate::transfer(&active_member, to).await,
+            Some(active_member) => operator::transfer(&active_member, to).await,
             None => TransferReply {
                 redirect: Some(redirect(None)),
                 ..TransferReply::default()
@@ -387,12 +387,12 @@ impl Control for Service {
         let actor = actor_name(request.extensions());
         let command = LogCommand::decode(&request.into_inner().command)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
-        if !operate::is_for_operators(&command) {
+        if !operator::is_for_operators(&command) {
             return Err(Status::invalid_argument("not an operator command"));
         }
         // Redirect instead of failing: after an error, the client could not know whether the command was proposed.
         let outcome = match self.shared.active_member() {
-            Some(active_member) => operate::commit(&active_member, &command, &actor).await,
+            Some(active_member) => operator::commit(&active_member, &command, &actor).await,
             None => CommitOutcome::Redirect(redirect(None)),
         };
         Ok(Response::new(CommitReply {

@@ -5,10 +5,10 @@
 pub(super) mod context;
 mod trace;
 
+mod await_load;
 mod fill;
 mod followed;
 mod hits;
-mod loaded;
 mod lookup;
 
 use std::sync::Arc;

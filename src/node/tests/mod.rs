@@ -1,15 +1,15 @@
 //! Tests of the read path and the loader, with a mock origin.
 
 mod batches;
-mod checking;
+mod group_checks;
 mod hits;
-mod inspecting;
+mod inspect;
 mod leases;
-mod lending;
-mod loading;
+mod loads;
+mod loans;
 mod near_cache;
-mod reading;
-mod standing_in;
+mod reads;
+mod standby;
 
 use std::sync::Arc;
 use std::time::Duration;

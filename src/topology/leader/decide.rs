@@ -4,7 +4,7 @@
 //! removes members. Each file in tests/data/autopilot is a test case. The design is based on HashiCorp's
 //! raft-autopilot.
 
-use super::facts::{Facts, change};
+use super::inputs::{Facts, change};
 use super::removal;
 use super::voters::{leadership_transfer_target, next_voter_change};
 use crate::ids::NodeId;

@@ -6,7 +6,7 @@
 //! - `event`: events and effects.
 //! - `settings`, `mistake`: settings, and injected bugs for simulations.
 //! - `term`: per-term state.
-//! - `decide`: the autopilot, which chooses the next step using `facts`, `voters` and `removal`.
+//! - `decide`: the autopilot, which chooses the next step using `inputs`, `voters` and `removal`.
 //! - `reader`: assignment of the change reader and its spare.
 //! - `pending_removals`: removals requested by operators.
 //! - `successor`: the target of the leadership transfer at shutdown.
@@ -15,7 +15,7 @@
 
 pub mod decide;
 pub mod event;
-mod facts;
+mod inputs;
 pub mod mistake;
 mod pending_removals;
 mod reader;

@@ -6,7 +6,7 @@
 use super::TICK_MS;
 use super::decide::Step;
 use super::event::{Caller, Effect, Outcome, Removal};
-use super::facts::Facts;
+use super::inputs::Facts;
 use super::removal;
 use crate::ids::{Epoch, Millis, NodeId};
 

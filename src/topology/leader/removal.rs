@@ -2,7 +2,7 @@
 //!
 //! Each step is derived from the current state, so a retry resumes an interrupted removal, even on a different leader.
 
-use super::facts::{Facts, change};
+use super::inputs::{Facts, change};
 use super::voters::candidate;
 use crate::ids::NodeId;
 use crate::topology::commands::Command;
@@ -200,7 +200,7 @@ mod tests {
     use crate::ids::{ClusterId, Incarnation};
     use crate::topology::commands::{Agreed, SetStatus};
     use crate::topology::fixtures::named;
-    use crate::topology::leader::facts::Noted;
+    use crate::topology::leader::inputs::Noted;
     use crate::topology::model::quorum::Progress;
     use crate::topology::model::quorum::Quorum;
     use crate::topology::state::Founding;

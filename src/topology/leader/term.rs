@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::TICK_MS;
 use super::decide::{Next, Step, decide};
 use super::event::{Answer, Around, Caller, Effect, Outcome, Report, Settled};
-use super::facts::{Facts, LastRenewals, MemberTimes, Noted};
+use super::inputs::{Facts, LastRenewals, MemberTimes, Noted};
 use super::mistake::Mistake;
 use super::pending_removals::{RemovalStep, Removals};
 use super::reader;

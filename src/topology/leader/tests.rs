@@ -1,6 +1,6 @@
 //! Tests that drive the leader state machine with events and check its effects.
 
-mod failing;
+mod removal_failover;
 mod timing;
 
 use super::decide::Step;

@@ -7,7 +7,7 @@
 //! only to reach three voters or to replace a leaving voter, and are demoted as soon as a preferred member is eligible.
 //! A non-preferred leader transfers leadership first ([`leadership_transfer_target`]).
 
-use super::facts::{Facts, change};
+use super::inputs::{Facts, change};
 use crate::ids::NodeId;
 use crate::topology::model::member::{MemberRecord, MemberStatus};
 use crate::topology::model::quorum::{QuorumChange, QuorumRole};

@@ -5,9 +5,9 @@
 
 pub(super) mod apply;
 pub mod codec;
+mod definitions;
 pub mod recover;
 pub mod snapshot_file;
-mod specs;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -6,7 +6,7 @@
 pub mod fixed;
 
 mod check;
-mod standing;
+mod stamps;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -23,8 +23,8 @@ use crate::topology::model::partitions::{Copies, PartitionTable, PendingMove, pa
 use crate::topology::placement::rendezvous;
 
 pub use check::{PartitionRule, ViewError, ViewMistake};
-pub(crate) use standing::stamps;
-pub use standing::{Stamps, Standing};
+pub(crate) use stamps::stamps;
+pub use stamps::{Stamps, Standing};
 
 /// The topology at one epoch.
 #[derive(Debug)]

@@ -5,7 +5,7 @@ use http::HeaderValue;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::loadgen::connection::Reply;
-use crate::loadgen::ledger::Digest;
+use crate::loadgen::digests::Digest;
 use crate::topology::model::rules::MAX_VALUE_BYTES;
 
 /// The maximum length of a header, simple string or error.

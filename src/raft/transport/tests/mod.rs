@@ -1,9 +1,9 @@
 //! Transport tests over real sockets, and their fixtures: nodes, a faulty proxy and wait helpers.
 
+mod invalid_input;
 mod messages;
 mod peers;
 mod snapshots;
-mod strangers;
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -20,7 +20,7 @@ use crate::ids::{ClusterId, Epoch, Incarnation, Millis, NodeId};
 use crate::topology::commands::{Agreed, Joiner};
 use crate::topology::connections::Connections;
 use crate::topology::fixtures::named;
-use crate::topology::leader::facts::{LastRenewals, MemberTimes, Noted};
+use crate::topology::leader::inputs::{LastRenewals, MemberTimes, Noted};
 use crate::topology::lease::Renewal;
 use crate::topology::model::member::Zone;
 use crate::topology::model::quorum::{Progress, Quorum};

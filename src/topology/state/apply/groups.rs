@@ -14,7 +14,7 @@ use crate::topology::commands::refusal::Refusal;
 use crate::topology::commands::{Change, GroupRef, GroupsChange, SetDefinitions};
 use crate::topology::model::group::{CacheGroup, GroupDefinition};
 use crate::topology::model::rules::{MAX_GROUPS, invalid_field, is_group_name};
-use crate::topology::state::specs::{Pool, Specs, text_bytes};
+use crate::topology::state::definitions::{Pool, Specs, text_bytes};
 use crate::topology::state::{GroupsRevision, KEPT_REVISIONS, State};
 
 /// The maximum length of a revision note.

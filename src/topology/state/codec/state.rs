@@ -21,7 +21,7 @@ use crate::topology::model::group::{CacheGroup, GroupDefinition, NEAR_CACHE_VERS
 use crate::topology::model::member::MemberStatus;
 use crate::topology::model::rules::is_name;
 use crate::topology::state::apply::{MAX_NOTE_BYTES, check_set, check_spec};
-use crate::topology::state::specs::{Pool, Specs};
+use crate::topology::state::definitions::{Pool, Specs};
 use crate::topology::state::{
     GroupsRevision, KEPT_REVISIONS, KEPT_SUPERSEDED, KEPT_TOMBSTONES, State,
 };
