@@ -107,7 +107,7 @@ struct FeedInner {
     /// The number of other feeds that share the byte limit.
     other_feeds: AtomicU64,
     /// Notified when items are enqueued or the feed ends.
-    filled: Notify,
+    not_empty: Notify,
     /// Notified when items are dequeued or the feed ends.
     drained: Notify,
 }
@@ -122,7 +122,7 @@ struct State {
     entry_bytes: u64,
     last_mark: u64,
     /// The sequence number of the last dequeued invalidation.
-    taken: u64,
+    dequeued_mark: u64,
     acknowledged: u64,
     /// One per unacknowledged invalidation, in order; at most [`FEED_VOIDS_MAX`].
     waiters: Waiters,
@@ -205,7 +205,7 @@ impl Feed {
         state.entry_bytes += charge(entry);
         state.items.push_back(Item::Entry(entry.clone(), usage));
         drop(state);
-        self.0.filled.notify_one();
+        self.0.not_empty.notify_one();
         true
     }
 
@@ -216,7 +216,7 @@ impl Feed {
             state.items.push_back(Item::Keep(partitions, stamp));
         }
         drop(state);
-        self.0.filled.notify_one();
+        self.0.not_empty.notify_one();
     }
 
     /// Enqueues an access report unless the limit is reached.
@@ -251,7 +251,7 @@ impl Feed {
         }
         drop(state);
         drop(ended);
-        self.0.filled.notify_one();
+        self.0.not_empty.notify_one();
         let feed = self.clone();
         Receipt {
             feed,
@@ -270,11 +270,11 @@ impl Feed {
         for item in &items {
             match item {
                 Item::Entry(entry, _) => state.entry_bytes -= charge(entry),
-                Item::Void(_) => state.taken += 1,
+                Item::Void(_) => state.dequeued_mark += 1,
                 Item::Keep(..) => {}
             }
         }
-        let mark = state.taken;
+        let mark = state.dequeued_mark;
         let remaining = state.used.len().saturating_sub(USED_AT_ONCE);
         let used = state.used.split_off(remaining);
         Batch { items, mark, used }
@@ -283,7 +283,7 @@ impl Feed {
     /// Waits until items are queued (true) or the feed has ended (false). Cancel-safe.
     pub async fn filled(&self) -> bool {
         loop {
-            let filled = self.0.filled.notified();
+            let filled = self.0.not_empty.notified();
             {
                 let state = self.0.state.lock();
                 if !state.items.is_empty() {
@@ -301,7 +301,7 @@ impl Feed {
     pub fn acknowledge(&self, mark: u64) {
         let mut state = self.0.state.lock();
         // Ignore acknowledgements of unsent invalidations.
-        let acknowledged = state.acknowledged.max(mark.min(state.taken));
+        let acknowledged = state.acknowledged.max(mark.min(state.dequeued_mark));
         state.acknowledged = acknowledged;
         let released = state
             .waiters
@@ -317,7 +317,7 @@ impl Feed {
         let ended = self.0.state.lock().finish(end);
         drop(ended);
         self.0.drained.notify_waiters();
-        self.0.filled.notify_one();
+        self.0.not_empty.notify_one();
     }
 
     /// Returns why the feed ended, or `None` while it is open.
@@ -332,7 +332,7 @@ impl Feed {
         self.0.state.lock().dropped_entries
     }
 
-    pub(super) fn is(&self, other: &Self) -> bool {
+    pub(super) fn ptr_eq(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }
 }
@@ -380,7 +380,7 @@ impl std::fmt::Debug for Feed {
         let state = self.0.state.lock();
         f.debug_struct("Feed")
             .field("items", &state.items.len())
-            .field("taken", &state.taken)
+            .field("taken", &state.dequeued_mark)
             .field("acknowledged", &state.acknowledged)
             .field("end", &state.end)
             .finish_non_exhaustive()

@@ -256,7 +256,7 @@ impl Cache {
 
     fn subscribe(&self, subscription: Subscription) {
         let mut list = self.inner.subscriptions.list.write();
-        list.retain(|other| !other.feed.is(&subscription.feed));
+        list.retain(|other| !other.feed.ptr_eq(&subscription.feed));
         list.push(subscription);
         self.inner.subscriptions.update_summary(&list);
     }
@@ -265,7 +265,7 @@ impl Cache {
     pub fn untap(&self, feed: &Feed) {
         let subscriptions = &self.inner.subscriptions;
         let mut list = subscriptions.list.write();
-        list.retain(|subscription| !subscription.feed.is(feed));
+        list.retain(|subscription| !subscription.feed.ptr_eq(feed));
         subscriptions.update_summary(&list);
     }
 

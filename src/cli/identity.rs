@@ -27,7 +27,7 @@ impl From<IdentityError> for Failure {
 ///
 /// The automatic worker count and memory also use the task's limits. If the metadata is unavailable and is needed only
 /// for those and the zone, the process falls back to the kernel's limits and has no zone.
-pub(super) async fn complete(
+pub(super) async fn resolve_auto_settings(
     mut configured: Configured,
     is_node: bool,
 ) -> Result<Configured, Failure> {
@@ -53,7 +53,7 @@ pub(super) async fn complete(
 }
 
 /// Resolves an automatic host to loopback: `gcache dev` is local, even in an ECS task.
-pub(super) fn on_loopback(config: &mut RuntimeConfig) {
+pub(super) fn bind_to_loopback(config: &mut RuntimeConfig) {
     if config.process.host == BindHost::Address(Host::Auto) {
         config.process.host = BindHost::Address(Host::Literal(Ipv4Addr::LOCALHOST.into()));
     }

@@ -41,7 +41,7 @@ use clap::{ArgMatches, CommandFactory, FromArgMatches};
 
 use self::command::{Args, Command};
 use self::failure::Failure;
-use self::identity::{complete, on_loopback};
+use self::identity::{bind_to_loopback, resolve_auto_settings};
 use self::serve::dev::DEV_CONFIG;
 use self::setup::{Configured, configure};
 use crate::net::Cores;
@@ -118,7 +118,7 @@ fn dispatch(command: Command, as_json: bool) -> Result<(), Failure> {
         },
         Command::Dev(args) => match configure(&args.common, args.flags(), Some(DEV_CONFIG))? {
             Some(mut configured) => {
-                on_loopback(&mut configured.config);
+                bind_to_loopback(&mut configured.config);
                 serve(Role::Dev, configured, |configured, cores| {
                     Box::pin(serve::dev::dev(args.nodes, args.groups, configured, cores))
                 })
@@ -171,9 +171,9 @@ fn serve<F>(
 where
     F: Future<Output = Result<(), Failure>>,
 {
-    // Checked before `complete`, which replaces a worker count of 0 with the ECS task's CPU limit.
+    // Checked before `resolve_auto_settings`, which replaces a worker count of 0 with the ECS task's CPU limit.
     let is_adaptive = configured.config.process.workers == 0 || machine::rotates_workers();
-    let configured = run(1, complete(configured, role != Role::Frontend))?;
+    let configured = run(1, resolve_auto_settings(configured, role != Role::Frontend))?;
     let workers = match configured.config.process.workers {
         0 => std::thread::available_parallelism().map_or(1, usize::from),
         count => count,

@@ -200,7 +200,7 @@ pub(super) fn name(config: &RuntimeConfig) -> String {
     match &config.process.id {
         ProcessId::Literal(name) => name.clone(),
         ProcessId::FromHostname => gethostname::gethostname().to_string_lossy().into_owned(),
-        ProcessId::FromTaskMetadata => panic!("the metadata were not read"),
+        ProcessId::FromTaskMetadata => panic!("ECS task metadata has not been resolved"),
     }
 }
 

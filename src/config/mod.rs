@@ -88,7 +88,9 @@ impl ProcessConfig {
                 address
             }
             BindHost::Address(Host::Auto) | BindHost::Name(_) => Ipv4Addr::LOCALHOST.into(),
-            BindHost::Address(Host::FromTaskMetadata) => panic!("the metadata were not read"),
+            BindHost::Address(Host::FromTaskMetadata) => {
+                panic!("ECS task metadata has not been resolved")
+            }
         }
     }
 
@@ -111,7 +113,7 @@ impl RaftConfig {
     pub(crate) fn votes_last(&self) -> bool {
         match self.may_vote {
             MayVote::Literal(may_vote) => !may_vote,
-            MayVote::FromTaskMetadata => panic!("the metadata were not read"),
+            MayVote::FromTaskMetadata => panic!("ECS task metadata has not been resolved"),
         }
     }
 }

@@ -46,7 +46,7 @@ struct HandshakeGuard {
 
 impl Unknown {
     /// Registers a connection, or returns `None` if its address is at the limit.
-    fn enter(&self, from: IpAddr) -> Option<HandshakeGuard> {
+    fn try_acquire(&self, from: IpAddr) -> Option<HandshakeGuard> {
         let mut counts = self.0.lock();
         let count = counts.entry(from).or_default();
         (*count < MAX_HANDSHAKES_PER_ADDRESS).then(|| {
@@ -82,7 +82,7 @@ async fn secure(
         plain => return Some(plain),
     };
     let plain = accepted.plain()?;
-    let _guard = unauthenticated.enter(plain.peer_addr().ok()?.ip())?;
+    let _guard = unauthenticated.try_acquire(plain.peer_addr().ok()?.ip())?;
     let mut first = [0];
     if !matches!(plain.peek(&mut first).await, Ok(1)) {
         return None;
@@ -104,11 +104,14 @@ mod tests {
         let unauthenticated = Unknown::default();
         let (first, second) = ([10, 0, 0, 1].into(), [10, 0, 0, 2].into());
         let mut guards: Vec<_> = (0..MAX_HANDSHAKES_PER_ADDRESS)
-            .map(|_| unauthenticated.enter(first).unwrap())
+            .map(|_| unauthenticated.try_acquire(first).unwrap())
             .collect();
-        assert!(unauthenticated.enter(first).is_none() && unauthenticated.enter(second).is_some());
+        assert!(
+            unauthenticated.try_acquire(first).is_none()
+                && unauthenticated.try_acquire(second).is_some()
+        );
         guards.pop();
-        assert!(unauthenticated.enter(first).is_some());
+        assert!(unauthenticated.try_acquire(first).is_some());
         drop(guards);
         assert!(unauthenticated.0.lock().is_empty());
     }

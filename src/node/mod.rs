@@ -93,7 +93,7 @@ pub struct Node {
 ///
 /// The node is ready from the time it first becomes `up` until shutdown begins. A failing group or origin is reported
 /// by the probe, but does not make the node unready, because other groups are still served.
-pub(crate) fn spawn(config: &RuntimeConfig, parts: NodeContext) -> Node {
+pub(crate) fn spawn(config: &RuntimeConfig, context: NodeContext) -> Node {
     let NodeContext {
         initial_members,
         place,
@@ -103,7 +103,7 @@ pub(crate) fn spawn(config: &RuntimeConfig, parts: NodeContext) -> Node {
         registry,
         clock,
         shutdown,
-    } = parts;
+    } = context;
     // Transferred entries can be older than this process, and keep their age.
     let clock = clock.advanced_by(crate::cache::LIFETIME_MAX_MS);
     let stages = Stages::new(config, &registry, &shutdown);
@@ -262,7 +262,7 @@ fn follow_changes(
 ) -> changes::Service {
     let hub = changes::Hub::new();
     if let Some(control) = control {
-        let parts = changes::roles::Parts {
+        let context = changes::roles::RolesContext {
             proposer: control.proposer(),
             views: control_state.view.clone(),
             origin: Arc::clone(shared.origin),
@@ -270,7 +270,7 @@ fn follow_changes(
             hub: hub.clone(),
             clock: shared.clock,
         };
-        changes::roles::start(parts, shared.config, shared.registry, shared.shutdown);
+        changes::roles::start(context, shared.config, shared.registry, shared.shutdown);
     } else {
         place::cover_fixed_view(
             tracker.coverage(),
@@ -278,7 +278,7 @@ fn follow_changes(
             shared.clock.now(),
         );
     }
-    let parts = changes::link::Parts {
+    let context = changes::link::LinkContext {
         me: control_state.me.clone(),
         view: control_state.view.clone(),
         from: control_state.from.clone(),
@@ -291,7 +291,7 @@ fn follow_changes(
         origin: Arc::clone(shared.origin),
         clock: shared.clock,
     };
-    changes::link::start(parts, shared.config, shared.registry, shared.shutdown)
+    changes::link::start(context, shared.config, shared.registry, shared.shutdown)
 }
 
 /// Creates the state for partition moves; `None` with a fixed view.
@@ -302,7 +302,7 @@ fn moves(
     config: &RuntimeConfig,
     (registry, shutdown): (&Registry, &Shutdown),
 ) -> Option<moves::Moves> {
-    let parts = moves::Parts {
+    let context = moves::MovesContext {
         me: control_state.me.clone(),
         cache: cache.clone(),
         view: control_state.view.clone(),
@@ -317,7 +317,7 @@ fn moves(
         runtimes: cores.everywhere(shutdown),
         fencing: fencing.clone(),
     };
-    Some(moves::Moves::new(parts, registry))
+    Some(moves::Moves::new(context, registry))
 }
 
 /// Starts the expiry and compaction tasks.

@@ -46,7 +46,7 @@ pub(crate) struct Queued<T> {
     pub(crate) item: T,
     /// The first caller's deadline. After it, the miss is loaded only if it has other waiters.
     pub(crate) deadline: Millis,
-    since: Millis,
+    enqueued_at: Millis,
 }
 
 struct Queue<T> {
@@ -110,7 +110,7 @@ impl<T> Queues<T> {
         deadline: Millis,
         now: Millis,
     ) -> EnqueueResult<T> {
-        let has_free_slot = self.running(queue) < self.calls(queue.1);
+        let has_free_slot = self.running(queue) < self.concurrency_limit(queue.1);
         if !has_free_slot && self.is_full(queue) {
             return EnqueueResult::Full(item);
         }
@@ -118,7 +118,7 @@ impl<T> Queues<T> {
         state.waiting.push_back(Queued {
             item,
             deadline,
-            since: now,
+            enqueued_at: now,
         });
         self.misses += usize::from(queue.1 == Class::Miss);
         if has_free_slot {
@@ -152,7 +152,7 @@ impl<T> Queues<T> {
             self.drop_idle(queue);
             return None;
         };
-        let is_late = now.since(oldest.since) * 2 >= as_millis(self.limits.timeout);
+        let is_late = now.since(oldest.enqueued_at) * 2 >= as_millis(self.limits.timeout);
         let count = max.min(state.waiting.len());
         if let Some(priority) = priority.filter(|_| count < state.waiting.len()) {
             let all = state.waiting.make_contiguous();
@@ -160,7 +160,7 @@ impl<T> Queues<T> {
             let taken: Vec<_> = state.waiting.drain(..count).collect();
             // Restore the arrival order of the remaining items.
             let rest = state.waiting.make_contiguous();
-            rest.sort_by_key(|queued| queued.since);
+            rest.sort_by_key(|queued| queued.enqueued_at);
             self.record_dequeued(queue, taken.len());
             return Some(taken);
         }
@@ -180,10 +180,13 @@ impl<T> Queues<T> {
             return (Vec::new(), None);
         };
         let late = state.waiting.iter();
-        let late = late.take_while(|queued| now.since(queued.since) >= timeout);
+        let late = late.take_while(|queued| now.since(queued.enqueued_at) >= timeout);
         let late = late.count();
         let overdue: Vec<_> = state.waiting.drain(..late).map(|late| late.item).collect();
-        let next = state.waiting.front().map(|first| first.since.plus(timeout));
+        let next = state
+            .waiting
+            .front()
+            .map(|first| first.enqueued_at.plus(timeout));
         if next.is_none() {
             state.has_timer = false;
             self.drop_idle(queue);
@@ -213,7 +216,7 @@ impl<T> Queues<T> {
             .map_or(0, |state| state.waiting.len())
     }
 
-    fn calls(&self, class: Class) -> usize {
+    fn concurrency_limit(&self, class: Class) -> usize {
         match class {
             Class::Miss => self.limits.miss_calls,
             Class::Refresh => self.limits.refresh_calls,
@@ -230,9 +233,9 @@ impl<T> Queues<T> {
             }
             Class::Refresh => {
                 let misses = (group, Class::Miss);
-                let misses_queue =
-                    self.waiting(misses) > 0 && self.running(misses) >= self.calls(Class::Miss);
-                misses_queue || self.waiting(queue) >= self.limits.refreshes
+                let has_miss_backlog = self.waiting(misses) > 0
+                    && self.running(misses) >= self.concurrency_limit(Class::Miss);
+                has_miss_backlog || self.waiting(queue) >= self.limits.refreshes
             }
         }
     }

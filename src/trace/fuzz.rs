@@ -8,7 +8,7 @@ use crate::property::{Property, texts};
 
 pub(crate) const PROPERTIES: &[Property] = &[Property {
     name: "traceparent",
-    check: |input| assert_eq!(Parent::read(input), by_grammar(input)),
+    check: |input| assert_eq!(Parent::read(input), reference_parse(input)),
     seeds: || {
         let header = |version, flags| format!("{version}-{:032x}-{:016x}-{flags}", 1_u128 << 64, 1);
         texts(&[
@@ -21,7 +21,7 @@ pub(crate) const PROPERTIES: &[Property] = &[Property {
 }];
 
 /// Parses a header by the grammar of W3C Trace Context, level 1.
-fn by_grammar(input: &[u8]) -> Option<Parent> {
+fn reference_parse(input: &[u8]) -> Option<Parent> {
     let text = String::from_utf8_lossy(input);
     let mut fields = text.split('-');
     let mut field = |digits: usize| {

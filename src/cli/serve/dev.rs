@@ -204,7 +204,7 @@ pub(in crate::cli) async fn dev(
     let shutdown = Shutdown::new();
     let origin_name = origin.describe();
     let directory = DataDir::new(persistent)?;
-    let parts = dev::DevContext {
+    let context = dev::DevContext {
         cores,
         nodes,
         origin,
@@ -215,7 +215,7 @@ pub(in crate::cli) async fn dev(
         shutdown: shutdown.clone(),
     };
     let started = tokio::select! {
-        started = dev::spawn(&config, parts) => started.map(Some),
+        started = dev::spawn(&config, context) => started.map(Some),
         _ = signals.next() => Ok(None),
         () = shutdown.begun() => Ok(None),
     };

@@ -379,7 +379,7 @@ impl ProcessZone {
         match self {
             Self::Literal(zone) => zone,
             Self::Unset => DEFAULT_ZONE,
-            Self::FromTaskMetadata => panic!("the metadata were not read"),
+            Self::FromTaskMetadata => panic!("ECS task metadata has not been resolved"),
         }
     }
 }

@@ -275,7 +275,9 @@ impl Metric {
             if let Values::These(values) = label.values
                 && !values.contains(value)
             {
-                return Err(format!("{name} is {value:?}, which it never is"));
+                return Err(format!(
+                    "{name} is {value:?}, which is not an allowed value"
+                ));
             }
         }
         Ok(())

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
-use super::check::{CheckerParts, ConsistencyChecker};
+use super::check::{CheckerContext, ConsistencyChecker};
 use super::hub::Hub;
 use super::lag::Lag;
 use super::service::Service;
@@ -24,7 +24,7 @@ use crate::shutdown::Shutdown;
 use crate::topology::view::View;
 
 /// The link's dependencies.
-pub(in crate::node) struct Parts {
+pub(in crate::node) struct LinkContext {
     pub(in crate::node) me: LocalId,
     pub(in crate::node) view: watch::Receiver<Arc<View>>,
     pub(in crate::node) from: Caller,
@@ -42,24 +42,24 @@ pub(in crate::node) struct Parts {
 /// Starts the subscriber and the checker, which are idle without followed groups. Returns the service for the gRPC
 /// port.
 pub(in crate::node) fn start(
-    parts: Parts,
+    context: LinkContext,
     config: &RuntimeConfig,
     registry: &Registry,
     shutdown: &Shutdown,
 ) -> Service {
     let lag = Lag {
-        views: parts.view.clone(),
-        tracker: parts.tracker.clone(),
-        clock: parts.clock,
+        views: context.view.clone(),
+        tracker: context.tracker.clone(),
+        clock: context.clock,
     };
-    let invalidator = Invalidator::new(parts.path, registry);
-    let checker_parts = CheckerParts {
-        me: parts.me.clone(),
-        cache: parts.cache,
-        view: parts.view.clone(),
-        clock: parts.clock,
-        origin: parts.origin,
-        tracker: parts.tracker.clone(),
+    let invalidator = Invalidator::new(context.path, registry);
+    let checker_parts = CheckerContext {
+        me: context.me.clone(),
+        cache: context.cache,
+        view: context.view.clone(),
+        clock: context.clock,
+        origin: context.origin,
+        tracker: context.tracker.clone(),
         invalidator: invalidator.clone(),
         registry: registry.clone(),
     };
@@ -67,18 +67,18 @@ pub(in crate::node) fn start(
     let checker_task = Arc::clone(&checker).run(shutdown.clone());
     shutdown.spawn_critical("consistency checker", checker_task);
     let subscriber = Subscriber {
-        me: parts.me,
-        views: parts.view.clone(),
-        from: parts.from,
-        bind_address: parts.bind_address,
-        tracker: parts.tracker.clone(),
+        me: context.me,
+        views: context.view.clone(),
+        from: context.from,
+        bind_address: context.bind_address,
+        tracker: context.tracker.clone(),
         invalidator,
     };
     let service = Service {
-        gate: parts.gate,
-        views: parts.view,
-        hub: parts.hub,
-        tracker: parts.tracker,
+        gate: context.gate,
+        views: context.view,
+        hub: context.hub,
+        tracker: context.tracker,
         lag: lag.clone(),
         checker,
     };

@@ -26,7 +26,7 @@ use crate::topology::view::View;
 const SLOT_PREFIX: &str = "gcache";
 
 /// Dependencies of the reader and the spare.
-pub(in crate::node) struct Parts {
+pub(in crate::node) struct RolesContext {
     pub(in crate::node) proposer: Proposer,
     pub(in crate::node) views: watch::Receiver<Arc<View>>,
     pub(in crate::node) origin: Arc<dyn Backend>,
@@ -62,13 +62,13 @@ pub(super) struct Assignment {
 
 /// Starts the task, which opens no connection until the node has a role.
 pub(in crate::node) fn start(
-    parts: Parts,
+    roles: RolesContext,
     config: &RuntimeConfig,
     registry: &Registry,
     shutdown: &Shutdown,
 ) {
     let settings = &config.changes;
-    let source = match parts.origin.change_source(settings.url.as_ref()) {
+    let source = match roles.origin.change_source(settings.url.as_ref()) {
         Some(source) => source.map_err(|error| error.to_string()),
         None => Err("follow needs a PostgreSQL origin; set origin.url".to_owned()),
     };
@@ -76,12 +76,12 @@ pub(in crate::node) fn start(
     let register: RegisterMetrics =
         Box::new(move || ReaderMetrics::register(&registry, max_retained_bytes));
     let context = Arc::new(Context {
-        proposer: parts.proposer,
-        views: parts.views,
+        proposer: roles.proposer,
+        views: roles.views,
         source,
-        tracker: parts.tracker,
-        hub: parts.hub,
-        clock: parts.clock,
+        tracker: roles.tracker,
+        hub: roles.hub,
+        clock: roles.clock,
         metrics: LazyLock::new(register),
         publication: settings.publication.clone(),
         max_retained_bytes,

@@ -64,7 +64,7 @@ pub(super) async fn protect(
         metrics: Metrics::register(&registry),
         since: None,
         last_request: None,
-        failed: None,
+        last_error: None,
     };
     tokio::select! {
         () = protection.run(&active_member) => {}
@@ -82,7 +82,7 @@ struct Protection {
     /// Time of the last request to ECS.
     last_request: Option<Instant>,
     /// Why the last request failed.
-    failed: Option<String>,
+    last_error: Option<String>,
 }
 
 impl Protection {
@@ -96,7 +96,7 @@ impl Protection {
                 .is_some_and(|since| since.elapsed() >= MAX_PROTECTION);
             match reason {
                 Some(cause) if !is_overdue => {
-                    let interval = match self.failed {
+                    let interval = match self.last_error {
                         None => RENEW_INTERVAL,
                         Some(_) => RETRY_INTERVAL,
                     };
@@ -154,7 +154,7 @@ impl Protection {
         match result {
             Ok(()) => {
                 self.metrics.done.increment(1);
-                self.failed = None;
+                self.last_error = None;
                 if was_held != cause.is_some() {
                     tracing::info!(
                         why = cause.unwrap_or("no longer needed"),
@@ -164,12 +164,12 @@ impl Protection {
             }
             Err(reason) => {
                 self.metrics.failed.increment(1);
-                if self.failed.as_ref() != Some(&reason) {
+                if self.last_error.as_ref() != Some(&reason) {
                     tracing::warn!(
                         reason,
                         "failed to update ECS task protection; deployments will not wait for the cluster"
                     );
-                    self.failed = Some(reason);
+                    self.last_error = Some(reason);
                 }
             }
         }

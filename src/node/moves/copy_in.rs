@@ -42,7 +42,7 @@ impl Moves {
             stream_id,
             stamps: HashMap::new(),
         };
-        let mut bulk = None;
+        let mut bulk_delay = None;
         let outcome = loop {
             let Some(message) = messages.next().await else {
                 break Ok(());
@@ -53,7 +53,7 @@ impl Moves {
                     let result = self
                         .apply_copy_batch(&mut replica, reply_sender, batch)
                         .await;
-                    self.backoff(&mut bulk, items).await;
+                    self.backoff(&mut bulk_delay, items).await;
                     result
                 }
                 Ok(_) => Err("unexpected message in the replication stream".into()),
@@ -67,7 +67,7 @@ impl Moves {
         let should_stop = |partition, stamp, stream| {
             stream == stream_id && replica.stamps.get(&partition) == Some(&stamp)
         };
-        self.0.parts.cache.expect_no_more_copies(should_stop);
+        self.0.context.cache.expect_no_more_copies(should_stop);
         outcome
     }
 
@@ -77,15 +77,15 @@ impl Moves {
         reply_sender: &ReplySender,
         batch: HandOverBatch,
     ) -> Result<(), String> {
-        let parts = &self.0.parts;
-        let now = parts.clock.now();
+        let context = &self.0.context;
+        let now = context.clock.now();
         let items = transfer::items(batch.items, batch.bytes);
         let items = items.ok_or("malformed batch in the replication stream")?;
         let mut receipts: Vec<Receipt> = Vec::new();
         let (mut stored, mut discarded) = (0, 0);
         for item in items {
             match item {
-                Came::Void(invalidation) => receipts.extend(parts.cache.apply_copied_void(
+                Came::Void(invalidation) => receipts.extend(context.cache.apply_copied_void(
                     &invalidation,
                     replica.from,
                     now,
@@ -96,7 +96,7 @@ impl Moves {
                     let is_stored = stamp.is_some_and(|stamp| {
                         let copy = entry.parts(now, stamp);
                         let source = (replica.stream_id, entry.usage());
-                        parts.cache.import_copy(&copy, source, now)
+                        context.cache.import_copy(&copy, source, now)
                     });
                     stored += u64::from(is_stored);
                     discarded += u64::from(!is_stored);
@@ -110,7 +110,7 @@ impl Moves {
             send_reply(reply_sender, Reply::Done(batch.mark)).await?;
         }
         let used: Vec<KeyHash> = batch.used.into_iter().map(KeyHash).collect();
-        let missing = parts.cache.used(&used);
+        let missing = context.cache.used(&used);
         if !missing.is_empty() {
             // The reply has at most as many keys as one message.
             let hashes = missing.iter().map(|hash| hash.0).collect();
@@ -124,12 +124,14 @@ impl Moves {
         replica
             .stamps
             .extend(partitions.iter().map(|partition| (*partition, stamp)));
-        let parts = &self.0.parts;
-        let me: NodeId = parts.me.get();
-        let may_expect = |partition| may_keep_copies(&parts.view.borrow(), me, partition, stamp);
+        let context = &self.0.context;
+        let me: NodeId = context.me.get();
+        let may_expect = |partition| may_keep_copies(&context.view.borrow(), me, partition, stamp);
         let partitions = partitions.iter().copied();
         let expected = (stamp, replica.stream_id);
-        parts.cache.expect_copies(partitions, expected, may_expect);
+        context
+            .cache
+            .expect_copies(partitions, expected, may_expect);
     }
 }
 

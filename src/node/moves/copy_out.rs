@@ -121,7 +121,7 @@ impl Copier {
 
     /// Sends until replication ends or fails, or the node stops.
     pub(super) async fn run(self, moves: Moves, target: Target, sent: SentCounters) {
-        let shutdown = moves.0.parts.shutdown.clone();
+        let shutdown = moves.0.context.shutdown.clone();
         let result = tokio::select! {
             result = self.send(&moves, &target, &sent) => result,
             () = shutdown.begun() => {
@@ -143,13 +143,13 @@ impl Copier {
         target: &Target,
         sent: &SentCounters,
     ) -> Result<(), StreamError> {
-        let view = Arc::clone(&moves.0.parts.view.borrow());
+        let view = Arc::clone(&moves.0.context.view.borrow());
         let message = HandOverBegin {
             cluster: view.cluster().to_owned(),
-            from: moves.0.parts.me.get().0,
+            from: moves.0.context.me.get().0,
             to: self.0.to.0,
             is_copying: true,
-            start: moves.0.parts.renewer.incarnation().0,
+            start: moves.0.context.renewer.incarnation().0,
             ..HandOverBegin::default()
         };
         let feed = &self.0.feed;
@@ -212,8 +212,8 @@ impl Copier {
         let hashes: Vec<KeyHash> = hashes.iter().copied().map(KeyHash).collect();
         let is_owned = moves.is_owned();
         let is_selected = |entry: &Entry| self.is_copied(entry) && is_owned(entry);
-        let now = moves.0.parts.clock.now();
-        let cache = &moves.0.parts.cache;
+        let now = moves.0.context.clock.now();
+        let cache = &moves.0.context.cache;
         cache.offer_again(&hashes, &self.0.feed, now, is_selected);
     }
 

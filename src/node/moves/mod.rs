@@ -56,7 +56,7 @@ pub(super) struct Settings {
 }
 
 /// The dependencies of transfers.
-pub(super) struct Parts {
+pub(super) struct MovesContext {
     pub(super) me: LocalId,
     pub(super) cache: Cache,
     pub(super) view: watch::Receiver<Arc<View>>,
@@ -77,7 +77,7 @@ pub(super) struct Parts {
 pub(super) struct Moves(Arc<MovesState>);
 
 struct MovesState {
-    parts: Parts,
+    context: MovesContext,
     metrics: Metrics,
     /// The transfers that this node sends, by receiver and new tenure.
     sources: Mutex<BTreeMap<(NodeId, Tenure), Source>>,
@@ -150,9 +150,9 @@ fn copied_entries(registry: &Registry, direction: &'static str) -> Counter {
 }
 
 impl Moves {
-    pub(super) fn new(parts: Parts, registry: &Registry) -> Self {
+    pub(super) fn new(context: MovesContext, registry: &Registry) -> Self {
         Self(Arc::new(MovesState {
-            parts,
+            context,
             metrics: Metrics::register(registry),
             sources: Mutex::default(),
             transfers: Arc::new(Semaphore::new(move_in::MAX_TRANSFERS)),
@@ -174,9 +174,9 @@ impl Moves {
         }
         self.start_transfers(view);
         self.end_transfers(before, view);
-        let me = self.0.parts.me.get();
+        let me = self.0.context.me.get();
         let should_stop = |partition, tenure, _| !streams::expects(view, me, partition, tenure);
-        self.0.parts.cache.expect_no_more(should_stop);
+        self.0.context.cache.expect_no_more(should_stop);
         self.update_replication(view);
         self.report_if_warm(view);
     }
@@ -185,7 +185,7 @@ impl Moves {
     /// standby.
     fn update_replication(&self, view: &View) {
         let shared = &self.0;
-        let (me, cache) = (shared.parts.me.get(), &shared.parts.cache);
+        let (me, cache) = (shared.context.me.get(), &shared.context.cache);
         let should_stop =
             |partition, stamp, _| !streams::expects_copies(view, me, partition, stamp);
         cache.expect_no_more_copies(should_stop);
@@ -208,13 +208,13 @@ impl Moves {
                 let copier = Copier::new(to);
                 let run = copier.clone().run(
                     self.clone(),
-                    Target::of(member, &self.0.parts.from),
+                    Target::of(member, &self.0.context.from),
                     SentCounters {
                         entries: copied_entries(&self.0.metrics.registry, "sent"),
                         bytes: self.bytes_to("gcache_node_copied_bytes_total", view, member),
                     },
                 );
-                shared.parts.shutdown.spawn(run);
+                shared.context.shutdown.spawn(run);
                 copier
             });
             copier.assign(cache, stamps, &groups);
@@ -239,7 +239,7 @@ impl Moves {
 
     /// The counter of bytes sent to `to`, labeled by whether it is in this node's zone.
     fn bytes_to(&self, name: &'static str, view: &View, to: &Member) -> Counter {
-        let local = view.member(self.0.parts.me.get());
+        let local = view.member(self.0.context.me.get());
         let zone = if local.is_some_and(|local| local.zone == to.zone) {
             "same"
         } else {
@@ -259,13 +259,13 @@ impl Moves {
         let shared = &self.0;
         for (_, source) in std::mem::take(&mut *shared.sources.lock()) {
             source.end(MovedPartitions::default());
-            shared.parts.cache.untap(source.feed());
+            shared.context.cache.untap(source.feed());
         }
-        shared.parts.cache.expect_no_more(|_, _, _| true);
+        shared.context.cache.expect_no_more(|_, _, _| true);
         for (_, copier) in std::mem::take(&mut *shared.copiers.lock()) {
-            copier.end(&shared.parts.cache);
+            copier.end(&shared.context.cache);
         }
-        shared.parts.cache.expect_no_more_copies(|_, _, _| true);
+        shared.context.cache.expect_no_more_copies(|_, _, _| true);
         shared.warm.lock().clear();
         self.report(|report| *report = MoveReport::default());
     }
@@ -273,7 +273,7 @@ impl Moves {
     /// Begins transfers of the partitions that move away from this node.
     fn start_transfers(&self, view: &View) {
         let shared = &self.0;
-        let me = shared.parts.me.get();
+        let me = shared.context.me.get();
         for ((to, tenure), partitions) in streams::moves_out(view, me) {
             let mut sources = shared.sources.lock();
             let Some(member) = view.members().iter().find(|member| member.id == to) else {
@@ -282,11 +282,11 @@ impl Moves {
             if sources.contains_key(&(to, tenure)) {
                 continue;
             }
-            let target = Target::of(member, &self.0.parts.from);
+            let target = Target::of(member, &self.0.context.from);
             let set: PartitionSet = partitions.into_iter().collect();
             tracing::debug!(%to, %tenure, partitions = set.len(), "partition transfer started");
             let source = Source::new(to, tenure, set);
-            let cache = &shared.parts.cache;
+            let cache = &shared.context.cache;
             cache.tap(to, source.partitions().clone(), source.feed().clone());
             sources.insert((to, tenure), source.clone());
             let sent = SentCounters {
@@ -294,14 +294,14 @@ impl Moves {
                 bytes: self.bytes_to("gcache_node_transfer_sent_bytes_total", view, member),
             };
             let run = source.run(self.clone(), target, sent);
-            shared.parts.shutdown.spawn(run);
+            shared.context.shutdown.spawn(run);
         }
     }
 
     /// Ends the transfers of completed or aborted moves.
     fn end_transfers(&self, before: &View, view: &View) {
         let shared = &self.0;
-        let me = shared.parts.me.get();
+        let me = shared.context.me.get();
         let mut sources = shared.sources.lock();
         sources.retain(|(to, tenure), source| {
             if streams::is_moving(view, (me, *to), *tenure) {
@@ -315,7 +315,7 @@ impl Moves {
                 (partition, (route.tenure, route.inherits))
             });
             source.end(MovedPartitions(moved.collect()));
-            shared.parts.cache.untap(source.feed());
+            shared.context.cache.untap(source.feed());
             false
         });
     }
@@ -328,7 +328,7 @@ impl Moves {
     fn report(&self, change: impl FnOnce(&mut MoveReport)) {
         let mut report = self.0.report.lock();
         change(&mut report);
-        self.0.parts.renewer.report_moves(*report);
+        self.0.context.renewer.report_moves(*report);
     }
 
     /// Records that `from` has completed its initial scan for `tenure`.
@@ -336,13 +336,13 @@ impl Moves {
         let mut warm = self.0.warm.lock();
         warm.entry(tenure).or_default().insert(from);
         drop(warm);
-        let view = Arc::clone(&self.0.parts.view.borrow());
+        let view = Arc::clone(&self.0.context.view.borrow());
         self.report_if_warm(&view);
     }
 
     /// Reports a move as warm once all its senders have completed their initial scan.
     fn report_if_warm(&self, view: &View) {
-        let me = self.0.parts.me.get();
+        let me = self.0.context.me.get();
         let senders = streams::moves_in(view, me);
         let mut warm = self.0.warm.lock();
         // Earlier tenures were activated or aborted; later ones may not be in this view yet.
@@ -361,7 +361,7 @@ impl Moves {
     }
 
     fn settings(&self) -> Settings {
-        self.0.parts.settings
+        self.0.context.settings
     }
 
     fn set_has_links(&self, links: &HashMap<Partition, Link>) {

@@ -107,8 +107,8 @@ impl Moves {
         };
         let partitions = self.prepare_import(&begin, stream_id)?;
         if begin.is_copying {
-            let (moves, shutdown) = (self.clone(), self.0.parts.shutdown.clone());
-            self.0.parts.shutdown.spawn(async move {
+            let (moves, shutdown) = (self.clone(), self.0.context.shutdown.clone());
+            self.0.context.shutdown.spawn(async move {
                 tokio::select! {
                     ended = moves.receive_copies((NodeId(begin.from), stream_id), &sender, messages) => if let Err(reason) = ended {
                         tracing::debug!(from = begin.from, why = reason, "replication from owner ended");
@@ -133,8 +133,8 @@ impl Moves {
         }
         self.set_has_links(&links);
         drop(links);
-        let (moves, shutdown) = (self.clone(), self.0.parts.shutdown.clone());
-        self.0.parts.shutdown.spawn(async move {
+        let (moves, shutdown) = (self.clone(), self.0.context.shutdown.clone());
+        self.0.context.shutdown.spawn(async move {
             let from = NodeId(begin.from);
             tokio::select! {
                 result = moves.receive_transfer(from, &link, messages) => if let Err(reason) = result {
@@ -164,7 +164,7 @@ impl Moves {
         let should_stop = |partition, existing, stream| {
             (existing, stream) == (tenure, stream_id) && partitions.contains(&partition)
         };
-        self.0.parts.cache.expect_no_more(should_stop);
+        self.0.context.cache.expect_no_more(should_stop);
     }
 
     /// Validates a transfer's first message, and prepares the cache to import its partitions. Returns the partitions.
@@ -173,9 +173,9 @@ impl Moves {
         begin: &HandOverBegin,
         stream_id: StreamId,
     ) -> Result<Vec<Partition>, Status> {
-        let parts = &self.0.parts;
-        let view = parts.view.clone();
-        let me = parts.me.get();
+        let context = &self.0.context;
+        let view = context.view.clone();
+        let me = context.me.get();
         let cluster = view.borrow().cluster().to_owned();
         if begin.cluster != cluster || begin.to != me.0 {
             return Err(Status::failed_precondition(format!(
@@ -195,7 +195,7 @@ impl Moves {
         let tenure = Tenure(begin.tenure);
         let may_expect = |partition| streams::may_expect(&view.borrow(), me, partition, tenure);
         let expected = partitions.iter().copied();
-        parts
+        context
             .cache
             .expect(expected, (tenure, stream_id), may_expect);
         Ok(partitions)
@@ -207,14 +207,14 @@ impl Moves {
         link: &Link,
         mut messages: Streaming<HandOverMessage>,
     ) -> Result<(), String> {
-        let mut bulk = None;
+        let mut bulk_delay = None;
         while let Some(message) = messages.next().await {
             let message = message.map_err(|status| status.message().to_owned())?;
             match message.what {
                 Some(What::Batch(batch)) => {
                     let items = batch.items.len();
                     self.apply_batch(from, link, batch).await?;
-                    self.backoff(&mut bulk, items).await;
+                    self.backoff(&mut bulk_delay, items).await;
                 }
                 Some(What::Found(found)) => {
                     let pending = link.0.pending.lock().remove(&found.id);
@@ -230,14 +230,14 @@ impl Moves {
         Ok(())
     }
 
-    /// Yields to lookups after a message with `items` items. `bulk` holds the delay measurement during a bulk scan.
-    pub(super) async fn backoff(&self, bulk: &mut Option<Arc<TimerDelay>>, items: usize) {
+    /// Yields to lookups after a message with `items` items. `bulk_delay` holds the delay measurement during a bulk scan.
+    pub(super) async fn backoff(&self, bulk_delay: &mut Option<Arc<TimerDelay>>, items: usize) {
         if items < BULK {
-            *bulk = None;
+            *bulk_delay = None;
             return;
         }
-        let measure = || self.0.throttle.measure(&self.0.parts.runtimes);
-        let backoff = bulk.get_or_insert_with(measure).backoff();
+        let measure = || self.0.throttle.measure(&self.0.context.runtimes);
+        let backoff = bulk_delay.get_or_insert_with(measure).backoff();
         if !backoff.is_zero() {
             tokio::time::sleep(backoff).await;
         }
@@ -250,18 +250,18 @@ impl Moves {
         link: &Link,
         batch: HandOverBatch,
     ) -> Result<(), String> {
-        let parts = &self.0.parts;
+        let context = &self.0.context;
         let (mark, is_warm) = (batch.mark, batch.is_warm);
         let items = transfer::items(batch.items, batch.bytes);
         let items = items.ok_or("malformed batch in the partition transfer")?;
-        let now = parts.clock.now();
+        let now = context.clock.now();
         let mut receipts: Vec<Receipt> = Vec::new();
         let (mut stored, mut discarded) = (0, 0);
         for item in items {
             match item {
                 Came::Void(invalidation) => {
-                    parts.fencing.fence_key(invalidation.hash);
-                    receipts.extend(parts.cache.apply_void(&invalidation, from, now));
+                    context.fencing.fence_key(invalidation.hash);
+                    receipts.extend(context.cache.apply_void(&invalidation, from, now));
                 }
                 Came::Keep(..) => {
                     return Err("unexpected replicated entry in the partition transfer".into());
@@ -270,7 +270,7 @@ impl Moves {
                     let (tenure, stream_id) = (link.0.tenure, link.0.stream_id);
                     let is_stored = {
                         let source = (stream_id, entry.usage().history);
-                        parts.cache.import(&entry.parts(now, tenure), source, now)
+                        context.cache.import(&entry.parts(now, tenure), source, now)
                     };
                     stored += u64::from(is_stored);
                     discarded += u64::from(!is_stored);
@@ -299,7 +299,7 @@ impl Moves {
             return None;
         }
         let link = self.0.links.read().get(&hash.partition())?.clone();
-        let may_peek = link.0.tenure == tenure && self.0.parts.cache.is_expected(hash, tenure);
+        let may_peek = link.0.tenure == tenure && self.0.context.cache.is_expected(hash, tenure);
         let moves = self.clone();
         may_peek.then_some(Peek { moves, link })
     }

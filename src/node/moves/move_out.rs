@@ -70,7 +70,7 @@ impl Source {
     /// Sends until the move ends, then serves lookups. If the receiver does not acknowledge, the feed fails, and no
     /// delete in these partitions is acknowledged until the leader aborts the move.
     pub(super) async fn run(self, moves: Moves, target: Target, sent: SentCounters) {
-        let shutdown = moves.0.parts.shutdown.clone();
+        let shutdown = moves.0.context.shutdown.clone();
         let result = tokio::select! {
             result = self.send(&moves, &target, &sent) => result,
             () = shutdown.begun() => Err("this node is shutting down".into()),
@@ -144,16 +144,16 @@ impl Source {
     }
 
     async fn begin(&self, moves: &Moves, target: &Target) -> Result<Outgoing, StreamError> {
-        let view = Arc::clone(&moves.0.parts.view.borrow());
+        let view = Arc::clone(&moves.0.context.view.borrow());
         let partitions = self.0.partitions.iter();
         let message = HandOverBegin {
             cluster: view.cluster().to_owned(),
-            from: moves.0.parts.me.get().0,
+            from: moves.0.context.me.get().0,
             to: self.0.to.0,
             tenure: self.0.tenure.0,
             partitions: partitions.map(|partition| partition.0.into()).collect(),
             is_copying: false,
-            start: moves.0.parts.renewer.incarnation().0,
+            start: moves.0.context.renewer.incarnation().0,
             ..HandOverBegin::default()
         };
         Outgoing::open(moves, target, &self.0.feed, message).await
@@ -187,7 +187,7 @@ impl Source {
         request: HandOverAsk,
     ) -> Result<(), StreamError> {
         let entry = self.lookup(moves, &request);
-        let now = moves.0.parts.clock.now();
+        let now = moves.0.context.clock.now();
         let found = transfer::found(request.id, entry.as_ref(), now);
         match sender.try_send(message(What::Found(found))) {
             Ok(()) => Ok(()),
@@ -201,7 +201,7 @@ impl Source {
 
     /// Looks up a key of a partition that is moving or has moved away.
     fn lookup(&self, moves: &Moves, request: &HandOverAsk) -> Option<Entry> {
-        let parts = &moves.0.parts;
+        let context = &moves.0.context;
         let group = GroupId(request.group);
         let hash = KeyHash::of(group, &request.key);
         let partition = hash.partition();
@@ -211,15 +211,15 @@ impl Source {
         let owned = match &*self.0.moved.lock() {
             Some(moved) => *moved.0.get(&partition)?,
             None => {
-                let view = parts.view.borrow();
+                let view = context.view.borrow();
                 let route = view.route_of(partition);
-                view.is_owner(parts.me.get(), partition)
+                view.is_owner(context.me.get(), partition)
                     .then_some((route.tenure, route.inherits))?
             }
         };
-        let entry = parts.cache.peek(group, &request.key, hash)?;
+        let entry = context.cache.peek(group, &request.key, hash)?;
         let generation = Generation(request.generation);
-        let is_valid = may_give(&entry, owned, generation, parts.clock.now());
+        let is_valid = may_give(&entry, owned, generation, context.clock.now());
         let fits = transfer::weight(&Item::Entry(entry.clone(), Usage::default()))
             <= moves.settings().max_message;
         (is_valid && fits).then_some(entry)

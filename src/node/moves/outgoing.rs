@@ -167,7 +167,7 @@ impl Outgoing {
         }
         self.replacement = reconnect(self.target.clone(), Ok(expiry));
         for item in announcements(&self.announced, current) {
-            let batch = transfer::batch(&[item], 0, false, self.moves.0.parts.clock.now());
+            let batch = transfer::batch(&[item], 0, false, self.moves.0.context.clock.now());
             enqueue(&self.sender, message(What::Batch(batch))).await?;
         }
         tracing::debug!(peer = %self.target, "transfer stream replaced");

@@ -101,7 +101,7 @@ pub(super) async fn send_batch(
     sent: &SentCounters,
 ) -> Result<(u64, bool), StreamError> {
     let taken = feed.take(MAX_ITEMS);
-    let now = moves.0.parts.clock.now();
+    let now = moves.0.context.clock.now();
     let is_last = is_scan_done && taken.items.len() < MAX_ITEMS;
     let max = moves.settings().max_message;
     let mut items = Vec::with_capacity(taken.items.len());
@@ -168,11 +168,11 @@ pub(super) struct Scanner {
 
 impl Scanner {
     pub(super) fn new(moves: &Moves, walk: Walk) -> Self {
-        let parts = &moves.0.parts;
+        let context = &moves.0.context;
         Self {
             walk,
-            rate: parts.settings.max_rate,
-            delay: Some(moves.0.throttle.measure(&parts.runtimes)),
+            rate: context.settings.max_rate,
+            delay: Some(moves.0.throttle.measure(&context.runtimes)),
             next: Instant::now(),
         }
     }
@@ -188,12 +188,13 @@ impl Scanner {
         if self.walk.is_over() || now < self.next {
             return;
         }
-        let parts = &moves.0.parts;
+        let context = &moves.0.context;
         let is_owned = moves.is_owned();
         let is_selected = |entry: &Entry| is_selected(entry) && is_owned(entry);
-        let bytes = parts
-            .cache
-            .walk_batch(&mut self.walk, feed, parts.clock.now(), is_selected);
+        let bytes =
+            context
+                .cache
+                .walk_batch(&mut self.walk, feed, context.clock.now(), is_selected);
         let cost = Duration::from_secs_f64(bytes as f64 / self.rate as f64);
         let is_full = !feed.has_room();
         // Retry shortly if the feed is full.
@@ -209,8 +210,8 @@ impl Scanner {
 impl Moves {
     /// Returns a predicate for entries that an owner may serve (valid or retained) under the current view.
     pub(super) fn is_owned(&self) -> impl Fn(&Entry) -> bool + use<> {
-        let view = Arc::clone(&self.0.parts.view.borrow());
-        let now = self.0.parts.clock.now();
+        let view = Arc::clone(&self.0.context.view.borrow());
+        let now = self.0.context.clock.now();
         move |entry| {
             view.cache_group(entry.group()).is_some_and(|group| {
                 let stamps = view.stamps_of(entry.partition(), group);

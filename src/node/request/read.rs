@@ -72,7 +72,7 @@ pub(in crate::node) struct ReadPath {
 }
 
 pub(super) struct ReadPathState {
-    parts: ReadContext,
+    context: ReadContext,
     pub(super) loader: Loader,
     settings: Settings,
 }
@@ -138,7 +138,7 @@ impl ReadPath {
         settings: Settings,
         metrics: ReadMetrics,
     ) -> Self {
-        let parts = ReadContext {
+        let context = ReadContext {
             me: state.me,
             node_lease: state.node_lease,
             near_cache: state.near_cache,
@@ -151,7 +151,7 @@ impl ReadPath {
             fencing: loader.fencing().clone(),
         };
         let shared = ReadPathState {
-            parts,
+            context,
             loader,
             settings,
         };
@@ -160,24 +160,24 @@ impl ReadPath {
         }
     }
 
-    pub(super) fn parts(&self) -> &ReadContext {
-        &self.shared.parts
+    pub(super) fn context(&self) -> &ReadContext {
+        &self.shared.context
     }
 
     /// The current view.
     #[must_use]
     pub(in crate::node) fn view(&self) -> Arc<View> {
-        self.parts().view()
+        self.context().view()
     }
 
     /// The node's lease streams.
     pub(in crate::node) fn trackers(&self) -> &Trackers {
-        self.parts().near_cache.trackers()
+        self.context().near_cache.trackers()
     }
 
     /// Subscribes to view changes.
     pub(in crate::node) fn views(&self) -> watch::Receiver<Arc<View>> {
-        self.parts().views()
+        self.context().views()
     }
 
     /// Rejects and counts a call that exceeds its pipeline's `limit`.
@@ -189,7 +189,7 @@ impl ReadPath {
         reason: &str,
     ) -> AnswerItem {
         if let Some(group) = view.cache_group(group) {
-            self.parts().metrics.count_limited(group, limit);
+            self.context().metrics.count_limited(group, limit);
         }
         refusal(id, Status::Overloaded, reason)
     }
@@ -205,7 +205,7 @@ impl ReadPath {
         span: Span,
     ) -> Dispatch {
         let mut dispatch = if call.epoch > view.epoch().0 {
-            let deadline = self.parts().deadline(&call);
+            let deadline = self.context().deadline(&call);
             Dispatch::Deferred(self.defer(call, deadline, WaitReason::Epoch(key)))
         } else {
             self.validate(call, key, view, &span)
@@ -232,13 +232,13 @@ impl ReadPath {
         let path = self.clone();
         let invalidation = async move {
             let loader = &path.shared.loader;
-            path.parts().invalidate(&call, &key, loader).await
+            path.context().invalidate(&call, &key, loader).await
         };
         let mut invalidation = invalidation.boxed();
         match (&mut invalidation).now_or_never() {
             Some(response) => Dispatch::Now(response),
             None => {
-                let deadline = self.parts().deadline(&call);
+                let deadline = self.context().deadline(&call);
                 Dispatch::Deferred(self.defer(call, deadline, WaitReason::Delete(invalidation)))
             }
         }
@@ -253,13 +253,13 @@ impl ReadPath {
         view: &View,
         span: &Span,
     ) -> Dispatch {
-        let parts = self.parts();
-        let validated = match parts.validate(call, key, view) {
+        let context = self.context();
+        let validated = match context.validate(call, key, view) {
             Ok(validated) => validated,
             Err(refusal) => return Dispatch::Now(refusal),
         };
-        let (group, role, now) = (validated.group, validated.role, parts.clock.now());
-        let duty = parts
+        let (group, role, now) = (validated.group, validated.role, context.clock.now());
+        let duty = context
             .node_lease
             .state()
             .duty(role, &validated.placement.route, now);
@@ -291,10 +291,10 @@ impl ReadPath {
 
     fn submit(&self, lead: Lead, class: Class, call: &Call, span: &Span) {
         let remaining = self
-            .parts()
+            .context()
             .deadline(call)
             .saturating_duration_since(Instant::now());
-        let deadline = self.parts().clock.now().plus(as_millis(remaining));
+        let deadline = self.context().clock.now().plus(as_millis(remaining));
         self.shared.loader.submit(lead, class, deadline, span);
     }
 
@@ -342,7 +342,7 @@ impl Deferred {
             WaitReason::Barrier(wait) => path.after_barrier(call, wait, deadline, &span).await,
             WaitReason::Epoch(key) => {
                 let epoch_deadline = Instant::now() + path.shared.settings.epoch_wait;
-                let mut views = path.parts().view.clone();
+                let mut views = path.context().view.clone();
                 let newer = views.wait_for(|view| view.epoch() >= Epoch(call.epoch));
                 let newer = timeout_at(deadline.min(epoch_deadline), newer).await;
                 let view = newer

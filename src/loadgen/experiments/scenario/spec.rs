@@ -114,11 +114,11 @@ pub(crate) struct PhaseSpec {
 
 impl PhaseSpec {
     fn validate_ranges(&self) -> Result<(), String> {
-        ranges::seconds("seconds", self.seconds)?;
-        ranges::seconds("hold_seconds", self.hold_seconds.into())?;
+        ranges::check_seconds("seconds", self.seconds)?;
+        ranges::check_seconds("hold_seconds", self.hold_seconds.into())?;
         self.load
             .as_ref()
-            .map_or(Ok(()), |load| ranges::load(load.rate, load.keys))
+            .map_or(Ok(()), |load| ranges::check_load(load.rate, load.keys))
     }
 
     /// The name of the action in reports and in `after`; empty if the phase has no action.
@@ -257,22 +257,23 @@ impl Spec {
             result.map_err(|reason| format!("{kind} {name:?}: {reason}"))
         };
         if let Some(load) = &self.load {
-            ranges::load(load.rate, load.keys).map_err(|reason| format!("[load]: {reason}"))?;
+            ranges::check_load(load.rate, load.keys)
+                .map_err(|reason| format!("[load]: {reason}"))?;
         }
         for phase in &self.phases {
             named("phase", &phase.what, phase.validate_ranges())?;
         }
         for wave in &self.waves {
-            named("wave", &wave.what, ranges::wave(wave))?;
+            named("wave", &wave.what, ranges::check_wave(wave))?;
         }
         for workload in &self.workloads {
-            named("workload", &workload.what, ranges::workload(workload))?;
+            named("workload", &workload.what, ranges::check_workload(workload))?;
         }
         for stage in &self.stages {
-            named("stage", &stage.what, ranges::stage(stage))?;
+            named("stage", &stage.what, ranges::check_stage(stage))?;
         }
-        ranges::seconds("direct_seconds", self.direct_seconds.unwrap_or(0))?;
-        ranges::price(&self.price).map_err(|reason| format!("[price]: {reason}"))
+        ranges::check_seconds("direct_seconds", self.direct_seconds.unwrap_or(0))?;
+        ranges::check_price(&self.price).map_err(|reason| format!("[price]: {reason}"))
     }
 
     fn validate_failovers(&self) -> Result<(), String> {

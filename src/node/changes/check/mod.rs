@@ -48,7 +48,7 @@ const MAX_BATCH_BYTES: usize = 4 << 20;
 const MAX_QUERY_TIME: Duration = Duration::from_secs(30);
 
 /// The checker's dependencies.
-pub(super) struct CheckerParts {
+pub(super) struct CheckerContext {
     pub(super) me: LocalId,
     pub(super) cache: Cache,
     pub(super) view: watch::Receiver<Arc<View>>,
@@ -61,7 +61,7 @@ pub(super) struct CheckerParts {
 
 /// Checks the entries that this node owns.
 pub(super) struct ConsistencyChecker {
-    node: CheckerParts,
+    node: CheckerContext,
     checks_per_second: u32,
     batch_keys: usize,
     query_timeout: Duration,
@@ -92,7 +92,7 @@ impl CheckResults {
 }
 
 impl ConsistencyChecker {
-    pub(super) fn new(node: CheckerParts, config: &RuntimeConfig) -> Arc<Self> {
+    pub(super) fn new(node: CheckerContext, config: &RuntimeConfig) -> Arc<Self> {
         Arc::new(Self {
             node,
             checks_per_second: config.changes.checks_per_second,

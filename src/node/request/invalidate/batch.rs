@@ -216,14 +216,14 @@ impl InvalidatorState {
         let Ok(_permit) = self.permits.try_acquire() else {
             return false;
         };
-        let parts = self.path.parts();
+        let context = self.path.context();
         let call = Call {
             group: changed.group.0,
             op: Op::Delete.into(),
             ..Call::default()
         };
         let hash = KeyHash::of(changed.group, key);
-        let mut attempts = Attempts::deferring_recall(parts);
+        let mut attempts = Attempts::deferring_recall(context);
         let mut is_hot = false;
         loop {
             let view = attempts.next_view();
@@ -232,7 +232,7 @@ impl InvalidatorState {
             };
             let group = validated.group;
             is_hot = is_hot || self.should_reload(&view, group, hash);
-            let attempt = parts.attempt_delete(&call, key, &validated, &mut attempts);
+            let attempt = context.attempt_delete(&call, key, &validated, &mut attempts);
             match attempt.await {
                 AfterWait::Acknowledge => {
                     self.count(group, |counters| &counters.keys);
@@ -254,7 +254,7 @@ impl InvalidatorState {
         group: GroupId,
         hash: KeyHash,
     ) -> Option<ValidatedCall<'a>> {
-        let me = self.path.parts().me.get();
+        let me = self.path.context().me.get();
         let group = view
             .cache_group(group)
             .filter(|_| view.is_owner(me, hash.partition()))?;
@@ -268,10 +268,11 @@ impl InvalidatorState {
     }
 
     fn should_reload(&self, view: &View, group: &CacheGroup, hash: KeyHash) -> bool {
-        let parts = self.path.parts();
+        let context = self.path.context();
         // Frontends request a per-key loan only for frequently read keys, and the cache does not see those reads.
         is_refresh_enabled(view, group.id)
-            && (parts.cache.is_frequently_used(hash) || parts.near_cache.loans().count(hash) > 0)
+            && (context.cache.is_frequently_used(hash)
+                || context.near_cache.loans().count(hash) > 0)
     }
 
     /// Reloads the recalled keys that a frontend has reported as hot in its confirmation.
@@ -289,10 +290,10 @@ impl InvalidatorState {
 
     /// Loads the key in the background, within the group's refresh budget.
     fn reload(&self, key: &[u8], validated: &ValidatedCall<'_>) {
-        let parts = self.path.parts();
-        let now = parts.clock.now();
+        let context = self.path.context();
+        let now = context.clock.now();
         // The partition may have moved to another node during a wait.
-        let is_latest = parts.view.borrow().epoch() == validated.epoch;
+        let is_latest = context.view.borrow().epoch() == validated.epoch;
         if !is_latest || !self.reloads.lock().admit(validated.hash, now) {
             return;
         }
@@ -304,9 +305,9 @@ impl InvalidatorState {
             stamps: validated.placement.stamps_of(validated.group),
             now,
         };
-        if let Some(lead) = parts.cache.reload(&request) {
+        if let Some(lead) = context.cache.reload(&request) {
             self.count(validated.group, |counters| &counters.reloads);
-            let deadline = now.plus(as_millis(parts.max_deadline));
+            let deadline = now.plus(as_millis(context.max_deadline));
             let loader = &self.path.shared.loader;
             loader.submit(lead, Class::Refresh, deadline, &Span::default());
         }

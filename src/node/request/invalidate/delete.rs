@@ -43,20 +43,20 @@ pub(in crate::node::request) struct Attempts {
 }
 
 impl Attempts {
-    pub(in crate::node::request) fn new(parts: &ReadContext) -> Self {
+    pub(in crate::node::request) fn new(context: &ReadContext) -> Self {
         Self {
-            views: parts.views(),
-            subscriptions: parts.cache.tap_changes(),
+            views: context.views(),
+            subscriptions: context.cache.tap_changes(),
             deadline: None,
             defers_recall: false,
         }
     }
 
     /// For a caller that recalls the key from the lease streams itself, after the first poll of the first attempt.
-    pub(in crate::node::request) fn deferring_recall(parts: &ReadContext) -> Self {
+    pub(in crate::node::request) fn deferring_recall(context: &ReadContext) -> Self {
         Self {
             defers_recall: true,
-            ..Self::new(parts)
+            ..Self::new(context)
         }
     }
 

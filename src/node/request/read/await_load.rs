@@ -25,7 +25,7 @@ impl ReadPath {
         let (collapsed, started_at) = (!load.is_leader, Instant::now());
         let completed = timeout_at(deadline, load.wait.completed()).await.ok();
         if collapsed {
-            self.parts().metrics.record_wait(started_at.elapsed());
+            self.context().metrics.record_wait(started_at.elapsed());
             // The load belongs to the trace of the call that started it. Other waiters link to its span.
             if let Some(load) = completed
                 .as_ref()
@@ -34,7 +34,7 @@ impl ReadPath {
                 span.link(load);
             }
         }
-        let now = self.parts().clock.now();
+        let now = self.context().clock.now();
         let via = if load.fallback.is_some() {
             Via::Expired
         } else {

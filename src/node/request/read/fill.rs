@@ -32,16 +32,16 @@ impl ReadPath {
         view: &View,
         stream: Option<&LeaseStream>,
     ) -> u32 {
-        let (parts, trackers, group) = (self.parts(), self.trackers(), GroupId(call.group));
+        let (context, trackers, group) = (self.context(), self.trackers(), GroupId(call.group));
         let is_plain_read = matches!(call.operation(), Operation::Get | Operation::Cached);
         let Some(stream) = stream.filter(|_| is_plain_read && trackers.is_enabled_for(view, group))
         else {
             return 0;
         };
-        let (hash, now) = (KeyHash::of(group, key), parts.clock.now());
-        let placement = view.standing(parts.me.get(), hash.partition());
+        let (hash, now) = (KeyHash::of(group, key), context.clock.now());
+        let placement = view.standing(context.me.get(), hash.partition());
         let is_tracked = placement.role == ViewRole::Owner
-            && parts
+            && context
                 .node_lease
                 .state()
                 .duty(Role::Owner, &placement.route, now)
@@ -63,20 +63,27 @@ impl ReadPath {
         if after::is_attached(call) {
             return 0;
         }
-        let (parts, group) = (self.parts(), GroupId(call.group));
+        let (context, group) = (self.context(), GroupId(call.group));
         let hash = KeyHash::of(group, key);
-        let placement = view.standing(parts.me.get(), hash.partition());
-        let requested_ms = parts.near_cache.loans().max_ms().min(call.borrow_ms.into());
-        let (lease, now) = (parts.node_lease.state(), parts.clock.now());
+        let placement = view.standing(context.me.get(), hash.partition());
+        let requested_ms = context
+            .near_cache
+            .loans()
+            .max_ms()
+            .min(call.borrow_ms.into());
+        let (lease, now) = (context.node_lease.state(), context.clock.now());
         let duty = lease.duty(Role::Owner, &placement.route, now);
         let limit_ms = self.loan_limit_ms(view, group, hash.partition(), now);
         let term_ms = term_ms(requested_ms, duty, lease, now).min(limit_ms);
         if placement.role != ViewRole::Owner || term_ms == 0 {
             return 0;
         }
-        let is_recorded = parts.near_cache.loans().record_loan(hash, to, term_ms, now);
+        let is_recorded = context
+            .near_cache
+            .loans()
+            .record_loan(hash, to, term_ms, now);
         // Applying a newer view recalls only the loans recorded before it.
-        let is_latest = Arc::ptr_eq(view, &parts.view());
+        let is_latest = Arc::ptr_eq(view, &context.view());
         if is_recorded && is_latest {
             u32::try_from(term_ms).unwrap_or(u32::MAX)
         } else {
@@ -93,7 +100,7 @@ impl ReadPath {
             return 0;
         }
         let scope = KeyScope::new(view.epoch(), group, following, partition);
-        let until = self.parts().changes.coverage().current_until(&scope);
+        let until = self.context().changes.coverage().current_until(&scope);
         until.map_or(0, |until| until.since(now))
     }
 }

@@ -67,7 +67,7 @@ impl ReadPath {
             following,
             request.hash.partition(),
         );
-        let coverage = self.parts().changes.coverage();
+        let coverage = self.context().changes.coverage();
         Some(Retention {
             serves_retained: coverage.plan_plain(&scope, request.now)?,
             from: following.retained_from,
@@ -90,7 +90,7 @@ impl ReadPath {
         };
         let partition = lookup.request.hash.partition();
         let scope = KeyScope::new(view.epoch(), group.id, following, partition);
-        let coverage = self.parts().changes.coverage();
+        let coverage = self.context().changes.coverage();
         let is_owner = action == Answer::LookUp(Role::Owner, answer::Detail::Ordinary);
         let plan = |after| coverage.plan(&scope, Read { after, is_owner }, now);
         let plan = match requirement {
@@ -161,7 +161,7 @@ impl ReadPath {
         action: Answer,
         not_before: Millis,
     ) -> Dispatch {
-        let parts = self.parts();
+        let context = self.context();
         let detail = match action {
             Answer::Refusal => return self.look_up(lookup, action),
             Answer::CachedOrLastResort(_) | Answer::LookUp(_, answer::Detail::Isolated) => {
@@ -170,7 +170,7 @@ impl ReadPath {
             Answer::LookUp(..) => Detail::None,
         };
         if lookup.call.operation() == Operation::Cached {
-            return Dispatch::Now(parts.refuse(lookup.call, lookup.group, Status::NotCached, ""));
+            return Dispatch::Now(context.refuse(lookup.call, lookup.group, Status::NotCached, ""));
         }
         self.count(lookup, FollowedOutcome::Primary);
         lookup.policy = Policy {
@@ -178,7 +178,9 @@ impl ReadPath {
             behind_max_age_ms: None,
             allows_unfenced: false,
         };
-        let result = parts.cache.join_started_after(&lookup.request, not_before);
+        let result = context
+            .cache
+            .join_started_after(&lookup.request, not_before);
         self.respond(lookup, result, detail)
     }
 
@@ -189,7 +191,7 @@ impl ReadPath {
             arrived_at: lookup.request.now,
             request: None,
         });
-        Dispatch::Deferred(self.defer(*lookup.call, self.parts().deadline(lookup.call), wait))
+        Dispatch::Deferred(self.defer(*lookup.call, self.context().deadline(lookup.call), wait))
     }
 
     /// Waits for the barrier, and then restarts the read with the latest view. Cancel-safe.
@@ -200,7 +202,7 @@ impl ReadPath {
         deadline: Instant,
         span: &Span,
     ) -> Dispatch {
-        let changes = &self.parts().changes;
+        let changes = &self.context().changes;
         let request = wait.request.unwrap_or_else(|| changes.request_barrier());
         let remaining = || deadline.saturating_duration_since(Instant::now());
         // Reserve half of the remaining time for the load that follows.
@@ -230,7 +232,7 @@ impl ReadPath {
     }
 
     fn count(&self, lookup: &Lookup<'_>, outcome: FollowedOutcome) {
-        self.parts().metrics.count_followed(lookup.group, outcome);
+        self.context().metrics.count_followed(lookup.group, outcome);
     }
 }
 
@@ -239,7 +241,7 @@ impl Deferred {
     /// request.
     pub(in crate::node) fn share_barrier(&mut self, shared: &mut Option<u64>) {
         if let WaitReason::Barrier(wait) = &mut self.waits_for {
-            let changes = &self.path.parts().changes;
+            let changes = &self.path.context().changes;
             wait.request = Some(*shared.get_or_insert_with(|| changes.request_barrier()));
         }
     }

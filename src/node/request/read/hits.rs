@@ -105,22 +105,22 @@ impl<'a, H: Iterator<Item = KeyHash>> Hits<'a, H> {
             *probe = Probe::new(hash);
             self.end += 1;
         }
-        let cache = &self.path.parts().cache;
+        let cache = &self.path.context().cache;
         cache.prefetch(&mut self.probes[..self.end]);
         self.end_run();
     }
 
     #[inline(always)]
     fn look_up(&mut self, call: &Call, key: &[u8], probe: Probe) -> Option<AnswerItem> {
-        let (path, view, parts) = (self.path, self.view, self.path.parts());
+        let (path, view, context) = (self.path, self.view, self.path.context());
         if call.op != i32::from(Op::Get) || call.epoch > view.epoch().0 {
             return None;
         }
         let group = self.group(GroupId(call.group))?;
         let Snapshot { me, now, lease } = *self.snapshot.get_or_insert_with(|| Snapshot {
-            me: parts.me.get(),
-            now: parts.clock.now(),
-            lease: parts.node_lease.state(),
+            me: context.me.get(),
+            now: context.clock.now(),
+            lease: context.node_lease.state(),
         });
         let placement = view.standing(me, probe.hash.partition());
         let role = may_answer(requested_role(call.role()), placement.role)?;
@@ -141,7 +141,7 @@ impl<'a, H: Iterator<Item = KeyHash>> Hits<'a, H> {
             return None;
         }
         let max_bytes = path.shared.settings.max_value_bytes;
-        let entry = parts.cache.get_fresh_value(&request, probe, max_bytes)?;
+        let entry = context.cache.get_fresh_value(&request, probe, max_bytes)?;
         self.uncounted += 1;
         Some(responses::for_hit(call.id, entry, now))
     }
@@ -160,7 +160,7 @@ impl<H> Hits<'_, H> {
     fn count(&mut self) {
         let hits = std::mem::take(&mut self.uncounted);
         if let Some(group) = self.group.filter(|_| hits > 0) {
-            let metrics = &self.path.parts().metrics;
+            let metrics = &self.path.context().metrics;
             metrics.count_many(group, CallOutcome::Hit, hits);
         }
     }

@@ -58,16 +58,16 @@ impl ReadPath {
     /// Looks up a key in the way that `action` permits.
     #[inline(always)]
     pub(super) fn look_up(&self, lookup: &mut Lookup<'_>, action: Answer) -> Dispatch {
-        let parts = self.parts();
+        let context = self.context();
         let (role, detail) = match action {
             Answer::LookUp(role, detail) => (role, wire(detail)),
             Answer::Refusal => {
-                let refusal = parts.refuse(lookup.call, lookup.group, Status::Isolated, ISOLATED);
+                let refusal = context.refuse(lookup.call, lookup.group, Status::Isolated, ISOLATED);
                 return Dispatch::Now(refusal);
             }
             Answer::CachedOrLastResort(role) => {
                 lookup.request.role = role;
-                if let Some(entry) = parts
+                if let Some(entry) = context
                     .cache
                     .get_with(&lookup.request, lookup.policy.retention)
                 {
@@ -80,7 +80,7 @@ impl ReadPath {
         if lookup.call.operation() == Operation::Cached {
             return Dispatch::Now(self.cached(lookup, detail));
         }
-        match parts
+        match context
             .cache
             .get_or_join_with(&lookup.request, lookup.policy.retention)
         {
@@ -91,12 +91,12 @@ impl ReadPath {
 
     /// Serves a lookup result, or waits for its load.
     pub(super) fn respond(&self, lookup: &Lookup<'_>, result: Found, detail: Detail) -> Dispatch {
-        let (parts, now) = (self.parts(), lookup.request.now);
+        let (context, now) = (self.context(), lookup.request.now);
         let Lookup {
             call, group, span, ..
         } = *lookup;
         let stale = |entry, via| {
-            parts.metrics.count(group, CallOutcome::for_stale(via));
+            context.metrics.count(group, CallOutcome::for_stale(via));
             Dispatch::Now(self.serve(call, entry, lookup.provenance(via, detail), now))
         };
         let (wait, fallback, is_leader) = match result {
@@ -112,11 +112,11 @@ impl ReadPath {
                 return stale(entry, via);
             }
             Found::Refused { reason, fallback } => {
-                parts.metrics.count_limited(group, limit_label(reason));
+                context.metrics.count_limited(group, limit_label(reason));
                 if let Some(entry) = fallback.filter(|entry| entry.serves_on_error(now)) {
                     return stale(entry, Via::StaleIfError);
                 }
-                let refusal = parts.refuse(call, group, Status::Overloaded, &reason.to_string());
+                let refusal = context.refuse(call, group, Status::Overloaded, &reason.to_string());
                 return Dispatch::Now(refusal);
             }
             Found::Lead {
@@ -124,12 +124,12 @@ impl ReadPath {
                 wait,
                 fallback,
             } => {
-                parts.metrics.count(group, CallOutcome::Miss);
+                context.metrics.count(group, CallOutcome::Miss);
                 self.submit(lead, Class::Miss, call, span);
                 (wait, fallback, true)
             }
             Found::Wait { wait, fallback } => {
-                parts.metrics.count(group, CallOutcome::Collapsed);
+                context.metrics.count(group, CallOutcome::Collapsed);
                 (wait, fallback, false)
             }
         };
@@ -141,19 +141,19 @@ impl ReadPath {
             is_behind: lookup.policy.behind_max_age_ms.is_some(),
             allows_unfenced: lookup.policy.allows_unfenced,
         });
-        Dispatch::Deferred(self.defer(*call, parts.deadline(call), load))
+        Dispatch::Deferred(self.defer(*call, context.deadline(call), load))
     }
 
     /// Serves an entry that is within its TTL.
     #[inline(always)]
     fn hit(&self, lookup: &Lookup<'_>, entry: Entry, detail: Detail) -> AnswerItem {
         let outcome = CallOutcome::for_fresh(entry.kind());
-        self.parts().metrics.count(lookup.group, outcome);
+        self.context().metrics.count(lookup.group, outcome);
         let mut provenance = lookup.provenance(Via::Hit, detail);
         let is_retained = entry.generation() < lookup.request.stamps.generation;
         if is_retained || provenance.is_behind {
             if !provenance.is_behind {
-                self.parts()
+                self.context()
                     .metrics
                     .count_followed(lookup.group, FollowedOutcome::Behind);
             }
@@ -178,7 +178,7 @@ impl ReadPath {
         if may_load
             && (is_retained || policy.behind_max_age_ms.is_some_and(is_old))
             && let Some(lead) = self
-                .parts()
+                .context()
                 .cache
                 .revalidate(request, policy.retention, entry)
         {
@@ -189,14 +189,14 @@ impl ReadPath {
     /// Serves a cache-only read, which never loads.
     #[cold]
     fn cached(&self, lookup: &Lookup<'_>, detail: Detail) -> AnswerItem {
-        let parts = self.parts();
-        match parts
+        let context = self.context();
+        match context
             .cache
             .get_with(&lookup.request, lookup.policy.retention)
         {
             Some(entry) => self.hit(lookup, entry, detail),
             None => {
-                let mut refusal = parts.refuse(lookup.call, lookup.group, Status::NotCached, "");
+                let mut refusal = context.refuse(lookup.call, lookup.group, Status::NotCached, "");
                 if self.has_stale_row(&lookup.request) {
                     refusal.answer.set_via(Via::Stale);
                 }
@@ -207,7 +207,7 @@ impl ReadPath {
 
     /// Whether the cache has a row that is past its TTL, but may still be served within a stale window.
     fn has_stale_row(&self, request: &Request<'_>) -> bool {
-        let entry = (self.parts().cache).peek(request.group, request.key, request.hash);
+        let entry = (self.context().cache).peek(request.group, request.key, request.hash);
         entry.is_some_and(|entry| {
             entry.kind() == Kind::Value
                 && entry.worth(&request.stamps, Some(request.role)) == Worth::Valid

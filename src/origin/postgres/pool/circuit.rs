@@ -40,7 +40,7 @@ impl Circuit {
     ///
     /// # Errors
     /// Returns the last login's error while the circuit is open.
-    pub(super) fn enter(&mut self, now: Instant) -> Result<(), ConnectError> {
+    pub(super) fn admit(&mut self, now: Instant) -> Result<(), ConnectError> {
         let Some((error, next)) = &self.open else {
             return Ok(());
         };
@@ -118,7 +118,7 @@ mod tests {
     fn after_three_failures_one_at_a_time_is_tried_and_ever_more_rarely() {
         let (mut circuit, mut now) = (Circuit::default(), Instant::now());
         for _ in 0..8 {
-            assert!(circuit.enter(now).is_ok(), "the circuit starts closed");
+            assert!(circuit.admit(now).is_ok(), "the circuit starts closed");
         }
         for _ in 0..8 {
             circuit.failed(now, login_error(), 1.0);
@@ -126,19 +126,19 @@ mod tests {
         let mut pauses = Vec::new();
         for _ in 0..3 {
             let started_at = now;
-            while circuit.enter(now).is_err() {
+            while circuit.admit(now).is_err() {
                 now += Duration::from_millis(100);
             }
-            assert!(circuit.enter(now).is_err(), "a probe is in progress");
+            assert!(circuit.admit(now).is_err(), "a probe is in progress");
             pauses.push((now - started_at).as_millis());
             circuit.failed(now, login_error(), 0.5);
         }
         assert_eq!(pauses, [5_000, 2_600, 2_600]);
         now += MAX_BACKOFF;
-        assert!(circuit.enter(now).is_ok());
+        assert!(circuit.admit(now).is_ok());
         assert!(circuit.succeeded() && !circuit.succeeded());
         for _ in 0..3 {
-            assert!(circuit.enter(now).is_ok());
+            assert!(circuit.admit(now).is_ok());
         }
     }
 
@@ -149,10 +149,10 @@ mod tests {
             circuit.failed(now, login_error(), 0.0);
         }
         let later = now + MIN_BACKOFF;
-        assert!(circuit.enter(later).is_ok());
-        assert!(circuit.enter(later).is_err());
+        assert!(circuit.admit(later).is_ok());
+        assert!(circuit.admit(later).is_err());
         circuit.cancelled();
-        assert!(circuit.enter(later).is_ok());
+        assert!(circuit.admit(later).is_ok());
     }
 
     #[test]
@@ -162,16 +162,16 @@ mod tests {
             circuit.failed(partitioned_at, login_error(), 1.0);
         }
         let healed_at = partitioned_at + MIN_BACKOFF;
-        assert!(circuit.enter(healed_at).is_err() && circuit.counts(partitioned_at));
+        assert!(circuit.admit(healed_at).is_err() && circuit.counts(partitioned_at));
         circuit.reset(healed_at);
-        assert!(circuit.enter(healed_at).is_ok() && circuit.enter(healed_at).is_ok());
+        assert!(circuit.admit(healed_at).is_ok() && circuit.admit(healed_at).is_ok());
         assert!(circuit.failure().is_some());
         circuit.succeeded();
         assert!(circuit.counts(healed_at) && !circuit.counts(partitioned_at));
         for _ in 0..MAX_FAILURES {
             circuit.failed(healed_at, login_error(), 1.0);
         }
-        assert!(circuit.enter(healed_at).is_err());
+        assert!(circuit.admit(healed_at).is_err());
     }
 
     #[test]
@@ -179,10 +179,10 @@ mod tests {
         let (mut circuit, now) = (Circuit::default(), Instant::now());
         for _ in 0..2 {
             circuit.failed(now, login_error(), 1.0);
-            assert!(circuit.enter(now).is_ok());
+            assert!(circuit.admit(now).is_ok());
         }
         circuit.failed(now, login_error(), 0.0);
-        assert!(circuit.enter(now).is_err());
-        assert!(circuit.enter(now + MIN_BACKOFF).is_ok());
+        assert!(circuit.admit(now).is_err());
+        assert!(circuit.admit(now + MIN_BACKOFF).is_ok());
     }
 }

@@ -241,7 +241,7 @@ impl Dialer {
         let permit = timeout(self.0.timeout, self.0.permits.take()).await;
         let permit =
             Arc::new(permit.map_err(|_| ConnectError::share_exhausted(self.0.permits.limit()))?);
-        self.0.circuit.lock().enter(Instant::now())?;
+        self.0.circuit.lock().admit(Instant::now())?;
         let mut attempt = LoginAttempt {
             shared: &self.0,
             started_at: Instant::now(),

@@ -26,7 +26,7 @@ const SMOOTHING: u32 = 16;
 #[derive(Debug)]
 pub(super) struct LaneLimit {
     configured: usize,
-    allowed: usize,
+    current: usize,
     /// The time of the next increase.
     next_increase: Option<Instant>,
     /// The end of slow start.
@@ -40,7 +40,7 @@ impl LaneLimit {
     pub(super) fn new(configured: usize) -> Self {
         Self {
             configured,
-            allowed: configured,
+            current: configured,
             next_increase: None,
             slow_start_until: None,
             baseline_latency: Duration::ZERO,
@@ -57,12 +57,12 @@ impl LaneLimit {
     pub(super) fn configure(&mut self, limit: usize, now: Instant) {
         let is_limited = self.is_limited();
         self.configured = limit.max(1);
-        self.allowed = if is_limited {
-            self.allowed.min(self.configured)
+        self.current = if is_limited {
+            self.current.min(self.configured)
         } else {
             self.configured
         };
-        if self.allowed == self.configured {
+        if self.current == self.configured {
             (self.next_increase, self.slow_start_until) = (None, None);
         } else {
             self.next_increase = self.next_increase.or(Some(now + INCREASE_INTERVAL));
@@ -71,25 +71,25 @@ impl LaneLimit {
 
     /// Whether the current limit is below the configured one.
     fn is_limited(&self) -> bool {
-        self.allowed < self.configured
+        self.current < self.configured
     }
 
     /// The current limit, which is at least 1.
     pub(super) fn get(&self) -> usize {
-        self.allowed
+        self.current
     }
 
     /// The maximum number of lanes per group.
     pub(super) fn share(&self) -> usize {
-        (self.allowed * 3 / 4).max(1)
+        (self.current * 3 / 4).max(1)
     }
 
     /// Lowers the limit to `used` after the server refused a connection. Returns whether `used` is nonzero.
     pub(super) fn shrink(&mut self, used: usize, now: Instant) -> bool {
         if used > 0 {
-            self.allowed = self.allowed.min(used);
+            self.current = self.current.min(used);
             self.next_increase =
-                (self.allowed < self.configured).then_some(now + INCREASE_INTERVAL);
+                (self.current < self.configured).then_some(now + INCREASE_INTERVAL);
             self.slow_start_until = None;
         }
         used > 0
@@ -97,8 +97,8 @@ impl LaneLimit {
 
     /// Begins slow start, with `used` lanes in use.
     pub(super) fn begin_slow_start(&mut self, used: usize, now: Instant) {
-        self.allowed = used.clamp(1, self.configured);
-        self.next_increase = (self.allowed < self.configured).then_some(now + DOUBLING_INTERVAL);
+        self.current = used.clamp(1, self.configured);
+        self.next_increase = (self.current < self.configured).then_some(now + DOUBLING_INTERVAL);
         self.slow_start_until = self.next_increase.map(|_| now + MAX_SLOW_START);
         self.recent_latency = Duration::ZERO;
     }
@@ -134,11 +134,11 @@ impl LaneLimit {
         }
         let (increment, pause) = match self.slow_start_until {
             Some(until) if now >= until => (self.configured, DOUBLING_INTERVAL),
-            Some(_) => (self.allowed, DOUBLING_INTERVAL),
+            Some(_) => (self.current, DOUBLING_INTERVAL),
             None => (1, INCREASE_INTERVAL),
         };
-        self.allowed = (self.allowed + increment).min(self.configured);
-        self.next_increase = (self.allowed < self.configured).then_some(now + pause);
+        self.current = (self.current + increment).min(self.configured);
+        self.next_increase = (self.current < self.configured).then_some(now + pause);
         self.slow_start_until = self
             .slow_start_until
             .filter(|_| self.next_increase.is_some());
@@ -160,10 +160,10 @@ mod tests {
         assert_eq!((lane_limit.get(), lane_limit.share()), (6, 4));
         assert!(!lane_limit.try_grow(now));
         let mut later = now;
-        for allowed in [7, 8] {
+        for current in [7, 8] {
             later += INCREASE_INTERVAL;
             assert!(lane_limit.try_grow(later) && !lane_limit.try_grow(later));
-            assert_eq!(lane_limit.get(), allowed);
+            assert_eq!(lane_limit.get(), current);
         }
         assert!(
             !lane_limit.try_grow(later + INCREASE_INTERVAL),
@@ -174,14 +174,14 @@ mod tests {
     #[test]
     fn another_bound_counts_at_once_and_what_the_server_allows_still_counts() {
         let (mut lane_limit, now) = (LaneLimit::new(8), Instant::now());
-        for (limit, allowed) in [(3, 3), (6, 6), (0, 1), (8, 8)] {
+        for (limit, current) in [(3, 3), (6, 6), (0, 1), (8, 8)] {
             lane_limit.configure(limit, now);
-            assert_eq!(lane_limit.get(), allowed);
+            assert_eq!(lane_limit.get(), current);
         }
         lane_limit.shrink(5, now);
-        for (limit, allowed) in [(6, 5), (4, 4), (7, 7)] {
+        for (limit, current) in [(6, 5), (4, 4), (7, 7)] {
             lane_limit.configure(limit, now);
-            assert_eq!(lane_limit.get(), allowed, "{limit}");
+            assert_eq!(lane_limit.get(), current, "{limit}");
         }
         lane_limit.shrink(2, now);
         lane_limit.configure(3, now);

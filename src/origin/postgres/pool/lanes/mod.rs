@@ -78,7 +78,7 @@ impl<C, K: Copy + Eq + Hash> Lanes<C, K> {
         Fut: Future<Output = Result<C, E>>,
     {
         self.shared.grow_if_due(group);
-        let grant = match self.shared.enter(group) {
+        let grant = match self.shared.acquire_or_enqueue(group) {
             Ok(grant) => grant,
             Err(ticket) => ticket.wait().await,
         };
@@ -212,7 +212,7 @@ impl<C, K: Copy + Eq + Hash> LanesState<C, K> {
         }
     }
 
-    fn enter(self: &Arc<Self>, group: K) -> Result<Grant<C>, Ticket<C, K>> {
+    fn acquire_or_enqueue(self: &Arc<Self>, group: K) -> Result<Grant<C>, Ticket<C, K>> {
         let mut table = self.table.lock();
         if let Some(grant) = table.admit(group) {
             return Ok(grant);
