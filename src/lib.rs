@@ -35,32 +35,40 @@
 // 1. `src/frontend/http/service.rs` (fast path: `get.rs`) or `src/frontend/resp/connection.rs` (fast path:
 //    `schedule/plain.rs`) receives the request. `src/frontend/request/` authorizes and validates it.
 // 2. `src/frontend/route.rs` tries the near cache, sheds excess load, finds the key's owner in the topology view, and
-//    fails over to its standby. `route/lookups.rs` does that for the batches of multi-get and RESP.
-// 3. `src/rpc/pipeline/` batches the call onto the node's gRPC stream, served by `src/node/request/service/session.rs`.
-// 4. `src/node/request/read.rs` validates the call. `read/lookup.rs` (fast path: `read/hits.rs`) checks that the node
-//    may serve the key (`src/ownership/`), and looks it up in `src/cache/`. A hit ends here.
+//    fails over to its standby, then to a last resort. `route/lookups.rs` does that for multi-get and RESP batches.
+// 3. `src/rpc/pipeline/` batches the call onto the node's gRPC stream, served by `src/node/request/service/session.rs`,
+//    which first tries the fast path for hits, `src/node/request/read/hits.rs`.
+// 4. `src/node/request/read.rs` validates the call, and checks that the node may serve the key (`src/ownership/`) and
+//    that a followed group is current (`read/followed.rs`). `read/lookup.rs` looks the key up in `src/cache/`. A hit
+//    ends here.
 // 5. Concurrent misses share one load (`src/cache/flight.rs`). `src/node/request/loader.rs` batches loads, and
 //    `loader/call.rs` passes them to the `Backend`: `src/origin/postgres/mod.rs`, which queries in `query/load.rs`.
-// 6. `src/frontend/request/cache_status.rs` derives `Cache-Status` from the response.
+// 6. `src/cache/lead.rs` stores the row and wakes the waiters, whose responses `Deferred` in `read.rs` completes.
+// 7. `src/frontend/request/cache_status.rs` derives `Cache-Status` from the response.
 //
 // ## A WAL change (groups with `follow`)
 //
-// 1. `src/node/changes/roles.rs` starts the reader on one node. Its event loop, `reader/driver/mod.rs`, receives logical
-//    replication (`src/origin/postgres/changes/`) and decodes the rows (`src/changes/pgoutput/`).
+// 1. `src/node/changes/roles.rs` starts the reader on one node. `src/origin/postgres/changes/replication.rs` receives
+//    logical replication and decodes it (`src/changes/pgoutput/`) for the event loop,
+//    `src/node/changes/reader/driver/`.
 // 2. The state machine in `src/changes/reader/` waits until the commit is visible. A row then yields keys, a mapping
-//    query that returns keys, or a reset of the group. `delivery.rs` routes each key to its owner, with retries.
-// 3. Every node's `src/node/changes/subscriber.rs` has a stream (`src/rpc/changes/`) to the reader's `hub.rs`.
-// 4. `src/node/request/invalidate/batch.rs` invalidates the keys in the cache and, through
-//    `src/node/request/near_cache/`, in the frontends. The node acknowledges them, and the reader then confirms the WAL
-//    position to PostgreSQL. A client's delete takes `invalidate/delete.rs` instead.
-// 5. A barrier is a stream message that proves that all earlier commits have been delivered. `src/changes/coverage/`
-//    records them. Without a recent one, `src/node/request/read/followed.rs` marks reads `behind` or reads the primary.
+//    query that returns keys (`src/node/changes/reader/jobs.rs`), or a reset of the group, which is a topology change
+//    (`src/node/changes/reader/commit.rs`). `src/changes/reader/delivery.rs` routes each key to its owner, with
+//    retries.
+// 3. Every node's `src/node/changes/subscriber.rs` has a stream (`src/rpc/changes/`) to the reader's node, where
+//    `src/node/changes/service.rs` attaches it to `hub.rs`.
+// 4. `src/node/request/invalidate/batch.rs` passes each key to `delete.rs`, as for a client's delete. That invalidates
+//    it in the cache and, through `src/node/request/near_cache/`, in the frontends. The node acknowledges the keys, and
+//    the reader then confirms the WAL position to PostgreSQL.
+// 5. The subscriber also requests barriers (`src/changes/reader/barriers.rs`): stream messages that prove that all
+//    earlier commits have been delivered. `src/changes/coverage/` records them. Without a recent one,
+//    `src/node/request/read/followed.rs` marks reads `behind` or reads the primary.
 //
 // ## A topology change
 //
 // The leader (`src/topology/leader/`) or an operator (`src/node/control/operator.rs`) proposes a command.
-// `src/raft/driver/` commits it, `src/topology/state/apply/` applies it, and `src/node/member/raft_link.rs` publishes the
-// new view, which frontends receive in `src/frontend/topology_watcher.rs`.
+// `src/raft/driver/` commits it, `src/topology/state/apply/` applies it, and `src/node/member/raft_link.rs` publishes
+// the new view, which frontends receive in `src/frontend/topology_watcher.rs`.
 
 #![cfg_attr(not(test), warn(clippy::too_many_lines))]
 
