@@ -14,6 +14,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -30,8 +31,11 @@ REQUIRED = {
 # For one block, which may include a cold build.
 TIMEOUT = 1200
 
+# Most pages spend their time waiting.
+CONCURRENT_PAGES = 3
+
 # These locate the toolchain and its artifacts. No other variable is passed on.
-INHERITED = ("HOME", "PATH", "RUSTUP_HOME", "CARGO_HOME", "CARGO_INCREMENTAL")
+INHERITED = ("HOME", "PATH", "RUSTUP_HOME", "CARGO_HOME", "CARGO_INCREMENTAL", "GCACHE_COMMIT")
 
 # Optimization would add minutes to the pages that build an image.
 SETTINGS = {"GCACHE_BUILD_PROFILE": "release", "CI_UNOPTIMIZED_GCACHE": "1"}
@@ -190,6 +194,35 @@ def isolate(scratch: Path) -> None:
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
 
 
+def run_isolated(page: str) -> bool:
+    """Runs `page` in its own namespaces. Returns whether it works."""
+    with tempfile.TemporaryDirectory(prefix="manual-") as folder:
+        # PostgreSQL runs as another user.
+        os.chmod(folder, 0o711)
+        # The shell is PID 1 and reaps orphans.
+        init = ["sh", "-c", '"$@" & wait $!', "sh", sys.executable, __file__, "--inside", page, folder]
+        unshare = ["unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
+        return subprocess.run([*unshare, *init], check=False).returncode == 0
+
+
+def generates_load(page: str) -> bool:
+    """Whether the page runs the load generator, which saturates a debug executable."""
+    try:
+        return any("gcache loadgen" in step.code for step in parse((ROOT / page).read_text()))
+    except Failure:
+        # Running the page reports the error.
+        return False
+
+
+def failing_pages(pages: list[str], run: Callable[[str], bool]) -> list[str]:
+    """Runs the pages concurrently, and then each page that generates load alone. Returns those that fail."""
+    exclusive = [page for page in pages if generates_load(page)]
+    concurrent = [page for page in pages if page not in exclusive]
+    with ThreadPoolExecutor(CONCURRENT_PAGES) as pool:
+        failed = [page for page, works in zip(concurrent, pool.map(run, concurrent), strict=True) if not works]
+    return failed + [page for page in exclusive if not run(page)]
+
+
 def main(arguments: list[str]) -> None:
     if arguments[:1] == ["--inside"]:
         page, scratch = arguments[1], Path(arguments[2])
@@ -204,16 +237,7 @@ def main(arguments: list[str]) -> None:
     marked = {
         name for name in files() if name.endswith(".md") and re.search("^ *<!-- test:", (ROOT / name).read_text(), re.M)
     }
-    failed = []
-    for page in arguments or sorted(REQUIRED | marked):
-        with tempfile.TemporaryDirectory(prefix="manual-") as folder:
-            # PostgreSQL runs as another user.
-            os.chmod(folder, 0o711)
-            # The shell is PID 1 and reaps orphans.
-            init = ["sh", "-c", '"$@" & wait $!', "sh", sys.executable, __file__, "--inside", page, folder]
-            unshare = ["unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
-            if subprocess.run([*unshare, *init], check=False).returncode != 0:
-                failed.append(page)
+    failed = failing_pages(arguments or sorted(REQUIRED | marked), run_isolated)
     if failed:
         sys.exit(f"manual: these pages do not work as written: {', '.join(failed)}")
 

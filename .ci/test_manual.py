@@ -4,11 +4,12 @@ import contextlib
 import io
 import os
 import tempfile
+import threading
 import unittest
 from pathlib import Path
 from unittest import mock
 
-from manual import Failure, run_page
+from manual import Failure, failing_pages, run_page
 
 
 def block(code, directive=""):
@@ -43,3 +44,16 @@ class Manual(unittest.TestCase):
         ):
             with self.subTest(page), self.assertRaisesRegex(Failure, reason):
                 run(page)
+
+    def test_pages_run_concurrently_unless_they_generate_load(self):
+        both_started, finished = threading.Barrier(2, timeout=60), []
+
+        def run_fake(page):
+            if page != "README.md":
+                both_started.wait()
+            finished.append(page)
+            return page == "docs/redis.md"
+
+        failed = failing_pages(["README.md", "docs/redis.md", "docs/follow.md"], run_fake)
+        self.assertEqual(failed, ["docs/follow.md", "README.md"])
+        self.assertEqual(finished[2:], ["README.md"])
