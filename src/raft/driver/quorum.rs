@@ -68,8 +68,8 @@ impl<D: Disk> Driver<D> {
     fn track_proposal(&mut self, request: RequestId, effects: Sink<'_>) {
         let (index, term) = (self.last_index(), self.term());
         if let Some(displaced) = self.requests.proposed(index, term, request) {
-            let outcome = Outcome::NotLeader(self.leader());
-            effects(Effect::Resolved(displaced, outcome));
+            // Until this index commits, a follower that has the displaced entry can win an election and commit it.
+            effects(Effect::Resolved(displaced, Outcome::Unknown));
         }
     }
 

@@ -48,6 +48,26 @@ fn a_proposal_whose_index_another_leader_took_is_lost_for_certain() {
     assert_eq!(cluster.outcomes[&request], expected);
 }
 
+/// With five voters, a follower may still have the displaced entry, win a later election and commit it.
+#[test]
+fn a_proposal_displaced_before_its_index_commits_is_unknown() {
+    let mut cluster = Cluster::with_three_voters();
+    cluster.isolated.push(NodeId(1));
+    // The first two indexes go to the empty entries of the next two terms.
+    let [_, _, displaced] = [(); 3].map(|()| cluster.propose(1));
+    let leader = cluster.tick_until_other_leader(cluster.driver(1).term());
+    cluster.isolated.clear();
+    for _ in 0..5 {
+        cluster.tick_all();
+    }
+    cluster.request(leader, |id| Event::Transfer(id, NodeId(1)));
+    cluster.settle();
+    assert!(cluster.driver(1).role().is_leader);
+    assert!(!cluster.outcomes.contains_key(&displaced));
+    cluster.propose(1);
+    assert_eq!(cluster.outcomes[&displaced], Outcome::Unknown);
+}
+
 #[test]
 fn a_proposal_that_a_snapshot_skipped_is_unknown() {
     let mut cluster = Cluster::with_three_voters();
