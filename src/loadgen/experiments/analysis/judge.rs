@@ -66,12 +66,18 @@ fn evaluate(hypothesis: &HypothesisSpec, findings: Findings, record: &Record) ->
         _ => true,
     };
     let sign = if lower_is_better { 1.0 } else { -1.0 };
-    let worst = findings
-        .cases
-        .iter()
-        .max_by(|(a, _), (b, _)| (sign * a).total_cmp(&(sign * b)));
+    let violates_bounds = |value: f64| {
+        hypothesis.at_most.is_some_and(|bound| value > bound)
+            || hypothesis.below.is_some_and(|bound| value >= bound)
+            || hypothesis.at_least.is_some_and(|bound| value < bound)
+    };
+    // A violation ranks first, because a bound may be on the side that the measure considers better.
+    let worst = findings.cases.iter().max_by(|(a, _), (b, _)| {
+        let by_violation = violates_bounds(*a).cmp(&violates_bounds(*b));
+        by_violation.then((sign * a).total_cmp(&(sign * b)))
+    });
     let ruling = |is_violated: &dyn Fn(f64) -> bool| match worst {
-        Some((value, _)) if is_violated(*value) => Ruling::Refuted,
+        _ if findings.cases.iter().any(|(value, _)| is_violated(*value)) => Ruling::Refuted,
         Some(_) if findings.missing.is_empty() => Ruling::Held,
         _ => Ruling::NotMeasured,
     };
@@ -81,11 +87,7 @@ fn evaluate(hypothesis: &HypothesisSpec, findings: Findings, record: &Record) ->
         value: worst.and_then(|(value, _)| round_for_report(*value)),
         interval: None,
         threshold: threshold(hypothesis),
-        verdict: ruling(&|value| {
-            hypothesis.at_most.is_some_and(|bound| value > bound)
-                || hypothesis.below.is_some_and(|bound| value >= bound)
-                || hypothesis.at_least.is_some_and(|bound| value < bound)
-        }),
+        verdict: ruling(&violates_bounds),
         detail: explain(hypothesis.measure, worst, &findings, record),
     };
     let stretch = hypothesis.stretch.map(|bound| {

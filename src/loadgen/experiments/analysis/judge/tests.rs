@@ -88,6 +88,36 @@ fn waves_are_judged_by_their_worst() {
 }
 
 #[test]
+fn every_case_must_satisfy_every_bound() {
+    // 0 and 3 surplus queries.
+    let record = Record {
+        waves: vec![wave(1, 1.0), wave(200, 4.0)],
+        ..Record::default()
+    };
+    for (at_least, at_most, expected) in [
+        (Some(0.0), Some(3.0), (3.0, Ruling::Held)),
+        (Some(0.0), Some(2.0), (3.0, Ruling::Refuted)),
+        (Some(1.0), Some(3.0), (0.0, Ruling::Refuted)),
+        (Some(1.0), None, (0.0, Ruling::Refuted)),
+    ] {
+        let hypothesis = Hypothesis {
+            claim: "the surplus is in range".into(),
+            of: Whose::Stricter,
+            measure: Measure::SurplusQueries,
+            after: Vec::new(),
+            at_most,
+            at_least,
+        };
+        let verdict = judge(&[hypothesis], &record).remove(0);
+        assert_eq!(
+            (verdict.value, verdict.verdict),
+            (Some(expected.0), expected.1),
+            "{at_least:?} to {at_most:?}"
+        );
+    }
+}
+
+#[test]
 fn a_debug_build_is_judged_on_everything_but_latency() {
     let mut record = Record {
         waves: vec![wave(1, 1.0), wave(200, 4.0)],
