@@ -7,6 +7,7 @@ mod fill;
 pub(super) mod live;
 mod monitor;
 pub(super) mod place;
+mod segment;
 mod stages;
 mod stampede;
 mod steady;

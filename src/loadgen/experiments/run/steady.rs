@@ -14,6 +14,7 @@ use super::command;
 use super::fill;
 use super::monitor::Monitor;
 use super::place::{Place, SKEW, Steady, TIMEOUT};
+use super::segment::LoadSegment;
 use crate::clock::unix_ms;
 use crate::loadgen::experiments::analysis::disruption::Change;
 use crate::loadgen::experiments::analysis::outcomes::{Outcome, annotate, detection_floor};
@@ -27,7 +28,6 @@ use crate::loadgen::experiments::analysis::windows::{Second, Sums};
 use crate::loadgen::experiments::driver::console;
 use crate::loadgen::experiments::driver::{ActionEffect, ActionError};
 use crate::loadgen::experiments::scenario::action::Action;
-use crate::loadgen::experiments::scenario::measure::{ExtraMeasure, Metric};
 use crate::loadgen::experiments::scenario::operation::{Operation, ZoneFault};
 use crate::loadgen::experiments::scenario::spec::{ClientSpec, LoadSpec, PhaseSpec, Spec};
 use crate::loadgen::progress::{Caption, Progress};
@@ -62,15 +62,6 @@ struct Run<'a, C> {
     is_broken: AtomicBool,
     /// The text of the progress line.
     caption: Caption,
-}
-
-/// Consecutive phases with the same load.
-struct LoadSegment<'a> {
-    target: Place,
-    group: &'a str,
-    load: LoadSpec,
-    /// Whether to wait for the requests that are outstanding when the last phase ends.
-    should_drain: bool,
 }
 
 /// Runs all phases and adds their results. After an interrupt, these cover the completed phases.
@@ -134,43 +125,6 @@ pub(super) async fn run<C: Cluster>(
             .await?;
     }
     Ok(())
-}
-
-impl<'a> LoadSegment<'a> {
-    /// Resolves the load of `phases`. The error is the reason for skipping them.
-    fn new(
-        scenario: &'a Spec,
-        load: &LoadSpec,
-        phases: &'a [PhaseSpec],
-        target: &Place,
-    ) -> Result<Self, &'static str> {
-        let phase_load = phases[0].load.as_ref();
-        if phase_load.is_some() && target.group.is_some() {
-            return Err("requires the scenario's own groups");
-        }
-        let target = if phases[0].is_cold {
-            target
-                .with_cold_keys()
-                .ok_or("an existing group has no keys that are known to be uncached")?
-        } else {
-            target.clone()
-        };
-        let recovery = Metric::Extra(ExtraMeasure::RecoverySeconds);
-        Ok(Self {
-            target,
-            group: phase_load
-                .map_or_else(|| scenario.first_group(), |phase_load| &phase_load.group),
-            load: LoadSpec {
-                rate: phase_load.map_or(load.rate, |phase_load| phase_load.rate),
-                keys: phase_load.map_or(load.keys, |phase_load| phase_load.keys),
-                ..load.clone()
-            },
-            should_drain: scenario
-                .hypotheses
-                .iter()
-                .any(|hypothesis| hypothesis.measure == recovery),
-        })
-    }
 }
 
 /// The cores that a node uses without load.

@@ -7,11 +7,11 @@ pub(in crate::origin::postgres) mod history;
 mod hosts;
 pub(in crate::origin::postgres) mod login_error;
 mod opened;
+mod outcome;
 mod probe;
 pub(in crate::origin::postgres) mod replication;
 mod resolve;
 
-use std::cell::RefCell;
 use std::fmt::Display;
 use std::sync::atomic::AtomicU32;
 use std::sync::{Arc, OnceLock};
@@ -31,6 +31,8 @@ use tokio_postgres_rustls::MakeRustlsConnect;
 use self::dedicated::Purpose;
 pub(in crate::origin::postgres) use self::hosts::Role;
 use self::opened::{Driver, Opened};
+use self::outcome::update_outcome;
+pub(in crate::origin::postgres) use self::outcome::{LoginOutcome, OUTCOME};
 use self::resolve::{describe, resolve_endpoints, wrong_role};
 use super::circuit::Circuit;
 use super::credentials::{Credential, Credentials};
@@ -73,28 +75,7 @@ struct DialerState {
     login_counters: OnceLock<[Counter; 2]>,
 }
 
-/// The outcome of a login. It is passed to the caller in a task-local, because deadpool carries only driver errors.
-#[derive(Default)]
-pub(in crate::origin::postgres) struct LoginOutcome {
-    pub(in crate::origin::postgres) error: Option<ConnectError>,
-    /// Whether the login ended an outage.
-    pub(in crate::origin::postgres) has_recovered: bool,
-    /// When the login began; `None` if an idle connection was reused.
-    pub(in crate::origin::postgres) started_at: Option<Instant>,
-    /// When the server was accepted as the primary.
-    pub(in crate::origin::postgres) accepted_at: Option<Instant>,
-}
-
-/// Updates the current task's login outcome.
-fn update_outcome(change: impl FnOnce(&mut LoginOutcome)) {
-    // The task-local is unset for logins outside the pool.
-    let _recorded = OUTCOME.try_with(|outcome| change(&mut outcome.borrow_mut()));
-}
-
 tokio::task_local! {
-    /// The outcome of the login that this task is waiting for.
-    pub(in crate::origin::postgres) static OUTCOME: RefCell<LoginOutcome>;
-
     /// Set while initial connections are opened. The node cancels these logins for its own reasons, such as a new
     /// connection share, so a cancellation does not indicate a server failure.
     pub(in crate::origin::postgres) static WARMING_UP: ();
