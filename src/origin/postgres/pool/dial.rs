@@ -30,6 +30,7 @@ use tokio_postgres_rustls::MakeRustlsConnect;
 
 use self::dedicated::Purpose;
 pub(in crate::origin::postgres) use self::hosts::Role;
+use self::login_error::timeout_error;
 use self::opened::{Driver, Opened};
 use self::outcome::update_outcome;
 pub(in crate::origin::postgres) use self::outcome::{LoginOutcome, OUTCOME};
@@ -123,11 +124,6 @@ impl LoginAttempt<'_> {
         self.shared.count(0);
         self.shared.circuit.lock().succeeded()
     }
-}
-
-fn timeout_error(limit: Duration) -> ConnectError {
-    let message = format!("PostgreSQL login timed out after {limit:?} (origin.connect_timeout)");
-    unavailable(message).into()
 }
 
 impl Dialer {

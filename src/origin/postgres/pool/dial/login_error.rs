@@ -1,10 +1,11 @@
 //! Error messages for failed logins, and suppression of their logging.
 
 use std::error::Error as _;
+use std::time::Duration;
 
 use tokio_postgres::Error;
 
-use crate::origin::postgres::error::ConnectError;
+use crate::origin::postgres::error::{ConnectError, unavailable};
 
 const NO_PASSWORD: &str = "password missing; set GCACHE__ORIGIN__PASSWORD, \
     or put it in the URL as postgres://USER:PASSWORD@HOST/DATABASE";
@@ -12,6 +13,11 @@ const NO_PASSWORD: &str = "password missing; set GCACHE__ORIGIN__PASSWORD, \
 tokio::task_local! {
     /// Set within [`unlogged`].
     static UNLOGGED: ();
+}
+
+pub(super) fn timeout_error(limit: Duration) -> ConnectError {
+    let message = format!("PostgreSQL login timed out after {limit:?} (origin.connect_timeout)");
+    unavailable(message).into()
 }
 
 /// Runs `connect` without logging a failed login, for a command that prints the error itself.
