@@ -77,13 +77,8 @@ pub(in crate::cli) async fn experiment(mut args: Loadgen) -> Result<(), Failure>
     let added = match &args.group {
         Some(_) => Vec::new(),
         None => {
-            add_groups(
-                &observer.cluster(),
-                &scenario,
-                &args.experiment,
-                &mut skipped,
-            )
-            .await?
+            let cluster = observer.cluster();
+            add_groups(&cluster, &scenario, &args.experiment, &mut skipped).await?
         }
     };
     let group = match (args.group, added.is_empty()) {

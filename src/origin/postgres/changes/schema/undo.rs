@@ -65,11 +65,8 @@ impl Undo<'_> {
             "Reverses `gcache changes sql`. Remove `follow` from the groups first, then run it with psql as the \
              owner of the tables.",
         );
-        for table in self
-            .record
-            .tables()
-            .filter(|table| !existing.contains_key(table))
-        {
+        let recorded = self.record.tables();
+        for table in recorded.filter(|table| !existing.contains_key(table)) {
             script.section(&format!(
                 "Skipped {table}, which no longer exists. If it was renamed, check its publications and replica identity."
             ));
@@ -91,22 +88,25 @@ impl Undo<'_> {
         } else {
             script.line(&remaining_record.statement(publication));
         }
-        for role in self.record.roles.iter().filter(|_| is_last) {
+        if is_last {
+            self.revoke_grants(&mut script);
+        }
+        script.finish()
+    }
+
+    /// Revokes the recorded replication grants, and mentions one that no script made.
+    fn revoke_grants(&self, script: &mut Script) {
+        for role in &self.record.roles {
             script.section("Skip this if the role still follows another database on this server.");
             script.atomic(&[ignoring("undefined_object", &self.revoke(role))]);
         }
         let role = self.server.role();
-        if is_last
-            && role.can_replicate
-            && !role.is_superuser
-            && !self.record.roles.contains(&role.name)
-        {
+        if role.can_replicate && !role.is_superuser && !self.record.roles.contains(&role.name) {
             script.section(&format!(
                 "The role keeps its replication privilege, which no script granted. To revoke it, run: {}",
                 self.revoke(&role.name)
             ));
         }
-        script.finish()
     }
 
     /// Unpublishes `table` and restores its identity, in one transaction.
