@@ -55,7 +55,7 @@ pub(super) async fn commit(
         // Nothing was proposed, so the client can safely retry on any node.
         Outcome::Refused(_) => CommitOutcome::Redirect(redirect(None)),
         Outcome::Unknown | Outcome::Done | Outcome::Readable(_) => CommitOutcome::Unknown(format!(
-            "the change was not committed within {REQUEST_TIMEOUT:?}"
+            "the change was not confirmed: it timed out after {REQUEST_TIMEOUT:?}, or the leader changed"
         )),
     }
 }

@@ -53,7 +53,7 @@ impl ActiveMember {
             Outcome::NotLeader(leader) => Reply::Redirect(self.redirect(leader)),
             Outcome::Refused(reason) => Reply::Unknown(reason.into()),
             Outcome::Unknown | Outcome::Done | Outcome::Readable(_) => Reply::Unknown(format!(
-                "the membership change was not committed within {REQUEST_TIMEOUT:?}"
+                "the membership change was not confirmed: it timed out after {REQUEST_TIMEOUT:?}, or the leader changed"
             )),
         })
     }
