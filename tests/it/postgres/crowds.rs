@@ -82,6 +82,9 @@ async fn a_crowd_of_values_that_are_longer_than_all_that_may_wait_is_served() {
     let mut grown = Grown::new(1);
     grown.origin = postgres.url().into();
     grown.set_nodes = vec!["node.memory=64MiB".into(), "node.max_unsent=8MiB".into()];
+    // On a busy machine, PostgreSQL needs more than the default five seconds to generate 96 MB.
+    grown.set_nodes.push("origin.timeout=50s".into());
+    grown.set_frontends = vec!["frontend.deadline=1m".into()];
     grown.run(0);
     grown.front();
     grown.complete(1).await;
