@@ -6,6 +6,7 @@ use tempfile::TempDir;
 use super::dev::Dev;
 use crate::testkit::http::{Answer, ask_raw, get, request};
 use crate::testkit::postgres::{Postgres, Tls};
+use crate::testkit::wait::until;
 
 /// `gate()` blocks while the table `closed` has a row. The calling statement keeps its snapshot.
 pub(crate) const GATE: &str = "create table closed (); \
@@ -54,6 +55,15 @@ impl Fronted {
     /// Asks for one key, which is percent-encoded here.
     pub(crate) async fn get(&self, group: &str, key: &str) -> Answer {
         get(self.dev.http, &path(group, key)).await
+    }
+
+    /// Requests a key until it is served. On a busy machine, the first login can exceed a short `origin.timeout`.
+    pub(crate) async fn warm_up(&self, group: &str, key: &str) {
+        until("the first load succeeds", async || {
+            let answer = self.get(group, key).await;
+            (answer.status == 200).then_some(()).ok_or(answer)
+        })
+        .await;
     }
 
     /// Asks for many keys at once; gives a result for each, in their order.

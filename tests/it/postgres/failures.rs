@@ -83,6 +83,7 @@ async fn hits_go_on_while_the_server_is_down_and_misses_after_it_is_back() {
 async fn a_frozen_server_is_504_after_the_timeout_and_used_again_when_it_thaws() {
     let set = ["origin.timeout=500ms", "origin.connect_timeout=2s"];
     let mut fronted = Fronted::start(ROWS, &rows(), &set).await;
+    fronted.warm_up("rows", "key-1").await;
     fronted.get("rows", "key-1").await.assert_value("value-1");
     fronted.postgres.pause();
     fronted.get("rows", "key-1").await.assert_value("value-1");
@@ -110,6 +111,7 @@ async fn a_slow_group_is_504_while_another_is_answered_quickly() {
     let set = ["origin.timeout=1s", "origin.max_connections=4"];
     let groups = sleepy("slow", 600.0) + &rows();
     let fronted = Fronted::start(ROWS, &groups, &set).await;
+    fronted.warm_up("rows", "key-0").await;
     fronted.get("rows", "key-0").await.assert_value("value-0");
     let slow: Vec<_> = (0..100)
         .map(|row| {

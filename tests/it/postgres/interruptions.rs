@@ -129,6 +129,7 @@ async fn statements_that_nobody_waits_for_give_their_seats_back() {
 async fn a_locked_table_is_504_for_its_group_alone_until_it_is_unlocked() {
     let set = ["origin.timeout=700ms", "origin.max_connections=2"];
     let fronted = Fronted::start(ROWS, &groups(), &set).await;
+    fronted.warm_up("locked", "key-0").await;
     let answer = fronted.get("locked", "key-0").await;
     answer.assert_value("value-0");
     // In the background: psql holds the lock until its session is ended.

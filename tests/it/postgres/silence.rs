@@ -67,15 +67,7 @@ async fn a_connection_that_fell_silent_is_used_once_more_at_most() {
     ];
     let fronted = Fronted::before(folder, postgres, &url, &groups, &set).await;
     // Three nodes check two groups over the one connection when they start.
-    until("rows is served", async || {
-        let answer = fronted.get("rows", "1").await;
-        if answer.status == 200 {
-            Ok(())
-        } else {
-            Err(answer)
-        }
-    })
-    .await;
+    fronted.warm_up("rows", "1").await;
     let late = fronted.get("late", "1").await;
     late.assert_problem(502, "bad-statement", &[]);
     let later =
