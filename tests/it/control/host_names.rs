@@ -96,6 +96,12 @@ async fn names_may_resolve_late_change_their_addresses_and_stop_resolving() {
     cluster.complete(3).await;
     until_served(&cluster).await;
 
+    // A name is resolved on connecting, so two followers may still have each other's old addresses. After this
+    // transfer, the survivors are a former leader and its follower.
+    let successor = name((cluster.leader().await + 1) % 3);
+    cluster.json(&["cluster", "transfer", &successor]).await;
+    cluster.complete(3).await;
+
     // After an election during a DNS outage, a member renews its lease at the new leader's last known address.
     let leader = cluster.leader().await;
     cluster.write("hosts", "");
