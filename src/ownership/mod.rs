@@ -9,6 +9,7 @@
 //! - `settle`: the conditions for acknowledging an invalidation.
 //! - `fences`: the WAL position that a read replica needs to serve a key.
 //! - `timelines`: whether a database server is the current primary.
+//! - `identity`: whether a session is on the cluster's database.
 //! - `streams`: the transfer and copy streams that a member sends and accepts.
 //! - `loans`, `borrowed`: the legacy per-key near-cache protocol.
 
@@ -16,6 +17,7 @@ pub mod answer;
 pub mod borrowed;
 pub mod duty;
 pub mod fences;
+pub(crate) mod identity;
 pub mod loans;
 pub mod settle;
 pub mod streams;

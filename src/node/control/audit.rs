@@ -4,7 +4,9 @@ use tonic::Extensions;
 
 use crate::clock::unix_ms;
 use crate::security::Peer;
-use crate::topology::commands::{AuditedCommand, Command, DatabaseCommand, GroupRef, LogCommand};
+use crate::topology::commands::{
+    AuditedCommand, Command, DatabaseCommand, GroupRef, IdentityCommand, LogCommand,
+};
 use crate::topology::model::audit::{AUDIT_VERSION, MAX_WHAT_BYTES, MAX_WHO_BYTES, shortened};
 use crate::topology::model::timing::shown;
 use crate::topology::state::State;
@@ -58,6 +60,11 @@ fn describe(state: &State, command: &LogCommand) -> String {
         }
         LogCommand::Cluster(command) => describe_cluster_command(state, command),
         LogCommand::Audited(audited) => audited.what.to_string(),
+        LogCommand::Identity(IdentityCommand::Adopt(adoption)) => {
+            adoption.describe(state.identity())
+        }
+        // Not an operator command.
+        LogCommand::Identity(_) => "a change".to_owned(),
     }
 }
 

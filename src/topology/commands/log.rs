@@ -5,8 +5,10 @@ use std::sync::Arc;
 // An import cycle: `Command` delegates its `SetGroups` and `Audited` variants to `LogCommand`.
 use super::Command;
 use super::group_version::required_version;
+use super::identity::IdentityCommand;
 use crate::topology::model::audit::AUDIT_VERSION;
 use crate::topology::model::group::GroupDefinition;
+use crate::topology::model::identity::IDENTITY_VERSION;
 
 /// A change to the replicated state.
 #[derive(Clone, Debug, PartialEq)]
@@ -17,6 +19,8 @@ pub(crate) enum LogCommand {
     SetGroups(SetDefinitions),
     /// Applies a command, and records who requested it.
     Audited(AuditedCommand),
+    /// Reports or adopts a database identity.
+    Identity(IdentityCommand),
 }
 
 /// A new revision of the groups.
@@ -63,6 +67,7 @@ impl LogCommand {
                 .as_deref()
                 .map_or(1, Self::version)
                 .max(AUDIT_VERSION),
+            Self::Identity(_) => IDENTITY_VERSION,
         }
     }
 }

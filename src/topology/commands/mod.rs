@@ -7,6 +7,7 @@
 mod database;
 mod follow;
 mod group_version;
+mod identity;
 mod log;
 pub mod refusal;
 pub(super) mod runs;
@@ -16,6 +17,7 @@ use std::sync::Arc;
 pub use self::database::{DatabaseCommand, Observation};
 #[doc(hidden)]
 pub use self::follow::{FollowCommand, ReaderHeader};
+pub(crate) use self::identity::{AdoptIdentity, IdentityCommand, ReportIdentity};
 pub(crate) use self::log::{AuditedCommand, LogCommand, SetDefinitions};
 use crate::hash::{HASH_NAME, PARTITIONS};
 use crate::ids::{Epoch, Generation, GroupId, Incarnation, NodeId, Partition, Tenure};
@@ -42,10 +44,11 @@ pub use crate::compat::command::{Audited, SetGroups};
 ///   query's comments and strings; UUID key normalization.
 /// - 12: groups with `follow`, and the commands of the change reader.
 /// - 13: groups with `near_cache`.
+/// - 14: the database identity, and reports of a database shutdown.
 ///
 /// The previous release must be able to apply the Raft log until the operator finalizes an upgrade, so commands above
 /// [`UNFINALIZED_VERSION`] are used only once the cluster is finalized at their version.
-pub const COMMAND_VERSION: u32 = 13;
+pub const COMMAND_VERSION: u32 = 14;
 
 /// Commands up to this version need no finalization and are used as soon as every member supports them. This is the
 /// version of the oldest compatible release.

@@ -3,6 +3,7 @@
 use crate::ids::NodeId;
 use crate::topology::commands::{Command, FollowCommand};
 use crate::topology::model::changes::Assignee;
+use crate::topology::model::identity::Finding;
 use crate::topology::model::member::{MemberRecord, MemberStatus};
 use crate::topology::state::State;
 
@@ -41,9 +42,15 @@ fn choose(state: &State, leader: NodeId) -> (Option<Assignee>, Option<Assignee>)
     // Avoid non-preferred voters, because Spot capacity is lost more often. Also avoid the Raft leader, whose failure
     // would add an election to the reader's failover.
     let cost = |member: &MemberRecord| (member.votes_last, member.id == leader);
+    // Such a member can neither stream nor copy a slot.
+    let is_on_other_database = |member: &MemberRecord| {
+        let finding = state.identity().finding(member.id, member.incarnation);
+        state.identity().adopted.is_some() && matches!(finding, Some(Finding::Other(..)))
+    };
+    let cheapest = || candidates().min_by_key(|it| (is_on_other_database(it), cost(it)));
     let spare = running(state.changes().spare);
     let reader = running(state.changes().reader).or(spare);
-    let Some(reader) = reader.or_else(|| candidates().min_by_key(|member| cost(member))) else {
+    let Some(reader) = reader.or_else(cheapest) else {
         return (None, None);
     };
     let others = candidates().filter(|member| member.id != reader.id);
@@ -51,7 +58,12 @@ fn choose(state: &State, leader: NodeId) -> (Option<Assignee>, Option<Assignee>)
         // Prefer another zone, unless the reader is leaving and cannot wait for a new spare to copy its slot.
         let shares_zone = member.zone == reader.zone && reader.status == MemberStatus::Up;
         let is_new = spare.is_none_or(|spare| spare.id != member.id);
-        (shares_zone, is_new, cost(member))
+        (
+            is_on_other_database(member),
+            shares_zone,
+            is_new,
+            cost(member),
+        )
     });
     (Some(assignee(reader)), spare.map(assignee))
 }

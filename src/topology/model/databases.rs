@@ -47,6 +47,16 @@ impl Databases {
         self.get(system_id).map_or(0, |known| known.timeline)
     }
 
+    /// Whether `history` has a timeline, and a higher one is known.
+    pub(crate) fn is_former(&self, history: History) -> bool {
+        (1..self.highest(history.system_id)).contains(&history.timeline)
+    }
+
+    /// Whether `system_id` is new, and not the first.
+    pub(crate) fn is_replaced_by(&self, system_id: i64) -> bool {
+        !self.known.is_empty() && self.get(system_id).is_none()
+    }
+
     /// Whether [`record`](Self::record) would change nothing.
     pub(crate) fn covers(&self, history: History) -> bool {
         let known = self.get(history.system_id);

@@ -10,6 +10,7 @@ pub(crate) mod databases;
 #[doc(hidden)]
 pub mod follow;
 pub mod group;
+pub(crate) mod identity;
 pub mod keys;
 pub mod member;
 pub(crate) mod names;

@@ -21,6 +21,7 @@ use crate::topology::model::changes::ChangesState;
 use crate::topology::model::connections::{CONNECTIONS, Share};
 use crate::topology::model::databases::Databases;
 use crate::topology::model::group::{CacheGroup, GroupDefinition};
+use crate::topology::model::identity::IdentityState;
 use crate::topology::model::member::{Member, MemberRecord, MemberStatus, Tombstone};
 use crate::topology::model::partitions::PartitionTable;
 use crate::topology::model::quorum::{Quorum, QuorumChange, QuorumRole};
@@ -109,6 +110,8 @@ pub struct State {
     pub(super) databases: Databases,
     /// The change reader and the followed groups. Empty before version 12.
     pub(super) changes: ChangesState,
+    /// The database that members use. Empty before version 14.
+    pub(super) identity: IdentityState,
     /// A lazily built copy of the groups in their released form. Used only by `compat`.
     pub(crate) mirror: Mirror,
 }
@@ -160,6 +163,7 @@ impl State {
             audit: Arc::default(),
             databases: Databases::default(),
             changes: ChangesState::default(),
+            identity: IdentityState::default(),
             mirror: Mirror::default(),
         }
     }
@@ -188,6 +192,7 @@ impl State {
             audit: Arc::default(),
             databases: Databases::default(),
             changes: ChangesState::default(),
+            identity: IdentityState::default(),
             mirror: Mirror::default(),
         }
     }
@@ -293,6 +298,11 @@ impl State {
     /// The highest timeline of each database.
     pub(crate) fn databases(&self) -> &Databases {
         &self.databases
+    }
+
+    /// The database that members use, and their reports of others.
+    pub(crate) fn identity(&self) -> &IdentityState {
+        &self.identity
     }
 
     /// The change reader, its spare and the progress of the followed groups.

@@ -9,6 +9,7 @@ use crate::ids::{ClusterId, Epoch, Generation, NodeId};
 use crate::topology::commands::Joiner;
 use crate::topology::commands::refusal::Refusal;
 use crate::topology::model::connections::Share;
+use crate::topology::model::identity::IdentityState;
 use crate::topology::model::member::{MemberRecord, MemberStatus, Tombstone};
 use crate::topology::model::quorum::Quorum;
 use crate::topology::placement::place;
@@ -96,6 +97,8 @@ impl State {
             table: Arc::new(table),
             groups,
             changes,
+            // The new cluster may be in another environment.
+            identity: IdentityState::default(),
             cluster_name: new_name,
             ..self.clone()
         })

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 
 use super::*;
 use crate::ids::Incarnation;
-use crate::topology::commands::LogCommand;
+use crate::topology::commands::{AdoptIdentity, IdentityCommand, LogCommand, ReportIdentity};
 use crate::topology::commands::{COMMAND_VERSION, Joiner, Resume};
 use crate::topology::connections::{self, Connections};
 use crate::topology::fixtures::{cluster, following, joiner, set_groups, status};
 use crate::topology::model::changes::{READER_CONNECTIONS, connections_to_follow};
+use crate::topology::model::identity::{Continuity, DatabaseIdentity};
 
 const LEADER: NodeId = NodeId(1);
 
@@ -58,6 +59,31 @@ fn the_spare_succeeds_a_reader_that_is_down_or_restarted() {
         assert_eq!(roles(&mut state), [3, spare]);
         assert_eq!(state.changes().term, 2);
     }
+}
+
+#[test]
+fn a_member_on_another_database_is_the_last_choice() {
+    let mut state = following(3);
+    assert_eq!(roles(&mut state), [2, 3]);
+    let adopt = IdentityCommand::Adopt(AdoptIdentity {
+        reporter: LEADER,
+        round: 0,
+        identity: DatabaseIdentity::example(1),
+        resets_groups: false,
+        at_unix_ms: 0,
+    });
+    let finding = Finding::Other(DatabaseIdentity::example(2), Continuity::Unknown);
+    let report = IdentityCommand::Report(ReportIdentity {
+        reporter: NodeId(3),
+        incarnation: state.member(NodeId(3)).unwrap().incarnation,
+        round: 1,
+        finding: Some(finding),
+        resets_groups: false,
+    });
+    for command in [adopt, report] {
+        state.apply_entry(&LogCommand::Identity(command)).unwrap();
+    }
+    assert_eq!(roles(&mut state), [2, 1]);
 }
 
 #[test]

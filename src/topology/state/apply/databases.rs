@@ -5,6 +5,7 @@ use super::epoch::bump;
 use super::{audit, changes, groups};
 use crate::topology::commands::refusal::Refusal;
 use crate::topology::commands::{Change, DatabaseCommand, Observation};
+use crate::topology::model::identity::IDENTITY_VERSION;
 use crate::topology::state::State;
 
 pub(super) fn apply(state: &mut State, command: &DatabaseCommand) -> Result<Change, Refusal> {
@@ -12,6 +13,9 @@ pub(super) fn apply(state: &mut State, command: &DatabaseCommand) -> Result<Chan
         DatabaseCommand::Observe(observation) => observe(state, observation),
         DatabaseCommand::AcceptRestore => {
             state.databases.accept_restore();
+            if state.version >= IDENTITY_VERSION {
+                state.identity.begin_round(None);
+            }
             changes::restart_all(state);
             groups::reset_all(state)
         }
@@ -30,7 +34,7 @@ pub(super) fn observe(state: &mut State, observation: &Observation) -> Result<Ch
         return Ok(Change::Nothing);
     }
     let system_id = observation.history.system_id;
-    let is_replacement = !databases.known.is_empty() && databases.get(system_id).is_none();
+    let is_replacement = databases.is_replaced_by(system_id);
     databases.record(observation.history);
     if !is_replacement {
         if changes::stop_before(state, observation.history) {

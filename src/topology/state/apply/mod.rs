@@ -10,6 +10,7 @@ mod copies;
 mod databases;
 pub(in crate::topology) mod epoch;
 mod groups;
+mod identity;
 mod members;
 mod partitions;
 mod plan;
@@ -128,6 +129,7 @@ fn apply_to(state: &mut State, command: &LogCommand) -> Result<Change, Refusal> 
         LogCommand::Cluster(command) => apply_cluster_command(state, command),
         LogCommand::SetGroups(set) => groups::set(state, set),
         LogCommand::Audited(audited) => audit::apply(state, audited),
+        LogCommand::Identity(command) => identity::apply(state, command),
     }
 }
 

@@ -8,7 +8,7 @@ use super::member::{
 use super::pb;
 use super::pb::command_envelope::Command as Wire;
 use super::pb::reset_group::Group as WireGroup;
-use super::{changes, databases};
+use super::{changes, databases, identity};
 use crate::ids::{Epoch, GroupId, Incarnation, NodeId, Partition, Tenure};
 use crate::topology::commands::{
     AbortRun, ActivateRun, Assign, AuditedCommand, Command, CopiesRun, DatabaseCommand, FailOver,
@@ -53,6 +53,7 @@ fn payload_to_wire(command: &LogCommand) -> Wire {
         LogCommand::Cluster(command) => cluster_command_to_wire(command),
         LogCommand::SetGroups(set) => Wire::SetGroups(set_groups_to_wire(set)),
         LogCommand::Audited(audited) => Wire::Audited(Box::new(audited_to_wire(audited))),
+        LogCommand::Identity(command) => Wire::Identity(identity::command_to_wire(command)),
     }
 }
 
@@ -188,6 +189,7 @@ pub(super) fn from_wire(envelope: pb::CommandEnvelope) -> Result<LogCommand, Dec
         Wire::AcceptRestore(_) => Command::Database(DatabaseCommand::AcceptRestore),
         Wire::Follow(wire) => changes::command(wire)?.into(),
         Wire::Audited(wire) => return audited(*wire),
+        Wire::Identity(wire) => return identity::command(wire).map(LogCommand::Identity),
         Wire::ShareConnections(plan) => Command::ShareConnections(ShareConnections {
             expected: Epoch(plan.expected_epoch),
             shares: plan.shares.into_iter().map(share).collect(),

@@ -8,6 +8,7 @@ mod command;
 mod databases;
 mod error;
 mod group;
+mod identity;
 mod member;
 mod pb;
 mod state;

@@ -11,7 +11,7 @@ use super::member::{
 use super::pb;
 use super::table::{table, table_to_wire};
 use super::timing;
-use super::{changes, databases};
+use super::{changes, databases, identity};
 use crate::ids::{ClusterId, Epoch, Generation, GroupId, NodeId};
 use crate::topology::model::audit::{
     AUDIT_VERSION, KEPT_CHANGES, MAX_WHAT_BYTES, MAX_WHO_BYTES, Noted,
@@ -81,6 +81,7 @@ pub(super) fn to_wire(state: &State) -> pb::State {
         audit: state.audit.iter().map(audit_record_to_wire).collect(),
         databases: databases::to_wire(&state.databases),
         changes: changes::to_wire(&state.changes),
+        identity: identity::to_wire(&state.identity),
     }
 }
 
@@ -146,6 +147,7 @@ pub(super) fn from_wire(wire: pb::State) -> Result<State, DecodeError> {
         audit: Arc::new(wire.audit.into_iter().map(audit_record).collect()),
         databases: databases::from_wire(wire.databases),
         changes: changes::from_wire(wire.changes)?,
+        identity: identity::from_wire(wire.identity)?,
     })
 }
 
@@ -217,6 +219,7 @@ pub(super) fn check(state: &State) -> Result<(), DecodeError> {
     check_shares(state)?;
     check_audit(state)?;
     databases::check(state)?;
+    identity::check(state)?;
     check_groups(state)?;
     changes::check(state)?;
     state.view().map_err(malformed)?;

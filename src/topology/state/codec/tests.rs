@@ -131,6 +131,8 @@ fn commands() -> Vec<(&'static str, LogCommand)> {
             .chain(databases::example_commands())
             .map(to_log_command),
     );
+    let identities = super::identity::example_commands();
+    all.extend(identities.map(|(name, command)| (name, LogCommand::Identity(command))));
     all
 }
 

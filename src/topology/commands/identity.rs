@@ -1,0 +1,65 @@
+//! The commands that agree on the database identity. Pure.
+
+use crate::ids::{Incarnation, NodeId};
+use crate::topology::model::identity::{DatabaseIdentity, Finding, IdentityState};
+
+/// A change to the [`IdentityState`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum IdentityCommand {
+    Report(ReportIdentity),
+    Adopt(AdoptIdentity),
+    /// Tells all members to check whether their database servers are shutting down.
+    Shutdown {
+        reporter: NodeId,
+        /// The number of shutdowns that the reporter knew. The command has no effect after a later one.
+        known: u64,
+    },
+}
+
+/// Sets or withdraws a member's finding.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ReportIdentity {
+    pub(crate) reporter: NodeId,
+    pub(crate) incarnation: Incarnation,
+    /// The finding is ignored unless this is the current round.
+    pub(crate) round: u64,
+    pub(crate) finding: Option<Finding>,
+    /// Resets all groups, because the member has loaded rows from a database that it no longer uses.
+    pub(crate) resets_groups: bool,
+}
+
+/// Makes an identity the only one that members use. Proposed by the leader or an operator.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct AdoptIdentity {
+    /// A member that has reported the identity.
+    pub(crate) reporter: NodeId,
+    /// The command is refused unless this is the current round.
+    pub(crate) round: u64,
+    pub(crate) identity: DatabaseIdentity,
+    /// Whether cached rows may differ from the database's, as opposed to a restart or a promotion.
+    pub(crate) resets_groups: bool,
+    /// The proposer's wall-clock time. Informational only; never compared.
+    pub(crate) at_unix_ms: u64,
+}
+
+impl AdoptIdentity {
+    /// The audit record of an adoption that resets the groups.
+    pub(crate) fn describe(&self, before: &IdentityState) -> String {
+        let target = match &before.adopted {
+            Some(adopted) => self.identity.difference(adopted),
+            None => format!("the database {:?}", self.identity.name),
+        };
+        format!("all groups reset: moved to {target}")
+    }
+}
+
+impl IdentityCommand {
+    /// The member that sends the command about itself; `None` for an adoption.
+    pub(crate) fn sender(&self) -> Option<NodeId> {
+        match self {
+            Self::Report(report) => Some(report.reporter),
+            Self::Shutdown { reporter, .. } => Some(*reporter),
+            Self::Adopt(_) => None,
+        }
+    }
+}
