@@ -21,8 +21,8 @@ pub enum Fallback {
     None,
     /// A replica was read regardless of fences, so the row can predate an acknowledged invalidation.
     Replica,
-    /// The load failed: this node has never reached the primary, so it cannot verify a replica. Another node may
-    /// succeed.
+    /// The load failed: this node has never reached the primary, so it cannot verify a replica, or it reaches
+    /// a different database from the cluster's. Another node may succeed.
     Unverified,
 }
 

@@ -1,15 +1,22 @@
 //! The timeline state that a process's database connections share with its control plane.
 //!
 //! The rules are in [`crate::ownership::timelines`]. This module logs their decisions, and invalidates connections and
-//! WAL positions accordingly.
+//! WAL positions accordingly. `identity` does the same for the database's identity, and `shutdown` for a server that stops.
+
+mod identity;
+mod shutdown;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
+use self::identity::IdentityWatch;
+pub(super) use self::identity::ObservedIdentity;
+pub(super) use self::shutdown::CHECK_INTERVAL as SHUTDOWN_CHECK_INTERVAL;
+use self::shutdown::ShutdownWatch;
 use crate::clock::unix_ms;
 use crate::metrics::Registry;
 use crate::ownership::timelines::{Change, FormerPrimary, Tracker};
@@ -28,11 +35,16 @@ struct TimelinesState {
     observed: watch::Sender<()>,
     /// Whether logins to the primary wait for the replicated state.
     is_held: watch::Sender<bool>,
+    /// Starts pool maintenance early.
+    maintenance: Notify,
+    primary_shutdown: watch::Sender<()>,
 }
 
 #[derive(Debug)]
 struct Inner {
     tracker: Tracker,
+    identity: IdentityWatch,
+    shutdown: ShutdownWatch,
     valid_since: Instant,
     is_finalized: bool,
     /// When this process or the cluster last saw the system identifier change.
@@ -45,6 +57,8 @@ impl Timelines {
     pub(super) fn new() -> Self {
         let inner = Inner {
             tracker: Tracker::default(),
+            identity: IdentityWatch::new(),
+            shutdown: ShutdownWatch::default(),
             valid_since: Instant::now(),
             is_finalized: false,
             replaced_at_unix_ms: 0,
@@ -55,6 +69,8 @@ impl Timelines {
             wal_epoch: AtomicU64::new(0),
             observed: watch::Sender::new(()),
             is_held: watch::Sender::new(false),
+            maintenance: Notify::new(),
+            primary_shutdown: watch::Sender::new(()),
         }))
     }
 
@@ -79,6 +95,11 @@ impl Timelines {
         let _released = is_held.wait_for(|is_held| !*is_held).await;
     }
 
+    /// Waits until pool maintenance has something urgent to do. Cancel-safe.
+    pub(crate) async fn maintenance_needed(&self) {
+        self.0.maintenance.notified().await;
+    }
+
     /// Merges the replicated state.
     pub(crate) fn learn(&self, state: &State) {
         let mut inner = self.0.inner.lock();
@@ -99,6 +120,8 @@ impl Timelines {
                 );
             }
         }
+        self.learn_identity(&mut inner, state);
+        self.learn_shutdowns(&mut inner, state.identity().shutdowns);
         let change = inner.tracker.learn(state.cluster(), databases);
         self.apply(&mut inner, change);
     }
@@ -113,7 +136,7 @@ impl Timelines {
         self.0.inner.lock().tracker.is_identified()
     }
 
-    /// Notifies the receiver when [`unreported`](Self::unreported) may have changed.
+    /// Notifies the receiver when there may be something to report to the cluster.
     pub(crate) fn subscribe(&self) -> watch::Receiver<()> {
         self.0.observed.subscribe()
     }

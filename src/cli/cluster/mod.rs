@@ -2,6 +2,7 @@
 
 mod accept_restore;
 mod audit;
+mod database;
 mod finalize;
 mod members;
 mod recover;
@@ -30,7 +31,8 @@ pub(super) enum ClusterCommand {
     /// `resilience` shows how many voter failures the cluster can currently tolerate, and other risks such as
     /// partitions without a standby. REACHABLE shows whether a member responded, and LAG how many committed Raft
     /// log entries it has not applied. In JSON, these are `may_lose`, `answers` and `lag`. JSON also has
-    /// `databases`, the highest timeline of each PostgreSQL system identifier.
+    /// `databases`, the highest timeline of each PostgreSQL system identifier, and `database`, the one in use. A
+    /// member that reaches another database is named below the table (`other_database` in JSON).
     ///
     /// If no reachable node knows a leader, the command does not wait for an election: it prints the newest state it
     /// can find, and exits with 1. Nodes that do not respond delay it by about two seconds.
@@ -97,6 +99,19 @@ pub(super) enum ClusterCommand {
         "gcache cluster accept-restore --seeds 127.0.1.1 --json",
     ]))]
     AcceptRestore(OperatorArgs),
+    /// Move the cluster to the database that one node reaches
+    ///
+    /// All nodes must load from the same server, database and schemas, and a node that reaches others loads nothing.
+    /// When all nodes agree on a new database, the cluster moves by itself. Run this to settle a disagreement, or to
+    /// move during a rolling restart: restart one node with the new `origin.url`, name it here, and then restart the
+    /// others. All groups are reset.
+    #[command(after_help = examples(&["gcache cluster accept-database n2"]))]
+    AcceptDatabase {
+        /// Name of a node that reaches the new database
+        name: String,
+        #[command(flatten)]
+        operator: OperatorArgs,
+    },
     /// Save the cluster state to a file
     ///
     /// The file holds members, groups and settings, but no cached values. Restore it with `gcache cluster recover
@@ -123,6 +138,9 @@ pub(super) async fn cluster(command: ClusterCommand) -> Result<(), Failure> {
         ClusterCommand::Transfer { name, operator } => transfer(&name, &operator).await,
         ClusterCommand::Finalize { dry_run, operator } => finalize(dry_run, &operator).await,
         ClusterCommand::AcceptRestore(operator) => accept_restore::accept_restore(&operator).await,
+        ClusterCommand::AcceptDatabase { name, operator } => {
+            database::accept_database(&name, &operator).await
+        }
         ClusterCommand::Members(operator) => members::members(&operator).await,
         ClusterCommand::Audit(operator) => audit::audit(&operator).await,
         ClusterCommand::Remove(args) => remove::remove(&args).await,

@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 
 use serde_json::{Value, json};
 
+use super::database;
 use crate::cli::args::OperatorArgs;
 use crate::cli::cluster_client::{Cluster, Observation, node_status};
 use crate::cli::failure::Failure;
@@ -69,6 +70,7 @@ pub(super) async fn status(operator: &OperatorArgs) -> Result<(), Failure> {
         "quorum": observed.stale.is_none() && has_members,
         "paused": state.is_paused(),
         "connections": state.shares_connections().then(|| state.connections()),
+        "database": state.identity().adopted.as_ref().map(database::to_json),
         "databases": databases(state),
         "may_be_old": observed.json(),
         "may_lose": { "voters": losses.voters, "lines": losses.lines },
@@ -105,6 +107,7 @@ fn print_ambiguous(cluster: &Cluster, seeds: &SeedClusters, is_json: bool) -> Re
         "quorum": false,
         "paused": null,
         "connections": null,
+        "database": null,
         "databases": [],
         "may_be_old": null,
         "may_lose": { "voters": 0, "lines": [] },
@@ -211,6 +214,7 @@ fn render(observed: &Observation, output: &Value, losses: &Losses) -> String {
         member["reachable"] = member["answers"].clone();
     }
     text.push_str(&table(&columns, &members));
+    text.push_str(&database::disagreements(&observed.state));
     if !output["split"].is_null() {
         text.push('\n');
         text.push_str(&split_table(&output["split"]));
@@ -241,6 +245,7 @@ fn members(state: &State, leader: Option<NodeId>, statuses: &[Option<StatusReply
             "partitions": state.table().owned_by(member.id),
             "connections": state.shares_connections().then_some(member.share.most),
             "lag": lag,
+            "other_database": database::other_database(state, member).map(database::to_json),
             // Nodes of older releases do not report their TLS mode.
             "tls": reply.as_ref().map(|reply| reply.tls.as_str()).filter(|mode| !mode.is_empty()),
         })

@@ -7,13 +7,14 @@ use crate::node::member::proposals::{REQUEST_TIMEOUT, redirect};
 use crate::raft::event::Outcome;
 use crate::rpc::control_proto::commit_reply::Outcome as CommitOutcome;
 use crate::rpc::control_proto::{Committed, TransferReply};
-use crate::topology::commands::{Command, DatabaseCommand, LogCommand};
+use crate::topology::commands::{Command, DatabaseCommand, IdentityCommand, LogCommand};
 
 /// Whether operators may commit this command. Only the leader changes member status and ownership.
 pub(super) fn is_for_operators(command: &LogCommand) -> bool {
     matches!(
         command,
         LogCommand::SetGroups(_)
+            | LogCommand::Identity(IdentityCommand::Adopt(_))
             | LogCommand::Cluster(
                 Command::ResetGroup(_)
                     | Command::SetPaused(_)

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
+
 use super::MemberContext;
 use crate::ids::ClusterId;
 use crate::membership::obstacle::{Kind, Obstacle};
@@ -24,13 +26,24 @@ pub(super) async fn submit_command(
     shared: &MemberContext,
     cluster: ClusterId,
     command: &Command,
+    targets: Vec<Target>,
+) -> Result<Option<Entered>, Obstacle> {
+    // Only the leader knows whether the cluster supports a newer command version.
+    let command = command.clone().for_version(UNFINALIZED_VERSION).encode();
+    submit_encoded(shared, cluster, command, targets).await
+}
+
+/// As [`submit_command`], for an encoded command.
+pub(super) async fn submit_encoded(
+    shared: &MemberContext,
+    cluster: ClusterId,
+    command: Bytes,
     mut targets: Vec<Target>,
 ) -> Result<Option<Entered>, Obstacle> {
     let mut last_refusal = None;
     let request = EnterRequest {
         cluster: to_wire(cluster.0),
-        // Only the leader knows whether the cluster supports a newer command version.
-        command: command.clone().for_version(UNFINALIZED_VERSION).encode(),
+        command,
         cluster_name: shared
             .joiner
             .cluster_name

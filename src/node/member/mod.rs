@@ -9,7 +9,7 @@
 //! - `proposals` commits members' commands on the leader; `proposer` submits those of background tasks.
 //! - `raft_link` connects the Raft thread to the transport and publishes views.
 //! - `renew` renews the lease, and `share` enforces this node's share of the origin connections.
-//! - `timelines` reports database timelines.
+//! - `timelines` reports database timelines, and `identity` the database that this node reaches.
 //! - `raft_metrics` exports Raft metrics, and `obstacles` reports why the node is not `up`.
 //! - `collect` deletes the directories of removed members.
 //! - `leave` moves partitions away before shutdown, and `degraded` keeps serving after a Raft log failure.
@@ -18,6 +18,7 @@ mod bootstrap;
 mod collect;
 mod degraded;
 mod enter;
+mod identity;
 mod leave;
 mod lifecycle;
 mod obstacles;

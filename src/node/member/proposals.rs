@@ -16,7 +16,7 @@ use crate::rpc::control_proto::enter_reply::Outcome as Reply;
 use crate::rpc::control_proto::{Entered, Member, Redirect};
 use crate::rpc::pipeline::Target;
 use crate::topology::commands::refusal::Refusal;
-use crate::topology::commands::{Change, Command, Resume};
+use crate::topology::commands::{Change, Command, LogCommand, Resume};
 use crate::topology::model::member::MemberRecord;
 use crate::topology::state::State;
 
@@ -44,11 +44,32 @@ impl ActiveMember {
             Admission::Refused(refusal) => return Err(self.refuse(command, &refusal)),
             Admission::Propose(command) => command,
         };
-        Ok(match self.raft.propose(command, REQUEST_TIMEOUT).await {
-            Outcome::Applied { result, .. } => match result {
-                Ok(Change::Joined(node)) => self.entered(node),
-                Ok(_) => self.entered(node),
-                Err(refusal) => return Err(self.refuse(command, &refusal)),
+        let outcome = self.raft.propose(command, REQUEST_TIMEOUT).await;
+        let reply = self.reply(outcome, node);
+        reply.map_err(|refusal| self.refuse(command, &refusal))
+    }
+
+    /// As [`admit`](Self::admit), for a command about the database.
+    pub(in crate::node) async fn commit_report(
+        &self,
+        command: &LogCommand,
+        node: NodeId,
+    ) -> Result<Reply, Obstacle> {
+        let obstacle = |refusal: Refusal| Obstacle::new((&refusal).into(), refusal.to_string());
+        if self.leadership() == Leads::Itself {
+            // Retries of an invalid command must not grow the Raft log.
+            let mut state = State::clone(&self.raft.state().borrow());
+            state.apply_entry(command).map_err(obstacle)?;
+        }
+        let outcome = self.raft.propose_entry(command, REQUEST_TIMEOUT).await;
+        self.reply(outcome, node).map_err(obstacle)
+    }
+
+    fn reply(&self, outcome: Outcome, node: NodeId) -> Result<Reply, Refusal> {
+        Ok(match outcome {
+            Outcome::Applied { result, .. } => match result? {
+                Change::Joined(node) => self.entered(node),
+                _ => self.entered(node),
             },
             Outcome::NotLeader(leader) => Reply::Redirect(self.redirect(leader)),
             Outcome::Refused(reason) => Reply::Unknown(reason.into()),

@@ -9,6 +9,7 @@ use crate::membership::leaving::Stage;
 use crate::membership::obstacle::Obstacle;
 use crate::membership::seen::Leads;
 use crate::raft::log::Ident;
+use crate::rpc::pipeline::Target;
 use crate::topology::commands::Command;
 use crate::topology::state::State;
 
@@ -66,15 +67,19 @@ pub(super) async fn propose(
             .err(),
         Leads::Nobody => None,
         Leads::Another => {
-            let state = active_member.raft.state().borrow().clone();
-            // Contact only the leader if it is known: another member may be frozen, which would cost a full timeout.
-            let leader = active_member.raft.standing().borrow().role.leader;
-            let targets = match leader.and_then(|leader| state.member(leader)) {
-                Some(leader) => vec![shared.target_for(leader)],
-                None => shared.seeds_and_members(&state),
-            };
+            let targets = leader_targets(shared, active_member);
             let response = submit_command(shared, active_member.ident.cluster, command, targets);
             response.await.err()
         }
+    }
+}
+
+/// The leader if it is known, because another member may be frozen, which would cost a full timeout. Otherwise all nodes.
+pub(super) fn leader_targets(shared: &MemberContext, active_member: &ActiveMember) -> Vec<Target> {
+    let state = active_member.raft.state().borrow().clone();
+    let leader = active_member.raft.standing().borrow().role.leader;
+    match leader.and_then(|leader| state.member(leader)) {
+        Some(leader) => vec![shared.target_for(leader)],
+        None => shared.seeds_and_members(&state),
     }
 }

@@ -100,7 +100,9 @@ pub(super) async fn publish_views(
             timelines.learn(&state);
             // A state that includes this incarnation includes everything committed before the restart.
             let member = state.member(ident.node);
-            if !is_delayed && member.is_some_and(|member| member.incarnation >= ident.incarnation) {
+            let is_current = member.is_some_and(|member| member.incarnation >= ident.incarnation);
+            if !is_delayed && is_current && !timelines.is_released() {
+                timelines.expect_lease();
                 timelines.release();
             }
         }

@@ -327,6 +327,9 @@ impl RenewalClient {
         if had_lapsed && let Some(origin) = &self.shared.origin {
             origin.network_restored();
         }
+        if let Some(timelines) = &self.shared.timelines {
+            timelines.record_lease(Duration::from_millis(grant.lease_ms));
+        }
         renewer.record_grant(grant);
     }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use super::proposer::propose;
-use super::{ActiveMember, MemberContext, pause};
+use super::{ActiveMember, MemberContext, identity, pause};
 use crate::clock::unix_ms;
 use crate::membership::seen::Leads;
 use crate::origin::Timelines;
@@ -30,6 +30,7 @@ pub(super) async fn run(
     let work = async {
         tokio::join!(
             report(&timelines, &shared, &active_member),
+            Box::pin(identity::run(&timelines, &shared, &active_member)),
             release_without_leader(&timelines, &active_member)
         );
     };

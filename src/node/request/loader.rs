@@ -8,6 +8,7 @@
 mod call;
 mod metrics;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -147,6 +148,8 @@ struct LoaderState {
     clock: Clock,
     settings: Settings,
     queues: Mutex<Queues<PendingLoad>>,
+    /// The groups whose last call failed as a whole.
+    failing: Mutex<BTreeSet<GroupId>>,
     metrics: Metrics,
     /// Pauses loads while too many loaded values are waiting to be sent to frontends.
     unsent: Unsent,
@@ -174,6 +177,7 @@ impl Loader {
             clock,
             settings,
             queues: Mutex::new(Queues::new(settings.queue_limits())),
+            failing: Mutex::default(),
             metrics: Metrics::register(registry),
             unsent,
             shutdown,
@@ -196,6 +200,16 @@ impl Loader {
         key: &[u8],
     ) -> Result<(), LoadError> {
         self.shared.origin.check_key(group, key).await
+    }
+
+    /// Whether loads fail because `origin.url` leads to a different database from the cluster's.
+    pub(in crate::node) fn is_on_other_database(&self) -> bool {
+        self.shared.is_on_other_database()
+    }
+
+    /// Whether the group's last call to the origin failed as a whole.
+    pub(in crate::node) fn is_failing(&self, group: GroupId) -> bool {
+        self.shared.failing.lock().contains(&group)
     }
 
     /// Registers a group's counters with the value 0.
@@ -280,6 +294,10 @@ async fn enforce_timeout(shared: Arc<LoaderState>, queue: QueueId) {
 }
 
 impl LoaderState {
+    fn is_on_other_database(&self) -> bool {
+        (self.origin.timelines()).is_some_and(|timelines| timelines.is_on_other_database())
+    }
+
     fn submit(self: &Arc<Self>, pending: PendingLoad, class: Class, deadline: Millis) {
         if class == Class::Refresh && self.origin.is_ramping_up() {
             // Callers have a stale value, and the next read starts another refresh.
@@ -407,6 +425,12 @@ impl LoaderState {
         if pending.span.is_traced() {
             pending.record_in_span(group, row);
         }
+        // Another node can load the key, so the error must not be cached.
+        let fallback = if row.is_err() && self.is_on_other_database() {
+            Fallback::Unverified
+        } else {
+            fallback
+        };
         if fallback == Fallback::None {
             self.finish(pending.lead, row, started);
         } else {

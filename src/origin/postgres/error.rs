@@ -100,6 +100,18 @@ impl ConnectError {
         }
     }
 
+    /// The error for a login that reached a different database from the cluster's.
+    pub(super) fn other_database(message: String) -> Self {
+        Self {
+            is_rejected: true,
+            ..unavailable(message).caused_by(Cause::OtherDatabase).into()
+        }
+    }
+
+    pub(super) fn is_other_database(&self) -> bool {
+        self.error.cause == Cause::OtherDatabase
+    }
+
     /// Whether the login detected a pooler.
     pub(super) fn is_pooled(&self) -> bool {
         self.error.cause == Cause::Pooler

@@ -26,6 +26,8 @@ pub(super) enum Cause {
     OtherResponse,
     /// The login detected a connection pooler.
     Pooler,
+    /// The login reached a different database from the cluster's.
+    OtherDatabase,
     /// A network failure, or a failed check in gcache itself.
     Other,
 }
@@ -43,7 +45,7 @@ impl Cause {
 
     /// Whether PostgreSQL itself reported the error.
     pub(super) fn is_response(self) -> bool {
-        !matches!(self, Self::Pooler | Self::Other)
+        !matches!(self, Self::Pooler | Self::OtherDatabase | Self::Other)
     }
 }
 

@@ -69,7 +69,7 @@ impl ReadPath {
         }
         if completed.fallback == Fallback::Unverified
             && caller == Caller::Frontend
-            && allows_unfenced
+            && (allows_unfenced || self.shared.loader.is_on_other_database())
             && self.has_substitute(call.role())
         {
             // The frontend skips a node that has no topology, and tries the next one.

@@ -11,6 +11,7 @@ use super::error::{ChangeError, ChangeErrorKind, with_timeout};
 use crate::origin::Timelines;
 use crate::origin::postgres::pool::dial::dedicated::STATEMENT_TIMEOUT;
 use crate::topology::model::databases::History;
+use crate::topology::model::identity::DatabaseIdentity;
 
 /// The timeout for a request that normally completes in milliseconds.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -33,6 +34,8 @@ const SETTINGS: [(&str, &str); 5] = [
 pub(super) struct Dedicated {
     pub(super) client: Client,
     pub(super) history: History,
+    /// `None` if the role may not read it.
+    pub(super) identity: Option<DatabaseIdentity>,
     /// Taken only by `drop`.
     driver: Option<JoinHandle<()>>,
     timelines: Timelines,
@@ -44,11 +47,13 @@ impl Dedicated {
         client: Client,
         driver: JoinHandle<()>,
         history: History,
+        identity: Option<DatabaseIdentity>,
         timelines: Timelines,
     ) -> Self {
         Self {
             client,
             history,
+            identity,
             driver: Some(driver),
             timelines,
             accepted_at: Instant::now(),
@@ -86,6 +91,11 @@ impl Dedicated {
             return Err(ChangeErrorKind::Unavailable.with(message));
         }
         Ok(())
+    }
+
+    /// Records that the server has responded to a request from `asked_at`.
+    pub(super) fn record_response(&self, asked_at: Instant) {
+        self.timelines.record_response(self.accepted_at, asked_at);
     }
 
     /// Stops the task that performs the client's I/O.

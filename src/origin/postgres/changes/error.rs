@@ -47,7 +47,8 @@ impl ChangeError {
         if failure.is_pooled() {
             return Self::pooled();
         }
-        if failure.is_rejected && !failure.is_full {
+        // On another database, the reader must hand over as if the server were unreachable.
+        if failure.is_rejected && !failure.is_full && !failure.is_other_database() {
             return ChangeErrorKind::Prerequisite.with(message.clone());
         }
         if failure.is_full && !failure.is_server_limit() {

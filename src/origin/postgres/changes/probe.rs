@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use postgres_types::{ToSql, Type};
+use tokio::time::Instant;
 use tokio_postgres::{Client, Row, Statement};
 
 use super::dedicated::{Dedicated, REQUEST_TIMEOUT};
@@ -10,6 +11,7 @@ use super::error::{ChangeError, with_timeout};
 use super::slot::retained_bytes_sql;
 use crate::changes::{Lsn, Position, Snapshot};
 use crate::topology::model::databases::History;
+use crate::topology::model::identity::DatabaseIdentity;
 
 const SETTINGS: [(&str, &str); 4] = [
     ("lock_timeout", "1s"),
@@ -143,6 +145,11 @@ impl ProbeConnection {
         self.connection.history
     }
 
+    /// The database's identity at the login; `None` if the role may not read it.
+    pub(crate) fn identity(&self) -> Option<&DatabaseIdentity> {
+        self.connection.identity.as_ref()
+    }
+
     /// Whether the connection is known to be closed.
     pub(crate) fn is_closed(&self) -> bool {
         self.client().is_closed()
@@ -151,8 +158,10 @@ impl ProbeConnection {
     /// Reads the snapshot and the WAL positions in one round trip. Fails once the node has observed a newer primary.
     pub(crate) async fn probe(&self) -> Result<Probe, ChangeError> {
         const NAME: &str = "the WAL position query";
+        let asked_at = Instant::now();
         let row = request(NAME, self.client().query_one(&self.probe, &[])).await?;
         self.connection.check_current()?;
+        self.connection.record_response(asked_at);
         let parse = || {
             let text = |column: usize| row.try_get::<_, &str>(column).ok();
             Some(Probe {

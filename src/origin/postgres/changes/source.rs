@@ -2,20 +2,23 @@
 
 use std::sync::Arc;
 
+use tokio::time::sleep;
 use tokio_postgres::Client;
 
-use super::dedicated::{Dedicated, REQUEST_TIMEOUT, last_row};
+use super::dedicated::{Dedicated, REQUEST_TIMEOUT};
 use super::error::{ChangeError, ChangeErrorKind, with_timeout};
 use super::probe::ProbeConnection;
 use super::slot::ReplicationConnection;
 use crate::config::{self, Pooler};
-use crate::origin::postgres::error::{OpenError, statement_error};
+use crate::origin::postgres::error::OpenError;
 use crate::origin::postgres::pool::connections::Connections;
 use crate::origin::postgres::pool::dial::dedicated::{Purpose, STATEMENT_TIMEOUT};
 use crate::origin::postgres::pool::dial::replication::Handover;
 use crate::origin::postgres::pool::dial::{Dialer, history};
 use crate::origin::postgres::pool::server::Login;
 use crate::origin::postgres::{OriginState, url};
+use crate::origin::timelines::SHUTDOWN_CHECK_INTERVAL;
+use crate::topology::model::identity::DatabaseIdentity;
 
 const NO_HISTORY: &str = "follow needs the database's system identifier and timeline";
 
@@ -25,14 +28,8 @@ const READS_STANDBY: &str = "follow needs an origin.url that reads from the prim
 const OTHER_DATABASE: &str = "changes.url and origin.url lead to different databases; point both at the same \
     database on the same primary";
 
-/// The session properties that determine how table names resolve.
-struct Identity {
-    /// The database and its running server. A restored snapshot has the same system identifier and timeline, but
-    /// another start time.
-    database: String,
-    /// The schemas of the `search_path` that exist and that the role may use.
-    schemas: String,
-}
+const NO_IDENTITY: &str = "cannot check that changes.url and origin.url lead to the same database; GRANT both roles \
+    SELECT on pg_database, and EXECUTE on pg_control_system and pg_postmaster_start_time";
 
 /// The primary of a PostgreSQL origin, as a source of changes. It holds no connection itself.
 #[derive(Clone)]
@@ -117,44 +114,74 @@ impl ChangeSource {
             return Err(error);
         };
         let handover = opened.handover.take();
+        let identity = opened.observed.take().map(|observed| observed.identity);
         let (client, driver) = opened.keep();
-        let connection = Dedicated::new(client, driver, history, primary.timelines().clone());
+        let timelines = primary.timelines().clone();
+        let connection = Dedicated::new(client, driver, history, identity, timelines);
         if self.changes_dialer.is_some() {
-            self.check_same_database(&connection).await?;
+            let check = Box::pin(self.check_same_database(connection.identity.as_ref()));
+            with_timeout(REQUEST_TIMEOUT, "a login to origin.url", check).await??;
         }
         Ok((connection, handover))
     }
 
     /// Following another database, or same-named tables in another schema, would leave the cache stale while it appears
     /// current.
-    async fn check_same_database(&self, connection: &Dedicated) -> Result<(), ChangeError> {
-        const NAME: &str = "the database identity query";
-        let load_identity = self.origin.primary.query_monitor(async |pooled| {
-            let identity = identity(pooled.client()).await;
-            identity.map_err(|error| statement_error(&error))
-        });
-        let identities =
-            async { tokio::join!(Box::pin(load_identity), identity(&connection.client)) };
-        let (load_identity, change_identity) =
-            with_timeout(REQUEST_TIMEOUT, NAME, identities).await?;
-        let load_identity =
-            load_identity.map_err(|error| ChangeErrorKind::Unavailable.with(error.message))?;
-        let change_identity =
-            change_identity.map_err(|error| ChangeError::from_statement(&error))?;
-        let (Some(change_identity), Some(load_identity)) = (change_identity, load_identity) else {
-            return Err(ChangeError::unexpected_result(NAME));
+    async fn check_same_database(
+        &self,
+        followed: Option<&DatabaseIdentity>,
+    ) -> Result<(), ChangeError> {
+        let followed = followed.ok_or_else(|| ChangeErrorKind::Prerequisite.with(NO_IDENTITY))?;
+        let primary = &self.origin.primary;
+        if self.is_used_by_loads(followed) {
+            return Ok(());
+        }
+        // The pool's last login may predate a change.
+        primary.identify().await;
+        if self.is_used_by_loads(followed) {
+            return Ok(());
+        }
+        if let Some(error) = primary.connections.last_error() {
+            return Err(ChangeErrorKind::Unavailable.with(error));
+        }
+        let message = match primary.timelines().identity_in_use() {
+            None => NO_IDENTITY.to_owned(),
+            Some(loaded)
+                if loaded.has_same_database(followed) && loaded.server == followed.server =>
+            {
+                format!(
+                    "changes.url searches the schemas {:?}, but origin.url {:?}, so a name could denote different \
+                     tables; give both the same search_path, and their roles USAGE on its schemas",
+                    followed.schemas, loaded.schemas
+                )
+            }
+            Some(_) => OTHER_DATABASE.to_owned(),
         };
-        if change_identity.database != load_identity.database {
-            return Err(ChangeErrorKind::Prerequisite.with(OTHER_DATABASE));
+        Err(ChangeErrorKind::Prerequisite.with(message))
+    }
+
+    /// Whether this node's loads use the database with this identity.
+    pub(crate) fn is_used_by_loads(&self, identity: &DatabaseIdentity) -> bool {
+        let in_use = self.origin.primary.timelines().identity_in_use();
+        in_use.is_some_and(|in_use| in_use.is_same(identity))
+    }
+
+    /// Waits until the primary is found shutting down, after which it waits for all SQL connections. Cancel-safe.
+    pub(crate) async fn shutdown_begun(&self) {
+        let mut shutdowns = self.origin.primary.timelines().primary_shutdowns();
+        // Pool maintenance checks only `origin.url`, and not through a pooler.
+        let direct = async {
+            let Some(dialer) = &self.changes_dialer else {
+                return std::future::pending().await;
+            };
+            while !dialer.detect_shutdown(SHUTDOWN_CHECK_INTERVAL).await {
+                sleep(SHUTDOWN_CHECK_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            _ = shutdowns.changed() => {}
+            () = direct => {}
         }
-        if change_identity.schemas != load_identity.schemas {
-            return Err(ChangeErrorKind::Prerequisite.with(format!(
-                "changes.url searches the schemas {:?}, but origin.url {:?}, so a name could denote different tables; \
-                 give both the same search_path, and their roles USAGE on its schemas",
-                change_identity.schemas, load_identity.schemas
-            )));
-        }
-        Ok(())
     }
 }
 
@@ -172,20 +199,6 @@ async fn history_error(client: &Client) -> ChangeError {
         }
         _ => ChangeErrorKind::Unavailable.with(format!("{NO_HISTORY}, but could not read them")),
     }
-}
-
-async fn identity(client: &Client) -> Result<Option<Identity>, tokio_postgres::Error> {
-    const TEXT: &str = "SELECT pg_catalog.concat_ws(' ', (pg_catalog.pg_control_system()).system_identifier, \
-        extract(epoch FROM pg_catalog.pg_postmaster_start_time()), \
-        (SELECT oid FROM pg_catalog.pg_database WHERE datname = pg_catalog.current_database())), \
-        pg_catalog.current_schemas(false)";
-    let row = last_row(client.simple_query(TEXT).await?);
-    Ok(row.and_then(|row| {
-        Some(Identity {
-            database: row.get(0)?.to_owned(),
-            schemas: row.get(1)?.to_owned(),
-        })
-    }))
 }
 
 /// A user or password in `changes.url` takes precedence over the origin's settings.

@@ -88,10 +88,10 @@ pub(in crate::origin::postgres) struct Connection {
     pub(in crate::origin::postgres) is_first: bool,
     /// When the login began.
     started_at: Instant,
-    /// When the connection's server was accepted as the primary.
+    /// When the connection's server was accepted.
     accepted_at: Instant,
-    /// None on a replica.
-    timelines: Option<Timelines>,
+    timelines: Timelines,
+    is_primary: bool,
     retired_before: Arc<Mutex<Instant>>,
     replay_positions: Arc<Mutex<ReplayPositions>>,
     inferred: Arc<Mutex<Option<InferredTimeline>>>,
@@ -298,7 +298,7 @@ impl Connections {
             object: Some(object),
             _permit: permit,
             is_discarded: AtomicBool::new(false),
-            begin: self.session.transaction(),
+            begin: self.session.pinned_transaction(&role.timelines),
             sending: ReentrantMutex::new(()),
             checked_out_at: Instant::now(),
             running: AtomicUsize::new(0),
@@ -307,7 +307,8 @@ impl Connections {
             replay_positions: Arc::clone(&self.replay_positions),
             is_first: outcome.has_recovered,
             accepted_at: outcome.accepted_at.unwrap_or(created),
-            timelines: role.is_primary.then(|| role.timelines.clone()),
+            timelines: role.timelines.clone(),
+            is_primary: role.is_primary,
             inferred: Arc::clone(&self.inferred),
             started_at: outcome.started_at.unwrap_or(created),
             retired_before: Arc::clone(&self.retired_before),
@@ -400,10 +401,18 @@ impl Connection {
         self.is_discarded.store(true, Ordering::Relaxed);
     }
 
-    /// Whether another server may have become the primary since this connection was opened.
+    /// Whether the primary or the database may have changed since this connection was opened.
     pub(in crate::origin::postgres) fn is_superseded(&self) -> bool {
-        let timelines = self.timelines.as_ref();
-        timelines.is_some_and(|timelines| self.accepted_at < timelines.valid_since())
+        if self.is_primary {
+            self.accepted_at < self.timelines.valid_since()
+        } else {
+            self.accepted_at < self.timelines.replicas_valid_since()
+        }
+    }
+
+    /// Records that the primary has responded to a request from `asked_at`. Not for a connection through a pooler.
+    pub(in crate::origin::postgres) fn record_response(&self, asked_at: Instant) {
+        self.timelines.record_response(self.accepted_at, asked_at);
     }
 
     /// The inferred timeline of the replica whose postmaster started at `started`; 0 if there is none.

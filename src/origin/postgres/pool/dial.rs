@@ -5,12 +5,14 @@
 pub(in crate::origin::postgres) mod dedicated;
 pub(in crate::origin::postgres) mod history;
 mod hosts;
+pub(in crate::origin::postgres) mod identity;
 pub(in crate::origin::postgres) mod login_error;
 mod opened;
 mod outcome;
 mod probe;
 pub(in crate::origin::postgres) mod replication;
 mod resolve;
+mod shutdown;
 
 use std::fmt::Display;
 use std::sync::atomic::AtomicU32;
@@ -35,6 +37,7 @@ use self::opened::{Driver, Opened};
 use self::outcome::update_outcome;
 pub(in crate::origin::postgres) use self::outcome::{LoginOutcome, OUTCOME};
 use self::resolve::{describe, resolve_endpoints, wrong_role};
+use self::shutdown::LastLogin;
 use super::circuit::Circuit;
 use super::credentials::{Credential, Credentials};
 use super::dns_change::Addresses;
@@ -72,6 +75,7 @@ struct DialerState {
     /// The timelines' `valid_since` at the last login.
     valid_since: Mutex<Instant>,
     addresses: Mutex<Addresses>,
+    last_login: LastLogin,
     /// The counters of successful and failed logins.
     login_counters: OnceLock<[Counter; 2]>,
 }
@@ -107,6 +111,10 @@ impl LoginAttempt<'_> {
     fn failed(&mut self, failure: ConnectError) {
         self.is_finished = true;
         self.shared.count(usize::from(!failure.is_wrong_role));
+        let DialerState { role, purpose, .. } = self.shared;
+        if role.is_primary && *purpose == Purpose::Pool {
+            role.timelines.login_failed(self.started_at);
+        }
         let mut circuit = self.shared.circuit.lock();
         if !circuit.counts(self.started_at) {
             return;
@@ -151,6 +159,7 @@ impl Dialer {
             first_check: OnceCell::new(),
             first_check_starts: AtomicU32::new(0),
             addresses: Mutex::default(),
+            last_login: LastLogin::default(),
             login_counters: OnceLock::new(),
         }))
     }
@@ -285,10 +294,9 @@ impl DialerState {
         update_outcome(|outcome| outcome.started_at = Some(started_at));
         let endpoints = self.candidates().await?;
         let mut time_left = self.timeout.saturating_sub(started_at.elapsed());
-        let (mut first_error, mut former_primary_error): (
-            Option<ConnectError>,
-            Option<ConnectError>,
-        ) = (None, None);
+        let mut first_error: Option<ConnectError> = None;
+        // Why the first server that accepted the login must not be used.
+        let mut refusal: Option<ConnectError> = None;
         // A primary to fall back on under `prefer-standby`.
         let mut fallback = None;
         let mut is_rejected = false;
@@ -304,12 +312,16 @@ impl DialerState {
                 Ok(opened) if self.matches_target_role(opened.is_standby) => {
                     match self.accept(*host, endpoint, &opened).await {
                         Ok(()) => return Ok(opened),
-                        Err(error) => former_primary_error = former_primary_error.or(Some(error)),
+                        Err(error) => {
+                            is_rejected |= error.is_rejected;
+                            refusal = refusal.or(Some(error));
+                        }
                     }
                 }
                 Ok(opened) if self.address.target_role == TargetRole::PreferStandby => {
-                    if self.accept(*host, endpoint, &opened).await.is_ok() {
-                        fallback = Some(opened);
+                    match self.accept(*host, endpoint, &opened).await {
+                        Ok(()) => fallback = Some(opened),
+                        Err(error) => refusal = refusal.or(Some(error)),
                     }
                 }
                 Ok(opened) => first_error = Some(wrong_role(endpoint, opened.is_standby)),
@@ -326,40 +338,12 @@ impl DialerState {
             return Ok(fallback);
         }
         // If the current primary is only at its connection limit, report that instead of a former primary's error.
-        let former_primary_error = former_primary_error
-            .filter(|_| !first_error.as_ref().is_some_and(|other| other.is_full));
+        let refusal = refusal.filter(|_| !first_error.as_ref().is_some_and(|other| other.is_full));
         let unresolved = || unavailable("no PostgreSQL host name resolved to an address").into();
         Err(ConnectError {
             is_rejected,
-            ..former_primary_error
-                .or(first_error)
-                .unwrap_or_else(unresolved)
+            ..refusal.or(first_error).unwrap_or_else(unresolved)
         })
-    }
-
-    /// Accepts a server of `origin.url` for loads, unless it is a former primary.
-    async fn accept(
-        &self,
-        host: usize,
-        endpoint: &Endpoint,
-        opened: &Opened,
-    ) -> Result<(), ConnectError> {
-        if !self.role.is_primary {
-            return self.accept_secondary_url(opened.history);
-        }
-        let timelines = &self.role.timelines;
-        let accepted_at = match opened.history {
-            None => Instant::now(),
-            Some(history) if opened.is_standby => timelines.use_standby(history.system_id),
-            Some(history) => {
-                self.check_hosts_once(host).await;
-                let result = timelines.use_primary(history, &describe(endpoint));
-                result.map_err(unavailable)?
-            }
-        };
-        *self.accepted_at.lock() = Some((host, accepted_at));
-        update_outcome(|outcome| outcome.accepted_at = Some(accepted_at));
-        Ok(())
     }
 
     /// Returns the current credential for a host, if it can change. `refused` is one that the host has just refused.
@@ -433,6 +417,7 @@ impl DialerState {
         if !options.is_empty() {
             config.options(options);
         }
+        let user = config.get_user().map(str::to_owned);
         let socket = Socket::connect(endpoint, &config, Arc::clone(permit)).await;
         let connect_error =
             |cause: &dyn Display| unavailable(format!("cannot connect to PostgreSQL: {cause}"));
@@ -447,9 +432,10 @@ impl DialerState {
             let (client, connection) = connected.map_err(|error| login_error::classify(&error))?;
             (client, Driver::spawn(connection), None)
         };
-        let (session_result, mut history) = tokio::join!(
+        let (session_result, mut history, identity) = tokio::join!(
             self.session.begin(&client, marker),
-            history::read_primary(&client)
+            history::read_primary(&client),
+            identity::read(&client)
         );
         let is_standby = match session_result {
             Ok(is_standby) => is_standby,
@@ -460,7 +446,11 @@ impl DialerState {
         if is_standby && self.role.is_primary {
             history = history::read_standby(&client).await;
         }
+        let identity = identity.map_err(|error| ConnectError::from_driver(&error))?;
+        let is_primary_only = self.address.target_role == TargetRole::Primary;
         Ok(Opened {
+            observed: identity.and_then(|identity| identity.complete(history, is_primary_only)),
+            user,
             client,
             driver,
             is_standby,

@@ -1,5 +1,7 @@
 //! One PostgreSQL server, with its connection pool, lanes and health checks.
 
+mod maintenance;
+
 use std::future::Future;
 use std::path::PathBuf;
 use std::pin::pin;
@@ -9,10 +11,10 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use metrics::Gauge;
 use parking_lot::Mutex;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 use super::connections::{Connection, Connections};
-use super::dial::{Role, WARMING_UP, history};
+use super::dial::{Role, WARMING_UP};
 use super::lanes::{LaneSlot, Lanes, Limits};
 use super::lock_retry::LockRetries;
 use super::session::with_lock_timeout;
@@ -32,9 +34,6 @@ const STATEMENT_MARGIN: Duration = Duration::from_millis(100);
 /// The number and interval of retries while the server is at its connection limit and other logins are in progress.
 const MAX_RETRIES: u32 = 10;
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
-
-/// How long the server behind a pooler may take to report its timeline.
-const POOLER_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A server and the assignment of its connections to groups.
 pub(in crate::origin::postgres) struct Server {
@@ -412,68 +411,6 @@ impl Server {
             }
             is_match
         });
-    }
-
-    /// Performs pool maintenance. After a DNS failover it retires all connections, because the old server may still be
-    /// running.
-    ///
-    /// # Errors
-    /// A required connection could not be opened.
-    pub(in crate::origin::postgres) async fn maintain(&self) -> Result<(), PgError> {
-        if !self.connections.role().is_primary {
-            return self.maintain_pool().await;
-        }
-        let checks = async {
-            tokio::join!(self.connections.check_other_hosts(), self.check_pooler());
-            self.close_superseded().await;
-        };
-        let (result, ()) = tokio::join!(Box::pin(self.maintain_pool()), Box::pin(checks));
-        result
-    }
-
-    /// A pooler keeps client connections open when its server changes, so the check at login is not enough.
-    async fn check_pooler(&self) {
-        // If the login could not read the timeline, each check would only add an error to the database's log.
-        let is_checkable = self.is_pooled && self.timelines().is_identified();
-        if !is_checkable || self.connections.permits.taken() == 0 {
-            return;
-        }
-        let check = self.query_monitor(async |connection| {
-            let history = history::read_primary(connection.client()).await;
-            Ok(history.filter(|_| !connection.is_superseded()))
-        });
-        if let Ok(Ok(Some(history))) = timeout(POOLER_CHECK_TIMEOUT, check).await {
-            // The next login reports a failure.
-            let _verified = self.verify(history);
-        }
-    }
-
-    /// Closes idle connections to a superseded primary, and logs in again so that readiness shows the outcome.
-    async fn close_superseded(&self) {
-        let valid_since = self.timelines().valid_since();
-        if std::mem::replace(&mut *self.valid_since.lock(), valid_since) != valid_since {
-            self.retire_older(valid_since);
-            let _reported = self.connection().await;
-        }
-    }
-
-    async fn maintain_pool(&self) -> Result<(), PgError> {
-        if self.connections.has_dns_changed().await {
-            let server = &self.name;
-            tracing::warn!(%server, "database host name resolves to a new address, closing connections to the old one");
-            self.retire_older(Instant::now());
-        }
-        if self.connections.is_refused() {
-            // Only a login can detect recovery, and there may be no load to trigger one.
-            let outcome = self.connections.test_login().await;
-            let outcome = outcome.map_err(|failure| failure.error)?;
-            self.handle_recovery(outcome.has_recovered);
-        }
-        if self.connections.maintain() {
-            self.prepare().await
-        } else {
-            Ok(())
-        }
     }
 
     /// Retires all connections opened before `cutoff`. Their running statements complete first.

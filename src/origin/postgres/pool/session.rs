@@ -11,6 +11,7 @@ use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, Error, SimpleQueryMessage};
 
 use crate::config::Pooler;
+use crate::origin::Timelines;
 
 /// The settings that determine the text output of values.
 const OUTPUT_SETTINGS: [(&str, &str); 7] = [
@@ -125,8 +126,17 @@ impl Session {
     }
 
     /// The SQL that begins a transaction and applies all settings behind a pooler. `None` for direct connections.
-    pub(in crate::origin::postgres) fn transaction(&self) -> Option<Arc<str>> {
+    fn transaction(&self) -> Option<Arc<str>> {
         self.transaction.lock().clone()
+    }
+
+    /// The same with the search path that was admitted, because a pooler's server sessions can differ in theirs.
+    pub(super) fn pinned_transaction(&self, timelines: &Timelines) -> Option<Arc<str>> {
+        let begin = self.transaction()?;
+        Some(match timelines.search_path() {
+            Some(path) => format!("{begin}; SET LOCAL search_path = {path}").into(),
+            None => begin,
+        })
     }
 
     /// Rebuilds the SQL that begins a transaction. `locales` are the names and quoted values that replace the role's

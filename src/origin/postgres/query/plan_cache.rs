@@ -109,7 +109,11 @@ impl OriginState {
         let slot = self.primary.acquire(SCHEMA_WATCH).await;
         let slot = slot.map_err(|failure| failure.error)?;
         let schemas: Vec<&Schema> = watched.iter().map(|(_, schema)| &**schema).collect();
+        let asked_at = Instant::now();
         discard_on_cancel(&slot, schema::compare(&slot, &schemas)).await?;
+        if !self.is_pooled {
+            slot.record_response(asked_at);
+        }
         watched.retain(|(_, schema)| schema.has_changed());
         Ok(watched.into_iter().map(|(group, _)| group).collect())
     }

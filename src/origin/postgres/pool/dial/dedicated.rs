@@ -63,6 +63,7 @@ impl Dialer {
             first_check_starts: AtomicU32::new(0),
             valid_since: Mutex::new(pool.role.timelines.valid_since()),
             addresses: Mutex::default(),
+            last_login: pool.last_login.clone(),
             login_counters: OnceLock::new(),
         }));
         login_error::unlogged(Box::pin(dialer.log_in())).await

@@ -9,6 +9,7 @@ use tokio_postgres::{Client, Connection};
 
 // A cycle: a replication login returns a driver.
 use super::replication::Handover;
+use crate::origin::timelines::ObservedIdentity;
 use crate::topology::model::databases::History;
 
 /// The timeout for sending Terminate when the connection closes.
@@ -20,6 +21,9 @@ pub(in crate::origin::postgres) struct Opened {
     pub(super) driver: Driver,
     pub(super) is_standby: bool,
     pub(in crate::origin::postgres) history: Option<History>,
+    /// `None` if the role may not read the database's identity.
+    pub(in crate::origin::postgres) observed: Option<ObservedIdentity>,
+    pub(super) user: Option<String>,
     /// The transport of a replication connection.
     pub(in crate::origin::postgres) handover: Option<Handover>,
 }

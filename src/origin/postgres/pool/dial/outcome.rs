@@ -14,7 +14,7 @@ pub(in crate::origin::postgres) struct LoginOutcome {
     pub(in crate::origin::postgres) has_recovered: bool,
     /// When the login began; `None` if an idle connection was reused.
     pub(in crate::origin::postgres) started_at: Option<Instant>,
-    /// When the server was accepted as the primary.
+    /// When the server was accepted.
     pub(in crate::origin::postgres) accepted_at: Option<Instant>,
 }
 

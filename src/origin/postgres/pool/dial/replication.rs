@@ -85,7 +85,7 @@ pub(super) async fn connect(
 }
 
 /// Starts TLS if `mode` and the server allow it.
-async fn negotiate(
+pub(super) async fn negotiate(
     mode: SslMode,
     mut socket: Socket,
     tls: impl TlsConnect<Socket, Stream: Send + 'static>,

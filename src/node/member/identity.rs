@@ -1,0 +1,118 @@
+//! Reports this node's findings about the database to the cluster and, on the leader, adopts an agreed identity.
+//!
+//! The rules are in [`crate::ownership::identity`].
+
+use std::time::Duration;
+
+use tokio::time::timeout;
+
+use super::enter::submit_encoded;
+use super::proposer::leader_targets;
+use super::{ActiveMember, MemberContext, pause};
+use crate::clock::unix_ms;
+use crate::membership::seen::Leads;
+use crate::origin::Timelines;
+use crate::ownership::identity::adoption;
+use crate::rpc::control_proto::enter_reply::Outcome as Reply;
+use crate::topology::commands::{AdoptIdentity, AuditedCommand, IdentityCommand, LogCommand};
+use crate::topology::model::audit::{MAX_WHAT_BYTES, shortened};
+use crate::topology::model::identity::IDENTITY_VERSION;
+use crate::topology::state::State;
+
+/// How long this node may take to apply a command that the leader has committed.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Proposes each command until it is in the replicated state. Returns when the Raft thread exits.
+pub(super) async fn run(timelines: &Timelines, shared: &MemberContext, member: &ActiveMember) {
+    let (mut states, mut roles) = (member.raft.state(), member.raft.standing());
+    let mut observed = timelines.subscribe();
+    loop {
+        observed.mark_unchanged();
+        let (state, leads) = (states.borrow_and_update().clone(), member.leadership());
+        let is_active = state.version() >= IDENTITY_VERSION && leads != Leads::Nobody;
+        // Do not delegate when nodes share an origin, or while the leader may be on another server.
+        if shared.origin.is_some() {
+            let is_agreed = adoption::votes(&state).iter().all(|(_, it)| it.is_none());
+            timelines.delegate_shutdown_checks(is_active && is_agreed && leads == Leads::Another);
+        }
+        if is_active && let Some((command, reset)) = next_command(timelines, member, &state) {
+            if commit(shared, member, &command).await {
+                reset.inspect(|number| timelines.confirm_reset(*number));
+                let _elapsed = timeout(APPLY_TIMEOUT, states.changed()).await;
+            } else {
+                pause().await;
+            }
+            continue;
+        }
+        let new_role = async {
+            let changed = roles.wait_for(|standing| Leads::from(standing.role) != leads);
+            changed.await.is_ok()
+        };
+        let is_running = tokio::select! {
+            changed = states.changed() => changed.is_ok(),
+            is_running = new_role => is_running,
+            _ = observed.changed() => true,
+        };
+        if !is_running {
+            return;
+        }
+    }
+}
+
+/// The next command, and the number that confirms its reset.
+fn next_command(
+    timelines: &Timelines,
+    member: &ActiveMember,
+    state: &State,
+) -> Option<(LogCommand, Option<u64>)> {
+    let me = state.member(member.ident.node);
+    if let Some(me) = me.filter(|me| me.incarnation == member.ident.incarnation) {
+        if let Some((report, reset)) = timelines.identity_report(state, me) {
+            return Some((LogCommand::Identity(IdentityCommand::Report(report)), reset));
+        }
+        if timelines.has_unreported_shutdown() {
+            let (reporter, known) = (me.id, state.identity().shutdowns);
+            let command = IdentityCommand::Shutdown { reporter, known };
+            return Some((LogCommand::Identity(command), None));
+        }
+    }
+    if member.leadership() != Leads::Itself {
+        return None;
+    }
+    let adoption = adoption::decide(state, unix_ms())?;
+    Some((audited(state, adoption), None))
+}
+
+/// Adds an audit record to an adoption that resets the groups.
+fn audited(state: &State, adoption: AdoptIdentity) -> LogCommand {
+    let reporter = state.member(adoption.reporter);
+    let Some(reporter) = reporter.filter(|_| adoption.resets_groups) else {
+        return LogCommand::Identity(IdentityCommand::Adopt(adoption));
+    };
+    let what = adoption.describe(state.identity());
+    tracing::warn!(change = what, "the nodes agree on a new database");
+    LogCommand::Audited(AuditedCommand {
+        who: reporter.name.clone(),
+        what: shortened(&what, MAX_WHAT_BYTES).into(),
+        at_unix_ms: adoption.at_unix_ms,
+        command: Some(Box::new(LogCommand::Identity(IdentityCommand::Adopt(
+            adoption,
+        )))),
+    })
+}
+
+/// Makes one attempt, and returns whether the command is known to be committed.
+async fn commit(shared: &MemberContext, member: &ActiveMember, command: &LogCommand) -> bool {
+    let result = if member.leadership() == Leads::Itself {
+        let reply = member.commit_report(command, member.ident.node).await;
+        reply.map(|reply| matches!(reply, Reply::Entered(_)))
+    } else {
+        let targets = leader_targets(shared, member);
+        let reply = submit_encoded(shared, member.ident.cluster, command.encode(), targets).await;
+        reply.map(|entered| entered.is_some())
+    };
+    result.unwrap_or_else(|refusal| {
+        tracing::debug!(why = %refusal.why, "database identity report rejected");
+        false
+    })
+}
