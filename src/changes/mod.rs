@@ -6,6 +6,7 @@
 
 mod barrier;
 mod coverage;
+pub(crate) mod distrust;
 mod event;
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) mod fuzz;

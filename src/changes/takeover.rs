@@ -1,8 +1,13 @@
 //! Reader takeover: decides whether each group continues from a slot copy or restarts. Pure.
 
+use std::time::Duration;
+
 use super::{Lsn, Position};
 use crate::topology::model::changes::{Following, Started};
 use crate::topology::model::follow::{OnBehind, ResetReason};
+
+/// Shorter than the timeouts after which the server and the reader close a silent stream.
+const STUCK_AFTER: Duration = Duration::from_secs(20);
 
 /// The provenance of a copied replication slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,6 +90,12 @@ pub fn exceeds_retention(retained_bytes: u64, max_retained_bytes: u64) -> bool {
     retained_bytes > max_retained_bytes
 }
 
+/// Whether a stream from a slot copy that began at `start`, and has failed, is stuck at one point of the WAL. The next
+/// copy would fail there too. `lag` is how long the stream has been behind the primary.
+pub(crate) fn is_stuck(start: Lsn, received: Lsn, lag: Duration) -> bool {
+    received <= start && lag >= STUCK_AFTER
+}
+
 fn reset_reason(started: &Started, observed: &Observed) -> Option<ResetReason> {
     if started.system_id != observed.system_id {
         Some(ResetReason::NewDatabase)
@@ -151,6 +162,14 @@ mod tests {
                 copied_term,
             };
             assert_eq!(is_usable(copy, [STARTED].into_iter()), expected, "{copy:?}");
+        }
+    }
+
+    #[test]
+    fn a_copy_is_stuck_only_if_it_made_no_progress_for_long() {
+        for (received, lag, expected) in [(7, 30, true), (8, 30, false), (7, 1, false)] {
+            let lag = Duration::from_secs(lag);
+            assert_eq!(is_stuck(Lsn(7), Lsn(received), lag), expected);
         }
     }
 

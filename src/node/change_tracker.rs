@@ -9,7 +9,8 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout_at};
 
-use crate::changes::{Coverage, KeyScope};
+use crate::changes::distrust::{Distrust, Mismatches};
+use crate::changes::{Coverage, GroupStart, KeyScope};
 use crate::clock::Clock;
 use crate::rpc::changes::{ChangedKey, Session, SpareStatus};
 
@@ -40,6 +41,7 @@ struct TrackerState {
     session: watch::Sender<Option<Session>>,
     spare: watch::Sender<Option<SpareReport>>,
     recent: Mutex<VecDeque<ChangedKey>>,
+    mismatches: Mutex<Mismatches>,
 }
 
 /// The spare's status for the reader of one term.
@@ -65,6 +67,7 @@ impl ChangeTracker {
             session: watch::Sender::new(None),
             spare: watch::Sender::new(None),
             recent: Mutex::default(),
+            mismatches: Mutex::default(),
         }))
     }
 
@@ -118,6 +121,17 @@ impl ChangeTracker {
     /// Takes a sample of the keys that this node has invalidated since the last call, oldest first.
     pub(super) fn recently_changed(&self) -> Vec<ChangedKey> {
         self.0.recent.lock().drain(..).collect()
+    }
+
+    /// Records wrong entries that `start` should have invalidated.
+    pub(super) fn record_mismatches(&self, start: GroupStart, count: usize) {
+        let now = self.0.clock.now();
+        self.0.mismatches.lock().record(start, count, now);
+    }
+
+    /// The starts to report to the reader.
+    pub(super) fn distrusted(&self) -> Vec<Distrust> {
+        self.0.mismatches.lock().distrusted(self.0.clock.now())
     }
 
     /// The latest session that a reader has announced. Its term can be older than the view's.

@@ -24,6 +24,8 @@ pub(super) struct Group {
     start: u64,
     /// Whether the view contains that `Started` record.
     is_covered: bool,
+    /// Whether the group is invalidated without a start, so that barriers never cover it.
+    pub(super) is_partial: bool,
     pub(super) mappings: u16,
     /// The number of the first probe that starts after the group's last mapping query ended.
     pub(super) probe_after_mapping: u64,
@@ -62,6 +64,7 @@ impl Groups {
         let group = Group {
             start: start.start,
             is_covered: false,
+            is_partial: false,
             mappings,
             probe_after_mapping: 0,
             next_reset: None,
@@ -161,7 +164,7 @@ impl Groups {
         for (id, group) in &mut self.groups {
             // A group can have only one pending command, so wait until its start is committed.
             if let Some(reset) = group.next_reset
-                && group.is_covered
+                && (group.is_covered || group.is_partial)
                 && !self.proposed.contains_key(id)
                 && output.is_due(group.next_reset_at, now)
             {

@@ -132,6 +132,14 @@ impl Reader {
         start
     }
 
+    /// Declares that a group that has just [begun](Self::begin_group) will not be started. Its resets then do not wait for
+    /// that, which would hold back the confirmed position.
+    pub(crate) fn mark_partial(&mut self, group: GroupId) {
+        if let Some(group) = self.groups.get_mut(group) {
+            group.is_partial = true;
+        }
+    }
+
     /// Drops a group and its work. The confirmed position does not advance while the view still lists the group as
     /// started on this stream.
     pub fn remove_group(&mut self, group: GroupId) {

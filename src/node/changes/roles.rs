@@ -120,7 +120,7 @@ async fn run(context: &Arc<Context>) -> Infallible {
     }
 }
 
-/// Runs the assigned role. `copy` carries the spare's slot copy into the next term.
+/// Runs the assigned role. `copy` carries a slot copy into the next term.
 async fn run_role(
     context: &Arc<Context>,
     assignment: Option<&Assignment>,
@@ -128,7 +128,7 @@ async fn run_role(
 ) -> Infallible {
     match assignment {
         Some(assignment) if assignment.is_reader => {
-            Box::pin(reader::run(context, assignment, copy.take())).await
+            Box::pin(reader::run(context, assignment, copy)).await
         }
         Some(assignment) => Box::pin(spare::run(context, assignment, copy)).await,
         None => {

@@ -37,6 +37,10 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 /// A reader that is silent for this long is frozen or unreachable: it sends a heartbeat every second.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// The limit of that timeout, which doubles whenever it expires. On a slow link, one batch can take longer, and it starts
+/// over on each new stream.
+const MAX_SILENCE_TIMEOUT: Duration = Duration::from_secs(96);
+
 /// The reconnect backoff range.
 const MIN_BACKOFF: Duration = Duration::from_millis(20);
 const MAX_BACKOFF: Duration = Duration::from_secs(1);
@@ -155,13 +159,13 @@ impl Subscriber {
 
     /// Connects to one reader, and reconnects whenever the stream ends.
     async fn subscribe(&self, assignment: &Assignment) -> Infallible {
-        let mut backoff = MIN_BACKOFF;
+        let (mut backoff, mut max_silence) = (MIN_BACKOFF, SILENCE_TIMEOUT);
         loop {
             let error = match self.open(assignment).await {
                 Ok(stream) => {
                     self.tracker.connected();
                     let opened_at = Instant::now();
-                    let Err(error) = stream.run().await;
+                    let Err(error) = stream.run(&mut max_silence).await;
                     if opened_at.elapsed() >= MAX_BACKOFF {
                         backoff = MIN_BACKOFF;
                     }
@@ -234,7 +238,8 @@ struct Stream<'a> {
 }
 
 impl Stream<'_> {
-    async fn run(mut self) -> Result<Infallible, StreamError> {
+    /// `max_silence` carries the timeout to the next stream.
+    async fn run(mut self, max_silence: &mut Duration) -> Result<Infallible, StreamError> {
         let tracker = &self.subscriber.tracker;
         let mut views = self.subscriber.views.clone();
         let mut spare_reports = tracker.spare_reports();
@@ -252,6 +257,10 @@ impl Stream<'_> {
                 message = self.incoming.message() => {
                     silence = Duration::ZERO;
                     self.receive(message?.ok_or(StreamError::Closed)?)?;
+                    // Only an idle link delivers the response to the latest request.
+                    if self.first_pending >= next_request && outstanding > 0 {
+                        *max_silence = SILENCE_TIMEOUT;
+                    }
                     if self.keys_since_yield >= KEYS_PER_YIELD {
                         self.keys_since_yield = 0;
                         yield_now().await;
@@ -262,8 +271,9 @@ impl Stream<'_> {
                 () = tracker.demand(), if outstanding < MAX_PENDING_REQUESTS => request(tracker, false),
                 _ = ticks.tick() => {
                     silence += REQUEST_INTERVAL;
-                    if silence > SILENCE_TIMEOUT {
-                        return Err(StreamError::Timeout(SILENCE_TIMEOUT));
+                    if silence > *max_silence {
+                        let doubled = MAX_SILENCE_TIMEOUT.min(*max_silence * 2);
+                        return Err(StreamError::Timeout(std::mem::replace(max_silence, doubled)));
                     }
                     request(tracker, true)
                 }
@@ -332,8 +342,10 @@ impl Stream<'_> {
 }
 
 fn request(tracker: &ChangeTracker, is_periodic: bool) -> Upstream {
+    let distrusted = is_periodic.then(|| tracker.distrusted());
     Upstream::BarrierRequest(wire::BarrierRequest {
         request: tracker.begin_request(is_periodic),
         is_periodic,
+        distrusted: distrusted.into_iter().flatten().map(Into::into).collect(),
     })
 }

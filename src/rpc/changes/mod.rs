@@ -24,6 +24,7 @@ use self::wire::reader_message::Message as Downstream;
 pub(crate) use self::wire::{Acknowledge, Session};
 use super::connect::Target;
 use super::control::{Unanswered, call_node};
+use crate::changes::distrust::Distrust;
 use crate::changes::{Barrier, GroupStart, Lsn, PartitionSet, Position};
 use crate::ids::{Epoch, GroupId};
 
@@ -50,6 +51,7 @@ pub(crate) enum NodeMessage {
     BarrierRequest {
         request: u64,
         is_periodic: bool,
+        distrusted: Vec<Distrust>,
     },
     SpareStatus(SpareStatus),
 }
@@ -107,6 +109,7 @@ impl NodeMessage {
             Upstream::BarrierRequest(request) => Some(Self::BarrierRequest {
                 request: request.request,
                 is_periodic: request.is_periodic,
+                distrusted: request.distrusted.into_iter().map(Into::into).collect(),
             }),
             Upstream::SpareStatus(status) => Some(Self::SpareStatus(status.into())),
         }
@@ -166,6 +169,26 @@ impl wire::Invalidate {
             key: self.keys.split_to(*length as usize),
         });
         Ok(keys.collect())
+    }
+}
+
+impl From<Distrust> for wire::Distrust {
+    fn from(distrust: Distrust) -> Self {
+        Self {
+            group: distrust.start.group.0,
+            start: distrust.start.start,
+            earlier_starts: distrust.earlier_starts,
+        }
+    }
+}
+
+impl From<wire::Distrust> for Distrust {
+    fn from(distrust: wire::Distrust) -> Self {
+        let (group, start) = (GroupId(distrust.group), distrust.start);
+        Self {
+            start: GroupStart { group, start },
+            earlier_starts: distrust.earlier_starts,
+        }
     }
 }
 

@@ -427,6 +427,7 @@ impl World {
             }
             Action::Invalidate { node, batch, keys } => {
                 let node = node_index(node);
+                self.occupy_link(node);
                 self.send_down(term, node, move |world| world.invalidate(node, batch, keys));
             }
             Action::Barrier { node, barrier } => {

@@ -21,6 +21,7 @@ mod world;
 
 use self::bugs::Bug;
 use self::world::{Counts, World};
+use crate::queue::MILLISECOND;
 
 /// The default number of histories.
 const HISTORIES: u64 = 300;
@@ -70,6 +71,16 @@ fn no_history_of_changes_breaks_a_promise() {
             let count = total.get(name).copied().unwrap_or(0);
             assert!(count >= 10, "{name}: {count} in {histories} histories");
         }
+    }
+}
+
+/// A full window takes longer than the reader's timeout for a batch, so resending on a timer would never catch up.
+#[test]
+fn a_slow_link_catches_up_and_breaks_no_promise() {
+    for seed in 0..12 {
+        let batch_time = [150, 400, 1500][seed as usize % 3] * MILLISECOND;
+        let result = World::with_slow_link(seed, batch_time).run();
+        result.unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
     }
 }
 

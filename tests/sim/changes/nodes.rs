@@ -56,6 +56,10 @@ pub(super) struct Node {
     pub(super) cut_until: Micros,
     /// Until when messages from the reader take up to two seconds.
     pub(super) slow_until: Micros,
+    /// If set, messages from the reader arrive in order, and each batch of keys occupies the link for this long.
+    pub(super) batch_time: Option<Micros>,
+    /// When such a link has delivered all that was sent on its connection.
+    link_free_at: Micros,
     pub(super) applied: Topology,
     pub(super) coverage: Coverage,
     /// The reads that wait for a barrier, each with the first request that satisfies it.
@@ -76,6 +80,8 @@ impl Node {
             stalled_until: 0,
             cut_until: 0,
             slow_until: 0,
+            batch_time: None,
+            link_free_at: 0,
             applied: head.clone(),
             coverage: Coverage::new(dice.within(1..1 << 62)),
             waiting: Vec::new(),
@@ -202,6 +208,14 @@ impl World {
         }
     }
 
+    /// Accounts for a batch of keys on a link with limited bandwidth.
+    pub(super) fn occupy_link(&mut self, node: usize) {
+        let (now, node) = (self.now(), &mut self.nodes[node]);
+        if let Some(batch_time) = node.batch_time {
+            node.link_free_at = node.link_free_at.max(now) + batch_time;
+        }
+    }
+
     /// Sends a message from a reader to a node. Messages can overtake each other, and end with their connection.
     pub(super) fn send_down(
         &mut self,
@@ -213,7 +227,9 @@ impl World {
         if connection.is_none_or(|it| it.term != term) {
             return;
         }
-        let delay = if self.now() < self.nodes[node].slow_until {
+        let delay = if self.nodes[node].batch_time.is_some() {
+            self.nodes[node].link_free_at.saturating_sub(self.now())
+        } else if self.now() < self.nodes[node].slow_until {
             self.dice.within(300..2000) * MILLISECOND
         } else {
             self.latency()

@@ -86,6 +86,7 @@ pub(super) struct World {
     pub(super) cache: Cache,
     pub(super) near: NearCache,
     pub(super) oracle: Oracle,
+    ends_at: Micros,
     counts: Counts,
     queue: Queue<Task>,
 }
@@ -173,6 +174,20 @@ impl Workload {
 
 impl World {
     pub(super) fn new(seed: u64, bug: Option<Bug>) -> Self {
+        Self::with_faults(seed, bug, Self::plan_faults)
+    }
+
+    /// A history whose only fault is a link to one node that needs `batch_time` for each batch of keys.
+    pub(super) fn with_slow_link(seed: u64, batch_time: Micros) -> Self {
+        Self::with_faults(seed, None, |world| {
+            world.nodes[NODES - 1].batch_time = Some(batch_time);
+            world.is_disturbed = true;
+            // The node's whole window, and the keys that were waiting for it, each with a few retries.
+            world.ends_at += 400 * batch_time;
+        })
+    }
+
+    fn with_faults(seed: u64, bug: Option<Bug>, plan_faults: impl FnOnce(&mut Self)) -> Self {
         let mut dice = Dice::new(seed);
         let mut state = cluster::founding(NODES as u64);
         let groups = define_groups(&state, Source::Accounts);
@@ -198,13 +213,14 @@ impl World {
             unresolvable_until: 0,
             is_disturbed: false,
             cache: Cache::default(),
+            ends_at: HISTORY_ENDS,
             counts: Counts::new(),
             queue: Queue::new(),
         };
         world.set_roles(0, 1);
         (0..NODES).for_each(|node| world.start_node(node));
         (0..NODES).for_each(|node| world.renew_lease(node));
-        world.plan_faults();
+        plan_faults(&mut world);
         world.lead();
         world.write_wal();
         world.write();
@@ -213,7 +229,7 @@ impl World {
     }
 
     pub(super) fn run(mut self) -> Result<Counts, String> {
-        while self.now() < HISTORY_ENDS {
+        while self.now() < self.ends_at {
             let task = self.queue.pop().expect("periodic tasks never end");
             task(&mut self);
             if let Some(violation) = self.oracle.violation.take() {

@@ -3,7 +3,7 @@
 //! A difference alone proves nothing, because its invalidation may be in flight. The row was visible before the next
 //! barrier was requested, so that barrier covers its commit: an entry that survives the barrier is wrong. This detects
 //! problems that validating the definition cannot, such as a table that is read in a function, or an incomplete
-//! mapping.
+//! mapping. Repeated mismatches are reported to the reader: see [`crate::changes::distrust`].
 
 mod sampler;
 mod verify;
@@ -19,10 +19,11 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::cache::{Cache, Entry, Kind, LoadError, LoadErrorKind, Phase, Role, Worth};
-use crate::changes::KeyScope;
+use crate::changes::{GroupStart, KeyScope};
 use crate::clock::Clock;
 use crate::config::RuntimeConfig;
 use crate::hash::KeyHash;
+use crate::ids::GroupId;
 use crate::metrics::{ByGroup, Registry};
 use crate::node::change_tracker::ChangeTracker;
 use crate::node::local_id::LocalId;
@@ -234,6 +235,7 @@ impl ConsistencyChecker {
             entries = mismatched.len(),
             "cached entries differ from the primary and no change invalidated them; deleting them"
         );
+        self.suspect_stream(group.id, &mismatched);
         let keys: Vec<Bytes> = mismatched.iter().map(copy_key).collect();
         results.mismatched.extend(keys.iter().cloned());
         let group = group.id;
@@ -242,6 +244,20 @@ impl ConsistencyChecker {
         let acknowledgments = self.node.invalidator.invalidate(0, keys.collect());
         let _elapsed = timeout(BARRIER_TIMEOUT, acknowledgments.count()).await;
         Ok(())
+    }
+
+    /// Counts wrong entries against the group's start, unless it has restarted since they were cached.
+    fn suspect_stream(&self, group: GroupId, mismatched: &[Entry]) {
+        let view = self.view();
+        let started = view.following(group).and_then(|it| it.started);
+        let count = mismatched
+            .iter()
+            .filter(|it| self.is_served(&view, it))
+            .count();
+        if let Some(started) = started.filter(|_| count > 0) {
+            let start = started.id;
+            (self.node.tracker).record_mismatches(GroupStart { group, start }, count);
+        }
     }
 
     /// Adds the results to the group's counters. The first call registers all of them.

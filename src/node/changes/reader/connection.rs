@@ -9,19 +9,25 @@ use tokio::time::timeout;
 
 use super::error::ReaderError;
 use crate::changes::takeover::Observed;
-use crate::origin::changes::{ChangeSource, Health, Horizon, Probe, ProbeConnection};
+use crate::origin::changes::{ChangeSource, Health, Horizon, Probe, ProbeConnection, Slot};
 use crate::origin::follow::{self, FollowError, ResolvedGroup, Writers};
 use crate::topology::model::databases::History;
 use crate::topology::model::group::GroupDefinition;
+use crate::topology::model::identity::DatabaseIdentity;
 
 /// Client-side timeout for a catalog or mapping query. It exceeds their server-side timeouts.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Client-side timeout for checking a group. It covers a dozen queries, because each attempt starts over.
+pub(super) const CHECK_TIMEOUT: Duration = Duration::from_mins(3);
 
 /// The database behind a stream. All methods are cancel-safe.
 pub(super) struct Database {
     source: ChangeSource,
     slot: String,
     pub(super) history: History,
+    /// `None` if the role may not read it.
+    identity: Option<DatabaseIdentity>,
     horizon: Horizon,
     /// For short statements that never wait for a lock. They are pipelined.
     probes: Mutex<Option<Arc<ProbeConnection>>>,
@@ -49,10 +55,23 @@ impl Database {
             source: source.clone(),
             slot: slot.to_owned(),
             history: probes.history(),
+            identity: probes.identity().cloned(),
             horizon,
             probes: Mutex::new(Some(Arc::new(probes))),
             queries: Mutex::new(Some(queries)),
         })
+    }
+
+    /// Whether this node's loads have moved to another server, database or search path.
+    pub(super) fn is_superseded(&self) -> bool {
+        (self.identity.as_ref()).is_some_and(|identity| !self.source.is_used_by_loads(identity))
+    }
+
+    /// Copies the slot on a connection that replaces the one for slow queries, which must be idle.
+    pub(super) async fn copy_slot(&self, name: &str) -> Result<Slot, ReaderError> {
+        self.queries.lock().await.take();
+        let connection = self.source.replication_connection().await?;
+        Ok(connection.copy_slot(&self.slot, name).await?)
     }
 
     /// Retries once on a new connection.
@@ -120,9 +139,9 @@ impl Database {
         let mut idle = self.queries.lock().await;
         let connection = self.take_or_reconnect(&mut idle).await?;
         let resolved = follow::resolve(connection.client(), definition, publication);
-        let result = timeout(QUERY_TIMEOUT, Box::pin(resolved)).await;
+        let result = timeout(CHECK_TIMEOUT, Box::pin(resolved)).await;
         *idle = result.is_ok().then_some(connection);
-        result.unwrap_or_else(|_| Err(timed_out()))
+        result.unwrap_or_else(|_| Err(timed_out(CHECK_TIMEOUT)))
     }
 
     pub(super) async fn run_mapping(
@@ -136,7 +155,7 @@ impl Database {
         let keys = follow::run_mapping(connection.client(), group, mapping, inputs);
         let result = timeout(QUERY_TIMEOUT, Box::pin(keys)).await;
         *idle = result.is_ok().then_some(connection);
-        result.unwrap_or_else(|_| Err(timed_out()))
+        result.unwrap_or_else(|_| Err(timed_out(QUERY_TIMEOUT)))
     }
 
     /// Takes the idle connection, or reconnects. The caller puts it back only after a response, so cancellation or a
@@ -181,17 +200,15 @@ pub(super) fn observed(history: History, group: &ResolvedGroup, probe: &Probe) -
 }
 
 /// Applies a timeout to a database request.
-pub(super) async fn with_query_timeout<T>(
+async fn with_query_timeout<T>(
     query: impl Future<Output = Result<T, FollowError>>,
 ) -> Result<T, FollowError> {
     let result = timeout(QUERY_TIMEOUT, query).await;
-    result.unwrap_or_else(|_| Err(timed_out()))
+    result.unwrap_or_else(|_| Err(timed_out(QUERY_TIMEOUT)))
 }
 
-fn timed_out() -> FollowError {
-    FollowError::Transient(format!(
-        "PostgreSQL did not respond within {QUERY_TIMEOUT:?}"
-    ))
+pub(super) fn timed_out(limit: Duration) -> FollowError {
+    FollowError::Transient(format!("PostgreSQL did not respond within {limit:?}"))
 }
 
 pub(super) fn transient(error: impl std::fmt::Display) -> FollowError {

@@ -34,6 +34,12 @@ pub(super) enum ReaderError {
         "the publication has changed, and this minor release of PostgreSQL needs a new stream after that"
     )]
     OutdatedSender,
+    #[error("the stream has missed changes, so it is replaced")]
+    Distrusted,
+    #[error("the stream cannot get past one transaction, so it is replaced with a new slot: {0}")]
+    Stuck(String),
+    #[error("the database server is shutting down or restarting")]
+    ShuttingDown,
 }
 
 impl ReaderError {
@@ -43,6 +49,11 @@ impl ReaderError {
             Self::Database(error) => Some(error.kind),
             _ => None,
         }
+    }
+
+    /// Whether every copy of the slot would fail at the same position.
+    pub(super) fn needs_new_slot(&self) -> bool {
+        matches!(self, Self::Stuck(_)) || self.kind() == Some(ChangeErrorKind::Unreadable)
     }
 }
 

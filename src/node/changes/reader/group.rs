@@ -7,11 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::commit::{Committer, Start};
 use super::connection::{Database, observed, transient};
 use crate::changes::Position;
+use crate::changes::distrust::Distrust;
 use crate::changes::takeover::restart;
 use crate::ids::{Epoch, GroupId, NodeId};
 use crate::node::changes::roles::Context;
@@ -51,14 +52,17 @@ pub(super) enum Request {
     End(GroupId),
     /// End the stream, because its WAL sender may omit the group's tables.
     ReplaceSender,
+    /// End the stream once its successor can continue the other groups, because it has missed changes.
+    Distrust,
 }
 
 /// A group's rules in the extractor.
 pub(super) struct Extraction {
     /// The id for the group's [`Started`].
     pub(super) id: u64,
-    /// Closes when the driver removes the rules, because the fingerprint has changed.
-    pub(super) ended: oneshot::Receiver<Infallible>,
+    /// Closes when the driver removes the rules, because the fingerprint has changed. If the stream has missed changes
+    /// instead, it receives the node's report.
+    pub(super) ended: oneshot::Receiver<Distrust>,
 }
 
 /// A group that the stream covers.
@@ -122,12 +126,31 @@ impl GroupStarter {
             return sleep(RETRY_INTERVAL).await;
         };
         self.publish_group_status(GroupStatus::Following);
-        tokio::select! {
-            _ = extraction.ended => {
-                tracing::info!(group = &*group.name, "the schema of a followed group has changed");
-            }
-            () = self.until_not(|following| following.started == Some(started)) => {}
+        let ended = tokio::select! {
+            ended = extraction.ended => ended,
+            () = self.until_not(|following| following.started == Some(started)) => return,
+        };
+        match ended {
+            Ok(distrust) => self.distrust(group, distrust.backoff()).await,
+            Err(_) => tracing::info!(
+                group = &*group.name,
+                "the schema of a followed group has changed"
+            ),
         }
+    }
+
+    /// Stops the group, which then restarts without its entries on the next stream.
+    async fn distrust(&self, group: &CacheGroup, backoff: Duration) {
+        let reason = format!(
+            "the change stream has missed changes of its table; the group restarts empty on a new stream after \
+             {backoff:?}; if this recurs, see GcacheChangesMissed in the runbooks"
+        );
+        tracing::error!(group = &*group.name, reason, "stopped following a group");
+        self.publish_group_status(GroupStatus::Failed { reason });
+        self.stop().await;
+        sleep(backoff).await;
+        self.send(Request::Distrust).await;
+        pending().await
     }
 
     async fn start(&self, group: &CacheGroup, definition: Epoch) -> Option<CoveredGroup> {
@@ -149,60 +172,103 @@ impl GroupStarter {
         })
     }
 
+    /// While only some partitions are ready, their changes are still invalidated, although the group stays behind.
     async fn prepare_until_done(
         &self,
         group: &CacheGroup,
         definition: Epoch,
     ) -> (Start, Extraction) {
+        let (context, database) = (self.context(), &self.shared.database);
         let mut last_logged = String::new();
+        // The fingerprint of the rules that are extracted although the group cannot start, and their extraction.
+        let mut partial: Option<(u64, Extraction)> = None;
         loop {
-            let error = match Box::pin(self.prepare(group, definition)).await {
-                Ok(prepared) => return prepared,
-                Err(error) => error,
-            };
-            self.send(Request::End(self.id)).await;
-            match error {
-                FollowError::Transient(reason) => {
-                    self.publish_waiting(format!("a retry ({reason})"));
-                    sleep(RETRY_INTERVAL).await;
-                }
-                FollowError::Unsupported(reason) => {
-                    if reason != last_logged {
-                        tracing::warn!(group = &*group.name, reason, "cannot follow a group");
-                        last_logged.clone_from(&reason);
+            let resolved = database.resolve(&group.definition, &context.publication);
+            let error = match Box::pin(resolved).await.map(Arc::new) {
+                Ok(resolved) if resolved.problem.is_some() => {
+                    let problem = resolved.problem.clone().unwrap_or_default();
+                    if (partial.as_ref()).is_none_or(|(known, _)| *known != resolved.fingerprint) {
+                        let extraction = self.begin(&resolved).await.ok();
+                        partial = extraction.map(|it| (resolved.fingerprint, it));
                     }
-                    self.publish_group_status(GroupStatus::Failed { reason });
-                    self.stop().await;
-                    sleep(UNSUPPORTED_INTERVAL).await;
+                    FollowError::Unsupported(problem)
                 }
+                Ok(resolved) => match Box::pin(self.prepare(resolved, definition)).await {
+                    Ok(prepared) => return prepared,
+                    Err(error) => {
+                        partial = None;
+                        error
+                    }
+                },
+                Err(error) => {
+                    partial.take_if(|_| matches!(error, FollowError::Unsupported(_)));
+                    error
+                }
+            };
+            if partial.is_none() {
+                self.send(Request::End(self.id)).await;
+            }
+            let pause = self.report(group, error, &mut last_logged).await;
+            match &mut partial {
+                Some((_, extraction)) => {
+                    if timeout(pause, &mut extraction.ended).await.is_ok() {
+                        partial = None;
+                    }
+                }
+                None => sleep(pause).await,
             }
         }
+    }
+
+    /// Publishes why the group cannot start, and returns the pause before the next attempt.
+    async fn report(
+        &self,
+        group: &CacheGroup,
+        error: FollowError,
+        last_logged: &mut String,
+    ) -> Duration {
+        match error {
+            FollowError::Transient(reason) => {
+                self.publish_waiting(format!("a retry ({reason})"));
+                RETRY_INTERVAL
+            }
+            FollowError::Unsupported(reason) => {
+                if reason != *last_logged {
+                    tracing::warn!(group = &*group.name, reason, "cannot follow a group");
+                    last_logged.clone_from(&reason);
+                }
+                self.publish_group_status(GroupStatus::Failed { reason });
+                self.stop().await;
+                UNSUPPORTED_INTERVAL
+            }
+        }
+    }
+
+    /// Replaces the group's rules in the extractor.
+    async fn begin(&self, resolved: &Arc<ResolvedGroup>) -> Result<Extraction, FollowError> {
+        let (response, extraction) = oneshot::channel();
+        let begin = Request::Begin {
+            group: self.id,
+            resolved: Arc::clone(resolved),
+            response,
+        };
+        self.send(begin).await;
+        extraction.await.map_err(transient)
     }
 
     /// Starts extracting the group's keys, and returns once extraction is guaranteed to cover every later commit.
     async fn prepare(
         &self,
-        group: &CacheGroup,
+        resolved: Arc<ResolvedGroup>,
         definition: Epoch,
     ) -> Result<(Start, Extraction), FollowError> {
         let (context, shared) = (self.context(), &*self.shared);
-        let resolved = shared
-            .database
-            .resolve(&group.definition, &context.publication);
-        let resolved = Arc::new(resolved.await?);
         let is_outdated = shared.database.is_sender_outdated(&context.publication);
         if is_outdated.await.map_err(transient)? {
             self.send(Request::ReplaceSender).await;
             return pending().await;
         }
-        let (response, extraction) = oneshot::channel();
-        let begin = Request::Begin {
-            group: self.id,
-            resolved: Arc::clone(&resolved),
-            response,
-        };
-        self.send(begin).await;
-        let mut extraction = extraction.await.map_err(transient)?;
+        let mut extraction = self.begin(&resolved).await?;
         tokio::select! {
             finished = self.wait_for_writers(&resolved) => finished?,
             _ = &mut extraction.ended => return Err(transient("the schema has changed")),

@@ -55,12 +55,12 @@ const MIN_TERM: Duration = Duration::from_secs(1);
 /// The latest report of each node that is or was the spare in this term.
 type SpareReports = BTreeMap<NodeId, SpareStatus>;
 
-/// Runs the reader for the assignment's term, until cancelled. `copy` is the slot copy that this node made as the
-/// spare.
+/// Runs the reader for the assignment's term, until cancelled. `copy` carries a slot copy from the previous term,
+/// and into the next.
 pub(super) async fn run(
     context: &Arc<Context>,
     assignment: &Assignment,
-    copy: Option<HeldCopy>,
+    copy: &mut Option<HeldCopy>,
 ) -> Infallible {
     tracing::info!(term = assignment.term, "this node is the change reader");
     context.hub.update_status(|status| {
@@ -89,25 +89,21 @@ struct Term<'a> {
 
 impl Term<'_> {
     /// Streams until an error occurs, and then resigns.
-    async fn read(&self, copy: Option<HeldCopy>) {
+    async fn read(&self, copy: &mut Option<HeldCopy>) {
         let (context, started_at) = (self.context, Instant::now());
         let source = context.source.as_ref().ok();
         let _reserved = source.map(|source| source.reserve(READER_CONNECTIONS as usize));
-        let error = match self.open(copy).await {
-            Ok(opened) => {
-                let stream = opened.session.stream;
-                let driver = Driver::new(opened, Arc::clone(&self.committer), self.spare.clone());
-                let error = Box::pin(driver.run()).await;
-                context.metrics.clear_stream();
-                if error.kind() == Some(ChangeErrorKind::Unreadable) {
-                    // Every copy fails at the same position. With no group to continue, the successor discards its
-                    // copy.
-                    self.committer.stop_all(stream).await;
-                }
-                error
+        let shutdown = async {
+            match source {
+                Some(source) => source.shutdown_begun().await,
+                None => pending().await,
             }
-            Err(error) => error,
         };
+        let error = tokio::select! {
+            error = Box::pin(self.stream(copy)) => error,
+            () = shutdown => ReaderError::ShuttingDown,
+        };
+        context.metrics.clear_stream();
         tracing::warn!(%error, "the change stream has ended, resigning as reader");
         context.hub.update_status(|status| {
             status.phase = Phase::Stopped;
@@ -116,6 +112,31 @@ impl Term<'_> {
         });
         sleep_until(started_at + MIN_TERM).await;
         self.committer.resign().await;
+    }
+
+    /// Opens the stream, and runs it until it fails.
+    async fn stream(&self, copy: &mut Option<HeldCopy>) -> ReaderError {
+        let opened = match self.open(copy.take()).await {
+            Ok(opened) => opened,
+            Err(error) => return error,
+        };
+        let stream = opened.session.stream;
+        let mut driver = Driver::new(opened, Arc::clone(&self.committer), self.spare.clone());
+        let error = Box::pin(driver.run()).await;
+        if error == ReaderError::Distrusted && !has_spare(&self.context.view()) {
+            match driver.copy_slot(&self.assignment.new_slot_name()).await {
+                Ok(slot_copy) => *copy = Some(slot_copy),
+                Err(error) => {
+                    tracing::warn!(%error, "failed to copy the replication slot, so the stream will have a gap")
+                }
+            }
+        } else if error.needs_new_slot() {
+            drop(driver);
+            self.context.metrics.clear_stream();
+            // With no group to continue, the successor discards its copy.
+            self.committer.stop_all(stream).await;
+        }
+        error
     }
 
     /// Retries until the stream is open. Fails only if another node should take over.
@@ -160,10 +181,7 @@ impl Term<'_> {
         let spare_reported = async {
             loop {
                 let status = spare_status(&reports.borrow_and_update(), &views.borrow_and_update());
-                if matches!(
-                    status,
-                    SpareStatus::Ready { .. } | SpareStatus::Refused { .. }
-                ) {
+                if is_settled(&status) {
                     return;
                 }
                 tokio::select! {
@@ -188,6 +206,14 @@ impl Term<'_> {
 
 fn has_spare(view: &View) -> bool {
     view.changes().spare.is_some()
+}
+
+/// Whether waiting for the spare is pointless, because it has a slot copy or cannot get one.
+fn is_settled(status: &SpareStatus) -> bool {
+    matches!(
+        status,
+        SpareStatus::Ready { .. } | SpareStatus::Refused { .. }
+    )
 }
 
 /// The status of the view's spare.

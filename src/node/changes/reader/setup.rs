@@ -3,9 +3,9 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
-use super::connection::{Connections, Database, observed, with_query_timeout};
+use super::connection::{CHECK_TIMEOUT, Connections, Database, observed, timed_out};
 use super::error::{ReaderError, check_health};
 use super::progress::publish_blocking;
 use crate::changes::Lsn;
@@ -138,11 +138,13 @@ async fn continued_groups(
         let Ok(resolved) = resolve(context, &connections.queries, group, deadline).await else {
             continue;
         };
-        if continues(
-            &started,
-            origin,
-            &observed(probes.history(), &resolved, &probe),
-        ) {
+        if resolved.problem.is_none()
+            && continues(
+                &started,
+                origin,
+                &observed(probes.history(), &resolved, &probe),
+            )
+        {
             continued.push(ContinuedGroup {
                 group: id,
                 started,
@@ -167,7 +169,7 @@ async fn create_slot(
     source: &ChangeSource,
     connections: &Connections,
     name: &str,
-    timeout: Duration,
+    limit: Duration,
 ) -> Result<Slot, ReaderError> {
     if connections
         .probes
@@ -182,12 +184,12 @@ async fn create_slot(
     let hub = &context.hub;
     hub.update_status(|status| status.phase = Phase::CreatingSlot);
     tokio::select! {
-        slot = connection.create_slot(name, timeout) => Ok(slot?),
+        slot = connection.create_slot(name, limit) => Ok(slot?),
         Err(error) = watch_creation(context, &connections.probes, name) => Err(error),
     }
 }
 
-/// Fails unless at least one group can be followed. A slot is useless otherwise, and PostgreSQL 15 cannot decode WAL
+/// Fails unless at least one group can be followed, at least in part. A slot is useless otherwise, and PostgreSQL 15 cannot decode WAL
 /// from before the publication existed.
 async fn check_any_group(
     context: &Context,
@@ -226,7 +228,8 @@ async fn resolve(
     loop {
         let resolved =
             follow::resolve(connection.client(), &group.definition, &context.publication);
-        match with_query_timeout(Box::pin(resolved)).await {
+        let result = timeout(CHECK_TIMEOUT, Box::pin(resolved)).await;
+        match result.unwrap_or_else(|_| Err(timed_out(CHECK_TIMEOUT))) {
             Err(FollowError::Transient(_))
                 if Instant::now() < deadline && !connection.is_closed() => {}
             result => return result,

@@ -1,14 +1,15 @@
 //! Synchronizes the set of followed groups across the extractor, the state machine and the starters.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use futures_util::FutureExt;
 use futures_util::future::{AbortHandle, abortable};
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use super::Driver;
 use crate::changes::GroupStart;
+use crate::changes::distrust::Distrust;
 use crate::changes::reader::ReaderView;
 use crate::ids::GroupId;
 use crate::node::changes::reader::error::ReaderError;
@@ -26,8 +27,10 @@ pub(super) struct FollowedGroup {
 /// The extraction rules installed for a group.
 struct Rules {
     resolved: Arc<ResolvedGroup>,
+    /// The ID of the group's start.
+    id: u64,
     /// Dropping this notifies the starter that the rules were removed.
-    _ended: oneshot::Sender<Infallible>,
+    ended: oneshot::Sender<Distrust>,
 }
 
 impl Driver {
@@ -75,7 +78,8 @@ impl Driver {
 
     pub(super) fn handle_request(&mut self, request: Request) -> Result<(), ReaderError> {
         match request {
-            Request::End(group) => self.remove_rules(group),
+            Request::End(group) => drop(self.remove_rules(group)),
+            Request::Distrust => _ = self.distrusted_at.get_or_insert_with(Instant::now),
             Request::ReplaceSender => return Err(ReaderError::OutdatedSender),
             Request::Begin {
                 group,
@@ -86,6 +90,9 @@ impl Driver {
                 if let Some(followed) = self.groups.get_mut(&group) {
                     self.stream.extractor().set_group(group, &resolved.rules);
                     let id = self.machine.begin_group(group, mapping_count(&resolved));
+                    if resolved.problem.is_some() {
+                        self.machine.mark_partial(group);
+                    }
                     let (rules, extraction) = Rules::new(resolved, id);
                     followed.rules = Some(rules);
                     let _receiver_dropped = response.send(extraction);
@@ -95,12 +102,21 @@ impl Driver {
         Ok(())
     }
 
-    fn remove_rules(&mut self, id: GroupId) {
-        if let Some(group) = self.groups.get_mut(&id)
-            && group.rules.take().is_some()
+    fn remove_rules(&mut self, id: GroupId) -> Option<Rules> {
+        let rules = self.groups.get_mut(&id)?.rules.take()?;
+        self.stream.extractor().remove_group(id);
+        self.machine.remove_group(id);
+        Some(rules)
+    }
+
+    /// Stops covering the group, if the report is about its current start and proves that changes were missed.
+    pub(super) fn distrust(&mut self, distrust: Distrust) {
+        let GroupStart { group, start } = distrust.start;
+        let rules = self.groups.get(&group).and_then(|it| it.rules.as_ref());
+        if rules.is_some_and(|rules| rules.id == start && rules.resolved.is_deterministic)
+            && let Some(rules) = self.remove_rules(group)
         {
-            self.stream.extractor().remove_group(id);
-            self.machine.remove_group(id);
+            let _receiver_dropped = rules.ended.send(distrust);
         }
     }
 
@@ -130,7 +146,8 @@ impl Rules {
         let (sender, ended) = oneshot::channel();
         let rules = Self {
             resolved,
-            _ended: sender,
+            id,
+            ended: sender,
         };
         (rules, Extraction { id, ended })
     }

@@ -23,14 +23,17 @@ use super::group::{Request, StreamContext};
 use super::jobs::{Job, Mapping, Outcome};
 use super::progress::{Stopwatch, publish_blocking};
 use super::setup::OpenedStream;
-use super::{SpareReports, spare_status};
+use super::{SpareReports, has_spare, is_settled, spare_status};
 use crate::changes::reader::{Action, ProbeResult, Reader, ReaderSettings, ReaderView};
+use crate::changes::takeover::{SlotCopy, is_stuck};
 use crate::changes::{Event, Lsn};
 use crate::ids::{GroupId, Millis};
+use crate::membership::leaving::READER_HANDOVER_MS;
 use crate::node::changes::hub::{HubSession, NodeEvent};
 use crate::node::changes::roles::Context;
+use crate::node::changes::spare::HeldCopy;
 use crate::node::changes::status::Phase;
-use crate::origin::changes::ReplicationStream;
+use crate::origin::changes::{ChangeErrorKind, ReplicationStream};
 use crate::rpc::changes::{ChangedKey, NodeMessage, ReaderMessage, SpareStatus};
 use crate::topology::model::databases::Databases;
 
@@ -71,6 +74,8 @@ pub(super) struct Driver {
     spare: watch::Sender<SpareReports>,
     known_databases: Databases,
     problems: Problems,
+    /// When a group first asked for a new stream.
+    distrusted_at: Option<Instant>,
     is_checking_health: bool,
     /// `None` while a query for open transactions is in flight.
     next_blocking_query: Option<Instant>,
@@ -127,6 +132,7 @@ impl Driver {
             spare,
             known_databases: opened.known_databases,
             problems: Problems::default(),
+            distrusted_at: None,
             is_checking_health: false,
             next_blocking_query: Some(Instant::now()),
             status_sent_at: Instant::now(),
@@ -139,10 +145,37 @@ impl Driver {
         driver
     }
 
-    /// Runs until an error occurs, then closes the stream.
-    pub(super) async fn run(mut self) -> ReaderError {
+    /// Runs until an error occurs. The stream stays open until the driver is dropped.
+    pub(super) async fn run(&mut self) -> ReaderError {
         let Err(error) = self.stream_changes().await;
+        let is_copy = self.shared.stream != self.shared.committer.term;
+        if is_copy
+            && error.kind() == Some(ChangeErrorKind::Unavailable)
+            && is_stuck(self.start, self.machine.received(), self.lag.max_elapsed())
+        {
+            return ReaderError::Stuck(error.to_string());
+        }
         error
+    }
+
+    /// Copies the slot, for the next term on this node.
+    pub(super) async fn copy_slot(self, name: &str) -> Result<HeldCopy, ReaderError> {
+        let Self {
+            shared,
+            stream: _open,
+            jobs,
+            starters,
+            ..
+        } = self;
+        // They are no longer polled, and may hold locks.
+        drop((jobs, starters));
+        Ok(HeldCopy {
+            slot: shared.database.copy_slot(name).await?,
+            origin: SlotCopy {
+                stream: shared.stream,
+                copied_term: shared.committer.term,
+            },
+        })
     }
 
     async fn stream_changes(&mut self) -> Result<Infallible, ReaderError> {
@@ -252,6 +285,7 @@ impl Driver {
     /// Handles a node event and further events that are already queued.
     fn handle_node_event(&mut self, first: NodeEvent) {
         let now = self.context.clock.now();
+        let mut reports = Vec::new();
         let ready = std::iter::from_fn(|| self.nodes.try_recv()).take(MAX_BURST);
         for NodeEvent { node, message } in std::iter::once(first).chain(ready) {
             match message {
@@ -271,13 +305,20 @@ impl Driver {
                 NodeMessage::BarrierRequest {
                     request,
                     is_periodic,
-                } => self.machine.request_barrier(node, request, is_periodic),
+                    distrusted,
+                } => {
+                    self.machine.request_barrier(node, request, is_periodic);
+                    reports.extend(distrusted);
+                }
                 NodeMessage::SpareStatus(status) => {
                     self.spare.send_modify(|reports| {
                         reports.insert(node, status);
                     });
                 }
             }
+        }
+        for distrust in reports {
+            self.distrust(distrust);
         }
     }
 
@@ -323,6 +364,9 @@ impl Driver {
 
     fn tick(&mut self) -> Result<(), ReaderError> {
         self.check_database()?;
+        if self.distrusted_at.is_some_and(|at| !self.awaits_spare(at)) {
+            return Err(ReaderError::Distrusted);
+        }
         if !self.is_checking_health {
             self.is_checking_health = true;
             self.start_job(Job::Health);
@@ -330,10 +374,20 @@ impl Driver {
         Ok(())
     }
 
+    /// Whether a spare may still get a copy of the slot, which saves the other groups from a gap.
+    fn awaits_spare(&self, since: Instant) -> bool {
+        let view = self.context.view();
+        has_spare(&view)
+            && !is_settled(&spare_status(&self.spare.borrow(), &view))
+            && since.elapsed() < Duration::from_millis(READER_HANDOVER_MS)
+    }
+
     /// Fails if the database is superseded. Such a database receives no writes, and would appear current forever.
     fn check_database(&self) -> Result<(), ReaderError> {
         let (state, history) = (self.context.proposer.state(), self.shared.database.history);
-        if state.is_some_and(|state| state.databases().supersedes(&self.known_databases, history)) {
+        if state.is_some_and(|state| state.databases().supersedes(&self.known_databases, history))
+            || self.shared.database.is_superseded()
+        {
             return Err(ReaderError::Superseded);
         }
         Ok(())

@@ -24,6 +24,8 @@ pub(super) struct Analysis {
     pub(super) relations: Relations,
     pub(super) watched: BTreeSet<Watched>,
     pub(super) warnings: Vec<String>,
+    /// See [`Definition::is_deterministic`].
+    pub(super) is_deterministic: bool,
 }
 
 /// Analyzes a group without running its queries.
@@ -76,6 +78,7 @@ pub(super) async fn analyze(
     let mut watched = watched_relations(&definition);
     let warnings = dependencies::add(session, &definition, &mut watched).await?;
     Ok(Analysis {
+        is_deterministic: definition.is_deterministic(),
         rules,
         relations,
         watched,

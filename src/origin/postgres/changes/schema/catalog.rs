@@ -13,6 +13,9 @@ use crate::origin::postgres::query::key_column::{BaseType, KeyColumn};
 use crate::origin::postgres::query::one_shot::Parameter;
 use crate::topology::model::names::{TableName, spelling};
 
+/// Objects with lower OIDs are part of PostgreSQL itself.
+const FIRST_USER_OID: u32 = 16_384;
+
 /// The name of a table or an index, with its schema.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 pub(super) struct QualifiedName {
@@ -87,6 +90,7 @@ pub(super) struct Relation {
     pub(super) kind: Kind,
     is_logged: bool,
     pub(super) identity: IdentityKind,
+    has_row_security: bool,
     /// The positions of the requested names that resolve to this relation.
     named_at: Vec<usize>,
     /// Its direct partitions or inheritance children.
@@ -163,6 +167,21 @@ impl Column {
 impl Relation {
     pub(super) fn column(&self, name: &str) -> Option<&Column> {
         self.columns.iter().find(|column| column.name == name)
+    }
+
+    /// Whether the same stored row always reads the same. A policy can depend on the time, and the output of a type from
+    /// an extension, an object identifier or `money` on more than the row.
+    pub(super) fn has_deterministic_rows(&self) -> bool {
+        let is_deterministic = |column: &Column| {
+            let name = column.base.name.trim_start_matches('_');
+            let is_built_in =
+                column.base.schema == "pg_catalog" && column.base.oid < FIRST_USER_OID;
+            let has_context = name.starts_with("reg") || matches!(name, "aclitem" | "money");
+            column.base.is_enum || (is_built_in && !has_context)
+        };
+        matches!(self.kind, Kind::Table | Kind::Partitioned)
+            && !self.has_row_security
+            && self.columns.iter().all(is_deterministic)
     }
 
     /// The primary key, unless it is deferrable and therefore unusable as a replica identity.

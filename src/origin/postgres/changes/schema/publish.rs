@@ -126,6 +126,30 @@ impl Missing {
         change
     }
 
+    /// The tables that need no step. `None` unless each need has one, as after a partition was added to a followed table.
+    pub(super) fn ready_tables(
+        &self,
+        server: &Server,
+        relations: &Relations,
+        needs: &[Need],
+    ) -> Option<BTreeSet<u32>> {
+        if !self.errors.is_empty() {
+            return None;
+        }
+        let changes = self.steps.iter().flat_map(|step| &step.identities);
+        let unready: BTreeSet<u32> = changes.map(|change| change.oid).collect();
+        let mut ready = BTreeSet::new();
+        for need in needs {
+            let mut leaves = relations.leaves(need.table);
+            leaves.retain(|leaf| {
+                leaf.is_in(&server.publication_name) && !unready.contains(&leaf.oid)
+            });
+            leaves.first()?;
+            ready.extend(leaves.iter().map(|leaf| leaf.oid));
+        }
+        Some(ready)
+    }
+
     /// Every change of a replica identity that the script makes.
     pub(super) fn identity_changes(&self) -> impl Iterator<Item = &IdentityChange> {
         let required = self.steps.iter().flat_map(|step| &step.identities);

@@ -25,6 +25,7 @@ SELECT pg_catalog.json_build_object(
   'kind', c.relkind,
   'is_logged', c.relpersistence = 'p',
   'identity', c.relreplident,
+  'has_row_security', c.relrowsecurity,
   'named_at', ARRAY(SELECT place - 1 FROM named WHERE named.oid = c.oid),
   'children', ARRAY(SELECT inhrelid::int8 FROM pg_catalog.pg_inherits WHERE c.relhassubclass AND inhparent = c.oid ORDER BY 1),
   'ancestors', ARRAY(SELECT a::int8 FROM unnest(up.oids) AS a WHERE a <> c.oid),

@@ -17,13 +17,17 @@ use super::writers::Writers;
 use crate::changes::rules::TableRule;
 use crate::topology::model::group::GroupDefinition;
 
-/// A group whose publication and replica identity prerequisites are met.
+/// A group whose publication and replica identity prerequisites are met, unless it has a `problem`.
 #[derive(Clone, Debug)]
 pub(crate) struct ResolvedGroup {
     pub(crate) rules: Vec<TableRule>,
     /// The rules are valid while [`fingerprints`] returns this value, which is the same on every node and on physical
     /// replicas.
     pub(crate) fingerprint: u64,
+    /// Whether a wrong entry proves that the stream has missed a change.
+    pub(crate) is_deterministic: bool,
+    /// Set if only some partitions are ready, with the remedy. The rules then cover those, and the group must not start.
+    pub(crate) problem: Option<String>,
     mappings: Vec<Mapping>,
     watched: BTreeSet<Watched>,
     publication: String,
@@ -66,12 +70,21 @@ pub(crate) async fn resolve(
     }
     let (relations, needs) = (&analysis.relations, &analysis.rules.needs);
     let missing = Missing::find(&server, relations, needs, IdentityPreference::Safe);
-    let problems = missing.problems(&server);
-    if !problems.is_empty() {
-        return Err(Rejection::Invalid(problems).into());
+    let (problems, mut rules) = (missing.problems(&server), analysis.rules.rules);
+    let problem = (!problems.is_empty()).then(|| FollowError::from(Rejection::Invalid(problems)));
+    if let Some(problem) = &problem {
+        let ready = missing.ready_tables(&server, relations, needs);
+        let ready = ready.ok_or_else(|| problem.clone())?;
+        for rule in &mut rules {
+            rule.relations.retain(|oid| ready.contains(oid));
+            // Otherwise each change of another partition would reset the group.
+            rule.partition_shape = None;
+        }
     }
     Ok(ResolvedGroup {
-        rules: analysis.rules.rules,
+        rules,
+        is_deterministic: analysis.is_deterministic,
+        problem: problem.map(|problem| problem.to_string()),
         fingerprint,
         mappings: analysis.rules.mappings,
         watched,

@@ -109,6 +109,15 @@ impl Definition<'_> {
         trees.map(|table| table.oid).collect()
     }
 
+    /// Whether the group's values change only with rows of its own table, which is followed by its key.
+    pub(super) fn is_deterministic(&self) -> bool {
+        let by_key = self.covered(|action| matches!(action, FollowAction::Keys { .. }));
+        self.source_table().is_some_and(|(table, _)| {
+            let mut tree = self.relations.tree(table.oid).into_iter();
+            tree.all(|table| by_key.contains(&table.oid) && table.has_deterministic_rows())
+        })
+    }
+
     /// A table group's table or view, and its key columns.
     fn source_table(&self) -> Option<(&Relation, &[String])> {
         let GroupSource::Table { key_columns, .. } = self.source else {
