@@ -7,6 +7,7 @@
 // A cycle with the parent module: this file holds more methods of `Cache`.
 use super::Cache;
 use super::entry::{Entry, Kind, Phase};
+use super::flight::Wait;
 use super::found::Found;
 use super::lead::Lead;
 use super::request::{Request, Role};
@@ -76,6 +77,19 @@ impl Cache {
             return None;
         }
         self.refresh(&mut shard, request, retention)
+    }
+
+    /// Joins the key's open flight, unless it began before `not_before` or a limit of waiters is reached. Also returns
+    /// when it began.
+    pub(crate) fn join_reload(
+        &self,
+        request: &Request<'_>,
+        not_before: Millis,
+    ) -> Option<(Wait, Millis)> {
+        let mut shard = self.shard(request.hash);
+        let flight = shard.flights.joinable(request);
+        let flight = flight.filter(|flight| flight.started >= not_before)?;
+        Some((flight.enter().ok()?, flight.started))
     }
 
     /// As [`get_or_join_with`](Self::get_or_join_with), but an expired entry is a miss, and no fallback. The result

@@ -338,6 +338,7 @@ impl Router {
             let mut attempt = attempt(span, routing, (member, role));
             let (op, sent_role) = mode.call(role);
             let mut call = call((op, sent_role), group, routing);
+            mode.allow_wait(&mut call, group);
             let fill_mode = if role == Role::Owner {
                 fill_mode
             } else {

@@ -4,16 +4,19 @@ use bytes::Bytes;
 
 use crate::changes::After;
 use crate::ids::NodeId;
-use crate::rpc::pipeline::kinds::Mark;
+use crate::rpc::pipeline::kinds::{Mark, Operation};
 use crate::rpc::pipeline::{after, replica_read};
 use crate::rpc::proto::{Answer, Call, Op, Role, Status, Via};
 use crate::rpc::wire::Reply;
+use crate::topology::model::group::CacheGroup;
 
 /// How one key is read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::frontend) enum ReadMode {
     /// From the cache, with a load on a miss.
     Normal,
+    /// As `Normal`, for a client that cannot see the `behind` mark.
+    Unmarked,
     /// From the cache only.
     CachedOnly,
     /// Like the modes above, but the value must reflect the given commits. Enforced by the node.
@@ -48,12 +51,23 @@ impl ReadMode {
 
     /// Whether a value loaded before the request may be served.
     pub(in crate::frontend) fn allows_cached(self) -> bool {
-        matches!(self, Self::Normal | Self::CachedOnly | Self::After { .. })
+        matches!(
+            self,
+            Self::Normal | Self::Unmarked | Self::CachedOnly | Self::After { .. }
+        )
     }
 
     /// Whether the near cache may serve the read, or be filled by it.
     pub(in crate::frontend) fn allows_near_cache(self) -> bool {
-        matches!(self, Self::Normal | Self::CachedOnly)
+        matches!(self, Self::Normal | Self::Unmarked | Self::CachedOnly)
+    }
+
+    /// Lets the owner wait for a reload if the key is behind and the client would not notice.
+    #[inline]
+    pub(in crate::frontend) fn allow_wait(self, call: &mut Call, group: &CacheGroup) {
+        if self == Self::Unmarked && group.definition.is_followed() {
+            call.op = Operation::GetUnmarked as i32;
+        }
     }
 
     /// Adds the mode's consistency requirement to `call`, and returns the bytes to send as its key.
@@ -72,7 +86,7 @@ impl ReadMode {
             | Self::After {
                 cached_only: true, ..
             } => (Op::Cached, role),
-            Self::Normal | Self::Reload | Self::After { .. } => (Op::Get, role),
+            Self::Normal | Self::Unmarked | Self::Reload | Self::After { .. } => (Op::Get, role),
             Self::Bypass { .. } => (Op::Get, Role::LastResort),
         }
     }
@@ -101,7 +115,7 @@ impl ReadMode {
     /// Returns the mode in which to repeat the read, if this response of `node` in `role` may predate the request.
     fn repeat(self, node: NodeId, role: Role, response: &Answer) -> Option<Self> {
         match self {
-            Self::Normal | Self::CachedOnly | Self::After { .. } => None,
+            Self::Normal | Self::Unmarked | Self::CachedOnly | Self::After { .. } => None,
             Self::Reload => {
                 // The `behind` mark can mask the `standby` and `isolated` marks.
                 let is_degraded = match response.mark() {

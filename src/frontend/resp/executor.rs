@@ -62,7 +62,7 @@ impl<'a> Executor<'a> {
         self.schedule.admit();
         let has_admitted = self.schedule.unadmitted() < waiting;
         let lookups = &mut self.lookups;
-        let start = |tag, group: &_, key: &[u8]| lookups.push(tag, group, key, ReadMode::Normal);
+        let start = |tag, group: &_, key: &[u8]| lookups.push(tag, group, key, ReadMode::Unmarked);
         let mut has_started = self.schedule.start_plain(start) > 0;
         while let Some(tag) = self.schedule.next_ready() {
             self.start(tag, now);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use http::StatusCode;
 
-use super::command::{KeyCommand, split_key};
+use super::command::{KeyCommand, Verb, split_key};
 use super::errors::{ErrorReply, excerpt};
 use crate::config::Scope;
 use crate::frontend::request::{Admitted, Core, Credential, Problem, ReadMode};
@@ -89,8 +89,10 @@ fn visit<'a>(
     result.map_err(|problem| invalid(problem.into()))?;
     let mut mode = if command.verb.is_ttl() {
         ReadMode::CachedOnly
-    } else {
+    } else if command.verb == Verb::GetWithStatus {
         ReadMode::Normal
+    } else {
+        ReadMode::Unmarked
     };
     let text = String::from_utf8_lossy;
     let mut last: Option<Admitted<'a>> = None;

@@ -10,6 +10,7 @@ mod fill;
 mod followed;
 mod hits;
 mod lookup;
+mod reload;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,6 +25,7 @@ use self::context::ReadContext;
 pub(in crate::node) use self::fill::mark_lent;
 use self::followed::{BarrierWait, Requirement};
 use self::lookup::{Lookup, Policy};
+use self::reload::ReloadWait;
 use self::trace::record_response;
 use super::loader::Loader;
 use super::near_cache::NearCacheState;
@@ -113,6 +115,7 @@ enum WaitReason {
     Delete(BoxFuture<'static, AnswerItem>),
     Barrier(BarrierWait),
     Load(Load),
+    Reload(Box<ReloadWait>),
 }
 
 /// A load that a call waits for.
@@ -219,7 +222,7 @@ impl ReadPath {
     #[inline(always)]
     fn validate(&self, call: Call, key: Bytes, view: &View, span: &Span) -> Dispatch {
         match call.operation() {
-            Operation::Get | Operation::Cached => {
+            Operation::Get | Operation::GetUnmarked | Operation::Cached => {
                 self.read(&call, &key, Requirement::None, view, span)
             }
             Operation::GetAfter | Operation::CachedAfter => self.read_after(call, key, view, span),
@@ -338,6 +341,7 @@ impl Deferred {
                 path.await_load(&call, caller, load, deadline, &mut span)
                     .await,
             ),
+            WaitReason::Reload(reload) => Dispatch::Now(path.await_reload(&call, *reload).await),
             WaitReason::Delete(invalidation) => Dispatch::Now(invalidation.await),
             WaitReason::Barrier(wait) => path.after_barrier(call, wait, deadline, &span).await,
             WaitReason::Epoch(key) => {

@@ -9,6 +9,7 @@ mod loads;
 mod loans;
 mod near_cache;
 mod reads;
+mod reloads;
 mod standby;
 
 use std::sync::Arc;

@@ -18,6 +18,8 @@ pub(crate) enum Operation {
     GetAfter = 4,
     /// `Cached` with `Gcache-After` in a suffix of the key.
     CachedAfter = 5,
+    /// `Get` of a followed group, for a client that cannot see the `behind` mark. Older nodes decode it as `Get`.
+    GetUnmarked = 6,
 }
 
 /// How a response was served, if not normally by the key's owner. The discriminants are the wire values.
@@ -47,6 +49,7 @@ impl Call {
             op if op == Operation::Expire as i32 => Operation::Expire,
             op if op == Operation::GetAfter as i32 => Operation::GetAfter,
             op if op == Operation::CachedAfter as i32 => Operation::CachedAfter,
+            op if op == Operation::GetUnmarked as i32 => Operation::GetUnmarked,
             _ => Operation::Get,
         }
     }
@@ -75,7 +78,7 @@ mod tests {
 
     #[test]
     fn every_wire_value_has_its_own_variant() {
-        for op in 0..=5 {
+        for op in 0..=6 {
             assert_eq!(
                 Call {
                     op,

@@ -309,7 +309,7 @@ impl<'a> Schedule<'a> {
     fn expand_command(&mut self, command: Command<'a>) {
         let mut progress = Progress::new(
             command.verb,
-            ReadMode::Normal,
+            ReadMode::Unmarked,
             command.version,
             command.keys,
         );

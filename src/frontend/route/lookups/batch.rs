@@ -72,11 +72,12 @@ impl<'a> Batch<'a> {
         first_tag: u64,
     ) -> Self {
         let (params, queued_reads) = (&reads.params, &reads.reads);
-        let plain_call = call(
+        let mut plain_call = call(
             params.mode.call(Role::Owner),
             &params.group,
             &params.routing,
         );
+        params.mode.allow_wait(&mut plain_call, &params.group);
         let (mut fill_call, mut fills) = (plain_call, Vec::new());
         let wants_fill = |read: &QueuedRead| read.fill_mode == FillMode::Lease;
         if queued_reads.iter().any(wants_fill) {

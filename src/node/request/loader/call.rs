@@ -9,6 +9,7 @@ use tokio::time::Instant;
 // Import cycle with the parent module, which queues the batches.
 use super::{LoaderState, PendingLoad, Settings};
 use crate::cache::{Fallback, LoadError, LoadErrorKind};
+use crate::ids::GroupId;
 use crate::origin::{FallbackRequest, Row, ValueLimit, incomplete_load};
 use crate::overload::queues::QueueId;
 use crate::topology::model::group::{CacheGroup, OnPrimaryDown};
@@ -84,11 +85,22 @@ pub(super) async fn run(
         // A batch-level error takes precedence over a row's error.
         failed = Some(error.kind);
     }
+    record_health(&shared, group.id, remaining.is_empty());
     let load = (keys.len(), call_start.elapsed());
     shared.metrics.record_call((&group, class), failed, load);
     let error = Err(error);
     for pending in remaining {
         shared.complete((&group, class), pending, &error, started, Fallback::None);
+    }
+}
+
+fn record_health(shared: &LoaderState, group: GroupId, is_ok: bool) {
+    let mut failing = shared.failing.lock();
+    if is_ok {
+        failing.remove(&group);
+    } else if failing.insert(group) {
+        let view = shared.view.borrow();
+        failing.retain(|group| view.cache_group(*group).is_some());
     }
 }
 

@@ -33,7 +33,10 @@ impl ReadPath {
         stream: Option<&LeaseStream>,
     ) -> u32 {
         let (context, trackers, group) = (self.context(), self.trackers(), GroupId(call.group));
-        let is_plain_read = matches!(call.operation(), Operation::Get | Operation::Cached);
+        let is_plain_read = matches!(
+            call.operation(),
+            Operation::Get | Operation::GetUnmarked | Operation::Cached
+        );
         let Some(stream) = stream.filter(|_| is_plain_read && trackers.is_enabled_for(view, group))
         else {
             return 0;

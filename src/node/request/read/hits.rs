@@ -16,7 +16,8 @@ use crate::node::diagnostics::metrics::CallOutcome;
 use crate::node::request::responses;
 use crate::ownership::LeaseState;
 use crate::ownership::answer::{self, Answer, Detail, may_answer};
-use crate::rpc::proto::{Call, Op};
+use crate::rpc::pipeline::kinds::Operation;
+use crate::rpc::proto::Call;
 use crate::rpc::wire::AnswerItem;
 use crate::topology::model::group::CacheGroup;
 use crate::topology::view::View;
@@ -113,7 +114,8 @@ impl<'a, H: Iterator<Item = KeyHash>> Hits<'a, H> {
     #[inline(always)]
     fn look_up(&mut self, call: &Call, key: &[u8], probe: Probe) -> Option<AnswerItem> {
         let (path, view, context) = (self.path, self.view, self.path.context());
-        if call.op != i32::from(Op::Get) || call.epoch > view.epoch().0 {
+        let is_get = call.op == Operation::Get as i32 || call.op == Operation::GetUnmarked as i32;
+        if !is_get || call.epoch > view.epoch().0 {
             return None;
         }
         let group = self.group(GroupId(call.group))?;

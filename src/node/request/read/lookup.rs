@@ -87,6 +87,12 @@ impl ReadPath {
             .cache
             .get_or_join_with(&lookup.request, lookup.policy.retention)
         {
+            result
+                if lookup.policy.behind_max_age_ms.is_some()
+                    && lookup.call.operation() == Operation::GetUnmarked =>
+            {
+                self.respond_unmarked(lookup, result, detail)
+            }
             Found::Fresh(entry) => Dispatch::Now(self.hit(lookup, entry, detail)),
             result => self.respond(lookup, result, detail),
         }

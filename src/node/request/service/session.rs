@@ -187,30 +187,24 @@ impl PipelineSession {
     ) -> Option<AnswerItem> {
         let (path, call) = (&self.service.path, incoming.call);
         let span = self.service.tracer.goes_on(incoming.trace, "look up");
-        match path.begin(call, message.keys.slice_ref(incoming.key), view, span) {
-            Dispatch::Now(mut item) => {
-                if !self.supports_behind {
-                    behind::downgrade(&mut item.answer);
-                }
-                Some(item)
-            }
+        let mut item = match path.begin(call, message.keys.slice_ref(incoming.key), view, span) {
+            Dispatch::Now(item) => item,
             Dispatch::Deferred(mut deferred) => match self.slots.enter(GroupId(call.group)) {
                 Ok(slot) => {
                     deferred.share_barrier(barrier);
                     self.wait_for(&incoming, deferred, slot);
-                    None
+                    return None;
                 }
-                Err(full) => {
+                Err(full) => deferred.without_waiting().unwrap_or_else(|| {
                     let (limit, detail) = describe_limit(full);
-                    Some(path.reject_over_limit(
-                        (call.id, GroupId(call.group)),
-                        view,
-                        limit,
-                        detail,
-                    ))
-                }
+                    path.reject_over_limit((call.id, GroupId(call.group)), view, limit, detail)
+                }),
             },
+        };
+        if !self.supports_behind {
+            behind::downgrade(&mut item.answer);
         }
+        Some(item)
     }
 
     fn wait_for(&self, incoming: &Incoming<'_>, deferred: Deferred, slot: Place) {
