@@ -18,5 +18,6 @@ mod privilege;
 pub(crate) mod proc;
 pub(crate) mod process;
 pub(crate) mod processes;
+pub(crate) mod relay;
 pub(crate) mod resp;
 pub(crate) mod wait;

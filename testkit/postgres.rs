@@ -81,6 +81,15 @@ impl Postgres {
         Self::begin(dir, settings, None, Some(self.url.clone()))
     }
 
+    /// A copy of this server on the same timeline, as from a disk snapshot.
+    pub(crate) fn snapshot(&self, dir: &Path, settings: &[&str]) -> Self {
+        let mut copy = self.replica(dir, settings);
+        copy.stop();
+        std::fs::remove_file(copy.dir.join("data/standby.signal")).expect("it was a standby");
+        copy.resume();
+        copy
+    }
+
     fn begin(dir: &Path, settings: &[&str], tls: Option<Tls>, follows: Option<String>) -> Self {
         std::fs::set_permissions(dir, Permissions::from_mode(0o711))
             .expect("the folder is its own");
@@ -167,6 +176,11 @@ impl Postgres {
     /// Ends it in order, as a restart by its operator does: connections end with a message.
     pub(crate) fn stop(&mut self) {
         self.end(Signal::SIGINT);
+    }
+
+    /// Refuses new connections, and returns once all sessions have ended.
+    pub(crate) fn stop_smart(&mut self) {
+        self.end(Signal::SIGTERM);
     }
 
     /// Ends it at once, as a crash does: nothing is written, and the next start has to recover.

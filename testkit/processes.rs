@@ -244,9 +244,9 @@ impl Processes {
         Some(format!("zone-{}", index % zones))
     }
 
-    /// The command line, where the name of the seeds is known if they have one.
+    /// The command line, with the folder's file `hosts` if the seeds have a name or that file exists.
     fn with_names(&self, command: Command) -> Command {
-        if !matches!(self.seeds, Seeds::Name(_)) {
+        if !matches!(self.seeds, Seeds::Name(_)) && !self.folder().join("hosts").exists() {
             return command;
         }
         super::privilege::require();

@@ -176,11 +176,16 @@ async fn a_new_identifier_resets_groups_once_and_a_promotion_needs_no_quorum() {
     until_cluster_has_timelines(&grown, &[1]).await;
     assert!(sum(grown.node_admin(0), CHANGED_AT, &[]).await < 1.0);
 
-    // The nodes that find the new database report it to the leader, which stays on the old one.
+    // The nodes that find the new database report it to the leader, which stays on the old one until it restarts.
     grown.origin = url(&[&upgraded, &standby]);
     let (second, third) = (grown.another(), grown.another());
     grown.run(second);
     grown.run(third);
+    grown.complete(3).await;
+    grown.tells(second, "another PostgreSQL cluster").await;
+    until_cluster_has_timelines(&grown, &[1]).await;
+    grown.stop(0).await;
+    grown.run(0);
     grown.complete(3).await;
     until_cluster_has_timelines(&grown, &[1, 1]).await;
     until_loads_return(grown.http(0), "old").await;
@@ -191,7 +196,7 @@ async fn a_new_identifier_resets_groups_once_and_a_promotion_needs_no_quorum() {
         until_in(CHANGED_AT, 2.0.., changed_at).await;
     }
 
-    let log = grown.process(0).stderr();
+    let log = grown.process(second).stderr();
     assert_eq!(log.matches("all groups were reset").count(), 1, "{log}");
 
     grown.kill(&[0, third]);

@@ -4,6 +4,7 @@ use super::fixture::{array, assert_usable, make_hot};
 use crate::harness::followed::{Followed, Options, followed_table};
 use crate::harness::fronted::table;
 use crate::testkit::resp::{self, Client, Reply};
+use crate::testkit::wait::until;
 
 const TOKEN: &str =
     "select left(pg_walfile_name(l), 8) || ':' || l from pg_current_wal_insert_lsn() l";
@@ -71,4 +72,34 @@ async fn strict_and_after_reads_reflect_every_earlier_commit() {
         client.call(command).await.assert_error(prefix, "");
     }
     assert_usable(&mut client).await;
+}
+
+#[tokio::test]
+async fn a_plain_read_that_is_behind_gets_the_reload_and_a_marked_one_does_not_wait() {
+    let f = Followed::start(Options {
+        sql: "create table t (k int primary key, v text); insert into t select n, '0' from generate_series(1, 3) n",
+        groups: &(followed_table("t", "t", "k", "v") + "max_staleness = '1s'\n"),
+        set: &[resp::ENABLE, "resp.deadline=1m"],
+        ..Options::default()
+    })
+    .await;
+    let mut client = Client::connect(f.cluster.resp(0)).await;
+    f.sql("alter publication gcache drop table t");
+    f.cluster.tells(0, "behind: t").await;
+    let mut version = 0;
+    // On a busy machine a reload can be late, so one of several rounds must show both results.
+    until("only plain reads return the new value", async || {
+        client.call("MGET t:1 t:2 t:3").await;
+        f.sql("select pg_sleep(1.1)");
+        version += 1;
+        let current = f.sql(&format!("update t set v = '{version}'; select {version}"));
+        let plain = [
+            client.call("GET t:1").await.text(),
+            client.call("MGET t:2").await.elements()[0].text(),
+        ];
+        let marked = client.call("GCACHE.GET t:3").await.elements()[0].text();
+        let is_expected = plain.iter().all(|value| *value == current) && marked != current;
+        is_expected.then_some(()).ok_or((plain, marked))
+    })
+    .await;
 }

@@ -1,0 +1,121 @@
+//! A TCP proxy in front of PostgreSQL, which can switch servers and lose changes. Its clients must not use TLS.
+//!
+//! It runs on threads, so that it keeps working while a test blocks.
+
+use std::io::{self, BufReader, BufWriter, Read, Write};
+use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::sync::Arc;
+use std::thread::spawn;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::postgres::Postgres;
+
+/// The offset of the `pgoutput` message in a `CopyData` message's body.
+const PGOUTPUT_OFFSET: usize = 25;
+
+/// A running proxy. It stops accepting connections when dropped.
+pub(crate) struct Relay {
+    address: SocketAddr,
+    state: Arc<Mutex<State>>,
+}
+
+struct State {
+    /// `None` once the relay is dropped.
+    port: Option<u16>,
+    /// The OID of a table whose updates are lost on the streams that began before this time.
+    muted: Option<(u32, Instant)>,
+}
+
+impl Relay {
+    /// Listens at `address`, whose port may be 0.
+    pub(crate) fn start(address: impl Into<SocketAddr>, server: &Postgres) -> Self {
+        let listener = TcpListener::bind(address.into()).expect("the address is free");
+        let address = listener.local_addr().expect("it is bound");
+        let state = Arc::new(Mutex::new(State {
+            port: Some(port(server)),
+            muted: None,
+        }));
+        let shared = Arc::clone(&state);
+        spawn(move || {
+            for client in listener.incoming().flatten() {
+                let Some(port) = shared.lock().port else {
+                    return;
+                };
+                let shared = Arc::clone(&shared);
+                spawn(move || relay(&client, port, &shared));
+            }
+        });
+        Self { address, state }
+    }
+
+    pub(crate) fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// Sends new connections to `server`. Open ones stay where they are.
+    pub(crate) fn redirect(&self, server: &Postgres) {
+        self.state.lock().port = Some(port(server));
+    }
+
+    /// Makes the running replication streams lose a table's updates, as a WAL sender before PostgreSQL 17.5 can.
+    pub(crate) fn lose_updates(&self, table_oid: u32) {
+        self.state.lock().muted = Some((table_oid, Instant::now()));
+    }
+}
+
+impl Drop for Relay {
+    fn drop(&mut self) {
+        self.state.lock().port = None;
+        let _woken = TcpStream::connect(self.address);
+    }
+}
+
+fn port(server: &Postgres) -> u16 {
+    server.port().parse().expect("a port is a number")
+}
+
+fn relay(client: &TcpStream, port: u16, state: &Mutex<State>) -> io::Result<()> {
+    let server = TcpStream::connect((Ipv4Addr::LOCALHOST, port))?;
+    client.set_nodelay(true)?;
+    server.set_nodelay(true)?;
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            let _ended = io::copy(&mut &*client, &mut &server);
+            let _closed = server.shutdown(Shutdown::Write);
+        });
+        let _ended = forward_responses(&server, client, state);
+        client.shutdown(Shutdown::Both)
+    })
+}
+
+fn forward_responses(
+    server: &TcpStream,
+    client: &TcpStream,
+    state: &Mutex<State>,
+) -> io::Result<()> {
+    let (mut input, mut output) = (BufReader::new(server), BufWriter::new(client));
+    let mut streaming_since = None;
+    loop {
+        let mut header = [0; 5];
+        input.read_exact(&mut header)?;
+        let [tag, length @ ..] = header;
+        let mut body = vec![0; u32::from_be_bytes(length) as usize - 4];
+        input.read_exact(&mut body)?;
+        let is_lost = tag == b'd' && {
+            let since = *streaming_since.get_or_insert_with(Instant::now);
+            let message = body.get(PGOUTPUT_OFFSET..PGOUTPUT_OFFSET + 5);
+            state.lock().muted.is_some_and(|(oid, at)| {
+                since < at && message == Some(&[&b"U"[..], &oid.to_be_bytes()].concat())
+            })
+        };
+        if !is_lost {
+            output.write_all(&header)?;
+            output.write_all(&body)?;
+        }
+        if input.buffer().is_empty() {
+            output.flush()?;
+        }
+    }
+}
