@@ -19,8 +19,12 @@ async fn two_requests_for_a_thousand_long_rows_leave_memory_and_other_groups_alo
     let (_folder, postgres) = server("", &[], None);
     let mut grown = Grown::new(3);
     grown.origin = postgres.url().into();
-    // On a busy machine, PostgreSQL needs more than the default five seconds to generate the rows.
-    grown.set_nodes = vec!["node.memory=64MiB".into(), "origin.timeout=50s".into()];
+    // On a busy machine, PostgreSQL needs more than the default timeouts to generate the rows.
+    grown.set_nodes = vec![
+        "node.memory=64MiB".into(),
+        "origin.timeout=50s".into(),
+        "node.miss_queue_timeout=50s".into(),
+    ];
     grown.set_frontends = vec!["frontend.deadline=1m".into()];
     (0..3).for_each(|node| grown.run(node));
     grown.front();
