@@ -24,6 +24,9 @@ pub(crate) struct Args {
     /// Reads in the soak test
     #[arg(long, default_value_t = 1_000_000)]
     reads: u64,
+    /// Seed of the soak test's database administrator
+    #[arg(long, default_value_t = 0)]
+    seed: u64,
     /// Rounds of the rate and failover measurements
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
@@ -42,7 +45,7 @@ enum Part {
     LargeTransaction,
     /// Time to replace a killed reader
     Failover,
-    /// Stale reads through moves, reader failures and a promotion
+    /// Stale reads through moves, reader failures, a promotion and database administration
     Soak,
     /// Stale reads and database queries, compared with Valkey
     CacheAside,
@@ -66,7 +69,7 @@ pub(crate) fn measure(args: &Args) -> anyhow::Result<()> {
                 Part::Rate => rate::measure(args.rounds).await?,
                 Part::LargeTransaction => large_transaction::measure().await?,
                 Part::Failover => failover::measure(args.rounds).await?,
-                Part::Soak => soak::measure(args.reads).await?,
+                Part::Soak => soak::measure(args.reads, args.seed).await?,
                 Part::CacheAside => cache_aside::measure().await?,
             }
         }

@@ -103,12 +103,17 @@ pub(super) struct Options {
     pub(super) group: &'static str,
     /// `section.key=value` for every process.
     pub(super) settings: Vec<String>,
+    /// The processes' `/etc/hosts`, if not the machine's.
+    pub(super) hosts: Option<String>,
 }
 
 impl Cluster {
     /// Returns once the group is current and the spare is ready.
     pub(super) async fn start(origin: &str, options: Options) -> Self {
-        let builder = Builder::new(NODES).frontends(1).zones(NODES);
+        let mut builder = Builder::new(NODES).frontends(1).zones(NODES);
+        if let Some(hosts) = &options.hosts {
+            builder = builder.file("hosts", hosts);
+        }
         let processes = builder.origin(origin).set(&options.settings).start().await;
         let group = "[groups.accounts]\ntable = 'accounts'\nkey_column = 'id'\nvalue_column = 'version'\n\
             ttl = '1h'\nnegative_ttl = '5m'\nfollow = true\n";
@@ -156,8 +161,9 @@ impl Cluster {
             for node in self.processes.running() {
                 let metrics = self.processes.node_metrics(node).await;
                 spares += sum(&metrics, "gcache_changes_spare_ready", &[]);
-                let group = ["group=\"accounts\""];
-                lag = lag.max(sum(&metrics, "gcache_changes_lag_seconds", &group));
+                for group in ["group=\"accounts\"", "group=\"strict\""] {
+                    lag = lag.max(sum(&metrics, "gcache_changes_lag_seconds", &[group]));
+                }
             }
             let is_stable = spares > 0.0 && lag < 1.0;
             is_stable.then_some(()).ok_or((spares, lag))

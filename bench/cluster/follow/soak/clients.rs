@@ -5,7 +5,9 @@ use std::fmt::Write;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::ensure;
 use parking_lot::Mutex;
+use tokio::sync::RwLock;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
@@ -79,7 +81,8 @@ struct Counts {
 
 pub(super) struct Clients {
     frontend: Frontend,
-    primary: String,
+    /// The URL of the application's database. Each write holds the read lock until it has been read back.
+    pub(super) primary: RwLock<String>,
     max_staleness: Duration,
     /// For each row, a version that was committed more than `max_staleness` ago.
     floors: Mutex<Vec<i64>>,
@@ -96,7 +99,7 @@ impl Clients {
     ) -> (Arc<Self>, JoinSet<()>) {
         let clients = Arc::new(Self {
             frontend,
-            primary: primary.to_owned(),
+            primary: RwLock::new(primary.to_owned()),
             max_staleness,
             floors: Mutex::new(vec![0; ROWS]),
             counts: Mutex::default(),
@@ -117,7 +120,8 @@ impl Clients {
             let clients = Arc::clone(&clients);
             tasks.spawn(async move {
                 let mut random = fastrand::Rng::with_seed(seed);
-                while clients.run(kind, &mut random).await.is_err() {
+                while let Err(error) = clients.run(kind, &mut random).await {
+                    clients.check_failure(&error);
                     sleep(RECONNECT_DELAY).await;
                 }
             });
@@ -176,9 +180,11 @@ impl Clients {
         &self,
         samples: &mut VecDeque<(Instant, Vec<i64>)>,
     ) -> anyhow::Result<()> {
-        let client = connect(&self.primary).await?;
+        let url = self.primary.read().await.clone();
+        let client = connect(&url).await?;
         let query = "select array_agg(version order by id) from accounts";
         loop {
+            ensure!(*self.primary.read().await == url, "the database has moved");
             let versions = client.query_one(query, &[]).await?.get(0);
             samples.push_back((Instant::now(), versions));
             sleep(SAMPLE_INTERVAL).await;
@@ -200,8 +206,11 @@ impl Clients {
                 self.check(kind, id, floor, response);
             }
         }
-        let client = connect(&self.primary).await?;
+        let url = self.primary.read().await.clone();
+        let client = connect(&url).await?;
         loop {
+            let current = self.primary.read().await;
+            ensure!(*current == url, "the database has moved");
             let id = draw_id(random);
             let version = client.query_one(UPDATE, &[&(id as i64)]).await?.get(0);
             let after: String = match kind.mode {
@@ -213,7 +222,24 @@ impl Clients {
                 let response = reader.read(id, Some(&after)).await?;
                 self.check(kind, id, version, response);
             }
+            drop(current);
             sleep(WRITE_PAUSE).await;
+        }
+    }
+
+    /// Counts an error from PostgreSQL as a violation, unless a shutdown of the server explains it.
+    fn check_failure(&self, error: &anyhow::Error) {
+        let error = error.downcast_ref::<tokio_postgres::Error>();
+        let error = error.and_then(tokio_postgres::Error::as_db_error);
+        if let Some(error) = error.filter(|error| !error.code().code().starts_with("57P")) {
+            self.record_violation(format!("a statement of the application failed: {error}"));
+        }
+    }
+
+    fn record_violation(&self, description: String) {
+        let mut violations = self.violations.lock();
+        if violations.len() < KEPT_VIOLATIONS {
+            violations.push(description);
         }
     }
 
@@ -236,12 +262,9 @@ impl Clients {
             Ok(_) if is_marked && kind.mode == Mode::Plain => counts.excused += 1,
             _ => {
                 counts.violations += 1;
-                let mut violations = self.violations.lock();
-                if violations.len() < KEPT_VIOLATIONS {
-                    violations.push(format!(
-                        "{kind:?} read of {id} needs version {required}: {response:?}"
-                    ));
-                }
+                self.record_violation(format!(
+                    "{kind:?} read of {id} needs version {required}: {response:?}"
+                ));
             }
         }
     }

@@ -1,22 +1,31 @@
-//! Checks the staleness bound and read-your-writes while pgbench writes, nobody sends DELETE, and faults occur.
+//! Checks the staleness bound and read-your-writes while pgbench writes, nobody sends DELETE, faults occur and an
+//! administrator changes the database.
 
+mod administrator;
 mod clients;
 mod reader;
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::ensure;
 use nix::sys::signal::Signal;
+use serde_json::Value;
+use tempfile::TempDir;
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
+use self::administrator::{Administrator, until_shown};
 use self::clients::Clients;
 use self::reader::Frontend;
 use super::testbed::{Cluster, Database, Options, SERVER_SETTINGS};
 use super::workload::{WRITES_PER_SECOND, pgbench_script};
 use crate::print;
+use crate::testkit::address::Block;
 use crate::testkit::postgres::Postgres;
 use crate::testkit::process::{Process, Start};
+use crate::testkit::relay::Relay;
 use crate::testkit::resp;
 use crate::testkit::wait::until;
 
@@ -31,6 +40,13 @@ const GROUP: &str = "max_staleness = '2s'\ncopies = 2\nnear_cache = true\n\
 /// Longer than the failure detector needs.
 const FREEZE: Duration = Duration::from_secs(8);
 
+/// The name by which the nodes reach the database, and the ports of its first two servers.
+const DATABASE_NAME: &str = "db.test";
+const PORTS: [u16; 2] = [15_432, 15_433];
+
+/// The administrator's tasks after each fault.
+const TASKS_PER_FAULT: u64 = 2;
+
 #[derive(Clone, Copy, Debug)]
 enum Fault {
     NodeJoins,
@@ -41,9 +57,10 @@ enum Fault {
     PrimaryRestarted,
     StandbyPromoted,
     NodeLeaves,
+    NameMovedToSnapshot,
 }
 
-const FAULTS: [Fault; 9] = [
+const FAULTS: [Fault; 10] = [
     Fault::NodeJoins,
     Fault::ReaderKilled,
     Fault::ReplicaPaused,
@@ -53,67 +70,46 @@ const FAULTS: [Fault; 9] = [
     Fault::NodeLeaves,
     Fault::StandbyPromoted,
     Fault::ReaderKilled,
+    Fault::NameMovedToSnapshot,
 ];
 
 struct Soak {
-    /// Dropped first, because its output is in the cluster's folder.
-    writer: Process,
+    /// Dropped first, because its output is in the cluster's folder. `None` while writes are paused.
+    writer: Option<Process>,
     cluster: Cluster,
+    snapshot: Option<(Postgres, TempDir)>,
     standby: Postgres,
     database: Database,
     clients: Arc<Clients>,
+    /// Give the servers addresses that a name can point to.
+    relays: Vec<Relay>,
+    addresses: Block,
 }
 
-pub(super) async fn measure(reads: u64) -> anyhow::Result<()> {
-    let (database, folder) = (Database::start()?, tempfile::tempdir()?);
-    let standby = database.server.replica(folder.path(), &SERVER_SETTINGS);
-    let host = format!("127.0.0.1:{}", database.server.port());
-    let hosts = format!("{host},127.0.0.1:{}", standby.port());
-    let url = database.server.url().replace(&host, &hosts);
-    let options = Options {
-        group: GROUP,
-        settings: vec![
-            format!("origin.replicas={}", standby.url()),
-            resp::ENABLE.into(),
-            // The checker would repair a missed invalidation.
-            "changes.checks_per_second=0".into(),
-        ],
-    };
-    let cluster = Cluster::start(&url, options).await;
-    let separator = if url.contains('?') { '&' } else { '?' };
-    let primary = format!("{url}{separator}target_session_attrs=read-write");
-    let frontend = Frontend {
-        http: cluster.http(),
-        resp: cluster.processes.resp(0),
-    };
-    let (clients, tasks) = Clients::start(frontend, &primary, MAX_STALENESS);
-    let mut soak = Soak {
-        writer: pgbench(&cluster, database.server.url()),
-        cluster,
-        standby,
-        database,
-        clients,
-    };
-    print(
-        "\n## Soak\n\n| Fault | Duration, s | Then until stable, s | New generations |\n|---|---|---|---|\n",
-    );
-    let reads_between = reads / (2 * FAULTS.len() as u64);
+pub(super) async fn measure(reads: u64, seed: u64) -> anyhow::Result<()> {
+    let folder = tempfile::tempdir()?;
+    let (mut soak, tasks) = Soak::start(folder.path()).await?;
+    let mut administrator = Administrator::new(seed);
+    print(&format!(
+        "\n## Soak\n\nSeed {seed}.\n\n| Event | Duration, s | Then until stable, s | New generations |\n|---|---|---|---|\n",
+    ));
+    let reads_between = reads / (2 * (1 + TASKS_PER_FAULT) * FAULTS.len() as u64);
     for fault in FAULTS {
-        soak.clients
-            .wait_for(soak.clients.reads() + reads_between)
-            .await;
-        let (began, generation) = (
-            Instant::now(),
-            soak.cluster.processes.generation("accounts").await,
-        );
-        soak.inject(fault).await;
-        let duration = began.elapsed().as_secs_f64();
-        soak.cluster.wait_until_stable().await;
-        let generations = soak.cluster.processes.generation("accounts").await - generation;
-        let recovery = began.elapsed().as_secs_f64() - duration;
-        print(&format!(
-            "| {fault:?} | {duration:.1} | {recovery:.1} | {generations} |\n"
-        ));
+        let inject = async |soak: &mut Soak| {
+            soak.inject(fault).await;
+            Ok(())
+        };
+        soak.step(&format!("{fault:?}"), reads_between, inject)
+            .await?;
+        for _ in 0..TASKS_PER_FAULT {
+            let task = administrator.next_task();
+            let perform = async |soak: &mut Soak| {
+                let primary = soak.clients.primary.read().await.clone();
+                administrator.perform(task, &primary, &soak.cluster).await
+            };
+            soak.step(&format!("{task:?}"), reads_between, perform)
+                .await?;
+        }
     }
     soak.clients
         .wait_for(reads.max(soak.clients.reads() + reads_between))
@@ -121,7 +117,7 @@ pub(super) async fn measure(reads: u64) -> anyhow::Result<()> {
     drop(tasks);
     print(&soak.clients.report());
     let violations = soak.clients.violations();
-    ensure!(violations.is_empty(), "stale reads: {violations:#?}");
+    ensure!(violations.is_empty(), "violations: {violations:#?}");
     let gaps = soak.clients.gaps();
     ensure!(gaps.is_empty(), "too little was served: {gaps:#?}");
     Ok(())
@@ -144,6 +140,102 @@ fn pgbench(cluster: &Cluster, url: &str) -> Process {
 }
 
 impl Soak {
+    /// The clients run until the tasks are dropped.
+    async fn start(standby_folder: &Path) -> anyhow::Result<(Self, JoinSet<()>)> {
+        let (database, addresses) = (Database::start()?, Block::claim());
+        database.server.sql(&administrator::schema());
+        let standby = database.server.replica(standby_folder, &SERVER_SETTINGS);
+        let servers = PORTS.into_iter().zip([&database.server, &standby]);
+        let relays = servers.map(|(port, server)| Relay::start((addresses.node(0), port), server));
+        let relays = relays.collect();
+        let options = Options {
+            group: GROUP,
+            settings: vec![
+                format!(
+                    "origin.replicas={}",
+                    standby.url_of("cache", "sesame", "postgres")
+                ),
+                resp::ENABLE.into(),
+                // The checker would repair a missed invalidation.
+                "changes.checks_per_second=0".into(),
+            ],
+            hosts: Some(format!("{} {DATABASE_NAME}\n", addresses.node(0))),
+        };
+        let hosts = PORTS
+            .map(|port| format!("{DATABASE_NAME}:{port}"))
+            .join(",");
+        let origin = format!("postgres://cache:sesame@{hosts}/postgres?sslmode=disable");
+        let cluster = Cluster::start(&origin, options).await;
+        let host = format!("127.0.0.1:{}", database.server.port());
+        let hosts = format!("{host},127.0.0.1:{}", standby.port());
+        let primary =
+            database.server.url().replace(&host, &hosts) + "?target_session_attrs=read-write";
+        let frontend = Frontend {
+            http: cluster.http(),
+            resp: cluster.processes.resp(0),
+        };
+        let (clients, tasks) = Clients::start(frontend, &primary, MAX_STALENESS);
+        let soak = Self {
+            writer: Some(pgbench(&cluster, database.server.url())),
+            cluster,
+            snapshot: None,
+            standby,
+            database,
+            clients,
+            relays,
+            addresses,
+        };
+        Ok((soak, tasks))
+    }
+
+    /// Runs `event` after so many more reads, waits until all groups have recovered, and prints a row.
+    async fn step(
+        &mut self,
+        name: &str,
+        reads: u64,
+        event: impl AsyncFnOnce(&mut Self) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        self.clients.wait_for(self.clients.reads() + reads).await;
+        let generation = self.cluster.processes.generation("accounts").await;
+        let began = Instant::now();
+        event(self).await?;
+        let duration = began.elapsed().as_secs_f64();
+        self.cluster.wait_until_stable().await;
+        let generations = self.cluster.processes.generation("accounts").await - generation;
+        let recovery = began.elapsed().as_secs_f64() - duration;
+        print(&format!(
+            "| {name} | {duration:.1} | {recovery:.1} | {generations} |\n"
+        ));
+        let errors = self
+            .writer
+            .as_ref()
+            .map(Process::stderr)
+            .unwrap_or_default();
+        ensure!(!errors.contains("ERROR"), "a write failed: {errors}");
+        Ok(())
+    }
+
+    /// A planned cutover: writes pause from the snapshot until the nodes have moved. The old server keeps running.
+    async fn move_to_snapshot(&mut self) {
+        self.writer = None;
+        let clients = Arc::clone(&self.clients);
+        let mut primary = clients.primary.write().await;
+        let started_at = |status: &Value| status["database"]["started_at_unix_ms"].as_i64();
+        let before = until_shown(&self.cluster, ["cluster", "status"], started_at).await;
+        let folder = tempfile::tempdir().expect("there is room for a directory");
+        let snapshot = self.standby.snapshot(folder.path(), &SERVER_SETTINGS);
+        let address = self.addresses.node(1);
+        self.relays
+            .push(Relay::start((address, PORTS[0]), &snapshot));
+        (self.cluster.processes).write("hosts", &format!("{address} {DATABASE_NAME}\n"));
+        let has_moved = |status: &Value| started_at(status).filter(|at| *at != before);
+        until_shown(&self.cluster, ["cluster", "status"], has_moved).await;
+        self.cluster.wait_until_stable().await;
+        snapshot.url().clone_into(&mut primary);
+        self.writer = Some(pgbench(&self.cluster, snapshot.url()));
+        self.snapshot = Some((snapshot, folder));
+    }
+
     async fn inject(&mut self, fault: Fault) {
         let reader = self.cluster.reader().await;
         let processes = &mut self.cluster.processes;
@@ -175,7 +267,7 @@ impl Soak {
             Fault::PrimaryRestarted => {
                 self.database.server.stop();
                 self.database.server.resume();
-                self.writer = pgbench(&self.cluster, self.database.server.url());
+                self.writer = Some(pgbench(&self.cluster, self.database.server.url()));
             }
             // A clean stop sends all WAL first, so versions never decrease and the clients' checks stay valid.
             Fault::StandbyPromoted => {
@@ -186,8 +278,9 @@ impl Soak {
                 .await;
                 self.database.server.stop();
                 self.standby.sql("select pg_promote()");
-                self.writer = pgbench(&self.cluster, self.standby.url());
+                self.writer = Some(pgbench(&self.cluster, self.standby.url()));
             }
+            Fault::NameMovedToSnapshot => self.move_to_snapshot().await,
         }
     }
 
