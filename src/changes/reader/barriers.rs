@@ -144,6 +144,16 @@ impl Barriers {
         }
     }
 
+    /// The highest position before which an unfinished barrier needs all work to be done; 0 if there is none.
+    pub(super) fn horizon(&self) -> Lsn {
+        let rounds = self.immediate.iter().chain(&self.periodic);
+        let parts = rounds.flat_map(|round| &round.parts);
+        parts
+            .map(|part| part.horizon.insert)
+            .max()
+            .unwrap_or_default()
+    }
+
     pub(super) fn poll(&mut self, context: Context, output: &mut Output) -> RequiredOperations {
         let mut required = RequiredOperations::default();
         for rounds in [&mut self.immediate, &mut self.periodic] {

@@ -353,7 +353,7 @@ impl Reader {
         };
         let required = self.barriers.poll(context, &mut output);
         if !self.is_probing {
-            let visibility_at = self.transactions.next_probe_at();
+            let visibility_at = self.transactions.next_probe_at(self.barriers.horizon());
             if required.probe
                 || self.requests.needs_probe()
                 || visibility_at.is_some_and(|time| output.is_due(time, now))
@@ -361,6 +361,7 @@ impl Reader {
                 self.is_probing = true;
                 self.probes_started += 1;
                 self.requests.probe_started();
+                self.transactions.probe_started(now);
                 output.actions.push(Action::Probe);
             }
         }

@@ -17,6 +17,12 @@ const IMMEDIATE_PROBES: u64 = 3;
 /// The longest pause between probes for an invisible commit, as during a wait for a synchronous standby.
 const MAX_PROBE_DELAY_MS: u64 = 50;
 
+/// The average time between probes under steady writes, unless a barrier waits.
+pub(super) const SHARED_PROBE_INTERVAL_MS: u64 = 30;
+
+/// The number of probes that may run without that interval after a pause.
+pub(super) const PROBE_BURST: u64 = 8;
+
 /// One transaction's work for one group. A reset replaces all other work.
 #[derive(Debug)]
 pub(super) struct ChangeSet {
@@ -49,6 +55,8 @@ pub(super) struct Transactions {
     /// Number of probes completed since the last invisible commit.
     probes: u64,
     next_probe_at: Millis,
+    /// When the whole burst of probes is available again.
+    burst_refilled_at: Millis,
 }
 
 impl ChangeSet {
@@ -185,9 +193,27 @@ impl Transactions {
         visible
     }
 
-    /// When the next probe is due, if a commit waits for one.
-    pub(super) fn next_probe_at(&self) -> Option<Millis> {
-        (!self.invisible.is_empty()).then_some(self.next_probe_at)
+    /// When the next probe is due, if a commit waits for one. The rate limit does not delay a commit that a barrier up
+    /// to `horizon` waits for.
+    pub(super) fn next_probe_at(&self, horizon: Lsn) -> Option<Millis> {
+        if self.invisible.first()?.resume_lsn < horizon {
+            return Some(self.next_probe_at);
+        }
+        let burst_ms = (PROBE_BURST - 1) * SHARED_PROBE_INTERVAL_MS;
+        let allowed_at = Millis(self.burst_refilled_at.0.saturating_sub(burst_ms));
+        Some(self.next_probe_at.max(allowed_at))
+    }
+
+    /// Counts a probe against the rate limit, if it serves a commit.
+    pub(super) fn probe_started(&mut self, now: Millis) {
+        if !self.invisible.is_empty() {
+            let refilled_at = self
+                .burst_refilled_at
+                .max(now)
+                .plus(SHARED_PROBE_INTERVAL_MS);
+            self.burst_refilled_at =
+                refilled_at.min(now.plus(PROBE_BURST * SHARED_PROBE_INTERVAL_MS));
+        }
     }
 
     pub(super) fn invisible_count(&self) -> usize {

@@ -1,5 +1,7 @@
 //! Tests of the reader's timing and limits. The simulator checks the guarantees.
 
+mod probes;
+
 use super::delivery::{MAX_BATCH_KEYS, MAX_KEYS_IN_FLIGHT};
 use super::*;
 use crate::changes::Barrier;
@@ -308,6 +310,7 @@ fn a_failing_mapping_runs_once_for_each_reset() {
     f.reader.mapped(None);
     f.reader.reset_finished(group, Some(Epoch(6)));
     for number in 0..10 {
+        f.now = f.now.plus(transactions::SHARED_PROBE_INTERVAL_MS);
         f.commit([input(number)]);
         assert_eq!((f.run(), f.reader.confirmed()), (vec![], Lsn(20)));
     }
