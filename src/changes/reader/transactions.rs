@@ -79,6 +79,21 @@ impl ChangeSet {
         mem::replace(self, replacement).bytes
     }
 
+    /// Removes repeated keys and inputs. Returns the number of bytes freed.
+    fn deduplicate(&mut self) -> usize {
+        let (keys, inputs) = (&mut self.keys, &mut self.inputs);
+        keys.sort_unstable_by(|a, b| (a.partition, &a.bytes).cmp(&(b.partition, &b.bytes)));
+        keys.dedup_by(|a, b| a.bytes == b.bytes);
+        keys.shrink_to_fit();
+        inputs.sort_unstable_by(|a, b| (a.mapping, &a.bytes).cmp(&(b.mapping, &b.bytes)));
+        inputs.dedup_by(|a, b| (a.mapping, &a.bytes) == (b.mapping, &b.bytes));
+        inputs.shrink_to_fit();
+        let items = keys.iter().map(|key| &key.bytes);
+        let items = items.chain(inputs.iter().map(|input| &input.bytes));
+        let bytes = items.map(|item| cost(item)).sum();
+        mem::replace(&mut self.bytes, bytes) - bytes
+    }
+
     fn finish_keys_and_inputs(&self, pending_work: &mut PendingWork) {
         self.keys
             .iter()
@@ -224,14 +239,20 @@ impl Transactions {
         self.open_bytes
     }
 
-    /// Replaces the largest per-group change set of any open transaction with a reset, if its size exceeds `bytes`.
+    /// Shrinks the largest per-group change set of any open transaction, if its size exceeds `bytes`: it is
+    /// deduplicated, or else becomes a reset.
     pub(super) fn overflow_open(&mut self, bytes: usize) -> bool {
         let change_sets = self.open.values_mut().flatten();
         let largest = change_sets.max_by_key(|change_set| change_set.bytes);
         let Some(change_set) = largest.filter(|change_set| change_set.bytes > bytes) else {
             return false;
         };
-        self.open_bytes -= change_set.replace_with_reset(ResetReason::Overflow);
+        let freed = change_set.deduplicate();
+        self.open_bytes -= freed;
+        // A smaller gain would mean sorting the keys again after a few more rows.
+        if freed < change_set.bytes / 4 || freed == 0 {
+            self.open_bytes -= change_set.replace_with_reset(ResetReason::Overflow);
+        }
         true
     }
 

@@ -403,3 +403,14 @@ fn nothing_is_confirmed_while_a_started_group_is_not_covered() {
     assert!(f.reader.is_covered(GROUP));
     assert_eq!(f.reader.confirmed(), Lsn(20));
 }
+
+#[test]
+fn repeated_changes_of_the_same_rows_do_not_overflow() {
+    let mut f = Fixture::new(100 * pending_work::cost(&key(99)));
+    f.commit((0..5000).map(|number| invalidation(number % 70)));
+    let actions = f.run();
+    let [Action::Invalidate { keys, .. }] = &actions[..] else {
+        panic!("expected one batch: {actions:?}");
+    };
+    assert!((0..70).all(|number| keys.contains(&(GROUP, key(number)))));
+}
