@@ -62,6 +62,17 @@ pub struct ProbeResult {
     pub flush: Lsn,
 }
 
+/// Why [`Action::Map`] failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum MappingFailure {
+    /// A lock or a lost connection. The query runs again after a pause.
+    Transient,
+    /// Too many keys, or a timeout. The query runs again with fewer inputs.
+    TooLarge,
+    /// An error in the query.
+    Permanent,
+}
+
 /// An action for the driver. A query must run on the stream's server, and start after its action was returned.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {

@@ -26,6 +26,7 @@ use bytes::Bytes;
 use self::barriers::{Barriers, Context, Probe};
 use self::delivery::{Acknowledgment, Delivery};
 use self::groups::{Groups, Reset};
+pub(crate) use self::interface::MappingFailure;
 use self::interface::Output;
 pub use self::interface::{Action, ProbeResult, ReaderSettings, ReaderView};
 use self::mappings::Mappings;
@@ -307,6 +308,18 @@ impl Reader {
         }
     }
 
+    /// Completes [`Action::Map`]. A failure resets the group, unless a retry can succeed.
+    pub(crate) fn mapping_finished(
+        &mut self,
+        now: Millis,
+        keys: Result<Vec<Bytes>, MappingFailure>,
+    ) {
+        match keys {
+            Err(failure) if self.mappings.retry(failure, now) => {}
+            keys => self.mapped(keys.ok()),
+        }
+    }
+
     /// Completes [`Action::Map`], with the keys in canonical form. `None` means that the query failed, and resets the
     /// group.
     pub fn mapped(&mut self, keys: Option<Vec<Bytes>>) {
@@ -341,7 +354,10 @@ impl Reader {
     pub fn poll(&mut self, now: Millis) -> Vec<Action> {
         let mut output = Output::default();
         self.delivery.poll(now, &mut output);
-        self.mappings.poll(&mut output);
+        // More keys could overflow the backlog that the nodes are processing.
+        if self.congested_until().is_none_or(|until| until <= now) {
+            self.mappings.poll(now, &mut output);
+        }
         self.groups.poll(now, &mut output);
         let context = Context {
             settings: &self.settings,

@@ -1,5 +1,6 @@
 //! Tests of the reader's timing and limits. The simulator checks the guarantees.
 
+mod mappings;
 mod probes;
 
 use super::delivery::{MAX_BATCH_KEYS, MAX_KEYS_IN_FLIGHT};
@@ -283,7 +284,7 @@ fn a_mapped_group_waits_for_the_commits_that_its_query_saw() {
     assert_eq!(groups(&barriers(actions)[0]), [GROUP]);
     // This commit removes the row through which the query would have found the key.
     f.commit([Work::Key { group, key: key(9) }]);
-    f.reader.mapped(Some(Vec::new()));
+    f.reader.mapping_finished(f.now, Ok(Vec::new()));
     let (_, id, _) = batch(&f.run());
     f.acknowledge(id, &[], &[]);
     assert_eq!(groups(&barriers(f.run())[0]), [MAPPED]);
@@ -300,14 +301,16 @@ fn a_failing_mapping_runs_once_for_each_reset() {
     };
     f.commit((0..1000).map(input));
     assert!(matches!(f.run()[..], [Action::Map { .. }]));
-    f.reader.mapped(None);
+    f.reader
+        .mapping_finished(f.now, Err(MappingFailure::Permanent));
     assert_eq!(f.run(), [Action::Reset { group, reason }]);
     assert_eq!(f.reader.confirmed(), Lsn(10));
 
     // A proposed reset does not cover later commits, but a queued reset does.
     f.commit([input(1)]);
     assert!(matches!(f.run()[..], [Action::Map { .. }]));
-    f.reader.mapped(None);
+    f.reader
+        .mapping_finished(f.now, Err(MappingFailure::Permanent));
     f.reader.reset_finished(group, Some(Epoch(6)));
     for number in 0..10 {
         f.now = f.now.plus(transactions::SHARED_PROBE_INTERVAL_MS);

@@ -8,9 +8,10 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use super::error::ReaderError;
+use crate::changes::reader::MappingFailure;
 use crate::changes::takeover::Observed;
 use crate::origin::changes::{ChangeSource, Health, Horizon, Probe, ProbeConnection, Slot};
-use crate::origin::follow::{self, FollowError, ResolvedGroup, Writers};
+use crate::origin::follow::{self, FollowError, MappingError, ResolvedGroup, Writers};
 use crate::topology::model::databases::History;
 use crate::topology::model::group::GroupDefinition;
 use crate::topology::model::identity::DatabaseIdentity;
@@ -149,13 +150,15 @@ impl Database {
         group: &ResolvedGroup,
         mapping: u16,
         inputs: &[Bytes],
-    ) -> Result<Vec<Bytes>, FollowError> {
+    ) -> Result<Vec<Bytes>, MappingError> {
+        let failed =
+            |error: FollowError| MappingError::new(MappingFailure::Transient, error.to_string());
         let mut idle = self.queries.lock().await;
-        let connection = self.take_or_reconnect(&mut idle).await?;
+        let connection = self.take_or_reconnect(&mut idle).await.map_err(failed)?;
         let keys = follow::run_mapping(connection.client(), group, mapping, inputs);
         let result = timeout(QUERY_TIMEOUT, Box::pin(keys)).await;
         *idle = result.is_ok().then_some(connection);
-        result.unwrap_or_else(|_| Err(timed_out(QUERY_TIMEOUT)))
+        result.unwrap_or_else(|_| Err(failed(timed_out(QUERY_TIMEOUT))))
     }
 
     /// Takes the idle connection, or reconnects. The caller puts it back only after a response, so cancellation or a

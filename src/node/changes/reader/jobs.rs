@@ -8,7 +8,7 @@ use super::error::ReaderError;
 use super::group::StreamContext;
 use crate::ids::{Epoch, GroupId};
 use crate::origin::changes::{BlockingTransaction, Health, Probe};
-use crate::origin::follow::{FollowError, ResolvedGroup};
+use crate::origin::follow::{FollowError, MappingError, ResolvedGroup};
 use crate::topology::model::follow::ResetReason;
 
 /// A background operation. At most one of each kind is in flight, except for resets, which are limited to one per
@@ -38,7 +38,7 @@ pub(super) enum Outcome {
     ListBlocking(Vec<BlockingTransaction>),
     Flush(Result<(), ReaderError>),
     Fingerprints(Result<Vec<Fingerprint>, FollowError>),
-    Map(Option<Vec<Bytes>>),
+    Map(GroupId, Result<Vec<Bytes>, MappingError>),
     Reset(GroupId, Option<Epoch>),
 }
 
@@ -64,7 +64,7 @@ impl Job {
             Self::Fingerprints(groups) => {
                 Outcome::Fingerprints(Box::pin(fingerprints(&shared, groups)).await)
             }
-            Self::Map(mapping) => Outcome::Map(Box::pin(map(&shared, mapping)).await),
+            Self::Map(mapping) => Box::pin(map(&shared, mapping)).await,
             Self::Reset(group, reason) => {
                 let reset = Box::pin(shared.committer.reset(group, reason)).await;
                 Outcome::Reset(group, reset.ok())
@@ -94,20 +94,7 @@ async fn fingerprints(
     Ok(groups.into_iter().zip(current).map(fingerprint).collect())
 }
 
-/// Retries a transient failure once, because the alternative is a reset.
-async fn map(shared: &StreamContext, mapping: Mapping) -> Option<Vec<Bytes>> {
-    let database = &shared.database;
-    let run = || database.run_mapping(&mapping.resolved, mapping.index, &mapping.inputs);
-    let mut keys = run().await;
-    if matches!(keys, Err(FollowError::Transient(_))) {
-        keys = run().await;
-    }
-    if let Err(error) = &keys {
-        let view = shared.committer.context.view();
-        let group = view
-            .cache_group(mapping.group)
-            .map_or("", |group| &*group.name);
-        tracing::warn!(group, %error, "a mapping query failed, so the group will be reset");
-    }
-    keys.ok()
+async fn map(shared: &StreamContext, mapping: Mapping) -> Outcome {
+    let keys = (shared.database).run_mapping(&mapping.resolved, mapping.index, &mapping.inputs);
+    Outcome::Map(mapping.group, keys.await)
 }

@@ -110,3 +110,43 @@ async fn a_mapping_that_fails_resets_its_group() {
     followed.cached("items", "1", "quill").await;
     assert_eq!(followed.generation("items").await, generation);
 }
+
+#[tokio::test]
+async fn a_lock_and_a_batch_with_too_many_keys_do_not_reset_the_group() {
+    let many = "insert into products select n, 'old' from generate_series(10, 265) n; \
+        insert into items select n, 10 + n % 256 from generate_series(1024, 104000) n; \
+        create index on items (product_id)";
+    let followed = Followed::start(Options {
+        sql: &format!("{TABLES} {many}"),
+        groups: &FAILING.replace("order_id / (product_id - 2) * -1", "order_id"),
+        ..Options::default()
+    })
+    .await;
+    let generation = followed.generation("items").await;
+    followed.cached("items", "3", "ink").await;
+    let migration = followed.connect().await;
+    migration
+        .batch_execute("begin; reindex table items")
+        .await
+        .unwrap();
+    followed.sql("update products set name = 'toner' where id = 2");
+    let is_named = |status: &serde_json::Value| {
+        status["problem"]
+            .to_string()
+            .contains("keys query of the group items")
+    };
+    followed
+        .until_status("the lock is reported", is_named)
+        .await;
+    migration.batch_execute("commit").await.unwrap();
+    followed.cached("items", "3", "toner").await;
+
+    for key in ["1024", "1279"] {
+        followed.cached("items", key, "old").await;
+    }
+    followed.sql("update products set name = 'new' where id >= 10");
+    for key in ["1024", "1279"] {
+        followed.cached("items", key, "new").await;
+    }
+    assert_eq!(followed.generation("items").await, generation);
+}

@@ -356,7 +356,12 @@ impl Driver {
                     .record_schema_check(fingerprints.as_ref().err());
                 self.compare(fingerprints.unwrap_or_default());
             }
-            Outcome::Map(keys) => self.machine.mapped(keys),
+            Outcome::Map(group, keys) => {
+                let view = self.context.view();
+                let name = view.cache_group(group).map_or("", |group| &*group.name);
+                self.problems.record_mapping(name, keys.as_ref().err());
+                (self.machine).mapping_finished(now, keys.map_err(|error| error.failure));
+            }
             Outcome::Reset(group, epoch) => self.machine.reset_finished(group, epoch),
         }
         Ok(())

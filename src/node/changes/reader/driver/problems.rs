@@ -4,15 +4,20 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::changes::reader::MappingFailure;
 use crate::node::changes::reader::error::ReaderError;
-use crate::origin::follow::FollowError;
+use crate::origin::follow::{FollowError, MappingError};
 
 /// How long a failed flush is reported. Flushes run only on demand, so there may be no later one to clear it.
 const FLUSH_REPORT_TIME: Duration = Duration::from_mins(1);
 
+/// How long a mapping query that is being retried is reported. It exceeds the pause between two attempts.
+const MAPPING_REPORT_TIME: Duration = Duration::from_secs(3);
+
 #[derive(Default)]
 pub(super) struct Problems {
     schema: Option<String>,
+    mapping: Option<(String, Instant)>,
     flush: Option<(String, Instant)>,
 }
 
@@ -24,6 +29,21 @@ impl Problems {
         }
         self.schema = error
             .map(|error| format!("cannot check the followed tables for schema changes: {error}"));
+    }
+
+    /// The group falls behind while its query is retried.
+    pub(super) fn record_mapping(&mut self, group: &str, error: Option<&MappingError>) {
+        let Some(error) = error else {
+            return;
+        };
+        let is_transient = error.failure == MappingFailure::Transient;
+        if !is_transient || self.recent_mapping().is_none() {
+            tracing::warn!(group, %error, "a mapping query failed");
+        }
+        if is_transient {
+            let problem = format!("retrying a keys query of the group {group}: {error}");
+            self.mapping = Some((problem, Instant::now()));
+        }
     }
 
     /// Without a flush, a barrier waits for the next commit while a write transaction is open.
@@ -41,7 +61,13 @@ impl Problems {
 
     /// The most severe problem.
     pub(super) fn current(&self) -> Option<String> {
-        self.schema.as_ref().or(self.recent_flush()).cloned()
+        let problem = self.schema.as_ref().or(self.recent_mapping());
+        problem.or(self.recent_flush()).cloned()
+    }
+
+    fn recent_mapping(&self) -> Option<&String> {
+        let (problem, failed_at) = self.mapping.as_ref()?;
+        (failed_at.elapsed() < MAPPING_REPORT_TIME).then_some(problem)
     }
 
     fn recent_flush(&self) -> Option<&String> {

@@ -6,16 +6,19 @@ use bytes::Bytes;
 use postgres_types::Type;
 
 use super::catalog::Column;
+use super::error::is_invalid;
 use super::session::Session;
+use crate::cache::LoadErrorKind;
+use crate::changes::reader::MappingFailure;
 use crate::hash::MAX_KEY_BYTES;
-use crate::origin::postgres::error::{PgError, bad_statement};
+use crate::origin::postgres::error::{PgError, is_lock_timeout};
 use crate::origin::postgres::query::key_column::KeyColumn;
 use crate::origin::postgres::query::one_shot::Parameter;
 use crate::origin::postgres::validate::sql_text::{has_locking_clause, replace_parameters};
 use crate::topology::model::keys::{KeyFormat, KeyType, joined};
 use crate::topology::model::names::{quote_identifier, spelling};
 
-/// The maximum number of keys per run. Beyond that, resetting the group is cheaper.
+/// The maximum number of keys per run. If one input has more, resetting the group is cheaper.
 const MAX_MAPPED_KEYS: usize = 100_000;
 
 /// The maximum total key size per run.
@@ -23,6 +26,37 @@ const MAX_MAPPED_BYTES: usize = 16 << 20;
 
 /// The time limit of one run.
 const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Short, because other groups' mappings wait meanwhile.
+const LOCK_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// A failed run of a mapping query.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{message}")]
+pub(crate) struct MappingError {
+    pub(crate) failure: MappingFailure,
+    pub(crate) message: String,
+}
+
+impl MappingError {
+    pub(crate) fn new(failure: MappingFailure, message: impl Into<String>) -> Self {
+        let message = message.into();
+        Self { failure, message }
+    }
+}
+
+impl From<PgError> for MappingError {
+    fn from(error: PgError) -> Self {
+        let failure = if is_invalid(&error) {
+            MappingFailure::Permanent
+        } else if error.kind == LoadErrorKind::Timeout && !is_lock_timeout(&error) {
+            MappingFailure::TooLarge
+        } else {
+            MappingFailure::Transient
+        };
+        Self::new(failure, error.message)
+    }
+}
 
 /// The `keys` query of a `follow` entry.
 #[derive(Clone, Debug)]
@@ -96,12 +130,17 @@ impl Mapping {
         &self,
         session: Session<'_>,
         inputs: &[Bytes],
-    ) -> Result<Vec<Bytes>, PgError> {
+    ) -> Result<Vec<Bytes>, MappingError> {
         let inputs = inputs.iter().map(|input| std::str::from_utf8(input));
         let inputs: Result<Vec<&str>, _> = inputs.collect();
-        let inputs = inputs.map_err(|_| bad_statement("the input of a keys query is not UTF-8"))?;
+        let inputs = inputs.map_err(|_| {
+            MappingError::new(
+                MappingFailure::Permanent,
+                "the input of a keys query is not UTF-8",
+            )
+        })?;
         let parameters: [Parameter<'_>; 1] = [(&inputs, Type::TEXT_ARRAY)];
-        let rows = session.rows_within(TIMEOUT, &self.statement, &parameters);
+        let rows = session.rows_within(TIMEOUT, LOCK_TIMEOUT, &self.statement, &parameters);
         let rows = rows.await?;
         let keys = rows.iter().map(|row| {
             let parts: Vec<&str> = row.try_get(0).ok()?;
@@ -112,9 +151,8 @@ impl Mapping {
         });
         let keys: Option<Vec<Bytes>> = keys.collect();
         keys.filter(|keys| keys.len() <= MAX_MAPPED_KEYS).ok_or_else(|| {
-            bad_statement(format!(
-                "a keys query returned more than {MAX_MAPPED_KEYS} keys or {MAX_MAPPED_BYTES} bytes"
-            ))
+            let message = format!("a keys query returned more than {MAX_MAPPED_KEYS} keys or {MAX_MAPPED_BYTES} bytes");
+            MappingError::new(MappingFailure::TooLarge, message)
         })
     }
 }

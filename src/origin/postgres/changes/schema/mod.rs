@@ -29,6 +29,7 @@ mod writers;
 
 pub(crate) use self::error::FollowError;
 pub(crate) use self::identity::IdentityPreference;
+pub(crate) use self::mapping::MappingError;
 pub(crate) use self::resolve::{ResolvedGroup, fingerprints, resolve, run_mapping, writers};
 pub(crate) use self::setup::{Readiness, Setup, SetupOptions};
 pub(crate) use self::writers::Writers;

@@ -9,11 +9,12 @@ use super::analyze::analyze;
 use super::error::{FollowError, Rejection};
 use super::fingerprint::{self, Watched};
 use super::identity::IdentityPreference;
-use super::mapping::Mapping;
+use super::mapping::{Mapping, MappingError};
 use super::publish::Missing;
 use super::server::Server;
 use super::session::Session;
 use super::writers::Writers;
+use crate::changes::reader::MappingFailure;
 use crate::changes::rules::TableRule;
 use crate::topology::model::group::GroupDefinition;
 
@@ -131,12 +132,10 @@ pub(crate) async fn run_mapping(
     group: &ResolvedGroup,
     mapping: u16,
     inputs: &[Bytes],
-) -> Result<Vec<Bytes>, FollowError> {
+) -> Result<Vec<Bytes>, MappingError> {
     let Some(mapping_query) = group.mappings.get(usize::from(mapping)) else {
         let reason = format!("the group has no mapping {mapping}");
-        return Err(FollowError::Unsupported(reason));
+        return Err(MappingError::new(MappingFailure::Permanent, reason));
     };
-    Ok(mapping_query
-        .run(Session::Dedicated(client), inputs)
-        .await?)
+    mapping_query.run(Session::Dedicated(client), inputs).await
 }

@@ -25,6 +25,9 @@ pub(super) enum Session<'a> {
 /// The time limit of a catalog query.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// How long a catalog query waits for a lock.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// Extra time beyond a statement's timeout, for the server to report the timeout.
 const GRACE_PERIOD: Duration = Duration::from_secs(5);
 
@@ -35,7 +38,8 @@ impl Session<'_> {
         text: &str,
         parameters: &[Parameter<'_>],
     ) -> Result<Vec<Row>, PgError> {
-        self.rows_within(CHECK_TIMEOUT, text, parameters).await
+        self.rows_within(CHECK_TIMEOUT, LOCK_TIMEOUT, text, parameters)
+            .await
     }
 
     /// Runs a statement whose rows are JSON documents.
@@ -54,6 +58,7 @@ impl Session<'_> {
     pub(super) async fn rows_within(
         self,
         limit: Duration,
+        lock_timeout: Duration,
         text: &str,
         parameters: &[Parameter<'_>],
     ) -> Result<Vec<Row>, PgError> {
@@ -68,7 +73,7 @@ impl Session<'_> {
             limit.as_millis()
         );
         if !matches!(self, Self::Load(_)) {
-            begin.push_str("; SET LOCAL lock_timeout = '1s'");
+            begin += &format!("; SET LOCAL lock_timeout = {}", lock_timeout.as_millis());
         }
         let rows = timeout(
             limit + GRACE_PERIOD,
