@@ -27,8 +27,8 @@ use super::syntax::rule::{Count, DurationRange, FloatRange, Rule, Size, Switch, 
 use super::syntax::value::{ByteSize, RawValue};
 use crate::topology::model::follow::{Consistency, Follow};
 use crate::topology::model::group::{
-    Admission, GroupDefinition, GroupSource, GroupValue, MAX_COPIES, MAX_KEY_COLUMNS, OnIsolated,
-    OnOversize, OnPrimaryDown,
+    Admission, DEFAULT_NEGATIVE_TTL, GroupDefinition, GroupSource, GroupValue, MAX_COPIES,
+    MAX_KEY_COLUMNS, OnIsolated, OnOversize, OnPrimaryDown,
 };
 use crate::topology::model::keys::KeyType;
 use crate::topology::model::names::{TableName, parse_column, spelling};
@@ -312,8 +312,7 @@ fn read_group(mut fields: Fields<'_, '_>, errors: &mut ErrorList) -> Option<Grou
     let ttl_jitter = fields.optional("ttl_jitter", &TTL_JITTER, 0.1, errors);
     let stale = fields.optional("stale", &WINDOW, Duration::ZERO, errors);
     let stale_if_error = fields.optional("stale_if_error", &WINDOW, Duration::ZERO, errors);
-    let five_seconds = Duration::from_secs(5);
-    let negative_ttl = fields.optional("negative_ttl", &WINDOW, five_seconds, errors);
+    let negative_ttl = fields.optional("negative_ttl", &WINDOW, DEFAULT_NEGATIVE_TTL, errors);
     let half_second = Duration::from_millis(500);
     let error_ttl = fields.optional("error_ttl", &ERROR_TTL, half_second, errors);
     let one_mib = ByteSize::mib(1);

@@ -26,6 +26,9 @@ pub(crate) struct CacheGroup {
     pub(crate) definition: GroupDefinition,
 }
 
+/// The `negative_ttl` of a group that sets none.
+pub(crate) const DEFAULT_NEGATIVE_TTL: Duration = Duration::from_secs(5);
+
 /// A group definition. Parsed and validated by `config::groups`.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct GroupDefinition {

@@ -271,12 +271,13 @@ impl<'a> Proposer<'a> {
                 })
             }
         };
-        text += &field("ttl", self.options.ttl.as_deref().unwrap_or(DEFAULT_TTL));
+        let ttl = self.options.ttl.as_deref().unwrap_or(DEFAULT_TTL);
+        text += &field("ttl", ttl);
         let definition = match parse(&text) {
             Ok(definition) => definition,
             Err(errors) => return skipped(subject, errors),
         };
-        let followed = followed(table, key, &text);
+        let followed = followed(table, key, &text, ttl);
         let omitted = secrets.iter().filter(|_| omits_secrets);
         Proposal::Group(Box::new(Generated {
             name,
@@ -298,13 +299,14 @@ impl<'a> Proposer<'a> {
     }
 }
 
-/// Adds `follow` to the group in `text`.
-fn followed(table: &Table, key: &Key<'_>, text: &str) -> Result<Followed, String> {
-    let field = match (key.role, &key.columns[..]) {
+/// Adds `follow` to the group in `text`. An insert invalidates a missing key, so that is cached for the whole `ttl`.
+fn followed(table: &Table, key: &Key<'_>, text: &str, ttl: &str) -> Result<Followed, String> {
+    let follow = match (key.role, &key.columns[..]) {
         (Role::Main | Role::Unique, _) => "follow = true\n".to_owned(),
         (Role::Foreign, [column]) => follow_list(table, column),
         (Role::Foreign, _) => return Err("a query's key must come from a single column".into()),
     };
+    let field = field("negative_ttl", ttl) + &follow;
     let definition = parse(&[text, &field].concat())?;
     Ok(Followed { field, definition })
 }

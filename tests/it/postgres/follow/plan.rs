@@ -258,6 +258,14 @@ async fn definitions_that_would_miss_changes_are_refused_with_the_reason() {
         expected.insert(0, "a running stream can miss a table");
     }
     assert_found(&warnings, &expected);
+    let plain = own("orders", "id");
+    for (group, is_advised) in [
+        (plain.clone() + "negative_ttl = '1m'\n", false),
+        (plain, true),
+    ] {
+        let warnings = findings(&cluster, &[group], "warning").await.concat();
+        assert_eq!(warnings.concat().contains("negative_ttl"), is_advised);
+    }
 
     // Adding `follow` to an existing group is checked like a new group.
     cluster

@@ -14,7 +14,8 @@ use crate::origin::postgres::changes::{ChangeError, ChangeErrorKind, ChangeSourc
 use crate::origin::postgres::error::{PgError, unavailable};
 use crate::origin::postgres::validate::inspect::INSPECTIONS;
 use crate::origin::postgres::{OriginState, discard_on_cancel};
-use crate::topology::model::group::GroupDefinition;
+use crate::topology::model::follow::FollowAction;
+use crate::topology::model::group::{DEFAULT_NEGATIVE_TTL, GroupDefinition};
 use crate::topology::model::names::spelling;
 
 impl OriginState {
@@ -94,6 +95,10 @@ async fn findings(
             warnings.extend(missing.conversion_warning());
             warnings.extend(owners::warning(session, &server, &missing).await?);
             warnings.extend(missing.warnings);
+            // A dependency that is not watched can fill an empty result.
+            if analysis.warnings.is_empty() {
+                warnings.extend(negative_ttl_advice(definition));
+            }
             warnings.extend(analysis.warnings);
         }
         Err(Rejection::Invalid(invalid)) => errors.extend(invalid),
@@ -103,4 +108,17 @@ async fn findings(
     Ok(errors
         .chain(warnings.into_iter().map(Finding::warning))
         .collect())
+}
+
+/// Suggests caching empty results for the whole TTL, unless an ignored table can fill them or the user chose a value.
+fn negative_ttl_advice(definition: &GroupDefinition) -> Option<String> {
+    let mut tables = definition.follow.as_ref()?.tables.iter();
+    let is_advisable = definition.negative_ttl == DEFAULT_NEGATIVE_TTL
+        && definition.negative_ttl < definition.ttl
+        && tables.all(|entry| entry.action != FollowAction::Ignore);
+    is_advisable.then(|| {
+        "a missing key is loaded again after negative_ttl, although an insert invalidates it; set negative_ttl to the \
+         group's ttl"
+            .to_owned()
+    })
 }
