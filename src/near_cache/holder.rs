@@ -48,6 +48,8 @@ pub struct Holder {
     fills: HashMap<KeyHash, u64, Hasher>,
     last_fill: u64,
     recalls: u64,
+    /// The number of groups that the next update counts among its recalls.
+    recalled_groups: usize,
     hot_keys: Vec<KeyHash>,
     /// The latest expiry time of this stream's entries.
     needed_until: Millis,
@@ -97,9 +99,22 @@ impl Holder {
         true
     }
 
+    /// Drops the entries of the groups that a message recalls. Its update must be [applied](Self::apply) next.
+    pub(crate) fn recall_groups(&mut self, groups: &[GroupId]) {
+        self.recalled_groups = groups.len();
+        for group in groups {
+            if let Some(lease) = self.leases.remove(group) {
+                lease.set(Millis(0));
+            }
+            // A fill does not record its group.
+            self.fills.clear();
+        }
+    }
+
     /// Applies an update from the node. Returns the recall count to confirm, if it has changed.
     pub fn apply<V>(&mut self, update: Update, store: &Store<V>) -> Option<u64> {
-        let has_gap = self.recalls.checked_add(update.keys.len() as u64) != Some(update.recalls);
+        let count = (update.keys.len() + std::mem::take(&mut self.recalled_groups)) as u64;
+        let has_gap = self.recalls.checked_add(count) != Some(update.recalls);
         if update.is_reset || has_gap {
             self.reset();
         }

@@ -9,11 +9,12 @@
 //!   its recall is not stored.
 //! - Recalls and grants travel in one ordered stream. So a lease granted after a recall never covers the recalled entry,
 //!   and an invalidation waits only for the confirmation or for the end of the lease granted before it.
-//! - A new view recalls all keys, and the node reports that view as applied only afterwards. A grant lasts at most half
-//!   of the node's own lease, so it expires before a failover.
+//! - A new view recalls all keys that it can affect (`Recall`), and the node reports that view as applied only
+//!   afterwards. A grant lasts at most half of the node's own lease, so it expires before a failover.
 
 mod entry;
 mod holder;
+mod recall;
 mod store;
 mod table;
 #[cfg(test)]
@@ -22,6 +23,7 @@ mod tracker;
 
 pub use self::entry::Entry;
 pub use self::holder::{Fill, Holder, Loan};
+pub(crate) use self::recall::Recall;
 pub use self::store::{Found, Key, Prefetch, Store};
 pub use self::tracker::{Revocation, Tracker, Validity};
 use crate::hash::KeyHash;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::hash::BuildHasherDefault;
 
-use super::{Grant, Renewal, Update};
+use super::{Grant, Recall, Renewal, Update};
 use crate::hash::KeyHash;
 use crate::ids::{Epoch, GroupId, Millis};
 use crate::overload::shares::NumberHasher;
@@ -12,6 +12,9 @@ use crate::ownership::loans::{LOAN_MAX_MS, over_at};
 
 /// Maximum number of unsent or unconfirmed recalls. Beyond it, one reset replaces them.
 pub(super) const OUTSTANDING_MAX: usize = 16_384;
+
+/// Maximum number of unsent recalls of groups. Beyond it, one reset replaces them.
+const UNSENT_GROUPS_MAX: usize = 1_024;
 
 /// Recalls that no invalidation waits for are sent with the next grant, or once this many have accumulated.
 const UNSENT_BATCH: usize = 1_024;
@@ -62,6 +65,8 @@ pub struct Tracker {
     leased_until: Millis,
     /// The next message. Its `recalls` is never reset.
     unsent: Update,
+    /// The groups that the next message recalls. Each counts as one recall.
+    unsent_groups: Vec<GroupId>,
 }
 
 impl Tracker {
@@ -82,6 +87,7 @@ impl Tracker {
             confirmed: 0,
             leased_until: Millis(0),
             unsent: Update::default(),
+            unsent_groups: Vec::new(),
         }
     }
 
@@ -143,6 +149,28 @@ impl Tracker {
         self.last_reset
     }
 
+    /// Issues a view's recall, and from now on lends only under that view. The result is as for
+    /// [`recall`](Self::recall). The keys of a recalled group stay tracked, because a hash does not show its group.
+    pub(crate) fn apply_view(
+        &mut self,
+        epoch: Epoch,
+        recall: &Recall,
+        now: Millis,
+    ) -> Option<Revocation> {
+        let groups = match recall {
+            Recall::Groups(groups)
+                if self.unsent_groups.len() + groups.len() <= UNSENT_GROUPS_MAX =>
+            {
+                groups
+            }
+            Recall::Groups(_) | Recall::All => return self.reset(epoch, now),
+        };
+        self.epoch = epoch;
+        self.unsent_groups.extend(groups);
+        let revocations = groups.iter().map(|_| self.next_revocation(now));
+        revocations.fold(None, |_, latest| latest)
+    }
+
     fn next_revocation(&mut self, now: Millis) -> Option<Revocation> {
         self.unsent.recalls += 1;
         let (recalls, until) = (self.unsent.recalls, self.leased_until);
@@ -202,7 +230,10 @@ impl Tracker {
     #[must_use]
     pub fn is_update_due(&self) -> bool {
         let unsent = &self.unsent;
-        unsent.is_reset || unsent.grant.is_some() || unsent.keys.len() >= UNSENT_BATCH
+        unsent.is_reset
+            || !self.unsent_groups.is_empty()
+            || unsent.grant.is_some()
+            || unsent.keys.len() >= UNSENT_BATCH
     }
 
     /// Returns the next message, if any. Messages must arrive in this order.
@@ -211,7 +242,13 @@ impl Tracker {
             recalls: self.unsent.recalls,
             ..Update::default()
         };
-        (self.unsent != next).then(|| std::mem::replace(&mut self.unsent, next))
+        let has_content = self.unsent != next || !self.unsent_groups.is_empty();
+        has_content.then(|| std::mem::replace(&mut self.unsent, next))
+    }
+
+    /// Returns the groups that the update just taken recalls. They travel in the same message.
+    pub(crate) fn take_recalled_groups(&mut self) -> Vec<GroupId> {
+        std::mem::take(&mut self.unsent_groups)
     }
 
     /// Whether the frontend may hold this key.

@@ -89,6 +89,7 @@ impl Link {
     /// Applies and confirms the next update, and returns it.
     fn deliver(&mut self) -> Update {
         let update = self.tracker.take_update();
+        (self.holder).recall_groups(&self.tracker.take_recalled_groups());
         let recalls = (update.clone()).and_then(|update| self.holder.apply(update, &self.store));
         self.tracker.confirm(recalls.unwrap_or(0), self.now);
         update.unwrap_or_default()
@@ -289,6 +290,36 @@ fn a_tracker_lends_and_grants_only_by_the_view_of_its_last_reset() {
     assert!(link.deliver().grant.is_some());
     assert!(!link.tracker.lend(hash(1), EPOCH, 10, START));
     assert!(link.tracker.lend(hash(1), newer, 10, START));
+}
+
+#[test]
+fn a_view_recalls_the_entries_and_fills_of_its_groups_only() {
+    let mut link = Link::new(1 << 20);
+    link.fill(1, 0);
+    let group = with_key(1, |key| key.group);
+    let recall = |link: &mut Link, group| {
+        let revocation = link
+            .tracker
+            .apply_view(EPOCH, &Recall::Groups(vec![group]), START);
+        let revocation = revocation.expect("the stream has a lease");
+        assert!(link.tracker.is_update_due() && !link.tracker.is_finished(revocation, START));
+        let update = link.deliver();
+        assert!(link.tracker.is_finished(revocation, START));
+        update
+    };
+    recall(&mut link, GroupId(group.0 + 1));
+    assert!(link.has(1));
+
+    let overtaken = link.begin_fill(2);
+    let mut update = recall(&mut link, group);
+    link.renew();
+    assert!(!link.has(1) && !link.finish_fill(overtaken, 2, response(2, 0)));
+    assert!(link.fill(1, 0) && link.has(1));
+
+    // An older frontend does not decode the groups.
+    update.recalls += 1;
+    link.holder.apply(update, &link.store);
+    assert!(!link.has(1));
 }
 
 #[test]

@@ -10,6 +10,7 @@ use super::reclaim::Reclaimer;
 use super::throttle::Throttle;
 use crate::cache::{Cache, Retention};
 use crate::ids::Generation;
+use crate::near_cache::Recall;
 use crate::node::control_state::ControlState;
 use crate::node::moves;
 use crate::node::request::near_cache::NearCacheState;
@@ -80,7 +81,7 @@ pub(in crate::node) async fn watch_views(
     list_groups(&cache, &before);
     if near_cache.trackers().epoch() != before.epoch() {
         // The view changed after the near-cache state was created.
-        near_cache.recall_all(before.epoch()).await;
+        near_cache.apply_view(before.epoch(), Recall::All).await;
     }
     loop {
         tokio::select! {
@@ -104,7 +105,8 @@ pub(in crate::node) async fn watch_views(
         if let Some(moves) = &moves {
             moves.apply_view(&before, &view);
         }
-        near_cache.recall_all(view.epoch()).await;
+        let recall = Recall::between(&before, &view);
+        near_cache.apply_view(view.epoch(), recall).await;
         if let Some(renewer) = &renewer {
             tokio::select! {
                 biased;

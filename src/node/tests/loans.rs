@@ -125,7 +125,11 @@ async fn a_new_view_recalls_the_loans_and_waits_for_nothing_else() {
         let message = sent.next().await.expect("the stream is open");
         borrower.confirm_recalls(message.recall);
     };
-    tokio::join!(node.near_cache.recall_all(Epoch(2)), confirm);
+    tokio::join!(
+        node.near_cache
+            .apply_view(Epoch(2), crate::near_cache::Recall::All),
+        confirm
+    );
     assert_eq!(node.clock.now(), started_at);
 }
 

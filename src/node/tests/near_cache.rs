@@ -194,7 +194,9 @@ impl Node {
     fn apply(&self, view: Arc<View>) -> impl Future<Output = ()> {
         let epoch = view.epoch();
         self.test_node.views.send_replace(view);
-        self.test_node.near_cache.recall_all(epoch)
+        self.test_node
+            .near_cache
+            .apply_view(epoch, crate::near_cache::Recall::All)
     }
 
     fn invalidator(&self) -> Invalidator {

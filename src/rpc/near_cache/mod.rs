@@ -112,6 +112,7 @@ impl From<Update> for wire::LeaseUpdate {
             recalls: update.recalls,
             is_reset: update.is_reset,
             keys: update.keys.into_iter().map(|hash| hash.0).collect(),
+            groups: Vec::new(),
             grant: update.grant.map(|grant| wire::Grant {
                 sent_at_ms: grant.sent_at.0,
                 term_ms: grant.term_ms,

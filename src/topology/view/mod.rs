@@ -104,7 +104,7 @@ pub enum Role {
 }
 
 /// The stored form of a [`Route`]: half a cache line, aligned so that it never straddles two.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 #[repr(align(32))]
 struct Slot {
     owner: Option<MemberIndex>,
@@ -213,6 +213,14 @@ impl View {
     pub fn following(&self, id: GroupId) -> Option<&Following> {
         let position = self.following.binary_search_by_key(&id, |(id, _)| *id);
         position.ok().map(|position| &self.following[position].1)
+    }
+
+    /// Whether both views have the same members, and route every key in the same way.
+    pub(crate) fn has_same_placement(&self, other: &Self) -> bool {
+        (&self.cluster, self.normalizes_uuids, &self.members)
+            == (&other.cluster, other.normalizes_uuids, &other.members)
+            && (&self.slots, &self.copies, &self.moving)
+                == (&other.slots, &other.copies, &other.moving)
     }
 
     /// Whether the [UUIDs in a client's key are lowercased](lowercase_uuids) before routing.

@@ -77,8 +77,13 @@ async fn commits_reach_the_near_cache(f: &Followed) {
     key("tolerant", 1).until_local(frontend, "added").await;
 
     key("truncated", 1).until_local(frontend, "old").await;
+    let resets = f.metric("gcache_node_near_cache_resets_total", &[]).await;
     f.sql("truncate truncated");
     f.absent("truncated", "1").await;
+    assert_eq!(
+        f.metric("gcache_node_near_cache_resets_total", &[]).await,
+        resets
+    );
 }
 
 async fn consistent_reads_bypass_the_near_cache(f: &Followed) {

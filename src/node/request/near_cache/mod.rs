@@ -2,8 +2,8 @@
 //!
 //! Current frontends hold stream leases, which [`Trackers`] records. Older ones use [`LegacyLoans`].
 //!
-//! Reads record the keys. A key is recalled before its delete is acknowledged, and all keys are recalled before a new
-//! view is reported as applied.
+//! Reads record the keys. A key is recalled before its delete is acknowledged, and the keys that a new view
+//! affects before it is reported as applied.
 
 mod loans;
 pub(in crate::node) mod trackers;
@@ -16,6 +16,7 @@ use self::trackers::{Settings, Trackers};
 use crate::clock::Clock;
 use crate::ids::Epoch;
 use crate::metrics::Registry;
+use crate::near_cache::Recall;
 
 /// This node's record of all near caches. Clones share it.
 #[derive(Clone)]
@@ -45,10 +46,11 @@ impl NearCacheState {
         &self.loans
     }
 
-    /// Recalls all keys for the view of `epoch`, and waits until no frontend can serve them.
-    pub(in crate::node) async fn recall_all(&self, epoch: Epoch) {
+    /// Issues the recall of the view of `epoch`, and waits until no frontend can serve those keys. Per-key loans are all
+    /// recalled.
+    pub(in crate::node) async fn apply_view(&self, epoch: Epoch, recall: Recall) {
         let recalled = self.loans.recall_all();
-        self.trackers.reset(epoch).await;
+        self.trackers.apply_view(epoch, &recall).await;
         recalled.wait().await;
     }
 }

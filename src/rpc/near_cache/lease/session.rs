@@ -16,7 +16,8 @@ use tonic::{Status, Streaming};
 use super::entries::NearCache;
 use super::lessee::{Lessee, Phase};
 use crate::hash::KeyHash;
-use crate::near_cache::{Holder, Renewal, Update};
+use crate::ids::GroupId;
+use crate::near_cache::{Holder, Renewal};
 use crate::net::Connection;
 use crate::ownership::loans::LOAN_MAX_MS;
 use crate::rpc::near_cache::wire::near_cache_client::NearCacheClient;
@@ -103,7 +104,7 @@ impl<'a> Session<'a> {
             tokio::select! {
                 update = updates.message() => {
                     let update = update?.ok_or_else(|| Status::unavailable("the node closed the stream"))?;
-                    apply(lessee, cache, update.into(), requests);
+                    apply(lessee, cache, update, requests);
                     continue;
                 }
                 () = lessee.demand.notified() => {}
@@ -149,12 +150,14 @@ async fn open(
 }
 
 /// Applies an update, and then confirms its recalls.
-fn apply(lessee: &Lessee, cache: &NearCache, update: Update, requests: &Requests) {
+fn apply(lessee: &Lessee, cache: &NearCache, update: LeaseUpdate, requests: &Requests) {
     let state = &mut *lessee.state.lock();
     let Phase::Open(holder) = &mut state.phase else {
         return;
     };
-    if let Some(recalls) = holder.apply(update, &cache.store) {
+    let groups: Vec<_> = update.groups.iter().copied().map(GroupId).collect();
+    holder.recall_groups(&groups);
+    if let Some(recalls) = holder.apply(update.into(), &cache.store) {
         requests.confirm(recalls, holder.take_hot_keys());
     }
     // A reset ends the lease, so the next entry must not wait for the next periodic renewal.

@@ -1,7 +1,7 @@
 //! The node's lease streams: which keys each frontend may hold in its near cache, and their recalls.
 //!
-//! [`crate::near_cache`] has the rules. Reads track keys and invalidations recall them. All streams are reset before a
-//! view is reported as applied.
+//! [`crate::near_cache`] has the rules. Reads track keys and invalidations recall them. A view's recall is finished
+//! before the view is reported as applied.
 
 mod service;
 mod stream;
@@ -24,7 +24,7 @@ use crate::clock::Clock;
 use crate::hash::KeyHash;
 use crate::ids::{Epoch, GroupId, Millis, as_millis};
 use crate::metrics::Registry;
-use crate::near_cache::{Revocation, Tracker};
+use crate::near_cache::{Recall, Revocation, Tracker};
 use crate::rpc::near_cache::{LeaseId, MAX_HOT_KEYS};
 use crate::topology::model::follow::Consistency;
 use crate::topology::view::View;
@@ -263,9 +263,9 @@ impl Trackers {
         Revocations(pending)
     }
 
-    /// Recalls all keys, and lends under the view of `epoch` from now on. Resolves when no frontend can serve a
-    /// previously lent value. Calls must not overlap.
-    pub(in crate::node) async fn reset(&self, epoch: Epoch) {
+    /// Issues a view's recall, and lends under that view from now on. Resolves when no frontend can serve a recalled
+    /// value. Calls must not overlap.
+    pub(in crate::node) async fn apply_view(&self, epoch: Epoch, recall: &Recall) {
         self.0.clean_epoch.store(RESETTING, Ordering::SeqCst);
         let streams = {
             let mut streams = self.0.streams.write();
@@ -273,7 +273,7 @@ impl Trackers {
             streams.all.clone()
         };
         let pending = streams.into_iter().filter_map(|stream| {
-            let revocation = stream.reset(epoch)?;
+            let revocation = stream.apply_view(epoch, recall)?;
             Some(PendingRevocation {
                 stream,
                 revocation,

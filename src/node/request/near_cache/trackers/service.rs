@@ -133,7 +133,7 @@ impl LeaseService {
                 .run(Arc::clone(&stream), pipeline_ended, requests),
         );
         let updates = stream::poll_fn(move |cx| stream.poll_update(cx));
-        Ok(updates.map(|update| Ok(update.into())).boxed())
+        Ok(updates.map(Ok).boxed())
     }
 
     async fn run(

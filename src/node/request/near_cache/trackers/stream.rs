@@ -11,7 +11,8 @@ use tokio::time::timeout;
 use crate::clock::Clock;
 use crate::hash::KeyHash;
 use crate::ids::{Epoch, Millis};
-use crate::near_cache::{Renewal, Revocation, Tracker, Update, Validity};
+use crate::near_cache::{Recall, Renewal, Revocation, Tracker, Validity};
+use crate::rpc::near_cache::wire::LeaseUpdate;
 
 /// Maximum keys recalled per shrink step. Recalling all at once would hold the lock too long and overflow into a reset.
 const SHRINK_STEP_KEYS: usize = 2_048;
@@ -26,7 +27,7 @@ pub(in crate::node) struct LeaseStream {
 
 struct State {
     tracker: Tracker,
-    /// The epoch of the tracker's last reset.
+    /// The epoch of the tracker's last view.
     epoch: Epoch,
     /// Set once the stream has been reset for the last time.
     retired: Option<Retired>,
@@ -134,15 +135,15 @@ impl LeaseStream {
         })
     }
 
-    /// See [`Tracker::reset`].
-    pub(super) fn reset(&self, epoch: Epoch) -> Option<Revocation> {
+    /// See [`Tracker::apply_view`].
+    pub(super) fn apply_view(&self, epoch: Epoch, recall: &Recall) -> Option<Revocation> {
         self.change(|state| {
             // The frontend of a retired stream may have disconnected, and would not confirm another reset.
             if let Some(retired) = state.retired {
                 return retired.revocation;
             }
             state.epoch = epoch;
-            state.tracker.reset(epoch, self.clock.now())
+            state.tracker.apply_view(epoch, recall, self.clock.now())
         })
     }
 
@@ -187,7 +188,7 @@ impl LeaseStream {
     }
 
     /// The next message; `None` after the last one of a closed stream. Only one task may call it.
-    pub(in crate::node) fn poll_update(&self, cx: &Context<'_>) -> Poll<Option<Update>> {
+    pub(in crate::node) fn poll_update(&self, cx: &Context<'_>) -> Poll<Option<LeaseUpdate>> {
         let mut state = self.state.lock();
         let update = state
             .has_update()
@@ -198,7 +199,11 @@ impl LeaseStream {
             if update.is_reset && state.retired.is_none() {
                 self.resets.increment(1);
             }
-            return Poll::Ready(Some(update));
+            let groups = state.tracker.take_recalled_groups();
+            return Poll::Ready(Some(LeaseUpdate {
+                groups: groups.into_iter().map(|group| group.0).collect(),
+                ..update.into()
+            }));
         }
         if state.is_closed {
             return Poll::Ready(None);
