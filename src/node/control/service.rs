@@ -231,10 +231,13 @@ impl Service {
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
         let unsupported =
             || Status::invalid_argument("the command must be a join, resume or leave");
-        if let LogCommand::Identity(command) = command {
-            let sender = command.sender().ok_or_else(unsupported)?;
+        let sender = match &command {
+            LogCommand::Identity(command) => command.sender(),
+            LogCommand::UpdateFingerprint(update) => Some(update.header.node),
+            _ => None,
+        };
+        if let Some(sender) = sender {
             active_member.check_name(sender, connection)?;
-            let command = LogCommand::Identity(command);
             return Ok(active_member.commit_report(&command, sender).await);
         }
         let LogCommand::Cluster(mut command) = command else {

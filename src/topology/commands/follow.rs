@@ -6,6 +6,15 @@ use crate::ids::{Epoch, GroupId, NodeId};
 use crate::topology::model::changes::{Assignee, Started};
 use crate::topology::model::follow::ResetReason;
 
+/// Records a schema change that cannot have affected the group's values, so that a successor continues the group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct UpdateFingerprint {
+    pub(crate) header: ReaderHeader,
+    /// The ID of the group's start. The command is refused for any other.
+    pub(crate) start: u64,
+    pub(crate) fingerprint: u64,
+}
+
 /// A change to the [`ChangesState`](crate::topology::model::changes::ChangesState). A command is refused unless its
 /// term is the current term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

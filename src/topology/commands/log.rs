@@ -4,9 +4,11 @@ use std::sync::Arc;
 
 // An import cycle: `Command` delegates its `SetGroups` and `Audited` variants to `LogCommand`.
 use super::Command;
+use super::follow::UpdateFingerprint;
 use super::group_version::required_version;
 use super::identity::IdentityCommand;
 use crate::topology::model::audit::AUDIT_VERSION;
+use crate::topology::model::changes::FINGERPRINT_UPDATE_VERSION;
 use crate::topology::model::group::GroupDefinition;
 use crate::topology::model::identity::IDENTITY_VERSION;
 
@@ -21,6 +23,8 @@ pub(crate) enum LogCommand {
     Audited(AuditedCommand),
     /// Reports or adopts a database identity.
     Identity(IdentityCommand),
+    /// Changes a followed group's fingerprint without a reset.
+    UpdateFingerprint(UpdateFingerprint),
 }
 
 /// A new revision of the groups.
@@ -68,6 +72,7 @@ impl LogCommand {
                 .map_or(1, Self::version)
                 .max(AUDIT_VERSION),
             Self::Identity(_) => IDENTITY_VERSION,
+            Self::UpdateFingerprint(_) => FINGERPRINT_UPDATE_VERSION,
         }
     }
 }

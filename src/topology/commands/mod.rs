@@ -15,6 +15,7 @@ pub(super) mod runs;
 use std::sync::Arc;
 
 pub use self::database::{DatabaseCommand, Observation};
+pub(crate) use self::follow::UpdateFingerprint;
 #[doc(hidden)]
 pub use self::follow::{FollowCommand, ReaderHeader};
 pub(crate) use self::identity::{AdoptIdentity, IdentityCommand, ReportIdentity};
@@ -45,10 +46,11 @@ pub use crate::compat::command::{Audited, SetGroups};
 /// - 12: groups with `follow`, and the commands of the change reader.
 /// - 13: groups with `near_cache`.
 /// - 14: the database identity, and reports of a database shutdown.
+/// - 15: a followed group's fingerprint changes without a reset.
 ///
 /// The previous release must be able to apply the Raft log until the operator finalizes an upgrade, so commands above
 /// [`UNFINALIZED_VERSION`] are used only once the cluster is finalized at their version.
-pub const COMMAND_VERSION: u32 = 14;
+pub const COMMAND_VERSION: u32 = 15;
 
 /// Commands up to this version need no finalization and are used as soon as every member supports them. This is the
 /// version of the oldest compatible release.

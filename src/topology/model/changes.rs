@@ -8,6 +8,9 @@ use crate::ids::{Epoch, Generation, GroupId, Incarnation, NodeId};
 /// The number of reset records retained per group.
 pub(crate) const MAX_RESET_RECORDS: usize = 8;
 
+/// The first command version in which a schema change need not reset a group.
+pub(crate) const FINGERPRINT_UPDATE_VERSION: u32 = 15;
+
 /// The reader's connections to the primary: replication, probes and mapping queries.
 pub const READER_CONNECTIONS: u32 = 3;
 
@@ -74,7 +77,7 @@ pub struct Started {
     pub id: u64,
     /// The term in which the slot, or the slot that it was copied from, was created.
     pub stream: u64,
-    /// The term in which the group was started.
+    /// The term in which the group was started, or its fingerprint last updated.
     pub term: u64,
     /// The hash of the catalog rows that the group depends on.
     pub fingerprint: u64,

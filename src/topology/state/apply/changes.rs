@@ -4,7 +4,9 @@ use super::epoch::{bump, next_epoch};
 use super::{databases, groups};
 use crate::ids::{GroupId, NodeId};
 use crate::topology::commands::refusal::Refusal;
-use crate::topology::commands::{Change, FollowCommand, Observation, ReaderHeader};
+use crate::topology::commands::{
+    Change, FollowCommand, Observation, ReaderHeader, UpdateFingerprint,
+};
 use crate::topology::model::changes::{
     Assignee, GroupProgress, MAX_RESET_RECORDS, ResetRecord, Started,
 };
@@ -70,6 +72,22 @@ pub(super) fn apply(state: &mut State, command: &FollowCommand) -> Result<Change
             reset(state, header.group, record)
         }
     }
+}
+
+pub(super) fn update_fingerprint(
+    state: &mut State,
+    update: &UpdateFingerprint,
+) -> Result<Change, Refusal> {
+    if !advance(state, update.header)? {
+        return Ok(Change::Nothing);
+    }
+    let started = progress(state, update.header.group).started.as_mut();
+    let Some(started) = started.filter(|started| started.id == update.start) else {
+        return Err(invalid("start", update.start, "the group's current start"));
+    };
+    // A reader of an earlier term may skip a new partition's changes, so a copy of its slot must not continue the group.
+    (started.fingerprint, started.term) = (update.fingerprint, update.header.term);
+    Ok(bump(state))
 }
 
 fn invalid(field: &'static str, found: u64, expects: &'static str) -> Refusal {

@@ -130,6 +130,7 @@ fn apply_to(state: &mut State, command: &LogCommand) -> Result<Change, Refusal> 
         LogCommand::SetGroups(set) => groups::set(state, set),
         LogCommand::Audited(audited) => audit::apply(state, audited),
         LogCommand::Identity(command) => identity::apply(state, command),
+        LogCommand::UpdateFingerprint(update) => changes::update_fingerprint(state, update),
     }
 }
 

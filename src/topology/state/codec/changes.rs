@@ -6,7 +6,7 @@ use super::error::{DecodeError, bad_field};
 use super::pb;
 use super::pb::follow_command::Command as Wire;
 use crate::ids::{Epoch, Generation, GroupId, Incarnation, NodeId, as_millis};
-use crate::topology::commands::{FollowCommand, ReaderHeader};
+use crate::topology::commands::{FollowCommand, LogCommand, ReaderHeader, UpdateFingerprint};
 use crate::topology::model::changes::{
     Assignee, ChangesState, GroupProgress, MAX_RESET_RECORDS, ResetRecord, Started,
 };
@@ -120,6 +120,37 @@ pub(super) fn command(wire: pb::FollowCommand) -> Result<FollowCommand, DecodeEr
             reason: reason(&reset.reason)?,
             at_unix_ms: reset.at_unix_ms,
         },
+    })
+}
+
+pub(super) fn update_to_wire(update: &UpdateFingerprint) -> pb::UpdateFingerprint {
+    pb::UpdateFingerprint {
+        header: Some(header_to_wire(update.header)),
+        start: update.start,
+        fingerprint: update.fingerprint,
+    }
+}
+
+pub(super) fn update(wire: pb::UpdateFingerprint) -> Result<LogCommand, DecodeError> {
+    Ok(LogCommand::UpdateFingerprint(UpdateFingerprint {
+        header: header(wire.header.ok_or_else(|| bad_field("header"))?),
+        start: wire.start,
+        fingerprint: wire.fingerprint,
+    }))
+}
+
+/// A command for the golden file.
+#[cfg(test)]
+pub(super) fn example_update() -> LogCommand {
+    LogCommand::UpdateFingerprint(UpdateFingerprint {
+        header: ReaderHeader {
+            node: NodeId(1),
+            term: 2,
+            group: GroupId(3),
+            sequence: 4,
+        },
+        start: 5,
+        fingerprint: 6,
     })
 }
 

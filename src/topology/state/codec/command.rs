@@ -54,6 +54,9 @@ fn payload_to_wire(command: &LogCommand) -> Wire {
         LogCommand::SetGroups(set) => Wire::SetGroups(set_groups_to_wire(set)),
         LogCommand::Audited(audited) => Wire::Audited(Box::new(audited_to_wire(audited))),
         LogCommand::Identity(command) => Wire::Identity(identity::command_to_wire(command)),
+        LogCommand::UpdateFingerprint(update) => {
+            Wire::UpdateFingerprint(changes::update_to_wire(update))
+        }
     }
 }
 
@@ -190,6 +193,7 @@ pub(super) fn from_wire(envelope: pb::CommandEnvelope) -> Result<LogCommand, Dec
         Wire::Follow(wire) => changes::command(wire)?.into(),
         Wire::Audited(wire) => return audited(*wire),
         Wire::Identity(wire) => return identity::command(wire).map(LogCommand::Identity),
+        Wire::UpdateFingerprint(wire) => return changes::update(wire),
         Wire::ShareConnections(plan) => Command::ShareConnections(ShareConnections {
             expected: Epoch(plan.expected_epoch),
             shares: plan.shares.into_iter().map(share).collect(),

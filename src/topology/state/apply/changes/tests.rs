@@ -241,6 +241,31 @@ fn a_retried_command_has_no_second_effect() {
 }
 
 #[test]
+fn a_fingerprint_update_keeps_the_entries_and_belongs_to_one_start() {
+    let mut cluster = Cluster::started();
+    cluster.0.version = COMMAND_VERSION;
+    cluster.assign(Some(2), None).unwrap();
+    let (before, generations) = (cluster.progress(A).started.unwrap(), cluster.generations(A));
+    let header = cluster.header(A);
+    let update = |start| {
+        LogCommand::UpdateFingerprint(UpdateFingerprint {
+            header,
+            start,
+            fingerprint: 7,
+        })
+    };
+    cluster.apply(update(before.id + 1)).unwrap_err();
+    cluster.apply(update(before.id)).unwrap();
+    let expected = Started {
+        fingerprint: 7,
+        term: before.term + 1,
+        ..before
+    };
+    assert_eq!(cluster.progress(A).started, Some(expected));
+    assert_eq!(cluster.generations(A), generations);
+}
+
+#[test]
 fn only_a_gap_in_the_same_history_retains_entries() {
     let mut with_gap = Cluster::started();
     for generation in [3, 4] {
