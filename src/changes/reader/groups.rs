@@ -22,8 +22,9 @@ pub(super) struct Reset {
 pub(super) struct Group {
     /// The ID of the group's `Started` record. No change has been skipped since that start.
     start: u64,
-    /// Whether the view contains that `Started` record.
+    /// Whether the view contains that `Started` record, and the group is not suspended.
     is_covered: bool,
+    is_suspended: bool,
     /// Whether the group is invalidated without a start, so that barriers never cover it.
     pub(super) is_partial: bool,
     pub(super) mappings: u16,
@@ -64,6 +65,7 @@ impl Groups {
         let group = Group {
             start: start.start,
             is_covered: false,
+            is_suspended: false,
             is_partial: false,
             mappings,
             probe_after_mapping: 0,
@@ -79,6 +81,13 @@ impl Groups {
         self.proposed.entry(group).and_modify(|reset| *reset = None);
     }
 
+    pub(super) fn set_suspended(&mut self, group: GroupId, is_suspended: bool) {
+        if let Some(group) = self.get_mut(group) {
+            group.is_suspended = is_suspended;
+        }
+        self.update_coverage();
+    }
+
     pub(super) fn set_view(&mut self, epoch: Epoch, started: &[GroupStart]) {
         self.view_epoch = epoch;
         self.started = started
@@ -90,7 +99,7 @@ impl Groups {
 
     fn update_coverage(&mut self) {
         for (id, group) in &mut self.groups {
-            let is_covered = self.started.get(id) == Some(&group.start);
+            let is_covered = self.started.get(id) == Some(&group.start) && !group.is_suspended;
             // This view includes the start, and every reset by an earlier reader.
             if is_covered && !group.is_covered {
                 self.epoch = self.epoch.max(self.view_epoch);

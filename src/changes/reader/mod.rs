@@ -141,6 +141,12 @@ impl Reader {
         }
     }
 
+    /// While a group is suspended, its keys are still invalidated, but barriers omit it and the confirmed position does
+    /// not advance.
+    pub(crate) fn set_suspended(&mut self, group: GroupId, is_suspended: bool) {
+        self.groups.set_suspended(group, is_suspended);
+    }
+
     /// Drops a group and its work. The confirmed position does not advance while the view still lists the group as
     /// started on this stream.
     pub fn remove_group(&mut self, group: GroupId) {

@@ -6,14 +6,12 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use super::enter::submit_encoded;
-use super::proposer::leader_targets;
+use super::proposer::submit_report;
 use super::{ActiveMember, MemberContext, pause};
 use crate::clock::unix_ms;
 use crate::membership::seen::Leads;
 use crate::origin::Timelines;
 use crate::ownership::identity::adoption;
-use crate::rpc::control_proto::enter_reply::Outcome as Reply;
 use crate::topology::commands::{AdoptIdentity, AuditedCommand, IdentityCommand, LogCommand};
 use crate::topology::model::audit::{MAX_WHAT_BYTES, shortened};
 use crate::topology::model::identity::IDENTITY_VERSION;
@@ -103,14 +101,7 @@ fn audited(state: &State, adoption: AdoptIdentity) -> LogCommand {
 
 /// Makes one attempt, and returns whether the command is known to be committed.
 async fn commit(shared: &MemberContext, member: &ActiveMember, command: &LogCommand) -> bool {
-    let result = if member.leadership() == Leads::Itself {
-        let reply = member.commit_report(command, member.ident.node).await;
-        reply.map(|reply| matches!(reply, Reply::Entered(_)))
-    } else {
-        let targets = leader_targets(shared, member);
-        let reply = submit_encoded(shared, member.ident.cluster, command.encode(), targets).await;
-        reply.map(|entered| entered.is_some())
-    };
+    let result = submit_report(shared, member, command).await;
     result.unwrap_or_else(|refusal| {
         tracing::debug!(why = %refusal.why, "database identity report rejected");
         false

@@ -2,15 +2,16 @@
 
 use std::sync::Arc;
 
-use super::enter::submit_command;
+use super::enter::{submit_command, submit_encoded};
 use super::{ActiveMember, MemberContext};
 use crate::membership::Reason;
 use crate::membership::leaving::Stage;
 use crate::membership::obstacle::Obstacle;
 use crate::membership::seen::Leads;
 use crate::raft::log::Ident;
+use crate::rpc::control_proto::enter_reply::Outcome as Reply;
 use crate::rpc::pipeline::Target;
-use crate::topology::commands::Command;
+use crate::topology::commands::{Command, LogCommand};
 use crate::topology::state::State;
 
 /// A handle to this node's membership, which can begin and end while the handle exists.
@@ -39,11 +40,14 @@ impl Proposer {
     ///
     /// # Errors
     /// The leader refused the command.
-    pub(in crate::node) async fn propose(&self, command: &Command) -> Result<(), Reason> {
+    pub(in crate::node) async fn propose(&self, command: &LogCommand) -> Result<(), Reason> {
         let Some(active_member) = self.0.active_member() else {
             return Ok(());
         };
-        let refusal = propose(&self.0, &active_member, command).await;
+        let refusal = match command {
+            LogCommand::Cluster(command) => propose(&self.0, &active_member, command).await,
+            report => submit_report(&self.0, &active_member, report).await.err(),
+        };
         refusal.map_or(Ok(()), |refusal| Err(refusal.why))
     }
 
@@ -71,6 +75,22 @@ pub(super) async fn propose(
             let response = submit_command(shared, active_member.ident.cluster, command, targets);
             response.await.err()
         }
+    }
+}
+
+/// As [`propose`], for a command about the database. Returns whether it is known to be committed.
+pub(super) async fn submit_report(
+    shared: &MemberContext,
+    member: &ActiveMember,
+    command: &LogCommand,
+) -> Result<bool, Obstacle> {
+    if member.leadership() == Leads::Itself {
+        let reply = member.commit_report(command, member.ident.node).await;
+        reply.map(|reply| matches!(reply, Reply::Entered(_)))
+    } else {
+        let targets = leader_targets(shared, member);
+        let reply = submit_encoded(shared, member.ident.cluster, command.encode(), targets).await;
+        reply.map(|entered| entered.is_some())
     }
 }
 

@@ -417,3 +417,20 @@ fn repeated_changes_of_the_same_rows_do_not_overflow() {
     };
     assert!((0..70).all(|number| keys.contains(&(GROUP, key(number)))));
 }
+
+#[test]
+fn a_suspended_group_is_invalidated_but_neither_covered_nor_confirmed() {
+    let mut f = Fixture::new(1 << 20);
+    assert_eq!(f.reader.confirmed(), Lsn(10));
+    f.reader.set_suspended(GROUP, true);
+    f.commit([invalidation(1)]);
+    let (_, id, _) = batch(&f.run());
+    f.acknowledge(id, &[], &[]);
+    f.reader.request_barrier(OWNER, 1, false);
+    assert_eq!(groups(&barriers(f.run())[0]), [MAPPED]);
+    assert_eq!(f.reader.confirmed(), Lsn(10));
+    f.reader.set_suspended(GROUP, false);
+    f.reader.request_barrier(OWNER, 2, false);
+    assert_eq!(groups(&barriers(f.run())[0]), [GROUP, MAPPED]);
+    assert_eq!(f.reader.confirmed(), f.end());
+}

@@ -8,12 +8,13 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::sleep;
 
+use crate::changes::GroupStart;
 use crate::clock::unix_ms;
 use crate::ids::{Epoch, GroupId, NodeId};
 use crate::membership::Reason;
 use crate::net::jittered;
 use crate::node::changes::roles::{Assignment, Context};
-use crate::topology::commands::{Command, FollowCommand, ReaderHeader};
+use crate::topology::commands::{FollowCommand, LogCommand, ReaderHeader, UpdateFingerprint};
 use crate::topology::model::changes::Started;
 use crate::topology::model::follow::ResetReason;
 use crate::topology::view::View;
@@ -31,6 +32,7 @@ pub(super) struct Committer {
     last_sequence: AtomicU64,
     /// One lock per followed group, because a command supersedes the group's earlier ones.
     group_locks: Mutex<BTreeMap<GroupId, Arc<tokio::sync::Mutex<()>>>>,
+    fingerprint_lock: tokio::sync::Mutex<()>,
 }
 
 /// The arguments of `StartFollowing`.
@@ -49,6 +51,7 @@ impl Committer {
             term: assignment.term,
             last_sequence: AtomicU64::new(0),
             group_locks: Mutex::default(),
+            fingerprint_lock: tokio::sync::Mutex::default(),
         }
     }
 
@@ -78,6 +81,24 @@ impl Committer {
         Ok(view.epoch())
     }
 
+    /// Records the fingerprint after a schema change that has not affected the group's values.
+    pub(super) async fn update_fingerprint(
+        &self,
+        start: GroupStart,
+        fingerprint: u64,
+    ) -> Result<(), Reason> {
+        // One GRANT can change hundreds of groups, and their updates are not urgent.
+        let _turn = self.fingerprint_lock.lock().await;
+        let command = |header| {
+            LogCommand::UpdateFingerprint(UpdateFingerprint {
+                header,
+                start: start.start,
+                fingerprint,
+            })
+        };
+        self.commit_for(start.group, command).await.map(drop)
+    }
+
     /// Stops the group if it is started on `stream`, so that no successor resumes it from a slot copy.
     pub(super) async fn stop(&self, group: GroupId, stream: u64) {
         let view = self.context.view();
@@ -105,16 +126,16 @@ impl Committer {
         let (node, term) = (self.node, self.term);
         let has_ended = |view: &View| view.changes().term != term;
         let command = FollowCommand::Resign { node, term };
-        while let Err(reason) = self.commit(command, has_ended).await {
+        while let Err(reason) = self.commit(command.into(), has_ended).await {
             tracing::debug!(reason, "the leader refused the reader's resignation");
             sleep(RETRY_INTERVAL).await;
         }
     }
 
-    async fn commit_for(
+    async fn commit_for<C: Into<LogCommand>>(
         &self,
         group: GroupId,
-        command: impl FnOnce(ReaderHeader) -> FollowCommand,
+        command: impl FnOnce(ReaderHeader) -> C,
     ) -> Result<Arc<View>, Reason> {
         let group_lock = self.group_lock(group);
         let _guard = group_lock.lock().await;
@@ -127,7 +148,7 @@ impl Committer {
             sequence,
         };
         let is_applied = |view: &View| view.changes().has_applied(term, group, sequence);
-        self.commit(command(header), is_applied).await
+        self.commit(command(header).into(), is_applied).await
     }
 
     fn group_lock(&self, group: GroupId) -> Arc<tokio::sync::Mutex<()>> {
@@ -138,10 +159,9 @@ impl Committer {
 
     async fn commit(
         &self,
-        command: FollowCommand,
+        command: LogCommand,
         is_applied: impl Fn(&View) -> bool,
     ) -> Result<Arc<View>, Reason> {
-        let command = Command::from(command);
         let rejection = async {
             loop {
                 if let Err(reason) = Box::pin(self.context.proposer.propose(&command)).await {

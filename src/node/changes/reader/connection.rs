@@ -5,13 +5,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::Mutex;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::error::ReaderError;
 use crate::changes::reader::MappingFailure;
 use crate::changes::takeover::Observed;
 use crate::origin::changes::{ChangeSource, Health, Horizon, Probe, ProbeConnection, Slot};
-use crate::origin::follow::{self, FollowError, MappingError, ResolvedGroup, Writers};
+use crate::origin::follow::{
+    self, FollowError, MappingError, ResolvedGroup, SchemaMonitor, SchemaVerdict, Writers,
+};
 use crate::topology::model::databases::History;
 use crate::topology::model::group::GroupDefinition;
 use crate::topology::model::identity::DatabaseIdentity;
@@ -21,6 +23,13 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Client-side timeout for checking a group. It covers a dozen queries, because each attempt starts over.
 pub(super) const CHECK_TIMEOUT: Duration = Duration::from_mins(3);
+
+/// How long a schema check waits for the connection for slow queries.
+const SCHEMA_CHECK_WAIT: Duration = Duration::from_millis(50);
+
+/// How often, and for how long, a schema check tries to reopen that connection.
+const RECONNECT_INTERVAL: Duration = Duration::from_secs(10);
+const RECONNECT_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The database behind a stream. All methods are cancel-safe.
 pub(super) struct Database {
@@ -32,8 +41,15 @@ pub(super) struct Database {
     horizon: Horizon,
     /// For short statements that never wait for a lock. They are pipelined.
     probes: Mutex<Option<Arc<ProbeConnection>>>,
-    /// For statements that read the application's tables, one transaction at a time.
+    /// For schema checks and statements that read the application's tables, one at a time.
     queries: Mutex<Option<ProbeConnection>>,
+    schemas: Mutex<SchemaChecks>,
+}
+
+#[derive(Default)]
+struct SchemaChecks {
+    monitor: SchemaMonitor,
+    reconnected_at: Option<Instant>,
 }
 
 /// The two connections, before the slot exists.
@@ -60,6 +76,7 @@ impl Database {
             horizon,
             probes: Mutex::new(Some(Arc::new(probes))),
             queries: Mutex::new(Some(queries)),
+            schemas: Mutex::default(),
         })
     }
 
@@ -111,12 +128,43 @@ impl Database {
         Ok(Arc::clone(current.insert(connection)))
     }
 
-    pub(super) async fn fingerprints(
+    /// Compares the groups with the catalog. A slow query must not put them all behind, so the check uses the probes'
+    /// connection if the other one stays busy or fails.
+    pub(super) async fn check_schemas(
         &self,
-        groups: &[&ResolvedGroup],
-    ) -> Result<Vec<u64>, FollowError> {
+        groups: &[Arc<ResolvedGroup>],
+    ) -> Result<Vec<SchemaVerdict>, FollowError> {
+        let SchemaChecks {
+            monitor,
+            reconnected_at,
+        } = &mut *self.schemas.lock().await;
+        if let Ok(mut idle) = timeout(SCHEMA_CHECK_WAIT, self.queries.lock()).await {
+            if idle.is_none() && reconnected_at.is_none_or(|at| at.elapsed() >= RECONNECT_INTERVAL)
+            {
+                *reconnected_at = Some(Instant::now());
+                *idle = timeout(RECONNECT_TIMEOUT, self.reconnect())
+                    .await
+                    .ok()
+                    .and_then(Result::ok);
+            }
+            if let Some(connection) = idle.take()
+                && let Ok(verdicts) = with_query_timeout(monitor.check(&connection, groups)).await
+            {
+                *idle = Some(connection);
+                return Ok(verdicts);
+            }
+        }
         let connection = self.probes().await.map_err(transient)?;
-        with_query_timeout(follow::fingerprints(connection.client(), groups)).await
+        with_query_timeout(monitor.check(&connection, groups)).await
+    }
+
+    /// See [`follow::are_empty`].
+    pub(super) async fn are_empty(&self, tables: &[u32]) -> Result<bool, FollowError> {
+        let mut idle = self.queries.lock().await;
+        let connection = self.take_or_reconnect(&mut idle).await?;
+        let result = with_query_timeout(follow::are_empty(connection.client(), tables)).await;
+        *idle = result.is_ok().then_some(connection);
+        result
     }
 
     /// Lists the transactions that write to the group's tables. Given `earlier`, returns the subset that is still open.

@@ -11,9 +11,10 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::commit::{Committer, Start};
 use super::connection::{Database, observed, transient};
-use crate::changes::Position;
+use super::revision::{self, Revision};
 use crate::changes::distrust::Distrust;
 use crate::changes::takeover::restart;
+use crate::changes::{GroupStart, Position};
 use crate::ids::{Epoch, GroupId, NodeId};
 use crate::node::changes::roles::Context;
 use crate::node::changes::status::GroupStatus;
@@ -48,6 +49,18 @@ pub(super) enum Request {
         resolved: Arc<ResolvedGroup>,
         response: oneshot::Sender<Extraction>,
     },
+    /// Replace the rules of a suspended group. There is no response if they contradict the latest schema check.
+    Revise {
+        start: GroupStart,
+        resolved: Arc<ResolvedGroup>,
+        response: oneshot::Sender<()>,
+    },
+    /// End the group's suspension. There is no response if the schema has changed since these rules.
+    Resume {
+        start: GroupStart,
+        resolved: Arc<ResolvedGroup>,
+        response: oneshot::Sender<()>,
+    },
     /// Stop extracting the group's keys.
     End(GroupId),
     /// End the stream, because its WAL sender may omit the group's tables.
@@ -63,6 +76,8 @@ pub(super) struct Extraction {
     /// Closes when the driver removes the rules, because the fingerprint has changed. If the stream has missed changes
     /// instead, it receives the node's report.
     pub(super) ended: oneshot::Receiver<Distrust>,
+    /// Changes with each schema change that may leave the group's values as they are.
+    pub(super) revisions: watch::Receiver<Revision>,
 }
 
 /// A group that the stream covers.
@@ -126,13 +141,19 @@ impl GroupStarter {
             return sleep(RETRY_INTERVAL).await;
         };
         self.publish_group_status(GroupStatus::Following);
+        let is_same_start =
+            |following: &Following| following.started.is_some_and(|it| it.id == started.id);
+        let tracked = revision::track(&self.shared, group, started.id, extraction.revisions);
         let ended = tokio::select! {
-            ended = extraction.ended => ended,
-            () = self.until_not(|following| following.started == Some(started)) => return,
+            // The revisions close together with `ended`, which may have a report.
+            biased;
+            ended = extraction.ended => ended.ok(),
+            () = self.until_not(is_same_start) => return,
+            () = Box::pin(tracked) => None,
         };
         match ended {
-            Ok(distrust) => self.distrust(group, distrust.backoff()).await,
-            Err(_) => tracing::info!(
+            Some(distrust) => self.distrust(group, distrust.backoff()).await,
+            None => tracing::info!(
                 group = &*group.name,
                 "the schema of a followed group has changed"
             ),

@@ -8,7 +8,7 @@ use super::error::ReaderError;
 use super::group::StreamContext;
 use crate::ids::{Epoch, GroupId};
 use crate::origin::changes::{BlockingTransaction, Health, Probe};
-use crate::origin::follow::{FollowError, MappingError, ResolvedGroup};
+use crate::origin::follow::{FollowError, MappingError, ResolvedGroup, SchemaVerdict};
 use crate::topology::model::follow::ResetReason;
 
 /// A background operation. At most one of each kind is in flight, except for resets, which are limited to one per
@@ -42,12 +42,12 @@ pub(super) enum Outcome {
     Reset(GroupId, Option<Epoch>),
 }
 
-/// The current fingerprint of a group's tables.
+/// The result of checking a group's fingerprint.
 pub(super) struct Fingerprint {
     pub(super) group: GroupId,
     /// The rules that were checked, which may since have been replaced.
     pub(super) resolved: Arc<ResolvedGroup>,
-    pub(super) current: u64,
+    pub(super) verdict: SchemaVerdict,
 }
 
 impl Job {
@@ -81,17 +81,17 @@ async fn fingerprints(
     shared: &StreamContext,
     groups: Vec<(GroupId, Arc<ResolvedGroup>)>,
 ) -> Result<Vec<Fingerprint>, FollowError> {
-    let mut resolved = Vec::with_capacity(groups.len());
-    for (_, group) in &groups {
-        resolved.push(&**group);
-    }
-    let current = shared.database.fingerprints(&resolved).await?;
-    let fingerprint = |((group, resolved), current)| Fingerprint {
+    let resolved: Vec<_> = groups
+        .iter()
+        .map(|(_, resolved)| Arc::clone(resolved))
+        .collect();
+    let verdicts = Box::pin(shared.database.check_schemas(&resolved)).await?;
+    let fingerprint = |((group, resolved), verdict)| Fingerprint {
         group,
         resolved,
-        current,
+        verdict,
     };
-    Ok(groups.into_iter().zip(current).map(fingerprint).collect())
+    Ok(groups.into_iter().zip(verdicts).map(fingerprint).collect())
 }
 
 async fn map(shared: &StreamContext, mapping: Mapping) -> Outcome {

@@ -1,7 +1,8 @@
 //! The reader: streams from one replication slot for one term, and resigns when it loses the slot or the node leaves.
 //!
 //! `setup` obtains the slot, and `driver` connects [`crate::changes::reader`] to the stream and the nodes. `jobs` has
-//! the driver's queries, `group` starts each group, and `commit` writes to the Raft log.
+//! the driver's queries, `group` starts each group, `revision` keeps it started across harmless schema changes, and
+//! `commit` writes to the Raft log.
 
 mod commit;
 mod connection;
@@ -10,6 +11,7 @@ mod error;
 mod group;
 mod jobs;
 mod progress;
+mod revision;
 mod setup;
 
 use std::collections::BTreeMap;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use postgres_types::{ToSql, Type};
+use tokio::sync::OnceCell;
 use tokio::time::Instant;
 use tokio_postgres::{Client, Row, Statement};
 
@@ -55,6 +56,8 @@ pub(crate) struct ProbeConnection {
     layout: WalLayout,
     probe: Statement,
     health: Statement,
+    /// Prepared by the first schema check.
+    pub(super) schema_digest: OnceCell<Statement>,
 }
 
 /// The primary's state at a moment after the probe was sent.
@@ -132,6 +135,7 @@ impl ProbeConnection {
             layout,
             probe,
             health,
+            schema_digest: OnceCell::new(),
         })
     }
 

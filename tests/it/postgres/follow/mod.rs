@@ -11,6 +11,7 @@ mod failover;
 mod gap;
 mod identity;
 mod key_types;
+mod maintenance;
 mod mappings;
 mod plan;
 mod prerequisites;

@@ -1,10 +1,11 @@
 //! Synchronizes the set of followed groups across the extractor, the state machine and the starters.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures_util::FutureExt;
 use futures_util::future::{AbortHandle, abortable};
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
 use super::Driver;
@@ -15,8 +16,10 @@ use crate::ids::GroupId;
 use crate::node::changes::reader::error::ReaderError;
 use crate::node::changes::reader::group::{CoveredGroup, Extraction, GroupStarter, Request};
 use crate::node::changes::reader::jobs::Fingerprint;
+use crate::node::changes::reader::revision::Revision;
 use crate::node::changes::reader::setup::ContinuedGroup;
-use crate::origin::follow::ResolvedGroup;
+use crate::origin::follow::{ResolvedGroup, SchemaVerdict};
+use crate::topology::model::changes::FINGERPRINT_UPDATE_VERSION;
 use crate::topology::view::View;
 
 pub(super) struct FollowedGroup {
@@ -31,6 +34,8 @@ struct Rules {
     id: u64,
     /// Dropping this notifies the starter that the rules were removed.
     ended: oneshot::Sender<Distrust>,
+    is_suspended: bool,
+    revisions: watch::Sender<Revision>,
 }
 
 impl Driver {
@@ -81,6 +86,33 @@ impl Driver {
             Request::End(group) => drop(self.remove_rules(group)),
             Request::Distrust => _ = self.distrusted_at.get_or_insert_with(Instant::now),
             Request::ReplaceSender => return Err(ReaderError::OutdatedSender),
+            Request::Revise {
+                start,
+                resolved,
+                response,
+            } => {
+                // A check may have seen a partition that is gone again, or one that is newer than `resolved`.
+                if let Some(rules) = rules_of(&mut self.groups, start)
+                    && resolved.added_tables(&rules.resolved).is_some()
+                {
+                    (self.stream.extractor()).set_group(start.group, &resolved.rules);
+                    rules.resolved = resolved;
+                    let _receiver_dropped = response.send(());
+                }
+            }
+            Request::Resume {
+                start,
+                resolved,
+                response,
+            } => {
+                if let Some(rules) = rules_of(&mut self.groups, start)
+                    && Arc::ptr_eq(&rules.resolved, &resolved)
+                {
+                    rules.set_suspended(false);
+                    self.machine.set_suspended(start.group, false);
+                    let _receiver_dropped = response.send(());
+                }
+            }
             Request::Begin {
                 group,
                 resolved,
@@ -125,31 +157,84 @@ impl Driver {
     }
 
     pub(super) fn compare(&mut self, fingerprints: Vec<Fingerprint>) {
+        let state = self.context.proposer.state();
+        let can_update = state.is_some_and(|state| state.version() >= FINGERPRINT_UPDATE_VERSION);
         let mut unchanged = Vec::with_capacity(fingerprints.len());
-        for fingerprint in fingerprints {
-            let resolved = self.resolved(fingerprint.group);
-            if !resolved.is_some_and(|resolved| Arc::ptr_eq(resolved, &fingerprint.resolved)) {
+        for Fingerprint {
+            group,
+            resolved,
+            verdict,
+        } in fingerprints
+        {
+            let rules = self.groups.get_mut(&group).and_then(|it| it.rules.as_mut());
+            let Some(rules) = rules.filter(|rules| Arc::ptr_eq(&rules.resolved, &resolved)) else {
                 continue;
-            }
-            if fingerprint.current == fingerprint.resolved.fingerprint {
-                unchanged.push(fingerprint.group);
-            } else {
-                self.remove_rules(fingerprint.group);
+            };
+            let can_continue = can_update && self.machine.is_covered(group);
+            match verdict {
+                SchemaVerdict::Unchanged => {
+                    unchanged.extend((!rules.is_suspended).then_some(group))
+                }
+                SchemaVerdict::Equivalent(resolved) | SchemaVerdict::NeedsAnalysis(resolved)
+                    if rules.is_suspended =>
+                {
+                    rules.resolved = resolved;
+                }
+                SchemaVerdict::Equivalent(resolved) if can_continue => {
+                    rules.resolved = resolved;
+                    rules.set_suspended(false);
+                    unchanged.push(group);
+                }
+                SchemaVerdict::NeedsAnalysis(resolved) if can_continue => {
+                    rules.set_suspended(true);
+                    rules.resolved = resolved;
+                    self.machine.set_suspended(group, true);
+                }
+                _ => drop(self.remove_rules(group)),
             }
         }
         self.machine.fingerprints_checked(&unchanged);
     }
 }
 
+/// The group's rules, if they belong to this start.
+fn rules_of(
+    groups: &mut BTreeMap<GroupId, FollowedGroup>,
+    start: GroupStart,
+) -> Option<&mut Rules> {
+    let rules = groups.get_mut(&start.group)?.rules.as_mut();
+    rules.filter(|rules| rules.id == start.start)
+}
+
 impl Rules {
     fn new(resolved: Arc<ResolvedGroup>, id: u64) -> (Self, Extraction) {
         let (sender, ended) = oneshot::channel();
+        let (revisions, receiver) = watch::channel(Revision::Accepted(resolved.fingerprint));
         let rules = Self {
             resolved,
             id,
             ended: sender,
+            is_suspended: false,
+            revisions,
         };
-        (rules, Extraction { id, ended })
+        (
+            rules,
+            Extraction {
+                id,
+                ended,
+                revisions: receiver,
+            },
+        )
+    }
+
+    /// Also notifies the starter.
+    fn set_suspended(&mut self, is_suspended: bool) {
+        self.is_suspended = is_suspended;
+        self.revisions.send_replace(if is_suspended {
+            Revision::Suspended(Arc::clone(&self.resolved))
+        } else {
+            Revision::Accepted(self.resolved.fingerprint)
+        });
     }
 }
 

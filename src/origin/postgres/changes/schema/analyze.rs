@@ -11,6 +11,7 @@ use super::fingerprint::Watched;
 use super::mapping::Mapping;
 use super::rules::{Definition, Rules};
 use super::session::Session;
+use super::usage::Usage;
 use crate::origin::postgres::error::{PgError, bad_statement, unavailable};
 use crate::origin::postgres::query::keys::array_types;
 use crate::origin::postgres::validate::sql_text::replace_parameters;
@@ -23,6 +24,7 @@ pub(super) struct Analysis {
     pub(super) rules: Rules,
     pub(super) relations: Relations,
     pub(super) watched: BTreeSet<Watched>,
+    pub(super) usage: Usage,
     pub(super) warnings: Vec<String>,
     /// See [`Definition::is_deterministic`].
     pub(super) is_deterministic: bool,
@@ -76,12 +78,14 @@ pub(super) async fn analyze(
         return Err(Rejection::Invalid(errors));
     }
     let mut watched = watched_relations(&definition);
-    let warnings = dependencies::add(session, &definition, &mut watched).await?;
+    let mut usage = Usage::of(&definition);
+    let warnings = dependencies::add(session, &definition, &mut watched, &mut usage).await?;
     Ok(Analysis {
         is_deterministic: definition.is_deterministic(),
         rules,
         relations,
         watched,
+        usage,
         warnings,
     })
 }

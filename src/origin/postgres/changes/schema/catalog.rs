@@ -90,7 +90,7 @@ pub(super) struct Relation {
     pub(super) kind: Kind,
     is_logged: bool,
     pub(super) identity: IdentityKind,
-    has_row_security: bool,
+    pub(super) has_row_security: bool,
     /// The positions of the requested names that resolve to this relation.
     named_at: Vec<usize>,
     /// Its direct partitions or inheritance children.

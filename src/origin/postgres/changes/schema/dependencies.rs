@@ -7,6 +7,7 @@ use postgres_types::Type;
 use super::fingerprint::Watched;
 use super::rules::Definition;
 use super::session::Session;
+use super::usage::Usage;
 use crate::origin::postgres::error::PgError;
 use crate::origin::postgres::query::one_shot::Parameter;
 use crate::origin::postgres::validate::sql_text::{Name, References};
@@ -20,11 +21,13 @@ const MAX_CALL_DEPTH: usize = 16;
 /// A function's schema and name. The schema is empty for the search path, and `None` for every schema.
 type Call = (Option<String>, String);
 
-/// Adds the objects that the group uses to `watched`. Returns a warning for each dependency that cannot be watched.
+/// Adds the objects that the group uses to `watched`, and widens `usage` by what they can read. Returns a warning for
+/// each dependency that cannot be watched.
 pub(super) async fn add(
     session: Session<'_>,
     definition: &Definition<'_>,
     watched: &mut BTreeSet<Watched>,
+    usage: &mut Usage,
 ) -> Result<Vec<String>, PgError> {
     let relations = watched.iter().filter_map(|object| match object {
         Watched::Relation(oid) => Some(*oid),
@@ -57,6 +60,11 @@ pub(super) async fn add(
                 "role" => Watched::Role(row.get(1)),
                 _ => Watched::Relation(row.get(1)),
             };
+            match object {
+                Watched::Function(_) => *usage = Usage::Unknown,
+                Watched::Relation(_) if *usage != Usage::Unknown => *usage = Usage::Rows,
+                _ => {}
+            }
             if watched.insert(object)
                 && let Some(name) = row.get::<_, Option<&str>>(2)
             {

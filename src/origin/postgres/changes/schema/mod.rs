@@ -11,8 +11,10 @@ mod error;
 mod fingerprint;
 mod functions;
 mod identity;
+mod impact;
 mod inspect;
 mod mapping;
+mod monitor;
 mod owners;
 mod publish;
 mod quote;
@@ -25,11 +27,15 @@ mod server;
 mod session;
 mod setup;
 mod undo;
+mod usage;
 mod writers;
 
 pub(crate) use self::error::FollowError;
 pub(crate) use self::identity::IdentityPreference;
 pub(crate) use self::mapping::MappingError;
-pub(crate) use self::resolve::{ResolvedGroup, fingerprints, resolve, run_mapping, writers};
+pub(crate) use self::monitor::SchemaMonitor;
+pub(crate) use self::resolve::{
+    ResolvedGroup, SchemaVerdict, are_empty, resolve, run_mapping, writers,
+};
 pub(crate) use self::setup::{Readiness, Setup, SetupOptions};
 pub(crate) use self::writers::Writers;

@@ -1,40 +1,88 @@
 //! The reader's view of a followed group. All functions are cancel-safe.
 
-use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use bytes::Bytes;
+use postgres_types::Type;
 use tokio_postgres::Client;
 
 use super::analyze::analyze;
 use super::error::{FollowError, Rejection};
-use super::fingerprint::{self, Watched};
+use super::fingerprint::{self, CatalogState};
 use super::identity::IdentityPreference;
+use super::impact::{self, Impact};
 use super::mapping::{Mapping, MappingError};
 use super::publish::Missing;
 use super::server::Server;
 use super::session::Session;
+use super::usage::Usage;
 use super::writers::Writers;
 use crate::changes::reader::MappingFailure;
 use crate::changes::rules::TableRule;
+use crate::origin::postgres::query::one_shot::Parameter;
 use crate::topology::model::group::GroupDefinition;
 
 /// A group whose publication and replica identity prerequisites are met, unless it has a `problem`.
 #[derive(Clone, Debug)]
 pub(crate) struct ResolvedGroup {
     pub(crate) rules: Vec<TableRule>,
-    /// The rules are valid while [`fingerprints`] returns this value, which is the same on every node and on physical
-    /// replicas.
+    /// The hash of the catalog rows that the rules depend on. It is the same on every node and on physical replicas.
     pub(crate) fingerprint: u64,
     /// Whether a wrong entry proves that the stream has missed a change.
     pub(crate) is_deterministic: bool,
     /// Set if only some partitions are ready, with the remedy. The rules then cover those, and the group must not start.
     pub(crate) problem: Option<String>,
     mappings: Vec<Mapping>,
-    watched: BTreeSet<Watched>,
-    publication: String,
+    pub(super) catalog: CatalogState,
+    usage: Usage,
+    pub(super) publication: String,
+}
+
+/// The result of comparing a [`ResolvedGroup`] with the catalog.
+#[derive(Clone, Debug)]
+pub(crate) enum SchemaVerdict {
+    Unchanged,
+    /// Only the fingerprint has changed. This is the group with the new one.
+    Equivalent(Arc<ResolvedGroup>),
+    /// The values may be unaffected, but the group must be resolved again. This is the group with its earlier rules and
+    /// the new state of its objects, for later comparisons.
+    NeedsAnalysis(Arc<ResolvedGroup>),
+    /// The values may have changed.
+    Changed,
 }
 
 impl ResolvedGroup {
+    /// Compares the group with `changed`, which has at least those of its objects that have changed.
+    pub(super) fn compare(&self, changed: &CatalogState) -> SchemaVerdict {
+        let changes = self.catalog.iter().filter_map(|(object, old)| {
+            let new = changed.get(object).filter(|new| new.hash != old.hash)?;
+            Some((object, old, new))
+        });
+        let impacts = changes
+            .clone()
+            .map(|(_, old, new)| impact::of_object(old, new, &self.usage));
+        let updated = || {
+            let mut group = self.clone();
+            (group.catalog).extend(changes.map(|(object, _, new)| (object.clone(), new.clone())));
+            group.fingerprint = fingerprint::of(&group.catalog);
+            Arc::new(group)
+        };
+        match impacts.max() {
+            None => SchemaVerdict::Unchanged,
+            Some(Impact::None) => SchemaVerdict::Equivalent(updated()),
+            Some(Impact::Rules) => SchemaVerdict::NeedsAnalysis(updated()),
+            Some(Impact::Values) => SchemaVerdict::Changed,
+        }
+    }
+
+    /// The tables that the group has gained since `earlier`. Its values are unaffected if these
+    /// [are empty](are_empty). `None` if they may have changed anyway, or the group cannot be followed.
+    pub(crate) fn added_tables(&self, earlier: &Self) -> Option<Vec<u32>> {
+        let usages = [&earlier.usage, &self.usage];
+        impact::added_tables(&earlier.catalog, &self.catalog, usages)
+            .filter(|_| self.problem.is_none())
+    }
+
     /// The number of mappings. The rules refer to them by zero-based index.
     pub(crate) fn mapping_count(&self) -> usize {
         self.mappings.len()
@@ -62,7 +110,8 @@ pub(crate) async fn resolve(
     // Take the fingerprint before reading the catalog for the rules, so that any later change is detected. This
     // requires a first pass to find the objects.
     let watched = analyze(session, definition).await?.watched;
-    let fingerprint = fingerprint::read(client, &[&watched], publication).await?[0];
+    let unknown: Vec<_> = watched.iter().map(|object| (object, None)).collect();
+    let catalog = fingerprint::read_changed(client, &unknown, publication).await?;
     let server = Server::read(session, publication, None).await?;
     let analysis = analyze(session, definition).await?;
     if analysis.watched != watched {
@@ -86,27 +135,27 @@ pub(crate) async fn resolve(
         rules,
         is_deterministic: analysis.is_deterministic,
         problem: problem.map(|problem| problem.to_string()),
-        fingerprint,
+        fingerprint: fingerprint::of(&catalog),
         mappings: analysis.rules.mappings,
-        watched,
+        catalog,
+        usage: analysis.usage,
         publication: server.publication_name,
     })
 }
 
-/// Returns the current fingerprint of each group, with one statement that waits for no lock on a user table. The groups
-/// must have been resolved for the same publication.
+/// Whether the tables have no rows, committed or not, and have never been truncated, vacuumed or analyzed.
+/// Uses a transaction, like [`resolve`].
 ///
 /// # Errors
-/// The database is unavailable.
-pub(crate) async fn fingerprints(
-    client: &Client,
-    groups: &[&ResolvedGroup],
-) -> Result<Vec<u64>, FollowError> {
-    let Some(first) = groups.first() else {
-        return Ok(Vec::new());
-    };
-    let watched: Vec<_> = groups.iter().map(|group| &group.watched).collect();
-    Ok(fingerprint::read(client, &watched, &first.publication).await?)
+/// The database is unavailable, or a table is locked.
+pub(crate) async fn are_empty(client: &Client, tables: &[u32]) -> Result<bool, FollowError> {
+    const USED: &str = "SELECT FROM pg_catalog.unnest($1) AS t (oid) WHERE NOT EXISTS (SELECT FROM pg_catalog.pg_class c \
+        WHERE c.oid = t.oid AND c.relfilenode = t.oid AND c.reltuples < 0 AND pg_catalog.pg_relation_size(t.oid) = 0) LIMIT 1";
+    let parameters: [Parameter<'_>; 1] = [(&tables, Type::OID_ARRAY)];
+    Ok(Session::Dedicated(client)
+        .rows(USED, &parameters)
+        .await?
+        .is_empty())
 }
 
 /// Lists the transactions that are writing to the group's tables, with one statement.
