@@ -73,8 +73,9 @@ pub(super) enum IdentityKind {
 }
 
 /// `pg_attribute.attgenerated`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Default, Deserialize)]
 pub(super) enum Generated {
+    #[default]
     #[serde(rename = "")]
     No,
     #[serde(rename = "s")]
@@ -98,6 +99,9 @@ pub(super) struct Relation {
     /// The ancestors in the partition tree.
     pub(super) ancestors: Vec<u32>,
     pub(super) columns: Vec<Column>,
+    /// The columns that are required, indexed or generated, with these properties. [`Relations::read`] moves them to
+    /// `columns`.
+    column_flags: Vec<(String, bool, bool, Generated)>,
     /// The unique indexes.
     pub(super) indexes: Vec<Index>,
     pub(super) memberships: Vec<Membership>,
@@ -106,11 +110,14 @@ pub(super) struct Relation {
 #[derive(Clone, Debug, Deserialize)]
 pub(super) struct Column {
     pub(super) name: String,
+    #[serde(skip)]
     pub(super) is_nullable: bool,
+    #[serde(skip)]
     pub(super) generated: Generated,
     /// Whether the collation is deterministic: only identical strings compare equal.
     pub(super) is_deterministic: bool,
     /// Whether a B-tree index already contains all values of the column.
+    #[serde(skip)]
     pub(super) is_indexed: bool,
     pub(super) base: ColumnType,
 }
@@ -165,6 +172,19 @@ impl Column {
 }
 
 impl Relation {
+    fn apply_column_flags(&mut self) {
+        let flags = std::mem::take(&mut self.column_flags);
+        for column in &mut self.columns {
+            let found = flags.iter().find(|(name, ..)| *name == column.name);
+            (column.is_nullable, column.is_indexed, column.generated) = match found {
+                Some(&(_, is_required, is_indexed, generated)) => {
+                    (!is_required, is_indexed, generated)
+                }
+                None => (true, false, Generated::No),
+            };
+        }
+    }
+
     pub(super) fn column(&self, name: &str) -> Option<&Column> {
         self.columns.iter().find(|column| column.name == name)
     }
@@ -226,7 +246,18 @@ impl Relations {
             (&names, Type::TEXT_ARRAY),
         ];
         let relations = session.documents(include_str!("relations.sql"), &parameters);
-        let relations: Vec<Relation> = relations.await?;
+        let mut relations: Vec<Relation> = relations.await?;
+        let roots = relations
+            .iter()
+            .filter(|it| it.kind == Kind::Partitioned && it.ancestors.is_empty());
+        let roots: BTreeMap<u32, Vec<Column>> =
+            roots.map(|root| (root.oid, root.columns.clone())).collect();
+        for relation in &mut relations {
+            if let Some(columns) = relation.ancestors.iter().find_map(|oid| roots.get(oid)) {
+                relation.columns.clone_from(columns);
+            }
+            relation.apply_column_flags();
+        }
         Ok(Self(
             relations
                 .into_iter()

@@ -29,19 +29,24 @@ SELECT pg_catalog.json_build_object(
   'named_at', ARRAY(SELECT place - 1 FROM named WHERE named.oid = c.oid),
   'children', ARRAY(SELECT inhrelid::int8 FROM pg_catalog.pg_inherits WHERE c.relhassubclass AND inhparent = c.oid ORDER BY 1),
   'ancestors', ARRAY(SELECT a::int8 FROM unnest(up.oids) AS a WHERE a <> c.oid),
+  'column_flags', ARRAY(
+    SELECT pg_catalog.json_build_array(a.attname, a.is_required, a.is_indexed, a.attgenerated)
+    FROM (
+      SELECT attname, attgenerated, attnotnull AND attnum <> ALL (ARRAY(
+        SELECT conkey[1] FROM pg_catalog.pg_constraint WHERE conrelid = c.oid AND contype = 'n' AND NOT convalidated
+      )) AS is_required, attnum = ANY (ARRAY(
+        SELECT unnest(i.indkey::int2[]) FROM pg_catalog.pg_index i
+        WHERE i.indrelid = c.oid AND i.indisvalid AND i.indpred IS NULL
+          AND (SELECT relam FROM pg_catalog.pg_class WHERE oid = i.indexrelid) =
+            (SELECT oid FROM pg_catalog.pg_am WHERE amname = 'btree')
+      )) AS is_indexed
+      FROM pg_catalog.pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped OFFSET 0
+    ) AS a WHERE a.is_required OR a.is_indexed OR a.attgenerated <> ''),
+  -- A partition has the names, types and collations of its root.
   'columns', ARRAY(
     SELECT pg_catalog.json_build_object(
       'name', a.attname,
-      'is_nullable', NOT a.attnotnull OR EXISTS (
-        SELECT FROM pg_catalog.pg_constraint k
-        WHERE k.conrelid = c.oid AND k.contype = 'n' AND NOT k.convalidated AND k.conkey[1] = a.attnum),
-      'generated', a.attgenerated,
       'is_deterministic', (SELECT collisdeterministic FROM pg_catalog.pg_collation WHERE oid = a.attcollation) IS NOT FALSE,
-      'is_indexed', EXISTS (
-        SELECT FROM pg_catalog.pg_index i
-        WHERE i.indrelid = c.oid AND i.indisvalid AND i.indpred IS NULL AND a.attnum = ANY (i.indkey::int2[])
-          AND (SELECT relam FROM pg_catalog.pg_class WHERE oid = i.indexrelid) =
-            (SELECT oid FROM pg_catalog.pg_am WHERE amname = 'btree')),
       'base', (
         -- Of a column and its nested domains, only the innermost can have a modifier.
         WITH RECURSIVE chain (oid, typmod) AS (
@@ -56,7 +61,8 @@ SELECT pg_catalog.json_build_object(
           'is_fixed_length', t.typlen > 0, 'has_array_type', t.typarray <> 0)
         FROM chain
         CROSS JOIN LATERAL (SELECT * FROM pg_catalog.pg_type WHERE oid = chain.oid AND typtype <> 'd' OFFSET 0) AS t))
-    FROM pg_catalog.pg_attribute a WHERE a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped ORDER BY a.attnum),
+    FROM pg_catalog.pg_attribute a
+    WHERE pg_catalog.cardinality(up.oids) = 1 AND a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped ORDER BY a.attnum),
   'indexes', ARRAY(
     SELECT pg_catalog.json_build_object(
       'name', (SELECT relname FROM pg_catalog.pg_class WHERE oid = i.indexrelid),
@@ -93,5 +99,5 @@ CROSS JOIN LATERAL (
 ) AS c
 JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace
 CROSS JOIN LATERAL (
-  SELECT c.oid || ARRAY(SELECT relid::oid FROM pg_catalog.pg_partition_ancestors(c.oid) WHERE relid <> c.oid)
+  SELECT c.oid || ARRAY(SELECT relid::oid FROM pg_catalog.pg_partition_ancestors(c.oid) WHERE relid <> c.oid) OFFSET 0
 ) AS up (oids)
