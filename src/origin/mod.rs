@@ -177,6 +177,12 @@ pub(crate) trait Backend: Send + Sync + std::fmt::Debug {
         Box::pin(async { Ok(Vec::new()) })
     }
 
+    /// Whether the group needs a [`check`](Self::check), because its tables have changed or its loads fail. `None` if
+    /// that is unknown without a check.
+    fn needs_check(&self, _group: GroupId) -> Option<bool> {
+        None
+    }
+
     /// Checks a key that is being invalidated by the rules that [`load`](Self::load) applies to it. A well-formed key
     /// is accepted promptly, even if the origin is unreachable. Cancel-safe.
     ///

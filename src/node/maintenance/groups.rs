@@ -1,9 +1,9 @@
 //! Checks whether the origin can load each group, before a caller needs it. Failures are reported in the log,
 //! a metric and `/readyz?verbose`.
 //!
-//! Each node checks a new group once, which also plans its query. After that, one node checks all groups every few
-//! seconds while the others recheck only unusable ones, so an idle cluster puts little load on the database. Every node
-//! also polls for schema changes, with one statement for all groups, and rechecks the affected groups.
+//! Each node checks a new group once, which also plans its query. It then polls for schema changes, with one
+//! statement for all groups, and checks a group again only if it has changed or is failing. If the origin cannot tell
+//! that, one node checks the group every few seconds.
 
 use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::sync::Arc;
@@ -25,13 +25,13 @@ use crate::topology::model::group::CacheGroup;
 use crate::topology::model::member::MemberStatus;
 use crate::topology::view::View;
 
-/// Interval between checks of all groups. A repaired table is detected within this time.
+/// Interval between rounds of checks. A repaired table is detected within this time.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Interval between schema polls. A change is detected within 15 s even if one poll times out.
 const SCHEMA_POLL_INTERVAL: Duration = Duration::from_secs(4);
 
-/// Every node checks all groups once in this many rounds (five minutes).
+/// Every node checks the groups that the origin cannot watch once in this many rounds (five minutes).
 const FULL_CHECK_ROUNDS: u64 = 30;
 
 /// Maximum concurrent checks. Only slow checks overlap.
@@ -100,7 +100,7 @@ impl Checker {
                     round % FULL_CHECK_ROUNDS == 0 || self.is_designated_checker(&checked_view);
                 let unusable = self.unusable.lock().clone();
                 let is_due = |group: &CacheGroup| {
-                    is_full_check
+                    self.origin.needs_check(group.id).unwrap_or(is_full_check)
                         || unusable.contains_key(&group.name)
                         || before.as_deref().is_none_or(|before| is_new(before, group))
                 };

@@ -425,6 +425,10 @@ impl Backend for Postgres {
         Box::pin(self.shared.detect_schema_changes(groups).err_into())
     }
 
+    fn needs_check(&self, group: GroupId) -> Option<bool> {
+        self.shared.needs_check(group)
+    }
+
     fn check_key<'a>(
         &'a self,
         group: &'a CacheGroup,

@@ -118,6 +118,19 @@ impl OriginState {
         Ok(watched.into_iter().map(|(group, _)| group).collect())
     }
 
+    /// Implements `Backend::needs_check`.
+    pub(in crate::origin::postgres) fn needs_check(&self, group: GroupId) -> Option<bool> {
+        let state = self.group_state(group);
+        let cached_plan = state.cached_plan.try_lock().ok()?;
+        let Some(cached) = &*cached_plan else {
+            return Some(true);
+        };
+        let is_certain = cached.schema.is_watched()
+            && !state.is_primary_only.load(Ordering::Relaxed)
+            && !self.primary.is_unavailable();
+        is_certain.then_some(false)
+    }
+
     /// Invalidates a plan that the database no longer accepts, because a table was changed or replaced.
     pub(in crate::origin::postgres) async fn invalidate_plan(&self, group: GroupId) {
         *self.group_state(group).cached_plan.lock().await = None;

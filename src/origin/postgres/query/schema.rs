@@ -5,6 +5,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use parking_lot::Mutex;
 use postgres_types::Type;
 
 use super::one_shot::Parameter;
@@ -17,7 +18,7 @@ use crate::topology::model::rules::is_quotable;
 
 /// For each group number in `$1`, finds the relations that have one of its names in `$2`, in the search path or in a
 /// schema with one of these names, and the relations behind views. Returns the number, the fingerprint, and the names
-/// that matched.
+/// that matched. The fingerprint of a query, a view or a policy also covers all user-defined functions.
 ///
 /// `to_regclass` would fail for all groups if one schema is inaccessible. `OFFSET 0` forces index lookups, so that the
 /// cost does not grow with the catalog. A row's `xmin` changes with every update.
@@ -33,16 +34,27 @@ const FINGERPRINTS: &str = "WITH RECURSIVE used (place, oid, names) AS ( \
        LATERAL (SELECT d.refobjid FROM pg_catalog.pg_rewrite r JOIN pg_catalog.pg_depend d ON d.objid = r.oid \
          WHERE r.ev_class = u.oid AND d.classid = 'pg_catalog.pg_rewrite'::regclass \
          AND d.refclassid = 'pg_catalog.pg_class'::regclass OFFSET 0) AS d) \
-     SELECT u.place, sum(pg_catalog.hashtextextended(c.facts, 0))::text, \
+     SELECT u.place, (sum(pg_catalog.hashtextextended(c.facts, 0)) + CASE WHEN bool_or(c.has_expressions) \
+         OR u.place IN (SELECT place FROM unnest($1, $2) AS w (place, word) WHERE word = '') \
+       THEN (SELECT coalesce(sum(xmin::text::int8), 0) FROM pg_catalog.pg_proc \
+         WHERE oid >= 16384 AND NOT pg_catalog.pg_is_other_temp_schema(pronamespace)) ELSE 0 END)::text, \
        pg_catalog.array_agg(u.names[1]::text) || pg_catalog.array_agg(u.names[2]::text) \
      FROM used u, LATERAL (SELECT ROW(c.oid, c.relname, c.relnamespace, c.relkind, c.relhassubclass, \
          c.relispartition, c.relrowsecurity, c.relforcerowsecurity, c.relispopulated, c.relowner, c.relacl, \
-         c.reloptions, (SELECT sum(p.xmin::text::int8) FROM pg_catalog.pg_policy p WHERE p.polrelid = c.oid), \
+         c.reloptions, pg_catalog.has_any_column_privilege(c.oid, 'SELECT'), \
+         pg_catalog.has_schema_privilege(c.relnamespace, 'USAGE'), \
+         (SELECT sum(p.xmin::text::int8) FROM pg_catalog.pg_policy p WHERE p.polrelid = c.oid), \
          (SELECT sum(a.xmin::text::int8) FROM pg_catalog.pg_attribute a WHERE a.attrelid = c.oid AND a.attnum > 0), \
          (SELECT sum(i.xmin::text::int8) FROM pg_catalog.pg_index i WHERE i.indrelid = c.oid), \
-         (SELECT sum(r.xmin::text::int8) FROM pg_catalog.pg_rewrite r WHERE r.ev_class = c.oid))::text AS facts \
+         (SELECT sum(r.xmin::text::int8) FROM pg_catalog.pg_rewrite r WHERE r.ev_class = c.oid))::text AS facts, \
+         c.relhasrules OR c.relrowsecurity AS has_expressions \
        FROM pg_catalog.pg_class c WHERE c.oid = u.oid OFFSET 0) AS c \
      GROUP BY u.place";
+
+/// The name that marks a group as a query in [`FINGERPRINTS`].
+const QUERY_MARKER: &str = "";
+
+const SNAPSHOT: &str = "SELECT pg_catalog.txid_current_snapshot()::text";
 
 /// A snapshot of the relations that a group reads, taken before its plan is built.
 #[derive(Debug, Default)]
@@ -51,6 +63,9 @@ pub(in crate::origin::postgres) struct Schema {
     names: BTreeSet<String>,
     fingerprint: String,
     has_changed: AtomicBool,
+    /// The snapshots from before the last two comparisons. While both are current, the catalog is unchanged. One is not
+    /// enough: a commit is visible to snapshots just before it reaches the catalog caches.
+    compared_at: Mutex<[Option<String>; 2]>,
 }
 
 impl Schema {
@@ -77,11 +92,15 @@ impl Schema {
             }
             Err(error) => return Err(error),
         };
-        names.retain(|name| fingerprint.names.contains(name));
+        let is_watched = !fingerprint.names.is_empty();
+        names.retain(|name| {
+            fingerprint.names.contains(name) || (is_watched && name == QUERY_MARKER)
+        });
         Ok(Self {
             names,
             fingerprint: fingerprint.hash,
             has_changed: AtomicBool::new(false),
+            compared_at: Mutex::default(),
         })
     }
 
@@ -106,12 +125,27 @@ impl Schema {
 /// # Errors
 /// The catalog cannot be read.
 pub(super) async fn compare(connection: &Connection, schemas: &[&Schema]) -> Result<(), PgError> {
+    let rows = match &connection.begin {
+        Some(begin) => connection.rows_after(begin, SNAPSHOT, &[]).await,
+        None => connection.client().query_typed(SNAPSHOT, &[]).await,
+    };
+    // A role that may not call the function compares every time.
+    let snapshot: Option<String> = rows.ok().and_then(|rows| rows.first()?.get(0));
+    let is_due = |schema: &&&Schema| {
+        snapshot.is_none() || schema.compared_at.lock().iter().any(|at| *at != snapshot)
+    };
+    let schemas: Vec<&Schema> = schemas.iter().filter(is_due).copied().collect();
+    if schemas.is_empty() {
+        return Ok(());
+    }
     let names: Vec<_> = schemas.iter().map(|schema| &schema.names).collect();
     let current = fingerprints(connection, &names).await?;
     for (position, schema) in (0..).zip(schemas) {
         if current.get(&position).map(|current| &current.hash) != Some(&schema.fingerprint) {
             schema.has_changed.store(true, Ordering::Relaxed);
         }
+        let mut compared_at = schema.compared_at.lock();
+        *compared_at = [compared_at[1].take(), snapshot.clone()];
     }
     Ok(())
 }
@@ -162,7 +196,8 @@ fn candidate_names(source: &GroupSource) -> BTreeSet<String> {
             let escaped = statement.replace("\"\"", "\0");
             let quoted = escaped.split('"').map(|name| name.replace('\0', "\""));
             let names = unquoted.chain(quoted);
-            names.filter(|name| is_quotable(name)).collect()
+            let names = names.filter(|name| is_quotable(name));
+            names.chain([QUERY_MARKER.to_owned()]).collect()
         }
     }
 }
