@@ -36,8 +36,11 @@ const MAX_SETTLE_MS: u64 = 5_000;
 /// How long a leaving change reader waits for a spare with a copy of its slot, in milliseconds.
 pub(crate) const READER_HANDOVER_MS: u64 = 5_000;
 
+/// How long it then waits for the spare to decode the WAL that the copy retains, in milliseconds.
+pub(crate) const READER_CATCH_UP_MS: u64 = 15_000;
+
 /// The total time allowed for the change reader to resign, in milliseconds.
-const READER_RESIGN_TIMEOUT_MS: u64 = READER_HANDOVER_MS + 2_000;
+const READER_RESIGN_TIMEOUT_MS: u64 = READER_HANDOVER_MS + READER_CATCH_UP_MS + 2_000;
 
 /// The progress of a graceful leave.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -3,6 +3,7 @@
 use std::convert::Infallible;
 use std::future::pending;
 use std::sync::{Arc, LazyLock};
+use std::time::Duration;
 
 use tokio::sync::watch;
 
@@ -50,6 +51,7 @@ pub(super) struct Context {
     pub(super) publication: String,
     pub(super) max_retained_bytes: u64,
     pub(super) max_pending_bytes: usize,
+    pub(super) leave_timeout: Duration,
 }
 
 /// One role in one term.
@@ -86,6 +88,7 @@ pub(in crate::node) fn start(
         publication: settings.publication.clone(),
         max_retained_bytes,
         max_pending_bytes: usize::try_from(settings.max_pending.0).unwrap_or(usize::MAX),
+        leave_timeout: config.node.leave_timeout,
     });
     let stop = shutdown.clone();
     shutdown.spawn_critical("change reader", async move {

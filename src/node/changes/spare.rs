@@ -7,16 +7,22 @@ use std::convert::Infallible;
 use std::future::pending;
 use std::time::Duration;
 
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::roles::{Assignment, Context};
 use crate::changes::takeover::{SlotCopy, exceeds_retention};
+use crate::membership::leaving::READER_CATCH_UP_MS;
 use crate::origin::changes::{ChangeError, ChangeErrorKind, ChangeSource, Slot};
 use crate::rpc::changes::{Session, SpareStatus};
 use crate::topology::model::changes::SPARE_CONNECTIONS;
+use crate::topology::model::member::MemberStatus;
+use crate::topology::view::View;
 
-/// The interval between copies. A takeover decodes this much WAL again.
+/// The interval between copies. A takeover decodes this much WAL again, and that of older open transactions.
 const COPY_INTERVAL: Duration = Duration::from_secs(5);
+
+/// How long a copy that has caught up is kept for the takeover. The server ends a silent stream after 30 s.
+const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// The pause after a failed copy.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -55,10 +61,29 @@ pub(super) async fn run(
         session: wait_for_session(context, term).await,
         max_retained_bytes: context.max_retained_bytes,
     };
+    let mut will_catch_up = true;
     loop {
-        let (status, pause) = match spare.renew(&assignment.new_slot_name(), copy).await {
-            Ok(status @ SpareStatus::Ready { .. }) => (status, COPY_INTERVAL),
-            Ok(status) => (status, RETRY_INTERVAL),
+        let takes_over = will_catch_up && is_reader_leaving(&context.view());
+        let publication = takes_over.then_some(&*context.publication);
+        will_catch_up &= !takes_over;
+        let renewed = spare
+            .renew(&assignment.new_slot_name(), publication, copy)
+            .await;
+        let (status, pause) = match renewed {
+            Ok(Ok(())) if takes_over => catch_up(context, &spare.session, copy).await,
+            Ok(Ok(())) => (
+                SpareStatus::Ready {
+                    stream: spare.session.stream,
+                    will_catch_up,
+                },
+                COPY_INTERVAL,
+            ),
+            Ok(Err(reason)) => (
+                SpareStatus::Failed {
+                    reason: reason.to_owned(),
+                },
+                RETRY_INTERVAL,
+            ),
             Err(ChangeError {
                 kind: ChangeErrorKind::CopyRefused,
                 message: reason,
@@ -72,8 +97,50 @@ pub(super) async fn run(
             context.tracker.report_spare(term, status.clone());
             reported = status;
         }
-        sleep(pause).await;
+        tokio::select! {
+            () = sleep(pause) => {}
+            _ = context.until_view(is_reader_leaving), if will_catch_up => {}
+        }
     }
+}
+
+/// Whether the reader has announced that it is leaving.
+pub(super) fn is_reader_leaving(view: &View) -> bool {
+    let reader = view
+        .changes()
+        .reader
+        .and_then(|reader| view.member(reader.node));
+    reader.is_some_and(|reader| reader.status == MemberStatus::Leaving)
+}
+
+/// Waits while the server decodes the WAL that the copy retains, which the reader's stream covers meanwhile. Returns the
+/// status to report, and the pause before the next copy.
+async fn catch_up(
+    context: &Context,
+    session: &Session,
+    copy: &mut Option<HeldCopy>,
+) -> (SpareStatus, Duration) {
+    let ready = |will_catch_up| SpareStatus::Ready {
+        stream: session.stream,
+        will_catch_up,
+    };
+    context.tracker.report_spare(session.term, ready(true));
+    if let Some(held) = copy
+        && let Ok(Err(error)) = timeout(
+            Duration::from_millis(READER_CATCH_UP_MS),
+            held.slot.catch_up(),
+        )
+        .await
+    {
+        *copy = None;
+        return (
+            SpareStatus::Failed {
+                reason: error.message,
+            },
+            Duration::ZERO,
+        );
+    }
+    (ready(false), TAKEOVER_TIMEOUT)
 }
 
 /// Waits until the reader of `term` has announced its slot, which is fixed for the term.
@@ -94,12 +161,14 @@ struct Spare<'a> {
 
 impl Spare<'_> {
     /// Replaces `copy` with a new slot copy. If the reader's slot no longer exists, the old copy is kept for the
-    /// takeover, until the server drops it as idle.
+    /// takeover, until the server drops it as idle. With a `publication`, the server starts decoding the copy. The inner
+    /// error says why the reader's slot cannot be copied.
     async fn renew(
         &self,
         name: &str,
+        publication: Option<&str>,
         copy: &mut Option<HeldCopy>,
-    ) -> Result<SpareStatus, ChangeError> {
+    ) -> Result<Result<(), &'static str>, ChangeError> {
         let Session { term, stream, slot } = &self.session;
         let connection = self.source.replication_connection().await?;
         let is_excessive = |bytes: Option<u64>| {
@@ -112,21 +181,25 @@ impl Spare<'_> {
         }
         let retained = connection.retained_bytes(slot).await?;
         if retained.is_none() {
-            let reason = "the reader's replication slot no longer exists".to_owned();
-            return Ok(SpareStatus::Failed { reason });
+            return Ok(Err("the reader's replication slot no longer exists"));
         }
         if is_excessive(retained) {
-            let reason = "the reader's replication slot exceeds changes.max_retained".to_owned();
-            return Ok(SpareStatus::Failed { reason });
+            return Ok(Err(
+                "the reader's replication slot exceeds changes.max_retained",
+            ));
+        }
+        let mut slot = connection.copy_slot(slot, name).await?;
+        if let Some(publication) = publication {
+            slot = slot.start_early(publication).await?;
         }
         *copy = Some(HeldCopy {
-            slot: connection.copy_slot(slot, name).await?,
+            slot,
             origin: SlotCopy {
                 stream: *stream,
                 copied_term: *term,
             },
         });
-        Ok(SpareStatus::Ready { stream: *stream })
+        Ok(Ok(()))
     }
 }
 

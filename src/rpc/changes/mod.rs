@@ -72,8 +72,9 @@ pub(crate) enum ReaderMessage {
 pub(crate) enum SpareStatus {
     #[default]
     Waiting,
-    /// The spare has a copy of this stream's replication slot.
-    Ready { stream: u64 },
+    /// The spare has a copy of this stream's replication slot. With `will_catch_up`, a leaving reader should wait for
+    /// another report.
+    Ready { stream: u64, will_catch_up: bool },
     /// The last attempt to copy the slot failed.
     Failed { reason: String },
     /// The server does not allow copying a slot.
@@ -255,9 +256,16 @@ impl wire::Barrier {
 impl From<SpareStatus> for wire::SpareStatus {
     fn from(status: SpareStatus) -> Self {
         use wire::spare_status::State;
+        let will_catch_up = matches!(
+            status,
+            SpareStatus::Ready {
+                will_catch_up: true,
+                ..
+            }
+        );
         let (state, stream, reason) = match status {
             SpareStatus::Waiting => (State::Waiting, 0, String::new()),
-            SpareStatus::Ready { stream } => (State::Ready, stream, String::new()),
+            SpareStatus::Ready { stream, .. } => (State::Ready, stream, String::new()),
             SpareStatus::Failed { reason } => (State::Failed, 0, reason),
             SpareStatus::Refused { reason } => (State::Refused, 0, reason),
         };
@@ -265,6 +273,7 @@ impl From<SpareStatus> for wire::SpareStatus {
             state: state.into(),
             stream,
             reason,
+            will_catch_up,
         }
     }
 }
@@ -275,7 +284,10 @@ impl From<wire::SpareStatus> for SpareStatus {
         let (state, stream, reason) = (status.state(), status.stream, status.reason);
         match state {
             State::Waiting => Self::Waiting,
-            State::Ready => Self::Ready { stream },
+            State::Ready => Self::Ready {
+                stream,
+                will_catch_up: status.will_catch_up,
+            },
             State::Failed => Self::Failed { reason },
             State::Refused => Self::Refused { reason },
         }

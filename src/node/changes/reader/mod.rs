@@ -28,10 +28,10 @@ use self::driver::Driver;
 use self::error::ReaderError;
 use self::setup::OpenedStream;
 use super::roles::{Assignment, Context};
-use super::spare::HeldCopy;
+use super::spare::{HeldCopy, is_reader_leaving};
 use super::status::Phase;
 use crate::ids::NodeId;
-use crate::membership::leaving::READER_HANDOVER_MS;
+use crate::membership::leaving::{READER_CATCH_UP_MS, READER_HANDOVER_MS};
 use crate::net::jittered;
 use crate::origin::changes::ChangeErrorKind;
 use crate::rpc::changes::SpareStatus;
@@ -53,6 +53,10 @@ const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Minimum term duration, which limits the rate of reader changes when every stream fails immediately.
 const MIN_TERM: Duration = Duration::from_secs(1);
+
+/// How long a leaving reader waits for a view that marks it as leaving, without which the spare does not catch up. A leave is not
+/// announced while rebalancing is paused.
+const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The latest report of each node that is or was the spare in this term.
 type SpareReports = BTreeMap<NodeId, SpareStatus>;
@@ -175,29 +179,46 @@ impl Term<'_> {
         }
     }
 
-    /// During a graceful leave, resigns once the spare has a slot copy, is refused one by the server, or times out.
+    /// Waits until the spare's status satisfies `condition`. Cancel-safe.
+    async fn until_spare(&self, condition: fn(&SpareStatus) -> bool) {
+        let (mut reports, mut views) = (self.spare.subscribe(), self.context.views());
+        loop {
+            let status = spare_status(&reports.borrow_and_update(), &views.borrow_and_update());
+            if condition(&status) {
+                return;
+            }
+            tokio::select! {
+                _ = reports.changed() => {}
+                _ = views.changed() => {}
+            }
+        }
+    }
+
+    /// During a graceful leave, resigns once the spare has caught up on a slot copy, is refused one by the server, or
+    /// times out.
     async fn hand_over(&self) {
         let context = self.context;
         context.proposer.leaving().await;
-        let (mut reports, mut views) = (self.spare.subscribe(), context.views());
-        let spare_reported = async {
-            loop {
-                let status = spare_status(&reports.borrow_and_update(), &views.borrow_and_update());
-                if is_settled(&status) {
-                    return;
-                }
-                tokio::select! {
-                    _ = reports.changed() => {}
-                    _ = views.changed() => {}
-                }
-            }
-        };
         let limit = Duration::from_millis(READER_HANDOVER_MS);
-        if timeout(limit, spare_reported).await.is_err() {
+        if timeout(limit, self.until_spare(is_settled)).await.is_err() {
             tracing::warn!(
                 ?limit,
                 "no spare has a copy of the replication slot, so the stream will have a gap"
             );
+        } else if timeout(ANNOUNCE_TIMEOUT, context.until_view(is_reader_leaving))
+            .await
+            .is_ok()
+        {
+            let limit = Duration::from_millis(READER_CATCH_UP_MS).min(context.leave_timeout / 2);
+            if timeout(limit, self.until_spare(has_caught_up))
+                .await
+                .is_err()
+            {
+                tracing::warn!(
+                    ?limit,
+                    "the spare has not caught up, so the groups may fall behind"
+                );
+            }
         }
         // Without a spare, this node would be assigned the role again.
         context.until_view(has_spare).await;
@@ -216,6 +237,18 @@ fn is_settled(status: &SpareStatus) -> bool {
         status,
         SpareStatus::Ready { .. } | SpareStatus::Refused { .. }
     )
+}
+
+/// Whether the spare has caught up, or cannot.
+fn has_caught_up(status: &SpareStatus) -> bool {
+    is_settled(status)
+        && !matches!(
+            status,
+            SpareStatus::Ready {
+                will_catch_up: true,
+                ..
+            }
+        )
 }
 
 /// The status of the view's spare.

@@ -9,7 +9,6 @@ use super::connection::{CHECK_TIMEOUT, Connections, Database, observed, timed_ou
 use super::error::{ReaderError, check_health};
 use super::progress::publish_blocking;
 use crate::changes::Lsn;
-use crate::changes::pgoutput::Extractor;
 use crate::changes::takeover::{continues, is_usable};
 use crate::ids::GroupId;
 use crate::node::changes::roles::{Assignment, Context};
@@ -87,12 +86,11 @@ pub(super) async fn open(
     };
     let database = Box::pin(Database::new(source, &session.slot, horizon, connections)).await?;
     check_health(database.health().await?, context.max_retained_bytes)?;
-    let mut extractor = Extractor::new();
-    for group in &continued {
-        extractor.set_group(group.group, &group.resolved.rules);
-    }
     let position = slot.position();
-    let stream = slot.start(&context.publication, extractor).await?;
+    let mut stream = slot.start(&context.publication).await?;
+    for group in &continued {
+        (stream.extractor()).set_group(group.group, &group.resolved.rules);
+    }
     tracing::info!(
         slot = session.slot,
         %position,

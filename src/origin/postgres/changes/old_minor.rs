@@ -47,7 +47,7 @@ pub(super) fn fixed_release(version: u32) -> Option<String> {
 }
 
 impl Horizon {
-    /// Reads the horizon of a slot before it streams, or of a new slot before it is created.
+    /// Reads the horizon of a slot before it is advanced, or of a new slot before it is created.
     pub(crate) async fn read(
         connection: &ProbeConnection,
         slot: &str,

@@ -7,7 +7,7 @@ use bytes::{BufMut, BytesMut};
 use futures_util::FutureExt;
 use postgres_protocol::message::frontend;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::dedicated::REQUEST_TIMEOUT;
 use super::error::{ChangeError, ChangeErrorKind, with_timeout};
@@ -29,6 +29,19 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The PostgreSQL epoch, 1 January 2000.
 const POSTGRES_EPOCH_UNIX_MS: u64 = 946_684_800_000;
 
+/// The interval at which a stream that is catching up requests the server's position.
+const CATCH_UP_INTERVAL: Duration = Duration::from_millis(50);
+
+/// A message at the start of a stream.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum StartupMessage {
+    /// The position up to which the server has read the WAL.
+    Keepalive(Lsn),
+    /// A change, or an oversized message. It stays in the input.
+    Change,
+    Other,
+}
+
 /// A running stream. Dropping it closes the connection, which drops its slot.
 ///
 /// The stream sends no status updates on its own, so the server disconnects if the caller stalls for 30 s.
@@ -38,8 +51,10 @@ pub(crate) struct ReplicationStream {
     input: Box<[u8]>,
     /// The unsent remainder of a message, buffered so that a cancelled send does not corrupt the stream.
     output: BytesMut,
-    /// Events that arrived together with the start of the stream.
+    /// Events from before the first call of `next`. None of them is a change.
     early_events: Vec<Event>,
+    /// Input from before that call that the extractor has not seen, because it may lack its groups.
+    early_input: BytesMut,
     is_reply_requested: bool,
     last_received: Instant,
     /// When the oldest unanswered request for a reply times out.
@@ -47,7 +62,8 @@ pub(crate) struct ReplicationStream {
 }
 
 impl ReplicationStream {
-    /// Sends a `START_REPLICATION` command, and waits until the server accepts it.
+    /// Sends a `START_REPLICATION` command, and waits until the server accepts it. No change is extracted before
+    /// [`next`](Self::next).
     pub(super) async fn start(
         transport: Transport,
         command: &str,
@@ -59,6 +75,7 @@ impl ReplicationStream {
             input: vec![0; READ_BYTES].into(),
             output: BytesMut::new(),
             early_events: Vec::new(),
+            early_input: BytesMut::new(),
             is_reply_requested: false,
             last_received: Instant::now(),
             reply_deadline: None,
@@ -66,16 +83,62 @@ impl ReplicationStream {
         frontend::query(command, &mut stream.output)
             .map_err(|error| ChangeError::from_io(&error))?;
         let handshake = async {
-            let mut events = Vec::new();
             stream.flush().await?;
-            while !stream.extractor.is_started() {
-                stream.read(&mut events).await?;
-            }
-            Ok::<_, ChangeError>(events)
+            while !stream.extractor.is_started()
+                && stream.read_early().await? != StartupMessage::Change
+            {}
+            Ok::<_, ChangeError>(())
         };
-        stream.early_events =
-            with_timeout(REQUEST_TIMEOUT, "START_REPLICATION", handshake).await??;
+        with_timeout(REQUEST_TIMEOUT, "START_REPLICATION", handshake).await??;
         Ok(stream)
+    }
+
+    /// Waits until the server has decoded the WAL before `position` again, where the stream begins. It confirms nothing,
+    /// so it cannot act as a synchronous standby. Cancel-safe, but the caller must limit its duration.
+    pub(super) async fn catch_up(&mut self, position: Lsn) -> Result<(), ChangeError> {
+        // Before its first record, the server reports the slot's own position.
+        let mut is_first = true;
+        loop {
+            self.send_status(Lsn(0), true).await?;
+            let decoded = loop {
+                match self.read_early().await? {
+                    StartupMessage::Change => return Ok(()),
+                    StartupMessage::Keepalive(decoded) => break decoded,
+                    StartupMessage::Other => {}
+                }
+            };
+            if !std::mem::take(&mut is_first) && decoded >= position {
+                return Ok(());
+            }
+            sleep(CATCH_UP_INTERVAL).await;
+        }
+    }
+
+    /// Passes one message to the extractor, unless the next one is a change. Cancel-safe.
+    async fn read_early(&mut self) -> Result<StartupMessage, ChangeError> {
+        loop {
+            if let [tag, a, b, c, d, ref body @ ..] = self.early_input[..] {
+                let length = 1 + u32::from_be_bytes([a, b, c, d]) as usize;
+                let kind = body.first().filter(|_| tag == b'd');
+                if kind == Some(&b'w') || length > READ_BYTES {
+                    return Ok(StartupMessage::Change);
+                }
+                if length <= self.early_input.len() {
+                    let position = body
+                        .get(1..)
+                        .and_then(<[u8]>::first_chunk)
+                        .filter(|_| kind == Some(&b'k'));
+                    let early = position.map_or(StartupMessage::Other, |it| {
+                        StartupMessage::Keepalive(Lsn(u64::from_be_bytes(*it)))
+                    });
+                    let message = self.early_input.split_to(length);
+                    self.extractor.feed(&message, &mut self.early_events)?;
+                    return Ok(early);
+                }
+            }
+            let length = self.receive().await?;
+            self.early_input.extend_from_slice(&self.input[..length]);
+        }
     }
 
     /// The extractor, for changing its groups.
@@ -88,10 +151,15 @@ impl ReplicationStream {
     /// # Errors
     /// The stream has ended, or the server has not replied to a status update for 30 s.
     pub(crate) async fn next(&mut self, events: &mut Vec<Event>) -> Result<(), ChangeError> {
-        if self.early_events.is_empty() {
-            return self.read(events).await;
+        if self.early_events.is_empty() && self.early_input.is_empty() {
+            let length = self.receive().await?;
+            self.extractor.feed(&self.input[..length], events)?;
+        } else {
+            events.append(&mut self.early_events);
+            self.extractor
+                .feed(&std::mem::take(&mut self.early_input), events)?;
         }
-        events.append(&mut self.early_events);
+        self.is_reply_requested |= self.extractor.take_reply_request();
         Ok(())
     }
 
@@ -121,7 +189,8 @@ impl ReplicationStream {
         with_timeout(REQUEST_TIMEOUT, "a replication status update", send).await?
     }
 
-    async fn read(&mut self, events: &mut Vec<Event>) -> Result<(), ChangeError> {
+    /// Reads into `input`, and returns the length.
+    async fn receive(&mut self) -> Result<usize, ChangeError> {
         let read = self.transport.read(&mut self.input);
         let read = match self.reply_deadline {
             None => read.await,
@@ -136,9 +205,7 @@ impl ReplicationStream {
         }
         self.last_received = Instant::now();
         self.reply_deadline = None;
-        self.extractor.feed(&self.input[..length], events)?;
-        self.is_reply_requested |= self.extractor.take_reply_request();
-        Ok(())
+        Ok(length)
     }
 
     async fn flush(&mut self) -> Result<(), ChangeError> {

@@ -58,9 +58,14 @@ pub(crate) struct ReplicationConnection {
 /// A temporary slot with its connection. The server drops the slot when this is dropped, or after 30 s without
 /// [`start`](Self::start).
 pub(crate) struct Slot {
-    owner: ReplicationConnection,
+    owner: Owner,
     name: String,
     position: Lsn,
+}
+
+enum Owner {
+    Idle(Box<ReplicationConnection>),
+    Streaming(Box<ReplicationStream>),
 }
 
 impl ReplicationConnection {
@@ -205,7 +210,7 @@ impl ReplicationConnection {
         })?;
         let position = last_row(messages).and_then(|row| row.get(0)?.parse().ok());
         Ok(Slot {
-            owner: self,
+            owner: Owner::Idle(Box::new(self)),
             name: name.to_owned(),
             position: position.ok_or_else(|| ChangeError::unexpected_result(REQUEST))?,
         })
@@ -222,18 +227,18 @@ impl Slot {
         self.position
     }
 
-    /// Starts to stream the changes of `publication` through `extractor`, which must be unused.
-    pub(crate) async fn start(
-        self,
-        publication: &str,
-        extractor: Extractor,
-    ) -> Result<ReplicationStream, ChangeError> {
+    /// Starts to stream the changes of `publication`, unless [`start_early`](Self::start_early) has. The stream's
+    /// extractor has no groups, and has seen no change.
+    pub(crate) async fn start(self, publication: &str) -> Result<ReplicationStream, ChangeError> {
         let ReplicationConnection {
             connection,
             handover,
             encoding,
             ..
-        } = self.owner;
+        } = match self.owner {
+            Owner::Idle(connection) => *connection,
+            Owner::Streaming(stream) => return Ok(*stream),
+        };
         connection.check_current()?;
         connection.stop_driver();
         let transport = handover.take().expect("only `start` takes the transport");
@@ -242,7 +247,31 @@ impl Slot {
             quote_identifier(&self.name),
             literal(&quote_identifier(publication))
         );
-        ReplicationStream::start(transport, &command, extractor.with_encoding(encoding)).await
+        ReplicationStream::start(
+            transport,
+            &command,
+            Extractor::new().with_encoding(encoding),
+        )
+        .await
+    }
+
+    /// Makes the server start decoding. It must first read all WAL that the slot retains.
+    pub(crate) async fn start_early(self, publication: &str) -> Result<Self, ChangeError> {
+        let (name, position) = (self.name.clone(), self.position);
+        let owner = Owner::Streaming(Box::new(self.start(publication).await?));
+        Ok(Self {
+            owner,
+            name,
+            position,
+        })
+    }
+
+    /// After [`start_early`](Self::start_early), waits until the server has reached the slot's position. Cancel-safe.
+    pub(crate) async fn catch_up(&mut self) -> Result<(), ChangeError> {
+        match &mut self.owner {
+            Owner::Idle(_) => Ok(()),
+            Owner::Streaming(stream) => stream.catch_up(self.position).await,
+        }
     }
 }
 

@@ -133,6 +133,50 @@ async fn a_rolling_restart_that_follows_the_reader_resets_nothing() {
 }
 
 #[tokio::test]
+async fn a_leaving_reader_streams_until_its_successor_has_decoded_an_open_transaction() {
+    let mut followed = three_nodes().await;
+    let generation = followed.generation("t").await;
+    let writer = followed.connect().await;
+    let long = "begin; create table bulk as select generate_series(1, 500000) n";
+    writer.batch_execute(long).await.unwrap();
+    update_all(&followed, "before");
+    until_all_cached(&followed, "before").await;
+    let position = followed.sql("select pg_current_wal_flush_lsn()");
+    until(
+        "the reader has confirmed the transaction's WAL",
+        async || {
+            let query = format!(
+                "select max(confirmed_flush_lsn) >= '{position}' from pg_replication_slots"
+            );
+            (followed.sql(&query) == "t").then_some(()).ok_or(())
+        },
+    )
+    .await;
+
+    followed.spare().await;
+    let (reader, term) = (followed.reader().await, term(&followed).await);
+    let process = followed.cluster.nodes[reader].take().unwrap();
+    let sender = followed.sql("select pid from pg_stat_replication where sent_lsn is not null");
+    process.signal(Signal::SIGTERM);
+    // The successor's position, in the first sample without the reader's WAL sender.
+    let query = format!(
+        "select coalesce(max(sent_lsn) >= '{position}', false) from pg_stat_replication \
+         having not bool_or(pid = {sender})"
+    );
+    let monitor = followed.connect().await;
+    let has_caught_up: bool = until("the reader's stream has ended", async || {
+        let row = monitor.query_opt(&query, &[]).await.unwrap();
+        row.map(|row| row.get(0)).ok_or(())
+    })
+    .await;
+    assert!(has_caught_up);
+    until_streaming_after(&followed, term).await;
+    update_all(&followed, "after");
+    until_all_cached(&followed, "after").await;
+    assert_eq!(followed.generation("t").await, generation);
+}
+
+#[tokio::test]
 async fn a_server_that_refuses_slot_copies_is_followed_without_a_spare() {
     let revoke = "revoke execute on function pg_copy_logical_replication_slot(name, name), \
         pg_copy_logical_replication_slot(name, name, boolean), \
