@@ -21,6 +21,30 @@ pub(crate) fn used_with_children(process: u32) -> Duration {
     all.filter_map(used).sum()
 }
 
+/// The CPU time of a single-threaded process and its children, including those that have exited.
+pub(crate) fn used_by_family(process: u32) -> Duration {
+    let read = |process: u32, file| {
+        std::fs::read_to_string(format!("/proc/{process}/{file}")).unwrap_or_default()
+    };
+    // The scheduler counts nanoseconds, whereas `stat` would round each process to a tick.
+    let running = std::iter::once(process).chain(children(process));
+    let running = running.filter_map(|process| {
+        read(process, "schedstat")
+            .split(' ')
+            .next()?
+            .parse::<u64>()
+            .ok()
+    });
+    let stat = read(process, "stat");
+    let fields = stat.rsplit(") ").next().unwrap_or_default().split(' ');
+    let exited: u64 = fields
+        .skip(13)
+        .take(2)
+        .filter_map(|ticks| ticks.parse::<u64>().ok())
+        .sum();
+    Duration::from_nanos(running.sum()) + Duration::from_millis(exited * TICK_MS)
+}
+
 /// The processes that the first thread of this one has started and that still run.
 pub(crate) fn children(of: u32) -> Vec<u32> {
     let list = std::fs::read_to_string(format!("/proc/{of}/task/{of}/children"));

@@ -4,17 +4,16 @@
 
 use std::cell::RefCell;
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use anyhow::ensure;
 use futures_util::future::try_join_all;
-use tokio::time::{Instant, interval_at};
+use tokio::time::Instant;
 use tokio_postgres::{Client, Statement};
 
 use super::millis;
 use super::testbed::{Cluster, Database, Options, ROWS, connect, read};
 use super::valkey;
-use super::workload::{SELECT, UPDATE, WRITES_PER_SECOND, draw_id};
+use super::workload::{SELECT, UPDATE, WRITES_PER_SECOND, draw_id, schedule};
 use crate::print;
 use crate::testkit::http::Connection;
 use crate::testkit::place::Place;
@@ -86,12 +85,6 @@ async fn run(name: &str, database: &Database, target: Target) -> anyhow::Result<
         server.statements("%") - loads - writes,
     ));
     Ok(())
-}
-
-/// The schedule of one of `clients` clients that share `rate` operations per second.
-fn schedule(rate: u32, clients: u32, index: u32) -> tokio::time::Interval {
-    let spacing = Duration::from_secs(1) / rate;
-    interval_at(Instant::now() + spacing * index, spacing * clients)
 }
 
 async fn write_rows(

@@ -7,20 +7,41 @@ use tokio::time::{Instant, sleep};
 
 use super::control_stream::{ControlStream, MARKER};
 use super::testbed::{Cluster, Database, Options, connect, is_cached, read, warm};
+use super::workload::write_steadily;
 use super::{millis, quantile};
 use crate::print;
 use crate::testkit::http::Connection;
 use crate::testkit::wait::in_time;
 
-const SAMPLES: usize = 2_000;
+const SAMPLES: usize = 500;
 
-/// Lets the previous write's work finish, so that samples are independent.
-const PAUSE: Duration = Duration::from_millis(2);
+/// Lets the previous write's work finish, and the limit on probes recover, so that samples are independent.
+const PAUSE: Duration = Duration::from_millis(20);
+
+/// The other writes per second in the second series.
+const STEADY_WRITES: u32 = 200;
 
 pub(super) async fn measure() -> anyhow::Result<()> {
     let database = Database::start()?;
     let cluster = Cluster::start(database.server.url(), Options::default()).await;
     let mut control = ControlStream::start(&database).await?;
+    print(&format!(
+        "\n## Latency\n\n{SAMPLES} samples each, interleaved.\n\n| Other writes/s | ms | p50 | p99 | max |\n|---|---|---|---|---|\n"
+    ));
+    sample(0, &database, &cluster, &mut control).await?;
+    tokio::select! {
+        sampled = sample(STEADY_WRITES, &database, &cluster, &mut control) => sampled,
+        Err(error) = write_steadily(database.server.url(), STEADY_WRITES) => Err(error),
+    }
+}
+
+async fn sample(
+    writes: u32,
+    database: &Database,
+    cluster: &Cluster,
+    control: &mut ControlStream<'_>,
+) -> anyhow::Result<()> {
+    let mut random = fastrand::Rng::with_seed(0);
     let client = connect(database.server.url()).await?;
     let update = |table| {
         format!("update {table} set version = version + 1, note = '{MARKER}' where id = $1")
@@ -41,7 +62,8 @@ pub(super) async fn measure() -> anyhow::Result<()> {
             samples.push(millis(began.elapsed()));
             ensure!(response.status == 200, "{response:?}");
         }
-        sleep(PAUSE).await;
+        // A fixed pause would synchronize the samples with the probes.
+        sleep(PAUSE + Duration::from_millis(random.u64(..30))).await;
         let began = Instant::now();
         client.execute(&update_followed, &[&(id as i64)]).await?;
         commit.push(millis(began.elapsed()));
@@ -57,9 +79,6 @@ pub(super) async fn measure() -> anyhow::Result<()> {
         client.execute(&update_control, &[&(id as i64)]).await?;
         received.push(millis(control.next_marker().await? - began));
     }
-    print(&format!(
-        "\n## Latency\n\n{SAMPLES} samples each, interleaved.\n\n| ms | p50 | p99 | max |\n|---|---|---|---|\n"
-    ));
     for (name, samples) in [
         ("UPDATE sent to commit returned", commit),
         (
@@ -74,7 +93,9 @@ pub(super) async fn measure() -> anyhow::Result<()> {
         ("Hit with `Gcache-After: now`", strict),
     ] {
         let [p50, p99, max] = [0.5, 0.99, 1.0].map(|rank| quantile(&samples, rank));
-        print(&format!("| {name} | {p50:.2} | {p99:.2} | {max:.2} |\n"));
+        print(&format!(
+            "| {writes} | {name} | {p50:.2} | {p99:.2} | {max:.2} |\n"
+        ));
     }
     Ok(())
 }

@@ -5,7 +5,10 @@ mod control_stream;
 mod failover;
 mod large_transaction;
 mod latency;
+mod offload;
 mod rate;
+mod resets;
+mod schemas;
 mod soak;
 mod testbed;
 mod valkey;
@@ -27,7 +30,7 @@ pub(crate) struct Args {
     /// Seed of the soak test's database administrator
     #[arg(long, default_value_t = 0)]
     seed: u64,
-    /// Rounds of the rate and failover measurements
+    /// Rounds of the offload, rate and failover measurements
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
     /// Passed by `cargo bench`
@@ -37,6 +40,12 @@ pub(crate) struct Args {
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Part {
+    /// PostgreSQL's CPU without a cache, with Valkey and with gcache
+    Offload,
+    /// PostgreSQL's CPU, starts and takeovers with 200 tables and 2,000 partitions
+    Schemas,
+    /// Near-cache hits while another group is reset every second
+    Resets,
     /// Time from a write to its invalidation
     Latency,
     /// Sustained invalidations per second
@@ -65,6 +74,9 @@ pub(crate) fn measure(args: &Args) -> anyhow::Result<()> {
     runtime.block_on(async {
         for part in Part::value_variants().iter().filter(selected) {
             match part {
+                Part::Offload => Box::pin(offload::measure(args.rounds)).await?,
+                Part::Schemas => Box::pin(schemas::measure()).await?,
+                Part::Resets => resets::measure().await?,
                 Part::Latency => latency::measure().await?,
                 Part::Rate => rate::measure(args.rounds).await?,
                 Part::LargeTransaction => large_transaction::measure().await?,

@@ -7,12 +7,14 @@ use std::time::Duration;
 use anyhow::ensure;
 use gcache::topology::state::State;
 use tempfile::TempDir;
+use tokio::time::Instant;
 use tokio_postgres::{Client, NoTls};
 
 use crate::testkit::builder::Builder;
 use crate::testkit::http::{Answer, Connection, request, try_ask};
 use crate::testkit::metrics::sum;
 use crate::testkit::postgres::Postgres;
+use crate::testkit::proc::used_by_family;
 use crate::testkit::processes::Processes;
 use crate::testkit::wait::{in_time, until, until_every};
 
@@ -27,6 +29,9 @@ pub(super) const SERVER_SETTINGS: [&str; 4] = [
     "max_connections=200",
     "max_wal_size=4GB",
 ];
+
+pub(super) const GROUP: &str = "[groups.accounts]\ntable = 'accounts'\nkey_column = 'id'\nvalue_column = 'version'\n\
+    ttl = '1h'\nnegative_ttl = '5m'\nfollow = true\n";
 
 /// The interval of polls that run a command or scrape every node.
 const SLOW_POLL: Duration = Duration::from_millis(200);
@@ -49,6 +54,17 @@ impl Database {
             ));
         }
         Ok(Self { server, folder })
+    }
+
+    /// Awaits `work`, and returns the CPU that all of the server's processes used meanwhile, in percent of a core.
+    pub(super) async fn cpu_during(&self, work: impl Future) -> f64 {
+        let postmaster = self.server.server().as_raw().unsigned_abs();
+        let (before, began) = (used_by_family(postmaster), Instant::now());
+        work.await;
+        100.0
+            * used_by_family(postmaster)
+                .saturating_sub(before)
+                .div_duration_f64(began.elapsed())
     }
 }
 
@@ -115,10 +131,8 @@ impl Cluster {
             builder = builder.file("hosts", hosts);
         }
         let processes = builder.origin(origin).set(&options.settings).start().await;
-        let group = "[groups.accounts]\ntable = 'accounts'\nkey_column = 'id'\nvalue_column = 'version'\n\
-            ttl = '1h'\nnegative_ttl = '5m'\nfollow = true\n";
         processes.until_balanced().await;
-        processes.apply(&format!("{group}{}", options.group)).await;
+        processes.apply(&format!("{GROUP}{}", options.group)).await;
         let cluster = Self { processes };
         cluster.wait_until_stable().await;
         cluster

@@ -1,6 +1,11 @@
-//! The keys and the write that the soak test and the comparison with Valkey share.
+//! The keys, statements and pacing that several parts share.
 
-use super::testbed::ROWS;
+use std::convert::Infallible;
+use std::time::Duration;
+
+use tokio::time::{Instant, Interval, interval_at};
+
+use super::testbed::{ROWS, connect};
 
 /// Half of all operations go to this many rows, where reads race with writes. The other rows change so rarely that a
 /// lost invalidation is not hidden by the next one.
@@ -24,4 +29,20 @@ pub(super) fn pgbench_script() -> String {
         "\\set id random(0, case when random(0, 1) = 0 then {HOT_ROWS} else {ROWS} end - 1)\n{};\n",
         UPDATE.replace("$1", ":id")
     )
+}
+
+/// The schedule of one of `clients` clients that share `rate` operations per second.
+pub(super) fn schedule(rate: u32, clients: u32, index: u32) -> Interval {
+    let spacing = Duration::from_secs(1) / rate;
+    interval_at(Instant::now() + spacing * index, spacing * clients)
+}
+
+/// Updates the last row of `accounts` `rate` times per second, until it fails or is cancelled.
+pub(super) async fn write_steadily(url: &str, rate: u32) -> anyhow::Result<Infallible> {
+    let client = connect(url).await?;
+    let (update, mut schedule) = (client.prepare(UPDATE).await?, schedule(rate, 1, 0));
+    loop {
+        schedule.tick().await;
+        client.execute(&update, &[&(ROWS as i64 - 1)]).await?;
+    }
 }
