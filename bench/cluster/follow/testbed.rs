@@ -185,7 +185,15 @@ impl Cluster {
         .await;
         until("the frontend serves the group", async || {
             match try_ask(self.http(), "GET", "/v1/accounts/0").await {
-                Ok(it) if it.status == 200 && !it.cache_status().contains("detail") => Ok(()),
+                Ok(it)
+                    if it.status == 200
+                        && !it
+                            .cache_status()
+                            .replace("detail=hot", "")
+                            .contains("detail") =>
+                {
+                    Ok(())
+                }
                 other => Err(other),
             }
         })

@@ -189,7 +189,7 @@ async fn switch_schema(client: &Client, cluster: &Cluster, n: usize) -> anyhow::
         cluster.wait_until_stable().await;
         sleep(HOLD).await;
     }
-    Ok(client
-        .batch_execute(&format!("drop trigger {mirror} on accounts"))
-        .await?)
+    // By itself, DROP TRIGGER locks the partitions before their parent, and can deadlock with a write.
+    let drop = format!("begin; lock table accounts; drop trigger {mirror} on accounts; commit");
+    Ok(client.batch_execute(&drop).await?)
 }
