@@ -18,8 +18,9 @@ const ROWS: &str = "create table rows (k text primary key, v text); \
 /// Nothing is left over if one seat leaks.
 const ONE_SEAT: [&str; 2] = ["origin.max_connections=1", "origin.pipeline_depth=1"];
 
-const ACTIVE: &str = "from pg_stat_activity where application_name like 'gcache/%' \
-    and state = 'active' and query like '%pg_sleep%'";
+/// The slow statement, but not the statements that plan it, which contain the same text.
+const ACTIVE: &str =
+    "from pg_stat_activity where application_name like 'gcache/%' and wait_event = 'PgSleep'";
 
 fn groups() -> String {
     let sleep = "WITH nap AS MATERIALIZED (SELECT pg_sleep(30)) \
