@@ -74,7 +74,7 @@ pub(super) struct Driver {
     spare: watch::Sender<SpareReports>,
     known_databases: Databases,
     problems: Problems,
-    /// When a group first asked for a new stream.
+    /// When a group first requested a new stream.
     distrusted_at: Option<Instant>,
     is_checking_health: bool,
     /// `None` while a query for open transactions is in flight.
