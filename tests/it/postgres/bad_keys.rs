@@ -168,8 +168,12 @@ async fn a_key_whose_turn_never_came_has_no_cached_error() {
         "node.miss_queue_timeout=30s",
     ];
     let fronted = Fronted::start("select", &group, &set).await;
-    let keys: Vec<u64> = (100..120).chain([7]).collect();
-    let answers = get_all(&fronted, "slow", &keys).await;
-    assert_eq!(answers[20]["status"], 503, "{answers:?}");
-    fronted.get("slow", "7").await.assert_value("7");
+    // The first load may take only some of the keys, so each bad key is followed by a good one.
+    let keys: Vec<u64> = (1..=20).flat_map(|key| [100 + key, key]).collect();
+    let results = get_all(&fronted, "slow", &keys).await;
+    let is_untried = |(key, result): &(&u64, &Value)| **key < 100 && result["status"] == 503;
+    let untried = keys.iter().zip(&results).find(is_untried);
+    let key = untried.unwrap_or_else(|| panic!("{results:?}")).0;
+    let key = key.to_string();
+    fronted.get("slow", &key).await.assert_value(&key);
 }
