@@ -96,21 +96,28 @@ impl ReplicationStream {
     /// Waits until the server has decoded the WAL before `position` again, where the stream begins. It confirms nothing,
     /// so it cannot act as a synchronous standby. Cancel-safe, but the caller must limit its duration.
     pub(super) async fn catch_up(&mut self, position: Lsn) -> Result<(), ChangeError> {
-        // Before its first record, the server reports the slot's own position.
-        let mut is_first = true;
+        // The server sends one keepalive unrequested, after it has read its first record. That keepalive, and the reply to
+        // any request before it, report the slot's own position instead of the progress.
+        if self.next_keepalive().await?.is_none() {
+            return Ok(());
+        }
         loop {
             self.send_status(Lsn(0), true).await?;
-            let decoded = loop {
-                match self.read_early().await? {
-                    StartupMessage::Change => return Ok(()),
-                    StartupMessage::Keepalive(decoded) => break decoded,
-                    StartupMessage::Other => {}
-                }
-            };
-            if !std::mem::take(&mut is_first) && decoded >= position {
-                return Ok(());
+            match self.next_keepalive().await? {
+                Some(decoded) if decoded < position => sleep(CATCH_UP_INTERVAL).await,
+                _ => return Ok(()),
             }
-            sleep(CATCH_UP_INTERVAL).await;
+        }
+    }
+
+    /// Returns the position in the next keepalive, or `None` if a change comes first. Cancel-safe.
+    async fn next_keepalive(&mut self) -> Result<Option<Lsn>, ChangeError> {
+        loop {
+            match self.read_early().await? {
+                StartupMessage::Change => return Ok(None),
+                StartupMessage::Keepalive(decoded) => return Ok(Some(decoded)),
+                StartupMessage::Other => {}
+            }
         }
     }
 
@@ -237,4 +244,47 @@ fn put_status(output: &mut BytesMut, confirmed: Lsn, wants_reply: bool) {
     }
     output.put_u64(unix_ms().saturating_sub(POSTGRES_EPOCH_UNIX_MS) * 1000);
     output.put_u8(wants_reply.into());
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::duplex;
+    use tokio::time::timeout;
+
+    use super::*;
+    use crate::origin::postgres::pool::dial::replication::mock_transport;
+
+    const POSITION: u64 = 900;
+
+    fn keepalive(position: u64) -> Vec<u8> {
+        [&b"d\0\0\0\x16k"[..], &position.to_be_bytes(), &[0; 9]].concat()
+    }
+
+    #[tokio::test]
+    async fn a_slow_start_of_the_server_is_not_mistaken_for_having_caught_up() {
+        let (client, mut server) = duplex(1_024);
+        server.write_all(b"W\0\0\0\x07\0\0\0").await.unwrap();
+        let transport = mock_transport(client).await;
+        let start = ReplicationStream::start(transport, "", Extractor::new());
+        let mut stream = start.await.unwrap();
+        server.read_exact(&mut [0; 6]).await.unwrap();
+        let (mut status, mut reported) = ([0; 39], Vec::new());
+        let serve = async {
+            let early = timeout(CATCH_UP_INTERVAL, server.read_exact(&mut status));
+            let replies = usize::from(early.await.is_ok());
+            let initial = keepalive(POSITION).repeat(1 + replies);
+            server.write_all(&initial).await.unwrap();
+            for progress in [100, 500, POSITION] {
+                server.read_exact(&mut status).await.unwrap();
+                reported.push(progress);
+                server.write_all(&keepalive(progress)).await.unwrap();
+            }
+            std::future::pending().await
+        };
+        tokio::select! {
+            result = stream.catch_up(Lsn(POSITION)) => result.unwrap(),
+            () = serve => {}
+        }
+        assert_eq!(reported, [100, 500, POSITION]);
+    }
 }

@@ -68,6 +68,14 @@ impl Socket {
         })
     }
 
+    #[cfg(test)]
+    pub(super) async fn mock(stream: tokio::io::DuplexStream) -> Self {
+        Self {
+            stream: Some(Box::new(stream)),
+            permit: Arc::new(super::permits::Permits::new(1).take().await),
+        }
+    }
+
     fn stream(&mut self) -> Pin<&mut dyn Stream> {
         let stream = self.stream.as_mut();
         Pin::new(&mut **stream.expect("the stream is taken only on drop"))

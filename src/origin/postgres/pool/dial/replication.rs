@@ -37,6 +37,13 @@ const NO_WAL_SENDER: &str = "PostgreSQL has no free WAL sender (53300); raise ma
 /// A connection's byte stream, above TLS if it is encrypted.
 pub(in crate::origin::postgres) type Transport = Box<dyn TlsStream + Send + Unpin>;
 
+#[cfg(test)]
+pub(in crate::origin::postgres) async fn mock_transport(
+    stream: tokio::io::DuplexStream,
+) -> Transport {
+    Box::new(Socket::mock(stream).await)
+}
+
 impl TlsStream for Socket {
     fn channel_binding(&self) -> ChannelBinding {
         ChannelBinding::none()
