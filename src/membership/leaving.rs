@@ -36,11 +36,16 @@ const MAX_SETTLE_MS: u64 = 5_000;
 /// How long a leaving change reader waits for a spare with a copy of its slot, in milliseconds.
 pub(crate) const READER_HANDOVER_MS: u64 = 5_000;
 
+/// How long it then waits for a view that marks it as leaving, without which the spare does not catch up, in milliseconds.
+/// A leave is not announced while rebalancing is paused.
+pub(crate) const READER_ANNOUNCE_MS: u64 = 3_000;
+
 /// How long it then waits for the spare to decode the WAL that the copy retains, in milliseconds.
 pub(crate) const READER_CATCH_UP_MS: u64 = 15_000;
 
 /// The total time allowed for the change reader to resign, in milliseconds.
-const READER_RESIGN_TIMEOUT_MS: u64 = READER_HANDOVER_MS + READER_CATCH_UP_MS + 2_000;
+const READER_RESIGN_TIMEOUT_MS: u64 =
+    READER_HANDOVER_MS + READER_ANNOUNCE_MS + READER_CATCH_UP_MS + 1_000;
 
 /// The progress of a graceful leave.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

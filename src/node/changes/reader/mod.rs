@@ -31,7 +31,7 @@ use super::roles::{Assignment, Context};
 use super::spare::{HeldCopy, is_reader_leaving};
 use super::status::Phase;
 use crate::ids::NodeId;
-use crate::membership::leaving::{READER_CATCH_UP_MS, READER_HANDOVER_MS};
+use crate::membership::leaving::{READER_ANNOUNCE_MS, READER_CATCH_UP_MS, READER_HANDOVER_MS};
 use crate::net::jittered;
 use crate::origin::changes::ChangeErrorKind;
 use crate::rpc::changes::SpareStatus;
@@ -53,10 +53,6 @@ const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Minimum term duration, which limits the rate of reader changes when every stream fails immediately.
 const MIN_TERM: Duration = Duration::from_secs(1);
-
-/// How long a leaving reader waits for a view that marks it as leaving, without which the spare does not catch up. A leave is not
-/// announced while rebalancing is paused.
-const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The latest report of each node that is or was the spare in this term.
 type SpareReports = BTreeMap<NodeId, SpareStatus>;
@@ -200,12 +196,14 @@ impl Term<'_> {
         let context = self.context;
         context.proposer.leaving().await;
         let limit = Duration::from_millis(READER_HANDOVER_MS);
+        let announce_limit =
+            Duration::from_millis(READER_ANNOUNCE_MS).min(context.leave_timeout / 8);
         if timeout(limit, self.until_spare(is_settled)).await.is_err() {
             tracing::warn!(
                 ?limit,
                 "no spare has a copy of the replication slot, so the stream will have a gap"
             );
-        } else if timeout(ANNOUNCE_TIMEOUT, context.until_view(is_reader_leaving))
+        } else if timeout(announce_limit, context.until_view(is_reader_leaving))
             .await
             .is_ok()
         {
