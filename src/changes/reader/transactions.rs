@@ -18,7 +18,7 @@ const IMMEDIATE_PROBES: u64 = 3;
 const MAX_PROBE_DELAY_MS: u64 = 50;
 
 /// The average time between probes under steady writes, unless a barrier waits.
-pub(super) const SHARED_PROBE_INTERVAL_MS: u64 = 30;
+pub(super) const SHARED_PROBE_INTERVAL_MS: u64 = 40;
 
 /// The number of probes that may run without that interval after a pause.
 pub(super) const PROBE_BURST: u64 = 8;
