@@ -184,3 +184,23 @@ async fn a_locking_clause_is_named_even_if_the_role_may_only_select() {
     assert_one(&found, "denied", "error", &["permission denied"]);
     assert!(of(&found, "view")[0].1.contains("locks rows"), "{found:#}");
 }
+
+#[tokio::test]
+async fn loads_of_one_key_are_not_planned_each_time() {
+    let join = "SELECT a.id, b.v FROM a JOIN a b ON b.id = a.id + 1 WHERE a.id = ANY($1)";
+    let groups = table("rows", "a", "id", "v") + &query("joined", "bigint", join);
+    let sql = "create table a (id int primary key, v text); \
+        insert into a select n, n from generate_series(1, 3000) n; analyze a";
+    let (folder, postgres) = server(sql, &["pg_stat_statements.track_planning=on"], None);
+    let (url, set) = (postgres.url().to_owned(), ["origin.max_connections=2"]);
+    let fronted = Fronted::before(folder, postgres, &url, &groups, &set).await;
+    for key in 1..=100 {
+        let (key, next) = (key.to_string(), (key + 1).to_string());
+        fronted.get("rows", &key).await.assert_value(&key);
+        fronted.get("joined", &key).await.assert_value(&next);
+    }
+    // PostgreSQL builds five custom plans and a generic one, for each statement on each connection.
+    let plans = "select sum(plans) from pg_stat_statements where query like 'SELECT q.k, CASE%'";
+    let plans: u32 = fronted.postgres.sql(plans).parse().unwrap();
+    assert!((2..=60).contains(&plans), "{plans} plans for 200 loads");
+}

@@ -14,6 +14,7 @@ use crate::origin::postgres::pool::connections::Connection;
 use crate::origin::postgres::validate::columns::{Column, columns};
 use crate::origin::postgres::validate::query_check::check_query;
 use crate::origin::postgres::validate::{hidden_rows, lock_handlers};
+use crate::sql_lexer::{Kind, Token, tokenize};
 use crate::topology::model::group::{GroupDefinition, GroupSource};
 use crate::topology::model::keys::{KeyFormat, KeyType};
 use crate::topology::model::names::TableName;
@@ -25,6 +26,8 @@ pub(in crate::origin::postgres) struct Plan {
     /// (NULL if over the limit), the OID of the value's type, and the value's length. The OID reveals a type change
     /// that the cast would hide, after which `bytea` could be served in its text form.
     pub(in crate::origin::postgres) text: String,
+    /// The same statement for arrays of one key. See [`for_single_key`].
+    pub(in crate::origin::postgres) single_key_text: String,
     /// The format of each key part.
     pub(in crate::origin::postgres) key_types: Vec<KeyFormat>,
     /// The OID of the value's type.
@@ -99,6 +102,7 @@ impl Plan {
         warnings.extend(lock_warning);
         warnings.extend(base.batch_warning);
         Ok(Self {
+            single_key_text: for_single_key(&text, bytes - 1),
             text,
             key_types: base.key_types,
             value_type: base.value.oid,
@@ -151,6 +155,15 @@ impl Plan {
         })
     }
 
+    /// The text to prepare for a batch of `keys` keys.
+    pub(super) fn prepared_text(&self, keys: usize) -> &str {
+        if keys == 1 {
+            &self.single_key_text
+        } else {
+            &self.text
+        }
+    }
+
     /// Returns the statement's parameters: the key arrays and the value size limit.
     pub(in crate::origin::postgres) fn parameters<'a>(
         &self,
@@ -178,6 +191,22 @@ struct BaseStatement {
     properties: TableProperties,
     needs_custom_plan: bool,
     batch_warning: Option<String>,
+}
+
+/// Rewrites the first `arrays` parameters as arrays that visibly have one element.
+///
+/// A generic plan assumes ten elements in an array parameter. It then looks costlier than a custom plan for one key, so
+/// PostgreSQL would plan each load again, which takes longer than an index lookup.
+fn for_single_key(text: &str, arrays: usize) -> String {
+    let is_array = |token: &Token<'_>| {
+        token.kind == Kind::Parameter && token.text[1..].parse().is_ok_and(|n: usize| n <= arrays)
+    };
+    let (mut rewritten, mut end) = (String::new(), 0);
+    for token in tokenize(text).into_iter().filter(is_array) {
+        rewritten.extend([&text[end..token.start], "(ARRAY[", token.text, "[1]])"]);
+        end = token.end();
+    }
+    rewritten + &text[end..]
 }
 
 /// Arrays of keys with their types.
@@ -209,4 +238,17 @@ fn check_key(key: &Column, key_type: KeyType) -> Result<(), PgError> {
         key.name,
         key_type.name()
     )))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_key_arrays_are_rewritten_for_a_single_key() {
+        let text = "SELECT '$1', $$ $1 $$, $3 FROM unnest($1::int[], $2) -- $1";
+        let expected =
+            "SELECT '$1', $$ $1 $$, $3 FROM unnest((ARRAY[$1[1]])::int[], (ARRAY[$2[1]])) -- $1";
+        assert_eq!(for_single_key(text, 2), expected);
+    }
 }

@@ -78,7 +78,9 @@ impl OriginState {
                 // PostgreSQL does not parse a prepared statement again when one of its names comes to denote another
                 // object. With a different text, each connection prepares it again after a reset or a schema change.
                 let (generation, fingerprint) = (group.generation.0, schema.fingerprint());
-                plan.text += &format!(" /* generation {generation}, schema {fingerprint} */");
+                let comment = format!(" /* generation {generation}, schema {fingerprint} */");
+                plan.text += &comment;
+                plan.single_key_text += &comment;
                 Ok(CachedPlan {
                     plan: Arc::new(plan),
                     source: group.definition.source.clone(),
@@ -163,13 +165,15 @@ impl OriginState {
         Ok(())
     }
 
-    /// Closes the previous plan's prepared statement on all connections, unless the next plan uses it too.
+    /// Closes the previous plan's prepared statements on all connections, unless the next plan uses them too.
     fn close_replaced(&self, previous: Option<&CachedPlan>, next: &CachedPlan) {
         let previous = previous.map(|previous| &previous.plan);
         if let Some(plan) = previous.filter(|plan| plan.text != next.plan.text) {
             let types = plan.parameter_types();
             for server in self.servers() {
-                server.connections.statements().remove(&plan.text, &types);
+                for text in [&plan.text, &plan.single_key_text] {
+                    server.connections.statements().remove(text, &types);
+                }
             }
         }
     }

@@ -63,7 +63,10 @@ pub(in crate::origin::postgres) async fn run(
     // One round trip, with the position query sent first. Both must be polled throughout: the driver stops reading
     // the socket while a response is not consumed.
     let fence = check_fence(connection, needs);
-    let joined = pin!(join(fence, begin(connection, plan, &parameters)));
+    let joined = pin!(join(
+        fence,
+        begin(connection, plan, keys.len(), &parameters)
+    ));
     let (fence, response) = connection.between_transactions(joined).await;
     if response
         .as_ref()
@@ -74,7 +77,7 @@ pub(in crate::origin::postgres) async fn run(
     if fence.is_err() {
         // The statement may have been prepared before the replica replayed a schema change.
         let statements = &connection.client().statement_cache;
-        statements.remove(&plan.text, &plan.parameter_types());
+        statements.remove(plan.prepared_text(keys.len()), &plan.parameter_types());
     }
     let (tuples, commit) = response.map_err(|error| Failure::from_driver(&error, keys))?;
     fence?;
@@ -106,6 +109,7 @@ async fn check_fence(connection: &Connection, needs: &[Need]) -> Result<(), Fail
 async fn begin<'a>(
     connection: &'a Connection,
     plan: &'a Plan,
+    keys: usize,
     parameters: &'a [Parameter<'a>],
 ) -> Result<(RowStream, PendingCommit<'a>), tokio_postgres::Error> {
     if plan.catches_lock_timeouts {
@@ -119,7 +123,9 @@ async fn begin<'a>(
     let client = connection.client();
     let types = plan.parameter_types();
     for is_retry in [false, true] {
-        let statement = client.prepare_typed_cached(&plan.text, &types).await?;
+        let statement = client
+            .prepare_typed_cached(plan.prepared_text(keys), &types)
+            .await?;
         let values = parameters.iter().map(|(value, _)| *value as &dyn ToSql);
         match client.query_raw(&statement, values).await {
             Err(error) if is_outdated(&error) && !is_retry => client.statement_cache.clear(),
