@@ -13,14 +13,19 @@ import (
 	"net/http"
 	"net/url"
 	"os"
+	"regexp"
 	"strings"
 	"sync"
 	"time"
 )
 
-const timeout, retryFor, batchKeys = 5 * time.Second, 20 * time.Second, 250
+// The timeout must exceed frontend.deadline (10 s).
+const timeout, retryFor, batchKeys = 11 * time.Second, 20 * time.Second, 250
 const backoff, avoidFor, dnsFor = 10 * time.Millisecond, 10 * time.Second, 30 * time.Second
 const maxAttempts, budget = 16, 100
+
+// The database or the group is at fault, not the address.
+var originProblem = regexp.MustCompile(`"urn:gcache:problem:(deadline|origin-\w+|bad-statement|bad-value)"`)
 
 var (
 	bases      = []string{"http://127.0.0.1:9999"}
@@ -98,7 +103,7 @@ func begin(ctx context.Context) []*address {
 	resolveAt = time.Now().Add(dnsFor)
 	known, found := addresses, []*address(nil)
 	mu.Unlock()
-	ctx, cancel := context.WithTimeout(ctx, timeout/2)
+	ctx, cancel := context.WithTimeout(ctx, timeout/4)
 	defer cancel()
 	for _, base := range bases {
 		if u, err := url.Parse(strings.Trim(base, " /")); err == nil {
@@ -216,7 +221,7 @@ func request(method, group, name string, body []byte) (int, []byte) {
 			}
 		case a := <-ended:
 			delete(running, a)
-			isAnswered := a.status < 502 || a.status > 504
+			isAnswered := a.status < 502 || a.status > 504 || originProblem.Match(a.body)
 			a.report(isAnswered)
 			if isAnswered {
 				return a.status, a.body
@@ -265,9 +270,8 @@ func deleteBatch(group string, keys []string) []result {
 // Invalidate returns nil once every key is invalidated.
 func Invalidate(group string, keys ...string) error {
 	deadline := time.Now().Add(retryFor)
-	var failed []string
+	var failed, rejected []string
 	var cause result
-	isPermanent := false
 	for len(keys) > 0 {
 		batch := keys
 		if len(batch) > batchKeys {
@@ -275,22 +279,28 @@ func Invalidate(group string, keys ...string) error {
 		}
 		keys = keys[len(batch):]
 		for _, r := range deleteBatch(group, batch) {
-			if r.Status != 204 {
+			if r.Status != 204 && len(rejected) == 0 {
+				cause = r
+			}
+			if r.Status >= 500 || r.Status == 408 || r.Status == 429 {
 				failed = append(failed, string(r.Key))
-				if !isPermanent {
-					cause, isPermanent = r, r.Status < 500 && r.Status != 408 && r.Status != 429
-				}
+				continue
+			}
+			deadline = time.Now().Add(retryFor)
+			if r.Status != 204 {
+				rejected = append(rejected, string(r.Key))
 			}
 		}
-		isLate := time.Now().After(deadline)
-		if len(failed) == 0 || (len(keys) > 0 && !isLate) {
-			continue
+		if time.Now().After(deadline) {
+			break
 		}
-		keys, failed = append(failed, keys...), nil
-		if isPermanent || isLate {
-			return &InvalidationError{keys, cause}
+		if len(failed) > 0 && len(keys) == 0 {
+			keys, failed = failed, nil
+			time.Sleep(500 * time.Millisecond)
 		}
-		time.Sleep(500 * time.Millisecond)
+	}
+	if keys = append(append(rejected, failed...), keys...); len(keys) > 0 {
+		return &InvalidationError{keys, cause}
 	}
 	return nil
 }

@@ -9,9 +9,11 @@ import { setTimeout as sleep } from "node:timers/promises";
 const urls = (process.env.GCACHE ?? "http://127.0.0.1:9999").split(",").map((base) => new URL(base));
 const token = process.env.GCACHE_TOKEN;
 const headers = { "content-type": "application/json", ...(token && { authorization: `Bearer ${token}` }) };
-const TIMEOUT_MS = 5000, RETRY_MS = 20000, BATCH_KEYS = 250;
+const TIMEOUT_MS = 11000, RETRY_MS = 20000, BATCH_KEYS = 250; // The timeout must exceed frontend.deadline (10 s).
 const HEDGE_MS = Number(process.env.GCACHE_HEDGE_MS) || 250;
 const BACKOFF_MS = 10, AVOID_MS = 10000, DNS_MS = 30000, MAX_ATTEMPTS = 16, BUDGET = 100;
+// The database or the group is at fault, not the address.
+const ORIGIN_PROBLEM = /"urn:gcache:problem:(deadline|origin-\w+|bad-statement|bad-value)"/;
 const now = () => performance.now();
 /** @type {Address[]} */
 let addresses = [];
@@ -32,8 +34,11 @@ export class InvalidationError extends Error {
 }
 
 /** @param {Key} key */
+const isKey = (key) => typeof key === "string" || typeof key === "bigint" || Number.isSafeInteger(key);
+
+/** @param {Key} key */
 function keyText(key) {
-  if (typeof key === "string" || typeof key === "bigint" || Number.isSafeInteger(key)) return String(key);
+  if (isKey(key)) return String(key);
   throw new TypeError(`gcache: a key must be a string, BigInt or safe integer, not ${key}`);
 }
 
@@ -132,7 +137,7 @@ async function request(method, group, name, body) {
       const timer = sleep(Math.max(0, Math.min(nextAttempt, deadline) - now()), []);
       const [attempt, response] = await Promise.race([...running.values(), timer]);
       if (!running.delete(attempt)) continue;
-      if (![502, 503, 504].includes(response.status)) {
+      if (![502, 503, 504].includes(response.status) || ORIGIN_PROBLEM.test(response.body)) {
         Object.assign(attempt.address, { lastSuccess: now(), avoidUntil: 0 });
         return response;
       }
@@ -170,27 +175,34 @@ async function deleteBatch(group, keys) {
   return JSON.parse(body).results.filter((/** @type {KeyResult} */ result) => result.status !== 204);
 }
 
+/** @param {KeyResult} result */
+const isTemporary = ({ status }) => status >= 500 || status === 408 || status === 429;
+
 /**
  * Resolves once every key in the array is invalidated.
  * @param {string} group
  * @param {Key[]} keys
  */
 export async function invalidate(group, keys) {
-  const pending = keys.map(keyText), failed = [];
-  const deadline = now() + RETRY_MS;
+  const pending = keys.filter(isKey).map(String), failed = [], rejected = [];
+  let deadline = now() + RETRY_MS;
   while (pending.length > 0) {
-    failed.push(...(await deleteBatch(group, pending.splice(0, BATCH_KEYS))));
-    const isLate = now() > deadline;
-    if (failed.length === 0 || (pending.length > 0 && !isLate)) continue;
-    for (const result of failed) pending.push(result.key);
-    const permanent = failed.find(({ status }) => status < 500 && status !== 408 && status !== 429);
-    if (permanent || isLate) {
-      const message = `gcache: failed to invalidate ${pending.length} keys: ${JSON.stringify(permanent ?? failed[0])}`;
-      throw Object.assign(new InvalidationError(message), { keys: pending });
+    const batch = pending.splice(0, BATCH_KEYS), results = await deleteBatch(group, batch);
+    failed.push(...results.filter(isTemporary));
+    rejected.push(...results.filter((result) => !isTemporary(result)));
+    if (results.filter(isTemporary).length < batch.length) deadline = now() + RETRY_MS;
+    else if (now() > deadline) break;
+    if (failed.length > 0 && pending.length === 0) {
+      for (const result of failed.splice(0)) pending.push(result.key);
+      await sleep(500);
     }
-    failed.length = 0;
-    await sleep(500);
   }
+  const errors = [...rejected, ...failed];
+  if (errors.length > 0) {
+    const message = `gcache: failed to invalidate ${errors.length + pending.length} keys: ${JSON.stringify(errors[0])}`;
+    throw Object.assign(new InvalidationError(message), { keys: [...errors.map(({ key }) => key), ...pending] });
+  }
+  keys.forEach(keyText); // Throws for a wrong type, now that the other keys are invalidated.
 }
 
 /**

@@ -6,6 +6,7 @@ import http.client
 import json
 import os
 import queue
+import re
 import socket
 import ssl
 import threading
@@ -19,9 +20,11 @@ BASES = os.environ.get("GCACHE", "http://127.0.0.1:9999").split(",")
 URLS = [urllib.parse.urlsplit(base.strip().rstrip("/")) for base in BASES]
 TOKEN = os.environ.get("GCACHE_TOKEN")
 HEADERS = {"Content-Type": "application/json"} | ({"Authorization": f"Bearer {TOKEN}"} if TOKEN else {})
-TIMEOUT_SECONDS, RETRY_SECONDS, BATCH_KEYS = 5, 20, 250
+TIMEOUT_SECONDS, RETRY_SECONDS, BATCH_KEYS = 11, 20, 250  # The timeout must exceed frontend.deadline (10 s).
 HEDGE_SECONDS = int(os.environ.get("GCACHE_HEDGE_MS", 250)) / 1000
 BACKOFF_SECONDS, AVOID_SECONDS, DNS_SECONDS, MAX_ATTEMPTS, BUDGET = 0.01, 10, 30, 16, 100
+# The database or the group is at fault, not the address.
+ORIGIN_PROBLEM = re.compile(rb'"urn:gcache:problem:(deadline|origin-\w+|bad-statement|bad-value)"')
 TLS = ssl.create_default_context()
 now = time.monotonic
 # Not locked: a race only miscounts a token or repeats a lookup.
@@ -159,7 +162,7 @@ def request(method: str, group: str, name: str, body: bytes | None = None) -> Re
             running.remove(attempt)
             if attempt.connection and attempt.connection.sock:
                 attempt.pool.append(attempt.connection)
-            if status not in (502, 503, 504):
+            if status not in (502, 503, 504) or ORIGIN_PROBLEM.search(data):
                 attempt.address.last_success, attempt.address.avoid_until = now(), 0
                 return status, data
             attempt.suspect()
@@ -189,26 +192,36 @@ def delete_batch(group: str, keys: list[str]) -> list[dict[str, Any]]:
     return [{"key": key, "status": status, "problem": body} for key in keys]
 
 
+def is_temporary(result: dict[str, Any]) -> bool:
+    return bool(result["status"] >= 500 or result["status"] in (408, 429))
+
+
 def invalidate(group: str, keys: Iterable[Key]) -> None:
     """Returns once every key in the list is invalidated."""
     if isinstance(keys, (str, bytes)):
         raise TypeError("gcache: pass a list of keys")
-    pending, failed = [key_text(key) for key in keys], []
-    deadline = now() + RETRY_SECONDS
+    keys = list(keys)
+    pending = [str(key) for key in keys if isinstance(key, Key)]
+    failed: list[dict[str, Any]] = []
+    rejected, deadline = [], now() + RETRY_SECONDS
     while pending:
-        failed += delete_batch(group, pending[:BATCH_KEYS])
-        del pending[:BATCH_KEYS]
-        is_late = now() > deadline
-        if not failed or (pending and not is_late):
-            continue
-        pending += [result["key"] for result in failed]
-        permanent = [result for result in failed if result["status"] < 500 and result["status"] not in (408, 429)]
-        if permanent or is_late:
-            error = InvalidationError(f"gcache: failed to invalidate {len(pending)} keys: {(permanent or failed)[0]}")
-            error.keys = pending
-            raise error
-        failed = []
-        time.sleep(0.5)
+        batch, pending = pending[:BATCH_KEYS], pending[BATCH_KEYS:]
+        results = delete_batch(group, batch)
+        failed += filter(is_temporary, results)
+        rejected += [result for result in results if not is_temporary(result)]
+        if sum(map(is_temporary, results)) < len(batch):
+            deadline = now() + RETRY_SECONDS
+        elif now() > deadline:
+            break
+        if failed and not pending:
+            pending, failed = [result["key"] for result in failed], []
+            time.sleep(0.5)
+    if errors := rejected + failed:
+        error = InvalidationError(f"gcache: failed to invalidate {len(errors) + len(pending)} keys: {errors[0]}")
+        error.keys = [result["key"] for result in errors] + pending
+        raise error
+    for key in keys:
+        key_text(key)  # Raises for a wrong type, now that the other keys are invalidated.
 
 
 @contextlib.contextmanager

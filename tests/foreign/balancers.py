@@ -37,6 +37,7 @@ def refusing():
 class Balancer(socketserver.ThreadingTCPServer):
     """Answers its n-th request with the n-th status, and repeats the last. SILENT waits for the client to close.
 
+    A pair of a status and a body replaces the whole response.
     It answers only once each balancer in `after` has received a request.
     """
 
@@ -94,6 +95,8 @@ class Handler(http.server.BaseHTTPRequestHandler):
                 server.held.remove(position)
             self.close_connection = True
             return
+        if isinstance(status, tuple):
+            status, body = status
         self.wfile.write(f"HTTP/1.1 {status} Mock\r\nContent-Length: {len(body)}\r\n\r\n{body}".encode())
 
 

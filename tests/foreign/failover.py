@@ -1,6 +1,8 @@
 """Checks that the clients in examples/http/ follow the documented failover policy, against mock load balancers."""
 
+import base64
 import contextlib
+import json
 import socketserver
 import ssl
 import time
@@ -58,6 +60,26 @@ def a_failing_address_is_avoided_and_healthy_ones_take_turns(fixture):
     assert_equal([len(balancer.hosts) for balancer in healthy], [10, 10])
 
 
+def an_origin_error_is_not_retried_and_its_address_is_not_avoided(fixture):
+    problems = {"deadline": 504, "origin-timeout": 504, "origin-unavailable": 503, "bad-statement": 502}
+    responses = [(status, json.dumps({"type": f"urn:gcache:problem:{name}"})) for name, status in problems.items()]
+    first, second = fixture.balancer(*responses), fixture.balancer(200)
+    driver = fixture.driver(first.url, second.url, env=NO_HEDGING)
+    for name in problems:
+        assert_error(driver.call("get", ["Tom"]), name)
+        assert_equal(driver.call("get", ["Tom"]), REPLIES["get"])
+
+
+def a_bad_key_does_not_end_the_retries_of_other_keys(fixture):
+    results = [
+        {"key": key, "key_base64": base64.b64encode(key.encode()).decode(), "status": status}
+        for key, status in [("bad", 400), ("Tom", 503)]
+    ]
+    balancer = fixture.balancer((200, json.dumps({"results": results})), 200)
+    assert_error(fixture.driver(balancer.url, env=NO_HEDGING).call("invalidate", ["bad", "Tom"]), "400", ["bad"])
+    assert_equal(len(balancer.invalidated), 1)
+
+
 def an_outage_at_most_doubles_the_load(fixture):
     balancer, reads = fixture.balancer(503), 50
     driver = fixture.driver(balancer.url)
@@ -96,6 +118,8 @@ def check(cluster, commands):
             requests_survive_a_refusing_a_failing_and_a_silent_address,
             the_first_attempt_stays_open_while_later_attempts_hang_or_fail,
             a_failing_address_is_avoided_and_healthy_ones_take_turns,
+            an_origin_error_is_not_retried_and_its_address_is_not_avoided,
+            a_bad_key_does_not_end_the_retries_of_other_keys,
             an_outage_at_most_doubles_the_load,
             every_address_of_a_name_is_used_and_the_name_is_verified,
         ):

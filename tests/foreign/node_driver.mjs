@@ -22,6 +22,10 @@ async function native(group, keys) {
     assert.equal(Number(await get(group, key)), before + 1);
   }
   await assert.rejects(transaction(client, group, () => [""]), InvalidationError);
+  const before = Number(await get(group, keys[0]));
+  await client.query("UPDATE scores SET score = score + 1 WHERE name = $1", [keys[0]]);
+  await assert.rejects(invalidate(group, [null, keys[0]]), TypeError);
+  assert.equal(Number(await get(group, keys[0])), before + 1, "a key of the wrong type left another key stale");
   // The commit fails, and neither the failed rollback nor the failed invalidation may hide that.
   const disconnect = () => client.end().then(() => [""]);
   await assert.rejects(transaction(client, group, disconnect), (error) => error.cause instanceof InvalidationError);

@@ -59,6 +59,11 @@ def native(group, keys):
     for wrong in "Tom", [b"Tom"], [None]:
         with raises(TypeError, "gcache"):
             gcache.invalidate(group, wrong)
+    before = int(gcache.get(group, keys[0]))
+    with raises(TypeError, "gcache"), gcache.transaction(sessions, group) as (session, changed):
+        session.execute(change, {"name": keys[0]})
+        changed += [None, keys[0]]
+    assert int(gcache.get(group, keys[0])) == before + 1, "a key of the wrong type left another key stale"
     assert_fork_opens_connection(group, keys[0])
     return {}
 
