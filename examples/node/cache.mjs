@@ -2,13 +2,14 @@
 import { setTimeout as sleep } from "node:timers/promises";
 import { createClient, ErrorReply } from "redis";
 
-const READ_TIMEOUT_MS = 500; // Above the 400 ms in which a frontend detects a lost node.
-const DELETE_TIMEOUT_MS = 2000;
+const TIMEOUT_MS = 2000; // Must exceed resp.deadline (1 s), so that a slow load does not look like a silent frontend.
 const AVOID_MS = 5000;
 const FALLBACK_WAIT_MS = 1000;
 const RETRY_MS = 10000; // Invalidations fail for up to 5 s when a node dies.
 const RETRY_PAUSE_MS = 100;
 const BATCH_KEYS = 250; // Fits the frontend's default limits even with the longest keys.
+// Temporary errors that another frontend or a fallback query would not fix.
+const BUSY = /^[A-Z]+ (deadline|origin-\w+|overloaded|too-many-connections):/;
 
 export class Cache {
   #reads;
@@ -21,14 +22,14 @@ export class Cache {
    */
   constructor(urls, maxFallbacks) {
     // Separate connections, so that invalidations and reads never wait for each other.
-    this.#reads = urls.map((url) => new Endpoint(url, READ_TIMEOUT_MS));
-    this.#deletes = urls.map((url) => new Endpoint(url, DELETE_TIMEOUT_MS));
+    this.#reads = urls.map((url) => new Endpoint(url));
+    this.#deletes = urls.map((url) => new Endpoint(url));
     this.#fallbacks = new Semaphore(maxFallbacks);
   }
 
   /**
    * Returns the value of "group:key", or null if the row does not exist. Calls `load` if gcache is unavailable.
-   * Throws for an unknown group, a bad key or token, or overload, and if `maxFallbacks` other loads keep running.
+   * Throws for any other failure, and if `maxFallbacks` other loads keep running.
    * @param {string} key
    * @param {() => Promise<string | null>} load
    * @returns {Promise<string | null>}
@@ -48,27 +49,26 @@ export class Cache {
   }
 
   /**
-   * Call this after the commit. If it throws, any of the keys may still be cached.
+   * Call this after the commit. Sends every key, then throws the first error: keys may still be cached.
    * @param {string[]} keys
    */
   async invalidate(keys) {
-    for (let start = 0; start < keys.length; start += BATCH_KEYS) {
-      await this.#delete(keys.slice(start, start + BATCH_KEYS));
-    }
-  }
-
-  /** @param {string[]} keys */
-  async #delete(keys) {
-    const deadline = performance.now() + RETRY_MS;
-    for (;;) {
+    let firstError;
+    let deadline = performance.now() + RETRY_MS;
+    for (let start = 0; start < keys.length; ) {
       try {
-        return await call(this.#deletes, ["DEL", ...keys]);
+        await call(this.#deletes, ["DEL", ...keys.slice(start, start + BATCH_KEYS)]);
+        deadline = performance.now() + RETRY_MS;
       } catch (error) {
-        const isOverloaded = error instanceof ErrorReply && error.message.startsWith("ERR overloaded:");
-        if (!(isUnavailable(error) || isOverloaded) || performance.now() > deadline) throw error;
+        if ((isUnavailable(error) || isBusy(error)) && performance.now() < deadline) {
+          await sleep(RETRY_PAUSE_MS);
+          continue;
+        }
+        firstError ??= error;
       }
-      await sleep(RETRY_PAUSE_MS);
+      start += BATCH_KEYS;
     }
+    if (firstError) throw firstError;
   }
 
   /** Closes the connections, so that the process can exit. */
@@ -77,18 +77,16 @@ export class Cache {
   }
 }
 
-/**
- * Whether another frontend might succeed.
- * @param {unknown} error
- */
-function isUnavailable(error) {
-  if (error instanceof ErrorReply) return /^(TRYAGAIN|LOADING|ERR max number of clients)/.test(error.message);
-  return !(error instanceof TypeError);
+const isBusy = (/** @type {unknown} */ error) => error instanceof ErrorReply && BUSY.test(error.message);
+
+/** Whether another frontend might succeed. */
+function isUnavailable(/** @type {unknown} */ error) {
+  if (!(error instanceof ErrorReply)) return !(error instanceof TypeError);
+  return /^(TRYAGAIN|LOADING|ERR max number of clients)/.test(error.message) && !isBusy(error);
 }
 
 /**
- * Makes up to two attempts, each on the first endpoint that has not failed recently, or else the one that failed
- * longest ago.
+ * Each of two attempts uses the first endpoint that has not failed recently, or else the one that failed longest ago.
  * @param {Endpoint[]} endpoints
  * @param {string[]} command
  */
@@ -96,13 +94,14 @@ async function call(endpoints, command) {
   for (let attempt = 1; ; attempt++) {
     const now = performance.now();
     const endpoint = endpoints.reduce((best, next) => (Math.max(next.avoidUntil, now) < best.avoidUntil ? next : best));
+    if (endpoint.avoidUntil && endpoint.avoidUntil <= now) endpoint.avoidUntil = now + AVOID_MS; // Only one probe.
     try {
       const reply = await endpoint.send(command);
       endpoint.avoidUntil = 0;
       return reply;
     } catch (error) {
       if (!isUnavailable(error)) throw error;
-      if (endpoint.avoidUntil < performance.now()) console.warn(`gcache endpoint is unavailable: ${error}`);
+      if (!endpoint.avoidUntil) console.warn(`gcache endpoint is unavailable: ${error}`);
       endpoint.avoidUntil = performance.now() + AVOID_MS;
       if (attempt === 2) throw error;
     }
@@ -112,53 +111,40 @@ async function call(endpoints, command) {
 /** One pipelined connection, opened on demand. */
 class Endpoint {
   avoidUntil = 0;
-  #url;
-  #timeoutMs;
+  #create;
   #client;
   /** @type {Promise<unknown> | undefined} */
   #connected;
+  #pending = 0;
+  // Measures silence, not a command's age: replies arrive in order, so a command can wait behind many slow misses.
+  #watchdog = setTimeout(() => {
+    if (this.#pending === 0) return;
+    console.warn(`gcache sent no reply within ${TIMEOUT_MS} ms`);
+    this.close();
+  }, TIMEOUT_MS).unref();
 
-  /**
-   * @param {string} url
-   * @param {number} timeoutMs
-   */
-  constructor(url, timeoutMs) {
-    this.#url = url;
-    this.#timeoutMs = timeoutMs;
-    this.#client = this.#createClient();
+  /** @param {string} url */
+  constructor(url) {
+    const socket = /** @type {const} */ ({ connectTimeout: TIMEOUT_MS, reconnectStrategy: false });
+    this.#create = () => createClient({ url, socket }).on("error", () => {}); // The pending commands report errors.
+    this.#client = this.#create();
   }
 
-  #createClient() {
-    const client = createClient({
-      url: this.#url,
-      socket: { connectTimeout: this.#timeoutMs, reconnectStrategy: false },
-    });
-    return client.on("error", () => {}); // The pending commands report the error.
-  }
-
-  /**
-   * @param {string[]} command
-   * @returns {Promise<unknown>}
-   */
+  /** @param {string[]} command */
   async send(command) {
-    if (!this.#client.isOpen) {
-      this.#client = this.#createClient();
-      this.#connected = this.#client.connect();
-    }
+    if (!this.#client.isOpen) this.#connected = (this.#client = this.#create()).connect();
     const client = this.#client;
-    return new Promise((resolve, reject) => {
-      const timer = setTimeout(() => {
-        reject(new Error(`no reply within ${this.#timeoutMs} ms`));
-        // Later commands would queue behind the missing reply. A new connection can reach another frontend.
-        if (client.isOpen) client.destroy();
-      }, this.#timeoutMs);
-      Promise.resolve(this.#connected)
-        .then(() => client.sendCommand(command))
-        .then(resolve, reject)
-        .finally(() => clearTimeout(timer));
-    });
+    if (this.#pending++ === 0) this.#watchdog.refresh();
+    try {
+      await this.#connected;
+      return /** @type {unknown} */ (await client.sendCommand(command));
+    } finally {
+      this.#pending--;
+      this.#watchdog.refresh();
+    }
   }
 
+  /** Fails the pending commands. The next one opens a new connection, which can reach another frontend. */
   close() {
     if (this.#client.isOpen) this.#client.destroy();
   }

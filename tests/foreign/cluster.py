@@ -16,6 +16,7 @@ from check.exposition import parse  # noqa: E402 (needs the path above)
 NODES = {"n1": "127.77.0.1", "n2": "127.77.0.2", "n3": "127.77.0.3"}
 FRONTEND = ("127.77.0.4", 9999)
 HTTP = "http://{}:{}".format(*FRONTEND)
+RESP_PORT = 9379
 TOKEN = "foreign-0123456789abcdef"
 READ_ONLY_TOKEN = "read-only-0123456789abcdef"
 
@@ -115,6 +116,7 @@ class Cluster:
     def spawn_frontend(self, host, *extra_settings):
         settings = [
             "tls.bundle=certs/frontend.pem",
+            f"resp.port={RESP_PORT}",
             "frontend.access=all",
             "frontend.tokens=name=foreign;env=TOKEN name=reader;env=READ_ONLY_TOKEN;scopes=read",
             *extra_settings,

@@ -3,6 +3,7 @@
 import contextlib
 import socket
 import socketserver
+import time
 
 SILENT = b""
 HEALTHY = None
@@ -15,10 +16,15 @@ REPLIES = {
 
 
 class MockFrontend(socketserver.ThreadingTCPServer):
-    """Answers GET and DEL with `reply`, which a test may change. With `at_accept`, sends it at once and closes."""
+    """Answers GET and DEL with `reply`, which a test may change. With `at_accept`, sends it at once and closes.
+
+    A test may also set `commands`, which get `reply`, and `delay_seconds`, which each of them takes.
+    """
 
     daemon_threads = True
-    request_queue_size = 128
+    request_queue_size = 256
+    commands = (b"GET", b"DEL")
+    delay_seconds = 0.0
 
     def __init__(self, reply: bytes | None, at_accept: bool = False) -> None:
         super().__init__(("127.0.0.1", 0), Connection)
@@ -54,9 +60,11 @@ class Connection(socketserver.StreamRequestHandler):
         while header := self.rfile.readline():
             command, *_ = [self.read_argument() for _ in range(int(header[1:]))]
             reply = self.server.reply
-            if reply is HEALTHY or command not in (b"GET", b"DEL"):
+            if reply is HEALTHY or command not in self.server.commands:
                 reply = REPLIES.get(command, b"+OK\r\n")
             self.commands.append(command)
+            if command in self.server.commands:
+                time.sleep(self.server.delay_seconds)
             self.wfile.write(reply)
 
     def read_argument(self) -> bytes:

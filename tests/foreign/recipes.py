@@ -20,14 +20,16 @@ from unittest import TestCase
 import psycopg
 import redis
 from balancers import refusing, serving
-from cluster import READ_ONLY_TOKEN, ROOT, TOKEN, Cluster, read, until
+from cluster import READ_ONLY_TOKEN, RESP_PORT, ROOT, TOKEN, Cluster, read, until
 from mock_frontend import HEALTHY, SILENT, VALUE, MockFrontend
 
-LOCAL_HOST, REMOTE_HOST, RESP_PORT = "127.77.0.5", "127.77.0.6", 9379
+LOCAL_HOST, REMOTE_HOST = "127.77.0.5", "127.77.0.6"
 LOCAL_URL = f"redis://:{TOKEN}@{LOCAL_HOST}:{RESP_PORT}"
 REMOTE_URL = f"rediss://:{TOKEN}@{REMOTE_HOST}:{RESP_PORT}"
 # The constants of the recipes.
-MAX_FALLBACKS, RETRY_SECONDS = 4, 10
+MAX_FALLBACKS, BATCH_KEYS, RETRY_SECONDS = 4, 250, 10
+# These recipes send concurrent commands on one connection. The others take a connection from a pool.
+PIPELINING = "node", "rust"
 REPLY_TIMEOUT_SECONDS = 60
 # More than `frontend.multi_get_max_keys`.
 MANY = 1100
@@ -114,7 +116,7 @@ def refusing_url(stack: contextlib.ExitStack) -> str:
 def requests_switch_endpoints_and_return_to_the_first(recipe: Recipe) -> None:
     with contextlib.ExitStack() as stack:
         mocks = [
-            MockFrontend(b"-TRYAGAIN deadline: timed out\r\n"),
+            MockFrontend(b"-TRYAGAIN owner-unreachable: no node\r\n"),
             MockFrontend(b"-LOADING no-topology: starting\r\n"),
             MockFrontend(b"-ERR max number of clients reached\r\n", at_accept=True),
             MockFrontend(SILENT),
@@ -131,21 +133,79 @@ def requests_switch_endpoints_and_return_to_the_first(recipe: Recipe) -> None:
 
         assert_equal(program.set(1, recipe.language), "updated")
         assert_equal([mock.count(b"DEL") for mock in (first, loading, silent, healthy)], [1, 1, 1, 1])
-        assert not any({b"GET", b"DEL"} <= set(connection.commands) for connection in healthy.connections)
+        if recipe.language in PIPELINING:
+            assert not any({b"GET", b"DEL"} <= set(connection.commands) for connection in healthy.connections)
         until("the silent connections are closed", lambda: not any(it.is_open for it in silent.connections))
 
         first.reply = HEALTHY
         until("the first endpoint is used again", lambda: program.get("Tom") and first.count(b"GET") > 2)
 
 
-def overload_fails_reads_and_delays_invalidations(recipe: Recipe) -> None:
-    with serving(MockFrontend(b"-ERR overloaded: too many lookups\r\n")) as mock, recipe.start(mock.url) as program:
-        assert_regex(program.get("Tom")[0], "error: .*overloaded")
-        assert_equal(mock.count(b"GET"), 1)
-        program.send("set", 1, recipe.language)
-        until("the invalidation is retried", lambda: mock.count(b"DEL") >= 3)
-        mock.reply = HEALTHY
-        assert_equal(program.receive(), "updated")
+def one_read_probes_an_endpoint_that_failed(recipe: Recipe) -> None:
+    with (
+        serving(MockFrontend(b"-LOADING no-nodes: none is reachable\r\n")) as first,
+        serving(MockFrontend(HEALTHY)) as second,
+        recipe.start(first.url, second.url) as program,
+    ):
+        assert_equal(program.get("Tom"), [f"Tom: {VALUE} (gcache)"])
+        first.reply = SILENT
+        until("the first endpoint is probed", lambda: program.get(*["Tom"] * 8) and first.count(b"GET") > 1)
+        # Threads can race for the probe.
+        assert first.count(b"GET") < 1 + 8, "every read waited for the silent endpoint"
+
+
+def origin_errors_and_overload_fail_one_read_and_delay_invalidations(recipe: Recipe) -> None:
+    errors = [
+        "TRYAGAIN deadline",
+        "TRYAGAIN origin-timeout",
+        "TRYAGAIN origin-unavailable",
+        "ERR overloaded",
+        "OVERLOADED overloaded",
+    ]
+    with (
+        serving(MockFrontend(HEALTHY)) as mock,
+        serving(MockFrontend(HEALTHY)) as other,
+        recipe.start(mock.url, other.url) as program,
+    ):
+        for error in errors:
+            mock.reply, reads = f"-{error}: mock\r\n".encode(), mock.count(b"GET")
+            assert_regex(program.get("Tom")[0], f"error: .*{error.split()[1]}")
+            assert_equal(mock.count(b"GET"), reads + 1, error)
+            assert_invalidation_is_retried(program, mock, lambda: mock.count(b"DEL"))
+        assert_equal(other.connections, [])
+
+
+def assert_invalidation_is_retried(program: Program, mock: MockFrontend, count_attempts: Callable[[], int]) -> None:
+    goal = count_attempts() + 3
+    program.send("set", 1, program.language)
+    until("the invalidation is retried", lambda: count_attempts() >= goal)
+    mock.reply = HEALTHY
+    assert_equal(program.receive(), "updated")
+
+
+def a_connection_limit_fails_reads_and_delays_invalidations(recipe: Recipe) -> None:
+    for prefix in b"ERR", b"TOOMANYCONNECTIONS":
+        mock = MockFrontend(b"-%s too-many-connections: mock\r\n" % prefix)
+        mock.commands = b"AUTH", b"HELLO"
+        with serving(mock), recipe.start(mock.url.replace("//", f"//:{TOKEN}@")) as program:
+            assert_regex(program.get("Tom")[0], "error: .*too-many-connections")
+            assert_invalidation_is_retried(program, mock, lambda mock=mock: len(mock.connections))
+
+
+def a_queue_of_slow_replies_is_not_a_silent_frontend(recipe: Recipe) -> None:
+    # On a shared connection, the last reply arrives after the timeout.
+    mock, reads = MockFrontend(HEALTHY), 10
+    mock.delay_seconds = 0.25
+    with serving(mock), recipe.start(mock.url) as program:
+        assert_equal(program.get(*["Tom"] * reads), [f"Tom: {VALUE} (gcache)"] * reads)
+        assert_equal(mock.count(b"GET"), reads)
+
+
+def every_batch_is_sent_before_an_error_is_reported(recipe: Recipe) -> None:
+    names = [f"{recipe.language}-batch-{number}" for number in range(2 * BATCH_KEYS + 1)]
+    with serving(MockFrontend(b"-ERR bad-key: mock\r\n")) as mock, recipe.start(mock.url) as program:
+        assert_regex(program.set(1, *names), "^error: .*bad-key")
+        assert_equal(mock.count(b"DEL"), 3)
 
 
 def closed_connections_are_replaced_without_a_fallback(recipe: Recipe) -> None:
@@ -219,11 +279,20 @@ class Workload:
         # By language, the rounds in which gcache served every read.
         self.cached_rounds = dict.fromkeys(names, 0)
         self.reads = self.fallbacks = 0
+        # Seconds per command, which are reported but not checked.
+        self.durations: dict[str, list[float]] = {"get": [], "set": []}
+
+    @contextlib.contextmanager
+    def timed(self, command: str) -> Iterator[None]:
+        started = time.monotonic()
+        yield
+        self.durations[command].append(time.monotonic() - started)
 
     def check_reads(self, program: Program) -> bool:
         """Returns whether gcache served every read."""
         oldest = dict(self.acknowledged)
-        lines = program.get(*oldest, "nobody")
+        with self.timed("get"):
+            lines = program.get(*oldest, "nobody")
         for line in lines:
             found = re.fullmatch(r"(\S+): (\d+|no row) \((gcache|database)\)", line)
             assert found, f"{program.language}: failed read: {line}"
@@ -239,7 +308,8 @@ class Workload:
         with recipe.start(LOCAL_URL, REMOTE_URL) as program:
             while not stop.wait(0.02):
                 score = next(self.scores)
-                assert_equal(program.set(score, *names), "updated", recipe.language)
+                with self.timed("set"):
+                    assert_equal(program.set(score, *names), "updated", recipe.language)
                 self.acknowledged.update(dict.fromkeys(names, score))
                 is_cached = self.check_reads(program)
                 self.cached_rounds[recipe.language] += is_cached
@@ -266,17 +336,21 @@ class Workload:
             workers = [threads.submit(self.work, recipe, stop) for recipe in self.recipes]
             try:
                 wait_for_rounds()
+                self.durations = {"get": [], "set": []}
                 yield
                 wait_for_rounds()
             finally:
                 stop.set()
         for worker in workers:
             worker.result()
-        print(f"recipes: {fault}: {self.reads} reads, {self.fallbacks} from the database, none failed", flush=True)
+        reads = f"{self.reads} reads, {self.fallbacks} from the database, none failed"
+        slowest = ", ".join(f"slowest {command} {max(times):.2f} s" for command, times in self.durations.items())
+        print(f"recipes: {fault}: {reads}, {slowest}", flush=True)
 
 
 def start_frontend(cluster: Cluster, url: str) -> subprocess.Popen[bytes]:
-    host, settings = LOCAL_HOST, [f"resp.port={RESP_PORT}", "frontend.drain_delay=1s"]
+    # With the default deadline, a load that a busy machine delays would fail its read.
+    host, settings = LOCAL_HOST, ["resp.deadline=10s", "frontend.drain_delay=1s"]
     options = {}
     if url == REMOTE_URL:
         host, options = REMOTE_HOST, {"ssl_ca_certs": cluster.folder / "zone.pem"}
@@ -367,9 +441,15 @@ def check(cluster: Cluster, commands: Commands) -> None:
     print("recipes: the_fallback_is_bounded", flush=True)
     the_fallback_is_bounded(cluster, recipes)
     with invalidations_give_up(recipes):
-        run_all(overload_fails_reads_and_delays_invalidations, recipes)
+        run_all(origin_errors_and_overload_fail_one_read_and_delay_invalidations, recipes)
+        run_all(a_connection_limit_fails_reads_and_delays_invalidations, recipes)
+        run_all(a_queue_of_slow_replies_is_not_a_silent_frontend, recipes)
+        run_all(every_batch_is_sent_before_an_error_is_reported, recipes)
         run_all(closed_connections_are_replaced_without_a_fallback, recipes)
-        run_all(requests_switch_endpoints_and_return_to_the_first, recipes)
+        with ThreadPoolExecutor() as threads:  # Both mostly wait.
+            probes = threads.submit(run_all, one_read_probes_an_endpoint_that_failed, recipes)
+            run_all(requests_switch_endpoints_and_return_to_the_first, recipes)
+            probes.result()
         local, remote = start_frontend(cluster, LOCAL_URL), start_frontend(cluster, REMOTE_URL)
         run_all(permanent_errors_cause_no_fallback_and_no_retry, recipes)
         run_all(any_number_of_keys_is_invalidated, recipes)

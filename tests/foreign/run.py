@@ -2,8 +2,9 @@
 """Tests gcache with third-party clients, against three nodes, one frontend and a temporary PostgreSQL.
 
 schemathesis checks /openapi.json; grpcio calls health, reflection and Get over mTLS; h2load sends many requests over
-few connections; recipes.py tests the Redis recipes in examples/; examples.py and failover.py test examples/http/; resp/
-tests stock Redis clients. Run it with `./justw foreign`, which passes gcache and the directory of Cargo's debug builds.
+few connections; recipes.py tests the Redis recipes in examples/; examples.py and failover.py test examples/http/;
+slow_origin.py tests both with a locked table; resp/ tests stock Redis clients. Run it with `./justw foreign`, which
+passes gcache and the directory of Cargo's debug builds.
 """
 
 import pathlib
@@ -16,6 +17,7 @@ import examples
 import failover
 import recipes
 import resp
+import slow_origin
 from cluster import GROUPS, HTTP, NODES, TOKEN, Cluster
 
 
@@ -101,7 +103,9 @@ def main():
             h2load(cluster)
             print("h2load: 5000 requests", flush=True)
             schemathesis(cluster)
-            recipes.check(cluster, recipes.build(folder / "recipes", rust_builds / "gcache-example"))
+            recipe_commands = recipes.build(folder / "recipes", rust_builds / "gcache-example")
+            slow_origin.check(cluster, recipe_commands, commands)
+            recipes.check(cluster, recipe_commands)
             examples.check(cluster, commands)
     except BaseException:
         print((folder / "log").read_text()[-4000:], file=sys.stderr)

@@ -1,5 +1,6 @@
 //! Runs the commands `get NAME...` and `set SCORE NAME...` from standard input. See ../../README.md.
 
+#[expect(clippy::disallowed_types, reason = "a copy needs no crate for a mutex")]
 mod cache;
 
 use std::env;
