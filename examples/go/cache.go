@@ -28,7 +28,7 @@ const (
 var (
 	// Temporary errors that another frontend or a fallback query would not fix.
 	busy        = regexp.MustCompile(`^[A-Z]+ (deadline|origin-\w+|overloaded|too-many-connections):`)
-	unavailable = regexp.MustCompile(`^(TRYAGAIN|LOADING|ERR max number of clients)`)
+	unavailable = regexp.MustCompile(`^(TRYAGAIN|LOADING|[A-Z]+ max number of clients)`)
 )
 
 // ErrFallbackBusy means that gcache is unavailable and maxFallbacks other loads kept running.

@@ -82,7 +82,7 @@ const isBusy = (/** @type {unknown} */ error) => error instanceof ErrorReply && 
 /** Whether another frontend might succeed. */
 function isUnavailable(/** @type {unknown} */ error) {
   if (!(error instanceof ErrorReply)) return !(error instanceof TypeError);
-  return /^(TRYAGAIN|LOADING|ERR max number of clients)/.test(error.message) && !isBusy(error);
+  return /^(TRYAGAIN|LOADING|[A-Z]+ max number of clients)/.test(error.message) && !isBusy(error);
 }
 
 /**

@@ -49,7 +49,7 @@ class Connection(socketserver.StreamRequestHandler):
         self.commands: list[bytes] = []
         self.is_open = True
         self.server.connections.append(self)
-        with contextlib.suppress(ConnectionError):
+        with contextlib.suppress(OSError):
             if self.server.at_accept:
                 self.wfile.write(self.server.reply)
             else:
@@ -66,6 +66,10 @@ class Connection(socketserver.StreamRequestHandler):
             if command in self.server.commands:
                 time.sleep(self.server.delay_seconds)
             self.wfile.write(reply)
+            if b"too-many-connections" in reply:
+                # As a frontend does. Closing with unread input could discard the reply.
+                self.request.shutdown(socket.SHUT_WR)
+                self.rfile.read()
 
     def read_argument(self) -> bytes:
         length = int(self.rfile.readline()[1:])

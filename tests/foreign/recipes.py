@@ -141,6 +141,12 @@ def requests_switch_endpoints_and_return_to_the_first(recipe: Recipe) -> None:
         until("the first endpoint is used again", lambda: program.get("Tom") and first.count(b"GET") > 2)
 
 
+def a_full_frontend_is_unavailable_with_distinct_errors(recipe: Recipe) -> None:
+    with serving(MockFrontend(b"-OVERLOADED max number of clients reached\r\n", at_accept=True)) as full:
+        with recipe.start(full.url, full.url.replace("//", f"//:{TOKEN}@")) as program:
+            assert_equal(program.get("Tom"), ["Tom: 1 (database)"])
+
+
 def one_read_probes_an_endpoint_that_failed(recipe: Recipe) -> None:
     with (
         serving(MockFrontend(b"-LOADING no-nodes: none is reachable\r\n")) as first,
@@ -224,6 +230,7 @@ def permanent_errors_cause_no_fallback_and_no_retry(recipe: Recipe) -> None:
 
     for url, group, pattern in [
         (LOCAL_URL, "scroes", "no-such-group"),
+        (REMOTE_URL, "scroes", "NOSUCHGROUP"),
         (LOCAL_URL.replace(TOKEN, "unknown-0123456789abcdef"), "scores", "bad-token"),
     ]:
         with recipe.start(url, group=group) as program:
@@ -234,13 +241,15 @@ def permanent_errors_cause_no_fallback_and_no_retry(recipe: Recipe) -> None:
         assert_rejected(program, "not-allowed")
 
 
-def any_number_of_keys_is_invalidated(recipe: Recipe) -> None:
+def any_number_of_keys_is_invalidated_despite_a_bad_key(recipe: Recipe) -> None:
     names = [f"{recipe.language}:Zoë/{number}" for number in range(MANY)]
     with recipe.start(LOCAL_URL) as program:
         for score in 1, 2:
             assert_equal(program.set(score, *names), "updated")
             # Every seventh key covers each batch, and the last key.
             assert_equal(set(read(names[::7])), {str(score)})
+        assert_regex(program.set(3, "x" * 600, *names), "^error: .*bad-key")
+        assert_equal(set(read(names[::7])), {"3"})
 
 
 def the_fallback_is_bounded(cluster: Cluster, recipes: list[Recipe]) -> None:
@@ -354,7 +363,7 @@ def start_frontend(cluster: Cluster, url: str) -> subprocess.Popen[bytes]:
     options = {}
     if url == REMOTE_URL:
         host, options = REMOTE_HOST, {"ssl_ca_certs": cluster.folder / "zone.pem"}
-        settings += ["frontend.tls_certificate=zone.pem", "frontend.tls_key=zone.key"]
+        settings += ["frontend.tls_certificate=zone.pem", "frontend.tls_key=zone.key", "resp.distinct_errors=true"]
     frontend = cluster.spawn_frontend(host, *settings)
 
     def is_serving() -> bool:
@@ -443,6 +452,7 @@ def check(cluster: Cluster, commands: Commands) -> None:
     with invalidations_give_up(recipes):
         run_all(origin_errors_and_overload_fail_one_read_and_delay_invalidations, recipes)
         run_all(a_connection_limit_fails_reads_and_delays_invalidations, recipes)
+        run_all(a_full_frontend_is_unavailable_with_distinct_errors, recipes)
         run_all(a_queue_of_slow_replies_is_not_a_silent_frontend, recipes)
         run_all(every_batch_is_sent_before_an_error_is_reported, recipes)
         run_all(closed_connections_are_replaced_without_a_fallback, recipes)
@@ -452,6 +462,6 @@ def check(cluster: Cluster, commands: Commands) -> None:
             probes.result()
         local, remote = start_frontend(cluster, LOCAL_URL), start_frontend(cluster, REMOTE_URL)
         run_all(permanent_errors_cause_no_fallback_and_no_retry, recipes)
-        run_all(any_number_of_keys_is_invalidated, recipes)
+        run_all(any_number_of_keys_is_invalidated_despite_a_bad_key, recipes)
         no_read_fails_or_is_stale_under_faults(cluster, recipes, local)
     remote.terminate()

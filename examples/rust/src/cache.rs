@@ -120,8 +120,11 @@ struct Endpoint {
 
 impl Endpoint {
     fn new(url: &str) -> RedisResult<Self> {
+        let info: redis::ConnectionInfo = url.parse()?;
+        // With CLIENT SETINFO behind it, a refused AUTH would be reported as a closed connection.
+        let settings = info.redis_settings().clone().set_skip_set_lib_name();
         Ok(Self {
-            client: Client::open(url)?,
+            client: Client::open(info.set_redis_settings(settings))?,
             link: Mutex::default(),
             avoid_until: Mutex::default(),
         })
