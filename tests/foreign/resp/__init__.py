@@ -7,7 +7,8 @@ are the library's defaults, except for subsecond timeouts, which a busy machine 
 - `OWN_KEY`, a key that no other client uses, and whose value changes each time it is loaded;
 - `WRONG_PASSWORD_URL` and `NO_PASSWORD_URL`, which must be refused.
 
-It prints `ok` when every assertion has passed.
+It prints `ok` when every assertion has passed. phpredis.php differs: it gets two plaintext ports, one of them with
+`resp.distinct_errors`.
 """
 
 import concurrent.futures
@@ -46,7 +47,11 @@ def run_client(running: Servers, name: str, command: list[str | Path]) -> None:
         "SSL_CERT_FILE": str(running.ca),
         "NODE_EXTRA_CA_CERTS": str(running.ca),
     }
-    done = subprocess.run([*command, *urls], env=env, capture_output=True, text=True, timeout=TIMEOUT_SECONDS)
+    run_program(name, [*command, *urls], env)
+
+
+def run_program(name: str, command: list[str | Path], env: dict[str, str] | None = None) -> None:
+    done = subprocess.run(command, env=env, capture_output=True, text=True, timeout=TIMEOUT_SECONDS)
     assert done.returncode == 0 and "ok" in done.stdout.splitlines(), f"{name} failed:\n{done.stdout}{done.stderr}"
 
 
@@ -68,6 +73,8 @@ def check(executable: str | Path, folder: Path, redis_rs: str | Path) -> None:
             "redigo": [redigo.result()],
         }
         results = {name: pool.submit(run_client, running, name, command) for name, command in clients.items()}
+        php = ["php", HERE / "phpredis.php", servers.HOST, str(running.distinct_port), str(running.open_port)]
+        results["phpredis"] = pool.submit(run_program, "phpredis", php)
         results["redis-cli"] = pool.submit(tools.check_cli, running)
         results["redis-benchmark"] = pool.submit(tools.check_benchmark, running)
         results["reply framing"] = pool.submit(framing.check, running)

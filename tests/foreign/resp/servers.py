@@ -1,4 +1,4 @@
-"""Runs PostgreSQL, two gcache frontends and two Redis servers. One of each pair requires a password."""
+"""Runs PostgreSQL, three gcache frontends and two Redis servers. One of each kind requires a password."""
 
 import contextlib
 import dataclasses
@@ -7,6 +7,7 @@ import re
 import subprocess
 import sys
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 
 from cluster import ROOT, until
@@ -25,7 +26,8 @@ ROWS = {
     "framed": b"\r\n$-1\r\n+OK\r\n",
     "ü: /%20\r\n": b"unusual key",
 }
-# Every key of `clock` has a row, whose value shows whether it was loaded again.
+# Every key of `clock` has a row, whose value shows whether it was loaded again. The query of `failing` fails for a key
+# that names no setting.
 GROUPS = """
 [groups.rows]
 table = "rows"
@@ -36,6 +38,10 @@ ttl = "1h"
 [groups.clock]
 query = "SELECT key, clock_timestamp()::text FROM unnest($1::text[]) AS key"
 ttl = "1h"
+
+[groups.failing]
+query = "SELECT key, current_setting(key) FROM unnest($1::text[]) AS key"
+ttl = "1h"
 """
 
 
@@ -43,6 +49,7 @@ ttl = "1h"
 class Servers:
     open_port: int
     secure_port: int  # Requires TLS and a token.
+    distinct_port: int  # Has `resp.distinct_errors`.
     ca: Path
     open_redis: Path  # A Unix socket.
     secure_redis: Path  # Requires the token as its password.
@@ -116,14 +123,16 @@ def start(executable: Path, folder: Path) -> Iterator[Servers]:
             f"frontend.tokens=name={USER};env=TOKEN",
             "frontend.tls_certificate=server.pem",
             "frontend.tls_key=server.key",
-            "frontend.drain_delay=0s",
         ]
-        options = ["--seeds", wait_for(dev, r"--seeds (\S+)"), *(f"--set={setting}" for setting in settings)]
-        frontend = run("frontend", executable, "frontend", *common, *options)
-        secure_port = int(wait_for(frontend, r"resp=[\d.]+:(\d+)\s"))
-        cli = ["redis-cli", "-e", "-h", HOST, "-p", str(secure_port), "--tls", "--cacert", "ca.pem", "-a", TOKEN]
-        read = [*cli, "GET", "rows:text"]
-        until("the frontend serves", lambda: subprocess.run(read, cwd=folder, check=True, capture_output=True))
+        join = [executable, "frontend", *common, "--seeds", wait_for(dev, r"--seeds (\S+)")]
+        join += ["--set=frontend.drain_delay=0s"]
+        secure = run("secure", *join, *(f"--set={setting}" for setting in settings))
+        distinct = run("distinct", *join, "--set=resp.distinct_errors=true")
+        secure_port, distinct_port = (int(wait_for(log, r"resp=[\d.]+:(\d+)\s")) for log in (secure, distinct))
+        for port, options in (secure_port, ["--tls", "--cacert", "ca.pem", "-a", TOKEN]), (distinct_port, []):
+            read = ["redis-cli", "-e", "-h", HOST, "-p", str(port), *options, "GET", "rows:text"]
+            until("the frontend serves", partial(subprocess.run, read, cwd=folder, check=True, capture_output=True))
         for log in references:
             wait_for(log, r"(?i)(ready to accept connections)")
-        yield Servers(open_port, secure_port, folder / "ca.pem", folder / "open.sock", folder / "secure.sock")
+        sockets = folder / "open.sock", folder / "secure.sock"
+        yield Servers(open_port, secure_port, distinct_port, folder / "ca.pem", *sockets)

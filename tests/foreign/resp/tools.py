@@ -3,6 +3,7 @@
 import csv
 import os
 import pty
+import re
 import subprocess
 
 from .framing import encode
@@ -66,11 +67,22 @@ def check_terminal(cli: list[str]) -> None:
     assert done.returncode == 0 and b"hello" in done.stdout and not done.stderr, done
 
 
+def check_statistics(cli: list[str]) -> None:
+    """`redis-cli --stat` prints a huge negative number for a field that `INFO` lacks."""
+    with subprocess.Popen(["stdbuf", "-oL", *cli, "--stat"], env=ENV, stdout=subprocess.PIPE, text=True) as process:
+        try:
+            *_, row = (process.stdout.readline() for _ in range(3))
+        finally:
+            process.terminate()
+    assert re.fullmatch(r"0 +[\d.]+[KMG] +[1-9]\d* +0 +[1-9]\d* \(\+0\) +[1-9]\d*", row.strip()), row
+
+
 def check_cli(servers: Servers) -> None:
     plaintext, tls = (["redis-cli", *options] for options in addresses(servers))
     for cli in plaintext, [*plaintext, "-3"], [*tls, "-a", TOKEN], [*tls, "-3", "--user", USER, "--pass", TOKEN]:
         check_commands(cli)
     check_terminal(plaintext)
+    check_statistics(plaintext)
     assert b"NOAUTH" in run([*tls, "-e", "GET", "rows:text"], status=1)
     assert b"WRONGPASS" in run([*tls, "-e", "-a", f"wrong-{TOKEN}", "GET", "rows:text"], status=1)
 
