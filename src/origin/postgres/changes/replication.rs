@@ -94,7 +94,7 @@ impl ReplicationStream {
     }
 
     /// Waits until the server has decoded the WAL before `position` again, where the stream begins. It confirms nothing,
-    /// so it cannot act as a synchronous standby. Cancel-safe, but the caller must limit its duration.
+    /// so it cannot act as a synchronous standby. Call it once, and limit its duration; the stream survives that.
     pub(super) async fn catch_up(&mut self, position: Lsn) -> Result<(), ChangeError> {
         // The server sends one keepalive unrequested, after it has read its first record. That keepalive, and the reply to
         // any request before it, report the slot's own position instead of the progress.

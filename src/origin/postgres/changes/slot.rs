@@ -266,7 +266,8 @@ impl Slot {
         })
     }
 
-    /// After [`start_early`](Self::start_early), waits until the server has reached the slot's position. Cancel-safe.
+    /// After [`start_early`](Self::start_early), waits until the server has reached the slot's position. Call it
+    /// once. Cancel-safe.
     pub(crate) async fn catch_up(&mut self) -> Result<(), ChangeError> {
         match &mut self.owner {
             Owner::Idle(_) => Ok(()),
