@@ -61,6 +61,8 @@ pub struct Tracker {
     recalled: HashMap<KeyHash, Revocation, Hasher>,
     outstanding: VecDeque<(KeyHash, Revocation)>,
     last_reset: Option<Revocation>,
+    /// The only keys that wait for `last_reset`, if they are known.
+    held_at_reset: Option<BTreeSet<KeyHash>>,
     confirmed: u64,
     leased_until: Millis,
     /// The next message. Its `recalls` is never reset.
@@ -84,6 +86,7 @@ impl Tracker {
             recalled: HashMap::default(),
             outstanding: VecDeque::new(),
             last_reset: None,
+            held_at_reset: None,
             confirmed: 0,
             leased_until: Millis(0),
             unsent: Update::default(),
@@ -119,7 +122,9 @@ impl Tracker {
     pub fn recall(&mut self, hash: KeyHash, now: Millis) -> Option<Revocation> {
         self.prune_finished(now);
         if !self.tracked.remove(&hash) {
-            let earlier = self.recalled.get(&hash).copied().or(self.last_reset);
+            let was_held = (self.held_at_reset.as_ref()).is_none_or(|held| held.contains(&hash));
+            let reset = self.last_reset.filter(|_| was_held);
+            let earlier = self.recalled.get(&hash).copied().or(reset);
             return earlier.filter(|earlier| !self.is_finished(*earlier, now));
         }
         if self.outstanding.len().max(self.unsent.keys.len()) >= OUTSTANDING_MAX {
@@ -147,6 +152,19 @@ impl Tracker {
         };
         self.last_reset = self.next_revocation(now);
         self.last_reset
+    }
+
+    /// The last [`reset`](Self::reset) of a stream. Its frontend may be gone and never confirm it, so the keys are
+    /// remembered, and other keys do not wait for the lease to end.
+    pub(crate) fn retire(&mut self, now: Millis) -> Option<Revocation> {
+        let is_known = self
+            .last_reset
+            .is_none_or(|reset| self.is_finished(reset, now));
+        let mut held = std::mem::take(&mut self.tracked);
+        held.extend(self.recalled.keys());
+        let revocation = self.reset(self.epoch, now);
+        self.held_at_reset = is_known.then_some(held);
+        revocation
     }
 
     /// Issues a view's recall, and from now on lends only under that view. The result is as for

@@ -278,6 +278,7 @@ async fn an_ended_stream_is_waited_for_unless_its_frontend_has_released_it() {
     let node = Node::new(ENABLED).await;
     drop(node.holder().await);
     sleep(Duration::from_millis(1)).await;
+    assert_eq!(node.delete("Ada").await, 0, "it never held this key");
     assert!(is_one_term(node.delete("Tom").await));
 
     node.test_node.get("Tom").await;

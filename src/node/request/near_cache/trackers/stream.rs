@@ -27,8 +27,6 @@ pub(in crate::node) struct LeaseStream {
 
 struct State {
     tracker: Tracker,
-    /// The epoch of the tracker's last view.
-    epoch: Epoch,
     /// Set once the stream has been reset for the last time.
     retired: Option<Retired>,
     /// Whether the stream ends after its unsent updates.
@@ -51,7 +49,7 @@ impl State {
 
     fn retire(&mut self, now: Millis) -> Option<Revocation> {
         let retired = self.retired.get_or_insert_with(|| Retired {
-            revocation: self.tracker.reset(self.epoch, now),
+            revocation: self.tracker.retire(now),
         });
         retired.revocation
     }
@@ -62,7 +60,6 @@ impl LeaseStream {
         Self {
             state: Mutex::new(State {
                 tracker: Tracker::new(epoch),
-                epoch,
                 retired: None,
                 is_closed: false,
                 is_urgent: false,
@@ -142,7 +139,6 @@ impl LeaseStream {
             if let Some(retired) = state.retired {
                 return retired.revocation;
             }
-            state.epoch = epoch;
             state.tracker.apply_view(epoch, recall, self.clock.now())
         })
     }
