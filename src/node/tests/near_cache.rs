@@ -397,26 +397,20 @@ async fn the_lease_of_a_followed_group_ends_with_its_coverage() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_bulk_change_waits_for_a_frozen_frontend_without_failing_a_key() {
+async fn a_bulk_change_does_not_wait_for_a_frozen_frontend() {
     let node = Node::new(ENABLED).await;
     let frontend = node.holder().await;
     let keys: Vec<String> = (1..MAX_TRACKED_KEYS).map(|key| key.to_string()).collect();
     for key in &keys {
         node.fill(&frontend.pipeline, key);
     }
-    let (invalidator, started_at) = (node.invalidator(), node.test_node.clock.now());
-    let mut batches = Vec::new();
+    let invalidator = node.invalidator();
     for keys in keys.chunks(MAX_BATCH_KEYS) {
         let mut batch = invalidator.invalidate(7, keys.iter().map(|key| changed(key)).collect());
         let first = batch.next().now_or_never().flatten().unwrap();
-        assert_eq!((first.failed.len(), first.late.len()), (0, keys.len()));
-        batches.push(batch);
+        assert_eq!((first.failed, first.late), (vec![], vec![]));
     }
-    for batch in batches {
-        let rest: Vec<_> = batch.map(|ack| (ack.failed, ack.late)).collect().await;
-        assert_eq!(rest, [(vec![], vec![])]);
-        assert!(is_one_term(node.test_node.clock.now().since(started_at)));
-    }
+    assert_eq!(node.test_node.path.trackers().count(hash("1")), 0);
 }
 
 #[tokio::test(start_paused = true)]
@@ -429,10 +423,9 @@ async fn a_bulk_change_yields_between_many_streams_and_acknowledges_nothing_earl
     let mut batch = node.invalidator().invalidate(7, keys);
     assert_eq!(node.test_node.path.trackers().count(hash("Tom")), 1);
     assert_eq!(batch.next().await.unwrap().late.len(), MAX_BATCH_KEYS);
-    assert_eq!(batch.next().await.unwrap().late, [0]);
+    assert!(batch.next().await.unwrap().late.is_empty());
+    assert_eq!(node.test_node.path.trackers().count(hash("Tom")), 0);
     assert_eq!(last.confirm_after(10).await.keys, [hash("Tom")]);
-    let rest: Vec<_> = batch.map(|ack| (ack.failed, ack.late)).collect().await;
-    assert_eq!(rest, [(vec![], vec![])]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -445,10 +438,10 @@ async fn a_change_reloads_only_the_lent_keys_that_a_frontend_reports_as_hot() {
     let mut batch = node
         .invalidator()
         .invalidate(7, ["Ada", "unlent", "Tom"].map(changed).into());
-    assert_eq!(batch.next().await.unwrap().late, [0, 2]);
+    assert!(batch.next().await.unwrap().late.is_empty());
     let recalls = frontend.update().await.recalls;
     frontend.send(LeaseRequest::new(None, recalls).with_hot_keys([hash("Tom")]));
-    assert!(batch.next().await.unwrap().late.is_empty());
+    assert!(batch.next().await.is_none());
     sleep(Duration::from_millis(100)).await;
     assert_eq!(*node.test_node.origin.calls.lock(), [[Bytes::from("Tom")]]);
 }

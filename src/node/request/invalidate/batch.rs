@@ -1,13 +1,13 @@
 //! Invalidates batches of changed keys for the reader, and reloads the hot ones.
 //!
-//! Each key is an ordinary delete, so its acknowledgment covers moves, copies, loans and replicas. Only near-cache
-//! recalls are sent and awaited per batch, so that a frozen frontend does not cause each key to hold a delete permit.
+//! Each key is an ordinary delete, so its acknowledgment covers moves, copies, loans and replicas. Near-cache recalls are
+//! issued per batch before the acknowledgment, but not awaited: a lease ends within `max_staleness` of the barrier that
+//! it rests on, and consistent reads bypass the near cache. A frozen frontend therefore delays no barrier.
 
 use std::collections::{BTreeSet, HashSet, VecDeque};
-use std::convert::identity;
 use std::sync::Arc;
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, ready};
 use futures_util::stream::{self, BoxStream, FuturesUnordered};
 use futures_util::{FutureExt, StreamExt};
 use metrics::Counter;
@@ -103,8 +103,8 @@ impl Invalidator {
             .boxed()
     }
 
-    /// Recalls removed keys from the lease streams, and records in `progress` the keys that must wait. Returns the
-    /// remaining work, if any, whose last step reloads the keys that frontends report as hot.
+    /// Recalls removed keys from the lease streams, and records in `progress` the keys whose recall is not issued yet.
+    /// Returns the remaining work, if any, whose last step reloads the keys that frontends report as hot.
     fn recall(
         &self,
         keys: Vec<ChangedKey>,
@@ -121,34 +121,26 @@ impl Invalidator {
         }
         let (shared, candidates) = (Arc::clone(&self.0), indexes.clone());
         let mut search = Box::pin(async move {
-            let mut must_wait = vec![false; hashes.len()];
+            let mut is_held = vec![false; hashes.len()];
             let trackers = shared.path.trackers();
-            let recall = trackers.recall_batch(&hashes, |position| must_wait[position] = true);
+            let recall = trackers.recall_batch(&hashes, |position| is_held[position] = true);
             let revocations = recall.await;
-            let held = indexes.into_iter().zip(must_wait);
-            let held: BTreeSet<u32> = held
-                .filter_map(|(index, must_wait)| must_wait.then_some(index))
-                .collect();
-            let refreshed: Vec<ChangedKey> = (held.iter().map(|index| &keys[*index as usize]))
+            let refreshed: Vec<ChangedKey> = (indexes.into_iter().zip(is_held))
+                .filter_map(|(index, is_held)| is_held.then_some(&keys[index as usize]))
                 .filter(|changed| is_refresh_enabled(&view, changed.group))
                 .cloned()
                 .collect();
-            let wait = (!revocations.is_empty()).then_some(async move {
+            let reload = async move {
                 shared.path.trackers().wait(revocations).await;
                 shared.reload_reported(&refreshed);
-                Outcome::Recalled
-            });
-            (held, wait)
+            };
+            reload.into_stream().filter_map(|()| ready(None))
         });
-        if let Some((held, wait)) = (&mut search).now_or_never() {
-            progress.recalling = held;
-            return wait.map(|wait| wait.into_stream().boxed());
+        if let Some(reload) = (&mut search).now_or_never() {
+            return Some(reload.boxed());
         }
-        // Until all streams are searched, a frontend may hold any of the keys.
         progress.recalling.extend(candidates);
-        let rest = search.map(|(held, wait)| {
-            stream::iter([Outcome::Searched { held }]).chain(stream::iter(wait).then(identity))
-        });
+        let rest = search.map(|reload| stream::iter([Outcome::Recalled]).chain(reload));
         Some(rest.flatten_stream().boxed())
     }
 }
@@ -159,11 +151,7 @@ enum Outcome {
         index: u32,
         is_done: bool,
     },
-    /// The keys have been recalled from all lease streams. Only the keys in `held` must wait for a confirmation.
-    Searched {
-        held: BTreeSet<u32>,
-    },
-    /// No frontend serves a key of `Progress::recalling` any more.
+    /// The keys have been recalled from all lease streams.
     Recalled,
 }
 
@@ -187,7 +175,6 @@ impl Progress {
                         failed.push(index);
                     }
                 }
-                Outcome::Searched { held } => self.recalling.retain(|index| held.contains(index)),
                 Outcome::Recalled => self.recalling.clear(),
             }
         }
