@@ -339,6 +339,7 @@ impl Router {
             let (op, sent_role) = mode.call(role);
             let mut call = call((op, sent_role), group, routing);
             mode.allow_wait(&mut call, group);
+            mode.mark_last_resort(&mut call, sent_role);
             let fill_mode = if role == Role::Owner {
                 fill_mode
             } else {

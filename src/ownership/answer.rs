@@ -14,7 +14,8 @@ pub enum Answer {
     Refusal,
     /// Serve it from the cache or load it, in this role.
     LookUp(Role, Detail),
-    /// Serve a fresh entry in this role, or else load it as a last resort. Both responses are marked as isolated.
+    /// Serve a fresh entry in this role, or else load it and cache it briefly, as a standby does. Both responses are
+    /// marked as isolated.
     CachedOrLastResort(Role),
 }
 

@@ -70,6 +70,14 @@ impl ReadMode {
         }
     }
 
+    /// Tells a last resort that the read is no bypass, so that it may use its cache while it is isolated.
+    #[inline]
+    pub(in crate::frontend) fn mark_last_resort(self, call: &mut Call, role: Role) {
+        if role == Role::LastResort && matches!(self, Self::Normal | Self::Unmarked) {
+            call.op = Operation::GetLastResort as i32;
+        }
+    }
+
     /// Adds the mode's consistency requirement to `call`, and returns the bytes to send as its key.
     #[inline]
     pub(in crate::frontend) fn attach(self, call: &mut Call, key: Bytes) -> Bytes {

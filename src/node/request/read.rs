@@ -222,9 +222,10 @@ impl ReadPath {
     #[inline(always)]
     fn validate(&self, call: Call, key: Bytes, view: &View, span: &Span) -> Dispatch {
         match call.operation() {
-            Operation::Get | Operation::GetUnmarked | Operation::Cached => {
-                self.read(&call, &key, Requirement::None, view, span)
-            }
+            Operation::Get
+            | Operation::GetUnmarked
+            | Operation::GetLastResort
+            | Operation::Cached => self.read(&call, &key, Requirement::None, view, span),
             Operation::GetAfter | Operation::CachedAfter => self.read_after(call, key, view, span),
             Operation::Delete | Operation::Expire => self.invalidate(call, key),
         }

@@ -44,7 +44,7 @@ fn unsettle(node: &TestNode) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_isolated_owner_serves_what_it_has_and_keeps_nothing_new() {
+async fn an_isolated_owner_serves_what_it_has_and_caches_its_loads_briefly() {
     let node = test_node(1, 10);
     node.get("Tom").await;
     isolate(&node);
@@ -52,14 +52,23 @@ async fn an_isolated_owner_serves_what_it_has_and_keeps_nothing_new() {
     assert_eq!(summary(&hit), (Status::Ok, Via::Hit, Mark::Isolated, false));
     for _ in 0..2 {
         let miss = node.get("Ada").await;
-        let expected = (Status::Ok, Via::Miss, Mark::Isolated, false);
-        assert_eq!(summary(&miss), expected);
+        assert_eq!(
+            summary(&miss),
+            (Status::Ok, Via::Miss, Mark::Isolated, true)
+        );
+        let hit = node.get("Ada").await;
+        assert_eq!(summary(&hit), (Status::Ok, Via::Hit, Mark::Isolated, false));
+        tokio::time::advance(std::time::Duration::from_secs(2)).await;
     }
     // After its ttl the value is not served, not even as stale.
     tokio::time::advance(std::time::Duration::from_secs(61)).await;
     assert_eq!(node.get("Tom").await.answer.via(), Via::Miss);
     node.node_lease.set(Millis(u64::MAX), Epoch(u64::MAX));
-    assert_eq!(node.get("Tom").await.answer.mark(), Mark::None);
+    let reloaded = node.get("Tom").await;
+    assert_eq!(
+        summary(&reloaded),
+        (Status::Ok, Via::Miss, Mark::None, true)
+    );
 }
 
 #[tokio::test(start_paused = true)]

@@ -20,6 +20,9 @@ pub(crate) enum Operation {
     CachedAfter = 5,
     /// `Get` of a followed group, for a client that cannot see the `behind` mark. Older nodes decode it as `Get`.
     GetUnmarked = 6,
+    /// `Get` at a last resort that an isolated node may serve from its cache. With a plain `Get`, that role always loads.
+    /// Older nodes decode it as `Get`.
+    GetLastResort = 7,
 }
 
 /// How a response was served, if not normally by the key's owner. The discriminants are the wire values.
@@ -50,6 +53,7 @@ impl Call {
             op if op == Operation::GetAfter as i32 => Operation::GetAfter,
             op if op == Operation::CachedAfter as i32 => Operation::CachedAfter,
             op if op == Operation::GetUnmarked as i32 => Operation::GetUnmarked,
+            op if op == Operation::GetLastResort as i32 => Operation::GetLastResort,
             _ => Operation::Get,
         }
     }
@@ -78,7 +82,7 @@ mod tests {
 
     #[test]
     fn every_wire_value_has_its_own_variant() {
-        for op in 0..=6 {
+        for op in 0..=7 {
             assert_eq!(
                 Call {
                     op,

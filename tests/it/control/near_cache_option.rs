@@ -1,6 +1,7 @@
 //! The group option `near_cache`: its cluster version, its storage, and the commands that set and show it.
 
 use crate::harness::dev::Dev;
+use crate::harness::followed::is_isolated;
 use crate::harness::grown::Grown;
 use crate::harness::setup::group;
 use crate::testkit::process::Start;
@@ -63,7 +64,9 @@ async fn the_option_waits_for_version_13_survives_a_restart_and_resets_nothing()
     until("the node has cached the key", async || {
         let answer = grown.get(0, "/v1/scores/Tom").await;
         let is_hit = answer.status == 200 && answer.cache_status().contains("hit");
-        is_hit.then_some(()).ok_or(answer)
+        (is_hit && !is_isolated(&answer))
+            .then_some(())
+            .ok_or(answer)
     })
     .await;
     grown.json(&["group", "rollback", "1"]).await;

@@ -3,6 +3,7 @@
 use tokio::time::Instant;
 
 use super::moves::shared_out;
+use crate::harness::followed::is_isolated;
 use crate::harness::grown::Grown;
 use crate::harness::setup::{Setup, group};
 use crate::testkit::http::{Answer, ask};
@@ -40,7 +41,9 @@ async fn a_move_to_a_new_node_neither_extends_a_ttl_nor_undoes_an_expiry() {
             until("the key is cached", async || {
                 let answer = grown.get(0, &path).await;
                 let is_hit = answer.status == 200 && answer.cache_status().contains("; hit");
-                is_hit.then_some(()).ok_or(format!("{answer:?}"))
+                (is_hit && !is_isolated(&answer))
+                    .then_some(())
+                    .ok_or(format!("{answer:?}"))
             })
             .await;
         }

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::harness::grown::Grown;
 use crate::harness::setup::group;
-use crate::testkit::http::{Answer, ask};
+use crate::testkit::http::{Answer, ask, ask_raw, request};
 use crate::testkit::wait::until;
 
 /// The keys of the rows that a [`Grown`] cluster has.
@@ -172,6 +172,21 @@ async fn without_a_quorum_the_rest_is_isolated_and_says_so() {
     })
     .await;
     grown.tells(2, "isolated").await;
+    // Some of these keys have neither their owner nor their standby left.
+    for key in 100..132 {
+        until("an isolated node serves its own load again", async || {
+            let response = grown.get(0, &path(key)).await;
+            assert_eq!(detail(&response).as_deref(), Some("isolated"));
+            let is_hit = response.cache_status().contains("; hit");
+            is_hit.then_some(()).ok_or(response)
+        })
+        .await;
+        let no_cache = request("GET", &path(key), &[("cache-control", "no-cache")], b"");
+        if key % 8 == 0 {
+            let response = ask_raw(grown.http(0), &no_cache).await;
+            assert!(response.cache_status().contains("fwd="), "{response:?}");
+        }
+    }
     // The frontend holds each delete until its deadline, so they are sent together.
     let http = grown.http(0);
     let deletes = (0..32).map(|key| async move { ask(http, "DELETE", &path(key)).await });

@@ -110,6 +110,11 @@ pub(crate) fn is_hit(answer: &Answer) -> bool {
     parameters.any(|parameter| parameter.trim() == "hit")
 }
 
+/// Whether an isolated node has served the response. Its hit may be of an entry that it keeps for only 2 s.
+pub(crate) fn is_isolated(answer: &Answer) -> bool {
+    answer.cache_status().ends_with("detail=isolated")
+}
+
 impl Followed {
     /// Starts everything, applies the groups, and waits until every node is current.
     pub(crate) async fn start(options: Options<'_>) -> Self {
@@ -235,7 +240,7 @@ impl Followed {
     pub(crate) async fn cached(&self, group: &str, key: &str, value: &str) {
         until(&format!("{group}/{key} is cached as {value}"), async || {
             let answer = self.get(group, key).await;
-            let is_cached = is_hit(&answer) && !is_behind(&answer);
+            let is_cached = is_hit(&answer) && !is_behind(&answer) && !is_isolated(&answer);
             let is_expected = is_cached && answer.status == 200 && answer.text() == value;
             is_expected.then_some(()).ok_or(answer)
         })

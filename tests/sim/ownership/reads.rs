@@ -39,7 +39,7 @@ impl World {
                 if let Some(entry) = cache.get(&request) {
                     return self.answer(&call, &entry, Detail::Isolated);
                 }
-                (Role::LastResort, Detail::Isolated)
+                (Role::Standby, Detail::Isolated)
             }
             Answer::Refusal => {
                 self.seen.refused += 1;

@@ -73,7 +73,16 @@ impl ReadPath {
                 {
                     return Dispatch::Now(self.hit(lookup, entry, Detail::Isolated));
                 }
-                (Role::LastResort, Detail::Isolated)
+                match (role, lookup.call.operation()) {
+                    (_, Operation::Cached) => (Role::Standby, Detail::Isolated),
+                    (Role::LastResort, operation) if operation != Operation::GetLastResort => {
+                        (role, Detail::Isolated)
+                    }
+                    _ => {
+                        lookup.request.role = Role::Standby;
+                        return self.look_up_fresh(lookup, Detail::Isolated);
+                    }
+                }
             }
         };
         lookup.request.role = role;
@@ -98,7 +107,7 @@ impl ReadPath {
         }
     }
 
-    /// Serves a strict read, or one with `Gcache-After`.
+    /// Serves a read that must not get an expired value: a strict read, one with `Gcache-After`, or one at an isolated node.
     #[inline(never)]
     fn look_up_fresh(&self, lookup: &Lookup<'_>, detail: Detail) -> Dispatch {
         let context = self.context();

@@ -208,7 +208,7 @@ pub(super) const CASES: &[Case] = {
         case(Uncached, LOADED.degraded("standby", 2), UNREACHABLE).at(OwnerDead),
         case(Missing, NO_SUCH_KEY.degraded("standby", 0), UNREACHABLE).at(OwnerDead),
         case(Outdated, RELOADED.degraded("last-resort", 0), UNREACHABLE).with("no-cache").at(OwnerDead),
-        case(Uncached, LOADED.degraded("isolated", 0), ISOLATED).at(NoQuorum),
+        case(Uncached, LOADED.degraded("isolated", 2), ISOLATED).at(NoQuorum),
         case(Outdated, RELOADED.degraded("isolated", 0), ISOLATED).with("no-cache").at(NoQuorum),
     ]
 };
