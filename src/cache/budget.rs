@@ -4,7 +4,9 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use super::accounts::Accounts;
 use super::entry::{Entry, HEADER_BYTES};
+use crate::ids::GroupId;
 
 /// Worst-case overhead per entry, excluding its own allocation; see [`entries`](super::entries). Measured by
 /// `tests/alloc.rs`.
@@ -29,6 +31,7 @@ fn class_bytes(bytes: usize) -> usize {
 pub(super) struct Budget {
     limit: AtomicU64,
     used: AtomicU64,
+    pub(super) accounts: Accounts,
 }
 
 impl Budget {
@@ -36,11 +39,24 @@ impl Budget {
         Self {
             limit: AtomicU64::new(limit),
             used: AtomicU64::new(0),
+            accounts: Accounts::default(),
         }
     }
 
     pub(super) fn limit(&self) -> u64 {
         self.limit.load(Ordering::Relaxed)
+    }
+
+    /// Returns the group's used bytes and its limit, if it has a memory share.
+    pub(super) fn group_usage(&self, group: GroupId) -> Option<(u64, u64)> {
+        let (used, share) = self.accounts.usage_and_share(group)?;
+        Some((used, (self.limit() as f64 * share) as u64))
+    }
+
+    /// The most memory that the group may use.
+    pub(super) fn limit_for(&self, group: GroupId) -> u64 {
+        self.group_usage(group)
+            .map_or(self.limit(), |(_, limit)| limit)
     }
 
     pub(super) fn set_limit(&self, limit: u64) {

@@ -178,7 +178,7 @@ impl Cache {
             return false;
         }
         let insertion = Insertion::Moved(usage.history);
-        self.evict_for_large(hash, &entry, insertion);
+        self.evict_ahead(hash, &entry, insertion);
         let mut shard = self.shard(hash);
         let copied = &self.inner.incoming.copied;
         let expected = copied.lock().get(&parts.partition).copied();
@@ -210,7 +210,7 @@ impl Cache {
         if entry.expires_at() <= now {
             return false;
         }
-        self.evict_for_large(hash, &entry, insertion);
+        self.evict_ahead(hash, &entry, insertion);
         let mut shard = self.shard(hash);
         self.inner
             .incoming

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use super::Cache;
+use super::accounts::RemovalCause;
 use super::entries::Cursor;
 use super::entry::Entry;
 use super::feed::{Receipt, Verb, Void};
 use super::flight::Flight;
-use super::shard::RemovalCause;
 use crate::hash::{KeyHash, SHARDS};
 use crate::ids::{Generation, GroupId, Millis, NodeId, Partition};
 

@@ -17,12 +17,13 @@
 //! ```
 //!
 //! The methods of [`Cache`] are split across submodules by topic (`store`, `invalidate`, `subscriptions`, `incoming`,
-//! `demand`, `explain`), so those files form an import cycle with this one.
+//! `demand`, `explain`, `memory_share`), so those files form an import cycle with this one.
 //!
 //! Locking: each of the 256 shards has one lock for both entries and flights. It is held for one operation and never
-//! across an await. Under it, only the locks of the waiter counts, subscriptions, feeds, incoming transfers and
-//! workload samples are taken. Other shards are locked only with `try_lock`, so shards cannot deadlock.
+//! across an await. Under it, only the locks of the waiter counts, subscriptions, feeds, incoming transfers, group
+//! accounts and workload samples are taken. Other shards are locked only with `try_lock`, so shards cannot deadlock.
 
+mod accounts;
 mod budget;
 mod compact;
 mod demand;
@@ -37,6 +38,7 @@ mod incoming;
 mod invalidate;
 mod lead;
 mod load;
+mod memory_share;
 mod prefetch;
 mod reload;
 mod request;
@@ -57,6 +59,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 
 use parking_lot::{Mutex, MutexGuard, RwLock};
 
+pub(crate) use self::accounts::REMOVAL_CAUSES;
 pub use self::demand::{AtSize, Estimate, HOTTEST, HotKey, SIZES};
 pub use self::entries::History;
 pub(crate) use self::entry::LIFETIME_MAX_MS;

@@ -6,6 +6,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use super::accounts::{Account, RemovalCause};
 use super::budget::{Budget, charge};
 use super::demand::Stride;
 use super::entries::{Cursor, Entries, ExportCursor, History, HitRates, Insertion, SlotValue};
@@ -30,16 +31,6 @@ impl SlotValue for Entry {
     }
 }
 
-/// The reason for a removal. Each has a counter.
-#[derive(Clone, Copy)]
-pub(super) enum RemovalCause {
-    Displaced,
-    Evicted,
-    Expired,
-    Invalidated,
-    Deleted,
-}
-
 /// The action that a lookup takes on a matching entry.
 enum LookupAction {
     Serve(Phase),
@@ -53,7 +44,7 @@ pub(super) struct Shard {
     pub(super) entries: Entries<Entry>,
     pub(super) flights: Flights,
     bytes: u64,
-    groups: HashMap<GroupId, GroupStats>,
+    groups: HashMap<GroupId, (GroupStats, Arc<Account>)>,
     pub(super) counts: Counts,
     /// Samples lookups for the workload estimates.
     pub(super) stride: Stride,
@@ -149,7 +140,9 @@ impl Shard {
         }
         let bytes = charge(&entry);
         self.bytes += bytes;
-        let group = self.groups.entry(entry.group()).or_default();
+        let first = || (GroupStats::default(), budget.accounts.get(entry.group()));
+        let (group, account) = self.groups.entry(entry.group()).or_insert_with(first);
+        account.add(bytes);
         group.bytes += bytes;
         group.entries += 1;
         if entry.is_copy() {
@@ -187,6 +180,25 @@ impl Shard {
         let Some(entry) = self.entries.evict_for(insertion, self.now) else {
             return false;
         };
+        self.account_eviction(&entry, budget);
+        true
+    }
+
+    /// Evicts one entry of `group`. Returns its charge, or 0 if none was found.
+    pub(super) fn evict_from(&mut self, group: GroupId, budget: &Budget) -> u64 {
+        if !self.groups.contains_key(&group) {
+            return 0;
+        }
+        let evicted = self
+            .entries
+            .evict_matching(|entry| entry.group() == group, self.now);
+        evicted.map_or(0, |entry| {
+            self.account_eviction(&entry, budget);
+            charge(&entry)
+        })
+    }
+
+    fn account_eviction(&mut self, entry: &Entry, budget: &Budget) {
         let cause = if entry.expires_at() <= self.now {
             RemovalCause::Expired
         } else {
@@ -194,8 +206,7 @@ impl Shard {
             self.counts.evicted_ages.record(age_ms);
             RemovalCause::Evicted
         };
-        self.account_removal(&entry, cause, budget);
-        true
+        self.account_removal(entry, cause, budget);
     }
 
     fn account_if_removed(
@@ -294,7 +305,7 @@ impl Shard {
         stats.entries += self.entries.len() as u64;
         stats.flights += self.flights.len() as u64;
         stats.counts.add(&self.counts);
-        for (&group, shard_stats) in &self.groups {
+        for (&group, (shard_stats, _)) in &self.groups {
             let sum = stats.groups.entry(group).or_default();
             sum.bytes += shard_stats.bytes;
             sum.entries += shard_stats.entries;
@@ -307,10 +318,11 @@ impl Shard {
     fn account_removal(&mut self, entry: &Entry, cause: RemovalCause, budget: &Budget) {
         let bytes = charge(entry);
         self.bytes -= bytes;
-        let group = self
+        let (group, account) = self
             .groups
             .get_mut(&entry.group())
             .expect("a group with entries has statistics");
+        account.remove(bytes, cause);
         group.bytes -= bytes;
         group.entries -= 1;
         if entry.is_copy() {
@@ -344,7 +356,8 @@ impl Shard {
             group.copies += u64::from(entry.is_copy());
             entries += 1;
         }
-        assert_eq!(groups, self.groups, "group sums");
+        let recorded = self.groups.iter().map(|(id, (stats, _))| (*id, *stats));
+        assert_eq!(groups, recorded.collect(), "group sums");
         assert_eq!(
             groups.values().map(|group| group.bytes).sum::<u64>(),
             self.bytes,

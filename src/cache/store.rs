@@ -4,13 +4,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::Cache;
+use super::accounts::RemovalCause;
 use super::budget::charge;
 use super::entries::{History, Insertion};
 use super::entry::{Entry, Kind, Phase};
 use super::flight::Flight;
 use super::freshness::Fill;
 use super::request::Role;
-use super::shard::{RemovalCause, Shard};
+use super::shard::Shard;
 use crate::hash::{KeyHash, SHARDS};
 use crate::ids::GroupId;
 
@@ -30,7 +31,7 @@ impl Cache {
         let hash = KeyHash::of(entry.group(), entry.key());
         self.assign_policy(entry);
         let insertion = Insertion::Moved(History::default());
-        self.evict_for_large(hash, entry, insertion);
+        self.evict_ahead(hash, entry, insertion);
         self.put_locked(&mut self.shard(hash), hash, entry, insertion)
     }
 
@@ -64,7 +65,7 @@ impl Cache {
             && entry.value().len() as u64 > fill.freshness.max_value_bytes
             || self.fails_admission(flight.hash, entry);
         if !is_too_large {
-            self.evict_for_large(flight.hash, entry, Insertion::Loaded);
+            self.evict_ahead(flight.hash, entry, Insertion::Loaded);
         }
         let mut guard = self.shard(flight.hash);
         let shard = &mut *guard;
@@ -120,7 +121,7 @@ impl Cache {
             false if is_replacement && !insertion.has_history() => Insertion::Replacement,
             false => insertion,
         };
-        if bytes > budget.limit() {
+        if bytes > budget.limit_for(entry.group()) {
             shard.counts.rejected += 1;
             return false;
         }
@@ -172,12 +173,20 @@ impl Cache {
         is_new && !shard.admits(hash, bytes)
     }
 
+    /// Performs the evictions for an entry that must precede the locking of its shard.
+    pub(super) fn evict_ahead(&self, hash: KeyHash, entry: &Entry, insertion: Insertion) {
+        // First, so that a group at its share evicts no other group.
+        self.evict_for_share(hash, entry);
+        self.evict_for_large(hash, entry, insertion);
+    }
+
     /// Evicts from all shards in turn for a large entry, before its shard is locked. Evicting under that lock would
     /// block readers and empty that shard first, including hot keys of other groups. Small entries evict within their
     /// own shard.
-    pub(super) fn evict_for_large(&self, hash: KeyHash, entry: &Entry, insertion: Insertion) {
+    fn evict_for_large(&self, hash: KeyHash, entry: &Entry, insertion: Insertion) {
         let (budget, bytes) = (&self.inner.budget, charge(entry));
-        if bytes <= budget.limit() / (SHARDS as u64 * LARGE_ENTRY_DIVISOR) || bytes > budget.limit()
+        if bytes <= budget.limit() / (SHARDS as u64 * LARGE_ENTRY_DIVISOR)
+            || bytes > budget.limit_for(entry.group())
         {
             return;
         }

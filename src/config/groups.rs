@@ -28,7 +28,7 @@ use super::syntax::value::{ByteSize, RawValue};
 use crate::topology::model::follow::{Consistency, Follow};
 use crate::topology::model::group::{
     Admission, DEFAULT_NEGATIVE_TTL, GroupDefinition, GroupSource, GroupValue, MAX_COPIES,
-    MAX_KEY_COLUMNS, OnIsolated, OnOversize, OnPrimaryDown,
+    MAX_KEY_COLUMNS, MIN_MEMORY_SHARE, OnIsolated, OnOversize, OnPrimaryDown,
 };
 use crate::topology::model::keys::KeyType;
 use crate::topology::model::names::{TableName, parse_column, spelling};
@@ -54,6 +54,10 @@ const ERROR_TTL: DurationRange = DurationRange {
 const TTL_JITTER: FloatRange = FloatRange {
     min: 0.0,
     max: MAX_TTL_JITTER,
+};
+const MEMORY_SHARE: FloatRange = FloatRange {
+    min: MIN_MEMORY_SHARE,
+    max: 1.0,
 };
 const MAX_VALUE: Size = Size {
     min: ByteSize(1),
@@ -324,6 +328,7 @@ fn read_group(mut fields: Fields<'_, '_>, errors: &mut ErrorList) -> Option<Grou
     let max_age = fields.optional("max_age", &WINDOW, Duration::ZERO, errors);
     let auto = Admission::Auto;
     let admission = fields.optional("admission", &ADMISSION, auto, errors);
+    let memory_share = fields.optional("memory_share", &MEMORY_SHARE, 1.0, errors);
     let fail = OnPrimaryDown::Fail;
     let on_primary_down = fields.optional("on_primary_down", &ON_PRIMARY_DOWN, fail, errors);
     let follow = read_follow(&mut fields, source.as_ref(), errors);
@@ -351,6 +356,7 @@ fn read_group(mut fields: Fields<'_, '_>, errors: &mut ErrorList) -> Option<Grou
         copies: copies?,
         max_age: max_age?,
         admission: admission?,
+        memory_share: memory_share?,
         follow: follow?,
         near_cache: near_cache?,
         uuid_columns: uuid_columns?,
@@ -506,6 +512,7 @@ mod tests {
             on_primary_down: OnPrimaryDown::Fail,
             follow: None,
             near_cache: false,
+            memory_share: 1.0,
             uuid_columns: 0,
             has_extended_syntax: false,
         };

@@ -60,7 +60,7 @@ pub(super) const PROPERTIES: &[Property] = &[
         name: "groups",
         check: groups,
         seeds: groups_files,
-        tokens: "$1 query key_type value_columns copies max_age on_isolated admission ttl_jitter follow true \
+        tokens: "$1 query key_type value_columns copies max_age on_isolated admission memory_share ttl_jitter follow true \
                  columns keys reset ignore max_staleness on_behind consistency on_change",
     },
     Property {

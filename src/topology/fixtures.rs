@@ -109,6 +109,7 @@ pub(crate) fn table_spec(table: &str, ttl_s: u64) -> GroupDefinition {
         on_primary_down: OnPrimaryDown::Fail,
         follow: None,
         near_cache: false,
+        memory_share: 1.0,
         uuid_columns: 0,
         has_extended_syntax: false,
     }

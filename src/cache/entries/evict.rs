@@ -9,6 +9,9 @@ use crate::ids::Millis;
 /// Entries compared per eviction. Their 16-byte slots are contiguous.
 const SAMPLE_SIZE: usize = 24;
 
+/// The slots that an eviction within one group examines. Each may cost a CPU cache miss under the shard lock.
+const MATCHING_SCAN_SLOTS: usize = 512;
+
 /// Candidates retained from earlier samples. In a large shard, they are as effective as doubling the sample size.
 const POOL_SIZE: usize = 5;
 
@@ -92,6 +95,38 @@ impl<V: SlotValue> Entries<V> {
             self.advance_clock(units);
         }
         Some(removed)
+    }
+
+    /// Evicts the lowest-scoring entry of a sample of those that satisfy `is_match`, unless the sample is empty.
+    ///
+    /// It ranks by the prior hit rates. The learned ones are trained by other evictions, which may never happen.
+    pub(in super::super) fn evict_matching(
+        &mut self,
+        is_match: impl Fn(&V) -> bool,
+        now: Millis,
+    ) -> Option<V> {
+        self.ghosts.fit(self.slots.len());
+        let (len, now) = (self.slots.len(), tick(now));
+        let start = self.next_random() as usize % len.max(1);
+        let is_candidate = |slot: &usize| is_match(&self.slots[*slot].value);
+        let oldest_lru = self
+            .lru
+            .oldest()
+            .and_then(|tag| self.find_in(tag, Segment::Lru));
+        let victim = oldest_lru.filter(is_candidate).or_else(|| {
+            let slots = (start..len).chain(0..start).take(MATCHING_SCAN_SLOTS);
+            let score = |slot: &usize| {
+                let stats = self.slots[*slot].policy.stats();
+                let is_live = f32::from(u8::from(self.expiry[*slot] > now));
+                (is_live * stats.class(self.now).prior(), stats.age(self.now))
+            };
+            let sample = slots.filter(is_candidate).take(SAMPLE_SIZE);
+            let scored = sample.map(|slot| (score(&slot), slot));
+            let lowest = scored.min_by(|(a, _), (b, _)| a.0.total_cmp(&b.0).then(b.1.cmp(&a.1)));
+            lowest.map(|(_, slot)| slot)
+        })?;
+        self.advance_clock(1);
+        Some(self.take(victim))
     }
 
     /// Removes the victim. Also returns the clock increment that applies if it is evicted for a load.

@@ -7,6 +7,7 @@ mod entry;
 mod flights;
 mod freshness;
 mod invalidation;
+mod memory_share;
 mod model;
 mod peek;
 mod prefetch;

@@ -43,6 +43,7 @@ pub(super) async fn show(name: &str, operator: &OperatorArgs) -> Result<(), Fail
         "copies": group.definition.copies,
         "max_age_ms": crate::ids::as_millis(group.definition.max_age),
         "admission": group.definition.admission.name(),
+        "memory_share": group.definition.memory_share,
         "near_cache": group.definition.near_cache,
         "follow": follow.map_or(Value::Bool(false), followed_tables),
         "max_staleness": follow.map(|follow| show_duration(follow.max_staleness)),

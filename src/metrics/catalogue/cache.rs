@@ -82,6 +82,18 @@ pub(super) const PART: Part = Part {
              (`voided`), or `deleted` on request",
         ),
         counter(
+            "gcache_cache_group_removed_entries_total",
+            &[
+                GROUP,
+                one_of(
+                    "cause",
+                    &["evicted", "expired", "displaced", "voided", "deleted"],
+                ),
+            ],
+            "Entries of the group that were removed from the cache, with the causes of \
+             `gcache_cache_removed_entries_total`",
+        ),
+        counter(
             "gcache_cache_evicted_entries_total",
             &[],
             "deprecated: evicted entries; use `gcache_cache_removed_entries_total` with cause `evicted`",

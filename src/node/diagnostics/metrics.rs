@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use metrics::{Counter, Gauge};
 
-use crate::cache::{Kind, Stats};
+use crate::cache::{Cache, Kind, REMOVAL_CAUSES};
 use crate::ids::{Epoch, NodeId};
 use crate::metrics::{ByGroup, CACHE_ENTRIES, CACHE_MEMORY, Histogram, NODE_CALLS, Registry};
 use crate::rpc::pipeline::outbox::Sent;
@@ -208,6 +208,7 @@ struct GroupGauges {
     copied_bytes: Gauge,
     copies: Gauge,
     waiters: Gauge,
+    removed: [Counter; REMOVAL_CAUSES],
 }
 
 /// Cache gauges and counters, which are set from the cache's statistics.
@@ -231,7 +232,7 @@ pub(in crate::node) struct CacheMetrics {
 }
 
 /// Label values for the cause of an entry's removal.
-const CAUSES: [&str; 5] = ["evicted", "expired", "displaced", "voided", "deleted"];
+const CAUSES: [&str; REMOVAL_CAUSES] = ["evicted", "expired", "displaced", "voided", "deleted"];
 
 impl CacheMetrics {
     /// Registers the cache's metrics.
@@ -258,10 +259,11 @@ impl CacheMetrics {
         }
     }
 
-    /// Publishes `stats`, labeling each group with its name in `view`.
-    pub(in crate::node) fn publish(&self, stats: &Stats, budget_bytes: u64, view: &View) {
+    /// Publishes the cache's statistics, labeling each group with its name in `view`.
+    pub(in crate::node) fn publish(&self, cache: &Cache, view: &View) {
+        let stats = cache.stats();
         self.memory.set(stats.bytes as f64);
-        self.budget.set(budget_bytes as f64);
+        self.budget.set(cache.memory() as f64);
         self.entries.set(stats.entries as f64);
         self.flights.set(stats.flights as f64);
         self.waiters.set(stats.waiters as f64);
@@ -295,6 +297,9 @@ impl CacheMetrics {
                     gauges.copied_bytes.set(share.copied_bytes as f64);
                     gauges.copies.set(share.copies as f64);
                     gauges.waiters.set(share.waiters as f64);
+                    for (counter, count) in gauges.removed.iter().zip(cache.removals(group.id)) {
+                        counter.absolute(count);
+                    }
                 },
             );
         }
@@ -308,6 +313,11 @@ impl CacheMetrics {
             copied_bytes: gauge("gcache_cache_group_copied_bytes"),
             copies: gauge("gcache_cache_group_copied_entries"),
             waiters: gauge("gcache_cache_group_waiters"),
+            removed: CAUSES.map(|cause| {
+                let labels = [("group", group), ("cause", cause)];
+                self.registry
+                    .counter("gcache_cache_group_removed_entries_total", &labels)
+            }),
         }
     }
 }

@@ -91,8 +91,7 @@ impl Sweeper {
                 self.group_metrics.1.register_group(group);
             }
             self.ring.publish(&view, self.me.get());
-            self.metrics
-                .publish(&self.cache.stats(), self.cache.memory(), &view);
+            self.metrics.publish(&self.cache, &view);
             self.demand.publish(&self.cache, self.clock.now(), &view);
         }
     }

@@ -30,12 +30,21 @@ fn pause(backoff: Duration) {
     std::thread::sleep(backoff);
 }
 
-/// Registers the groups that use LRU eviction with the cache.
+/// Registers each group's eviction policy and memory share with the cache.
 fn list_groups(cache: &Cache, view: &View) {
     let lru_groups = view
         .cache_groups()
         .filter(|group| group.definition.admission == Admission::Lru);
     cache.list_groups(lru_groups.map(|group| group.id));
+    cache.set_memory_shares(view.cache_groups().map(|group| {
+        let definition = &group.definition;
+        (
+            group.id,
+            definition
+                .has_memory_share()
+                .then_some(definition.memory_share),
+        )
+    }));
 }
 
 /// The oldest generation whose entries can still be served.

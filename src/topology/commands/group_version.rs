@@ -3,13 +3,16 @@
 use crate::topology::model::audit::AUDIT_VERSION;
 use crate::topology::model::follow::FOLLOW_VERSION;
 use crate::topology::model::group::{
-    Admission, GroupDefinition, GroupSource, GroupValue, NEAR_CACHE_VERSION, OnIsolated,
-    OnOversize, OnPrimaryDown,
+    Admission, GroupDefinition, GroupSource, GroupValue, MEMORY_SHARE_VERSION, NEAR_CACHE_VERSION,
+    OnIsolated, OnOversize, OnPrimaryDown,
 };
 use crate::topology::model::keys::KeyType;
 
 /// Returns the lowest command version that supports every option in `definition`.
 pub(super) fn required_version(definition: &GroupDefinition) -> u32 {
+    if definition.has_memory_share() {
+        return MEMORY_SHARE_VERSION;
+    }
     if definition.near_cache {
         return NEAR_CACHE_VERSION;
     }

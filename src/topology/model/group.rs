@@ -61,6 +61,8 @@ pub(crate) struct GroupDefinition {
     pub(crate) max_age: Duration,
     /// The cache admission and eviction policy.
     pub(crate) admission: Admission,
+    /// The fraction of each node's memory budget that the group's entries may use.
+    pub(crate) memory_share: f64,
     /// The options for WAL-based invalidation, if enabled.
     pub(crate) follow: Option<Follow>,
     /// Whether the group opts in to the near cache. The setting `hot.max_age` also enables it for other groups.
@@ -77,7 +79,18 @@ pub(crate) struct GroupDefinition {
 /// The command version that introduces `near_cache`.
 pub(crate) const NEAR_CACHE_VERSION: u32 = 13;
 
+/// The command version that introduces `memory_share`.
+pub(crate) const MEMORY_SHARE_VERSION: u32 = 16;
+
+/// The lowest `memory_share`.
+pub(crate) const MIN_MEMORY_SHARE: f64 = 0.001;
+
 impl GroupDefinition {
+    /// Whether the group may use only a part of a node's memory budget.
+    pub(crate) fn has_memory_share(&self) -> bool {
+        self.memory_share.to_bits() != 1.0_f64.to_bits()
+    }
+
     /// Whether the group may set `near_cache`. A strict read must reach the key's owner, which waits for the change
     /// stream.
     pub(crate) fn supports_near_cache(&self) -> bool {

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::topology::model::group::{
-    GroupDefinition, GroupSource, GroupValue, MAX_COPIES, MAX_KEY_COLUMNS,
+    GroupDefinition, GroupSource, GroupValue, MAX_COPIES, MAX_KEY_COLUMNS, MIN_MEMORY_SHARE,
 };
 // An import cycle: `names` parses within the limits defined here, and these rules require stored names to parse.
 use crate::topology::model::names::TableName;
@@ -247,6 +247,10 @@ pub(crate) fn invalid_field(definition: &GroupDefinition) -> Option<&'static str
         ("copies", (1..=MAX_COPIES).contains(&definition.copies)),
         ("max_age", definition.max_age <= MAX_TTL),
         ("near_cache", is_near_cache),
+        (
+            "memory_share",
+            (MIN_MEMORY_SHARE..=1.0).contains(&definition.memory_share),
+        ),
     ];
     let invalid = checks.into_iter().find(|(_, is_valid)| !is_valid);
     invalid_source_field(&definition.source, definition.has_extended_syntax)

@@ -40,6 +40,11 @@ pub(super) fn spec_to_wire(name: &str, definition: &GroupDefinition) -> pb::Grou
         uuid_columns: definition.uuid_columns.into(),
         follow: definition.follow.clone().map(changes::follow_to_wire),
         near_cache: definition.near_cache,
+        memory_share_bits: if definition.has_memory_share() {
+            definition.memory_share.to_bits()
+        } else {
+            0
+        },
     }
 }
 
@@ -68,6 +73,10 @@ pub(super) fn definition(wire: pb::GroupSpec) -> Result<(Arc<str>, GroupDefiniti
         on_primary_down,
         follow: wire.follow.map(changes::follow).transpose()?,
         near_cache: wire.near_cache,
+        memory_share: match wire.memory_share_bits {
+            0 => 1.0,
+            bits => f64::from_bits(bits),
+        },
         uuid_columns: u8::try_from(wire.uuid_columns).map_err(|_| bad_field("uuid_columns"))?,
         has_extended_syntax: wire.has_extended_syntax,
         on_isolated: on_isolated(wire.on_isolated)?,

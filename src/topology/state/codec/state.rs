@@ -17,7 +17,9 @@ use crate::topology::model::audit::{
     AUDIT_VERSION, KEPT_CHANGES, MAX_WHAT_BYTES, MAX_WHO_BYTES, Noted,
 };
 use crate::topology::model::connections::{CONNECTIONS, CONNECTIONS_MAX, Share};
-use crate::topology::model::group::{CacheGroup, GroupDefinition, NEAR_CACHE_VERSION};
+use crate::topology::model::group::{
+    CacheGroup, GroupDefinition, MEMORY_SHARE_VERSION, NEAR_CACHE_VERSION,
+};
 use crate::topology::model::member::MemberStatus;
 use crate::topology::model::rules::is_name;
 use crate::topology::state::apply::{MAX_NOTE_BYTES, check_set, check_spec};
@@ -283,6 +285,9 @@ fn check_groups(state: &State) -> Result<(), DecodeError> {
             check_spec(name, definition).map_err(malformed)?;
             if definition.near_cache && state.version < NEAR_CACHE_VERSION {
                 return Err(bad_field("near_cache"));
+            }
+            if definition.has_memory_share() && state.version < MEMORY_SHARE_VERSION {
+                return Err(bad_field("memory_share"));
             }
         }
     }

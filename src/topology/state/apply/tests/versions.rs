@@ -217,6 +217,38 @@ fn near_cache_waits_for_version_13_and_keeps_the_generation() {
     assert!(error.contains("near_cache"), "{error}");
 }
 
+#[test]
+fn memory_share_waits_for_version_16_and_keeps_the_generation() {
+    let set = |expected, memory_share| {
+        let definition = GroupDefinition {
+            memory_share,
+            ..table_spec("t", 60)
+        };
+        set_group(expected, definition)
+    };
+    let mut state = cluster(1);
+    resume(&mut state, 1, 16);
+    state.apply(&finalize(15, "gcache")).unwrap();
+    apply_change(&mut state, &set(0, 1.0));
+    let (needs, in_use) = (16, 15);
+    let refusal = apply_refused(&mut state, &set(1, 0.25));
+    assert_eq!(refusal, Refusal::NotFinalized { needs, in_use });
+    state.apply(&finalize(16, "gcache")).unwrap();
+    for invalid in [-0.5, 1.5, f64::NAN] {
+        apply_refused(&mut state, &set(1, invalid));
+    }
+    apply_change(
+        &mut state,
+        &LogCommand::decode(&set(1, 0.25).encode()).unwrap(),
+    );
+    assert_eq!(State::decode(&state.encode()).unwrap(), state);
+    let group = state.cache_groups().next().unwrap();
+    assert!(group.definition.has_memory_share() && group.generation.0 == 1);
+    state.version = 15;
+    let error = State::decode(&state.encode()).unwrap_err().to_string();
+    assert!(error.contains("memory_share"), "{error}");
+}
+
 /// Logs and snapshots contain these bytes.
 #[test]
 fn near_cache_is_encoded_as_field_21_and_only_when_it_is_set() {
