@@ -1,11 +1,13 @@
 //! Load shedding: limits a frontend's in-flight lookups, and estimates `Retry-After` for rejected requests.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use metrics::Counter;
 use parking_lot::Mutex;
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::request::RouteError;
 use super::response_budget::{Reservation, ResponseBudget};
@@ -20,9 +22,33 @@ const MAX_RETRY_AFTER: Duration = Duration::from_secs(30);
 /// loads, and smooths out single outliers.
 const WEIGHT: u32 = 8;
 
+/// Reads that can wait leave 1/N of each limit to those that cannot, so that a burst fails no single-key request.
+const HEADROOM_DIVISOR: usize = 8;
+
+/// How often the first waiter of a group tries again. Polling keeps notifications out of the release of a permit.
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+/// What a lookup does if it gets no permit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum WhenFull {
+    /// Fail at once. For a request with one key.
+    Shed,
+    /// Wait until the deadline. For a read in a larger request, which would otherwise fail partway.
+    Wait,
+    /// As `Wait`, and the headroom may be used. For an invalidation, whose failure leaves a stale entry.
+    WaitWithPriority,
+}
+
+/// A fair lock, whose holder is the first waiter.
+type Queue = Arc<tokio::sync::Mutex<()>>;
+
 /// The concurrency and memory limits. Shared by all requests of a frontend.
 pub(super) struct Gate {
     permits: shares::Gate,
+    /// The limits for each [`WhenFull`], by its discriminant.
+    limits: [Bounds; 3],
+    /// The waiters of each group take turns. The connections' limits bound their number.
+    queues: Mutex<HashMap<(GroupId, WhenFull), Queue>>,
     response_budget: ResponseBudget,
     /// The moving average of each group's load latency. Only groups from the topology get an entry.
     load_times: Mutex<HashMap<GroupId, Duration>>,
@@ -47,8 +73,14 @@ impl Gate {
         response_budget: ResponseBudget,
         registry: &Registry,
     ) -> Self {
+        let without_headroom = Bounds {
+            in_all: limits.in_all - limits.in_all / HEADROOM_DIVISOR,
+            per_group: limits.per_group - limits.per_group / HEADROOM_DIVISOR,
+        };
         Self {
             permits: shares::Gate::new(limits),
+            limits: [limits, without_headroom, limits],
+            queues: Mutex::default(),
             response_budget,
             load_times: Mutex::default(),
             sizes: Mutex::default(),
@@ -63,17 +95,58 @@ impl Gate {
         result.map_err(|full| self.refuse_permit(group, full))
     }
 
-    /// Acquires between one and `count` permits, or refuses one lookup as [`acquire`](Self::acquire) does.
-    pub(super) fn acquire_up_to(
+    /// Acquires between one and `count` permits without waiting. Counts no refusal.
+    #[inline]
+    pub(super) fn try_acquire(
         &self,
-        group: &CacheGroup,
+        group: GroupId,
         count: usize,
-    ) -> Result<Permits<'_>, RouteError> {
-        let result = self.permits.enter_up_to(group.id, count);
-        result.map_err(|full| self.refuse_permit(group, full))
+        when_full: WhenFull,
+    ) -> Result<Permits<'_>, Full> {
+        self.permits
+            .enter_within(self.limits[when_full as usize], group, count)
     }
 
-    fn refuse_permit(&self, group: &CacheGroup, full: Full) -> RouteError {
+    /// Waits for between one and `count` permits, until `deadline`. Cancel-safe.
+    pub(super) async fn wait_for(
+        &self,
+        group: GroupId,
+        count: usize,
+        when_full: WhenFull,
+        deadline: Instant,
+    ) -> Option<Permits<'_>> {
+        let queue = Arc::clone(self.queues.lock().entry((group, when_full)).or_default());
+        let wait = async {
+            let _turn = queue.lock().await;
+            while Instant::now() < deadline {
+                match self.try_acquire(group, count, when_full) {
+                    Ok(permits) => return Some(permits),
+                    Err(_) => sleep(POLL_INTERVAL).await,
+                }
+            }
+            None
+        };
+        timeout_at(deadline, wait).await.ok().flatten()
+    }
+
+    /// Continues a lookup that [`try_acquire`](Self::try_acquire) has rejected as `full`. Cancel-safe.
+    pub(super) async fn wait_or_refuse(
+        &self,
+        group: &CacheGroup,
+        full: Full,
+        when_full: WhenFull,
+        deadline: Instant,
+    ) -> Result<Permits<'_>, RouteError> {
+        let permit = match when_full {
+            WhenFull::Shed => None,
+            // Boxed to keep the future of every lookup small.
+            _ => Box::pin(self.wait_for(group.id, 1, when_full, deadline)).await,
+        };
+        permit.ok_or_else(|| self.refuse_permit(group, full))
+    }
+
+    /// Counts a lookup that got no permit, and returns the limit that was reached.
+    pub(super) fn refuse_permit(&self, group: &CacheGroup, full: Full) -> RouteError {
         match full {
             Full::InAll => self.refuse(group, "frontend.max_waiting"),
             Full::PerGroup => self.refuse(group, "frontend.max_waiting_per_group"),

@@ -35,7 +35,7 @@ pub(super) use self::hold::{Hold, Progress};
 pub(super) use self::lookups::Lookups;
 pub(super) use self::near_cache::LocalReads;
 use self::near_cache::{FillMode, near_cache_key};
-use super::gate::Gate;
+use super::gate::{Gate, WhenFull};
 use super::isolation::Isolation;
 use super::nodes::Routing;
 use super::request::{ReadMode, RouteError};
@@ -83,6 +83,7 @@ pub(super) struct LocalMiss {
     fill_mode: FillMode,
     /// Whether an isolated frontend holds the read if it fails.
     may_hold: bool,
+    when_full: WhenFull,
     /// The entity tag request for the node. Retries of a held read send none.
     pub(super) validator: Validator,
 }
@@ -197,8 +198,9 @@ impl Router {
         target: (ReadMode, &CacheGroup),
         key: Bytes,
         ctx: RequestContext<'_>,
+        when_full: WhenFull,
     ) -> impl Future<Output = Result<Routed, RouteError>> {
-        self.read(target, key, ctx, true)
+        self.read(target, key, ctx, true, when_full)
     }
 
     async fn read(
@@ -207,10 +209,15 @@ impl Router {
         key: Bytes,
         ctx: RequestContext<'_>,
         may_hold: bool,
+        when_full: WhenFull,
     ) -> Result<Routed, RouteError> {
         let miss = match self.read_near(mode, group, &key) {
             Ok(routed) => return Ok(routed),
-            Err(miss) => LocalMiss { may_hold, ..miss },
+            Err(miss) => LocalMiss {
+                may_hold,
+                when_full,
+                ..miss
+            },
         };
         self.get_remote((mode, group), &key, &miss, ctx, sleep_until(ctx.0))
             .await
@@ -244,6 +251,7 @@ impl Router {
             hash,
             fill_mode,
             may_hold: true,
+            when_full: WhenFull::Shed,
             validator: Validator::None,
         })
     }
@@ -257,7 +265,14 @@ impl Router {
         ctx: RequestContext<'_>,
         expired: impl Future<Output = ()>,
     ) -> Result<Routed, RouteError> {
-        let _permit = self.gate.acquire_up_to(target.1, 1)?;
+        let (gate, group) = (&self.gate, target.1);
+        let _permit = match gate.try_acquire(group.id, 1, miss.when_full) {
+            Ok(permit) => permit,
+            Err(full) => {
+                gate.wait_or_refuse(group, full, miss.when_full, ctx.0)
+                    .await?
+            }
+        };
         self.budget.first_attempt(miss.started_at);
         let key = (key, miss.hash, miss.fill_mode);
         let failover = Failover::new(self.routing());

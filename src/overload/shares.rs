@@ -56,17 +56,28 @@ impl Shares {
     /// Acquires up to `wanted` permits, as repeated calls of [`Shares::enter`] would. Returns the number acquired.
     #[inline]
     pub(crate) fn enter_up_to(&mut self, group: GroupId, wanted: usize) -> Result<usize, Full> {
+        self.enter_within(self.limits, group, wanted)
+    }
+
+    /// As [`enter_up_to`](Self::enter_up_to), under `limits` that are at most the pool's own.
+    #[inline]
+    fn enter_within(
+        &mut self,
+        limits: Bounds,
+        group: GroupId,
+        wanted: usize,
+    ) -> Result<usize, Full> {
         debug_assert!(wanted > 0);
         let held = self.by_group.entry(group.0.into()).or_default();
-        let free = self.limits.in_all - self.taken;
-        let full = if *held >= self.limits.per_group {
+        let free = limits.in_all.saturating_sub(self.taken);
+        let full = if *held >= limits.per_group {
             Full::PerGroup
         } else if *held >= free {
             Full::InAll
         } else {
             // Each permit narrows the gap between the free count and the group's count by two.
             let granted = wanted
-                .min(self.limits.per_group - *held)
+                .min(limits.per_group - *held)
                 .min((free - *held).div_ceil(2));
             *held += granted;
             self.taken += granted;
@@ -133,9 +144,16 @@ impl Gate {
 }
 
 impl Gate {
-    /// Acquires between one and `wanted` permits for `group` under one lock, without waiting.
-    pub(crate) fn enter_up_to(&self, group: GroupId, wanted: usize) -> Result<Permits<'_>, Full> {
-        let count = self.shares.lock().enter_up_to(group, wanted)?;
+    /// Acquires between one and `wanted` permits for `group` under one lock, without waiting. `limits` must be at most
+    /// the gate's own.
+    #[inline]
+    pub(crate) fn enter_within(
+        &self,
+        limits: Bounds,
+        group: GroupId,
+        wanted: usize,
+    ) -> Result<Permits<'_>, Full> {
+        let count = self.shares.lock().enter_within(limits, group, wanted)?;
         Ok(Permits {
             gate: self,
             group,
@@ -287,8 +305,9 @@ mod tests {
             in_all: 100,
             per_group: 3,
         });
-        let mut first = gate.enter_up_to(GroupId(1), 5).unwrap();
-        let mut second = gate.enter_up_to(GroupId(2), 2).unwrap();
+        let gate_limits = gate.shares.lock().limits;
+        let mut first = gate.enter_within(gate_limits, GroupId(1), 5).unwrap();
+        let mut second = gate.enter_within(gate_limits, GroupId(2), 2).unwrap();
         let mut released = None;
         while let Some(permit) = first.split_one() {
             permit.release_with(&mut released);

@@ -11,6 +11,7 @@ use super::batch::Batch;
 use super::json::{Value, format_for};
 use super::keys::Name;
 use super::query::Format;
+use crate::frontend::gate::WhenFull;
 use crate::frontend::request::{Marks, Operation, Outcome, Problem, ReadMode, RouteError};
 use crate::frontend::route::{Hold, Lookups, Progress, Routed};
 use crate::http::Reply;
@@ -136,7 +137,7 @@ impl MultiGet<'_> {
         for (index, key) in keys {
             lookups.push(index as u64, group, key, mode);
         }
-        lookups.flush(deadline);
+        lookups.flush(deadline, WhenFull::Wait);
         poll_fn(|cx| {
             let mut accepted = Ok(());
             remaining -= lookups.poll(cx, |index, reply| {
@@ -165,7 +166,7 @@ impl MultiGet<'_> {
         let mut in_flight = FuturesUnordered::new();
         for (index, key) in keys {
             in_flight.push(async move {
-                let mode = operation.prepare_reload(key.clone()).await;
+                let mode = operation.prepare_reload(key.clone(), WhenFull::Wait).await;
                 (index, key, mode)
             });
         }

@@ -21,6 +21,7 @@ use super::{auth, delete_many, get_many, keys, query};
 use crate::admin::{DEV_PATH, Probe};
 use crate::changes::After;
 use crate::config::Scope;
+use crate::frontend::gate::WhenFull;
 use crate::frontend::request::{
     Admitted, Core, Op as RequestOp, Operation, Outcome, Problem, ReadMode, RequestLabels,
     RouteError, finish_span,
@@ -318,7 +319,9 @@ impl Service {
         let after = parse_after_header(head, group)?;
         let mut mode = self.read_mode(head, group).after(after);
         if mode == ReadMode::Reload {
-            mode = operation.prepare_reload(key.clone()).await?;
+            mode = operation
+                .prepare_reload(key.clone(), WhenFull::Shed)
+                .await?;
         }
         let request = ValueRequest {
             is_head: head.method == Method::HEAD,

@@ -11,6 +11,7 @@ use super::metrics::Outcome;
 use super::problem::Problem;
 use super::read_mode::ReadMode;
 use super::route_error::RouteError;
+use crate::frontend::gate::WhenFull;
 use crate::frontend::route::{RequestContext, Routed, Router};
 use crate::rpc::proto::{Answer, Op};
 use crate::topology::model::group::CacheGroup;
@@ -47,11 +48,17 @@ impl Operation<'_> {
     }
 
     /// Invalidates a key for a `no-cache` read, and returns how to read it. Fails only if the request is invalid.
-    pub(in crate::frontend) async fn prepare_reload(self, key: Bytes) -> Result<ReadMode, Problem> {
+    pub(in crate::frontend) async fn prepare_reload(
+        self,
+        key: Bytes,
+        when_full: WhenFull,
+    ) -> Result<ReadMode, Problem> {
         let ((deadline, span), now) = (self.ctx, Instant::now());
         let share = deadline.saturating_duration_since(now) / INVALIDATION_DIVISOR;
         let ctx = (now + share.min(INVALIDATION_TIMEOUT), span);
-        let invalidation = self.router.try_invalidate(Op::Delete, self.group, key, ctx);
+        let invalidation = self
+            .router
+            .try_invalidate(Op::Delete, self.group, key, ctx, when_full);
         match self.invalidation_result(invalidation.await) {
             Ok(()) => Ok(ReadMode::Reload),
             Err(problem) if problem.status().is_client_error() => Err(problem),

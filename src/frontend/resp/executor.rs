@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
@@ -13,9 +14,12 @@ use tokio::time::Instant;
 use super::command::Verb;
 use super::record::Recorder;
 use super::schedule::Schedule;
+use crate::frontend::gate::WhenFull;
 use crate::frontend::request::{Core, Problem, ReadMode, RouteError};
 use crate::frontend::route::{Lookups, Routed};
+use crate::overload::shares::Permits;
 use crate::rpc::proto::Op;
+use crate::topology::model::group::CacheGroup;
 use crate::trace::Span;
 
 /// How long the next burst of keys waits for a result of a full burst. Hits arrive sooner, and misses must not delay
@@ -61,15 +65,20 @@ impl<'a> Executor<'a> {
         let waiting = self.schedule.unadmitted();
         self.schedule.admit();
         let has_admitted = self.schedule.unadmitted() < waiting;
+        let when_full = if self.schedule.has_one_key() {
+            WhenFull::Shed
+        } else {
+            WhenFull::Wait
+        };
         let lookups = &mut self.lookups;
         let start = |tag, group: &_, key: &[u8]| lookups.push(tag, group, key, ReadMode::Unmarked);
         let mut has_started = self.schedule.start_plain(start) > 0;
         while let Some(tag) = self.schedule.next_ready() {
-            self.start(tag, now);
+            self.start(tag, now, when_full);
             has_started = true;
         }
         if has_started {
-            self.lookups.flush(now + self.read_timeout);
+            self.lookups.flush(now + self.read_timeout, when_full);
         }
         let schedule = &mut self.schedule;
         let mut results = self
@@ -89,7 +98,7 @@ impl<'a> Executor<'a> {
         schedule.encode_finished(now) || results > 0 || has_admitted || has_resumed
     }
 
-    fn start(&mut self, tag: u64, now: Instant) {
+    fn start(&mut self, tag: u64, now: Instant, when_full: WhenFull) {
         let core = self.core;
         let (slot, progress, context) = self.schedule.find(tag);
         let (verb, mode, key) = (progress.verb, progress.mode, slot.key.clone());
@@ -97,21 +106,74 @@ impl<'a> Executor<'a> {
             return self.lookups.push(tag, &slot.group, key, mode);
         }
         let (group, span) = (Arc::clone(&slot.group), context.span.clone());
-        let read_deadline = now + self.read_timeout;
-        self.futures.push(Box::pin(async move {
-            let untraced = Span::default();
-            let span = span.as_deref().unwrap_or(&untraced);
-            if !verb.is_invalidation() {
-                let read = core.router.get((mode, &group), key, (read_deadline, span));
-                return (tag, Completion::Read(read.await));
+        if !verb.is_invalidation() {
+            let deadline = now + self.read_timeout;
+            return self.futures.push(Box::pin(async move {
+                let untraced = Span::default();
+                let ctx = (deadline, span.as_deref().unwrap_or(&untraced));
+                let read = core.router.get((mode, &group), key, ctx, when_full);
+                (tag, Completion::Read(read.await))
+            }));
+        }
+        let op = if verb == Verb::Expire {
+            Op::Expire
+        } else {
+            Op::Delete
+        };
+        let (gate, deadline) = (core.router.gate(), now + core.limits.deadline);
+        let when_full = match when_full {
+            WhenFull::Shed => WhenFull::Shed,
+            _ => WhenFull::WaitWithPriority,
+        };
+        let permit = gate.try_acquire(group.id, 1, when_full);
+        let invalidation = Invalidation {
+            core,
+            tag,
+            op,
+            group,
+            key,
+            deadline,
+            span,
+        };
+        self.futures.push(match permit {
+            Ok(permit) => Box::pin(invalidation.run(Ok(permit))),
+            // The large future is allocated only with a permit, so that waiting keys take little memory.
+            Err(full) => Box::pin(async move {
+                let permit = gate
+                    .wait_or_refuse(&invalidation.group, full, when_full, deadline)
+                    .await;
+                Box::pin(invalidation.run(permit)).await
+            }),
+        });
+    }
+}
+
+/// The invalidation of one key.
+struct Invalidation<'a> {
+    core: &'a Core,
+    tag: u64,
+    op: Op,
+    group: Arc<CacheGroup>,
+    key: Bytes,
+    deadline: Instant,
+    span: Option<Arc<Span>>,
+}
+
+impl Invalidation<'_> {
+    async fn run(self, permit: Result<Permits<'_>, RouteError>) -> (u64, Completion) {
+        let (core, untraced) = (self.core, Span::default());
+        let ctx = (self.deadline, self.span.as_deref().unwrap_or(&untraced));
+        let outcome = match permit {
+            Ok(_permit) => {
+                core.router
+                    .invalidate_permitted(self.op, &self.group, self.key, ctx)
+                    .await
             }
-            let op = if verb == Verb::Expire {
-                Op::Expire
-            } else {
-                Op::Delete
-            };
-            let invalidation = core.invalidate(op, &group, key, (now + core.limits.deadline, span));
-            (tag, Completion::Invalidation(invalidation.await))
-        }));
+            Err(refusal) => Err(refusal),
+        };
+        let result = core
+            .operation(&self.group, ctx)
+            .invalidation_result(outcome);
+        (self.tag, Completion::Invalidation(result))
     }
 }

@@ -1,7 +1,7 @@
 //! Orders a connection's concurrent operations on one key. Pure.
 //!
-//! The pipeline to a node does not preserve order: it sends the newest calls first under a backlog, an invalidation may
-//! wait for an epoch, and the near cache responds locally. So operations on one key start in order, a read waits for
+//! The pipeline to a node does not preserve order: it sends the newest calls first under a backlog, an operation may
+//! wait for a permit or an epoch, and the near cache responds locally. So operations on one key start in order, a read waits for
 //! the results of earlier invalidations, and a TTL query also waits for earlier reads. An invalidation waits for a
 //! running read only if it is queued behind a TTL query.
 //!

@@ -111,6 +111,12 @@ impl<'a> Schedule<'a> {
         has_capacity && self.backlog.has_capacity(0)
     }
 
+    /// Whether the connection's unfinished commands have exactly one key.
+    #[inline]
+    pub(super) fn has_one_key(&self) -> bool {
+        self.slots.len() + self.queue.keys.len() == 1
+    }
+
     /// The number of keys that wait for capacity in the window.
     pub(super) fn unadmitted(&self) -> usize {
         self.slots.len() - self.admitted

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use tokio::time::{Instant, timeout_at};
 
 use super::{FillMode, RequestContext, Routed, Router};
+use crate::frontend::gate::WhenFull;
 use crate::frontend::request::{ReadMode, RouteError};
 use crate::hash::KeyHash;
 use crate::net::jittered;
@@ -42,7 +43,10 @@ impl Router {
         hold: Option<Hold>,
     ) -> Progress {
         let Some(hold) = hold else {
-            return self.progress(self.read((mode, group), key, ctx, false).await);
+            return self.progress(
+                self.read((mode, group), key, ctx, false, WhenFull::Wait)
+                    .await,
+            );
         };
         let hash = KeyHash::of(group.id, &key);
         let find = || self.find((mode, group), (&key, hash, FillMode::None), ctx);
@@ -59,7 +63,10 @@ impl Router {
         hold: Option<Hold>,
     ) -> Progress {
         let Some(hold) = hold else {
-            return self.progress(self.try_invalidate(op, group, key, ctx).await);
+            return self.progress(
+                self.try_invalidate(op, group, key, ctx, WhenFull::WaitWithPriority)
+                    .await,
+            );
         };
         let send = || self.send_to_owner(op, group, &key, ctx);
         Box::pin(self.resume(hold, group, ctx.0, send)).await

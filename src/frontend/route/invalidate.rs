@@ -5,6 +5,7 @@ use tokio::time::timeout_at;
 
 use super::attempt::attempt;
 use super::{RequestContext, Routed, Router, call};
+use crate::frontend::gate::WhenFull;
 use crate::frontend::request::RouteError;
 use crate::hash::KeyHash;
 use crate::ids::Epoch;
@@ -22,6 +23,17 @@ impl Router {
         ctx: RequestContext<'_>,
     ) -> Result<Routed, RouteError> {
         let _permit = self.gate.acquire(group)?;
+        self.invalidate_permitted(op, group, key, ctx).await
+    }
+
+    /// As [`invalidate`](Self::invalidate), for a caller that holds a permit.
+    pub(in crate::frontend) async fn invalidate_permitted(
+        &self,
+        op: Op,
+        group: &CacheGroup,
+        key: Bytes,
+        ctx: RequestContext<'_>,
+    ) -> Result<Routed, RouteError> {
         let send = || self.send_to_owner(op, group, &key, ctx);
         let routed = send().await;
         if self.holds(&routed) {
@@ -37,8 +49,16 @@ impl Router {
         group: &CacheGroup,
         key: Bytes,
         ctx: RequestContext<'_>,
+        when_full: WhenFull,
     ) -> Result<Routed, RouteError> {
-        let _permit = self.gate.acquire(group)?;
+        let _permit = match self.gate.try_acquire(group.id, 1, when_full) {
+            Ok(permit) => permit,
+            Err(full) => {
+                self.gate
+                    .wait_or_refuse(group, full, when_full, ctx.0)
+                    .await?
+            }
+        };
         self.send_to_owner(op, group, &key, ctx).await
     }
 

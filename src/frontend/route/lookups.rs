@@ -8,6 +8,7 @@ mod batch;
 mod fallback;
 #[cfg(test)]
 mod tests;
+mod waiting;
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -21,12 +22,14 @@ use tokio::time::{Instant, Sleep, sleep_until};
 
 use self::batch::{Batch, QueuedRead, Reads};
 use self::fallback::{BatchParams, FallbackCause, Read};
+use self::waiting::{Resumed, Waiting};
 use super::{FillMode, Routed, Router, near_cache_key};
+use crate::frontend::gate::WhenFull;
 use crate::frontend::nodes::Routing;
 use crate::frontend::request::{ReadMode, RouteError};
 use crate::hash::KeyHash;
 use crate::ids::{Epoch, Millis};
-use crate::overload::shares::Permits;
+use crate::overload::shares::{Full, Permits};
 use crate::rpc::pipeline::inbox::{Delivery, Inbox};
 use crate::rpc::pipeline::{CallError, MAX_BATCH_CALLS};
 use crate::rpc::proto::{Role, Status};
@@ -57,7 +60,8 @@ pub(in crate::frontend) struct Lookups<'a> {
     queued: Vec<(usize, QueuedRead)>,
     keys: BytesMut,
     classes: Vec<Class<'a>>,
-    /// The batches in flight, in deadline order. Completed batches are `None`, and are removed from the front.
+    /// The batches in flight. Completed batches are `None`, and are removed from the front. They are in deadline order,
+    /// except that one that waited for permits times out no earlier than its predecessors, unless its node responds.
     sent: VecDeque<Option<Batch<'a>>>,
     /// The sequence number of the first entry of `sent`. Numbers are not reused, so a late delivery matches no read.
     first_sequence: u64,
@@ -67,6 +71,8 @@ pub(in crate::frontend) struct Lookups<'a> {
     /// Results known at the flush: near-cache hits and refusals.
     finished: Vec<(u64, Outcome)>,
     fallbacks: Option<FuturesUnordered<BoxFuture<'a, (u64, Outcome)>>>,
+    /// The reads that wait for permits.
+    waiting: Option<FuturesUnordered<BoxFuture<'a, Resumed<'a>>>>,
     /// The reads of the current flush that have a permit.
     outgoing: Vec<Outgoing>,
     deliveries: Vec<Delivery>,
@@ -81,6 +87,8 @@ struct Class<'a> {
     /// The permits that the flush has acquired, and how many of those it has assigned to a read.
     permits: Option<Permits<'a>>,
     assigned: usize,
+    /// The limit that was reached, and the reads that must wait.
+    blocked: Option<(Full, Vec<QueuedRead>)>,
 }
 
 /// The sort key that groups reads into batches.
@@ -106,6 +114,7 @@ impl<'a> Lookups<'a> {
             timer: None,
             finished: Vec::new(),
             fallbacks: None,
+            waiting: None,
             outgoing: Vec::new(),
             deliveries: Vec::new(),
         }
@@ -165,21 +174,22 @@ impl<'a> Lookups<'a> {
             remaining: 0,
             permits: None,
             assigned: 0,
+            blocked: None,
         });
         self.classes.len() - 1
     }
 
-    /// Starts the queued reads, preserving the order for each key. `deadline` must not be earlier than that of a
-    /// previous flush.
+    /// Starts the queued reads, preserving the order for each key unless a read waits for a permit. `deadline` should
+    /// not be earlier than that of a previous flush.
     ///
     /// This wakes no task, so the caller must poll afterwards.
-    pub(in crate::frontend) fn flush(&mut self, deadline: Instant) {
+    pub(in crate::frontend) fn flush(&mut self, deadline: Instant, when_full: WhenFull) {
         if self.queued.is_empty() {
             return;
         }
         let (routing, started_at) = (self.router.routing(), self.router.clock.now());
         let keys = self.keys.split().freeze();
-        self.admit(&keys, &routing, started_at);
+        self.admit(&keys, &routing, started_at, when_full);
         let mut outgoing = std::mem::take(&mut self.outgoing);
         let attempts = outgoing.len() as u64;
         self.router
@@ -215,11 +225,22 @@ impl<'a> Lookups<'a> {
         outgoing.clear();
         self.outgoing = outgoing;
         self.queued.clear();
-        self.classes.clear();
+        while let Some(class) = self.classes.pop() {
+            if let Some((full, reads)) = class.blocked {
+                self.wait(Waiting {
+                    group: class.group,
+                    mode: class.mode,
+                    keys: keys.clone(),
+                    reads,
+                    full,
+                    deadline,
+                });
+            }
+        }
     }
 
-    /// Serves each queued read from the near cache, refuses it, or gives it a permit and adds it to `outgoing`.
-    fn admit(&mut self, keys: &Bytes, routing: &Routing, started_at: Millis) {
+    /// Serves each queued read from the near cache, refuses or blocks it, or gives it a permit and adds it to `outgoing`.
+    fn admit(&mut self, keys: &Bytes, routing: &Routing, started_at: Millis, when_full: WhenFull) {
         let (router, mut hits) = (self.router, 0);
         for (index, (class_index, read)) in self.queued.iter_mut().enumerate() {
             let class = &mut self.classes[*class_index];
@@ -238,9 +259,21 @@ impl<'a> Lookups<'a> {
                 }
             }
             if class.assigned == class.permits.as_ref().map_or(0, Permits::count) {
-                match router.gate.acquire_up_to(&class.group, remaining) {
+                if let Some((_, blocked)) = &mut class.blocked {
+                    blocked.push(read.clone());
+                    continue;
+                }
+                match router
+                    .gate
+                    .try_acquire(class.group.id, remaining, when_full)
+                {
                     Ok(granted) => granted.release_with(&mut class.permits),
-                    Err(refusal) => {
+                    Err(full) if when_full == WhenFull::Wait => {
+                        class.blocked = Some((full, vec![read.clone()]));
+                        continue;
+                    }
+                    Err(full) => {
+                        let refusal = router.gate.refuse_permit(&class.group, full);
                         self.finished.push((read.tag, Err(refusal)));
                         continue;
                     }
@@ -291,6 +324,9 @@ impl<'a> Lookups<'a> {
             count += 1;
             on_result(tag, outcome);
         };
+        if self.waiting.is_some() {
+            self.poll_waiting(cx);
+        }
         for (tag, outcome) in self.finished.drain(..) {
             report(tag, outcome);
         }
@@ -397,6 +433,7 @@ impl<'a> Lookups<'a> {
             let fresh = Self::new(self.router);
             *self = Self {
                 fallbacks: self.fallbacks.take(),
+                waiting: self.waiting.take(),
                 ..fresh
             };
         }

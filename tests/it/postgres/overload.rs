@@ -90,13 +90,15 @@ async fn a_group_that_hangs_does_not_take_the_places_of_others_in_a_pipeline() {
 #[tokio::test]
 async fn a_frontend_refuses_what_is_beyond_its_places_for_a_group() {
     let fronted = start(&["frontend.max_waiting_per_group=2"]).await;
-    let flood = flood(&fronted, 0..3);
+    let requests = ["slow-0", "slow-1", "slow-2"].map(|key| ask(&fronted, "slow", key));
     let metric = "gcache_frontend_refused_calls_total";
     refused(&fronted, metric, "max_waiting_per_group", 1.0).await;
     let answer = fronted.get("slow", "slow-3").await;
     assert_overloaded(&answer, "frontend.max_waiting_per_group reached");
     others_notice_nothing(&fronted).await;
-    flood.abort();
+    for request in requests {
+        request.abort();
+    }
 }
 
 #[tokio::test]

@@ -1,5 +1,6 @@
 //! The Redis protocol port, through a raw client. Tests that need the same settings share a cluster.
 
+mod bursts;
 mod commands;
 mod fast_path;
 mod fixture;

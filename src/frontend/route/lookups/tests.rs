@@ -248,7 +248,7 @@ impl Cluster {
         for (tag, key) in keys {
             lookups.push(tag, self.group(0), key, ReadMode::Normal);
         }
-        lookups.flush(Instant::now() + wait);
+        lookups.flush(Instant::now() + wait, WhenFull::Shed);
     }
 
     /// Waits for the next `count` calls at any nodes. No read may finish meanwhile.
@@ -317,7 +317,7 @@ async fn replies_in_any_order_reach_their_tags_and_a_slow_key_holds_only_its_own
         let group = cluster.group(tag as usize / 7 % 2);
         lookups.push(tag, group, key.clone(), ReadMode::Normal);
         if tag % 100 == 99 {
-            lookups.flush(Instant::now() + TIMEOUT);
+            lookups.flush(Instant::now() + TIMEOUT, WhenFull::Shed);
         }
     }
     let mut calls = cluster.received(&mut lookups, 300).await;

@@ -177,7 +177,7 @@ async fn an_entry_is_served_from_its_grant_until_its_recall() {
     let after = ReadMode::Normal.after(Some(After::Now));
     lookups.push(0, cluster.group(0), keys[0].clone(), after);
     lookups.push(1, cluster.group(1), keys[0].clone(), ReadMode::Normal);
-    lookups.flush(Instant::now() + TIMEOUT);
+    lookups.flush(Instant::now() + TIMEOUT, WhenFull::Shed);
     for received in cluster.received(&mut lookups, 2).await {
         assert_eq!(received.call.borrow_ms, 0);
         received.serve();
@@ -205,7 +205,11 @@ async fn a_large_value_from_a_single_read_is_shared_and_has_its_hash() {
     let get = async || {
         let (target, key) = ((ReadMode::Normal, &**cluster.group(0)), &leased.keys[0]);
         let ctx = (Instant::now() + TIMEOUT, &span);
-        cluster.router.get(target, key.clone(), ctx).await.unwrap()
+        cluster
+            .router
+            .get(target, key.clone(), ctx, WhenFull::Shed)
+            .await
+            .unwrap()
     };
     let node = async {
         let mut received = cluster.calls.lock().await.recv().await.unwrap();
