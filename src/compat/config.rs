@@ -11,7 +11,8 @@ use crate::config::{
     ConfigError, DEFAULTS, FrontendConfig, Host, HotConfig, Layers, LoadedConfig, LogFormat,
     MayVote, NodeConfig, OriginConfig, OriginUrl, PipelineConfig, Pooler, PostgresUrl,
     ProcessConfig, ProcessId, ProcessZone, RaftConfig, Replica, RuntimeConfig, Secret, Seed,
-    TextSource, TlsConfig, TlsMode, Token, TraceConfig, TransferConfig, load_layers,
+    TextSource, TlsConfig, TlsMode, Token, TokenConfig, TokenConfigs, TraceConfig, TransferConfig,
+    load_layers,
 };
 
 macro_rules! released_sections {
@@ -68,6 +69,23 @@ macro_rules! released_sections {
             }
         )*
     };
+}
+
+impl From<Vec<Token>> for TokenConfigs {
+    fn from(tokens: Vec<Token>) -> Self {
+        let unlimited = |token| TokenConfig {
+            token,
+            max_connections: None,
+        };
+        Self(tokens.into_iter().map(unlimited).collect())
+    }
+}
+
+/// Omits the connection limits.
+impl From<TokenConfigs> for Vec<Token> {
+    fn from(configs: TokenConfigs) -> Self {
+        configs.0.into_iter().map(|config| config.token).collect()
+    }
 }
 
 released_sections! {

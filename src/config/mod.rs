@@ -36,6 +36,7 @@ pub(crate) use sections::secret::secret_region;
 pub use sections::seeds::{NodeAddress, Registered, SEED_PORT, Seed, read_seeds};
 pub use sections::tls::{TextSource, TlsMode};
 pub use sections::tokens::{Access, Scope, Token, TokenSource};
+pub(crate) use sections::tokens::{TokenConfig, TokenConfigs};
 pub use syntax::value::{ByteSize, parse_duration, show_duration};
 
 pub(crate) use loader::document::from_toml;

@@ -12,7 +12,7 @@ use super::route::Router;
 use super::{Drainer, http, resp};
 use crate::admin::Probe;
 use crate::config::RuntimeConfig;
-use crate::http::{ConnectionSlots, Limits, Port, serve_with_slots};
+use crate::http::{Admit, ConnectionSlots, Limits, Permit, Port, serve_with_slots};
 use crate::metrics::Registry;
 use crate::net::Cores;
 use crate::security::Front;
@@ -67,8 +67,14 @@ impl Ports<'_> {
             }))
         };
         let services: Vec<_> = request_cores.into_iter().map(service).collect();
+        let first = Arc::clone(&services[0].0);
+        let admit: Admit = Box::new(move |request| {
+            let permit = first.admit_connection(request)?;
+            Ok(permit.map(|permit| Box::new(permit) as Permit))
+        });
+        let admit = self.guard.has_tokens().then_some(admit);
         let service = move |core: usize| services[core].clone();
-        let task = serve_with_slots(port, permits, self.shutdown.clone(), service);
+        let task = serve_with_slots(port, permits, admit, self.shutdown.clone(), service);
         self.shutdown.spawn_critical("HTTP port", task);
     }
 

@@ -16,7 +16,9 @@ use bytes::Bytes;
 use http::{HeaderValue, Response, StatusCode, header};
 use http_body_util::Full;
 
-pub(crate) use self::serve::{ACCEPT_BACKOFF, ConnectionSlots, serve_with_slots, set_up};
+pub(crate) use self::serve::{
+    ACCEPT_BACKOFF, Admit, ConnectionSlots, Permit, serve_with_slots, set_up,
+};
 pub use self::serve::{Client, Port, Service, serve, why_refused};
 pub(crate) use self::timer::RequestTimer;
 

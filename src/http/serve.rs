@@ -1,10 +1,10 @@
 //! The HTTP accept loop, connection limits and connection tasks.
 
 use std::convert::Infallible;
-use std::future::Future;
+use std::future::{Future, ready};
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::stream::FuturesUnordered;
@@ -133,6 +133,13 @@ pub struct Port {
     pub is_draining: Arc<AtomicBool>,
 }
 
+/// Something that a connection holds until it closes.
+pub(crate) type Permit = Box<dyn Send + Sync>;
+
+/// Checks each request of a connection, other than urgent ones, until it returns a permit. The error is the response.
+pub(crate) type Admit =
+    Box<dyn Fn(&Request<Incoming>) -> Result<Option<Permit>, Box<Reply>> + Send + Sync>;
+
 /// State shared by the connections of a port.
 struct ListenerState<S> {
     limits: Limits,
@@ -140,6 +147,24 @@ struct ListenerState<S> {
     is_draining: Arc<AtomicBool>,
     /// One service per worker.
     services: Vec<S>,
+    admit: Option<Admit>,
+}
+
+impl<S: Service> ListenerState<S> {
+    /// Returns the response if the request's connection is refused. `permit` belongs to that connection.
+    #[inline]
+    fn refusal(
+        &self,
+        request: &Request<Incoming>,
+        permit: &OnceLock<Permit>,
+    ) -> Option<Box<Reply>> {
+        let admit = self.admit.as_ref()?;
+        if permit.get().is_some() || S::is_urgent(request) {
+            return None;
+        }
+        let store = |granted: Option<Permit>| granted.map(|granted| permit.set(granted));
+        admit(request).map(store).err()
+    }
 }
 
 /// Serves `port` until shutdown begins, then lets each connection finish its request. `service` creates one service per
@@ -148,13 +173,14 @@ struct ListenerState<S> {
 /// Resolves when accepting has stopped; the connections' tasks belong to `shutdown`.
 pub async fn serve<S: Service>(port: Port, shutdown: Shutdown, service: impl Fn(usize) -> S) {
     let slots = ConnectionSlots::for_port(&port);
-    serve_with_slots(port, slots, shutdown, service).await;
+    serve_with_slots(port, slots, None, shutdown, service).await;
 }
 
-/// As [`serve`], with `slots` that another listener may share.
+/// As [`serve`], with `slots` that another listener may share, and an optional check of each connection.
 pub(crate) async fn serve_with_slots<S: Service>(
     port: Port,
     slots: ConnectionSlots,
+    admit: Option<Admit>,
     shutdown: Shutdown,
     service: impl Fn(usize) -> S,
 ) {
@@ -171,6 +197,7 @@ pub(crate) async fn serve_with_slots<S: Service>(
         front,
         is_draining,
         services: (0..cores.count()).map(service).collect(),
+        admit,
     });
     loop {
         let accepted = tokio::select! {
@@ -378,16 +405,20 @@ async fn handle_connection<S: Service>(
     let (stream, requests) = TimeoutStream::new(stream, timeouts(limits, &slot));
     // A connection that starts out parked keeps the short idle timeout, so close it after one response.
     let was_parked = slot.is_parked.load(Ordering::Relaxed);
-    let timer = RequestTimer::default();
+    let (timer, permit) = (RequestTimer::default(), OnceLock::new());
     let (state, slot, requests, timer) = (&*state, &slot, &requests, &timer);
-    let affinity = &affinity;
+    let (affinity, permit) = (&affinity, &permit);
     let handler = service_fn(move |request| {
         requests.next();
         let is_last = was_parked || state.is_draining.load(Ordering::Relaxed);
         let service = &state.services[affinity.worker()];
-        let reply = if slot.is_parked.load(Ordering::Relaxed) && !S::is_urgent(&request) {
+        let reply = if let Some(refusal) = state.refusal(&request, permit) {
+            ready(*refusal).boxed().left_future()
+        } else if slot.is_parked.load(Ordering::Relaxed) && !S::is_urgent(&request) {
             let wait = state.limits.header_timeout;
-            Box::pin(respond_parked(service, slot, wait, request, client)).left_future()
+            respond_parked(service, slot, wait, request, client)
+                .boxed()
+                .left_future()
         } else {
             service.respond(request, client, timer).right_future()
         };

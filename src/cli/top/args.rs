@@ -26,7 +26,7 @@ pub(in crate::cli) struct Top {
 /// A view of `gcache top`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(in crate::cli) enum TopView {
-    /// Nodes and frontends
+    /// Nodes, frontends and client tokens
     Processes,
     /// Cache groups
     Groups,

@@ -1,7 +1,7 @@
 //! `gcache top`: live statistics of a cluster's processes, cache groups and hot keys.
 //!
-//! `sampler` scrapes the processes in the `roster`. `rates` compares two samples, and `stats` and `groups` aggregate
-//! the result. `views` formats it, `layout` fits it to the terminal, and `screen` handles keys and drawing.
+//! `sampler` scrapes the processes in the `roster`. `rates` compares two samples, and `stats`, `groups` and `tokens`
+//! aggregate the result. `views` formats it, `layout` fits it to the terminal, and `screen` handles keys and drawing.
 
 pub(super) mod args;
 mod groups;
@@ -11,6 +11,7 @@ mod roster;
 mod sampler;
 mod screen;
 mod stats;
+mod tokens;
 mod views;
 
 use std::io::IsTerminal;

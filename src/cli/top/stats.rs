@@ -7,6 +7,7 @@ use serde::Serialize;
 use super::groups::{GroupRow, group_rows};
 use super::rates::{Selection, Series};
 use super::roster::{Address, NODE, address};
+use super::tokens::{TokenRow, token_rows};
 use crate::cli::scrape::Sample;
 use crate::metrics::LOADED_KEYS;
 use crate::rpc::control_proto::Process;
@@ -29,6 +30,7 @@ pub(super) struct Stats {
     /// Nodes, then frontends, each by name.
     pub(super) processes: Vec<Row>,
     pub(super) groups: Vec<GroupRow>,
+    pub(super) tokens: Vec<TokenRow>,
 }
 
 /// The condition of a process. The serialized names are part of the JSON format.
@@ -113,6 +115,7 @@ impl Stats {
             moving_partitions: all.value("gcache_node_moving_partitions") / 2.0,
             processes,
             groups: group_rows(groups, &all),
+            tokens: token_rows(&all),
         }
     }
 }

@@ -9,6 +9,7 @@ use super::layout::Column::{self, Label, Number, Text};
 use super::layout::{Line, TableRow, Tone, elide, table};
 use super::sampler::HotKeys;
 use super::stats::{Row, Stats, Status};
+use super::tokens::TokenRow;
 use crate::cli::print::plain;
 
 /// The width of a process name outside the process tables.
@@ -38,6 +39,14 @@ const FRONTEND_COLUMNS: [Column; 8] = [
     Number("P99"),
     Number("CPU"),
     Number("MEM"),
+];
+
+const TOKEN_COLUMNS: [Column; 5] = [
+    Text("TOKEN"),
+    Number("CONNS"),
+    Number("REFUSED/S"),
+    Number("REQ/S"),
+    Number("MISS/S"),
 ];
 
 const GROUP_COLUMNS: [Column; 9] = [
@@ -110,7 +119,11 @@ impl Snapshot {
         let rows = self.stats.processes.iter();
         let no_node_responds = rows.filter(|row| row.is_node()).all(Row::is_lost);
         match (view, &self.hot_keys) {
-            (TopView::Processes, _) => processes(&self.stats.processes, width),
+            (TopView::Processes, _) => {
+                let mut lines = processes(&self.stats.processes, width);
+                lines.extend(tokens(&self.stats.tokens, width));
+                lines
+            }
             (TopView::Groups, _) if no_node_responds => {
                 vec![Line::new(
                     "no node responds: group statistics are unknown",
@@ -220,6 +233,25 @@ fn process_row(row: &Row) -> TableRow {
     let mut cells = vec![row.name.clone(), row.zone.clone(), state.to_owned()];
     cells.extend(values);
     TableRow { cells, tone }
+}
+
+fn tokens(rows: &[TokenRow], width: usize) -> Vec<Line> {
+    if rows.is_empty() {
+        return Vec::new();
+    }
+    let rows = rows.iter().map(|row| TableRow {
+        cells: vec![
+            row.name.clone(),
+            count(row.connections),
+            number(row.refused_connections_per_second),
+            number(row.requests_per_second),
+            number(row.misses_per_second),
+        ],
+        tone: bad_if(row.refused_connections_per_second > 0.0),
+    });
+    let mut lines = vec![Line::new("", Tone::Normal, width)];
+    lines.extend(table(&TOKEN_COLUMNS, &rows.collect::<Vec<_>>(), width));
+    lines
 }
 
 /// Lists failing groups first, then the busiest.
@@ -372,6 +404,7 @@ pub(super) mod tests {
                 moving_partitions: 0.0,
                 processes: (0..=nodes).map(row).collect(),
                 groups: vec![group],
+                tokens: Vec::new(),
             },
             error: None,
             hot_keys: Some(Ok(HotKeys {

@@ -137,7 +137,7 @@ fn frontend_conflicts(frontend: &FrontendConfig) -> Vec<Conflict> {
             remedy: "expected both or neither",
         });
     }
-    if matches!(frontend.access, Access::Delete | Access::All) && frontend.tokens.is_empty() {
+    if matches!(frontend.access, Access::Delete | Access::All) && frontend.tokens.0.is_empty() {
         conflicts.push(Conflict {
             first: ("frontend", "access"),
             second: ("frontend", "tokens"),

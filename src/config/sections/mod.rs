@@ -38,7 +38,7 @@ use self::resp::{OptionalPort, PortChoice};
 use self::secret::{OptionalSecret, Secret};
 use self::seeds::{SEED_COUNT, Seed, Seeds};
 use self::tls::{OPTIONAL_SOURCE, TLS_MODE, TextSource, TlsMode};
-use self::tokens::{ACCESS, Access, Token, Tokens};
+use self::tokens::{ACCESS, Access, TokenConfigs, Tokens};
 use super::loader::schema::{Key, Schema, Section};
 use super::loader::settings::Settings;
 use super::syntax::rule::{Count, DurationRange, Either, FloatRange, Rule, Size, Switch};
@@ -346,7 +346,7 @@ sections! {
         /// Selects the requests that require a token.
         access: Access = ACCESS;
         /// The clients' bearer tokens.
-        tokens: Vec<Token> = Tokens;
+        tokens: TokenConfigs = Tokens;
         /// The server certificate chain for client connections; `None` disables TLS.
         tls_certificate: Option<PathBuf> = OPTIONAL_FILE;
         /// The private key for `tls_certificate`.

@@ -1,6 +1,7 @@
 //! Client authentication settings: the access mode, bearer tokens and scopes.
 
 use std::fmt;
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
 use crate::config::redact::{HIDDEN, redact_path, redact_variable};
@@ -104,6 +105,18 @@ pub struct Token {
     pub groups: Vec<String>,
 }
 
+/// An entry of `frontend.tokens`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct TokenConfig {
+    pub(crate) token: Token,
+    /// The limit on the token's connections to one frontend.
+    pub(crate) max_connections: Option<NonZeroUsize>,
+}
+
+/// The value of `frontend.tokens`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct TokenConfigs(pub(crate) Vec<TokenConfig>);
+
 /// The maximum number of tokens, because a client's token is compared with each.
 const MAX_TOKENS: usize = 64;
 
@@ -122,9 +135,17 @@ fn digest(hex: &str) -> Option<[u8; 32]> {
     bytes.try_into().ok().filter(|_| hex.len() == 64)
 }
 
-impl Token {
+impl TokenConfig {
     fn from_fields(fields: &[(String, String)]) -> Option<Self> {
-        const KNOWN: [&str; 6] = ["name", "sha256", "file", "env", "scopes", "groups"];
+        const KNOWN: [&str; 7] = [
+            "name",
+            "sha256",
+            "file",
+            "env",
+            "scopes",
+            "groups",
+            "max_connections",
+        ];
         let field = |name: &str| {
             let entry = fields.iter().find(|(key, _)| key == name);
             entry.map(|(_, value)| value.as_str())
@@ -154,11 +175,16 @@ impl Token {
             .iter()
             .all(|name| is_group_name(name))
             .then_some(())?;
-        Some(Self {
+        let token = Token {
             name: field("name").filter(|name| is_name(name))?.to_owned(),
             source,
             scopes: scopes?,
             groups,
+        };
+        let max_connections = field("max_connections").map(str::parse).transpose().ok()?;
+        Some(Self {
+            token,
+            max_connections,
         })
     }
 
@@ -174,19 +200,24 @@ impl Token {
 
     /// The fields as TOML, without credentials.
     fn show(&self) -> String {
+        let token = &self.token;
         let quoted = |text: &str| toml::Value::String(text.to_owned()).to_string();
         let scopes = Scope::ALL
             .iter()
-            .filter(|(scope, _)| self.scopes.contains(scope));
+            .filter(|(scope, _)| token.scopes.contains(scope));
         let scopes: Vec<_> = scopes.map(|(_, name)| *name).collect();
         let mut fields = vec![
-            format!("name = {}", quoted(&self.name)),
-            self.source.show(),
+            format!("name = {}", quoted(&token.name)),
+            token.source.show(),
             format!("scopes = {scopes:?}"),
         ];
-        if !self.groups.is_empty() {
-            fields.push(format!("groups = {:?}", self.groups));
+        if !token.groups.is_empty() {
+            fields.push(format!("groups = {:?}", token.groups));
         }
+        fields.extend(
+            self.max_connections
+                .map(|limit| format!("max_connections = {limit}")),
+        );
         format!("{{ {} }}", fields.join(", "))
     }
 }
@@ -195,41 +226,46 @@ impl Token {
 pub(in crate::config) struct Tokens;
 
 impl Rule for Tokens {
-    type Out = Vec<Token>;
+    type Out = TokenConfigs;
 
-    fn read(&self, raw: &RawValue) -> Option<Vec<Token>> {
+    fn read(&self, raw: &RawValue) -> Option<TokenConfigs> {
         let tokens: Option<Vec<_>> = match raw {
             RawValue::Text(text) | RawValue::Untyped(text) => {
-                text.split_whitespace().map(Token::read).collect()
+                text.split_whitespace().map(TokenConfig::read).collect()
             }
             RawValue::Texts(items) if items.is_empty() => Some(Vec::new()),
             RawValue::Tables(tables) => tables
                 .iter()
-                .map(|fields| Token::from_fields(fields))
+                .map(|fields| TokenConfig::from_fields(fields))
                 .collect(),
             _ => None,
         };
-        let is_unique = |(index, token): (usize, &Token), list: &[Token]| {
-            list[..index].iter().all(|other| other.name != token.name)
+        let is_unique = |(index, config): (usize, &TokenConfig), list: &[TokenConfig]| {
+            list[..index]
+                .iter()
+                .all(|other| other.token.name != config.token.name)
         };
-        tokens.filter(|list| {
-            list.len() <= MAX_TOKENS && list.iter().enumerate().all(|entry| is_unique(entry, list))
-        })
+        tokens
+            .filter(|list| {
+                list.len() <= MAX_TOKENS
+                    && list.iter().enumerate().all(|entry| is_unique(entry, list))
+            })
+            .map(TokenConfigs)
     }
 
     fn expects(&self) -> String {
         format!(
             "up to {MAX_TOKENS} tokens, as [[frontend.tokens]] tables (a unique name; one of sha256, file and \
-             env; optional scopes and groups) or as space-separated items such as \
+             env; optional scopes, groups and max_connections) or as space-separated items such as \
              \"name=app;env=TOKEN;scopes=read\", or \"\" for none"
         )
     }
 
-    fn show(&self, value: &Vec<Token>) -> String {
-        match value.as_slice() {
+    fn show(&self, value: &TokenConfigs) -> String {
+        match value.0.as_slice() {
             [] => "\"\"".to_owned(),
             tokens => {
-                let tokens: Vec<_> = tokens.iter().map(Token::show).collect();
+                let tokens: Vec<_> = tokens.iter().map(TokenConfig::show).collect();
                 format!("[{}]", tokens.join(", "))
             }
         }
@@ -256,17 +292,18 @@ mod tests {
             ("groups", "a,b"),
         ]);
         let single = single.unwrap();
-        assert_eq!(single[0].source, TokenSource::Digest([10; 32]));
-        assert_eq!(single[0].scopes, [Scope::Read]);
-        assert_eq!(single[0].groups, ["a", "b"]);
+        assert_eq!(single.0[0].token.source, TokenSource::Digest([10; 32]));
+        assert_eq!(single.0[0].token.scopes, [Scope::Read]);
+        assert_eq!(single.0[0].token.groups, ["a", "b"]);
         let same = inline(&format!("name=app;sha256={hex};scopes=read;groups=a,b"));
         assert_eq!(same.as_ref(), Some(&single));
         assert_eq!(
             Tokens.show(&single),
             "[{ name = \"app\", sha256 = \"***\", scopes = [\"read\"], groups = [\"a\", \"b\"] }]"
         );
-        let two = inline("name=a;env=A name=b;file=/run/b").unwrap();
-        assert_eq!((two.len(), two[0].scopes.len()), (2, 2));
+        let two = inline("name=a;env=A name=b;file=/run/b;max_connections=9").unwrap();
+        assert_eq!((two.0.len(), two.0[0].token.scopes.len()), (2, 2));
+        assert!(Tokens.show(&two).ends_with("max_connections = 9 }]"));
         for text in [
             "name=a;env=A name=a;env=B",
             "name=a",
@@ -276,6 +313,8 @@ mod tests {
             "name=a;env=A;scopes=write",
             "name=a;env=A;groups=A",
             "name=a;env=A;more=x",
+            "name=a;env=A;max_connections=0",
+            "name=a;env=A;max_connections=many",
         ] {
             assert_eq!(inline(text), None, "{text}");
         }

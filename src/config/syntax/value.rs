@@ -108,7 +108,7 @@ pub(in crate::config) enum RawValue {
     Boolean(bool),
     /// A TOML array of strings.
     Texts(Vec<String>),
-    /// A TOML array of tables whose values are strings.
+    /// A TOML array of tables, with their values as strings.
     Tables(Vec<Vec<(String, String)>>),
     /// Any other TOML value, with a description of its type.
     Other(&'static str),
@@ -141,6 +141,10 @@ impl RawValue {
                         let items: Option<Vec<_>> = items.iter().map(text).collect();
                         items.map(|items| items.join(","))
                     }
+                    DeValue::Integer(_) => match Self::from_toml(value.get_ref()) {
+                        Self::Integer(integer) => Some(integer.to_string()),
+                        _ => None,
+                    },
                     _ => text(value),
                 };
                 let table = |value: &toml::Spanned<DeValue<'_>>| match value.get_ref() {

@@ -1,14 +1,81 @@
-//! Bearer tokens in requests, and challenges in responses (RFC 6750).
+//! Authorizes requests and connections by their bearer tokens, and builds challenges (RFC 6750).
 
-use http::{HeaderMap, HeaderValue, header};
+use std::time::Duration;
 
+use http::request::Parts;
+use http::{HeaderMap, HeaderValue, Request, header};
+use hyper::body::Incoming;
+
+use super::caching;
+use super::service::{Service, labels};
 use crate::config::Scope;
-use crate::frontend::request::{Credential, Guard, Problem, Refusal};
+use crate::frontend::request::{
+    Admitted, ConnectionPermit, Credential, Guard, Op, Outcome, Problem, Refusal,
+};
 use crate::http::Reply;
+use crate::topology::model::group::CacheGroup;
+
+impl Service {
+    /// Authorizes a request and finds its group. The error is the response.
+    pub(super) fn authorize(
+        &self,
+        headers: &HeaderMap,
+        scope: Scope,
+        group: &str,
+    ) -> Result<Admitted, Box<Reply>> {
+        let credential = credential(&self.core.guard, headers, scope);
+        self.core
+            .admit(&credential, scope, group)
+            .map_err(|problem| {
+                if let Some(refusal) = problem.refusal() {
+                    return Box::new(challenge(refusal));
+                }
+                let mut reply = problem.reply();
+                self.restrict_caching(&mut reply, scope);
+                Box::new(reply)
+            })
+    }
+
+    /// Assigns a connection to the bearer token of `request`, if it has a known one. The error is the response.
+    pub(in crate::frontend) fn admit_connection(
+        &self,
+        request: &Request<Incoming>,
+    ) -> Result<Option<ConnectionPermit>, Box<Reply>> {
+        let value = request.headers().get(header::AUTHORIZATION);
+        let Some(token) = value.and_then(|value| bearer(value.as_bytes())) else {
+            return Ok(None);
+        };
+        let mut permit = None;
+        let assigned =
+            self.core
+                .guard
+                .assign_connection(&Credential::token(token), None, &mut permit);
+        assigned.map(|()| permit).map_err(|problem| {
+            let reply = problem.reply();
+            self.count(&labels(Op::Other, Outcome::Refused), &reply, Duration::ZERO);
+            Box::new(reply)
+        })
+    }
+
+    /// Marks the response as private if the read required a token.
+    pub(super) fn restrict_caching(&self, reply: &mut Reply, scope: Scope) {
+        if scope == Scope::Read && self.core.guard.needs(scope) {
+            caching::make_private(reply.headers_mut());
+        }
+    }
+
+    pub(super) fn may_delete(&self, head: &Parts, group: &CacheGroup) -> bool {
+        let guard = &self.core.guard;
+        guard.may_delete(
+            &credential(guard, &head.headers, Scope::Delete),
+            &group.name,
+        )
+    }
+}
 
 /// The credential of a request. If `scope` needs none, the header is ignored, which saves hashing it.
 #[inline]
-pub(super) fn credential(guard: &Guard, headers: &HeaderMap, scope: Scope) -> Credential {
+fn credential(guard: &Guard, headers: &HeaderMap, scope: Scope) -> Credential {
     if !guard.needs(scope) {
         return Credential::Missing;
     }
@@ -27,7 +94,7 @@ pub(super) fn bearer(value: &[u8]) -> Option<&[u8]> {
 }
 
 /// The response to a request that failed authorization.
-pub(super) fn challenge(refusal: Refusal) -> Reply {
+fn challenge(refusal: Refusal) -> Reply {
     let problem = Problem::no_access(refusal);
     let (problem, challenge) = match refusal {
         Refusal::Missing => (

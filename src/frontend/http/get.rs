@@ -18,7 +18,9 @@ use super::path::{self, Path};
 use super::respond::ValueRequest;
 use super::service::Service;
 use crate::config::Scope;
-use crate::frontend::request::{Op, Outcome, ReadMode, RequestLabels, RouteError};
+use crate::frontend::request::{
+    Admitted, Grant, Op, Operation, Outcome, ReadMode, RequestLabels, RouteError,
+};
 use crate::frontend::route::{LocalMiss, Routed};
 use crate::http::{Reply, RequestTimer};
 use crate::rpc::pipeline::etag::Validator;
@@ -35,6 +37,7 @@ pub(super) enum FastPath {
 struct PlainGet {
     started_at: Instant,
     group: Arc<CacheGroup>,
+    grant: Grant,
     request_id: Option<HeaderValue>,
     /// The request's header map, cleared for reuse in the response.
     headers: HeaderMap,
@@ -86,8 +89,9 @@ impl Service {
         let started_at = Instant::now();
         let request_id = has_id.then(|| access_log::request_id(&core.log, request.headers()));
         let request_id = request_id.flatten();
-        let group = match self.authorize(request.headers(), Scope::Read, &group) {
-            Ok(admitted) => admitted.group,
+        let Admitted { group, grant } = match self.authorize(request.headers(), Scope::Read, &group)
+        {
+            Ok(admitted) => admitted,
             Err(mut refusal) => {
                 let labels = RequestLabels {
                     op: Op::Get,
@@ -108,6 +112,7 @@ impl Service {
         let get = PlainGet {
             started_at,
             group,
+            grant,
             request_id,
             headers,
         };
@@ -140,7 +145,10 @@ impl Service {
     fn finish_plain_get(&self, get: PlainGet, routed: Result<Routed, RouteError>) -> Reply {
         let span = Span::default();
         let ctx = (get.started_at + self.core.limits.deadline, &span);
-        let operation = self.core.operation(&get.group, ctx);
+        let operation = Operation {
+            grant: get.grant,
+            ..self.core.operation(&get.group, ctx)
+        };
         let (mut reply, outcome) =
             Self::value_reply(operation, routed, &ValueRequest::default(), get.headers)
                 .unwrap_or_else(|problem| {

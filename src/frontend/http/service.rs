@@ -17,7 +17,7 @@ use super::get::FastPath;
 use super::host::has_host;
 use super::path::{self, Path};
 use super::respond::{ValueRequest, respond};
-use super::{auth, delete_many, get_many, keys, query};
+use super::{delete_many, get_many, keys, query};
 use crate::admin::{DEV_PATH, Probe};
 use crate::changes::After;
 use crate::config::Scope;
@@ -100,7 +100,7 @@ fn keyless_result<'a>(op: RequestOp, reply: Reply) -> DispatchResult<'a> {
 const TRACEPARENT: &str = "traceparent";
 
 /// The metric labels of a request that accessed no key.
-fn labels(op: RequestOp, outcome: Outcome) -> RequestLabels {
+pub(super) fn labels(op: RequestOp, outcome: Outcome) -> RequestLabels {
     let group = None;
     RequestLabels { op, outcome, group }
 }
@@ -184,7 +184,7 @@ impl Service {
         elapsed
     }
 
-    fn count(&self, labels: &RequestLabels, reply: &Reply, elapsed: Duration) {
+    pub(super) fn count(&self, labels: &RequestLabels, reply: &Reply, elapsed: Duration) {
         let (status, bytes) = (reply.status().as_u16(), reply.body().size_hint().lower());
         self.core.count(labels, status, bytes, elapsed);
     }
@@ -224,11 +224,14 @@ impl Service {
             (_, Some(_)) => return self.method_not_allowed(head, &name, "GET, HEAD, DELETE"),
             (_, None) => return self.method_not_allowed(head, &name, "POST"),
         };
-        let Admitted { group, token } = match self.authorize(&head.headers, scope, &name) {
+        let Admitted { group, grant } = match self.authorize(&head.headers, scope, &name) {
             Ok(admitted) => admitted,
             Err(refusal) => return keyless_result(op, *refusal),
         };
-        let operation = self.core.operation(&group, ctx);
+        let operation = Operation {
+            grant,
+            ..self.core.operation(&group, ctx)
+        };
         if let Some(key) = &mut key {
             self.core.normalize(&group, key);
         }
@@ -250,7 +253,11 @@ impl Service {
             echo_after(head, &group, &mut reply);
         }
         let group = (op == RequestOp::Get).then_some(group);
-        (reply, RequestLabels { op, outcome, group }, token)
+        (
+            reply,
+            RequestLabels { op, outcome, group },
+            self.core.guard.name(grant),
+        )
     }
 
     /// Responds with 405 and the `allowed` methods, if the request is authorized and the group exists.
@@ -264,41 +271,6 @@ impl Service {
             Ok(_) => keyless_result(RequestOp::Other, Problem::method(allowed)),
             Err(refusal) => keyless_result(RequestOp::Other, *refusal),
         }
-    }
-
-    /// Authorizes a request and finds its group. The error is the response.
-    pub(super) fn authorize(
-        &self,
-        headers: &HeaderMap,
-        scope: Scope,
-        group: &str,
-    ) -> Result<Admitted<'_>, Box<Reply>> {
-        let credential = auth::credential(&self.core.guard, headers, scope);
-        self.core
-            .admit(&credential, scope, group)
-            .map_err(|problem| {
-                if let Some(refusal) = problem.refusal() {
-                    return Box::new(auth::challenge(refusal));
-                }
-                let mut reply = problem.reply();
-                self.restrict_caching(&mut reply, scope);
-                Box::new(reply)
-            })
-    }
-
-    /// Marks the response as private if the read required a token.
-    pub(super) fn restrict_caching(&self, reply: &mut Reply, scope: Scope) {
-        if scope == Scope::Read && self.core.guard.needs(scope) {
-            caching::make_private(reply.headers_mut());
-        }
-    }
-
-    fn may_delete(&self, head: &Parts, group: &CacheGroup) -> bool {
-        let guard = &self.core.guard;
-        guard.may_delete(
-            &auth::credential(guard, &head.headers, Scope::Delete),
-            &group.name,
-        )
     }
 
     /// The read mode that `Cache-Control` specifies. Only a client that may delete can force a load.

@@ -1,14 +1,19 @@
 //! Token authentication and authorization.
 
+mod clients;
 mod source;
 
+use std::num::NonZeroUsize;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
 use metrics::Counter;
 
+use self::clients::Client;
+pub(in crate::frontend) use self::clients::ConnectionPermit;
 use self::source::{Digest, Entry, sha256};
-use crate::config::{Access as AccessMode, FrontendConfig, Scope, TokenSource};
+use super::problem::Problem;
+use crate::config::{Access as AccessMode, FrontendConfig, Scope, TokenConfig, TokenSource};
 use crate::metrics::Registry;
 use crate::shutdown::Shutdown;
 
@@ -85,6 +90,8 @@ pub struct TokenError {
 pub struct Access {
     needs: Vec<Scope>,
     entries: Vec<Entry>,
+    /// The connection limit of each entry.
+    max_connections: Vec<Option<NonZeroUsize>>,
 }
 
 /// Authorization metrics.
@@ -94,8 +101,8 @@ struct Counters {
     refused: [Counter; Refusal::ALL.len()],
 }
 
-/// The permission to read a group, not yet counted as a request.
-#[derive(Clone, Copy)]
+/// The permission for a request. The default needed no token.
+#[derive(Clone, Copy, Default)]
 pub(in crate::frontend) struct Grant {
     /// The index of the token's entry, if a token is needed.
     entry: Option<usize>,
@@ -105,6 +112,8 @@ pub(in crate::frontend) struct Grant {
 pub(in crate::frontend) struct Guard {
     access: Arc<Access>,
     counters: Counters,
+    /// Parallel to the entries.
+    clients: Vec<Arc<Client>>,
 }
 
 impl Access {
@@ -115,11 +124,12 @@ impl Access {
     pub(crate) fn from_config(frontend: &FrontendConfig) -> Result<Self, TokenError> {
         let needs = match frontend.access {
             AccessMode::Open => Vec::new(),
-            AccessMode::Auto if frontend.tokens.is_empty() => Vec::new(),
+            AccessMode::Auto if frontend.tokens.0.is_empty() => Vec::new(),
             AccessMode::Auto | AccessMode::Delete => vec![Scope::Delete],
             AccessMode::All => vec![Scope::Read, Scope::Delete],
         };
-        let entries = frontend.tokens.iter().map(|token| {
+        let configs = frontend.tokens.0.iter();
+        let entries = configs.clone().map(|TokenConfig { token, .. }| {
             Entry::open(token.clone()).map_err(|reason| TokenError {
                 name: token.name.clone(),
                 reason,
@@ -128,6 +138,7 @@ impl Access {
         Ok(Self {
             needs,
             entries: entries.collect::<Result<_, _>>()?,
+            max_connections: configs.map(|config| config.max_connections).collect(),
         })
     }
 
@@ -171,15 +182,35 @@ impl Access {
         outcome
     }
 
-    /// Checks that an entry contains the token. If `user` is given, only the entry with that name qualifies.
-    fn identify(&self, credential: &Credential, user: Option<&[u8]>) -> Result<(), Refusal> {
+    /// Returns the entry that a connection with this token counts for. Of several, it is the one with the lowest limit,
+    /// so that no user name avoids it.
+    fn connection_entry(&self, credential: &Credential, user: Option<&[u8]>) -> Option<usize> {
+        let (named, digest) = (
+            self.identify(credential, user).ok()?,
+            credential.digest().ok()?,
+        );
+        let entries = self.entries.iter().zip(&self.max_connections).enumerate();
+        let limited = entries.filter_map(|(index, (entry, limit))| {
+            Some((limit.filter(|_| entry.contains(digest))?, index))
+        });
+        Some(limited.min().map_or(named, |(_, index)| index))
+    }
+
+    /// Returns the index of the last entry that contains the token. If `user` is given, only the entry with that name qualifies.
+    fn identify(&self, credential: &Credential, user: Option<&[u8]>) -> Result<usize, Refusal> {
         let digest = credential.digest()?;
         // No early exit, so that the time taken reveals neither the entry nor whether the user exists.
-        let is_known = self.entries.iter().fold(false, |found, entry| {
-            let is_user = user.is_none_or(|user| user == entry.config.name.as_bytes());
-            found | (entry.contains(digest) & is_user)
-        });
-        is_known.then_some(()).ok_or(Refusal::Unknown)
+        let found = self
+            .entries
+            .iter()
+            .enumerate()
+            .fold(None, |found, (index, entry)| {
+                let is_user = user.is_none_or(|user| user == entry.config.name.as_bytes());
+                (entry.contains(digest) & is_user)
+                    .then_some(index)
+                    .or(found)
+            });
+        found.ok_or(Refusal::Unknown)
     }
 }
 
@@ -201,6 +232,10 @@ impl Guard {
                 registry.counter("gcache_frontend_refused_token_requests_total", &labels)
             }),
         };
+        let limits = access.entries.iter().zip(&access.max_connections);
+        let clients =
+            limits.map(|(entry, limit)| Client::new(&entry.config.name, *limit, registry));
+        let clients = clients.map(Arc::new).collect();
         let access = Arc::new(access);
         if access.has_files() {
             let (access, stop) = (Arc::clone(&access), shutdown.clone());
@@ -212,7 +247,11 @@ impl Guard {
                 }
             });
         }
-        Self { access, counters }
+        Self {
+            access,
+            counters,
+            clients,
+        }
     }
 
     /// Whether requests of this scope need a token.
@@ -232,8 +271,36 @@ impl Guard {
         credential: &Credential,
         user: Option<&[u8]>,
     ) -> Result<(), Refusal> {
-        let result = self.access.identify(credential, user);
+        let result = self.access.identify(credential, user).map(drop);
         result.inspect_err(|refusal| self.count_refusal(*refusal))
+    }
+
+    /// Assigns a connection to the credential's token, unless the token is unknown. `permit` holds the connection's
+    /// previous assignment, and is unchanged after an error.
+    ///
+    /// # Errors
+    /// The token has reached its connection limit.
+    pub(in crate::frontend) fn assign_connection(
+        &self,
+        credential: &Credential,
+        user: Option<&[u8]>,
+        permit: &mut Option<ConnectionPermit>,
+    ) -> Result<(), Problem> {
+        if let Some(index) = self.access.connection_entry(credential, user)
+            && !permit
+                .as_ref()
+                .is_some_and(|permit| permit.is_for(&self.clients[index]))
+        {
+            *permit = Some(self.clients[index].connect()?);
+        }
+        Ok(())
+    }
+
+    /// Counts a miss of the request's token, if it needed one.
+    pub(super) fn count_miss(&self, grant: Grant) {
+        if let Some(index) = grant.entry {
+            self.clients[index].count_misses(1);
+        }
     }
 
     /// Whether the credential may invalidate keys of `group`. Records no metrics.
@@ -241,16 +308,17 @@ impl Guard {
         self.access.check(credential, Scope::Delete, group).is_ok()
     }
 
-    /// Authorizes and counts a request. Returns the name of its token if it needs one.
+    /// Authorizes and counts a request.
     #[inline]
     pub(super) fn admit(
         &self,
         credential: &Credential,
         scope: Scope,
         group: &str,
-    ) -> Result<Option<&str>, Refusal> {
-        let entry = self.authorize(credential, scope, group)?;
-        Ok(self.count(Grant { entry }))
+    ) -> Result<Grant, Refusal> {
+        let grant = self.check(credential, scope, group)?;
+        self.count(grant);
+        Ok(grant)
     }
 
     /// Authorizes reads of `group` without recording metrics.
@@ -268,33 +336,26 @@ impl Guard {
     pub(in crate::frontend) fn count(&self, grant: Grant) -> Option<&str> {
         let index = grant.entry?;
         self.counters.accepted[index].increment(1);
-        Some(self.name(index))
+        self.name(grant)
     }
 
     /// As [`admit`](Self::admit), but counts only a refusal.
+    #[inline]
     pub(super) fn check(
         &self,
         credential: &Credential,
         scope: Scope,
         group: &str,
-    ) -> Result<Option<&str>, Refusal> {
-        let entry = self.authorize(credential, scope, group)?;
-        Ok(entry.map(|index| self.name(index)))
-    }
-
-    fn name(&self, entry: usize) -> &str {
-        &self.access.entries[entry].config.name
-    }
-
-    #[inline]
-    fn authorize(
-        &self,
-        credential: &Credential,
-        scope: Scope,
-        group: &str,
-    ) -> Result<Option<usize>, Refusal> {
+    ) -> Result<Grant, Refusal> {
         let result = self.access.check(credential, scope, group);
-        result.inspect_err(|refusal| self.count_refusal(*refusal))
+        let entry = result.inspect_err(|refusal| self.count_refusal(*refusal))?;
+        Ok(Grant { entry })
+    }
+
+    /// The name of the request's token, if it needed one.
+    #[inline]
+    pub(in crate::frontend) fn name(&self, grant: Grant) -> Option<&str> {
+        Some(&self.access.entries[grant.entry?].config.name)
     }
 
     fn count_refusal(&self, refusal: Refusal) {
@@ -331,6 +392,7 @@ mod tests {
                 .into_iter()
                 .map(|config| Entry::open(config).unwrap())
                 .collect(),
+            ..Access::default()
         }
     }
 
@@ -384,8 +446,8 @@ mod tests {
         // Logins are checked even if no request needs a token.
         let access = access(&[]);
         for (token, user, outcome) in [
-            (APP, None, Ok(())),
-            (OPS, Some("ops"), Ok(())),
+            (APP, None, Ok(0)),
+            (OPS, Some("ops"), Ok(1)),
             (APP, Some("ops"), Err(Refusal::Unknown)),
             (APP, Some(""), Err(Refusal::Unknown)),
             ("ops", None, Err(Refusal::Unknown)),
@@ -414,6 +476,7 @@ mod tests {
         let access = Access {
             needs: vec![Scope::Read, Scope::Delete],
             entries: tokens.map(|config| Entry::open(config).unwrap()).into(),
+            ..Access::default()
         };
         let credential = Credential::token(APP.as_bytes());
         for (scope, group, outcome) in [

@@ -19,7 +19,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 pub use self::access::{Access, TokenError};
-pub(super) use self::access::{Credential, Grant, Guard, Refusal};
+pub(super) use self::access::{ConnectionPermit, Credential, Grant, Guard, Refusal};
 pub(super) use self::access_log::{AccessLog, LogLine, MAX_LOGGED_CHARS, MAX_LOGGED_KEY_CHARS};
 pub(super) use self::cache_status::{Marks, cache_status, has_cache_status};
 pub(super) use self::key::{KeyError, check_key};
@@ -72,10 +72,9 @@ pub(super) struct Core {
 }
 
 /// An authorized request to an existing group.
-pub(super) struct Admitted<'a> {
+pub(super) struct Admitted {
     pub(super) group: Arc<CacheGroup>,
-    /// The name of the token, if the request needed one.
-    pub(super) token: Option<&'a str>,
+    pub(super) grant: Grant,
 }
 
 impl Core {
@@ -88,13 +87,13 @@ impl Core {
         credential: &Credential,
         scope: Scope,
         group: &str,
-    ) -> Result<Admitted<'_>, Problem> {
-        let token = self
+    ) -> Result<Admitted, Problem> {
+        let grant = self
             .guard
             .admit(credential, scope, group)
             .map_err(Problem::no_access)?;
         let group = self.group(group)?;
-        Ok(Admitted { group, token })
+        Ok(Admitted { group, grant })
     }
 
     /// As [`admit`](Self::admit), but counts only a refusal: for a request that is counted separately.
@@ -103,13 +102,13 @@ impl Core {
         credential: &Credential,
         scope: Scope,
         group: &str,
-    ) -> Result<Admitted<'_>, Problem> {
-        let token = self
+    ) -> Result<Admitted, Problem> {
+        let grant = self
             .guard
             .check(credential, scope, group)
             .map_err(Problem::no_access)?;
         let group = self.group(group)?;
-        Ok(Admitted { group, token })
+        Ok(Admitted { group, grant })
     }
 
     /// Looks up a group. Only a topology with groups proves that a group does not exist: a new cluster has none yet,
@@ -188,6 +187,7 @@ impl Core {
             router: &self.router,
             group,
             ctx,
+            grant: Grant::default(),
         }
     }
 

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::Core;
+use super::access::Grant;
 use super::metrics::Outcome;
 use super::problem::Problem;
 use super::read_mode::ReadMode;
@@ -29,6 +30,8 @@ pub(in crate::frontend) struct Operation<'a> {
     pub(in crate::frontend) router: &'a Router,
     pub(in crate::frontend) group: &'a Arc<CacheGroup>,
     pub(in crate::frontend) ctx: RequestContext<'a>,
+    /// Identifies the token for which misses are counted.
+    pub(in crate::frontend) grant: Grant,
 }
 
 impl Operation<'_> {
@@ -66,9 +69,13 @@ impl Operation<'_> {
         }
     }
 
-    /// Counts a node's response to a read if it is degraded, and returns its outcome.
+    /// Counts a node's response to a read if it is degraded or a miss, and returns its outcome.
     pub(in crate::frontend) fn record(&self, routed: &Routed) -> Outcome {
-        self.core.record(routed)
+        let outcome = self.core.record(routed);
+        if outcome == Outcome::Miss {
+            self.core.guard.count_miss(self.grant);
+        }
+        outcome
     }
 
     /// The problem that a node reported, if any.

@@ -147,6 +147,27 @@ impl Problem {
         .retry_after(Duration::from_secs(1))
     }
 
+    pub(in crate::frontend) fn no_nodes() -> Self {
+        Self::new(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "no-nodes",
+            "no reachable node",
+            "this frontend reaches no node",
+        )
+    }
+
+    pub(in crate::frontend) fn too_many_connections(token: &str, limit: usize) -> Self {
+        let problem = Self::new(
+            StatusCode::TOO_MANY_REQUESTS,
+            "too-many-connections",
+            "too many connections",
+            format!("token {token:?} has reached its max_connections of {limit} at this frontend"),
+        );
+        problem
+            .retry_after(DEFAULT_RETRY_AFTER)
+            .closing_connection()
+    }
+
     pub(in crate::frontend) fn no_groups() -> Self {
         Self::new(
             StatusCode::SERVICE_UNAVAILABLE,

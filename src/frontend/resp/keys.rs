@@ -95,7 +95,7 @@ fn visit<'a>(
         ReadMode::Unmarked
     };
     let text = String::from_utf8_lossy;
-    let mut last: Option<Admitted<'a>> = None;
+    let mut last: Option<Admitted> = None;
     for name in command.keys.iter() {
         let (group, key) = split_key(name).ok_or_else(|| invalid(without_group(name)))?;
         let to_error_reply = |problem: Problem| {
@@ -124,7 +124,7 @@ fn visit<'a>(
             key.map_err(|problem| ErrorReply::from_problem(&problem, failed_key))?,
         );
     }
-    let token = last.and_then(|admitted| admitted.token);
+    let token = last.and_then(|admitted| core.guard.name(admitted.grant));
     Ok(ResolvedCommand { mode, token })
 }
 

@@ -111,6 +111,22 @@ pub(super) const PART: Part = Part {
             &[any("token", "token name")],
             "Requests authorized by a bearer token, by token name",
         ),
+        gauge(
+            "gcache_frontend_token_connections",
+            &[any("token", "token name")],
+            "Open client connections by token name: the token of a Redis connection's login, or the first one that \
+             an HTTP connection has sent",
+        ),
+        counter(
+            "gcache_frontend_token_refused_connections_total",
+            &[any("token", "token name")],
+            "Connections closed because their token had reached its `max_connections`",
+        ),
+        counter(
+            "gcache_frontend_token_misses_total",
+            &[any("token", "token name")],
+            "Keys that a read had to load from the origin, by token name. HTTP reads count only if they need a token",
+        ),
         counter(
             "gcache_frontend_refused_token_requests_total",
             &[one_of(

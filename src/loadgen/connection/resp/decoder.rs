@@ -183,6 +183,7 @@ fn error_status(name: &str) -> u16 {
         ("NOAUTH" | "WRONGPASS", _) => 401,
         ("NOPERM", _) => 403,
         (_, "value-too-large" | "values-too-large" | "body-too-large") => 413,
+        (_, "too-many-connections") => 429,
         (_, "internal") => 500,
         (_, "bad-statement" | "bad-value") => 502,
         (_, "deadline" | "origin-timeout" | "outcome-unknown") => 504,
