@@ -86,6 +86,7 @@ impl Ports<'_> {
             front: self.front.clone(),
             permits,
             connections: Protocol::Resp.connections(self.registry),
+            stats: resp::Stats::default(),
             closing: resp::Closing {
                 drain: self.drainer.end.subscribe(),
                 isolations: self.isolations.clone(),
@@ -107,6 +108,7 @@ impl Ports<'_> {
             log: AccessLog::new(frontend),
             tracer: self.tracer.clone(),
             limits: frontend.into(),
+            has_distinct_errors: self.config.resp.distinct_errors,
         };
         self.routings.all().map(core).map(Arc::new).collect()
     }

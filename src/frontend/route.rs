@@ -176,6 +176,11 @@ impl Router {
             .map(read)
     }
 
+    /// Whether this core reaches any node.
+    pub(super) fn reaches_a_node(&self) -> bool {
+        self.routing().reachable_members().next().is_some()
+    }
+
     /// Returns the number of lookups in flight. Also registers the refusal counters of new groups.
     pub(super) fn lookups_in_flight(&self) -> usize {
         let routing = self.routing();

@@ -110,6 +110,11 @@ impl ProcessMetrics {
     }
 }
 
+/// The resident memory of this process, if it can be read.
+pub(crate) fn resident_bytes() -> Option<u64> {
+    Some(Process::myself().ok()?.statm().ok()?.resident * procfs::page_size())
+}
+
 /// Returns the cache's memory budget under the current cgroup limit.
 #[must_use]
 pub fn cache_bytes(memory: CacheMemory) -> u64 {

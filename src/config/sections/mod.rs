@@ -374,6 +374,8 @@ sections! {
         deadline: Duration = range_ms(10, 5 * MINUTE);
         /// The age at which a connection is closed; zero for no limit.
         max_connection_age: Duration = range_ms(0, 7 * 24 * HOUR);
+        /// Whether errors have a prefix of their own instead of `ERR`.
+        distinct_errors: bool = Switch;
     }
 
     /// The pipeline from a frontend to a node.

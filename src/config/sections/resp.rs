@@ -67,6 +67,7 @@ mod tests {
             port: PortChoice::Auto,
             deadline: Duration::from_secs(1),
             max_connection_age: Duration::ZERO,
+            distinct_errors: false,
         };
         assert_eq!(load_with(&[]).unwrap(), expected);
     }

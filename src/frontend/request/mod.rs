@@ -69,6 +69,8 @@ pub(super) struct Core {
     pub(super) log: AccessLog,
     pub(super) tracer: Tracer,
     pub(super) limits: Limits,
+    /// `resp.distinct_errors`.
+    pub(super) has_distinct_errors: bool,
 }
 
 /// An authorized request to an existing group.
@@ -126,6 +128,17 @@ impl Core {
             Epoch(0) => Problem::no_topology(),
             _ if routing.view.cache_groups().len() == 0 => Problem::no_groups(),
             _ => Problem::no_such_group(name),
+        }
+    }
+
+    /// Fails if the frontend has no topology or reaches no node.
+    pub(super) fn check_serving(&self) -> Result<(), Problem> {
+        if self.router.routing().view.epoch() == Epoch(0) {
+            Err(Problem::no_topology())
+        } else if self.router.reaches_a_node() {
+            Ok(())
+        } else {
+            Err(Problem::no_nodes())
         }
     }
 

@@ -6,6 +6,7 @@ mod worker;
 
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
+use std::mem::take;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -25,6 +26,7 @@ use super::parser::{Parser, ProtocolError};
 use super::prefetch::Prefetcher;
 use super::schedule::Round;
 use super::session::{Action, Session};
+use super::stats::Stats;
 use crate::http::Limits;
 
 /// The numbers of rounds and of commands per round after which a busy connection yields to other tasks.
@@ -70,6 +72,8 @@ pub(super) struct Connection<'a, S> {
     input: Input,
     parser: Parser,
     prefetcher: Prefetcher,
+    /// The commands received since the last call of `publish_counts`.
+    commands: u64,
     source: Source,
     needs_flush: bool,
     closes_when_idle: bool,
@@ -93,11 +97,12 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
     pub(super) fn new(
         stream: S,
         limits: &'a Limits,
+        stats: &'a Stats,
         id: u64,
         worker: Worker<'a>,
         signals: Signals<'a>,
     ) -> Self {
-        let session = Session::new(worker.core(), id);
+        let session = Session::new(worker.core(), stats, id);
         let login_deadline = Instant::now() + limits.idle_timeout;
         Self {
             stream,
@@ -110,6 +115,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             input: Input::default(),
             parser: Parser::default(),
             prefetcher: Prefetcher::default(),
+            commands: 0,
             source: Source::Socket,
             needs_flush: false,
             closes_when_idle: false,
@@ -150,6 +156,8 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             self.switch_worker(now);
             let mut has_progressed = self.receive(cx, now);
             has_progressed |= self.executor.poll(cx, now);
+            // Before the replies, so that a client finds its commands in the next `INFO`.
+            self.publish_counts();
             has_progressed |= self.send(cx, now);
             if has_progressed {
                 continue;
@@ -161,6 +169,14 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         }
         cx.waker().wake_by_ref();
         Poll::Pending
+    }
+
+    #[inline]
+    fn publish_counts(&mut self) {
+        let keys = &mut self.executor.schedule.counts;
+        if self.commands | keys.hits | keys.misses != 0 {
+            self.session.count(take(&mut self.commands), &take(keys));
+        }
     }
 
     /// An abandoned connection keeps its executor, because a new executor would resume sending replies after some were
@@ -206,7 +222,10 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
                 return false;
             }
             match self.handle_next(&mut round, now) {
-                Ok(true) => self.read_deadline = None,
+                Ok(true) => {
+                    self.commands += 1;
+                    self.read_deadline = None;
+                }
                 Ok(false) if self.source == Source::Buffer => self.source = Source::None,
                 Ok(false) => {
                     round = None;
@@ -270,7 +289,12 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
                 self.executor.schedule.push_reply(reply);
                 self.source = Source::None;
             }
-            Some(Err(error)) => self.executor.schedule.push_error(None, &error),
+            Some(Err(error)) => {
+                self.executor.schedule.push_error(None, error);
+                if self.session.is_refused {
+                    self.source = Source::None;
+                }
+            }
         }
         self.input.consume(len);
         if let Some(commands) = queued {
@@ -292,7 +316,9 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
     /// Replies with an error after all earlier replies, and closes.
     fn reject(&mut self, reason: &str) {
         let error = ErrorReply::generic(&format!("Protocol error: {reason}"));
-        self.executor.schedule.push_error(None, &error);
+        self.executor
+            .schedule
+            .push_error(None, error.distinct_as("protocol"));
         self.source = Source::None;
     }
 

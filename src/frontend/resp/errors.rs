@@ -2,7 +2,7 @@
 
 use http::StatusCode;
 
-use crate::frontend::request::{Outcome, Problem};
+use crate::frontend::request::{Core, Outcome, Problem};
 
 /// The maximum number of bytes of client input that an error quotes.
 const EXCERPT_MAX_BYTES: usize = 64;
@@ -17,6 +17,8 @@ pub(super) struct ErrorReply {
     line: String,
     /// The equivalent HTTP status, for metrics and logs.
     pub(super) status: StatusCode,
+    /// The prefix that replaces `ERR` with `resp.distinct_errors`, if the error can be the reply to a read.
+    distinct_prefix: Option<String>,
 }
 
 impl ErrorReply {
@@ -27,12 +29,40 @@ impl ErrorReply {
         line.extend(message.chars().take(MESSAGE_MAX_CHARS).map(printable));
         line.push_str("\r\n");
         let status = StatusCode::BAD_REQUEST;
-        Self { line, status }
+        Self {
+            line,
+            status,
+            distinct_prefix: None,
+        }
     }
 
     /// A client error with the prefix `ERR`.
     pub(super) fn generic(message: &str) -> Self {
         Self::new("ERR", message)
+    }
+
+    /// Sets the prefix that replaces `ERR` with `resp.distinct_errors` to `slug` in capitals, without hyphens.
+    pub(super) fn distinct_as(self, slug: &str) -> Self {
+        Self {
+            distinct_prefix: Some(slug.replace('-', "").to_ascii_uppercase()),
+            ..self
+        }
+    }
+
+    /// Applies `resp.distinct_errors`. Some clients return the same value for `ERR` as for a missing row.
+    pub(super) fn with_prefix_for(mut self, core: &Core) -> Self {
+        if core.has_distinct_errors
+            && let Some(prefix) = &self.distinct_prefix
+            && let Some(message) = self.line.strip_prefix("-ERR ")
+        {
+            self.line = format!("-{prefix} {message}");
+        }
+        self
+    }
+
+    /// Whether the request itself is wrong, as opposed to its token or the state of the frontend.
+    pub(super) fn is_invalid_input(&self) -> bool {
+        matches!(self.status, StatusCode::BAD_REQUEST | StatusCode::NOT_FOUND)
     }
 
     /// The reply for a problem. `key` identifies the failed key of a multi-key command.
@@ -44,7 +74,7 @@ impl ErrorReply {
         }
         Self {
             status: problem.status(),
-            ..Self::new(prefix(problem), &message)
+            ..Self::new(prefix(problem), &message).distinct_as(problem.slug())
         }
     }
 
@@ -80,7 +110,7 @@ fn prefix(problem: &Problem) -> &'static str {
         ("no-token", _) => "NOAUTH",
         ("bad-token", _) => "WRONGPASS",
         ("not-allowed", _) => "NOPERM",
-        ("no-topology" | "no-groups", _) => "LOADING",
+        ("no-topology" | "no-groups" | "no-nodes", _) => "LOADING",
         // Some libraries retry TRYAGAIN, which would add to the overload.
         ("overloaded", _) => "ERR",
         (_, StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT) => "TRYAGAIN",

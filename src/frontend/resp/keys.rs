@@ -1,4 +1,6 @@
 //! Resolves a command's `group:key` names: the request core authorizes and validates all of them before any starts.
+//!
+//! An invalid key rejects a read. An invalidation skips it, because the other keys would otherwise stay stale.
 
 use std::sync::Arc;
 
@@ -34,9 +36,11 @@ pub(super) struct ResolvedCommand<'a> {
     pub(super) mode: ReadMode,
     /// The name of the token, if one was needed.
     pub(super) token: Option<&'a str>,
+    /// The error of the first key that an invalidation has skipped.
+    pub(super) skipped: Option<ErrorReply>,
 }
 
-/// Passes each key of `command` to `on_key`, with its group, and counts the use of the token.
+/// Passes each valid key of `command` to `on_key`, with its group, and counts the use of the token.
 ///
 /// # Errors
 /// The command is rejected. The caller must discard the keys that it was given.
@@ -67,7 +71,7 @@ fn visit<'a>(
     core: &'a Core,
     credential: &Credential,
     command: KeyCommand<'_>,
-    counts_token: bool,
+    mut counts_token: bool,
     buffer: &mut KeyBuffer,
     mut on_key: impl FnMut(&Arc<CacheGroup>, Bytes),
 ) -> Result<ResolvedCommand<'a>, ErrorReply> {
@@ -94,24 +98,23 @@ fn visit<'a>(
     } else {
         ReadMode::Unmarked
     };
-    let text = String::from_utf8_lossy;
     let mut last: Option<Admitted> = None;
-    for name in command.keys.iter() {
+    let mut visit_key = |name: &[u8]| {
         let (group, key) = split_key(name).ok_or_else(|| invalid(without_group(name)))?;
-        let to_error_reply = |problem: Problem| {
-            let is_forbidden = problem.status() == StatusCode::FORBIDDEN;
-            ErrorReply::from_problem(&problem, is_forbidden.then_some(name))
-        };
         let admitted = match last {
             Some(ref last) if last.group.name.as_bytes() == group => last,
-            None if counts_token => last.insert(
-                core.admit(credential, scope, &text(group))
-                    .map_err(to_error_reply)?,
-            ),
-            _ => last.insert(
-                core.check(credential, scope, &text(group))
-                    .map_err(to_error_reply)?,
-            ),
+            _ => {
+                let group = String::from_utf8_lossy(group);
+                let admitted = if std::mem::take(&mut counts_token) {
+                    core.admit(credential, scope, &group)
+                } else {
+                    core.check(credential, scope, &group)
+                };
+                last.insert(admitted.map_err(|problem| {
+                    let is_forbidden = problem.status() == StatusCode::FORBIDDEN;
+                    ErrorReply::from_problem(&problem, is_forbidden.then_some(name))
+                })?)
+            }
         };
         let group = &admitted.group;
         if let Some(after) = command.after {
@@ -123,9 +126,24 @@ fn visit<'a>(
             group,
             key.map_err(|problem| ErrorReply::from_problem(&problem, failed_key))?,
         );
+        Ok::<(), ErrorReply>(())
+    };
+    let mut skipped = None;
+    for name in command.keys.iter() {
+        match visit_key(name) {
+            Ok(()) => {}
+            Err(error) if scope == Scope::Delete && error.is_invalid_input() => {
+                skipped.get_or_insert(error);
+            }
+            Err(error) => return Err(error),
+        }
     }
     let token = last.and_then(|admitted| core.guard.name(admitted.grant));
-    Ok(ResolvedCommand { mode, token })
+    Ok(ResolvedCommand {
+        mode,
+        token,
+        skipped,
+    })
 }
 
 fn without_group(name: &[u8]) -> ErrorReply {

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use metrics::Gauge;
@@ -15,6 +16,7 @@ use super::closing::Closing;
 use super::connection::{Connection, Worker};
 use super::errors::ErrorReply;
 use super::record::Recorder;
+use super::stats::Stats;
 use crate::frontend::request::Core;
 use crate::http::{ACCEPT_BACKOFF, Limits, set_up};
 use crate::net::{Affinity, Cores, MobileStream, Passed};
@@ -44,6 +46,7 @@ pub(in crate::frontend) struct Server {
     /// The permits of `frontend.max_connections`, shared with HTTP.
     pub(in crate::frontend) permits: Arc<Semaphore>,
     pub(in crate::frontend) connections: Gauge,
+    pub(in crate::frontend) stats: Stats,
     pub(in crate::frontend) closing: Closing,
     pub(in crate::frontend) shutdown: Shutdown,
 }
@@ -105,13 +108,16 @@ impl Server {
             Err(error) => return tracing::debug!(%error, "failed to set up the connection"),
         };
         self.connections.increment(1.0);
+        self.stats.open_connections.fetch_add(1, Relaxed);
+        self.stats.accepted_connections.fetch_add(1, Relaxed);
         let client = stream.peer().address;
         let worker = Worker::new(&affinity, &self.request_cores, client, self.read_timeout);
-        let connection = Connection::new(stream, &self.limits, id, worker, signals);
+        let connection = Connection::new(stream, &self.limits, &self.stats, id, worker, signals);
         let mut stream = Box::pin(connection.run()).await;
         let _timed_out = timeout(CLOSE_TIMEOUT, close(&mut stream)).await;
         drop(permit);
         self.connections.decrement(1.0);
+        self.stats.open_connections.fetch_sub(1, Relaxed);
     }
 
     async fn refuse(
@@ -124,7 +130,9 @@ impl Server {
         let core = &*self.request_cores[affinity.worker()];
         let client = stream.peer().address;
         // Clients recognize Redis's exact wording.
-        let mut error = ErrorReply::generic("max number of clients reached");
+        let error = ErrorReply::generic("max number of clients reached");
+        let mut error = error.distinct_as("overloaded").with_prefix_for(core);
+        self.stats.rejected_connections.fetch_add(1, Relaxed);
         error.status = http::StatusCode::SERVICE_UNAVAILABLE;
         Recorder { core, client }.rejected(None, &error);
         stream.write_all(error.as_bytes()).await?;

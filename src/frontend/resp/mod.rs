@@ -21,7 +21,9 @@ mod record;
 mod reply;
 mod schedule;
 mod session;
+mod stats;
 mod window;
 
 pub(super) use self::closing::Closing;
 pub(super) use self::listener::Server;
+pub(super) use self::stats::Stats;

@@ -7,30 +7,30 @@
 
 mod plain;
 mod queue;
+mod results;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use tokio::time::Instant;
 
 pub(super) use self::plain::Round;
 use self::queue::Queue;
 use super::backlog::Backlog;
 use super::coalesce::Unsent;
-use super::command::{KeyCommand, Verb};
+use super::command::KeyCommand;
 use super::errors::ErrorReply;
-use super::keys::{self, KeyBuffer};
+use super::keys::{self, KeyBuffer, ResolvedCommand};
 use super::order::{Access, Order};
 use super::output::{Output, Version};
 use super::record::{CommandContext, Recorder};
 use super::reply::{Progress, Slot};
+use super::stats::KeyCounts;
 use super::window::{BACKLOG_MIN_BYTES, IN_FLIGHT_MAX, Sizes, Window};
 use crate::frontend::request::{Core, Credential, Outcome, Problem, RouteError};
-use crate::frontend::route::{LocalReads, Routed};
+use crate::frontend::route::LocalReads;
 use crate::hash::KeyHash;
-use crate::rpc::proto::Status;
 
 /// The capacity that the queues of an idle connection keep.
 const RETAINED_MAX: usize = 128;
@@ -70,6 +70,8 @@ pub(super) struct Schedule<'a> {
     /// When the command of the first reply in the output arrived.
     output_arrival: Option<Instant>,
     is_abandoned: bool,
+    /// The keys read since the connection last published its counts.
+    pub(super) counts: KeyCounts,
 }
 
 impl<'a> Schedule<'a> {
@@ -93,6 +95,7 @@ impl<'a> Schedule<'a> {
             backlog: Backlog::new(recorder.core.router.gate().reserve()),
             output_arrival: None,
             is_abandoned: false,
+            counts: KeyCounts::default(),
         }
     }
 
@@ -169,17 +172,18 @@ impl<'a> Schedule<'a> {
             self.backlog.hold(reply.len());
         } else if !self.backlog.try_hold(reply.len(), self.is_idle()) {
             let reason = RouteError::Overloaded("frontend.max_unread");
-            return self.push_error(None, &Problem::from_route(reason, Duration::default).into());
+            return self.push_error(None, Problem::from_route(reason, Duration::default).into());
         }
         self.recorder.other(reply.len());
         self.entries.push_back(Entry::Ready(reply));
     }
 
     /// Adds the reply of a rejected command.
-    pub(super) fn push_error(&mut self, command: Option<KeyCommand<'_>>, error: &ErrorReply) {
+    pub(super) fn push_error(&mut self, command: Option<KeyCommand<'_>>, error: ErrorReply) {
         self.expand();
+        let error = error.with_prefix_for(self.core);
         let reply = error.as_bytes();
-        self.recorder.rejected(command, error);
+        self.recorder.rejected(command, &error);
         self.backlog.hold(reply.len());
         self.entries.push_back(Entry::Ready(reply.into()));
     }
@@ -205,17 +209,27 @@ impl<'a> Schedule<'a> {
             let slot = Slot::new(number, Arc::clone(group), key);
             self.slots.push_back(slot);
         });
+        let valid_keys = self.slots.len() - before;
         match resolved {
+            Ok(ResolvedCommand {
+                skipped: Some(error),
+                ..
+            }) if valid_keys == 0 => {
+                self.push_error(Some(command), error);
+            }
             Ok(resolved) => {
-                let progress =
-                    Progress::new(command.verb, resolved.mode, version, command.keys.len());
+                let mut progress = Progress::new(command.verb, resolved.mode, version, valid_keys);
+                if let Some(error) = resolved.skipped {
+                    progress.outcome = error.outcome();
+                    progress.failure = Some(error.with_prefix_for(self.core));
+                }
                 let context = self.recorder.start(resolved.token, now);
                 self.entries.push_back(Entry::Keys(progress, context));
                 self.admit();
             }
             Err(error) => {
                 self.slots.truncate(before);
-                self.push_error(Some(command), &error);
+                self.push_error(Some(command), error);
             }
         }
     }
@@ -309,6 +323,7 @@ impl<'a> Schedule<'a> {
         progress.value_bytes += routed.reply.value.len();
         progress.complete(Outcome::from_response(&routed.reply.answer));
         slot.response = Some(routed);
+        self.counts.hits += 1;
         true
     }
 
@@ -359,100 +374,6 @@ impl<'a> Schedule<'a> {
         let previous = std::mem::replace(&mut self.find(tag).0.expected_bytes, bytes);
         self.window.leave(previous);
         self.window.enter(bytes);
-    }
-
-    /// Handles the result of a read.
-    #[inline]
-    pub(super) fn on_read(&mut self, tag: u64, result: Result<Routed, RouteError>) {
-        if !self.queue.is_empty()
-            && result
-                .as_ref()
-                .is_ok_and(|routed| self.store_plain(tag, routed))
-        {
-            return;
-        }
-        self.expand();
-        self.on_slot_read(tag, result);
-    }
-
-    fn on_slot_read(&mut self, tag: u64, result: Result<Routed, RouteError>) {
-        let core = self.core;
-        let (slot, progress, _) = self.find(tag);
-        let is_uncached = |routed: &Routed| routed.reply.answer.status() == Status::NotCached;
-        if progress.verb.is_ttl() && result.as_ref().is_ok_and(is_uncached) {
-            slot.response = result.ok();
-            return self.finish(tag, Outcome::Refused, None);
-        }
-        let (group, command) = (slot.group.id, slot.command);
-        let (outcome, mut routed) = match core.classify_read(&slot.group, result) {
-            (outcome, Ok(routed)) => (outcome, routed),
-            (outcome, Err(problem)) => return self.finish(tag, outcome, Some(&problem)),
-        };
-        let size = routed.reply.value.len();
-        let is_unexpected =
-            !slot.is_repeated && size > slot.expected_bytes + slot.expected_bytes / 4;
-        let is_needed =
-            progress.verb.returns_values() && progress.failure.is_none() && !self.is_abandoned;
-        self.sizes.observe(group, size);
-        if !is_needed {
-            routed.reply.value = Bytes::new();
-        } else if is_unexpected && !self.is_next(command) && !self.backlog.has_capacity(size) {
-            self.deferred.insert(tag, size);
-            return self.expect(tag, 0);
-        }
-        match self.store_response(tag, routed) {
-            Ok(()) => self.finish(tag, outcome, None),
-            Err(problem) => self.fail(tag, &problem),
-        }
-    }
-
-    /// Stores a response in its slot, if the limits allow its value.
-    fn store_response(&mut self, tag: u64, routed: Routed) -> Result<(), Problem> {
-        let (core, bytes) = (self.core, routed.reply.value.len());
-        let (slot, progress, _) = self.find(tag);
-        let total = (progress.value_bytes + bytes) as u64;
-        if progress.verb == Verb::MultiGet && total > core.limits.max_value_bytes {
-            return Err(Problem::values_too_large());
-        }
-        let command = slot.command;
-        let fits = bytes == 0 || self.backlog.try_hold(bytes, self.is_next(command));
-        let (slot, progress, _) = self.find(tag);
-        if !fits {
-            let reason = core.router.gate().refuse_unread(&slot.group);
-            return Err(core.route_problem(&slot.group, reason));
-        }
-        progress.value_bytes += bytes;
-        slot.response = Some(routed);
-        Ok(())
-    }
-
-    /// Handles the result of an invalidation.
-    pub(super) fn on_invalidation(&mut self, tag: u64, result: Result<(), Problem>) {
-        match result {
-            Ok(()) => self.finish(tag, Outcome::Ok, None),
-            Err(problem) => self.fail(tag, &problem),
-        }
-    }
-
-    fn fail(&mut self, tag: u64, problem: &Problem) {
-        self.finish(tag, Outcome::from_status(problem.status()), Some(problem));
-    }
-
-    fn finish(&mut self, tag: u64, outcome: Outcome, problem: Option<&Problem>) {
-        let (slot, progress, _) = self.find(tag);
-        progress.complete(outcome);
-        if let Some(problem) = problem.filter(|problem| progress.reports(problem.status())) {
-            let name = (progress.keys > 1).then(|| slot.name());
-            progress.failure = Some(ErrorReply::from_problem(problem, name.as_deref()));
-        }
-        let ticket = slot
-            .ticket
-            .take()
-            .expect("a key with a result was admitted");
-        let (expected_bytes, is_repeated) = (slot.expected_bytes, slot.is_repeated);
-        self.repeating -= usize::from(is_repeated);
-        self.window.leave(expected_bytes);
-        self.order.finish(ticket);
     }
 
     /// Encodes the replies of the finished commands at the front, and returns whether there were any.

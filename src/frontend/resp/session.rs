@@ -8,12 +8,10 @@ use super::errors::ErrorReply;
 use super::keys;
 use super::output::{self, Version};
 use super::parser::Args;
+use super::stats::{KeyCounts, REDIS_VERSION, Stats};
 use crate::config::Scope;
-use crate::frontend::request::{Core, Credential, Problem, RouteError};
+use crate::frontend::request::{ConnectionPermit, Core, Credential, Problem, RouteError};
 use crate::frontend::response_budget::Reservation;
-
-/// The Redis version that is reported. Clients choose commands by it, and from 7.4 some expect `CLIENT TRACKING`.
-const REDIS_VERSION: &str = "7.2.4";
 
 /// The maximum command size before authentication.
 const UNAUTHENTICATED_MAX_BYTES: usize = 16 << 10;
@@ -46,25 +44,44 @@ struct Transaction {
 
 pub(super) struct Session<'a> {
     core: &'a Core,
+    stats: &'a Stats,
     id: u64,
     pub(super) version: Version,
     pub(super) credential: Credential,
     /// Reads need a token, and no valid one has been sent.
     needs_login: bool,
+    /// Counts the connection for the token of its login.
+    permit: Option<ConnectionPermit>,
+    /// The token of a login has reached its connection limit, so the connection must close.
+    pub(super) is_refused: bool,
     name: Vec<u8>,
     transaction: Option<Transaction>,
 }
 
 impl<'a> Session<'a> {
-    pub(super) fn new(core: &'a Core, id: u64) -> Self {
+    pub(super) fn new(core: &'a Core, stats: &'a Stats, id: u64) -> Self {
         Self {
             core,
+            stats,
             id,
             version: Version::Resp2,
             credential: Credential::Missing,
             needs_login: core.guard.needs(Scope::Read),
+            permit: None,
+            is_refused: false,
             name: Vec::new(),
             transaction: None,
+        }
+    }
+
+    /// Adds to the totals of the port and of the connection's token.
+    #[inline]
+    pub(super) fn count(&self, commands: u64, keys: &KeyCounts) {
+        self.stats.add(commands, keys);
+        if keys.misses > 0
+            && let Some(permit) = &self.permit
+        {
+            permit.count_misses(keys.misses);
         }
     }
 
@@ -141,9 +158,18 @@ impl<'a> Session<'a> {
             Command::Quit => return Ok(Action::Quit(OK.into())),
             Command::Exec => return self.execute(),
             Command::Hello(hello) => self.hello(hello, &mut reply)?,
-            Command::Ping => reply.extend_from_slice(b"+PONG\r\n"),
+            Command::Ping(message) => {
+                self.core.check_serving()?;
+                match message {
+                    Some(message) => output::bulk(&mut reply, message),
+                    None => reply.extend_from_slice(b"+PONG\r\n"),
+                }
+            }
             Command::Echo(message) => output::bulk(&mut reply, message),
-            Command::Info => output::text(&mut reply, self.version, &info()),
+            Command::Info => {
+                let info = self.stats.info(self.core.check_serving().is_ok());
+                output::text(&mut reply, self.version, &info);
+            }
             Command::ClientId => output::integer(&mut reply, self.id),
             Command::GetName if self.name.is_empty() => output::null(&mut reply, self.version),
             Command::GetName => output::bulk(&mut reply, &self.name),
@@ -185,6 +211,9 @@ impl<'a> Session<'a> {
             Some(_) => Problem::no_access(refusal).with_detail(WRONG_USER_OR_TOKEN),
             None => Problem::no_access(refusal),
         })?;
+        let assigned = guard.assign_connection(&credential, user, &mut self.permit);
+        self.is_refused = assigned.is_err();
+        assigned?;
         (self.credential, self.needs_login) = (credential, false);
         Ok(())
     }
@@ -259,16 +288,4 @@ impl<'a> Session<'a> {
         output::array(&mut header, transaction.count);
         Ok(Action::Execute { header, commands })
     }
-}
-
-/// The reply to `INFO`, regardless of the requested sections, because clients refuse to connect without some of these
-/// fields.
-fn info() -> String {
-    let version = env!("CARGO_PKG_VERSION");
-    format!(
-        "# Server\r\nredis_version:{REDIS_VERSION}\r\ngcache_version:{version}\r\nredis_mode:standalone\r\n\r\n\
-         # Persistence\r\nloading:0\r\n\r\n\
-         # Replication\r\nrole:master\r\nconnected_slaves:0\r\n\r\n\
-         # Cluster\r\ncluster_enabled:0\r\n"
-    )
 }

@@ -103,7 +103,7 @@ async fn a_frontend_listens_only_if_a_port_is_set_and_logs_its_address() {
     let address = address_after(&with.stderr(), "resp=");
     assert_eq!(address.ip(), block.frontend(1));
     let reply = Client::connect(address).await.call("PING").await;
-    assert_eq!(reply, Reply::simple("PONG"));
+    reply.assert_error("LOADING no-topology:", "");
 }
 
 #[tokio::test]

@@ -181,10 +181,37 @@ pub(super) async fn one_failed_key_fails_the_whole_command(f: &Fixture) {
             client.call(&command).await.assert_error(prefix, "");
         }
     }
-    // The groups of all keys are checked before any key is started.
-    let reply = client.call("DEL scores:Tom typo:Tom").await;
-    reply.assert_error("ERR no-such-group:", "");
-    assert!(f.is_cached("scores:Tom").await);
+}
+
+pub(super) async fn an_invalid_key_does_not_cancel_other_invalidations(f: &Fixture) {
+    let mut client = f.connect().await;
+    let long = format!("scores:{}", "k".repeat(513));
+    for (invalid, prefix) in [
+        ("typo:Tom", "ERR no-such-group:"),
+        ("scores:", "ERR bad-key:"),
+        ("Tom", "ERR bad-key:"),
+        (&long, "ERR bad-key:"),
+    ] {
+        let keys = format!("{invalid} scores:key-80 {invalid} others:key-81");
+        for commands in [
+            format!("DEL {keys}"),
+            format!("UNLINK {keys}"),
+            format!("GCACHE.EXPIRE {keys}"),
+            format!("MULTI;DEL scores:key-80;DEL {invalid};DEL others:key-81;EXEC"),
+        ] {
+            client.call("MGET scores:key-80 others:key-81").await;
+            let replies = client
+                .pipeline(&commands.split(';').collect::<Vec<_>>())
+                .await;
+            match &replies[..] {
+                [reply] => reply.assert_error(prefix, ""),
+                _ => replies[4].elements()[1].assert_error(prefix, ""),
+            }
+            for key in ["scores:key-80", "others:key-81"] {
+                assert!(!f.is_cached(key).await, "{commands}: {key}");
+            }
+        }
+    }
 }
 
 pub(super) async fn refused_commands_leave_the_connection_usable(f: &Fixture) {

@@ -135,6 +135,15 @@ async fn a_frontend_reports_loading_at_first_and_closes_connections_when_isolate
     cluster.front();
     let mut early = until_reply(&cluster, "LOADING no-topology:").await;
     assert!(matches!(early.call("HELLO 3").await, Reply::Map(_)));
+    for ping in ["PING", "PING hello"] {
+        early
+            .call(ping)
+            .await
+            .assert_error("LOADING no-topology:", "");
+    }
+    let reply = early.call("DEL Tom scores:Tom").await;
+    reply.assert_error("LOADING no-topology:", "");
+    assert!(early.call("INFO").await.text().contains("loading:1"));
     (0..3).for_each(|node| cluster.run(node));
     cluster.complete(3).await;
     until_reply(&cluster, "LOADING no-groups:").await;
@@ -151,6 +160,16 @@ async fn a_frontend_reports_loading_at_first_and_closes_connections_when_isolate
     signal(&[0, 1, 2], Signal::SIGSTOP);
     client.assert_closed().await;
     until_reply(&cluster, "TRYAGAIN").await;
+    until("PING fails without a reachable node", async || {
+        let mut client = Client::connect(cluster.resp(0)).await;
+        client.send(b"PING\r\n").await;
+        let reply = client.read().await;
+        let has_failed = reply
+            .as_ref()
+            .is_ok_and(|reply| reply.is_error("LOADING no-nodes:"));
+        has_failed.then_some(()).ok_or(reply)
+    })
+    .await;
     signal(&[0, 1, 2], Signal::SIGCONT);
 
     until("the frontend reaches every node again", async || {

@@ -1,6 +1,7 @@
 //! The Redis protocol port, through a raw client. Tests that need the same settings share a cluster.
 
 mod bursts;
+mod clients;
 mod commands;
 mod fast_path;
 mod fixture;
@@ -35,6 +36,7 @@ async fn the_protocol_follows_redis_with_default_settings() {
         commands::ttl_reports_freshness_without_loading,
         commands::gcache_get_returns_the_cache_status_and_age,
         commands::one_failed_key_fails_the_whole_command,
+        commands::an_invalid_key_does_not_cancel_other_invalidations,
         commands::refused_commands_leave_the_connection_usable,
         commands::wrong_arguments_are_errors,
         commands::echoed_input_cannot_break_framing,

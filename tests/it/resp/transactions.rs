@@ -53,7 +53,7 @@ pub(super) async fn a_rejected_command_aborts_the_transaction(f: &Fixture) {
         ("GET", "ERR wrong number of arguments"),
         ("SET scores:Tom 1", "ERR gcache is read-through"),
         ("GET typo:Tom", "ERR no-such-group:"),
-        ("DEL Tom", "ERR bad-key:"),
+        ("GET Tom", "ERR bad-key:"),
     ] {
         let commands = ["MULTI", "DEL scores:key-71", command, "PING", "EXEC"];
         let replies = client.pipeline(&commands).await;

@@ -103,6 +103,7 @@ impl<'a> Schedule<'a> {
             return false;
         }
         round.local_reads.count_hits(keys - totals.pending);
+        self.counts.hits += (keys - totals.pending) as u64;
         self.queue.commands.push_back(Command {
             verb: command.verb,
             version,
@@ -255,6 +256,7 @@ impl<'a> Schedule<'a> {
         self.sizes.observe(group, value.len());
         self.window.leave(expected_bytes);
         let (outcome, bytes) = (self.core.record(routed), self.queue.store(value));
+        self.counts.add(outcome);
         let key = &mut self.queue.keys[position];
         key.bytes = bytes;
         key.state = if status == Status::Ok {
