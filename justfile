@@ -253,6 +253,11 @@ bench-faults *ARGS: dist-binary
 bench-follow *ARGS: dist-binary
     GCACHE_TESTED="{{ dist_executable }}" cargo bench {{ optimized }} --bench cluster -- follow "$@"
 
+# Measure how far a scan, a connection leak and a client that never reads affect another client
+[group("benchmarks")]
+bench-isolation: dist-binary
+    GCACHE_TESTED="{{ dist_executable }}" cargo bench {{ optimized }} --bench cluster -- isolation
+
 # Measure errors, hit ratio and latency while nodes join, leave and fail; ARGS select scenarios
 [group("benchmarks")]
 bench-moves *ARGS: dist-binary

@@ -1,12 +1,13 @@
 //! Clusters of real processes, on this machine: what their control plane costs, how fast they form and heal, and what
 //! they go through while nodes join, leave and fail under load.
 //!
-//! `just bench-control`, `just bench-faults`, `just bench-follow` and `just bench-moves` run its parts. Each starts processes on a
-//! block of loopback addresses that nobody else has, as `tests/it` does, with the same equipment.
+//! `just bench-control`, `just bench-faults`, `just bench-follow`, `just bench-isolation` and `just bench-moves` run its
+//! parts. Each starts processes on a block of loopback addresses that nobody else has, as `tests/it` does, with the same equipment.
 
 mod control;
 mod faults;
 mod follow;
+mod isolation;
 mod moves;
 #[expect(dead_code, reason = "tests have more to do with it")]
 #[path = "../../testkit/mod.rs"]
@@ -25,6 +26,8 @@ enum Part {
     Faults(faults::Args),
     /// Measure invalidation from PostgreSQL's WAL (./justw bench-follow)
     Follow(follow::Args),
+    /// Measure how far greedy clients affect another one (./justw bench-isolation)
+    Isolation(isolation::Args),
     /// Measure the effect of scaling and failures on a cluster under load (./justw bench-moves)
     Moves(moves::Args),
 }
@@ -34,6 +37,7 @@ fn main() -> anyhow::Result<()> {
         Part::Control(args) => control::measure(args),
         Part::Faults(args) => faults::measure(args),
         Part::Follow(args) => follow::measure(&args),
+        Part::Isolation(args) => isolation::measure(&args),
         Part::Moves(args) => moves::measure(&args),
     }
 }
