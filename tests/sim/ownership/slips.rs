@@ -169,11 +169,12 @@ impl Slip {
 fn begin(slip: Slip) -> u64 {
     match slip {
         Slip::LateCopy => 4_720,
+        Slip::Overtaken => 860,
         Slip::OldLine | Slip::CopyOvertaken => 510,
-        Slip::UnfencedOwner => 3_450,
+        Slip::UnfencedOwner => 3_250,
         Slip::LentBeforeSettled => 385,
         Slip::BrokenIsOver => 160,
-        Slip::StandbyFromTheEnd | Slip::Overtaken => 120,
+        Slip::StandbyFromTheEnd => 120,
         _ => 0,
     }
 }
