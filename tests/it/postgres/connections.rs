@@ -47,6 +47,31 @@ async fn statements_share_the_connections_that_the_server_allows() {
 }
 
 #[tokio::test]
+async fn open_connections_serve_a_burst_while_logins_fail() {
+    for fault in [
+        "alter role few password 'rotated'",
+        "alter role few nologin",
+        // Longer than `origin.connect_timeout`.
+        "alter system set pre_auth_delay = 5",
+    ] {
+        let (folder, postgres) = server(SQL, &[], None);
+        postgres.sql("alter role few connection limit -1");
+        let url = postgres.url_of("few", "few", "postgres");
+        let set = ["origin.timeout=30s", "frontend.deadline=40s"];
+        let fronted = Fronted::before(folder, postgres, &url, &napping(0.05), &set).await;
+        fronted.warm_up("slow", "0").await;
+        fronted.postgres.sql(fault);
+        fronted.postgres.sql("select pg_reload_conf(), pg_sleep(0.5)");
+        let keys = (0..50).map(async |key: u32| fronted.get("slow", &key.to_string()).await);
+        for (key, answer) in join_all(keys).await.iter().enumerate() {
+            answer.assert_value(&key.to_string());
+        }
+        let log = fronted.dev.process.stderr();
+        assert!(log.contains("continuing with fewer"), "{fault}: {log}");
+    }
+}
+
+#[tokio::test]
 async fn a_statement_ends_when_its_role_or_the_url_says_so() {
     let (folder, postgres) = server(SQL, &[], None);
     let role = postgres.url_of("brief", "brief", "postgres");

@@ -265,8 +265,7 @@ impl Server {
                 Ok::<_, ConnectError>(connection)
             };
             match self.lanes.acquire(group, open).await {
-                // A connection limit was reached, so wait for a slot on the open connections.
-                Err(failure) if failure.is_full && self.lanes.shrink(self.connections.idle()) => {
+                Err(failure) if self.continue_with_open_connections(&failure) => {
                     if failure.is_server_limit() {
                         *self.used_at_limit.lock() = Some(Instant::now());
                     }
@@ -305,6 +304,13 @@ impl Server {
                 Err(failure) => return Err(failure),
             }
         }
+    }
+
+    /// Lowers the limit to the open connections if they are likely to work despite a failed login. Returns whether it did.
+    fn continue_with_open_connections(&self, failure: &ConnectError) -> bool {
+        // A login starts only while no connection is idle, so an idle one has completed a statement since.
+        let idle = self.connections.idle();
+        (failure.is_full || failure.is_denied || idle > 0) && self.lanes.shrink(idle)
     }
 
     /// Whether this node has recently used the server's last free connection slots.
