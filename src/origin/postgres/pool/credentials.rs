@@ -47,7 +47,7 @@ pub(in crate::origin::postgres) struct Credentials(Arc<CredentialCache>);
 
 struct CredentialCache {
     source: Source,
-    /// The last credential that was read successfully, and the time of the read.
+    /// The last credential that was read successfully, and when that read began.
     last: parking_lot::Mutex<Option<(Credential, Instant)>>,
     /// Held while the source is read. Stores the end time and error of the last failed read.
     reading: Mutex<Option<(Instant, String)>>,
@@ -141,6 +141,7 @@ impl CredentialCache {
         {
             return last.map(|(cached, _)| cached).ok_or_else(|| reason.clone());
         }
+        let started_at = Instant::now();
         let result = match (&self.source, &last) {
             (Source::File(path), _) => {
                 let path = path.clone();
@@ -148,8 +149,10 @@ impl CredentialCache {
                 let result = tokio::task::spawn_blocking(move || read(&path)).await;
                 result.unwrap_or_else(|_| Err("the process is shutting down".into()))
             }
+            // Refused logins share a read that began after them, even if it found the same credential.
             (_, Some((last, read_at)))
-                if refused.as_ref() != Some(last) && read_at.elapsed() < CACHE_TTL =>
+                if *read_at > requested_at
+                    || (refused.as_ref() != Some(last) && read_at.elapsed() < CACHE_TTL) =>
             {
                 return Ok(last.clone());
             }
@@ -162,7 +165,7 @@ impl CredentialCache {
             .map(|reason| (Instant::now(), reason.clone()));
         match (result, last) {
             (Ok(result), _) => {
-                *self.last.lock() = Some((result.clone(), Instant::now()));
+                *self.last.lock() = Some((result.clone(), started_at));
                 *self.last_error.lock() = None;
                 Ok(result)
             }
@@ -351,6 +354,19 @@ mod tests {
             assert!(results.iter().all(Result::is_err));
             assert_eq!(std::fs::read_to_string(&runs).unwrap(), expected);
         }
+    }
+
+    #[tokio::test]
+    async fn concurrent_refusals_share_a_read_of_the_same_credential() {
+        let dir = tempfile::tempdir().unwrap();
+        let runs = dir.path().join("runs");
+        let command = format!("echo >> {}; echo sesame", runs.display());
+        let credentials = Credentials::from_command(command, Vec::new());
+        let refused = credentials.current(None).await.unwrap();
+        let logins = (0..10).map(|_| credentials.current(Some(&refused)));
+        futures_util::future::join_all(logins).await;
+        // The first read, one for the first refusal, and one for those that arrived during it.
+        assert_eq!(std::fs::read_to_string(&runs).unwrap().len(), 3);
     }
 
     #[tokio::test]
