@@ -220,6 +220,10 @@ impl Connections {
         self.initial.min(self.for_loads())
     }
 
+    pub(super) fn established(&self) -> usize {
+        self.pool.status().size
+    }
+
     /// The number of idle connections.
     pub(super) fn idle(&self) -> usize {
         self.pool.status().available

@@ -49,6 +49,8 @@ pub(in crate::origin::postgres) struct Server {
     pub(super) locks: LockRetries,
     /// When a connection was last in use; `None` unless the server has refused further connections.
     used_at_limit: Mutex<Option<Instant>>,
+    /// When a load last succeeded.
+    succeeded_at: Mutex<Instant>,
     /// The timelines' `valid_since` when superseded connections were last closed.
     valid_since: Mutex<Instant>,
     /// The monitoring connection, which never waits behind a load. Unused if only one connection is allowed.
@@ -141,6 +143,7 @@ impl Server {
             lanes: Lanes::new(limits),
             locks: LockRetries::default(),
             used_at_limit: Mutex::default(),
+            succeeded_at: Mutex::new(Instant::now()),
             load_timeout: section.timeout,
             is_monitored: !section.replicas.is_empty(),
             monitor: tokio::sync::Mutex::default(),
@@ -264,8 +267,14 @@ impl Server {
                 }
                 Ok::<_, ConnectError>(connection)
             };
+            let attempted_at = Instant::now();
+            let is_partial =
+                |failure: &ConnectError| self.spares_open_connections(failure, attempted_at);
             match self.lanes.acquire(group, open).await {
-                Err(failure) if self.continue_with_open_connections(&failure) => {
+                // Wait for a slot on the open connections.
+                Err(failure)
+                    if is_partial(&failure) && self.lanes.shrink(self.connections.idle()) =>
+                {
                     if failure.is_server_limit() {
                         *self.used_at_limit.lock() = Some(Instant::now());
                     }
@@ -282,10 +291,10 @@ impl Server {
                     tokio::time::sleep(RETRY_INTERVAL).await;
                     self.connections.reset_circuit();
                 }
-                // Another login in progress may still succeed.
+
                 Err(failure)
-                    if failure.is_full
-                        && self.lanes.counts().opening > 0
+                    if is_partial(&failure)
+                        && self.may_get_connection_soon(&failure)
                         && tries < MAX_RETRIES =>
                 {
                     tries += 1;
@@ -306,11 +315,21 @@ impl Server {
         }
     }
 
-    /// Lowers the limit to the open connections if they are likely to work despite a failed login. Returns whether it did.
-    fn continue_with_open_connections(&self, failure: &ConnectError) -> bool {
-        // A login starts only while no connection is idle, so an idle one has completed a statement since.
-        let idle = self.connections.idle();
-        (failure.is_full || failure.is_denied || idle > 0) && self.lanes.shrink(idle)
+    /// Whether another login in progress may still succeed, or a connection is passing between a lane and the pool.
+    fn may_get_connection_soon(&self, failure: &ConnectError) -> bool {
+        let lanes = self.lanes.counts();
+        lanes.opening > 0 && (failure.is_full || self.connections.established() > 0)
+            || lanes.open + self.connections.idle() > 0
+    }
+
+    /// Records that a statement has succeeded.
+    pub(in crate::origin::postgres) fn record_success(&self) {
+        *self.succeeded_at.lock() = Instant::now();
+    }
+
+    /// Whether open connections are likely to work, although a login that began at `since` has failed.
+    fn spares_open_connections(&self, failure: &ConnectError, since: Instant) -> bool {
+        failure.is_full || failure.is_denied || *self.succeeded_at.lock() > since
     }
 
     /// Whether this node has recently used the server's last free connection slots.

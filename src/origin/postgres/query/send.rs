@@ -187,7 +187,9 @@ impl OriginState {
             Err(Failure::for_server(error))
         });
         self.count(group, target, (keys.len(), &summary), started_at.elapsed());
-        result.map(|_| summary)
+        result?;
+        target.server(self).record_success();
+        Ok(summary)
     }
 
     fn count(
