@@ -145,14 +145,19 @@ class AccountsLoad(Load):
 
 
 def rotate(user: str, statements: str) -> None:
-    """Changes the role, then the secret, ends the old sessions, and waits until every node has logged in again.
+    """Rotates as Secrets Manager does, ends the old sessions, and waits until every node has logged in again.
 
-    `statements` set the password that replaces {password}.
+    `statements` set the password that replaces {password}. The pending version precedes them, so that a valid
+    password can be read at every moment.
     """
     password = secrets.token_hex(16)
+    secret = ["--secret-id", existing.SECRET]
+    value = ["--secret-string", json.dumps({"username": user, "password": password})]
+    current = aws.call("secretsmanager", "get-secret-value", *secret)["VersionId"]
+    pending = aws.call("secretsmanager", "put-secret-value", *secret, *value, "--version-stages", "AWSPENDING")
     sql(statements.format(password=password))
-    value = json.dumps({"username": user, "password": password})
-    aws.call("secretsmanager", "put-secret-value", "--secret-id", existing.SECRET, "--secret-string", value)
+    move = ["--move-to-version-id", pending["VersionId"], "--remove-from-version-id", current]
+    aws.call("secretsmanager", "update-secret-version-stage", *secret, "--version-stage", "AWSCURRENT", *move)
     # The replica must reject the old credentials too, before the sessions end.
     has_replayed = f"select pg_last_wal_replay_lsn() >= '{sql('select pg_current_wal_lsn()')}'"
     until("the replica replays", lambda: sql(has_replayed, existing.REPLICA) == "t")
