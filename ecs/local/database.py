@@ -47,7 +47,8 @@ class Server:
         self.address = region.free_address(zone)
         self.host = Host(self.address)
         place = self.address.replace(".", "-")
-        self.limits = Limits(f"postgres-{place}")
+        # RDS has its own cores. By default, all backends together would get the CPU share of one process.
+        self.limits = Limits(f"postgres-{place}", weight=16)
         command = [*self.limits.join(), *self.host.inside(), str(SCRIPT), "--host", self.address, "--password", password, "--until-eof", "--dir", str(region.folder / f"postgres-{place}")]
         command += ["--port", str(port), "--tls-cert", str(region.folder / f"{certificate}.pem"), "--tls-key", str(region.folder / f"{certificate}.key")]
         if follows:

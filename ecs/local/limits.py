@@ -20,8 +20,8 @@ def sweep():
 class Limits:
     """The group of one task. Without the right to make groups nothing is limited, and nothing counted."""
 
-    def __init__(self, name, units=None, mebibytes=None):
-        """`units` are 1024ths of a core."""
+    def __init__(self, name, units=None, mebibytes=None, weight=None):
+        """`units` are 1024ths of a core. On a busy machine, the group gets as much CPU as `weight` others."""
         self.folders = []
         is_second = (GROUPS / "cgroup.controllers").exists()
         try:
@@ -37,9 +37,11 @@ class Limits:
             if is_second:
                 self.write("cpu.max", quota and f"{quota} {PERIOD_US}")
                 self.write("memory.max", limit)
+                self.write("cpu.weight", weight and 100 * weight)
             else:
                 self.write("cpu.cfs_quota_us", quota)
                 self.write("memory.limit_in_bytes", limit)
+                self.write("cpu.shares", weight and 1024 * weight)
         except OSError:
             self.close()
 
