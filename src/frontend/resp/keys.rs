@@ -9,6 +9,7 @@ use http::StatusCode;
 
 use super::command::{KeyCommand, Verb, split_key};
 use super::errors::{ErrorReply, excerpt};
+use super::query::{Query, require_statements};
 use crate::config::Scope;
 use crate::frontend::request::{Admitted, Core, Credential, Problem, ReadMode};
 use crate::topology::model::group::CacheGroup;
@@ -75,6 +76,15 @@ fn visit<'a>(
     buffer: &mut KeyBuffer,
     mut on_key: impl FnMut(&Arc<CacheGroup>, Bytes),
 ) -> Result<ResolvedCommand<'a>, ErrorReply> {
+    if command.verb.is_query() {
+        return visit_query(
+            core,
+            credential,
+            &Query::parse(command.keys)?,
+            counts_token,
+            on_key,
+        );
+    }
     let scope = if command.verb.is_invalidation() {
         Scope::Delete
     } else {
@@ -143,6 +153,49 @@ fn visit<'a>(
         mode,
         token,
         skipped,
+    })
+}
+
+/// A query has the key of the statement that it matches, or no key.
+fn visit_query<'a>(
+    core: &'a Core,
+    credential: &Credential,
+    query: &Query<'_>,
+    is_executed: bool,
+    mut on_key: impl FnMut(&Arc<CacheGroup>, Bytes),
+) -> Result<ResolvedCommand<'a>, ErrorReply> {
+    let authorize = if is_executed {
+        Core::admit
+    } else {
+        Core::check
+    };
+    let Admitted { group, grant } = authorize(
+        core,
+        credential,
+        Scope::Read,
+        &String::from_utf8_lossy(query.group),
+    )?;
+    require_statements(&group)?;
+    let after = query
+        .after
+        .map(|token| core.parse_after(&group, token))
+        .transpose()?;
+    if is_executed
+        && let Some(key) = core
+            .router
+            .match_statement(&group, query.sql, query.arguments.iter())
+    {
+        on_key(&group, key);
+    }
+    let mode = if query.has_status {
+        ReadMode::Normal
+    } else {
+        ReadMode::Unmarked
+    };
+    Ok(ResolvedCommand {
+        mode: mode.after(after),
+        token: core.guard.name(grant),
+        skipped: None,
     })
 }
 
