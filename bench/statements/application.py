@@ -39,7 +39,7 @@ CONTEXT_PROCESSORS = [
     "oscar.apps.communication.notifications.context_processors.notifications",
     "oscar.core.context_processors.metadata",
 ]
-CSRF_TOKEN = re.compile(r'(?<=name="csrfmiddlewaretoken" value=")\w+')
+PER_REQUEST = re.compile(r'(name="csrfmiddlewaretoken" value|<meta name="created" content)="[^"]*"')
 
 urlpatterns: list[Any] = []
 
@@ -47,7 +47,7 @@ urlpatterns: list[Any] = []
 class Page(NamedTuple):
     seconds: float
     cpu_seconds: float
-    # Without CSRF tokens.
+    # Without CSRF tokens and the time of rendering, which templates take from the system clock.
     text: str
 
 
@@ -114,7 +114,7 @@ def fetch(request: Request, now: datetime) -> Page:
     seconds, cpu = time.perf_counter() - started_at, time.process_time() - cpu
     if response.status_code not in ((204, 302) if request.form else (200,)):
         raise RuntimeError(f"{request} returned {response.status_code}")
-    return Page(seconds, cpu, response.get("Location", "") + CSRF_TOKEN.sub("", response.content.decode()))
+    return Page(seconds, cpu, response.get("Location", "") + PER_REQUEST.sub("", response.content.decode()))
 
 
 def hook_counters() -> dict[str, float]:

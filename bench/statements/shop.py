@@ -213,7 +213,7 @@ The last {pages - half} of {pages} pages after a cold start, with seed {seed}.
 |---|---|
 | Reads of the measured pages | {describe_reads(warm, measured)} |
 | Shapes accepted from {pages // 4} recorded pages | {shapes} |
-| Pages that differ, apart from CSRF tokens | {different} of {pages} |
+| Pages that differ, apart from CSRF tokens and the time of rendering | {different} of {pages} |
 | Pages that missed an earlier commit by psql | {stale} of {contended} |
 | Reads of those {contended} pages | {describe_reads(measured, hooked.counters())} |
 | Group resets | {cluster.metric("changes_resets_total") - resets:.0f} |
