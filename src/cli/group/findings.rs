@@ -153,6 +153,7 @@ mod tests {
     fn what_is_said_of_many_groups_is_one_line_behind_what_matters() {
         let superuser = |group: &str| finding(Some(group), "warning", "a superuser");
         let findings = Findings {
+            statements: Vec::new(),
             rows: vec![
                 superuser("a"),
                 superuser("b"),

@@ -77,13 +77,7 @@ fn visit<'a>(
     mut on_key: impl FnMut(&Arc<CacheGroup>, Bytes),
 ) -> Result<ResolvedCommand<'a>, ErrorReply> {
     if command.verb.is_query() {
-        return visit_query(
-            core,
-            credential,
-            &Query::parse(command.keys)?,
-            counts_token,
-            on_key,
-        );
+        return visit_query(core, credential, command, counts_token, on_key);
     }
     let scope = if command.verb.is_invalidation() {
         Scope::Delete
@@ -101,13 +95,7 @@ fn visit<'a>(
     };
     let result = core.check_key_count(command.keys.len());
     result.map_err(|problem| invalid(problem.into()))?;
-    let mut mode = if command.verb.is_ttl() {
-        ReadMode::CachedOnly
-    } else if command.verb == Verb::GetWithStatus {
-        ReadMode::Normal
-    } else {
-        ReadMode::Unmarked
-    };
+    let mut mode = read_mode(command.verb);
     let mut last: Option<Admitted> = None;
     let mut visit_key = |name: &[u8]| {
         let (group, key) = split_key(name).ok_or_else(|| invalid(without_group(name)))?;
@@ -156,14 +144,23 @@ fn visit<'a>(
     })
 }
 
+fn read_mode(verb: Verb) -> ReadMode {
+    match verb {
+        _ if verb.is_ttl() => ReadMode::CachedOnly,
+        Verb::GetWithStatus | Verb::QueryWithStatus => ReadMode::Normal,
+        _ => ReadMode::Unmarked,
+    }
+}
+
 /// A query has the key of the statement that it matches, or no key.
 fn visit_query<'a>(
     core: &'a Core,
     credential: &Credential,
-    query: &Query<'_>,
+    command: KeyCommand<'_>,
     is_executed: bool,
     mut on_key: impl FnMut(&Arc<CacheGroup>, Bytes),
 ) -> Result<ResolvedCommand<'a>, ErrorReply> {
+    let query = Query::parse(command.keys)?;
     let authorize = if is_executed {
         Core::admit
     } else {
@@ -187,13 +184,8 @@ fn visit_query<'a>(
     {
         on_key(&group, key);
     }
-    let mode = if query.has_status {
-        ReadMode::Normal
-    } else {
-        ReadMode::Unmarked
-    };
     Ok(ResolvedCommand {
-        mode: mode.after(after),
+        mode: read_mode(command.verb).after(after),
         token: core.guard.name(grant),
         skipped: None,
     })

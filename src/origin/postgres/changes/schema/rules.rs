@@ -205,17 +205,7 @@ impl Definition<'_> {
             FollowAction::Ignore => return Ok(()),
             FollowAction::Reset => RuleAction::Reset,
             FollowAction::Keys { columns } if let Some(derivation) = self.derivation => {
-                let column = |name: &String| RuleColumn {
-                    name: name.clone(),
-                    spelling: Spelling::Verbatim,
-                };
-                RuleAction::Version {
-                    of: DependencyId {
-                        derivation: derivation.hash,
-                        index: position,
-                    },
-                    columns: columns.iter().map(column).collect(),
-                }
+                version_action(derivation, position, columns)
             }
             FollowAction::Keys { columns } => {
                 let source = self.source_table();
@@ -261,6 +251,20 @@ impl Definition<'_> {
             partition_shape: (table.kind == Kind::Partitioned).then(|| shape(table)),
         });
         Ok(())
+    }
+}
+
+fn version_action(derivation: &Derivation, index: usize, columns: &[String]) -> RuleAction {
+    let column = |name: &String| RuleColumn {
+        name: name.clone(),
+        spelling: Spelling::Verbatim,
+    };
+    RuleAction::Version {
+        of: DependencyId {
+            derivation: derivation.hash,
+            index,
+        },
+        columns: columns.iter().map(column).collect(),
     }
 }
 

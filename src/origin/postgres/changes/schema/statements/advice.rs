@@ -83,13 +83,6 @@ pub(in crate::origin::postgres::changes::schema) async fn follow_list(
         .await
         .map(|it| it.reads)
         .unwrap_or_default();
-    let columns_of = |read: &Narrowed| {
-        read.conditions
-            .iter()
-            .flatten()
-            .map(|(column, _)| *column)
-            .collect::<Vec<_>>()
-    };
     if reads.iter().all(|read| read.conditions.is_empty()) {
         return Ok(warnings);
     }
@@ -133,22 +126,31 @@ pub(in crate::origin::postgres::changes::schema) async fn follow_list(
     for entry in entries {
         if let Some(mapping) = entry.action.query()
             && let Ok(mapping) = catalog.derive(mapping, &keys).await
-            && let Some((relation, column)) = mapping.first_column
-            && let compared = reads
-                .iter()
-                .filter(|read| read.relation == relation)
-                .flat_map(columns_of)
-                .collect::<Vec<_>>()
-            && let Some(expected) = compared.first().filter(|_| !compared.contains(&column))
+            && let Some(output) = mapping.first_column
         {
-            let [found, expected] =
-                [column, *expected].map(|it| spelling(&catalog.relations[relation].columns[it].0));
-            warnings.insert(format!(
-                "follow may miss changes of {}: its keys query returns {found}, but the group's query compares the key \
-                 with {expected}",
-                entry.table
-            ));
+            warnings.extend(mapping_warning(&catalog, &reads, &entry.table, output));
         }
     }
     Ok(warnings)
+}
+
+/// Warns if a mapping returns a column of a table that the group's query looks up by another column.
+fn mapping_warning(
+    catalog: &Catalog,
+    reads: &[Narrowed],
+    table: &str,
+    (relation, column): (usize, usize),
+) -> Option<String> {
+    let conditions = reads
+        .iter()
+        .filter(|read| read.relation == relation)
+        .flat_map(|read| &read.conditions);
+    let compared: Vec<usize> = conditions.flatten().map(|(column, _)| *column).collect();
+    let expected = *compared.first().filter(|_| !compared.contains(&column))?;
+    let [found, expected] =
+        [column, expected].map(|it| spelling(&catalog.relations[relation].columns[it].0));
+    Some(format!(
+        "follow may miss changes of {table}: its keys query returns {found}, but the group's query compares the key with \
+         {expected}"
+    ))
 }
