@@ -61,7 +61,9 @@ async fn open_connections_serve_a_burst_while_logins_fail() {
         let fronted = Fronted::before(folder, postgres, &url, &napping(0.05), &set).await;
         fronted.warm_up("slow", "0").await;
         fronted.postgres.sql(fault);
-        fronted.postgres.sql("select pg_reload_conf(), pg_sleep(0.5)");
+        fronted
+            .postgres
+            .sql("select pg_reload_conf(), pg_sleep(0.5)");
         let keys = (0..50).map(async |key: u32| fronted.get("slow", &key.to_string()).await);
         for (key, answer) in join_all(keys).await.iter().enumerate() {
             answer.assert_value(&key.to_string());
