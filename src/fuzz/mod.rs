@@ -24,10 +24,7 @@ const TARGETS: [(&str, &[&[Property]]); 8] = [
             changes::fuzz::PROPERTIES,
         ],
     ),
-    (
-        "keys",
-        &[origin::fuzz::KEYS, crate::statements::fuzz::PROPERTIES],
-    ),
+    ("keys", &[origin::fuzz::KEYS]),
     (
         "wire",
         &[

@@ -146,7 +146,6 @@ mod tests {
             name: "a".into(),
             generation: Generation(1),
             copies_since: Epoch(since),
-            derivation: None,
             definition,
         }
     }

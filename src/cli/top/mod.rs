@@ -10,7 +10,6 @@ mod rates;
 mod roster;
 mod sampler;
 mod screen;
-mod statements;
 mod stats;
 mod tokens;
 mod views;

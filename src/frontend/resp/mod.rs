@@ -17,7 +17,6 @@ mod order;
 mod output;
 mod parser;
 mod prefetch;
-mod query;
 mod record;
 mod reply;
 mod schedule;

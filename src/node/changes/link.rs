@@ -16,7 +16,6 @@ use crate::config::RuntimeConfig;
 use crate::metrics::Registry;
 use crate::net::{Caller, Gate};
 use crate::node::change_tracker::ChangeTracker;
-use crate::node::diagnostics::inspect::Inspector;
 use crate::node::local_id::LocalId;
 use crate::node::request::invalidate::Invalidator;
 use crate::node::request::read::ReadPath;
@@ -59,8 +58,7 @@ pub(in crate::node) fn start(
         cache: context.cache,
         view: context.view.clone(),
         clock: context.clock,
-        origin: Arc::clone(&context.origin),
-        from: context.from.clone(),
+        origin: context.origin,
         tracker: context.tracker.clone(),
         invalidator: invalidator.clone(),
         registry: registry.clone(),
@@ -83,7 +81,6 @@ pub(in crate::node) fn start(
         tracker: context.tracker,
         lag: lag.clone(),
         checker,
-        inspector: Inspector::new(context.origin, config),
     };
     let (registry, stop) = (registry.clone(), shutdown.clone());
     shutdown.spawn_critical("change subscriber", async move {

@@ -4,10 +4,9 @@ use std::sync::Arc;
 
 // An import cycle: `Command` delegates its `SetGroups` and `Audited` variants to `LogCommand`.
 use super::Command;
-use super::follow::{StartStatements, UpdateFingerprint};
+use super::follow::UpdateFingerprint;
 use super::group_version::required_version;
 use super::identity::IdentityCommand;
-use crate::statements::STATEMENTS_VERSION;
 use crate::topology::model::audit::AUDIT_VERSION;
 use crate::topology::model::changes::FINGERPRINT_UPDATE_VERSION;
 use crate::topology::model::group::GroupDefinition;
@@ -26,8 +25,6 @@ pub(crate) enum LogCommand {
     Identity(IdentityCommand),
     /// Changes a followed group's fingerprint without a reset.
     UpdateFingerprint(UpdateFingerprint),
-    /// Starts following a statement group.
-    StartStatements(StartStatements),
 }
 
 /// A new revision of the groups.
@@ -76,7 +73,6 @@ impl LogCommand {
                 .max(AUDIT_VERSION),
             Self::Identity(_) => IDENTITY_VERSION,
             Self::UpdateFingerprint(_) => FINGERPRINT_UPDATE_VERSION,
-            Self::StartStatements(_) => STATEMENTS_VERSION,
         }
     }
 }

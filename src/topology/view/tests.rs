@@ -48,7 +48,6 @@ fn group(id: u32, name: &str) -> CacheGroup {
         name: name.into(),
         generation: Generation(1),
         copies_since: Epoch(0),
-        derivation: None,
         definition,
     }
 }

@@ -5,7 +5,7 @@
 //!
 //! `database` is PostgreSQL, `driver` the reader's task, `nodes` the subscribers and the spare, `reads` the cache and its
 //! clients, `near_cache` a frontend's stream leases, `oracle` the guarantees. `bugs` shows that the oracle catches each bug
-//! that the protocol is there to prevent. `statements` has separate histories, in which the groups are statement groups.
+//! that the protocol is there to prevent.
 //!
 //! `GCACHE_SIM_SEEDS` and `GCACHE_SIM_SEED` are as for the other simulations.
 
@@ -17,7 +17,6 @@ mod near_cache;
 mod nodes;
 mod oracle;
 mod reads;
-mod statements;
 mod world;
 
 use self::bugs::Bug;
@@ -56,14 +55,10 @@ fn run(seed: u64, bug: Option<Bug>) -> Result<Counts, String> {
     result.map_err(|violation| format!("seed {seed}: {violation}"))
 }
 
-/// A kind of history, such as [`run`].
-type Run = fn(u64, Option<Bug>) -> Result<Counts, String>;
-
-/// Runs a batch of histories. One of at least the default size must contain all that is `expected`.
-#[expect(clippy::print_stdout, reason = "the summary of a test")]
-fn assert_no_violation(run: Run, default_histories: u64, expected: &[&str]) {
+#[test]
+fn no_history_of_changes_breaks_a_promise() {
     let first = crate::number("GCACHE_SIM_SEED", 0);
-    let histories = crate::number("GCACHE_SIM_SEEDS", default_histories);
+    let histories = crate::number("GCACHE_SIM_SEEDS", HISTORIES);
     let mut total = Counts::new();
     for seed in first..first + histories {
         for (name, count) in run(seed, None).unwrap_or_else(|it| panic!("{it}")) {
@@ -71,17 +66,12 @@ fn assert_no_violation(run: Run, default_histories: u64, expected: &[&str]) {
         }
     }
     println!("{histories} histories, {total:?}");
-    if histories >= default_histories {
-        for name in expected {
+    if histories >= HISTORIES {
+        for name in EXPECTED {
             let count = total.get(name).copied().unwrap_or(0);
             assert!(count >= 10, "{name}: {count} in {histories} histories");
         }
     }
-}
-
-#[test]
-fn no_history_of_changes_breaks_a_promise() {
-    assert_no_violation(run, HISTORIES, &EXPECTED);
 }
 
 /// A full window takes longer than the reader's timeout for a batch, so resending on a timer would never catch up.

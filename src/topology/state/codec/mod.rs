@@ -12,7 +12,6 @@ mod identity;
 mod member;
 mod pb;
 mod state;
-mod statements;
 mod table;
 mod timing;
 mod version;

@@ -18,7 +18,6 @@ mod prerequisites;
 mod requests;
 mod safety;
 mod setup_script;
-mod statements;
 mod status;
 mod table_changes;
 mod tls;

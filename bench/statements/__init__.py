@@ -1,1 +1,0 @@
-"""Benchmarks of statement groups; README.md has the method."""
