@@ -57,7 +57,13 @@ async fn open_connections_serve_a_burst_while_logins_fail() {
         let (folder, postgres) = server(SQL, &[], None);
         postgres.sql("alter role few connection limit -1");
         let url = postgres.url_of("few", "few", "postgres");
-        let set = ["origin.timeout=30s", "frontend.deadline=40s"];
+        let set = [
+            "origin.timeout=30s",
+            "frontend.deadline=40s",
+            // Otherwise the burst may fit on the open connections, and need no login.
+            "origin.initial_connections=1",
+            "origin.max_batch=1",
+        ];
         let fronted = Fronted::before(folder, postgres, &url, &napping(0.05), &set).await;
         fronted.warm_up("slow", "0").await;
         fronted.postgres.sql(fault);
