@@ -136,6 +136,11 @@ foreign: tested foreign-build
     @NODE_MODULES="$HOME/.cache/gcache/tools/foreign/" "$HOME/.cache/gcache/tools/foreign/bin/python" \
         tests/foreign/run.py "{{ tested_executable }}" "{{ target_directory }}/debug"
 
+# Compare statement groups with PostgreSQL, on random statements and many spellings; --seeds N runs longer
+[group("more tests")]
+differential *ARGS: tested
+    @"$HOME/.cache/gcache/tools/foreign/bin/python" tests/differential/run.py "{{ tested_executable }}" "$@"
+
 [private]
 foreign-build:
     cargo build --quiet --locked --package gcache-example --bins --examples
@@ -257,6 +262,11 @@ bench-follow *ARGS: dist-binary
 [group("benchmarks")]
 bench-isolation: dist-binary
     GCACHE_TESTED="{{ dist_executable }}" cargo bench {{ optimized }} --bench cluster -- isolation
+
+# Measure the database load of django-oscar with the hook, and the effect of obsolete results; ARGS select a part
+[group("benchmarks")]
+bench-statements *ARGS: dist-binary
+    bench/statements/run "{{ dist_executable }}" "$@"
 
 # Measure errors, hit ratio and latency while nodes join, leave and fail; ARGS select scenarios
 [group("benchmarks")]
@@ -508,7 +518,7 @@ ci-processes: && (ci-step "test-postgres-18")
 ci-last-lanes: ci-deployments ci-static-checks
 
 [private]
-ci-deployments: (ci-step "foreign") (ci-step "package-check") (ci-step "infra-check") (ci-step "infra-try")
+ci-deployments: (ci-step "foreign") (ci-step "differential") (ci-step "package-check") (ci-step "infra-check") (ci-step "infra-try")
 
 [private]
 ci-static-checks: (ci-idle "fmt-check") (ci-idle "lint") (ci-idle "dashboards-check") (ci-idle "api-check") (ci-idle "deny")

@@ -26,6 +26,7 @@ ROOT = Path(__file__).resolve().parent.parent
 REQUIRED = {
     "README.md",
     *(f"docs/{page}.md" for page in ("quickstart", "deployment", "production", "security", "aws", "local-ecs")),
+    "docs/statements.md",
 }
 
 # For one block, which may include a cold build.

@@ -45,7 +45,12 @@ impl KeyHash {
         // Hash a stack copy in one shot, because initializing the streaming state costs more than hashing a typical
         // key. Zeroing a maximum-size buffer is also costly, so try a small buffer first.
         let short = hash_on_stack::<{ PREFIX_BYTES + SMALL_KEY_BYTES }>(group, key);
-        let hash_long_key = || hash_on_stack::<{ PREFIX_BYTES + MAX_KEY_BYTES }>(group, key);
+        let hash_long_key = || {
+            hash_on_stack::<{ PREFIX_BYTES + MAX_KEY_BYTES }>(
+                group,
+                without_digest(key).unwrap_or(key),
+            )
+        };
         short.or_else(hash_long_key).unwrap_or_else(|| {
             let mut state = xxhash_rust::xxh3::Xxh3Default::new();
             state.update(&group.0.to_le_bytes());
@@ -66,6 +71,20 @@ impl KeyHash {
     pub fn shard(self) -> usize {
         (self.0 as usize) & (SHARDS - 1)
     }
+}
+
+/// The start of the key of a statement's result, which continues with a digest. No key of a row contains NUL.
+pub(crate) const RESULT_MARKER: &str = "\0result/";
+
+/// The length of that digest.
+const DIGEST_BYTES: usize = 32;
+
+/// The rest of a result's key, which is always longer than [`SMALL_KEY_BYTES`]. Only this is hashed, so that a result
+/// reaches the cache slot of its obsolete predecessor.
+#[inline]
+pub(crate) fn without_digest(key: &[u8]) -> Option<&[u8]> {
+    key.strip_prefix(RESULT_MARKER.as_bytes())?
+        .get(DIGEST_BYTES..)
 }
 
 /// The size of the group ID that precedes the key.

@@ -46,6 +46,8 @@
 // 6. `src/cache/lead.rs` stores the row and wakes the waiters, whose responses `Deferred` in `read.rs` completes.
 // 7. `src/frontend/request/cache_status.rs` derives `Cache-Status` from the response.
 //
+// A read of a statement group repeats steps 2 to 6 for its versions and its result: `src/frontend/route/statements.rs`.
+//
 // ## A WAL change (groups with `follow`)
 //
 // 1. `src/node/changes/roles.rs` starts the reader on one node. `src/origin/postgres/changes/replication.rs` receives
@@ -106,6 +108,13 @@ pub mod near_cache;
 #[cfg(not(feature = "simulation"))]
 #[expect(unreachable_pub, reason = "its items are public for the simulator")]
 mod near_cache;
+
+#[cfg(feature = "simulation")]
+pub mod statements;
+
+#[cfg(not(feature = "simulation"))]
+#[expect(unreachable_pub, reason = "its items are public for the simulator")]
+mod statements;
 
 pub mod config;
 

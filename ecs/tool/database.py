@@ -292,6 +292,8 @@ def group_grants(role: str, file: str) -> Iterator[str]:
             grants = table_grants(role, table)
         elif isinstance(query, str) and key_type in KEY_TYPES:
             grants = query_grants(role, query, key_type)
+        elif isinstance(group.get("statements"), dict):
+            grants = block(" BEGIN RAISE WARNING 'a group has statements: grant SELECT on its tables yourself'; END ")
         else:
             raise Lacking(f"groups file {file}: group {name!r} needs a table, or a query with a valid key_type")
         yield f"-- Group {json.dumps(name)}\n{grants}"

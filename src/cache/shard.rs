@@ -15,7 +15,7 @@ use super::flight::Flights;
 use super::request::{Request, Role};
 use super::retained::Retention;
 use super::stats::{Counts, GroupStats, Stats};
-use crate::hash::KeyHash;
+use crate::hash::{KeyHash, without_digest};
 use crate::ids::{GroupId, Millis, Partition};
 
 /// A key with its group and its hash.
@@ -168,6 +168,18 @@ impl Shard {
     ) -> bool {
         let removed = self.entries.remove(hash, |entry| entry.is_for(group, key));
         self.account_if_removed(removed, cause, budget)
+    }
+
+    /// Removes the entry that a new one with this key replaces: for a statement's result, the one with any digest.
+    #[inline]
+    pub(super) fn remove_replaced(&mut self, (group, key, hash): Key<'_>, budget: &Budget) -> bool {
+        let Some(request) = without_digest(key) else {
+            return self.remove((group, key, hash), RemovalCause::Displaced, budget);
+        };
+        let removed = self.entries.remove(hash, |entry| {
+            entry.group() == group && without_digest(entry.key()) == Some(request)
+        });
+        self.account_if_removed(removed, RemovalCause::Displaced, budget)
     }
 
     /// Evicts one entry. Returns false if there is no candidate.

@@ -12,7 +12,7 @@ use super::flight::Flight;
 use super::freshness::Fill;
 use super::request::Role;
 use super::shard::Shard;
-use crate::hash::{KeyHash, SHARDS};
+use crate::hash::{KeyHash, SHARDS, without_digest};
 use crate::ids::GroupId;
 
 /// Evictions per shard before moving to the next, which spreads the cost of a large value over many shards.
@@ -115,7 +115,7 @@ impl Cache {
         let budget = &self.inner.budget;
         let bytes = charge(entry);
         let key = (entry.group(), entry.key(), hash);
-        let is_replacement = shard.remove(key, RemovalCause::Displaced, budget);
+        let is_replacement = shard.remove_replaced(key, budget);
         let insertion = match entry.is_lru() {
             true => Insertion::Lru,
             false if is_replacement && !insertion.has_history() => Insertion::Replacement,
@@ -169,7 +169,13 @@ impl Cache {
         }
         let mut shard = self.shard(hash);
         // A replacement for an existing entry is always admitted.
-        let is_new = shard.peek((entry.group(), entry.key(), hash)).is_none();
+        let is_new = match without_digest(entry.key()) {
+            request @ Some(_) => shard
+                .entries
+                .peek(hash, |old| without_digest(old.key()) == request),
+            None => shard.peek((entry.group(), entry.key(), hash)),
+        }
+        .is_none();
         is_new && !shard.admits(hash, bytes)
     }
 

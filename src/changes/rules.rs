@@ -41,6 +41,11 @@ impl Shape {
 pub(crate) enum RuleAction {
     /// Invalidates the key that these columns form.
     Key { columns: Vec<KeyColumn> },
+    /// Invalidates the version key of a statement group's dependency, which may have no columns.
+    Version {
+        of: DependencyId,
+        columns: Vec<KeyColumn>,
+    },
     /// Runs the group's mapping with this index. The input is encoded like a key: several columns are escaped and
     /// joined.
     Map {
@@ -49,6 +54,14 @@ pub(crate) enum RuleAction {
     },
     /// Resets the group.
     Reset,
+}
+
+/// A dependency of a statement group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct DependencyId {
+    /// The hash of the derivation.
+    pub(crate) derivation: u64,
+    pub(crate) index: usize,
 }
 
 /// A column of a key. It is looked up by name, because partitions can order their columns differently.

@@ -368,6 +368,11 @@ impl From<&GroupSource> for Source {
                 statement,
                 key_type,
             },
+            // The released type has no such source. An empty query is invalid, so it cannot replace the group.
+            GroupSource::Statements(_) => Self::Query {
+                statement: String::new(),
+                key_type: KeyType::Text,
+            },
         }
     }
 }
@@ -379,6 +384,7 @@ impl From<&Group> for CacheGroup {
             name: group.name.clone(),
             generation: group.generation,
             copies_since: group.copies_since,
+            derivation: None,
             definition: (&group.spec).into(),
         }
     }

@@ -12,6 +12,7 @@
 
 mod follow;
 mod query;
+mod statements;
 
 use std::time::Duration;
 
@@ -19,6 +20,8 @@ use toml::de::DeValue;
 
 use self::follow::read_follow;
 use self::query::Query;
+use self::statements::read_statements;
+pub(crate) use self::statements::statement_text;
 use super::ConfigError;
 use super::loader::document::{Document, Fields, describe};
 use super::loader::location::SourceFile;
@@ -305,7 +308,7 @@ fn read_group(mut fields: Fields<'_, '_>, errors: &mut ErrorList) -> Option<Grou
         &source,
         Some(GroupSource::Table { value, .. }) if !matches!(value, GroupValue::Column(_))
     );
-    let default_type = if is_json {
+    let default_type = if is_json || fields.has("statements") {
         "application/json"
     } else {
         "application/octet-stream"
@@ -332,6 +335,7 @@ fn read_group(mut fields: Fields<'_, '_>, errors: &mut ErrorList) -> Option<Grou
     let fail = OnPrimaryDown::Fail;
     let on_primary_down = fields.optional("on_primary_down", &ON_PRIMARY_DOWN, fail, errors);
     let follow = read_follow(&mut fields, source.as_ref(), errors);
+    statements::check_options(&mut fields, follow.as_ref(), on_primary_down, errors);
     let near_cache = read_near_cache(
         &mut fields,
         follow.as_ref().and_then(Option::as_ref),
@@ -378,8 +382,19 @@ fn read_near_cache(
     Some(is_enabled)
 }
 
-/// Reads a group's source: a table with key and value columns, or a query.
+/// Reads a group's source: a table with key and value columns, a query, or statements.
 fn read_source(fields: &mut Fields<'_, '_>, errors: &mut ErrorList) -> Option<GroupSource> {
+    if fields.has("statements") {
+        for field in TABLE_FIELDS.into_iter().chain(["query", "key_type"]) {
+            fields.reject_conflict(
+                field,
+                "a group with statements has no table or query",
+                errors,
+            );
+        }
+        return read_statements(fields, errors);
+    }
+    fields.declare("statements");
     let key_type = fields.maybe("key_type", &KEY_TYPE, errors);
     if fields.has("query") {
         let statement = fields.required("query", &Query, errors);

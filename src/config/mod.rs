@@ -18,7 +18,7 @@ mod token_file;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use groups::{parse_groups, parse_groups_where};
+pub(crate) use groups::{parse_groups, parse_groups_where, statement_text};
 pub use loader::layers::{Flag, Layers, NAME_VARIABLE, SEEDS_VARIABLE};
 pub use loader::location::{Place, SourceFile};
 pub use loader::report::{ConfigError, Mistake};

@@ -24,7 +24,7 @@ pub(crate) fn banner_with_examples(
     paths: &[&str],
     data: &str,
 ) -> String {
-    let Addresses { http, admin, nodes } = &endpoints.addresses;
+    let http = endpoints.addresses.http;
     let path = paths.first().copied().unwrap_or("{group}/{key}");
     let mut other_groups = String::new();
     if paths.len() > 1 {
@@ -35,12 +35,61 @@ pub(crate) fn banner_with_examples(
         );
         other_groups.push('\n');
     }
-    let (mut resp_address, mut resp_example) = (String::new(), String::new());
+    let mut examples = format!(
+        "  curl -i http://{http}/v1/{path}              # a miss: loaded from the origin
+  curl -i http://{http}/v1/{path}              # a hit: see Cache-Status
+  curl -i -X DELETE http://{http}/v1/{path}    # invalidate the key
+"
+    );
     if let Some(resp) = endpoints.resp {
-        resp_address = format!("  RESP     redis://{resp}\n");
-        let command = redis_cli(resp, path);
-        resp_example = format!("  {command}    # the same key, from any Redis client\n");
+        let _ = writeln!(
+            examples,
+            "  {}    # the same key, from any Redis client",
+            redis_cli(resp, path)
+        );
     }
+    render(origin, endpoints, data, [path, &examples, &other_groups])
+}
+
+/// Like [`banner`], for a statement group.
+pub(crate) fn banner_for_statements(
+    origin: &str,
+    endpoints: &Endpoints,
+    group: &str,
+    data: &str,
+) -> String {
+    let mut examples =
+        format!("  gcache group show {group}    # list the statements and their names\n");
+    if let Some(resp) = endpoints.resp {
+        let _ = writeln!(
+            examples,
+            "  {} GCACHE.QUERY {group} 'SELECT ...'    # read one by its text",
+            redis_cli_at(resp)
+        );
+    }
+    render(
+        origin,
+        endpoints,
+        data,
+        [
+            &format!("{group}/{{statement}}/{{argument}}"),
+            &examples,
+            "",
+        ],
+    )
+}
+
+fn render(
+    origin: &str,
+    endpoints: &Endpoints,
+    data: &str,
+    [path, examples, other_groups]: [&str; 3],
+) -> String {
+    let Addresses { http, admin, nodes } = &endpoints.addresses;
+    let resp_address = endpoints
+        .resp
+        .map(|resp| format!("  RESP     redis://{resp}\n"))
+        .unwrap_or_default();
     let plural = if nodes.len() == 1 { "" } else { "s" };
     let seeds = nodes
         .iter()
@@ -56,10 +105,7 @@ pub(crate) fn banner_with_examples(
   data     {data}
 
 Try:
-  curl -i http://{http}/v1/{path}              # a miss: loaded from the origin
-  curl -i http://{http}/v1/{path}              # a hit: see Cache-Status
-  curl -i -X DELETE http://{http}/v1/{path}    # invalidate the key
-{resp_example}  gcache cluster status --seeds {seeds}    # show the members and the Raft leader
+{examples}  gcache cluster status --seeds {seeds}    # show the members and the Raft leader
 
 {other_groups}Ctrl-C stops the cluster.
 ",
@@ -69,13 +115,17 @@ Try:
 
 /// The `redis-cli` command that reads the key at `path`, a percent-encoded `GROUP/KEY`.
 fn redis_cli(address: SocketAddr, path: &str) -> String {
+    let key: Vec<u8> = percent_decode_str(&path.replacen('/', ":", 1)).collect();
+    format!("{} {}", redis_cli_at(address), get_arguments(&key))
+}
+
+fn redis_cli_at(address: SocketAddr) -> String {
     let mut command = "redis-cli".to_owned();
     let host = internal_address(address.ip());
     if host != Ipv4Addr::LOCALHOST {
         let _ = write!(command, " -h {host}");
     }
-    let key: Vec<u8> = percent_decode_str(&path.replacen('/', ":", 1)).collect();
-    format!("{command} -p {} {}", address.port(), get_arguments(&key))
+    format!("{command} -p {}", address.port())
 }
 
 /// `GET key` for a shell. The key comes from the database, so the result contains only printable ASCII.

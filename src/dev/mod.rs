@@ -23,7 +23,7 @@ use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep, timeout_at};
 
 pub use self::banner::banner;
-pub(crate) use self::banner::banner_with_examples;
+pub(crate) use self::banner::{banner_for_statements, banner_with_examples};
 use self::formation::{Formation, POLL_INTERVAL, name};
 use self::manifest::Manifest;
 use crate::admin::{self, Asked, Probe, Targets};

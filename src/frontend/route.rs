@@ -18,6 +18,7 @@ mod hold;
 mod invalidate;
 mod lookups;
 mod near_cache;
+mod statements;
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -35,6 +36,7 @@ pub(super) use self::hold::{Hold, Progress};
 pub(super) use self::lookups::Lookups;
 pub(super) use self::near_cache::LocalReads;
 use self::near_cache::{FillMode, near_cache_key};
+use self::statements::StatementMetrics;
 use super::gate::{Gate, WhenFull};
 use super::isolation::Isolation;
 use super::nodes::Routing;
@@ -49,6 +51,7 @@ use crate::rpc::pipeline::CallError;
 use crate::rpc::pipeline::etag::{self, Validator};
 use crate::rpc::proto::{Answer, Call, Op, Role, Status, Via};
 use crate::rpc::wire::Reply;
+use crate::statements::keys::Format;
 use crate::topology::model::group::CacheGroup;
 use crate::topology::view::MemberIndex;
 use crate::trace::Span;
@@ -97,6 +100,7 @@ struct Metrics {
     refused_retries: Counter,
     refreshes: Counter,
     held: Counter,
+    statements: StatementMetrics,
 }
 
 /// Routes calls. Shared by all requests of one core; its limits apply to the whole frontend.
@@ -137,6 +141,7 @@ impl Router {
             refused_retries: retry("refused"),
             refreshes: registry.counter("gcache_frontend_refreshes_total", &[]),
             held: registry.counter("gcache_frontend_held_calls_total", &[]),
+            statements: StatementMetrics::new(registry),
         };
         Self {
             routing,
@@ -184,10 +189,10 @@ impl Router {
     /// Returns the number of lookups in flight. Also registers the refusal counters of new groups.
     pub(super) fn lookups_in_flight(&self) -> usize {
         let routing = self.routing();
-        routing
-            .view
-            .cache_groups()
-            .for_each(|group| self.gate.register_group(group));
+        for group in routing.view.cache_groups() {
+            self.gate.register_group(group);
+            self.metrics.statements.register_group(group);
+        }
         self.gate.permits_in_use()
     }
 
@@ -271,6 +276,16 @@ impl Router {
         expired: impl Future<Output = ()>,
     ) -> Result<Routed, RouteError> {
         let (gate, group) = (&self.gate, target.1);
+        if group.definition.statements().is_some() {
+            return Box::pin(self.read_statement(
+                target,
+                key,
+                Format::Objects,
+                ctx,
+                miss.when_full,
+            ))
+            .await;
+        }
         let _permit = match gate.try_acquire(group.id, 1, miss.when_full) {
             Ok(permit) => permit,
             Err(full) => {

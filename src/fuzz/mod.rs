@@ -24,7 +24,10 @@ const TARGETS: [(&str, &[&[Property]]); 8] = [
             changes::fuzz::PROPERTIES,
         ],
     ),
-    ("keys", &[origin::fuzz::KEYS]),
+    (
+        "keys",
+        &[origin::fuzz::KEYS, crate::statements::fuzz::PROPERTIES],
+    ),
     (
         "wire",
         &[

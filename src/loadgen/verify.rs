@@ -179,6 +179,7 @@ mod tests {
                 name: name.into(),
                 generation: Generation(1),
                 copies_since: Epoch(0),
+                derivation: None,
                 definition,
             },
         }

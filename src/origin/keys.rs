@@ -9,6 +9,7 @@ pub(super) fn declared_type(source: &GroupSource) -> Option<KeyType> {
     match source {
         GroupSource::Table { key_type, .. } => *key_type,
         GroupSource::Query { key_type, .. } => Some(*key_type),
+        GroupSource::Statements(_) => Some(KeyType::Text),
     }
 }
 
@@ -16,7 +17,7 @@ pub(super) fn declared_type(source: &GroupSource) -> Option<KeyType> {
 pub(super) fn part_count(source: &GroupSource) -> usize {
     match source {
         GroupSource::Table { key_columns, .. } => key_columns.len(),
-        GroupSource::Query { .. } => 1,
+        GroupSource::Query { .. } | GroupSource::Statements(_) => 1,
     }
 }
 

@@ -30,6 +30,7 @@ use bytes::Bytes;
 
 pub(crate) use self::keys::{check_declared, redacted};
 pub(crate) use self::limit::ValueLimit;
+pub(crate) use self::postgres::OUTPUT_SETTINGS;
 pub use self::postgres::OpenError;
 pub(crate) use self::postgres::PgError;
 use self::rows::RowsError;
@@ -40,6 +41,7 @@ use crate::config;
 use crate::ids::GroupId;
 use crate::metrics::Registry;
 use crate::ownership::fences::{Need, Position};
+use crate::statements::{Derivation, Statements};
 use crate::topology::model::group::CacheGroup;
 
 #[cfg_attr(test, expect(deprecated, reason = "released path"))]
@@ -209,6 +211,22 @@ pub(crate) trait Backend: Send + Sync + std::fmt::Debug {
         group: &'a CacheGroup,
     ) -> BoxFuture<'a, Result<Vec<Finding>, LoadError>> {
         Box::pin(async { Finding::from_check(self.check(group).await) })
+    }
+
+    /// Derives the dependencies of statements without running them. Cancel-safe; the caller applies the timeout.
+    ///
+    /// # Errors
+    /// The origin is unavailable, or is not PostgreSQL.
+    fn derive<'a>(
+        &'a self,
+        _: &'a Statements,
+    ) -> BoxFuture<'a, Result<Arc<Derivation>, LoadError>> {
+        Box::pin(async {
+            Err(LoadError::new(
+                LoadErrorKind::BadStatement,
+                "statements need a PostgreSQL origin",
+            ))
+        })
     }
 
     /// Warms up the origin, for example by opening connections. Optional: loads otherwise do this on demand.

@@ -146,6 +146,7 @@ mod tests {
             name: "a".into(),
             generation: Generation(1),
             copies_since: Epoch(since),
+            derivation: None,
             definition,
         }
     }

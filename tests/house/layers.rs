@@ -15,6 +15,7 @@ const LAYERS: [(&str, &[&str]); 8] = [
             "ownership",
             "changes",
             "near_cache",
+            "statements",
             "membership",
             "config",
             "escape",
@@ -89,13 +90,14 @@ const EXCEPTIONS: [(&str, &str, &str); 2] = [
 ];
 
 /// Crates that only one module may name, so that replacing them touches nothing else.
-const CONFINED: [(&str, &str); 6] = [
+const CONFINED: [(&str, &str); 7] = [
     ("aws_sdk_secretsmanager", "origin"),
     ("aws_sdk_servicediscovery", "discovery"),
     ("raft", "raft"),
     ("raft_proto", "raft"),
     ("rocksdb", "raft"),
     ("hashlru", "cache"),
+    ("pg_query", "statements"),
 ];
 
 /// Names that pure code may not contain: it gets files as text and time as an argument, and never starts

@@ -24,7 +24,7 @@ use crate::print;
 pub(crate) struct Args {
     /// Parts to run [default: all]
     parts: Vec<Part>,
-    /// Reads in the soak test
+    /// Reads in the soak test, of table groups and of statements each
     #[arg(long, default_value_t = 1_000_000)]
     reads: u64,
     /// Seed of the soak test's database administrator

@@ -175,7 +175,11 @@ impl Cluster {
             for node in self.processes.running() {
                 let metrics = self.processes.node_metrics(node).await;
                 spares += sum(&metrics, "gcache_changes_spare_ready", &[]);
-                for group in ["group=\"accounts\"", "group=\"strict\""] {
+                for group in [
+                    "group=\"accounts\"",
+                    "group=\"strict\"",
+                    "group=\"statements\"",
+                ] {
                     lag = lag.max(sum(&metrics, "gcache_changes_lag_seconds", &[group]));
                 }
             }

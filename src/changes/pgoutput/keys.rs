@@ -7,8 +7,9 @@ use bytes::Bytes;
 use super::encoding::Encoding;
 use super::relations::{Columns, Part, Plan};
 use super::row::{Operation, Row, Tuple, Value};
-use crate::changes::rules::Spelling;
+use crate::changes::rules::{DependencyId, Spelling};
 use crate::hash::MAX_KEY_BYTES;
+use crate::statements::keys::version_key;
 use crate::topology::model::keys::joined;
 
 /// The row may affect a cached key that cannot be determined.
@@ -21,6 +22,10 @@ pub(super) fn from_row(
     columns: &Columns,
     encoding: &Encoding,
 ) -> Result<[Option<Bytes>; 2], Undecodable> {
+    // The decoder may have skipped the tuples, because this needs none of their columns.
+    if let (Some(dependency), []) = (columns.dependency, &columns.parts[..]) {
+        return Ok([None, version(dependency, &[])]);
+    }
     if row.operation != Operation::Insert && !columns.is_identity {
         return Err(Undecodable);
     }
@@ -32,6 +37,15 @@ pub(super) fn from_row(
     };
     let (old, new) = (builder.key(&row.old)?, builder.key(&row.new)?);
     Ok([old.filter(|old| Some(old) != new.as_ref()), new])
+}
+
+fn version(dependency: DependencyId, values: &[Cow<'_, str>]) -> Option<Bytes> {
+    let key = version_key(
+        dependency.derivation,
+        dependency.index,
+        values.iter().map(|value| &**value),
+    );
+    (key.len() <= MAX_KEY_BYTES).then(|| Bytes::copy_from_slice(&key))
 }
 
 struct KeyBuilder<'a> {
@@ -49,11 +63,14 @@ impl<'a> KeyBuilder<'a> {
             Some(count) if usize::from(count) != self.plan.column_count => return Err(Undecodable),
             Some(_) => {}
         }
-        let key = if let [part] = &self.columns.parts[..] {
+        let key = if let ([part], None) = (&self.columns.parts[..], self.columns.dependency) {
             self.part(tuple, part)?
         } else {
             let parts = self.columns.parts.iter().map(|part| self.part(tuple, part));
             let parts = parts.collect::<Result<Option<Vec<_>>, _>>()?;
+            if let Some(dependency) = self.columns.dependency {
+                return Ok(parts.and_then(|parts| version(dependency, &parts)));
+            }
             parts.map(|parts| joined(parts.iter().map(|part| &**part)).into())
         };
         let is_input = self.columns.mapping.is_some();

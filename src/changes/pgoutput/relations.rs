@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::error::DecodeError;
 use super::message::{Column, Relation};
-use crate::changes::rules::{KeyColumn, RuleAction, Shape, Spelling, TableRule};
+use crate::changes::rules::{DependencyId, KeyColumn, RuleAction, Shape, Spelling, TableRule};
 use crate::ids::GroupId;
 use crate::topology::model::follow::ResetReason;
 
@@ -33,6 +33,8 @@ pub(super) enum Target {
 pub(super) struct Columns {
     pub(super) parts: Vec<Part>,
     pub(super) mapping: Option<u16>,
+    /// Set if the key is the version key of this dependency.
+    pub(super) dependency: Option<DependencyId>,
     /// Whether all columns are in the replica identity, so that the old key of an update or delete is known.
     pub(super) is_identity: bool,
 }
@@ -163,9 +165,10 @@ fn description_bytes(columns: &[Column]) -> usize {
 }
 
 fn target(action: &RuleAction, description: &[Column]) -> Target {
-    let (columns, mapping): (&[KeyColumn], _) = match action {
-        RuleAction::Key { columns } => (columns, None),
-        RuleAction::Map { mapping, columns } => (columns, Some(*mapping)),
+    let (columns, mapping, dependency): (&[KeyColumn], _, _) = match action {
+        RuleAction::Key { columns } => (columns, None, None),
+        RuleAction::Version { of, columns } => (columns, None, Some(*of)),
+        RuleAction::Map { mapping, columns } => (columns, Some(*mapping), None),
         RuleAction::Reset => return Target::Reset(ResetReason::ResetTable),
     };
     let (mut parts, mut is_identity) = (Vec::new(), true);
@@ -186,6 +189,7 @@ fn target(action: &RuleAction, description: &[Column]) -> Target {
     Target::Columns(Columns {
         parts,
         mapping,
+        dependency,
         is_identity,
     })
 }

@@ -181,6 +181,8 @@ fn group(
             "kept_entries": reset.kept_entries,
         })
     };
+    let refusals = group.derivation.iter().flat_map(|it| it.refusals());
+    let refusals = refusals.map(|(name, reason)| json!({ "name": name, "reason": reason }));
     Some(json!({
         "name": &*group.name,
         "state": phase,
@@ -189,6 +191,7 @@ fn group(
         "max_staleness_ms": max_staleness_ms,
         "behind": lags.is_empty() || lags.iter().any(|lag| !lag.is_current),
         "resets": progress.resets.iter().map(reset).collect::<Vec<_>>(),
+        "failed_statements": refusals.collect::<Vec<_>>(),
     }))
 }
 
@@ -245,7 +248,22 @@ fn render(summary: &Value) -> String {
     for (name, value) in fields {
         let _infallible = writeln!(text, "{name:<NAME_WIDTH$}{value}");
     }
-    text + "\n" + &render_groups(summary) + &render_problems(summary)
+    text + "\n"
+        + &render_groups(summary)
+        + &render_problems(summary)
+        + &render_failed_statements(summary)
+}
+
+fn render_failed_statements(summary: &Value) -> String {
+    let mut text = String::new();
+    for group in items(&summary["groups"]) {
+        for failed in items(&group["failed_statements"]) {
+            let [group, name, reason] =
+                [&group["name"], &failed["name"], &failed["reason"]].map(plain);
+            let _infallible = writeln!(text, "\ngroup {group}: statement {name} fails: {reason}");
+        }
+    }
+    text
 }
 
 fn render_spare(summary: &Value) -> String {

@@ -275,12 +275,20 @@ fn report(
         return print_json(&json!({
             "groups": rows,
             "findings": findings.rows,
+            "statements": findings.statements,
             "revision": revision,
             "epoch": epoch,
             "is_applied": status == APPLIED,
         }));
     }
     let mut text = table(&["change", "group"], rows);
+    if !findings.statements.is_empty() {
+        text.push('\n');
+        text.push_str(&table(
+            &["group", "statement", "dependencies"],
+            &findings.statements,
+        ));
+    }
     if !findings.rows.is_empty() {
         text.push('\n');
         text.push_str(&table(&["severity", "group", "text"], &findings.lines()));

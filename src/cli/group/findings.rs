@@ -6,8 +6,11 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::cli::cluster_client::Cluster;
+use crate::rpc::changes::statements::derive;
+use crate::rpc::changes::wire::DeriveRequest;
 use crate::rpc::control;
 use crate::rpc::control_proto::{CheckGroupsReply, CheckedGroup};
+use crate::rpc::pipeline::Target;
 use crate::topology::commands::{LogCommand, SetDefinitions};
 use crate::topology::model::group::GroupDefinition;
 
@@ -24,12 +27,23 @@ pub(in crate::cli) struct Findings {
     pub(in crate::cli) rows: Vec<Value>,
     /// The number of rows that are errors.
     pub(in crate::cli) errors: usize,
+    /// Objects with `group`, `statement` and `dependencies`.
+    pub(in crate::cli) statements: Vec<Value>,
 }
 
 /// The maximum number of group names on one line. Further groups are only counted.
 const MAX_GROUP_NAMES: usize = 3;
 
 impl Findings {
+    async fn add_dependencies(&mut self, target: &Target, command: impl Into<bytes::Bytes>) {
+        match derive(target, DeriveRequest { command: command.into() }, CHECK_TIMEOUT).await {
+            Ok(response) => self.statements.extend(response.statements.iter().map(|it| {
+                json!({ "group": it.group, "statement": it.name, "dependencies": it.dependencies })
+            })),
+            Err(error) => self.rows.push(finding(None, "warning", &format!("dependencies not listed: {error}"))),
+        }
+    }
+
     /// Returns the rows for text output, errors first. Identical findings of several groups are merged and sorted last,
     /// so that they do not bury specific ones.
     pub(in crate::cli) fn lines(&self) -> Vec<Value> {
@@ -65,6 +79,7 @@ pub(in crate::cli) async fn validate(
     if groups.is_empty() {
         return Findings::default();
     }
+    let has_statements = groups.iter().any(|(_, it)| it.statements().is_some());
     let command = LogCommand::SetGroups(SetDefinitions {
         expected: 0,
         upserts: groups,
@@ -81,14 +96,20 @@ pub(in crate::cli) async fn validate(
             continue;
         }
         match control::check_groups(target, command.clone(), CHECK_TIMEOUT).await {
-            Ok(reply) => return from_reply(&reply),
+            Ok(reply) => {
+                let mut findings = from_reply(&reply);
+                if has_statements {
+                    findings.add_dependencies(target, command).await;
+                }
+                return findings;
+            }
             Err(error) => failures.push(error.to_string()),
         }
     }
     let text = format!("not checked: {}", failures.join("; "));
     Findings {
         rows: vec![finding(None, "warning", &text)],
-        errors: 0,
+        ..Findings::default()
     }
 }
 
@@ -102,6 +123,7 @@ fn from_reply(reply: &CheckGroupsReply) -> Findings {
     Findings {
         errors: errors.count(),
         rows,
+        statements: Vec::new(),
     }
 }
 
@@ -131,6 +153,7 @@ mod tests {
     fn what_is_said_of_many_groups_is_one_line_behind_what_matters() {
         let superuser = |group: &str| finding(Some(group), "warning", "a superuser");
         let findings = Findings {
+            statements: Vec::new(),
             rows: vec![
                 superuser("a"),
                 superuser("b"),

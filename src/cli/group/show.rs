@@ -28,6 +28,7 @@ pub(super) async fn show(name: &str, operator: &OperatorArgs) -> Result<(), Fail
         "generation": group.generation.0,
         "source": source(&group.definition.source),
         "columns": columns(&group.definition.source),
+        "statements": group.definition.statements().map(|it| it.texts()),
         "uuid_columns": uuid_columns(&group.definition),
         "content_type": group.definition.content_type.as_str(),
         "ttl": show_duration(group.definition.ttl),
@@ -62,6 +63,14 @@ pub(super) async fn show(name: &str, operator: &OperatorArgs) -> Result<(), Fail
         let formatted = match (&group.definition.source, follow) {
             (GroupSource::Query { statement, .. }, _) if field == "source" => {
                 lines(statement.trim())
+            }
+            (GroupSource::Statements(listed), _) if field == "statements" => {
+                let entries: Vec<_> = listed
+                    .texts()
+                    .iter()
+                    .map(|(name, sql)| format!("{name}: {sql}"))
+                    .collect();
+                lines(&entries.join("\n"))
             }
             (_, Some(follow)) if field == "follow" && value.is_array() => {
                 let entries: Vec<_> = follow.tables.iter().map(describe_entry).collect();
@@ -144,5 +153,6 @@ fn source(source: &GroupSource) -> String {
             format!("{value} by {} of {table}", keys.join(", "))
         }
         GroupSource::Query { statement, .. } => statement.clone(),
+        GroupSource::Statements(_) => "statements".to_owned(),
     }
 }

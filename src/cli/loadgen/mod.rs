@@ -127,6 +127,11 @@ fn ground_truth(args: &Loadgen) -> Result<Option<GroundTruth>, Failure> {
     );
     let matching = groups.into_iter().find(|(name, _)| name == group);
     let (name, definition) = matching.ok_or(Failure::Usage(message))?;
+    if definition.statements().is_some() {
+        return Err(Failure::Usage(
+            "--verify-with does not support statement groups; use gcache group verify".into(),
+        ));
+    }
     let origin = open_origin("--verify-with", url, &origin_config()?, "gcache/loadgen")?;
     Ok(Some(GroundTruth {
         origin,
@@ -136,6 +141,7 @@ fn ground_truth(args: &Loadgen) -> Result<Option<GroundTruth>, Failure> {
             name: name.into(),
             generation: Generation(1),
             copies_since: Epoch(0),
+            derivation: None,
             definition,
         },
     }))

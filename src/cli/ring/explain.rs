@@ -86,6 +86,10 @@ pub(in crate::cli) async fn explain(
     let cluster = Cluster::from_args(operator).await?;
     let (state, is_confirmed) = state(&cluster).await?;
     let group = find_group(&state, group)?;
+    if group.definition.statements().is_some() {
+        let reason = "a key of a statement group has no single owner, because each of its dependencies has one too";
+        return Err(Failure::Usage(reason.into()));
+    }
     // Frontends route by the normalized key.
     let normalized = state
         .view()

@@ -9,7 +9,7 @@ use super::process::wait_for_shutdown;
 use crate::cli::args::common::{Common, flag};
 use crate::cli::args::help::NETWORK;
 use crate::cli::failure::Failure;
-use crate::cli::group::init::{self, Draft, GENERATED};
+use crate::cli::group::init::{self, GENERATED, TABLE_OPTIONS};
 use crate::cli::print::write;
 use crate::cli::security;
 use crate::cli::setup::{Configured, checked_groups, enable_near_cache, faults, origin};
@@ -72,6 +72,9 @@ pub(in crate::cli) struct GroupArgs {
     /// Serve every table of --origin that has a key
     #[arg(long, help_heading = GENERATED)]
     all_tables: bool,
+    /// File of semicolon-separated SELECT statements to cache
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["groups", "tables", "all_tables"], conflicts_with_all = TABLE_OPTIONS, help_heading = GENERATED)]
+    statements: Option<PathBuf>,
     /// Enable the near cache for the sample group or the given groups, except strict ones
     #[arg(long)]
     near_cache: bool,
@@ -85,13 +88,28 @@ struct CustomGroups {
     specs: Option<Vec<(String, GroupDefinition)>>,
     /// Existing keys, as `GROUP/KEY`.
     examples: Vec<String>,
-    /// Set if the groups were generated.
-    draft: Option<Draft>,
+    /// Notices about generated groups.
+    summary: Vec<String>,
 }
 
 impl GroupArgs {
     /// Reads the groups file, or generates groups from the catalog.
     async fn load(&self, config: &RuntimeConfig) -> Result<CustomGroups, Failure> {
+        if let Some(path) = &self.statements {
+            let catalog = init::open_catalog(config)?;
+            let generated = Box::pin(init::statements::generate(
+                &catalog,
+                path,
+                &self.options,
+                config,
+            ))
+            .await?;
+            return Ok(CustomGroups {
+                specs: Some(generated.groups),
+                examples: Vec::new(),
+                summary: generated.summary,
+            });
+        }
         if self.tables.is_empty() && !self.all_tables {
             if self.options != init::Options::default() {
                 let reason = "the flags for generated groups need --tables or --all-tables";
@@ -126,7 +144,7 @@ impl GroupArgs {
         Ok(CustomGroups {
             specs: Some(specs),
             examples: init::examples::paths(&catalog, &draft).await,
-            draft: Some(draft),
+            summary: draft.summary(),
         })
     }
 
@@ -194,6 +212,11 @@ pub(in crate::cli) async fn dev(
     let persistent = config.cluster.data_dir.clone();
     let is_sample = custom.specs.is_none() && custom_origin.is_none();
     let groups = source.resolve(custom.specs.take(), &config)?;
+    let has_only_statements = groups.iter().all(|(_, it)| it.statements().is_some());
+    let statement_group = groups
+        .first()
+        .filter(|_| has_only_statements)
+        .map(|(name, _)| name.clone());
     let origin = match custom_origin {
         Some(origin) => origin,
         None => crate::origin::from_csv(DEV_TABLE, DEV_ROWS, faults(&config.origin))
@@ -235,12 +258,14 @@ pub(in crate::cli) async fn dev(
     };
     let paths = custom.examples.iter().map(String::as_str);
     let paths: Vec<_> = paths.chain(is_sample.then_some(DEV_SAMPLE)).collect();
-    let banner =
-        dev::banner_with_examples(&origin_name, &endpoints, &paths, &directory.to_string());
+    let banner = match statement_group {
+        Some(group) => {
+            dev::banner_for_statements(&origin_name, &endpoints, &group, &directory.to_string())
+        }
+        None => dev::banner_with_examples(&origin_name, &endpoints, &paths, &directory.to_string()),
+    };
     // Printed after the startup log, which would otherwise scroll the notices off the screen.
-    if let Some(draft) = custom.draft {
-        draft.print_summary();
-    }
+    init::print_summary(&custom.summary);
     write(banner.as_bytes(), false)?;
     wait_for_shutdown(&config, signals, &shutdown, async {}).await
 }

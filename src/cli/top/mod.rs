@@ -10,6 +10,7 @@ mod rates;
 mod roster;
 mod sampler;
 mod screen;
+mod statements;
 mod stats;
 mod tokens;
 mod views;

@@ -7,6 +7,7 @@ use serde::Serialize;
 use super::groups::{GroupRow, group_rows};
 use super::rates::{Selection, Series};
 use super::roster::{Address, NODE, address};
+use super::statements::{StatementRow, statement_rows};
 use super::tokens::{TokenRow, token_rows};
 use crate::cli::scrape::Sample;
 use crate::metrics::LOADED_KEYS;
@@ -31,6 +32,7 @@ pub(super) struct Stats {
     pub(super) processes: Vec<Row>,
     pub(super) groups: Vec<GroupRow>,
     pub(super) tokens: Vec<TokenRow>,
+    pub(super) statements: Vec<StatementRow>,
 }
 
 /// The condition of a process. The serialized names are part of the JSON format.
@@ -116,6 +118,7 @@ impl Stats {
             processes,
             groups: group_rows(groups, &all),
             tokens: token_rows(&all),
+            statements: statement_rows(&all),
         }
     }
 }

@@ -8,6 +8,7 @@ use super::groups::GroupRow;
 use super::layout::Column::{self, Label, Number, Text};
 use super::layout::{Line, TableRow, Tone, elide, table};
 use super::sampler::HotKeys;
+use super::statements::StatementRow;
 use super::stats::{Row, Stats, Status};
 use super::tokens::TokenRow;
 use crate::cli::print::plain;
@@ -47,6 +48,15 @@ const TOKEN_COLUMNS: [Column; 5] = [
     Number("REFUSED/S"),
     Number("REQ/S"),
     Number("MISS/S"),
+];
+
+const STATEMENT_COLUMNS: [Column; 6] = [
+    Text("STATEMENTS"),
+    Number("HIT/S"),
+    Number("LOAD/S"),
+    Number("UNCACHED/S"),
+    Number("UNMATCHED/S"),
+    Number("FAILED/S"),
 ];
 
 const GROUP_COLUMNS: [Column; 9] = [
@@ -131,7 +141,11 @@ impl Snapshot {
                     width,
                 )]
             }
-            (TopView::Groups, _) => groups(&self.stats.groups, width),
+            (TopView::Groups, _) => {
+                let mut lines = groups(&self.stats.groups, width);
+                lines.extend(statements(&self.stats.statements, width));
+                lines
+            }
             (TopView::Keys, Some(Ok(hot_keys))) => keys(hot_keys, width),
             (TopView::Keys, Some(Err(error))) => vec![Line::new(error, Tone::Bad, width)],
             (TopView::Keys, None) => vec![Line::new("collecting hot keys…", Tone::Normal, width)],
@@ -251,6 +265,26 @@ fn tokens(rows: &[TokenRow], width: usize) -> Vec<Line> {
     });
     let mut lines = vec![Line::new("", Tone::Normal, width)];
     lines.extend(table(&TOKEN_COLUMNS, &rows.collect::<Vec<_>>(), width));
+    lines
+}
+
+fn statements(rows: &[StatementRow], width: usize) -> Vec<Line> {
+    if rows.is_empty() {
+        return Vec::new();
+    }
+    let rows = rows.iter().map(|row| TableRow {
+        cells: vec![
+            row.group.clone(),
+            number(row.hits_per_second),
+            number(row.loads_per_second),
+            number(row.uncached_per_second),
+            number(row.unmatched_per_second),
+            number(row.failed_per_second),
+        ],
+        tone: bad_if(row.failed_per_second > 0.0),
+    });
+    let mut lines = vec![Line::new("", Tone::Normal, width)];
+    lines.extend(table(&STATEMENT_COLUMNS, &rows.collect::<Vec<_>>(), width));
     lines
 }
 
@@ -405,6 +439,7 @@ pub(super) mod tests {
                 processes: (0..=nodes).map(row).collect(),
                 groups: vec![group],
                 tokens: Vec::new(),
+                statements: Vec::new(),
             },
             error: None,
             hot_keys: Some(Ok(HotKeys {

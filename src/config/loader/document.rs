@@ -271,6 +271,26 @@ impl<'d, 'a> Fields<'d, 'a> {
         entries.collect()
     }
 
+    /// A field that is a table; `None` if it is missing or anything else.
+    pub(in crate::config) fn table(&mut self, key: &'static str) -> Option<Self> {
+        let value = self.table.get(key)?;
+        let DeValue::Table(table) = value.get_ref() else {
+            return None;
+        };
+        self.known.push(key);
+        Some(Self::new(
+            self.document,
+            table,
+            format!("{}.{key}", self.name),
+            value.span().start,
+        ))
+    }
+
+    /// The names of the fields that are present.
+    pub(in crate::config) fn keys(&self) -> impl Iterator<Item = &str> {
+        self.table.keys().map(|key| key.get_ref().as_ref())
+    }
+
     pub(in crate::config) fn has(&self, key: &str) -> bool {
         self.table.contains_key(key)
     }
@@ -322,7 +342,12 @@ impl<'d, 'a> Fields<'d, 'a> {
     }
 
     /// Parses a field that is present, and reports an invalid value.
-    fn read<R: Rule>(&self, key: &str, rule: &R, errors: &mut ErrorList) -> Option<R::Out> {
+    pub(in crate::config) fn read<R: Rule>(
+        &self,
+        key: &str,
+        rule: &R,
+        errors: &mut ErrorList,
+    ) -> Option<R::Out> {
         let value = self.table.get(key)?;
         let raw = RawValue::from_toml(value.get_ref());
         let parsed = rule.read(&raw);

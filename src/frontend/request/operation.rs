@@ -56,6 +56,9 @@ impl Operation<'_> {
         key: Bytes,
         when_full: WhenFull,
     ) -> Result<ReadMode, Problem> {
+        if self.group.definition.statements().is_some() {
+            return Ok(ReadMode::BYPASS);
+        }
         let ((deadline, span), now) = (self.ctx, Instant::now());
         let share = deadline.saturating_duration_since(now) / INVALIDATION_DIVISOR;
         let ctx = (now + share.min(INVALIDATION_TIMEOUT), span);

@@ -17,6 +17,8 @@ pub(in crate::frontend) enum ReadMode {
     Normal,
     /// As `Normal`, for a client that cannot see the `behind` mark.
     Unmarked,
+    /// As `Unmarked`, for a result whose version is behind.
+    Behind,
     /// From the cache only.
     CachedOnly,
     /// Like the modes above, but the value must reflect the given commits. Enforced by the node.
@@ -53,7 +55,7 @@ impl ReadMode {
     pub(in crate::frontend) fn allows_cached(self) -> bool {
         matches!(
             self,
-            Self::Normal | Self::Unmarked | Self::CachedOnly | Self::After { .. }
+            Self::Normal | Self::Unmarked | Self::Behind | Self::CachedOnly | Self::After { .. }
         )
     }
 
@@ -83,6 +85,10 @@ impl ReadMode {
     pub(in crate::frontend) fn attach(self, call: &mut Call, key: Bytes) -> Bytes {
         match self {
             Self::After { after, .. } => after::attach(after, call, &key),
+            Self::Behind => {
+                call.op = Operation::GetBehind as i32;
+                key
+            }
             _ => key,
         }
     }
@@ -94,7 +100,9 @@ impl ReadMode {
             | Self::After {
                 cached_only: true, ..
             } => (Op::Cached, role),
-            Self::Normal | Self::Unmarked | Self::Reload | Self::After { .. } => (Op::Get, role),
+            Self::Normal | Self::Unmarked | Self::Behind | Self::Reload | Self::After { .. } => {
+                (Op::Get, role)
+            }
             Self::Bypass { .. } => (Op::Get, Role::LastResort),
         }
     }
@@ -123,7 +131,11 @@ impl ReadMode {
     /// Returns the mode in which to repeat the read, if this response of `node` in `role` may predate the request.
     fn repeat(self, node: NodeId, role: Role, response: &Answer) -> Option<Self> {
         match self {
-            Self::Normal | Self::Unmarked | Self::CachedOnly | Self::After { .. } => None,
+            Self::Normal
+            | Self::Unmarked
+            | Self::Behind
+            | Self::CachedOnly
+            | Self::After { .. } => None,
             Self::Reload => {
                 // The `behind` mark can mask the `standby` and `isolated` marks.
                 let is_degraded = match response.mark() {

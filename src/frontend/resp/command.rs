@@ -3,6 +3,7 @@
 use super::errors::{ErrorReply, excerpt};
 use super::output::Version;
 use super::parser::Args;
+use super::query::Query;
 
 /// Upper bound of the length of a known command name.
 const NAME_MAX_BYTES: usize = 16;
@@ -27,6 +28,8 @@ pub(super) enum Verb {
     Delete,
     Unlink,
     Expire,
+    Query,
+    QueryWithStatus,
 }
 
 impl Verb {
@@ -42,11 +45,16 @@ impl Verb {
             Self::Delete => "DEL",
             Self::Unlink => "UNLINK",
             Self::Expire => "GCACHE.EXPIRE",
+            Self::Query | Self::QueryWithStatus => "GCACHE.QUERY",
         }
     }
 
     pub(super) fn is_invalidation(self) -> bool {
         matches!(self, Self::Delete | Self::Unlink | Self::Expire)
+    }
+
+    pub(super) fn is_query(self) -> bool {
+        matches!(self, Self::Query | Self::QueryWithStatus)
     }
 
     pub(super) fn is_ttl(self) -> bool {
@@ -55,7 +63,7 @@ impl Verb {
 
     /// Whether the reply contains the values that are read.
     pub(super) fn returns_values(self) -> bool {
-        matches!(self, Self::Get | Self::GetWithStatus | Self::MultiGet)
+        matches!(self, Self::Get | Self::GetWithStatus | Self::MultiGet) || self.is_query()
     }
 }
 
@@ -63,7 +71,7 @@ impl Verb {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct KeyCommand<'a> {
     pub(super) verb: Verb,
-    /// At least one, each as `group:key`.
+    /// At least one, each as `group:key`. For a query: all its arguments, which [`Query`] parses.
     pub(super) keys: Args<'a>,
     /// The argument of `AFTER`.
     pub(super) after: Option<&'a [u8]>,
@@ -93,6 +101,8 @@ pub(super) enum Command<'a> {
     Ping(Option<&'a [u8]>),
     Echo(&'a [u8]),
     Info,
+    /// `GCACHE.SESSION` for this group.
+    Session(&'a [u8]),
     /// `SELECT 0` and `CLIENT SETINFO`, which have no effect.
     Ignored,
     SetName(&'a [u8]),
@@ -146,6 +156,9 @@ pub(super) fn parse(request: Args<'_>) -> Result<Command<'_>, ErrorReply> {
         b"unlink" => (keys(Verb::Unlink), !args.is_empty()),
         b"gcache.expire" => (keys(Verb::Expire), !args.is_empty()),
         b"gcache.get" if !args.is_empty() => return get_with_status(args),
+        b"gcache.query" if Query::parse(args)?.has_status => (keys(Verb::QueryWithStatus), true),
+        b"gcache.query" => (keys(Verb::Query), true),
+        b"gcache.session" => (Command::Session(args.at(0)), args.len() == 1),
         b"hello" => return hello(args).map(Command::Hello),
         b"auth" if !args.is_empty() => return auth(args),
         b"client" if !args.is_empty() => return client(args),

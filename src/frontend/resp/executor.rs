@@ -1,5 +1,5 @@
-//! Executes the operations that a connection's [`Schedule`] issues. Reads are batched; each invalidation or traced read
-//! runs in a separate future.
+//! Executes the operations that a connection's [`Schedule`] issues. Reads are batched; each invalidation, query or
+//! traced read runs in a separate future.
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -19,6 +19,7 @@ use crate::frontend::request::{Core, Problem, ReadMode, RouteError};
 use crate::frontend::route::{Lookups, Routed};
 use crate::overload::shares::Permits;
 use crate::rpc::proto::Op;
+use crate::statements::keys::Format;
 use crate::topology::model::group::CacheGroup;
 use crate::trace::Span;
 
@@ -102,7 +103,7 @@ impl<'a> Executor<'a> {
         let core = self.core;
         let (slot, progress, context) = self.schedule.find(tag);
         let (verb, mode, key) = (progress.verb, progress.mode, slot.key.clone());
-        if !verb.is_invalidation() && context.span.is_none() {
+        if !verb.is_invalidation() && !verb.is_query() && context.span.is_none() {
             return self.lookups.push(tag, &slot.group, key, mode);
         }
         let (group, span) = (Arc::clone(&slot.group), context.span.clone());
@@ -111,8 +112,15 @@ impl<'a> Executor<'a> {
             return self.futures.push(Box::pin(async move {
                 let untraced = Span::default();
                 let ctx = (deadline, span.as_deref().unwrap_or(&untraced));
-                let read = core.router.get((mode, &group), key, ctx, when_full);
-                (tag, Completion::Read(read.await))
+                let (router, target) = (&core.router, (mode, &*group));
+                let read = if verb.is_query() {
+                    router
+                        .read_statement(target, &key, Format::Table, ctx, when_full)
+                        .await
+                } else {
+                    router.get(target, key, ctx, when_full).await
+                };
+                (tag, Completion::Read(read))
             }));
         }
         let op = if verb == Verb::Expire {

@@ -9,6 +9,7 @@ use http::StatusCode;
 
 use super::command::{KeyCommand, Verb, split_key};
 use super::errors::{ErrorReply, excerpt};
+use super::query::{Query, require_statements};
 use crate::config::Scope;
 use crate::frontend::request::{Admitted, Core, Credential, Problem, ReadMode};
 use crate::topology::model::group::CacheGroup;
@@ -75,6 +76,9 @@ fn visit<'a>(
     buffer: &mut KeyBuffer,
     mut on_key: impl FnMut(&Arc<CacheGroup>, Bytes),
 ) -> Result<ResolvedCommand<'a>, ErrorReply> {
+    if command.verb.is_query() {
+        return visit_query(core, credential, command, counts_token, on_key);
+    }
     let scope = if command.verb.is_invalidation() {
         Scope::Delete
     } else {
@@ -91,13 +95,7 @@ fn visit<'a>(
     };
     let result = core.check_key_count(command.keys.len());
     result.map_err(|problem| invalid(problem.into()))?;
-    let mut mode = if command.verb.is_ttl() {
-        ReadMode::CachedOnly
-    } else if command.verb == Verb::GetWithStatus {
-        ReadMode::Normal
-    } else {
-        ReadMode::Unmarked
-    };
+    let mut mode = read_mode(command.verb);
     let mut last: Option<Admitted> = None;
     let mut visit_key = |name: &[u8]| {
         let (group, key) = split_key(name).ok_or_else(|| invalid(without_group(name)))?;
@@ -143,6 +141,53 @@ fn visit<'a>(
         mode,
         token,
         skipped,
+    })
+}
+
+fn read_mode(verb: Verb) -> ReadMode {
+    match verb {
+        _ if verb.is_ttl() => ReadMode::CachedOnly,
+        Verb::GetWithStatus | Verb::QueryWithStatus => ReadMode::Normal,
+        _ => ReadMode::Unmarked,
+    }
+}
+
+/// A query has the key of the statement that it matches, or no key.
+fn visit_query<'a>(
+    core: &'a Core,
+    credential: &Credential,
+    command: KeyCommand<'_>,
+    is_executed: bool,
+    mut on_key: impl FnMut(&Arc<CacheGroup>, Bytes),
+) -> Result<ResolvedCommand<'a>, ErrorReply> {
+    let query = Query::parse(command.keys)?;
+    let authorize = if is_executed {
+        Core::admit
+    } else {
+        Core::check
+    };
+    let Admitted { group, grant } = authorize(
+        core,
+        credential,
+        Scope::Read,
+        &String::from_utf8_lossy(query.group),
+    )?;
+    require_statements(&group)?;
+    let after = query
+        .after
+        .map(|token| core.parse_after(&group, token))
+        .transpose()?;
+    if is_executed
+        && let Some(key) = core
+            .router
+            .match_statement(&group, query.sql, query.arguments.iter())
+    {
+        on_key(&group, key);
+    }
+    Ok(ResolvedCommand {
+        mode: read_mode(command.verb).after(after),
+        token: core.guard.name(grant),
+        skipped: None,
     })
 }
 

@@ -17,6 +17,7 @@ mod order;
 mod output;
 mod parser;
 mod prefetch;
+mod query;
 mod record;
 mod reply;
 mod schedule;

@@ -94,7 +94,12 @@ impl<'a> Recorder<'a> {
             };
             self.core.log.write_resp(&LogLine {
                 group: Some(&first.group.name),
-                key: is_single.then_some(&first.key[..]),
+                // A query's arguments are never logged.
+                key: if progress.verb.is_query() {
+                    first.key.split(|byte| *byte == b'/').next()
+                } else {
+                    is_single.then_some(&first.key[..])
+                },
                 elapsed,
                 cache: str::from_utf8(&cache).unwrap_or_default(),
                 token: context.token,

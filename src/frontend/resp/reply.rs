@@ -141,12 +141,12 @@ impl Progress {
             return output.tail().extend_from_slice(failure.as_bytes());
         }
         match self.verb {
-            Verb::Get => slots.for_each(|slot| slot.take_value(self.version, output)),
+            Verb::Get | Verb::Query => slots.for_each(|slot| slot.take_value(self.version, output)),
             Verb::MultiGet => {
                 output::array(output.tail(), self.keys);
                 slots.for_each(|slot| slot.take_value(self.version, output));
             }
-            Verb::GetWithStatus => slots.for_each(|slot| {
+            Verb::GetWithStatus | Verb::QueryWithStatus => slots.for_each(|slot| {
                 let response = slot.response.as_ref();
                 let age_ms = response.map_or(0, |routed| routed.reply.answer.age_ms);
                 output::array(output.tail(), 3);
@@ -171,7 +171,12 @@ impl Progress {
 /// Returns the `op` metric label of a command with this number of keys.
 pub(super) fn op(verb: Verb, keys: usize) -> Op {
     match verb {
-        Verb::Get | Verb::GetWithStatus | Verb::Ttl | Verb::PreciseTtl => Op::Get,
+        Verb::Get
+        | Verb::GetWithStatus
+        | Verb::Ttl
+        | Verb::PreciseTtl
+        | Verb::Query
+        | Verb::QueryWithStatus => Op::Get,
         Verb::MultiGet | Verb::Exists => Op::GetMany,
         _ if keys > 1 => Op::DeleteMany,
         Verb::Delete | Verb::Unlink => Op::Delete,

@@ -23,7 +23,7 @@ use super::command::KeyCommand;
 use super::errors::ErrorReply;
 use super::keys::{self, KeyBuffer, ResolvedCommand};
 use super::order::{Access, Order};
-use super::output::{Output, Version};
+use super::output::{self, Output, Version};
 use super::record::{CommandContext, Recorder};
 use super::reply::{Progress, Slot};
 use super::stats::KeyCounts;
@@ -216,6 +216,12 @@ impl<'a> Schedule<'a> {
                 ..
             }) if valid_keys == 0 => {
                 self.push_error(Some(command), error);
+            }
+            // A query that matches no statement.
+            Ok(_) if valid_keys == 0 => {
+                let mut reply = Vec::new();
+                output::null(&mut reply, version);
+                self.push_reply(reply);
             }
             Ok(resolved) => {
                 let mut progress = Progress::new(command.verb, resolved.mode, version, valid_keys);

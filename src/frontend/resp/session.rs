@@ -8,6 +8,7 @@ use super::errors::ErrorReply;
 use super::keys;
 use super::output::{self, Version};
 use super::parser::Args;
+use super::query;
 use super::stats::{KeyCounts, REDIS_VERSION, Stats};
 use crate::config::Scope;
 use crate::frontend::request::{ConnectionPermit, Core, Credential, Problem, RouteError};
@@ -169,6 +170,21 @@ impl<'a> Session<'a> {
             Command::Info => {
                 let info = self.stats.info(self.core.check_serving().is_ok());
                 output::text(&mut reply, self.version, &info);
+            }
+            Command::Session(name) => {
+                let group = self
+                    .core
+                    .admit(
+                        &self.credential,
+                        Scope::Read,
+                        &String::from_utf8_lossy(name),
+                    )?
+                    .group;
+                query::require_statements(&group)?;
+                match query::describe_session(self.core, &group) {
+                    Some(session) => output::bulk(&mut reply, session.as_bytes()),
+                    None => output::null(&mut reply, self.version),
+                }
             }
             Command::ClientId => output::integer(&mut reply, self.id),
             Command::GetName if self.name.is_empty() => output::null(&mut reply, self.version),

@@ -6,6 +6,7 @@
 
 mod batch;
 mod fallback;
+mod statements;
 #[cfg(test)]
 mod tests;
 mod waiting;
@@ -189,6 +190,13 @@ impl<'a> Lookups<'a> {
         }
         let (routing, started_at) = (self.router.routing(), self.router.clock.now());
         let keys = self.keys.split().freeze();
+        if self
+            .classes
+            .iter()
+            .any(|class| class.group.definition.statements().is_some())
+        {
+            self.start_statements(&keys, deadline, when_full);
+        }
         self.admit(&keys, &routing, started_at, when_full);
         let mut outgoing = std::mem::take(&mut self.outgoing);
         let attempts = outgoing.len() as u64;

@@ -131,9 +131,16 @@ impl Router {
         self.near_cache.prefetch()
     }
 
-    /// Whether such a read may be served by the near cache, and fill it.
+    /// Whether a read of a client's key may be served by the near cache, and fill it. A statement group's entries have
+    /// other keys.
     #[inline]
     pub(in crate::frontend) fn uses_near_cache(&self, mode: ReadMode, group: &CacheGroup) -> bool {
+        self.caches_entries(mode, group) && group.definition.statements().is_none()
+    }
+
+    /// Whether such a read of one of the group's entries may be served by the near cache, and fill it.
+    #[inline]
+    pub(super) fn caches_entries(&self, mode: ReadMode, group: &CacheGroup) -> bool {
         let is_enabled = group.definition.near_cache
             || self.near_cache.covers_all_groups() && !self.is_strict(group);
         is_enabled && mode.allows_near_cache()

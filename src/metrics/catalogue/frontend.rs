@@ -80,6 +80,18 @@ pub(super) const PART: Part = Part {
              (`replica`), or while a followed group exceeded `max_staleness` (`behind`)",
         ),
         counter(
+            "gcache_frontend_statement_reads_total",
+            &[
+                GROUP,
+                one_of(
+                    "result",
+                    &["hit", "load", "uncached", "unmatched", "failed"],
+                ),
+            ],
+            "Reads of statement groups. An `uncached` result could not be cached, and `unmatched` SQL is not listed. \
+             Node metrics count the lookups of versions too",
+        ),
+        counter(
             "gcache_frontend_hot_answers_total",
             &[],
             "Lookups served from the frontend's near cache. Node metrics do not count them",

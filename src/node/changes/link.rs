@@ -16,6 +16,7 @@ use crate::config::RuntimeConfig;
 use crate::metrics::Registry;
 use crate::net::{Caller, Gate};
 use crate::node::change_tracker::ChangeTracker;
+use crate::node::diagnostics::inspect::Inspector;
 use crate::node::local_id::LocalId;
 use crate::node::request::invalidate::Invalidator;
 use crate::node::request::read::ReadPath;
@@ -58,7 +59,8 @@ pub(in crate::node) fn start(
         cache: context.cache,
         view: context.view.clone(),
         clock: context.clock,
-        origin: context.origin,
+        origin: Arc::clone(&context.origin),
+        from: context.from.clone(),
         tracker: context.tracker.clone(),
         invalidator: invalidator.clone(),
         registry: registry.clone(),
@@ -81,6 +83,7 @@ pub(in crate::node) fn start(
         tracker: context.tracker,
         lag: lag.clone(),
         checker,
+        inspector: Inspector::new(context.origin, config),
     };
     let (registry, stop) = (registry.clone(), shutdown.clone());
     shutdown.spawn_critical("change subscriber", async move {

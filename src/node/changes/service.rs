@@ -15,6 +15,7 @@ use crate::admin::{Probe, Readiness};
 use crate::ids::NodeId;
 use crate::net::{Gate, Whom, speaks_for};
 use crate::node::change_tracker::ChangeTracker;
+use crate::node::diagnostics::inspect::Inspector;
 use crate::rpc::changes::wire::changes_server::Changes;
 use crate::rpc::changes::wire::node_message::Message as Upstream;
 use crate::rpc::changes::{NodeMessage, wire};
@@ -35,6 +36,7 @@ pub(in crate::node) struct Service {
     pub(super) tracker: ChangeTracker,
     pub(super) lag: Lag,
     pub(super) checker: Arc<ConsistencyChecker>,
+    pub(super) inspector: Inspector,
 }
 
 impl Service {
@@ -128,6 +130,26 @@ impl Changes for Service {
         self.gate.admit(&request, Whom::Operators)?;
         let progress = self.checker.verify(request.into_inner());
         Ok(Response::new(progress.map(Ok).boxed()))
+    }
+
+    async fn derive(
+        &self,
+        request: Request<wire::DeriveRequest>,
+    ) -> Result<Response<wire::DeriveResponse>, Status> {
+        self.gate.admit(&request, Whom::Operators)?;
+        self.inspector
+            .derive(&request.get_ref().command)
+            .await
+            .map(Response::new)
+    }
+
+    async fn peek_versions(
+        &self,
+        request: Request<wire::PeekVersionsRequest>,
+    ) -> Result<Response<wire::PeekVersionsResponse>, Status> {
+        self.gate.admit(&request, Whom::Nodes)?;
+        let response = self.checker.peek_versions(request.into_inner()).await;
+        response.map(Response::new).map_err(Status::unavailable)
     }
 
     async fn get_status(

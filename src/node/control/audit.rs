@@ -64,7 +64,9 @@ fn describe(state: &State, command: &LogCommand) -> String {
             adoption.describe(state.identity())
         }
         // Not an operator command.
-        LogCommand::Identity(_) | LogCommand::UpdateFingerprint(_) => "a change".to_owned(),
+        LogCommand::Identity(_)
+        | LogCommand::UpdateFingerprint(_)
+        | LogCommand::StartStatements(_) => "a change".to_owned(),
     }
 }
 

@@ -234,6 +234,7 @@ impl Service {
         let sender = match &command {
             LogCommand::Identity(command) => command.sender(),
             LogCommand::UpdateFingerprint(update) => Some(update.header.node),
+            LogCommand::StartStatements(command) => command.start.proposer(),
             _ => None,
         };
         if let Some(sender) = sender {

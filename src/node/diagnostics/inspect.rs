@@ -17,6 +17,7 @@ use crate::config::RuntimeConfig;
 use crate::ids::{Epoch, Generation, GroupId};
 use crate::node::settings::transport_limit;
 use crate::origin::{Backend, Finding};
+use crate::rpc::changes::wire::{DeriveResponse, derive_response};
 use crate::rpc::control_proto::{self, CheckGroupsReply, CheckedGroup};
 use crate::topology::commands::LogCommand;
 use crate::topology::model::group::{CacheGroup, GroupDefinition, OnPrimaryDown};
@@ -48,7 +49,7 @@ pub(in crate::node) struct Inspector {
 const MAX_DEADLINE: Duration = Duration::from_secs(20);
 
 impl Inspector {
-    /// Creates an inspector for `origin`. The timeout is `origin.timeout` per group, and the lesser of
+    /// Creates an inspector for `origin`. The timeout is `origin.timeout` per group or statement, and the lesser of
     /// `node.max_deadline` and [`MAX_DEADLINE`] per request.
     pub(in crate::node) fn new(origin: Arc<dyn Backend>, config: &RuntimeConfig) -> Self {
         Self {
@@ -72,14 +73,18 @@ impl Inspector {
     /// The command is not a `SetDefinitions`, a group is invalid, or there are too many concurrent requests.
     pub(in crate::node) async fn check(&self, command: &[u8]) -> Result<CheckGroupsReply, Status> {
         let groups = decode_groups(command)?;
-        let busy = || Status::resource_exhausted("too many concurrent group checks, try again");
         let _permit = self.queue.try_acquire().map_err(|_| busy())?;
         let deadline = Instant::now() + self.deadline;
         let mutex = timeout_at(deadline, self.mutex.lock()).await;
         let _guard = mutex.map_err(|_| busy())?;
         let mut results = Vec::with_capacity(groups.len());
         for group in groups {
-            let group_deadline = deadline.min(Instant::now() + self.group_timeout);
+            let statements = group
+                .definition
+                .statements()
+                .map_or(1, |it| it.texts().len());
+            let group_deadline =
+                deadline.min(Instant::now() + self.group_timeout * statements as u32);
             results.push(self.check_one(group, group_deadline).await);
         }
         Ok(CheckGroupsReply {
@@ -87,6 +92,41 @@ impl Inspector {
             groups: results,
             warnings: self.warnings(),
         })
+    }
+
+    /// Describes the dependencies of the statements in an encoded `SetDefinitions`. Cancel-safe.
+    ///
+    /// # Errors
+    /// As for [`check`](Self::check), or the origin has failed.
+    pub(in crate::node) async fn derive(&self, command: &[u8]) -> Result<DeriveResponse, Status> {
+        let (groups, origin) = (decode_groups(command)?, Arc::clone(&self.origin));
+        let _permit = self.queue.try_acquire().map_err(|_| busy())?;
+        let derive = async move {
+            let mut statements = Vec::new();
+            for group in &groups {
+                let Some(listed) = group.definition.statements() else {
+                    continue;
+                };
+                let derivation = origin
+                    .derive(listed)
+                    .await
+                    .map_err(|error| Status::unavailable(error.message))?;
+                statements.extend(derivation.statements.iter().filter_map(|(name, derived)| {
+                    Some(derive_response::Statement {
+                        group: group.name.to_string(),
+                        name: name.clone(),
+                        dependencies: derivation.describe(derived.as_ref().ok()?),
+                    })
+                }));
+            }
+            Ok(DeriveResponse { statements })
+        };
+        let mut tasks = JoinSet::new();
+        tasks.spawn_on(derive, &self.runtime);
+        match timeout_at(Instant::now() + self.deadline, tasks.join_next()).await {
+            Ok(Some(Ok(result))) => result,
+            _ => Err(Status::unavailable("the origin did not respond in time")),
+        }
     }
 
     /// Returns warnings about the primary and the read replicas.
@@ -158,6 +198,10 @@ impl Inspector {
     }
 }
 
+fn busy() -> Status {
+    Status::resource_exhausted("too many concurrent group checks, try again")
+}
+
 fn to_wire(finding: Finding) -> control_proto::Finding {
     control_proto::Finding {
         is_error: finding.is_error,
@@ -199,6 +243,7 @@ fn validate_group((name, definition): (Arc<str>, GroupDefinition)) -> Result<Cac
         name,
         generation: Generation(0),
         copies_since: Epoch(0),
+        derivation: None,
         definition,
     })
 }

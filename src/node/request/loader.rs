@@ -6,6 +6,7 @@
 //! Refreshes of stale entries work the same way, with a separate concurrency limit.
 
 mod call;
+mod finish;
 mod metrics;
 
 use std::collections::BTreeSet;
@@ -20,18 +21,16 @@ use tokio::time::Instant;
 use self::call::run;
 use self::metrics::Metrics;
 use super::fencing::Fencing;
-use crate::cache::{
-    Fallback, Fill, Freshness, Lead, LoadError, LoadErrorKind, Loaded, Role, Stamps,
-};
+use crate::cache::{Lead, LoadError, LoadErrorKind};
 use crate::clock::Clock;
 use crate::ids::{GroupId, Millis, as_millis};
 use crate::metrics::Registry;
-use crate::node::moves::{Moves, Peek};
+use crate::node::moves::Moves;
 use crate::origin::{Backend, Row, redacted};
 use crate::overload::queues::{Class, EnqueueResult, QueueId, QueueLimits, Queued, Queues};
 use crate::rpc::pipeline::unsent::Unsent;
-use crate::rpc::transfer::CameEntry;
 use crate::shutdown::Shutdown;
+use crate::statements::versions::Version;
 use crate::topology::model::group::CacheGroup;
 use crate::topology::view::View;
 use crate::trace::{Span, SpanKind};
@@ -299,6 +298,10 @@ impl LoaderState {
     }
 
     fn submit(self: &Arc<Self>, pending: PendingLoad, class: Class, deadline: Millis) {
+        if self.is_version(&pending.lead) {
+            let version = Version::new(rand::random());
+            return self.finish_version(pending.lead, version);
+        }
         if class == Class::Refresh && self.origin.is_ramping_up() {
             // Callers have a stale value, and the next read starts another refresh.
             return self.refuse(pending, class, Limit::Queue);
@@ -411,86 +414,4 @@ impl LoaderState {
         }
         self.finish(pending.lead, &refused, self.clock.now());
     }
-
-    /// Completes a load with its row or error.
-    fn complete(
-        &self,
-        (group, class): (&CacheGroup, Class),
-        mut pending: PendingLoad,
-        row: &Row,
-        started: Millis,
-        fallback: Fallback,
-    ) {
-        self.metrics.record_flight((group, class), &pending, row);
-        if pending.span.is_traced() {
-            pending.record_in_span(group, row);
-        }
-        // Another node can load the key, so the error must not be cached.
-        let fallback = if row.is_err() && self.is_on_other_database() {
-            Fallback::Unverified
-        } else {
-            fallback
-        };
-        if fallback == Fallback::None {
-            self.finish(pending.lead, row, started);
-        } else {
-            let now = self.clock.now();
-            pending.lead.finish_unstored(&loaded(row), now, fallback);
-        }
-    }
-
-    fn finish(&self, lead: Lead, row: &Row, started: Millis) {
-        let fill = self.fill(&lead, started);
-        lead.finish(loaded(row), &fill);
-    }
-
-    /// Prepares a lookup on the previous owner, if the key's partition has just moved here.
-    fn peek(&self, lead: &Lead) -> Option<Peek> {
-        let moves = self.moves.as_ref().filter(|_| lead.role() == Role::Owner)?;
-        moves.peek(lead.hash(), lead.token().tenure)
-    }
-
-    fn finish_peeked(&self, lead: Lead, entry: &CameEntry) {
-        let fill = self.fill(&lead, lead.started());
-        let parts = entry.parts(fill.now, lead.token().tenure);
-        lead.finish_moved(&parts, &fill);
-    }
-
-    /// Returns the current stamps and freshness settings, which determine whether the cache stores the result.
-    fn fill(&self, lead: &Lead, started: Millis) -> Fill {
-        let view = Arc::clone(&self.view.borrow());
-        let (stamps, freshness) = match view.cache_group(lead.group()) {
-            Some(group) => {
-                let stamps = view.stamps_of(lead.hash().partition(), group);
-                (stamps, Freshness::for_group(&group.definition))
-            }
-            None => (Stamps::NOTHING, UNCACHED),
-        };
-        Fill {
-            stamps,
-            freshness,
-            now: self.clock.now(),
-            load_started: started,
-            random: fastrand::u64(..),
-        }
-    }
 }
-
-fn loaded(row: &Row) -> Loaded<'_> {
-    match row {
-        Ok(Some(value)) => Loaded::Value(value),
-        Ok(None) => Loaded::Absent,
-        Err(error) => Loaded::Failed(error.clone()),
-    }
-}
-
-/// Freshness for a group that was removed during a load: the result goes to the waiters and is not cached.
-const UNCACHED: Freshness = Freshness {
-    ttl_ms: 0,
-    jitter: 0,
-    stale_ms: 0,
-    stale_if_error_ms: 0,
-    negative_ttl_ms: 0,
-    error_ttl_ms: 0,
-    max_value_bytes: 0,
-};

@@ -11,6 +11,7 @@ mod followed;
 mod hits;
 mod lookup;
 mod reload;
+mod statements;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -227,6 +228,13 @@ impl ReadPath {
             | Operation::GetLastResort
             | Operation::Cached => self.read(&call, &key, Requirement::None, view, span),
             Operation::GetAfter | Operation::CachedAfter => self.read_after(call, key, view, span),
+            Operation::GetBehind => {
+                let call = Call {
+                    op: Operation::GetUnmarked as i32,
+                    ..call
+                };
+                self.read(&call, &key, Requirement::Behind, view, span)
+            }
             Operation::Delete | Operation::Expire => self.invalidate(call, key),
         }
     }
@@ -285,6 +293,11 @@ impl ReadPath {
         };
         let has_requirement = !matches!(requirement, Requirement::None);
         if group.definition.is_followed() || has_requirement {
+            if group.definition.statements().is_some()
+                && let Err((status, reason)) = statements::check_key(group, key, role)
+            {
+                return Dispatch::Now(context.refuse(call, group, status, reason));
+            }
             match self.plain_retention(&lookup.request, view) {
                 Some(retention) if !has_requirement => lookup.policy.retention = retention,
                 _ => return self.read_followed(&mut lookup, action, requirement, view),

@@ -74,6 +74,7 @@ fn view(epoch: u64, names: &[(&str, &str)]) -> Arc<View> {
             name: (*name).into(),
             generation: Generation(1),
             copies_since: Epoch(0),
+            derivation: None,
             definition,
         }
     };

@@ -54,6 +54,7 @@ fn view(assignment: Assignment) -> Arc<View> {
             name: name.into(),
             generation: Generation(1),
             copies_since: Epoch(0),
+            derivation: None,
             definition,
         });
     Arc::new(View::build("test", Epoch(6), members(2), &table, groups.collect()).unwrap())

@@ -31,11 +31,14 @@ use self::changes::ChangeSource;
 pub use self::error::OpenError;
 pub(crate) use self::pg_error::PgError;
 use self::pool::connections::Connection;
+use self::pool::discard::discard_on_cancel;
 use self::pool::lanes::LaneSlot;
 use self::pool::reservation::Budget;
 use self::pool::server::{Lane, Login, Server};
 use self::pool::server_limit::limit_warning;
+pub(crate) use self::pool::session::OUTPUT_SETTINGS;
 use self::query::plan_cache::CachedPlan;
+use self::query::results::StatementCache;
 use self::query::row_budget::{GroupBudget, RowBudget};
 use self::query::schema::Schema;
 use self::replica::Replicas;
@@ -48,6 +51,7 @@ use crate::config::{self, Pooler};
 use crate::ids::GroupId;
 use crate::metrics::{Histogram, Registry};
 use crate::ownership::fences::{Need, Position};
+use crate::statements::{Derivation, Statements};
 use crate::topology::model::group::CacheGroup;
 
 /// The minimum interval between slow statement warnings for one group.
@@ -126,6 +130,7 @@ struct GroupState {
     key_types: Mutex<KeyTypes>,
     /// The latest plan's warnings. Separate from `cached_plan`, so that the readiness probe does not wait.
     warnings: Mutex<Vec<String>>,
+    statements: Mutex<StatementCache>,
     /// When a slow statement was last logged.
     slow_logged_at: Mutex<Option<Instant>>,
 }
@@ -257,33 +262,6 @@ impl OriginState {
         if let Some(metrics) = self.metrics.get() {
             metrics.statements.increment(1);
             metrics.seconds.record(elapsed);
-        }
-    }
-}
-
-/// Runs `work` on the connection of `slot`, and discards the connection if the future is dropped early. The next
-/// statement would otherwise queue behind one that may never complete.
-async fn discard_on_cancel<T>(
-    slot: &LaneSlot<Connection, GroupId>,
-    work: impl Future<Output = Result<T, PgError>>,
-) -> Result<T, PgError> {
-    let mut guard = DiscardGuard(Some(slot));
-    let result = work.await;
-    guard.0 = None;
-    if slot.discard_if_expired() {
-        slot.retire();
-    }
-    result
-}
-
-/// Discards the connection when dropped.
-struct DiscardGuard<'a>(Option<&'a LaneSlot<Connection, GroupId>>);
-
-impl Drop for DiscardGuard<'_> {
-    fn drop(&mut self) {
-        if let Some(slot) = self.0 {
-            slot.discard();
-            slot.retire();
         }
     }
 }
@@ -448,6 +426,13 @@ impl Backend for Postgres {
             }
             Ok(findings)
         })
+    }
+
+    fn derive<'a>(
+        &'a self,
+        statements: &'a Statements,
+    ) -> BoxFuture<'a, Result<Arc<Derivation>, LoadError>> {
+        Box::pin(self.shared.derive(statements).err_into())
     }
 
     fn prepare(&self) -> BoxFuture<'_, Result<(), LoadError>> {

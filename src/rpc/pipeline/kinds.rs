@@ -23,6 +23,8 @@ pub(crate) enum Operation {
     /// `Get` at a last resort that an isolated node may serve from its cache. With a plain `Get`, that role always loads.
     /// Older nodes decode it as `Get`.
     GetLastResort = 7,
+    /// `GetUnmarked` of a result whose version is behind, so that the result is behind too.
+    GetBehind = 8,
 }
 
 /// How a response was served, if not normally by the key's owner. The discriminants are the wire values.
@@ -54,6 +56,7 @@ impl Call {
             op if op == Operation::CachedAfter as i32 => Operation::CachedAfter,
             op if op == Operation::GetUnmarked as i32 => Operation::GetUnmarked,
             op if op == Operation::GetLastResort as i32 => Operation::GetLastResort,
+            op if op == Operation::GetBehind as i32 => Operation::GetBehind,
             _ => Operation::Get,
         }
     }

@@ -1,8 +1,11 @@
 //! The commands that assign the change reader and record its progress. Pure.
 
+use std::sync::Arc;
+
 // A cycle with the parent module, whose `Command` wraps these.
 use super::{Command, DatabaseCommand, LogCommand};
 use crate::ids::{Epoch, GroupId, NodeId};
+use crate::statements::Derivation;
 use crate::topology::model::changes::{Assignee, Started};
 use crate::topology::model::follow::ResetReason;
 
@@ -13,6 +16,14 @@ pub(crate) struct UpdateFingerprint {
     /// The ID of the group's start. The command is refused for any other.
     pub(crate) start: u64,
     pub(crate) fingerprint: u64,
+}
+
+/// Starts a statement group together with the dependencies that the reader invalidates.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct StartStatements {
+    /// Must be a [`FollowCommand::StartFollowing`].
+    pub(crate) start: FollowCommand,
+    pub(crate) derivation: Arc<Derivation>,
 }
 
 /// A change to the [`ChangesState`](crate::topology::model::changes::ChangesState). A command is refused unless its

@@ -1,5 +1,6 @@
 //! The command version that a group's options need. Pure.
 
+use crate::statements::STATEMENTS_VERSION;
 use crate::topology::model::audit::AUDIT_VERSION;
 use crate::topology::model::follow::FOLLOW_VERSION;
 use crate::topology::model::group::{
@@ -10,6 +11,9 @@ use crate::topology::model::keys::KeyType;
 
 /// Returns the lowest command version that supports every option in `definition`.
 pub(super) fn required_version(definition: &GroupDefinition) -> u32 {
+    if definition.statements().is_some() {
+        return STATEMENTS_VERSION;
+    }
     if definition.has_memory_share() {
         return MEMORY_SHARE_VERSION;
     }
@@ -40,6 +44,7 @@ pub(super) fn required_version(definition: &GroupDefinition) -> u32 {
         } if key_columns.len() > 1 || *value == GroupValue::Row => return 4,
         GroupSource::Table { key_type, .. } => *key_type,
         GroupSource::Query { key_type, .. } => Some(*key_type),
+        GroupSource::Statements(_) => None,
     };
     match key_type {
         Some(KeyType::Smallint | KeyType::Integer | KeyType::Date) => 4,

@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 // An import cycle: `Command` delegates its `SetGroups` and `Audited` variants to `LogCommand`.
 use super::Command;
-use super::follow::UpdateFingerprint;
+use super::follow::{StartStatements, UpdateFingerprint};
 use super::group_version::required_version;
 use super::identity::IdentityCommand;
+use crate::statements::STATEMENTS_VERSION;
 use crate::topology::model::audit::AUDIT_VERSION;
 use crate::topology::model::changes::FINGERPRINT_UPDATE_VERSION;
 use crate::topology::model::group::GroupDefinition;
@@ -25,6 +26,8 @@ pub(crate) enum LogCommand {
     Identity(IdentityCommand),
     /// Changes a followed group's fingerprint without a reset.
     UpdateFingerprint(UpdateFingerprint),
+    /// Starts following a statement group.
+    StartStatements(StartStatements),
 }
 
 /// A new revision of the groups.
@@ -73,6 +76,7 @@ impl LogCommand {
                 .max(AUDIT_VERSION),
             Self::Identity(_) => IDENTITY_VERSION,
             Self::UpdateFingerprint(_) => FINGERPRINT_UPDATE_VERSION,
+            Self::StartStatements(_) => STATEMENTS_VERSION,
         }
     }
 }

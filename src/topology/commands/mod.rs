@@ -15,9 +15,9 @@ pub(super) mod runs;
 use std::sync::Arc;
 
 pub use self::database::{DatabaseCommand, Observation};
-pub(crate) use self::follow::UpdateFingerprint;
 #[doc(hidden)]
 pub use self::follow::{FollowCommand, ReaderHeader};
+pub(crate) use self::follow::{StartStatements, UpdateFingerprint};
 pub(crate) use self::identity::{AdoptIdentity, IdentityCommand, ReportIdentity};
 pub(crate) use self::log::{AuditedCommand, LogCommand, SetDefinitions};
 use crate::hash::{HASH_NAME, PARTITIONS};
@@ -48,10 +48,11 @@ pub use crate::compat::command::{Audited, SetGroups};
 /// - 14: the database identity, and reports of a database shutdown.
 /// - 15: a followed group's fingerprint changes without a reset.
 /// - 16: groups with `memory_share`.
+/// - 17: statement groups.
 ///
 /// The previous release must be able to apply the Raft log until the operator finalizes an upgrade, so commands above
 /// [`UNFINALIZED_VERSION`] are used only once the cluster is finalized at their version.
-pub const COMMAND_VERSION: u32 = 16;
+pub const COMMAND_VERSION: u32 = 17;
 
 /// Commands up to this version need no finalization and are used as soon as every member supports them. This is the
 /// version of the oldest compatible release.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::follow::{Consistency, Follow};
 use super::keys::KeyType;
 use crate::ids::{Epoch, Generation, GroupId};
+use crate::statements::{Derivation, Statements};
 
 #[cfg_attr(test, expect(deprecated, reason = "released path"))]
 pub use crate::compat::group::{Group, GroupSpec, Source, TableValue};
@@ -24,6 +25,15 @@ pub(crate) struct CacheGroup {
     pub(crate) copies_since: Epoch,
     /// The group's definition.
     pub(crate) definition: GroupDefinition,
+    /// For a statement group: the analysis of its latest start, unless its statements have changed since.
+    pub(crate) derivation: Option<Arc<Derivation>>,
+}
+
+impl CacheGroup {
+    /// Whether `key` is a version key of a statement group.
+    pub(crate) fn is_version(&self, key: &[u8]) -> bool {
+        self.definition.statements().is_some() && crate::statements::keys::is_version(key)
+    }
 }
 
 /// The `negative_ttl` of a group that sets none.
@@ -103,6 +113,15 @@ impl GroupDefinition {
     #[inline]
     pub(crate) fn is_followed(&self) -> bool {
         self.follow.is_some()
+    }
+
+    /// The statements of a statement group.
+    #[inline]
+    pub(crate) fn statements(&self) -> Option<&Arc<Statements>> {
+        match &self.source {
+            GroupSource::Statements(statements) => Some(statements),
+            GroupSource::Table { .. } | GroupSource::Query { .. } => None,
+        }
     }
 
     /// Whether both definitions have the same `follow` list, ignoring the other `follow` options.
@@ -274,6 +293,8 @@ pub(crate) enum GroupSource {
         /// The type of keys.
         key_type: KeyType,
     },
+    /// An application's own statements, whose invalidation is derived.
+    Statements(Arc<Statements>),
 }
 
 impl GroupSource {
@@ -281,7 +302,7 @@ impl GroupSource {
     pub(crate) fn key_parts(&self) -> usize {
         match self {
             Self::Table { key_columns, .. } => key_columns.len(),
-            Self::Query { .. } => 1,
+            Self::Query { .. } | Self::Statements(_) => 1,
         }
     }
 }

@@ -98,7 +98,7 @@ impl KeyType {
         self.is_canonical(&canonical).then_some(canonical)
     }
 
-    fn is_canonical(self, text: &str) -> bool {
+    pub(crate) fn is_canonical(self, text: &str) -> bool {
         match self {
             Self::Text => !text.contains('\0'),
             Self::Smallint => is_number(text) && text.parse::<i16>().is_ok(),
@@ -109,7 +109,7 @@ impl KeyType {
         }
     }
 
-    fn expects(self) -> &'static str {
+    pub(crate) fn expects(self) -> &'static str {
         match self {
             Self::Text => "UTF-8 text without NUL bytes",
             Self::Smallint => "a 16-bit integer without spaces, leading zeros or a plus sign",

@@ -6,6 +6,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use super::follow::OnChange;
+use super::group::OnPrimaryDown;
+use crate::statements::MAX_STATEMENTS;
 use crate::topology::model::group::{
     GroupDefinition, GroupSource, GroupValue, MAX_COPIES, MAX_KEY_COLUMNS, MIN_MEMORY_SHARE,
 };
@@ -203,17 +206,28 @@ fn invalid_source_field(source: &GroupSource, is_extended: bool) -> Option<&'sta
             (!(is_statement_text(statement) && statement.contains("$1"))).then_some("query")
         }
         GroupSource::Query { statement, .. } => (!is_statement(statement)).then_some("query"),
+        GroupSource::Statements(statements) => {
+            let mut texts = statements.texts().iter();
+            let is_valid = (1..=MAX_STATEMENTS).contains(&texts.len())
+                && texts.all(|(name, sql)| is_group_name(name) && is_statement_text(sql));
+            (!is_valid).then_some("statements")
+        }
     }
 }
 
 /// Whether `definition` has no `follow`, or one that fits its source.
 fn is_follow_valid(definition: &GroupDefinition) -> bool {
     let Some(follow) = definition.follow.as_ref() else {
-        return true;
+        return definition.statements().is_none();
     };
-    let has_tables =
-        matches!(definition.source, GroupSource::Table { .. }) || !follow.tables.is_empty();
-    has_tables && follow.is_valid(definition.source.key_parts())
+    let fits_source = match definition.source {
+        GroupSource::Table { .. } => true,
+        GroupSource::Query { .. } => !follow.tables.is_empty(),
+        GroupSource::Statements(_) => {
+            follow.tables.is_empty() && follow.on_change == OnChange::Drop
+        }
+    };
+    fits_source && follow.is_valid(definition.source.key_parts())
 }
 
 /// The first field of `definition` that the groups file does not allow, if any.
@@ -247,6 +261,10 @@ pub(crate) fn invalid_field(definition: &GroupDefinition) -> Option<&'static str
         ("copies", (1..=MAX_COPIES).contains(&definition.copies)),
         ("max_age", definition.max_age <= MAX_TTL),
         ("near_cache", is_near_cache),
+        (
+            "on_primary_down",
+            definition.statements().is_none() || definition.on_primary_down == OnPrimaryDown::Fail,
+        ),
         (
             "memory_share",
             (MIN_MEMORY_SHARE..=1.0).contains(&definition.memory_share),

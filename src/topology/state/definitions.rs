@@ -74,6 +74,11 @@ pub(super) fn text_bytes(name: &str, definition: &GroupDefinition) -> usize {
             statement,
             key_type: _,
         } => statement.len(),
+        GroupSource::Statements(statements) => statements
+            .texts()
+            .iter()
+            .map(|(name, sql)| list_bytes(&[name, sql]))
+            .sum(),
     };
     name.len()
         + source

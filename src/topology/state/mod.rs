@@ -444,7 +444,8 @@ impl State {
         let groups = self.groups.values().cloned().collect();
         let cluster = self.cluster.to_string();
         let view = View::build(cluster, self.epoch, self.ring(), &self.table, groups)?;
-        let view = view.at_version(self.version);
+        let mut view = view.at_version(self.version);
+        view.database.clone_from(&self.identity.adopted);
         Ok(view.with_changes(self.changes.clone()))
     }
 

@@ -33,6 +33,7 @@ pub(crate) fn static_view(
             name: name.into(),
             generation: Generation(1),
             copies_since: Epoch(0),
+            derivation: None,
             definition,
         });
     View::build(Arc::from(CLUSTER), EPOCH, members, &table, groups.collect())

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use crate::compat::Mirror;
 use crate::hash::KeyHash;
 use crate::ids::{Epoch, GroupId, NodeId, Partition, Tenure};
+use crate::topology::model::identity::DatabaseIdentity;
 
 use crate::topology::model::changes::{ChangesState, Following};
 use crate::topology::model::group::CacheGroup;
@@ -42,6 +43,8 @@ pub struct View {
     groups: Box<[Arc<CacheGroup>]>,
     groups_by_name: HashMap<Arc<str>, Arc<CacheGroup>, foldhash::fast::RandomState>,
     normalizes_uuids: bool,
+    /// The database that the cluster has adopted.
+    pub(crate) database: Option<DatabaseIdentity>,
     changes: ChangesState,
     /// Sorted by group ID.
     following: Box<[(GroupId, Following)]>,
@@ -169,6 +172,7 @@ impl View {
             groups_by_name: groups.iter().map(|g| (g.name.clone(), g.clone())).collect(),
             groups,
             normalizes_uuids: false,
+            database: None,
             changes: ChangesState::default(),
             following: Box::default(),
             mirror: Mirror::default(),

@@ -48,6 +48,7 @@ fn group(id: u32, name: &str) -> CacheGroup {
         name: name.into(),
         generation: Generation(1),
         copies_since: Epoch(0),
+        derivation: None,
         definition,
     }
 }

@@ -14,6 +14,7 @@ use gcache::topology::model::follow::ResetReason;
 use super::bugs::Bug;
 use super::database::{Record, Source, Table, Update};
 use super::nodes::SpareSlot;
+use super::statements::version_key;
 use super::world::{ACCOUNTS, GROUPS, LOAD_ENDS, World, node_id, node_index};
 use crate::queue::{MILLISECOND, Micros};
 
@@ -54,7 +55,11 @@ fn key(row: usize) -> Bytes {
     Bytes::from(vec![row as u8])
 }
 
-fn work(group: GroupId, update: Update) -> Work {
+fn work(group: GroupId, update: Update, has_statements: bool) -> Work {
+    if has_statements {
+        let key = key(version_key(group, update.table, update.row).row);
+        return Work::Key { group, key };
+    }
     let (key, reason) = (key(update.row), ResetReason::ResetTable);
     match update.table {
         Table::Accounts | Table::NewAccounts | Table::Items => Work::Key { group, key },
@@ -79,13 +84,13 @@ impl Session {
     }
 
     /// Decodes the flushed records, streaming the changes of open transactions.
-    fn decode(&mut self, wal: &[Record]) {
+    fn decode(&mut self, wal: &[Record], has_statements: bool) {
         for (index, record) in wal.iter().enumerate().skip(self.cursor) {
             match *record {
                 Record::Update(xid, update) => {
                     for (group, extracted) in &self.groups {
                         if extracted.source.tables().contains(&update.table) {
-                            let (xid, work) = (xid as u32, work(*group, update));
+                            let (xid, work) = (xid as u32, work(*group, update, has_statements));
                             self.reader.event(Event::Change { xid, work });
                         }
                     }
@@ -230,7 +235,7 @@ impl World {
 
     fn mappings(&self, source: Source) -> u16 {
         match self.bug {
-            _ if source != Source::Orders => 0,
+            _ if source != Source::Orders || self.statements.is_enabled => 0,
             Some(Bug::NoMappingRounds) => 0,
             Some(Bug::OneMappingRound) => 1,
             _ => 2,
@@ -366,7 +371,7 @@ impl World {
             let is_congested = session.reader.is_congested(world.clock(session.node));
             let is_open = session.slot.is_some() && flushed >= session.skips_until;
             if is_open && flushed >= session.cursor && !is_congested {
-                session.decode(&world.database.wal[..flushed]);
+                session.decode(&world.database.wal[..flushed], world.statements.is_enabled);
             }
         });
     }

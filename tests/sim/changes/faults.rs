@@ -30,9 +30,15 @@ enum Fault {
     Unresolvable(u64),
     StallStandby(u64),
     RestartDatabase,
+    /// A clean shutdown, which loses no WAL.
+    StopDatabase(u64),
     Promote,
     /// Later writes would invalidate a stale entry before a read finds it.
     PauseWrites(u64),
+    /// After a gap, a read with `Gcache-After` would replace a retained version before a plain read carries it over.
+    PauseTokens(u64),
+    /// The frontend reads from standbys instead of the node.
+    FailOver(usize, u64),
 }
 
 /// A former reader and its former spare run on. A group is redefined, and then that spare takes over.
@@ -65,7 +71,57 @@ const SKIPPED_GROUP: [(u64, Fault); 4] = [
 const OLD_DEFINITION: [(u64, Fault); 2] =
     [(1500, Fault::StallLog(0, 2000)), (1600, Fault::Redefine)];
 
+/// A gap loses invalidations, and the former reader keeps two nodes current that learn of the gap late.
+const UNNOTICED_GAP: [(u64, Fault); 7] = [
+    (2000, Fault::Cut(1, 300)),
+    (2000, Fault::Cut(2, 300)),
+    (2000, Fault::PauseTokens(1000)),
+    (2200, Fault::StallLog(0, 1500)),
+    (2200, Fault::StallLog(3, 1500)),
+    (2200, Fault::PauseWrites(2000)),
+    (2250, Fault::SetRoles(2, 1)),
+];
+
+/// An idle database stops for longer than `max_staleness`.
+const OUTAGE: [(u64, Fault); 3] = [
+    (500, Fault::PauseWrites(6000)),
+    (2500, Fault::StopDatabase(2000)),
+    (4400, Fault::PauseTokens(2000)),
+];
+
 impl World {
+    /// Plans the faults of a history of statement groups.
+    pub(super) fn plan_statement_faults(&mut self) {
+        // Varies which results share a node with their versions.
+        for shard in 0..SHARDS {
+            let node = self.dice.within(0..NODES as u64) as usize;
+            self.move_shard(shard, node);
+        }
+        match self.dice.within(0..10) {
+            0 => {
+                // An overflow would reset the groups.
+                self.workload.max_pending = 1 << 20;
+                self.statements.quiet_from = Some(2 * SECOND);
+                return self.schedule(&OUTAGE);
+            }
+            1 => return self.schedule(&UNNOTICED_GAP),
+            2 => self.schedule(&UNNOTICED_GAP),
+            3 => {
+                let (at_ms, ms) = (self.dice.within(1000..4000), self.dice.within(500..2500));
+                self.schedule(&[(at_ms, Fault::StopDatabase(ms))]);
+            }
+            4 => {
+                // A change of any other version would replace the result.
+                (self.workload.tables, self.workload.groups) =
+                    (vec![Table::Accounts], vec![ACCOUNTS]);
+                self.schedule(&[1, 3].map(|node| (2000, Fault::FailOver(node, 3000))));
+            }
+            5 => self.schedule(&[(2000, Fault::Cut(3, 2500))]),
+            _ => {}
+        }
+        self.plan_faults();
+    }
+
     /// Plans random faults. Some histories begin with a sequence that would rarely arise by chance.
     pub(super) fn plan_faults(&mut self) {
         let (mut faults, table) = match self.dice.within(0..20) {
@@ -90,7 +146,11 @@ impl World {
                 faults.push((pause_at_ms, Fault::PauseWrites(1500)));
             }
         }
-        for (at_ms, fault) in faults {
+        self.schedule(&faults);
+    }
+
+    fn schedule(&mut self, faults: &[(u64, Fault)]) {
+        for &(at_ms, fault) in faults {
             self.later(at_ms * MILLISECOND, move |world| world.inject(fault));
         }
     }
@@ -148,7 +208,14 @@ impl World {
             Fault::Unresolvable(ms) => self.unresolvable_until = until(ms),
             Fault::StallStandby(ms) => self.database.standby_stalled_until = until(ms),
             Fault::RestartDatabase => self.crash_database(false),
+            Fault::StopDatabase(ms) => {
+                self.flush();
+                self.crash_database(false);
+                self.database.down_until = until(ms);
+            }
             Fault::Promote => self.crash_database(true),
+            Fault::PauseTokens(ms) => self.statements.tokens_paused_until = until(ms),
+            Fault::FailOver(node, ms) => self.statements.avoided_until[node] = until(ms),
             Fault::PauseWrites(ms) => self.workload.writes_paused_until = until(ms),
         }
     }
@@ -199,6 +266,7 @@ impl World {
         }
         for shard in 0..SHARDS {
             if !up.contains(&self.head.owners[shard]) {
+                self.promote_copies(shard);
                 self.move_shard(shard, up[shard % up.len()]);
             }
         }

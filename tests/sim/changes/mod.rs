@@ -5,7 +5,7 @@
 //!
 //! `database` is PostgreSQL, `driver` the reader's task, `nodes` the subscribers and the spare, `reads` the cache and its
 //! clients, `near_cache` a frontend's stream leases, `oracle` the guarantees. `bugs` shows that the oracle catches each bug
-//! that the protocol is there to prevent.
+//! that the protocol is there to prevent. `statements` has separate histories, in which the groups are statement groups.
 //!
 //! `GCACHE_SIM_SEEDS` and `GCACHE_SIM_SEED` are as for the other simulations.
 
@@ -17,6 +17,7 @@ mod near_cache;
 mod nodes;
 mod oracle;
 mod reads;
+mod statements;
 mod world;
 
 use self::bugs::Bug;
@@ -55,10 +56,14 @@ fn run(seed: u64, bug: Option<Bug>) -> Result<Counts, String> {
     result.map_err(|violation| format!("seed {seed}: {violation}"))
 }
 
-#[test]
-fn no_history_of_changes_breaks_a_promise() {
+/// A kind of history, such as [`run`].
+type Run = fn(u64, Option<Bug>) -> Result<Counts, String>;
+
+/// Runs a batch of histories. One of at least the default size must contain all that is `expected`.
+#[expect(clippy::print_stdout, reason = "the summary of a test")]
+fn assert_no_violation(run: Run, default_histories: u64, expected: &[&str]) {
     let first = crate::number("GCACHE_SIM_SEED", 0);
-    let histories = crate::number("GCACHE_SIM_SEEDS", HISTORIES);
+    let histories = crate::number("GCACHE_SIM_SEEDS", default_histories);
     let mut total = Counts::new();
     for seed in first..first + histories {
         for (name, count) in run(seed, None).unwrap_or_else(|it| panic!("{it}")) {
@@ -66,12 +71,17 @@ fn no_history_of_changes_breaks_a_promise() {
         }
     }
     println!("{histories} histories, {total:?}");
-    if histories >= HISTORIES {
-        for name in EXPECTED {
+    if histories >= default_histories {
+        for name in expected {
             let count = total.get(name).copied().unwrap_or(0);
             assert!(count >= 10, "{name}: {count} in {histories} histories");
         }
     }
+}
+
+#[test]
+fn no_history_of_changes_breaks_a_promise() {
+    assert_no_violation(run, HISTORIES, &EXPECTED);
 }
 
 /// A full window takes longer than the reader's timeout for a batch, so resending on a timer would never catch up.

@@ -11,8 +11,9 @@ use gcache::ownership::loans::LOAN_MAX_MS;
 
 use super::bugs::Bug;
 use super::database::ROWS;
-use super::oracle::{Expectation, Value};
-use super::reads::Key;
+use super::oracle::Expectation;
+use super::reads::{Key, Payload};
+use super::statements::VERSION_ROWS;
 use super::world::{ACCOUNTS, LOAD_ENDS, NODES, ORDERS, World};
 use crate::dice::Dice;
 use crate::queue::{MILLISECOND, Micros};
@@ -27,7 +28,7 @@ pub(super) struct NearCache {
     dice: Dice,
     /// The rate of the frontend's clock, in thousandths.
     clock_rate: u64,
-    store: Store<Value>,
+    store: Store<Payload>,
     /// By node.
     streams: Vec<Stream>,
 }
@@ -84,12 +85,20 @@ impl NearCache {
 }
 
 /// Calls `operation` with the key as the near cache takes it.
-fn with_key<T>(key: Key, operation: impl FnOnce(&near_cache::Key<'_>) -> T) -> T {
-    let bytes = [key.row as u8];
+fn with_key<T>(
+    key: Key,
+    digest: Option<u128>,
+    operation: impl FnOnce(&near_cache::Key<'_>) -> T,
+) -> T {
+    let mut bytes = vec![key.row as u8];
+    let hash = KeyHash::of(key.group, &bytes);
+    if let Some(digest) = digest {
+        bytes.extend(digest.to_be_bytes());
+    }
     operation(&near_cache::Key {
         group: key.group,
         key: &bytes,
-        hash: KeyHash::of(key.group, &bytes),
+        hash,
     })
 }
 
@@ -103,10 +112,10 @@ impl World {
         let (now, delay) = (self.frontend_clock(), self.near.delay(100));
         self.later(delay, move |world| {
             let store = &world.near.store;
-            let found = with_key(key, |key| {
+            let found = with_key(key, None, |key| {
                 store.get(key, now, |entry, age| (*entry.value(), age))
             });
-            if let Found::Hit((value, age_ms)) = found {
+            if let Found::Hit((Payload::Row(value), age_ms)) = found {
                 world.count("near-cache hit");
                 if age_ms > LOAN_MAX_MS {
                     world.count("renewed near-cache hit");
@@ -116,8 +125,16 @@ impl World {
         });
     }
 
+    /// Looks up a version or a result.
+    pub(super) fn find_in_near_cache(&self, key: Key, digest: Option<u128>) -> Option<Payload> {
+        let (store, now) = (&self.near.store, self.frontend_clock());
+        with_key(key, digest, |key| {
+            store.peek(key, now, |entry, _| *entry.value())
+        })
+    }
+
     /// Lends an unmarked hit, if the frontend wants it.
-    pub(super) fn fill_near_cache(&mut self, node: usize, key: Key, value: Value) {
+    pub(super) fn fill_near_cache(&mut self, node: usize, key: Key, value: Payload) {
         if ![ACCOUNTS, ORDERS].contains(&key.group) || !self.acts_as_owner(node, key) {
             return;
         }
@@ -127,7 +144,7 @@ impl World {
         let Stream {
             tracker, holder, ..
         } = &mut streams[node];
-        with_key(key, |key| {
+        with_key(key, value.digest(), |key| {
             if store.get(key, sent_at, |_, _| ()) == Found::Wanted {
                 let fill = holder.begin_fill(key.hash, sent_at);
                 let loan = tracker.lend(key.hash, epoch, 100, now).then_some(Loan {
@@ -145,7 +162,7 @@ impl World {
     pub(super) fn recall(&mut self, node: usize, key: Key) {
         let now = self.clock(node);
         let tracker = &mut self.near.streams[node].tracker;
-        with_key(key, |key| tracker.recall(key.hash, now));
+        with_key(key, None, |key| tracker.recall(key.hash, now));
     }
 
     /// Resets the node's tracker for a view that it has applied. Another task does that, and may be late.
@@ -200,8 +217,13 @@ impl World {
 
     fn validity(&self, node: usize) -> Validity {
         let (applied, coverage) = (&self.nodes[node].applied, &self.nodes[node].coverage);
+        let rows = if self.statements.is_enabled {
+            VERSION_ROWS
+        } else {
+            ROWS
+        };
         let current_until = |group| {
-            let partitions = (0..ROWS).map(|row| Key { group, row }.partition());
+            let partitions = (0..rows).map(|row| Key { group, row }.partition());
             let owned = partitions.filter(|partition| applied.owner(*partition) == node);
             let until = coverage.all_current_until(&self.scope(node, group, Partition(0)), owned);
             (group, until.unwrap_or(Millis(0)))

@@ -316,6 +316,7 @@ impl World {
                 late.push((index, key));
             } else if self.acts_as_owner(node, key) && !self.dice.chance(20) {
                 self.cache.invalidate(key);
+                self.statements.entries.invalidate(key);
                 self.recall(node, key);
             } else {
                 failed.push(index);

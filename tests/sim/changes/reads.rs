@@ -9,10 +9,12 @@ use std::mem;
 use gcache::changes::{After, Read, ReadPlan};
 use gcache::hash::KeyHash;
 use gcache::ids::{Generation, GroupId, Partition};
+use gcache::statements::versions::{RESULT_HEADER_BYTES, Version};
 
 use super::bugs::Bug;
 use super::database::ROWS;
 use super::oracle::{Expectation, Value};
+use super::statements::Step;
 use super::world::{BALANCES, LOAD_ENDS, NODES, World};
 use crate::queue::{MILLISECOND, Micros};
 
@@ -34,13 +36,37 @@ impl Key {
     }
 }
 
+/// What a key holds. Statement groups have versions and results instead of rows.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Payload {
+    Row(Value),
+    Version(Version),
+    Result {
+        /// The rest of its key, which is not hashed.
+        digest: u128,
+        header: [u8; RESULT_HEADER_BYTES],
+        value: Value,
+    },
+}
+
+impl Payload {
+    pub(super) fn digest(self) -> Option<u128> {
+        match self {
+            Self::Result { digest, .. } => Some(digest),
+            Self::Row(_) | Self::Version(_) => None,
+        }
+    }
+}
+
 /// A read in progress.
 #[derive(Clone, Copy)]
 pub(super) struct Client {
-    key: Key,
-    after: Option<After>,
-    expected: Expectation,
-    is_behind: bool,
+    pub(super) key: Key,
+    pub(super) after: Option<After>,
+    pub(super) expected: Expectation,
+    pub(super) is_behind: bool,
+    /// Set if the key is a version or a result.
+    pub(super) step: Option<Step>,
 }
 
 struct Flight {
@@ -98,6 +124,9 @@ impl World {
             began_at: now,
             rows_until: if is_strict { Some(now) } else { rows_until },
         };
+        if self.statements.is_enabled {
+            return self.read_statement(key, after, expected);
+        }
         if expected.rows_until.is_none() {
             self.read_near_cache(key, expected);
         }
@@ -119,6 +148,7 @@ impl World {
             after,
             expected,
             is_behind: false,
+            step: None,
         };
         self.on_node(node, 1, move |world| world.serve(node, client));
     }
@@ -145,7 +175,7 @@ impl World {
         }
     }
 
-    fn await_barrier(&mut self, node: usize, client: Client) {
+    pub(super) fn await_barrier(&mut self, node: usize, client: Client) {
         let request = self.nodes[node].coverage.next_request();
         self.nodes[node].waiting.push((request, client));
         self.request_barrier(node, false);
@@ -173,10 +203,13 @@ impl World {
         let scope = self.scope(node, client.key.group, client.key.partition());
         let (is_owner, now) = (self.acts_as_owner(node, client.key), self.clock(node));
         let plan = (self.nodes[node].coverage).plan_after_barrier(&scope, request, is_owner, now);
-        self.follow_plan(node, client, plan, "hit after barrier");
+        match client.step {
+            Some(step) => self.look_up(node, client, step, plan),
+            None => self.follow_plan(node, client, plan, "hit after barrier"),
+        }
     }
 
-    fn generation(&self, node: usize, group: GroupId) -> Generation {
+    pub(super) fn generation(&self, node: usize, group: GroupId) -> Generation {
         let group = self.nodes[node].applied.view.group(group);
         group.expect("all groups exist").generation
     }
@@ -208,7 +241,7 @@ impl World {
                 if !client.is_behind {
                     self.count(hit);
                     self.lend(node, key, value);
-                    self.fill_near_cache(node, key, value);
+                    self.fill_near_cache(node, key, Payload::Row(value));
                 }
             }
             Some((generation, value))

@@ -19,6 +19,7 @@ use super::near_cache::NearCache;
 use super::nodes::Node;
 use super::oracle::{MAX_STALENESS, Oracle};
 use super::reads::Cache;
+use super::statements::Statements;
 use crate::cluster;
 use crate::dice::Dice;
 use crate::queue::{MILLISECOND, Micros, Queue, SECOND};
@@ -85,6 +86,7 @@ pub(super) struct World {
     pub(super) is_disturbed: bool,
     pub(super) cache: Cache,
     pub(super) near: NearCache,
+    pub(super) statements: Statements,
     pub(super) oracle: Oracle,
     ends_at: Micros,
     counts: Counts,
@@ -177,6 +179,14 @@ impl World {
         Self::with_faults(seed, bug, Self::plan_faults)
     }
 
+    /// A history of statement groups.
+    pub(super) fn with_statements(seed: u64, bug: Option<Bug>) -> Self {
+        Self::with_faults(seed, bug, |world| {
+            world.statements.is_enabled = true;
+            world.plan_statement_faults();
+        })
+    }
+
     /// A history whose only fault is a link to one node that needs `batch_time` for each batch of keys.
     pub(super) fn with_slow_link(seed: u64, batch_time: Micros) -> Self {
         Self::with_faults(seed, None, |world| {
@@ -213,6 +223,7 @@ impl World {
             unresolvable_until: 0,
             is_disturbed: false,
             cache: Cache::default(),
+            statements: Statements::default(),
             ends_at: HISTORY_ENDS,
             counts: Counts::new(),
             queue: Queue::new(),

@@ -28,7 +28,7 @@ const MARKS: [&str; 4] = ["behind", "standby", "last-resort", "isolated"];
 const TOKEN: &str =
     "select left(pg_walfile_name(l), 8) || ':' || l from pg_current_wal_insert_lsn() l";
 
-/// Values that each kind of read must return, and that plain reads must get from the near cache.
+/// Values that each kind of read must return. Statements need as many hits, and plain reads as many local ones.
 const SERVED_MIN: u64 = 100;
 
 const KEPT_VIOLATIONS: usize = 20;
@@ -46,7 +46,7 @@ struct Kind {
     protocol: Protocol,
 }
 
-const KINDS: [Kind; 7] = [
+const KINDS: [Kind; 11] = [
     Kind::new(Mode::Plain, Protocol::Http),
     Kind::new(Mode::Plain, Protocol::Resp),
     Kind::new(Mode::Now, Protocol::Http),
@@ -54,6 +54,10 @@ const KINDS: [Kind; 7] = [
     Kind::new(Mode::Now, Protocol::RespStrict),
     Kind::new(Mode::Token, Protocol::Http),
     Kind::new(Mode::Token, Protocol::Resp),
+    Kind::new(Mode::Plain, Protocol::HttpStatement),
+    Kind::new(Mode::Plain, Protocol::RespQuery),
+    Kind::new(Mode::Now, Protocol::HttpStatement),
+    Kind::new(Mode::Token, Protocol::RespQuery),
 ];
 
 impl Kind {
@@ -129,9 +133,13 @@ impl Clients {
         (clients, tasks)
     }
 
-    /// Reads that returned a value so far.
+    /// Reads that returned a value so far: those of table groups or those of statements, whichever are fewer.
     pub(super) fn reads(&self) -> u64 {
-        self.counts.lock().values().map(|it| it.served).sum()
+        let mut served = [0; 2];
+        for (kind, counts) in self.counts.lock().iter() {
+            served[usize::from(kind.protocol.is_statement())] += counts.served;
+        }
+        served[0].min(served[1])
     }
 
     /// Waits for this many [`reads`](Self::reads), as long as they progress.
@@ -153,9 +161,15 @@ impl Clients {
     pub(super) fn gaps(&self) -> Vec<String> {
         let counts = self.counts.lock();
         let gap = |kind: &Kind| {
-            let (served, local) = counts.get(kind).map_or((0, 0), |it| (it.served, it.local));
-            let is_rare = served < SERVED_MIN || (kind.mode == Mode::Plain && local < SERVED_MIN);
-            is_rare.then(|| format!("{kind:?}: {served} values, {local} from the near cache"))
+            let (served, hits, local) = counts
+                .get(kind)
+                .map_or((0, 0, 0), |it| (it.served, it.hits, it.local));
+            let is_rare = served < SERVED_MIN
+                || (kind.mode == Mode::Plain && local < SERVED_MIN)
+                || (kind.protocol.is_statement() && hits < SERVED_MIN);
+            is_rare.then(|| {
+                format!("{kind:?}: {served} values, {hits} hits, {local} from the near cache")
+            })
         };
         KINDS.iter().filter_map(gap).collect()
     }

@@ -32,10 +32,13 @@ use crate::testkit::wait::until;
 /// Shorter than a node's failover, so that faults make keys behind.
 const MAX_STALENESS: Duration = Duration::from_secs(2);
 
-/// The options of `accounts`, and a strict group on the same table.
+/// The options of `accounts`, and a strict group and a statement group on the same table.
 const GROUP: &str = "max_staleness = '2s'\ncopies = 2\nnear_cache = true\n\
     [groups.strict]\ntable = 'accounts'\nkey_column = 'id'\nvalue_column = 'version'\n\
-    ttl = '1h'\nfollow = true\nconsistency = 'strict'\ncopies = 2\n";
+    ttl = '1h'\nfollow = true\nconsistency = 'strict'\ncopies = 2\n\
+    [groups.statements]\nttl = '1h'\nfollow = true\nmax_staleness = '2s'\ncopies = 2\nnear_cache = true\n\
+    [groups.statements.statements]\naccount = 'select version from accounts where id = $1'\n\
+    pair = 'select a.version from accounts a, accounts b where a.id = $1 and b.id = $2'\n";
 
 /// Longer than the failure detector needs.
 const FREEZE: Duration = Duration::from_secs(8);
@@ -212,6 +215,12 @@ impl Soak {
             .map(Process::stderr)
             .unwrap_or_default();
         ensure!(!errors.contains("ERROR"), "a write failed: {errors}");
+        let violations = self.clients.violations();
+        ensure!(
+            violations.is_empty(),
+            "violations: {violations:#?}{}",
+            self.clients.report()
+        );
         Ok(())
     }
 

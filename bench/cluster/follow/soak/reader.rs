@@ -3,8 +3,10 @@
 use std::io;
 use std::net::SocketAddr;
 
+use serde_json::Value;
+
 use crate::follow::testbed::read;
-use crate::testkit::http::Connection;
+use crate::testkit::http::{Answer, Connection, request};
 use crate::testkit::resp::{Client, Reply, encode};
 
 /// The RESP errors that faults explain.
@@ -17,6 +19,16 @@ pub(super) enum Protocol {
     Resp,
     /// A plain `GET` of the group `strict`, which needs neither `AFTER` nor marks.
     RespStrict,
+    /// A statement with one version, by name.
+    HttpStatement,
+    /// A statement with two versions, by `GCACHE.QUERY`.
+    RespQuery,
+}
+
+impl Protocol {
+    pub(super) fn is_statement(self) -> bool {
+        matches!(self, Self::HttpStatement | Self::RespQuery)
+    }
 }
 
 /// The addresses of the frontend.
@@ -33,10 +45,32 @@ pub(super) struct Response {
     pub(super) cache_status: String,
 }
 
+impl Response {
+    fn from_http(answer: &Answer) -> Option<Self> {
+        (answer.status < 500).then(|| Self {
+            body: answer.text(),
+            cache_status: answer.cache_status().to_owned(),
+        })
+    }
+
+    /// Reduces a JSON body to the field at `pointer`. Any other body becomes a description.
+    fn field(mut self, pointer: &str) -> Self {
+        let json: Value = serde_json::from_str(&self.body).unwrap_or_default();
+        self.body = match json.pointer(pointer) {
+            Some(Value::String(text)) => text.clone(),
+            Some(value) => value.to_string(),
+            None => format!("no {pointer} in {}", self.body),
+        };
+        self
+    }
+}
+
 pub(super) enum Reader {
     Http(Connection),
     Resp(Client),
     RespStrict(Client),
+    HttpStatement(Connection),
+    RespQuery(Client),
 }
 
 impl Reader {
@@ -45,31 +79,51 @@ impl Reader {
             Protocol::Http => Self::Http(Connection::open(frontend.http).await?),
             Protocol::Resp => Self::Resp(Client::open(frontend.resp).await?),
             Protocol::RespStrict => Self::RespStrict(Client::open(frontend.resp).await?),
+            Protocol::HttpStatement => Self::HttpStatement(Connection::open(frontend.http).await?),
+            Protocol::RespQuery => Self::RespQuery(Client::open(frontend.resp).await?),
         })
     }
 
-    /// Returns `None` if the row is unavailable.
+    /// Returns `None` if the row is unavailable, or if `GCACHE.QUERY` leaves it to the database.
     pub(super) async fn read(
         &mut self,
         id: usize,
         after: Option<&str>,
     ) -> io::Result<Option<Response>> {
+        let header = after.map(|after| ("gcache-after", after));
+        let option = after.map_or(Vec::new(), |after| vec!["AFTER", after]);
         match self {
             Self::Http(connection) => {
-                let header = after.map(|after| ("gcache-after", after));
                 let answer = read(connection, id, header.as_slice()).await?;
-                Ok((answer.status < 500).then(|| Response {
-                    body: answer.text(),
-                    cache_status: answer.cache_status().to_owned(),
-                }))
+                Ok(Response::from_http(&answer))
             }
             Self::Resp(client) => {
                 let key = format!("accounts:{id}");
                 let mut command = vec!["GCACHE.GET", &key];
-                command.extend(after.into_iter().flat_map(|after| ["AFTER", after]));
+                command.extend(option);
                 call(client, &command).await
             }
             Self::RespStrict(client) => call(client, &["GET", &format!("strict:{id}")]).await,
+            Self::HttpStatement(connection) => {
+                let path = format!("/v1/statements/account/{id}");
+                connection
+                    .send(&request("GET", &path, header.as_slice(), &[]))
+                    .await?;
+                let response = Response::from_http(&connection.answer().await?);
+                Ok(response.map(|it| it.field("/0/version")))
+            }
+            Self::RespQuery(client) => {
+                let neighbor = id ^ 1;
+                let sql = format!(
+                    "SELECT a.version FROM accounts a, accounts b WHERE a.id = {id} AND b.id = {neighbor}"
+                );
+                let mut command = vec!["GCACHE.QUERY", "statements", &sql];
+                command.extend(option);
+                command.push("STATUS");
+                Ok(call(client, &command)
+                    .await?
+                    .map(|it| it.field("/rows/0/0")))
+            }
         }
     }
 }
@@ -77,7 +131,12 @@ impl Reader {
 async fn call(client: &mut Client, command: &[&str]) -> io::Result<Option<Response>> {
     client.write(&encode(command)).await?;
     let reply = client.read().await?;
-    if UNAVAILABLE.iter().any(|prefix| reply.is_error(prefix)) {
+    let value = match &reply {
+        Reply::Array(parts) => parts.first(),
+        other => Some(other),
+    };
+    let is_uncached = command[0] == "GCACHE.QUERY" && matches!(value, Some(Reply::Null));
+    if is_uncached || UNAVAILABLE.iter().any(|prefix| reply.is_error(prefix)) {
         return Ok(None);
     }
     let (body, cache_status) = match &reply {

@@ -147,7 +147,7 @@ impl Draft {
     }
 
     /// Returns a summary of the file as printable lines.
-    pub(super) fn summary(&self) -> Vec<String> {
+    pub(in crate::cli) fn summary(&self) -> Vec<String> {
         let count = self.groups.len();
         let mut lines = vec![format!(
             "generated {count} group{}",

@@ -106,7 +106,7 @@ pub(super) fn init_command(tables: &[String], options: &Options) -> String {
     words.join(" ")
 }
 
-fn shell_word(text: &str) -> String {
+pub(super) fn shell_word(text: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '-');
     if text.chars().all(is_plain) {
         text.to_owned()

@@ -10,14 +10,16 @@ mod privileges;
 mod propose;
 mod secrets;
 mod select;
+pub(in crate::cli) mod statements;
 mod toml_text;
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args as ClapArgs;
 use tokio::time::timeout;
 
-pub(in crate::cli) use self::draft::Draft;
+use self::draft::Draft;
 pub(in crate::cli) use self::follow::FollowMode;
 use self::propose::{Proposal, Proposer};
 use crate::cli::args::common::{Common, flag};
@@ -33,6 +35,10 @@ use crate::topology::model::rules::{MAX_TTL, MIN_TTL};
 /// The help heading of [`Options`].
 pub(in crate::cli) const GENERATED: &str = "Generated groups";
 
+/// The flags in [`Options`] that do not apply to statements.
+pub(in crate::cli) const TABLE_OPTIONS: [&str; 4] =
+    ["schema", "unique_keys", "foreign_keys", "no_follow"];
+
 /// The time limit for checking whether the database is ready for `follow`.
 const FOLLOW_CHECK_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -44,6 +50,9 @@ pub(in crate::cli) struct Init {
     /// Tables or views in addition to the TABLE arguments, as in `gcache dev`
     #[arg(long = "tables", value_name = "NAMES", num_args = 1..)]
     more_tables: Vec<String>,
+    /// File of semicolon-separated SELECT statements to cache, instead of tables
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["tables", "more_tables"], conflicts_with_all = TABLE_OPTIONS)]
+    statements: Option<PathBuf>,
     /// PostgreSQL URL, preferably with the role that the nodes use
     #[arg(long, value_name = "URL")]
     origin: Option<String>,
@@ -74,17 +83,21 @@ pub(in crate::cli) struct Options {
     /// Omit `follow`, which groups get by default if the database is ready for it
     #[arg(long, help_heading = GENERATED)]
     no_follow: bool,
-    /// Time to live of cached values, instead of 60s
+    /// Time to live of cached values, instead of 60s, or 1h for statements
     #[arg(long, value_name = "DURATION", help_heading = GENERATED)]
     ttl: Option<String>,
 }
 
-fn check_ttl(text: &str) -> Result<(), String> {
-    if (MIN_TTL..=MAX_TTL).contains(&read_duration(text)?) {
-        Ok(())
-    } else {
-        Err("expected a duration from 10ms to 30d".to_owned())
-    }
+fn check_ttl(options: &Options) -> Result<(), Failure> {
+    let Some(ttl) = &options.ttl else {
+        return Ok(());
+    };
+    let cause = match read_duration(ttl) {
+        Ok(duration) if (MIN_TTL..=MAX_TTL).contains(&duration) => return Ok(()),
+        Ok(_) => "expected a duration from 10ms to 30d".to_owned(),
+        Err(cause) => cause,
+    };
+    Err(Failure::Usage(format!("--ttl is {ttl:?}; {cause}")))
 }
 
 pub(super) async fn init(args: &Init) -> Result<(), Failure> {
@@ -94,6 +107,13 @@ pub(super) async fn init(args: &Init) -> Result<(), Failure> {
         return Ok(());
     };
     let catalog = open_catalog(&config)?;
+    if let Some(path) = &args.statements {
+        let generated =
+            Box::pin(statements::generate(&catalog, path, &args.options, &config)).await?;
+        write(generated.file.as_bytes(), false)?;
+        print_summary(&generated.summary);
+        return Ok(());
+    }
     let lists = [&args.tables[..], &args.more_tables[..]].concat();
     let names = table_names(&lists);
     if names.is_empty() && !lists.is_empty() {
@@ -112,7 +132,7 @@ pub(super) async fn init(args: &Init) -> Result<(), Failure> {
     };
     let draft = Box::pin(generate(&catalog, &request)).await?;
     write(draft.file(&catalog.describe()).as_bytes(), false)?;
-    draft.print_summary();
+    print_summary(&draft.summary());
     Ok(())
 }
 
@@ -124,12 +144,10 @@ pub(in crate::cli) fn table_names(lists: &[String]) -> Vec<String> {
         .collect()
 }
 
-impl Draft {
-    /// Prints the summary to stderr.
-    pub(in crate::cli) fn print_summary(&self) {
-        for line in self.summary() {
-            complain(&format!("gcache: {line}"));
-        }
+/// Prints the summary of generated groups to stderr.
+pub(in crate::cli) fn print_summary(lines: &[String]) {
+    for line in lines {
+        complain(&format!("gcache: {line}"));
     }
 }
 
@@ -191,9 +209,7 @@ async fn propose_groups(
     names: &[String],
     options: &Options,
 ) -> Result<Draft, Failure> {
-    if let Some(ttl) = &options.ttl {
-        check_ttl(ttl).map_err(|cause| Failure::Usage(format!("--ttl is {ttl:?}; {cause}")))?;
-    }
+    check_ttl(options)?;
     let tables = catalog.tables().await;
     let mut tables = tables
         .map_err(|error| Failure::Failed(format!("{}: {}", catalog.describe(), error.message)))?;

@@ -6,6 +6,7 @@
 //! mapping. Repeated mismatches are reported to the reader: see [`crate::changes::distrust`].
 
 mod sampler;
+mod statements;
 mod verify;
 
 use std::sync::Arc;
@@ -25,6 +26,7 @@ use crate::config::RuntimeConfig;
 use crate::hash::KeyHash;
 use crate::ids::GroupId;
 use crate::metrics::{ByGroup, Registry};
+use crate::net::Caller;
 use crate::node::change_tracker::ChangeTracker;
 use crate::node::local_id::LocalId;
 use crate::node::request::invalidate::Invalidator;
@@ -55,6 +57,7 @@ pub(super) struct CheckerContext {
     pub(super) view: watch::Receiver<Arc<View>>,
     pub(super) clock: Clock,
     pub(super) origin: Arc<dyn Backend>,
+    pub(super) from: Caller,
     pub(super) tracker: ChangeTracker,
     pub(super) invalidator: Invalidator,
     pub(super) registry: Registry,
@@ -120,6 +123,14 @@ impl ConsistencyChecker {
             && !matches!(entry.kind(), Kind::Error(_))
     }
 
+    /// Whether `entry` is served, and can be compared with the database.
+    fn is_checkable(&self, view: &View, entry: &Entry) -> bool {
+        self.is_served(view, entry)
+            && view
+                .cache_group(entry.group())
+                .is_some_and(|it| !it.is_version(entry.key()))
+    }
+
     /// Whether this node still serves the same load result as `entry`. Compaction may have reallocated it.
     fn survives(&self, entry: &Entry) -> bool {
         let (group, key) = (entry.group(), entry.key());
@@ -155,6 +166,7 @@ impl ConsistencyChecker {
         batch: Vec<Entry>,
         results: &mut CheckResults,
     ) -> Result<Vec<Entry>, LoadError> {
+        let batch = self.without_obsolete(group, batch, false, results).await;
         let keys: Vec<Bytes> = batch.iter().map(copy_key).collect();
         let load = load_rows(&*self.node.origin, group, &keys);
         let rows = timeout(self.query_timeout, load).await.map_err(|_| {
@@ -168,6 +180,9 @@ impl ConsistencyChecker {
         for (entry, row) in batch.into_iter().zip(rows) {
             match row {
                 Ok(row) if row.as_deref() == content(&entry) => results.matched += 1,
+                Ok(Some(row)) if statements::is_equivalent(group, &entry, &row) => {
+                    results.matched += 1
+                }
                 Ok(_) => different.push(entry),
                 Err(error) => results.fail(&error.message),
             }
@@ -182,6 +197,9 @@ impl ConsistencyChecker {
         different: Vec<Entry>,
         results: &mut CheckResults,
     ) -> Vec<Entry> {
+        let (count, errors) = (different.len() as u64, results.errors);
+        let different = self.without_obsolete(group, different, true, results).await;
+        results.changed += count - different.len() as u64 - (results.errors - errors);
         let covered = if group.definition.is_followed() {
             // No barrier covers a group that the reader has stopped.
             let started = self

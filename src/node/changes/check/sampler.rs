@@ -97,7 +97,7 @@ impl ConsistencyChecker {
         let groups = groups.filter(|id| view.following(*id).is_some_and(is_sampled));
         let groups: BTreeSet<GroupId> = groups.collect();
         let is_eligible =
-            |entry: &Entry| groups.contains(&entry.group()) && self.is_served(view, entry);
+            |entry: &Entry| groups.contains(&entry.group()) && self.is_checkable(view, entry);
         let cache = &self.node.cache;
         let recent = self.node.tracker.recently_changed().into_iter().rev();
         let recent = recent.filter_map(|changed| {

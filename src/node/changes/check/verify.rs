@@ -140,7 +140,7 @@ impl Verification {
     async fn fill(&mut self) {
         let (checker, view) = (&self.checker, self.checker.view());
         let is_eligible =
-            |entry: &Entry| entry.group() == self.group.id && checker.is_served(&view, entry);
+            |entry: &Entry| entry.group() == self.group.id && checker.is_checkable(&view, entry);
         for _ in 0..MAX_CHUNKS_PER_STEP {
             let has_batch = self.scanned.len() >= checker.batch_keys;
             if has_batch || self.is_truncated || self.scan.is_finished() {

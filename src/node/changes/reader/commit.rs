@@ -14,7 +14,10 @@ use crate::ids::{Epoch, GroupId, NodeId};
 use crate::membership::Reason;
 use crate::net::jittered;
 use crate::node::changes::roles::{Assignment, Context};
-use crate::topology::commands::{FollowCommand, LogCommand, ReaderHeader, UpdateFingerprint};
+use crate::statements::Derivation;
+use crate::topology::commands::{
+    FollowCommand, LogCommand, ReaderHeader, StartStatements, UpdateFingerprint,
+};
 use crate::topology::model::changes::Started;
 use crate::topology::model::follow::ResetReason;
 use crate::topology::view::View;
@@ -41,6 +44,8 @@ pub(super) struct Start {
     pub(super) started: Started,
     pub(super) keep_entries: bool,
     pub(super) reason: ResetReason,
+    /// Set for a statement group.
+    pub(super) derivation: Option<Arc<Derivation>>,
 }
 
 impl Committer {
@@ -63,6 +68,13 @@ impl Committer {
             keep_entries: start.keep_entries,
             reason: start.reason,
             at_unix_ms: unix_ms(),
+        };
+        let command = |header| match start.derivation {
+            Some(derivation) => LogCommand::StartStatements(StartStatements {
+                start: command(header),
+                derivation,
+            }),
+            None => command(header).into(),
         };
         let view = self.commit_for(group, command).await?;
         self.record_reset(&view, group);

@@ -14,6 +14,7 @@ use crate::origin::changes::{ChangeSource, Health, Horizon, Probe, ProbeConnecti
 use crate::origin::follow::{
     self, FollowError, MappingError, ResolvedGroup, SchemaMonitor, SchemaVerdict, Writers,
 };
+use crate::statements::{Derivation, Statements};
 use crate::topology::model::databases::History;
 use crate::topology::model::group::GroupDefinition;
 use crate::topology::model::identity::DatabaseIdentity;
@@ -189,6 +190,21 @@ impl Database {
         let connection = self.take_or_reconnect(&mut idle).await?;
         let resolved = follow::resolve(connection.client(), definition, publication);
         let result = timeout(CHECK_TIMEOUT, Box::pin(resolved)).await;
+        *idle = result.is_ok().then_some(connection);
+        result.unwrap_or_else(|_| Err(timed_out(CHECK_TIMEOUT)))
+    }
+
+    /// See [`follow::has_recovered`].
+    pub(super) async fn has_recovered(
+        &self,
+        statements: &Statements,
+        derivation: &Derivation,
+        publication: &str,
+    ) -> Result<bool, FollowError> {
+        let mut idle = self.queries.lock().await;
+        let connection = self.take_or_reconnect(&mut idle).await?;
+        let check = follow::has_recovered(connection.client(), statements, derivation, publication);
+        let result = timeout(CHECK_TIMEOUT, Box::pin(check)).await;
         *idle = result.is_ok().then_some(connection);
         result.unwrap_or_else(|_| Err(timed_out(CHECK_TIMEOUT)))
     }

@@ -31,6 +31,12 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// Retry interval for a group whose error requires operator action.
 const UNSUPPORTED_INTERVAL: Duration = Duration::from_secs(2);
 
+/// Each attempt to start a statement group analyzes all its statements, so the pause grows up to this much for each.
+const PAUSE_PER_STATEMENT: Duration = Duration::from_millis(200);
+
+/// The longest pause between checks of refused statements. PostgreSQL logs an error for each invalid one.
+const MAX_RECOVERY_PAUSE: Duration = Duration::from_mins(1);
+
 /// Backoff range for checks for open write transactions. Each check briefly blocks the server's lock manager.
 const MIN_WRITERS_PAUSE: Duration = Duration::from_millis(50);
 const MAX_WRITERS_PAUSE: Duration = Duration::from_secs(2);
@@ -150,6 +156,7 @@ impl GroupStarter {
             ended = extraction.ended => ended.ok(),
             () = self.until_not(is_same_start) => return,
             () = Box::pin(tracked) => None,
+            () = Box::pin(self.until_a_statement_recovers()) => None,
         };
         match ended {
             Some(distrust) => self.distrust(group, distrust.backoff()).await,
@@ -157,6 +164,45 @@ impl GroupStarter {
                 group = &*group.name,
                 "the schema of a followed group has changed"
             ),
+        }
+    }
+
+    /// Polls the group's refused statements, because the fingerprint cannot cover an object that does not exist yet.
+    async fn until_a_statement_recovers(&self) {
+        let group = self.context().view().cache_group(self.id).cloned();
+        let parts = group.as_ref().and_then(|it| {
+            Some((
+                &it.name,
+                it.definition.statements()?,
+                it.derivation.as_ref()?,
+            ))
+        });
+        let Some((group, statements, derivation)) =
+            parts.filter(|(.., it)| it.refusals().next().is_some())
+        else {
+            return pending().await;
+        };
+        for (statement, reason) in derivation.refusals() {
+            tracing::warn!(
+                group = &**group,
+                statement,
+                reason,
+                "cannot cache a statement"
+            );
+        }
+        let mut pause = UNSUPPORTED_INTERVAL;
+        loop {
+            sleep(pause).await;
+            if self
+                .shared
+                .database
+                .has_recovered(statements, derivation, &self.context().publication)
+                .await
+                == Ok(true)
+            {
+                return;
+            }
+            pause = (pause * 2).min(MAX_RECOVERY_PAUSE);
         }
     }
 
@@ -200,7 +246,7 @@ impl GroupStarter {
         definition: Epoch,
     ) -> (Start, Extraction) {
         let (context, database) = (self.context(), &self.shared.database);
-        let mut last_logged = String::new();
+        let (mut last_logged, began) = (String::new(), Instant::now());
         // The fingerprint of the rules that are extracted although the group cannot start, and their extraction.
         let mut partial: Option<(u64, Extraction)> = None;
         loop {
@@ -229,7 +275,12 @@ impl GroupStarter {
             if partial.is_none() {
                 self.send(Request::End(self.id)).await;
             }
-            let pause = self.report(group, error, &mut last_logged).await;
+            let mut pause = self.report(group, error, &mut last_logged).await;
+            if let Some(statements) = group.definition.statements() {
+                pause = pause
+                    .max(PAUSE_PER_STATEMENT * statements.texts().len() as u32)
+                    .min(pause + began.elapsed() / 2);
+            }
             match &mut partial {
                 Some((_, extraction)) => {
                     if timeout(pause, &mut extraction.ended).await.is_ok() {
@@ -315,6 +366,7 @@ impl GroupStarter {
             },
             keep_entries: restart.keep_entries,
             reason: restart.reason,
+            derivation: resolved.derivation.clone(),
         };
         Ok((start, extraction))
     }

@@ -92,6 +92,10 @@ impl ReadContext {
                 Ok(validated) => validated,
                 Err(refusal) => return refusal,
             };
+            if validated.group.definition.statements().is_some() {
+                let reason = "the keys of a statement group cannot be deleted; to discard all results, run gcache group reset";
+                return self.refuse(call, validated.group, Status::BadKey, reason);
+            }
             // Only the owner can guarantee that a value is never served again.
             if validated.role != Role::Owner {
                 return self.not_owner(call, validated.group, validated.epoch);

@@ -26,6 +26,8 @@ use crate::trace::Span;
 pub(super) enum Requirement {
     None,
     After(After),
+    /// No requirement, for a result whose version is behind.
+    Behind,
     /// The read has already waited for the barrier of `request`, successfully or not.
     Waited {
         arrived_at: Millis,
@@ -93,22 +95,25 @@ impl ReadPath {
         let coverage = self.context().changes.coverage();
         let is_owner = action == Answer::LookUp(Role::Owner, answer::Detail::Ordinary);
         let plan = |after| coverage.plan(&scope, Read { after, is_owner }, now);
-        let plan = match requirement {
-            Requirement::None => plan(None),
+        let mut plan = match requirement {
+            Requirement::None | Requirement::Behind => plan(None),
             Requirement::After(after) => plan(Some(after)),
             Requirement::Waited { request, .. } => {
                 coverage.plan_after_barrier(&scope, request, is_owner, now)
             }
         };
+        if group.definition.statements().is_some() && !group.is_version(lookup.key) {
+            plan = plan.for_result(matches!(requirement, Requirement::Behind));
+        }
         let follow = &following.follow;
-        let is_plain =
-            matches!(requirement, Requirement::None) && follow.consistency == Consistency::Bounded;
+        let is_plain = matches!(requirement, Requirement::None | Requirement::Behind)
+            && follow.consistency == Consistency::Bounded;
         lookup.policy.allows_stale = is_plain;
         lookup.policy.retention.from = following.retained_from;
         if let ReadPlan::Current { serves_retained } = plan {
             lookup.policy.retention.serves_retained = serves_retained;
             match requirement {
-                Requirement::None => {}
+                Requirement::None | Requirement::Behind => {}
                 Requirement::After(_) => self.count(lookup, FollowedOutcome::Covered),
                 Requirement::Waited { .. } => self.count(lookup, FollowedOutcome::Waited),
             }

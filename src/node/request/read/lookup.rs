@@ -209,7 +209,9 @@ impl ReadPath {
             policy,
             ..
         } = lookup;
-        let is_old = |max_staleness_ms| entry.age_ms(request.now) > max_staleness_ms;
+        // A new version would make its results unreachable, even while the database cannot replace them.
+        let is_version = lookup.group.is_version(lookup.key);
+        let is_old = |max_staleness_ms| !is_version && entry.age_ms(request.now) > max_staleness_ms;
         let may_load = call.operation() != Operation::Cached && detail != Detail::Isolated;
         if may_load
             && (is_retained || policy.behind_max_age_ms.is_some_and(is_old))
@@ -218,7 +220,11 @@ impl ReadPath {
                 .cache
                 .revalidate(request, policy.retention, entry)
         {
-            self.submit(lead, Class::Refresh, call, lookup.span);
+            if is_version {
+                self.shared.loader.carry_version(lead, entry);
+            } else {
+                self.submit(lead, Class::Refresh, call, lookup.span);
+            }
         }
     }
 

@@ -77,6 +77,7 @@ impl ReadPath {
         lookup.policy.behind_max_age_ms.is_some_and(is_old)
             && (request.role, detail) == (Role::Owner, Detail::None)
             && entry.generation() >= request.stamps.generation
+            && !lookup.group.is_version(lookup.key)
             && !self.shared.loader.is_failing(request.group)
     }
 

@@ -13,6 +13,7 @@ pub(crate) use self::table::{Column, Index, Kind, RowSecurity, Table};
 use super::error::{PgError, catalog_error, unavailable};
 use super::pool::connections::Connection;
 use super::pool::dial::login_error::unlogged;
+use super::query::listed::describe_columns;
 use super::query::one_shot::Parameter;
 use super::{OpenError, Postgres};
 use crate::config;
@@ -133,12 +134,27 @@ impl Catalog {
             name: "init".into(),
             generation: Generation(0),
             copies_since: Epoch(0),
+            derivation: None,
             definition: definition.clone(),
         };
         let findings = timeout(GRACE_PERIOD, self.origin.inspect(&group)).await;
         let findings = findings.map_err(|_| no_response(GRACE_PERIOD))??;
         let error = findings.into_iter().find(|finding| finding.is_error);
         Ok(error.map(|finding| finding.text))
+    }
+
+    /// The names of a statement's result columns.
+    ///
+    /// # Errors
+    /// The database is unreachable, or the statement is invalid.
+    pub(crate) async fn result_columns(&self, sql: &str) -> Result<Vec<String>, PgError> {
+        let columns = timeout(
+            GRACE_PERIOD,
+            describe_columns(&self.connection().await?, sql),
+        )
+        .await;
+        let columns = columns.map_err(|_| no_response(GRACE_PERIOD))??;
+        Ok(columns.into_iter().map(|column| column.name).collect())
     }
 
     /// Runs a [`Table::sample_statement`] and returns its keys.

@@ -18,6 +18,7 @@ mod circuit;
 pub(super) mod connections;
 pub(super) mod credentials;
 pub(super) mod dial;
+pub(super) mod discard;
 mod dns_change;
 pub(super) mod lanes;
 mod lock_retry;

@@ -14,7 +14,7 @@ use crate::config::Pooler;
 use crate::origin::Timelines;
 
 /// The settings that determine the text output of values.
-const OUTPUT_SETTINGS: [(&str, &str); 7] = [
+pub(crate) const OUTPUT_SETTINGS: [(&str, &str); 7] = [
     ("TimeZone", "UTC"),
     ("DateStyle", "ISO"),
     ("IntervalStyle", "postgres"),

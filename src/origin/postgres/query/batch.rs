@@ -10,7 +10,7 @@ use crate::origin::keys::bad_key;
 use crate::origin::postgres::error::PgError;
 use crate::origin::{Land, Row};
 use crate::ownership::fences::Need;
-use crate::topology::model::keys::{KeyFormat, check_formats};
+use crate::topology::model::keys::{KeyFormat, NotAKey, check_formats};
 
 /// Delivers at most one row per key to the load's callback. Statements on different servers share it.
 pub(in crate::origin::postgres) struct RowSink<'a, 'b> {
@@ -63,6 +63,14 @@ impl KeySet {
         key_types: &[KeyFormat],
         sink: &RowSink<'_, '_>,
     ) -> Self {
+        Self::of_valid(sink, |key| check_formats(key_types, key))
+    }
+
+    /// As [`new`](Self::new), with another check.
+    pub(super) fn of_valid(
+        sink: &RowSink<'_, '_>,
+        check: impl Fn(&[u8]) -> Result<(), NotAKey>,
+    ) -> Self {
         let mut key_numbers = HashMap::with_capacity(sink.keys.len());
         let mut key_set = Self {
             keys: Vec::with_capacity(sink.keys.len()),
@@ -74,7 +82,7 @@ impl KeySet {
                 continue;
             }
             let key = &sink.keys[index];
-            if let Err(error) = check_formats(key_types, key) {
+            if let Err(error) = check(key) {
                 sink.deliver(index, Err(bad_key(error)));
             } else if let Some(first) = key_numbers.get(key) {
                 key_set.duplicates.push((*first, index));

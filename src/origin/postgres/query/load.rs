@@ -17,7 +17,7 @@ use super::bisect::{Batch, Work};
 use super::key_casts::key_casts;
 use super::keys::array_types;
 use super::plan::Plan;
-use super::send::{Request, Target};
+use super::send::{Query, Request, Target};
 use super::uncastable::{FailedKey, uncastable};
 use crate::cache::LoadErrorKind;
 use crate::origin::postgres::error::{Failure, PgError, Scope, blocked, is_lock_timeout};
@@ -83,6 +83,9 @@ impl OriginState {
         sink: &RowSink<'_, '_>,
         routing: Routing<'_>,
     ) -> Result<(), PgError> {
+        if let Some(statements) = group.definition.statements() {
+            return Box::pin(self.load_results(group, statements, sink)).await;
+        }
         let deadline = self.primary.deadline();
         let build = || async {
             let build = pin!(self.build(&self.primary, group, deadline));
@@ -301,7 +304,7 @@ impl<'a, 'keys, 'land> Load<'a, 'keys, 'land> {
             }
             let request = Request {
                 group: self.group,
-                plan: self.plan,
+                query: Query::Batch(Arc::clone(self.plan)),
                 key_set: &self.key_set,
                 sink: self.sink,
                 keys: &keys,
@@ -345,7 +348,7 @@ impl<'a, 'keys, 'land> Load<'a, 'keys, 'land> {
     async fn resolve_cast_failures(&self, cast_failures: Vec<FailedKey>, target: &Target) {
         let casts = match &self.group.definition.source {
             GroupSource::Query { statement, .. } => key_casts(statement),
-            GroupSource::Table { .. } => Vec::new(),
+            GroupSource::Table { .. } | GroupSource::Statements(_) => Vec::new(),
         };
         let check = async {
             if casts.is_empty() {

@@ -78,6 +78,9 @@ impl Plan {
                 statement,
                 key_type,
             } => Self::for_query(connection, statement, *key_type).await?,
+            GroupSource::Statements(_) => {
+                return Err(bad_statement("a statement group has no batch plan"));
+            }
         };
         let cast = base.value.value_cast()?;
         // Sort bytewise, so that distinct keys never compare as equal.

@@ -143,6 +143,13 @@ impl OriginState {
         &self,
         group: &CacheGroup,
     ) -> Result<(), PgError> {
+        // The change reader checks statements, and a broken one does not affect the rest of its group.
+        if group.definition.statements().is_some() {
+            let state = self.group_state(group.id);
+            *state.schema.lock() = Arc::default();
+            state.warnings.lock().clear();
+            return Ok(());
+        }
         let plan = self
             .build(&self.primary, group, self.primary.deadline())
             .await;

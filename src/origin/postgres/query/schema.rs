@@ -189,6 +189,7 @@ fn candidate_names(source: &GroupSource) -> BTreeSet<String> {
             let TableName { schema, name } = TableName::parse_or_literal(table);
             schema.into_iter().chain([name]).collect()
         }
+        GroupSource::Statements(_) => BTreeSet::new(),
         GroupSource::Query { statement, .. } => {
             let is_separator = |c: char| c.is_ascii() && !c.is_alphanumeric() && !"_$".contains(c);
             let unquoted = statement.split(is_separator).map(str::to_ascii_lowercase);

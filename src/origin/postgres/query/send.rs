@@ -8,6 +8,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::batch::{KeySet, RowSink};
+use super::listed::Listed;
 use super::plan::Plan;
 use super::row_budget::{Lengths, MemoryPermit};
 use super::statement::{self, KeyOutcome};
@@ -15,6 +16,7 @@ use crate::cache::LoadErrorKind;
 use crate::origin::ValueLimit;
 use crate::origin::postgres::OriginState;
 use crate::origin::postgres::error::{Failure, PgError};
+use crate::origin::postgres::pool::connections::Connection;
 use crate::origin::postgres::pool::server::{Lane, Server};
 use crate::origin::postgres::replica::Replica;
 use crate::ownership::fences::Need;
@@ -36,10 +38,19 @@ pub(in crate::origin::postgres) enum Target {
     Unfenced(Arc<Replica>),
 }
 
+/// What a statement runs.
+#[derive(Clone)]
+pub(super) enum Query {
+    /// A group's plan, for a batch of keys.
+    Batch(Arc<Plan>),
+    /// A statement of a statement group, for one key.
+    Listed(Arc<Listed>),
+}
+
 /// One statement to send.
 pub(in crate::origin::postgres) struct Request<'a, 'keys, 'land> {
     pub(super) group: &'a CacheGroup,
-    pub(super) plan: &'a Arc<Plan>,
+    pub(super) query: Query,
     pub(super) key_set: &'a KeySet,
     pub(super) sink: &'a RowSink<'keys, 'land>,
     /// The numbers of its keys in `key_set`.
@@ -56,6 +67,22 @@ pub(in crate::origin::postgres) struct StatementSummary {
     /// The numbers and sizes of the keys whose rows exceeded the statement's limit.
     pub(in crate::origin::postgres) too_long: Vec<(usize, u64)>,
     pub(in crate::origin::postgres) lengths: Lengths,
+}
+
+impl Query {
+    /// See [`statement::run`].
+    async fn run(
+        &self,
+        connection: &Connection,
+        keys: (&[Bytes], &[Need]),
+        max_bytes: u64,
+        rows: &mpsc::Sender<(usize, KeyOutcome)>,
+    ) -> Result<u64, Failure> {
+        match self {
+            Self::Batch(plan) => statement::run(connection, plan, keys, max_bytes, rows).await,
+            Self::Listed(listed) => listed.run(connection, max_bytes, rows).await,
+        }
+    }
 }
 
 impl Target {
@@ -106,6 +133,10 @@ impl OriginState {
                 summary => summary,
             }
         };
+        // Waiting would delay the group's other statements, and this client can query the database itself.
+        if matches!(&request.query, Query::Listed(listed) if listed.columns.is_some()) {
+            return Box::pin(attempt(Lane::Group(group))).await;
+        }
         self.primary
             .retry_locked(group, request.deadline, attempt)
             .await
@@ -120,7 +151,6 @@ impl OriginState {
     ) -> Result<StatementSummary, Failure> {
         let &Request {
             group,
-            plan,
             key_set,
             sink,
             max_row,
@@ -142,12 +172,12 @@ impl OriginState {
         let (memory, slot) = acquired.map_err(Failure::from_connect_error)?;
         let started_at = Instant::now();
         let (sender, rows) = mpsc::channel(1);
-        let (plan, texts, shared) = (Arc::clone(plan), key_set.keys(keys), Arc::clone(self));
+        let (query, texts, shared) = (request.query.clone(), key_set.keys(keys), Arc::clone(self));
         let server = target.clone();
         let running = tokio::spawn(async move {
             let _memory: MemoryPermit = memory;
             let result = {
-                let run = statement::run(&slot, &plan, (&texts, server.needs()), max_row, &sender);
+                let run = query.run(&slot, (&texts, server.needs()), max_row, &sender);
                 let mut running = std::pin::pin!(run);
                 tokio::select! {
                     result = &mut running => Some(result),

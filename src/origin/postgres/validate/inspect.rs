@@ -29,6 +29,10 @@ impl OriginState {
         &self,
         group: &CacheGroup,
     ) -> Result<Vec<Finding>, PgError> {
+        // Statements are checked together with `follow`.
+        if group.definition.statements().is_some() {
+            return Ok(Vec::new());
+        }
         let _guard = self.inspecting.lock().await;
         let attempt = |lane| async move {
             let slot = self.acquire_slot(&self.primary, lane).await?;
@@ -62,7 +66,7 @@ async fn warnings(
     }
     let source_table = match &definition.source {
         GroupSource::Table { table, .. } => Some(TableName::parse_or_literal(table).sql()),
-        GroupSource::Query { .. } => None,
+        GroupSource::Query { .. } | GroupSource::Statements(_) => None,
     };
     let tables = tables(connection, &tree, source_table).await?;
     let full_scan = indexes::warning(connection, &definition.source, &tree, &tables).await?;
@@ -77,6 +81,7 @@ async fn warnings(
             warnings.extend((!plan.is_exact).then(|| INEXACT_KEY.to_owned()));
             warnings.extend(tree.locks_rows().then(|| LOCKING_VIEW.to_owned()));
         }
+        GroupSource::Statements(_) => {}
         GroupSource::Query {
             statement,
             key_type,

@@ -5,7 +5,7 @@ use super::{databases, groups};
 use crate::ids::{GroupId, NodeId};
 use crate::topology::commands::refusal::Refusal;
 use crate::topology::commands::{
-    Change, FollowCommand, Observation, ReaderHeader, UpdateFingerprint,
+    Change, FollowCommand, Observation, ReaderHeader, StartStatements, UpdateFingerprint,
 };
 use crate::topology::model::changes::{
     Assignee, GroupProgress, MAX_RESET_RECORDS, ResetRecord, Started,
@@ -14,6 +14,9 @@ use crate::topology::model::databases::History;
 use crate::topology::model::follow::{OnBehind, ResetReason};
 use crate::topology::model::group::GroupDefinition;
 use crate::topology::state::State;
+
+/// The limit on the derivations of all groups, which are sent with every topology.
+const MAX_DERIVATION_BYTES: usize = 512 << 10;
 
 pub(super) fn apply(state: &mut State, command: &FollowCommand) -> Result<Change, Refusal> {
     if let Some(header) = command.header()
@@ -72,6 +75,33 @@ pub(super) fn apply(state: &mut State, command: &FollowCommand) -> Result<Change
             reset(state, header.group, record)
         }
     }
+}
+
+pub(super) fn start_statements(
+    state: &mut State,
+    command: &StartStatements,
+) -> Result<Change, Refusal> {
+    let StartStatements { start, derivation } = command;
+    let FollowCommand::StartFollowing { header, .. } = start else {
+        return Err(invalid("start", 0, "the start of a group"));
+    };
+    let others = state
+        .groups
+        .values()
+        .filter(|group| group.id != header.group);
+    let derivations = others
+        .filter_map(|group| group.derivation.as_ref())
+        .chain([derivation]);
+    let size: usize = derivations.map(|it| it.size()).sum();
+    if size > MAX_DERIVATION_BYTES {
+        let expects = "at most 512 KiB for all statement groups; list fewer statements";
+        return Err(invalid("size of the dependencies", size as u64, expects));
+    }
+    let change = apply(state, start)?;
+    if let (Change::Reset(..), Some(group)) = (&change, state.groups.get_mut(&header.group)) {
+        group.derivation = Some(derivation.clone());
+    }
+    Ok(change)
 }
 
 pub(super) fn update_fingerprint(

@@ -177,6 +177,7 @@ fn upsert(
             name: name.clone(),
             generation: Generation(1),
             copies_since: Epoch(0),
+            derivation: None,
             definition: definition.clone(),
         };
         let generation = group.generation;
@@ -187,6 +188,7 @@ fn upsert(
     let epoch = next_epoch(state);
     if !state.groups[&id].definition.has_same_source(definition) {
         raise_generation(state, id)?;
+        group_mut(state, id).derivation = None;
     }
     let group = group_mut(state, id);
     if group.definition.copies != definition.copies {

@@ -57,6 +57,9 @@ fn payload_to_wire(command: &LogCommand) -> Wire {
         LogCommand::UpdateFingerprint(update) => {
             Wire::UpdateFingerprint(changes::update_to_wire(update))
         }
+        LogCommand::StartStatements(command) => {
+            Wire::StartStatements(super::statements::start_to_wire(command))
+        }
     }
 }
 
@@ -163,12 +166,7 @@ pub(super) fn from_wire(envelope: pb::CommandEnvelope) -> Result<LogCommand, Dec
             runs: decode_all(fail_over.runs, run)?,
         }),
         Wire::SetGroups(set) => return set_groups(set).map(LogCommand::SetGroups),
-        Wire::ResetGroup(reset) => {
-            Command::ResetGroup(match reset.group.ok_or_else(|| bad_field("group"))? {
-                WireGroup::Name(name) => GroupRef::Name(name.into()),
-                WireGroup::Id(id) => GroupRef::Id(GroupId(id)),
-            })
-        }
+        Wire::ResetGroup(reset) => Command::ResetGroup(group_ref(reset.group)?),
         Wire::RemoveMember(remove) => Command::RemoveMember(NodeId(remove.id)),
         Wire::SetPaused(set) => Command::SetPaused(set.is_paused),
         Wire::SetCopies(set) => Command::SetCopies(decode_all(set.runs, copies_run)?),
@@ -194,11 +192,19 @@ pub(super) fn from_wire(envelope: pb::CommandEnvelope) -> Result<LogCommand, Dec
         Wire::Audited(wire) => return audited(*wire),
         Wire::Identity(wire) => return identity::command(wire).map(LogCommand::Identity),
         Wire::UpdateFingerprint(wire) => return changes::update(wire),
+        Wire::StartStatements(wire) => return super::statements::start(wire),
         Wire::ShareConnections(plan) => Command::ShareConnections(ShareConnections {
             expected: Epoch(plan.expected_epoch),
             shares: plan.shares.into_iter().map(share).collect(),
         }),
     }))
+}
+
+fn group_ref(wire: Option<WireGroup>) -> Result<GroupRef, DecodeError> {
+    Ok(match wire.ok_or_else(|| bad_field("group"))? {
+        WireGroup::Name(name) => GroupRef::Name(name.into()),
+        WireGroup::Id(id) => GroupRef::Id(GroupId(id)),
+    })
 }
 
 /// Decodes all of `wires`, or returns the first error.

@@ -157,6 +157,9 @@ fn source_to_wire(definition: &GroupDefinition) -> pb::group_spec::Source {
             statement: statement.clone(),
             key_type: key_type_to_wire(Some(*key_type)),
         }),
+        GroupSource::Statements(listed) => {
+            pb::group_spec::Source::Statements(super::statements::source_to_wire(listed))
+        }
     }
 }
 
@@ -180,6 +183,9 @@ fn source(wire: pb::group_spec::Source) -> Result<GroupSource, DecodeError> {
             key_type: key_type(query.key_type)?.ok_or_else(|| bad_field("key_type"))?,
             statement: query.statement,
         }),
+        pb::group_spec::Source::Statements(listed) => {
+            Ok(GroupSource::Statements(super::statements::source(listed)))
+        }
     }
 }
 

@@ -12,6 +12,7 @@ mod identity;
 mod member;
 mod pb;
 mod state;
+mod statements;
 mod table;
 mod timing;
 mod version;

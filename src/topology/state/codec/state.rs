@@ -9,10 +9,12 @@ use super::member::{
     record_to_wire, tombstone, tombstone_to_wire,
 };
 use super::pb;
+use super::statements::{derivation, derivation_to_wire};
 use super::table::{table, table_to_wire};
 use super::timing;
 use super::{changes, databases, identity};
 use crate::ids::{ClusterId, Epoch, Generation, GroupId, NodeId};
+use crate::statements::STATEMENTS_VERSION;
 use crate::topology::model::audit::{
     AUDIT_VERSION, KEPT_CHANGES, MAX_WHAT_BYTES, MAX_WHO_BYTES, Noted,
 };
@@ -48,6 +50,7 @@ pub(super) fn to_wire(state: &State) -> pb::State {
         id: group.id.0,
         generation: group.generation.0,
         copies_since: group.copies_since.0,
+        derivation: group.derivation.as_deref().map(derivation_to_wire),
         spec: pool
             .index_of(&group.name, &group.definition)
             .expect("the latest revision has every group") as u32,
@@ -174,6 +177,7 @@ fn group(wire: &pb::Group, pairs: &Pairs) -> Result<CacheGroup, DecodeError> {
         name: name.clone(),
         generation: Generation(wire.generation),
         copies_since: Epoch(wire.copies_since),
+        derivation: wire.derivation.clone().map(derivation).transpose()?,
         definition: (**definition).clone(),
     })
 }
@@ -285,6 +289,9 @@ fn check_groups(state: &State) -> Result<(), DecodeError> {
             check_spec(name, definition).map_err(malformed)?;
             if definition.near_cache && state.version < NEAR_CACHE_VERSION {
                 return Err(bad_field("near_cache"));
+            }
+            if definition.statements().is_some() && state.version < STATEMENTS_VERSION {
+                return Err(bad_field("statements"));
             }
             if definition.has_memory_share() && state.version < MEMORY_SHARE_VERSION {
                 return Err(bad_field("memory_share"));

@@ -18,6 +18,7 @@ mod prerequisites;
 mod requests;
 mod safety;
 mod setup_script;
+mod statements;
 mod status;
 mod table_changes;
 mod tls;

@@ -1,20 +1,25 @@
 //! Analyzes a followed group: its tables, its key extraction rules, and the catalog objects to watch for DDL.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use postgres_types::Type;
 
-use super::catalog::Relations;
+use super::catalog::{LOCKED_RELATIONS, Relations};
 use super::dependencies;
 use super::error::Rejection;
 use super::fingerprint::Watched;
 use super::mapping::Mapping;
 use super::rules::{Definition, Rules};
+use super::server::Server;
 use super::session::Session;
+use super::statements::{self, DerivedGroup};
 use super::usage::Usage;
 use crate::origin::postgres::error::{PgError, bad_statement, unavailable};
 use crate::origin::postgres::query::keys::array_types;
+use crate::origin::postgres::query::listed::without_rows;
 use crate::origin::postgres::validate::sql_text::replace_parameters;
+use crate::statements::Derivation;
 use crate::topology::model::follow::{FollowAction, FollowedTable};
 use crate::topology::model::group::{GroupDefinition, GroupSource};
 use crate::topology::model::names::TableName;
@@ -28,15 +33,31 @@ pub(super) struct Analysis {
     pub(super) warnings: Vec<String>,
     /// See [`Definition::is_deterministic`].
     pub(super) is_deterministic: bool,
+    /// Set for a statement group.
+    pub(super) derivation: Option<Arc<Derivation>>,
 }
 
-/// Analyzes a group without running its queries.
+impl Analysis {
+    /// A message for each statement that cannot be cached.
+    pub(super) fn refusals(&self) -> impl Iterator<Item = String> {
+        let refusals = self.derivation.iter().flat_map(|it| it.refusals());
+        refusals.map(|(name, reason)| format!("statement {name} cannot be cached: {reason}"))
+    }
+}
+
+/// Analyzes a group without running its queries. With `server`, a statement group omits the statements whose tables
+/// are not set up there, unless that leaves none.
 pub(super) async fn analyze(
     session: Session<'_>,
     spec: &GroupDefinition,
+    server: Option<&Server>,
 ) -> Result<Analysis, Rejection> {
     let source = &spec.source;
-    let entries = entries(spec);
+    let (read_oids, derived) = read_source(session, source, server).await?;
+    let (derivation, functions) = derived.map(|it| (it.derivation, it.functions)).unzip();
+    let entries = derivation
+        .as_deref()
+        .map_or_else(|| entries(spec), statements::entries);
     let mut names: Vec<_> = entries
         .iter()
         .map(|entry| TableName::parse_or_literal(&entry.table))
@@ -44,11 +65,11 @@ pub(super) async fn analyze(
     if let GroupSource::Table { table, .. } = source {
         names.push(TableName::parse_or_literal(table));
     }
-    let read_oids = locked_relations(session, &without_keys(source)).await?;
     let mut relations = Relations::read(session, &read_oids, &names).await?;
     let rules = Definition {
         source,
         entries: &entries,
+        derivation: derivation.as_deref(),
         relations: &relations,
     }
     .rules();
@@ -68,6 +89,7 @@ pub(super) async fn analyze(
     let definition = Definition {
         source,
         entries: &entries,
+        derivation: derivation.as_deref(),
         relations: &relations,
     };
     let mut errors = definition.omitted("the group", &read_oids);
@@ -80,6 +102,10 @@ pub(super) async fn analyze(
     let mut watched = watched_relations(&definition);
     let mut usage = Usage::of(&definition);
     let warnings = dependencies::add(session, &definition, &mut watched, &mut usage).await?;
+    for function in functions.into_iter().flatten() {
+        watched.insert(Watched::Function(function));
+        usage = Usage::Unknown;
+    }
     Ok(Analysis {
         is_deterministic: definition.is_deterministic(),
         rules,
@@ -87,6 +113,7 @@ pub(super) async fn analyze(
         watched,
         usage,
         warnings,
+        derivation,
     })
 }
 
@@ -106,13 +133,19 @@ pub(super) fn entries(spec: &GroupDefinition) -> Vec<FollowedTable> {
                 columns: key_columns.clone(),
             },
         }],
-        GroupSource::Table { .. } | GroupSource::Query { .. } => listed,
+        GroupSource::Table { .. } | GroupSource::Query { .. } | GroupSource::Statements(_) => {
+            listed
+        }
     }
 }
 
-/// Returns a query without parameters that reads the same relations as `source`.
-fn without_keys(source: &GroupSource) -> String {
-    match source {
+/// Returns the OIDs of the relations that `source` reads, and the derivation of a statement group.
+async fn read_source(
+    session: Session<'_>,
+    source: &GroupSource,
+    server: Option<&Server>,
+) -> Result<(Vec<u32>, Option<DerivedGroup>), PgError> {
+    let query = match source {
         GroupSource::Table { table, .. } => {
             format!("SELECT FROM {}", TableName::parse_or_literal(table).sql())
         }
@@ -120,7 +153,16 @@ fn without_keys(source: &GroupSource) -> String {
             statement,
             key_type,
         } => without_input(statement, &array_types(&[(*key_type).into()])[0]),
-    }
+        GroupSource::Statements(listed) => {
+            let derive = |server| Box::pin(statements::derive(session, listed.texts(), server));
+            let mut derived = derive(server).await?;
+            if server.is_some() && derived.read_oids.is_empty() {
+                derived = derive(None).await?;
+            }
+            return Ok((derived.read_oids.clone(), Some(derived)));
+        }
+    };
+    Ok((locked_relations(session, &query).await?, None))
 }
 
 /// Replaces `$1` with a subquery, which the planner does not evaluate, so that no function is called with a dummy
@@ -132,13 +174,9 @@ fn without_input(query: &str, array: &Type) -> String {
 
 /// The OIDs of the relations that `query` reads, also through views and row-level security policies.
 ///
-/// Parsing locks all of them, and the join never runs the query. OIDs below 16384 belong to the system catalog.
+/// Parsing locks all of them, and the join never runs the query.
 async fn locked_relations(session: Session<'_>, query: &str) -> Result<Vec<u32>, PgError> {
-    let text = format!(
-        "SELECT ARRAY(SELECT DISTINCT l.relation FROM pg_catalog.pg_locks l \
-           WHERE l.pid = pg_catalog.pg_backend_pid() AND l.locktype = 'relation' AND l.relation >= 16384) \
-         FROM (SELECT) AS one LEFT JOIN (\n{query}\n) AS q ON false"
-    );
+    let text = format!("SELECT {LOCKED_RELATIONS} FROM {}", without_rows(query));
     let rows = session.rows(&text, &[]).await?;
     let row = rows.first();
     row.map(|row| row.get(0))

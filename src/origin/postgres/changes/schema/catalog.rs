@@ -16,6 +16,10 @@ use crate::topology::model::names::{TableName, spelling};
 /// Objects with lower OIDs are part of PostgreSQL itself.
 const FIRST_USER_OID: u32 = 16_384;
 
+/// An SQL expression for the OIDs of the user relations that the current transaction has locked.
+pub(super) const LOCKED_RELATIONS: &str = "ARRAY(SELECT DISTINCT l.relation FROM pg_catalog.pg_locks l \
+    WHERE l.pid = pg_catalog.pg_backend_pid() AND l.locktype = 'relation' AND l.relation >= 16384)";
+
 /// The name of a table or an index, with its schema.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 pub(super) struct QualifiedName {

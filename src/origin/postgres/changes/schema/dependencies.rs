@@ -12,7 +12,6 @@ use crate::origin::postgres::error::PgError;
 use crate::origin::postgres::query::one_shot::Parameter;
 use crate::origin::postgres::validate::sql_text::{Name, References};
 use crate::sql_lexer::tokenize;
-use crate::topology::model::group::GroupSource;
 use crate::topology::model::names::spelling;
 
 /// The maximum depth of function calls that is examined.
@@ -34,12 +33,7 @@ pub(super) async fn add(
         _ => None,
     });
     let mut relations: Vec<u32> = relations.collect();
-    let mut queries: Vec<&str> = (definition.entries.iter())
-        .filter_map(|entry| entry.action.query())
-        .collect();
-    if let GroupSource::Query { statement, .. } = definition.source {
-        queries.push(statement);
-    }
+    let queries = definition.queries();
     let mut calls: BTreeSet<Call> = (queries.iter())
         .flat_map(|query| References::parse(query).functions)
         .map(|Name { schema, name }| (Some(schema), name))

@@ -2,20 +2,22 @@
 
 use std::sync::Arc;
 
-use super::analyze::analyze;
+use super::analyze::{analyze, entries};
 use super::error::Rejection;
 use super::identity::IdentityPreference;
 use super::publish::{Missing, with_remedy};
 use super::server::Server;
 use super::session::Session;
+use super::statements::{self, advice};
 use super::{functions, owners};
 use crate::origin::Finding;
 use crate::origin::postgres::changes::{ChangeError, ChangeErrorKind, ChangeSource};
 use crate::origin::postgres::error::{PgError, unavailable};
 use crate::origin::postgres::validate::inspect::INSPECTIONS;
 use crate::origin::postgres::{OriginState, discard_on_cancel};
+use crate::statements::{Derivation, Statements};
 use crate::topology::model::follow::FollowAction;
-use crate::topology::model::group::{DEFAULT_NEGATIVE_TTL, GroupDefinition};
+use crate::topology::model::group::{DEFAULT_NEGATIVE_TTL, GroupDefinition, GroupSource};
 use crate::topology::model::names::spelling;
 
 impl OriginState {
@@ -45,6 +47,27 @@ impl OriginState {
         };
         let deadline = self.primary.deadline();
         Box::pin(self.primary.retry_locked(INSPECTIONS, deadline, attempt)).await
+    }
+
+    /// Implements `Backend::derive`.
+    pub(in crate::origin::postgres) async fn derive(
+        &self,
+        listed: &Statements,
+    ) -> Result<Arc<Derivation>, PgError> {
+        let _guard = self.inspecting.lock().await;
+        let attempt = |lane| async move {
+            let slot = self.acquire_slot(&self.primary, lane).await?;
+            let derive = Box::pin(statements::derive(
+                Session::Load(&slot),
+                listed.texts(),
+                None,
+            ));
+            discard_on_cancel(&slot, derive).await
+        };
+        let derived = self
+            .primary
+            .retry_locked(INSPECTIONS, self.primary.deadline(), attempt);
+        Ok(derived.await?.derivation)
     }
 
     /// Connects as the reader does, which also checks `changes.url`.
@@ -87,16 +110,29 @@ async fn findings(
         let problem = format!("the role {role} may not use replication");
         errors.push(with_remedy(&problem, &grant));
     }
-    match analyze(session, definition).await {
+    match analyze(session, definition, None).await {
         Ok(analysis) => {
             let (relations, needs) = (&analysis.relations, &analysis.rules.needs);
             let missing = Missing::find(&server, relations, needs, IdentityPreference::Safe);
+            errors.extend(analysis.refusals());
+            if let Some(derivation) = &analysis.derivation {
+                warnings.extend(advice::busy_tables(session, derivation, relations).await?);
+            } else if let GroupSource::Query {
+                statement,
+                key_type,
+            } = &definition.source
+            {
+                let (query, entries) = ((&**statement, *key_type), entries(definition));
+                warnings.extend(
+                    Box::pin(advice::follow_list(session, query, &entries, relations)).await?,
+                );
+            }
             errors.extend(missing.problems(&server));
             warnings.extend(missing.conversion_warning());
             warnings.extend(owners::warning(session, &server, &missing).await?);
             warnings.extend(missing.warnings);
             // A dependency that is not watched can fill an empty result.
-            if analysis.warnings.is_empty() {
+            if analysis.warnings.is_empty() && analysis.derivation.is_none() {
                 warnings.extend(negative_ttl_advice(definition));
             }
             warnings.extend(analysis.warnings);

@@ -26,6 +26,7 @@ mod script;
 mod server;
 mod session;
 mod setup;
+mod statements;
 mod undo;
 mod usage;
 mod writers;
@@ -35,7 +36,7 @@ pub(crate) use self::identity::IdentityPreference;
 pub(crate) use self::mapping::MappingError;
 pub(crate) use self::monitor::SchemaMonitor;
 pub(crate) use self::resolve::{
-    ResolvedGroup, SchemaVerdict, are_empty, resolve, run_mapping, writers,
+    ResolvedGroup, SchemaVerdict, are_empty, has_recovered, resolve, run_mapping, writers,
 };
 pub(crate) use self::setup::{Readiness, Setup, SetupOptions};
 pub(crate) use self::writers::Writers;

@@ -15,11 +15,13 @@ use super::mapping::{Mapping, MappingError};
 use super::publish::Missing;
 use super::server::Server;
 use super::session::Session;
+use super::statements;
 use super::usage::Usage;
 use super::writers::Writers;
 use crate::changes::reader::MappingFailure;
 use crate::changes::rules::TableRule;
 use crate::origin::postgres::query::one_shot::Parameter;
+use crate::statements::{Derivation, Statements};
 use crate::topology::model::group::GroupDefinition;
 
 /// A group whose publication and replica identity prerequisites are met, unless it has a `problem`.
@@ -32,6 +34,8 @@ pub(crate) struct ResolvedGroup {
     pub(crate) is_deterministic: bool,
     /// Set if only some partitions are ready, with the remedy. The rules then cover those, and the group must not start.
     pub(crate) problem: Option<String>,
+    /// Set for a statement group. The fingerprint covers it, so a reader that derives another one restarts the group.
+    pub(crate) derivation: Option<Arc<Derivation>>,
     mappings: Vec<Mapping>,
     pub(super) catalog: CatalogState,
     usage: Usage,
@@ -64,7 +68,7 @@ impl ResolvedGroup {
         let updated = || {
             let mut group = self.clone();
             (group.catalog).extend(changes.map(|(object, _, new)| (object.clone(), new.clone())));
-            group.fingerprint = fingerprint::of(&group.catalog);
+            group.fingerprint = fingerprint::of(&group.catalog) ^ hash(group.derivation.as_deref());
             Arc::new(group)
         };
         match impacts.max() {
@@ -79,8 +83,10 @@ impl ResolvedGroup {
     /// [are empty](are_empty). `None` if they may have changed anyway, or the group cannot be followed.
     pub(crate) fn added_tables(&self, earlier: &Self) -> Option<Vec<u32>> {
         let usages = [&earlier.usage, &self.usage];
-        impact::added_tables(&earlier.catalog, &self.catalog, usages)
-            .filter(|_| self.problem.is_none())
+        impact::added_tables(&earlier.catalog, &self.catalog, usages).filter(|_| {
+            self.problem.is_none()
+                && hash(self.derivation.as_deref()) == hash(earlier.derivation.as_deref())
+        })
     }
 
     /// The number of mappings. The rules refer to them by zero-based index.
@@ -106,14 +112,14 @@ pub(crate) async fn resolve(
 ) -> Result<ResolvedGroup, FollowError> {
     let session = Session::Dedicated(client);
     // Fails early on a server that is too old for the other statements.
-    Server::read(session, publication, None).await?;
+    let server = Server::read(session, publication, None).await?;
     // Take the fingerprint before reading the catalog for the rules, so that any later change is detected. This
     // requires a first pass to find the objects.
-    let watched = analyze(session, definition).await?.watched;
+    let watched = analyze(session, definition, Some(&server)).await?.watched;
     let unknown: Vec<_> = watched.iter().map(|object| (object, None)).collect();
     let catalog = fingerprint::read_changed(client, &unknown, publication).await?;
     let server = Server::read(session, publication, None).await?;
-    let analysis = analyze(session, definition).await?;
+    let analysis = analyze(session, definition, Some(&server)).await?;
     if analysis.watched != watched {
         let reason = "the schema changed while the group was being checked";
         return Err(FollowError::Transient(reason.to_owned()));
@@ -135,12 +141,35 @@ pub(crate) async fn resolve(
         rules,
         is_deterministic: analysis.is_deterministic,
         problem: problem.map(|problem| problem.to_string()),
-        fingerprint: fingerprint::of(&catalog),
+        fingerprint: fingerprint::of(&catalog) ^ hash(analysis.derivation.as_deref()),
+        derivation: analysis.derivation,
         mappings: analysis.rules.mappings,
         catalog,
         usage: analysis.usage,
         publication: server.publication_name,
     })
+}
+
+fn hash(derivation: Option<&Derivation>) -> u64 {
+    derivation.map_or(0, |derivation| derivation.hash)
+}
+
+/// Whether a statement that `derivation` refuses is acceptable now. Uses transactions, like [`resolve`].
+///
+/// # Errors
+/// The database is unavailable, or a table is locked.
+pub(crate) async fn has_recovered(
+    client: &Client,
+    listed: &Statements,
+    derivation: &Derivation,
+    publication: &str,
+) -> Result<bool, FollowError> {
+    let mut refused = listed.texts().clone();
+    refused.retain(|name, _| derivation.statements.get(name).is_some_and(Result::is_err));
+    let session = Session::Dedicated(client);
+    let server = Server::read(session, publication, None).await?;
+    let derived = statements::derive(session, &refused, Some(&server)).await?;
+    Ok(derived.derivation.statements.values().any(Result::is_ok))
 }
 
 /// Whether the tables have no rows, committed or not, and have never been truncated, vacuumed or analyzed.

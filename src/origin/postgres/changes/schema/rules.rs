@@ -5,8 +5,11 @@ use std::collections::BTreeSet;
 use super::catalog::{Column, Generated, Kind, Relation, Relations};
 use super::mapping::Mapping;
 use super::publish::Need;
-use crate::changes::rules::{KeyColumn as RuleColumn, RuleAction, Shape, Spelling, TableRule};
+use crate::changes::rules::{
+    DependencyId, KeyColumn as RuleColumn, RuleAction, Shape, Spelling, TableRule,
+};
 use crate::origin::postgres::query::key_column::{KeyColumn, SUPPORTED};
+use crate::statements::Derivation;
 use crate::topology::model::follow::{FollowAction, FollowedTable};
 use crate::topology::model::group::GroupSource;
 use crate::topology::model::keys::{KeyFormat, KeyType};
@@ -16,6 +19,8 @@ use crate::topology::model::names::spelling;
 pub(super) struct Definition<'a> {
     pub(super) source: &'a GroupSource,
     pub(super) entries: &'a [FollowedTable],
+    /// Set for a statement group, whose dependencies are the `entries`.
+    pub(super) derivation: Option<&'a Derivation>,
     /// Read by name, in the order of `entries` and then, for a table group, its source table.
     pub(super) relations: &'a Relations,
 }
@@ -118,6 +123,28 @@ impl Definition<'_> {
         })
     }
 
+    /// The SQL of the group's source and mappings, without refused statements.
+    pub(super) fn queries(&self) -> Vec<&str> {
+        let mut queries: Vec<&str> = self
+            .entries
+            .iter()
+            .filter_map(|entry| entry.action.query())
+            .collect();
+        match (self.source, self.derivation) {
+            (GroupSource::Query { statement, .. }, _) => queries.push(statement),
+            (GroupSource::Statements(listed), Some(derivation)) => {
+                let statements = listed.texts().values().zip(derivation.statements.values());
+                queries.extend(
+                    statements
+                        .filter(|(_, derived)| derived.is_ok())
+                        .map(|(sql, _)| sql.as_str()),
+                );
+            }
+            _ => {}
+        }
+        queries
+    }
+
     /// A table group's table or view, and its key columns.
     fn source_table(&self) -> Option<(&Relation, &[String])> {
         let GroupSource::Table { key_columns, .. } = self.source else {
@@ -130,6 +157,7 @@ impl Definition<'_> {
     fn key_formats(&self) -> Result<Vec<KeyFormat>, String> {
         match (self.source, self.source_table()) {
             (GroupSource::Query { key_type, .. }, _) => Ok(vec![KeyFormat::Plain(*key_type)]),
+            (GroupSource::Statements(_), _) => Ok(Vec::new()),
             (GroupSource::Table { table, .. }, None) => {
                 Err(format!("the table {table} does not exist"))
             }
@@ -176,6 +204,9 @@ impl Definition<'_> {
         let rule = match action {
             FollowAction::Ignore => return Ok(()),
             FollowAction::Reset => RuleAction::Reset,
+            FollowAction::Keys { columns } if let Some(derivation) = self.derivation => {
+                version_action(derivation, position, columns)
+            }
             FollowAction::Keys { columns } => {
                 let source = self.source_table();
                 let is_source_key =
@@ -220,6 +251,20 @@ impl Definition<'_> {
             partition_shape: (table.kind == Kind::Partitioned).then(|| shape(table)),
         });
         Ok(())
+    }
+}
+
+fn version_action(derivation: &Derivation, index: usize, columns: &[String]) -> RuleAction {
+    let column = |name: &String| RuleColumn {
+        name: name.clone(),
+        spelling: Spelling::Verbatim,
+    };
+    RuleAction::Version {
+        of: DependencyId {
+            derivation: derivation.hash,
+            index,
+        },
+        columns: columns.iter().map(column).collect(),
     }
 }
 

@@ -1,6 +1,7 @@
 //! Determines the database setup that followed groups need, without a cluster. Used by `changes sql` and `group init`.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use super::analyze::{analyze, entries};
 use super::catalog::{QualifiedName, Relations};
@@ -10,10 +11,12 @@ use super::publish::Missing;
 use super::record::Record;
 use super::server::Server;
 use super::session::Session;
+use super::statements;
 use super::undo::{Undo, UndoScript};
 use super::{functions, owners, script};
 use crate::origin::postgres::catalog::Catalog;
 use crate::origin::postgres::error::PgError;
+use crate::statements::{Derivation, Statements};
 use crate::topology::model::group::GroupDefinition;
 use crate::topology::model::names::TableName;
 
@@ -115,6 +118,21 @@ impl Catalog {
         })
     }
 
+    /// Derives the dependencies of statements without running them.
+    ///
+    /// # Errors
+    /// The database is unreachable, or a table is locked.
+    pub(crate) async fn derive(&self, listed: &Statements) -> Result<Arc<Derivation>, PgError> {
+        let connection = self.connection().await?;
+        Ok(Box::pin(statements::derive(
+            Session::Command(&connection),
+            listed.texts(),
+            None,
+        ))
+        .await?
+        .derivation)
+    }
+
     /// Returns SQL that reverses the setup of the tables that `specs` follow, or of all tables. With `specs`, the
     /// result is the same before and after their setup script has run.
     ///
@@ -163,7 +181,7 @@ async fn survey(
     let (mut relations, mut needs) = (Relations::default(), Vec::new());
     let (mut groups, mut warnings) = (Vec::new(), BTreeSet::new());
     for definition in specs {
-        let analysis = match analyze(session, definition).await {
+        let analysis = match analyze(session, definition, None).await {
             Ok(analysis) => analysis,
             Err(Rejection::Failed(error)) => return Err(error),
             Err(Rejection::Invalid(errors)) => {
@@ -188,6 +206,7 @@ async fn survey(
         } else {
             Readiness::NeedsScript
         });
+        warnings.extend(analysis.refusals());
         warnings.extend(analysis.warnings);
         relations.merge(analysis.relations);
         needs.extend(analysis.rules.needs);
@@ -216,8 +235,19 @@ async fn followed_tables(
     session: Session<'_>,
     specs: &[&GroupDefinition],
 ) -> Result<BTreeSet<QualifiedName>, PgError> {
-    let entries = specs.iter().flat_map(|definition| entries(definition));
-    let names: Vec<_> = entries
+    let mut followed = Vec::new();
+    for definition in specs {
+        followed.extend(match definition.statements() {
+            Some(listed) => statements::entries(
+                &Box::pin(statements::derive(session, listed.texts(), None))
+                    .await?
+                    .derivation,
+            ),
+            None => entries(definition),
+        });
+    }
+    let names: Vec<_> = followed
+        .iter()
         .map(|entry| TableName::parse_or_literal(&entry.table))
         .collect();
     let relations = Relations::read(session, &[], &names).await?;

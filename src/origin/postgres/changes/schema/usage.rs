@@ -61,16 +61,12 @@ impl Usage {
                 .extend(columns);
         }
         let actions = definition.entries.iter().map(|entry| &entry.action);
-        let mut queries: Vec<&str> = actions
-            .clone()
-            .filter_map(|action| action.query())
-            .collect();
         let mut names: BTreeSet<String> = actions
             .flat_map(|action| action.columns().to_vec())
             .collect();
         let mut reads_rows = false;
         match definition.source {
-            GroupSource::Query { statement, .. } => queries.push(statement),
+            GroupSource::Query { .. } | GroupSource::Statements(_) => {}
             GroupSource::Table {
                 key_columns, value, ..
             } => {
@@ -82,7 +78,7 @@ impl Usage {
                 }
             }
         }
-        for tokens in queries.into_iter().map(tokenize) {
+        for tokens in definition.queries().into_iter().map(tokenize) {
             let identifiers: Vec<String> = tokens.iter().filter_map(Token::identifier).collect();
             if identifiers.iter().any(|name| name.starts_with("enum_")) {
                 return Self::Unknown;

@@ -1,0 +1,1 @@
+"""Benchmarks of statement groups; README.md has the method."""

@@ -1,0 +1,75 @@
+"""A minimal RESP2 client. A page sends dozens of commands, so redis-py's overhead per command would slow it down."""
+
+import os
+import socket
+import ssl
+from contextlib import suppress
+from typing import Any
+from urllib.parse import unquote, urlsplit
+
+Command = tuple[str | bytes, ...]
+
+
+class ReplyError(Exception):
+    pass
+
+
+class Connection:
+    def __init__(self, stream: socket.socket) -> None:
+        self._socket, self._reader = stream, stream.makefile("rb")
+
+    def exchange(self, command: Command) -> Any:
+        """Closes the connection after any failure, so that no later command gets this one's reply."""
+        try:
+            parts = [part.encode() if isinstance(part, str) else part for part in command]
+            body = b"".join([b"$%d\r\n%b\r\n" % (len(part), part) for part in parts])
+            self._socket.sendall(b"*%d\r\n%b" % (len(parts), body))
+            return self._read()
+        except BaseException:
+            self._reader.close()
+            self._socket.close()
+            raise
+
+    def _read(self) -> Any:
+        if not (line := self._reader.readline()):
+            raise ConnectionError("connection closed")
+        kind, rest = line[:1], line[1:-2]
+        if kind in b"+:":
+            return rest
+        if kind not in b"$*":
+            raise ReplyError(rest.decode(errors="replace") if kind == b"-" else "invalid reply")
+        if (length := int(rest)) < 0:
+            return None
+        return self._reader.read(length + 2)[:-2] if kind == b"$" else [self._read() for _ in range(length)]
+
+
+class RespPool:
+    """Each connection carries one command at a time, so that a miss delays no other read."""
+
+    def __init__(self, url: str, timeout: float) -> None:
+        self._url, self._timeout = urlsplit(url), timeout
+        self._tls = ssl.create_default_context() if self._url.scheme == "rediss" else None
+        # By process ID, because a forked worker must not share its parent's connections.
+        self._idle: dict[int, list[Connection]] = {}
+
+    def send(self, command: Command) -> Any:
+        idle = self._idle.setdefault(os.getpid(), [])
+
+        def exchange(connection: Connection) -> Any:
+            reply = connection.exchange(command)
+            idle.append(connection)
+            return reply
+
+        # There may be no idle connection, or the frontend may have closed it.
+        with suppress(IndexError, ConnectionError, ssl.SSLError):
+            return exchange(idle.pop())
+        return exchange(self._connect())
+
+    def _connect(self) -> Connection:
+        url = self._url
+        stream = socket.create_connection((url.hostname, url.port or 9379), self._timeout)
+        stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        connection = Connection(self._tls.wrap_socket(stream, server_hostname=url.hostname) if self._tls else stream)
+        if url.password:
+            connection.exchange(("AUTH", unquote(url.username or "default"), unquote(url.password)))
+        return connection

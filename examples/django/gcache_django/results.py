@@ -1,0 +1,63 @@
+"""Presents gcache's answers to a psycopg cursor as if they came from libpq."""
+
+from typing import Any
+
+import psycopg
+from psycopg import pq
+from psycopg.adapt import Transformer
+from psycopg.rows import RowMaker
+
+from .client import Answer
+
+
+class CachedResult:
+    """The part of psycopg's PGresult that a cursor reads."""
+
+    status = pq.ExecStatus.TUPLES_OK
+
+    def __init__(self, answer: Answer) -> None:
+        self.columns, self.rows = answer.columns, answer.rows
+        self.nfields, self.ntuples = len(answer.columns), len(answer.rows)
+        self.command_status = b"SELECT %d" % self.ntuples
+
+    def get_value(self, row: int, column: int) -> bytes | None:
+        value = self.rows[row][column]
+        return None if value is None else value.encode()
+
+    def fname(self, column: int) -> bytes:
+        return str(self.columns[column]["name"]).encode()
+
+    def ftype(self, column: int) -> int:
+        return int(self.columns[column]["type"])
+
+    def fformat(self, column: int) -> int:
+        return pq.Format.TEXT
+
+    def fmod(self, column: int) -> int:
+        return -1
+
+    fsize = fmod
+
+
+class RowLoader:
+    """Stands in for a cursor's Transformer, which reads only libpq's results."""
+
+    def __init__(self, cursor: psycopg.Cursor[Any]) -> None:
+        self._transformer = Transformer(cursor)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._transformer, name)
+
+    def set_pgresult(self, result: CachedResult | None, **_: Any) -> None:
+        self._rows = result.rows if result else []
+        if result and result.rows:
+            self._transformer.set_loader_types([column["type"] for column in result.columns], pq.Format.TEXT)
+
+    def load_row(self, row: int, make_row: RowMaker[Any]) -> Any:
+        if row >= len(self._rows):
+            return None
+        values = [None if value is None else value.encode() for value in self._rows[row]]
+        return make_row(self._transformer.load_sequence(values))
+
+    def load_rows(self, start: int, end: int, make_row: RowMaker[Any]) -> list[Any]:
+        return [self.load_row(row, make_row) for row in range(start, end)]

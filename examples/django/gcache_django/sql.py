@@ -1,0 +1,111 @@
+"""Classifies SQL text by its possible effects, and removes values from it."""
+
+import itertools
+import re
+from enum import IntEnum
+from functools import lru_cache
+
+MAX_CHARS = 65536
+
+
+class Effect(IntEnum):
+    """Each level may also have the effects of those before it."""
+
+    NONE = 0  # Transaction control.
+    READ = 1
+    WRITE = 2  # Changes or locks rows.
+    UNKNOWN = 3  # May take advisory locks, or commit.
+    DDL = 4
+
+
+TOKEN = re.compile(
+    r"""(?P<space>(?:\s|--[^\r\n]*|/\*.*?(?:\*/|\Z))+)
+    |(?P<string>[eE]'(?:[^'\\]|\\.|'')*'?|(?:'[^']*'?)+|(?P<tag>\$(?!\d)[\w\x80-\U0010ffff]*\$).*?(?:(?P=tag)|\Z))
+    |(?P<name>(?:"[^"]*"?)+)
+    |(?P<number>\.?\d[\w.]*)
+    |[\w$\x80-\U0010ffff]+|::|(?:-(?!-)|[<>=!~@#&|]){0,3}[<>=]|.""",
+    re.X | re.S | re.A,
+)
+NESTED_COMMENT = re.compile(r"/\*(?:(?!\*/).)*/\*", re.S)
+DDL = "create|alter|drop|truncate|grant|revoke|reassign|refresh|import|do"
+CONTROL = re.compile(
+    r"|(begin|start|commit|end|rollback|abort)( work| transaction| isolation level read committed| read only| ,)*"
+    r"|(savepoint|release|rollback to) .*"
+)
+# Keywords and types that can precede a parenthesis, then built-in functions without side effects.
+HARMLESS = frozenset(
+    """all and any array as between by case cast char conflict decimal distinct else escape except exists filter from
+    group having ilike in intersect join lateral like limit materialized not numeric offset on or over returning row
+    select set some then timestamp union using values varchar varying when where zone
+    abs array_agg array_length array_position array_to_json array_to_string avg bool_and bool_or btrim cardinality ceil
+    ceiling char_length coalesce concat concat_ws count date date_part date_trunc dense_rank extract first_value floor
+    generate_series greatest json_agg json_build_array json_build_object json_object_agg jsonb_agg jsonb_array_length
+    jsonb_build_array jsonb_build_object jsonb_object_agg jsonb_typeof lag last_value lead least left length lower lpad
+    ltrim max md5 min mod now nullif position power random rank replace right round row_number row_to_json rpad rtrim
+    split_part sqrt statement_timestamp string_agg strpos substr substring sum to_char to_json to_jsonb trim trunc
+    unnest upper""".split()
+)
+COMPARISONS = frozenset("= <> != < <= > >= like ilike".split())
+
+
+def _symbol(token: re.Match[str]) -> str:
+    return {"string": "'", "name": '"', "number": "0"}.get(token.lastgroup or "") or token[0].lower()
+
+
+def outline(text: str) -> str:
+    """The lowercase tokens, separated by spaces, with one character for each literal and quoted name."""
+    return " ".join(_symbol(token) for token in TOKEN.finditer(text) if token.lastgroup != "space")
+
+
+def classify(text: str) -> Effect:
+    if len(text) > MAX_CHARS or NESTED_COMMENT.search(text):
+        return Effect.DDL if re.search(rf"(^|[;/\n]) *({DDL})\b", text.replace("\t", " "), re.I) else Effect.UNKNOWN
+    return _classify_all(text)
+
+
+@lru_cache(2048)
+def _classify_all(text: str) -> Effect:
+    effects = [_classify_one(part.strip()) for part in outline(text).rstrip("; ").split(";")]
+    return effects[0] if len(effects) == 1 else max(Effect.UNKNOWN, *effects)
+
+
+def _classify_one(words: str) -> Effect:
+    if CONTROL.fullmatch(words):
+        return Effect.NONE
+    if re.match(rf"(?!create temp)({DDL}) ", words):
+        return Effect.DDL
+    if not re.match(r"[( ]*(select|with|insert|update|delete) ", words):
+        return Effect.UNKNOWN
+    without_column_lists = re.sub(r" (into (\S+ \. )?|as |recursive )\S+ \(", " (", words)
+    calls = re.findall(r" ((?:\. )?[\w\"]\S*)(?= \()", without_column_lists)
+    if not HARMLESS.issuperset(calls):
+        return Effect.UNKNOWN
+    return Effect.WRITE if re.search(r"\b(insert|update|delete|into|for (key )?share)\b", words) else Effect.READ
+
+
+def parameterize(text: str) -> str:
+    """Drops comments, and turns the literals that gcache treats as arguments into parameters."""
+    numbers = itertools.count(1 + max(map(int, re.findall(r" \$(\d{1,5})", outline(text))), default=0))
+    parts: list[str] = []
+    before = last = ""
+    is_list = False
+    for token in TOKEN.finditer(text):
+        if token.lastgroup == "space":
+            parts.append(" ")
+            continue
+        symbol = _symbol(token)
+        is_value = token[0].isdigit() or token[0][0] == "'"
+        is_argument = is_list or last in ("limit", "offset") or (last in COMPARISONS and before not in ("0", "'"))
+        if is_argument and symbol == "-" and re.match(r"\d+(?![\w.])", text[token.end() :]):
+            continue
+        gap = " " if parts and parts[-1].isalpha() else ""
+        parts.append(f"{gap}${next(numbers)}" if is_value and is_argument else token[0])
+        is_list = (last, symbol) == ("in", "(") or (is_list and (is_value or symbol[0] in ",$"))
+        before, last = last, symbol
+    return "".join(parts).strip("; ")
+
+
+def redact(text: str) -> str:
+    """Drops comments and every literal."""
+    masks = {"space": " ", "string": "?", "number": "?"}
+    return TOKEN.sub(lambda token: masks.get(token.lastgroup or "", token[0]), text)

@@ -1,0 +1,53 @@
+// Counters, log messages and recordings, none of which contain argument values.
+const { appendFileSync } = require("node:fs");
+const { MAX_REMEMBERED, outline, parameterize } = require("./sql.cjs");
+
+const SUMMARY_MS = 60000;
+
+const counts = { hits: 0, misses: 0, uncached: 0, errors: 0, mismatches: 0, reordered: 0, raced: 0 };
+/** @type {Set<string>} */
+const written = new Set();
+
+/** @type {typeof import("./types.cjs").stats} */
+function stats() {
+  const reads = counts.hits + counts.misses + counts.uncached;
+  return { ...counts, hitRatio: Number((counts.hits / Math.max(reads, 1)).toFixed(3)) };
+}
+
+function logSummaries() {
+  const log = () => console.warn("gcache verify:", ...Object.entries(stats()).map((entry) => entry.join("=")));
+  setInterval(log, SUMMARY_MS).unref();
+  process.once("exit", log);
+}
+
+/** @param {string} line */
+function isNew(line) {
+  if (written.has(line)) return false;
+  if (written.size >= MAX_REMEMBERED) written.clear();
+  written.add(line);
+  return true;
+}
+
+/** @param {string} message */
+function warnOnce(message) {
+  if (isNew(message)) console.warn(message);
+}
+
+/**
+ * @param {string} statement
+ * @param {{file: string, recordLiterals: boolean}} options
+ */
+function record(statement, { file, recordLiterals }) {
+  const text = parameterize(statement);
+  if (!isNew(text)) return;
+  if (outline(text).includes("'") && !recordLiterals) {
+    return warnOnce("gcache skips statements with string literals; set recordLiterals to record them");
+  }
+  try {
+    appendFileSync(file, `${text};\n`);
+  } catch (error) {
+    warnOnce(`gcache failed to record a statement: ${error}`);
+  }
+}
+
+module.exports = { counts, logSummaries, record, stats, warnOnce };

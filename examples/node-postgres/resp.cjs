@@ -1,0 +1,102 @@
+// A minimal RESP2 client. npm does not install the dependencies of a package that it links from a path.
+const net = require("node:net");
+const tls = require("node:tls");
+
+/** Each connection carries one command at a time, so that a miss delays no other read. */
+class RespPool {
+  /** @type {net.Socket[]} */
+  #idle = [];
+
+  /** @param {{url: string, timeoutMs: number}} options */
+  constructor({ url, timeoutMs }) {
+    this.url = new URL(url);
+    this.timeoutMs = timeoutMs;
+  }
+
+  /** @param {string[]} command */
+  async send(command) {
+    this.#idle = this.#idle.filter((socket) => socket.writable);
+    const reused = this.#idle.pop();
+    const socket = reused ?? this.#connect();
+    const timer = setTimeout(() => socket.destroy(new Error("timeout")), this.timeoutMs);
+    try {
+      const { username, password } = this.url;
+      if (!reused && password) {
+        await exchange(socket, ["AUTH", username || "default", password].map(decodeURIComponent));
+      }
+      const reply = await exchange(socket, command);
+      this.#idle.push(socket);
+      return reply;
+    } catch (error) {
+      socket.destroy();
+      throw error;
+    } finally {
+      clearTimeout(timer);
+    }
+  }
+
+  #connect() {
+    const [host, port] = [this.url.hostname.replace(/[[\]]/g, ""), Number(this.url.port || 9379)];
+    const servername = net.isIP(host) ? undefined : host;
+    const socket = this.url.protocol === "rediss:" ? tls.connect({ host, port, servername }) : net.connect(port, host);
+    socket.on("error", () => {}); // The command in progress reports it.
+    return socket.setNoDelay().unref();
+  }
+}
+
+/**
+ * @param {net.Socket} socket
+ * @param {string[]} command
+ * @returns {Promise<unknown>}
+ */
+function exchange(socket, command) {
+  return new Promise((resolve, reject) => {
+    let received = Buffer.alloc(0);
+    const onClose = () => reject(socket.errored ?? new Error("connection closed"));
+    const onData = (/** @type {Buffer} */ chunk) => {
+      try {
+        received = Buffer.concat([received, chunk]);
+        const reply = parse(received, 0);
+        if (!reply) return;
+        socket.off("data", onData).off("close", onClose);
+        resolve(reply.value);
+      } catch (error) {
+        reject(error);
+      }
+    };
+    socket.on("data", onData).on("close", onClose);
+    const parts = command.map((part) => `$${Buffer.byteLength(part)}\r\n${part}\r\n`);
+    socket.write(`*${parts.length}\r\n${parts.join("")}`);
+  });
+}
+
+/**
+ * Returns nothing if the reply is incomplete, and throws if it is an error.
+ * @param {Buffer} buffer
+ * @param {number} start
+ * @returns {{value: unknown, end: number} | undefined}
+ */
+function parse(buffer, start) {
+  const lineEnd = buffer.indexOf("\r\n", start);
+  if (lineEnd < 0) return;
+  const [type, line] = [String.fromCharCode(buffer[start]), buffer.toString("utf8", start + 1, lineEnd)];
+  let end = lineEnd + 2;
+  if (type === "+" || type === ":") return { value: line, end };
+  if (type !== "$" && type !== "*") throw new Error(type === "-" ? line : "invalid reply");
+  const length = Number(line);
+  if (length < 0) return { value: null, end };
+  if (type === "$") {
+    if (buffer.length < end + length + 2) return;
+    return { value: buffer.toString("utf8", end, end + length), end: end + length + 2 };
+  }
+  const value = [];
+  while (value.length < length) {
+    const element = parse(buffer, end);
+    if (!element) return;
+    value.push(element.value);
+    end = element.end;
+  }
+  return { value, end };
+}
+
+module.exports = { RespPool };

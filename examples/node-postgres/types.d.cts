@@ -1,0 +1,28 @@
+/** README.md describes the options. */
+export interface Options {
+  mode: "record" | "verify" | "serve";
+  group?: string;
+  roles?: string[];
+  url?: string;
+  timeoutMs?: number;
+  file?: string;
+  recordLiterals?: boolean;
+}
+
+export type Counter = "hits" | "misses" | "uncached" | "errors" | "mismatches" | "reordered" | "raced";
+
+/** Hooks every client of the `pg` module. Call it once, before the first connection. */
+export function install(pg: { Client: unknown; Pool: unknown }, options: Options): void;
+
+/** Runs `job`, whose reads reflect every commit before it began. The scope ends when its promise settles. */
+export function scope<T>(job: () => T | PromiseLike<T>): Promise<T>;
+
+/** Makes each request a scope, in Express, Connect or a `node:http` handler. */
+export function middleware(
+  request: unknown,
+  response: { once(event: "close", listener: () => void): unknown },
+  next: () => void,
+): void;
+
+/** This process's counters, and the share of its reads that were hits. */
+export function stats(): Record<Counter | "hitRatio", number>;

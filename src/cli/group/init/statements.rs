@@ -1,0 +1,323 @@
+//! Generates a statement group from a file of SQL, with one statement per shape and none of its values.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use super::follow::{self, Decision, FollowMode, shell_word};
+use super::group_names::words;
+use super::secrets::{is_credential_table, is_secret_in};
+// A cycle: the parent module has the flags.
+use super::{Options, check_ttl, toml_text};
+use crate::cli::failure::Failure;
+use crate::config::{RuntimeConfig, SourceFile, parse_groups, statement_text};
+use crate::origin::PgError;
+use crate::origin::catalog::{Catalog, Table};
+use crate::origin::follow::SetupOptions;
+use crate::sql_lexer::{Kind, Token, tokenize};
+use crate::statements::shape::generalize;
+use crate::statements::{Derivation, Derived, MAX_STATEMENTS, Statements};
+use crate::topology::model::group::GroupDefinition;
+use crate::topology::model::names::{TableName, spelling};
+use crate::topology::model::rules::is_group_name;
+use crate::{escape, file};
+
+const MAX_FILE_BYTES: u64 = 32 << 20;
+
+/// The limit on the SQL of the group, which leaves room for other groups in the replicated state.
+const MAX_SQL_BYTES: usize = 448 << 10;
+
+/// The limit of distinct statements that are checked against the database.
+const MAX_CANDIDATES: usize = 4 * MAX_STATEMENTS;
+
+/// The length limit of a name that is taken from a file or a table. A statement's name is part of each of its keys.
+const MAX_NAME_BYTES: usize = 40;
+
+/// The number of line numbers that are listed for one reason.
+const MAX_LINES: usize = 8;
+
+/// The functions that return all columns of a row.
+const ROW_FUNCTIONS: [&str; 6] = [
+    "array_agg",
+    "json_agg",
+    "jsonb_agg",
+    "row_to_json",
+    "to_json",
+    "to_jsonb",
+];
+
+/// A generated statement group.
+pub(in crate::cli) struct Generated {
+    /// The text of the groups file.
+    pub(in crate::cli) file: String,
+    pub(in crate::cli) groups: Vec<(String, GroupDefinition)>,
+    pub(in crate::cli) summary: Vec<String>,
+}
+
+/// The statements of a file.
+#[derive(Default)]
+struct Candidates {
+    /// The name, first line and text of each distinct statement.
+    listed: Vec<(String, usize, String)>,
+    /// The lines of the skipped statements, by reason.
+    skipped: BTreeMap<String, Vec<usize>>,
+    /// The names of the listed statements that still have a string.
+    with_strings: Vec<String>,
+}
+
+/// Fails if no statement of the file can be cached.
+pub(in crate::cli) async fn generate(
+    catalog: &Catalog,
+    path: &Path,
+    options: &Options,
+    config: &RuntimeConfig,
+) -> Result<Generated, Failure> {
+    check_ttl(options)?;
+    let shown = path.display().to_string();
+    let text = file::read_text(path, MAX_FILE_BYTES)
+        .map_err(|error| Failure::Usage(format!("cannot read {shown}: {error}")))?;
+    let failed =
+        |error: PgError| Failure::Failed(format!("{}: {}", catalog.describe(), error.message));
+    let mut candidates = Candidates::parse(&text);
+    let entries = candidates.check(catalog, options).await.map_err(failed)?;
+    let mut summary = candidates.skipped_lines();
+    if entries.is_empty() {
+        summary.insert(0, format!("found no statement to cache in {shown}"));
+        return Err(Failure::Failed(summary.join("\n")));
+    }
+    if !candidates.with_strings.is_empty() {
+        let names = candidates.with_strings.join(", ");
+        summary.push(format!("these statements keep strings, and match only with the same ones; check them for private data: {names}"));
+    }
+    let name = name_from(&path.file_stem().unwrap_or_default().to_string_lossy());
+    let ttl = toml_text::field("ttl", options.ttl.as_deref().unwrap_or("1h"));
+    let file = format!(
+        "[groups.{name}]\n{ttl}follow = true\n\n[groups.{name}.statements]\n{}",
+        entries.concat()
+    );
+    let groups = parse_groups(SourceFile {
+        name: "the generated group",
+        text: &file,
+    })?;
+    let plural = if entries.len() == 1 { "" } else { "s" };
+    summary.insert(
+        0,
+        format!("group {name} has {} statement{plural}", entries.len()),
+    );
+    let setup = catalog
+        .follow_setup(
+            &[&groups[0].1],
+            &SetupOptions::new(&config.changes.publication),
+        )
+        .await;
+    let secrets = if options.include_secrets {
+        " --include-secrets"
+    } else {
+        ""
+    };
+    let command = format!(
+        "gcache group init --origin URL --statements={}{secrets}",
+        shell_word(&shown)
+    );
+    let outcome = follow::decide(&setup.map_err(failed)?, FollowMode::WhenReady, &command);
+    if let [Decision::Unsupported(reason)] = &outcome.decisions[..] {
+        summary.push(format!(
+            "the group cannot be followed: {}",
+            escape::line(reason)
+        ));
+    }
+    summary.extend(outcome.notices);
+    Ok(Generated {
+        file,
+        groups,
+        summary,
+    })
+}
+
+impl Candidates {
+    fn parse(text: &str) -> Self {
+        let (mut candidates, mut seen) = (Self::default(), BTreeSet::new());
+        let (mut line, mut counted) = (1, 0);
+        for tokens in tokenize(text).split(|token| token.is(";")) {
+            let (Some(first), Some(last)) = (tokens.first(), tokens.last()) else {
+                continue;
+            };
+            line += text[counted..first.start].matches('\n').count();
+            counted = first.start;
+            let Some(sql) = generalize(&text[first.start..last.end()]) else {
+                candidates.skip(
+                    line,
+                    "it is too long, or has an unterminated or unsupported quote",
+                );
+                continue;
+            };
+            let spelled: Vec<String> = tokenize(&sql).iter().map(normalized).collect();
+            let hash = xxhash_rust::xxh3::xxh3_64(spelled.join(" ").as_bytes());
+            if !seen.insert(hash) {
+                continue;
+            }
+            match statement_text(&sql) {
+                Err(reason) => candidates.skip(line, reason),
+                Ok(_) if candidates.listed.len() == MAX_CANDIDATES => {
+                    candidates.skip(line, "the file has too many distinct statements")
+                }
+                // The name stays the same when statements are added or reordered.
+                Ok(_) => candidates.listed.push((
+                    format!("{}_{:08x}", name_from(&first_table(tokens)), hash as u32),
+                    line,
+                    sql,
+                )),
+            }
+        }
+        candidates
+    }
+
+    fn skip(&mut self, line: usize, reason: &str) {
+        self.skipped
+            .entry(reason.to_owned())
+            .or_default()
+            .push(line);
+    }
+
+    /// Returns the TOML of the statements that can be cached, sorted by name, and skips the others.
+    async fn check(
+        &mut self,
+        catalog: &Catalog,
+        options: &Options,
+    ) -> Result<Vec<String>, PgError> {
+        let listed = std::mem::take(&mut self.listed);
+        let texts = listed
+            .iter()
+            .map(|(name, _, sql)| (name.clone(), sql.clone()));
+        let derivation = catalog.derive(&Statements::new(texts.collect())).await?;
+        let (tables, mut entries, mut bytes) = (catalog.tables().await?, BTreeMap::new(), 0);
+        for (name, line, sql) in listed {
+            let derived = match &derivation.statements[&name] {
+                Ok(derived) => derived,
+                Err(reason) => {
+                    self.skip(line, reason);
+                    continue;
+                }
+            };
+            if !options.include_secrets
+                && let Some(secret) = secret(
+                    &sql,
+                    catalog.result_columns(&sql).await?,
+                    &read_tables(&derivation, derived, &tables),
+                )
+            {
+                self.skip(
+                    line,
+                    &format!("{secret} may hold secrets; --include-secrets lists it anyway"),
+                );
+            } else if derived.bindings.is_empty() {
+                self.skip(line, "it reads no table");
+            } else if entries.len() == MAX_STATEMENTS || bytes + sql.len() > MAX_SQL_BYTES {
+                self.skip(line, "the group is full");
+            } else {
+                bytes += sql.len();
+                if tokenize(&sql)
+                    .iter()
+                    .any(|token| token.kind == Kind::Literal)
+                {
+                    self.with_strings.push(name.clone());
+                }
+                let entry = toml_text::comment(&derivation.describe(derived))
+                    + &toml_text::field(&name, &sql);
+                entries.insert(name, entry);
+            }
+        }
+        Ok(entries.into_values().collect())
+    }
+
+    fn skipped_lines(&self) -> Vec<String> {
+        let describe = |(reason, lines): (&String, &Vec<usize>)| {
+            let mut numbers: Vec<String> =
+                lines.iter().take(MAX_LINES).map(usize::to_string).collect();
+            numbers.extend(
+                (lines.len() > MAX_LINES).then(|| format!("and {} more", lines.len() - MAX_LINES)),
+            );
+            let plural = if lines.len() == 1 { "" } else { "s" };
+            format!(
+                "skipped line{plural} {}: {}",
+                numbers.join(", "),
+                escape::line(reason)
+            )
+        };
+        self.skipped.iter().map(describe).collect()
+    }
+}
+
+fn normalized(token: &Token<'_>) -> String {
+    if token.kind == Kind::Word {
+        token.text.to_ascii_lowercase()
+    } else {
+        token.text.to_owned()
+    }
+}
+
+/// The first name after a `FROM`, without its schema.
+fn first_table(tokens: &[Token<'_>]) -> String {
+    let names = tokens
+        .split(|token| token.is("from"))
+        .skip(1)
+        .filter_map(|rest| match rest {
+            [_, dot, name, ..] if dot.is(".") => name.identifier(),
+            _ => rest.first()?.identifier(),
+        });
+    names.take(1).collect()
+}
+
+/// A valid name of a group or statement that resembles `text`.
+fn name_from(text: &str) -> String {
+    let mut name = if is_group_name(text) {
+        text.to_owned()
+    } else {
+        words(text).join("_")
+    };
+    if !name.starts_with(|first: char| first.is_ascii_lowercase()) {
+        name.insert_str(0, "sql");
+    }
+    name.truncate(MAX_NAME_BYTES);
+    name
+}
+
+fn read_tables<'a>(
+    derivation: &Derivation,
+    derived: &Derived,
+    tables: &'a [Table],
+) -> Vec<&'a Table> {
+    let names = derived
+        .bindings
+        .iter()
+        .map(|it| TableName::parse_or_literal(&derivation.dependencies[it.dependency].table));
+    let find = |name: TableName| {
+        tables
+            .iter()
+            .find(|it| it.name == name.name && Some(&it.schema) == name.schema.as_ref())
+    };
+    names.filter_map(find).collect()
+}
+
+/// A table or column with a secret-looking name that the statement returns or mentions.
+fn secret(sql: &str, mut names: Vec<String>, tables: &[&Table]) -> Option<String> {
+    let tokens = tokenize(sql);
+    names.extend(tokens.iter().filter_map(Token::identifier));
+    let returns_rows = tokens
+        .windows(5)
+        .any(|it| it[0].is_any(&ROW_FUNCTIONS) && (it[3].is_any(&[")", "order"]) || it[4].is("*")));
+    tables.iter().find_map(|table| {
+        if is_credential_table(&table.name) {
+            return Some(spelling(&table.name));
+        }
+        let mut read = table
+            .columns
+            .iter()
+            .filter(|column| returns_rows || names.contains(&column.name));
+        let column = read.find(|column| is_secret_in(table, column))?;
+        Some(format!(
+            "{}.{}",
+            spelling(&table.name),
+            spelling(&column.name)
+        ))
+    })
+}

@@ -1,0 +1,148 @@
+//! Reads the `statements` of a group, and checks the options that such a group restricts. Pure.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+// A cycle: the parent module reads the rest of the group.
+use super::GROUP_NAME;
+use crate::config::loader::document::Fields;
+use crate::config::loader::report::{ErrorList, quote};
+use crate::config::syntax::rule::Rule;
+use crate::config::syntax::value::RawValue;
+use crate::sql_lexer::tokenize;
+use crate::statements::{MAX_PARAMETERS, MAX_STATEMENTS, Statements, parameter_count};
+use crate::topology::model::follow::{Follow, OnChange};
+use crate::topology::model::group::{GroupSource, OnPrimaryDown};
+use crate::topology::model::rules::{MAX_STATEMENT_BYTES, is_group_name};
+
+/// The rule for one statement.
+struct Statement;
+
+impl Rule for Statement {
+    type Out = String;
+
+    fn read(&self, raw: &RawValue) -> Option<String> {
+        match raw {
+            RawValue::Text(text) => statement_text(text).ok().map(str::to_owned),
+            _ => None,
+        }
+    }
+
+    fn expects(&self) -> String {
+        "a SELECT, with $1, $2 and so on for its arguments".to_owned()
+    }
+
+    fn syntax_hint(&self, raw: &RawValue) -> Option<&'static str> {
+        match raw {
+            RawValue::Text(text) => statement_text(text).err(),
+            _ => None,
+        }
+    }
+
+    fn show(&self, value: &String) -> String {
+        format!("{value:?}")
+    }
+}
+
+/// Returns a listed statement without its terminator and the comments around it, or the rule that it breaks.
+pub(crate) fn statement_text(text: &str) -> Result<&str, &'static str> {
+    let mut tokens = tokenize(text);
+    while tokens.pop_if(|last| last.is(";")).is_some() {}
+    let (first, last) = tokens
+        .first()
+        .zip(tokens.last())
+        .ok_or("the statement is empty")?;
+    let text = text[first.start..last.end()].trim_matches(|c: char| c == ';' || c.is_whitespace());
+    if text.len() > MAX_STATEMENT_BYTES {
+        Err("the statement is longer than the limit of 16 KiB")
+    } else if text.contains('\0') {
+        Err("the statement contains a NUL character")
+    } else if !first.is_any(&["select", "with", "values", "table", "("])
+        || tokens.iter().any(|token| token.is(";"))
+    {
+        Err("the statement is not a single SELECT")
+    } else if parameter_count(text) > MAX_PARAMETERS {
+        Err("the statement has more than 32 parameters")
+    } else {
+        Ok(text)
+    }
+}
+
+pub(super) fn read_statements(
+    group: &mut Fields<'_, '_>,
+    errors: &mut ErrorList,
+) -> Option<GroupSource> {
+    let remedy =
+        format!("expected a table of 1 to {MAX_STATEMENTS} entries such as menu = \"SELECT ...\"");
+    let Some(table) = group.table("statements") else {
+        group.reject("statements", "is not a table", &remedy, errors);
+        return None;
+    };
+    let count = table.keys().count();
+    if !(1..=MAX_STATEMENTS).contains(&count) {
+        group.reject(
+            "statements",
+            &format!("has {count} entries"),
+            &remedy,
+            errors,
+        );
+        return None;
+    }
+    let mut texts = BTreeMap::new();
+    for name in table.keys() {
+        if is_group_name(name) {
+            texts.extend(
+                table
+                    .read(name, &Statement, errors)
+                    .map(|sql| (name.to_owned(), sql)),
+            );
+        } else {
+            let problem = format!("has the name {}", quote(name));
+            group.reject(
+                "statements",
+                &problem,
+                &format!("expected {GROUP_NAME}"),
+                errors,
+            );
+        }
+    }
+    (texts.len() == count).then(|| GroupSource::Statements(Arc::new(Statements::new(texts))))
+}
+
+/// Reports the options that a statement group cannot have. An option is `None` if it is invalid anyway.
+pub(super) fn check_options(
+    group: &mut Fields<'_, '_>,
+    follow: Option<&Option<Follow>>,
+    on_primary_down: Option<OnPrimaryDown>,
+    errors: &mut ErrorList,
+) {
+    if !group.has("statements") {
+        return;
+    }
+    let remedy = "a statement group needs follow = true, and gcache derives its tables";
+    match follow {
+        Some(None) => group.report_missing("follow", remedy, errors),
+        Some(Some(follow)) if !follow.tables.is_empty() => {
+            group.reject("follow", "is a list", remedy, errors)
+        }
+        Some(Some(follow)) if follow.on_change == OnChange::Refresh => {
+            let remedy = "a change does not identify the results to reload; remove the field";
+            group.reject(
+                "on_change",
+                "is \"refresh\" in a statement group",
+                remedy,
+                errors,
+            );
+        }
+        _ => {}
+    }
+    if on_primary_down == Some(OnPrimaryDown::Replica) {
+        let remedy = "statements run only on the primary; remove the field";
+        group.reject(
+            "on_primary_down",
+            "is \"replica\" in a statement group",
+            remedy,
+            errors,
+        );
+    }
+}

@@ -1,0 +1,68 @@
+//! `GCACHE.QUERY` and `GCACHE.SESSION`, with which driver hooks read statement groups.
+
+use serde_json::{Value, json};
+
+use super::errors::ErrorReply;
+use super::parser::Args;
+use crate::frontend::request::Core;
+use crate::ids::as_millis;
+use crate::origin::OUTPUT_SETTINGS;
+use crate::topology::model::group::CacheGroup;
+
+/// The arguments of `GCACHE.QUERY`.
+pub(super) struct Query<'a> {
+    pub(super) group: &'a [u8],
+    pub(super) sql: &'a [u8],
+    pub(super) after: Option<&'a [u8]>,
+    pub(super) has_status: bool,
+    pub(super) arguments: Args<'a>,
+}
+
+impl<'a> Query<'a> {
+    pub(super) fn parse(args: Args<'a>) -> Result<Self, ErrorReply> {
+        let is_at = |index: usize, word: &str| {
+            index < args.len() && args.at(index).eq_ignore_ascii_case(word.as_bytes())
+        };
+        let has_after = is_at(2, "after") && args.len() > 3;
+        let mut next = if has_after { 4 } else { 2 };
+        let has_status = is_at(next, "status");
+        next += usize::from(has_status);
+        if is_at(next, "args") {
+            next += 1;
+        } else if next != args.len() {
+            let usage = "syntax error; expected GCACHE.QUERY group sql [AFTER token|now] [STATUS] [ARGS value ...]";
+            return Err(ErrorReply::generic(usage));
+        }
+        Ok(Self {
+            group: args.at(0),
+            sql: args.at(1),
+            after: has_after.then(|| if is_at(3, "now") { b"now" } else { args.at(3) }),
+            has_status,
+            arguments: args.slice(next..args.len()),
+        })
+    }
+}
+
+pub(super) fn require_statements(group: &CacheGroup) -> Result<(), ErrorReply> {
+    let error = || ErrorReply::generic(&format!("group {} is not a statement group", group.name));
+    group.definition.statements().map(drop).ok_or_else(error)
+}
+
+/// Describes the session in which the group's statements run. `None` until the cluster has identified its database.
+pub(super) fn describe_session(core: &Core, group: &CacheGroup) -> Option<String> {
+    let routing = core.router.routing();
+    let database = routing.view.database.as_ref()?;
+    let settings = OUTPUT_SETTINGS
+        .into_iter()
+        .filter(|(name, _)| *name != "quote_all_identifiers");
+    // JavaScript cannot parse 64-bit numbers.
+    let session = json!({
+        "system_id": (database.system_id != 0).then(|| database.system_id.to_string()),
+        "database_oid": database.oid,
+        "server_started_us": database.server.map(|server| server.started_at_unix_us.to_string()),
+        "schemas": &*database.schemas,
+        "max_staleness_ms": as_millis(group.definition.follow.as_ref()?.max_staleness),
+        "settings": settings.collect::<Value>(),
+    });
+    Some(session.to_string())
+}

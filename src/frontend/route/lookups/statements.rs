@@ -1,0 +1,45 @@
+//! Takes the reads of statement groups out of a batch, because each needs several lookups.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tokio::time::Instant;
+
+// Import cycle with the parent module: this file holds more methods of its type.
+use super::Lookups;
+use crate::frontend::gate::WhenFull;
+use crate::statements::keys::Format;
+use crate::trace::Span;
+
+impl Lookups<'_> {
+    #[inline(never)]
+    pub(super) fn start_statements(
+        &mut self,
+        keys: &Bytes,
+        deadline: Instant,
+        when_full: WhenFull,
+    ) {
+        let (router, classes) = (self.router, &self.classes);
+        let reads = self.queued.extract_if(.., |(class, _)| {
+            classes[*class].group.definition.statements().is_some()
+        });
+        for (class, read) in reads {
+            let (group, mode, key) = (
+                Arc::clone(&classes[class].group),
+                classes[class].mode,
+                keys.slice(read.key),
+            );
+            self.fallbacks
+                .get_or_insert_default()
+                .push(Box::pin(async move {
+                    let ctx = (deadline, &Span::default());
+                    (
+                        read.tag,
+                        router
+                            .read_statement((mode, &group), &key, Format::Objects, ctx, when_full)
+                            .await,
+                    )
+                }));
+        }
+    }
+}

@@ -1,0 +1,308 @@
+//! Reads a statement group: first the versions of a request's dependencies, then the result under their digest.
+
+use bytes::{Buf, Bytes};
+use futures_util::future::try_join_all;
+use metrics::Counter;
+
+// Import cycle with the parent module: this file holds more methods of `Router`.
+use super::{FillMode, RequestContext, Routed, Router, near_cache_key};
+use crate::frontend::gate::WhenFull;
+use crate::frontend::request::{ReadMode, RouteError};
+use crate::hash::KeyHash;
+use crate::metrics::{ByGroup, Registry};
+use crate::rpc::pipeline::kinds::Mark;
+use crate::rpc::proto::{Answer, Op, Role, Status, Via};
+use crate::rpc::wire::Reply;
+use crate::statements::keys::{Format, ResultKey, Stamp};
+use crate::statements::request::{Request, RequestError};
+use crate::statements::versions::{RESULT_HEADER_BYTES, Version, Versions};
+use crate::topology::model::group::CacheGroup;
+
+/// The `result` label of a read.
+#[derive(Clone, Copy)]
+enum Served {
+    Hit,
+    Load,
+    Uncached,
+    Unmatched,
+    Failed,
+}
+
+#[derive(Clone)]
+pub(super) struct StatementMetrics {
+    registry: Registry,
+    reads: ByGroup<[Counter; 5]>,
+}
+
+impl StatementMetrics {
+    pub(super) fn new(registry: &Registry) -> Self {
+        Self {
+            registry: registry.clone(),
+            reads: ByGroup::default(),
+        }
+    }
+
+    pub(super) fn register_group(&self, group: &CacheGroup) {
+        if group.definition.statements().is_some() {
+            self.add(group, Served::Hit, 0);
+        }
+    }
+
+    fn add(&self, group: &CacheGroup, served: Served, reads: u64) {
+        let register = |name: &str| {
+            ["hit", "load", "uncached", "unmatched", "failed"].map(|result| {
+                let labels = [("group", name), ("result", result)];
+                self.registry
+                    .counter("gcache_frontend_statement_reads_total", &labels)
+            })
+        };
+        self.reads.with_group(group, register, |counters| {
+            counters[served as usize].increment(reads)
+        });
+    }
+}
+
+/// One read of a statement.
+struct StatementRead<'a> {
+    router: &'a Router,
+    group: &'a CacheGroup,
+    mode: ReadMode,
+    format: Format,
+    ctx: RequestContext<'a>,
+}
+
+impl Router {
+    /// The key, as in a read by name, of the listed statement that `sql` with these arguments matches. Counts a mismatch.
+    pub(in crate::frontend) fn match_statement<'a>(
+        &self,
+        group: &CacheGroup,
+        sql: &[u8],
+        arguments: impl Iterator<Item = &'a [u8]>,
+    ) -> Option<Bytes> {
+        let (Some(statements), Some(derivation)) =
+            (group.definition.statements(), &group.derivation)
+        else {
+            self.metrics.statements.add(group, Served::Uncached, 1);
+            return None;
+        };
+        let arguments: Option<Vec<&str>> = arguments.map(|it| str::from_utf8(it).ok()).collect();
+        let texts = str::from_utf8(sql).ok().zip(arguments);
+        let key = texts.and_then(|(sql, arguments)| statements.key_of(derivation, sql, &arguments));
+        if key.is_none() {
+            self.metrics.statements.add(group, Served::Unmatched, 1);
+        }
+        key.map(Bytes::from)
+    }
+
+    /// Reads a statement's result by its name and arguments, under one permit. In the table format, a result that is
+    /// invalid or cannot be cached is absent, because the client can query the database itself. Cancel-safe.
+    pub(in crate::frontend) async fn read_statement(
+        &self,
+        (mode, group): (ReadMode, &CacheGroup),
+        key: &[u8],
+        format: Format,
+        ctx: RequestContext<'_>,
+        when_full: WhenFull,
+    ) -> Result<Routed, RouteError> {
+        let read = StatementRead {
+            router: self,
+            group,
+            mode,
+            format,
+            ctx,
+        };
+        let (served, result) = match read.run(key, when_full).await {
+            Ok((_, routed))
+                if format == Format::Table
+                    && matches!(
+                        routed.reply.answer.status(),
+                        Status::BadKey | Status::TooLarge | Status::OriginTimeout
+                    ) =>
+            {
+                (Served::Uncached, Ok(local(Status::Absent, String::new())))
+            }
+            Ok((served, mut routed)) => {
+                let value = &mut routed.reply.value;
+                value.advance(RESULT_HEADER_BYTES.min(value.len()));
+                routed.content_hash = None;
+                let is_ok = matches!(
+                    routed.reply.answer.status(),
+                    Status::Ok | Status::Absent | Status::NotCached
+                );
+                (if is_ok { served } else { Served::Failed }, Ok(routed))
+            }
+            Err(error) => (Served::Failed, Err(error)),
+        };
+        self.metrics.statements.add(group, served, 1);
+        result
+    }
+}
+
+impl StatementRead<'_> {
+    async fn run(&self, key: &[u8], when_full: WhenFull) -> Result<(Served, Routed), RouteError> {
+        let (router, group) = (self.router, self.group);
+        let statements = group
+            .definition
+            .statements()
+            .expect("the group has statements");
+        let request = match Request::parse(statements, group.derivation.as_deref(), key) {
+            Ok(request) => request,
+            Err(RequestError::BadKey(message)) => {
+                return Ok((Served::Failed, local(Status::BadKey, message)));
+            }
+            Err(RequestError::Refused(message)) => {
+                return Ok((Served::Failed, local(Status::BadStatement, message)));
+            }
+        };
+        let _permit = match router.gate.try_acquire(group.id, 1, when_full) {
+            Ok(permit) => permit,
+            Err(full) => {
+                router
+                    .gate
+                    .wait_or_refuse(group, full, when_full, self.ctx.0)
+                    .await?
+            }
+        };
+        let started_at = router.clock.now();
+        let (served, routed) = match self.cached(&request).await? {
+            Some(routed) if matches!(routed.reply.answer.via(), Via::Hit | Via::Stale) => {
+                (Served::Hit, routed)
+            }
+            Some(routed) => (Served::Load, routed),
+            None if self.mode.call(Role::Owner).0 == Op::Cached => {
+                return Ok((Served::Uncached, local(Status::NotCached, String::new())));
+            }
+            None if self.format == Format::Table => {
+                return Ok((Served::Uncached, local(Status::Absent, String::new())));
+            }
+            None => (
+                Served::Uncached,
+                self.entry(ReadMode::BYPASS, &self.result_key(&request, None))
+                    .await?,
+            ),
+        };
+        router.record_load_time(group, &routed.reply.answer, started_at);
+        router.count_local_hits((routed.reply.answer.mark() == Mark::NearCache).into());
+        Ok((served, routed))
+    }
+
+    /// Returns the result or an error response, or `None` if no stored versions vouch for a result.
+    async fn cached(&self, request: &Request<'_>) -> Result<Option<Routed>, RouteError> {
+        let Some((derivation, keys)) = request.version_keys().filter(|_| self.mode.allows_cached())
+        else {
+            return Ok(None);
+        };
+        let replies = match &keys[..] {
+            [key] => vec![self.entry(self.mode, key).await?],
+            keys => {
+                let reads: Vec<_> = keys.iter().map(|key| self.entry(self.mode, key)).collect();
+                try_join_all(reads).await?
+            }
+        };
+        let (mut versions, mut mark) = (Versions::default(), Mark::None);
+        for routed in replies {
+            let response = &routed.reply.answer;
+            match (response.status(), Version::decode(&routed.reply.value)) {
+                // No commit deletes a version that was not stored, and no other read would find its result.
+                (Status::Ok, Some(version)) if response.stored || response.via() == Via::Hit => {
+                    versions.add(version)
+                }
+                (Status::Ok | Status::Absent | Status::NotCached, _) => return Ok(None),
+                _ => return Ok(Some(routed)),
+            }
+            mark = worse(mark, response.mark());
+            mark = if routed.role == Role::Owner {
+                mark
+            } else {
+                worse(mark, Mark::Standby)
+            };
+        }
+        let mode = match (self.mode, mark) {
+            (ReadMode::Normal | ReadMode::Unmarked, Mark::Behind) => ReadMode::Behind,
+            _ => self.mode,
+        };
+        let stamp = Stamp {
+            derivation,
+            digest: versions.digest(),
+        };
+        let mut result = self
+            .entry(mode, &self.result_key(request, Some(stamp)))
+            .await?;
+        let response = &mut result.reply.answer;
+        mark = worse(response.mark(), mark);
+        match response.status() {
+            Status::NotCached => return Ok(None),
+            Status::Ok if mark != Mark::Behind && !versions.vouch_for(&result.reply.value) => {
+                return Ok(None);
+            }
+            Status::Ok => response.detail = mark as i32,
+            _ => {}
+        }
+        Ok(Some(result))
+    }
+
+    fn result_key(&self, request: &Request<'_>, stamp: Option<Stamp>) -> Bytes {
+        ResultKey {
+            format: self.format,
+            stamp,
+            request: &request.key,
+        }
+        .encode()
+    }
+
+    /// Reads a version or a result, from the near cache or with failover.
+    async fn entry(&self, mode: ReadMode, key: &Bytes) -> Result<Routed, RouteError> {
+        let (router, group) = (self.router, self.group);
+        let (hash, now, mut fill_mode) = (
+            KeyHash::of(group.id, key),
+            router.clock.now(),
+            FillMode::None,
+        );
+        if router.caches_entries(mode, group) {
+            match router.read_locally(&near_cache_key(group, key, hash), now) {
+                Ok(routed) => return Ok(routed),
+                Err(on_miss) => fill_mode = on_miss,
+            }
+        }
+        router.budget.first_attempt(now);
+        let find = || router.find((mode, group), (key, hash, fill_mode), self.ctx);
+        let routed = find().await;
+        if router.holds(&routed) {
+            return Box::pin(router.hold(routed, self.ctx.0, find)).await;
+        }
+        routed
+    }
+}
+
+/// The mark that allows the older value, or else the first.
+fn worse(first: Mark, second: Mark) -> Mark {
+    let rank = |mark| match mark {
+        Mark::None | Mark::Peek | Mark::NearCache => 0,
+        Mark::Standby => 1,
+        Mark::Isolated => 2,
+        Mark::Behind => 3,
+        Mark::Replica => 4,
+    };
+    if rank(second) > rank(first) {
+        second
+    } else {
+        first
+    }
+}
+
+/// A response that the frontend makes itself.
+fn local(status: Status, message: String) -> Routed {
+    let answer = Answer {
+        status: status.into(),
+        via: Via::Miss.into(),
+        message,
+        ..Answer::default()
+    };
+    Routed::new(
+        Reply {
+            answer,
+            value: Bytes::new(),
+        },
+        Role::Owner,
+    )
+}

@@ -1,0 +1,137 @@
+//! Completes loads, with the stamps and lifetimes under which the cache stores their results.
+
+use std::sync::Arc;
+
+// Import cycle with the parent module: this file holds more methods of its types.
+use super::{Loader, LoaderState, PendingLoad};
+use crate::cache::{Entry, Fallback, Fill, Freshness, Lead, Loaded, Role, Stamps};
+use crate::ids::Millis;
+use crate::node::moves::Peek;
+use crate::origin::Row;
+use crate::overload::queues::Class;
+use crate::rpc::transfer::CameEntry;
+use crate::statements::keys::is_version;
+use crate::statements::versions::Version;
+use crate::topology::model::group::CacheGroup;
+use crate::topology::model::rules::MAX_TTL;
+
+impl Loader {
+    /// Stores a version from before a gap in the current generation.
+    pub(in crate::node) fn carry_version(&self, lead: Lead, retained: &Entry) {
+        if let Some(version) = Version::decode(retained.value()) {
+            self.shared.finish_version(lead, version);
+        }
+    }
+}
+
+impl LoaderState {
+    /// Whether the key is a version of a statement group, which needs no query.
+    pub(super) fn is_version(&self, lead: &Lead) -> bool {
+        is_version(lead.key())
+            && self
+                .view
+                .borrow()
+                .cache_group(lead.group())
+                .is_some_and(|it| it.is_version(lead.key()))
+    }
+
+    pub(super) fn finish_version(&self, lead: Lead, version: Version) {
+        let version = version.carried_to(lead.token().generation);
+        let fill = self.fill(&lead, lead.started());
+        lead.finish(Loaded::Value(&version.encode()), &fill);
+    }
+
+    /// Completes a load with its row or error.
+    pub(super) fn complete(
+        &self,
+        (group, class): (&CacheGroup, Class),
+        mut pending: PendingLoad,
+        row: &Row,
+        started: Millis,
+        fallback: Fallback,
+    ) {
+        self.metrics.record_flight((group, class), &pending, row);
+        if pending.span.is_traced() {
+            pending.record_in_span(group, row);
+        }
+        // Another node can load the key, so the error must not be cached.
+        let fallback = if row.is_err() && self.is_on_other_database() {
+            Fallback::Unverified
+        } else {
+            fallback
+        };
+        if fallback == Fallback::None {
+            self.finish(pending.lead, row, started);
+        } else {
+            let now = self.clock.now();
+            pending.lead.finish_unstored(&loaded(row), now, fallback);
+        }
+    }
+
+    pub(super) fn finish(&self, lead: Lead, row: &Row, started: Millis) {
+        let fill = self.fill(&lead, started);
+        lead.finish(loaded(row), &fill);
+    }
+
+    /// Prepares a lookup on the previous owner, if the key's partition has just moved here.
+    pub(super) fn peek(&self, lead: &Lead) -> Option<Peek> {
+        let moves = self.moves.as_ref().filter(|_| lead.role() == Role::Owner)?;
+        moves.peek(lead.hash(), lead.token().tenure)
+    }
+
+    pub(super) fn finish_peeked(&self, lead: Lead, entry: &CameEntry) {
+        let fill = self.fill(&lead, lead.started());
+        let parts = entry.parts(fill.now, lead.token().tenure);
+        lead.finish_moved(&parts, &fill);
+    }
+
+    /// Returns the current stamps and freshness settings, which determine whether the cache stores the result.
+    fn fill(&self, lead: &Lead, started: Millis) -> Fill {
+        let view = Arc::clone(&self.view.borrow());
+        let (stamps, freshness) = match view.cache_group(lead.group()) {
+            Some(group) => {
+                let stamps = view.stamps_of(lead.hash().partition(), group);
+                if group.is_version(lead.key()) {
+                    (stamps, VERSION)
+                } else {
+                    (stamps, Freshness::for_group(&group.definition))
+                }
+            }
+            None => (Stamps::NOTHING, UNCACHED),
+        };
+        Fill {
+            stamps,
+            freshness,
+            now: self.clock.now(),
+            load_started: started,
+            random: fastrand::u64(..),
+        }
+    }
+}
+
+fn loaded(row: &Row) -> Loaded<'_> {
+    match row {
+        Ok(Some(value)) => Loaded::Value(value),
+        Ok(None) => Loaded::Absent,
+        Err(error) => Loaded::Failed(error.clone()),
+    }
+}
+
+/// Freshness for a group that was removed during a load: the result goes to the waiters and is not cached.
+const UNCACHED: Freshness = Freshness {
+    ttl_ms: 0,
+    jitter: 0,
+    stale_ms: 0,
+    stale_if_error_ms: 0,
+    negative_ttl_ms: 0,
+    error_ttl_ms: 0,
+    max_value_bytes: 0,
+};
+
+/// A version outlives its results, because they expire together with it.
+const VERSION: Freshness = Freshness {
+    ttl_ms: MAX_TTL.as_millis() as u32,
+    jitter: 1 << 14,
+    max_value_bytes: u64::MAX,
+    ..UNCACHED
+};

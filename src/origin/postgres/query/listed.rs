@@ -1,0 +1,223 @@
+//! Runs one statement of a statement group, and streams its rows into a result.
+//!
+//! The statement is unnamed and has one set of arguments, so PostgreSQL plans it as it would for the application.
+
+use std::error::Error;
+use std::pin::pin;
+use std::sync::Arc;
+
+use bytes::BytesMut;
+use futures_util::TryStreamExt;
+use postgres_types::{Format as WireFormat, IsNull, ToSql, Type, to_sql_checked};
+use tokio::sync::mpsc;
+use tokio_postgres::error::SqlState;
+
+use super::one_shot::{Parameter, finish};
+use super::statement::KeyOutcome;
+use crate::cache::LoadErrorKind;
+use crate::ids::Generation;
+use crate::origin::postgres::error::{
+    Failure, PgError, bad_statement, statement_error, unavailable,
+};
+use crate::origin::postgres::pool::connections::Connection;
+use crate::statements::parameter_count;
+use crate::statements::rows::{Column, ResultWriter};
+use crate::topology::model::names::quote_identifier;
+use crate::topology::model::rules::are_distinct;
+
+/// An argument in text format, whose type PostgreSQL infers.
+#[derive(Debug)]
+pub(in crate::origin::postgres) struct Untyped(pub(super) Option<String>);
+
+impl Untyped {
+    pub(in crate::origin::postgres) fn nulls(count: usize) -> Vec<Parameter<'static>> {
+        static NULL: Untyped = Untyped(None);
+        vec![NULL.parameter(); count]
+    }
+
+    fn parameter(&self) -> Parameter<'_> {
+        (self, Type::UNKNOWN)
+    }
+}
+
+impl ToSql for Untyped {
+    fn to_sql(&self, _: &Type, out: &mut BytesMut) -> Result<IsNull, Box<dyn Error + Sync + Send>> {
+        self.0.to_sql(&Type::TEXT, out)
+    }
+
+    fn accepts(_: &Type) -> bool {
+        true
+    }
+
+    fn encode_format(&self, _: &Type) -> WireFormat {
+        WireFormat::Text
+    }
+
+    to_sql_checked!();
+}
+
+/// A `FROM` clause with one row of NULLs in the columns of `sql`, which is analyzed but never runs.
+pub(in crate::origin::postgres) fn without_rows(sql: &str) -> String {
+    format!("(SELECT) AS one LEFT JOIN (\n{sql}\n) AS q ON false")
+}
+
+/// Describes a statement's result. The driver would do so with named statements, which a pooler may not support.
+pub(in crate::origin::postgres) async fn describe_columns(
+    connection: &Connection,
+    sql: &str,
+) -> Result<Vec<Column>, PgError> {
+    let (nulls, source) = (Untyped::nulls(parameter_count(sql)), without_rows(sql));
+    let only_row = |rows: Result<Vec<_>, _>| {
+        rows.map_err(|error| statement_error(&error))?
+            .pop()
+            .ok_or_else(|| unavailable("the server described no columns"))
+    };
+    let text = format!(
+        "SELECT ARRAY(SELECT pg_catalog.json_object_keys(pg_catalog.row_to_json(r.*))) FROM (SELECT q.* FROM {source}) AS r"
+    );
+    let row: tokio_postgres::Row = only_row(connection.rows(&text, &nulls).await)?;
+    let names: Vec<String> = row.get(0);
+    if names.is_empty() {
+        return Ok(Vec::new());
+    }
+    // COALESCE resolves a domain to its base type, as the protocol does.
+    let columns = (0..names.len()).map(|it| {
+        (
+            format!("c{it}"),
+            format!("pg_catalog.pg_typeof(COALESCE(c{it}, NULL))"),
+        )
+    });
+    let (aliases, types): (Vec<_>, Vec<_>) = columns.unzip();
+    let text = format!(
+        "SELECT ARRAY[{}]::oid[] FROM (SELECT q.* FROM {source}) AS r ({})",
+        types.join(", "),
+        aliases.join(", ")
+    );
+    let types: Vec<u32> = only_row(connection.rows(&text, &nulls).await)?.get(0);
+    Ok(names
+        .into_iter()
+        .zip(types)
+        .map(|(name, type_oid)| Column { name, type_oid })
+        .collect())
+}
+
+pub(super) fn has_distinct_names(columns: &[Column]) -> bool {
+    are_distinct(
+        &columns
+            .iter()
+            .map(|column| &column.name)
+            .collect::<Vec<_>>(),
+        usize::MAX,
+    )
+}
+
+/// A listed statement with its arguments.
+pub(super) struct Listed {
+    pub(super) sql: String,
+    pub(super) arguments: Vec<Untyped>,
+    /// Set for the table format.
+    pub(super) columns: Option<Arc<[Column]>>,
+    pub(super) generation: Generation,
+    /// The size beyond which the result is abandoned.
+    pub(super) max_value_bytes: u64,
+}
+
+impl Listed {
+    /// Sends the result to `outcomes`, or its size if that exceeds `max_bytes`. Returns the size of the largest row.
+    pub(super) async fn run(
+        &self,
+        connection: &Connection,
+        max_bytes: u64,
+        outcomes: &mpsc::Sender<(usize, KeyOutcome)>,
+    ) -> Result<u64, Failure> {
+        // A record keeps repeated column names and each type's text output. OFFSET 0 converts each row only once.
+        let row = match &self.columns {
+            Some(columns) if has_distinct_names(columns) => {
+                let names = columns
+                    .iter()
+                    .map(|column| format!("q.{}", quote_identifier(&column.name)));
+                format!("ROW({})", names.collect::<Vec<_>>().join(", "))
+            }
+            Some(_) => "ROW(q.*)".to_owned(),
+            None => "pg_catalog.row_to_json(q.*)".to_owned(),
+        };
+        let text = format!(
+            "SELECT CASE WHEN pg_catalog.octet_length(t) <= {} THEN t END \
+             FROM (SELECT {row}::text FROM (\n{}\n) AS q OFFSET 0) AS q (t)",
+            self.max_value_bytes, self.sql
+        );
+        let parameters: Vec<_> = self.arguments.iter().map(Untyped::parameter).collect();
+        let _in_flight = connection.track_statement();
+        let failure = |error| classify(connection, &error);
+        let (rows, commit) = connection
+            .execute(&text, &parameters)
+            .await
+            .map_err(failure)?;
+        let mut writer = ResultWriter::new(self.generation, self.columns.as_deref(), max_bytes);
+        let read = async {
+            let (mut rows, mut largest) = (pin!(rows), 0);
+            while let Some(row) = rows.try_next().await.map_err(failure)? {
+                connection.record_activity();
+                let text = row
+                    .try_get::<_, &str>(0)
+                    .ok()
+                    .filter(|_| writer.size() <= self.max_value_bytes);
+                let text = text.ok_or_else(|| self.too_large())?;
+                let changed = || {
+                    Failure::for_statement(bad_statement("the statement's columns have changed"))
+                        .lost()
+                };
+                writer.push(text).ok_or_else(changed)?;
+                largest = largest.max(text.len() as u64);
+            }
+            connection.record_activity();
+            Ok::<_, Failure>(largest)
+        };
+        let result = read.await;
+        if !matches!(&result, Err(failure) if failure.is_lost) {
+            finish(commit).await;
+        }
+        if result.is_ok() {
+            let outcome = writer.finish().map_or_else(KeyOutcome::TooLong, |value| {
+                KeyOutcome::Row(Ok(Some(value.into())))
+            });
+            // The receiver may have been dropped.
+            drop(outcomes.send((0, outcome)).await);
+        }
+        result
+    }
+
+    /// The connection is closed, because there may be millions of further rows.
+    fn too_large(&self) -> Failure {
+        let message = format!(
+            "the result is larger than the limit of {} bytes",
+            self.max_value_bytes
+        );
+        Failure::for_row(PgError::new(LoadErrorKind::TooLarge, message)).lost()
+    }
+}
+
+/// PostgreSQL's message for an invalid argument quotes it, so only the SQLSTATE is kept.
+fn classify(connection: &Connection, error: &tokio_postgres::Error) -> Failure {
+    let mut failure = Failure::from_driver(error, &[]);
+    if let Some(error) = error.as_db_error() {
+        connection.record_activity();
+        let row_counts = [
+            SqlState::INVALID_ROW_COUNT_IN_LIMIT_CLAUSE,
+            SqlState::INVALID_ROW_COUNT_IN_RESULT_OFFSET_CLAUSE,
+        ];
+        // The context names the parameter in every language.
+        let is_argument = error.where_().is_some_and(|context| context.contains('$'))
+            || row_counts.contains(error.code());
+        if is_argument
+            && matches!(
+                failure.error.kind,
+                LoadErrorKind::BadValue | LoadErrorKind::BadStatement
+            )
+        {
+            let message = format!("PostgreSQL rejected an argument ({})", error.code().code());
+            failure.error = PgError::new(LoadErrorKind::BadKey, message);
+        }
+    }
+    failure
+}

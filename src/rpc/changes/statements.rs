@@ -1,0 +1,32 @@
+//! The clients of the calls that concern statement groups.
+
+use std::time::Duration;
+
+use super::wire::changes_client::ChangesClient;
+use super::wire::{DeriveRequest, DeriveResponse, PeekVersionsRequest, PeekVersionsResponse};
+use crate::rpc::connect::Target;
+use crate::rpc::control::{Unanswered, call_node};
+
+/// Calls `Derive`.
+pub(crate) async fn derive(
+    target: &Target,
+    request: DeriveRequest,
+    timeout: Duration,
+) -> Result<DeriveResponse, Unanswered> {
+    call_node(target, timeout, async |connection| {
+        ChangesClient::new(connection).derive(request).await
+    })
+    .await
+}
+
+/// Calls `PeekVersions`.
+pub(crate) async fn peek_versions(
+    target: &Target,
+    request: PeekVersionsRequest,
+    timeout: Duration,
+) -> Result<PeekVersionsResponse, Unanswered> {
+    call_node(target, timeout, async |connection| {
+        ChangesClient::new(connection).peek_versions(request).await
+    })
+    .await
+}

@@ -1,0 +1,195 @@
+//! The replicated result of analyzing a statement group against the catalog. Pure.
+
+use std::collections::BTreeMap;
+
+use crate::topology::model::names::spelling;
+
+/// The maximum length of the reason why a statement is refused.
+pub(crate) const MAX_REASON_BYTES: usize = 256;
+
+/// The dependencies and parameter types of a group's statements.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Derivation {
+    /// Identifies the derivation in cache keys.
+    pub(crate) hash: u64,
+    pub(crate) dependencies: Vec<Dependency>,
+    /// By name. An error is the reason why the statement cannot be served.
+    pub(crate) statements: BTreeMap<String, Result<Derived, String>>,
+}
+
+/// A table whose changed rows each invalidate one version key, formed from these columns.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Dependency {
+    /// `schema.table`, spelled as in a groups file.
+    pub(crate) table: String,
+    /// Empty for a table-wide dependency.
+    pub(crate) columns: Vec<String>,
+}
+
+/// A statement that can be cached.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Derived {
+    pub(crate) parameters: Vec<ParameterType>,
+    pub(crate) bindings: Vec<Binding>,
+    /// Whether a text argument may be converted to a date or time.
+    pub(crate) parses_dates: bool,
+}
+
+/// A statement's use of a dependency.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Binding {
+    /// An index into [`Derivation::dependencies`].
+    pub(crate) dependency: usize,
+    /// For each column, the zero-based index of the parameter that it equals. At most one is an array.
+    pub(crate) parameters: Vec<usize>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ParameterType {
+    pub(crate) element: ValueType,
+    pub(crate) is_array: bool,
+}
+
+/// The types that are handled differently. The discriminants are stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ValueType {
+    Other = 0,
+    Smallint = 1,
+    Integer = 2,
+    Bigint = 3,
+    Text = 4,
+    Uuid = 5,
+    Date = 6,
+    Numeric = 7,
+}
+
+impl ValueType {
+    pub(crate) const ALL: [Self; 8] = [
+        Self::Other,
+        Self::Smallint,
+        Self::Integer,
+        Self::Bigint,
+        Self::Text,
+        Self::Uuid,
+        Self::Date,
+        Self::Numeric,
+    ];
+
+    /// The type with this name in `pg_catalog.pg_type`.
+    pub(crate) fn named(name: &str) -> Self {
+        match name {
+            "int2" => Self::Smallint,
+            "int4" => Self::Integer,
+            "int8" => Self::Bigint,
+            "text" | "varchar" => Self::Text,
+            "uuid" => Self::Uuid,
+            "date" => Self::Date,
+            "numeric" => Self::Numeric,
+            _ => Self::Other,
+        }
+    }
+
+    pub(crate) fn is_integer(self) -> bool {
+        matches!(self, Self::Smallint | Self::Integer | Self::Bigint)
+    }
+
+    /// Whether values of the two types are equal exactly if their canonical texts are.
+    pub(crate) fn compares_by_text(self, other: Self) -> bool {
+        match self {
+            Self::Smallint | Self::Integer | Self::Bigint => other.is_integer(),
+            Self::Text | Self::Uuid | Self::Date => self == other,
+            Self::Numeric | Self::Other => false,
+        }
+    }
+}
+
+impl Derivation {
+    pub(crate) fn new(
+        dependencies: Vec<Dependency>,
+        statements: BTreeMap<String, Result<Derived, String>>,
+    ) -> Self {
+        // A reason can vary between analyses. If a release formats this differently, groups only restart once.
+        let accepted: Vec<_> = statements
+            .iter()
+            .map(|(name, it)| (name, it.as_ref().ok()))
+            .collect();
+        let hash = xxhash_rust::xxh3::xxh3_64(format!("{dependencies:?}{accepted:?}").as_bytes());
+        Self {
+            hash,
+            dependencies,
+            statements,
+        }
+    }
+
+    /// The names of the statements that cannot be served, each with the reason.
+    pub(crate) fn refusals(&self) -> impl Iterator<Item = (&String, &String)> {
+        let statements = self.statements.iter();
+        statements.filter_map(|(name, derived)| Some((name, derived.as_ref().err()?)))
+    }
+
+    /// Whether every index is in range, and each binding has at most one array.
+    pub(crate) fn is_valid(&self) -> bool {
+        self.statements.values().flatten().all(|derived| {
+            derived.bindings.iter().all(|binding| {
+                let dependency = self.dependencies.get(binding.dependency);
+                let indexes = || binding.parameters.iter();
+                dependency.is_some_and(|it| it.columns.len() == binding.parameters.len())
+                    && indexes().all(|index| *index < derived.parameters.len())
+                    && indexes()
+                        .filter(|index| derived.parameters[**index].is_array)
+                        .count()
+                        <= 1
+            })
+        })
+    }
+
+    /// The size that counts toward the limit of the replicated state. Every release must compute the same.
+    pub(crate) fn size(&self) -> usize {
+        const ITEM_BYTES: usize = 8;
+        let names = self
+            .dependencies
+            .iter()
+            .flat_map(|it| it.columns.iter().chain([&it.table]));
+        let texts = names
+            .chain(self.statements.keys())
+            .chain(self.refusals().map(|(_, reason)| reason));
+        let items = self
+            .statements
+            .values()
+            .flatten()
+            .map(|it| it.parameters.len() + 2 * it.bindings.len());
+        texts.map(|text| text.len() + ITEM_BYTES).sum::<usize>() + items.sum::<usize>() * ITEM_BYTES
+    }
+
+    /// Describes a statement's dependencies, as in `reviews by product_id = $1; users: any change`.
+    pub(crate) fn describe(&self, derived: &Derived) -> String {
+        let describe = |binding: &Binding| {
+            let Dependency { table, columns } = &self.dependencies[binding.dependency];
+            let table = table.strip_prefix("public.").unwrap_or(table);
+            let conditions = columns
+                .iter()
+                .zip(&binding.parameters)
+                .map(|(column, index)| {
+                    if derived.parameters[*index].is_array {
+                        format!("{} = ANY(${})", spelling(column), index + 1)
+                    } else {
+                        format!("{} = ${}", spelling(column), index + 1)
+                    }
+                });
+            if columns.is_empty() {
+                format!("{table}: any change")
+            } else {
+                format!("{table} by {}", conditions.collect::<Vec<_>>().join(", "))
+            }
+        };
+        if derived.bindings.is_empty() {
+            return "no table".to_owned();
+        }
+        derived
+            .bindings
+            .iter()
+            .map(describe)
+            .collect::<Vec<_>>()
+            .join("; ")
+    }
+}

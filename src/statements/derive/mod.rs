@@ -1,0 +1,189 @@
+//! Derives the rows on which a statement depends, from its parse tree and the catalog. Pure.
+//!
+//! Each *occurrence* of a table starts with a table-wide dependency, which is always sound. It is narrowed to
+//! `column = $n` only if removing all other rows from that occurrence cannot change the result. `select` and
+//! `condition` collect such facts, and `narrow` chooses among them. `expression` refuses unknown syntax.
+
+mod condition;
+mod expression;
+mod narrow;
+mod scope;
+mod select;
+
+use std::collections::BTreeSet;
+
+use pg_query::NodeEnum;
+use pg_query::protobuf::{Node, SelectStmt};
+
+use self::narrow::Fact;
+pub(crate) use self::narrow::Narrowed;
+use self::scope::{Operand, Scope};
+use super::derivation::{ParameterType, ValueType};
+
+/// The stack that [`derive()`] needs for its deepest input in an unoptimized build.
+pub(crate) const STACK_BYTES: usize = 64 << 20;
+
+/// The limit of the text that is parsed for one statement, including its views.
+const MAX_PARSED_BYTES: usize = 256 << 10;
+
+/// The limit of visited nodes and columns. Views and CTEs count once per reference, which can be exponential.
+const MAX_STEPS: usize = 200_000;
+
+/// The limit of nested queries, including views and CTEs.
+const MAX_DEPTH: usize = 32;
+
+/// The limit of table occurrences.
+const MAX_OCCURRENCES: usize = 256;
+
+const TOO_COMPLEX: &str = "it is too large or too deeply nested to analyze, with its views";
+
+/// Why a statement cannot be cached.
+pub(crate) type Refusal = String;
+
+/// A table or view.
+#[derive(Clone, Debug)]
+pub(crate) struct Relation {
+    pub(crate) schema: String,
+    pub(crate) name: String,
+    /// Whether its unqualified name refers to it.
+    pub(crate) is_visible: bool,
+    /// In their order. A column that must not narrow a dependency has the type `Other`.
+    pub(crate) columns: Vec<(String, ValueType)>,
+    /// The column names of each unique key, the primary key first.
+    pub(crate) unique_keys: Vec<Vec<String>>,
+    /// The query of a view.
+    pub(crate) definition: Option<String>,
+}
+
+/// Code that a statement may run, by its unqualified name. The caller must check that it is immutable.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Call {
+    /// With this number of arguments.
+    Function(String, usize),
+    /// `row.name`, which calls a function unless the row has such a column.
+    Field(String),
+    Operator(String),
+    /// A cast to this type.
+    Cast(String),
+}
+
+/// What a statement reads and calls.
+#[derive(Debug)]
+pub(crate) struct Analysis {
+    /// One for each occurrence of a table.
+    pub(crate) reads: Vec<Narrowed>,
+    /// The indexes of the relation and the column that the first output column has, if it is a plain column.
+    pub(crate) first_column: Option<(usize, usize)>,
+    pub(crate) calls: BTreeSet<Call>,
+    /// Whether a text argument may be converted to a date or time.
+    pub(crate) parses_dates: bool,
+}
+
+/// Analyzes a statement that PostgreSQL has accepted with these parameter types. `relations` must have all user
+/// relations that it reads. Needs a stack of [`STACK_BYTES`].
+pub(crate) fn derive(
+    sql: &str,
+    parameters: &[ParameterType],
+    relations: &[Relation],
+) -> Result<Analysis, Refusal> {
+    let mut walker = Walker {
+        parameters,
+        relations,
+        ..Walker::default()
+    };
+    let tree = walker.parse(sql)?;
+    let first_column = match walker.select(&tree, &Scope::default())?.as_deref() {
+        Some(
+            [
+                (
+                    _,
+                    Some(Operand::Column {
+                        occurrence, column, ..
+                    }),
+                ),
+                ..,
+            ],
+        ) => Some((walker.occurrences[*occurrence], *column)),
+        _ => None,
+    };
+    Ok(Analysis {
+        first_column,
+        reads: narrow::solve(&walker.occurrences, &walker.facts, parameters, relations),
+        calls: walker.calls,
+        parses_dates: walker.parses_dates,
+    })
+}
+
+/// Checks that `sql` is one `SELECT` that neither locks nor writes at its top level. Needs a stack of [`STACK_BYTES`].
+pub(crate) fn check_syntax(sql: &str) -> Result<(), Refusal> {
+    select::check_read_only(&*Walker::default().parse(sql)?)
+}
+
+/// The state of one analysis. The submodules add its methods.
+#[derive(Default)]
+struct Walker<'c> {
+    parameters: &'c [ParameterType],
+    relations: &'c [Relation],
+    /// The index in `relations` of each occurrence.
+    occurrences: Vec<usize>,
+    /// The facts that hold for every row that affects the result.
+    facts: Vec<Fact>,
+    calls: BTreeSet<Call>,
+    parses_dates: bool,
+    /// The number of window functions and grouping sets so far.
+    barriers: usize,
+    parsed_bytes: usize,
+    steps: usize,
+    depth: usize,
+}
+
+impl Walker<'_> {
+    fn parse(&mut self, sql: &str) -> Result<Box<SelectStmt>, Refusal> {
+        self.parsed_bytes += sql.len();
+        if self.parsed_bytes > MAX_PARSED_BYTES {
+            return Err(TOO_COMPLEX.into());
+        }
+        let parsed = pg_query::parse(sql, 0).map_err(|error| match error {
+            pg_query::Error::Parse(message)
+                if message.contains(" at ") && !message.contains("exhausted") =>
+            {
+                message
+            }
+            _ => TOO_COMPLEX.into(),
+        });
+        let mut statements = parsed?.protobuf.stmts;
+        match statements.pop().and_then(|it| it.stmt?.node) {
+            Some(NodeEnum::SelectStmt(select)) if statements.is_empty() => Ok(select),
+            _ => Err("it is not a single SELECT".into()),
+        }
+    }
+
+    fn spend(&mut self, steps: usize) -> Result<(), Refusal> {
+        self.steps += steps;
+        if self.steps > MAX_STEPS
+            || self.depth > MAX_DEPTH
+            || self.occurrences.len() > MAX_OCCURRENCES
+        {
+            return Err(TOO_COMPLEX.into());
+        }
+        Ok(())
+    }
+}
+
+/// The content of an optional child node.
+fn child(node: &Option<Box<Node>>) -> Option<&NodeEnum> {
+    node.as_ref()?.node.as_ref()
+}
+
+/// The parts of a qualified name, or a list of names. `*` becomes an empty string, which no identifier is.
+fn names(nodes: &[Node]) -> Vec<&str> {
+    let names = nodes.iter().map(|node| match &node.node {
+        Some(NodeEnum::String(name)) => name.sval.as_str(),
+        _ => "",
+    });
+    names.collect()
+}
+
+fn last_name(nodes: &[Node]) -> &str {
+    names(nodes).pop().unwrap_or_default()
+}

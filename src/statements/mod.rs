@@ -1,0 +1,25 @@
+//! Statement groups, which cache the results of an application's own `SELECT` statements. Pure.
+//!
+//! The change reader derives each statement's dependencies (`derive`), and replicates them as a [`Derivation`]. A
+//! frontend turns a name (`request`) or SQL text (`shape`, `matching`) into a request, reads the versions of its
+//! dependencies, and then the result under their digest (`keys`, `versions`). docs/change-stream.md has the argument.
+
+pub(crate) mod arguments;
+mod derivation;
+pub(crate) mod derive;
+#[cfg(any(test, feature = "fuzz"))]
+pub(crate) mod fuzz;
+pub(crate) mod keys;
+mod list;
+mod matching;
+pub(crate) mod request;
+pub(crate) mod rows;
+pub(crate) mod shape;
+pub mod versions;
+
+pub(crate) use self::derivation::{
+    Binding, Dependency, Derivation, Derived, MAX_REASON_BYTES, ParameterType, ValueType,
+};
+pub(crate) use self::list::{
+    MAX_PARAMETERS, MAX_STATEMENTS, STATEMENTS_VERSION, Statements, parameter_count,
+};

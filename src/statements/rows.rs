@@ -1,0 +1,167 @@
+//! Writes and compares the JSON of a statement's result. Pure.
+
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+
+use super::keys::Format;
+use super::versions::{RESULT_HEADER_BYTES, result_header};
+use crate::ids::Generation;
+
+/// A result column, as PostgreSQL describes it to a driver.
+#[derive(Clone, Debug, Serialize)]
+pub(crate) struct Column {
+    pub(crate) name: String,
+    #[serde(rename = "type")]
+    pub(crate) type_oid: u32,
+}
+
+/// Builds a cached result. Beyond its size limit, it only counts.
+pub(crate) struct ResultWriter {
+    /// The number of columns, for [`Format::Table`].
+    width: Option<usize>,
+    bytes: Vec<u8>,
+    discarded_bytes: u64,
+    max_bytes: u64,
+    has_rows: bool,
+}
+
+impl ResultWriter {
+    /// Starts a result: [`Format::Table`] if it has `columns`, and otherwise [`Format::Objects`].
+    pub(crate) fn new(generation: Generation, columns: Option<&[Column]>, max_bytes: u64) -> Self {
+        let mut bytes = result_header(generation).to_vec();
+        if let Some(columns) = columns {
+            bytes.extend_from_slice(b"{\"columns\":");
+            serde_json::to_writer(&mut bytes, columns).expect("columns are serializable");
+            bytes.extend_from_slice(b",\"rows\":");
+        }
+        bytes.push(b'[');
+        Self {
+            width: columns.map(<[_]>::len),
+            bytes,
+            discarded_bytes: 0,
+            max_bytes,
+            has_rows: false,
+        }
+    }
+
+    /// Adds a JSON object or, for a table, the text output of a record. `None` if that does not fit the columns.
+    pub(crate) fn push(&mut self, row: &str) -> Option<()> {
+        if std::mem::replace(&mut self.has_rows, true) {
+            self.bytes.push(b',');
+        }
+        match self.width {
+            Some(width) => serde_json::to_writer(&mut self.bytes, &fields(row, width)?).ok()?,
+            None => self.bytes.extend_from_slice(row.as_bytes()),
+        }
+        if self.size() > self.max_bytes {
+            self.discarded_bytes = self.size();
+            self.bytes.clear();
+        }
+        Some(())
+    }
+
+    /// The number of bytes so far.
+    pub(crate) fn size(&self) -> u64 {
+        self.discarded_bytes + self.bytes.len() as u64
+    }
+
+    /// # Errors
+    /// The size of a result that exceeds the limit.
+    pub(crate) fn finish(mut self) -> Result<Vec<u8>, u64> {
+        self.bytes.push(b']');
+        self.bytes.extend(self.width.map(|_| b'}'));
+        if self.size() > self.max_bytes {
+            Err(self.size())
+        } else {
+            Ok(self.bytes)
+        }
+    }
+}
+
+/// Splits a record. NULL is an empty field, and quotes and backslashes are doubled inside quotes.
+fn fields(record: &str, width: usize) -> Option<Vec<Option<String>>> {
+    let mut chars = record
+        .strip_prefix('(')?
+        .strip_suffix(')')?
+        .chars()
+        .peekable();
+    let (mut fields, mut field, mut is_quoted) = (Vec::with_capacity(width), None::<String>, false);
+    while let Some(next) = chars.next() {
+        match next {
+            ',' if !is_quoted => fields.push(field.take()),
+            '\\' => field.get_or_insert_default().push(chars.next()?),
+            '"' if is_quoted && chars.next_if_eq(&'"').is_some() => {
+                field.get_or_insert_default().push('"')
+            }
+            '"' => {
+                is_quoted = !is_quoted;
+                field.get_or_insert_default();
+            }
+            _ => field.get_or_insert_default().push(next),
+        }
+    }
+    if width > 0 || field.is_some() {
+        fields.push(field);
+    }
+    (fields.len() == width).then_some(fields)
+}
+
+/// The rows of a cached result, for a comparison in any order.
+pub(crate) fn sorted_rows(format: Format, result: &[u8]) -> Option<Vec<&str>> {
+    #[derive(Deserialize)]
+    struct Table<'a> {
+        #[serde(borrow)]
+        rows: Vec<&'a RawValue>,
+    }
+    let json = result.get(RESULT_HEADER_BYTES..)?;
+    let rows: Vec<&RawValue> = match format {
+        Format::Objects => serde_json::from_slice(json).ok()?,
+        Format::Table => serde_json::from_slice::<Table<'_>>(json).ok()?.rows,
+    };
+    let mut rows: Vec<&str> = rows.into_iter().map(RawValue::get).collect();
+    rows.sort_unstable();
+    Some(rows)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn objects(rows: &[&str], max_bytes: u64) -> Result<Vec<u8>, u64> {
+        let mut writer = ResultWriter::new(Generation(1), None, max_bytes);
+        rows.iter().for_each(|row| writer.push(row).unwrap());
+        writer.finish()
+    }
+
+    #[test]
+    fn records_keep_null_apart_from_the_empty_string() {
+        let parsed = fields(r#"(,"","""","a,\\",7)"#, 5).unwrap();
+        assert!(parsed.iter().map(Option::as_deref).eq([
+            None,
+            Some(""),
+            Some("\""),
+            Some("a,\\"),
+            Some("7")
+        ]));
+        assert_eq!(
+            [fields("()", 0), fields("()", 1), fields("()", 2)],
+            [Some(vec![]), Some(vec![None]), None]
+        );
+    }
+
+    #[test]
+    fn an_oversize_result_reports_its_exact_size() {
+        let size = objects(&["{}"; 9], 100).unwrap().len() as u64;
+        assert_eq!(objects(&["{}"; 9], 8), Err(size));
+        assert!(objects(&["{}"; 9], size).is_ok());
+    }
+
+    #[test]
+    fn rows_compare_as_multisets() {
+        let [first, reordered, other] =
+            [["1", "1", "2"], ["2", "1", "1"], ["1", "2", "2"]].map(|it| objects(&it, 99).unwrap());
+        let rows = |result| sorted_rows(Format::Objects, result).unwrap();
+        assert_eq!(rows(&first), rows(&reordered));
+        assert_ne!(rows(&first), rows(&other));
+    }
+}

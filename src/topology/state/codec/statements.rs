@@ -1,0 +1,272 @@
+//! The encoding of statement groups and their derivations. Pure.
+
+use std::sync::Arc;
+
+use super::error::{DecodeError, bad_field};
+use super::{changes, pb};
+use crate::statements::{
+    Binding, Dependency, Derivation, Derived, ParameterType, Statements, ValueType,
+};
+use crate::topology::commands::{LogCommand, StartStatements};
+
+pub(super) fn source_to_wire(statements: &Statements) -> pb::StatementsSource {
+    let texts = statements.texts().clone().into_iter();
+    pb::StatementsSource {
+        statements: texts
+            .map(|(name, sql)| pb::ListedStatement { name, sql })
+            .collect(),
+    }
+}
+
+pub(super) fn source(wire: pb::StatementsSource) -> Arc<Statements> {
+    Arc::new(Statements::new(
+        wire.statements
+            .into_iter()
+            .map(|it| (it.name, it.sql))
+            .collect(),
+    ))
+}
+
+pub(super) fn start_to_wire(command: &StartStatements) -> pb::StartStatements {
+    pb::StartStatements {
+        start: Some(changes::command_to_wire(&command.start)),
+        derivation: Some(derivation_to_wire(&command.derivation)),
+    }
+}
+
+pub(super) fn start(wire: pb::StartStatements) -> Result<LogCommand, DecodeError> {
+    Ok(LogCommand::StartStatements(StartStatements {
+        start: changes::command(wire.start.ok_or_else(|| bad_field("start"))?)?,
+        derivation: derivation(wire.derivation.ok_or_else(|| bad_field("derivation"))?)?,
+    }))
+}
+
+pub(super) fn derivation_to_wire(derivation: &Derivation) -> pb::Derivation {
+    let dependencies = derivation.dependencies.iter().cloned();
+    let parameter = |it: &ParameterType| pb::ParameterType {
+        element: it.element as u32,
+        is_array: it.is_array,
+    };
+    let binding = |it: &Binding| pb::Binding {
+        dependency: it.dependency as u32,
+        parameters: it.parameters.iter().map(|index| *index as u32).collect(),
+    };
+    let statements = derivation
+        .statements
+        .iter()
+        .map(|(name, derived)| pb::DerivedStatement {
+            name: name.clone(),
+            refusal: derived.as_ref().err().cloned(),
+            parameters: derived
+                .iter()
+                .flat_map(|it| &it.parameters)
+                .map(parameter)
+                .collect(),
+            bindings: derived
+                .iter()
+                .flat_map(|it| &it.bindings)
+                .map(binding)
+                .collect(),
+            parses_dates: derived.as_ref().is_ok_and(|it| it.parses_dates),
+        });
+    pb::Derivation {
+        hash: derivation.hash,
+        dependencies: dependencies
+            .map(|Dependency { table, columns }| pb::Dependency { table, columns })
+            .collect(),
+        statements: statements.collect(),
+    }
+}
+
+pub(super) fn derivation(wire: pb::Derivation) -> Result<Arc<Derivation>, DecodeError> {
+    let parameter = |it: pb::ParameterType| {
+        let element = *ValueType::ALL
+            .get(it.element as usize)
+            .ok_or_else(|| bad_field("a parameter type"))?;
+        Ok::<_, DecodeError>(ParameterType {
+            element,
+            is_array: it.is_array,
+        })
+    };
+    let binding = |it: pb::Binding| Binding {
+        dependency: it.dependency as usize,
+        parameters: it
+            .parameters
+            .into_iter()
+            .map(|index| index as usize)
+            .collect(),
+    };
+    let statements = wire.statements.into_iter().map(|it| {
+        let derived = Derived {
+            parameters: it
+                .parameters
+                .into_iter()
+                .map(parameter)
+                .collect::<Result<_, _>>()?,
+            bindings: it.bindings.into_iter().map(binding).collect(),
+            parses_dates: it.parses_dates,
+        };
+        Ok((it.name, it.refusal.map_or(Ok(derived), Err)))
+    });
+    let dependencies = wire.dependencies.into_iter();
+    let derivation = Derivation {
+        hash: wire.hash,
+        dependencies: dependencies
+            .map(|pb::Dependency { table, columns }| Dependency { table, columns })
+            .collect(),
+        statements: statements.collect::<Result<_, DecodeError>>()?,
+    };
+    derivation
+        .is_valid()
+        .then(|| Arc::new(derivation))
+        .ok_or_else(|| bad_field("derivation"))
+}
+
+/// A command for the golden file.
+#[cfg(test)]
+pub(super) fn example_command() -> LogCommand {
+    LogCommand::StartStatements(example_start(crate::ids::Epoch(7)))
+}
+
+#[cfg(test)]
+fn example_start(definition: crate::ids::Epoch) -> StartStatements {
+    use crate::ids::{GroupId, NodeId};
+    use crate::topology::commands::{FollowCommand, ReaderHeader};
+    use crate::topology::model::changes::Started;
+    use crate::topology::model::follow::ResetReason;
+
+    let derived = Derived {
+        parameters: ValueType::ALL
+            .map(|element| ParameterType {
+                element,
+                is_array: true,
+            })
+            .into(),
+        bindings: vec![Binding {
+            dependency: 0,
+            parameters: vec![2],
+        }],
+        parses_dates: true,
+    };
+    StartStatements {
+        start: FollowCommand::StartFollowing {
+            header: ReaderHeader {
+                node: NodeId(1),
+                term: 1,
+                group: GroupId(1),
+                sequence: 1,
+            },
+            definition,
+            started: Started {
+                id: 1,
+                stream: 1,
+                term: 1,
+                fingerprint: 2,
+                system_id: 3,
+                timeline: 1,
+                lsn: 4,
+            },
+            keep_entries: false,
+            reason: ResetReason::NewDefinition,
+            at_unix_ms: 5,
+        },
+        derivation: Arc::new(Derivation {
+            hash: 6,
+            dependencies: vec![Dependency {
+                table: "public.t".into(),
+                columns: vec!["k".into()],
+            }],
+            statements: [
+                ("a".into(), Ok(derived)),
+                ("b".into(), Err("it locks rows".into())),
+            ]
+            .into(),
+        }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::{Epoch, GroupId, NodeId};
+    use crate::topology::commands::FollowCommand;
+    use crate::topology::fixtures::{following, set_groups};
+    use crate::topology::model::changes::Assignee;
+    use crate::topology::model::group::GroupSource;
+    use crate::topology::{Refusal, State};
+
+    const GROUP: GroupId = GroupId(1);
+
+    fn apply(state: &mut State, command: &LogCommand) -> Result<(), Refusal> {
+        assert_eq!(LogCommand::decode(&command.encode()).unwrap(), *command);
+        state.apply_entry(command)?;
+        assert_eq!(State::decode(&state.encode()).unwrap(), *state);
+        Ok(())
+    }
+
+    fn list(state: &mut State, sql: &str) -> Result<(), Refusal> {
+        let mut definition = state.groups[&GROUP].definition.clone();
+        definition.source =
+            GroupSource::Statements(Arc::new(Statements::new([("a".into(), sql.into())].into())));
+        apply(
+            state,
+            &LogCommand::SetGroups(set_groups(state.revision(), &[("a", definition)], &[])),
+        )
+    }
+
+    #[test]
+    fn statements_wait_for_version_17() {
+        let mut state = following(1);
+        state.version = 16;
+        assert_eq!(
+            list(&mut state, "SELECT 1"),
+            Err(Refusal::NotFinalized {
+                needs: 17,
+                in_use: 16
+            })
+        );
+    }
+
+    #[test]
+    fn a_derivation_lasts_from_its_start_until_the_statements_change() {
+        let mut state = following(1);
+        list(&mut state, "SELECT 1").unwrap();
+        let reader = Some(Assignee {
+            node: NodeId(1),
+            incarnation: state.members[&NodeId(1)].incarnation,
+        });
+        apply(
+            &mut state,
+            &FollowCommand::SetReader {
+                expected_term: 0,
+                reader,
+                spare: None,
+            }
+            .into(),
+        )
+        .unwrap();
+        let start = example_start(state.changes.groups[&GROUP].definition);
+        let mut large = start.clone();
+        Arc::make_mut(&mut large.derivation).dependencies[0].table = "t".repeat(512 << 10);
+        for refused in [example_start(Epoch(0)), large] {
+            apply(&mut state, &LogCommand::StartStatements(refused)).unwrap_err();
+        }
+        assert_eq!(state.groups[&GROUP].derivation, None);
+        apply(&mut state, &LogCommand::StartStatements(start.clone())).unwrap();
+        assert_eq!(
+            state.groups[&GROUP].derivation.as_ref(),
+            Some(&start.derivation)
+        );
+        list(&mut state, "SELECT 2").unwrap();
+        // A retry of the earlier start must not bring its derivation back.
+        apply(&mut state, &LogCommand::StartStatements(start)).unwrap();
+        assert_eq!(state.groups[&GROUP].derivation, None);
+    }
+
+    #[test]
+    fn an_index_out_of_range_is_not_decoded() {
+        let mut wire = derivation_to_wire(&example_start(Epoch(0)).derivation);
+        wire.statements[0].bindings[0].parameters[0] = 8;
+        derivation(wire).unwrap_err();
+    }
+}

@@ -1,0 +1,44 @@
+"""Models invalidation by the dependencies that `group plan` prints, to show which bugs the workload would notice.
+
+A faulty derivation is simulated by planning the text that it would mistake a statement for. Every key is read after
+every transaction, so a cache is stale exactly if a result changes while none of its versions is deleted.
+"""
+
+import itertools
+import re
+
+BUGS = {
+    "old_row": "ignoring the old row",
+    "self_join": "merging the occurrences of a table",
+    "enclosing": "narrowing an enclosing query",
+    "outer_join": "treating outer joins as inner",
+    "not": "ignoring NOT",
+    "or": "using one arm of OR",
+    "window": "pushing through a window",
+    "distinct_on": "pushing through DISTINCT ON",
+    "limit": "pushing through LIMIT",
+    "cast": "ignoring the cast of a column",
+    "numeric": "comparing numeric as text",
+    "char": "comparing char(n) as text",
+    "citext": "comparing citext as text",
+    "collation": "ignoring a nondeterministic collation",
+}
+
+
+def versions(dependencies, arguments):
+    """Returns the versions that a read depends on, each as a set that is part of every row that deletes it."""
+    found = []
+    for dependency in dependencies.split("; ") if dependencies != "no table" else []:
+        table, conditions = re.fullmatch(r"(?:as_text\.)?(\w+)(?:: any change| by (.+))", dependency).groups()
+        choices = []
+        for condition in conditions.split(", ") if conditions else []:
+            column, is_list, number = re.fullmatch(r"(\w+) = (ANY\()?\$(\d+)\)?", condition).groups()
+            argument = arguments[int(number) - 1]
+            choices.append([(column, it) for it in (argument[1:-1].split(",") if is_list else [argument])])
+        found += [{table, *values} for values in itertools.product(*choices)]
+    return found
+
+
+def is_invalidated(versions, rows):
+    """Each row is the set of its table's name and its (column, text) pairs."""
+    return any(version <= row for version in versions for row in rows)

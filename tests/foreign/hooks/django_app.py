@@ -1,0 +1,192 @@
+"""A Django application with the hook, which application.py drives."""
+
+import asyncio
+import contextlib
+import datetime
+import decimal
+import json
+import sys
+import threading
+import uuid
+from unittest import TestCase
+
+import django
+import gcache_django
+import psycopg
+from django.conf import settings
+from django.core.exceptions import ImproperlyConfigured
+from django.db import Error, connection, connections, models, transaction
+from django.http import HttpResponse
+from django.test import AsyncClient, Client
+from django.test.utils import CaptureQueriesContext
+from django.urls import path
+from gcache_django.options import Options
+
+NAME = "SELECT name FROM items WHERE id = %s"
+OPTIONS, PARAMETERS = map(json.loads, sys.argv[1:])
+
+
+def database(parameters, **options):
+    return {"ENGINE": "django.db.backends.postgresql", "NAME": parameters["dbname"], "OPTIONS": parameters | options}
+
+
+settings.configure(
+    ALLOWED_HOSTS=["testserver"],
+    ROOT_URLCONF=__name__,
+    DATABASES={
+        "default": database(PARAMETERS) | {"ATOMIC_REQUESTS": True},
+        "bound": database(PARAMETERS, server_side_binding=True),
+        "pooled": database(PARAMETERS, pool={"min_size": 1, "max_size": 1}),
+        "repeatable": database(PARAMETERS, isolation_level=psycopg.IsolationLevel.REPEATABLE_READ),
+    },
+    INSTALLED_APPS=["gcache_django"],
+    MIDDLEWARE=["gcache_django.middleware"],
+    GCACHE=OPTIONS,
+)
+django.setup()
+
+
+class Sample(models.Model):
+    label = models.TextField()
+    big = models.BigIntegerField()
+    price = models.DecimalField(max_digits=8, decimal_places=2)
+    ratio = models.FloatField()
+    flag = models.BooleanField()
+    day = models.DateField()
+    moment = models.DateTimeField()
+    span = models.DurationField()
+    uid = models.UUIDField()
+    doc = models.JSONField()
+    raw = models.BinaryField()
+
+    class Meta:
+        app_label, db_table, ordering = "shop", "samples", ["-id"]
+
+
+def fetch(text, values=None, alias="default"):
+    with connections[alias].cursor() as cursor:
+        cursor.execute(text, values)
+        return cursor.fetchall() if cursor.description else None
+
+
+def page(_request, alias):
+    return HttpResponse([fetch(NAME, [1], alias)[0][0] for _ in range(3)])
+
+
+urlpatterns = [path("<alias>", page)]
+
+
+def request_kinds():
+    return ["default", "pooled", "asgi"]
+
+
+def request(kind):
+    response = asyncio.run(AsyncClient().get("/default")) if kind == "asgi" else Client().get(f"/{kind}")
+    assert response.content == b"one" * 3
+    # The test client does not apply CONN_MAX_AGE = 0.
+    for alias in "default", "pooled":
+        connections[alias].close()
+
+
+def workload():
+    """Every read here must be served."""
+    results = []
+    with gcache_django.scope():
+        for alias in "default", "bound":
+            samples = Sample.objects.using(alias)
+            matches = samples.filter(
+                label__contains='\'Neil \\ "Zoë" 100%',
+                big=9007199254740993,
+                price=decimal.Decimal("1.5"),
+                ratio__gt=-0.5,
+                day=datetime.date(2024, 2, 29),
+                moment__lt=datetime.datetime(2030, 1, 1, tzinfo=datetime.UTC),
+                span__gt=datetime.timedelta(hours=1),
+                uid=uuid.UUID(int=7),
+            )
+            results += [list(samples.values()), matches.get().pk, samples.filter(id=-1).exists(), samples.count()]
+            results += [list(samples.filter(id__in=ids).values_list("id")[1:3]) for ids in ([1], [3, 1, 2])]
+            values = {"n": 2, "yes": True, "x": 1.5}
+            results += fetch("SELECT 7 / %(n)s, id %% %(n)s, %(yes)s a, %(x)s b FROM samples ORDER BY 2", values, alias)
+        with CaptureQueriesContext(connection) as log, connection.cursor() as cursor:
+            cursor.execute("SELECT id, tags AS id FROM samples WHERE id = ANY(%s) ORDER BY 1", [[1, 2, 3, 4]])
+            results += [cursor.rowcount, cursor.statusmessage, [column[:2] for column in cursor.description]]
+            results += [cursor.fetchone(), cursor.fetchmany(2), list(cursor), cursor.fetchone(), log[0]["sql"]]
+        with connection.connection.cursor(row_factory=psycopg.rows.dict_row) as cursor:
+            # psycopg 3.2 ignores a new loader while a cursor repeats the same text.
+            for text in NAME, NAME.lower():
+                results += cursor.execute(text, [1]).fetchall()
+                cursor.adapters.register_loader("text", psycopg.types.string.ByteaLoader)
+    return list(map(repr, results))
+
+
+@contextlib.contextmanager
+def bypassed():
+    before = stats()
+    yield
+    assert all(stats()[name] == before[name] for name in ("hits", "misses"))
+
+
+def edge_cases():
+    raises = TestCase().assertRaises
+    for options in {}, {"mode": "record"}, {"mode": "serve", "group": "shop", "roles": "app"}:
+        raises(ImproperlyConfigured, Options, **options)
+    for values in [], [1, 2], [object()]:
+        raises(Error, fetch, NAME, values)
+    with connection.cursor() as cursor:
+        # As a parameter, the integer would not name a column.
+        for clause in "ORDER BY %s", "ORDER BY lower(name), (%s)", "WHERE name = '%s'":
+            assert not gcache_django.binding.bind(cursor.cursor, f"SELECT id FROM items {clause}", [1])
+        for value, expected in (1, [("one",)]), (None, []), (1, [("one",)]):
+            assert cursor.execute(NAME, [value]).fetchall() == expected
+        assert cursor.execute("SELECT %s FROM items", [1]).description[0].name == "?column?"
+    raises(Error, cursor.execute, NAME, [1])
+    with bypassed(), transaction.atomic("repeatable"):
+        fetch(NAME, [1], "repeatable")
+    with bypassed(), transaction.atomic(), connection.cursor() as cursor:
+        cursor.executemany("UPDATE items SET name = %s WHERE id = 2", [["many"]])
+        assert fetch(NAME, [2]) == [("many",)]
+    # Tenant libraries use psycopg directly, and a pool keeps the setting.
+    pooled = connections["pooled"]
+    fetch(NAME, [1], "pooled")
+    psycopg.Cursor(pooled.connection).execute("SET search_path = acme")
+    pooled.close()
+    assert fetch(NAME, [1], "pooled") == [("acme",)]
+    fetch("RESET search_path", alias="pooled")
+
+
+def rename_without_scope(name):
+    def write():
+        with transaction.atomic():
+            fetch("UPDATE items SET name = %s WHERE id = 2", [name])
+        connection.close()
+
+    thread = threading.Thread(target=write)
+    thread.start()
+    thread.join()
+
+
+def connect(alias, parameters):
+    if alias in opened:
+        opened[alias].close()
+    wrapper = type(connections["default"])
+    connections[alias] = opened[alias] = wrapper(connection.settings_dict | database(parameters), alias)
+
+
+def sql(alias, text, values):
+    try:
+        return {"rows": fetch(text, values or None, alias)}
+    except Error as error:
+        return {"error": error.__cause__.sqlstate or str(error)}
+
+
+def scope():
+    scopes.enter_context(gcache_django.scope())
+
+
+opened, scopes = {}, contextlib.ExitStack()
+stats, end = gcache_django.stats, scopes.close
+for line in sys.stdin:
+    function, *arguments = json.loads(line)
+    print(json.dumps(globals()[function](*arguments)), flush=True)
+connections["pooled"].close_pool()

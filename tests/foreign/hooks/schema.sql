@@ -1,0 +1,27 @@
+CREATE ROLE app LOGIN PASSWORD 'gcache';
+CREATE ROLE other LOGIN PASSWORD 'gcache' ROLE app;
+-- This role cannot take tokens.
+CREATE ROLE limited LOGIN PASSWORD 'gcache';
+REVOKE EXECUTE ON FUNCTION pg_current_wal_insert_lsn FROM PUBLIC;
+GRANT EXECUTE ON FUNCTION pg_current_wal_insert_lsn TO app, other;
+ALTER DEFAULT PRIVILEGES GRANT ALL ON TABLES TO PUBLIC;
+ALTER DEFAULT PRIVILEGES GRANT ALL ON SCHEMAS TO PUBLIC;
+
+CREATE TABLE items (id int PRIMARY KEY, name text);
+INSERT INTO items VALUES (1, 'one'), (2, 'two'), (3, 'three');
+CREATE FUNCTION rename_item(text) RETURNS int LANGUAGE sql AS 'UPDATE items SET name = $1 WHERE id = 2 RETURNING id';
+CREATE VIEW writing_view AS SELECT rename_item('by a view');
+
+CREATE SCHEMA acme;
+CREATE TABLE acme.items AS SELECT 1 AS id, text 'acme' AS name;
+CREATE SCHEMA globex;
+CREATE TABLE globex.items AS SELECT 1 AS id, text 'globex' AS name;
+
+CREATE TABLE samples (
+    id int PRIMARY KEY, label text, big bigint, price numeric(8, 2), ratio float8, flag bool, day date,
+    moment timestamptz, span interval, uid uuid, doc jsonb, raw bytea, tags text[]
+);
+INSERT INTO samples VALUES
+    (1, E'O''Neil \\ "Zoë" 100%\r\n🦀', 9007199254740993, 1.50, 0.1, true, '2024-02-29', '2024-02-29 10:00:00.123+02',
+     '1 day 00:00:02', '00000000-0000-0000-0000-000000000007', '{"a": [1, null]}', '\x00ff', '{"a,b",NULL,""}');
+INSERT INTO samples (id, label) VALUES (2, ''), (3, NULL), (4, repeat('é', 50000));
