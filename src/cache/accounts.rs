@@ -26,6 +26,8 @@ pub(super) enum RemovalCause {
 #[derive(Default)]
 pub(super) struct Account {
     bytes: AtomicU64,
+    /// The total of all insertions.
+    stored_bytes: AtomicU64,
     removals: [AtomicU64; REMOVAL_CAUSES],
     /// The bits of the `f64` share; 0 if there is none.
     share: AtomicU64,
@@ -36,7 +38,12 @@ impl Account {
         self.bytes.load(Relaxed)
     }
 
+    pub(super) fn stored_bytes(&self) -> u64 {
+        self.stored_bytes.load(Relaxed)
+    }
+
     pub(super) fn add(&self, bytes: u64) {
+        self.stored_bytes.fetch_add(bytes, Relaxed);
         self.bytes.fetch_add(bytes, Relaxed);
     }
 

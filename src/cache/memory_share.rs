@@ -24,6 +24,16 @@ impl Cache {
         self.inner.budget.accounts.get(group).removals()
     }
 
+    /// Returns the total size of the entries that the group has ever stored.
+    pub(crate) fn stored_bytes(&self, group: GroupId) -> u64 {
+        self.inner.budget.accounts.get(group).stored_bytes()
+    }
+
+    /// Returns the most memory that the group may use.
+    pub(crate) fn limit_for(&self, group: GroupId) -> u64 {
+        self.inner.budget.limit_for(group)
+    }
+
     /// Evicts entries of the same group until `entry` fits in its share. The caller must hold no shard lock.
     pub(super) fn evict_for_share(&self, hash: KeyHash, entry: &Entry) {
         let (budget, group, bytes) = (&self.inner.budget, entry.group(), charge(entry));

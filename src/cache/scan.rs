@@ -1,10 +1,11 @@
-//! Samples and scans entries for the consistency checker, without recording accesses.
+//! Samples and scans entries for background tasks, without recording accesses.
 
 // A cycle with the parent module: this file holds more methods of `Cache`.
 use super::Cache;
+use super::accounts::RemovalCause;
 use super::entries::Cursor;
 use super::entry::Entry;
-use crate::hash::SHARDS;
+use crate::hash::{KeyHash, SHARDS};
 
 /// Maximum entries examined per acquisition of a shard lock.
 const CHUNK: usize = 128;
@@ -49,6 +50,15 @@ impl Cache {
             scan.cursor = Cursor::default();
         }
         found
+    }
+
+    /// Removes a scanned entry, unless it has been replaced. As with an eviction, copies and flights are unaffected.
+    pub(crate) fn discard(&self, entry: &Entry) {
+        let hash = KeyHash::of(entry.group(), entry.key());
+        let (key, mut shard) = ((entry.group(), entry.key(), hash), self.shard(hash));
+        if shard.peek(key).is_some_and(|it| it.is_same(entry)) {
+            shard.remove(key, RemovalCause::Invalidated, &self.inner.budget);
+        }
     }
 
     /// Returns a random entry that matches `filter`. May return `None` if matches are rare.

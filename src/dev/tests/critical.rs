@@ -12,13 +12,14 @@ use crate::shutdown::fault_injection::ExitMode;
 
 /// The critical tasks of two nodes and a frontend in one process. Discovery runs a task only if a seed is a name that
 /// must be resolved.
-const CRITICAL: [&str; 30] = [
+const CRITICAL: [&str; 31] = [
     "HTTP port",
     "RESP port",
     "Raft port",
     "admin port",
     "group checker",
     "change reader",
+    "obsolete result sweeper",
     "consistency checker",
     "change subscriber",
     "node directory cleanup",

@@ -78,8 +78,8 @@ pub(super) const PART: Part = Part {
                 &["evicted", "expired", "displaced", "voided", "deleted"],
             )],
             "Entries removed from the cache: `evicted` to free memory, `expired` after the TTL and stale windows, \
-             replaced by a newer result (`displaced`), invalidated by a group reset or loss of the partition \
-             (`voided`), or `deleted` on request",
+             replaced by a newer result (`displaced`), invalidated by a group reset, loss of the partition or a \
+             change that a statement depends on (`voided`), or `deleted` on request",
         ),
         counter(
             "gcache_cache_group_removed_entries_total",

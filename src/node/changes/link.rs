@@ -8,8 +8,10 @@ use tokio::sync::watch;
 use super::check::{CheckerContext, ConsistencyChecker};
 use super::hub::Hub;
 use super::lag::Lag;
+use super::obsolete;
 use super::service::Service;
 use super::subscriber::Subscriber;
+use super::versions::VersionLookup;
 use crate::cache::Cache;
 use crate::clock::Clock;
 use crate::config::RuntimeConfig;
@@ -40,8 +42,8 @@ pub(in crate::node) struct LinkContext {
     pub(in crate::node) origin: Arc<dyn Backend>,
 }
 
-/// Starts the subscriber and the checker, which are idle without followed groups. Returns the service for the gRPC
-/// port.
+/// Starts the subscriber, the checker and the removal of obsolete results, which are idle without followed groups.
+/// Returns the service for the gRPC port.
 pub(in crate::node) fn start(
     context: LinkContext,
     config: &RuntimeConfig,
@@ -54,13 +56,23 @@ pub(in crate::node) fn start(
         clock: context.clock,
     };
     let invalidator = Invalidator::new(context.path, registry);
+    let versions = VersionLookup {
+        me: context.me.clone(),
+        cache: context.cache.clone(),
+        view: context.view.clone(),
+        clock: context.clock,
+        from: context.from.clone(),
+        tracker: context.tracker.clone(),
+    };
+    let sweeper = obsolete::run(versions.clone(), shutdown.clone());
+    shutdown.spawn_critical("obsolete result sweeper", sweeper);
     let checker_parts = CheckerContext {
         me: context.me.clone(),
         cache: context.cache,
         view: context.view.clone(),
         clock: context.clock,
         origin: Arc::clone(&context.origin),
-        from: context.from.clone(),
+        versions: versions.clone(),
         tracker: context.tracker.clone(),
         invalidator: invalidator.clone(),
         registry: registry.clone(),
@@ -83,6 +95,7 @@ pub(in crate::node) fn start(
         tracker: context.tracker,
         lag: lag.clone(),
         checker,
+        versions,
         inspector: Inspector::new(context.origin, config),
     };
     let (registry, stop) = (registry.clone(), shutdown.clone());

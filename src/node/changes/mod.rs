@@ -5,12 +5,14 @@ mod hub;
 mod lag;
 pub(in crate::node) mod link;
 mod metrics;
+mod obsolete;
 mod reader;
 pub(in crate::node) mod roles;
 mod service;
 mod spare;
 mod status;
 mod subscriber;
+mod versions;
 
 pub(in crate::node) use self::hub::Hub;
 pub(in crate::node) use self::service::Service;

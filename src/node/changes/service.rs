@@ -11,6 +11,7 @@ use tonic::{Extensions, Request, Response, Status, Streaming};
 use super::check::ConsistencyChecker;
 use super::hub::{Hub, Subscription};
 use super::lag::Lag;
+use super::versions::VersionLookup;
 use crate::admin::{Probe, Readiness};
 use crate::ids::NodeId;
 use crate::net::{Gate, Whom, speaks_for};
@@ -36,6 +37,7 @@ pub(in crate::node) struct Service {
     pub(super) tracker: ChangeTracker,
     pub(super) lag: Lag,
     pub(super) checker: Arc<ConsistencyChecker>,
+    pub(super) versions: VersionLookup,
     pub(super) inspector: Inspector,
 }
 
@@ -148,7 +150,7 @@ impl Changes for Service {
         request: Request<wire::PeekVersionsRequest>,
     ) -> Result<Response<wire::PeekVersionsResponse>, Status> {
         self.gate.admit(&request, Whom::Nodes)?;
-        let response = self.checker.peek_versions(request.into_inner()).await;
+        let response = self.versions.peek(request.into_inner()).await;
         response.map(Response::new).map_err(Status::unavailable)
     }
 

@@ -19,6 +19,7 @@ use metrics::Counter;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
 
+use super::versions::VersionLookup;
 use crate::cache::{Cache, Entry, Kind, LoadError, LoadErrorKind, Phase, Role, Worth};
 use crate::changes::{GroupStart, KeyScope};
 use crate::clock::Clock;
@@ -26,7 +27,6 @@ use crate::config::RuntimeConfig;
 use crate::hash::KeyHash;
 use crate::ids::GroupId;
 use crate::metrics::{ByGroup, Registry};
-use crate::net::Caller;
 use crate::node::change_tracker::ChangeTracker;
 use crate::node::local_id::LocalId;
 use crate::node::request::invalidate::Invalidator;
@@ -57,7 +57,7 @@ pub(super) struct CheckerContext {
     pub(super) view: watch::Receiver<Arc<View>>,
     pub(super) clock: Clock,
     pub(super) origin: Arc<dyn Backend>,
-    pub(super) from: Caller,
+    pub(super) versions: VersionLookup,
     pub(super) tracker: ChangeTracker,
     pub(super) invalidator: Invalidator,
     pub(super) registry: Registry,

@@ -253,3 +253,41 @@ async fn a_result_replaces_its_obsolete_predecessor() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn obsolete_results_that_are_never_read_again_are_removed() {
+    let listed = [(
+        "wide",
+        "SELECT repeat(title, 5000) AS t FROM reviews WHERE id = $1",
+    )];
+    let f = Followed::start(Options {
+        nodes: 2,
+        sql: &format!(
+            "{SHOP} insert into reviews select n, n, 1, 'good' from generate_series(3, 999) n"
+        ),
+        groups: &group("shop", "", &listed),
+        set: &["node.memory=4MiB", "changes.wait=1m"],
+        ..Options::default()
+    })
+    .await;
+    let value = format!(r#"[{{"t":"{}"}}]"#, "good".repeat(5000));
+    for id in 3..=23 {
+        f.cached("shop", &format!("wide/{id}"), &value).await;
+    }
+    f.sql("delete from reviews where id between 4 and 23");
+    f.get_after("shop", "wide/3", "now")
+        .await
+        .assert_value(&value);
+    // Further loads trigger a sweep, long before the cache is full.
+    let mut ids = 24..200;
+    until_eq("the deleted rows' results are removed", 20.0, async || {
+        if let Some(id) = ids.next() {
+            f.get("shop", &format!("wide/{id}")).await;
+        }
+        f.metric("gcache_cache_removed_entries_total", &["cause=\"voided\""])
+            .await
+    })
+    .await;
+    let live = get_with(&f, "shop/wide/3", &[ONLY_IF_CACHED]).await;
+    live.assert_value(&value);
+}
