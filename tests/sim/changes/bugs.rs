@@ -99,6 +99,8 @@ bugs! {
         RenewalWhileBehind: renewing_a_version_while_behind_is_caught,
         /// A version from before a gap is reloaded like any other entry.
         RenewalAfterGap: renewing_a_version_after_a_gap_is_caught,
+        /// A read with `Gcache-After` replaces a version from before a gap.
+        RenewalForToken: renewing_a_version_for_a_token_is_caught,
     }
 }
 

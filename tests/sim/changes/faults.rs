@@ -35,7 +35,7 @@ enum Fault {
     Promote,
     /// Later writes would invalidate a stale entry before a read finds it.
     PauseWrites(u64),
-    /// After a gap, a read with `Gcache-After` would replace a retained version before a plain read carries it over.
+    /// After a gap, a read with `Gcache-After` would reload a retained result before a plain read finds it.
     PauseTokens(u64),
     /// The frontend reads from standbys instead of the node.
     FailOver(usize, u64),
@@ -83,10 +83,9 @@ const UNNOTICED_GAP: [(u64, Fault); 7] = [
 ];
 
 /// An idle database stops for longer than `max_staleness`.
-const OUTAGE: [(u64, Fault); 3] = [
+const OUTAGE: [(u64, Fault); 2] = [
     (500, Fault::PauseWrites(6000)),
     (2500, Fault::StopDatabase(2000)),
-    (4400, Fault::PauseTokens(2000)),
 ];
 
 impl World {

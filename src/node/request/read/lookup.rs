@@ -161,7 +161,10 @@ impl ReadPath {
                 fallback,
             } => {
                 context.metrics.count(group, CallOutcome::Miss);
-                self.submit(lead, Class::Miss, call, span);
+                match self.retained_version(lookup) {
+                    Some(version) => self.shared.loader.carry_version(lead, &version),
+                    None => self.submit(lead, Class::Miss, call, span),
+                }
                 (wait, fallback, true)
             }
             Found::Wait { wait, fallback } => {
@@ -178,6 +181,18 @@ impl ReadPath {
             allows_unfenced: lookup.policy.allows_stale,
         });
         Dispatch::Deferred(self.defer(*call, context.deadline(call), load))
+    }
+
+    /// The version from before a gap that a strict read has missed. New bits would cost plain reads their results.
+    fn retained_version(&self, lookup: &Lookup<'_>) -> Option<Entry> {
+        let retention = Retention {
+            serves_retained: true,
+            ..lookup.policy.retention
+        };
+        let applies = lookup.group.is_version(lookup.key)
+            && lookup.request.role == Role::Owner
+            && retention.from < lookup.request.stamps.generation;
+        applies.then(|| self.context().cache.get_with(&lookup.request, retention))?
     }
 
     /// Serves an entry that is within its TTL.

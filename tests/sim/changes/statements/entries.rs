@@ -136,7 +136,14 @@ impl World {
             (Some(entry), _) => self.serve_entry(lookup, entry),
             (None, Target::Result { .. }) => self.load_result(lookup, Some(lookup)),
             (None, Target::Version(_)) => {
-                let payload = Payload::Version(self.new_version(lookup.generation));
+                let retained = self.find_entry(lookup, true).filter(|_| is_owner);
+                let payload = Payload::Version(match retained.map(|it| it.payload) {
+                    Some(Payload::Version(version)) if !self.has(Bug::RenewalForToken) => {
+                        self.count("version carried for a token");
+                        version.carried_to(lookup.generation)
+                    }
+                    _ => self.new_version(lookup.generation),
+                });
                 self.store(lookup, payload);
                 self.serve_loaded(lookup, payload);
             }

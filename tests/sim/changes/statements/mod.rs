@@ -26,7 +26,7 @@ pub(super) const VERSION_ROWS: usize = (Table::Vendors as usize + 1) * ROWS;
 const HISTORIES: u64 = 200;
 
 /// What a batch of histories must contain to prove anything.
-const EXPECTED: [&str; 16] = [
+const EXPECTED: [&str; 17] = [
     "plain result hit",
     "strict result hit",
     "result hit without a database",
@@ -36,6 +36,7 @@ const EXPECTED: [&str; 16] = [
     "promoted copy",
     "eviction",
     "carried version",
+    "version carried for a token",
     "retained result",
     "unvouched result",
     "refresh for a version",

@@ -14,6 +14,14 @@ async fn results_stay_reachable_and_marked_through_an_outage_and_a_gap() {
     f.cached("shop", "titles/7", GOOD).await;
     f.cached("shop", "many/{7}", GOOD).await;
     f.cached("shop", "titles/9", BAD).await;
+    f.cached("shop", "many/{9}", BAD).await;
+    let cached_only = [STATEMENTS[1].1, "CACHED", "ARGS", "7"];
+    until("the text is cached", async || {
+        query(&f, &[STATEMENTS[1].1, "ARGS", "7"]).await;
+        let reply = query(&f, &cached_only).await;
+        matches!(reply, Reply::Bulk(_)).then_some(()).ok_or(reply)
+    })
+    .await;
     let generation = f.generation("shop").await;
     f.sql("alter role cache nologin");
     f.postgres.stop();
@@ -55,6 +63,12 @@ async fn results_stay_reachable_and_marked_through_an_outage_and_a_gap() {
     for key in ["many/{7}", "titles/9"] {
         f.get_after("shop", key, "now").await.assert_value(NEW);
     }
+    // A read with `Gcache-After` has carried its version over the gap.
+    let retained = get_with(&f, "shop/many/%7B9%7D", &[ONLY_IF_CACHED]).await;
+    assert!(
+        retained.text() == BAD && is_behind(&retained),
+        "{retained:?}"
+    );
 }
 
 #[tokio::test]
