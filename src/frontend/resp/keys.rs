@@ -184,8 +184,13 @@ fn visit_query<'a>(
     {
         on_key(&group, key);
     }
+    let mode = if query.is_cached_only {
+        ReadMode::CachedOnly
+    } else {
+        read_mode(command.verb)
+    };
     Ok(ResolvedCommand {
-        mode: read_mode(command.verb).after(after),
+        mode: mode.after(after),
         token: core.guard.name(grant),
         skipped: None,
     })

@@ -15,6 +15,7 @@ pub(super) struct Query<'a> {
     pub(super) sql: &'a [u8],
     pub(super) after: Option<&'a [u8]>,
     pub(super) has_status: bool,
+    pub(super) is_cached_only: bool,
     pub(super) arguments: Args<'a>,
 }
 
@@ -27,10 +28,12 @@ impl<'a> Query<'a> {
         let mut next = if has_after { 4 } else { 2 };
         let has_status = is_at(next, "status");
         next += usize::from(has_status);
+        let is_cached_only = is_at(next, "cached");
+        next += usize::from(is_cached_only);
         if is_at(next, "args") {
             next += 1;
         } else if next != args.len() {
-            let usage = "syntax error; expected GCACHE.QUERY group sql [AFTER token|now] [STATUS] [ARGS value ...]";
+            let usage = "syntax error; expected GCACHE.QUERY group sql [AFTER token|now] [STATUS] [CACHED] [ARGS value ...]";
             return Err(ErrorReply::generic(usage));
         }
         Ok(Self {
@@ -38,6 +41,7 @@ impl<'a> Query<'a> {
             sql: args.at(1),
             after: has_after.then(|| if is_at(3, "now") { b"now" } else { args.at(3) }),
             has_status,
+            is_cached_only,
             arguments: args.slice(next..args.len()),
         })
     }

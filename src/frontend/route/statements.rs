@@ -133,7 +133,10 @@ impl Router {
             }
             Err(error) => (Served::Failed, Err(error)),
         };
-        self.metrics.statements.add(group, served, 1);
+        // A hook repeats a prefetch that has missed as an ordinary read.
+        if !matches!(served, Served::Uncached) || mode.call(Role::Owner).0 != Op::Cached {
+            self.metrics.statements.add(group, served, 1);
+        }
         result
     }
 }
@@ -169,11 +172,11 @@ impl StatementRead<'_> {
                 (Served::Hit, routed)
             }
             Some(routed) => (Served::Load, routed),
-            None if self.mode.call(Role::Owner).0 == Op::Cached => {
-                return Ok((Served::Uncached, local(Status::NotCached, String::new())));
-            }
             None if self.format == Format::Table => {
                 return Ok((Served::Uncached, local(Status::Absent, String::new())));
+            }
+            None if self.mode.call(Role::Owner).0 == Op::Cached => {
+                return Ok((Served::Uncached, local(Status::NotCached, String::new())));
             }
             None => (
                 Served::Uncached,
@@ -232,6 +235,14 @@ impl StatementRead<'_> {
         mark = worse(response.mark(), mark);
         match response.status() {
             Status::NotCached => return Ok(None),
+            // `CACHED` refreshes nothing, and its reply may have no place for the mark.
+            Status::Ok
+                if mark == Mark::Behind
+                    && mode == ReadMode::CachedOnly
+                    && self.format == Format::Table =>
+            {
+                return Ok(None);
+            }
             Status::Ok if mark != Mark::Behind && !versions.vouch_for(&result.reply.value) => {
                 return Ok(None);
             }

@@ -32,6 +32,7 @@ async fn results_stay_reachable_and_marked_through_an_outage_and_a_gap() {
     for _ in 0..20 {
         f.get("shop", "titles/7").await.assert_value(GOOD);
     }
+    assert_eq!(query(&f, &cached_only).await, Reply::Null);
     assert_eq!(f.get_after("shop", "titles/7", "now").await.status, 503);
     assert_eq!(
         query(&f, &[STATEMENTS[1].1, "AFTER", "now", "ARGS", "7"]).await,

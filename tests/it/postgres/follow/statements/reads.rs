@@ -182,8 +182,12 @@ async fn sql_text_is_served_through_a_pooler_only_if_it_is_listed() {
         text("m='ok' and product IN (8, 7)"),
         text("m = $3 AND product IN ($1, $2)"),
     );
+    for _ in 0..2 {
+        assert_eq!(query(&f, &[&inline, "CACHED"]).await, Reply::Null);
+    }
     for arguments in [
         &[&*inline, "STATUS"][..],
+        &[&inline, "AFTER", "now", "STATUS", "CACHED"],
         &[&bound, "after", "NOW", "status", "args", "7", "8", "ok"],
     ] {
         let value = until("the text is a hit", async || {
