@@ -7,6 +7,11 @@ use crate::topology::model::names::spelling;
 /// The maximum length of the reason why a statement is refused.
 pub(crate) const MAX_REASON_BYTES: usize = 256;
 
+/// The settings that affect results and follow the server's configuration. A client's session must share them. Their
+/// order is stored.
+pub(crate) const SESSION_SETTINGS: [&str; 4] =
+    ["DateStyle", "lc_monetary", "lc_numeric", "lc_time"];
+
 /// The dependencies and parameter types of a group's statements.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Derivation {
@@ -15,6 +20,8 @@ pub(crate) struct Derivation {
     pub(crate) dependencies: Vec<Dependency>,
     /// By name. An error is the reason why the statement cannot be served.
     pub(crate) statements: BTreeMap<String, Result<Derived, String>>,
+    /// The values of [`SESSION_SETTINGS`] in the reader's session.
+    pub(crate) settings: Vec<String>,
 }
 
 /// A table whose changed rows each invalidate one version key, formed from these columns.
@@ -33,6 +40,8 @@ pub(crate) struct Derived {
     pub(crate) bindings: Vec<Binding>,
     /// Whether a text argument may be converted to a date or time.
     pub(crate) parses_dates: bool,
+    /// The zero-based array parameters that are compared with an integer column, where they equal an `IN` list.
+    pub(crate) integer_lists: Vec<usize>,
 }
 
 /// A statement's use of a dependency.
@@ -107,18 +116,30 @@ impl Derivation {
     pub(crate) fn new(
         dependencies: Vec<Dependency>,
         statements: BTreeMap<String, Result<Derived, String>>,
+        settings: Vec<String>,
     ) -> Self {
         // A reason can vary between analyses. If a release formats this differently, groups only restart once.
         let accepted: Vec<_> = statements
             .iter()
             .map(|(name, it)| (name, it.as_ref().ok()))
             .collect();
-        let hash = xxhash_rust::xxh3::xxh3_64(format!("{dependencies:?}{accepted:?}").as_bytes());
+        let hash = xxhash_rust::xxh3::xxh3_64(
+            format!("{dependencies:?}{accepted:?}{settings:?}").as_bytes(),
+        );
         Self {
             hash,
             dependencies,
             statements,
+            settings,
         }
+    }
+
+    /// The `DateStyle` with which statements run, which includes the order of day and month.
+    pub(crate) fn date_style(&self) -> Option<&'static str> {
+        let known = ["ISO, MDY", "ISO, DMY", "ISO, YMD"];
+        known
+            .into_iter()
+            .find(|style| self.settings.first().is_some_and(|it| it == style))
     }
 
     /// The names of the statements that cannot be served, each with the reason.
@@ -151,13 +172,14 @@ impl Derivation {
             .iter()
             .flat_map(|it| it.columns.iter().chain([&it.table]));
         let texts = names
+            .chain(&self.settings)
             .chain(self.statements.keys())
             .chain(self.refusals().map(|(_, reason)| reason));
         let items = self
             .statements
             .values()
             .flatten()
-            .map(|it| it.parameters.len() + 2 * it.bindings.len());
+            .map(|it| it.parameters.len() + it.integer_lists.len() + 2 * it.bindings.len());
         texts.map(|text| text.len() + ITEM_BYTES).sum::<usize>() + items.sum::<usize>() * ITEM_BYTES
     }
 

@@ -40,6 +40,7 @@ fn group() -> (Statements, Derivation) {
             parameters: vec![0, 1],
         }],
         parses_dates: false,
+        integer_lists: Vec::new(),
     };
     let dependency = Dependency {
         table: "public.t".into(),
@@ -51,6 +52,7 @@ fn group() -> (Statements, Derivation) {
         Derivation::new(
             vec![dependency],
             BTreeMap::from([("s".into(), Ok(derived))]),
+            Vec::new(),
         ),
     )
 }

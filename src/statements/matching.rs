@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use super::arguments::array_literal;
-use super::derivation::{Binding, Derivation, ParameterType, ValueType};
+use super::derivation::{Derivation, Derived, ParameterType, ValueType};
 use super::keys::MAX_REQUEST_BYTES;
 use super::shape::{Hole, List, Shape, Value};
 use crate::topology::model::keys::joined;
@@ -48,7 +48,7 @@ impl ShapeIndex {
             let types = &derived.parameters;
             let mut unifier = Unifier {
                 types,
-                bindings: &derived.bindings,
+                derived,
                 bound,
                 targets: vec![None; bound.len()],
                 arguments: vec![None; types.len()],
@@ -74,7 +74,7 @@ impl ShapeIndex {
 /// Assigns the values of a client's text to the parameters of a listed statement. Methods return `None` on a conflict.
 struct Unifier<'a> {
     types: &'a [ParameterType],
-    bindings: &'a [Binding],
+    derived: &'a Derived,
     bound: &'a [&'a str],
     /// The listed value that each bound argument stands for.
     targets: Vec<Option<&'a Value>>,
@@ -119,14 +119,12 @@ impl<'a> Unifier<'a> {
     /// such as `real` or `char(n)`, but chooses an operator for the array's own type.
     fn check_list(&self, index: usize, list: &List, elements: &BTreeSet<&str>) -> Option<()> {
         let ParameterType { element, is_array } = *self.types.get(index)?;
-        let is_narrowing = self
-            .bindings
-            .iter()
-            .any(|it| it.parameters.contains(&index));
+        let has_same_type = self.derived.integer_lists.contains(&index)
+            || (self.derived.bindings.iter()).any(|it| it.parameters.contains(&index));
         let is_same = match element {
             // Only built-in arrays are recognized, so this admits enums.
             ValueType::Other => !is_array && list.cast.is_none(),
-            _ if list.cast.is_none() || is_narrowing => true,
+            _ if list.cast.is_none() || has_same_type => true,
             ValueType::Uuid | ValueType::Date => true,
             _ => element.is_integer() && elements.iter().all(|it| it.len() <= EXACT_DIGITS),
         };

@@ -18,7 +18,8 @@ pub(crate) mod shape;
 pub mod versions;
 
 pub(crate) use self::derivation::{
-    Binding, Dependency, Derivation, Derived, MAX_REASON_BYTES, ParameterType, ValueType,
+    Binding, Dependency, Derivation, Derived, MAX_REASON_BYTES, ParameterType, SESSION_SETTINGS,
+    ValueType,
 };
 pub(crate) use self::list::{
     MAX_PARAMETERS, MAX_STATEMENTS, STATEMENTS_VERSION, Statements, parameter_count,

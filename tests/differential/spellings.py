@@ -109,6 +109,7 @@ STATEMENTS = {
         "t::varchar IN ('a '::bpchar, 'b'::bpchar)",
     ],
     "r = ANY($1::int4[])": ["r = ANY($1::int4[]) @{1}", "r IN ($1::int4, $2::int4) @16777217 @1"],
+    "NOT id = ANY($1::int4[])": ["NOT id IN ($1::int4, $2::int4) @16777217 @1", "NOT id IN (1, 2.5)"],
     "r = ANY($1::numeric[])": ["r = ANY($1::numeric[]) @{0.1}", "r IN ($1::numeric, $2::numeric) @0.1 @1"],
     "ci = ANY($1::varchar[])": ["ci = ANY($1::varchar[]) @{a}", "ci IN ('a'::varchar, 'b'::varchar)"],
     "c = ANY($1::text[])": ["c = ANY($1::text[]) @{a}", "c IN ('a '::text, 'b'::text)"],

@@ -7,6 +7,7 @@ use super::parser::Args;
 use crate::frontend::request::Core;
 use crate::ids::as_millis;
 use crate::origin::OUTPUT_SETTINGS;
+use crate::statements::SESSION_SETTINGS;
 use crate::topology::model::group::CacheGroup;
 
 /// The arguments of `GCACHE.QUERY`.
@@ -52,13 +53,19 @@ pub(super) fn require_statements(group: &CacheGroup) -> Result<(), ErrorReply> {
     group.definition.statements().map(drop).ok_or_else(error)
 }
 
-/// Describes the session in which the group's statements run. `None` until the cluster has identified its database.
+/// Describes the session in which the group's statements run. `None` until the group has started.
 pub(super) fn describe_session(core: &Core, group: &CacheGroup) -> Option<String> {
     let routing = core.router.routing();
     let database = routing.view.database.as_ref()?;
+    let configured = group.derivation.as_ref()?.settings.iter();
     let settings = OUTPUT_SETTINGS
         .into_iter()
-        .filter(|(name, _)| *name != "quote_all_identifiers");
+        .filter(|(name, _)| !matches!(*name, "DateStyle" | "quote_all_identifiers"))
+        .chain(
+            SESSION_SETTINGS
+                .into_iter()
+                .zip(configured.map(String::as_str)),
+        );
     // JavaScript cannot parse 64-bit numbers.
     let session = json!({
         "system_id": (database.system_id != 0).then(|| database.system_id.to_string()),

@@ -26,6 +26,9 @@ const OBJECT_TYPES: [&str; 9] = [
     "regtype",
 ];
 
+/// The types whose input can read the clock, apart from ranges of them.
+const DATE_TYPES: [&str; 5] = ["date", "time", "timestamp", "timestamptz", "timetz"];
+
 impl Walker<'_> {
     pub(super) fn visit_all<'t>(
         &mut self,
@@ -110,7 +113,14 @@ impl Walker<'_> {
                 self.barriers += 1;
                 return Ok(());
             }
-            NodeEnum::AExpr(it) => operator(&it.name),
+            NodeEnum::AExpr(it) => {
+                let left = self.operand(child(&it.lexpr), scope);
+                if left.is_some_and(|left| self.type_of(left).is_integer()) {
+                    self.integer_lists
+                        .extend(self.parameter(child(&it.rexpr), true));
+                }
+                operator(&it.name)
+            }
             NodeEnum::SortBy(it) => operator(&it.use_op),
             NodeEnum::SubLink(it) => operator(&it.oper_name),
             // `(value).name` can call any function.
@@ -151,6 +161,13 @@ impl Walker<'_> {
                 "it casts to {target}, which reads a system catalog"
             ));
         }
+        let is_date_range =
+            target.ends_with("range") && (target.starts_with("ts") || target.starts_with("date"));
+        if (DATE_TYPES.contains(&target) || is_date_range) && self.is_stored_text(value, scope) {
+            return Err(format!(
+                "it casts stored text to {target}, which is not immutable"
+            ));
+        }
         let may_be_text_argument = match self.operand(value, scope) {
             Some(Operand::Column { .. }) => false,
             Some(parameter) => self.type_of(parameter) == ValueType::Text,
@@ -159,6 +176,27 @@ impl Walker<'_> {
         let may_hold_date = matches!(ValueType::named(target), ValueType::Date | ValueType::Other);
         self.parses_dates |= may_be_text_argument && may_hold_date;
         Ok(())
+    }
+
+    /// Whether `value` is certain to be text from a row. The result types of most functions are unknown here.
+    fn is_stored_text(&self, value: Option<&NodeEnum>, scope: &Scope<'_>) -> bool {
+        let is_text = |node| self.is_stored_text(node, scope);
+        match value {
+            Some(NodeEnum::ColumnRef(_)) => (self.operand(value, scope)).is_some_and(|it| {
+                matches!(it, Operand::Column { .. }) && self.type_of(it) == ValueType::Text
+            }),
+            Some(NodeEnum::AExpr(it)) => {
+                matches!(last_name(&it.name), "->>" | "#>>")
+                    || is_text(child(&it.lexpr))
+                    || is_text(child(&it.rexpr))
+            }
+            Some(NodeEnum::CoalesceExpr(it)) => it.args.iter().any(|it| is_text(it.node.as_ref())),
+            Some(NodeEnum::TypeCast(it)) => {
+                let name = it.type_name.as_ref().map_or("", |it| last_name(&it.names));
+                ValueType::named(name) == ValueType::Text && is_text(child(&it.arg))
+            }
+            _ => false,
+        }
     }
 
     fn function<'t>(&mut self, call: &'t FuncCall, scope: &Scope<'t>) -> Result<(), Refusal> {

@@ -77,6 +77,8 @@ pub(crate) struct Analysis {
     pub(crate) calls: BTreeSet<Call>,
     /// Whether a text argument may be converted to a date or time.
     pub(crate) parses_dates: bool,
+    /// The array parameters that are compared with an integer column.
+    pub(crate) integer_lists: BTreeSet<usize>,
 }
 
 /// Analyzes a statement that PostgreSQL has accepted with these parameter types. `relations` must have all user
@@ -111,6 +113,7 @@ pub(crate) fn derive(
         reads: narrow::solve(&walker.occurrences, &walker.facts, parameters, relations),
         calls: walker.calls,
         parses_dates: walker.parses_dates,
+        integer_lists: walker.integer_lists,
     })
 }
 
@@ -130,6 +133,7 @@ struct Walker<'c> {
     facts: Vec<Fact>,
     calls: BTreeSet<Call>,
     parses_dates: bool,
+    integer_lists: BTreeSet<usize>,
     /// The number of window functions and grouping sets so far.
     barriers: usize,
     parsed_bytes: usize,

@@ -47,7 +47,7 @@ mod tests {
         let mut group = CacheGroup::clone(view.cache_groups().next().unwrap());
         let hash = group
             .derivation
-            .insert(Derivation::new(Vec::new(), BTreeMap::new()).into())
+            .insert(Derivation::new(Vec::new(), BTreeMap::new(), Vec::new()).into())
             .hash;
         let check = |key: &[u8], role| check_key(&group, key, role).map_err(|(status, _)| status);
         let result = |stamp| {

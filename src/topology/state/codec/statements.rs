@@ -68,6 +68,11 @@ pub(super) fn derivation_to_wire(derivation: &Derivation) -> pb::Derivation {
                 .map(binding)
                 .collect(),
             parses_dates: derived.as_ref().is_ok_and(|it| it.parses_dates),
+            integer_lists: derived
+                .iter()
+                .flat_map(|it| &it.integer_lists)
+                .map(|index| *index as u32)
+                .collect(),
         });
     pb::Derivation {
         hash: derivation.hash,
@@ -75,6 +80,7 @@ pub(super) fn derivation_to_wire(derivation: &Derivation) -> pb::Derivation {
             .map(|Dependency { table, columns }| pb::Dependency { table, columns })
             .collect(),
         statements: statements.collect(),
+        settings: derivation.settings.clone(),
     }
 }
 
@@ -105,6 +111,11 @@ pub(super) fn derivation(wire: pb::Derivation) -> Result<Arc<Derivation>, Decode
                 .collect::<Result<_, _>>()?,
             bindings: it.bindings.into_iter().map(binding).collect(),
             parses_dates: it.parses_dates,
+            integer_lists: it
+                .integer_lists
+                .into_iter()
+                .map(|index| index as usize)
+                .collect(),
         };
         Ok((it.name, it.refusal.map_or(Ok(derived), Err)))
     });
@@ -115,6 +126,7 @@ pub(super) fn derivation(wire: pb::Derivation) -> Result<Arc<Derivation>, Decode
             .map(|pb::Dependency { table, columns }| Dependency { table, columns })
             .collect(),
         statements: statements.collect::<Result<_, DecodeError>>()?,
+        settings: wire.settings,
     };
     derivation
         .is_valid()
@@ -147,6 +159,7 @@ fn example_start(definition: crate::ids::Epoch) -> StartStatements {
             parameters: vec![2],
         }],
         parses_dates: true,
+        integer_lists: vec![1],
     };
     StartStatements {
         start: FollowCommand::StartFollowing {
@@ -181,6 +194,7 @@ fn example_start(definition: crate::ids::Epoch) -> StartStatements {
                 ("b".into(), Err("it locks rows".into())),
             ]
             .into(),
+            settings: ["ISO, DMY", "C", "C", "C"].map(String::from).into(),
         }),
     }
 }

@@ -92,6 +92,12 @@ const REFUSED: &[(&str, &str)] = &[
     ("SELECT FROM u", "unlogged"),
     ("SELECT CURRENT_DATE", "CURRENT_DATE"),
     ("SELECT date 'today'", "relative date"),
+    ("SELECT title::date FROM reviews", "stored text"),
+    (
+        "SELECT (to_json(a) ->> 'x')::timestamptz FROM a",
+        "stored text",
+    ),
+    ("SELECT date(nullif(title, '')) FROM reviews", "stored text"),
     ("SELECT * FROM timed", "function now"),
     ("SELECT FROM a ORDER BY random()", "function random"),
     ("SELECT a.f FROM a", "function f"),

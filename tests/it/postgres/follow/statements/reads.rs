@@ -238,10 +238,11 @@ async fn sql_text_is_served_through_a_pooler_only_if_it_is_listed() {
         .await
         .call("GCACHE.SESSION shop")
         .await;
-    assert_eq!(
-        serde_json::from_str::<Value>(&session.text()).unwrap()["schemas"],
-        "{public}"
-    );
+    let session: Value = serde_json::from_str(&session.text()).unwrap();
+    assert_eq!(session["schemas"], "{public}");
+    for name in ["DateStyle", "lc_time"] {
+        assert_eq!(session["settings"][name], f.sql(&format!("show {name}")));
+    }
 }
 
 #[tokio::test]

@@ -21,7 +21,7 @@ use crate::origin::postgres::query::listed::{Untyped, without_rows};
 use crate::statements::derive::{Analysis, Refusal, check_syntax};
 use crate::statements::{
     Binding, Dependency, Derivation, Derived, MAX_PARAMETERS, MAX_REASON_BYTES, ParameterType,
-    ValueType, parameter_count,
+    SESSION_SETTINGS, ValueType, parameter_count,
 };
 use crate::topology::model::audit::shortened;
 use crate::topology::model::follow::{FollowAction, FollowedTable};
@@ -96,11 +96,7 @@ pub(super) async fn derive(
         }
         read_oids.extend(described.read_oids);
         let bindings = used.into_iter().map(|(_, dependency, parameters)| {
-            let known = dependencies.iter().position(|it| *it == dependency);
-            let dependency = known.unwrap_or_else(|| {
-                dependencies.push(dependency);
-                dependencies.len() - 1
-            });
+            let dependency = index_of(dependency, &mut dependencies);
             Binding {
                 dependency,
                 parameters,
@@ -110,14 +106,36 @@ pub(super) async fn derive(
             parameters: described.parameters,
             bindings: bindings.collect(),
             parses_dates: analysis.parses_dates,
+            integer_lists: analysis.integer_lists.into_iter().collect(),
         })
     });
     let statements = texts.keys().cloned().zip(statements).collect();
+    let settings = read_settings(session).await?;
     Ok(DerivedGroup {
-        derivation: Arc::new(Derivation::new(dependencies, statements)),
+        derivation: Arc::new(Derivation::new(dependencies, statements, settings)),
         read_oids: read_oids.into_iter().collect(),
         functions,
     })
+}
+
+/// Appends `dependency` unless it is known.
+fn index_of(dependency: Dependency, known: &mut Vec<Dependency>) -> usize {
+    known
+        .iter()
+        .position(|it| *it == dependency)
+        .unwrap_or_else(|| {
+            known.push(dependency);
+            known.len() - 1
+        })
+}
+
+async fn read_settings(session: Session<'_>) -> Result<Vec<String>, PgError> {
+    let (text, names) = (
+        "SELECT pg_catalog.current_setting(pg_catalog.unnest($1))",
+        &SESSION_SETTINGS[..],
+    );
+    let rows = session.rows(text, &[(&names, Type::TEXT_ARRAY)]).await?;
+    Ok(rows.iter().map(|row| row.get(0)).collect())
 }
 
 /// The `follow` list that has one entry for each dependency, in the same order.
