@@ -1,6 +1,7 @@
 //! Runs one statement of a statement group, and streams its rows into a result.
 //!
-//! The statement is unnamed and has one set of arguments, so PostgreSQL plans it as it would for the application.
+//! A lookup is prepared once per connection. Any other statement is unnamed, so that PostgreSQL plans it for its
+//! arguments, as it would for the application.
 
 use std::error::Error;
 use std::pin::pin;
@@ -10,20 +11,27 @@ use bytes::BytesMut;
 use futures_util::TryStreamExt;
 use postgres_types::{Format as WireFormat, IsNull, ToSql, Type, to_sql_checked};
 use tokio::sync::mpsc;
+use tokio_postgres::RowStream;
 use tokio_postgres::error::SqlState;
 
 use super::one_shot::{Parameter, finish};
 use super::statement::KeyOutcome;
 use crate::cache::LoadErrorKind;
-use crate::ids::Generation;
+use crate::ids::{Generation, GroupId};
 use crate::origin::postgres::error::{
-    Failure, PgError, bad_statement, statement_error, unavailable,
+    Failure, PgError, bad_statement, is_outdated, statement_error, unavailable,
 };
 use crate::origin::postgres::pool::connections::Connection;
 use crate::statements::parameter_count;
 use crate::statements::rows::{Column, ResultWriter};
 use crate::topology::model::names::quote_identifier;
 use crate::topology::model::rules::are_distinct;
+
+/// Only this many of a group's statements are prepared, to limit the server's memory.
+pub(super) const MAX_PREPARED_PER_GROUP: usize = 256;
+
+/// Beyond this many prepared statements, which include those of earlier generations, a connection closes them all.
+const MAX_PREPARED: usize = 2 * MAX_PREPARED_PER_GROUP;
 
 /// An argument in text format, whose type PostgreSQL infers.
 #[derive(Debug)]
@@ -117,6 +125,10 @@ pub(super) struct Listed {
     pub(super) arguments: Vec<Untyped>,
     /// Set for the table format.
     pub(super) columns: Option<Arc<[Column]>>,
+    /// Whether to prepare it on a direct connection.
+    pub(super) is_prepared: bool,
+    pub(super) date_style: Option<&'static str>,
+    pub(super) group: GroupId,
     pub(super) generation: Generation,
     /// The size beyond which the result is abandoned.
     pub(super) max_value_bytes: u64,
@@ -149,10 +161,19 @@ impl Listed {
         let parameters: Vec<_> = self.arguments.iter().map(Untyped::parameter).collect();
         let _in_flight = connection.track_statement();
         let failure = |error| classify(connection, &error);
-        let (rows, commit) = connection
-            .execute(&text, &parameters)
-            .await
-            .map_err(failure)?;
+        let response = match (&connection.begin, self.date_style) {
+            // A pooler's session can have another date order than the one that clients are compared with.
+            (Some(begin), Some(style)) => {
+                let begin = format!("{begin}; SET LOCAL DateStyle = '{style}'");
+                Box::pin(connection.execute_after(&begin, &text, &parameters)).await
+            }
+            (None, _) if self.is_prepared => {
+                let prepared = pin!(self.execute_prepared(connection, &text));
+                (connection.between_transactions(prepared).await).map(|rows| (rows, None))
+            }
+            _ => connection.execute(&text, &parameters).await,
+        };
+        let (rows, commit) = response.map_err(failure)?;
         let mut writer = ResultWriter::new(self.generation, self.columns.as_deref(), max_bytes);
         let read = async {
             let (mut rows, mut largest) = (pin!(rows), 0);
@@ -185,6 +206,31 @@ impl Listed {
             drop(outcomes.send((0, outcome)).await);
         }
         result
+    }
+
+    async fn execute_prepared(
+        &self,
+        connection: &Connection,
+        text: &str,
+    ) -> Result<RowStream, tokio_postgres::Error> {
+        // A prepared statement keeps its parameter types, so a schema change must lead to another text.
+        let text = format!("{text} -- {}.{}", self.group.0, self.generation.0);
+        let client = connection.client();
+        let execute = || async {
+            let known = client.statement_cache.size();
+            let statement = client.prepare_cached(&text).await?;
+            if client.statement_cache.size() > known.max(MAX_PREPARED) {
+                client.statement_cache.clear();
+            }
+            client.query_raw(&statement, &self.arguments).await
+        };
+        match execute().await {
+            Err(error) if is_outdated(&error) => {
+                client.statement_cache.clear();
+                execute().await
+            }
+            result => result,
+        }
     }
 
     /// The connection is closed, because there may be millions of further rows.

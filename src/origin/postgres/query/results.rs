@@ -10,7 +10,9 @@ use futures_util::{StreamExt, stream};
 use tokio::time::Instant;
 
 use super::batch::{KeySet, RowSink};
-use super::listed::{Listed, Untyped, describe_columns, has_distinct_names};
+use super::listed::{
+    Listed, MAX_PREPARED_PER_GROUP, Untyped, describe_columns, has_distinct_names,
+};
 use super::send::{Query, Request, Target};
 use crate::cache::{LoadError, LoadErrorKind};
 use crate::ids::Generation;
@@ -100,19 +102,8 @@ impl Results<'_, '_, '_> {
             )
         };
         let limit = ValueLimit::for_group(&group.definition, self.shared.transport_bytes);
-        let query = Query::Listed(Arc::new(Listed {
-            sql: read.sql.to_owned(),
-            arguments: read
-                .arguments()
-                .map(|text| Untyped(Some(text.to_owned())))
-                .collect(),
-            columns: match key.format {
-                Format::Objects => None,
-                Format::Table => Some(self.columns(read.name, read.sql).await.map_err(named)?),
-            },
-            generation: group.generation,
-            max_value_bytes: limit.bytes,
-        }));
+        let listed = self.listed(&read, key.format, limit.bytes).await;
+        let query = Query::Listed(Arc::new(listed.map_err(named)?));
         let state = self.shared.group_state(group.id);
         let reserved = self.with_cache(|cache| cache.reserved_bytes.get(read.name).copied());
         let mut max_row = state
@@ -148,6 +139,34 @@ impl Results<'_, '_, '_> {
             let reserved = max_row.min(group.definition.max_value_bytes);
             self.with_cache(|cache| cache.reserved_bytes.insert(read.name.to_owned(), reserved));
         }
+    }
+
+    async fn listed(
+        &self,
+        read: &request::Request<'_>,
+        format: Format,
+        max_value_bytes: u64,
+    ) -> Result<Listed, PgError> {
+        let group = self.group;
+        Ok(Listed {
+            sql: read.sql.to_owned(),
+            arguments: read
+                .arguments()
+                .map(|text| Untyped(Some(text.to_owned())))
+                .collect(),
+            columns: match format {
+                Format::Objects => None,
+                Format::Table => Some(self.columns(read.name, read.sql).await?),
+            },
+            is_prepared: read.is_lookup()
+                && (self.statements.texts().keys())
+                    .take(MAX_PREPARED_PER_GROUP)
+                    .any(|it| it == read.name),
+            date_style: group.derivation.as_ref().and_then(|it| it.date_style()),
+            group: group.id,
+            generation: group.generation,
+            max_value_bytes,
+        })
     }
 
     /// A schema change that affects results starts a new generation, which empties the cache.

@@ -207,3 +207,13 @@ async fn values_never_appear_under_the_names_of_other_columns() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn a_prepared_lookup_takes_the_parameter_type_of_an_altered_column() {
+    let f = start(1, "", &group("shop", "", &STATEMENTS)).await;
+    for product in 10..30 {
+        f.cached("shop", &format!("titles/{product}"), "[]").await;
+    }
+    f.sql("alter table reviews alter product type bigint; update reviews set product = 5000000000 where id = 1");
+    f.cached("shop", "titles/5000000000", GOOD).await;
+}
