@@ -8,6 +8,7 @@ use super::group_names::words;
 use super::secrets::{is_credential_table, is_secret_in};
 // A cycle: the parent module has the flags.
 use super::{Options, check_ttl, toml_text};
+use crate::cache::LoadErrorKind;
 use crate::cli::failure::Failure;
 use crate::config::{RuntimeConfig, SourceFile, parse_groups, statement_text};
 use crate::origin::PgError;
@@ -80,6 +81,13 @@ pub(in crate::cli) async fn generate(
     let mut candidates = Candidates::parse(&text);
     let entries = candidates.check(catalog, options).await.map_err(failed)?;
     let mut summary = candidates.skipped_lines();
+    if candidates
+        .skipped
+        .keys()
+        .any(|reason| reason.contains("(42501)"))
+    {
+        summary.push("to list the denied statements, run GRANT SELECT ON TABLE name TO role for the role in --origin, and repeat this command".to_owned());
+    }
     if entries.is_empty() {
         summary.insert(0, format!("found no statement to cache in {shown}"));
         return Err(Failure::Failed(summary.join("\n")));
@@ -198,12 +206,17 @@ impl Candidates {
                     continue;
                 }
             };
+            let columns = match catalog.result_columns(&sql).await {
+                // Some privileges are checked only when a statement runs.
+                Err(error) if error.kind == LoadErrorKind::BadStatement => {
+                    self.skip(line, &error.message);
+                    continue;
+                }
+                columns => columns?,
+            };
             if !options.include_secrets
-                && let Some(secret) = secret(
-                    &sql,
-                    catalog.result_columns(&sql).await?,
-                    &read_tables(&derivation, derived, &tables),
-                )
+                && let Some(secret) =
+                    secret(&sql, columns, &read_tables(&derivation, derived, &tables))
             {
                 self.skip(
                     line,

@@ -49,6 +49,22 @@ async fn a_recording_becomes_a_group_without_values_or_secrets() {
         assert!(ended.stderr.contains(notice), "{notice}: {ended:?}");
     }
 
+    postgres.sql("create role stranger login password 'gcache'");
+    let stranger = url.replace("//postgres:", "//stranger:");
+    let args = [
+        "group",
+        "init",
+        "--statements",
+        "My Shop.sql",
+        "--origin",
+        &stranger,
+    ];
+    let denied = Start::new("cli", folder.path()).gcache(&args).ended().await;
+    assert!(
+        denied.code == Some(1) && denied.stderr.contains("GRANT SELECT"),
+        "{denied:?}"
+    );
+
     let dev = Dev::start(&[
         "--nodes",
         "1",
