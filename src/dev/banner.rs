@@ -58,8 +58,10 @@ pub(crate) fn banner_for_statements(
     group: &str,
     data: &str,
 ) -> String {
-    let mut examples =
-        format!("  gcache group show {group}    # list the statements and their names\n");
+    let seeds = seeds(&endpoints.addresses.nodes);
+    let mut examples = format!(
+        "  gcache group show {group} --seeds {seeds}    # list the statements and their names\n"
+    );
     if let Some(resp) = endpoints.resp {
         let _ = writeln!(
             examples,
@@ -79,6 +81,14 @@ pub(crate) fn banner_for_statements(
     )
 }
 
+fn seeds(nodes: &[SocketAddr]) -> String {
+    let listed = nodes.iter().take(MAX_LISTED_SEEDS);
+    listed
+        .map(SocketAddr::to_string)
+        .collect::<Vec<_>>()
+        .join(",")
+}
+
 fn render(
     origin: &str,
     endpoints: &Endpoints,
@@ -91,11 +101,7 @@ fn render(
         .map(|resp| format!("  RESP     redis://{resp}\n"))
         .unwrap_or_default();
     let plural = if nodes.len() == 1 { "" } else { "s" };
-    let seeds = nodes
-        .iter()
-        .take(MAX_LISTED_SEEDS)
-        .map(SocketAddr::to_string);
-    let seeds = seeds.collect::<Vec<_>>().join(",");
+    let seeds = seeds(nodes);
     format!(
         "gcache dev: {count} node{plural} and a frontend, origin {origin}
 
