@@ -1,6 +1,6 @@
 // Records, verifies or serves one client's reads, and keeps its statements in order.
 const { AsyncResource } = require("node:async_hooks");
-const { counts, record } = require("./report.cjs");
+const { counts, nameUncached, record } = require("./report.cjs");
 const { buildResult, serialize, verify, reportDifference } = require("./results.cjs");
 const { current } = require("./scopes.cjs");
 const { Session } = require("./session.cjs");
@@ -72,10 +72,13 @@ class Interceptor {
     const isPlain = effect === Effect.READ && /\bfrom\b/i.test(text) && !rows && !Array.isArray(types);
     const values = isPlain && !binary && !this.#client.binary && serialize(this.#pg, config.values ?? []);
     const { options } = this.#gcache;
+    const mayWrite = effect === Effect.UNKNOWN && /^[\s(]*select\b.*\bfrom\b/is.test(text);
+    if (mayWrite) counts.uncached++;
     /** @type {Callback} */
     const finish = (error, result) => {
       // A malformed statement would corrupt the recording.
       if (!error && values && options.mode === "record") record(text, options);
+      else if (!error && (isPlain || mayWrite) && options.mode !== "serve") nameUncached(text, mayWrite);
       done(error, result);
     };
     const read = values && options.mode !== "record" ? { config: { ...config, text, values }, done } : undefined;

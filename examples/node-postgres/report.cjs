@@ -1,8 +1,9 @@
 // Counters, log messages and recordings, none of which contain argument values.
 const { appendFileSync } = require("node:fs");
-const { MAX_REMEMBERED, outline, parameterize } = require("./sql.cjs");
+const { MAX_REMEMBERED, hasLiterals, parameterize, redact } = require("./sql.cjs");
 
 const SUMMARY_MS = 60000;
+const MAX_LOGGED_CHARS = 16384;
 
 const counts = { hits: 0, misses: 0, uncached: 0, errors: 0, mismatches: 0, reordered: 0, raced: 0 };
 /** @type {Set<string>} */
@@ -34,14 +35,23 @@ function warnOnce(message) {
 }
 
 /**
+ * @param {string} text
+ * @param {boolean} mayWrite
+ */
+function nameUncached(text, mayWrite) {
+  const cause = mayWrite ? ", which may write" : "";
+  warnOnce(`gcache does not cache this read${cause}: ${redact(text.slice(0, MAX_LOGGED_CHARS))}`);
+}
+
+/**
  * @param {string} statement
  * @param {{file: string, recordLiterals: boolean}} options
  */
 function record(statement, { file, recordLiterals }) {
   const text = parameterize(statement);
   if (!isNew(text)) return;
-  if (outline(text).includes("'") && !recordLiterals) {
-    return warnOnce("gcache skips statements with string literals; set recordLiterals to record them");
+  if (hasLiterals(text) && !recordLiterals) {
+    return warnOnce(`gcache records this statement only with recordLiterals: ${redact(text)}`);
   }
   try {
     appendFileSync(file, `${text};\n`);
@@ -50,4 +60,4 @@ function record(statement, { file, recordLiterals }) {
   }
 }
 
-module.exports = { counts, logSummaries, record, stats, warnOnce };
+module.exports = { counts, logSummaries, nameUncached, record, stats, warnOnce };

@@ -21,7 +21,9 @@ const SETTINGS = {
   standard_conforming_strings: "on",
   client_encoding: "UTF8",
 };
-const SYNONYMS = new Map(Object.entries({ "Etc/UTC": "UTC", "ISO, MDY": "ISO" }));
+const SYNONYMS = new Map([["Etc/UTC", "UTC"]]);
+// After two failed checks in a row, as when a tenant is set before each statement, the next one waits this long.
+const RECHECK_MS = 1000;
 
 // Process-wide, because a request can write on another connection, or in a callback that has lost its scope.
 let commits = 0;
@@ -41,6 +43,7 @@ class Session {
   #mayHoldLock;
   #checkedAgainst = "";
   #checkedAt = 0;
+  #failedChecks = 0;
   #isSuitable = false;
   #tokenSql = TOKEN;
 
@@ -111,6 +114,7 @@ class Session {
     const expected = await this.#gcache.session();
     const now = performance.now();
     if (!expected || now < lastDdlAt + expected.max_staleness_ms) return null;
+    if (this.#failedChecks > 1 && now < this.#checkedAt + RECHECK_MS) return null;
     const version = commits + (scope?.uncachedStatements ?? 0);
     const token = scope?.isOpen ? scope.token : { version, value: "now" };
     let row;
@@ -155,6 +159,7 @@ class Session {
     const causes = row.user ? different.join(", ") : "a denied check";
     if (causes) warnOnce(`a connection bypasses gcache because of: ${causes}`);
     [this.#isSuitable, this.#mayHoldLock] = [!causes, row.advisory_lock !== "f"];
+    this.#failedChecks = causes ? this.#failedChecks + 1 : 0;
     [this.#checkedAgainst, this.#checkedAt] = [JSON.stringify(expected), performance.now()];
     return row;
   }

@@ -29,14 +29,20 @@ const HARMLESS = new Set(
   `all and any array as between by case cast char conflict decimal distinct else escape except exists filter from
   group having ilike in intersect join lateral like limit materialized not numeric offset on or over returning row
   select set some then timestamp union using values varchar varying when where zone
-  abs array_agg array_length array_position array_to_json array_to_string avg bool_and bool_or btrim cardinality ceil
-  ceiling char_length coalesce concat concat_ws count date date_part date_trunc dense_rank extract first_value floor
-  generate_series greatest json_agg json_build_array json_build_object json_object_agg jsonb_agg jsonb_array_length
-  jsonb_build_array jsonb_build_object jsonb_object_agg jsonb_typeof lag last_value lead least left length lower lpad
-  ltrim max md5 min mod now nullif position power random rank replace right round row_number row_to_json rpad rtrim
-  split_part sqrt statement_timestamp string_agg strpos substr substring sum to_char to_json to_jsonb trim trunc
-  unnest upper`.split(/\s+/),
+  abs array_agg array_length array_position array_to_json array_to_string ascii avg bool_and bool_or btrim cardinality
+  ceil ceiling char_length chr coalesce concat concat_ws count cume_dist date date_part date_trunc dense_rank encode
+  every exp extract first_value floor format generate_series greatest initcap json_agg json_build_array
+  json_build_object json_extract_path json_extract_path_text json_object_agg jsonb_agg jsonb_array_elements
+  jsonb_array_elements_text jsonb_array_length jsonb_build_array jsonb_build_object jsonb_extract_path
+  jsonb_extract_path_text jsonb_object_agg jsonb_path_exists jsonb_path_query jsonb_path_query_first jsonb_typeof lag
+  last_value lead least left length ln log lower lpad ltrim make_interval max md5 min mod now nth_value ntile nullif
+  percent_rank percentile_cont phraseto_tsquery plainto_tsquery position power random rank regexp_replace replace
+  reverse right round row_number row_to_json rpad rtrim setweight sign split_part sqrt starts_with statement_timestamp
+  stddev_pop stddev_samp string_agg string_to_array strpos substr substring sum timezone to_char to_json to_jsonb
+  to_tsquery to_tsvector trim trunc ts_headline ts_rank ts_rank_cd unnest upper var_pop var_samp websearch_to_tsquery`.split(/\s+/),
 );
+// In an outline: a string, or a number that is compared or listed, except in the `1=0` of ORMs.
+const LITERAL = /'|(?<!0) (?:[<>=!]+|between(?: -)?(?: \S+ and)?|(?:in \(|array \[)(?:(?: -)? \S+ ,)*)(?: -)? 0/;
 const COMPARISONS = new Set("= <> != < <= > >= like ilike".split(" "));
 
 /** @type {Map<string, number>} */
@@ -74,6 +80,7 @@ function classify(text) {
 function classifyOne(words) {
   if (!words || CONTROL.test(words) || /^(savepoint|release|rollback to) /.test(words)) return Effect.NONE;
   if (new RegExp(`^(?!create temp)(${DDL}) `).test(words)) return Effect.DDL;
+  if (/^(re)?set /.test(words)) return Effect.WRITE;
   if (!/^[( ]*(select|with|insert|update|delete) /.test(words)) return Effect.UNKNOWN;
   const withoutColumnLists = words.replace(/ (into (\S+ \. )?|as |recursive )\S+ \(/g, " (");
   const calls = [...withoutColumnLists.matchAll(/ ((?:\. )?[\w"\x80-\uffff]\S*)(?= \()/g)];
@@ -105,6 +112,11 @@ function parameterize(text) {
   return result.trim();
 }
 
+/** @param {string} text */
+function hasLiterals(text) {
+  return LITERAL.test(outline(text));
+}
+
 /**
  * Drops comments and every literal.
  * @param {string} text
@@ -115,4 +127,4 @@ function redact(text) {
   }).join("");
 }
 
-module.exports = { Effect, MAX_CHARS, MAX_REMEMBERED, classify, outline, parameterize, redact };
+module.exports = { Effect, MAX_CHARS, MAX_REMEMBERED, classify, hasLiterals, parameterize, redact };

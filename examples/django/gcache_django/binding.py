@@ -15,9 +15,9 @@ PLACEHOLDER = re.compile(r"%(?:\(([^)]+)\))?(.?)", re.S)
 
 class Statement(NamedTuple):
     text: str
-    arguments: list[bytes]
+    arguments: tuple[bytes, ...]
     # The types of casts that psycopg would not send. A column without an alias takes its name from such a cast.
-    added_types: set[str]
+    added_types: frozenset[str]
 
 
 def bind(cursor: psycopg.Cursor[Any], query: str, params: Any) -> Statement | None:
@@ -37,12 +37,26 @@ def bind(cursor: psycopg.Cursor[Any], query: str, params: Any) -> Statement | No
                 return None
             arguments.append(bytes(argument))
             casts.append(cast(transformer, value))
-    except Exception:  # psycopg raises it again when it runs the statement.
+    except (psycopg.Error, ArithmeticError, LookupError, TypeError, ValueError):  # psycopg raises it again.
         return None
-    types = {suffix.strip(":[]") for suffix in casts}
-    if cast is _literal_cast:
-        types &= {"int4", "int8", "numeric", "bool"}
-    return Statement(template % tuple(casts), arguments, types) if sum(map(len, arguments)) <= MAX_CHARS else None
+    text, added_types = _with_casts(template, tuple(casts), cast is _literal_cast)
+    return Statement(text, tuple(arguments), added_types) if sum(map(len, arguments)) <= MAX_CHARS else None
+
+
+@lru_cache(2048)
+def _with_casts(template: str, casts: tuple[str, ...], are_literals: bool) -> tuple[str, frozenset[str]]:
+    text = template % casts
+    types = frozenset(suffix.strip(":[]") for suffix in casts) if _may_select_parameter(text) else frozenset()
+    return text, types & {"int4", "int8", "numeric", "bool"} if are_literals else types
+
+
+def _may_select_parameter(text: str) -> bool:
+    depth = 0
+    for word in outline(text).split():
+        depth += (word == "(") - (word == ")")
+        if word[0] in "$*" or (word == "from" and not depth):
+            return word != "from"
+    return True
 
 
 @lru_cache(2048)

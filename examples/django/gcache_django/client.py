@@ -4,26 +4,31 @@ import json
 import re
 import threading
 import time
+from functools import lru_cache
 from typing import Any, NamedTuple
 
 from .binding import Statement
 from .options import Options
 from .report import count, log
-from .resp import Command, RespPool
+from .resp import Command, ReplyError, RespPool
 
 SESSION_SECONDS = 1
 RETRY_SECONDS = 1
 # Limits how long one statement that always fails can keep the others from the cache.
 REPLAY_SECONDS = 30
 MAX_UNMATCHED = 2048
+# Not every exception, because a signal handler can raise one, as for Celery's time limits.
+FAILURES = (OSError, ReplyError, ValueError, LookupError, TypeError, AttributeError)
 # Errors of one statement, which say nothing about gcache's health.
 STATEMENT_ERROR = re.compile(r" (bad-(key|value|statement|after)|[a-z-]*too-large)$")
 
 
 class Answer(NamedTuple):
-    columns: list[dict[str, Any]]
+    names: tuple[str, ...]
+    types: tuple[int, ...]
     rows: list[list[str | None]]
     is_hit: bool
+    size: int
 
 
 class Client:
@@ -35,7 +40,7 @@ class Client:
         self._pool = RespPool(options.url, options.timeout)
         self._session: dict[str, Any] | None = None
         self._session_expires_at = self._retry_at = 0.0
-        self._failure: tuple[Command, float] | None = None
+        self._failure: tuple[list[Command], float] | None = None
 
     def session(self) -> dict[str, Any] | None:
         """The reply to GCACHE.SESSION, or None while gcache is unavailable."""
@@ -44,52 +49,72 @@ class Client:
             if now >= self._retry_at:
                 self._retry_at = now + RETRY_SECONDS
                 # A frontend without working nodes still answers GCACHE.SESSION.
-                probe = failure[0] if now < failure[1] + REPLAY_SECONDS else command
+                probe = failure[0] if now < failure[1] + REPLAY_SECONDS else [command]
                 threading.Thread(target=self._probe, args=[probe, failure], daemon=True).start()
             return None
         if now >= self._session_expires_at:
             try:
                 self._session = json.loads(self._pool.send(command) or "null")
                 self._session_expires_at = now + SESSION_SECONDS
-            except Exception as error:
-                self._fail(command, error)
+            except FAILURES as error:
+                self._fail([command], error)
                 return None
         return self._session
 
     def query(self, statement: Statement, after: str) -> Answer | None:
-        command: Command = ("GCACHE.QUERY", self.options.group, statement.text, "AFTER", after, "STATUS")
-        if statement.arguments:
-            command += ("ARGS", *statement.arguments)
+        return self.query_all([statement], after)[0]
+
+    def query_all(self, statements: list[Statement], after: str) -> list[Answer | None]:
+        """Takes one round trip. Only the first statement may be loaded."""
+        commands: list[Command] = []
+        for text, arguments, _ in statements:
+            options = ("STATUS", "CACHED") if commands else ("STATUS",)
+            commands.append(("GCACHE.QUERY", self.options.group, text, "AFTER", after, *options, "ARGS", *arguments))
         try:
-            if (reply := self._pool.send(command)) is None:
+            replies = self._pool.send_all(commands)
+            if replies[0] is None:
                 if len(self.unmatched) >= MAX_UNMATCHED:
                     self.unmatched.clear()
-                self.unmatched.add(statement.text)
-                return None
-            self.unmatched.discard(statement.text)
-            value = json.loads(reply[0] or "null")
-            if not value or statement.added_types.intersection([column["name"] for column in value["columns"]]):
-                return None
-            return Answer(value["columns"], value["rows"], b"; hit" in reply[1])
-        except Exception as error:
-            self._fail(command, error)
-            return None
+                self.unmatched.add(statements[0].text)
+            else:
+                self.unmatched.discard(statements[0].text)
+            return list(map(_decode, statements, replies))
+        except FAILURES as error:
+            self._fail(commands, error)
+            return [None] * len(statements)
 
-    def _fail(self, command: Command, error: Exception) -> None:
+    def _fail(self, commands: list[Command], error: Exception) -> None:
         count("errors")
         # The detail of a query's error can quote an argument.
-        reason = re.split("[:'\"]", str(error))[0] if command[0] == "GCACHE.QUERY" else str(error)
+        reason = re.split("[:'\"]", str(error))[0] if commands[0][0] == "GCACHE.QUERY" else str(error)
         if self._failure or STATEMENT_ERROR.search(reason):
             return
         self._retry_at = time.monotonic() + RETRY_SECONDS
-        self._failure = (command, time.monotonic())
+        self._failure = (commands, time.monotonic())
         log.warning("gcache is unavailable, so reads use the database: %s", reason)
 
-    def _probe(self, command: Command, failure: object) -> None:
+    def _probe(self, commands: list[Command], failure: object) -> None:
         try:
-            self._pool.send(command)
-        except Exception:
+            self._pool.send_all(commands)
+        except FAILURES:
             return
         if self._failure is failure:  # A late probe says nothing about a newer failure.
             self._failure = None
             log.warning("gcache is available again")
+
+
+def _decode(statement: Statement, reply: Any) -> Answer | None:
+    if not reply or isinstance(reply, ReplyError) or not reply[0]:
+        return None
+    # Inside a JSON string, these quotes would be escaped.
+    header, _, rows = reply[0].decode().partition(',"rows":')
+    names, types = _columns(header)
+    if not statement.added_types.isdisjoint(names):
+        return None
+    return Answer(names, types, json.loads(rows[:-1]), b"; hit" in reply[1], len(reply[0]))
+
+
+@lru_cache(2048)
+def _columns(header: str) -> tuple[tuple[str, ...], tuple[int, ...]]:
+    columns = json.loads(header + "}")["columns"]
+    return tuple(column["name"] for column in columns), tuple(column["type"] for column in columns)

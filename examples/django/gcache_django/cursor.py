@@ -2,22 +2,22 @@
 
 from collections import Counter
 from contextlib import suppress
-from functools import cache
+from functools import lru_cache
 from typing import Any, Self, cast
 
 import psycopg
 from psycopg import pq
 from psycopg.sql import Composable
 
-from . import report
+from . import report, scopes
 from .binding import Statement, bind
 from .client import Answer, Client
 from .results import CachedResult, RowLoader
 from .session import Session
-from .sql import Effect, classify, redact
+from .sql import Effect, classify, is_query, redact
 
 
-@cache
+@lru_cache(16)  # Some backends make a class per connection.
 def cursor_class(base: type) -> type:
     # Last in the resolution order, so that a custom cursor that rewrites statements runs first.
     return CachingCursor if base is psycopg.Cursor else type(base.__name__, (base, CachingCursor), {})
@@ -33,11 +33,13 @@ class CachingCursor(psycopg.Cursor[Any]):
                 text = text.decode()
         effect = classify(text) if isinstance(text, str) else Effect.UNKNOWN
         statement = answer = None
-        if isinstance(text, str) and effect == Effect.READ:
-            if not (self.closed or self.format == pq.Format.BINARY or kwargs.get("binary")):
+        is_read = isinstance(text, str) and (effect == Effect.READ or (effect == Effect.UNKNOWN and is_query(text)))
+        if is_read:
+            if effect == Effect.READ and not (self.closed or self.format == pq.Format.BINARY or kwargs.get("binary")):
                 statement = bind(self, text, params)
             if statement and options.mode != "record" and (after := session.after(statement)):
-                answer = client.query(statement, after)
+                scope = scopes.current() if after != "now" else None
+                answer = scope.answers(after).read(client, statement) if scope else client.query(statement, after)
             report.count("uncached" if not answer else "hits" if answer.is_hit else "misses")
         if answer and options.mode == "serve":
             self._serve(CachedResult(answer), query, params)
@@ -53,6 +55,8 @@ class CachingCursor(psycopg.Cursor[Any]):
             session.running = None
         if statement and options.mode == "record":
             report.record(statement.text, options.file, options.record_literals)
+        elif is_read and not answer and options.mode != "serve":
+            report.name_uncached(text, effect == Effect.UNKNOWN)
         if statement and answer and self.pgresult:
             _verify(client, statement, answer, self.pgresult)
         if options.mode == "verify":

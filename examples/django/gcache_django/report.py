@@ -6,9 +6,10 @@ import time
 from functools import lru_cache
 from pathlib import Path
 
-from .sql import outline, parameterize
+from .sql import has_literals, parameterize, redact
 
 SUMMARY_SECONDS = 60
+MAX_LOGGED_CHARS = 16384
 
 log = logging.getLogger("gcache_django")
 _counts = dict.fromkeys(["hits", "misses", "uncached", "errors", "mismatches", "reordered", "raced"], 0)
@@ -40,10 +41,16 @@ def warn_once(message: str) -> None:
 
 
 @lru_cache(2048)
+def name_uncached(text: str, may_write: bool) -> None:
+    cause = ", which may write" if may_write else ""
+    warn_once(f"gcache does not cache this read{cause}: {redact(text[:MAX_LOGGED_CHARS])}")
+
+
+@lru_cache(2048)
 def record(text: str, file: str | Path, with_literals: bool) -> None:
     text = parameterize(text)
-    if "'" in outline(text) and not with_literals:
-        warn_once('gcache skips statements with string literals; set "record_literals" to record them')
+    if has_literals(text) and not with_literals:
+        warn_once(f'gcache records this statement only with "record_literals": {redact(text)}')
     else:
         _append_once(text, file)
 

@@ -14,17 +14,25 @@ class ReplyError(Exception):
     pass
 
 
+def _encode(command: Command) -> bytes:
+    parts = [part.encode() if isinstance(part, str) else part for part in command]
+    return b"*%d\r\n%b" % (len(parts), b"".join([b"$%d\r\n%b\r\n" % (len(part), part) for part in parts]))
+
+
 class Connection:
     def __init__(self, stream: socket.socket) -> None:
         self._socket, self._reader = stream, stream.makefile("rb")
 
-    def exchange(self, command: Command) -> Any:
-        """Closes the connection after any failure, so that no later command gets this one's reply."""
+    def exchange(self, commands: list[Command]) -> list[Any]:
+        """Raises the first command's error, and returns those of the others.
+
+        Closes the connection after any failure, so that no later command gets these replies.
+        """
         try:
-            parts = [part.encode() if isinstance(part, str) else part for part in command]
-            body = b"".join([b"$%d\r\n%b\r\n" % (len(part), part) for part in parts])
-            self._socket.sendall(b"*%d\r\n%b" % (len(parts), body))
-            return self._read()
+            self._socket.sendall(b"".join(map(_encode, commands)))
+            if isinstance(first := self._read(), ReplyError):
+                raise first
+            return [first, *(self._read() for _ in commands[1:])]
         except BaseException:
             self._reader.close()
             self._socket.close()
@@ -36,15 +44,17 @@ class Connection:
         kind, rest = line[:1], line[1:-2]
         if kind in b"+:":
             return rest
+        if kind == b"-":
+            return ReplyError(rest.decode(errors="replace"))
         if kind not in b"$*":
-            raise ReplyError(rest.decode(errors="replace") if kind == b"-" else "invalid reply")
+            raise ReplyError("invalid reply")
         if (length := int(rest)) < 0:
             return None
         return self._reader.read(length + 2)[:-2] if kind == b"$" else [self._read() for _ in range(length)]
 
 
 class RespPool:
-    """Each connection carries one command at a time, so that a miss delays no other read."""
+    """Each connection serves one caller at a time, so that a miss delays no other thread."""
 
     def __init__(self, url: str, timeout: float) -> None:
         self._url, self._timeout = urlsplit(url), timeout
@@ -53,12 +63,15 @@ class RespPool:
         self._idle: dict[int, list[Connection]] = {}
 
     def send(self, command: Command) -> Any:
+        return self.send_all([command])[0]
+
+    def send_all(self, commands: list[Command]) -> list[Any]:
         idle = self._idle.setdefault(os.getpid(), [])
 
-        def exchange(connection: Connection) -> Any:
-            reply = connection.exchange(command)
+        def exchange(connection: Connection) -> list[Any]:
+            replies = connection.exchange(commands)
             idle.append(connection)
-            return reply
+            return replies
 
         # There may be no idle connection, or the frontend may have closed it.
         with suppress(IndexError, ConnectionError, ssl.SSLError):
@@ -71,5 +84,5 @@ class RespPool:
         stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         connection = Connection(self._tls.wrap_socket(stream, server_hostname=url.hostname) if self._tls else stream)
         if url.password:
-            connection.exchange(("AUTH", unquote(url.username or "default"), unquote(url.password)))
+            connection.exchange([("AUTH", unquote(url.username or "default"), unquote(url.password))])
         return connection

@@ -16,8 +16,8 @@ class CachedResult:
     status = pq.ExecStatus.TUPLES_OK
 
     def __init__(self, answer: Answer) -> None:
-        self.columns, self.rows = answer.columns, answer.rows
-        self.nfields, self.ntuples = len(answer.columns), len(answer.rows)
+        self.names, self.types, self.rows = answer.names, answer.types, answer.rows
+        self.nfields, self.ntuples = len(answer.names), len(answer.rows)
         self.command_status = b"SELECT %d" % self.ntuples
 
     def get_value(self, row: int, column: int) -> bytes | None:
@@ -25,10 +25,10 @@ class CachedResult:
         return None if value is None else value.encode()
 
     def fname(self, column: int) -> bytes:
-        return str(self.columns[column]["name"]).encode()
+        return self.names[column].encode()
 
     def ftype(self, column: int) -> int:
-        return int(self.columns[column]["type"])
+        return self.types[column]
 
     def fformat(self, column: int) -> int:
         return pq.Format.TEXT
@@ -51,7 +51,7 @@ class RowLoader:
     def set_pgresult(self, result: CachedResult | None, **_: Any) -> None:
         self._rows = result.rows if result else []
         if result and result.rows:
-            self._transformer.set_loader_types([column["type"] for column in result.columns], pq.Format.TEXT)
+            self._transformer.set_loader_types(result.types, pq.Format.TEXT)
 
     def load_row(self, row: int, make_row: RowMaker[Any]) -> Any:
         if row >= len(self._rows):

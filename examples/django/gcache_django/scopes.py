@@ -9,6 +9,8 @@ from typing import Any
 from asgiref.sync import iscoroutinefunction
 from django.utils.decorators import sync_and_async_middleware
 
+from .prefetch import Answers
+
 
 @dataclass
 class Scope:
@@ -16,6 +18,12 @@ class Scope:
     # The process's last commit and the scope's last uncached statement when the token was requested, and the token.
     token: tuple[object, str] = (None, "")
     last_statement: object = None
+    _answers: Answers | None = None
+
+    def answers(self, token: str) -> Answers:
+        if not ((answers := self._answers) and answers.serves(token)):
+            answers = self._answers = Answers(token)
+        return answers
 
 
 _current: ContextVar[Scope | None] = ContextVar("gcache_scope", default=None)

@@ -30,7 +30,9 @@ SETTINGS = {
     "standard_conforming_strings": "on",
     "client_encoding": "UTF8",
 }
-SYNONYMS = {"Etc/UTC": "UTC", "ISO, MDY": "ISO"}
+SYNONYMS = {"Etc/UTC": "UTC"}
+# After two failed checks in a row, as when a tenant is set before each statement, the next one waits this long.
+RECHECK_SECONDS = 1
 # psycopg's operations besides execute(). Any other, such as COPY or declaring a cursor, has unknown effects.
 OPERATIONS = {
     "_commit_gen": Effect.NONE,
@@ -53,7 +55,8 @@ class Session:
         self._connection = connection
         self._transaction = Effect.NONE
         self._checked_against: dict[str, Any] | None = None
-        self._checked_at = 0.0
+        self._checked_at = self._bypass_until = 0.0
+        self._failed_checks = 0
         self._facts: dict[str, Any] = {}
         self._is_suitable = self._may_have_changed = self._may_hold_lock = False
         self._token_sql = TOKEN
@@ -88,6 +91,7 @@ class Session:
             self._transaction >= Effect.WRITE
             or connection.pgconn.transaction_status not in (TransactionStatus.IDLE, TransactionStatus.INTRANS)
             or connection.pgconn.pipeline_status
+            or now < self._bypass_until
             or connection.isolation_level not in (None, psycopg.IsolationLevel.READ_COMMITTED)
             or not (expected := self.client.session())
             or now < Session.last_ddl_at + expected["max_staleness_ms"] / 1000
@@ -139,6 +143,9 @@ class Session:
             warn_once(f"a connection bypasses gcache because of: {', '.join(different) if row else 'a denied check'}")
         self._is_suitable, self._may_hold_lock = not different, row.get("advisory_lock", True)
         self._may_have_changed = False
+        self._failed_checks = self._failed_checks + 1 if different else 0
+        if self._failed_checks > 1:
+            self._bypass_until = time.monotonic() + RECHECK_SECONDS
         return row
 
     def _try_select(self, *columns: str) -> dict[str, Any]:

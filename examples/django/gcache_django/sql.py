@@ -13,7 +13,7 @@ class Effect(IntEnum):
 
     NONE = 0  # Transaction control.
     READ = 1
-    WRITE = 2  # Changes or locks rows.
+    WRITE = 2  # Changes or locks rows, or changes settings.
     UNKNOWN = 3  # May take advisory locks, or commit.
     DDL = 4
 
@@ -37,14 +37,22 @@ HARMLESS = frozenset(
     """all and any array as between by case cast char conflict decimal distinct else escape except exists filter from
     group having ilike in intersect join lateral like limit materialized not numeric offset on or over returning row
     select set some then timestamp union using values varchar varying when where zone
-    abs array_agg array_length array_position array_to_json array_to_string avg bool_and bool_or btrim cardinality ceil
-    ceiling char_length coalesce concat concat_ws count date date_part date_trunc dense_rank extract first_value floor
-    generate_series greatest json_agg json_build_array json_build_object json_object_agg jsonb_agg jsonb_array_length
-    jsonb_build_array jsonb_build_object jsonb_object_agg jsonb_typeof lag last_value lead least left length lower lpad
-    ltrim max md5 min mod now nullif position power random rank replace right round row_number row_to_json rpad rtrim
-    split_part sqrt statement_timestamp string_agg strpos substr substring sum to_char to_json to_jsonb trim trunc
-    unnest upper""".split()
+    abs array_agg array_length array_position array_to_json array_to_string ascii avg bool_and bool_or btrim
+    cardinality ceil ceiling char_length chr coalesce concat concat_ws count cume_dist date date_part date_trunc
+    dense_rank encode every exp extract first_value floor format generate_series greatest initcap json_agg
+    json_build_array json_build_object json_extract_path json_extract_path_text json_object_agg jsonb_agg
+    jsonb_array_elements jsonb_array_elements_text jsonb_array_length jsonb_build_array jsonb_build_object
+    jsonb_extract_path jsonb_extract_path_text jsonb_object_agg jsonb_path_exists jsonb_path_query
+    jsonb_path_query_first jsonb_typeof lag last_value lead least left length ln log lower lpad ltrim make_interval
+    max md5 min mod now nth_value ntile nullif percent_rank percentile_cont phraseto_tsquery plainto_tsquery position
+    power random rank regexp_replace replace reverse right round row_number row_to_json rpad rtrim setweight sign
+    split_part sqrt starts_with statement_timestamp stddev_pop stddev_samp string_agg string_to_array strpos substr
+    substring sum timezone to_char to_json to_jsonb to_tsquery to_tsvector trim trunc ts_headline ts_rank ts_rank_cd
+    unnest upper var_pop var_samp websearch_to_tsquery""".split()
 )
+# In an outline: a string, or a number that is compared or listed, except in the `1=0` of ORMs.
+LITERAL = re.compile(r"'|(?<!0) (?:[<>=!]+|between(?: -)?(?: \S+ and)?|(?:in \(|array \[)(?:(?: -)? \S+ ,)*)(?: -)? 0")
+QUERY = re.compile(r"[\s(]*select\b.*\bfrom\b", re.I | re.S)
 COMPARISONS = frozenset("= <> != < <= > >= like ilike".split())
 
 
@@ -74,6 +82,8 @@ def _classify_one(words: str) -> Effect:
         return Effect.NONE
     if re.match(rf"(?!create temp)({DDL}) ", words):
         return Effect.DDL
+    if words.startswith(("set ", "reset ")):
+        return Effect.WRITE
     if not re.match(r"[( ]*(select|with|insert|update|delete) ", words):
         return Effect.UNKNOWN
     without_column_lists = re.sub(r" (into (\S+ \. )?|as |recursive )\S+ \(", " (", words)
@@ -81,6 +91,11 @@ def _classify_one(words: str) -> Effect:
     if not HARMLESS.issuperset(calls):
         return Effect.UNKNOWN
     return Effect.WRITE if re.search(r"\b(insert|update|delete|into|for (key )?share)\b", words) else Effect.READ
+
+
+def is_query(text: str) -> bool:
+    """Whether the text looks like a read of a table, whatever its functions do."""
+    return bool(QUERY.match(text[:MAX_CHARS]))
 
 
 def parameterize(text: str) -> str:
@@ -103,6 +118,10 @@ def parameterize(text: str) -> str:
         is_list = (last, symbol) == ("in", "(") or (is_list and (is_value or symbol[0] in ",$"))
         before, last = last, symbol
     return "".join(parts).strip("; ")
+
+
+def has_literals(text: str) -> bool:
+    return bool(LITERAL.search(outline(text)))
 
 
 def redact(text: str) -> str:

@@ -26,6 +26,7 @@ class Site:
     database: psycopg.Connection
     url: str
     replica_url: str
+    pooler_url: str = ""
     resp_port: int = 0
     secure_url: str = ""
     # What each language's workload returns from the database.

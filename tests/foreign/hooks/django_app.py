@@ -5,6 +5,7 @@ import contextlib
 import datetime
 import decimal
 import json
+import multiprocessing
 import sys
 import threading
 import uuid
@@ -70,7 +71,7 @@ def fetch(text, values=None, alias="default"):
 
 
 def page(_request, alias):
-    return HttpResponse([fetch(NAME, [1], alias)[0][0] for _ in range(3)])
+    return HttpResponse([fetch(NAME, [key], alias)[0][0] for key in (1, 3, 1)])
 
 
 urlpatterns = [path("<alias>", page)]
@@ -82,7 +83,7 @@ def request_kinds():
 
 def request(kind):
     response = asyncio.run(AsyncClient().get("/default")) if kind == "asgi" else Client().get(f"/{kind}")
-    assert response.content == b"one" * 3
+    assert response.content == b"onethreeone"
     # The test client does not apply CONN_MAX_AGE = 0.
     for alias in "default", "pooled":
         connections[alias].close()
@@ -139,6 +140,7 @@ def edge_cases():
             assert not gcache_django.binding.bind(cursor.cursor, f"SELECT id FROM items {clause}", [1])
         for value, expected in (1, [("one",)]), (None, []), (1, [("one",)]):
             assert cursor.execute(NAME, [value]).fetchall() == expected
+        assert not gcache_django.binding.bind(cursor.cursor, NAME, [1]).added_types
         assert cursor.execute("SELECT %s FROM items", [1]).description[0].name == "?column?"
     raises(Error, cursor.execute, NAME, [1])
     with bypassed(), transaction.atomic("repeatable"):
@@ -153,6 +155,27 @@ def edge_cases():
     pooled.close()
     assert fetch(NAME, [1], "pooled") == [("acme",)]
     fetch("RESET search_path", alias="pooled")
+    forked_workers_get_their_own_replies()
+
+
+def forked_workers_get_their_own_replies():
+    """They inherit an idle connection to gcache, as under gunicorn's --preload."""
+
+    def work(key, expected):
+        before = stats()
+        for _ in range(50):
+            assert fetch(NAME, [key]) == [(expected,)]
+        assert stats()["hits"] > before["hits"] and stats()["errors"] == before["errors"]
+
+    fetch(NAME, [1])
+    connection.close()
+    fork = multiprocessing.get_context("fork")
+    workers = [fork.Process(target=work, args=row) for row in [(1, "one"), (3, "three")]]
+    for worker in workers:
+        worker.start()
+    for worker in workers:
+        worker.join()
+    assert [worker.exitcode for worker in workers] == [0, 0]
 
 
 def rename_without_scope(name):

@@ -15,6 +15,7 @@ SINCE = "SELECT id FROM samples WHERE moment < %s"
 DIVIDE = "SELECT 6 / (id - %s) FROM items WHERE id = 1"
 LISTED = [(NAME, 1), (SINCE, "2030-01-01 00:00:00+00"), (DIVIDE, 0), ("SELECT %s FROM items", 1)]
 UNLISTED = "SELECT max(id) FROM items"
+NUMERIC_CONDITIONS = ["id > -1.5", "id BETWEEN id AND 7", "id IN (id, 7)", "id = ANY(ARRAY[7])"]
 RENAME = "UPDATE items SET name = %s WHERE id = 2"
 
 
@@ -94,9 +95,14 @@ def errors_are_those_of_the_database(app):
 
 
 def a_request_costs_one_database_statement(app):
+    def request(kind):
+        app.relay.afters.clear()
+        app.call("request", kind)
+
     for kind in app.call("request_kinds"):
-        assert cost_of_hits(app, lambda kind=kind: app.call("request", kind), hits=3) == 1, kind
-        assert app.relay.afters[-3] == app.relay.afters[-1] != "now", kind
+        assert cost_of_hits(app, lambda kind=kind: request(kind), hits=3) == 1, kind
+        [token] = set(app.relay.afters)
+        assert token != "now", kind
 
 
 def unlisted_statements_take_no_token(app):
@@ -167,7 +173,8 @@ def session_state_bypasses_while_it_lasts(app):
         ("BEGIN ISOLATION LEVEL REPEATABLE READ", "COMMIT"),
         ("SET default_transaction_isolation = serializable", "RESET ALL"),
         ("SET TIME ZONE 'Asia/Tokyo'", "RESET ALL"),
-        ("SET DateStyle = 'ISO, DMY'", "RESET ALL"),
+        ("SET DateStyle = 'ISO, MDY'", "RESET ALL"),
+        ("SET lc_time = 'POSIX'", "RESET ALL"),
         ("SET bytea_output = escape", "RESET ALL"),
         ("SET ROLE other", "RESET ROLE"),
         ("SELECT pg_advisory_lock(1) FROM items WHERE id = 1", "SELECT pg_advisory_unlock_all()"),
@@ -221,6 +228,36 @@ def relative_dates_are_not_cached(app):
     assert app.count("hits") + app.count("misses") == before
 
 
+def dates_are_read_in_the_order_of_the_server(app):
+    """The server has DMY, and the only sample is from 29 February 2024."""
+    cost_of_hits(app, lambda: app.sql(SINCE, "01/03/2024"), hits=1)
+    assert app.sql(SINCE, "01/03/2024") == [[1]]
+    app.sql("SET DateStyle = 'ISO, MDY'")
+    assert app.sql(SINCE, "01/03/2024") == []
+
+
+def a_tenant_that_is_set_before_each_read_is_rarely_checked(app):
+    before = database_statements(app)
+    for _ in range(50):
+        app.sql("SET search_path = acme")
+        assert name(app) == "acme"
+    assert database_statements(app) - before < 140
+
+
+def the_rules_hold_behind_a_transaction_pooler(app):
+    """Both connections share one server session."""
+    app.connect(url=app.site.pooler_url)
+    app.connect("other", url=app.site.pooler_url)
+    with app.scope():
+        for tenant in "acme", "globex":
+            served(app)
+            app.sql(f"BEGIN; SET LOCAL search_path = {tenant}")
+            bypassed(app, tenant)
+            app.sql("COMMIT")
+            app.sql(RENAME, tenant, on="other")
+            reflects(app, tenant)
+
+
 def a_failing_gcache_fails_no_read(app):
     for failure in [
         lambda *_: None,
@@ -269,7 +306,12 @@ def verify_answers_from_the_database_and_reports(site, language):
             return app.count("mismatches")
 
         until("the mismatch is reported", is_reported)
+        uncached = app.count("uncached")
+        app.sql(f"{UNLISTED} WHERE name <> 'private'")
+        app.sql("SELECT pg_backend_pid() FROM items")
+        assert app.count("uncached") == uncached + 2
         log = app.exit()
+    assert f"this read: {UNLISTED} WHERE name <> ?" in log and "may write: SELECT pg_backend_pid()" in log, log
     assert "(mismatches): SELECT name FROM items WHERE id = $1" in log and "private" not in log, log
     assert "mismatches=1" in log and "ratio=" in log.lower(), log
 
@@ -283,6 +325,8 @@ def recordings_hold_no_values(site, language):
             app.sql("SELECT 1 FROM items WHERE name LIKE'pri''vate' AND id IN (77, -78) AND 1=0 LIMIT 79;")
             app.sql("SELECT 'a', E'b\\'' FROM items")
             app.sql("SELECT $q$c$q$ FROM items")
+            for condition in NUMERIC_CONDITIONS:
+                app.sql(f"SELECT id FROM items WHERE {condition}")
             app.sql(RENAME, "private")
             app.sql('SELECT id FROM "private', error="42601")
             assert not app.relay.afters and "private" not in app.exit()
@@ -290,7 +334,47 @@ def recordings_hold_no_values(site, language):
             "SELECT id FROM items WHERE name = $1;",
             "SELECT 1 FROM items WHERE name LIKE $1 AND id IN ($2, $3) AND 1=0 LIMIT $4;",
             *["SELECT 'a', E'b\\'' FROM items;", "SELECT $q$c$q$ FROM items;"] * with_literals,
+            *[f"SELECT id FROM items WHERE {condition};" for condition in NUMERIC_CONDITIONS] * with_literals,
         ], file.read_text()
+
+
+def prefetched_and_reused_answers_are_current(site):
+    """Only the Django hook prefetches."""
+    with Application(site, "django") as app:
+        commands = []
+        app.relay.tamper = lambda command, reply: commands.append(command) or reply
+
+        def page():
+            commands.clear()
+            with app.scope():
+                return [name(app, key) for key in (1, 2, 3, 1)]
+
+        def is_one_round_trip():
+            page()
+            return [b"CACHED" in it for it in commands if it[0] == b"GCACHE.QUERY"] == [False, True, True]
+
+        until("the page's reads are sent together", is_one_round_trip)
+        value = rename_elsewhere(app)
+        assert page() == ["one", value, "three", "one"]
+        with app.scope():
+            name(app)
+            app.sql(RENAME, "own")
+            assert name(app, 2) == "own"
+            value = rename_elsewhere(app)
+            until("a job that polls sees the change", lambda: name(app, 2) == value)
+
+        until("the page's reads are sent together again", is_one_round_trip)
+        errors = app.count("errors")
+        app.relay.tamper = lambda command, reply: b"-TRYAGAIN deadline\r\n" if b"CACHED" in command else reply
+        assert page() == ["one", value, "three", "one"] and app.count("errors") == errors
+
+        def decline_prefetches(command, reply):
+            commands.append(command)
+            return b"$-1\r\n" if b"CACHED" in command else reply
+
+        app.relay.tamper = decline_prefetches
+        page()
+        assert sum(b"CACHED" in it for it in commands) <= 2, "a missed prefetch was repeated"
 
 
 def a_copy_of_the_database_is_not_served(site, language):
@@ -318,6 +402,9 @@ def check(site, language):
             only_listed_roles_on_the_same_primary_are_served,
             a_role_without_tokens_reads_after_now,
             relative_dates_are_not_cached,
+            dates_are_read_in_the_order_of_the_server,
+            a_tenant_that_is_set_before_each_read_is_rarely_checked,
+            the_rules_hold_behind_a_transaction_pooler,
             a_failing_gcache_fails_no_read,
             ddl_bypasses_every_connection_for_max_staleness,
         ]:

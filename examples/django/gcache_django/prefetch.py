@@ -1,0 +1,72 @@
+"""Saves round trips within a scope: it reuses answers, and requests a read's usual successors together with it.
+
+Every answer is requested after the token under which it is used, so the guarantee is that of a single read.
+"""
+
+import time
+from collections.abc import Container
+
+from .binding import Statement
+from .client import Answer, Client
+
+# Reuse ends after this time, so that a job that polls sees changes.
+REUSE_SECONDS = 1
+MAX_REUSED_BYTES = 4 << 20
+MAX_PREFETCHED = 32
+MAX_SUCCESSORS = 8192
+# Larger results and arguments are not worth the memory or a wrong guess.
+MAX_PREFETCHED_BYTES = 16 << 10
+MAX_ARGUMENT_BYTES = 512
+
+# The read that last followed each read, and whether a different one had followed before that.
+_successors: dict[Statement, tuple[Statement, bool]] = {}
+
+
+class Answers:
+    """The answers that a scope has received after one token."""
+
+    def __init__(self, token: str) -> None:
+        self._token, self._expires_at = token, time.monotonic() + REUSE_SECONDS
+        self._answers: dict[Statement, Answer] = {}
+        self._bytes = 0
+        self._requested: set[Statement] = set()
+        self._seen: set[Statement] = set()
+        self._previous: Statement | None = None
+
+    def serves(self, token: str) -> bool:
+        return token == self._token and self._bytes < MAX_REUSED_BYTES and time.monotonic() < self._expires_at
+
+    def read(self, client: Client, statement: Statement) -> Answer | None:
+        if not (answer := self._answers.get(statement)):
+            statements = [statement, *_predict(statement, self._requested)]
+            self._requested.update(statements)
+            answers = client.query_all(statements, self._token)
+            for key, value in zip(statements, answers, strict=True):
+                if value:
+                    self._answers[key] = value if value.is_hit else value._replace(is_hit=True)
+                    self._bytes += value.size
+            answer = answers[0]
+        if answer and statement not in self._seen:
+            self._learn(statement, answer)
+        return answer
+
+    def _learn(self, statement: Statement, answer: Answer) -> None:
+        self._seen.add(statement)
+        if answer.size > MAX_PREFETCHED_BYTES or sum(map(len, statement.arguments)) > MAX_ARGUMENT_BYTES:
+            return
+        if previous := self._previous:
+            if len(_successors) >= MAX_SUCCESSORS:
+                _successors.clear()
+            last, _ = _successors.get(previous, (statement, False))
+            _successors[previous] = (statement, last != statement)
+        self._previous = statement
+
+
+def _predict(statement: Statement, known: Container[Statement]) -> list[Statement]:
+    chain = {statement: None}
+    while len(chain) <= MAX_PREFETCHED:
+        statement, varies = _successors.get(statement, (statement, True))
+        if varies or statement in chain:
+            break
+        chain[statement] = None
+    return [it for it in list(chain)[1:] if it not in known]
