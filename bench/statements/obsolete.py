@@ -2,6 +2,7 @@
 
 import math
 import random
+import time
 from collections import defaultdict
 from contextlib import ExitStack
 from pathlib import Path
@@ -25,6 +26,8 @@ ROUNDS_PER_FILL = 20
 # How often a result is read before a write makes it obsolete.
 READS_PER_REVISION = (1, 1, 1, 1, 1, 2, 2, 3, 8, 20)
 PIPELINE_DEPTH = 32
+# Longer than the interval at which nodes update the cache's metrics.
+METRICS_SECONDS = 1.5
 # So that only eviction causes misses, even on a busy machine.
 LONG_WAITS = ("--set=resp.deadline=10s", "--set=changes.wait=1s", "--set=pipeline.ping_timeout=5s")
 
@@ -70,6 +73,8 @@ def measure(database: Postgres, cluster: Cluster, budget: int, live_share: float
                 rows += rng.choices(unchanged, k=len(rows))
                 rng.shuffle(rows)
                 read(rows, fill)
+            if fill in (0, FILLS):
+                time.sleep(METRICS_SECONDS)
             if not fill:
                 live_bytes = cluster.metric("cache_memory_bytes")
     before, *during = (hits[fill, True] + hits[fill, False] for fill in range(FILLS + 1))

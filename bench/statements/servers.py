@@ -150,6 +150,7 @@ class Cluster:
         command = [str(gcache), "dev", "--nodes=3", origin, f"--groups={groups}", *flags]
         command += ["--host=127.0.0.1", f"--port={port}", f"--resp-port={resp_port}", f"--admin-port={self.admin_port}"]
         self.pid = stack.enter_context(serve(command, groups.with_suffix(".log"), self.is_following))
+        time.sleep(1)  # Nodes bypass the cache until their first barrier.
 
     def is_following(self) -> bool:
         return bool(self.metric("changes_spare_ready")) and 0 < self.metric("changes_lag_seconds") < 3

@@ -20,7 +20,8 @@ from .application import Page
 from .servers import TIMEOUT_SECONDS, Cluster, Postgres, cpu_seconds, postgres_tool, run
 from .workload import Request, product_path, trace
 
-IDLE_SECONDS = 5
+# A multiple of the interval between slot copies.
+IDLE_SECONDS = 10
 STATEMENT_KINDS = {
     "Application's statements": "userid = 'app'::regrole AND query !~ 'AS token'",
     "Tokens and session checks": "userid = 'app'::regrole AND query ~ 'AS token'",
@@ -119,8 +120,10 @@ def measure(shops: list[Shop], cluster: Cluster, requests: list[Request], rate: 
             "PostgreSQL CPU in total, ms": 1000 * used[side] / count,
             "PostgreSQL CPU above idle, ms": 1000 * (used[side] - idle[side] * seconds) / count,
             "Statements in total": sum(statements.values()),
+            "Statements without probes": sum(list(statements.values())[:-1]),
             **statements,
             "Median latency, ms": median(latencies),
+            "Mean latency, ms": fmean(latencies),
             "p95 latency, ms": quantiles(latencies, n=20)[-1],
             "Application CPU, ms": 1000 * fmean(page.cpu_seconds for page in pages),
             "gcache CPU, ms": 1000 * cluster_cpu / count if side else 0,
