@@ -53,7 +53,7 @@ const FAILURE_METRICS: [&str; 12] = [
 ];
 
 /// Colors of series that are not failures.
-const COLORS: [(&str, &str); 37] = [
+const COLORS: [(&str, &str); 40] = [
     ("2xx", "green"),
     ("3xx", "blue"),
     ("4xx", "#8e8e8e"),
@@ -76,6 +76,7 @@ const COLORS: [(&str, &str); 37] = [
     ("invalidated", "purple"),
     ("isolated", "dark-yellow"),
     ("last-resort", "dark-orange"),
+    ("load", "orange"),
     ("match", "green"),
     ("miss", "orange"),
     ("missing", "orange"),
@@ -90,6 +91,8 @@ const COLORS: [(&str, &str); 37] = [
     ("stale-if-error", "purple"),
     ("standby", "light-blue"),
     ("stored", "blue"),
+    ("uncached", "blue"),
+    ("unmatched", "purple"),
     ("waited", "blue"),
 ];
 
