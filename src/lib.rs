@@ -109,11 +109,6 @@ pub mod near_cache;
 #[expect(unreachable_pub, reason = "its items are public for the simulator")]
 mod near_cache;
 
-#[cfg(feature = "simulation")]
-pub mod statements;
-
-#[cfg(not(feature = "simulation"))]
-#[expect(unreachable_pub, reason = "its items are public for the simulator")]
 mod statements;
 
 pub mod config;

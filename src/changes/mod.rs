@@ -14,6 +14,7 @@ pub(crate) mod pgoutput;
 mod position;
 mod read_plan;
 pub mod reader;
+pub(crate) mod result_plan;
 pub(crate) mod rules;
 mod snapshot;
 pub mod takeover;

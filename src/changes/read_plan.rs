@@ -33,19 +33,6 @@ const WITHOUT_RETAINED: ReadPlan = ReadPlan::Current {
     serves_retained: false,
 };
 
-impl ReadPlan {
-    /// The plan for a result of a statement group. Its versions have already waited for any barrier, and it is behind
-    /// if one of them is.
-    #[must_use]
-    pub fn for_result(self, has_behind_version: bool) -> Self {
-        match self {
-            Self::AwaitBarrier => WITHOUT_RETAINED,
-            Self::Current { .. } if has_behind_version => Self::Behind,
-            _ => self,
-        }
-    }
-}
-
 impl Coverage {
     /// The fast path of [`plan`](Self::plan), for a read without `Gcache-After`. Returns `serves_retained` if the group
     /// is current and not strict, and `None` otherwise.

@@ -1,6 +1,6 @@
 //! Statement groups, which cache the results of an application's own `SELECT` statements. Pure.
 //!
-//! The change reader derives each statement's dependencies (`derive`), and replicates them as a [`Derivation`]. A
+//! The change reader derives each statement's dependencies (`derive`), and replicates them as a `Derivation`. A
 //! frontend turns a name (`request`) or SQL text (`shape`, `matching`) into a request, reads the versions of its
 //! dependencies, and then the result under their digest (`keys`, `versions`). docs/change-stream.md has the argument.
 
@@ -15,7 +15,9 @@ mod matching;
 pub(crate) mod request;
 pub(crate) mod rows;
 pub(crate) mod shape;
-pub mod versions;
+pub(crate) mod versions;
+
+use crate::ids::Generation;
 
 pub(crate) use self::derivation::{
     Binding, Dependency, Derivation, Derived, MAX_REASON_BYTES, ParameterType, SESSION_SETTINGS,

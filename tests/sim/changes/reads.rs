@@ -9,12 +9,12 @@ use std::mem;
 use gcache::changes::{After, Read, ReadPlan};
 use gcache::hash::KeyHash;
 use gcache::ids::{Generation, GroupId, Partition};
-use gcache::statements::versions::{RESULT_HEADER_BYTES, Version};
 
 use super::bugs::Bug;
 use super::database::ROWS;
 use super::oracle::{Expectation, Value};
 use super::statements::Step;
+use super::statements::versions::{RESULT_HEADER_BYTES, Version};
 use super::world::{BALANCES, LOAD_ENDS, NODES, World};
 use crate::queue::{MILLISECOND, Micros};
 

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use super::lookup::{Lookup, Policy};
 use super::{Deferred, Dispatch, ReadPath, WaitReason};
 use crate::cache::{Request, Retention, Role};
+use crate::changes::result_plan::plan_for_result;
 use crate::changes::{After, KeyScope, Read, ReadPlan};
 use crate::ids::{GroupId, Millis, Partition, as_millis};
 use crate::node::diagnostics::metrics::FollowedOutcome;
@@ -103,7 +104,7 @@ impl ReadPath {
             }
         };
         if group.definition.statements().is_some() && !group.is_version(lookup.key) {
-            plan = plan.for_result(matches!(requirement, Requirement::Behind));
+            plan = plan_for_result(plan, matches!(requirement, Requirement::Behind));
         }
         let follow = &following.follow;
         let is_plain = matches!(requirement, Requirement::None | Requirement::Behind)

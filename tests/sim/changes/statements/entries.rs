@@ -8,10 +8,11 @@ use std::collections::BTreeMap;
 
 use gcache::changes::{Read, ReadPlan};
 use gcache::ids::Generation;
-use gcache::statements::versions::{Version, result_header};
 
 use super::derivation;
 use super::frontend::{Mark, Response, Step, Target};
+use super::result_plan::plan_for_result;
+use super::versions::{Version, result_header};
 use crate::changes::bugs::Bug;
 use crate::changes::oracle::MAX_STALENESS;
 use crate::changes::reads::{Client, Key, Payload};
@@ -81,7 +82,7 @@ impl World {
             self.check_behind(key);
         }
         if let Target::Result { has_behind_version } = step.target {
-            plan = plan.for_result(has_behind_version);
+            plan = plan_for_result(plan, has_behind_version);
             if let ReadPlan::Current { serves_retained } = &mut plan {
                 *serves_retained |= self.has(Bug::RetainedResultForAfter);
             }

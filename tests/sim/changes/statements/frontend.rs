@@ -1,8 +1,8 @@
 //! A frontend's read of a statement: its versions in parallel, then the result under their digest.
 
 use gcache::changes::After;
-use gcache::statements::versions::Versions;
 
+use super::versions::Versions;
 use super::{VERSION_ROWS, derivation, version_key};
 use crate::changes::bugs::Bug;
 use crate::changes::database::Source;

@@ -5,10 +5,16 @@
 
 mod entries;
 mod frontend;
+#[path = "../../../../src/changes/result_plan.rs"]
+mod result_plan;
+#[path = "../../../../src/statements/versions.rs"]
+#[expect(dead_code, reason = "the simulator does not encode versions")]
+pub(super) mod versions;
 
 use std::collections::BTreeSet;
 
-use gcache::ids::GroupId;
+use gcache::changes::ReadPlan;
+use gcache::ids::{Generation, GroupId};
 
 use self::entries::Entries;
 use self::frontend::StatementRead;
