@@ -27,7 +27,7 @@ class CachingCursor(psycopg.Cursor[Any]):
     def execute(self, query: Any, params: Any = None, **kwargs: Any) -> Self:
         session: Session = vars(self.connection)["gcache"]
         client, options = session.client, session.client.options
-        text = query.as_string(self) if isinstance(query, Composable) else query
+        text: Any = query.as_string(self) if isinstance(query, Composable) else query
         if isinstance(text, bytes):
             with suppress(UnicodeError):
                 text = text.decode()
