@@ -11,6 +11,7 @@ use crate::harness::grown::Grown;
 use crate::harness::metrics::sum;
 use crate::testkit::http::{Answer, ask, get};
 use crate::testkit::postgres::Postgres;
+use crate::testkit::process::Start;
 use crate::testkit::wait::{until, until_in};
 
 const ROWS: &str = "create table rows (k text primary key, v text); \
@@ -309,29 +310,88 @@ async fn until_checked_again(replica: &Postgres) {
 }
 
 #[tokio::test]
-async fn a_select_only_role_reads_a_replica_after_a_promotion() {
-    let (_folder, mut first) = primary();
+async fn a_select_only_role_uses_a_replica_in_a_second_failover() {
+    for is_busy in [false, true] {
+        let (_folder, mut first) = primary();
+        let (_replica_folder, replica) = standby(&first);
+        let (_second_folder, mut second) = standby(&first);
+        let replicas = format!("origin.replicas={}", url(&[&replica]));
+        let groups = groups() + "on_primary_down = 'replica'\n";
+        let grown = start(&[&first, &second], &groups, &[&replicas]).await;
+        grown.tells(0, "[+] replica").await;
+        first.stop();
+        second.sql("select pg_promote()");
+        // The check must not wait for a synchronous standby.
+        second.sql("alter system set synchronous_standby_names = 'absent'");
+        second.sql("select pg_reload_conf()");
+        grown.tells(0, "has not followed a promotion").await;
+
+        let writer = is_busy.then(|| {
+            let write = "do $$ begin loop set local synchronous_commit = off; insert into writes values (''); \
+                commit; perform pg_sleep(0.001); end loop; end $$";
+            Start::new("writer", grown.folder()).program("psql", &[second.url(), "-c", write])
+        });
+        let delay = if is_busy { "100ms" } else { "0" };
+        replica.sql(&format!(
+            "alter system set recovery_min_apply_delay = '{delay}'"
+        ));
+        replica.sql(&format!(
+            "alter system set primary_conninfo = '{}'",
+            second.url()
+        ));
+        replica.sql("select pg_reload_conf()");
+        until("the replica is read", async || {
+            load(grown.http(0)).await.assert_value("old");
+            let loads = replica.statements("SELECT q.k, CASE%");
+            (loads > 0).then_some(()).ok_or(loads)
+        })
+        .await;
+        let shown = replica.sql("select timeline_id from pg_control_checkpoint()");
+        assert_eq!(shown, "1", "no restartpoint has helped");
+        assert_eq!(
+            second.sql("select count(*) > 0 from writes") == "t",
+            is_busy
+        );
+
+        second.crash();
+        drop(writer);
+        grown.json(&["group", "reset", "rows"]).await;
+        until("the replica serves the misses", async || {
+            let answer = load(grown.http(0)).await;
+            let status = answer.header("cache-status").unwrap_or_default();
+            (answer.status == 200 && status.contains("detail=replica"))
+                .then_some(())
+                .ok_or(answer)
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
+async fn a_replica_of_the_former_primary_stays_excluded_although_it_has_the_same_transaction_ids() {
+    let (_folder, first) = primary();
     let (_replica_folder, replica) = standby(&first);
     let (_second_folder, second) = standby(&first);
+    promote(&second);
+    first.sql(
+        "do $$ begin for n in 1..200 loop insert into writes values (''); commit; end loop; end $$",
+    );
     let replicas = format!("origin.replicas={}", url(&[&replica]));
-    let grown = start(&[&first, &second], &groups(), &[&replicas]).await;
-    grown.tells(0, "[+] replica").await;
-    first.stop();
-    second.sql("select pg_promote()");
-    grown.tells(0, "has not followed a promotion").await;
-
-    replica.sql(&format!(
-        "alter system set primary_conninfo = '{}'",
-        second.url()
-    ));
-    replica.sql("select pg_reload_conf()");
-    until("the replica is read", async || {
-        second.sql("insert into writes values ('')");
-        load(grown.http(0)).await.assert_value("old");
-        let loads = replica.statements("SELECT q.k, CASE%");
-        (loads > 0).then_some(()).ok_or(loads)
+    let grown = start(&[&second], &groups(), &[&replicas]).await;
+    until("the replica is checked for the marker", async || {
+        let checks = replica.statements("%txid_status%");
+        (checks >= 2).then_some(()).ok_or(checks)
     })
     .await;
+    until_checked_again(&replica).await;
+    grown.tells(0, "has not followed a promotion").await;
+    load(grown.http(0)).await.assert_value("new");
+    assert_eq!(replica.statements("SELECT q.k, CASE%"), 0);
+    assert_eq!(
+        second.statements("SELECT pg_catalog.txid_current()"),
+        33,
+        "one marker"
+    );
 }
 
 #[tokio::test]

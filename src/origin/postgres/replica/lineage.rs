@@ -4,9 +4,6 @@ use std::time::Duration;
 
 use crate::ownership::fences::Position;
 
-/// The default WAL page size. Unrelated servers can stop at the same page boundary, as after a segment switch.
-const WAL_PAGE_BYTES: u64 = 8192;
-
 const AURORA: &str = "Aurora replicas are not supported because their WAL position does not show what they \
     have replayed: leave origin.replicas empty";
 
@@ -33,8 +30,6 @@ pub(super) struct PrimaryWal {
     pub(super) inserted: Position,
     /// The flush LSN, used for lag because only flushed WAL is sent to replicas.
     pub(super) flushed: u64,
-    /// One past the highest completed transaction ID.
-    pub(super) next_xid: i64,
     /// When the response arrived, on the clock that all samples share.
     pub(super) finished_at: Duration,
 }
@@ -46,7 +41,6 @@ pub(super) struct ReplicaWal {
     pub(super) replayed: Position,
     /// 0 if the replica has not streamed since it started.
     pub(super) received: u64,
-    pub(super) next_xid: i64,
     /// When the query was sent.
     pub(super) started_at: Duration,
 }
@@ -81,8 +75,6 @@ pub(super) struct Lineage {
     diverged_at: Option<Position>,
     /// When a restore was first suspected and the primary's position then, until a later sample of the replica arrives.
     suspected: Option<(Duration, Position)>,
-    /// The primary's timeline and next transaction ID when the replica last matched it exactly.
-    matched: Option<(u32, i64)>,
 }
 
 impl Lineage {
@@ -122,37 +114,12 @@ impl Lineage {
         }
         if is_ahead {
             self.diverged_at = self.diverged_at.max(Some(end));
-            self.matched = None;
         } else if let (Some(diverged_at), None) = (self.diverged_at, self.suspected) {
             let has_caught_up = end >= previous.unwrap_or(primary).flush_position();
             if replica.replayed > diverged_at || (end < diverged_at && has_caught_up) {
                 self.diverged_at = None;
             }
         }
-    }
-
-    /// Returns the primary's timeline if the replica follows it but reports a lower one.
-    ///
-    /// Without `pg_read_all_stats`, an idle replica reports its old timeline until the next restartpoint. It is assumed
-    /// to follow the primary once both its LSN and its transaction ID have equalled the primary's, before and after a
-    /// write. A stalled replica cannot do that, and a replica of another primary would have to receive the same number
-    /// of bytes and transactions twice.
-    pub(super) fn infer_timeline(
-        &mut self,
-        replica: &ReplicaWal,
-        primary: &PrimaryWal,
-    ) -> Option<u32> {
-        let timeline = primary.inserted.timeline;
-        let is_match = replica.identity.system_id == primary.identity.system_id
-            && replica.replayed.timeline < timeline
-            && replica.replayed.lsn == primary.flushed
-            && !primary.flushed.is_multiple_of(WAL_PAGE_BYTES)
-            && replica.next_xid == primary.next_xid;
-        if !is_match {
-            return None;
-        }
-        let (earlier_timeline, earlier_xid) = self.matched.replace((timeline, primary.next_xid))?;
-        (earlier_timeline == timeline && earlier_xid < primary.next_xid).then_some(timeline)
     }
 
     /// Whether the replica belongs to the primary's database and has not diverged, regardless of its timeline and lag.
@@ -228,7 +195,6 @@ mod tests {
             identity: identity(),
             inserted: Position { timeline, lsn },
             flushed: lsn,
-            next_xid: 0,
             finished_at: tick(),
         }
     }
@@ -238,7 +204,6 @@ mod tests {
             identity: identity(),
             replayed: Position { timeline, lsn },
             received: 0,
-            next_xid: 0,
             started_at: tick(),
         }
     }
@@ -337,31 +302,6 @@ mod tests {
         assert!(reason.contains("\"staging\""), "{reason}");
         let reason = lineage.exclusion_reason(&replica(1, 100), Some(&primary), 2);
         assert!(reason.unwrap().contains("has not followed a promotion"));
-    }
-
-    #[test]
-    fn a_timeline_is_inferred_only_from_exact_matches_around_a_write() {
-        let mut lineage = Lineage::default();
-        for (replica_at, primary_at, inferred) in [
-            ((100, 5), (100, 5), None),
-            ((100, 5), (100, 5), None),
-            ((156, 5), (156, 5), None),
-            ((156, 5), (300, 6), None),
-            ((300, 7), (300, 6), None),
-            ((8192, 6), (8192, 6), None),
-            ((9000, 7), (9000, 7), Some(2)),
-        ] {
-            let replica = ReplicaWal {
-                next_xid: replica_at.1,
-                ..replica(1, replica_at.0)
-            };
-            let primary = PrimaryWal {
-                next_xid: primary_at.1,
-                ..primary(2, primary_at.0)
-            };
-            let timeline = lineage.infer_timeline(&replica, &primary);
-            assert_eq!(timeline, inferred, "{replica_at:?} {primary_at:?}");
-        }
     }
 
     #[test]

@@ -6,6 +6,7 @@
 mod fallback;
 mod lag;
 mod lineage;
+mod marker;
 mod outage;
 mod outage_load;
 pub(super) mod pause;
@@ -24,6 +25,7 @@ use tokio::time::{Instant, sleep, timeout};
 use self::fallback::Eligibility;
 use self::lag::FlushHistory;
 use self::lineage::{Identity, Lineage, PrimaryWal, ReplicaWal};
+use self::marker::MarkerState;
 use self::reachability::Reachability;
 use super::error::{OpenError, PgError};
 use super::pool::connections::Connection;
@@ -84,6 +86,7 @@ pub(super) struct Replicas {
     /// The last sample of the primary.
     primary: Mutex<Option<PrimaryWal>>,
     reachability: Mutex<Reachability>,
+    marker: Mutex<MarkerState>,
 }
 
 impl Replicas {
@@ -126,6 +129,7 @@ impl Replicas {
             poll_requested: Notify::new(),
             primary: Mutex::default(),
             reachability: Mutex::default(),
+            marker: Mutex::default(),
         })
     }
 
@@ -256,6 +260,10 @@ impl Replicas {
                 .or_else(|| self.exclusion_reason(replica, &status));
             replica.set_exclusion(&mut status, reason);
         }
+        let usable: Vec<&Replica> = responding()
+            .filter_map(|(replica, reason)| reason.is_none().then_some(&**replica))
+            .collect();
+        Box::pin(self.confirm_timelines(primary, usable)).await;
     }
 
     /// Returns the primary's system identifier and insert position. First excludes each replica that could reach the
@@ -275,6 +283,7 @@ impl Replicas {
         {
             primary.timelines().discard_positions();
             *self.flushes.lock() = FlushHistory::default();
+            *self.marker.lock() = MarkerState::default();
             if wal.has_lost_wal(previous) {
                 tracing::warn!(
                     server = %primary.name,
@@ -288,10 +297,6 @@ impl Replicas {
             let mut status = replica.status.lock();
             if let Some((earlier, _)) = earlier {
                 status.lineage.compare(&earlier, &wal, previous.as_ref());
-                if let Some(timeline) = status.lineage.infer_timeline(&earlier, &wal) {
-                    let connections = &replica.server.connections;
-                    connections.infer_timeline(&earlier.identity.started, timeline);
-                }
             }
             let is_fallback = *replica.is_fallback.borrow();
             if is_fallback && !self.may_fall_back(replica, &mut status) {

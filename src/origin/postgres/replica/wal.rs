@@ -16,8 +16,7 @@ use crate::ownership::fences::Position;
 static CLOCK: LazyLock<Instant> = LazyLock::new(Instant::now);
 
 /// The columns that follow the three WAL columns of both statements.
-const IDENTITY: &str = "pg_catalog.txid_snapshot_xmax(pg_catalog.txid_current_snapshot()), \
-     (pg_catalog.pg_control_system()).system_identifier, pg_catalog.current_database()::text, \
+const IDENTITY: &str = "(pg_catalog.pg_control_system()).system_identifier, pg_catalog.current_database()::text, \
      extract(epoch FROM pg_catalog.pg_postmaster_start_time())::text, \
      pg_catalog.to_regproc('aurora_version') IS NOT NULL";
 
@@ -50,7 +49,6 @@ static REPLICA: LazyLock<String> = LazyLock::new(|| {
 struct Columns {
     position: Position,
     other_lsn: u64,
-    next_xid: i64,
     identity: Identity,
 }
 
@@ -65,7 +63,6 @@ pub(super) async fn primary(connection: &Connection) -> Result<PrimaryWal, PgErr
         identity: columns.identity,
         inserted: columns.position,
         flushed: columns.other_lsn,
-        next_xid: columns.next_xid,
         finished_at: CLOCK.elapsed(),
     })
 }
@@ -83,7 +80,6 @@ pub(super) async fn replica(connection: &Connection) -> Result<ReplicaWal, PgErr
         identity: columns.identity,
         replayed,
         received: columns.other_lsn,
-        next_xid: columns.next_xid,
         started_at,
     })
 }
@@ -106,12 +102,11 @@ fn columns(row: &Row) -> Option<Columns> {
             timeline: u32::try_from(row.try_get::<_, i32>(1).ok()?).ok()?,
         },
         other_lsn: lsn(2)?,
-        next_xid: row.try_get(3).ok()?,
         identity: Identity {
-            system_id: row.try_get(4).ok()?,
-            database: row.try_get(5).ok()?,
-            started: row.try_get(6).ok()?,
-            is_aurora: row.try_get(7).ok()?,
+            system_id: row.try_get(3).ok()?,
+            database: row.try_get(4).ok()?,
+            started: row.try_get(5).ok()?,
+            is_aurora: row.try_get(6).ok()?,
         },
     })
 }
