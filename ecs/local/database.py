@@ -23,9 +23,6 @@ DOMAIN = "rds.internal"
 # Seconds until the standby has the place of a lost primary.
 FAILS_OVER_IN = 5
 
-# Seconds for a replica to follow a promotion.
-FOLLOWS_IN = 30
-
 # As data.yaml has them. Without wal_keep_size, the checkpoint of a base backup can remove WAL that a replica still needs.
 SETTINGS = ["-c", "max_connections=200", "-c", "synchronous_commit=on", "-c", "wal_keep_size=128MB"]
 
@@ -259,16 +256,4 @@ class Databases:
             if primary and not self.standby:
                 self.stand_by(primary)
                 told.append("the database standby")
-            if primary and self.failover:
-                self.force_restartpoints(primary)
         return told
-
-    def force_restartpoints(self, primary):
-        """Shows each replica's new timeline to roles with only SELECT, which takes up to five minutes on an idle database."""
-        query = "select timeline_id from pg_control_checkpoint()"
-        timeline, end = primary.run("checkpoint", query), time.monotonic() + FOLLOWS_IN
-        for identifier, server in self.servers.items():
-            while server is not primary and server.run("checkpoint", query) != timeline:
-                if time.monotonic() > end:
-                    raise Refused(f"{identifier} has not followed the promotion within {FOLLOWS_IN} s; run 'heal' and 'zone-up' again")
-                time.sleep(0.2)
