@@ -57,5 +57,6 @@ fn context(parts: Parts, resp: Option<TcpListener>) -> FrontendContext {
         shutdown: parts.shutdown,
         resp,
         dev_manifest: None,
+        local_node: None,
     }
 }

@@ -437,6 +437,7 @@ impl ProcessContext<'_> {
         let context = frontend::FrontendContext {
             resp,
             dev_manifest: Some(self.manifest.clone()),
+            local_node: None,
             listener,
             cores: self.cores.clone(),
             security: Security::default(),

@@ -42,6 +42,7 @@ use crate::rpc::control_proto::Process;
 use crate::rpc::near_cache::lease::NearCache;
 use crate::rpc::near_cache::loans::Terms;
 use crate::rpc::pipeline::Settings;
+use crate::rpc::pipeline::local::LocalNode;
 use crate::security::{Front, Security};
 use crate::shutdown::Shutdown;
 use crate::topology::view::View;
@@ -77,6 +78,8 @@ pub(crate) struct FrontendContext {
     pub(crate) resp: Option<TcpListener>,
     /// The body of `/dev.json`, which only `gcache dev` serves.
     pub(crate) dev_manifest: Option<bytes::Bytes>,
+    /// The node of this process, which is then called in memory.
+    pub(crate) local_node: Option<LocalNode>,
 }
 
 /// Client-facing security. The default is plain HTTP without authentication.
@@ -175,6 +178,7 @@ pub(crate) fn spawn(config: &RuntimeConfig, context: FrontendContext) -> Fronten
     let FrontendContext {
         resp,
         dev_manifest,
+        local_node,
         listener,
         cores,
         views,
@@ -192,6 +196,7 @@ pub(crate) fn spawn(config: &RuntimeConfig, context: FrontendContext) -> Fronten
         caller: caller.clone(),
         zone: config.process.zone().to_owned(),
         near_cache: Arc::clone(&near_cache),
+        node: local_node,
     };
     let routings = nodes::start(
         view,

@@ -14,7 +14,8 @@ use crate::ids::NodeId;
 use crate::metrics::Registry;
 use crate::net::{Caller, Cores};
 use crate::rpc::near_cache::lease::NearCache;
-use crate::rpc::pipeline::{Metrics, Pipeline, Settings, Target};
+use crate::rpc::pipeline::local::{LocalNode, LocalService};
+use crate::rpc::pipeline::{Extras, Metrics, Pipeline, Settings, Target};
 use crate::shutdown::Shutdown;
 use crate::topology::model::member::{Member, MemberStatus};
 use crate::topology::view::{MemberIndex, View};
@@ -27,9 +28,19 @@ pub(super) struct Routing {
     /// The pipelines of all cores, by member and then by core.
     all_pipelines: Arc<[Vec<Pipeline>]>,
     core: usize,
+    /// The member that runs in this process, if any.
+    local: Option<(MemberIndex, Arc<dyn LocalService>)>,
 }
 
 impl Routing {
+    /// The member that runs in this process, if there is one and it accepts calls.
+    #[inline]
+    pub(super) fn local(&self) -> Option<(MemberIndex, &dyn LocalService)> {
+        let (member, service) = self.local.as_ref()?;
+        let is_reachable = self.pipelines[member.get()].is_reachable();
+        is_reachable.then_some((*member, &**service))
+    }
+
     /// The member's pipeline if the member is reachable.
     pub(super) fn reachable(&self, member: MemberIndex) -> Option<&Pipeline> {
         self.usable(member.get())
@@ -143,6 +154,17 @@ pub(super) struct LocalProcess {
     /// The frontend's zone, for counting cross-zone traffic separately.
     pub(super) zone: String,
     pub(super) near_cache: Arc<NearCache>,
+    /// The node of this process, if it has one.
+    pub(super) node: Option<LocalNode>,
+}
+
+impl LocalProcess {
+    /// The service of `member`, if its address leads to this process.
+    fn service_of(&self, member: &Member) -> Option<Arc<dyn LocalService>> {
+        let node = self.node.as_ref()?;
+        let (host, port) = &node.address;
+        (member.host == *host && member.grpc_port == *port).then(|| Arc::clone(&node.service))
+    }
 }
 
 /// Opens and closes pipelines as members join and leave.
@@ -225,6 +247,13 @@ impl PipelineManager {
         let open: Arc<[_]> = members
             .map(|member| self.pipelines(member, &cluster))
             .collect();
+        // A replaced member can have the same address, but is down.
+        let members = view.members().iter();
+        let mut live = members.filter(|member| member.status != MemberStatus::Down);
+        let local = live.find_map(|member| {
+            let service = self.process.service_of(member)?;
+            Some((view.index_of(member.id)?, service))
+        });
         let routing_for_core = |core: usize| {
             let pipelines = open.iter().map(|pipelines| pipelines[core].clone());
             Arc::new(Routing {
@@ -232,6 +261,7 @@ impl PipelineManager {
                 pipelines: pipelines.collect(),
                 all_pipelines: Arc::clone(&open),
                 core,
+                local: local.clone(),
             })
         };
         let cores = self.cores.iter();
@@ -250,14 +280,17 @@ impl PipelineManager {
             let metrics = Metrics::register(&self.registry, &member.name, is_same_zone);
             let pipelines = self.cores.iter().map(|core| {
                 let (endpoint, settings) = (endpoint.clone(), self.settings.clone());
-                let near_cache = Some(Arc::clone(&self.process.near_cache));
-                Pipeline::open_with(
-                    endpoint,
-                    settings,
-                    metrics.clone(),
-                    near_cache,
-                    &core.of(&stop),
-                )
+                let extras = match self.process.service_of(member) {
+                    Some(service) => Extras {
+                        local: Some(service),
+                        ..Extras::default()
+                    },
+                    None => Extras {
+                        near_cache: Some(Arc::clone(&self.process.near_cache)),
+                        local: None,
+                    },
+                };
+                Pipeline::open_with(endpoint, settings, metrics.clone(), extras, &core.of(&stop))
             });
             MemberPipelines {
                 pipelines: pipelines.collect(),

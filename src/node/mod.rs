@@ -12,24 +12,23 @@ mod maintenance;
 mod member;
 mod moves;
 mod place;
+mod port;
 mod request;
 pub(crate) mod settings;
 #[cfg(test)]
 mod tests;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
-use tokio::task::JoinHandle;
-use tokio::time::timeout;
 
 use self::control_state::ControlState;
 use self::diagnostics::{explain, inspect, metrics, probe, targets};
 use self::maintenance::{compact, groups, pool_maintenance, sweep, view_watcher};
 pub use self::place::Place;
+use self::port::{Services, Stages, serve};
 use self::request::near_cache::trackers;
 use self::request::startup::StartupGate;
 use self::request::{fencing, loader, near_cache, read, service};
@@ -45,18 +44,13 @@ use crate::machine::heap::Heap;
 use crate::metrics::Registry;
 use crate::net::Cores;
 use crate::origin::Backend;
+use crate::rpc::pipeline::local::LocalService;
 use crate::rpc::pipeline::unsent::Unsent;
-use crate::rpc::server;
-use crate::security::Security;
 use crate::shutdown::Shutdown;
 use crate::topology::view::View;
-use crate::trace::Tracer;
 
 #[cfg_attr(test, expect(deprecated, reason = "released path"))]
 pub use crate::compat::node::{Parts, start};
-
-/// Extra time for a unary call beyond `node.max_deadline`, so that its response can report the cause of a timeout.
-const CALL_MARGIN: Duration = Duration::from_secs(1);
 
 /// The resources that a node needs in addition to its configuration. The caller binds the listener.
 pub(crate) struct NodeContext {
@@ -94,6 +88,14 @@ pub struct Node {
 /// The node is ready from the time it first becomes `up` until shutdown begins. A failing group or origin is reported
 /// by the probe, but does not make the node unready, because other groups are still served.
 pub(crate) fn spawn(config: &RuntimeConfig, context: NodeContext) -> Node {
+    spawn_with_service(config, context).0
+}
+
+/// As [`spawn`], and also returns the service for a frontend in the same process.
+pub(crate) fn spawn_with_service(
+    config: &RuntimeConfig,
+    context: NodeContext,
+) -> (Node, Arc<dyn LocalService>) {
     let NodeContext {
         initial_members,
         place,
@@ -123,7 +125,7 @@ pub(crate) fn spawn(config: &RuntimeConfig, context: NodeContext) -> Node {
         bind_address: listener.local_addr().ok(),
     };
     let services = data_plane(control_state, control.as_ref(), &stages, &shared);
-    let changes = services.changes.clone();
+    let (changes, local) = (services.changes.clone(), Arc::new(services.cache.clone()));
     let serving = serve(
         (listener, cores.clone()),
         services,
@@ -143,11 +145,12 @@ pub(crate) fn spawn(config: &RuntimeConfig, context: NodeContext) -> Node {
         shutdown,
     ));
     export_readiness(&ready, &registry);
-    Node {
+    let node = Node {
         leaver: leaver.unwrap_or_else(member::Leaver::noop),
         targets: targets::targets(control.as_ref(), config),
         ready,
-    }
+    };
+    (node, local)
 }
 
 /// Dependencies shared by the data plane's components.
@@ -403,91 +406,4 @@ fn unsent(config: &RuntimeConfig, registry: &Registry) -> Unsent {
         true
     });
     unsent
-}
-
-/// The services of the gRPC port.
-struct Services {
-    cache: service::Service,
-    control: Option<control::Service>,
-    changes: changes::Service,
-    leases: trackers::LeaseService,
-}
-
-fn serve(
-    port: (TcpListener, Cores),
-    services: Services,
-    (config, (registry, security)): (&RuntimeConfig, (&Registry, Security)),
-    shutdown: &Shutdown,
-) -> impl Future<Output = ()> + use<> {
-    let Services {
-        cache,
-        control,
-        changes,
-        leases,
-    } = services;
-    let registry = registry.clone();
-    let limits = server::Limits {
-        max_connections: config.node.max_connections,
-        max_message_bytes: max_message(config),
-        call_timeout: config.node.max_deadline + CALL_MARGIN,
-    };
-    let shutdown = shutdown.clone();
-    // A node with a fixed view serves immediately.
-    let fixed = watch::Sender::new(true);
-    let serving = control.as_ref().map(control::Service::has_been_up);
-    let serving = serving.unwrap_or_else(|| fixed.subscribe());
-    async move {
-        let stop = shutdown.begun();
-        let limits = (limits, &registry, security);
-        let optional = server::SharedServices::new(control, changes, leases);
-        let served = server::serve_with(
-            port,
-            |core| cache.for_core(core),
-            optional,
-            limits,
-            serving,
-            stop,
-        );
-        if let Err(error) = Box::pin(served).await {
-            tracing::error!(%error, "gRPC server failed");
-        }
-    }
-}
-
-/// Time for connections to close after the last call. Idle connections and health watches would otherwise stay open
-/// indefinitely.
-const SERVER_STOP_TIMEOUT: Duration = Duration::from_millis(500);
-
-/// How long the collector may take to accept the last traces.
-const TRACE_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// Shutdown stages. Calls finish before loads, because a call may wait for a load.
-struct Stages {
-    /// Pipelines and unary calls.
-    pipelines: Shutdown,
-    loads: Shutdown,
-    /// Flushed last, because calls and loads emit spans.
-    tracer: Tracer,
-}
-
-impl Stages {
-    /// Creates the stages for a node that stops on `shutdown`.
-    fn new(config: &RuntimeConfig, registry: &Registry, shutdown: &Shutdown) -> Self {
-        Self {
-            // Tasks are spawned on the connection's core.
-            pipelines: shutdown.child(),
-            loads: shutdown.on(&Handle::current()).apart(),
-            tracer: Tracer::spawn(config, "gcache-node", registry),
-        }
-    }
-
-    async fn shut_down(self, mut server: JoinHandle<()>, shutdown: Shutdown, grace: Duration) {
-        shutdown.begun().await;
-        self.pipelines.finish(grace).await;
-        if timeout(SERVER_STOP_TIMEOUT, &mut server).await.is_err() {
-            server.abort();
-        }
-        self.loads.finish(grace).await;
-        self.tracer.finish(TRACE_FLUSH_TIMEOUT).await;
-    }
 }

@@ -116,11 +116,9 @@ pub(in crate::cli) async fn serve(
     let frontend = PreparedFrontend::new(&config, description)?;
     let process = Process::start(&config, &dropped_logs, sources, node.security(), cores)?;
     let local_host = connectable(node.address.ip()).to_string();
-    let local_node = Target::new(local_host, node.address.port(), node.control.from.clone());
-    let (node, frontend) = (
-        node.spawn(&config, &process),
-        frontend.spawn(&config, &process),
-    );
+    let own_target = Target::new(local_host, node.address.port(), node.control.from.clone());
+    let (node, local_node) = node.spawn(&config, &process);
+    let frontend = frontend.spawn(&config, &process, Some(local_node));
     let (progress, observed) = watch::channel(Progress::Starting);
     let mut ready = merge(node.ready, frontend.ready);
     if groups.is_some() {
@@ -138,7 +136,7 @@ pub(in crate::cli) async fn serve(
     let shutdown = process.shutdown.clone();
     let applying = async {
         match groups {
-            Some(groups) => Box::pin(Arc::new(groups).run(local_node, progress, &shutdown)).await,
+            Some(groups) => Box::pin(Arc::new(groups).run(own_target, progress, &shutdown)).await,
             None => std::future::pending().await,
         }
     };

@@ -18,6 +18,7 @@ use crate::config::{Flag, NodeAddress, PortChoice, RuntimeConfig, SEED_PORT, See
 use crate::frontend;
 use crate::net::Cores;
 use crate::rpc::control_proto;
+use crate::rpc::pipeline::local::LocalNode;
 use crate::security::Role;
 
 #[derive(Debug, ClapArgs)]
@@ -85,7 +86,7 @@ pub(in crate::cli) async fn frontend(configured: Configured, cores: Cores) -> Re
     let security = security::for_process(&config, Role::Frontend)?;
     let prepared = PreparedFrontend::new(&config, description)?;
     let process = Process::start(&config, &dropped_logs, sources, security, cores)?;
-    let frontend = prepared.spawn(&config, &process);
+    let frontend = prepared.spawn(&config, &process, None);
     let endpoints = Asked {
         who: format!("frontend {}", name(&config)),
         ready: frontend.ready,
@@ -127,7 +128,12 @@ impl PreparedFrontend {
         })
     }
 
-    pub(super) fn spawn(self, config: &RuntimeConfig, process: &Process) -> frontend::Frontend {
+    pub(super) fn spawn(
+        self,
+        config: &RuntimeConfig,
+        process: &Process,
+        local_node: Option<LocalNode>,
+    ) -> frontend::Frontend {
         let bound =
             |listener: &TcpListener| listener.local_addr().ok().map(tracing::field::display);
         tracing::info!(address = bound(&self.listener), resp = self.resp.as_ref().and_then(bound), version = %env!("CARGO_PKG_VERSION"), commit = %crate::version::COMMIT, "frontend started");
@@ -147,6 +153,7 @@ impl PreparedFrontend {
             clock: Clock::start(),
             shutdown: process.shutdown.clone(),
             dev_manifest: None,
+            local_node,
             resp: self.resp,
         };
         frontend::spawn(config, context)

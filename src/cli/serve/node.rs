@@ -21,6 +21,7 @@ use crate::net::{BACKLOG, Cores};
 use crate::node;
 use crate::origin::Backend;
 use crate::raft::directory::node_names;
+use crate::rpc::pipeline::local::LocalNode;
 use crate::security::{Role, Security};
 
 #[derive(Debug, ClapArgs)]
@@ -113,7 +114,7 @@ pub(in crate::cli) async fn node(
     keep_stored_name(&mut config);
     let prepared = PreparedNode::new(&config, has_bootstrap_flag)?;
     let process = Process::start(&config, &dropped_logs, sources, prepared.security(), cores)?;
-    let node = prepared.spawn(&config, &process);
+    let (node, _) = prepared.spawn(&config, &process);
     let endpoints = Asked {
         who: format!("node {}", name(&config)),
         ready: node.ready,
@@ -188,7 +189,11 @@ impl PreparedNode {
         self.control.from.security.clone()
     }
 
-    pub(super) fn spawn(self, config: &RuntimeConfig, process: &Process) -> node::Node {
+    pub(super) fn spawn(
+        self,
+        config: &RuntimeConfig,
+        process: &Process,
+    ) -> (node::Node, LocalNode) {
         let (own, address) = (&self.control.own, self.address);
         let advertised = NodeAddress {
             host: own.host.to_string(),
@@ -200,6 +205,7 @@ impl PreparedNode {
             .registry
             .describe_process("node", own.zone.as_str(), labels);
         self.origin.register(&process.registry);
+        let address = (Arc::clone(&own.host), own.grpc_port);
         let context = node::NodeContext {
             initial_members: self.initial_members,
             place: node::Place::Agreed(Box::new(self.control)),
@@ -210,6 +216,7 @@ impl PreparedNode {
             clock: Clock::start(),
             shutdown: process.shutdown.clone(),
         };
-        node::spawn(config, context)
+        let (node, service) = node::spawn_with_service(config, context);
+        (node, LocalNode { address, service })
     }
 }

@@ -48,6 +48,7 @@ impl Fixture<'_> {
         let context = frontend::FrontendContext {
             resp: None,
             dev_manifest: None,
+            local_node: None,
             listener,
             cores: Cores::default(),
             security: Security::default(),

@@ -6,6 +6,7 @@
 
 mod batch;
 mod fallback;
+mod local;
 mod statements;
 #[cfg(test)]
 mod tests;
@@ -32,6 +33,7 @@ use crate::hash::KeyHash;
 use crate::ids::{Epoch, Millis};
 use crate::overload::shares::{Full, Permits};
 use crate::rpc::pipeline::inbox::{Delivery, Inbox};
+use crate::rpc::pipeline::local::LocalRead;
 use crate::rpc::pipeline::{CallError, MAX_BATCH_CALLS};
 use crate::rpc::proto::{Role, Status};
 use crate::rpc::wire::Reply;
@@ -69,7 +71,7 @@ pub(in crate::frontend) struct Lookups<'a> {
     inbox: Arc<Inbox>,
     /// Fires no later than the oldest deadline. It is re-armed only after it has fired.
     timer: Option<Pin<Box<Sleep>>>,
-    /// Results known at the flush: near-cache hits and refusals.
+    /// Results known at the flush: refusals, and hits in the near cache or in the node of this process.
     finished: Vec<(u64, Outcome)>,
     fallbacks: Option<FuturesUnordered<BoxFuture<'a, (u64, Outcome)>>>,
     /// The reads that wait for permits.
@@ -77,6 +79,8 @@ pub(in crate::frontend) struct Lookups<'a> {
     /// The reads of the current flush that have a permit.
     outgoing: Vec<Outgoing>,
     deliveries: Vec<Delivery>,
+    /// A buffer for the reads that are offered to the node of this process.
+    local_reads: Vec<LocalRead>,
 }
 
 /// The queued reads of one group and mode.
@@ -118,6 +122,7 @@ impl<'a> Lookups<'a> {
             waiting: None,
             outgoing: Vec::new(),
             deliveries: Vec::new(),
+            local_reads: Vec::new(),
         }
     }
 
@@ -188,8 +193,16 @@ impl<'a> Lookups<'a> {
         if self.queued.is_empty() {
             return;
         }
-        let (routing, started_at) = (self.router.routing(), self.router.clock.now());
-        let keys = self.keys.split().freeze();
+        let routing = self.router.routing();
+        if let Some((member, node)) = routing.local() {
+            self.serve_local_hits(&routing, member, node);
+            if self.queued.is_empty() {
+                self.keys.clear();
+                self.classes.clear();
+                return;
+            }
+        }
+        let (keys, started_at) = (self.keys.split().freeze(), self.router.clock.now());
         if self
             .classes
             .iter()

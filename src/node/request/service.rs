@@ -1,5 +1,6 @@
 //! The `Cache` gRPC service: pipelines and unary lookups, both served by the read path.
 
+mod local;
 mod session;
 
 use std::pin::Pin;
@@ -113,6 +114,55 @@ impl Service {
             ..self.clone()
         }
     }
+
+    /// Creates the state of a pipeline, and the stream of its responses.
+    fn session(
+        &self,
+        expected_cluster: ExpectedCluster,
+        features: Features,
+    ) -> (PipelineSession, Sending<PipelineReply>) {
+        let accounting = Care::Count {
+            unsent: self.unsent.clone(),
+            in_parts: features.takes_parts,
+        };
+        let (outbox, sending): (Outbox<PipelineReply>, _) =
+            outbox(self.settings.batch, self.batches.sent.clone(), accounting);
+        let session = PipelineSession {
+            caller: features.caller,
+            supports_behind: features.supports_behind,
+            service: self.clone(),
+            borrower: Borrower::new(outbox.clone()),
+            lease: PipelineLease::new(self.path.trackers()),
+            outbox,
+            waiting: TaskTracker::new(),
+            slots: Gate::new(self.settings.max_in_flight),
+            expected_cluster,
+            _core_guard: self.core.pipeline(),
+        };
+        (session, sending)
+    }
+}
+
+/// What the frontend of a pipeline supports.
+#[derive(Clone, Copy)]
+struct Features {
+    caller: Caller,
+    supports_behind: bool,
+    takes_parts: bool,
+}
+
+impl Features {
+    fn of(headers: &MetadataMap) -> Self {
+        Self {
+            caller: if replica_read::is_accepted(headers) {
+                Caller::Frontend
+            } else {
+                Caller::OlderFrontend
+            },
+            supports_behind: behind::is_accepted(headers),
+            takes_parts: takes_parts(headers),
+        }
+    }
 }
 
 /// The response stream of one pipeline.
@@ -149,31 +199,8 @@ impl Cache for Service {
         expected_cluster.check(&self.path.view())?;
         Ticket::from_request(&request).admit(Purpose::Lookups)?;
         self.startup.opened().await?;
-        let accounting = Care::Count {
-            unsent: self.unsent.clone(),
-            in_parts: takes_parts(request.metadata()),
-        };
-        let (outbox, sending): (Outbox<PipelineReply>, Sending<PipelineReply>) =
-            outbox(self.settings.batch, self.batches.sent.clone(), accounting);
-        let caller = if replica_read::is_accepted(request.metadata()) {
-            Caller::Frontend
-        } else {
-            Caller::OlderFrontend
-        };
-        let lease = PipelineLease::new(self.path.trackers());
-        let offer = lease.offer();
-        let session = PipelineSession {
-            caller,
-            supports_behind: behind::is_accepted(request.metadata()),
-            service: self.clone(),
-            borrower: Borrower::new(outbox.clone()),
-            lease,
-            outbox,
-            waiting: TaskTracker::new(),
-            slots: Gate::new(self.settings.max_in_flight),
-            expected_cluster,
-            _core_guard: self.core.pipeline(),
-        };
+        let (session, sending) = self.session(expected_cluster, Features::of(request.metadata()));
+        let offer = session.lease.offer();
         let affinity = request.extensions().get::<Affinity>().cloned();
         let task = session.run(request.into_inner());
         match affinity {

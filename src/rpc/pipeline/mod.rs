@@ -11,6 +11,7 @@ pub(crate) mod etag;
 pub(crate) mod inbox;
 pub(crate) mod kinds;
 pub(super) mod liveness;
+pub(crate) mod local;
 pub(crate) mod outbox;
 pub(crate) mod parts;
 pub(super) mod peer_gauges;
@@ -33,6 +34,7 @@ use tokio::time::Instant;
 
 pub use self::inbox::CallError;
 use self::inbox::Inbox;
+use self::local::LocalService;
 pub(crate) use self::pending::MAX_BATCH_CALLS;
 use self::pending::{Mask, Pending, Ticket};
 pub use self::settings::Settings;
@@ -53,6 +55,15 @@ pub struct Pipeline {
     shared: Arc<PipelineState>,
 }
 
+/// What a frontend adds to a pipeline.
+#[derive(Default)]
+pub(crate) struct Extras {
+    /// The near cache that the pipeline may fill.
+    pub(crate) near_cache: Option<Arc<NearCache>>,
+    /// The node, if it runs in this process. The pipeline then opens no connection and fills no near cache.
+    pub(crate) local: Option<Arc<dyn LocalService>>,
+}
+
 impl Pipeline {
     /// Starts the connection task. The node counts as unreachable until it connects. A node rejects the pipeline if the
     /// given cluster ID is not its own, because group IDs and epochs are cluster-specific.
@@ -63,21 +74,22 @@ impl Pipeline {
         metrics: Metrics,
         shutdown: &Shutdown,
     ) -> Self {
-        Self::open_with(destination, settings, metrics, None, shutdown)
+        Self::open_with(destination, settings, metrics, Extras::default(), shutdown)
     }
 
-    /// As [`open`](Self::open), for a pipeline that may fill `near_cache`.
+    /// As [`open`](Self::open), for a pipeline of a frontend.
     pub(crate) fn open_with(
         (target, cluster): (Target, Arc<str>),
         settings: Settings,
         metrics: Metrics,
-        near_cache: Option<Arc<NearCache>>,
+        extras: Extras,
         shutdown: &Shutdown,
     ) -> Self {
         let shared = Arc::new(PipelineState {
             pending: Arc::new(Pending::new(settings.max_in_flight)),
             borrowing: Borrowing::new(&settings.borrows),
-            lessee: Lessee::new(near_cache),
+            lessee: Lessee::new(extras.near_cache),
+            local: extras.local,
             target,
             cluster,
             settings,
@@ -164,16 +176,13 @@ impl Pipeline {
         let ticket = self.shared.pending.register(GroupId(call.group))?;
         call.id = ticket.id;
         let timed = ticket.is_timed.then(Instant::now);
-        let is_queued = match &*self.shared.outbox.lock() {
-            Some(outbox) => outbox.push(CallItem {
-                call,
-                key,
-                trace,
-                until,
-            }),
-            None => false,
+        let item = CallItem {
+            call,
+            key,
+            trace,
+            until,
         };
-        if !is_queued {
+        if !self.queue(std::iter::once(item)) {
             return Err(CallError::Unreachable);
         }
         Ok(Begun {
@@ -214,14 +223,20 @@ impl Pipeline {
             item.call.id = id;
             item
         });
-        let is_queued = match &*self.shared.outbox.lock() {
-            Some(outbox) => outbox.push_all(calls),
-            None => false,
-        };
-        if !is_queued {
+        if !self.queue(calls) {
             pending.fail_unsent(registration.first_id);
         }
         batch
+    }
+
+    /// Queues registered calls. Returns false if no stream is open.
+    #[inline]
+    fn queue(&self, calls: impl Iterator<Item = CallItem>) -> bool {
+        let outbox = self.shared.outbox.lock();
+        let Some(outbox) = &*outbox else {
+            return false;
+        };
+        outbox.push_all(calls)
     }
 }
 

@@ -20,7 +20,8 @@ use self::listener::Listener;
 use super::behind;
 use super::body::{self, Replies};
 use super::core_balance::is_crowded;
-use super::outbox::{Care, Outbox, Review, Sent, outbox};
+use super::local::LocalService;
+use super::outbox::{Care, Outbox, Review, Sending, Sent, outbox};
 use super::parts::accept_parts;
 use super::peer_gauges::{PeerGauges, PipelineGauges};
 use super::pending::Pending;
@@ -95,6 +96,8 @@ pub(in crate::rpc) struct PipelineState {
     /// Per-key loans, used if the node does not support stream leases.
     pub(in crate::rpc) borrowing: Borrowing,
     pub(in crate::rpc) lessee: Lessee,
+    /// The node, if it runs in this process.
+    pub(in crate::rpc) local: Option<Arc<dyn LocalService>>,
     /// The send queue of the current stream.
     pub(in crate::rpc) outbox: Mutex<Option<Outbox<PipelineRequest>>>,
     /// The node's error message while it refuses this pipeline.
@@ -128,8 +131,14 @@ impl StreamEnd {
 pub(in crate::rpc) async fn run(shared: Arc<PipelineState>, shutdown: Shutdown) {
     let mut backoff = shared.settings.reconnect_min;
     loop {
+        let streams = async {
+            match &shared.local {
+                Some(node) => run_local(&shared, &**node).await,
+                None => Box::pin(run_streams(&shared, &shutdown)).await,
+            }
+        };
         let ended = tokio::select! {
-            ended = run_streams(&shared, &shutdown) => ended,
+            ended = streams => ended,
             () = when_woken(shutdown.begun()) => StreamEnd::unopened("shutdown"),
         };
         // Half-close the stream explicitly. Dropping the outbox would not, because hyper owns the request body.
@@ -190,6 +199,20 @@ fn fail(shared: &PipelineState, reason: &str, failed: &Counter) {
     if close(shared, failed) {
         tracing::warn!(target: LOG_TARGET, peer = %shared.target, reason, "node unreachable");
     }
+}
+
+/// Runs a stream to the node of this process, which has no certificate to renew and no lease stream.
+async fn run_local(shared: &PipelineState, node: &dyn LocalService) -> StreamEnd {
+    let (guard, requests) = new_outbox(shared);
+    let responses = match node.open(&shared.cluster, requests).await {
+        Ok(responses) => responses,
+        Err(status) => return StreamEnd::unopened(status.to_string()),
+    };
+    let (outbox, opened_at) = (activate(shared, guard), Instant::now());
+    let listener = Listener::new(shared, PingChannel::default(), outbox, Activity::default());
+    let reason = Box::pin(listener.run(Replies::local(responses))).await;
+    let uptime = opened_at.elapsed();
+    StreamEnd { reason, uptime }
 }
 
 /// Time for a replaced stream to deliver its outstanding responses.
@@ -294,10 +317,24 @@ async fn next(
 /// Opens a stream and directs new calls to it.
 async fn activate_stream(shared: &PipelineState, is_replacement: bool) -> Result<Stream, String> {
     let (guard, inbound) = open_balanced(shared, is_replacement).await?;
+    Ok((activate(shared, guard), inbound))
+}
+
+/// Directs new calls to an open stream.
+fn activate(shared: &PipelineState, guard: OutboxGuard) -> Outbox<PipelineRequest> {
     let outbox = guard.take();
     *shared.outbox.lock() = Some(outbox.clone());
     shared.metrics.connects.increment(1);
-    Ok((outbox, inbound))
+    outbox
+}
+
+/// Creates the send queue of a new stream.
+fn new_outbox(shared: &PipelineState) -> (OutboxGuard, Sending<PipelineRequest>) {
+    let pending = Arc::clone(&shared.pending);
+    let review: Review<CallItem> = Arc::new(move |calls| pending.review(calls));
+    let sent = shared.metrics.sent.clone();
+    let (outbox, sending) = outbox(shared.settings.batch(), sent, Care::Review(review));
+    (OutboxGuard(Some(outbox)), sending)
 }
 
 /// The outbox of a stream that is not in use yet. Closes the stream on drop, because hyper owns the request body.
@@ -375,11 +412,7 @@ async fn open_stream(
                 .store(is_unresponsive(error), Ordering::Relaxed);
         })
         .map_err(|error| chain(&error))?;
-    let pending = Arc::clone(&shared.pending);
-    let review: Review<CallItem> = Arc::new(move |calls| pending.review(calls));
-    let sent = shared.metrics.sent.clone();
-    let (outbox, sending) = outbox(settings.batch(), sent, Care::Review(review));
-    let guard = OutboxGuard(Some(outbox));
+    let (guard, sending) = new_outbox(shared);
     let mut metadata = MetadataMap::new();
     set_cluster_id(&shared.cluster, &mut metadata);
     accept_parts(&mut metadata);

@@ -7,13 +7,15 @@ use nix::sys::signal::Signal::SIGHUP;
 use super::{SQL, diagnosed, healthy};
 use crate::harness::control::logs;
 use crate::harness::followed::{Options, followed_table, is_hit, logical_server, origin_url};
+use crate::harness::fronted::table;
 use crate::harness::grown::Grown;
-use crate::harness::setup::group;
+use crate::harness::metrics::sum;
+use crate::harness::setup::{group, value};
 use crate::testkit::address::{HTTP, RESP};
 use crate::testkit::http::{Answer, get};
 use crate::testkit::process::{Process, Start};
 use crate::testkit::processes::{Seeds, name};
-use crate::testkit::resp::Client;
+use crate::testkit::resp::{Client, Reply};
 use crate::testkit::wait::until;
 
 fn serve(cluster: &Grown, node: usize, more: &[&str]) -> Process {
@@ -182,4 +184,95 @@ async fn it_grows_to_three_hosts_that_survive_the_loss_of_the_first_disk() {
     read(&cluster, 0, "/v1/added/key-1")
         .await
         .assert_value("value-1");
+}
+
+/// The number of calls that the first process has sent to itself on a pipeline.
+async fn local_calls(cluster: &Grown) -> f64 {
+    let name = "gcache_pipeline_sent_batch_calls_sum";
+    sum(cluster.node_admin(0), name, &["peer=\"n1\""]).await
+}
+
+#[tokio::test]
+async fn it_reaches_its_own_node_in_memory() {
+    let (_folder, postgres) = logical_server(&Options {
+        sql: SQL,
+        ..Options::default()
+    });
+    postgres.sql("update t set v = repeat('x', 900000) where k = 9");
+    let mut cluster = Grown::new(1);
+    cluster.origin = origin_url(&[&postgres]);
+    cluster.write(
+        "groups.toml",
+        &(table("t", "t", "k", "v") + "near_cache = true\n"),
+    );
+    cluster.nodes[0] = Some(serve(&cluster, 0, &[]));
+    healthy(&cluster).await;
+    let mut client = Client::connect((cluster.hosts[0], RESP).into()).await;
+    let expected = [Reply::bulk("app"), Reply::bulk("x".repeat(900_000))];
+    assert_eq!(client.call("MGET t:1 t:9").await.elements(), expected);
+    assert_eq!(local_calls(&cluster).await, 2.0);
+    for _ in 0..20 {
+        assert_eq!(client.call("MGET t:1 t:9").await.elements(), expected);
+    }
+    assert_eq!(local_calls(&cluster).await, 2.0, "a hit needs no message");
+
+    postgres.sql("update t set v = 'new' where k = 1");
+    let replies = client
+        .pipeline(&["GET t:1", "DEL t:1", "GET t:1", "GET t:2"])
+        .await;
+    let values = [0, 2, 3].map(|index| replies[index].text());
+    assert_eq!(values, ["app", "new", "app"]);
+    postgres.sql("update t set v = 'reset' where k = 1");
+    cluster.must(&["group", "reset", "t"]).await;
+    assert_eq!(client.call("GET t:1").await.text(), "reset");
+    assert_eq!(read(&cluster, 0, "/v1/t/9").await.text().len(), 900_000);
+    let streams = sum(
+        cluster.node_admin(0),
+        "gcache_grpc_open_streams",
+        &["method=\"Pipeline\""],
+    );
+    assert_eq!(streams.await, 0.0);
+}
+
+#[tokio::test]
+async fn hits_in_memory_need_the_nodes_lease() {
+    let mut cluster = Grown::new(3);
+    cluster.write(
+        "groups.toml",
+        &group("scores", "ttl = '1h'\non_isolated = 'refuse'"),
+    );
+    let seeds = cluster.seeds();
+    for node in 0..3 {
+        let shared = ["--seeds", &seeds, "--bootstrap-expect", "3"];
+        cluster.nodes[node] = Some(serve(&cluster, node, &shared));
+    }
+    cluster.complete(3).await;
+    cluster.must(&["group", "apply", "groups.toml"]).await;
+    cluster.until_balanced().await;
+    until_status(&cluster, "/v1/scores/key-0", 200).await;
+    let mut client = Client::connect((cluster.hosts[0], RESP).into()).await;
+    let reads: Vec<_> = (0..60).map(|row| format!("GET scores:key-{row}")).collect();
+    let values: Vec<_> = (0..60).map(|row| Reply::bulk(value(row))).collect();
+    until(
+        "the node's own keys are served without a message",
+        async || {
+            let before = local_calls(&cluster).await;
+            let replies = client.pipeline(&reads).await;
+            let is_served =
+                replies == values && before > 1.0 && local_calls(&cluster).await == before;
+            is_served.then_some(()).ok_or(replies)
+        },
+    )
+    .await;
+
+    cluster.kill(&[1, 2]);
+    until("every read is refused", async || {
+        let replies = client.pipeline(&reads).await;
+        let is_refused = replies
+            .iter()
+            .zip(&values)
+            .all(|(reply, value)| reply != value);
+        is_refused.then_some(()).ok_or(replies)
+    })
+    .await;
 }

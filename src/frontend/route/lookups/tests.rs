@@ -193,11 +193,8 @@ impl Cluster {
             tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
         }
         let fields = format!("[groups.a]\nnear_cache = {}", leases.is_some());
-        let groups = parse_groups(SourceFile {
-            name: "groups",
-            text: &GROUPS.replace("[groups.a]", &fields),
-        })
-        .unwrap();
+        let (name, text) = ("groups", &GROUPS.replace("[groups.a]", &fields));
+        let groups = parse_groups(SourceFile { name, text }).unwrap();
         let view = Arc::new(static_view(members, groups).unwrap());
         let (registry, shutdown) = (Registry::new(), Shutdown::new());
         let caller = Caller::from(Ipv4Addr::LOCALHOST);
@@ -207,6 +204,7 @@ impl Cluster {
             nodes::LocalProcess {
                 caller: caller.clone(),
                 zone: String::new(),
+                node: None,
                 near_cache: Arc::clone(&near_cache),
             },
             crate::frontend::pipelines(&config, &near_cache, &registry),

@@ -3,11 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::StreamExt;
-use futures_util::stream::FuturesUnordered;
+use futures_util::stream::{FuturesUnordered, Stream, StreamExt};
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
-use tonic::Streaming;
+use tonic::Status;
 
 // Import cycle with the parent module, which starts the pipelines and holds their shared state.
 use super::Service;
@@ -32,6 +31,9 @@ const LOG_TARGET: &str = "gcache::node::request::service::conversation";
 /// Time for a frontend to close its side of the stream after the shutdown notice and the last response.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// A message from the frontend, or the failure of its stream.
+type Inbound = Result<PipelineRequest, Status>;
+
 /// The state of one pipeline.
 pub(super) struct PipelineSession {
     pub(super) caller: Caller,
@@ -52,7 +54,7 @@ pub(super) struct PipelineSession {
 impl PipelineSession {
     /// Serves until the frontend closes its side of the stream and all waiting calls complete. Stops immediately on a
     /// cluster ID mismatch. On shutdown, notifies the frontend, and closes the pipeline if the frontend does not.
-    pub(super) async fn run(self, mut inbound: Streaming<PipelineRequest>) {
+    pub(super) async fn run(self, mut inbound: impl Stream<Item = Inbound> + Unpin) {
         let stop = &self.service.shutdown;
         let drained = async {
             stop.begun().await;
@@ -101,12 +103,12 @@ impl PipelineSession {
     }
 
     /// Serves messages. Returns true if the frontend half-closed the stream and may still read responses.
-    async fn listen(&self, inbound: &mut Streaming<PipelineRequest>) -> bool {
+    async fn listen(&self, inbound: &mut (impl Stream<Item = Inbound> + Unpin)) -> bool {
         loop {
-            let message = match inbound.message().await {
-                Ok(Some(message)) => message,
-                Ok(None) => return true,
-                Err(_) => return false,
+            let message = match inbound.next().await {
+                Some(Ok(message)) => message,
+                None => return true,
+                Some(Err(_)) => return false,
             };
             // Respond to the ping first, so that it never waits behind the calls in its message.
             if message.ping != 0 {

@@ -53,6 +53,13 @@ impl Received {
         }))
     }
 
+    /// Replaces the message with one that needs no decoding.
+    pub(super) fn set(&mut self, mut message: PipelineReply) {
+        self.values.clear();
+        self.values.push(std::mem::take(&mut message.values));
+        self.fields = message;
+    }
+
     fn read(&mut self, mut bytes: impl Buf) -> Result<(), Error> {
         let mut answers = std::mem::take(&mut self.fields.answers);
         answers.clear();

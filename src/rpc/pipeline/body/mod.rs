@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use futures_util::stream::{self, BoxStream};
+use futures_util::stream::{self, BoxStream, StreamExt};
 use http::{HeaderValue, Method, StatusCode, Uri, Version, header};
 use hyper::body::Body as _;
 use parking_lot::Mutex;
@@ -98,7 +98,8 @@ pub(in crate::rpc) async fn open(
     let metadata = MetadataMap::from_headers(head.headers);
     has_validators.store(etag::is_offered(&metadata), Ordering::Relaxed);
     let decoder = Decoder::new(max_message_bytes);
-    Ok((metadata, Replies { body, decoder }))
+    let source = Source::Http2(body);
+    Ok((metadata, Replies { source, decoder }))
 }
 
 /// Copies a received value that shares its frame with other values. A stalled client would otherwise keep the whole
@@ -112,11 +113,27 @@ pub(in crate::rpc) fn release_frame(value: &mut Bytes) {
 
 /// The messages that a node sends on a pipeline.
 pub(in crate::rpc) struct Replies {
-    body: ResponseBody<Body>,
+    source: Source,
     decoder: Decoder,
 }
 
+enum Source {
+    Http2(ResponseBody<Body>),
+    /// The outbox of the node in this process.
+    Local(Sending<PipelineReply>),
+}
+
+const CLOSED: &str = "the node closed the stream";
+
 impl Replies {
+    /// Receives the messages of a [local](super::local) pipeline, which are not encoded.
+    pub(in crate::rpc) fn local(responses: Sending<PipelineReply>) -> Self {
+        Self {
+            source: Source::Local(responses),
+            decoder: Decoder::new(0),
+        }
+    }
+
     /// Waits for the next message. Cancel-safe.
     ///
     /// # Errors
@@ -127,8 +144,16 @@ impl Replies {
     }
 
     fn poll_message(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), String>> {
+        let body = match &mut self.source {
+            Source::Http2(body) => body,
+            Source::Local(responses) => {
+                let message = ready!(responses.poll_next_unpin(cx)).ok_or(CLOSED)?;
+                self.decoder.message().set(message);
+                return Poll::Ready(Ok(()));
+            }
+        };
         while !self.decoder.decode().map_err(|error| error.to_string())? {
-            let status = match ready!(Pin::new(&mut self.body).poll_frame(cx)) {
+            let status = match ready!(Pin::new(&mut *body).poll_frame(cx)) {
                 Some(Ok(frame)) => match frame.into_data() {
                     Ok(chunk) => {
                         self.decoder.push(chunk);
@@ -142,7 +167,7 @@ impl Replies {
             let failure = status.filter(|status| status.code() != tonic::Code::Ok);
             return Poll::Ready(Err(match failure {
                 Some(status) => format!("{:?}: {}", status.code(), status.message()),
-                None => "the node closed the stream".into(),
+                None => CLOSED.into(),
             }));
         }
         Poll::Ready(Ok(()))

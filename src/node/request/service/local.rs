@@ -1,0 +1,55 @@
+//! Serves the frontend of the same process, with the session and the read path of every other frontend.
+
+use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
+use tonic::Status;
+
+// Import cycle with the parent module: this file holds more methods of its type.
+use super::{Features, Service};
+use crate::node::request::cluster_check::ExpectedCluster;
+use crate::node::request::read::Caller;
+use crate::rpc::pipeline::local::{LocalReads, LocalService};
+use crate::rpc::pipeline::outbox::Sending;
+use crate::rpc::proto::{PipelineReply, PipelineRequest};
+use crate::rpc::wire::AnswerItem;
+
+/// Parts would only add a copy, because no value occupies a connection.
+const FEATURES: Features = Features {
+    caller: Caller::Frontend,
+    supports_behind: true,
+    takes_parts: false,
+};
+
+impl LocalService for Service {
+    fn open<'a>(
+        &'a self,
+        cluster: &'a str,
+        requests: Sending<PipelineRequest>,
+    ) -> BoxFuture<'a, Result<Sending<PipelineReply>, Status>> {
+        Box::pin(async move {
+            let expected_cluster = ExpectedCluster::new(Some(cluster));
+            expected_cluster.check(&self.path.view())?;
+            self.startup.opened().await?;
+            if self.shutdown.has_begun() {
+                return Err(Status::unavailable("this node is shutting down"));
+            }
+            let (session, responses) = self.session(expected_cluster, FEATURES);
+            drop(self.shutdown.spawn(session.run(requests.map(Ok))));
+            Ok(responses)
+        })
+    }
+
+    fn serve_hits(&self, reads: LocalReads<'_>, on_hit: &mut dyn FnMut(usize, AnswerItem)) {
+        let view = self.path.view();
+        if view.cluster() != reads.cluster {
+            return;
+        }
+        let hashes = reads.reads.iter().map(|read| read.hash);
+        let mut hits = self.path.hits(&view, hashes);
+        for read in reads.reads {
+            if let Some(hit) = hits.serve(reads.call, &reads.keys[read.key.clone()]) {
+                on_hit(read.tag, hit);
+            }
+        }
+    }
+}

@@ -1,0 +1,80 @@
+//! The in-memory transport between a frontend and the node of the same process.
+//!
+//! A local pipeline passes the usual messages to the node's usual session, without encoding them. Batched reads first
+//! call the node's fast path for hits directly, which needs no message at all.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use tonic::Status;
+
+use super::outbox::Sending;
+use crate::cache::Entry;
+use crate::hash::KeyHash;
+use crate::rpc::proto::{Call, PipelineReply, PipelineRequest};
+use crate::rpc::wire::{AnswerItem, Reply};
+
+/// A node, as the frontend of its process calls it. It is a trait because neither role may import the other.
+pub(crate) trait LocalService: Send + Sync {
+    /// Opens a pipeline for the cluster with this ID, and returns its responses. The session runs on the caller's
+    /// runtime. Cancel-safe.
+    ///
+    /// # Errors
+    /// The node would also refuse a pipeline over gRPC, or is shutting down.
+    fn open<'a>(
+        &'a self,
+        cluster: &'a str,
+        requests: Sending<PipelineRequest>,
+    ) -> BoxFuture<'a, Result<Sending<PipelineReply>, Status>>;
+
+    /// Passes the [tag](LocalRead::tag) and response of each ordinary hit to `on_hit`. The other reads have no effect,
+    /// and must be sent on a pipeline.
+    fn serve_hits(&self, reads: LocalReads<'_>, on_hit: &mut dyn FnMut(usize, AnswerItem));
+}
+
+/// The node of this process.
+#[derive(Clone)]
+pub(crate) struct LocalNode {
+    /// The advertised host and gRPC port, which identify the node in a view.
+    pub(crate) address: (Arc<str>, u16),
+    pub(crate) service: Arc<dyn LocalService>,
+}
+
+/// Reads that differ only in their keys.
+#[derive(Clone, Copy)]
+pub(crate) struct LocalReads<'a> {
+    /// The ID of the cluster that `call` refers to.
+    pub(crate) cluster: &'a str,
+    pub(crate) call: &'a Call,
+    pub(crate) keys: &'a [u8],
+    pub(crate) reads: &'a [LocalRead],
+}
+
+/// One of [`LocalReads`].
+pub(crate) struct LocalRead {
+    /// The caller's identifier for the read.
+    pub(crate) tag: usize,
+    pub(crate) hash: KeyHash,
+    /// The key's range in [`LocalReads::keys`].
+    pub(crate) key: Range<usize>,
+}
+
+/// Converts a hit to a reply that shares the entry's value.
+#[inline]
+pub(crate) fn into_reply(hit: AnswerItem) -> Reply {
+    struct Value(Entry);
+
+    impl AsRef<[u8]> for Value {
+        fn as_ref(&self) -> &[u8] {
+            self.0.value()
+        }
+    }
+
+    let share = |entry| Bytes::from_owner(Value(entry));
+    Reply {
+        answer: hit.answer,
+        value: hit.value.map_or_else(Bytes::new, share),
+    }
+}
