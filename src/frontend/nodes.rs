@@ -14,6 +14,7 @@ use crate::ids::NodeId;
 use crate::metrics::Registry;
 use crate::net::{Caller, Cores};
 use crate::rpc::near_cache::lease::NearCache;
+use crate::rpc::pipeline::flusher::Flusher;
 use crate::rpc::pipeline::local::{LocalNode, LocalService};
 use crate::rpc::pipeline::{Extras, Metrics, Pipeline, Settings, Target};
 use crate::shutdown::Shutdown;
@@ -174,6 +175,8 @@ struct PipelineManager {
     settings: Settings,
     registry: Registry,
     cores: Cores,
+    /// One for each core.
+    flushers: Vec<Flusher>,
     shutdown: Shutdown,
     open: HashMap<NodeId, MemberPipelines>,
 }
@@ -186,7 +189,9 @@ pub(super) fn start(
     registry: Registry,
     (cores, shutdown): (Cores, Shutdown),
 ) -> Routings {
+    let flushers = cores.iter().map(|core| Flusher::start(core, &shutdown));
     let mut manager = PipelineManager {
+        flushers: flushers.collect(),
         process,
         epoch: registry.epoch(),
         settings,
@@ -287,6 +292,7 @@ impl PipelineManager {
                     },
                     None => Extras {
                         near_cache: Some(Arc::clone(&self.process.near_cache)),
+                        flusher: Some(self.flushers[core.number()].clone()),
                         local: None,
                     },
                 };

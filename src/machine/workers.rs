@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 
 use super::scaling::{Cpus, SAMPLE_INTERVAL, Sample, Scaler};
 use crate::metrics::Registry;
-use crate::net::{Cores, Placement};
+use crate::net::{Core, Cores, Placement};
 use crate::shutdown::Shutdown;
 
 /// The environment variable that varies the active worker count regardless of load, to test connection migration.
@@ -82,7 +82,7 @@ fn allowed_cpus() -> Vec<usize> {
 /// Cumulative times at one instant.
 struct Reading {
     at: Instant,
-    /// Busy time per worker. Unlike CPU time, it includes run queue delay.
+    /// Busy time per worker.
     busy: Vec<Duration>,
     cpus: Option<CpuTimes>,
 }
@@ -96,13 +96,9 @@ struct CpuTimes {
 
 impl Reading {
     fn take(cores: &Cores, allowed: &[usize]) -> Self {
-        let busy = cores.iter().map(|core| {
-            let metrics = core.runtime().metrics();
-            metrics.worker_total_busy_duration(0)
-        });
         Self {
             at: Instant::now(),
-            busy: busy.collect(),
+            busy: cores.iter().map(Core::busy_time).collect(),
             cpus: CpuTimes::read(allowed),
         }
     }

@@ -12,7 +12,7 @@ use crate::shutdown::fault_injection::ExitMode;
 
 /// The critical tasks of two nodes and a frontend in one process. Discovery runs a task only if a seed is a name that
 /// must be resolved.
-const CRITICAL: [&str; 31] = [
+const CRITICAL: [&str; 32] = [
     "HTTP port",
     "RESP port",
     "Raft port",
@@ -35,6 +35,7 @@ const CRITICAL: [&str; 31] = [
     "gRPC port",
     "Raft peer connection",
     "pipeline connection",
+    "pipeline flusher",
     "origin connection share manager",
     "leader",
     "membership",

@@ -8,6 +8,7 @@ pub(crate) mod behind;
 pub(crate) mod body;
 pub(crate) mod core_balance;
 pub(crate) mod etag;
+pub(crate) mod flusher;
 pub(crate) mod inbox;
 pub(crate) mod kinds;
 pub(super) mod liveness;
@@ -32,6 +33,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use self::flusher::Flusher;
 pub use self::inbox::CallError;
 use self::inbox::Inbox;
 use self::local::LocalService;
@@ -62,6 +64,8 @@ pub(crate) struct Extras {
     pub(crate) near_cache: Option<Arc<NearCache>>,
     /// The node, if it runs in this process. The pipeline then opens no connection and fills no near cache.
     pub(crate) local: Option<Arc<dyn LocalService>>,
+    /// Decides when queued calls are sent. Without it, they are sent as soon as possible.
+    pub(crate) flusher: Option<Flusher>,
 }
 
 impl Pipeline {
@@ -90,6 +94,7 @@ impl Pipeline {
             borrowing: Borrowing::new(&settings.borrows),
             lessee: Lessee::new(extras.near_cache),
             local: extras.local,
+            flusher: extras.flusher,
             target,
             cluster,
             settings,
@@ -182,7 +187,7 @@ impl Pipeline {
             trace,
             until,
         };
-        if !self.queue(std::iter::once(item)) {
+        if !self.queue(std::iter::once(item), 1) {
             return Err(CallError::Unreachable);
         }
         Ok(Begun {
@@ -223,20 +228,23 @@ impl Pipeline {
             item.call.id = id;
             item
         });
-        if !self.queue(calls) {
+        if !self.queue(calls, registration.count) {
             pending.fail_unsent(registration.first_id);
         }
         batch
     }
 
-    /// Queues registered calls. Returns false if no stream is open.
+    /// Queues `count` registered calls. Returns false if no stream is open.
     #[inline]
-    fn queue(&self, calls: impl Iterator<Item = CallItem>) -> bool {
+    fn queue(&self, calls: impl Iterator<Item = CallItem>, count: usize) -> bool {
         let outbox = self.shared.outbox.lock();
         let Some(outbox) = &*outbox else {
             return false;
         };
-        outbox.push_all(calls)
+        match &self.shared.flusher {
+            Some(flusher) => outbox.push_with(calls, |sender| flusher.defer(sender, count)),
+            None => outbox.push_all(calls),
+        }
     }
 }
 

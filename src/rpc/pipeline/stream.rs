@@ -20,6 +20,7 @@ use self::listener::Listener;
 use super::behind;
 use super::body::{self, Replies};
 use super::core_balance::is_crowded;
+use super::flusher::Flusher;
 use super::local::LocalService;
 use super::outbox::{Care, Outbox, Review, Sending, Sent, outbox};
 use super::parts::accept_parts;
@@ -98,6 +99,7 @@ pub(in crate::rpc) struct PipelineState {
     pub(in crate::rpc) lessee: Lessee,
     /// The node, if it runs in this process.
     pub(in crate::rpc) local: Option<Arc<dyn LocalService>>,
+    pub(in crate::rpc) flusher: Option<Flusher>,
     /// The send queue of the current stream.
     pub(in crate::rpc) outbox: Mutex<Option<Outbox<PipelineRequest>>>,
     /// The node's error message while it refuses this pipeline.
@@ -275,7 +277,7 @@ async fn run_streams(shared: &PipelineState, shutdown: &Shutdown) -> StreamEnd {
 
 /// Polls `future` only after its own wakeups. The task of a stream is woken for every message, and would otherwise poll
 /// all its timers and notifications each time.
-async fn when_woken<T>(future: impl Future<Output = T>) -> T {
+pub(super) async fn when_woken<T>(future: impl Future<Output = T>) -> T {
     let mut set = FuturesUnordered::from_iter([future]);
     set.next().await.expect("the set holds one future")
 }

@@ -1,7 +1,7 @@
 //! The send queue of a pipeline stream, with automatic batching.
 //!
-//! Whenever the stream is writable, queued items are sent in one message. There is no timer: an idle stream sends
-//! immediately, and a busy one accumulates batches.
+//! Whenever the stream is writable, queued items are sent in one message. An idle stream sends immediately, and a busy
+//! one accumulates batches. A frontend's [flusher](super::flusher) may hold calls briefly.
 //!
 //! Cancellable items are [filtered](Review) before sending, and periodically while queued. During a sustained backlog
 //! the newest are sent first, because the oldest are likely to time out before their response arrives (adaptive LIFO;
@@ -242,6 +242,15 @@ impl<F: Frame> Outbox<F> {
 
     /// Queues items under one lock. Returns false, without queuing any, if the stream has ended.
     pub fn push_all(&self, items: impl IntoIterator<Item = F::Item>) -> bool {
+        self.push_with(items, |sender| sender.into_iter().for_each(Waker::wake))
+    }
+
+    /// As [`push_all`](Self::push_all), but passes the waker of an idle sender to `wake`, which must wake it soon.
+    pub(in crate::rpc) fn push_with(
+        &self,
+        items: impl IntoIterator<Item = F::Item>,
+        wake: impl FnOnce(Option<Waker>),
+    ) -> bool {
         let mut state = self.state.lock();
         if state.closed {
             return false;
@@ -266,7 +275,9 @@ impl<F: Frame> Outbox<F> {
             // Account under the lock, so that no item is dequeued before it is counted.
             Care::Count { unsent, .. } => unsent.add(state.waiting_bytes - before),
         }
-        wake(state);
+        let sender = state.sender.take();
+        drop(state);
+        wake(sender);
         true
     }
 
