@@ -20,6 +20,11 @@ const UNDERUSED: f64 = 0.5;
 const CPU_TO_ACTIVATE: f64 = 0.6;
 const CPU_TO_KEEP: f64 = 0.3;
 
+/// With so many connections per worker, batches stay large when they are divided, so a smaller share of a CPU pays off.
+const CROWD_CONNECTIONS: usize = 96;
+const CROWD_CPU_TO_ACTIVATE: f64 = 0.3;
+const CROWD_CPU_TO_KEEP: f64 = 0.2;
+
 /// The numbers of consecutive samples required to scale up and to scale down.
 const GROW_SAMPLES: u32 = 2;
 const SHRINK_SAMPLES: u32 = 25;
@@ -36,6 +41,8 @@ pub(super) struct Sample {
     pub(super) utilization: Vec<f64>,
     /// `None` if the kernel does not report CPU usage.
     pub(super) cpus: Option<Cpus>,
+    /// The open connections of all workers.
+    pub(super) connections: usize,
 }
 
 /// The CPUs that the process may run on.
@@ -103,15 +110,20 @@ impl Scaler {
         let utilization = || sample.utilization.iter().copied();
         let is_saturated = utilization().any(|busy| busy >= SATURATED);
         let is_uneven = is_saturated && utilization().any(|busy| busy < UNDERUSED);
+        let (to_activate, to_keep) = if sample.connections >= CROWD_CONNECTIONS * active.max(2) {
+            (CROWD_CPU_TO_ACTIVATE, CROWD_CPU_TO_KEEP)
+        } else {
+            (CPU_TO_ACTIVATE, CPU_TO_KEEP)
+        };
         let grown = (2 * active)
             .min(self.workers)
-            .min(sample.cpu_limit(CPU_TO_ACTIVATE));
+            .min(sample.cpu_limit(to_activate));
         let needed = if is_saturated {
             active
         } else {
             floor(utilization().sum::<f64>() / CONSOLIDATED) + 1
         };
-        let needed = needed.min(sample.cpu_limit(CPU_TO_KEEP));
+        let needed = needed.min(sample.cpu_limit(to_keep));
 
         let extend = |streak: u32, continues: bool| if continues { streak + 1 } else { 0 };
         let before = &self.streaks;
@@ -153,6 +165,7 @@ mod tests {
     struct Process {
         scaler: Scaler,
         active: usize,
+        connections: usize,
     }
 
     impl Process {
@@ -160,6 +173,7 @@ mod tests {
             Self {
                 scaler: Scaler::new(cpus),
                 active: 1,
+                connections: 64,
             }
         }
 
@@ -176,6 +190,7 @@ mod tests {
                 let decision = self.scaler.observe(&Sample {
                     utilization: utilization(self.active),
                     cpus: Some(Cpus { count, available }),
+                    connections: self.connections,
                 });
                 self.active = decision.unwrap_or(self.active);
                 decision
@@ -234,6 +249,16 @@ mod tests {
     }
 
     #[test]
+    fn many_connections_get_a_second_worker_for_a_third_of_a_cpu() {
+        let mut process = Process::new(2);
+        process.connections = 256;
+        assert_eq!(process.run(100, 0.75, even(100.0)), [0; 0]);
+        assert_eq!(process.run(100, 0.6, even(100.0)), [2]);
+        assert_eq!(process.run(100, 0.75, even(100.0)), [0; 0]);
+        assert_eq!(process.run(100, 0.9, even(100.0)), [1]);
+    }
+
+    #[test]
     fn a_busy_shared_host_still_allows_half_of_its_cpus() {
         assert_eq!(Process::new(16).run(100, 15.0, even(100.0)), [2, 4, 8]);
     }
@@ -243,6 +268,7 @@ mod tests {
         let sample = Sample {
             utilization: vec![1.0],
             cpus: None,
+            connections: 1,
         };
         let mut scaler = Scaler::new(2);
         assert_eq!(scaler.observe(&sample), None);

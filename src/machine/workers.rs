@@ -85,6 +85,7 @@ struct Reading {
     /// Busy time per worker.
     busy: Vec<Duration>,
     cpus: Option<CpuTimes>,
+    connections: usize,
 }
 
 #[derive(Clone, Copy)]
@@ -100,6 +101,7 @@ impl Reading {
             at: Instant::now(),
             busy: cores.iter().map(Core::busy_time).collect(),
             cpus: CpuTimes::read(allowed),
+            connections: cores.connections(),
         }
     }
 
@@ -110,6 +112,7 @@ impl Reading {
             |now: Duration, then: Duration| now.saturating_sub(then).div_duration_f64(elapsed);
         let busy = self.busy.iter().zip(&earlier.busy).take(active);
         Sample {
+            connections: self.connections,
             utilization: busy
                 .map(|(now, then)| share(*now, *then).min(1.0))
                 .collect(),

@@ -118,6 +118,14 @@ impl Cores {
         self.cores.len()
     }
 
+    /// The open connections of all cores.
+    pub(crate) fn connections(&self) -> usize {
+        let loads = self.iter().map(Core::load);
+        loads
+            .map(|load| load.connections.load(Ordering::Relaxed))
+            .sum()
+    }
+
     pub(super) fn get(&self, number: usize) -> &Core {
         &self.cores[number]
     }
