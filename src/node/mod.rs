@@ -7,6 +7,7 @@ mod control_state;
 mod diagnostics;
 mod leader;
 mod lease;
+mod load_probe;
 mod local_id;
 mod maintenance;
 mod member;
@@ -124,6 +125,7 @@ pub(crate) fn spawn_with_service(
         shutdown: &shutdown,
         bind_address: listener.local_addr().ok(),
     };
+    load_probe::start(&control_state, &cores, &shutdown);
     let services = data_plane(control_state, control.as_ref(), &stages, &shared);
     let (changes, local) = (services.changes.clone(), Arc::new(services.cache.clone()));
     let serving = serve(

@@ -208,9 +208,25 @@ fn members(state: &State, known: &[Problem]) -> Vec<Problem> {
     if state.is_paused() {
         problems.push(Problem::of_cluster("rebalancing", "the ring is paused"));
     } else if state.table().is_moving() || state.plan_assign().is_some() {
-        problems.push(Problem::of_cluster("rebalancing", "partitions are moving"));
+        problems.push(Problem::of_cluster(
+            "rebalancing",
+            describe_imbalance(state),
+        ));
     }
     problems
+}
+
+/// Explains why the partitions are not balanced although the ring is not paused.
+fn describe_imbalance(state: &State) -> String {
+    let table = state.table();
+    let mut members = state.members();
+    match members.find(|member| state.is_up(member.id) && table.owned_by(member.id) == 0) {
+        Some(member) if !table.is_moving() => format!(
+            "{} owns no partitions: it has just started, or the leader has drained it because it is starved of CPU",
+            member.name
+        ),
+        _ => "partitions are moving".to_owned(),
+    }
 }
 
 /// The problems in the JSON output of `changes status`.

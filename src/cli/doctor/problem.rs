@@ -95,7 +95,7 @@ pub(super) const REMEDIES: &[(&str, &str)] = &[
     ),
     (
         "rebalancing",
-        "wait, as with `gcache doctor --wait`; if the ring is paused, run `gcache ring resume`",
+        "wait, as with `gcache doctor --wait`; if the ring is paused, run `gcache ring resume`; give a drained node more CPU or replace it, with `--ignore rebalancing` until then",
     ),
     (
         "replica",

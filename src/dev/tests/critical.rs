@@ -12,7 +12,7 @@ use crate::shutdown::fault_injection::ExitMode;
 
 /// The critical tasks of two nodes and a frontend in one process. Discovery runs a task only if a seed is a name that
 /// must be resolved.
-const CRITICAL: [&str; 32] = [
+const CRITICAL: [&str; 33] = [
     "HTTP port",
     "RESP port",
     "Raft port",
@@ -38,6 +38,7 @@ const CRITICAL: [&str; 32] = [
     "pipeline flusher",
     "origin connection share manager",
     "leader",
+    "load probe",
     "membership",
     "Raft message loss reporter",
     "Raft snapshot sender",

@@ -7,13 +7,18 @@ use crate::rpc::control_proto;
 use crate::rpc::control_proto::renew_reply::Outcome;
 use crate::rpc::control_proto::{Granted, RenewReply, RenewRequest, SettleReply};
 use crate::topology::connections::Connections;
+use crate::topology::leader::LoadReport;
 use crate::topology::leader::event::{Answer, Settled};
 use crate::topology::lease::Renewal;
 use crate::topology::moves::copies::Unheard;
 use crate::topology::moves::{MoveReport, UNHEARD_MAX};
 
 /// Renews a member's lease, if a quorum confirms that this node is the leader. Cancel-safe.
-pub(super) async fn renew(active_member: &ActiveMember, request: RenewRequest) -> RenewReply {
+pub(super) async fn renew(
+    active_member: &ActiveMember,
+    request: RenewRequest,
+    load: Option<LoadReport>,
+) -> RenewReply {
     let renewal = Renewal {
         member: NodeId(request.node),
         incarnation: Incarnation(request.incarnation),
@@ -32,7 +37,7 @@ pub(super) async fn renew(active_member: &ActiveMember, request: RenewRequest) -
     };
     let role = active_member.raft.standing().borrow().role;
     let outcome = if role.is_leader {
-        match active_member.leader.renew(renewal).await {
+        match active_member.leader.renew(renewal, load).await {
             Answer::Granted(grant) => Outcome::Granted(Granted {
                 epoch: grant.epoch.0,
                 settled: grant.settled.0,

@@ -27,7 +27,7 @@ use crate::node::member::{ActiveMember, Leaver, MemberContext, Proposer};
 use crate::rpc::control::bootstrap::{write_admin_port, write_report};
 use crate::rpc::control::departures::{FollowerList, StopNotice};
 use crate::rpc::control::probe::Probe;
-use crate::rpc::control::{contacts, from_wire, list_followers, process, to_wire};
+use crate::rpc::control::{contacts, from_wire, list_followers, load, process, to_wire};
 use crate::rpc::control_proto::commit_reply::Outcome as CommitOutcome;
 use crate::rpc::control_proto::control_server::Control;
 use crate::rpc::control_proto::enter_reply::Outcome as Reply;
@@ -312,7 +312,7 @@ impl Control for Service {
 
     async fn renew(&self, request: Request<RenewRequest>) -> Result<Response<RenewReply>, Status> {
         self.shared.gate.admit(&request, Whom::Nodes)?;
-        let (_, connection, request) = request.into_parts();
+        let (headers, connection, request) = request.into_parts();
         let active_member = self.active_member()?;
         active_member.check_name(NodeId(request.node), &connection)?;
         if from_wire(&request.cluster) != Some(active_member.ident.cluster.0) {
@@ -321,7 +321,9 @@ impl Control for Service {
                 "this node belongs to cluster {cluster}"
             )));
         }
-        Ok(Response::new(grant::renew(&active_member, request).await))
+        Ok(Response::new(
+            grant::renew(&active_member, request, load::read(&headers)).await,
+        ))
     }
 
     async fn settle(

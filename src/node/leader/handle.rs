@@ -3,6 +3,7 @@
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::ids::NodeId;
+use crate::topology::leader::LoadReport;
 use crate::topology::leader::event::{Answer, Removal, Settled};
 use crate::topology::lease::Renewal;
 use crate::topology::model::member::MAX_MEMBERS;
@@ -12,7 +13,7 @@ const MAX_QUEUED_REQUESTS: usize = 4 * MAX_MEMBERS;
 
 /// A request with its response channel.
 pub(super) enum LeaderRequest {
-    Renew(Renewal, oneshot::Sender<Answer>),
+    Renew(Renewal, Option<LoadReport>, oneshot::Sender<Answer>),
     Remove(NodeId, oneshot::Sender<Removal>),
 }
 
@@ -36,11 +37,15 @@ impl LeaderHandle {
     }
 
     /// Requests a lease renewal. Cancel-safe: the response is discarded.
-    pub(in crate::node) async fn renew(&self, renewal: Renewal) -> Answer {
+    pub(in crate::node) async fn renew(
+        &self,
+        renewal: Renewal,
+        load: Option<LoadReport>,
+    ) -> Answer {
         let (response, receiver) = oneshot::channel();
         if self
             .requests
-            .try_send(LeaderRequest::Renew(renewal, response))
+            .try_send(LeaderRequest::Renew(renewal, load, response))
             .is_err()
         {
             return Answer::NotLeader;

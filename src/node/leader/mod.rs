@@ -118,8 +118,19 @@ impl Leader {
             state: &state,
             standing: status,
         };
+        let drained = self.core.drained_member();
         for effect in self.core.turn(&context, event) {
             self.execute(effect, &state);
+        }
+        let name = |id| state.member(id).map(|member| &*member.name);
+        match (drained, self.core.drained_member()) {
+            (None, Some(member)) => {
+                tracing::warn!(%member, name = name(member), "member is starved of CPU, moving its partitions to its peers");
+            }
+            (Some(member), None) if status.leads.is_some() => {
+                tracing::info!(%member, name = name(member), "member is no longer drained");
+            }
+            _ => {}
         }
     }
 
@@ -136,7 +147,10 @@ impl Leader {
         let caller = Caller(self.next_id);
         self.next_id += 1;
         match request {
-            LeaderRequest::Renew(renewal, response) => {
+            LeaderRequest::Renew(renewal, load, response) => {
+                if let Some(report) = load {
+                    self.core.record_load(&renewal, report, self.clock.now());
+                }
                 self.pending_renewals.insert(caller, response);
                 Event::Renew(caller, renewal)
             }

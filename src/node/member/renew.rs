@@ -24,6 +24,7 @@ use crate::rpc::control_proto::renew_reply::Outcome;
 use crate::rpc::control_proto::{RenewRequest, Unheard};
 use crate::rpc::pipeline::Target;
 use crate::topology::connections::Connections;
+use crate::topology::leader::LoadReport;
 use crate::topology::leader::event::Answer;
 use crate::topology::lease::{Grant, Lease, Renewal};
 use crate::topology::model::timing::LEASE_MS;
@@ -43,6 +44,8 @@ pub(in crate::node) struct Renewer {
     clock: Clock,
     node_lease: SharedLease,
     inner: Mutex<RenewalState>,
+    /// `None` until it has been measured.
+    load: Mutex<Option<LoadReport>>,
     wakeup: Notify,
     metrics: Metrics,
 }
@@ -85,6 +88,7 @@ impl Renewer {
             clock,
             node_lease: SharedLease::default(),
             inner: Mutex::default(),
+            load: Mutex::default(),
             wakeup: Notify::new(),
             metrics: Metrics::register(registry),
         }
@@ -199,6 +203,15 @@ impl Renewer {
         self.update_lease(&mut inner, |lease| lease.connects(connections));
         drop(inner);
         self.wakeup.notify_one();
+    }
+
+    /// Sets the report on this node's load, which the next regular renewal carries.
+    pub(in crate::node) fn report_load(&self, load: LoadReport) {
+        *self.load.lock() = Some(load);
+    }
+
+    fn load(&self) -> Option<LoadReport> {
+        *self.load.lock()
     }
 
     fn record_grant(&self, grant: &Grant) {
@@ -340,7 +353,7 @@ impl RenewalClient {
     /// Renews with the local leader task. Returns whether the lease was granted; `None` without a decision.
     async fn renew_locally(&self, renewal: Renewal) -> Option<bool> {
         let leader: &LeaderHandle = &self.active_member.leader;
-        match leader.renew(renewal).await {
+        match leader.renew(renewal, self.shared.renewer.load()).await {
             Answer::Granted(grant) => {
                 self.record_grant(&grant);
                 return Some(true);
@@ -371,7 +384,12 @@ impl RenewalClient {
             keeps_to: renewal.connections.keeps_to.0,
             wanted_connections: renewal.connections.wanted,
         };
-        let reply = match self.client.renew(&target, request, timeout).await {
+        let load = self.shared.renewer.load();
+        let reply = match self
+            .client
+            .renew_with_load(&target, request, load, timeout)
+            .await
+        {
             Ok(reply) => reply,
             Err(error) => {
                 tracing::debug!(%error, "failed to renew lease");

@@ -4,6 +4,7 @@ pub(crate) mod bootstrap;
 pub(crate) mod contacts;
 pub(crate) mod departures;
 pub(crate) mod leader;
+pub(crate) mod load;
 pub(crate) mod probe;
 pub(crate) mod renewal;
 pub(crate) mod seed_monitor;
@@ -27,6 +28,7 @@ use super::control_proto::{
 
 use crate::ids::{Epoch, NodeId};
 use crate::net::{Connection, Expiry, is_other_name};
+use crate::topology::leader::LoadReport;
 use crate::topology::model::member::MemberRecord;
 use crate::topology::state::State;
 
@@ -324,6 +326,21 @@ impl KeptClient {
         request: RenewRequest,
         timeout: Duration,
     ) -> Result<RenewReply, Unanswered> {
+        self.renew_with_load(target, request, None, timeout).await
+    }
+
+    /// As [`renew`](Self::renew), and reports the member's load.
+    pub(crate) async fn renew_with_load(
+        &self,
+        target: &Target,
+        request: RenewRequest,
+        report: Option<LoadReport>,
+        timeout: Duration,
+    ) -> Result<RenewReply, Unanswered> {
+        let mut request = tonic::Request::new(request);
+        if let Some(report) = report {
+            load::write(report, request.metadata_mut());
+        }
         let cached = self.open.lock().clone();
         let cached = cached.filter(|(cached, _, expiry)| cached == target && !expiry.is_due());
         let attempt = async {

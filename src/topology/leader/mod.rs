@@ -8,6 +8,7 @@
 //! - `term`: per-term state.
 //! - `decide`: the autopilot, which chooses the next step using `inputs`, `voters` and `removal`.
 //! - `reader`: assignment of the change reader and its spare.
+//! - `slow_member`: draining of a member that is starved of CPU.
 //! - `pending_removals`: removals requested by operators.
 //! - `successor`: the target of the leadership transfer at shutdown.
 //!
@@ -21,6 +22,7 @@ mod pending_removals;
 mod reader;
 mod removal;
 mod settings;
+mod slow_member;
 mod successor;
 mod term;
 mod voters;
@@ -29,10 +31,12 @@ use self::event::{About, Answer, Outcome, Question, Removal, Settled};
 pub use self::event::{Around, Caller, Effect, Event, Standing};
 pub use self::pending_removals::{REMOVAL_MAX_MS, REMOVALS_MAX};
 pub use self::settings::Settings;
+pub(crate) use self::slow_member::LoadReport;
 pub use self::successor::heir;
 use self::term::Term;
 pub use self::voters::may_give_vote;
-use crate::ids::NodeId;
+use crate::ids::{Millis, NodeId};
+use crate::topology::lease::Renewal;
 
 /// The duration of a Raft tick, the unit of time since last contact.
 pub const TICK_MS: u64 = 100;
@@ -123,6 +127,19 @@ impl Leader {
             }
         }
         effects
+    }
+
+    /// Records the load that a member has reported with `renewal`. Ignored unless this node is the leader.
+    pub(crate) fn record_load(&mut self, renewal: &Renewal, report: LoadReport, now: Millis) {
+        if let Some(term) = &mut self.term {
+            term.slow_members
+                .record(renewal.member, renewal.incarnation, report, now);
+        }
+    }
+
+    /// The member that this leader keeps without partitions because it is slow.
+    pub(crate) fn drained_member(&self) -> Option<NodeId> {
+        self.term.as_ref()?.slow_members.drained()
     }
 
     /// Starts or ends a term to match the Raft status.

@@ -10,6 +10,7 @@ use super::mistake::Mistake;
 use super::pending_removals::{RemovalStep, Removals};
 use super::reader;
 use super::settings::Settings;
+use super::slow_member::SlowMembers;
 use crate::ids::{Epoch, Millis, NodeId};
 use crate::topology::commands::{AbortRun, Command, FailOver};
 use crate::topology::connections;
@@ -19,6 +20,9 @@ use crate::topology::state::State;
 
 /// The maximum number of pending renewals per member.
 const MAX_PENDING_RENEWALS: usize = 4;
+
+/// How long a new leader waits for the first renewals before it gives partitions to a member that has none.
+const FIRST_RENEWALS_MS: u64 = 2_000;
 
 /// Returns the failover that `step` proposes, if any. Both failure detection and removal propose failovers.
 fn proposed_failover(step: &Step) -> Option<&FailOver> {
@@ -38,6 +42,7 @@ pub(super) struct Term {
     pending_renewals: BTreeMap<NodeId, Vec<(Caller, Renewal)>>,
     last_renewals: LastRenewals,
     pub(super) removals: Removals,
+    pub(super) slow_members: SlowMembers,
     /// The step in flight, and its removal request, if any.
     step: Option<(Step, Option<RemovalStep>)>,
     /// The time of the last failover or aborted move.
@@ -63,6 +68,7 @@ impl Term {
             pending_renewals: BTreeMap::new(),
             last_renewals: LastRenewals::new(),
             removals: Removals::default(),
+            slow_members: SlowMembers::default(),
             step: None,
             failed_over: None,
             balanced_epoch: None,
@@ -213,9 +219,18 @@ impl Term {
         {
             return None;
         }
+        if self.slow_members.update(now, state) {
+            self.balanced_epoch = None;
+        }
+        let placement = self.slow_members.for_placement(state);
+        let context = &Around {
+            state: &placement,
+            ..*context
+        };
+        // A failover may need the drained member.
         let command = self.fail_over(now, state, settings);
         let command = command.or_else(|| reader::assign(state, me));
-        let command = command.or_else(|| self.end_moves(now, state, settings, effects));
+        let command = command.or_else(|| self.end_moves(now, &placement, settings, effects));
         let command = command.or_else(|| self.lower_down(now, state, settings));
         let command = command.or_else(|| self.share_connections(state, settings));
         let step = match command {
@@ -280,7 +295,9 @@ impl Term {
             None => Ok(decide(&facts)),
         };
         let next = match next {
-            Ok(Next::Step(step)) if has_lease(&step) => Ok(Next::Wait),
+            Ok(Next::Step(step)) if has_lease(&step) || self.is_premature(&step, now, state) => {
+                Ok(Next::Wait)
+            }
             next => next,
         };
         self.caught_up.retain(|id, _| caught_up.contains(id));
@@ -299,6 +316,20 @@ impl Term {
             }
             Next::Wait => None,
         }
+    }
+
+    /// Whether `step` could undo a drain by the previous leader, because the members have not reported their load yet.
+    fn is_premature(&self, step: &Step, now: Millis, state: &State) -> bool {
+        let up = || {
+            state
+                .members()
+                .map(|member| member.id)
+                .filter(|id| state.is_up(*id))
+        };
+        matches!(step, Step::Propose(Command::PrepareMoves(_)))
+            && now.since(self.since) < FIRST_RENEWALS_MS
+            && up().any(|id| !self.last_renewals.contains_key(&id))
+            && up().any(|id| state.table().owned_by(id) == 0)
     }
 
     /// Plans the failover of a member that has exceeded the down timeout.

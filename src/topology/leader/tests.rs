@@ -1,6 +1,7 @@
 //! Tests that drive the leader state machine with events and check its effects.
 
 mod removal_failover;
+mod slow_member;
 mod timing;
 
 use super::decide::Step;

@@ -203,17 +203,17 @@ impl State {
             let to = target[partition]
                 .owner
                 .filter(|to| assignment.owner != Some(*to));
-            // A leaving owner has a deadline, so later waves could run out of time.
-            let is_owner_leaving = assignment
-                .owner
-                .is_some_and(|id| has_status(self, id, MemberStatus::Leaving));
-            let Some(to) = to.filter(|_| is_owner_leaving || moved < max) else {
+            // A leaving owner has a deadline, and a drained one, which has no weight, delays every request.
+            let owner = assignment.owner.and_then(|id| self.member(id));
+            let is_urgent = owner
+                .is_some_and(|owner| owner.status == MemberStatus::Leaving || owner.weight == 0);
+            let Some(to) = to.filter(|_| is_urgent || moved < max) else {
                 continue;
             };
             if !assignment.owner.is_some_and(can_transfer) {
                 return None;
             }
-            moved += usize::from(!is_owner_leaving);
+            moved += usize::from(!is_urgent);
             planned.push((partition, to));
         }
         let run = |(first, count, to)| MoveRun { first, count, to };

@@ -11,6 +11,7 @@ mod lost_nodes;
 mod members;
 mod partitions;
 mod restarts;
+mod slow_node;
 mod soak;
 mod stalled_disk;
 mod stopping_node;

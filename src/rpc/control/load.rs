@@ -1,0 +1,22 @@
+//! The header that carries a member's load with its lease renewal. Older releases neither send nor read it.
+
+use tonic::metadata::MetadataMap;
+
+use crate::topology::leader::LoadReport;
+
+const STALL_HEADER: &str = "gcache-stall-ms";
+const BUSY_HEADER: &str = "gcache-busy-percent";
+
+pub(super) fn write(report: LoadReport, headers: &mut MetadataMap) {
+    headers.insert(STALL_HEADER, report.stall_ms.into());
+    headers.insert(BUSY_HEADER, report.busy_percent.into());
+}
+
+/// Returns `None` if the report is missing or malformed.
+pub(crate) fn read(headers: &MetadataMap) -> Option<LoadReport> {
+    let number = |name| headers.get(name)?.to_str().ok()?.parse().ok();
+    Some(LoadReport {
+        stall_ms: number(STALL_HEADER)?,
+        busy_percent: number(BUSY_HEADER)?,
+    })
+}

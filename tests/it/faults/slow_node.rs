@@ -1,0 +1,66 @@
+//! A node that gets so little CPU time that every request waits for it, but that keeps its lease.
+
+use std::time::Duration;
+
+use gcache::topology::model::member::MemberStatus;
+use nix::sys::signal::Signal::{SIGCONT, SIGSTOP};
+use tokio::time::sleep;
+
+use crate::harness::grown::Grown;
+use crate::harness::setup::{group, value};
+use crate::testkit::process::Process;
+use crate::testkit::processes::name;
+use crate::testkit::wait::until;
+
+/// Lets a process run for a fifth of the time, without using a CPU that other tests need.
+async fn starve(process: &Process) {
+    loop {
+        process.signal(SIGSTOP);
+        sleep(Duration::from_millis(130)).await;
+        process.signal(SIGCONT);
+        sleep(Duration::from_millis(30)).await;
+    }
+}
+
+async fn assert_rows(cluster: &Grown) {
+    for row in 0..50 {
+        let answer = cluster.get(0, &format!("/v1/scores/key-{row}")).await;
+        answer.assert_value(&value(row));
+    }
+}
+
+#[tokio::test]
+async fn a_starved_node_is_drained_and_gets_its_partitions_back() {
+    let cluster = Grown::start(3, 1).await;
+    cluster.apply(&group("scores", "ttl = '1h'")).await;
+    let slow = (cluster.leader().await + 1) % 3;
+    assert_rows(&cluster).await;
+    let drained = async {
+        let state = cluster.until_state("the slow node is up without partitions", |state| {
+            let member = state.members().find(|it| *it.name == name(slow)).unwrap();
+            let seen = (member.status, state.table().owned_by(member.id));
+            (seen == (MemberStatus::Up, 0))
+                .then_some(())
+                .ok_or(format!("{seen:?}"))
+        });
+        state.await;
+        until("the leader logs the cause", async || {
+            let logs: String = (0..3).map(|node| cluster.process(node).stderr()).collect();
+            logs.contains("member is starved of CPU")
+                .then_some(())
+                .ok_or(logs)
+        })
+        .await;
+        assert_rows(&cluster).await;
+        let doctor = cluster.operate(&["doctor"]).await;
+        let expected = format!("{} owns no partitions", name(slow));
+        assert!(doctor.stdout.contains(&expected), "{doctor:?}");
+    };
+    tokio::select! {
+        () = starve(cluster.process(slow)) => {}
+        () = drained => {}
+    }
+    cluster.process(slow).signal(SIGCONT);
+    cluster.until_balanced().await;
+    assert_rows(&cluster).await;
+}
