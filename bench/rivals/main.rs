@@ -41,7 +41,7 @@ use crate::testkit::process::GCACHE;
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-/// Compare gcache with nginx → memcached, groupcache, Redis, Valkey, twemproxy and PostgreSQL on this machine.
+/// Compare gcache with nginx → memcached, groupcache, Redis, Valkey and PostgreSQL on this machine.
 #[derive(Debug, Parser)]
 struct Args {
     /// Run only this part
@@ -59,10 +59,10 @@ struct Args {
     /// Run the main cases in short rounds, without cold misses, the stampede and the hot key: 6 minutes at most
     #[arg(long)]
     quick: bool,
-    /// Number of rounds [default: 5, for hits 7, with --quick 3]
+    /// Number of rounds [default: 5, for hits 6 or more, with --quick 3]
     #[arg(long)]
     repeats: Option<usize>,
-    /// Seconds per server and round; only hits uses a fraction [default: 3, with --quick 1, for hits 0.6]
+    /// Seconds per server and round; only hits uses a fraction [default: 3, with --quick 1, for hits 2]
     #[arg(long, value_parser = seconds)]
     seconds: Option<Duration>,
     /// Number of wrk threads
@@ -103,7 +103,7 @@ enum Part {
     Stampede,
     /// One hot key, with and without the near cache
     Hot,
-    /// Cost of hits over HTTP and RESP, with and without the near cache; runs only when named, and has its own report
+    /// Cost of hits and misses in `serve` and in clusters with mTLS; runs only when named, and has its own report
     Hits,
 }
 

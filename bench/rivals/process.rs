@@ -34,7 +34,7 @@ pub(crate) fn find(name: &str) -> anyhow::Result<PathBuf> {
         format!(
             "{name} is missing: ./justw bench-rivals installs all on Debian; elsewhere install nginx, memcached, \
              Redis, wrk, Go and Debian's golang-github-golang-groupcache-dev, or for \
-             --only hits also Valkey, twemproxy and Node.js"
+             --only hits also Valkey"
         )
     })
 }

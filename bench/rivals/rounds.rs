@@ -31,12 +31,12 @@ pub(crate) struct Setting {
     pub(crate) workers: usize,
 }
 
-/// One number over another: the median of the rounds' own ratios, and how far they are apart.
+/// One number over another: the median of the rounds' own ratios, and the ends of their middle half.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub(crate) struct Ratio {
     pub(crate) median: f64,
-    pub(crate) lowest: f64,
-    pub(crate) highest: f64,
+    pub(crate) lower: f64,
+    pub(crate) upper: f64,
 }
 
 /// A number of each setting in each round. The higher the better.
@@ -103,14 +103,22 @@ impl Contest {
 }
 
 impl Ratio {
-    /// The median and range of the ratios of all rounds.
+    /// The median and quartiles of the ratios of all rounds. Fewer than four rounds give their whole range.
     pub(crate) fn of(ratios: impl Iterator<Item = f64>) -> Self {
-        let ratios: Vec<f64> = ratios.collect();
+        let mut ratios: Vec<f64> = ratios.collect();
+        ratios.sort_by(f64::total_cmp);
+        let quarter = ratios.len() / 4;
+        let middle = &ratios[quarter..ratios.len() - quarter];
         Self {
             median: median(ratios.iter().copied()),
-            lowest: ratios.iter().copied().fold(f64::INFINITY, f64::min),
-            highest: ratios.iter().copied().fold(0.0, f64::max),
+            lower: middle.first().copied().unwrap_or(f64::NAN),
+            upper: middle.last().copied().unwrap_or(f64::NAN),
         }
+    }
+
+    /// Whether the middle half of the rounds is within 10% of the median.
+    pub(crate) fn is_stable(self) -> bool {
+        self.lower >= 0.9 * self.median && self.upper <= 1.1 * self.median
     }
 }
 
@@ -118,10 +126,10 @@ impl fmt::Display for Ratio {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {
             median,
-            lowest,
-            highest,
+            lower,
+            upper,
         } = self;
-        write!(f, "{median:.2} × ({lowest:.2} to {highest:.2})")
+        write!(f, "{median:.2} × ({lower:.2} to {upper:.2})")
     }
 }
 

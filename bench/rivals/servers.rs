@@ -28,8 +28,6 @@ pub(crate) mod kind {
     pub(super) const CEILING: u8 = 6;
     pub(super) const REDIS: u8 = 7;
     pub(super) const MADE_UP: u8 = 8;
-    /// 9 is for clients.
-    pub(crate) const TWEMPROXY: u8 = 12;
 }
 
 /// The one group.
@@ -67,10 +65,20 @@ pub(crate) fn gcache(place: &Place, nodes: usize, origin: &str) -> Builder {
 
 /// Starts a cluster and applies `groups`. Returns once the ring is balanced and every frontend is ready.
 pub(crate) async fn serve(builder: Builder, groups: &str) -> anyhow::Result<Processes> {
-    let cluster = builder.file("groups.toml", groups).spawn();
+    prepare(builder.spawn(), groups).await
+}
+
+/// As [`serve`], for a cluster whose processes have been started.
+pub(crate) async fn prepare(cluster: Processes, groups: &str) -> anyhow::Result<Processes> {
+    cluster.write("groups.toml", groups);
     let starting = async {
         cluster.until_balanced().await;
-        cluster.operate_blocking(&["group", "apply", "groups.toml"])?;
+        let applied = cluster.operate(&["group", "apply", "groups.toml"]).await;
+        ensure!(
+            applied.code == Some(0),
+            "group apply failed: {}",
+            applied.stderr
+        );
         cluster.frontends_ready().await;
         anyhow::Ok(())
     };

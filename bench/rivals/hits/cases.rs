@@ -1,10 +1,9 @@
 //! The cases and their pairings. Neighbors share most of their systems, which saves restarts. Pure.
 
-use super::plan::Measure::{GainKept, Latency, ServerCpu, Throughput, TotalCpu};
+use super::plan::Measure::{Latency, ServerCpu, Throughput};
 use super::plan::Role::{
-    AllKeys, Ceiling, FixedNode, FixedWorkers, Gcache, GcacheWithWrites, Groupcache, MultiGet,
-    NearCache, NearCacheHttp, NearCacheWithWrites, Nginx, Node, OneKey, OneKeyLeased, Postgres,
-    Redis, TenTimesKeys, ThreeNodes, TwelveNodes, Twemproxy, Valkey,
+    AllKeys, Ceiling, FixedNode, FixedWorkers, Gcache, Groupcache, MultiGet, NearCache, Nginx,
+    OneKey, OneKeyLeased, Postgres, Redis, Serve, ThreeNodes, TwelveNodes, Valkey,
 };
 use super::plan::{Case, Client, Dataset, Load, Protocol};
 
@@ -18,25 +17,14 @@ pub(crate) const SMALL: Dataset = Dataset {
     value_bytes: 100,
     is_zipf: false,
     is_padded: true,
+    is_uncached: false,
 };
 
-const LARGE: Dataset = Dataset {
-    keys: 256,
-    value_bytes: 256 << 10,
-    is_zipf: false,
-    is_padded: true,
-};
-
-/// These two have so many keys that a near cache of the default size serves about 90% of the reads.
-const SKEWED: Dataset = Dataset {
-    keys: 190_000,
-    is_zipf: true,
+/// Three nodes with the minimum memory hold about 5% of it.
+const UNCACHED: Dataset = Dataset {
+    keys: 300_000,
+    is_uncached: true,
     ..SMALL
-};
-const LARGE_SKEWED: Dataset = Dataset {
-    keys: 86,
-    is_zipf: true,
-    ..LARGE
 };
 
 const GET: Load = Load {
@@ -68,101 +56,49 @@ const HTTP: Load = Load {
 
 /// The cases of `--only hits`, in the order in which they run.
 pub(crate) fn all() -> Vec<Case> {
-    [http(), resp(), scaling(), near_cache(), large_values()].concat()
+    let (topologies, peers) = ([Serve, ThreeNodes, NearCache], [Valkey, Postgres]);
+    let hits = |id, title, load, measure| {
+        Case::new(id, title, load).pair_all(&topologies, &peers, measure)
+    };
+    let misses = |id, title, load, measure| {
+        let load = Load {
+            dataset: UNCACHED,
+            ..load
+        };
+        Case::new(id, title, load).pair_all(&[Serve, ThreeNodes], &[Postgres], measure)
+    };
+    let lone = Load {
+        connections: 1,
+        ..GET
+    };
+    let crowd = Load {
+        connections: 256,
+        ..HTTP
+    };
+    vec![
+        Case::new("get", "GET", GET).pair_all(
+            &[Serve, ThreeNodes, NearCache, TwelveNodes],
+            &peers,
+            ServerCpu,
+        ),
+        hits("pipelined", "Depth 16", PIPELINED, ServerCpu),
+        hits("mget", "MGET of 100", MGET, ServerCpu),
+        hits("lone", "Lone hit", lone, Throughput),
+        Case::new("http", "HTTP GET", HTTP).pair(Serve, Nginx, ServerCpu),
+        Case::new("http-256", "HTTP GET, 256 connections", crowd).pair(
+            Gcache,
+            FixedWorkers,
+            Throughput,
+        ),
+        misses("miss", "GET, miss", GET, ServerCpu),
+        misses("lone-miss", "Lone miss", lone, Throughput),
+    ]
 }
 
 /// Every name that `--case` accepts with `--only hits`.
 pub(crate) fn ids() -> Vec<&'static str> {
     let cases = all().into_iter().map(|case| case.id);
     cases.chain([INVALIDATION, MEMORY]).collect()
-}
-
-fn http() -> Vec<Case> {
-    let case = |id, title, connections| {
-        let load = Load {
-            connections,
-            ..HTTP
-        };
-        Case::new(id, title, load)
-            .pair(Gcache, FixedWorkers, ServerCpu)
-            .pair(Gcache, FixedWorkers, Throughput)
-    };
-    vec![
-        case("http-1", "HTTP GET, 1 connection", 1),
-        case("http-16", "HTTP GET, 16 connections", 16),
-        case("http", "HTTP GET, 64 connections", 64)
-            .pair(Gcache, Nginx, ServerCpu)
-            .pair(Gcache, Nginx, Throughput)
-            .pair(Gcache, Postgres, ServerCpu),
-        case("http-256", "HTTP GET, 256 connections", 256).pair(Gcache, Nginx, Throughput),
-    ]
-}
-
-fn resp() -> Vec<Case> {
-    let node_js = Load {
-        client: Client::NodeJs,
-        connections: 1,
-        depth: 32,
-        ..GET
-    };
-    let lone = Load {
-        connections: 1,
-        ..GET
-    };
-    vec![
-        Case::new("get", "RESP GET", GET)
-            .pair(Gcache, Valkey, ServerCpu)
-            .pair(Gcache, Twemproxy, ServerCpu),
-        Case::new("pipelined", "RESP, depth 16", PIPELINED)
-            .pair(Gcache, Valkey, ServerCpu)
-            .pair(Gcache, Twemproxy, ServerCpu)
-            .pair(Gcache, Postgres, ServerCpu),
-        Case::new("mget", "MGET of 100", MGET).pair(Gcache, Valkey, ServerCpu),
-        Case::new("nodejs", "Node.js, 32 in flight", node_js).pair(Gcache, Postgres, TotalCpu),
-        Case::new("lone", "One read at a time", lone)
-            .with(&[Gcache, NearCache, NearCacheHttp, Valkey])
-            .pair(NearCache, Postgres, Throughput)
-            .pair(NearCacheHttp, Postgres, Throughput),
-    ]
-}
-
-fn scaling() -> Vec<Case> {
-    let sizes = [Gcache, ThreeNodes, TwelveNodes, TenTimesKeys];
-    vec![
-        Case::new("scale-get", "RESP GET by cluster size", GET).with(&sizes),
-        Case::new("scale-pipelined", "Depth 16 by cluster size", PIPELINED).with(&sizes),
-        Case::new("node", "Node alone, 50 × 16", LOOKUPS).pair(Node, Redis, ServerCpu),
-    ]
-}
-
-fn near_cache() -> Vec<Case> {
-    let case = |id, title, load| {
-        let load = Load {
-            dataset: SKEWED,
-            ..load
-        };
-        Case::new(id, title, load).with(&[NearCache, Gcache])
-    };
-    let with_writes = |case: Case| case.pair(NearCacheWithWrites, GcacheWithWrites, GainKept);
-    vec![
-        with_writes(case("near-http", "HTTP GET, near cache", HTTP))
-            .pair(NearCache, Nginx, ServerCpu)
-            .pair(NearCache, Postgres, ServerCpu),
-        with_writes(case("near-get", "RESP GET, near cache", GET))
-            .pair(NearCache, Valkey, ServerCpu),
-        with_writes(case("near-pipelined", "Depth 16, near cache", PIPELINED))
-            .pair(NearCache, Valkey, ServerCpu),
-        case("near-mget", "MGET of 100, near cache", MGET).pair(NearCache, Valkey, ServerCpu),
-    ]
-}
-
-fn large_values() -> Vec<Case> {
-    let case = |id, title, dataset| Case::new(id, title, Load { dataset, ..HTTP });
-    vec![
-        case("large", "256 KiB values", LARGE).pair(Gcache, Nginx, ServerCpu),
-        case("near-large", "256 KiB values, near cache", LARGE_SKEWED)
-            .pair(NearCache, Nginx, ServerCpu),
-    ]
 }
 
 /// The cases of `--only http`. Each varies one parameter of 64 connections, 10,000 keys and 100 B values.

@@ -1,4 +1,4 @@
-//! An SVG chart of every ratio and its range. Pure.
+//! An SVG chart of every ratio and its spread. Pure.
 //!
 //! The chart has its own background, so it is legible whatever the theme of the page around it.
 
@@ -41,8 +41,7 @@ pub(crate) fn draw(outcomes: &[Outcome<'_>]) -> String {
     format!(
         "<svg xmlns='http://www.w3.org/2000/svg' width='{WIDTH}' height='{height}' viewBox='0 0 {WIDTH} {height}'>\n\
          <style>{STYLE}</style>\n<rect class='page' width='100%' height='100%'/>\n\
-         <text class='head' x='{MARGIN}' y='24'>gcache divided by its peer: median and range of the rounds. \
-         PostgreSQL is never pipelined.</text>\n{}{rows}</svg>\n",
+         <text class='head' x='{MARGIN}' y='24'>gcache divided by its peer: median and middle half of the rounds</text>\n{}{rows}</svg>\n",
         axis(height - MARGIN / 2.0)
     )
 }
@@ -71,7 +70,7 @@ fn axis(bottom: f64) -> String {
 
 fn row(outcome: &Outcome<'_>, y: f64) -> String {
     let ratio = outcome.ratio;
-    let [lowest, median, highest] = [ratio.lowest, ratio.median, ratio.highest].map(position);
+    let [lowest, median, highest] = [ratio.lower, ratio.median, ratio.upper].map(position);
     let (middle, figures_x) = (y - 4.0, EQUAL_X + HALF_WIDTH + MARGIN);
     format!(
         "<text x='{MARGIN}' y='{y:.0}'>{}</text><text x='{PEER_X}' y='{y:.0}'>{}</text>\

@@ -1,6 +1,6 @@
 //! Starts a gcache cluster in front of PostgreSQL, warms its cache and reads its metrics.
 
-use std::sync::Arc;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
@@ -9,13 +9,14 @@ use tokio::time::timeout;
 
 use super::connection::Resp;
 use super::plan::{DEFAULT_WORKERS, Dataset};
-use super::rows::{self, Chooser, Rows};
+use super::rows::{self, Rows};
 use crate::node;
 use crate::place::Place;
 use crate::servers::{self};
+use crate::testkit::address::{ADMIN, RESP};
 use crate::testkit::http::get_text;
 use crate::testkit::metrics;
-use crate::testkit::processes::Processes;
+use crate::testkit::processes::{Processes, name};
 use crate::testkit::resp::ENABLE;
 
 /// For filling the caches.
@@ -32,16 +33,31 @@ const ENTRY_OVERHEAD_BYTES: usize = 200;
 /// Passes over all rows, after which the nodes must hold them all.
 const MAX_FILLS: usize = 5;
 
-/// Reads per key that bring a near cache with eviction to its steady state.
-const WARM_UP_READS_PER_KEY: usize = 20;
+/// Passes that fill the near cache, which admits only keys that are read repeatedly.
+const NEAR_CACHE_PASSES: usize = 20;
+
+const MINIMUM_MEMORY: &str = "node.memory=1MiB";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Shape {
     pub(super) nodes: usize,
+    /// Without any, the node is a `gcache serve`.
     pub(super) frontends: usize,
+    pub(super) has_mtls: bool,
     pub(super) has_near_cache: bool,
     /// Whether `hot.max_age` lets frontends serve hot keys.
     pub(super) leases_hot_keys: bool,
+}
+
+impl Shape {
+    /// One node and one frontend.
+    pub(super) const PLAIN: Self = Self {
+        nodes: 1,
+        frontends: 1,
+        has_mtls: false,
+        has_near_cache: false,
+        leases_hot_keys: false,
+    };
 }
 
 pub(super) struct Cluster {
@@ -63,7 +79,50 @@ fn groups(dataset: Dataset, has_near_cache: bool) -> String {
     servers::GROUPS.replace("table = 'rows'", &table) + &format!("near_cache = {has_near_cache}\n")
 }
 
+/// Starts the processes of a cluster.
+async fn spawn(mut processes: Processes, shape: Shape) -> Processes {
+    if shape.has_mtls {
+        processes.must(&["certs", "new", "certs"]).await;
+        processes.set_nodes.push("tls.bundle=certs/node.pem".into());
+        processes
+            .set_frontends
+            .push("tls.bundle=certs/frontend.pem".into());
+        processes.bundle = Some("certs/operator.pem");
+    }
+    if shape.frontends == 0 {
+        let (host, origin) = (processes.hosts[0].to_string(), processes.origin.clone());
+        processes.set.append(&mut processes.set_nodes);
+        processes.run_as(
+            0,
+            &[],
+            &[
+                "serve",
+                "--id",
+                &name(0),
+                "--host",
+                &host,
+                "--origin",
+                &origin,
+            ],
+        );
+    } else {
+        processes.run_all();
+        (0..shape.frontends).for_each(|_| processes.front());
+    }
+    processes
+}
+
 impl Cluster {
+    /// A port of the first process that serves clients.
+    pub(super) fn address(&self, port: u16) -> SocketAddr {
+        let mut address = match self.shape.frontends {
+            0 => self.processes.grpc(0),
+            _ => self.processes.http(0),
+        };
+        address.set_port(port);
+        address
+    }
+
     /// Returns once the partitions are balanced and every frontend is ready.
     pub(super) async fn start(
         place: &Place,
@@ -72,19 +131,20 @@ impl Cluster {
         origin: &str,
         dataset: Dataset,
     ) -> anyhow::Result<Self> {
-        let mut builder = servers::gcache(place, shape.nodes, origin)
-            .frontends(shape.frontends)
-            .set(&[ENABLE]);
+        let mut builder = servers::gcache(place, shape.nodes, origin).set(&[ENABLE]);
         if workers != DEFAULT_WORKERS {
             builder = builder.set(&[format!("process.workers={workers}")]);
         }
         if shape.leases_hot_keys {
             builder = builder.set(&["hot.max_age=500ms"]);
         }
-        if dataset.keys * (dataset.value_bytes + ENTRY_OVERHEAD_BYTES) > MAX_DEFAULT_BYTES {
+        if dataset.is_uncached {
+            builder = builder.set_nodes(&[MINIMUM_MEMORY]);
+        } else if dataset.keys * (dataset.value_bytes + ENTRY_OVERHEAD_BYTES) > MAX_DEFAULT_BYTES {
             builder = builder.set_nodes(&[servers::AMPLE_MEMORY]);
         }
-        let processes = servers::serve(builder, &groups(dataset, shape.has_near_cache)).await?;
+        let processes = spawn(builder.build(), shape).await;
+        let processes = servers::prepare(processes, &groups(dataset, shape.has_near_cache)).await?;
         let id = processes.state().await.cluster().to_string();
         Ok(Self {
             processes,
@@ -94,7 +154,7 @@ impl Cluster {
     }
 
     pub(super) async fn counters(&self) -> anyhow::Result<Counters> {
-        let frontend = get_text(self.processes.frontend_admin(0), "/metrics").await?;
+        let frontend = get_text(self.address(ADMIN), "/metrics").await?;
         let total = |name| metrics::sum(&frontend, name, &[]);
         let mut loaded_keys = 0.0;
         for index in 0..self.shape.nodes {
@@ -109,8 +169,8 @@ impl Cluster {
         })
     }
 
-    /// Reads all rows until none is loaded any more. Then warms up the near cache, which the scans have left unskewed.
-    pub(super) async fn fill(&self, rows: &Arc<Rows>) -> anyhow::Result<()> {
+    /// Reads all rows until none is loaded any more. Then fills the near cache.
+    pub(super) async fn fill(&self, rows: &Rows) -> anyhow::Result<()> {
         let keys = rows.dataset.keys;
         for _ in 0..MAX_FILLS {
             let loaded_before = self.counters().await?.loaded_keys;
@@ -119,9 +179,13 @@ impl Cluster {
                 continue;
             }
             if self.shape.has_near_cache {
-                let chooser = Chooser::new(Arc::clone(rows));
-                let chosen = (0..WARM_UP_READS_PER_KEY * keys).map(move |_| chooser.choose());
-                self.read(rows, chosen.collect()).await?;
+                self.read(
+                    rows,
+                    (0..NEAR_CACHE_PASSES * keys)
+                        .map(|_| rows.choose())
+                        .collect(),
+                )
+                .await?;
             }
             return Ok(());
         }
@@ -130,7 +194,7 @@ impl Cluster {
 
     async fn read(&self, rows: &Rows, chosen: Vec<usize>) -> anyhow::Result<()> {
         let filler = async |chosen: &[usize]| {
-            let mut connection = Resp::open(self.processes.resp(0), rows).await?;
+            let mut connection = Resp::open(self.address(RESP), rows).await?;
             for chosen in chosen.chunks(FILL_BYTES.div_ceil(rows.dataset.value_bytes)) {
                 connection.queue_read(rows, chosen.iter().copied());
                 connection.exchange().await?;

@@ -13,14 +13,14 @@ use crate::testkit::resp::shown;
 /// Room for the head of an HTTP response.
 const HEAD_BYTES: usize = 1024;
 
-struct Socket {
-    stream: TcpStream,
-    request: Vec<u8>,
+pub(super) struct Socket {
+    pub(super) stream: TcpStream,
+    pub(super) request: Vec<u8>,
     received: Vec<u8>,
 }
 
 impl Socket {
-    async fn open(server: SocketAddr) -> anyhow::Result<Self> {
+    pub(super) async fn open(server: SocketAddr) -> anyhow::Result<Self> {
         let stream = TcpStream::connect(server).await?;
         stream.set_nodelay(true)?;
         Ok(Self {
@@ -37,6 +37,23 @@ impl Socket {
         self.received.clear();
         // A read that does not fill the buffer tells tokio that the socket is empty, which saves a system call.
         self.received.reserve(response_bytes + 1);
+        Ok(())
+    }
+
+    /// Sends the request, and checks that the response is exactly `expected`.
+    pub(super) async fn exchange(&mut self, mut expected: &[u8]) -> anyhow::Result<()> {
+        self.send(expected.len()).await?;
+        while !expected.is_empty() {
+            self.receive().await?;
+            let received = &mut self.received;
+            let Some(rest) = expected.strip_prefix(&received[..]) else {
+                let pairs = received.iter().zip(expected);
+                let equal = pairs.take_while(|(a, b)| a == b).count();
+                bail!("unexpected reply: {}", shown(&received[equal..]));
+            };
+            expected = rest;
+            received.clear();
+        }
         Ok(())
     }
 
@@ -83,28 +100,9 @@ impl Resp {
         }
     }
 
-    pub(super) fn queue_invalidation(&mut self, rows: &Rows, row: usize) {
-        let request = &mut self.socket.request;
-        request.extend_from_slice(b"*2\r\n$3\r\nDEL\r\n");
-        push_bulk(request, &self.key_prefix, rows.key(row));
-        self.expected.extend_from_slice(b":1\r\n");
-    }
-
     /// Sends the queued commands and checks their replies.
     pub(super) async fn exchange(&mut self) -> anyhow::Result<()> {
-        let mut expected = &self.expected[..];
-        self.socket.send(expected.len()).await?;
-        while !expected.is_empty() {
-            self.socket.receive().await?;
-            let received = &mut self.socket.received;
-            let Some(rest) = expected.strip_prefix(&received[..]) else {
-                let pairs = received.iter().zip(expected);
-                let equal = pairs.take_while(|(a, b)| a == b).count();
-                bail!("unexpected reply: {}", shown(&received[equal..]));
-            };
-            expected = rest;
-            received.clear();
-        }
+        self.socket.exchange(&self.expected).await?;
         self.expected.clear();
         Ok(())
     }

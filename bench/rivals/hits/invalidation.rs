@@ -19,10 +19,9 @@ use crate::rounds::Scale;
 const HOLDERS: [usize; 3] = [0, 2, 20];
 
 const SHAPE: Shape = Shape {
-    nodes: 1,
     frontends: 20,
     has_near_cache: true,
-    leases_hot_keys: false,
+    ..Shape::PLAIN
 };
 
 /// The time that a sample may take beyond its duration.
@@ -33,7 +32,7 @@ pub(super) async fn measure(
     scale: &Scale,
     duration: Duration,
 ) -> anyhow::Result<Vec<Invalidation>> {
-    let rows = systems.rows(SMALL)?;
+    let rows = systems.rows(SMALL);
     let cluster = systems.cluster(SHAPE, DEFAULT_WORKERS, SMALL).await?;
     let rounds = scale.in_turns(scale.repeats, HOLDERS.len(), async |index| {
         let open = |frontend| Http::open(cluster.processes.http(frontend));

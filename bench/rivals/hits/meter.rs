@@ -18,7 +18,6 @@ use crate::wrk::tools_cpu;
 pub(super) struct Processes {
     /// Neighbors with the same name are reported as one.
     pub(super) servers: Vec<(&'static str, u32)>,
-    pub(super) origin: Option<u32>,
 }
 
 /// A running measurement.
@@ -45,7 +44,7 @@ pub(super) fn with_children(process: u32) -> impl Iterator<Item = u32> {
 impl<'a> Meter<'a> {
     pub(super) fn start(processes: &'a Processes, client: u32) -> Self {
         let parents = processes.servers.iter().map(|(_, id)| *id);
-        let all = parents.chain(processes.origin).flat_map(with_children);
+        let all = parents.flat_map(with_children);
         let clocks = all.chain([client]);
         Self {
             processes,
@@ -82,12 +81,10 @@ impl<'a> Meter<'a> {
             p99_us,
             processes_cpu_us: kinds.collect(),
             client_cpu_us: (self.used_us(self.client) + tools_us) / keys,
-            origin_cpu_us: self.processes.origin.map(per_key),
             ..Sample::default()
         };
         let machine = proc::machine_used().saturating_sub(self.machine);
-        let own_us =
-            sample.servers_cpu_us() + sample.client_cpu_us + sample.origin_cpu_us.unwrap_or(0.0);
+        let own_us = sample.servers_cpu_us() + sample.client_cpu_us;
         let other = (machine.as_secs_f64() - own_us * keys / 1e6).max(0.0);
         sample.other_cpu_percent = 100.0 * other / elapsed.as_secs_f64() / cores() as f64;
         Ok(sample)

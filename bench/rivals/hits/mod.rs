@@ -1,4 +1,4 @@
-//! The cost of a hit, against nginx with memcached, Valkey, twemproxy, Redis and PostgreSQL's prepared SELECT.
+//! The cost of a hit and of a miss in the usual topologies, against Valkey, PostgreSQL and nginx with memcached.
 //!
 //! The main measure is keys per CPU second, which depends less than throughput on how clients and servers share the cores.
 
@@ -15,9 +15,11 @@ mod profile;
 mod report;
 mod results;
 mod rows;
+mod sql;
 mod systems;
 mod tools;
 
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -38,10 +40,13 @@ use crate::rounds::{Scale, note};
 use crate::servers::cores;
 
 /// The default number of rounds, and the fewest that are published.
-pub(crate) const ROUNDS: usize = 7;
+pub(crate) const ROUNDS: usize = 6;
+
+/// A case with an unstable ratio gets two more rounds at a time, up to this multiple of its rounds.
+const MAX_ROUNDS_FACTOR: usize = 2;
 
 /// The default duration of a sample.
-pub(crate) const DURATION: Duration = Duration::from_millis(600);
+pub(crate) const DURATION: Duration = Duration::from_secs(2);
 
 /// A case may repeat one of so many samples because they were disturbed. That bounds the run's time on a busy machine.
 const SAMPLES_PER_RETRY: usize = 6;
@@ -52,17 +57,13 @@ const PROFILE_DURATION: Duration = Duration::from_millis(1_200);
 /// A fixed rate is a multiple of this.
 const RATE_STEP: u64 = 1000;
 
-const PROGRAMS: [&str; 7] = [
+const PROGRAMS: [&str; 5] = [
     "setpriv",
     "nginx",
     "memcached",
     "valkey-server",
     "redis-server",
-    "nutcracker",
-    "node",
 ];
-
-const NODE_PACKAGES: &str = "[process.version, ...['redis', 'pg'].map(name => name + ' ' + require(name + '/package.json').version)].join(', ')";
 
 pub(crate) struct Options<'a> {
     pub(crate) gcache: &'a Path,
@@ -93,20 +94,20 @@ pub(crate) async fn measure(options: &Options<'_>) -> anyhow::Result<Results> {
         date: said("date", &["-u", "+%F"]),
         machine: format!("{} cores, {}", cores(), said("uname", &["-sm"])),
         versions: versions(options.gcache, systems.postgres_version()),
-        repeats: options.scale.repeats,
         seconds: options.duration.as_secs_f64(),
         ..Results::default()
     };
     let failures = &mut results.failures;
     for case in cases::all().into_iter().filter(|it| options.wants(it.id)) {
         let id = case.id;
-        let comparing = compare(&mut systems, case, options.scale.repeats, options);
+        let rounds = options.scale.repeats..=MAX_ROUNDS_FACTOR * options.scale.repeats;
+        let comparing = compare(&mut systems, case, rounds, options);
         let compared = attempt(id, failures, comparing).await;
         results.comparisons.extend(compared);
     }
     systems.stop_all();
     if options.wants(cases::INVALIDATION) {
-        let measuring = invalidation::measure(&mut systems, &options.scale, options.duration);
+        let measuring = invalidation::measure(&mut systems, &options.scale, options.duration / 2);
         let measured = attempt(cases::INVALIDATION, failures, measuring).await;
         results.invalidations = measured.unwrap_or_default();
     }
@@ -134,7 +135,7 @@ pub(crate) async fn compare_all(
             continue;
         }
         let rounds = scale.repeats.div_ceil(if has_pairings { 1 } else { 2 });
-        let comparing = compare(&mut systems, case, rounds, options);
+        let comparing = compare(&mut systems, case, rounds..=rounds, options);
         let compared = attempt(id, &mut report.failures, comparing).await;
         report.results.comparisons.extend(compared);
     }
@@ -144,7 +145,7 @@ pub(crate) async fn compare_all(
 /// Runs wrk for a second against each contestant of an external load generator; the other clients warm up in each turn.
 /// Sets a fixed rate to half the throughput of the slowest role, so that none is saturated.
 async fn warm_up(systems: &Systems, case: &mut Case, threads: usize) -> anyhow::Result<()> {
-    if matches!(case.load.client, Client::Rust | Client::NodeJs) {
+    if case.load.client == Client::Rust {
         return Ok(());
     }
     let load = Load {
@@ -180,29 +181,38 @@ async fn attempt<T>(
     measured.ok()
 }
 
+/// Measures the fewest of `rounds`, and more while a ratio is unstable.
 async fn compare(
     systems: &mut Systems,
     mut case: Case,
-    rounds: usize,
+    rounds: RangeInclusive<usize>,
     options: &Options<'_>,
 ) -> anyhow::Result<Comparison> {
     systems.prepare(&case).await?;
     warm_up(systems, &mut case, options.scale.wrk_threads).await?;
-    let (scale, contestants) = (&options.scale, case.contestants());
-    let mut retries = (rounds * contestants.len()).div_ceil(SAMPLES_PER_RETRY);
-    let rounds = scale.in_turns(rounds, contestants.len(), async |index| {
+    let (scale, contestants, load) = (&options.scale, case.contestants(), case.load);
+    let mut retries = (rounds.start() * contestants.len()).div_ceil(SAMPLES_PER_RETRY);
+    let mut turn = async |index: usize| {
         let contestant = contestants[index];
         loop {
-            let sample = systems.sample(contestant, case.load, options.duration);
+            let sample = systems.sample(contestant, load, options.duration);
             let sample = sample.await.with_context(|| contestant.label())?;
             if !sample.is_disturbed() || retries == 0 {
-                return Ok(sample);
+                return anyhow::Ok(sample);
             }
             retries -= 1;
         }
-    });
-    let samples = rounds.await?;
+    };
+    let mut done = *rounds.start();
+    let samples = scale.in_turns(done, contestants.len(), &mut turn).await?;
     let mut comparison = Comparison::new(case, samples);
+    while done < *rounds.end() && !comparison.outcomes().all(|it| it.ratio.is_stable()) {
+        let more = scale.in_turns(2, contestants.len(), &mut turn).await?;
+        for (series, samples) in comparison.series.iter_mut().zip(more) {
+            series.samples.extend(samples);
+        }
+        done += 2;
+    }
     if options.is_profiled {
         profile(systems, &mut comparison).await?;
     }
@@ -254,9 +264,7 @@ fn versions(gcache: &Path, postgres: String) -> Vec<(&'static str, String)> {
         ("memcached", said("memcached", &["-V"])),
         ("Valkey", said("valkey-server", &["--version"])),
         ("Redis", said("redis-server", &["--version"])),
-        ("twemproxy", said("nutcracker", &["--version"])),
         ("PostgreSQL", postgres),
-        ("Node.js", said("node", &["--print", NODE_PACKAGES])),
     ]
 }
 

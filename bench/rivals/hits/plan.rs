@@ -12,10 +12,12 @@ pub(crate) const DEFAULT_WORKERS: usize = 0;
 pub(crate) struct Dataset {
     pub(crate) keys: usize,
     pub(crate) value_bytes: usize,
-    /// Zipf with exponent 0.99, or else uniform.
+    /// Zipf with exponent 0.99, or else uniform. The Rust client is always uniform.
     pub(crate) is_zipf: bool,
     /// Whether zeros pad all keys to one length. The Rust client needs that, and `gcache loadgen` cannot do it.
     pub(crate) is_padded: bool,
+    /// Whether gcache gets so little memory that nearly every read is a miss.
+    pub(crate) is_uncached: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -31,15 +33,13 @@ pub(crate) enum Protocol {
 pub(crate) enum Client {
     /// One thread of this process.
     Rust,
-    /// node-redis or node-postgres.
-    NodeJs,
     /// One wrk for each frontend.
     Wrk { threads: usize },
     /// `gcache loadgen` in an open loop, at this many requests per second.
     Loadgen { rate: u64 },
 }
 
-/// PostgreSQL is never pipelined: it gets `connections` from the Rust client, and `depth` connections from Node.js.
+/// Every system gets the same load: PostgreSQL pipelines its statements too, and reads several keys with `= ANY($1)`.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub(crate) struct Load {
     pub(crate) dataset: Dataset,
@@ -58,16 +58,13 @@ pub(crate) struct Load {
 /// What a contestant stands for in a comparison.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub(crate) enum Role {
+    /// One node and one frontend, without TLS.
     Gcache,
     FixedWorkers,
-    NearCache,
-    NearCacheHttp,
-    GcacheWithWrites,
-    NearCacheWithWrites,
+    Serve,
     ThreeNodes,
+    NearCache,
     TwelveNodes,
-    TenTimesKeys,
-    Node,
     FixedNode,
     MultiGet,
     AllKeys,
@@ -77,7 +74,6 @@ pub(crate) enum Role {
     Ceiling,
     Nginx,
     Valkey,
-    Twemproxy,
     Redis,
     Postgres,
 }
@@ -85,16 +81,12 @@ pub(crate) enum Role {
 impl Role {
     pub(crate) fn name(self) -> &'static str {
         match self {
-            Self::Gcache => "gcache",
+            Self::Gcache => "node and frontend",
             Self::FixedWorkers => "gcache with fixed workers",
-            Self::NearCache => "gcache, near cache",
-            Self::NearCacheHttp => "gcache, near cache over HTTP",
-            Self::GcacheWithWrites => "gcache, 1% writes",
-            Self::NearCacheWithWrites => "gcache, near cache, 1% writes",
-            Self::ThreeNodes => "gcache, 3 nodes",
-            Self::TwelveNodes => "gcache, 12 nodes",
-            Self::TenTimesKeys => "gcache, ten times the keys",
-            Self::Node => "gcache node",
+            Self::Serve => "gcache serve",
+            Self::ThreeNodes => "3 nodes, mTLS",
+            Self::NearCache => "3 nodes, mTLS, near cache",
+            Self::TwelveNodes => "12 nodes, mTLS",
             Self::FixedNode => "gcache node with fixed workers",
             Self::MultiGet => "gcache, 100 keys per request",
             Self::AllKeys => "gcache, all keys",
@@ -104,15 +96,9 @@ impl Role {
             Self::Ceiling => "ceiling (axum)",
             Self::Nginx => "nginx → memcached",
             Self::Valkey => "Valkey",
-            Self::Twemproxy => "twemproxy → Valkey",
             Self::Redis => "Redis",
             Self::Postgres => "PostgreSQL",
         }
-    }
-
-    /// Whether one command in a hundred invalidates its key instead of reading it.
-    pub(crate) fn has_writes(self) -> bool {
-        matches!(self, Self::GcacheWithWrites | Self::NearCacheWithWrites)
     }
 
     /// The worker settings that are measured. The better one counts.
@@ -126,7 +112,6 @@ impl Role {
             | Self::Ceiling
             | Self::Nginx
             | Self::Valkey
-            | Self::Twemproxy
             | Self::Redis => &crate::rounds::WORKERS,
             _ => &[DEFAULT_WORKERS],
         }
@@ -158,12 +143,11 @@ impl Contestant {
     /// The load of a case, as this contestant receives it.
     pub(crate) fn adapt(self, mut load: Load) -> Load {
         match self.role {
-            Role::Nginx | Role::NearCacheHttp => load.protocol = Protocol::Http,
+            Role::Nginx => load.protocol = Protocol::Http,
             Role::MultiGet => load.keys_per_command = 100,
             Role::OneKey | Role::OneKeyLeased => load.is_one_key = true,
-            Role::Node | Role::FixedNode => load.protocol = Protocol::Pipeline,
+            Role::FixedNode => load.protocol = Protocol::Pipeline,
             Role::Postgres => load.protocol = Protocol::Postgres,
-            Role::TenTimesKeys => load.dataset.keys *= 10,
             _ => {}
         }
         load
@@ -175,12 +159,8 @@ impl Contestant {
 pub(crate) enum Measure {
     /// Keys per CPU second of all server processes.
     ServerCpu,
-    /// Keys per CPU second of the servers and the client.
-    TotalCpu,
     /// Keys per second.
     Throughput,
-    /// The relative gain in `ServerCpu` of the subject over the peer, as a share of that of `NearCache` over `Gcache`.
-    GainKept,
     /// The inverse of the p99 latency.
     Latency,
 }
@@ -189,10 +169,8 @@ impl Measure {
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::ServerCpu => "Keys per CPU second of the servers",
-            Self::TotalCpu => "Keys per CPU second of servers and client",
             Self::Throughput => "Throughput",
             Self::Latency => "Inverse of the p99 latency",
-            Self::GainKept => "Share of the near cache's gain that remains with writes",
         }
     }
 }
@@ -244,10 +222,17 @@ impl Case {
             peer,
             measure,
         });
-        if measure == Measure::GainKept {
-            self = self.with(&[Role::NearCache, Role::Gcache]);
-        }
         self.with(&[subject, peer])
+    }
+
+    /// Pairs each of `subjects` with each of `peers`.
+    pub(crate) fn pair_all(self, subjects: &[Role], peers: &[Role], measure: Measure) -> Self {
+        let pairs = peers
+            .iter()
+            .flat_map(|peer| subjects.iter().map(move |subject| (*subject, *peer)));
+        pairs.fold(self.with(subjects), |case, (subject, peer)| {
+            case.pair(subject, peer, measure)
+        })
     }
 
     pub(crate) fn contestants(&self) -> Vec<Contestant> {

@@ -15,13 +15,10 @@ pub(crate) struct Sample {
     pub(crate) keys_per_second: f64,
     /// Of a round trip, which carries all commands that a connection has in flight.
     pub(crate) p99_us: f64,
-    /// The Node.js client does not report it.
-    pub(crate) p50_us: Option<f64>,
-    /// By kind of server process.
+    pub(crate) p50_us: f64,
+    /// By kind of server process. For misses, these include PostgreSQL.
     pub(crate) processes_cpu_us: Vec<(&'static str, f64)>,
     pub(crate) client_cpu_us: f64,
-    /// PostgreSQL as gcache's origin. It is not among the server processes.
-    pub(crate) origin_cpu_us: Option<f64>,
     /// The share of the keys that the frontend served from its near cache.
     pub(crate) local_share: Option<f64>,
     /// The mean number of calls in a message from the frontend to a node.
@@ -41,8 +38,7 @@ impl Sample {
 
     fn measure(&self, measure: Measure) -> f64 {
         match measure {
-            Measure::ServerCpu | Measure::GainKept => 1e6 / self.servers_cpu_us(),
-            Measure::TotalCpu => 1e6 / (self.servers_cpu_us() + self.client_cpu_us),
+            Measure::ServerCpu => 1e6 / self.servers_cpu_us(),
             Measure::Throughput => self.keys_per_second,
             Measure::Latency => 1.0 / self.p99_us,
         }
@@ -88,14 +84,9 @@ pub(crate) struct Outcome<'a> {
 }
 
 impl Outcome<'_> {
-    /// The load, with what sets the subject apart if the title does not say it.
+    /// The load and the subject.
     pub(crate) fn title(&self) -> String {
-        let title = self.case.title;
-        match self.pairing.subject {
-            Role::NearCacheHttp => format!("{title}, near cache over HTTP"),
-            Role::NearCache if !title.contains("near cache") => format!("{title}, near cache"),
-            _ => title.to_owned(),
-        }
+        format!("{}: {}", self.case.title, self.pairing.subject.name())
     }
 }
 
@@ -133,30 +124,15 @@ impl Comparison {
     pub(crate) fn outcomes(&self) -> impl Iterator<Item = Outcome<'_>> {
         self.case.pairings.iter().map(|&pairing| {
             let ratios = self.ratios(pairing.subject, pairing.peer, pairing.measure);
-            let ratio = if pairing.measure == Measure::GainKept {
-                let without_writes = self.ratios(Role::NearCache, Role::Gcache, pairing.measure);
-                let rounds = ratios.zip(without_writes);
-                Ratio::of(rounds.map(|(with, without)| gain_kept(with, without)))
-            } else {
-                Ratio::of(ratios)
-            };
             Outcome {
                 case: &self.case,
                 pairing,
                 subject: self.best(pairing.subject, pairing.measure),
                 peer: self.best(pairing.peer, pairing.measure),
-                ratio,
+                ratio: Ratio::of(ratios),
             }
         })
     }
-}
-
-/// The share of a speedup's excess over 1 that remains with writes. A loss on either side counts as nothing kept.
-fn gain_kept(with_writes: f64, without_writes: f64) -> f64 {
-    if without_writes <= 1.0 {
-        return 0.0;
-    }
-    ((with_writes - 1.0) / (without_writes - 1.0)).max(0.0)
 }
 
 /// The latency of a `DELETE` over all rounds.
@@ -183,7 +159,6 @@ pub(crate) struct Results {
     pub(crate) date: String,
     pub(crate) machine: String,
     pub(crate) versions: Vec<(&'static str, String)>,
-    pub(crate) repeats: usize,
     pub(crate) seconds: f64,
     pub(crate) comparisons: Vec<Comparison>,
     pub(crate) invalidations: Vec<Invalidation>,

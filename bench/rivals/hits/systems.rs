@@ -20,9 +20,8 @@ use super::rows::{self, Rows, redis_key};
 use super::tools;
 use crate::fill;
 use crate::place::Place;
-use crate::process::Process;
-use crate::servers::{self, Server, kind};
-use crate::testkit::address::RESP;
+use crate::servers::{self, Server};
+use crate::testkit::address::{HTTP, RESP};
 use crate::testkit::postgres::Postgres;
 
 /// Room for the connections of all clusters and two samples, and no statistics that a production server may not collect.
@@ -38,7 +37,6 @@ enum Software {
     Ceiling,
     Nginx,
     Valkey,
-    Twemproxy,
     Redis,
     Postgres,
 }
@@ -53,36 +51,35 @@ struct Spec {
 
 impl Spec {
     fn of(contestant: Contestant, load: Load) -> Self {
-        let gcache = |nodes, has_near_cache| {
-            Software::Gcache(Shape {
-                nodes,
-                frontends: 1,
-                has_near_cache,
-                leases_hot_keys: false,
-            })
+        let secured = |nodes| Shape {
+            nodes,
+            has_mtls: true,
+            ..Shape::PLAIN
         };
         let software = match contestant.role {
-            Role::Gcache
-            | Role::FixedWorkers
-            | Role::GcacheWithWrites
-            | Role::TenTimesKeys
-            | Role::MultiGet
-            | Role::FixedNode
-            | Role::Node => gcache(1, false),
+            Role::Gcache | Role::FixedWorkers | Role::MultiGet | Role::FixedNode => {
+                Software::Gcache(Shape::PLAIN)
+            }
+            Role::Serve => Software::Gcache(Shape {
+                frontends: 0,
+                ..Shape::PLAIN
+            }),
+            Role::ThreeNodes => Software::Gcache(secured(3)),
+            Role::NearCache => Software::Gcache(Shape {
+                has_near_cache: true,
+                ..secured(3)
+            }),
+            Role::TwelveNodes => Software::Gcache(secured(12)),
             Role::AllKeys | Role::OneKey | Role::OneKeyLeased => Software::Gcache(Shape {
                 nodes: 3,
                 frontends: 2,
-                has_near_cache: false,
                 leases_hot_keys: contestant.role == Role::OneKeyLeased,
+                ..Shape::PLAIN
             }),
             Role::Groupcache => Software::Groupcache,
             Role::Ceiling => Software::Ceiling,
-            Role::NearCache | Role::NearCacheHttp | Role::NearCacheWithWrites => gcache(1, true),
-            Role::ThreeNodes => gcache(3, false),
-            Role::TwelveNodes => gcache(12, false),
             Role::Nginx => Software::Nginx,
             Role::Valkey => Software::Valkey,
-            Role::Twemproxy => Software::Twemproxy,
             Role::Redis => Software::Redis,
             Role::Postgres => Software::Postgres,
         };
@@ -180,14 +177,14 @@ impl Systems {
     }
 
     /// The rows of a padded dataset, whose table this creates if needed.
-    pub(super) fn rows(&mut self, dataset: Dataset) -> anyhow::Result<Arc<Rows>> {
+    pub(super) fn rows(&mut self, dataset: Dataset) -> Arc<Rows> {
         if let Some(rows) = self.rows.get(&dataset) {
-            return Ok(Arc::clone(rows));
+            return Arc::clone(rows);
         }
         self.create_table(dataset);
-        let rows = Arc::new(Rows::new(dataset)?);
+        let rows = Arc::new(Rows::new(dataset));
         self.rows.insert(dataset, Arc::clone(&rows));
-        Ok(rows)
+        rows
     }
 
     /// A `bigint` key is PostgreSQL's cheapest lookup.
@@ -216,7 +213,7 @@ impl Systems {
 
     async fn start(&mut self, spec: Spec) -> anyhow::Result<System> {
         if spec.dataset.is_padded {
-            self.rows(spec.dataset)?;
+            self.rows(spec.dataset);
         } else {
             self.create_table(spec.dataset);
         }
@@ -225,7 +222,9 @@ impl Systems {
         let server = match spec.software {
             Software::Gcache(shape) => {
                 let cluster = self.cluster(shape, spec.workers, spec.dataset).await?;
-                if let Some(rows) = self.rows.get(&spec.dataset) {
+                if let Some(rows) = self.rows.get(&spec.dataset)
+                    && !spec.dataset.is_uncached
+                {
                     cluster.fill(rows).await?;
                 }
                 return Ok(System::Gcache(Box::new(cluster)));
@@ -239,7 +238,6 @@ impl Systems {
             }
             Software::Valkey => filled(&place, VALKEY, spec).await?,
             Software::Redis => filled(&place, REDIS, spec).await?,
-            Software::Twemproxy => twemproxy(&place, filled(&place, VALKEY, spec).await?).await?,
         };
         Ok(System::Peer {
             server,
@@ -255,7 +253,6 @@ impl Systems {
         duration: Duration,
     ) -> anyhow::Result<Sample> {
         let system = self.system(Spec::of(contestant, load))?;
-        let has_writes = contestant.role.has_writes();
         let running = self.run(system, contestant.role, contestant.adapt(load), duration);
         let System::Gcache(cluster) = system else {
             system.signal_spinning(Signal::SIGCONT);
@@ -267,12 +264,13 @@ impl Systems {
         let outcome = running.await?;
         let after = cluster.counters().await?;
         let keys = outcome.keys_read as f64;
-        // A key that an earlier sample invalidated may still have to be loaded.
         let loaded = after.loaded_keys - before.loaded_keys;
-        ensure!(
-            has_writes || loaded <= keys / 100.0,
-            "{loaded} of {keys} reads were misses"
-        );
+        let is_as_intended = if load.dataset.is_uncached {
+            loaded >= 0.9 * keys
+        } else {
+            loaded <= 0.01 * keys
+        };
+        ensure!(is_as_intended, "{loaded} of {keys} reads were misses");
         let messages = after.messages - before.messages;
         let local_share = (after.local_hits - before.local_hits) / keys;
         Ok(Sample {
@@ -293,19 +291,18 @@ impl Systems {
             place: &self.place,
             load,
             servers: system.http(),
-            processes: self.processes(system, role),
+            processes: self.processes(system, role, load),
             seconds: duration.as_secs(),
         };
         match load.client {
             Client::Wrk { threads } => external().wrk(threads),
             Client::Loadgen { rate } => external().loadgen(rate),
-            Client::Rust | Client::NodeJs => {
+            Client::Rust => {
                 let turn = Turn {
                     load,
-                    has_writes: role.has_writes(),
                     rows: Arc::clone(&self.rows[&load.dataset]),
                     endpoint: self.endpoint(system, load.protocol),
-                    processes: self.processes(system, role),
+                    processes: self.processes(system, role, load),
                     duration,
                 };
                 load::run(turn).await
@@ -320,7 +317,11 @@ impl Systems {
         load: Load,
         duration: Duration,
     ) -> anyhow::Result<Vec<Profile>> {
-        let processes = self.processes(self.system(Spec::of(contestant, load))?, contestant.role);
+        let processes = self.processes(
+            self.system(Spec::of(contestant, load))?,
+            contestant.role,
+            load,
+        );
         let sampling = self.sample(contestant, load, duration);
         perf::profile(&processes, self.place.folder(), sampling).await
     }
@@ -332,32 +333,35 @@ impl Systems {
 
     fn endpoint(&self, system: &System, protocol: Protocol) -> Endpoint {
         match (system, protocol) {
-            (System::Gcache(cluster), Protocol::Http) => Endpoint::Http(cluster.processes.http(0)),
+            (System::Gcache(cluster), Protocol::Http) => Endpoint::Http(cluster.address(HTTP)),
             (System::Gcache(cluster), Protocol::Pipeline) => Endpoint::Pipeline {
                 node: cluster.processes.grpc(0),
                 cluster_id: cluster.id.clone(),
                 from: self.place.client(),
             },
-            (System::Gcache(cluster), _) => Endpoint::Resp(cluster.processes.resp(0)),
+            (System::Gcache(cluster), _) => Endpoint::Resp(cluster.address(RESP)),
             (System::Peer { server, .. }, Protocol::Http) => Endpoint::Http(server.address),
             (System::Peer { server, .. }, _) => Endpoint::Resp(server.address),
             (System::Postgres, _) => Endpoint::Postgres(self.postgres.url().to_owned()),
         }
     }
 
-    fn processes(&self, system: &System, role: Role) -> Processes {
+    fn processes(&self, system: &System, role: Role, load: Load) -> Processes {
         let postgres = self.postgres.server().as_raw().unsigned_abs();
         let servers = match system {
             System::Gcache(cluster) => {
                 let nodes = cluster.processes.nodes.iter().flatten();
-                let nodes = nodes.map(|it| ("gcache node", it.id()));
+                let name = if role == Role::Serve {
+                    "gcache"
+                } else {
+                    "gcache node"
+                };
+                let nodes = nodes.map(|it| (name, it.id()));
                 let frontends = cluster.processes.frontends.iter();
                 let frontends = frontends.map(|it| ("gcache frontend", it.id()));
-                if matches!(role, Role::Node | Role::FixedNode) {
-                    nodes.collect()
-                } else {
-                    frontends.chain(nodes).collect()
-                }
+                let frontends = frontends.filter(|_| role != Role::FixedNode);
+                let origin = load.dataset.is_uncached.then_some(("PostgreSQL", postgres));
+                frontends.chain(nodes).chain(origin).collect()
             }
             System::Peer { server, .. } => server
                 .processes
@@ -366,10 +370,7 @@ impl Systems {
                 .collect(),
             System::Postgres => vec![("postgres", postgres)],
         };
-        Processes {
-            servers,
-            origin: role.has_writes().then_some(postgres),
-        }
+        Processes { servers }
     }
 }
 
@@ -383,26 +384,4 @@ async fn filled(place: &Place, program: &'static str, spec: Spec) -> anyhow::Res
     )
     .await?;
     Ok(server)
-}
-
-/// One connection to the server lets twemproxy pipeline the commands of all its clients.
-async fn twemproxy(place: &Place, valkey: Server) -> anyhow::Result<Server> {
-    let address = place.address(kind::TWEMPROXY, 1, RESP);
-    let config = format!(
-        "rows:\n  listen: {address}\n  redis: true\n  preconnect: true\n  server_connections: 1\n  servers:\n   - {}:1\n",
-        valkey.address
-    );
-    place.write("twemproxy.yml", &config)?;
-    let args = [
-        "--conf-file=twemproxy.yml",
-        "--pid-file=twemproxy.pid",
-        "--output=/dev/stderr",
-        &format!("--stats-addr={}", address.ip()),
-        &format!("--stats-port={}", address.port() + 1),
-    ];
-    let mut process = Process::start(place, "nutcracker", "nutcracker", &args)?;
-    process.listens(address).await?;
-    let mut processes = vec![process];
-    processes.extend(valkey.processes);
-    Ok(Server { address, processes })
 }

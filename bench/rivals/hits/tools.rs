@@ -63,7 +63,7 @@ impl Turn<'_> {
             .context("no server")?;
         let sample = Sample {
             keys_per_second: rate * load.keys_per_command as f64,
-            p50_us: Some(slowest.p50_us as f64),
+            p50_us: slowest.p50_us as f64,
             ..meter.finish(keys_read, slowest.p99_us as f64)?
         };
         Ok(Outcome { sample, keys_read })
@@ -99,7 +99,7 @@ impl Turn<'_> {
         let keys_read = requests + rate * LOADGEN_WARM_UP_MS / 1000;
         let sample = Sample {
             keys_per_second: requests as f64 / self.seconds as f64,
-            p50_us: Some(number("/latency_us/p50")? as f64),
+            p50_us: number("/latency_us/p50")? as f64,
             ..meter.finish(keys_read, number("/latency_us/p99")? as f64)?
         };
         Ok(Outcome { sample, keys_read })
