@@ -59,10 +59,10 @@ struct Args {
     /// Run the main cases in short rounds, without cold misses, the stampede and the hot key: 6 minutes at most
     #[arg(long)]
     quick: bool,
-    /// Number of rounds [default: 5, for hits 6 or more, with --quick 3]
+    /// Number of rounds [default: 5, for hits twice as many if unstable, with --quick 3]
     #[arg(long)]
     repeats: Option<usize>,
-    /// Seconds per server and round; only hits uses a fraction [default: 3, with --quick 1, for hits 2]
+    /// Seconds per server and round; only hits uses a fraction [default: 3, with --quick 1, for hits 2.4]
     #[arg(long, value_parser = seconds)]
     seconds: Option<Duration>,
     /// Number of wrk threads

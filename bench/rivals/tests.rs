@@ -108,10 +108,10 @@ fn compared(pairing: Pairing, cpu_us: &[&[f64]]) -> Comparison {
     Comparison::new(case, cpu_us.iter().map(|it| rounds_of(it)).collect())
 }
 
-fn against_valkey(measure: Measure) -> Comparison {
+fn against_redis(measure: Measure) -> Comparison {
     let pairing = Pairing {
         subject: Role::Gcache,
-        peer: Role::Valkey,
+        peer: Role::Redis,
         measure,
     };
     compared(
@@ -129,7 +129,7 @@ fn outcome(comparison: &Comparison) -> Outcome<'_> {
 
 #[test]
 fn a_ratio_is_to_the_peers_better_setting() {
-    let comparison = against_valkey(Measure::ServerCpu);
+    let comparison = against_redis(Measure::ServerCpu);
     let outcome = outcome(&comparison);
     assert_eq!(outcome.peer.contestant.workers, 2);
     assert_eq!(outcome.ratio.to_string(), "0.50 × (0.25 to 1.00)");
@@ -142,6 +142,13 @@ fn a_ratio_is_stable_if_the_middle_half_of_the_rounds_is_near_the_median() {
     assert!(outliers.is_stable());
     assert!(!Ratio::of([0.1, 0.2, 0.8, 1.0, 1.0, 1.05, 3.0, 9.0].into_iter()).is_stable());
     assert!(!Ratio::of([0.1, 0.2, 0.95, 1.0, 1.0, 1.2, 3.0, 9.0].into_iter()).is_stable());
+}
+
+#[test]
+fn the_cpu_time_of_a_round_is_that_of_all_its_keys() {
+    let round = Sample::of_turns(&rounds_of(&[2.0, 6.0]));
+    assert!((round.servers_cpu_us() - 3.0).abs() < 1e-9);
+    assert!((round.keys_per_second - 1e6 / 3.0).abs() < 1e-3);
 }
 
 /// Every real case, with equal samples.
@@ -172,7 +179,7 @@ fn every_case_has_its_own_name_and_a_section_in_the_report() {
 #[test]
 fn the_report_counts_the_samples_that_other_processes_disturbed() {
     let mut results = Results {
-        comparisons: vec![against_valkey(Measure::ServerCpu)],
+        comparisons: vec![against_redis(Measure::ServerCpu)],
         ..Results::default()
     };
     assert!(!report::full(&results).contains("**Unrelated"));
@@ -207,7 +214,7 @@ fn the_chart_places_a_ratio_on_a_logarithmic_axis_and_within_it() {
 
 #[test]
 fn the_chart_labels_each_ratio_with_its_range() {
-    let comparisons = [Measure::ServerCpu, Measure::Throughput].map(against_valkey);
+    let comparisons = [Measure::ServerCpu, Measure::Throughput].map(against_redis);
     let svg = chart::draw(&comparisons.each_ref().map(outcome));
     assert_eq!(svg.matches("<g class='ratio'").count(), 2);
     assert!(svg.contains(">0.50 × (0.25 to 1.00)<"), "{svg}");

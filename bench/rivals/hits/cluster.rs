@@ -13,11 +13,12 @@ use super::rows::{self, Rows};
 use crate::node;
 use crate::place::Place;
 use crate::servers::{self};
-use crate::testkit::address::{ADMIN, RESP};
-use crate::testkit::http::get_text;
+use crate::testkit::address::{ADMIN, HTTP, RESP};
+use crate::testkit::http::{get_text, try_ask};
 use crate::testkit::metrics;
 use crate::testkit::processes::{Processes, name};
 use crate::testkit::resp::ENABLE;
+use crate::testkit::wait::until;
 
 /// For filling the caches.
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -112,15 +113,15 @@ async fn spawn(mut processes: Processes, shape: Shape) -> Processes {
     processes
 }
 
+fn address(processes: &Processes, port: u16) -> SocketAddr {
+    let first = processes.all_http().first().copied();
+    SocketAddr::new(first.unwrap_or_else(|| processes.grpc(0)).ip(), port)
+}
+
 impl Cluster {
     /// A port of the first process that serves clients.
     pub(super) fn address(&self, port: u16) -> SocketAddr {
-        let mut address = match self.shape.frontends {
-            0 => self.processes.grpc(0),
-            _ => self.processes.http(0),
-        };
-        address.set_port(port);
-        address
+        address(&self.processes, port)
     }
 
     /// Returns once the partitions are balanced and every frontend is ready.
@@ -145,6 +146,14 @@ impl Cluster {
         }
         let processes = spawn(builder.build(), shape).await;
         let processes = servers::prepare(processes, &groups(dataset, shape.has_near_cache)).await?;
+        let (key, _) = rows::data(dataset).rows().next().context("no rows")?;
+        let path = crate::workload::path(&key);
+        let first_read = || try_ask(address(&processes, HTTP), "GET", &path);
+        until("the group is served", async || match first_read().await {
+            Ok(answer) if answer.status == 200 => Ok(()),
+            other => Err(other),
+        })
+        .await;
         let id = processes.state().await.cluster().to_string();
         Ok(Self {
             processes,

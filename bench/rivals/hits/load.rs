@@ -22,11 +22,11 @@ use super::rows::Rows;
 use super::sql::Sql;
 use crate::node;
 
-const WARM_UP: Duration = Duration::from_millis(150);
+const WARM_UP: Duration = Duration::from_millis(80);
 
 /// So many connections can saturate a worker, and gcache needs this long to activate another.
 const CROWD: usize = 256;
-const CROWD_WARM_UP: Duration = Duration::from_secs(1);
+const CROWD_WARM_UP: Duration = Duration::from_millis(600);
 
 /// The time that a sample may take beyond its duration.
 const TIMEOUT: Duration = Duration::from_secs(60);

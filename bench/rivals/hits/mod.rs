@@ -30,7 +30,7 @@ pub(crate) use self::plan::Case;
 use self::plan::{Client, Load, Measure, Role};
 pub(crate) use self::report::{details, full as markdown, ratios};
 pub(crate) use self::results::Comparison;
-use self::results::{Memory, Results, by_measure};
+use self::results::{Memory, Results, Sample, by_measure};
 use self::systems::Systems;
 use crate::memory;
 use crate::place::Place;
@@ -40,13 +40,17 @@ use crate::rounds::{Scale, note};
 use crate::servers::cores;
 
 /// The default number of rounds, and the fewest that are published.
-pub(crate) const ROUNDS: usize = 6;
+pub(crate) const ROUNDS: usize = 5;
 
-/// A case with an unstable ratio gets two more rounds at a time, up to this multiple of its rounds.
+/// A case with an unstable ratio gets more rounds, up to this multiple.
 const MAX_ROUNDS_FACTOR: usize = 2;
 
-/// The default duration of a sample.
-pub(crate) const DURATION: Duration = Duration::from_secs(2);
+/// A round of the Rust client consists of so many turns per system. The speed of a shared machine drifts within seconds,
+/// so short turns let it affect all systems alike.
+const TURNS_PER_ROUND: u32 = 6;
+
+/// The default time for which each system is measured in a round.
+pub(crate) const DURATION: Duration = Duration::from_millis(2_400);
 
 /// A case may repeat one of so many samples because they were disturbed. That bounds the run's time on a busy machine.
 const SAMPLES_PER_RETRY: usize = 6;
@@ -191,11 +195,17 @@ async fn compare(
     systems.prepare(&case).await?;
     warm_up(systems, &mut case, options.scale.wrk_threads).await?;
     let (scale, contestants, load) = (&options.scale, case.contestants(), case.load);
-    let mut retries = (rounds.start() * contestants.len()).div_ceil(SAMPLES_PER_RETRY);
+    let turns = if load.client == Client::Rust {
+        TURNS_PER_ROUND
+    } else {
+        1
+    };
+    let (duration, turns) = (options.duration / turns, turns as usize);
+    let mut retries = (rounds.start() * turns * contestants.len()).div_ceil(SAMPLES_PER_RETRY);
     let mut turn = async |index: usize| {
         let contestant = contestants[index];
         loop {
-            let sample = systems.sample(contestant, load, options.duration);
+            let sample = systems.sample(contestant, load, duration);
             let sample = sample.await.with_context(|| contestant.label())?;
             if !sample.is_disturbed() || retries == 0 {
                 return anyhow::Ok(sample);
@@ -203,15 +213,23 @@ async fn compare(
             retries -= 1;
         }
     };
+    let mut measure = async |rounds: usize| {
+        let all = scale
+            .in_turns(rounds * turns, contestants.len(), &mut turn)
+            .await?;
+        let combine =
+            |own: &Vec<Sample>| own.chunks(turns).map(Sample::of_turns).collect::<Vec<_>>();
+        anyhow::Ok(all.iter().map(combine).collect::<Vec<_>>())
+    };
     let mut done = *rounds.start();
-    let samples = scale.in_turns(done, contestants.len(), &mut turn).await?;
+    let samples = measure(done).await?;
     let mut comparison = Comparison::new(case, samples);
     while done < *rounds.end() && !comparison.outcomes().all(|it| it.ratio.is_stable()) {
-        let more = scale.in_turns(2, contestants.len(), &mut turn).await?;
+        let more = measure(done).await?;
         for (series, samples) in comparison.series.iter_mut().zip(more) {
             series.samples.extend(samples);
         }
-        done += 2;
+        done *= 2;
     }
     if options.is_profiled {
         profile(systems, &mut comparison).await?;

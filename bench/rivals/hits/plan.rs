@@ -104,14 +104,14 @@ impl Role {
     /// The worker settings that are measured. The better one counts.
     fn workers(self) -> &'static [usize] {
         match self {
-            Self::AllKeys | Self::OneKey | Self::OneKeyLeased => &[1],
+            // Valkey's I/O threads spin, which multiplies its CPU time.
+            Self::AllKeys | Self::OneKey | Self::OneKeyLeased | Self::Valkey => &[1],
             Self::FixedWorkers
             | Self::FixedNode
             | Self::MultiGet
             | Self::Groupcache
             | Self::Ceiling
             | Self::Nginx
-            | Self::Valkey
             | Self::Redis => &crate::rounds::WORKERS,
             _ => &[DEFAULT_WORKERS],
         }

@@ -32,6 +32,33 @@ impl Sample {
         self.processes_cpu_us.iter().map(|(_, cpu_us)| cpu_us).sum()
     }
 
+    /// Combines turns of equal duration into the sample of their round.
+    pub(crate) fn of_turns(turns: &[Self]) -> Self {
+        let mean = |number: &dyn Fn(&Self) -> f64| {
+            turns.iter().map(number).sum::<f64>() / turns.len() as f64
+        };
+        let keys_per_second = mean(&|it| it.keys_per_second);
+        let per_key = |number: &dyn Fn(&Self) -> f64| {
+            mean(&|it| number(it) * it.keys_per_second) / keys_per_second
+        };
+        let optional = |number: &dyn Fn(&Self) -> Option<f64>| {
+            Some(median(turns.iter().filter_map(number))).filter(|median| !median.is_nan())
+        };
+        let processes = turns[0].processes_cpu_us.iter().enumerate();
+        let processes = processes
+            .map(|(index, (name, _))| (*name, per_key(&|it| it.processes_cpu_us[index].1)));
+        Self {
+            keys_per_second,
+            p99_us: mean(&|it| it.p99_us),
+            p50_us: mean(&|it| it.p50_us),
+            processes_cpu_us: processes.collect(),
+            client_cpu_us: per_key(&|it| it.client_cpu_us),
+            local_share: optional(&|it| it.local_share),
+            batch_calls: optional(&|it| it.batch_calls),
+            other_cpu_percent: mean(&|it| it.other_cpu_percent),
+        }
+    }
+
     pub(crate) fn is_disturbed(&self) -> bool {
         self.other_cpu_percent > MAX_OTHER_CPU_PERCENT
     }
