@@ -29,6 +29,9 @@ const WINDOW: usize = 3;
 /// The CPU time of each test while the node is drained.
 const TEST_WORK: Duration = Duration::from_millis(10);
 
+/// The test ends after this time at the latest, which already shows that the node is slow.
+const TEST_TIMEOUT: Duration = Duration::from_millis(200);
+
 /// A node that loses all its partitions within this time of being slow assumes that it was drained.
 const DRAIN_WINDOW: Duration = Duration::from_secs(30);
 
@@ -99,7 +102,8 @@ async fn sample(cores: &Cores, is_drained: bool) -> LoadReport {
 fn time_test_work() -> Duration {
     let (began, cpu_before) = (Instant::now(), thread_cpu());
     // Without a CPU clock, the time is zero and would never advance.
-    while !cpu_before.is_zero() && thread_cpu().saturating_sub(cpu_before) < TEST_WORK {
+    let is_done = || cpu_before.is_zero() || thread_cpu().saturating_sub(cpu_before) >= TEST_WORK;
+    while !is_done() && began.elapsed() < TEST_TIMEOUT {
         spin_loop();
     }
     began.elapsed().saturating_sub(TEST_WORK)

@@ -53,6 +53,16 @@ struct Observation {
     at: Millis,
     /// Since when the member has been slow, or not slow, without interruption.
     since: Millis,
+    /// Whether the member is slow, or was suspect at its previous report.
+    has_been_slow: bool,
+}
+
+impl Observation {
+    /// Whether the member has been slow, and has not shown since that this is over. Silence is no such evidence.
+    fn is_suspect(self) -> bool {
+        self.has_been_slow
+            && (self.report.is_slow() || self.at.since(self.since) < RESTORE_AFTER_MS)
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -81,16 +91,20 @@ impl SlowMembers {
         report: LoadReport,
         now: Millis,
     ) {
-        let previous = self.observations.get(&member).filter(|previous| {
-            previous.incarnation == incarnation
-                && previous.report.is_slow() == report.is_slow()
-                && now.since(previous.at) <= REPORT_TTL_MS
+        let previous = self
+            .observations
+            .get(&member)
+            .filter(|previous| previous.incarnation == incarnation);
+        let unchanged = previous.filter(|previous| {
+            previous.report.is_slow() == report.is_slow() && now.since(previous.at) <= REPORT_TTL_MS
         });
         let observation = Observation {
             report,
             incarnation,
             at: now,
-            since: previous.map_or(now, |previous| previous.since),
+            since: unchanged.map_or(now, |previous| previous.since),
+            has_been_slow: report.is_slow()
+                || previous.is_some_and(|previous| previous.is_suspect()),
         };
         self.observations.insert(member, observation);
     }
@@ -112,7 +126,9 @@ impl SlowMembers {
                 true
             }
             None => {
-                self.drain = self.begin(now, state);
+                self.drain = self
+                    .keep_empty(now, state)
+                    .or_else(|| self.begin(now, state));
                 self.drain.is_some()
             }
         }
@@ -127,32 +143,42 @@ impl SlowMembers {
         state
     }
 
+    fn latest(&self, member: &MemberRecord) -> Option<Observation> {
+        let latest = self.observations.get(&member.id).copied();
+        latest.filter(|latest| latest.incarnation == member.incarnation)
+    }
+
     fn current(&self, member: &MemberRecord, now: Millis) -> Option<Observation> {
-        self.observations.get(&member.id).copied().filter(|latest| {
-            latest.incarnation == member.incarnation && now.since(latest.at) <= REPORT_TTL_MS
+        self.latest(member)
+            .filter(|latest| now.since(latest.at) <= REPORT_TTL_MS)
+    }
+
+    /// Keeps partitions from a suspect member that has none, as after a failover or a change of the leader. Its peers
+    /// already carry its load.
+    fn keep_empty(&self, now: Millis, state: &State) -> Option<Drain> {
+        let is_healthy = |peer| {
+            self.current(peer, now)
+                .is_some_and(|it| it.report.stall_ms <= HEALTHY_STALL_MS)
+        };
+        let member = up(state).find(|member| {
+            self.latest(member).is_some_and(Observation::is_suspect)
+                && state.table().owned_by(member.id) == 0
+                && peers(state, member.id).any(is_healthy)
+        })?;
+        Some(Drain {
+            member: member.id,
+            incarnation: member.incarnation,
+            held_until: None,
         })
     }
 
     fn begin(&mut self, now: Millis, state: &State) -> Option<Drain> {
-        let (member, latest) = up(state).find_map(|member| {
-            let latest = self.current(member, now)?;
-            latest.report.is_slow().then_some((member, latest))
-        })?;
-        if state.is_paused() || state.table().is_moving() {
-            return None;
-        }
-        let drain = |held_until| Drain {
-            member: member.id,
-            incarnation: member.incarnation,
-            held_until,
+        let is_slow = |latest: Observation| {
+            latest.report.is_slow() && latest.at.since(latest.since) >= DRAIN_AFTER_MS
         };
-        // The peers already carry the load of a member without partitions, which must not get any.
-        if state.table().owned_by(member.id) == 0 {
-            let is_healthy = |latest: Observation| latest.report.stall_ms <= HEALTHY_STALL_MS;
-            let mut reports = peers(state, member.id).filter_map(|peer| self.current(peer, now));
-            return reports.any(is_healthy).then(|| drain(None));
-        }
-        if latest.at.since(latest.since) < DRAIN_AFTER_MS
+        let member = up(state).find(|member| self.current(member, now).is_some_and(is_slow))?;
+        if state.is_paused()
+            || state.table().is_moving()
             || !self.peers_have_capacity(member, now, state)
         {
             return None;
@@ -162,7 +188,11 @@ impl SlowMembers {
             .is_some_and(|at| now.since(at) < HOLD_MAX_MS);
         let doubled_ms = if is_repeated { 2 * self.hold_ms } else { 0 };
         self.hold_ms = doubled_ms.clamp(HOLD_MIN_MS, HOLD_MAX_MS);
-        Some(drain(Some(now.plus(self.hold_ms))))
+        Some(Drain {
+            member: member.id,
+            incarnation: member.incarnation,
+            held_until: Some(now.plus(self.hold_ms)),
+        })
     }
 
     /// Whether there are other members, and each can take its share of the partitions. A member of an older release
@@ -181,23 +211,20 @@ impl SlowMembers {
     }
 
     fn continues(&self, drain: Drain, now: Millis, state: &State) -> bool {
-        let is_drained = |member: &&MemberRecord| {
-            (member.id, member.incarnation) == (drain.member, drain.incarnation)
-        };
-        let Some(member) = up(state).find(is_drained) else {
-            return false;
-        };
-        if peers(state, member.id).next().is_none() {
-            return false;
-        }
-        let has_recovered = self.current(member, now).is_some_and(|latest| {
-            !latest.report.is_slow() && latest.at.since(latest.since) >= RESTORE_AFTER_MS
+        let member = state.member(drain.member).filter(|member| {
+            member.incarnation == drain.incarnation && member.status != MemberStatus::Leaving
         });
+        let Some(member) = member.filter(|member| peers(state, member.id).next().is_some()) else {
+            return false;
+        };
+        let is_suspect = member.status == MemberStatus::Up
+            && self.latest(member).is_some_and(Observation::is_suspect);
         let is_slow = |peer| {
             self.current(peer, now)
                 .is_some_and(|latest| latest.report.is_slow())
         };
-        Some(now) < drain.held_until || !(has_recovered || peers(state, member.id).all(is_slow))
+        // The hold outlasts a failover, which is common for a starved member.
+        Some(now) < drain.held_until || is_suspect && !peers(state, member.id).all(is_slow)
     }
 }
 

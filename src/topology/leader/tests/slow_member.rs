@@ -172,3 +172,25 @@ fn a_drained_member_takes_over_when_its_peers_leave() {
     harness.tick();
     assert_eq!(harness.leader.drained_member(), None);
 }
+
+#[test]
+fn a_slow_member_that_is_failed_over_does_not_get_partitions_when_it_returns() {
+    // The failover comes before the drain, and during it.
+    for slow_half_seconds in [2, 6] {
+        let mut harness = Harness::new(3);
+        harness.run(2, &ALL_HEALTHY);
+        harness.run(slow_half_seconds, &THIRD_IS_SLOW);
+        harness.run(24, &ALL_HEALTHY[..2]);
+        assert!(!harness.state.is_up(NodeId(3)) && harness.owned(3) == 0);
+        // Without load it seems healthy, until it notices that it has no partitions.
+        for loads in [ALL_HEALTHY, THIRD_IS_SLOW] {
+            for _ in 0..12 {
+                harness.run(1, &loads);
+                assert!(harness.owned(3) == 0 && !harness.state.table().is_moving());
+            }
+        }
+        assert!(harness.state.is_up(NodeId(3)));
+        harness.run(HALF_SECONDS_PER_MINUTE, &ALL_HEALTHY);
+        assert!(harness.owned(3) >= 1365);
+    }
+}
