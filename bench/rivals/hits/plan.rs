@@ -81,7 +81,7 @@ pub(crate) enum Role {
 impl Role {
     pub(crate) fn name(self) -> &'static str {
         match self {
-            Self::Gcache => "node and frontend",
+            Self::Gcache => "1 node",
             Self::FixedWorkers => "gcache with fixed workers",
             Self::Serve => "gcache serve",
             Self::ThreeNodes => "3 nodes, mTLS",
