@@ -50,9 +50,9 @@ def check(executable, folder):
             return wait_for(log, r"(postgres://\S+)\n")
 
         pip = [sys.executable, "-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--target=python"]
-        run(*pip, "--no-index", "--no-deps", "--no-build-isolation", ROOT / "examples/django")
+        run(*pip, "--no-index", "--no-deps", "--no-build-isolation", ROOT / "clients/django")
         npm = ["npm", "install", "--offline", "--no-audit", "--no-fund", "--install-links", "--prefix=."]
-        run(*npm, ROOT / "examples/node-postgres")
+        run(*npm, ROOT / "clients/node-postgres")
         for name in "pg", "knex", "drizzle-orm":
             (folder / "node_modules" / name).symlink_to(Path(os.environ["NODE_MODULES"], "node_modules", name))
         for script in HERE.glob("*.mjs"):
