@@ -3,17 +3,14 @@
 import argparse
 import json
 import shutil
-import subprocess
 import sys
 import tarfile
 import tempfile
-import time
 from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 
 from rust_api import rust_api
-from surface import GROUPS, TIMEOUT, Dev, start_dev, surface
+from surface import GROUPS, STATEMENT_GROUP, database, start_dev, surface, wait_until_following
 
 ROOT = Path(__file__).resolve().parent.parent
 RELEASES = ROOT / "tests/data/releases"
@@ -22,13 +19,7 @@ RELEASES = ROOT / "tests/data/releases"
 SHAPES = RELEASES / "8e120a28/shapes.txt"
 SIMULATION_ONLY = RELEASES / "8e120a28/simulation-only.txt"
 
-SCHEMA = """
-CREATE TABLE dev (name text PRIMARY KEY, score int);
-CREATE TABLE teams (id int PRIMARY KEY, captain text);
-CREATE PUBLICATION gcache FOR TABLE dev, teams;
-"""
-
-FIRST_GROUPS = """
+FIRST_GROUPS = f"""{STATEMENT_GROUP}
 [groups.followed]
 table = "dev"
 key_column = "name"
@@ -59,6 +50,12 @@ follow = [
   {{ table = "teams", columns = ["id"] }},
   {{ table = "dev", columns = ["name"], keys = "SELECT id FROM teams WHERE captain = ANY($1)" }},
 ]
+
+[groups.reports]
+ttl = "1h"
+follow = true
+memory_share = 0.25
+statements.captains = "SELECT id, score FROM teams JOIN dev ON name = captain WHERE id = ANY($1)"
 """
 
 
@@ -73,29 +70,6 @@ def missing(current: set[str], listing: str) -> Iterator[str]:
 def differences(released: set[str], current: set[str]) -> list[str]:
     """The lines that only one of two API listings has, marked as in a diff."""
     return [f"{'-' if line in released else '+'} {line}" for line in sorted(released ^ current)]
-
-
-@contextmanager
-def database(tree: Path) -> Iterator[str]:
-    """Runs a temporary PostgreSQL with `SCHEMA`, and yields its URL."""
-    command = [str(tree / "tests/postgres"), "--port", "0", "--until-eof"]
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as server:
-        assert server.stdout
-        url = server.stdout.readline().strip()
-        subprocess.run(["psql", "--quiet", url, "--command", SCHEMA], check=True, timeout=TIMEOUT)
-        yield url
-
-
-def wait_until_following(dev: Dev) -> None:
-    """Waits until the stream covers every followed group, after which the replicated state stops changing."""
-    deadline = time.monotonic() + TIMEOUT
-    while True:
-        status = dev.run("changes status --json", check=False).stdout
-        if {group["state"] for group in json.loads(status)["groups"]} == {"following"}:
-            return
-        if time.monotonic() > deadline:
-            raise RuntimeError(f"the groups are not following:\n{status}")
-        time.sleep(0.1)
 
 
 def record_data(executable: Path, tree: Path, scratch: Path, out: Path) -> None:

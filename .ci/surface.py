@@ -2,6 +2,7 @@
 
 import json
 import re
+import socket
 import subprocess
 import time
 import urllib.error
@@ -22,6 +23,21 @@ content_type = "application/json"
 ttl = "1h"
 """
 
+SCHEMA = """
+CREATE TABLE dev (name text PRIMARY KEY, score int);
+CREATE TABLE teams (id int PRIMARY KEY, captain text);
+CREATE PUBLICATION gcache FOR TABLE dev, teams;
+"""
+
+STATEMENT = "SELECT count(*) FROM dev WHERE name = $1"
+
+STATEMENT_GROUP = f"""
+[groups.shop]
+ttl = "1h"
+follow = true
+statements.players = "{STATEMENT}"
+"""
+
 # Run in this order with --json. A command that the executable lacks contributes nothing.
 JSON_COMMANDS = [
     "group plan groups.toml", "group apply groups.toml", "group list", "group show scores", "group history",
@@ -30,6 +46,7 @@ JSON_COMMANDS = [
     "cluster recover --from snapshot --data-dir recovered --id node-1 --dry-run",
     "settings show", "settings set origin.connections=60", "top --every 1s", "hotkeys", "sizing --prices",
     "group reset scores", "group show missing", "metrics --list", "changes status",
+    "group verify scores", "doctor",
 ]  # fmt: skip
 
 REQUESTS = [
@@ -50,6 +67,7 @@ class Dev:
     folder: Path
     urls: dict[str, str]
     seeds: str
+    resp_port: int
 
     def run(self, command: str, check: bool = True) -> subprocess.CompletedProcess[str]:
         """Runs a command against this cluster."""
@@ -69,13 +87,21 @@ class Dev:
         except urllib.error.HTTPError:
             return None
 
+    def call(self, *words: str) -> str:
+        """The bulk string with which a Redis command replies; empty for any other reply."""
+        command = f"*{len(words)}\r\n" + "".join(f"${len(word)}\r\n{word}\r\n" for word in words)
+        with socket.create_connection(("127.0.0.1", self.resp_port), TIMEOUT) as link, link.makefile("rb") as replies:
+            link.sendall(command.encode())
+            header = re.match(rb"\$(\d+)", replies.readline())
+            return replies.read(int(header[1])).decode() if header else ""
+
 
 @contextmanager
 def start_dev(executable: Path, folder: Path, *flags: str) -> Iterator[Dev]:
     """Runs `gcache dev` on free ports in `folder`, and stops it on exit."""
     log = folder / "dev.log"
     with log.open("w") as output:
-        command = [str(executable), "dev", "--port=0", "--admin-port=0", *flags]
+        command = [str(executable), "dev", "--port=0", "--admin-port=0", "--resp-port=0", *flags]
         process = subprocess.Popen(command, cwd=folder, env={}, stdout=output, stderr=output)
     try:
         deadline = time.monotonic() + TIMEOUT
@@ -84,10 +110,35 @@ def start_dev(executable: Path, folder: Path, *flags: str) -> Iterator[Dev]:
                 raise RuntimeError(f"gcache dev did not start:\n{banner}")
             time.sleep(0.05)
         http, admin = re.findall(r"^  (?:HTTP|metrics) +(http://[^/]+)", banner, re.M)
-        yield Dev(executable, folder, {"http": http, "admin": admin}, re.findall(r"status --seeds (\S+)", banner)[0])
+        seeds = re.findall(r"status --seeds (\S+)", banner)[0]
+        resp_port = int(re.findall(r"redis://[^:]+:(\d+)", banner)[0])
+        yield Dev(executable, folder, {"http": http, "admin": admin}, seeds, resp_port)
     finally:
         process.terminate()
         process.wait(TIMEOUT)
+
+
+@contextmanager
+def database(tree: Path) -> Iterator[str]:
+    """Runs a temporary PostgreSQL with `SCHEMA`, and yields its URL."""
+    command = [str(tree / "tests/postgres"), "--port", "0", "--until-eof"]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as server:
+        assert server.stdout
+        url = server.stdout.readline().strip()
+        subprocess.run(["psql", "--quiet", url, "--command", SCHEMA], check=True, timeout=TIMEOUT)
+        yield url
+
+
+def wait_until_following(dev: Dev) -> None:
+    """Waits until the stream covers every followed group, after which the replicated state stops changing."""
+    deadline = time.monotonic() + TIMEOUT
+    while True:
+        status = dev.run("changes status --json", check=False).stdout
+        if {group["state"] for group in json.loads(status)["groups"]} == {"following"}:
+            return
+        if time.monotonic() > deadline:
+            raise RuntimeError(f"the groups are not following:\n{status}")
+        time.sleep(0.1)
 
 
 def fields(value: object, path: str) -> Iterator[str]:
@@ -174,8 +225,38 @@ def declared(tree: Path) -> Iterator[str]:
             yield from (f"proto {proto.stem}.{owner}.{name}" for name in re.findall(r"\w+ = \d+|(?<=rpc )\w+", body))
 
 
+def statement_replies(executable: Path, tree: Path, scratch: Path) -> Iterator[str]:
+    """The fields that driver hooks read. Runs a cluster with a database."""
+    (scratch / "statements.toml").write_text(STATEMENT_GROUP)
+    with database(tree) as url, start_dev(executable, scratch, f"--origin={url}", "--groups=statements.toml") as dev:
+        deadline = time.monotonic() + TIMEOUT
+        for command in (["GCACHE.SESSION", "shop"], ["GCACHE.QUERY", "shop", STATEMENT, "ARGS", "Tom"]):
+            while not (reply := dev.call(*command)) and time.monotonic() < deadline:
+                time.sleep(0.1)
+            # The names of the digests depend on the PostgreSQL version.
+            yield from (field for field in json_fields(command[0], reply) if ".digests." not in field)
+
+
+def hooks(tree: Path) -> Iterator[str]:
+    """The options, exports and counters of the driver hooks, from the paths at which they were first released."""
+    django, node = tree / "examples/django/gcache_django", tree / "examples/node-postgres/types.d.cts"
+    # The first pattern finds the declarations, and the second the names in them.
+    for kind, source, declaration, name in (
+        ("django option", django / "options.py", r"^class Options:(.*?)^    def ", r"^    (\w+):"),
+        ("django export", django / "__init__.py", r"^__all__ = \[(.*?)\]", r'"(\w+)"'),
+        ("django counter", django / "report.py", r"fromkeys\((.*?)\)", r'"(\w+)"'),
+        ("django counter", django / "report.py", r"^def stats\(.*?return {(.*?)}", r'"(\w+)":'),
+        ("node option", node, r"^export interface Options {(.*?)^}", r"^  (\w+)\??:"),
+        ("node export", node, r"^export \w+ (\w+)", r"\w+"),
+        ("node counter", node, r"^export (?:type Counter|function stats)\b(.*?);", r'"(\w+)"'),
+    ):
+        for text in re.findall(declaration, source.read_text(), re.M | re.S):
+            yield from (f"hook {kind} {found}" for found in re.findall(name, text, re.M))
+
+
 def surface(executable: Path, tree: Path, scratch: Path) -> set[str]:
     """Everything but the Rust API. Runs a cluster in the directory `scratch`."""
     with start_dev(executable, scratch, "--set=origin.memory_latency=1ms") as dev:
         found = {*commands(dev), *settings(dev), *outputs(dev), *routes(dev), *declared(tree)}
-        return found | set(json_fields("group rollback", dev.run("group rollback 1 --json").stdout))
+        found |= set(json_fields("group rollback", dev.run("group rollback 1 --json").stdout))
+    return {*found, *hooks(tree), *statement_replies(executable, tree, scratch)}

@@ -30,6 +30,9 @@ pub(crate) const PREVIOUS_RELEASE: &str = "dddd134";
 /// The first release with `follow` and `near_cache`.
 pub(crate) const FOLLOW_RELEASE: &str = "8e120a28";
 
+/// The first release with statement groups.
+pub(crate) const STATEMENTS_RELEASE: &str = "c14010a0";
+
 /// The commits of the releases after the oldest, one per line.
 const LATER_RELEASES: &str = include_str!("../tests/data/previous-release");
 

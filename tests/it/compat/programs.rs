@@ -4,6 +4,8 @@
 mod release_8e120a28;
 #[path = "../../data/releases/a1f2860/program.rs"]
 mod release_a1f2860;
+#[path = "../../data/releases/c14010a0/program.rs"]
+mod release_c14010a0;
 #[path = "../../data/releases/dddd134/program.rs"]
 mod release_dddd134;
 
@@ -20,6 +22,11 @@ fn the_program_of_dddd134_runs() {
 #[test]
 fn the_program_of_8e120a28_runs() {
     release_8e120a28::main();
+}
+
+#[test]
+fn the_program_of_c14010a0_runs() {
+    release_c14010a0::main();
 }
 
 /// Callers spawn these futures. rustdoc does not show whether they are `Send`, so the compiler checks it here.

@@ -34,7 +34,7 @@ fn fixtures() -> Vec<Fixture> {
         Fixture { folder, expected }
     });
     let fixtures: Vec<_> = fixtures.collect();
-    assert!(fixtures.len() >= 3, "a release is missing");
+    assert!(fixtures.len() >= 4, "a release is missing");
     fixtures
 }
 
@@ -53,6 +53,11 @@ impl Fixture {
             ask(dev.http, "DELETE", "/v1/documents/Tom").await.status,
             204
         );
+        if self.expected.contains_key("group show reports") {
+            // Without a database, only the stored derivation can tell the argument's type.
+            let answer = get(dev.http, "/v1/reports/captains/x").await;
+            assert!(answer.text().contains("argument 1 of"), "{answer:?}");
+        }
         dev.json(&["cluster", "finalize"]).await;
         dev.json(&["cluster", "status"]).await
     }

@@ -1,0 +1,84 @@
+//! A statement group shared between this version and the first release that has such groups.
+
+use std::path::Path;
+
+use serde_json::Value;
+
+use super::{SHOP, STATEMENTS, group};
+use crate::harness::followed::{Followed, Options};
+use crate::testkit::process::{GCACHE, STATEMENTS_RELEASE, release_executable};
+use crate::testkit::resp::{self, Client, Reply};
+use crate::testkit::wait::until;
+
+const NODES: usize = 3;
+
+async fn session(f: &Followed, frontend: usize) -> Value {
+    let mut client = Client::connect(f.cluster.resp(frontend)).await;
+    serde_json::from_str(&client.call("GCACHE.SESSION shop").await.text()).unwrap()
+}
+
+/// Commits a new title, and waits until the frontends have it cached.
+async fn commit_reaches(f: &Followed, frontends: &[usize]) {
+    f.sql("update reviews set title = md5(title)");
+    let title = f.sql("select title from reviews where product = 7");
+    let read = ["GCACHE.QUERY", "shop", STATEMENTS[1].1];
+    for &frontend in frontends {
+        let mut client = Client::connect(f.cluster.resp(frontend)).await;
+        until("the new title is cached", async || {
+            for options in [&["ARGS", "7"][..], &["CACHED", "ARGS", "7"]] {
+                client.send(&resp::encode(&[&read, options].concat())).await;
+                let reply = client.reply().await;
+                if !matches!(reply, Reply::Bulk(_)) || !reply.text().contains(&title) {
+                    return Err(reply);
+                }
+            }
+            Ok(())
+        })
+        .await;
+    }
+}
+
+/// Restarts every node. The reader goes last, so that it first streams to nodes of the other version.
+async fn roll(f: &mut Followed, executable: &Path) {
+    f.cluster.executable = executable.into();
+    let reader = f.reader().await;
+    for node in (1..=NODES).map(|offset| (reader + offset) % NODES) {
+        f.spare().await;
+        f.cluster.stop(node).await;
+        f.cluster.run(node);
+        f.cluster.complete(NODES).await;
+        f.current().await;
+        commit_reaches(f, &[0, 1]).await;
+    }
+}
+
+/// Starts a cluster of the release, and a second frontend of this version.
+async fn start() -> Followed {
+    let mut f = Followed::start(Options {
+        nodes: NODES,
+        sql: SHOP,
+        groups: &group("shop", "", &STATEMENTS),
+        set: &[resp::ENABLE],
+        executable: &release_executable(STATEMENTS_RELEASE),
+        ..Options::default()
+    })
+    .await;
+    f.cluster.executable = GCACHE.into();
+    f.cluster.front();
+    f.cluster.ready(1).await;
+    commit_reaches(&f, &[0, 1]).await;
+    f
+}
+
+#[tokio::test]
+async fn the_statements_release_and_this_one_roll_forward_and_back_without_a_reset() {
+    let mut f = start().await;
+    let (generation, before) = (f.generation("shop").await, session(&f, 0).await);
+    roll(&mut f, Path::new(GCACHE)).await;
+    let after = session(&f, 1).await;
+    for (field, value) in before.as_object().unwrap() {
+        assert_eq!(after[field], *value, "{field}");
+    }
+    roll(&mut f, &release_executable(STATEMENTS_RELEASE)).await;
+    assert_eq!(f.generation("shop").await, generation);
+}
