@@ -101,11 +101,9 @@ pub(super) async fn analyze(
     }
     let mut watched = watched_relations(&definition);
     let mut usage = Usage::of(&definition);
-    let warnings = dependencies::add(session, &definition, &mut watched, &mut usage).await?;
-    for function in functions.into_iter().flatten() {
-        watched.insert(Watched::Function(function));
-        usage = Usage::Unknown;
-    }
+    let functions = functions.unwrap_or_default();
+    let warnings =
+        dependencies::add(session, &definition, functions, &mut watched, &mut usage).await?;
     Ok(Analysis {
         is_deterministic: definition.is_deterministic(),
         rules,

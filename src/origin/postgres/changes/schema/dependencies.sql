@@ -1,49 +1,121 @@
--- Finds the other objects that determine a group's values: the enums and composite types in the columns of the
--- relations in $1, the functions in their views and policies, and the functions with the schemas and names in $2 and $3.
+-- Finds the other objects that determine a group's values, starting from the columns, views and policies of the relations
+-- in $1, from the names whose kinds, schemas and texts are in $2 to $4, and from the functions in $5.
 --
--- A NULL schema stands for every schema. An operator or an aggregate stands for its functions.
+-- A NULL schema stands for every schema. OIDs below 16384 are built in.
 --
--- Each row has a kind ('enum', 'composite', 'function', or 'role' if a relation has row-level security) and an OID.
+-- Each row has a kind and an OID. The kind is 'enum', 'composite', 'function', 'role' if a relation has row-level security,
+-- or 'definition' for an operator, a cast, a domain, a range and, with the OID 0, the text search configurations.
 -- A function also has its name, whether it is immutable, and its body if that is SQL or PL/pgSQL.
-WITH RECURSIVE types (oid) AS (
-  SELECT atttypid FROM pg_catalog.pg_attribute WHERE attrelid = ANY ($1) AND attnum > 0
+WITH RECURSIVE columns AS (
+  SELECT attname, atttypid FROM pg_catalog.pg_attribute WHERE attrelid = ANY ($1) AND attnum > 0
+), names AS (
+  SELECT kind, schema, name::name, kind = 'field' AND name::name IN (SELECT attname FROM columns) AS is_column
+  FROM unnest($2, $3, $4) AS n (kind, schema, name)
+), expressions (class, oid, tree) AS (
+  SELECT tableoid, oid, ev_action FROM pg_catalog.pg_rewrite WHERE ev_class = ANY ($1) AND ev_type = '1'
+  UNION ALL
+  SELECT tableoid, oid, polqual FROM pg_catalog.pg_policy WHERE polrelid = ANY ($1) AND polcmd IN ('r', '*')
+  UNION ALL
+  SELECT d.tableoid, d.oid, adbin FROM pg_catalog.pg_attrdef d JOIN pg_catalog.pg_attribute ON (attrelid, attnum) = (adrelid, adnum)
+  WHERE adrelid = ANY ($1) AND attgenerated = 'v'
+), referenced (class, oid) AS (
+  SELECT d.* FROM expressions e
+  CROSS JOIN LATERAL (SELECT refclassid, refobjid FROM pg_catalog.pg_depend WHERE classid = e.class AND objid = e.oid OFFSET 0) AS d
+), named_functions (oid) AS (
+  SELECT unnest($5)
   UNION
-  SELECT inner_type FROM types
+  SELECT oid FROM referenced WHERE class = 'pg_catalog.pg_proc'::regclass
+  UNION
+  SELECT p.oid FROM names t
+  CROSS JOIN LATERAL (SELECT * FROM pg_catalog.pg_proc WHERE proname = t.name OFFSET 0) AS p
+  JOIN pg_catalog.pg_namespace n ON n.oid = p.pronamespace AND n.nspname <> 'pg_catalog'
+  WHERE CASE t.kind
+    WHEN 'function' THEN t.schema IS NULL OR t.schema = n.nspname OR (t.schema = '' AND pg_catalog.pg_function_is_visible(p.oid))
+    WHEN 'field' THEN 1 BETWEEN pronargs - pronargdefaults AND pronargs AND (NOT t.is_column OR proargtypes[0] >= 16384) END
+), named_types (oid) AS (
+  SELECT oid FROM referenced WHERE class = 'pg_catalog.pg_type'::regclass
+  UNION
+  -- Outside a cast, the name of a table is not a type.
+  SELECT t.oid FROM names n
+  CROSS JOIN LATERAL (SELECT oid, typrelid FROM pg_catalog.pg_type WHERE typname = n.name OFFSET 0) AS t
+  WHERE NOT n.is_column AND (typrelid = 0 OR t.oid >= 16384 AND (n.kind = 'cast'
+    OR n.kind = 'type' AND (SELECT relkind FROM pg_catalog.pg_class WHERE oid = typrelid) = 'c'))
+  UNION
+  -- A function can return the rows of an ignored table, whose TRUNCATE must not reset the group.
+  SELECT type FROM pg_catalog.pg_proc, unnest(coalesce(proallargtypes, proargtypes::oid[]) || prorettype) AS type
+  WHERE oid = ANY (ARRAY(TABLE named_functions)) AND NOT EXISTS (
+    SELECT FROM pg_catalog.pg_type t JOIN pg_catalog.pg_class c ON c.oid = typrelid WHERE t.oid = type AND relkind <> 'c' OFFSET 0)
+), types (oid, is_named) AS (
+  SELECT atttypid, false FROM columns UNION SELECT oid, true FROM named_types
+  UNION
+  SELECT inner_type, is_named FROM types
   CROSS JOIN LATERAL (SELECT * FROM pg_catalog.pg_type WHERE oid = types.oid OFFSET 0) AS t
   CROSS JOIN LATERAL unnest(
     ARRAY[t.typbasetype, t.typelem]
     || ARRAY(SELECT atttypid FROM pg_catalog.pg_attribute WHERE attrelid = t.typrelid AND attnum > 0)
+    || ARRAY(SELECT rngsubtype FROM pg_catalog.pg_range WHERE t.oid IN (rngtypid, rngmultitypid))
   ) AS inner_type
-), called (oid) AS (
-  SELECT coalesce(d.oprcode, d.refobjid)
-  FROM (
-    SELECT tableoid, oid FROM pg_catalog.pg_rewrite WHERE ev_class = ANY ($1) AND ev_type = '1'
-    UNION ALL
-    SELECT tableoid, oid FROM pg_catalog.pg_policy WHERE polrelid = ANY ($1) AND polcmd IN ('r', '*')
-  ) AS o (class, oid)
-  CROSS JOIN LATERAL (
-    SELECT refobjid, (
-      SELECT oprcode::oid FROM pg_catalog.pg_operator WHERE oid = refobjid AND tableoid = refclassid) AS oprcode
-    FROM pg_catalog.pg_depend
-    WHERE classid = o.class AND objid = o.oid
-      AND refclassid IN ('pg_catalog.pg_proc'::regclass, 'pg_catalog.pg_operator'::regclass) OFFSET 0
-  ) AS d
-  UNION
-  SELECT p.oid
-  FROM unnest($2, $3) AS t (schema, name)
-  CROSS JOIN LATERAL (SELECT oid, pronamespace FROM pg_catalog.pg_proc WHERE proname = t.name::name OFFSET 0) AS p
-  JOIN pg_catalog.pg_namespace n ON n.oid = p.pronamespace AND n.nspname <> 'pg_catalog'
-  WHERE t.schema IS NULL OR t.schema = n.nspname OR (t.schema = '' AND pg_catalog.pg_function_is_visible(p.oid))
+), present (oids, has_expressions) AS (
+  SELECT ARRAY(SELECT oid FROM types WHERE oid >= 16384), EXISTS (TABLE names) OR EXISTS (TABLE expressions)
+), families (oid) AS (
+  -- Those of the default B-tree and hash operator classes, which sort and group values.
+  SELECT opcfamily FROM pg_catalog.pg_opclass, present
+  WHERE has_expressions AND oid >= 16384 AND opcdefault AND opcmethod IN (403, 405) AND opcintype IN (SELECT oid FROM types)
+), definitions (class, oid, functions) AS (
+  SELECT o.tableoid, o.oid, oprcode::oid || ARRAY(
+    SELECT amproc::oid FROM pg_catalog.pg_amop JOIN pg_catalog.pg_amproc ON amprocfamily = amopfamily
+    WHERE amopopr = o.oid AND amopmethod IN (403, 405) AND amproclefttype = oprleft)
+  FROM pg_catalog.pg_operator o, present
+  WHERE o.oid >= 16384 AND ((o.tableoid, o.oid) IN (TABLE referenced)
+    OR o.oid IN (SELECT amopopr FROM pg_catalog.pg_amop WHERE amopfamily IN (TABLE families))
+    -- Most queries have `=`, so an overload of a built-in name counts only if its operands can occur.
+    OR oprname IN (SELECT name FROM names WHERE kind = 'operator') AND (ARRAY[oprleft, oprright] && oids
+      OR NOT EXISTS (SELECT FROM pg_catalog.pg_operator WHERE oprname = o.oprname AND oid < 16384)
+      OR NOT EXISTS (SELECT FROM pg_catalog.pg_type WHERE oid IN (oprleft, oprright) AND oid >= 16384
+        AND typtype <> 'd' AND typrelid <> ALL ($1) AND typelem <> ALL (oids))))
+  UNION ALL
+  SELECT k.tableoid, k.oid, ARRAY[castfunc] FROM pg_catalog.pg_cast k, present
+  WHERE k.oid >= 16384 AND castfunc <> 0
+    AND (has_expressions AND castcontext <> 'e' OR casttarget = 'pg_catalog.json'::regtype
+      -- A built-in type can have another name in SQL, such as `integer`.
+      OR (casttarget, true) IN (TABLE types) OR casttarget < 16384 AND EXISTS (SELECT FROM names WHERE name IN ('cast', '::')))
+    AND NOT EXISTS (SELECT FROM pg_catalog.pg_type WHERE oid IN (castsource, casttarget) AND oid >= 16384
+      AND oid <> ALL (oids) AND typrelid <> ALL ($1) AND typelem <> ALL (oids))
+  UNION ALL
+  SELECT t.tableoid, t.oid, ARRAY(
+    SELECT m[1]::oid FROM pg_catalog.pg_constraint, pg_catalog.regexp_matches(conbin::text COLLATE "C", 'funcid ([0-9]+)', 'g') AS m
+    WHERE contypid = t.oid AND m[1]::oid >= 16384)
+  FROM pg_catalog.pg_type t WHERE oid = ANY (ARRAY(SELECT oid FROM types WHERE is_named AND oid >= 16384)) AND typtype IN ('d', 'r', 'm')
+), own_definitions AS (
+  -- Those of an extension change only with it.
+  SELECT * FROM definitions d
+  WHERE NOT EXISTS (SELECT FROM pg_catalog.pg_depend WHERE classid = d.class AND objid = d.oid AND deptype = 'e' OFFSET 0)
 ), functions (oid) AS (
-  SELECT oid FROM called
+  TABLE named_functions
   UNION
-  SELECT unnest(ARRAY[aggtransfn, aggfinalfn, aggcombinefn]::oid[])
-  FROM called JOIN pg_catalog.pg_aggregate ON aggfnoid::oid = called.oid
+  SELECT unnest(functions) FROM own_definitions
+  UNION
+  SELECT unnest(functions) FROM definitions WHERE (class, oid) IN (TABLE referenced)
+  UNION
+  SELECT unnest(ARRAY[aggtransfn, aggfinalfn, aggcombinefn, aggmtransfn, aggminvtransfn, aggmfinalfn]::oid[])
+  FROM named_functions f JOIN pg_catalog.pg_aggregate ON aggfnoid::oid = f.oid
 )
 SELECT CASE t.typtype WHEN 'e' THEN 'enum' ELSE 'composite' END, CASE t.typtype WHEN 'e' THEN t.oid ELSE t.typrelid END,
   NULL::text, NULL::bool, NULL::text
 FROM types
 CROSS JOIN LATERAL (SELECT * FROM pg_catalog.pg_type WHERE oid = types.oid AND typtype IN ('e', 'c') OFFSET 0) AS t
+UNION ALL
+SELECT 'definition', oid, NULL, NULL, NULL FROM own_definitions
+UNION ALL
+SELECT 'definition', 0, NULL, NULL, NULL
+WHERE EXISTS (SELECT FROM types WHERE oid IN ('pg_catalog.regconfig'::regtype, 'pg_catalog.regdictionary'::regtype))
+  OR EXISTS (SELECT FROM (
+    SELECT name FROM names
+    UNION ALL
+    -- pg_depend omits built-in functions.
+    SELECT (SELECT proname FROM pg_catalog.pg_proc WHERE oid = m[1]::oid)
+    FROM expressions, pg_catalog.regexp_matches(tree::text COLLATE "C", 'funcid ([0-9]+)', 'g') AS m
+  ) AS n WHERE name::text COLLATE "C" ~ '^(@@|.*to_ts(vector|query)|ts_(debug|headline|lexize|match_t.))$')
 UNION ALL
 -- A view reads its tables with its owner's policies.
 SELECT 'role', role, NULL, NULL, NULL

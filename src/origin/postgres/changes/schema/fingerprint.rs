@@ -20,6 +20,8 @@ pub(super) enum Watched {
     /// The set of relations with this name, in this schema or in the search path.
     Name(QualifiedName),
     Enum(u32),
+    /// A function, or an operator, cast, domain or range, which selects functions. 0 is all text search configurations
+    /// and dictionaries.
     Function(u32),
     /// A role's memberships and attributes, which select its row-level security policies. 0 is the session's role.
     Role(u32),

@@ -71,7 +71,15 @@ CROSS JOIN LATERAL (SELECT pg_catalog.hashtextextended(ROW(o.kind, o.oid, o.name
         AND relnamespace = (SELECT oid FROM pg_catalog.pg_namespace WHERE nspname = n.nspname) OFFSET 0
     ) AS c)::text
   WHEN 'enum' THEN ARRAY(SELECT xmin FROM pg_catalog.pg_enum WHERE enumtypid = o.oid ORDER BY oid)::text
-  WHEN 'function' THEN (SELECT xmin::text FROM pg_catalog.pg_proc WHERE oid = o.oid)
+  WHEN 'function' THEN (SELECT pg_catalog.string_agg(xmin::text, ',' ORDER BY xmin::text COLLATE "C") FROM (
+    SELECT xmin FROM pg_catalog.pg_proc WHERE oid = o.oid
+    UNION ALL SELECT xmin FROM pg_catalog.pg_operator WHERE oid = o.oid
+    UNION ALL SELECT xmin FROM pg_catalog.pg_cast WHERE oid = o.oid
+    UNION ALL SELECT xmin FROM pg_catalog.pg_type WHERE oid = o.oid
+    UNION ALL SELECT xmin FROM pg_catalog.pg_constraint WHERE contypid = nullif(o.oid, 0)
+    UNION ALL SELECT xmin FROM pg_catalog.pg_ts_config WHERE 0 = o.oid
+    UNION ALL SELECT xmin FROM pg_catalog.pg_ts_config_map WHERE 0 = o.oid
+    UNION ALL SELECT xmin FROM pg_catalog.pg_ts_dict WHERE 0 = o.oid) AS d)
   WHEN 'role' THEN (
     SELECT ROW(r.rolsuper, r.rolbypassrls, ARRAY(
       WITH RECURSIVE held (oid) AS (

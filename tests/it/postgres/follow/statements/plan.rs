@@ -1,5 +1,7 @@
 //! What `group plan` derives, refuses and warns about.
 
+mod watched;
+
 use serde_json::Value;
 
 use super::{STATEMENTS, group, start};
