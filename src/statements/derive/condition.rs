@@ -41,7 +41,7 @@ impl Walker<'_> {
                 self.visit(node, scope)?;
                 Ok(self.comparison(it, scope))
             }
-            _ => self.visit(node, scope).map(|()| Vec::new()),
+            _ => self.visit(node, scope).map(|_| Vec::new()),
         }
     }
 
@@ -75,12 +75,14 @@ impl Walker<'_> {
         link: &'t SubLink,
         scope: &Scope<'t>,
     ) -> Result<Vec<Fact>, Refusal> {
-        self.visit(child(&link.testexpr), scope)?;
+        let tested = self.visit(child(&link.testexpr), scope)?;
         let (value, first) = (
             self.operand(child(&link.testexpr), scope),
             self.occurrences.len(),
         );
-        let member = match self.subquery(&link.subselect, scope)?.as_deref() {
+        let output = self.subquery(&link.subselect, scope)?;
+        self.operator("=", &[tested, output.any_column()])?;
+        let member = match output.columns.as_deref() {
             Some([(_, operand)]) => *operand,
             _ => None,
         };

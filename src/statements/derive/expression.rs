@@ -2,172 +2,213 @@
 
 use pg_query::NodeEnum;
 use pg_query::protobuf::a_const::Val;
-use pg_query::protobuf::{ColumnRef, FuncCall, Node, WindowDef};
+use pg_query::protobuf::{
+    AExpr, AExprKind, AIndirection, CaseExpr, ColumnRef, FuncCall, Node, SubLink, SubLinkType,
+    TypeCast, WindowDef,
+};
 
+use super::calls::check_column;
 use super::scope::{Operand, Scope};
+use super::types::{
+    ANY, BOOLEAN, COMPOSITE, Categories, DATE, NUMBER, ROW, STRING, UNTYPED, VERBATIM, common,
+    or_any, union,
+};
 // A cycle: this file adds methods to the parent module's `Walker`.
-use super::{Call, Refusal, Walker, child, last_name, names};
+use super::{Refusal, Walker, child, last_name, names};
 use crate::statements::arguments::has_relative_date;
 use crate::statements::derivation::ValueType;
-
-/// Their values change without a row change in the WAL.
-const SYSTEM_COLUMNS: [&str; 5] = ["ctid", "xmin", "xmax", "cmin", "cmax"];
-
-/// The types whose input and output read the catalog.
-const OBJECT_TYPES: [&str; 9] = [
-    "regclass",
-    "regcollation",
-    "regnamespace",
-    "regoper",
-    "regoperator",
-    "regproc",
-    "regprocedure",
-    "regrole",
-    "regtype",
-];
-
-/// The types whose input can read the clock, apart from ranges of them.
-const DATE_TYPES: [&str; 5] = ["date", "time", "timestamp", "timestamptz", "timetz"];
 
 impl Walker<'_> {
     pub(super) fn visit_all<'t>(
         &mut self,
         nodes: &'t [Node],
         scope: &Scope<'t>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<Vec<Categories>, Refusal> {
         nodes
             .iter()
-            .try_for_each(|node| self.visit(node.node.as_ref(), scope))
+            .map(|node| self.visit(node.node.as_ref(), scope))
+            .collect()
     }
 
     pub(super) fn visit<'t>(
         &mut self,
         node: Option<&'t NodeEnum>,
         scope: &Scope<'t>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<Categories, Refusal> {
         let Some(node) = node else {
-            return Ok(());
+            return Ok(UNTYPED);
         };
         self.spend(1)?;
-        self.record(node, scope)?;
-        let (children, list): (&[&Option<Box<Node>>], &[Node]) = match node {
-            NodeEnum::SelectStmt(it) => return self.select(it, scope).map(drop),
-            NodeEnum::FuncCall(it) => return self.function(it, scope),
-            NodeEnum::WindowDef(it) => return self.window(it, scope),
-            NodeEnum::AConst(_)
-            | NodeEnum::AStar(_)
-            | NodeEnum::ColumnRef(_)
-            | NodeEnum::ParamRef(_)
-            | NodeEnum::String(_) => (&[], &[]),
-            NodeEnum::AArrayExpr(it) => (&[], &it.elements),
-            NodeEnum::AExpr(it) => (&[&it.lexpr, &it.rexpr], &[]),
-            NodeEnum::AIndices(it) => (&[&it.lidx, &it.uidx], &[]),
-            NodeEnum::AIndirection(it) => (&[&it.arg], &it.indirection),
-            NodeEnum::BoolExpr(it) => (&[], &it.args),
-            NodeEnum::BooleanTest(it) => (&[&it.arg], &[]),
-            NodeEnum::CaseExpr(it) => (&[&it.arg, &it.defresult], &it.args),
-            NodeEnum::CaseWhen(it) => (&[&it.expr, &it.result], &[]),
-            NodeEnum::CoalesceExpr(it) => (&[], &it.args),
-            NodeEnum::CollateClause(it) => (&[&it.arg], &[]),
-            NodeEnum::GroupingFunc(it) => (&[], &it.args),
-            NodeEnum::GroupingSet(it) => (&[], &it.content),
-            NodeEnum::List(it) => (&[], &it.items),
-            NodeEnum::MinMaxExpr(it) => (&[], &it.args),
-            NodeEnum::NamedArgExpr(it) => (&[&it.arg], &[]),
-            NodeEnum::NullTest(it) => (&[&it.arg], &[]),
-            NodeEnum::ResTarget(it) => (&[&it.val], &[]),
-            NodeEnum::RowExpr(it) => (&[], &it.args),
-            NodeEnum::SortBy(it) => (&[&it.node], &[]),
-            NodeEnum::SubLink(it) => (&[&it.testexpr, &it.subselect], &[]),
-            NodeEnum::TypeCast(it) => (&[&it.arg], &[]),
-            NodeEnum::SqlvalueFunction(it) => {
-                let name = it
-                    .op()
-                    .as_str_name()
-                    .trim_start_matches("SVFOP_")
-                    .trim_end_matches("_N");
-                return Err(format!("it uses {name}; pass the value as a parameter"));
-            }
-            _ => {
-                return Err(
-                    "it has an unsupported expression, such as the XML or SQL/JSON syntax".into(),
-                );
-            }
-        };
-        children
-            .iter()
-            .try_for_each(|node| self.visit(child(node), scope))?;
-        self.visit_all(list, scope)
-    }
-
-    /// Records or refuses what a node itself does.
-    fn record(&mut self, node: &NodeEnum, scope: &Scope<'_>) -> Result<(), Refusal> {
-        let operator = |name: &[Node]| Call::Operator(last_name(name).to_owned());
-        let call = match node {
-            NodeEnum::AConst(it) if matches!(&it.val, Some(Val::Sval(text)) if has_relative_date(&text.sval)) =>
-            {
-                return Err("it has a string that may be a relative date, such as 'now'; pass it as a parameter".into());
-            }
-            NodeEnum::ColumnRef(it) => return self.reference(it, scope),
-            NodeEnum::GroupingSet(_) => {
-                self.barriers += 1;
-                return Ok(());
-            }
-            NodeEnum::AExpr(it) => {
-                let left = self.operand(child(&it.lexpr), scope);
-                if left.is_some_and(|left| self.type_of(left).is_integer()) {
-                    self.integer_lists
-                        .extend(self.parameter(child(&it.rexpr), true));
+        match node {
+            NodeEnum::AConst(it) => match &it.val {
+                Some(Val::Sval(text)) if has_relative_date(&text.sval) => {
+                    Err("it has a string that may be a relative date, such as 'now'; pass it as a parameter".into())
                 }
-                operator(&it.name)
+                Some(Val::Ival(_) | Val::Fval(_)) => Ok(NUMBER | VERBATIM),
+                _ => Ok(UNTYPED),
+            },
+            NodeEnum::ParamRef(_) => Ok(self.argument(node)),
+            NodeEnum::AArrayExpr(it) => {
+                // A cast of the array applies to each element, so they need no common type.
+                let mut elements = self.visit_all(&it.elements, scope)?;
+                elements.retain(|it| *it != UNTYPED);
+                Ok(if elements.is_empty() { UNTYPED } else { union(elements) })
             }
-            NodeEnum::SortBy(it) => operator(&it.use_op),
-            NodeEnum::SubLink(it) => operator(&it.oper_name),
-            // `(value).name` can call any function.
-            NodeEnum::String(it) => Call::Function(it.sval.clone(), 1),
-            NodeEnum::TypeCast(it) => {
-                let name = it.type_name.as_ref().map_or("", |it| last_name(&it.names));
-                self.cast(child(&it.arg), name, scope)?;
-                Call::Cast(name.to_owned())
+            NodeEnum::AExpr(it) => self.operation(it, scope),
+            NodeEnum::AIndirection(it) => self.indirection(it, scope),
+            NodeEnum::BoolExpr(it) => self.visit_all(&it.args, scope).and(Ok(BOOLEAN)),
+            NodeEnum::BooleanTest(it) => self.visit(child(&it.arg), scope).and(Ok(BOOLEAN)),
+            NodeEnum::CaseExpr(it) => self.case(it, scope),
+            NodeEnum::CoalesceExpr(it) => Ok(common(&self.visit_all(&it.args, scope)?)),
+            NodeEnum::CollateClause(it) => self.visit(child(&it.arg), scope),
+            NodeEnum::ColumnRef(it) => self.reference(it, scope),
+            NodeEnum::FuncCall(it) => self.function(it, scope),
+            NodeEnum::GroupingFunc(it) => self.visit_all(&it.args, scope).and(Ok(NUMBER)),
+            NodeEnum::GroupingSet(it) => {
+                self.barriers += 1;
+                self.visit_all(&it.content, scope).and(Ok(ANY))
             }
-            _ => return Ok(()),
+            NodeEnum::List(it) => self.visit_all(&it.items, scope).map(union),
+            NodeEnum::MinMaxExpr(it) => Ok(common(&self.visit_all(&it.args, scope)?)),
+            // Its position among the parameters is unknown.
+            NodeEnum::NamedArgExpr(it) => self.visit(child(&it.arg), scope).and(Ok(ANY)),
+            NodeEnum::NullTest(it) => self.visit(child(&it.arg), scope).and(Ok(BOOLEAN)),
+            NodeEnum::ResTarget(it) => self.visit(child(&it.val), scope),
+            // Comparisons and casts apply to each field.
+            NodeEnum::RowExpr(it) => Ok(ROW | union(self.visit_all(&it.args, scope)?)),
+            NodeEnum::SortBy(it) => {
+                let value = self.visit(child(&it.node), scope)?;
+                // The operand can also be an output column.
+                self.operator(last_name(&it.use_op), &[ANY, ANY]).and(Ok(value))
+            }
+            NodeEnum::SubLink(it) => self.sublink(it, scope),
+            NodeEnum::TypeCast(it) => self.cast(it, scope),
+            NodeEnum::WindowDef(it) => self.window(it, scope),
+            NodeEnum::SqlvalueFunction(it) => {
+                let name = it.op().as_str_name().trim_start_matches("SVFOP_");
+                let name = name.trim_end_matches("_N");
+                Err(format!("it uses {name}; pass the value as a parameter"))
+            }
+            _ => Err("it has an unsupported expression, such as the XML or SQL/JSON syntax".into()),
+        }
+    }
+
+    fn argument(&self, parameter: &NodeEnum) -> Categories {
+        let [scalar, array] = [false, true].map(|it| self.parameter(Some(parameter), it));
+        match scalar.or(array).map(|it| self.parameters[it].element) {
+            Some(ValueType::Text) => STRING | VERBATIM,
+            Some(ValueType::Date) => DATE | VERBATIM,
+            Some(it) if it.is_integer() || it == ValueType::Numeric => NUMBER | VERBATIM,
+            _ => UNTYPED,
+        }
+    }
+
+    fn operation<'t>(&mut self, it: &'t AExpr, scope: &Scope<'t>) -> Result<Categories, Refusal> {
+        let left = self.operand(child(&it.lexpr), scope);
+        if left.is_some_and(|left| self.type_of(left).is_integer()) {
+            self.integer_lists
+                .extend(self.parameter(child(&it.rexpr), true));
+        }
+        let left = self.visit(child(&it.lexpr), scope)?;
+        let operands = [left, self.visit(child(&it.rexpr), scope)?];
+        let operators: &[&str] = match it.kind() {
+            AExprKind::AexprBetween | AExprKind::AexprBetweenSym => &[">=", "<="],
+            AExprKind::AexprNotBetween | AExprKind::AexprNotBetweenSym => &["<", ">"],
+            _ => &[last_name(&it.name)],
         };
-        self.calls.insert(call);
-        Ok(())
+        let mut result = ANY;
+        for name in operators {
+            result = self.operator(name, &operands[usize::from(it.lexpr.is_none())..])?;
+        }
+        Ok(if it.kind() == AExprKind::AexprNullif {
+            left
+        } else {
+            result
+        })
     }
 
-    fn reference(&mut self, reference: &ColumnRef, scope: &Scope<'_>) -> Result<(), Refusal> {
-        let (parts, name) = (names(&reference.fields), last_name(&reference.fields));
-        if name.is_empty() || scope.resolve(&parts).is_some() {
-            return Ok(());
+    fn case<'t>(&mut self, case: &'t CaseExpr, scope: &Scope<'t>) -> Result<Categories, Refusal> {
+        let value = self.visit(child(&case.arg), scope)?;
+        let mut results = vec![self.visit(child(&case.defresult), scope)?];
+        for arm in &case.args {
+            if let Some(NodeEnum::CaseWhen(arm)) = &arm.node {
+                let test = self.visit(child(&arm.expr), scope)?;
+                if case.arg.is_some() {
+                    self.operator("=", &[value, test])?;
+                }
+                results.push(self.visit(child(&arm.result), scope)?);
+            }
         }
-        if SYSTEM_COLUMNS.contains(&name) {
-            return Err(format!("it reads the system column {name}"));
-        }
-        if parts.len() > 1 {
-            self.calls.insert(Call::Field(name.to_owned()));
-        }
-        Ok(())
+        Ok(common(&results))
     }
 
-    fn cast(
+    fn sublink<'t>(&mut self, link: &'t SubLink, scope: &Scope<'t>) -> Result<Categories, Refusal> {
+        let value = self.visit(child(&link.testexpr), scope)?;
+        let output = self.subquery(&link.subselect, scope)?.any_column();
+        match (link.sub_link_type(), last_name(&link.oper_name)) {
+            (SubLinkType::ExprSublink | SubLinkType::ArraySublink, _) => Ok(output),
+            (SubLinkType::ExistsSublink, _) => Ok(BOOLEAN),
+            (_, "") => self.operator("=", &[value, output]),
+            (_, name) => self.operator(name, &[value, output]),
+        }
+    }
+
+    fn indirection<'t>(
         &mut self,
-        value: Option<&NodeEnum>,
-        target: &str,
+        it: &'t AIndirection,
+        scope: &Scope<'t>,
+    ) -> Result<Categories, Refusal> {
+        let mut value = self.visit(child(&it.arg), scope)?;
+        for step in &it.indirection {
+            value = or_any(match &step.node {
+                Some(NodeEnum::String(name)) => {
+                    self.attribute(&name.sval, value)? | self.field(&name.sval, value)
+                }
+                Some(NodeEnum::AIndices(it)) => {
+                    self.visit(child(&it.lidx), scope)?;
+                    self.visit(child(&it.uidx), scope)?;
+                    // Types such as hstore have subscripts without being arrays.
+                    let is_array = value & ANY & !(COMPOSITE | DATE | NUMBER) == 0;
+                    if is_array { value } else { ANY }
+                }
+                _ => ANY,
+            });
+        }
+        Ok(value)
+    }
+
+    fn reference(
+        &mut self,
+        reference: &ColumnRef,
         scope: &Scope<'_>,
-    ) -> Result<(), Refusal> {
-        if OBJECT_TYPES.contains(&target) {
-            return Err(format!(
-                "it casts to {target}, which reads a system catalog"
-            ));
+    ) -> Result<Categories, Refusal> {
+        let (parts, name) = (names(&reference.fields), last_name(&reference.fields));
+        let found = scope.lookup(&parts);
+        found.types.iter().try_for_each(|oid| self.use_type(*oid))?;
+        let mut result = found.categories;
+        if !found.is_column {
+            check_column(name)?;
         }
-        let is_date_range =
-            target.ends_with("range") && (target.starts_with("ts") || target.starts_with("date"));
-        if (DATE_TYPES.contains(&target) || is_date_range) && self.is_stored_text(value, scope) {
-            return Err(format!(
-                "it casts stored text to {target}, which is not immutable"
-            ));
+        if found.receiver != 0 {
+            result |= self.attribute(name, found.receiver)?;
         }
+        Ok(or_any(result))
+    }
+
+    fn cast<'t>(&mut self, cast: &'t TypeCast, scope: &Scope<'t>) -> Result<Categories, Refusal> {
+        let target = cast
+            .type_name
+            .as_ref()
+            .ok_or("it has a cast without a type")?;
+        let value = self.visit(child(&cast.arg), scope)?;
+        self.note_date_argument(child(&cast.arg), last_name(&target.names), scope);
+        let result = self.convert_to(value, &names(&target.names))?;
+        let keeps_text = ValueType::named(last_name(&target.names)) == ValueType::Text
+            && target.typmods.is_empty();
+        Ok(result | if keeps_text { value & VERBATIM } else { 0 })
+    }
+
+    fn note_date_argument(&mut self, value: Option<&NodeEnum>, target: &str, scope: &Scope<'_>) {
         let may_be_text_argument = match self.operand(value, scope) {
             Some(Operand::Column { .. }) => false,
             Some(parameter) => self.type_of(parameter) == ValueType::Text,
@@ -175,49 +216,34 @@ impl Walker<'_> {
         };
         let may_hold_date = matches!(ValueType::named(target), ValueType::Date | ValueType::Other);
         self.parses_dates |= may_be_text_argument && may_hold_date;
-        Ok(())
     }
 
-    /// Whether `value` is certain to be text from a row. The result types of most functions are unknown here.
-    fn is_stored_text(&self, value: Option<&NodeEnum>, scope: &Scope<'_>) -> bool {
-        let is_text = |node| self.is_stored_text(node, scope);
-        match value {
-            Some(NodeEnum::ColumnRef(_)) => (self.operand(value, scope)).is_some_and(|it| {
-                matches!(it, Operand::Column { .. }) && self.type_of(it) == ValueType::Text
-            }),
-            Some(NodeEnum::AExpr(it)) => {
-                matches!(last_name(&it.name), "->>" | "#>>")
-                    || is_text(child(&it.lexpr))
-                    || is_text(child(&it.rexpr))
-            }
-            Some(NodeEnum::CoalesceExpr(it)) => it.args.iter().any(|it| is_text(it.node.as_ref())),
-            Some(NodeEnum::TypeCast(it)) => {
-                let name = it.type_name.as_ref().map_or("", |it| last_name(&it.names));
-                ValueType::named(name) == ValueType::Text && is_text(child(&it.arg))
-            }
-            _ => false,
-        }
-    }
-
-    fn function<'t>(&mut self, call: &'t FuncCall, scope: &Scope<'t>) -> Result<(), Refusal> {
+    fn function<'t>(
+        &mut self,
+        call: &'t FuncCall,
+        scope: &Scope<'t>,
+    ) -> Result<Categories, Refusal> {
         let name = last_name(&call.funcname);
-        self.calls
-            .insert(Call::Function(name.to_owned(), call.args.len()));
-        // A type's name can be called like a function.
         if let [value] = &call.args[..]
-            && (name == "date" || name.ends_with("range") || OBJECT_TYPES.contains(&name))
+            && (name == "date" || name.ends_with("range"))
         {
-            self.cast(value.node.as_ref(), name, scope)?;
+            self.note_date_argument(value.node.as_ref(), name, scope);
         }
         if let Some(window) = &call.over {
             self.window(window, scope)?;
         }
-        self.visit_all(&call.args, scope)?;
-        self.visit_all(&call.agg_order, scope)?;
-        self.visit(child(&call.agg_filter), scope)
+        let mut arguments = self.visit_all(&call.args, scope)?;
+        let order = self.visit_all(&call.agg_order, scope)?;
+        arguments.extend(order.iter().filter(|_| call.agg_within_group));
+        self.visit(child(&call.agg_filter), scope)?;
+        self.call(name, &arguments)
     }
 
-    fn window<'t>(&mut self, window: &'t WindowDef, scope: &Scope<'t>) -> Result<(), Refusal> {
+    fn window<'t>(
+        &mut self,
+        window: &'t WindowDef,
+        scope: &Scope<'t>,
+    ) -> Result<Categories, Refusal> {
         self.barriers += 1;
         self.visit_all(&window.partition_clause, scope)?;
         self.visit_all(&window.order_clause, scope)?;

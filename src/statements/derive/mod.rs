@@ -2,15 +2,19 @@
 //!
 //! Each *occurrence* of a table starts with a table-wide dependency, which is always sound. It is narrowed to
 //! `column = $n` only if removing all other rows from that occurrence cannot change the result. `select` and
-//! `condition` collect such facts, and `narrow` chooses among them. `expression` refuses unknown syntax.
+//! `condition` collect such facts, and `narrow` chooses among them. `expression` refuses unknown syntax, and `calls`
+//! refuses code that is not immutable.
 
+mod calls;
 mod condition;
 mod expression;
+mod fields;
 mod narrow;
 mod scope;
 mod select;
+mod types;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use pg_query::NodeEnum;
 use pg_query::protobuf::{Node, SelectStmt};
@@ -18,6 +22,7 @@ use pg_query::protobuf::{Node, SelectStmt};
 use self::narrow::Fact;
 pub(crate) use self::narrow::Narrowed;
 use self::scope::{Operand, Scope};
+pub(crate) use self::types::Symbols;
 use super::derivation::{ParameterType, ValueType};
 
 /// The stack that [`derive()`] needs for its deepest input in an unoptimized build.
@@ -49,22 +54,12 @@ pub(crate) struct Relation {
     pub(crate) is_visible: bool,
     /// In their order. A column that must not narrow a dependency has the type `Other`.
     pub(crate) columns: Vec<(String, ValueType)>,
+    /// The name and type OID of each column, in the relation's own order.
+    pub(crate) types: Vec<(String, u32)>,
     /// The column names of each unique key, the primary key first.
     pub(crate) unique_keys: Vec<Vec<String>>,
     /// The query of a view.
     pub(crate) definition: Option<String>,
-}
-
-/// Code that a statement may run, by its unqualified name. The caller must check that it is immutable.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Call {
-    /// With this number of arguments.
-    Function(String, usize),
-    /// `row.name`, which calls a function unless the row has such a column.
-    Field(String),
-    Operator(String),
-    /// A cast to this type.
-    Cast(String),
 }
 
 /// What a statement reads and calls.
@@ -74,7 +69,10 @@ pub(crate) struct Analysis {
     pub(crate) reads: Vec<Narrowed>,
     /// The indexes of the relation and the column that the first output column has, if it is a plain column.
     pub(crate) first_column: Option<(usize, usize)>,
-    pub(crate) calls: BTreeSet<Call>,
+    /// The unqualified names that may denote functions, operators or types.
+    pub(crate) names: BTreeSet<String>,
+    /// The user-defined functions that it may run, each with whether it returns a set.
+    pub(crate) functions: BTreeMap<u32, bool>,
     /// Whether a text argument may be converted to a date or time.
     pub(crate) parses_dates: bool,
     /// The array parameters that are compared with an integer column.
@@ -82,19 +80,22 @@ pub(crate) struct Analysis {
 }
 
 /// Analyzes a statement that PostgreSQL has accepted with these parameter types. `relations` must have all user
-/// relations that it reads. Needs a stack of [`STACK_BYTES`].
+/// relations that it reads. Its calls are checked only if `symbols` covers the [`Analysis::names`] of an earlier analysis.
+/// Needs a stack of [`STACK_BYTES`].
 pub(crate) fn derive(
     sql: &str,
     parameters: &[ParameterType],
     relations: &[Relation],
+    symbols: &Symbols,
 ) -> Result<Analysis, Refusal> {
     let mut walker = Walker {
         parameters,
         relations,
+        symbols,
         ..Walker::default()
     };
     let tree = walker.parse(sql)?;
-    let first_column = match walker.select(&tree, &Scope::default())?.as_deref() {
+    let first_column = match walker.select(&tree, &Scope::default())?.columns.as_deref() {
         Some(
             [
                 (
@@ -111,7 +112,8 @@ pub(crate) fn derive(
     Ok(Analysis {
         first_column,
         reads: narrow::solve(&walker.occurrences, &walker.facts, parameters, relations),
-        calls: walker.calls,
+        names: walker.names,
+        functions: walker.functions,
         parses_dates: walker.parses_dates,
         integer_lists: walker.integer_lists,
     })
@@ -127,11 +129,13 @@ pub(crate) fn check_syntax(sql: &str) -> Result<(), Refusal> {
 struct Walker<'c> {
     parameters: &'c [ParameterType],
     relations: &'c [Relation],
+    symbols: &'c Symbols,
     /// The index in `relations` of each occurrence.
     occurrences: Vec<usize>,
     /// The facts that hold for every row that affects the result.
     facts: Vec<Fact>,
-    calls: BTreeSet<Call>,
+    names: BTreeSet<String>,
+    functions: BTreeMap<u32, bool>,
     parses_dates: bool,
     integer_lists: BTreeSet<usize>,
     /// The number of window functions and grouping sets so far.

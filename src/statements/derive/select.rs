@@ -6,8 +6,10 @@ use std::rc::Rc;
 use pg_query::NodeEnum;
 use pg_query::protobuf::{Alias, JoinExpr, JoinType, Node, RangeFunction, RangeVar, SelectStmt};
 
+use super::fields::combined;
 use super::narrow::Fact;
-use super::scope::{Columns, Operand, Range, Ranges, Scope, renamed};
+use super::scope::{Columns, Field, Operand, Range, Ranges, Scope, WILDCARD};
+use super::types::ANY;
 // A cycle: this file adds methods to the parent module's `Walker`.
 use super::{Refusal, Walker, child, last_name, names};
 
@@ -30,25 +32,26 @@ impl Walker<'_> {
         &mut self,
         node: &'t Option<Box<Node>>,
         scope: &Scope<'t>,
-    ) -> Result<Columns, Refusal> {
+    ) -> Result<Range, Refusal> {
         match child(node) {
             Some(NodeEnum::SelectStmt(query)) => self.select(query, scope),
             _ => Err(WRITES.into()),
         }
     }
 
-    /// Returns the query's output columns.
+    /// Returns the query's output.
     pub(super) fn select<'t>(
         &mut self,
         query: &'t SelectStmt,
         scope: &Scope<'t>,
-    ) -> Result<Columns, Refusal> {
+    ) -> Result<Range, Refusal> {
         self.depth += 1;
         self.spend(1)?;
         check_read_only(query)?;
         let scope = self.with_ctes(query, scope)?;
+        let mut terms = Vec::new();
         for operand in [&query.larg, &query.rarg].into_iter().flatten() {
-            self.select(operand, &scope)?;
+            terms.push(self.select(operand, &scope)?.fields);
         }
         let (first, mut ranges) = (self.occurrences.len(), Ranges::new());
         for item in &query.from_clause {
@@ -59,12 +62,17 @@ impl Walker<'_> {
         let facts = self.condition(child(&query.where_clause), &scope)?;
         self.restrict(facts, &own);
         let barriers = self.barriers;
+        self.visit_all(&query.distinct_clause, &scope)?;
+        let targets = self.fields(&query.target_list, &scope)?;
+        for row in &query.values_lists {
+            if let Some(NodeEnum::List(row)) = &row.node {
+                terms.push(self.fields(&row.items, &scope)?);
+            }
+        }
+        let fields = terms.into_iter().reduce(combined).unwrap_or(targets);
         for clause in [
-            &query.distinct_clause,
-            &query.target_list,
             &query.group_clause,
             &query.window_clause,
-            &query.values_lists,
             &query.sort_clause,
         ] {
             self.visit_all(clause, &scope)?;
@@ -82,7 +90,7 @@ impl Walker<'_> {
             && query.limit_offset.is_none()
             && query.distinct_clause.iter().all(|it| it.node.is_none());
         let mut columns = self.output(query, &scope);
-        self.spend(columns.as_ref().map_or(0, Vec::len))?;
+        self.spend(fields.len())?;
         for (_, operand) in columns.iter_mut().flatten() {
             match operand {
                 Some(Operand::Column {
@@ -96,7 +104,11 @@ impl Walker<'_> {
             }
         }
         self.depth -= 1;
-        Ok(columns)
+        Ok(Range {
+            columns,
+            fields,
+            ..Range::default()
+        })
     }
 
     /// Declares the query's CTEs. An ordinary one is walked at each reference, and a recursive one here.
@@ -116,6 +128,25 @@ impl Walker<'_> {
                 .clone()
                 .for_each(|it| scope.declare(it, with.recursive));
             for definition in definitions.filter(|_| with.recursive) {
+                if let Some(NodeEnum::SelectStmt(query)) = child(&definition.ctequery)
+                    && let Some(cte) = scope.cte(&definition.ctename)
+                {
+                    // The first term determines the types. Its occurrences are counted by the second walk.
+                    let (occurrences, facts) = (self.occurrences.len(), self.facts.len());
+                    let first = query.larg.as_ref().filter(|_| query.with_clause.is_none());
+                    let mut fields = self.select(first.unwrap_or(query), &scope)?.fields;
+                    self.occurrences.truncate(occurrences);
+                    self.facts.truncate(facts);
+                    fields.iter_mut().for_each(|it| it.categories &= ANY);
+                    if definition.search_clause.is_some() || definition.cycle_clause.is_some() {
+                        fields.push(Field::new(WILDCARD, ANY));
+                    }
+                    cte.fields.get_or_init(|| fields);
+                }
+                if let Some(cycle) = &definition.cycle_clause {
+                    self.visit(child(&cycle.cycle_mark_value), &scope)?;
+                    self.visit(child(&cycle.cycle_mark_default), &scope)?;
+                }
                 self.subquery(&definition.ctequery, &scope)?;
             }
         }
@@ -162,28 +193,23 @@ impl Walker<'_> {
         left: &Ranges,
         scope: &Scope<'t>,
     ) -> Result<Ranges, Refusal> {
-        let unnamed = |columns| Range {
-            columns,
-            ..Range::default()
-        };
         let (mut range, alias) = match item {
             Some(NodeEnum::JoinExpr(join)) => return self.join(join, left, scope),
             Some(NodeEnum::RangeVar(table)) => (self.relation(table, scope)?, &table.alias),
             Some(NodeEnum::RangeSubselect(it)) => {
                 let visible = if it.lateral { &left[..] } else { &[] };
                 (
-                    unnamed(self.subquery(&it.subquery, &scope.with_level(visible))?),
+                    self.subquery(&it.subquery, &scope.with_level(visible))?,
                     &it.alias,
                 )
             }
             Some(NodeEnum::RangeFunction(it)) => {
-                self.visit_all(&it.functions, &scope.with_level(left))?;
-                (unnamed(self.unnested(it)), &it.alias)
+                (self.table_function(it, &scope.with_level(left))?, &it.alias)
             }
             Some(NodeEnum::RangeTableSample(_)) => return Err("it uses TABLESAMPLE".into()),
             _ => return Err("XMLTABLE and JSON_TABLE are not supported".into()),
         };
-        self.spend(range.columns.as_ref().map_or(1, Vec::len))?;
+        self.spend(range.fields.len().max(1))?;
         if let Some(Alias {
             aliasname,
             colnames,
@@ -192,14 +218,14 @@ impl Walker<'_> {
             range = Range {
                 schema: None,
                 name: Some(aliasname.clone()),
-                columns: renamed(range.columns, &names(colnames)),
+                ..range.renamed(&names(colnames))
             };
         }
         Ok(vec![range.into()])
     }
 
     /// The column of `unnest($n) AS alias`.
-    fn unnested(&self, function: &RangeFunction) -> Columns {
+    pub(super) fn unnested(&self, function: &RangeFunction) -> Columns {
         let [
             Node {
                 node: Some(NodeEnum::List(list)),
@@ -228,16 +254,18 @@ impl Walker<'_> {
         } = table;
         let name = Some(relname.clone());
         if let Some(cte) = scope.cte(relname).filter(|_| schemaname.is_empty()) {
-            let columns = if cte.is_recursive {
-                None
+            let range = if cte.is_recursive {
+                let fields = cte.fields.get().cloned();
+                Range {
+                    fields: fields.unwrap_or_else(|| vec![Field::new(WILDCARD, ANY)]),
+                    ..Range::default()
+                }
             } else {
                 self.subquery(&cte.definition.ctequery, &cte.scope)?
             };
-            let columns = renamed(columns, &names(&cte.definition.aliascolnames));
             return Ok(Range {
-                schema: None,
                 name,
-                columns,
+                ..range.renamed(&names(&cte.definition.aliascolnames))
             });
         }
         let found = self.relations.iter().enumerate().find(|(_, it)| {
@@ -249,10 +277,8 @@ impl Walker<'_> {
         let column_names = relation.columns.iter().map(|(name, _)| name.as_str());
         let columns = if let Some(definition) = &relation.definition {
             let query = self.parse(definition)?;
-            renamed(
-                self.select(&query, &Scope::default())?,
-                &column_names.collect::<Vec<_>>(),
-            )
+            let output = self.select(&query, &Scope::default())?;
+            output.renamed(&column_names.collect::<Vec<_>>()).columns
         } else {
             let occurrence = self.occurrences.len();
             self.occurrences.push(index);
@@ -268,7 +294,13 @@ impl Walker<'_> {
                     .collect(),
             )
         };
+        let fields = relation.types.iter().map(|(name, oid)| Field {
+            type_oid: Some(*oid),
+            ..Field::new(name, self.symbols.categories(*oid))
+        });
         Ok(Range {
+            fields: fields.collect(),
+            scalar: None,
             schema: Some(relation.schema.clone()),
             name,
             columns,
@@ -294,6 +326,7 @@ impl Walker<'_> {
             facts.extend(self.equality(first, second));
             facts.extend(self.equality(second, first));
         }
+        self.compare_merged(join, [&left, &right])?;
         // An outer join returns the rows of its preserved side whatever the condition.
         let restricted = match join.jointype() {
             JoinType::JoinInner => start..end,
@@ -303,11 +336,27 @@ impl Walker<'_> {
         };
         self.restrict(facts, &restricted);
         let opaque = |alias: &Option<Alias>| {
-            Rc::new(Range {
+            let inner = ranges.iter().filter(|_| alias.is_some());
+            let mut fields: Vec<_> = inner.flat_map(|it| it.fields.clone()).collect();
+            if join.alias.is_none() {
+                fields.retain(|it| {
+                    it.name.is_empty()
+                        || it.is_wildcard()
+                        || names(&join.using_clause).contains(&&*it.name)
+                });
+            }
+            // Merging moves columns.
+            fields.push(Field::new(WILDCARD, 0));
+            let range = Range {
                 name: alias.as_ref().map(|it| it.aliasname.clone()),
+                fields,
                 ..Range::default()
-            })
+            };
+            Rc::new(range.renamed(&names(alias.as_ref().map_or(&[], |it| &it.colnames))))
         };
+        if join.alias.is_some() || join.join_using_alias.is_some() {
+            self.spend(ranges.iter().map(|it| it.fields.len()).sum())?;
+        }
         if join.alias.is_some() {
             return Ok(vec![opaque(&join.alias)]);
         }

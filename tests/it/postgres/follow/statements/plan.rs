@@ -1,5 +1,6 @@
 //! What `group plan` derives, refuses and warns about.
 
+mod analysis;
 mod watched;
 
 use serde_json::Value;

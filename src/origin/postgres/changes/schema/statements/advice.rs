@@ -74,7 +74,7 @@ pub(in crate::origin::postgres::changes::schema) async fn follow_list(
     relations: &Relations,
 ) -> Result<BTreeSet<String>, PgError> {
     let catalog = Catalog::read(session, relations).await?;
-    let keys = [super::parameter_type(
+    let keys = [super::describe::parameter_type(
         array_types(&[key_type.into()])[0].oid(),
     )];
     let mut warnings = BTreeSet::new();

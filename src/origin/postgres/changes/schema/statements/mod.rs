@@ -1,27 +1,26 @@
 //! Derives the dependencies of a statement group from the catalog, without running its statements.
 
 pub(super) mod advice;
-mod calls;
 mod catalog;
+mod describe;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use postgres_types::{Kind as TypeKind, Type};
+use postgres_types::Type;
 
-use self::catalog::{Catalog, with_large_stack};
-use super::catalog::{Kind, LOCKED_RELATIONS, Relation, Relations};
+use self::catalog::Catalog;
+use self::describe::Described;
+use super::catalog::{Kind, Relation, Relations};
 use super::error::is_invalid;
 use super::identity::IdentityPreference;
 use super::publish::{Missing, Need};
 use super::server::Server;
 use super::session::Session;
-use crate::origin::postgres::error::{PgError, bad_statement, unavailable};
-use crate::origin::postgres::query::listed::{Untyped, without_rows};
-use crate::statements::derive::{Analysis, Refusal, check_syntax};
+use crate::origin::postgres::error::PgError;
+use crate::statements::derive::{Analysis, Refusal};
 use crate::statements::{
-    Binding, Dependency, Derivation, Derived, MAX_PARAMETERS, MAX_REASON_BYTES, ParameterType,
-    SESSION_SETTINGS, ValueType, parameter_count,
+    Binding, Dependency, Derivation, Derived, MAX_REASON_BYTES, SESSION_SETTINGS,
 };
 use crate::topology::model::audit::shortened;
 use crate::topology::model::follow::{FollowAction, FollowedTable};
@@ -35,12 +34,6 @@ pub(super) struct DerivedGroup {
     pub(super) functions: Vec<u32>,
 }
 
-/// What PostgreSQL reports about a statement.
-struct Described {
-    parameters: Vec<ParameterType>,
-    read_oids: Vec<u32>,
-}
-
 /// Analyzes statements by name. A refusal affects only its own statement. With `server`, a statement is also
 /// refused if one of its tables is not set up there.
 ///
@@ -51,37 +44,48 @@ pub(super) async fn derive(
     texts: &BTreeMap<String, String>,
     server: Option<&Server>,
 ) -> Result<DerivedGroup, PgError> {
+    let has_domain_code = describe::has_domain_code(session).await?;
     let mut descriptions = Vec::new();
     for sql in texts.values() {
-        descriptions.push(or_refusal(describe(session, sql).await)?);
+        descriptions.push(or_refusal(
+            describe::unchecked(session, sql, has_domain_code).await,
+        )?);
     }
+    let (derived, incomplete) = Box::pin(check(session, texts, &descriptions, server)).await?;
+    if incomplete.is_empty() {
+        return Ok(derived);
+    }
+    for ((name, sql), described) in texts.iter().zip(&mut descriptions) {
+        if let Err(reason) = &derived.derivation.statements[name] {
+            *described = Err(reason.clone());
+        } else if incomplete.contains(name) {
+            *described = or_refusal(describe::planned(session, sql).await)?;
+        }
+    }
+    Ok(Box::pin(check(session, texts, &descriptions, server))
+        .await?
+        .0)
+}
+
+/// Also returns the names of the accepted statements whose descriptions are incomplete until they are planned.
+async fn check<'t>(
+    session: Session<'_>,
+    texts: &'t BTreeMap<String, String>,
+    descriptions: &[Result<Described, Refusal>],
+    server: Option<&Server>,
+) -> Result<(DerivedGroup, BTreeSet<&'t String>), PgError> {
     let oids: BTreeSet<u32> = descriptions
         .iter()
         .flatten()
         .flat_map(|it| it.read_oids.clone())
         .collect();
     let relations = Relations::read(session, &Vec::from_iter(oids), &[]).await?;
-    let catalog = Catalog::read(session, &relations).await?;
-    let mut analyses = Vec::new();
-    for (sql, described) in texts.values().zip(descriptions) {
-        analyses.push(match described {
-            Ok(it) => or_refusal(catalog.derive(sql, &it.parameters).await)?
-                .map(|analysis| (it, analysis)),
-            Err(reason) => Err(reason),
-        });
-    }
-    let calls = analyses
-        .iter()
-        .flatten()
-        .flat_map(|(_, it)| it.calls.clone())
-        .collect();
-    let (mutable, functions) = calls::resolve(session, calls).await?;
+    let mut catalog = Catalog::read(session, &relations).await?;
+    let analyses = walk(session, &mut catalog, texts, descriptions).await?;
     let (mut dependencies, mut read_oids) = (Vec::new(), BTreeSet::new());
-    let statements = analyses.into_iter().map(|analysis| {
+    let (mut functions, mut incomplete) = (Vec::new(), BTreeSet::new());
+    let statements = texts.keys().zip(analyses).map(|(name, analysis)| {
         let (described, analysis) = analysis?;
-        if let Some(call) = analysis.calls.intersection(&mutable).next() {
-            return Err(calls::refusal(call));
-        }
         let read: Vec<&Relation> = described
             .read_oids
             .iter()
@@ -94,6 +98,10 @@ pub(super) async fn derive(
             used.iter()
                 .try_for_each(|(oid, it, _)| check_ready(server, &relations, *oid, it))?;
         }
+        if described.is_masked || analysis.functions.values().any(|returns_set| *returns_set) {
+            incomplete.insert(name);
+        }
+        functions.extend(analysis.functions.keys());
         read_oids.extend(described.read_oids);
         let bindings = used.into_iter().map(|(_, dependency, parameters)| {
             let dependency = index_of(dependency, &mut dependencies);
@@ -111,11 +119,42 @@ pub(super) async fn derive(
     });
     let statements = texts.keys().cloned().zip(statements).collect();
     let settings = read_settings(session).await?;
-    Ok(DerivedGroup {
+    let derived = DerivedGroup {
         derivation: Arc::new(Derivation::new(dependencies, statements, settings)),
         read_oids: read_oids.into_iter().collect(),
         functions,
-    })
+    };
+    Ok((derived, incomplete))
+}
+
+/// Walks each statement twice: to collect the names for one catalog query, and to check what they denote.
+async fn walk(
+    session: Session<'_>,
+    catalog: &mut Catalog,
+    texts: &BTreeMap<String, String>,
+    descriptions: &[Result<Described, Refusal>],
+) -> Result<Vec<Result<(Described, Analysis), Refusal>>, PgError> {
+    let mut analyses = Vec::new();
+    for (sql, described) in texts.values().zip(descriptions.to_vec()) {
+        analyses.push(match described {
+            Ok(it) => or_refusal(catalog.derive(sql, &it.parameters).await)?
+                .map(|analysis| (it, analysis)),
+            Err(reason) => Err(reason),
+        });
+    }
+    let names = analyses
+        .iter()
+        .flatten()
+        .flat_map(|(_, it)| it.names.clone())
+        .collect();
+    catalog.read_symbols(session, names).await?;
+    for (sql, analysis) in texts.values().zip(&mut analyses) {
+        if let Ok((described, _)) = analysis {
+            let checked = or_refusal(catalog.derive(sql, &described.parameters).await)?;
+            *analysis = checked.map(|it| (described.clone(), it));
+        }
+    }
+    Ok(analyses)
 }
 
 /// Appends `dependency` unless it is known.
@@ -154,49 +193,6 @@ fn or_refusal<T>(result: Result<T, PgError>) -> Result<Result<T, Refusal>, PgErr
             Ok(Err(shortened(&error.message, MAX_REASON_BYTES).into()))
         }
         result => result.map(Ok),
-    }
-}
-
-async fn describe(session: Session<'_>, sql: &str) -> Result<Described, PgError> {
-    let (text, count) = (sql.to_owned(), parameter_count(sql));
-    if count > MAX_PARAMETERS {
-        return Err(bad_statement(format!(
-            "it has more than {MAX_PARAMETERS} parameters"
-        )));
-    }
-    with_large_stack(move || check_syntax(&text)).await?;
-    // PostgreSQL analyzes FROM first, so the statement determines the types.
-    let types: Vec<String> = (1..=count)
-        .map(|number| format!("pg_catalog.pg_typeof(${number})"))
-        .collect();
-    let text = format!(
-        "SELECT ARRAY[{}]::oid[], {LOCKED_RELATIONS} FROM {}",
-        types.join(", "),
-        without_rows(sql)
-    );
-    let rows = session.rows(&text, &Untyped::nulls(count)).await?;
-    let row = rows
-        .first()
-        .ok_or_else(|| unavailable("the server did not describe the statement"))?;
-    Ok(Described {
-        parameters: row
-            .get::<_, Vec<u32>>(0)
-            .into_iter()
-            .map(parameter_type)
-            .collect(),
-        read_oids: row.get(1),
-    })
-}
-
-fn parameter_type(oid: u32) -> ParameterType {
-    let built_in = Type::from_oid(oid).unwrap_or(Type::UNKNOWN);
-    let (element, is_array) = match built_in.kind() {
-        TypeKind::Array(element) => (element, true),
-        _ => (&built_in, false),
-    };
-    ParameterType {
-        element: ValueType::named(element.name()),
-        is_array,
     }
 }
 
