@@ -1,7 +1,9 @@
 //! The replicated result of analyzing a statement group against the catalog. Pure.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
+use super::comparison::Comparison;
 use crate::topology::model::names::spelling;
 
 /// The maximum length of the reason why a statement is refused.
@@ -22,6 +24,8 @@ pub(crate) struct Derivation {
     pub(crate) statements: BTreeMap<String, Result<Derived, String>>,
     /// The values of [`SESSION_SETTINGS`] in the reader's session.
     pub(crate) settings: Vec<String>,
+    /// The other settings under which results are loaded. `None` before cluster version 18, or if they are unreadable.
+    pub(crate) comparison: Option<Arc<Comparison>>,
 }
 
 /// A table whose changed rows each invalidate one version key, formed from these columns.
@@ -131,7 +135,16 @@ impl Derivation {
             dependencies,
             statements,
             settings,
+            comparison: None,
         }
+    }
+
+    /// Adds a comparison to a new derivation. Results that were loaded under other settings then have other keys.
+    pub(crate) fn attach(&mut self, comparison: Arc<Comparison>) {
+        let Comparison { role, digests } = &*comparison;
+        self.hash =
+            xxhash_rust::xxh3::xxh3_64(format!("{}{role:?}{digests:?}", self.hash).as_bytes());
+        self.comparison = Some(comparison);
     }
 
     /// The `DateStyle` with which statements run, which includes the order of day and month.
@@ -180,7 +193,9 @@ impl Derivation {
             .values()
             .flatten()
             .map(|it| it.parameters.len() + it.integer_lists.len() + 2 * it.bindings.len());
-        texts.map(|text| text.len() + ITEM_BYTES).sum::<usize>() + items.sum::<usize>() * ITEM_BYTES
+        texts.map(|text| text.len() + ITEM_BYTES).sum::<usize>()
+            + items.sum::<usize>() * ITEM_BYTES
+            + self.comparison.as_ref().map_or(0, |it| it.size())
     }
 
     /// Describes a statement's dependencies, as in `reviews by product_id = $1; users: any change`.

@@ -6,6 +6,7 @@
 //! argument.
 
 pub(crate) mod arguments;
+pub(crate) mod comparison;
 mod derivation;
 pub(crate) mod derive;
 #[cfg(any(test, feature = "fuzz"))]

@@ -8,6 +8,7 @@ use crate::frontend::request::Core;
 use crate::ids::as_millis;
 use crate::origin::OUTPUT_SETTINGS;
 use crate::statements::SESSION_SETTINGS;
+use crate::statements::comparison::{Comparison, IGNORED_PREFIXES};
 use crate::topology::model::group::CacheGroup;
 
 /// The arguments of `GCACHE.QUERY`.
@@ -57,7 +58,8 @@ pub(super) fn require_statements(group: &CacheGroup) -> Result<(), ErrorReply> {
 pub(super) fn describe_session(core: &Core, group: &CacheGroup) -> Option<String> {
     let routing = core.router.routing();
     let database = routing.view.database.as_ref()?;
-    let configured = group.derivation.as_ref()?.settings.iter();
+    let derivation = group.derivation.as_ref()?;
+    let configured = derivation.settings.iter();
     let settings = OUTPUT_SETTINGS
         .into_iter()
         .filter(|(name, _)| !matches!(*name, "DateStyle" | "quote_all_identifiers"))
@@ -74,6 +76,21 @@ pub(super) fn describe_session(core: &Core, group: &CacheGroup) -> Option<String
         "schemas": &*database.schemas,
         "max_staleness_ms": as_millis(group.definition.follow.as_ref()?.max_staleness),
         "settings": settings.collect::<Value>(),
+        "comparison": derivation.comparison.as_deref().map(describe_comparison),
     });
     Some(session.to_string())
+}
+
+fn describe_comparison(comparison: &Comparison) -> Value {
+    let digests = comparison.digests.iter().map(|(name, digests)| {
+        (
+            name,
+            Value::from_iter(digests.iter().map(|it| format!("{it:016x}"))),
+        )
+    });
+    json!({
+        "role": comparison.role,
+        "digests": digests.collect::<Value>(),
+        "ignored_prefixes": IGNORED_PREFIXES,
+    })
 }

@@ -234,7 +234,8 @@ impl StatementRead<'_> {
         let response = &mut result.reply.answer;
         mark = worse(response.mark(), mark);
         match response.status() {
-            Status::NotCached => return Ok(None),
+            // A node also refuses the key if its session has other settings. An invalid argument fails again uncached.
+            Status::NotCached | Status::BadKey => return Ok(None),
             // `CACHED` refreshes nothing, and its reply may have no place for the mark.
             Status::Ok
                 if mark == Mark::Behind

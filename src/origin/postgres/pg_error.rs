@@ -28,6 +28,8 @@ pub(super) enum Cause {
     Pooler,
     /// The login reached a different database from the cluster's.
     OtherDatabase,
+    /// The session has different settings from those that a statement group publishes.
+    OtherSettings,
     /// A network failure, or a failed check in gcache itself.
     Other,
 }
@@ -45,7 +47,10 @@ impl Cause {
 
     /// Whether PostgreSQL itself reported the error.
     pub(super) fn is_response(self) -> bool {
-        !matches!(self, Self::Pooler | Self::OtherDatabase | Self::Other)
+        !matches!(
+            self,
+            Self::Pooler | Self::OtherDatabase | Self::OtherSettings | Self::Other
+        )
     }
 }
 

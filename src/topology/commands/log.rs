@@ -8,6 +8,7 @@ use super::follow::{StartStatements, UpdateFingerprint};
 use super::group_version::required_version;
 use super::identity::IdentityCommand;
 use crate::statements::STATEMENTS_VERSION;
+use crate::statements::comparison::COMPARISON_VERSION;
 use crate::topology::model::audit::AUDIT_VERSION;
 use crate::topology::model::changes::FINGERPRINT_UPDATE_VERSION;
 use crate::topology::model::group::GroupDefinition;
@@ -76,6 +77,9 @@ impl LogCommand {
                 .max(AUDIT_VERSION),
             Self::Identity(_) => IDENTITY_VERSION,
             Self::UpdateFingerprint(_) => FINGERPRINT_UPDATE_VERSION,
+            Self::StartStatements(start) if start.derivation.comparison.is_some() => {
+                COMPARISON_VERSION
+            }
             Self::StartStatements(_) => STATEMENTS_VERSION,
         }
     }

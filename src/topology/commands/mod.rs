@@ -49,10 +49,11 @@ pub use crate::compat::command::{Audited, SetGroups};
 /// - 15: a followed group's fingerprint changes without a reset.
 /// - 16: groups with `memory_share`.
 /// - 17: statement groups.
+/// - 18: the database settings of a statement group.
 ///
 /// The previous release must be able to apply the Raft log until the operator finalizes an upgrade, so commands above
 /// [`UNFINALIZED_VERSION`] are used only once the cluster is finalized at their version.
-pub const COMMAND_VERSION: u32 = 17;
+pub const COMMAND_VERSION: u32 = 18;
 
 /// Commands up to this version need no finalization and are used as soon as every member supports them. This is the
 /// version of the oldest compatible release.

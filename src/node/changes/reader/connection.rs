@@ -10,7 +10,10 @@ use tokio::time::{Instant, timeout};
 use super::error::ReaderError;
 use crate::changes::reader::MappingFailure;
 use crate::changes::takeover::Observed;
-use crate::origin::changes::{ChangeSource, Health, Horizon, Probe, ProbeConnection, Slot};
+use crate::origin::changes::{
+    ChangeSource, Health, Horizon, Probe, ProbeConnection, SessionSettings, SettingNames,
+    SettingsVersion, Slot,
+};
 use crate::origin::follow::{
     self, FollowError, MappingError, ResolvedGroup, SchemaMonitor, SchemaVerdict, Writers,
 };
@@ -34,7 +37,7 @@ const RECONNECT_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The database behind a stream. All methods are cancel-safe.
 pub(super) struct Database {
-    source: ChangeSource,
+    pub(super) source: ChangeSource,
     slot: String,
     pub(super) history: History,
     /// `None` if the role may not read it.
@@ -209,6 +212,30 @@ impl Database {
         result.unwrap_or_else(|_| Err(timed_out(CHECK_TIMEOUT)))
     }
 
+    /// See [`ChangeSource::setting_names`]. Closes the connection for slow queries.
+    pub(super) async fn setting_names(
+        &self,
+        version: &SettingsVersion,
+    ) -> Result<SettingNames, FollowError> {
+        let mut idle = self.queries.lock().await;
+        let connection = self.take_or_reconnect(&mut idle).await?;
+        with_query_timeout(self.source.setting_names(connection.client(), version)).await
+    }
+
+    /// See [`ChangeSource::session_settings`]. Its login takes the place of the connection for slow queries.
+    pub(super) async fn session_settings(
+        &self,
+        names: &SettingNames,
+    ) -> Result<SessionSettings, FollowError> {
+        let read = with_query_timeout(Box::pin(self.source.session_settings(names)));
+        if self.source.is_pooled() {
+            return read.await;
+        }
+        let mut idle = self.queries.lock().await;
+        *idle = None;
+        read.await
+    }
+
     pub(super) async fn run_mapping(
         &self,
         group: &ResolvedGroup,
@@ -267,11 +294,13 @@ pub(super) fn observed(history: History, group: &ResolvedGroup, probe: &Probe) -
 }
 
 /// Applies a timeout to a database request.
-async fn with_query_timeout<T>(
-    query: impl Future<Output = Result<T, FollowError>>,
+pub(super) async fn with_query_timeout<T, E: Into<FollowError>>(
+    query: impl Future<Output = Result<T, E>>,
 ) -> Result<T, FollowError> {
     let result = timeout(QUERY_TIMEOUT, query).await;
-    result.unwrap_or_else(|_| Err(timed_out(QUERY_TIMEOUT)))
+    result
+        .map_err(|_| timed_out(QUERY_TIMEOUT))?
+        .map_err(Into::into)
 }
 
 pub(super) fn timed_out(limit: Duration) -> FollowError {

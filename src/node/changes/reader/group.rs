@@ -6,12 +6,13 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::commit::{Committer, Start};
 use super::connection::{Database, observed, transient};
 use super::revision::{self, Revision};
+use super::settings::{self, KnownSettings};
 use crate::changes::distrust::Distrust;
 use crate::changes::takeover::restart;
 use crate::changes::{GroupStart, Position};
@@ -96,6 +97,7 @@ pub(super) struct CoveredGroup {
 pub(super) struct StreamContext {
     pub(super) committer: Arc<Committer>,
     pub(super) database: Database,
+    pub(super) settings: Mutex<Option<KnownSettings>>,
     pub(super) stream: u64,
     pub(super) requests: mpsc::Sender<Request>,
     pub(super) nodes: watch::Sender<NodePositions>,
@@ -155,6 +157,7 @@ impl GroupStarter {
             biased;
             ended = extraction.ended => ended.ok(),
             () = self.until_not(is_same_start) => return,
+            () = Box::pin(settings::until_changed(&self.shared, group)) => return,
             () = Box::pin(tracked) => None,
             () = Box::pin(self.until_a_statement_recovers()) => None,
         };
@@ -250,8 +253,10 @@ impl GroupStarter {
         // The fingerprint of the rules that are extracted although the group cannot start, and their extraction.
         let mut partial: Option<(u64, Extraction)> = None;
         loop {
+            let comparison = settings::comparison(&self.shared, group, Duration::ZERO).await;
             let resolved = database.resolve(&group.definition, &context.publication);
-            let error = match Box::pin(resolved).await.map(Arc::new) {
+            let resolved = Box::pin(resolved).await;
+            let error = match resolved.map(|it| Arc::new(it.with_comparison(comparison))) {
                 Ok(resolved) if resolved.problem.is_some() => {
                     let problem = resolved.problem.clone().unwrap_or_default();
                     if (partial.as_ref()).is_none_or(|(known, _)| *known != resolved.fingerprint) {

@@ -12,6 +12,7 @@ mod group;
 mod jobs;
 mod progress;
 mod revision;
+mod settings;
 mod setup;
 
 use std::collections::BTreeMap;

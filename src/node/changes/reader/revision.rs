@@ -76,7 +76,12 @@ async fn resume(
     earlier: &ResolvedGroup,
 ) -> Result<bool, FollowError> {
     let (database, publication) = (&shared.database, &shared.committer.context.publication);
-    let resolved = Arc::new(Box::pin(database.resolve(&group.definition, publication)).await?);
+    let resolved = Box::pin(database.resolve(&group.definition, publication)).await?;
+    let comparison = earlier
+        .derivation
+        .as_ref()
+        .and_then(|it| it.comparison.clone());
+    let resolved = Arc::new(resolved.with_comparison(comparison));
     let Some(added) = resolved.added_tables(earlier) else {
         return Ok(false);
     };

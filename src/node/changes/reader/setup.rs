@@ -136,6 +136,12 @@ async fn continued_groups(
         let Ok(resolved) = resolve(context, &connections.queries, group, deadline).await else {
             continue;
         };
+        // The group's starter notices if the settings have changed.
+        let comparison = group
+            .derivation
+            .as_ref()
+            .and_then(|it| it.comparison.clone());
+        let resolved = resolved.with_comparison(comparison);
         if resolved.problem.is_none()
             && continues(
                 &started,

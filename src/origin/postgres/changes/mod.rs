@@ -9,6 +9,7 @@ mod old_minor;
 mod probe;
 mod replication;
 pub(crate) mod schema;
+mod settings;
 mod slot;
 mod source;
 
@@ -16,5 +17,6 @@ pub(crate) use self::error::{ChangeError, ChangeErrorKind};
 pub(crate) use self::old_minor::Horizon;
 pub(crate) use self::probe::{BlockingTransaction, Health, Probe, ProbeConnection};
 pub(crate) use self::replication::ReplicationStream;
+pub(crate) use self::settings::{SessionSettings, SettingNames, SettingsVersion};
 pub(crate) use self::slot::Slot;
 pub use self::source::ChangeSource;

@@ -171,6 +171,10 @@ impl Dialer {
         &self.0.session
     }
 
+    pub(in crate::origin::postgres) fn url_options(&self) -> &str {
+        self.0.address.config.get_options().unwrap_or_default()
+    }
+
     /// Registers the login counters, with `endpoint` as the server label.
     pub(in crate::origin::postgres) fn register(&self, registry: &Registry, endpoint: &str) {
         let login_counters = ["ok", "failed"].map(|outcome| {

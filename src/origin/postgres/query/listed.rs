@@ -15,6 +15,7 @@ use tokio_postgres::RowStream;
 use tokio_postgres::error::SqlState;
 
 use super::one_shot::{Parameter, finish};
+use super::settings::{SESSION_ID, SessionId, SettingsCheck};
 use super::statement::KeyOutcome;
 use crate::cache::LoadErrorKind;
 use crate::ids::{Generation, GroupId};
@@ -128,6 +129,8 @@ pub(super) struct Listed {
     /// Whether to prepare it on a direct connection.
     pub(super) is_prepared: bool,
     pub(super) date_style: Option<&'static str>,
+    /// Set if the result may be cached under a comparison.
+    pub(super) settings: Option<Arc<SettingsCheck>>,
     pub(super) group: GroupId,
     pub(super) generation: Generation,
     /// The size beyond which the result is abandoned.
@@ -142,22 +145,7 @@ impl Listed {
         max_bytes: u64,
         outcomes: &mpsc::Sender<(usize, KeyOutcome)>,
     ) -> Result<u64, Failure> {
-        // A record keeps repeated column names and each type's text output. OFFSET 0 converts each row only once.
-        let row = match &self.columns {
-            Some(columns) if has_distinct_names(columns) => {
-                let names = columns
-                    .iter()
-                    .map(|column| format!("q.{}", quote_identifier(&column.name)));
-                format!("ROW({})", names.collect::<Vec<_>>().join(", "))
-            }
-            Some(_) => "ROW(q.*)".to_owned(),
-            None => "pg_catalog.row_to_json(q.*)".to_owned(),
-        };
-        let text = format!(
-            "SELECT CASE WHEN pg_catalog.octet_length(t) <= {} THEN t END \
-             FROM (SELECT {row}::text FROM (\n{}\n) AS q OFFSET 0) AS q (t)",
-            self.max_value_bytes, self.sql
-        );
+        let text = self.text();
         let parameters: Vec<_> = self.arguments.iter().map(Untyped::parameter).collect();
         let _in_flight = connection.track_statement();
         let failure = |error| classify(connection, &error);
@@ -175,10 +163,12 @@ impl Listed {
         };
         let (rows, commit) = response.map_err(failure)?;
         let mut writer = ResultWriter::new(self.generation, self.columns.as_deref(), max_bytes);
+        let mut session = None;
         let read = async {
             let (mut rows, mut largest) = (pin!(rows), 0);
             while let Some(row) = rows.try_next().await.map_err(failure)? {
                 connection.record_activity();
+                session = session.or_else(|| SessionId::of(&row));
                 let text = row
                     .try_get::<_, &str>(0)
                     .ok()
@@ -188,7 +178,9 @@ impl Listed {
                     Failure::for_statement(bad_statement("the statement's columns have changed"))
                         .lost()
                 };
-                writer.push(text).ok_or_else(changed)?;
+                if !text.is_empty() {
+                    writer.push(text).ok_or_else(changed)?;
+                }
                 largest = largest.max(text.len() as u64);
             }
             connection.record_activity();
@@ -199,6 +191,9 @@ impl Listed {
             finish(commit).await;
         }
         if result.is_ok() {
+            if let Some(settings) = &self.settings {
+                settings.verify(connection, session).await?;
+            }
             let outcome = writer.finish().map_or_else(KeyOutcome::TooLong, |value| {
                 KeyOutcome::Row(Ok(Some(value.into())))
             });
@@ -206,6 +201,27 @@ impl Listed {
             drop(outcomes.send((0, outcome)).await);
         }
         result
+    }
+
+    /// The SQL that returns each row as text, or NULL if it is too large, with the session's ID. The join adds an empty
+    /// text to an empty result.
+    fn text(&self) -> String {
+        // A record keeps repeated column names and each type's text output. OFFSET 0 converts each row only once.
+        let row = match &self.columns {
+            Some(columns) if has_distinct_names(columns) => {
+                let names = columns
+                    .iter()
+                    .map(|column| format!("q.{}", quote_identifier(&column.name)));
+                format!("ROW({})", names.collect::<Vec<_>>().join(", "))
+            }
+            Some(_) => "ROW(q.*)".to_owned(),
+            None => "pg_catalog.row_to_json(q.*)".to_owned(),
+        };
+        format!(
+            "SELECT CASE WHEN t IS NULL THEN '' WHEN pg_catalog.octet_length(t) <= {} THEN t END, {SESSION_ID} \
+             FROM (SELECT) AS one LEFT JOIN (SELECT {row}::text FROM (\n{}\n) AS q OFFSET 0) AS q (t) ON true",
+            self.max_value_bytes, self.sql
+        )
     }
 
     async fn execute_prepared(

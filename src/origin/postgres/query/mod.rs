@@ -14,6 +14,7 @@ pub(super) mod results;
 pub(super) mod row_budget;
 pub(super) mod schema;
 pub(super) mod send;
+pub(super) mod settings;
 pub(super) mod statement;
 mod table;
 mod uncastable;

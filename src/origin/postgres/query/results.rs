@@ -14,13 +14,14 @@ use super::listed::{
     Listed, MAX_PREPARED_PER_GROUP, Untyped, describe_columns, has_distinct_names,
 };
 use super::send::{Query, Request, Target};
+use super::settings::SettingsCheck;
 use crate::cache::{LoadError, LoadErrorKind};
 use crate::ids::Generation;
 use crate::origin::ValueLimit;
 use crate::origin::postgres::error::{PgError, bad_statement};
 use crate::origin::postgres::{OriginState, Route, discard_on_cancel};
 use crate::statements::Statements;
-use crate::statements::keys::{Format, ResultKey};
+use crate::statements::keys::{Format, ResultKey, Stamp};
 use crate::statements::request::{self, RequestError};
 use crate::statements::rows::Column;
 use crate::topology::model::group::CacheGroup;
@@ -35,6 +36,7 @@ pub(in crate::origin::postgres) struct StatementCache {
     columns: HashMap<String, Arc<[Column]>>,
     /// The memory to reserve for a statement whose result has exceeded the group's usual size.
     reserved_bytes: HashMap<String, u64>,
+    settings: Option<Arc<SettingsCheck>>,
 }
 
 /// The state that the statements of one load share.
@@ -95,15 +97,21 @@ impl Results<'_, '_, '_> {
             RequestError::BadKey(message) => PgError::new(LoadErrorKind::BadKey, message),
             RequestError::Refused(message) => bad_statement(message),
         })?;
-        let named = |error: PgError| {
+        let settings = self.settings_check(key.stamp)?;
+        let failed = |error: PgError| {
+            if let Some(settings) = &settings {
+                settings.handle_error(&error, &group.name, &self.shared.primary);
+            }
             PgError::new(
                 error.kind,
                 format!("statement {}: {}", read.name, error.message),
             )
         };
         let limit = ValueLimit::for_group(&group.definition, self.shared.transport_bytes);
-        let listed = self.listed(&read, key.format, limit.bytes).await;
-        let query = Query::Listed(Arc::new(listed.map_err(named)?));
+        let listed = self
+            .listed(&read, key.format, limit.bytes, settings.clone())
+            .await;
+        let query = Query::Listed(Arc::new(listed.map_err(failed)?));
         let state = self.shared.group_state(group.id);
         let reserved = self.with_cache(|cache| cache.reserved_bytes.get(read.name).copied());
         let mut max_row = state
@@ -127,14 +135,14 @@ impl Results<'_, '_, '_> {
                 .shared
                 .execute(&request)
                 .await
-                .map_err(|failure| named(failure.error))?;
+                .map_err(|failure| failed(failure.error))?;
             state.share.adapt(summary.lengths);
             let Some(&(_, bytes)) = summary.too_long.first() else {
                 return Ok(());
             };
             limit
                 .check(bytes)
-                .map_err(|error: LoadError| named(error.into()))?;
+                .map_err(|error: LoadError| failed(error.into()))?;
             max_row = (2 * bytes).min(limit.bytes);
             let reserved = max_row.min(group.definition.max_value_bytes);
             self.with_cache(|cache| cache.reserved_bytes.insert(read.name.to_owned(), reserved));
@@ -146,6 +154,7 @@ impl Results<'_, '_, '_> {
         read: &request::Request<'_>,
         format: Format,
         max_value_bytes: u64,
+        settings: Option<Arc<SettingsCheck>>,
     ) -> Result<Listed, PgError> {
         let group = self.group;
         Ok(Listed {
@@ -163,10 +172,28 @@ impl Results<'_, '_, '_> {
                     .take(MAX_PREPARED_PER_GROUP)
                     .any(|it| it == read.name),
             date_style: group.derivation.as_ref().and_then(|it| it.date_style()),
+            settings,
             group: group.id,
             generation: group.generation,
             max_value_bytes,
         })
+    }
+
+    /// A result without a stamp is never stored, so any session may load it.
+    fn settings_check(&self, stamp: Option<Stamp>) -> Result<Option<Arc<SettingsCheck>>, PgError> {
+        let (Some(stamp), Some(derivation)) = (stamp, &self.group.derivation) else {
+            return Ok(None);
+        };
+        if stamp.derivation != derivation.hash {
+            return Err(PgError::new(
+                LoadErrorKind::BadKey,
+                "the group has restarted",
+            ));
+        }
+        Ok(derivation.comparison.as_ref().map(|comparison| {
+            let new = || Arc::new(SettingsCheck::new(comparison, &self.shared.primary));
+            self.with_cache(|cache| Arc::clone(cache.settings.get_or_insert_with(new)))
+        }))
     }
 
     /// A schema change that affects results starts a new generation, which empties the cache.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::error::{DecodeError, bad_field};
 use super::{changes, pb};
+use crate::statements::comparison::Comparison;
 use crate::statements::{
     Binding, Dependency, Derivation, Derived, ParameterType, Statements, ValueType,
 };
@@ -81,7 +82,26 @@ pub(super) fn derivation_to_wire(derivation: &Derivation) -> pb::Derivation {
             .collect(),
         statements: statements.collect(),
         settings: derivation.settings.clone(),
+        comparison: derivation.comparison.as_deref().map(comparison_to_wire),
     }
+}
+
+fn comparison_to_wire(comparison: &Comparison) -> pb::Comparison {
+    let settings = comparison.digests.clone().into_iter();
+    pb::Comparison {
+        role: comparison.role.clone(),
+        settings: settings
+            .map(|(name, digests)| pb::ComparedSetting { name, digests })
+            .collect(),
+    }
+}
+
+fn comparison(wire: pb::Comparison) -> Arc<Comparison> {
+    let settings = wire.settings.into_iter();
+    Arc::new(Comparison {
+        role: wire.role,
+        digests: settings.map(|it| (it.name, it.digests)).collect(),
+    })
 }
 
 pub(super) fn derivation(wire: pb::Derivation) -> Result<Arc<Derivation>, DecodeError> {
@@ -127,6 +147,7 @@ pub(super) fn derivation(wire: pb::Derivation) -> Result<Arc<Derivation>, Decode
             .collect(),
         statements: statements.collect::<Result<_, DecodeError>>()?,
         settings: wire.settings,
+        comparison: wire.comparison.map(comparison),
     };
     derivation
         .is_valid()
@@ -134,10 +155,19 @@ pub(super) fn derivation(wire: pb::Derivation) -> Result<Arc<Derivation>, Decode
         .ok_or_else(|| bad_field("derivation"))
 }
 
-/// A command for the golden file.
+/// The commands for the golden file.
 #[cfg(test)]
-pub(super) fn example_command() -> LogCommand {
-    LogCommand::StartStatements(example_start(crate::ids::Epoch(7)))
+pub(super) fn example_commands() -> [(&'static str, LogCommand); 2] {
+    let plain = example_start(crate::ids::Epoch(7));
+    let mut start = plain.clone();
+    Arc::make_mut(&mut start.derivation).attach(Arc::new(Comparison {
+        role: "gcache".into(),
+        digests: [("hnsw.ef_search".into(), vec![8, u64::MAX])].into(),
+    }));
+    [
+        ("start_statements", LogCommand::StartStatements(plain)),
+        ("start_with_comparison", LogCommand::StartStatements(start)),
+    ]
 }
 
 #[cfg(test)]
@@ -195,6 +225,7 @@ fn example_start(definition: crate::ids::Epoch) -> StartStatements {
             ]
             .into(),
             settings: ["ISO, DMY", "C", "C", "C"].map(String::from).into(),
+            comparison: None,
         }),
     }
 }
@@ -237,6 +268,21 @@ mod tests {
             Err(Refusal::NotFinalized {
                 needs: 17,
                 in_use: 16
+            })
+        );
+    }
+
+    #[test]
+    fn only_a_start_with_a_comparison_waits_for_version_18() {
+        let mut state = following(1);
+        state.version = 17;
+        let [(_, plain), (_, compared)] = example_commands();
+        assert_eq!(plain.version(), 17);
+        assert_eq!(
+            apply(&mut state, &compared),
+            Err(Refusal::NotFinalized {
+                needs: 18,
+                in_use: 17
             })
         );
     }

@@ -134,7 +134,7 @@ fn commands() -> Vec<(&'static str, LogCommand)> {
     let identities = super::identity::example_commands();
     all.extend(identities.map(|(name, command)| (name, LogCommand::Identity(command))));
     all.push(("update_fingerprint", super::changes::example_update()));
-    all.push(("start_statements", super::statements::example_command()));
+    all.extend(super::statements::example_commands());
     all
 }
 

@@ -102,6 +102,7 @@ impl Driver {
         let machine = Reader::new(settings, &ReaderView::of(&context.view(), session.stream));
         let (sender, requests) = mpsc::channel(MAX_QUEUED_REQUESTS);
         let shared = StreamContext {
+            settings: tokio::sync::Mutex::default(),
             committer,
             database: opened.database,
             stream: session.stream,

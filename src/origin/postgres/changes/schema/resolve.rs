@@ -19,8 +19,9 @@ use super::statements;
 use super::usage::Usage;
 use super::writers::Writers;
 use crate::changes::reader::MappingFailure;
-use crate::changes::rules::TableRule;
+use crate::changes::rules::{RuleAction, TableRule};
 use crate::origin::postgres::query::one_shot::Parameter;
+use crate::statements::comparison::Comparison;
 use crate::statements::{Derivation, Statements};
 use crate::topology::model::group::GroupDefinition;
 
@@ -56,6 +57,20 @@ pub(crate) enum SchemaVerdict {
 }
 
 impl ResolvedGroup {
+    /// Adds the settings of a statement group's loads to the result of [`resolve`], and updates what has its hash.
+    pub(crate) fn with_comparison(mut self, comparison: Option<Arc<Comparison>>) -> Self {
+        if let (Some(derivation), Some(comparison)) = (&mut self.derivation, comparison) {
+            Arc::make_mut(derivation).attach(comparison);
+            self.fingerprint = fingerprint::of(&self.catalog) ^ derivation.hash;
+            for rule in &mut self.rules {
+                if let RuleAction::Version { of, .. } = &mut rule.action {
+                    of.derivation = derivation.hash;
+                }
+            }
+        }
+        self
+    }
+
     /// Compares the group with `changed`, which has at least those of its objects that have changed.
     pub(super) fn compare(&self, changed: &CatalogState) -> SchemaVerdict {
         let changes = self.catalog.iter().filter_map(|(object, old)| {

@@ -4,6 +4,7 @@ mod degraded;
 mod init;
 mod plan;
 mod reads;
+mod settings;
 mod upgrade;
 
 use crate::harness::followed::{Followed, Options};

@@ -14,7 +14,8 @@ const NODES: usize = 3;
 
 async fn session(f: &Followed, frontend: usize) -> Value {
     let mut client = Client::connect(f.cluster.resp(frontend)).await;
-    serde_json::from_str(&client.call("GCACHE.SESSION shop").await.text()).unwrap()
+    serde_json::from_str(&client.call("GCACHE.SESSION shop").await.text())
+        .expect("the reply is JSON")
 }
 
 /// Commits a new title, and waits until the frontends have it cached.
@@ -81,4 +82,26 @@ async fn the_statements_release_and_this_one_roll_forward_and_back_without_a_res
     }
     roll(&mut f, &release_executable(STATEMENTS_RELEASE)).await;
     assert_eq!(f.generation("shop").await, generation);
+}
+
+#[tokio::test]
+async fn a_group_of_the_statements_release_and_this_one_gets_its_comparison_by_finalizing() {
+    let mut f = start().await;
+    roll(&mut f, Path::new(GCACHE)).await;
+    // A start that this version commits must still be one that the old frontend can read.
+    f.apply(&group("shop", "", &STATEMENTS[..2])).await;
+    f.current().await;
+    commit_reaches(&f, &[0, 1]).await;
+    assert_eq!(session(&f, 1).await.get("comparison"), Some(&Value::Null));
+
+    f.cluster.cli = GCACHE.into();
+    f.cluster.json(&["cluster", "finalize"]).await;
+    until("the comparison is published", async || {
+        let session = session(&f, 1).await;
+        (session["comparison"]["role"] == "cache")
+            .then_some(())
+            .ok_or(session)
+    })
+    .await;
+    commit_reaches(&f, &[1]).await;
 }
