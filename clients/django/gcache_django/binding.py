@@ -3,21 +3,15 @@
 import re
 from collections.abc import Mapping
 from functools import lru_cache
-from typing import Any, NamedTuple
+from typing import Any
 
 import psycopg
 from psycopg.adapt import PyFormat, Transformer
 
+from .client import Statement
 from .sql import MAX_CHARS, outline
 
 PLACEHOLDER = re.compile(r"%(?:\(([^)]+)\))?(.?)", re.S)
-
-
-class Statement(NamedTuple):
-    text: str
-    arguments: tuple[bytes, ...]
-    # The types of casts that psycopg would not send. A column without an alias takes its name from such a cast.
-    added_types: frozenset[str]
 
 
 def bind(cursor: psycopg.Cursor[Any], query: str, params: Any) -> Statement | None:

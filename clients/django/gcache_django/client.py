@@ -7,20 +7,27 @@ import time
 from functools import lru_cache
 from typing import Any, NamedTuple
 
-from .binding import Statement
+from .failures import is_interruption
 from .options import Options
-from .report import count, log
+from .report import count, log, warn_once
 from .resp import Command, ReplyError, RespPool
+from .settings import Expected
 
 SESSION_SECONDS = 1
 RETRY_SECONDS = 1
 # Limits how long one statement that always fails can keep the others from the cache.
 REPLAY_SECONDS = 30
 MAX_UNMATCHED = 2048
-# Not every exception, because a signal handler can raise one, as for Celery's time limits.
 FAILURES = (OSError, ReplyError, ValueError, LookupError, TypeError, AttributeError)
 # Errors of one statement, which say nothing about gcache's health.
 STATEMENT_ERROR = re.compile(r" (bad-(key|value|statement|after)|[a-z-]*too-large)$")
+
+
+class Statement(NamedTuple):
+    text: str
+    arguments: tuple[bytes, ...]
+    # The types of casts that psycopg would not send. A column without an alias takes its name from such a cast.
+    added_types: frozenset[str]
 
 
 class Answer(NamedTuple):
@@ -38,28 +45,36 @@ class Client:
         self.options = options
         self.unmatched: set[str] = set()
         self._pool = RespPool(options.url, options.timeout)
-        self._session: dict[str, Any] | None = None
+        self._session_command = ("GCACHE.SESSION", options.group)
+        self._session: Expected | None = None
         self._session_expires_at = self._retry_at = 0.0
         self._failure: tuple[list[Command], float] | None = None
 
-    def session(self) -> dict[str, Any] | None:
-        """The reply to GCACHE.SESSION, or None while gcache is unavailable."""
-        now, command = time.monotonic(), ("GCACHE.SESSION", self.options.group)
-        if failure := self._failure:
-            if now >= self._retry_at:
-                self._retry_at = now + RETRY_SECONDS
-                # A frontend without working nodes still answers GCACHE.SESSION.
-                probe = failure[0] if now < failure[1] + REPLAY_SECONDS else [command]
-                threading.Thread(target=self._probe, args=[probe, failure], daemon=True).start()
-            return None
-        if now >= self._session_expires_at:
-            try:
-                self._session = json.loads(self._pool.send(command) or "null")
-                self._session_expires_at = now + SESSION_SECONDS
-            except FAILURES as error:
-                self._fail([command], error)
-                return None
-        return self._session
+    def session(self) -> Expected | None:
+        """The last reply to GCACHE.SESSION, or None while gcache is unavailable. It never waits."""
+        if not (failure := self._failure):
+            return self._session
+        if (now := time.monotonic()) >= self._retry_at:
+            self._retry_at = now + RETRY_SECONDS
+            # A frontend without working nodes still answers GCACHE.SESSION.
+            probe = failure[0] if now < failure[1] + REPLAY_SECONDS else [self._session_command]
+            threading.Thread(target=self._probe, args=[probe, failure], daemon=True).start()
+        return None
+
+    def needs_refresh(self) -> bool:
+        return not self._failure and time.monotonic() >= self._session_expires_at
+
+    def refresh(self) -> None:
+        try:
+            reply, session = self._pool.send(self._session_command), self._session
+            if not session or reply != session.reply:
+                session = Expected(reply) if reply else None
+        except FAILURES as error:
+            return self._fail([self._session_command], error)
+        if session and not session.comparison:
+            warn_once("gcache is bypassed until it reports its settings: upgrade it, and run `gcache cluster finalize`")
+            session = None
+        self._session, self._session_expires_at = session, time.monotonic() + SESSION_SECONDS
 
     def query(self, statement: Statement, after: str) -> Answer | None:
         return self.query_all([statement], after)[0]
@@ -84,6 +99,8 @@ class Client:
             return [None] * len(statements)
 
     def _fail(self, commands: list[Command], error: Exception) -> None:
+        if is_interruption(error):
+            raise error
         count("errors")
         # The detail of a query's error can quote an argument.
         reason = re.split("[:'\"]", str(error))[0] if commands[0][0] == "GCACHE.QUERY" else str(error)

@@ -1,80 +1,137 @@
 """A psycopg cursor that records, verifies or serves its reads."""
 
-from collections import Counter
+import time
 from contextlib import suppress
+from dataclasses import dataclass
 from functools import lru_cache
 from typing import Any, Self, cast
 
 import psycopg
 from psycopg import pq
+from psycopg.rows import tuple_row
 from psycopg.sql import Composable
 
-from . import report, scopes
-from .binding import Statement, bind
-from .client import Answer, Client
+from . import failures, report, settings, verify
+from .binding import bind
+from .client import Answer, Statement
+from .costs import Cost
 from .results import CachedResult, RowLoader
 from .session import Session
-from .sql import Effect, classify, is_query, redact
+from .sql import Effect, classify, is_query
 
 
 @lru_cache(16)  # Some backends make a class per connection.
 def cursor_class(base: type) -> type:
-    # Last in the resolution order, so that a custom cursor that rewrites statements runs first.
+    if not isinstance(base, type) or issubclass(base, CachingCursor):
+        return base
+    # Last in the resolution order, so that a custom cursor that rewrites or traces statements runs first.
     return CachingCursor if base is psycopg.Cursor else type(base.__name__, (base, CachingCursor), {})
+
+
+@dataclass(slots=True)
+class Call:
+    """What the hook has found out about one call of execute()."""
+
+    query: Any
+    params: Any
+    text: str = ""
+    effect: Effect = Effect.UNKNOWN
+    is_read: bool = False
+    statement: Statement | None = None
+    cost: Cost | None = None
+    answer: Answer | None = None
+    has_shared_token: bool = False
 
 
 class CachingCursor(psycopg.Cursor[Any]):
     def execute(self, query: Any, params: Any = None, **kwargs: Any) -> Self:
-        session: Session = vars(self.connection)["gcache"]
-        client, options = session.client, session.client.options
-        text: Any = query.as_string(self) if isinstance(query, Composable) else query
-        if isinstance(text, bytes):
-            with suppress(UnicodeError):
-                text = text.decode()
-        effect = classify(text) if isinstance(text, str) else Effect.UNKNOWN
-        statement = answer = None
-        is_read = isinstance(text, str) and (effect == Effect.READ or (effect == Effect.UNKNOWN and is_query(text)))
-        if is_read:
-            if effect == Effect.READ and not (self.closed or self.format == pq.Format.BINARY or kwargs.get("binary")):
-                statement = bind(self, text, params)
-            if statement and options.mode != "record" and (after := session.after(statement)):
-                scope = scopes.current() if after != "now" else None
-                answer = scope.answers(after).read(client, statement) if scope else client.query(statement, after)
-            report.count("uncached" if not answer else "hits" if answer.is_hit else "misses")
-        if answer and options.mode == "serve":
-            self._serve(CachedResult(answer), query, params)
+        session: Session | None = vars(self.connection).get("gcache")
+        if not session:
+            return super().execute(query, params, **kwargs)
+        call, mode, was_usable = Call(query, params), session.client.options.mode, session.is_usable
+        try:
+            self._look_up(session, call, is_binary=self.format == pq.Format.BINARY or bool(kwargs.get("binary")))
+            if call.answer and mode == "serve":
+                self.serve(call.answer, query, params)
+        except Exception as error:
+            # The connection or transaction has failed, and the read would only report a consequence of that.
+            if was_usable and not session.is_usable:
+                raise
+            call.answer = None
+            failures.absorb(error)
+        if call.is_read:
+            report.count("uncached" if not call.answer else "hits" if call.answer.is_hit else "misses")
+        if call.answer and mode == "serve":
             return self
-        session.running = effect
+        # A verified read must leave the shared token as a served one would.
+        session.running, started_at = Effect.NONE if call.answer else call.effect, time.monotonic()
         try:
             super().execute(query, params, **kwargs)
-        except psycopg.Error:
-            if statement and answer:
-                _report("mismatches", statement)
+        except psycopg.Error as error:
+            if call.statement and call.answer and not (error.sqlstate or "08").startswith(verify.TRANSIENT_ERRORS):
+                verify.report_difference("mismatches", call.statement)
             raise
         finally:
             session.running = None
-        if statement and options.mode == "record":
-            report.record(statement.text, options.file, options.record_literals)
-        elif is_read and not answer and options.mode != "serve":
-            report.name_uncached(text, effect == Effect.UNKNOWN)
-        if statement and answer and self.pgresult:
-            _verify(client, statement, answer, self.pgresult)
-        if options.mode == "verify":
-            report.log_summary(report.SUMMARY_SECONDS)
+        if call.cost and self.pgresult:
+            call.cost.record_database(time.monotonic() - started_at)
+        if mode != "serve":
+            try:
+                self._record_or_verify(session, call)
+            except Exception as error:
+                failures.absorb(error)
         return self
 
-    def _serve(self, result: Any, query: Any, params: Any) -> None:
+    def executemany(self, query: Any, *args: Any, **kwargs: Any) -> None:
+        if (session := vars(self.connection).get("gcache")) and isinstance(query, str):
+            session.watch(settings.custom_names(query, None))
+        super().executemany(query, *args, **kwargs)
+
+    def _look_up(self, session: Session, call: Call, is_binary: bool) -> None:
+        text = call.query.as_string(self) if isinstance(call.query, Composable) else call.query
+        if isinstance(text, bytes):
+            with suppress(UnicodeError):
+                text = text.decode()
+        if not isinstance(text, str):
+            return
+        call.text, call.effect = text, classify(text)
+        call.is_read = call.effect == Effect.READ or (call.effect == Effect.UNKNOWN and is_query(text))
+        if call.effect >= Effect.WRITE:
+            session.watch(settings.custom_names(text, call.params))
+        elif call.is_read and not (self.closed or is_binary):
+            call.statement = bind(self, text, call.params)
+        if call.statement and session.client.options.mode != "record":
+            call.cost = session.cost(call.statement)
+            call.answer, call.has_shared_token = session.read(call.statement, call.cost)
+
+    def _record_or_verify(self, session: Session, call: Call) -> None:
+        options = session.client.options
+        if call.statement and options.mode == "record":
+            report.record(call.statement.text, options.file, options.record_literals)
+        elif call.statement and (answer := call.answer):
+            served = CachingCursor(self.connection, row_factory=tuple_row)
+            served._adapters = self.adapters
+            verify.compare_text(session.client, call.statement, answer, self, call.has_shared_token)
+            verify.compare_values(call.statement, answer, self, lambda: served.serve(answer, "", None).fetchall())
+        elif call.is_read:
+            report.name_uncached(call.text, call.effect == Effect.UNKNOWN)
+        if options.mode == "verify":
+            report.log_summary(report.SUMMARY_SECONDS)
+
+    def serve(self, answer: Answer, query: Any, params: Any) -> Self:
         """Hands the result to psycopg, whose own loaders, row factories and fetch methods then apply."""
         self._reset()
         self._last_query = None
         self._query = cast(Any, LazyQuery(self, query, params))
-        self._results = [result]
+        self._results = [cast(Any, CachedResult(answer))]
         self._select_current_result(0)
+        cast(RowLoader, self._tx).decode()
+        return self
 
-    def _select_current_result(self, i: int, format: pq.Format | None = None) -> None:
+    def _select_current_result(self, i: int, *args: Any, **kwargs: Any) -> None:
         if isinstance(self._results[i], CachedResult):
             self._tx = cast(Any, RowLoader(self))
-        super()._select_current_result(i, format)
+        super()._select_current_result(i, *args, **kwargs)
 
 
 class LazyQuery:
@@ -86,29 +143,3 @@ class LazyQuery:
     @property
     def query(self) -> bytes:
         return psycopg.ClientCursor(self._connection).mogrify(*self._statement).encode()
-
-
-def _contents(result: pq.abc.PGresult | CachedResult) -> tuple[list[object], list[object]]:
-    columns = range(result.nfields)
-    return (
-        [(result.fname(column), result.ftype(column)) for column in columns],
-        [tuple(result.get_value(row, column) for column in columns) for row in range(result.ntuples)],
-    )
-
-
-def _verify(client: Client, statement: Statement, answer: Answer, result: pq.abc.PGresult) -> None:
-    cached, actual = _contents(CachedResult(answer)), _contents(result)
-    if cached == actual:
-        return
-    if cached[0] == actual[0] and Counter(cached[1]) == Counter(actual[1]):
-        _report("reordered", statement)
-    # A commit between the two reads also changes gcache's answer.
-    elif (again := client.query(statement, "now")) and again.rows != answer.rows:
-        report.count("raced")
-    else:
-        _report("mismatches", statement)
-
-
-def _report(counter: str, statement: Statement) -> None:
-    report.count(counter)
-    report.warn_once(f"gcache differs from the database ({counter}): {redact(statement.text)}")

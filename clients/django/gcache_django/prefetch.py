@@ -6,13 +6,14 @@ Every answer is requested after the token under which it is used, so the guarant
 import time
 from collections.abc import Container
 
-from .binding import Statement
-from .client import Answer, Client
+from .client import Answer, Client, Statement
 
-# Reuse ends after this time, so that a job that polls sees changes.
+# Reuse ends after this time, even if new tokens are equal, so that a long job notices a reset.
 REUSE_SECONDS = 1
 MAX_REUSED_BYTES = 4 << 20
 MAX_PREFETCHED = 32
+# Other threads can replace the token before each read, which discards what was prefetched.
+MAX_DISCARDED = 64
 MAX_SUCCESSORS = 8192
 # Larger results and arguments are not worth the memory or a wrong guess.
 MAX_PREFETCHED_BYTES = 16 << 10
@@ -25,10 +26,11 @@ _successors: dict[Statement, tuple[Statement, bool]] = {}
 class Answers:
     """The answers that a scope has received after one token."""
 
-    def __init__(self, token: str) -> None:
+    def __init__(self, token: str, previous: "Answers | None") -> None:
         self._token, self._expires_at = token, time.monotonic() + REUSE_SECONDS
         self._answers: dict[Statement, Answer] = {}
         self._bytes = 0
+        self._discarded: int = previous._discarded + len(previous._answers) - len(previous._seen) if previous else 0
         self._requested: set[Statement] = set()
         self._seen: set[Statement] = set()
         self._previous: Statement | None = None
@@ -38,7 +40,8 @@ class Answers:
 
     def read(self, client: Client, statement: Statement) -> Answer | None:
         if not (answer := self._answers.get(statement)):
-            statements = [statement, *_predict(statement, self._requested)]
+            predicted = _predict(statement, self._requested) if self._discarded < MAX_DISCARDED else []
+            statements = [statement, *predicted]
             self._requested.update(statements)
             answers = client.query_all(statements, self._token)
             for key, value in zip(statements, answers, strict=True):

@@ -12,7 +12,7 @@ SUMMARY_SECONDS = 60
 MAX_LOGGED_CHARS = 16384
 
 log = logging.getLogger("gcache_django")
-_counts = dict.fromkeys(["hits", "misses", "uncached", "errors", "mismatches", "reordered", "raced"], 0)
+_counts = dict.fromkeys(["hits", "misses", "uncached", "errors", "mismatches", "reordered", "raced", "stale"], 0)
 _lock = threading.Lock()
 _summary_at = time.monotonic()
 

@@ -44,20 +44,29 @@ class RowLoader:
 
     def __init__(self, cursor: psycopg.Cursor[Any]) -> None:
         self._transformer = Transformer(cursor)
+        self._decoded: dict[int, tuple[Any, ...]] = {}
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._transformer, name)
 
     def set_pgresult(self, result: CachedResult | None, **_: Any) -> None:
-        self._rows = result.rows if result else []
+        self._rows, self._width = (result.rows, result.nfields) if result else ([], 0)
         if result and result.rows:
-            self._transformer.set_loader_types(result.types, pq.Format.TEXT)
+            self._transformer.set_loader_types(list(result.types), pq.Format.TEXT)
+
+    def decode(self) -> None:
+        """Decodes before the application fetches, while a failure can still fall back to the database."""
+        self._decoded = dict(enumerate(map(self._load, self._rows)))
+
+    def _load(self, row: list[str | None]) -> tuple[Any, ...]:
+        if len(row) != self._width:
+            raise ValueError("a row does not match the columns")
+        return self._transformer.load_sequence([None if value is None else value.encode() for value in row])
 
     def load_row(self, row: int, make_row: RowMaker[Any]) -> Any:
         if row >= len(self._rows):
             return None
-        values = [None if value is None else value.encode() for value in self._rows[row]]
-        return make_row(self._transformer.load_sequence(values))
+        return make_row(self._decoded.pop(row, ()) or self._load(self._rows[row]))
 
     def load_rows(self, start: int, end: int, make_row: RowMaker[Any]) -> list[Any]:
         return [self.load_row(row, make_row) for row in range(start, end)]

@@ -1,7 +1,7 @@
-"""A scope is a request or job, whose reads share a token."""
+"""A scope is a read-only request or job, whose reads may share a token."""
 
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any
@@ -9,20 +9,20 @@ from typing import Any
 from asgiref.sync import iscoroutinefunction
 from django.utils.decorators import sync_and_async_middleware
 
+from . import tokens
 from .prefetch import Answers
+
+SAFE_METHODS = ("GET", "HEAD", "OPTIONS")
 
 
 @dataclass
 class Scope:
-    is_open: bool = True
-    # The process's last commit and the scope's last uncached statement when the token was requested, and the token.
-    token: tuple[object, str] = (None, "")
-    last_statement: object = None
+    is_open: bool
     _answers: Answers | None = None
 
     def answers(self, token: str) -> Answers:
         if not ((answers := self._answers) and answers.serves(token)):
-            answers = self._answers = Answers(token)
+            answers = self._answers = Answers(token, answers)
         return answers
 
 
@@ -35,29 +35,39 @@ def current() -> Scope | None:
 
 
 @contextmanager
-def scope() -> Iterator[None]:
-    """Reads inside reflect every commit before the scope began. Also decorates a synchronous function."""
-    outer, inner = current(), Scope()
+def _enter(inner: Scope) -> Iterator[None]:
+    tokens.invalidate()
     reset = _current.set(inner)
     try:
         yield
     finally:
         inner.is_open = False  # A task that copied the context can outlive it.
-        if outer:
-            outer.last_statement = object()
         _current.reset(reset)
+
+
+@contextmanager
+def scope() -> Iterator[None]:
+    """For code that does not write what it has read. Also decorates a synchronous function.
+
+    Reads inside reflect every commit before the scope began, but can miss another process's of the last 250 ms.
+    """
+    with _enter(Scope(is_open=True)):
+        yield
 
 
 @sync_and_async_middleware
 def middleware(get_response: Callable[[Any], Any]) -> Callable[[Any], Any]:
-    """Makes each request a scope."""
+    """Makes each GET, HEAD or OPTIONS request a scope. Other requests run outside any scope."""
+
+    def enter(request: Any) -> AbstractContextManager[None]:
+        return _enter(Scope(is_open=getattr(request, "method", None) in SAFE_METHODS))
 
     def handle(request: Any) -> Any:
-        with scope():
+        with enter(request):
             return get_response(request)
 
     async def handle_async(request: Any) -> Any:
-        with scope():
+        with enter(request):
             return await get_response(request)
 
     return handle_async if iscoroutinefunction(get_response) else handle

@@ -2,17 +2,18 @@
 
 import math
 import time
-from contextlib import ExitStack
 from typing import Any
 
 import psycopg
-from psycopg.pq import TransactionStatus
-from psycopg.rows import dict_row
+from psycopg.errors import error_from_result
+from psycopg.generators import execute
+from psycopg.pq import ExecStatus, TransactionStatus
 
-from . import scopes
-from .binding import Statement
-from .client import Client
+from . import scopes, settings, tokens
+from .client import Answer, Client, Statement
+from .costs import Cost, cost_of
 from .report import warn_once
+from .settings import Expected
 from .sql import Effect
 
 # Reveals a write that the text did not, such as one by a function in a view.
@@ -24,15 +25,13 @@ FACTS = """session_user AS user, current_schemas(false)::text AS schemas, pg_is_
 IDENTITY = """(SELECT oid FROM pg_database WHERE datname = current_database()) AS database_oid,
     (extract(epoch FROM pg_postmaster_start_time()) * 1000000)::int8 AS server_started_us"""
 LOCKS = "EXISTS (SELECT FROM pg_locks WHERE locktype = 'advisory' AND pid = pg_backend_pid()) AS advisory_lock"
-SETTINGS = {
-    "role": "none",
-    "default_transaction_isolation": "read committed",
-    "standard_conforming_strings": "on",
-    "client_encoding": "UTF8",
-}
-SYNONYMS = {"Etc/UTC": "UTC"}
 # After two failed checks in a row, as when a tenant is set before each statement, the next one waits this long.
 RECHECK_SECONDS = 1
+# Hits use up at most this share of an idle timeout. A pooler's timeout for transactions is unknown.
+IDLE_SHARE = 0.01
+MAX_IDLE_IN_TRANSACTION_SECONDS = 1
+# A read can wait for a connection to gcache, for GCACHE.SESSION and for its result.
+MAX_WAITS = 3
 # psycopg's operations besides execute(). Any other, such as COPY or declaring a cursor, has unknown effects.
 OPERATIONS = {
     "_commit_gen": Effect.NONE,
@@ -44,131 +43,191 @@ IN_PROGRESS = (TransactionStatus.ACTIVE, TransactionStatus.INTRANS, TransactionS
 
 
 class Session:
-    # Process-wide, because a request can write on another connection, or in a thread that lacks its scope.
-    last_commit = object()
     last_ddl_at = -math.inf
 
-    def __init__(self, connection: psycopg.Connection[Any], client: Client) -> None:
+    def __init__(self, connection: psycopg.Connection[Any], client: Client, is_new: bool) -> None:
         self.client = client
         # The effect of the statement in progress, if its text is known.
         self.running: Effect | None = None
         self._connection = connection
-        self._transaction = Effect.NONE
-        self._checked_against: dict[str, Any] | None = None
-        self._checked_at = self._bypass_until = 0.0
+        self._transaction = Effect.UNKNOWN if connection.pgconn.transaction_status in IN_PROGRESS else Effect.NONE
+        self._checked_against: Expected | None = None
+        self._checked_at = self._bypass_until = self._active_at = 0.0
         self._failed_checks = 0
-        self._facts: dict[str, Any] = {}
-        self._is_suitable = self._may_have_changed = self._may_hold_lock = False
+        self._facts: dict[str, str] = {}
+        self._custom_names: frozenset[str] = frozenset()
+        self._timeouts = settings.Timeouts(math.inf, math.inf, math.inf)
+        self._is_suitable = self._may_have_changed = False
+        self._may_hold_lock = not is_new
         self._token_sql = TOKEN
-        # Every operation passes through wait(), including those that avoid Django's wrappers.
-        self._wait = connection.wait
-        vars(connection)["wait"] = self._observe
+        if not connection.closed:
+            self.watch(settings.option_names(connection.pgconn.options.decode(errors="replace")))
 
-    def _observe(self, operation: Any, *args: Any, **kwargs: Any) -> Any:
-        effect = self.running
-        if effect is None:
-            effect = OPERATIONS.get(getattr(operation, "__name__", ""), Effect.UNKNOWN)
-        try:
-            return self._wait(operation, *args, **kwargs)
-        finally:
-            self._transaction = max(self._transaction, effect)
-            self._may_hold_lock |= effect >= Effect.UNKNOWN
-            if effect and (scope := scopes.current()):
-                scope.last_statement = object()
-            has_ended = self._connection.pgconn.transaction_status not in IN_PROGRESS
-            if self._transaction >= Effect.WRITE and (has_ended or effect >= Effect.UNKNOWN):
-                Session.last_commit = object()
-                self._may_have_changed = True  # Even a plain UPDATE can run a trigger.
-                if self._transaction == Effect.DDL:
-                    Session.last_ddl_at = time.monotonic()
-            if has_ended:
-                self._transaction = Effect.NONE
+    @property
+    def is_usable(self) -> bool:
+        return self._connection.pgconn.transaction_status in (TransactionStatus.IDLE, TransactionStatus.INTRANS)
 
-    def after(self, statement: Statement) -> str | None:
-        """Returns the argument of AFTER for a read, or None to bypass gcache."""
-        connection, now = self._connection, time.monotonic()
+    def watch(self, names: set[str]) -> None:
+        """Adds custom settings to the check."""
+        if names and len(self._custom_names) <= settings.MAX_CUSTOM_NAMES:
+            self._custom_names |= names
+
+    def observe(self, operation: str) -> None:
+        """Called after each of psycopg's operations, before the application sees its outcome."""
+        effect = OPERATIONS.get(operation, Effect.UNKNOWN) if self.running is None else self.running
+        self._transaction = max(self._transaction, effect)
+        self._may_hold_lock |= effect >= Effect.UNKNOWN
+        has_ended = self._connection.pgconn.transaction_status not in IN_PROGRESS
+        if self.running:
+            self._active_at = time.monotonic()
+        if effect or (self._transaction and has_ended):
+            tokens.invalidate()
+        if self._transaction >= Effect.WRITE and (has_ended or effect >= Effect.UNKNOWN):
+            self._may_have_changed = True  # Even a plain UPDATE can run a trigger.
+            if self._transaction == Effect.DDL:
+                Session.last_ddl_at = time.monotonic()
+        if has_ended:
+            self._transaction = Effect.NONE
+
+    def cost(self, statement: Statement) -> Cost | None:
+        """None if the read may share a token."""
+        may_share = self.client.options.share_tokens and self._token_sql == TOKEN and scopes.current()
+        return None if may_share else cost_of(statement.text)
+
+    def read(self, statement: Statement, cost: Cost | None) -> tuple[Answer | None, bool]:
+        """Returns gcache's answer, if any, and whether its token was older than the read."""
+        connection, client = self._connection, self.client
         if (
             self._transaction >= Effect.WRITE
-            or connection.pgconn.transaction_status not in (TransactionStatus.IDLE, TransactionStatus.INTRANS)
+            or not self.is_usable
             or connection.pgconn.pipeline_status
-            or now < self._bypass_until
+            or time.monotonic() < self._bypass_until
             or connection.isolation_level not in (None, psycopg.IsolationLevel.READ_COMMITTED)
-            or not (expected := self.client.session())
-            or now < Session.last_ddl_at + expected["max_staleness_ms"] / 1000
+            or (cost and client.options.mode == "serve" and not cost.prefers_cache())
         ):
+            return None, False
+        started_at, expected, known = time.monotonic(), client.session(), "now" if cost else tokens.shared()
+        # The check precedes any wait for gcache, because it reads the timeouts.
+        after = self._after(statement, expected, known)
+        if client.needs_refresh():
+            if self._may_have_changed or not self._checked_against:
+                self._timeouts = settings.timeouts(self._send(settings.SELECT_TIMEOUTS).values())
+            if self._keep_alive():
+                client.refresh()
+            if client.session() is not expected:
+                after = self._after(statement, client.session(), known)
+        if not after or not self._keep_alive():
+            return None, False
+        if not cost and after != "now" and (scope := scopes.current()):
+            answer = scope.answers(after).read(client, statement)
+        elif answer := client.query(statement, after):
+            tokens.invalidate()  # The result can be newer than the shared token.
+        seconds = time.monotonic() - started_at
+        if cost:
+            cost.record_cache(seconds, answer)
+        if not answer or seconds > self._timeouts.statement:
+            return None, False
+        self._keep_alive()
+        return answer, not cost and after == known
+
+    def _idle_limit(self) -> float | None:
+        """How long reads may leave the session idle. None if an idle timeout leaves no time to wait for gcache."""
+        in_transaction = self._connection.pgconn.transaction_status == TransactionStatus.INTRANS
+        timeout = self._timeouts.idle_in_transaction if in_transaction else self._timeouts.idle
+        if timeout < MAX_WAITS * self.client.options.timeout:
+            warn_once(f'reads bypass gcache under an idle timeout of less than {MAX_WAITS} times its "timeout"')
             return None
-        scope = scopes.current()
-        version = (Session.last_commit, scope and scope.last_statement)
-        token_version, token = scope.token if scope else (version, "now")
+        # Without the hook, this read begins a transaction, in which idle_session_timeout does not apply.
+        if timeout < math.inf and not (in_transaction or self._connection.autocommit):
+            return None
+        return min(timeout * IDLE_SHARE, MAX_IDLE_IN_TRANSACTION_SECONDS if in_transaction else math.inf)
+
+    def _keep_alive(self) -> bool:
+        """Keeps reads from looking like idleness to the server. Returns whether there is time to wait for gcache."""
+        if (limit := self._idle_limit()) and time.monotonic() > self._active_at + limit:
+            self._send("")
+        return bool(limit)
+
+    def _after(self, statement: Statement, expected: Expected | None, known: str | None) -> str | None:
+        """Returns the argument of AFTER, or None to bypass gcache. `known` is one that needs no query."""
+        now, ticket = time.monotonic(), tokens.ticket()
+        if not expected or now < Session.last_ddl_at + expected.max_staleness:
+            return None
         # A check expires, because a new schema or a configuration reload can change the session.
-        if self._checked_against != expected or now > self._checked_at + expected["max_staleness_ms"] / 1000:
+        if self._checked_against is not expected or now > self._checked_at + expected.max_staleness:
             row = self._check(expected, IDENTITY)
             self._checked_against, self._checked_at = expected, now
         elif self._may_have_changed:
             row = self._check(expected)
-        elif not self._is_suitable:
+        elif not (self._is_suitable and self._idle_limit()):
             return None
-        elif token_version == version and not self._transaction:
-            return token
+        elif known and not self._transaction:
+            return known
         # An unlisted statement is not worth a token, and gcache rejects it without a database query.
-        elif statement.text in self.client.unmatched and not self.client.query(statement, "now"):
+        elif statement.text in self.client.unmatched and self._keep_alive() and not self.client.query(statement, "now"):
             return None
         else:
-            row = self._select(WROTE, self._token_sql)
+            row = self._send(f"SELECT {WROTE}, {self._token_sql}")
         if not self._is_suitable:
             return None
-        self._transaction = Effect.WRITE if row["wrote"] else Effect.NONE
-        if scope:
-            scope.token = (version, row["token"])
-        return None if row["wrote"] else row["token"]
+        self._transaction = Effect.WRITE if row["wrote"] == "t" else Effect.NONE
+        if self._token_sql == TOKEN:
+            tokens.share(ticket, row["token"])
+        return None if self._transaction else row["token"]
 
-    def _check(self, expected: dict[str, Any], *extra_columns: str) -> dict[str, Any]:
+    def _check(self, expected: Expected, *extra_columns: str) -> dict[str, str]:
         """Compares the session with gcache's, and takes a token in the same statement."""
-        settings = SETTINGS | expected["settings"]
-        columns = [f"current_setting('{name}') AS \"{name}\"" for name in settings if name.isidentifier()]
         # Reading pg_locks briefly blocks the lock manager.
-        columns += [LOCKS if self._may_hold_lock else "false AS advisory_lock", *extra_columns]
-        row = self._try_select(WROTE, self._token_sql, FACTS, *columns)
-        if not row:  # Some services deny the WAL functions.
+        locks = LOCKS if self._may_hold_lock else "false AS advisory_lock"
+        columns = [WROTE, FACTS, settings.column(expected, self._custom_names), locks, *extra_columns]
+        if not (row := self._try_select(self._token_sql, *columns)):  # Some services deny the WAL functions.
             self._token_sql = "'now' AS token"
-            row = self._try_select(WROTE, self._token_sql, FACTS, *columns)
-        row = self._facts = row and self._facts | row
-        wanted = settings | {"replica": False, "temporary_schema": 0, "advisory_lock": False}
-        # The start time identifies the server, even among copies that share a system identifier.
-        wanted |= {name: expected[name] for name in ("database_oid", "server_started_us", "schemas")}
-        different = [name for name, value in wanted.items() if _normalize(row.get(name)) != _normalize(value)]
-        if row.get("user") not in self.client.options.roles:
-            different.append("roles")
-        if different:
-            warn_once(f"a connection bypasses gcache because of: {', '.join(different) if row else 'a denied check'}")
-        self._is_suitable, self._may_hold_lock = not different, row.get("advisory_lock", True)
+            row = self._try_select(self._token_sql, *columns)
+        causes = ["a denied check"]
+        if row:
+            row = self._facts = self._facts | row
+            wanted = expected.facts | {"replica": "f", "temporary_schema": "0", "advisory_lock": "f"}
+            differences, self._timeouts = settings.compare(expected, self._custom_names, row["settings"])
+            causes = [name for name, value in wanted.items() if row.get(name) != value]
+            if row["user"] not in self.client.options.roles:
+                causes.append("roles")
+            causes = causes or differences
+        for cause in causes:
+            warn_once(f"a connection bypasses gcache because of: {cause}")
+        self._is_suitable, self._may_hold_lock = not causes, row.get("advisory_lock") != "f"
         self._may_have_changed = False
-        self._failed_checks = self._failed_checks + 1 if different else 0
+        self._failed_checks = self._failed_checks + 1 if causes else 0
         if self._failed_checks > 1:
             self._bypass_until = time.monotonic() + RECHECK_SECONDS
         return row
 
-    def _try_select(self, *columns: str) -> dict[str, Any]:
+    def _try_select(self, *columns: str) -> dict[str, str]:
+        select, pgconn = f"SELECT {', '.join(columns)}", self._connection.pgconn
+        in_transaction = pgconn.transaction_status == TransactionStatus.INTRANS
         try:
-            return self._select(*columns, may_fail=True)
-        except (psycopg.ProgrammingError, psycopg.NotSupportedError):
-            return {}
+            return self._send(f"SAVEPOINT gcache; {select}; RELEASE gcache" if in_transaction else select)
+        except psycopg.Error as error:
+            if pgconn.transaction_status == TransactionStatus.INERROR:
+                self._send("ROLLBACK TO gcache; RELEASE gcache")
+            # A denied, missing or unsupported function.
+            if (error.sqlstate or "").startswith(("42", "0A")):
+                return {}
+            raise
 
-    def _select(self, *columns: str, may_fail: bool = False) -> dict[str, Any]:
+    def _send(self, text: str) -> dict[str, str]:
+        """Returns the first row as text. A cursor would begin a transaction, and apply the application's loaders."""
         connection = self._connection
-        is_idle = connection.pgconn.transaction_status == TransactionStatus.IDLE
-        with ExitStack() as stack:
+        with connection.lock:
             self.running = Effect.NONE
-            stack.callback(setattr, self, "running", None)
-            if is_idle and not connection.autocommit:
-                # psycopg begins a transaction lazily, so one with only hits needs no BEGIN or COMMIT.
-                connection.autocommit = True
-                stack.callback(lambda: None if connection.closed else connection.set_autocommit(False))
-            elif may_fail and not is_idle:
-                stack.enter_context(connection.transaction())
-            cursor = stack.enter_context(psycopg.Cursor(connection, row_factory=dict_row))
-            return cursor.execute(f"SELECT {', '.join(columns)}".encode()).fetchall()[0]
-
-
-def _normalize(value: object) -> str:
-    return SYNONYMS.get(str(value), str(value))
+            try:
+                connection.pgconn.send_query(text.encode())
+                results: list[Any] = connection.wait(execute(connection.pgconn))
+            finally:
+                self.running = None
+        self._active_at, row = time.monotonic(), {}
+        for result in results:
+            if result.status == ExecStatus.FATAL_ERROR:
+                raise error_from_result(result)
+            for column in range(result.nfields):
+                row[result.fname(column).decode()] = (result.get_value(0, column) or b"").decode(errors="replace")
+        return row

@@ -27,6 +27,12 @@ TOKEN = re.compile(
     re.X | re.S | re.A,
 )
 NESTED_COMMENT = re.compile(r"/\*(?:(?!\*/).)*/\*", re.S)
+QUOTED = re.compile(
+    r"""/\*|--[^\r\n]*|"[^"]*"?|'[^']*'?
+    |(?<![\w$])(?:[eE]'(?:[^'\\]+|\\.|'')*'?|(\$(?!\d)\w*\$).*?(?:\1|\Z))""",
+    re.X | re.S,
+)
+COMMENT_MARK = re.compile(r"/\*|\*/")
 DDL = "create|alter|drop|truncate|grant|revoke|reassign|refresh|import|do"
 CONTROL = re.compile(
     r"|(begin|start|commit|end|rollback|abort)( work| transaction| isolation level read committed| read only| ,)*"
@@ -67,8 +73,19 @@ def outline(text: str) -> str:
 
 def classify(text: str) -> Effect:
     if len(text) > MAX_CHARS or NESTED_COMMENT.search(text):
-        return Effect.DDL if re.search(rf"(^|[;/\n]) *({DDL})\b", text.replace("\t", " "), re.I) else Effect.UNKNOWN
+        return Effect.DDL if re.search(rf"(^|;)\s*({DDL})\b", _unquoted(text), re.I) else Effect.UNKNOWN
     return _classify_all(text)
+
+
+def _unquoted(text: str) -> str:
+    """Drops strings, quoted names and nested comments, faster than an outline."""
+    parts, position = [], 0
+    while match := QUOTED.search(text, position):
+        parts.append(text[position : match.start()])
+        position, depth = match.end(), int(match[0] == "/*")
+        while depth and (mark := COMMENT_MARK.search(text, position)):
+            position, depth = mark.end(), depth + (1 if mark[0] == "/*" else -1)
+    return " ".join([*parts, text[position:]])
 
 
 @lru_cache(2048)
