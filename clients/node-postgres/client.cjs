@@ -1,6 +1,7 @@
 // Sends commands to gcache, behind a circuit breaker.
-const { counts } = require("./report.cjs");
+const { counts, warnOnce } = require("./report.cjs");
 const { RespPool } = require("./resp.cjs");
+const { Expected } = require("./settings.cjs");
 const { MAX_REMEMBERED } = require("./sql.cjs");
 
 const SESSION_MS = 1000;
@@ -13,7 +14,6 @@ const STATEMENT_ERROR = / (bad-(key|value|statement|after)|[a-z-]*too-large)$/;
 /**
  * @typedef {{text: string, values: string[]}} Statement
  * @typedef {{columns: {name: string, type: number}[], rows: (string | null)[][], isHit: boolean}} Answer
- * @typedef {{max_staleness_ms: number, settings: object, [fact: string]: unknown}} Expected
  */
 
 /** Methods return null instead of failing. */
@@ -21,8 +21,11 @@ class Gcache {
   /** @type {Set<string>} */
   unmatched = new Set();
   #pool;
-  /** @type {Promise<Expected | null> | null} */
+  /** @type {Promise<unknown> | null} */
+  #refresh = null;
+  /** @type {Expected | null} */
   #session = null;
+  #sessionCommand;
   #sessionExpiresAt = 0;
   #retryAt = 0;
   /** @type {{command: string[], at: number} | null} */
@@ -31,25 +34,38 @@ class Gcache {
   /** @param {Required<import("./types.cjs").Options>} options */
   constructor(options) {
     this.options = options;
+    this.#sessionCommand = ["GCACHE.SESSION", options.group];
     this.#pool = new RespPool(options);
   }
 
-  /** The reply to GCACHE.SESSION, or null while gcache is unavailable. */
+  /** The last reply to GCACHE.SESSION, or null while gcache is unavailable. */
   session() {
-    const [now, command] = [performance.now(), ["GCACHE.SESSION", this.options.group]];
-    if (this.#failure) {
-      // A frontend without working nodes still answers GCACHE.SESSION.
-      if (now >= this.#retryAt) this.#probe(now < this.#failure.at + REPLAY_MS ? this.#failure.command : command);
-      return null;
-    }
-    if (now >= this.#sessionExpiresAt) {
-      this.#sessionExpiresAt = now + SESSION_MS;
-      this.#session = this.#pool
-        .send(command)
-        .then((reply) => JSON.parse(String(reply)))
-        .catch((error) => this.#fail(command, error));
-    }
-    return this.#session;
+    if (!this.#failure) return this.#session;
+    const [now, { at, command }] = [performance.now(), this.#failure];
+    // A frontend without working nodes still answers GCACHE.SESSION.
+    if (now >= this.#retryAt) this.#probe(now < at + REPLAY_MS ? command : this.#sessionCommand);
+    return null;
+  }
+
+  get needsRefresh() {
+    return !this.#failure && performance.now() >= this.#sessionExpiresAt;
+  }
+
+  refresh() {
+    return (this.#refresh ??= this.#pool
+      .send(this.#sessionCommand)
+      .then((reply) => this.#setSession(reply))
+      .catch((error) => this.#fail(this.#sessionCommand, error))
+      .finally(() => (this.#refresh = null)));
+  }
+
+  /** @param {unknown} reply */
+  #setSession(reply) {
+    if (reply !== this.#session?.reply) this.#session = reply ? new Expected(String(reply)) : null;
+    this.#sessionExpiresAt = performance.now() + SESSION_MS;
+    if (!this.#session || this.#session.comparison) return;
+    warnOnce("gcache is bypassed until it reports its settings: upgrade it, and run `gcache cluster finalize`");
+    this.#session = null;
   }
 
   /**

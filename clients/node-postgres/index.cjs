@@ -1,51 +1,61 @@
 // Serves a node-postgres application's SELECT statements from a gcache statement group.
-const { AsyncResource } = require("node:async_hooks");
 const { Gcache } = require("./client.cjs");
-const { Interceptor } = require("./interceptor.cjs");
-const { logSummaries, stats } = require("./report.cjs");
-const { middleware, scope } = require("./scopes.cjs");
+const { hookAllCopies, hookModule } = require("./driver.cjs");
+const report = require("./report.cjs");
+const scopes = require("./scopes.cjs");
 
+/** @import { Pg } from "./internals.cjs" */
+/** @import { Options } from "./types.cjs" */
+
+/** @type {Gcache | undefined} */
+let gcache;
 let isInstalled = false;
 
+const own = { start, middleware: scopes.middleware, scope: scopes.scope, stats: report.stats };
+/** @type {typeof own} A bundler or reloader can load the hook twice, and both must know of the same commits. */
+const first = (Object(globalThis)[Symbol.for("gcache-pg")] ??= own);
+const { middleware, scope, stats } = first;
+
 /**
- * @param {import("./internals.cjs").Pg} pg
- * @param {import("./types.cjs").Options} options
+ * @param {Pg} pg
+ * @param {Options} options
  */
 function install(pg, options) {
   const { mode, group = "", roles = [], file = "", recordLiterals = false, ...rest } = options;
-  const { url = "redis://127.0.0.1:9379", timeoutMs = 500, ...unknown } = rest;
+  const { url = "redis://127.0.0.1:9379", timeoutMs = 500, shareTokens = true, ...unknown } = rest;
   check(!isInstalled, "the hook is already installed");
+  check(typeof pg?.Client === "function", "the first argument must be the pg module");
   check(Object.keys(unknown).length === 0, `unknown option ${Object.keys(unknown)}`);
   check(["record", "verify", "serve"].includes(mode), 'mode must be "record", "verify" or "serve"');
   if (mode === "record") check(file, "recording needs a file");
   else check(group && Array.isArray(roles) && roles.length, "a group and an array of roles are required");
   check(/^rediss?:/.test(url) && URL.canParse(url), "url must be a redis:// or rediss:// URL");
   check(timeoutMs > 0, "timeoutMs must be positive");
-  const gcache = new Gcache({ mode, group, roles, file, recordLiterals, url, timeoutMs });
+  check(typeof shareTokens === "boolean", "shareTokens must be true or false");
   isInstalled = true;
-  if (mode === "verify") logSummaries();
+  first.start(pg, { mode, group, roles, file, recordLiterals, url, timeoutMs, shareTokens });
+}
 
-  /** @type {WeakMap<object, Interceptor>} */
-  const interceptors = new WeakMap();
-  const { connect, query } = pg.Client.prototype;
-  /** @param {import("./internals.cjs").Client} client */
-  const intercept = (client) => {
-    const interceptor = interceptors.get(client) ?? new Interceptor(pg, client, query.bind(client), gcache);
-    interceptors.set(client, interceptor);
-    return interceptor;
-  };
-  pg.Client.prototype.query = function (/** @type {unknown[]} */ ...args) {
-    return intercept(this).query(args);
-  };
-  pg.Client.prototype.connect = function (/** @type {unknown[]} */ ...args) {
-    intercept(this);
-    return connect.apply(this, args);
-  };
-  // A pool runs a waiter's callback in the scope of whichever request released the client.
-  const checkOut = pg.Pool.prototype.connect;
-  pg.Pool.prototype.connect = function (/** @type {import("./internals.cjs").Callback=} */ callback) {
-    return checkOut.call(this, callback && AsyncResource.bind(callback));
-  };
+/**
+ * @param {Pg} pg
+ * @param {Required<Options>} options
+ */
+function start(pg, options) {
+  if (gcache) {
+    const isSame = JSON.stringify(options) === JSON.stringify(gcache.options);
+    if (!isSame) report.warnOnce("the gcache hook is loaded twice, and keeps its first options");
+    return hookModule(pg, gcache);
+  }
+  gcache = new Gcache(options);
+  hookModule(pg, gcache);
+  if (options.mode === "verify") report.logSummaries();
+  try {
+    hookAllCopies(gcache);
+    if (options.shareTokens && options.mode !== "record") scopes.watchUnscopedCode();
+  } catch (error) {
+    options.shareTokens = false;
+    report.warnOnce(`gcache shares no tokens, because it cannot observe this runtime: ${error}`);
+  }
 }
 
 /**

@@ -1,161 +1,181 @@
-// Records, verifies or serves one client's reads, and keeps its statements in order.
-const { AsyncResource } = require("node:async_hooks");
-const { counts, nameUncached, record } = require("./report.cjs");
-const { buildResult, serialize, verify, reportDifference } = require("./results.cjs");
-const { current } = require("./scopes.cjs");
+// Records, verifies or serves one client's reads.
+//
+// It takes over a query only when pg submits it, so pg's own queue, events, timeouts and decoding apply to hits, and so
+// does any instrumentation of `Client.query`.
+const { counts, nameUncached, record, reportFailure } = require("./report.cjs");
+const { decode, serialize, toMessages } = require("./results.cjs");
+const { bind } = require("./scopes.cjs");
 const { Session } = require("./session.cjs");
+const { customNames } = require("./settings.cjs");
 const { Effect, classify } = require("./sql.cjs");
+const { verify } = require("./verify.cjs");
+const { Wire } = require("./wire.cjs");
 
-/** @import { Answer, Gcache, Statement } from "./client.cjs" */
-/** @import { Callback, Client, Config, Pg, Result, Row } from "./internals.cjs" */
+/** @import { Gcache, Statement } from "./client.cjs" */
+/** @import { Cost } from "./costs.cjs" */
+/** @import { Client, ClientClass, Message, Query } from "./internals.cjs" */
 /**
- * @typedef {{config: Config & Statement, done: Callback}} Read A statement that gcache might answer.
- * @typedef {{args: unknown[], effect: number, scope?: import("./scopes.cjs").Scope, read?: Read}} Call
+ * @typedef {object} Call What the hook has found out about one query.
+ * @property {Query} query
+ * @property {number} effect
+ * @property {string} [readText] Set if it looks like a read of a table.
+ * @property {Statement} [statement] Set if gcache might answer it.
+ * @property {Cost | null} cost
+ * @property {number} sentAt
  */
 
 class Interceptor {
-  #pg;
+  #Client;
   #client;
   #gcache;
+  #wire;
   #session;
-  #isReading = false;
-  /** @type {Call[]} Statements that wait for the read in progress. */
-  #queue = [];
+  /** @type {Call[]} The calls that the database is running. Only a pipeline has several. */
+  #running = [];
 
   /**
-   * @param {Pg} pg
+   * @param {ClientClass} Client
    * @param {Client} client
-   * @param {Client["query"]} send
    * @param {Gcache} gcache
    */
-  constructor(pg, client, send, gcache) {
-    this.#pg = pg;
+  constructor(Client, client, gcache) {
+    this.#Client = Client;
     this.#client = client;
     this.#gcache = gcache;
-    this.#session = new Session(client, send, gcache);
+    this.#wire = new Wire(client.connection, () => this.#onEnd());
+    if (!client.hasExecuted) this.#wire.status = "I";
+    this.#session = new Session(client, this.#wire, gcache);
   }
 
-  /** @param {unknown[]} args The arguments of `Client.query`. */
-  query(args) {
-    const given = /** @type {Config} */ (typeof args[0] === "string" ? { text: args[0] } : args[0]);
-    const callback = args[2] || (typeof args[1] === "function" ? args[1] : given?.callback);
-    // pg throws for these.
-    if (!given || (callback && typeof callback !== "function")) return this.#session.run({ args, effect: Effect.NONE });
-    const text = given.text || this.#client.connection.parsedStatements[given.name ?? ""];
-    const effect = typeof text === "string" ? classify(text) : Effect.UNKNOWN;
-    if (typeof given.submit === "function") {
-      // A cursor or stream can send anything.
-      this.#enqueue({ args, effect: Math.max(effect, Effect.UNKNOWN), scope: current() });
-      return given;
+  /**
+   * Called in the application's context, once pg has queued a query.
+   * @param {Query} query
+   * @param {number} timeoutMs
+   */
+  adopt(query, timeoutMs) {
+    const { submit, callback } = query;
+    // pg would run both in the context that opened the connection.
+    if (typeof callback === "function") query.callback = bind(callback);
+    query.submit = bind(() => {
+      query.submit = submit;
+      /** @type {Call} */
+      const call = { query, effect: Effect.UNKNOWN, cost: null, sentAt: 0 };
+      try {
+        this.#inspect(call);
+        if (call.statement && this.#mayRead(call, call.statement, timeoutMs))
+          return void this.#read(call, call.statement);
+      } catch (error) {
+        reportFailure(error);
+      }
+      return this.#run(call);
+    });
+  }
+
+  /** @param {Call} call */
+  #inspect(call) {
+    const { name, values, binary, rows, types, submit, prepare } = call.query;
+    const text = call.query.text || this.#client.connection.parsedStatements[name ?? ""];
+    if (typeof text !== "string") return;
+    // A cursor or stream can send anything.
+    const isPlain = submit === this.#Client.Query.prototype.submit && prepare === this.#Client.Query.prototype.prepare;
+    call.effect = Math.max(classify(text), isPlain ? Effect.NONE : Effect.UNKNOWN);
+    if (call.effect >= Effect.WRITE) this.#session.watch(customNames(text, values));
+    if (call.effect === Effect.UNKNOWN && /^[\s(]*select\b.*\bfrom\b/is.test(text)) call.readText = text;
+    // A health check such as SELECT 1 must reach the database.
+    if (call.effect !== Effect.READ || !/\bfrom\b/i.test(text)) return;
+    call.readText = text;
+    // An array of types declares the parameters' types.
+    const texts = !binary && !rows && !Array.isArray(types) && serialize(this.#Client, values ?? []);
+    if (texts) call.statement = { text, values: texts };
+  }
+
+  /**
+   * @param {Call} call
+   * @param {Statement} statement
+   * @param {number} timeoutMs
+   */
+  #mayRead(call, statement, timeoutMs) {
+    const [{ mode }, { name }] = [this.#gcache.options, call.query];
+    if (mode === "record" || this.#client.pipeline || !this.#session.mayRead(timeoutMs)) return false;
+    // A later call may give only the name, so the database must have prepared the statement.
+    if (name && this.#client.connection.parsedStatements[name] !== statement.text) return false;
+    call.cost = this.#session.cost(statement);
+    return !call.cost || mode === "verify" || call.cost.prefersCache();
+  }
+
+  /**
+   * @param {Call} call
+   * @param {Statement} statement
+   */
+  async #read(call, statement) {
+    const wire = this.#wire;
+    /** @type {Message[] | undefined} */
+    let response;
+    try {
+      const found = await this.#session.read(statement, call.cost);
+      if (found) {
+        const isVerifying = this.#gcache.options.mode === "verify";
+        // The session does not see a verified read, which thus leaves the shared token as a served one would.
+        response = isVerifying ? await wire.exchange(() => this.#send(call)) : toMessages(found.answer, wire.status);
+        counts[found.answer.isHit ? "hits" : "misses"]++;
+        if (isVerifying && wire.status) {
+          const config = { rowMode: call.query._rowMode, types: call.query._result._types };
+          await verify(this.#gcache, { statement, ...found }, response, (it) => decode(this.#Client, config, it));
+        }
+      }
+    } catch (error) {
+      // The transaction has failed, and the read would only report a consequence of that.
+      if (wire.status === "E") response ??= [/** @type {Message} */ (error), { name: "readyForQuery", status: "E" }];
+      else if (wire.status) reportFailure(error);
     }
-    // Template libraries define these as getters, which spreading omits.
-    const values = (typeof args[1] !== "function" && args[1]) || given.values;
-    const config = { ...given, text: given.text, name: given.name, values, callback: undefined };
-    // pg would run the callback in the scope that opened the connection.
-    if (callback) return this.#submit(config, effect, AsyncResource.bind(/** @type {Callback} */ (callback)));
-    return new this.#client._Promise((resolve, reject) => {
-      this.#submit(config, effect, (error, result) => (error ? reject(error) : resolve(result)));
-    }).catch((error) => {
-      if (error instanceof Error) Error.captureStackTrace(error); // Points at the caller, as without the hook.
-      throw error;
+    // Outside the promise, so that a listener's exception is uncaught as usual.
+    process.nextTick(() => {
+      // Without a status, the connection has failed, and pg reports that to the query.
+      if (!wire.status) return;
+      if (response) wire.deliver(response);
+      else this.#run(call);
     });
   }
 
   /**
-   * @param {Config} config
-   * @param {number} effect
-   * @param {Callback} done
+   * Runs a call on the database. Returns pg's error for an invalid query.
+   * @param {Call} call
    */
-  #submit(config, effect, done) {
-    const { text = "", binary, rows, types } = config;
-    // A health check such as SELECT 1 must reach the database. An array of types declares the parameters' types.
-    const isPlain = effect === Effect.READ && /\bfrom\b/i.test(text) && !rows && !Array.isArray(types);
-    const values = isPlain && !binary && !this.#client.binary && serialize(this.#pg, config.values ?? []);
-    const { options } = this.#gcache;
-    const mayWrite = effect === Effect.UNKNOWN && /^[\s(]*select\b.*\bfrom\b/is.test(text);
-    if (mayWrite) counts.uncached++;
-    /** @type {Callback} */
-    const finish = (error, result) => {
-      // A malformed statement would corrupt the recording.
-      if (!error && values && options.mode === "record") record(text, options);
-      else if (!error && (isPlain || mayWrite) && options.mode !== "serve") nameUncached(text, mayWrite);
-      done(error, result);
-    };
-    const read = values && options.mode !== "record" ? { config: { ...config, text, values }, done } : undefined;
-    this.#enqueue({ args: [read?.config ?? config, finish], effect, scope: current(), read });
+  #run(call) {
+    if (call.readText || call.effect === Effect.READ) counts.uncached++;
+    call.sentAt = performance.now();
+    const error = this.#send(call);
+    if (!this.#client.pipeline) this.#running.length = 0;
+    if (!error) this.#running.push(call);
+    return error;
   }
 
   /** @param {Call} call */
-  #enqueue(call) {
-    this.#queue.push(call);
-    this.#dispatch();
-  }
-
-  #dispatch() {
-    for (let call; !this.#isReading && (call = this.#queue.shift()); ) {
-      if (call.read && this.#canServe(call.read.config)) {
-        this.#read(call, call.read);
-      } else {
-        if (call.effect === Effect.READ) counts.uncached++;
-        this.#session.run(call);
-      }
-    }
-  }
-
-  /** @param {Config} config */
-  #canServe({ name, text }) {
-    // A later call may give only the name, so the database must have prepared the statement.
-    if (name && this.#client.connection.parsedStatements[name] !== text) return false;
-    // A hit emits no "drain", and a token query emits it too early.
-    return this.#session.isIdle && this.#client.listenerCount("drain") === 0;
-  }
-
-  /**
-   * @param {Call} call
-   * @param {Read} read
-   */
-  async #read(call, { config, done }) {
-    this.#isReading = true;
+  #send({ query, statement }) {
+    if (!statement) return query.submit(this.#client.connection);
+    // The application may have changed its values since pg submitted the query.
+    const { values } = query;
+    query.values = statement.values;
     try {
-      const after = await this.#session.after(config, call.scope);
-      const answer = after ? await this.#gcache.query(config, after) : null;
-      counts[!answer ? "uncached" : answer.isHit ? "hits" : "misses"]++;
-      if (!answer) {
-        this.#session.run(call);
-      } else if (this.#gcache.options.mode === "verify") {
-        process.nextTick(done, null, await this.#verify(call, config, answer));
-      } else {
-        const types = config.types ?? this.#client._types;
-        process.nextTick(done, null, buildResult(this.#pg, { ...config, types }, answer));
-      }
-    } catch (error) {
-      process.nextTick(done, error);
-    }
-    this.#isReading = false;
-    this.#dispatch();
-  }
-
-  /**
-   * Compares the text of the rows, because type parsers can hide or invent differences.
-   * @param {Call} call
-   * @param {Statement} statement
-   * @param {Answer} answer
-   */
-  async #verify(call, statement, answer) {
-    /** @type {Row[]} */
-    const rows = [];
-    const onRow = (/** @type {{fields: Row}} */ message) => rows.push(message.fields);
-    this.#client.connection.on("dataRow", onRow);
-    try {
-      const result = /** @type {Result} */ (await this.#session.run({ ...call, args: [statement] }));
-      const columns = result.fields.map(({ name, dataTypeID }) => ({ name, type: dataTypeID }));
-      await verify(this.#gcache, statement, answer, { columns, rows });
-      return result;
-    } catch (error) {
-      if (Object(error).severity) reportDifference("mismatches", statement);
-      throw error;
+      return query.submit(this.#client.connection);
     } finally {
-      this.#client.connection.off("dataRow", onRow);
+      query.values = values;
+    }
+  }
+
+  #onEnd() {
+    const call = this.#wire.status ? this.#running.shift() : this.#running[0];
+    this.#session.observe(call?.effect ?? (this.#client.hasExecuted ? Effect.UNKNOWN : Effect.NONE));
+    // A malformed statement would corrupt the recording.
+    if (call && !this.#wire.status) call.readText = undefined;
+    if (!call?.readText) return;
+    call.cost?.recordDatabase(performance.now() - call.sentAt);
+    const { options } = this.#gcache;
+    try {
+      if (call.statement && options.mode === "record") record(call.readText, options);
+      else if (options.mode !== "serve") nameUncached(call.readText, call.effect === Effect.UNKNOWN);
+    } catch (error) {
+      reportFailure(error);
     }
   }
 }

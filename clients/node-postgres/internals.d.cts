@@ -1,48 +1,84 @@
-// The parts of pg that the hook uses, some of which @types/pg omits.
+// The parts of pg and Node.js that the hook uses, some of which their published types omit.
 import type { EventEmitter } from "node:events";
 
 export type Row = (string | null)[];
-export type Callback = (error: unknown, result?: unknown) => void;
+export type Field = { name: string; dataTypeID: number };
+export type Callback = (error: unknown, result?: Result) => unknown;
 
-export interface Config {
+/** A message from the server, as pg-protocol parses it. */
+export interface Message {
+  name: string;
+  fields?: Row | Field[];
+  fieldCount?: number;
+  text?: string;
+  status?: string;
+}
+
+export interface Result {
+  command: string;
+  rowCount: number;
+  rows: unknown[];
+  _types?: object;
+}
+
+export interface Query {
   text?: string;
   name?: string;
   values?: unknown;
   types?: object;
-  rowMode?: string;
   rows?: number;
   binary?: boolean;
-  callback?: unknown;
-  submit?: unknown;
+  callback?: Callback;
+  _rowMode?: string;
+  _result: Result;
+  submit(connection: Connection): unknown;
+  prepare(connection: object): void;
 }
 
-export interface Result {
-  fields: { name: string; dataTypeID: number }[];
-  rows: unknown[];
-  addFields(fields: object[]): void;
-  parseRow(row: Row): unknown;
-  addCommandComplete(message: { text: string }): void;
+export interface Connection extends EventEmitter {
+  parsedStatements: Record<string, string | undefined>;
+  stream: object;
+  _emitMessage: boolean;
+  query(text: string): void;
 }
 
 export interface Client extends EventEmitter {
-  connection: EventEmitter & { parsedStatements: Record<string, string | undefined> };
-  readyForQuery?: boolean;
-  binary: boolean;
+  connection: Connection;
+  connectionParameters: { options?: string; query_timeout?: number };
+  hasExecuted?: boolean;
   pipeline?: boolean;
   /** Named `queryQueue` in older releases. */
-  _queryQueue?: unknown[];
-  queryQueue: unknown[];
-  _sentQueryQueue?: unknown[];
+  _queryQueue?: Query[];
+  queryQueue: Query[];
   _queryable: boolean;
   _ending: boolean;
-  _types: object;
-  _Promise: PromiseConstructor;
-  connect(...args: unknown[]): unknown;
+  _attachListeners(connection: Connection): void;
+  _pulseQueryQueue(...args: unknown[]): unknown;
   query(...args: unknown[]): unknown;
 }
 
+export interface ClientClass {
+  new (config: object): Client;
+  prototype: Client;
+  Query: { new (config: Partial<Query> & { rowMode?: string }): Query; prototype: Query };
+}
+
+export interface PoolClass {
+  prototype: { connect(callback?: Callback): unknown };
+}
+
 export interface Pg {
-  Client: { prototype: Client };
-  Pool: { prototype: { connect(callback?: Callback): unknown } };
-  Query: new (config: Config) => { _result: Result; prepare(connection: object): void };
+  Client: ClientClass;
+  Pool: PoolClass;
+}
+
+export interface LoadedModule {
+  filename: string;
+  exports: ClientClass & PoolClass;
+  load(...args: unknown[]): unknown;
+}
+
+export interface Loader {
+  _cache?: Record<string, LoadedModule | undefined>;
+  prototype: LoadedModule;
 }

@@ -1,11 +1,11 @@
 // Counters, log messages and recordings, none of which contain argument values.
-const { appendFileSync } = require("node:fs");
+const { appendFileSync } = require("./builtins.cjs").fs;
 const { MAX_REMEMBERED, hasLiterals, parameterize, redact } = require("./sql.cjs");
 
 const SUMMARY_MS = 60000;
 const MAX_LOGGED_CHARS = 16384;
 
-const counts = { hits: 0, misses: 0, uncached: 0, errors: 0, mismatches: 0, reordered: 0, raced: 0 };
+const counts = { hits: 0, misses: 0, uncached: 0, errors: 0, mismatches: 0, reordered: 0, raced: 0, stale: 0 };
 /** @type {Set<string>} */
 const written = new Set();
 
@@ -35,6 +35,17 @@ function warnOnce(message) {
 }
 
 /**
+ * Counts and logs a failure of the hook, without its message, which can quote a value.
+ * @param {unknown} error
+ */
+function reportFailure(error) {
+  const { code, name, message, stack } = Object(error);
+  const place = /^ +(at .*)/m.exec(String(stack).replace(message, ""))?.[1] ?? "";
+  counts.errors++;
+  warnOnce(`the gcache hook failed, so a read uses the database: ${code ?? name} ${place}`);
+}
+
+/**
  * @param {string} text
  * @param {boolean} mayWrite
  */
@@ -60,4 +71,4 @@ function record(statement, { file, recordLiterals }) {
   }
 }
 
-module.exports = { counts, logSummaries, nameUncached, record, stats, warnOnce };
+module.exports = { counts, logSummaries, nameUncached, record, reportFailure, stats, warnOnce };

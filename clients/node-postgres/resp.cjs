@@ -1,10 +1,15 @@
 // A minimal RESP2 client. npm does not install the dependencies of a package that it links from a path.
-const net = require("node:net");
-const tls = require("node:tls");
+const { net, tls } = require("./builtins.cjs");
+const { ownSockets } = require("./scopes.cjs");
+
+/** @import { Socket } from "node:net" */
+
+// The timeout is counted in ticks, so that a stalled event loop uses up only one of them.
+const TIMEOUT_TICKS = 10;
 
 /** Each connection carries one command at a time, so that a miss delays no other read. */
 class RespPool {
-  /** @type {net.Socket[]} */
+  /** @type {Socket[]} */
   #idle = [];
 
   /** @param {{url: string, timeoutMs: number}} options */
@@ -18,7 +23,9 @@ class RespPool {
     this.#idle = this.#idle.filter((socket) => socket.writable);
     const reused = this.#idle.pop();
     const socket = reused ?? this.#connect();
-    const timer = setTimeout(() => socket.destroy(new Error("timeout")), this.timeoutMs);
+    let ticks = 0;
+    const tick = () => ++ticks === TIMEOUT_TICKS && socket.destroy(new Error("timeout"));
+    const timer = setInterval(tick, this.timeoutMs / TIMEOUT_TICKS);
     try {
       const { username, password } = this.url;
       if (!reused && password) {
@@ -31,7 +38,7 @@ class RespPool {
       socket.destroy();
       throw error;
     } finally {
-      clearTimeout(timer);
+      clearInterval(timer);
     }
   }
 
@@ -40,12 +47,13 @@ class RespPool {
     const servername = net.isIP(host) ? undefined : host;
     const socket = this.url.protocol === "rediss:" ? tls.connect({ host, port, servername }) : net.connect(port, host);
     socket.on("error", () => {}); // The command in progress reports it.
+    ownSockets.add(socket);
     return socket.setNoDelay().unref();
   }
 }
 
 /**
- * @param {net.Socket} socket
+ * @param {Socket} socket
  * @param {string[]} command
  * @returns {Promise<unknown>}
  */

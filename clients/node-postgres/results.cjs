@@ -1,23 +1,22 @@
-// Converts arguments and results with pg's own code, and compares results.
-const { isDeepStrictEqual } = require("node:util");
-const { counts, warnOnce } = require("./report.cjs");
-const { MAX_CHARS, redact } = require("./sql.cjs");
+// Converts arguments and results between pg's forms and gcache's, with pg's own code.
+const { MAX_CHARS } = require("./sql.cjs");
+const { Wire } = require("./wire.cjs");
 
-/** @import { Answer, Gcache, Statement } from "./client.cjs" */
-/** @import { Config, Pg } from "./internals.cjs" */
+/** @import { Answer } from "./client.cjs" */
+/** @import { Client, ClientClass, Field, Message, Result, Row } from "./internals.cjs" */
 
 /**
  * Returns the text that pg would send for each value, or null if one is NULL, binary or invalid.
- * @param {Pg} pg
+ * @param {ClientClass} Client
  * @param {unknown} values
  */
-function serialize(pg, values) {
+function serialize(Client, values) {
   if (!Array.isArray(values)) return null;
   try {
     // The pg module does not expose its serializer, but passes it to a connection.
     let message = { valueMapper: (/** @type {unknown} */ value) => value };
     const bind = (/** @type {typeof message} */ given) => (message = given);
-    new pg.Query({ text: "" }).prepare({ bind, parse() {}, describe() {}, execute() {}, sync() {} });
+    new Client.Query({ text: "" }).prepare({ bind, parse() {}, describe() {}, execute() {}, sync() {} });
     const texts = Array.from(values, (value) => message.valueMapper(value));
     return texts.every((text) => typeof text === "string") && texts.join().length <= MAX_CHARS ? texts : null;
   } catch {
@@ -26,43 +25,69 @@ function serialize(pg, values) {
 }
 
 /**
- * @param {Pg} pg
- * @param {Config} config
- * @param {Answer} answer
+ * The messages with which the server would have answered.
+ * @param {Omit<Answer, "isHit">} answer
+ * @param {string} status
+ * @returns {Message[]}
  */
-function buildResult(pg, config, { columns, rows }) {
-  const result = new pg.Query(config)._result;
-  const unknown = { tableID: 0, columnID: 0, dataTypeSize: -1, dataTypeModifier: -1 };
-  result.addFields(columns.map(({ name, type }) => ({ name, dataTypeID: type, format: "text", ...unknown })));
-  result.rows = rows.map((row) => result.parseRow(row));
-  result.addCommandComplete({ text: `SELECT ${rows.length}` });
-  return result;
+function toMessages({ columns, rows }, status) {
+  const fieldCount = columns.length;
+  const isValid = (/** @type {Row} */ row) =>
+    row.length === fieldCount && row.every((value) => value === null || typeof value === "string");
+  if (!rows.every(isValid)) throw new TypeError("a row does not match the columns");
+  const fields = columns.map(({ name, type }) => {
+    return { name, tableID: 0, columnID: 0, dataTypeID: type, dataTypeSize: -1, dataTypeModifier: -1, format: "text" };
+  });
+  return [
+    { name: "rowDescription", fieldCount, fields },
+    ...rows.map((row) => ({ name: "dataRow", fieldCount, fields: row })),
+    { name: "commandComplete", text: `SELECT ${rows.length}` },
+    { name: "readyForQuery", status },
+  ];
+}
+
+/** @param {Message[]} messages */
+function contents(messages) {
+  const named = (/** @type {string} */ name) => messages.filter((message) => message.name === name);
+  const fields = /** @type {Field[]} */ (named("rowDescription")[0]?.fields ?? []);
+  return {
+    error: named("error").at(0),
+    columns: fields.map(({ name, dataTypeID }) => ({ name, type: dataTypeID })),
+    rows: named("dataRow").map((message) => /** @type {Row} */ (message.fields)),
+  };
+}
+
+/** @param {Client} client */
+function queueOf(client) {
+  return client._queryQueue ?? client.queryQueue;
 }
 
 /**
- * @param {Gcache} gcache
- * @param {Statement} statement
- * @param {Answer} cached
- * @param {Omit<Answer, "isHit">} actual
+ * Delivers messages to a client without a server, and returns what its query would give the application.
+ * @param {ClientClass} Client
+ * @param {{rowMode?: string, types?: object}} config
+ * @param {Message[]} messages
  */
-async function verify(gcache, statement, cached, actual) {
-  if (!isDeepStrictEqual(cached.columns, actual.columns)) return reportDifference("mismatches", statement);
-  if (isDeepStrictEqual(cached.rows, actual.rows)) return;
-  const [left, right] = [cached, actual].map(({ rows }) => rows.map((row) => JSON.stringify(row)).sort());
-  if (isDeepStrictEqual(left, right)) return reportDifference("reordered", statement);
-  // A commit between the two reads also changes gcache's answer.
-  const again = await gcache.query(statement, "now");
-  if (again && !isDeepStrictEqual(again.rows, cached.rows)) counts.raced++;
-  else reportDifference("mismatches", statement);
+function decode(Client, config, messages) {
+  const client = new Client({});
+  /** @type {{error?: unknown, result?: Result}} */
+  let outcome = { error: new Error("pg did not finish the query") };
+  const query = new Client.Query({
+    ...config,
+    text: "SELECT",
+    callback: (error, result) => (outcome = { error, result }),
+  });
+  let isSubmitted = false;
+  query.submit = () => void (isSubmitted = true);
+  const wire = new Wire(client.connection, () => {});
+  client._attachListeners(client.connection);
+  wire.deliver([{ name: "readyForQuery", status: "I" }]);
+  queueOf(client).push(query);
+  client._pulseQueryQueue();
+  if (isSubmitted) wire.deliver(messages);
+  if (!outcome.result) throw outcome.error;
+  const { command, rowCount, rows } = outcome.result;
+  return { command, rowCount, rows };
 }
 
-/**
- * @param {"mismatches" | "reordered"} counter
- * @param {Statement} statement
- */
-function reportDifference(counter, { text }) {
-  counts[counter]++;
-  warnOnce(`gcache differs from the database (${counter}): ${redact(text)}`);
-}
-
-module.exports = { buildResult, reportDifference, serialize, verify };
+module.exports = { contents, decode, queueOf, serialize, toMessages };

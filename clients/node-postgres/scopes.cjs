@@ -1,37 +1,76 @@
-// A scope is a request or job, whose reads share a token.
-const { AsyncLocalStorage } = require("node:async_hooks");
+// A scope is a read-only request or job, whose reads may share a token.
+const { asyncHooks, net } = require("./builtins.cjs");
+const tokens = require("./tokens.cjs");
 
-/** @type {AsyncLocalStorage<Scope>} */
-const storage = new AsyncLocalStorage();
+const SAFE_METHODS = ["GET", "HEAD", "OPTIONS"];
 
-class Scope {
-  // Timers and sockets keep the context after the scope has ended.
-  isOpen = true;
-  uncachedStatements = 0;
-  token = { version: -1, value: "" };
+/**
+ * @typedef {object} Context A request or a call of `scope`.
+ * @property {boolean} isScope
+ * @property {boolean} isOpen Timers and sockets keep the context after it has ended.
+ */
+/** @type {import("node:async_hooks").AsyncLocalStorage<Context>} */
+const storage = new asyncHooks.AsyncLocalStorage();
+/** @type {Set<Context>} The requests in progress that may write, unless they are waiting for a scope. */
+const writers = new Set();
+/** @type {WeakSet<object>} The sockets whose messages the hook interprets itself. */
+const ownSockets = new WeakSet();
+
+function isInScope() {
+  const context = storage.getStore();
+  return Boolean(context?.isScope && context.isOpen);
 }
 
-function current() {
-  return storage.getStore();
+/** A POST's read can arrive in a GET's scope, so the token must be newer than whatever the POST has learned. */
+function watchUnscopedCode() {
+  // Prisma and DataLoader run a batch in the context of its first caller. The others await it with a new promise.
+  // With v8.promiseHooks, a stack overflow would end the process.
+  asyncHooks.createHook({ init: (_, type) => type === "PROMISE" && !isInScope() && tokens.invalidate() }).enable();
+  // A callback runs in the context that opened its client's socket, or that released its lock.
+  const { push } = net.Socket.prototype;
+  net.Socket.prototype.push = function (/** @type {Parameters<typeof push>} */ ...args) {
+    if (!ownSockets.has(this) && (writers.size || isInScope())) tokens.invalidate();
+    return push.apply(this, args);
+  };
+}
+
+/**
+ * Makes `callback` run in the current context.
+ * @template {unknown[]} A
+ * @param {(...args: A) => unknown} callback
+ * @returns {(...args: A) => unknown}
+ */
+function bind(callback) {
+  const resource = new asyncHooks.AsyncResource("gcache");
+  return /** @this {unknown} */ function (...args) {
+    return resource.runInAsyncScope(callback, this, ...args);
+  };
 }
 
 /** @type {typeof import("./types.cjs").scope} */
 async function scope(job) {
-  const [outer, inner] = [current(), new Scope()];
+  const [outer, inner] = [storage.getStore(), { isScope: true, isOpen: true }];
+  const wasWriter = outer && writers.delete(outer);
+  tokens.invalidate();
   try {
     // Knex and Drizzle start a query only when it is awaited, which must happen inside.
     return await storage.run(inner, async () => await job());
   } finally {
     inner.isOpen = false;
-    if (outer) outer.uncachedStatements++;
+    if (wasWriter && outer.isOpen) writers.add(outer);
   }
 }
 
 /** @type {typeof import("./types.cjs").middleware} */
-function middleware(_request, response, next) {
-  const inner = new Scope();
-  response.once("close", () => (inner.isOpen = false));
+function middleware(request, response, next) {
+  const inner = { isScope: SAFE_METHODS.includes(Object(request).method), isOpen: !Object(response).closed };
+  if (!inner.isScope && inner.isOpen) writers.add(inner);
+  tokens.invalidate();
+  response.once("close", () => {
+    inner.isOpen = false;
+    writers.delete(inner);
+  });
   storage.run(inner, next);
 }
 
-module.exports = { Scope, current, middleware, scope };
+module.exports = { bind, isInScope, middleware, ownSockets, scope, watchUnscopedCode };

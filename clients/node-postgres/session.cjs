@@ -1,10 +1,17 @@
 // Tracks a database connection, and decides whether and after which token gcache may answer for it.
+const { costOf } = require("./costs.cjs");
 const { warnOnce } = require("./report.cjs");
+const { contents } = require("./results.cjs");
+const { isInScope } = require("./scopes.cjs");
+const { MAX_CUSTOM_NAMES, SELECT_TIMEOUTS, optionNames, timeouts } = require("./settings.cjs");
 const { Effect } = require("./sql.cjs");
+const tokens = require("./tokens.cjs");
 
-/** @import { Expected, Gcache, Statement } from "./client.cjs" */
+/** @import { Gcache, Statement } from "./client.cjs" */
+/** @import { Cost } from "./costs.cjs" */
 /** @import { Client } from "./internals.cjs" */
-/** @import { Scope } from "./scopes.cjs" */
+/** @import { Expected } from "./settings.cjs" */
+/** @import { Wire } from "./wire.cjs" */
 
 // Reveals a write that the text did not, such as one by a function in a view.
 const WROTE = "pg_current_xact_id_if_assigned() IS NOT NULL AS wrote";
@@ -15,123 +22,166 @@ const FACTS = `session_user AS user, current_schemas(false)::text AS schemas, pg
   (SELECT oid FROM pg_database WHERE datname = current_database()) AS database_oid,
   (extract(epoch FROM pg_postmaster_start_time()) * 1000000)::int8 AS server_started_us`;
 const LOCKS = "EXISTS (SELECT FROM pg_locks WHERE locktype = 'advisory' AND pid = pg_backend_pid()) AS advisory_lock";
-const SETTINGS = {
-  role: "none",
-  default_transaction_isolation: "read committed",
-  standard_conforming_strings: "on",
-  client_encoding: "UTF8",
-};
-const SYNONYMS = new Map([["Etc/UTC", "UTC"]]);
 // After two failed checks in a row, as when a tenant is set before each statement, the next one waits this long.
 const RECHECK_MS = 1000;
+// Hits use up at most this share of an idle timeout. A pooler's timeout for transactions is unknown.
+const IDLE_SHARE = 0.01;
+const MAX_IDLE_IN_TRANSACTION_MS = 1000;
+// A read can wait for GCACHE.SESSION, for a token and for its result.
+const MAX_WAITS = 3;
 
-// Process-wide, because a request can write on another connection, or in a callback that has lost its scope.
-let commits = 0;
 let lastDdlAt = -Infinity;
 
 class Session {
-  #client;
-  #send;
+  #wire;
   #gcache;
-  /** The transaction status: I (idle), T (open), E (failed), or empty while unknown. */
-  #status = "";
-  /** The greatest effect of the statements that pg has not finished, and their scopes. */
-  #running = Effect.NONE;
-  /** @type {Set<Scope>} */
-  #scopes = new Set();
   #transaction;
   #mayHoldLock;
-  #checkedAgainst = "";
+  /** @type {Expected | null} */
+  #checkedAgainst = null;
   #checkedAt = 0;
   #failedChecks = 0;
   #isSuitable = false;
   #tokenSql = TOKEN;
+  #customNames;
+  #timeouts = timeouts(["0", "0", "0"]);
 
   /**
    * @param {Client} client
-   * @param {Client["query"]} send
+   * @param {Wire} wire
    * @param {Gcache} gcache
    */
-  constructor(client, send, gcache) {
-    this.#client = client;
-    this.#send = send;
+  constructor(client, wire, gcache) {
+    this.#wire = wire;
     this.#gcache = gcache;
-    // A client that connected before the hook was installed may have done anything.
-    this.#mayHoldLock = client.readyForQuery !== undefined;
+    // A client that was used before the hook was installed may have done anything.
+    this.#mayHoldLock = Boolean(client.hasExecuted);
     this.#transaction = this.#mayHoldLock ? Effect.UNKNOWN : Effect.NONE;
-    // Before pg's own listeners, which resume the application.
-    client.connection.prependListener("readyForQuery", ({ status }) => this.#observe(status));
-    client.connection.prependListener("errorMessage", () => this.#observe(""));
-  }
-
-  /** Whether pg would send a statement at once. */
-  get isIdle() {
-    const client = this.#client;
-    return client.readyForQuery && client._queryable && !client._ending && !client.pipeline && !this.#hasQueue;
-  }
-
-  get #hasQueue() {
-    const client = this.#client;
-    return (client._queryQueue ?? client.queryQueue).length > 0 || Boolean(client._sentQueryQueue?.length);
+    this.#customNames = new Set(optionNames(String(client.connectionParameters.options)));
   }
 
   /**
-   * Runs one of the application's statements on the database.
-   * @param {{args: unknown[], effect: number, scope?: Scope}} call
+   * Adds custom settings to the check.
+   * @param {string[]} names
    */
-  run({ args, effect, scope }) {
-    this.#running = Math.max(this.#running, effect);
-    if (effect && scope) this.#scopes.add(scope);
-    return this.#send(...args);
+  watch(names) {
+    for (const name of names) if (this.#customNames.size <= MAX_CUSTOM_NAMES) this.#customNames.add(name);
   }
 
-  /** @param {string} status */
-  #observe(status) {
-    this.#status = status;
-    this.#transaction = Math.max(this.#transaction, this.#running);
-    this.#mayHoldLock ||= this.#running >= Effect.UNKNOWN;
-    if (this.#transaction >= Effect.WRITE && (status !== "T" || this.#running >= Effect.UNKNOWN)) {
-      commits++;
-      this.#checkedAgainst = "";
+  /**
+   * Called after each of the application's statements that the database ran.
+   * @param {number} effect
+   */
+  observe(effect) {
+    const { status } = this.#wire;
+    this.#transaction = Math.max(this.#transaction, effect);
+    this.#mayHoldLock ||= effect >= Effect.UNKNOWN;
+    if (this.#transaction) tokens.invalidate();
+    if (this.#transaction >= Effect.WRITE && (status !== "T" || effect >= Effect.UNKNOWN)) {
+      this.#checkedAgainst = null;
       if (this.#transaction === Effect.DDL) lastDdlAt = performance.now();
     }
     if (status === "I") this.#transaction = Effect.NONE;
-    const isDone = status && !this.#hasQueue;
-    if (isDone) this.#running = Effect.NONE;
-    for (const scope of this.#scopes) {
-      scope.uncachedStatements++;
-      if (isDone || !scope.isOpen) this.#scopes.delete(scope);
-    }
   }
 
   /**
-   * Returns the argument of AFTER for a read on an idle client, or null to bypass gcache.
+   * Null if the read may share a token.
    * @param {Statement} statement
-   * @param {Scope} [scope]
    */
-  async after(statement, scope) {
-    if (this.#transaction >= Effect.WRITE || !["I", "T"].includes(this.#status)) return null;
-    const expected = await this.#gcache.session();
-    const now = performance.now();
-    if (!expected || now < lastDdlAt + expected.max_staleness_ms) return null;
-    if (this.#failedChecks > 1 && now < this.#checkedAt + RECHECK_MS) return null;
-    const version = commits + (scope?.uncachedStatements ?? 0);
-    const token = scope?.isOpen ? scope.token : { version, value: "now" };
-    let row;
+  cost({ text }) {
+    return this.#gcache.options.shareTokens && this.#tokenSql === TOKEN && isInScope() ? null : costOf(text);
+  }
+
+  /** @param {number} timeoutMs The read's `query_timeout`. */
+  mayRead(timeoutMs) {
+    if (this.#transaction >= Effect.WRITE || !["I", "T"].includes(this.#wire.status)) return false;
+    if (this.#failedChecks > 1 && performance.now() < this.#checkedAt + RECHECK_MS) return false;
+    return this.#canWait(timeoutMs, "a query_timeout");
+  }
+
+  /**
+   * Returns gcache's answer, if any, and whether its token was older than the read.
+   * @param {Statement} statement
+   * @param {Cost | null} cost
+   */
+  async read(statement, cost) {
+    const [gcache, startedAt] = [this.#gcache, performance.now()];
+    const expected = gcache.session();
+    // The check precedes any wait for gcache, because it reads the timeouts.
+    let token = await this.#after(statement, expected, !cost);
+    if (gcache.needsRefresh) {
+      if (!this.#checkedAgainst) this.#timeouts = timeouts(Object.values(await this.#send(SELECT_TIMEOUTS)));
+      if (await this.#keepAlive()) await gcache.refresh();
+      if (gcache.session() !== expected) token = await this.#after(statement, gcache.session(), !cost);
+    }
+    const { after, hasSharedToken = false } = token;
+    if (!after || !(await this.#keepAlive())) return null;
+    const answer = await gcache.query(statement, after);
+    const ms = performance.now() - startedAt;
+    cost?.recordCache(ms, answer);
+    if (!answer || ms > this.#timeouts.statement) return null;
+    await this.#keepAlive();
+    return { answer, hasSharedToken };
+  }
+
+  /**
+   * @param {number} limitMs
+   * @param {string} name
+   */
+  #canWait(limitMs, name) {
+    if (limitMs >= MAX_WAITS * this.#gcache.options.timeoutMs) return true;
+    warnOnce(`reads bypass gcache under ${name} of less than ${MAX_WAITS} times its timeoutMs`);
+    return false;
+  }
+
+  /** How long reads may leave the session idle. Null if an idle timeout leaves no time to wait for gcache. */
+  #idleLimit() {
+    const inTransaction = this.#wire.status === "T";
+    const timeout = inTransaction ? this.#timeouts.idleInTransaction : this.#timeouts.idle;
+    if (!this.#canWait(timeout, "an idle timeout")) return null;
+    return Math.min(timeout * IDLE_SHARE, inTransaction ? MAX_IDLE_IN_TRANSACTION_MS : Infinity);
+  }
+
+  /** Keeps reads from looking like idleness to the server. Returns whether there is time to wait for gcache. */
+  async #keepAlive() {
+    const limit = this.#idleLimit();
+    if (limit && performance.now() > this.#wire.activeAt + limit) await this.#send("");
+    return Boolean(limit);
+  }
+
+  /**
+   * Returns the argument of AFTER, or none to bypass gcache.
+   * @param {Statement} statement
+   * @param {Expected | null} expected
+   * @param {boolean} mayShare
+   * @returns {Promise<{after?: string | null, hasSharedToken?: boolean}>}
+   */
+  async #after(statement, expected, mayShare) {
+    if (!expected || performance.now() < lastDdlAt + expected.maxStalenessMs) return {};
     // A check expires, because a new schema or a configuration reload can change the session.
-    if (this.#checkedAgainst !== JSON.stringify(expected) || now > this.#checkedAt + expected.max_staleness_ms) {
-      row = await this.#check(expected);
+    if (this.#checkedAgainst !== expected || performance.now() > this.#checkedAt + expected.maxStalenessMs) {
+      return { after: await this.#takeToken(this.#check(expected)) };
     }
+    if (!this.#isSuitable || !this.#idleLimit()) return {};
+    if (!this.#transaction) {
+      if (!mayShare) return { after: "now" };
+      const shared = tokens.shared();
+      const after = shared && (await shared);
+      if (after) return { after, hasSharedToken: true };
+    }
+    // An unlisted statement is not worth a token, and gcache rejects it without a database query.
+    const isUnlisted = this.#gcache.unmatched.has(statement.text);
+    if (isUnlisted && (await this.#keepAlive()) && !(await this.#gcache.query(statement, "now"))) return {};
+    return { after: await this.#takeToken(this.#send(`SELECT ${WROTE}, ${this.#tokenSql}`)) };
+  }
+
+  /** @param {Promise<Record<string, string>>} query */
+  async #takeToken(query) {
+    tokens.share(query.then(({ token }) => (this.#isSuitable && token !== "now" ? token : null)));
+    const { wrote, token } = await query;
     if (!this.#isSuitable) return null;
-    if (!row) {
-      if (token.version === version && !this.#transaction) return token.value;
-      // An unlisted statement is not worth a token, and gcache rejects it without a database query.
-      if (this.#gcache.unmatched.has(statement.text) && !(await this.#gcache.query(statement, "now"))) return null;
-      row = await this.#select([WROTE, this.#tokenSql]);
-    }
-    this.#transaction = row.wrote === "t" ? Effect.WRITE : Effect.NONE;
-    if (scope) scope.token = { version, value: row.token };
-    return this.#transaction ? null : row.token;
+    this.#transaction = wrote === "t" ? Effect.WRITE : Effect.NONE;
+    return this.#transaction ? null : token;
   }
 
   /**
@@ -139,59 +189,53 @@ class Session {
    * @param {Expected} expected
    */
   async #check(expected) {
-    const settings = { ...SETTINGS, ...expected.settings };
-    const names = Object.keys(settings).filter((name) => /^\w+$/.test(name));
-    const columns = [WROTE, FACTS, ...names.map((name) => `current_setting('${name}') AS "${name}"`)];
     // Reading pg_locks briefly blocks the lock manager.
-    columns.push(this.#mayHoldLock ? LOCKS : "false AS advisory_lock");
-    let row = await this.#trySelect([this.#tokenSql, ...columns]);
+    const locks = this.#mayHoldLock ? LOCKS : "false AS advisory_lock";
+    const columns = `${WROTE}, ${FACTS}, ${expected.column(this.#customNames)}, ${locks}`;
+    let row = await this.#trySelect(`${this.#tokenSql}, ${columns}`);
     if (!row.user) {
       this.#tokenSql = "'now' AS token"; // Some services deny the WAL functions.
-      row = await this.#trySelect([this.#tokenSql, ...columns]);
+      row = await this.#trySelect(`${this.#tokenSql}, ${columns}`);
     }
-    // The start time identifies the server, even among copies that share a system identifier.
-    const { database_oid, server_started_us, schemas } = expected;
-    const facts = { database_oid, server_started_us, schemas, replica: "f", temporary_schema: 0, advisory_lock: "f" };
-    const different = Object.entries({ ...settings, ...facts })
-      .filter(([name, value]) => normalize(row[name]) !== normalize(value))
-      .map(([name]) => name);
-    if (!this.#gcache.options.roles.includes(row.user)) different.push("roles");
-    const causes = row.user ? different.join(", ") : "a denied check";
-    if (causes) warnOnce(`a connection bypasses gcache because of: ${causes}`);
-    [this.#isSuitable, this.#mayHoldLock] = [!causes, row.advisory_lock !== "f"];
-    this.#failedChecks = causes ? this.#failedChecks + 1 : 0;
-    [this.#checkedAgainst, this.#checkedAt] = [JSON.stringify(expected), performance.now()];
+    let causes = ["a denied check"];
+    if (row.user) {
+      const wanted = Object.entries({ ...expected.facts, replica: "f", temporary_schema: 0, advisory_lock: "f" });
+      const { differences, limits } = expected.compare(this.#customNames, row.settings);
+      causes = wanted.filter(([name, value]) => row[name] !== String(value)).map(([name]) => name);
+      if (!this.#gcache.options.roles.includes(row.user)) causes.push("roles");
+      if (!causes.length) causes = differences;
+      this.#timeouts = limits;
+    }
+    for (const cause of causes) warnOnce(`a connection bypasses gcache because of: ${cause}`);
+    [this.#isSuitable, this.#mayHoldLock] = [!causes.length, row.advisory_lock !== "f"];
+    this.#failedChecks = causes.length ? this.#failedChecks + 1 : 0;
+    [this.#checkedAgainst, this.#checkedAt] = [expected, performance.now()];
     return row;
   }
 
-  /** @param {string[]} columns */
+  /** @param {string} columns */
   async #trySelect(columns) {
-    const inTransaction = this.#status === "T";
+    const [select, inTransaction] = [`SELECT ${columns}`, this.#wire.status === "T"];
     try {
-      return await this.#select(columns, inTransaction);
+      return await this.#send(inTransaction ? `SAVEPOINT gcache; ${select}; RELEASE gcache` : select);
     } catch (error) {
-      // Only a denied, missing or unsupported function is the hook's own failure.
-      if (!/^(42|0A)/.test(Object(error).code)) throw error;
-      await this.#send(inTransaction ? "ROLLBACK TO gcache; RELEASE gcache" : "");
-      return {};
+      if (inTransaction) await this.#send("ROLLBACK TO gcache; RELEASE gcache");
+      // A denied, missing or unsupported function.
+      if (/^(42|0A)/.test(Object(error).code)) return {};
+      throw error;
     }
   }
 
   /**
-   * @param {string[]} columns
+   * Returns the first row as text.
+   * @param {string} text
    * @returns {Promise<Record<string, string>>}
    */
-  async #select(columns, inSavepoint = false) {
-    const select = `SELECT ${columns.join(", ")}`;
-    const text = inSavepoint ? `SAVEPOINT gcache; ${select}; RELEASE gcache` : select;
-    const result = Object(await this.#send({ text, types: { getTypeParser: () => String } }));
-    return (inSavepoint ? result[1] : result).rows[0];
+  async #send(text) {
+    const { error, columns, rows } = contents(await this.#wire.exchange((connection) => connection.query(text)));
+    if (error || this.#wire.isClosed) throw error ?? new Error("connection closed");
+    return Object.fromEntries(columns.map(({ name }, index) => [name, rows[0][index] ?? ""]));
   }
-}
-
-/** @param {unknown} value */
-function normalize(value) {
-  return SYNONYMS.get(String(value)) ?? String(value);
 }
 
 module.exports = { Session };

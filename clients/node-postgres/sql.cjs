@@ -39,7 +39,9 @@ const HARMLESS = new Set(
   percent_rank percentile_cont phraseto_tsquery plainto_tsquery position power random rank regexp_replace replace
   reverse right round row_number row_to_json rpad rtrim setweight sign split_part sqrt starts_with statement_timestamp
   stddev_pop stddev_samp string_agg string_to_array strpos substr substring sum timezone to_char to_json to_jsonb
-  to_tsquery to_tsvector trim trunc ts_headline ts_rank ts_rank_cd unnest upper var_pop var_samp websearch_to_tsquery`.split(/\s+/),
+  to_tsquery to_tsvector trim trunc ts_headline ts_rank ts_rank_cd unnest upper var_pop var_samp websearch_to_tsquery`.split(
+    /\s+/,
+  ),
 );
 // In an outline: a string, or a number that is compared or listed, except in the `1=0` of ORMs.
 const LITERAL = /'|(?<!0) (?:[<>=!]+|between(?: -)?(?: \S+ and)?|(?:in \(|array \[)(?:(?: -)? \S+ ,)*)(?: -)? 0/;
@@ -64,7 +66,7 @@ function outline(text) {
 /** @param {string} text */
 function classify(text) {
   if (text.length > MAX_CHARS || NESTED_COMMENT.test(text)) {
-    return new RegExp(`(^|[;/\\n])[ \\t]*(${DDL})\\b`, "i").test(text) ? Effect.DDL : Effect.UNKNOWN;
+    return new RegExp(`(^|;)\\s*(${DDL})\\b`, "i").test(unquoted(text)) ? Effect.DDL : Effect.UNKNOWN;
   }
   let effect = effects.get(text);
   if (effect === undefined) {
@@ -74,6 +76,25 @@ function classify(text) {
     effects.set(text, effect);
   }
   return effect;
+}
+
+/**
+ * Drops strings, quoted names and nested comments, faster than an outline.
+ * @param {string} text
+ */
+function unquoted(text) {
+  const quoted =
+    /\/\*|--[^\r\n]*|"[^"]*"?|'[^']*'?|(?<![\w$])(?:[eE]'(?:[^'\\]+|\\.|'')*'?|(\$(?!\d)\w*\$).*?(?:\1|$))/gs;
+  const marks = /\/\*|\*\//g;
+  let [result, position] = ["", 0];
+  for (let match; (match = quoted.exec(text)); quoted.lastIndex = position) {
+    result += `${text.slice(position, match.index)} `;
+    position = marks.lastIndex = quoted.lastIndex;
+    for (let mark, depth = Number(match[0] === "/*"); depth && (mark = marks.exec(text)); position = marks.lastIndex) {
+      depth += mark[0] === "/*" ? 1 : -1;
+    }
+  }
+  return result + text.slice(position);
 }
 
 /** @param {string} words */

@@ -7,17 +7,21 @@ export interface Options {
   timeoutMs?: number;
   file?: string;
   recordLiterals?: boolean;
+  shareTokens?: boolean;
 }
 
 export type Counter = "hits" | "misses" | "uncached" | "errors" | "mismatches" | "reordered" | "raced";
 
-/** Hooks every client of the `pg` module. Call it once, before the first connection. */
+/** Hooks every client of `pg`, and of its other copies. Call it once, before the first connection. */
 export function install(pg: { Client: unknown; Pool: unknown }, options: Options): void;
 
-/** Runs `job`, whose reads reflect every commit before it began. The scope ends when its promise settles. */
+/**
+ * Runs `job`, which must not write what it has read. Its reads reflect every commit before it began, but can miss
+ * another process's of the last 250 ms. The scope ends when its promise settles.
+ */
 export function scope<T>(job: () => T | PromiseLike<T>): Promise<T>;
 
-/** Makes each request a scope, in Express, Connect or a `node:http` handler. */
+/** Makes each GET, HEAD or OPTIONS request a scope, in Express, Connect or a `node:http` handler. */
 export function middleware(
   request: unknown,
   response: { once(event: "close", listener: () => void): unknown },
@@ -25,4 +29,4 @@ export function middleware(
 ): void;
 
 /** This process's counters, and the share of its reads that were hits. */
-export function stats(): Record<Counter | "hitRatio", number>;
+export function stats(): Record<Counter | "stale" | "hitRatio", number>;

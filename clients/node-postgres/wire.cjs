@@ -1,0 +1,77 @@
+// Stands between a connection and its client, which sees cached results as the server's and none of the hook's queries.
+const { ownSockets } = require("./scopes.cjs");
+
+/** @import { Connection, Message } from "./internals.cjs" */
+
+const RESPONSES = new Set(["rowDescription", "dataRow", "commandComplete", "emptyQuery", "error", "readyForQuery"]);
+
+/** @param {Message} message */
+const eventOf = ({ name }) => (name === "error" ? "errorMessage" : name);
+
+class Wire {
+  /** The transaction status: I (idle), T (open), E (failed), or empty while unknown. */
+  status = "";
+  isClosed = false;
+  /** When the server last finished a statement. */
+  activeAt = 0;
+  #connection;
+  #emit;
+  /** @type {{messages: Message[], done: (messages: Message[]) => void} | null} */
+  #capture = null;
+
+  /**
+   * @param {Connection} connection
+   * @param {() => void} onEnd Called when a statement of the application has ended, before the application resumes.
+   */
+  constructor(connection, onEnd) {
+    this.#connection = connection;
+    this.#emit = connection.emit.bind(connection);
+    connection.emit = (event, ...args) => {
+      const [message] = args;
+      const isClosing = event === "end" || event === "error";
+      const hasEnded = isClosing || event === "readyForQuery" || event === "errorMessage";
+      if (hasEnded) [this.status, this.activeAt] = [event === "readyForQuery" ? message.status : "", performance.now()];
+      this.isClosed ||= isClosing;
+      if (this.#capture && !isClosing && RESPONSES.has(message?.name)) {
+        if (event !== "message") this.#capture.messages.push(message);
+        if (event === "readyForQuery") this.#endCapture();
+        return true;
+      }
+      // The server's last error is the reason why it closed the connection.
+      if (isClosing) this.deliver(this.#endCapture().filter(({ name }) => name === "error"));
+      if (hasEnded) onEnd();
+      return this.#emit(event, ...args);
+    };
+  }
+
+  #endCapture() {
+    const { messages = [], done } = this.#capture ?? {};
+    this.#capture = null;
+    done?.(messages);
+    return messages;
+  }
+
+  /**
+   * Returns the response to what `send` writes, and withholds it from the client.
+   * @param {(connection: Connection) => void} send
+   * @returns {Promise<Message[]>}
+   */
+  exchange(send) {
+    return new Promise((done) => {
+      if (this.isClosed) return done([]);
+      ownSockets.add(this.#connection.stream);
+      send(this.#connection);
+      this.#capture = { messages: [], done };
+    });
+  }
+
+  /** @param {Message[]} messages */
+  deliver(messages) {
+    for (const message of messages) {
+      if (this.#connection._emitMessage) this.#emit("message", message);
+      this.#emit(eventOf(message), message);
+    }
+  }
+}
+
+module.exports = { Wire };
