@@ -139,7 +139,8 @@ jobs:
       - name: Draft the release
         run: |
           mkdir release
-          cp gcache-*/packages/gcache* release/
-          cat gcache-*/packages/SHA256SUMS >release/SHA256SUMS
+          # Each architecture has the same packages of the hooks.
+          for packages in gcache-*/packages; do cp "$packages"/gcache* release/; done
+          sort --unique gcache-*/packages/SHA256SUMS >release/SHA256SUMS
           (cd release && sha256sum --check SHA256SUMS)
           gh release create "$GITHUB_REF_NAME" --draft --verify-tag --generate-notes release/*

@@ -87,7 +87,7 @@ class Deb(unittest.TestCase):
         directory = Path(self.enterContext(tempfile.TemporaryDirectory(prefix="gcache package ")))
         output(PACKAGE / "build", "--quick", GCACHE, directory)
         output("sha256sum", "--check", "SHA256SUMS", cwd=directory)
-        (deb,) = directory.glob("*.deb")
+        (deb,), (wheel,), (tarball,) = map(directory.glob, ["*.deb", "*.whl", "*.tgz"])
         self.assertRegex(output("dpkg-deb", "--field", deb, "Depends"), r"libc6 \(>= .*libstdc\+\+6 \(>= ")
         conffiles = output("dpkg-deb", "--info", deb, "conffiles").split()
         self.assertLessEqual({"/etc/gcache/node.toml", "/etc/gcache/frontend.toml"}, set(conffiles))
@@ -104,6 +104,9 @@ class Deb(unittest.TestCase):
             "share/doc/gcache/docs/one-machine.md",
             "share/doc/gcache/docs/runbooks.md",
             "share/doc/gcache/examples/django/pyproject.toml",
+            "share/doc/gcache/examples/node-postgres/package.json",
+            f"share/gcache/{wheel.name}",
+            f"share/gcache/{tarball.name}",
             "share/man/man1/gcache.1.gz",
             "share/man/man1/gcache-node.1.gz",
         ]:
