@@ -136,6 +136,11 @@ foreign: tested foreign-build
     @NODE_MODULES="$HOME/.cache/gcache/tools/foreign/" "$HOME/.cache/gcache/tools/foreign/bin/python" \
         tests/foreign/run.py "{{ tested_executable }}" "{{ target_directory }}/debug"
 
+# Test the driver hooks, or the scenarios that ARGS name; `transfers --operations 100000` runs the long concurrency test
+[group("more tests")]
+test-hooks *ARGS: tested
+    @PYTHONPATH=tests/foreign "$HOME/.cache/gcache/tools/foreign/bin/python" -m hooks "{{ tested_executable }}" "$@"
+
 # Compare statement groups with PostgreSQL, on random statements and many spellings; --seeds N runs longer
 [group("more tests")]
 differential *ARGS: tested
@@ -312,7 +317,7 @@ alerts-silent: dev-binary preview
 drills *ARGS: release
     @PYTHONPATH=grafana exec python3 -m drills --gcache "${CARGO_TARGET_DIR:-target}/release/gcache" "$@"
 
-# Build a deb, an archive and their checksums: target/packages/
+# Build a deb, an archive, the hooks' wheel and npm tarball, and their checksums: target/packages/
 [group("packaging")]
 dist: dist-binary
     @config/package/build "{{ dist_executable }}" "{{ target_directory }}/packages"
@@ -517,7 +522,7 @@ ci-processes: && (ci-step "test-postgres-18")
 ci-last-lanes: ci-deployments ci-static-checks
 
 [private]
-ci-deployments: (ci-step "foreign") (ci-step "differential") (ci-step "package-check") (ci-step "infra-check") (ci-step "infra-try")
+ci-deployments: (ci-step "foreign") (ci-step "test-hooks") (ci-step "differential") (ci-step "package-check") (ci-step "infra-check") (ci-step "infra-try")
 
 [private]
 ci-static-checks: (ci-idle "fmt-check") (ci-idle "lint") (ci-idle "dashboards-check") (ci-idle "api-check") (ci-idle "deny")

@@ -3,8 +3,8 @@
 
 schemathesis checks /openapi.json; grpcio calls health, reflection and Get over mTLS; h2load sends many requests over
 few connections; recipes.py tests the Redis recipes in examples/; examples.py and failover.py test examples/http/;
-slow_origin.py tests both with a locked table; resp/ tests stock Redis clients; hooks/ tests the driver hooks. Run it
-with `./justw foreign`, which passes gcache and the directory of Cargo's debug builds.
+slow_origin.py tests both with a locked table; resp/ tests stock Redis clients. Run it with `./justw foreign`,
+which passes gcache and the directory of Cargo's debug builds.
 """
 
 import pathlib
@@ -15,7 +15,6 @@ import tempfile
 import drivers
 import examples
 import failover
-import hooks
 import recipes
 import resp
 import slow_origin
@@ -95,7 +94,6 @@ def main():
     cluster = Cluster(executable, folder)
     try:
         resp.check(executable, folder / "resp", rust_builds / "examples/conformance")
-        hooks.check(executable, folder / "hooks")
         commands = drivers.build(folder / "examples")
         with examples.calls_time_out(cluster, commands):
             failover.check(cluster, commands)

@@ -1,7 +1,6 @@
-"""Drives django_app.py or node_app.mjs with one JSON line per call, and relays its commands to gcache."""
+"""Drives an application of apps/ with one JSON line per call, and relays its commands to gcache."""
 
 import contextlib
-import dataclasses
 import json
 import os
 import select
@@ -10,40 +9,34 @@ import socketserver
 import subprocess
 import sys
 import threading
-from pathlib import Path
 
 import hiredis
 import psycopg
 from resp.servers import HOST
 
-COMMANDS = {"django": [sys.executable, Path(__file__).with_name("django_app.py")], "node": ["node", "node_app.mjs"]}
+from .site import prefix
+
+LANGUAGES = {"django": ["python", "django_app.py"], "node": ["node", "node_app.mjs"]}
 TIMEOUT_SECONDS = 120
 
 
-@dataclasses.dataclass
-class Site:
-    folder: Path
-    database: psycopg.Connection
-    url: str
-    replica_url: str
-    pooler_url: str = ""
-    resp_port: int = 0
-    secure_url: str = ""
-    # What each language's workload returns from the database.
-    results: dict = dataclasses.field(default_factory=dict)
-
-
 class Application(contextlib.ExitStack):
-    def __init__(self, site, language, **options):
+    """`startup` names what the application does before it installs the hook, and `options` are the hook's."""
+
+    def __init__(self, site, language, stack, startup="", **options):
         super().__init__()
-        self.site, self.language = site, language
+        self.site, self.language, self.stack, self.is_in_context = site, language, stack, False
         self.relay = self.enter_context(Relay(site.resp_port))
         self.callback(self.relay.shutdown)
-        defaults = {"mode": "serve", "group": "shop", "roles": ["app", "limited"], "url": self.relay.url, "timeout": 60}
-        self.log = site.folder / "application.log"
-        env = {"PYTHONPATH": "python", "SSL_CERT_FILE": "ca.pem", "NODE_EXTRA_CA_CERTS": "ca.pem"}
+        roles = ["app", "limited", "tuned"]
+        defaults = {"mode": "serve", "group": "shop", "roles": roles, "url": self.relay.url, "timeout": 60}
+        self.log = site.folder / f"application-{id(self)}.log"
+        env = {"PYTHONPATH": f"{stack}/python", "SSL_CERT_FILE": "ca.pem", "NODE_EXTRA_CA_CERTS": "ca.pem"}
+        env |= {"STARTUP": startup, "PSYCOPG_IMPL": "python" if stack == "pure-python" else "binary"}
+        runtime, script = LANGUAGES[language]
+        arguments = map(json.dumps, [defaults | options, self.parameters()])
         self.process = subprocess.Popen(
-            [*COMMANDS[language], json.dumps(defaults | options), json.dumps(self.parameters())],
+            [prefix(stack) / "bin" / runtime, f"{stack}/{script}", *arguments],
             cwd=site.folder,
             env=os.environ | env,
             stdin=subprocess.PIPE,
@@ -55,6 +48,10 @@ class Application(contextlib.ExitStack):
         self.callback(self.process.kill)
         self.push(lambda failed, *_: failed and print(f"{language}: {self.log.read_text()[-4000:]}", file=sys.stderr))
         self.connect()
+
+    def restart(self, **options):
+        """Another process of the same application."""
+        return Application(self.site, self.language, self.stack, **options)
 
     def parameters(self, url=None, **overrides):
         return psycopg.conninfo.conninfo_to_dict(url or self.site.url) | {"user": "app"} | overrides
@@ -70,16 +67,25 @@ class Application(contextlib.ExitStack):
         self.call("connect", name, self.parameters(**parameters))
 
     def sql(self, text, *values, on="main", error=None):
-        """Returns the rows. `text` has %s placeholders, and `error` is the expected SQLSTATE."""
-        reply = self.call("sql", on, text, values)
+        """Returns the rows. `text` has %s placeholders, and `error` is the expected SQLSTATE.
+
+        By default it runs in a scope of its own, where the hook uses gcache whenever it may.
+        """
+        reply = self.call(*["scoped"] * (not self.is_in_context), "sql", on, text, values)
         assert reply.get("error") == error, (text[:200], reply)
         return reply.get("rows")
 
     @contextlib.contextmanager
-    def scope(self):
-        self.call("scope")
+    def context(self, kind):
+        """Runs calls in a `scope`, in a `job` without one, or in a request with this method."""
+        outer, self.is_in_context = self.is_in_context, True
+        self.call("enter", kind)
         yield
         self.call("end")
+        self.is_in_context = outer
+
+    def scope(self):
+        return self.context("scope")
 
     def count(self, name):
         return self.call("stats")[name]
@@ -100,6 +106,7 @@ class Relay(socketserver.ThreadingTCPServer):
     def __init__(self, port):
         super().__init__((HOST, 0), Connection)
         self.port, self.afters, self.tamper = port, [], None
+        self.before_query = lambda: None
         self.url = "redis://{}:{}".format(*self.server_address)
         threading.Thread(target=self.serve_forever, args=[0.02], daemon=True).start()
 
@@ -112,6 +119,7 @@ class Connection(socketserver.BaseRequestHandler):
                 command, _ = receive(self.request, commands)
                 if command[0] == b"GCACHE.QUERY":
                     self.server.afters.append(command[4].decode())
+                    self.server.before_query()
                 gcache.sendall(hiredis.pack_command(tuple(command)))
                 _, reply = receive(gcache, replies)
                 if (tamper := self.server.tamper) and (reply := tamper(command, reply)) is None:

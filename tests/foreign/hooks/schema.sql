@@ -25,3 +25,13 @@ INSERT INTO samples VALUES
     (1, E'O''Neil \\ "Zoë" 100%\r\n🦀', 9007199254740993, 1.50, 0.1, true, '2024-02-29', '2024-02-29 10:00:00.123+02',
      '1 day 00:00:02', '00000000-0000-0000-0000-000000000007', '{"a": [1, null]}', '\x00ff', '{"a,b",NULL,""}');
 INSERT INTO samples (id, label) VALUES (2, ''), (3, NULL), (4, repeat('é', 50000));
+
+CREATE ROLE cache LOGIN PASSWORD 'gcache';
+GRANT EXECUTE ON FUNCTION pg_current_wal_insert_lsn TO cache;
+CREATE EXTENSION pg_trgm;
+CREATE ROLE tuned LOGIN PASSWORD 'gcache' IN ROLE app;
+ALTER ROLE tuned SET pg_trgm.similarity_threshold = 0.9;
+CREATE FUNCTION tune() RETURNS text LANGUAGE sql AS $$SELECT set_config('pg_trgm.similarity_threshold', '0.9', false)$$;
+
+CREATE TABLE wallets (id int PRIMARY KEY, balance int, version int);
+INSERT INTO wallets SELECT id, 0, 0 FROM generate_series(0, 49) AS id;

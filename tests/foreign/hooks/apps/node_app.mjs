@@ -1,31 +1,44 @@
 // A node-postgres application with the hook, which application.py drives.
 import assert from "node:assert/strict";
 import { AsyncResource } from "node:async_hooks";
-import { once } from "node:events";
+import { EventEmitter, once } from "node:events";
 import http from "node:http";
 import { createRequire } from "node:module";
 import { createInterface } from "node:readline";
 import { inspect, promisify } from "node:util";
-import { install, middleware, scope, stats } from "gcache-pg";
-import pg from "pg";
+import * as gcache from "gcache-pg";
+import { start } from "./node_startup.mjs";
+import * as transfers from "./node_transfers.mjs";
 
 const NAME = "SELECT name FROM items WHERE id = $1";
 const RENAME = "UPDATE items SET name = $1 WHERE id = 2";
 const require = createRequire(import.meta.url);
-const [{ timeout, record_literals, ...options }, parameters] = process.argv.slice(2).map((text) => JSON.parse(text));
+const [given, parameters] = process.argv.slice(2).map((text) => JSON.parse(text));
+const { timeout, record_literals, share_tokens, ...options } = given;
+if (share_tokens !== undefined) options.shareTokens = share_tokens;
 const configure = ({ dbname, ...rest }) => ({ ...rest, database: dbname });
+const { middleware, scope, stats } = gcache;
+const { pg, clients, spans, install = gcache.install } = await start(configure(parameters));
 
-assert.equal(require("gcache-pg").install, install);
+assert.equal(require("gcache-pg").install, gcache.install);
 for (const bad of [{ mode: "on" }, { mode: "serve", roles: "app" }, { url: "localhost" }, { typo: 1 }]) {
   assert.throws(() => install(pg, { ...options, ...bad }), /gcache: /);
 }
 install(pg, { ...options, timeoutMs: timeout * 1000, recordLiterals: record_literals });
 
-const clients = {};
 const pool = new pg.Pool({ ...configure(parameters), max: 1 });
 const lines = createInterface({ input: process.stdin })[Symbol.asyncIterator]();
 const reply = (value) => console.log(JSON.stringify(value ?? null));
 const nameOf = async (source, id) => (await source.query(NAME, [id])).rows[0]?.name;
+const withoutScope = AsyncResource.bind((action) => action());
+let notification, otherRequest;
+
+function handle(method, view) {
+  const response = new EventEmitter();
+  return new Promise((resolve) => middleware({ method }, response, () => resolve(view()))).finally(() => {
+    response.emit("close");
+  });
+}
 
 async function plainResults() {
   const client = clients.main;
@@ -66,13 +79,19 @@ async function drizzleResults() {
   const samples = pgTable("samples", { id: integer(), moment, span: interval(), doc: jsonb(), tags: text().array() });
   const db = require("drizzle-orm/node-postgres").drizzle(pool, { schema: { samples } });
   return [
-    await db.select().from(samples).where(inArray(samples.id, [1, 2])).orderBy(samples.id),
+    await db
+      .select()
+      .from(samples)
+      .where(inArray(samples.id, [1, 2]))
+      .orderBy(samples.id),
     await db.transaction((transaction) => transaction.query.samples.findFirst({ where: eq(samples.id, 1) })),
   ];
 }
 
 const calls = {
   stats,
+  spans,
+  refresh: () => nameOf(pool, 2),
   request_kinds: () => ["promises", "callbacks"],
   rename_without_scope: AsyncResource.bind(async (name) => void (await pool.query(RENAME, [name]))),
 
@@ -103,6 +122,9 @@ const calls = {
     assert.deepEqual(await Promise.all([before, after, nameOf(client, 1)]), ["before", "after", "acme"]);
     assert.equal(await nameOf(client, 1), "acme");
 
+    const cursor = client.query(new (require("pg-cursor"))(NAME, [1]));
+    assert.deepEqual(await cursor.read(5), [{ name: "acme" }]);
+
     const closed = new pg.Client(configure(parameters));
     await closed.connect();
     await nameOf(closed, 1);
@@ -129,7 +151,7 @@ const calls = {
 
   async connect(name, parameters) {
     await clients[name]?.end();
-    await (clients[name] = new pg.Client(configure(parameters))).connect();
+    await (clients[name] = new pg.Client(configure(parameters))).on("error", () => {}).connect();
   },
 
   sql(name, template, values) {
@@ -141,14 +163,93 @@ const calls = {
     );
   },
 
-  scope() {
+  // The copy loads after the hook was installed.
+  async other_connections() {
+    const drivers = { same: pg, copy: (await import("pg-copy")).default, native: pg.native };
+    assert.notEqual(drivers.copy.Client, pg.Client);
+    for (const [kind, { Client }] of Object.entries(drivers)) {
+      await (clients[kind] = new Client(configure(parameters))).connect();
+    }
+    return Object.keys(drivers);
+  },
+
+  execute: async (kind, text) => void (await clients[kind].query(text)),
+
+  async listen(kind) {
+    await clients[kind].query("LISTEN changed");
+    notification = new Promise((resolve) => clients[kind].once("notification", resolve));
+  },
+
+  async wait_for_notification(kind) {
+    await notification;
+    // Only the next listener may reveal the next notification.
+    (clients[kind].connection ?? clients[kind].native).removeAllListeners("notification");
+  },
+
+  begin_other_request(method) {
+    withoutScope(() => middleware({ method }, new EventEmitter(), () => (otherRequest = new AsyncResource("request"))));
+  },
+
+  resume_other_request: () => otherRequest.runInAsyncScope(async () => {}),
+
+  read_on_each_message(port, opener) {
+    const connect = () => require("node:net").connect(port, "127.0.0.1");
+    const socket = opener === "GET" ? connect() : withoutScope(connect);
+    socket.on(
+      "data",
+      AsyncResource.bind(() => clients.main.query(NAME, [2], (_, { rows }) => socket.write(rows[0].name))),
+    );
+  },
+
+  overflow() {
+    const walk = async (value) => (Array.isArray(value) ? await walk(value[0]) : value);
+    return walk(JSON.parse("[".repeat(30000) + "]".repeat(30000))).catch((error) => error.name);
+  },
+
+  async events() {
+    const [client, events] = [clients.main, []];
+    const drained = () => new Promise((resolve) => client.once("drain", () => resolve(events.push("drain"))));
+    for (const id of [1, 3, 1]) client.query(NAME, [id], (_, { rows }) => events.push(rows[0].name));
+    await drained();
+    events.push(...(await client.query(Object.create({ text: NAME, values: [1], rowMode: "array" }))).rows);
+    const query = client.query(new pg.Query(NAME, [1]));
+    query.on("row", ({ name }) => events.push(`row ${name}`)).on("end", () => events.push("end"));
+    await drained();
+    return events;
+  },
+
+  async read_with_time_limit() {
+    await calls.connect("limited", { ...parameters, query_timeout: 20000 });
+    return nameOf(clients.limited, 1);
+  },
+
+  read_during_stall(ms) {
+    setTimeout(setImmediate, 150, () => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms));
+    return nameOf(clients.main, 1);
+  },
+
+  // Only the fields of cached results have no table.
+  break_decoding(fault) {
+    pg.Query.prototype.handleDataRow = function ({ fields }) {
+      const isCached = this._result.fields[0].name === "name" && !this._result.fields[0].tableID;
+      assert(!isCached || fault === "value");
+      this._result.addRow(this._result.parseRow(isCached ? ["wrong"] : fields));
+    };
+  },
+
+  transfers: (statements, operations) =>
+    transfers.run(statements, operations, handle, new pg.Pool(configure(parameters))),
+
+  scoped: (name, ...args) => scope(() => calls[name](...args)),
+
+  enter(kind) {
     reply();
-    return scope(serve);
+    return kind === "job" ? serve() : kind === "scope" ? scope(serve) : handle(kind, serve);
   },
 };
 
 async function serve() {
-  for (let line; (line = (await lines.next()).value); ) {
+  for (let line; (line = (await lines.next()).value);) {
     const [name, ...args] = JSON.parse(line);
     if (name === "end") return;
     reply(await calls[name](...args));

@@ -2,29 +2,35 @@
 
 import asyncio
 import contextlib
+import contextvars
 import datetime
 import decimal
 import json
 import multiprocessing
+import signal
 import sys
 import threading
 import uuid
 from unittest import TestCase
 
 import django
+import django_startup
+import django_transfers
 import gcache_django
-import psycopg
+from asgiref.sync import async_to_sync
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from django.db import Error, connection, connections, models, transaction
 from django.http import HttpResponse
-from django.test import AsyncClient, Client
+from django.test import AsyncClient, Client, RequestFactory
 from django.test.utils import CaptureQueriesContext
 from django.urls import path
+from django_startup import psycopg
 from gcache_django.options import Options
 
 NAME = "SELECT name FROM items WHERE id = %s"
 OPTIONS, PARAMETERS = map(json.loads, sys.argv[1:])
+POOL = {"pool": {"min_size": 1, "max_size": 1}} if django.VERSION >= (5, 1) else {}
 
 
 def database(parameters, **options):
@@ -37,13 +43,15 @@ settings.configure(
     DATABASES={
         "default": database(PARAMETERS) | {"ATOMIC_REQUESTS": True},
         "bound": database(PARAMETERS, server_side_binding=True),
-        "pooled": database(PARAMETERS, pool={"min_size": 1, "max_size": 1}),
-        "repeatable": database(PARAMETERS, isolation_level=psycopg.IsolationLevel.REPEATABLE_READ),
+        "pooled": database(PARAMETERS, **POOL),
+        "repeatable": database(PARAMETERS, isolation_level=psycopg and psycopg.IsolationLevel.REPEATABLE_READ),
     },
     INSTALLED_APPS=["gcache_django"],
     MIDDLEWARE=["gcache_django.middleware"],
     GCACHE=OPTIONS,
+    USE_TZ=True,
 )
+django_startup.run()
 django.setup()
 
 
@@ -62,6 +70,13 @@ class Sample(models.Model):
 
     class Meta:
         app_label, db_table, ordering = "shop", "samples", ["-id"]
+
+
+class Item(models.Model):
+    name = models.TextField()
+
+    class Meta:
+        app_label, db_table = "shop", "items"
 
 
 def fetch(text, values=None, alias="default"):
@@ -152,7 +167,8 @@ def edge_cases():
     pooled = connections["pooled"]
     fetch(NAME, [1], "pooled")
     psycopg.Cursor(pooled.connection).execute("SET search_path = acme")
-    pooled.close()
+    if POOL:
+        pooled.close()
     assert fetch(NAME, [1], "pooled") == [("acme",)]
     fetch("RESET search_path", alias="pooled")
     forked_workers_get_their_own_replies()
@@ -164,7 +180,7 @@ def forked_workers_get_their_own_replies():
     def work(key, expected):
         before = stats()
         for _ in range(50):
-            assert fetch(NAME, [key]) == [(expected,)]
+            assert scoped("fetch", NAME, [key]) == [(expected,)]
         assert stats()["hits"] > before["hits"] and stats()["errors"] == before["errors"]
 
     fetch(NAME, [1])
@@ -203,13 +219,97 @@ def sql(alias, text, values):
         return {"error": error.__cause__.sqlstate or str(error)}
 
 
-def scope():
-    scopes.enter_context(gcache_django.scope())
+def refresh(method="refresh_from_db"):
+    item = Item(id=2)
+    (async_to_sync(item.arefresh_from_db) if method == "arefresh_from_db" else item.refresh_from_db)()
+    return item.name
 
 
-opened, scopes = {}, contextlib.ExitStack()
-stats, end = gcache_django.stats, scopes.close
-for line in sys.stdin:
-    function, *arguments = json.loads(line)
-    print(json.dumps(globals()[function](*arguments)), flush=True)
-connections["pooled"].close_pool()
+def other_connections():
+    """As SQLAlchemy or a job queue opens them."""
+    others["sync"] = psycopg.connect(**PARAMETERS, autocommit=True)
+    others["async"] = loop.run_until_complete(psycopg.AsyncConnection.connect(**PARAMETERS, autocommit=True))
+    others["handler"] = psycopg.connect(**PARAMETERS, autocommit=True)
+    return list(others)
+
+
+def execute(kind, text):
+    result = others[kind].execute(text)
+    if kind == "async":
+        loop.run_until_complete(result)
+
+
+def listen(kind):
+    execute(kind, "LISTEN changed")
+
+
+def wait_for_notification(kind):
+    async def receive():
+        return [it async for it in others[kind].notifies(stop_after=1)]
+
+    if kind == "handler":
+        seen = []
+        others[kind].add_notify_handler(lambda _: seen.append(fetch(NAME, [2], "main")))
+        while not seen:
+            rows = others[kind].execute(NAME, [2]).fetchall()
+        assert seen == [rows]
+    else:
+        assert loop.run_until_complete(receive()) if kind == "async" else list(others[kind].notifies(stop_after=1))
+
+
+def begin_other_request(method):
+    contextvars.Context().run(handle, method, lambda: None)
+
+
+def read_without_scope():
+    return contextvars.Context().run(connections["main"].cursor().execute, NAME, [2]).fetchone()[0]
+
+
+def read_with_time_limit():
+    def interrupt(*_):
+        raise TimeoutError("interrupted")
+
+    signal.signal(signal.SIGALRM, interrupt)
+    signal.setitimer(signal.ITIMER_REAL, 0.2)
+    try:
+        with transaction.atomic("main"):
+            return fetch(NAME, [1], "main")
+    except TimeoutError as error:
+        return str(error)
+
+
+def break_decoding(fault):
+    gcache_django.results.RowLoader.load_row = lambda *_: ("wrong",) if fault == "value" else 1 / 0
+
+
+def transfers(statements, operations):
+    return django_transfers.run(statements, operations, handle, fetch)
+
+
+def handle(method, view):
+    return gcache_django.middleware(lambda _: view())(RequestFactory().generic(method, "/"))
+
+
+def scoped(function, *arguments):
+    with gcache_django.scope():
+        return globals()[function](*arguments)
+
+
+def enter(kind):
+    print("null", flush=True)
+    return serve() if kind == "job" else scoped("serve") if kind == "scope" else handle(kind, serve)
+
+
+def serve():
+    for line in sys.stdin:
+        function, *arguments = json.loads(line)
+        if function == "end":
+            return
+        print(json.dumps(globals()[function](*arguments)), flush=True)
+
+
+opened, others, loop = {}, {}, asyncio.new_event_loop()
+stats, spans = gcache_django.stats, django_startup.spans
+serve()
+if POOL and psycopg:
+    connections["pooled"].close_pool()

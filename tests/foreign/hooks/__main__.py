@@ -1,0 +1,84 @@
+"""Runs the scenarios for both hooks. `./justw test-hooks` passes the executable."""
+
+import argparse
+import contextlib
+import re
+import sys
+import tempfile
+import time
+import traceback
+from functools import partial
+from pathlib import Path
+
+from . import freshness, modes, sessions, transfers, transparency  # noqa: F401
+from .application import LANGUAGES, Application
+from .scenarios import LISTED, SCENARIOS
+from .site import RELEASE, Site
+
+# For each topology, the stack that runs every scenario, and those that run the basic ones.
+MATRIX = {"serve": ["newest", "oldest", "pure-python", "released"], "cluster": ["oldest", "newest", "released"]}
+
+
+def parse_arguments():
+    parser = argparse.ArgumentParser("just test-hooks", description=__doc__)
+    add = parser.add_argument
+    add("executable", type=Path)
+    add("names", nargs="*", help="run only the tests whose names match all of these regular expressions")
+    add("--operations", type=int, default=1000, help="requests per hook in `transfers` (%(default)s)")
+    add("--seed", type=int, default=1, help="seed of `transfers` (%(default)s)")
+    add("--released", action="store_true", help=f"run everything with the hooks of {RELEASE}, to see tests fail")
+    return parser.parse_intermixed_args()
+
+
+def record(site):
+    for stack in "oldest", "newest":
+        for language in LANGUAGES:
+            with Application(site, language, stack, mode="record", file="shop.sql") as app:
+                site.results[language, stack] = app.call("workload")
+                app.call("refresh")
+                for statement in LISTED + transfers.LISTED:
+                    app.sql(*statement)
+
+
+def tests(site, options):
+    """Yields each test's topology, name and function."""
+    for topology, stacks in ({"serve": ["released"]} if options.released else MATRIX).items():
+        for stack in stacks:
+            for language in ["django"] if stack == "pure-python" else LANGUAGES:
+                for it in SCENARIOS:
+                    if language in it.languages and (stack == stacks[0] or it.is_basic):
+                        name = f"{topology}/{stack}/{language}/{it.check.__name__}"
+                        yield topology, name, partial(it.run, site, language, stack)
+    for language in LANGUAGES:
+        stack = "released" if options.released else "newest"
+        check = partial(transfers.check, site, language, stack, options.operations, options.seed)
+        yield "defaults", f"defaults/{stack}/{language}/transfers", check
+
+
+def main():
+    options, failed, running = parse_arguments(), [], None
+    with tempfile.TemporaryDirectory(prefix="gcache-hooks-") as folder, Site(Path(folder), options.executable) as site:
+        selected = [test for test in tests(site, options) if all(re.search(part, test[1]) for part in options.names)]
+        if not selected:
+            sys.exit(f"no test matches {' '.join(options.names)}")
+        site.install_hooks()
+        site.start_databases()
+        record(site)
+        site.generate_group()
+        servers = site.enter_context(contextlib.ExitStack())
+        for topology, name, check in selected:
+            if topology != running:
+                servers.close()
+                site.start_gcache(servers, running := topology)
+            started_at = time.monotonic()
+            try:
+                check()
+            except (Exception, SystemExit):
+                traceback.print_exc()
+                failed.append(name)
+            print(f"{'FAIL' if name in failed else 'ok':4} {time.monotonic() - started_at:5.1f} s {name}", flush=True)
+    print(f"hooks: {len(selected) - len(failed)} passed, {len(failed)} failed")
+    sys.exit(bool(failed))
+
+
+main()

@@ -1,0 +1,99 @@
+"""Recording and verification."""
+
+import uuid
+
+from cluster import until
+
+from .scenarios import (
+    RENAME,
+    UNLISTED,
+    name,
+    queries_only,
+    rename_elsewhere,
+    scenario,
+    served,
+)
+from .site import DRIVERS
+
+NUMERIC_CONDITIONS = ["id > -1.5", "id BETWEEN id AND 7", "id IN (id, 7)", "id = ANY(ARRAY[7])"]
+
+
+@scenario(basic=True, mode="verify")
+def verify_answers_from_the_database_and_reports(app):
+    served(app)
+    assert app.call("workload") == app.site.results[app.language, DRIVERS[app.stack]]
+    assert app.count("mismatches") == app.count("reordered") == app.count("raced") == 0
+    app.relay.tamper = lambda _, reply: reply.replace(b'"one"', b'"bad"')
+
+    def is_reported():
+        assert app.sql("SELECT name FROM items /* private */ WHERE id = %s", 1) == [["one"]]
+        return app.count("mismatches")
+
+    until("the mismatch is reported", is_reported)
+    uncached = app.count("uncached")
+    app.sql(f"{UNLISTED} WHERE name <> 'private'")
+    app.sql("SELECT pg_backend_pid() FROM items")
+    assert app.count("uncached") == uncached + 2
+    log = app.exit()
+    assert f"this read: {UNLISTED} WHERE name <> ?" in log and "may write: SELECT pg_backend_pid()" in log, log
+    assert "(mismatches): SELECT name FROM items WHERE id = $1" in log and "private" not in log, log
+    assert "mismatches=1" in log and "ratio=" in log.lower(), log
+
+
+@scenario(mode="verify")
+def verify_decodes_as_serve_would(app):
+    for fault in "error", "value":
+        app.call("break_decoding", fault)
+        before = app.count("mismatches")
+        served(app)
+        assert app.count("mismatches") > before, fault
+
+
+@scenario(mode="verify")
+def verify_counts_reads_that_a_shared_token_would_make_stale(app):
+    """The relay repeats its first reply for each token, as a slow stream would."""
+    replies = {}
+    app.relay.tamper = lambda command, reply: reply if b"now" in command else replies.setdefault(tuple(command), reply)
+
+    def read_around_a_commit(method):
+        with app.context(method):
+            name(app, 2)
+            value = rename_elsewhere(app)
+            assert name(app, 2) == value
+        return app.count("stale")
+
+    assert read_around_a_commit("POST") == 0
+    until("a stale read is counted", lambda: read_around_a_commit("GET"))
+    assert app.count("mismatches") == 0 and "(stale): SELECT name FROM items" in app.exit()
+
+
+@scenario(mode="verify")
+def a_value_that_changes_back_is_no_mismatch(app):
+    old = rename_elsewhere(app)
+    app.relay.before_query = lambda: app.site.database.execute(RENAME, [old])
+    app.relay.tamper = queries_only(lambda reply: rename_elsewhere(app) and reply)
+    until("the race is counted", lambda: name(app, 2) and app.count("raced") + app.count("mismatches"))
+    assert app.count("mismatches") == 0
+
+
+@scenario(warm=False)
+def recordings_hold_no_values(first):
+    for with_literals in False, True:
+        file = first.site.folder / f"{uuid.uuid4()}.sql"
+        with first.restart(mode="record", file=file.name, record_literals=with_literals) as app:
+            for _ in range(2):
+                app.sql("SELECT id FROM items WHERE name = %s -- private", "private")
+            app.sql("SELECT 1 FROM items WHERE name LIKE'pri''vate' AND id IN (77, -78) AND 1=0 LIMIT 79;")
+            app.sql("SELECT 'a', E'b\\'' FROM items")
+            app.sql("SELECT $q$c$q$ FROM items")
+            for condition in NUMERIC_CONDITIONS:
+                app.sql(f"SELECT id FROM items WHERE {condition}")
+            app.sql(RENAME, "private")
+            app.sql('SELECT id FROM "private', error="42601")
+            assert not app.relay.afters and "private" not in app.exit()
+        assert file.read_text().splitlines() == [
+            "SELECT id FROM items WHERE name = $1;",
+            "SELECT 1 FROM items WHERE name LIKE $1 AND id IN ($2, $3) AND 1=0 LIMIT $4;",
+            *["SELECT 'a', E'b\\'' FROM items;", "SELECT $q$c$q$ FROM items;"] * with_literals,
+            *[f"SELECT id FROM items WHERE {condition};" for condition in NUMERIC_CONDITIONS] * with_literals,
+        ], file.read_text()

@@ -1,0 +1,101 @@
+"""The table of scenarios that drives both hooks, and the scenarios' common steps.
+
+gcache may decline any read on a busy machine, so a test waits for a hit. Rows and bypasses are asserted at once.
+"""
+
+import dataclasses
+import uuid
+from collections.abc import Callable
+
+from cluster import until
+
+from .application import LANGUAGES, Application
+
+NAME = "SELECT name FROM items WHERE id = %s"
+SINCE = "SELECT id FROM samples WHERE moment < %s"
+DIVIDE = "SELECT 6 / (id - %s) FROM items WHERE id = 1"
+REPORT = "SELECT count(*)::int FROM items, generate_series(1, 500000) WHERE id = %s"
+LISTED = [(NAME, 1), (SINCE, "2030-01-01 00:00:00+00"), (DIVIDE, 0), (REPORT, 0), ("SELECT %s FROM items", 1)]
+UNLISTED = "SELECT max(id) FROM items"
+RENAME = "UPDATE items SET name = %s WHERE id = 2"
+
+SCENARIOS = []
+
+
+@dataclasses.dataclass
+class Scenario:
+    check: Callable
+    languages: list
+    # Whether it runs with every stack and topology, including the released hooks.
+    is_basic: bool
+    # Whether it begins after a hit.
+    is_warm: bool
+    options: dict
+
+    def run(self, site, language, stack):
+        with Application(site, language, stack, **self.options) as app:
+            if self.is_warm:
+                served(app)
+            self.check(app)
+            assert "private" not in app.exit()
+
+
+def scenario(only=None, basic=False, warm=True, **options):
+    """Adds a function to the table. It gets a new application with these options."""
+    return lambda check: SCENARIOS.append(Scenario(check, [only] if only else list(LANGUAGES), basic, warm, options))
+
+
+def name(app, key=1, on="main"):
+    return app.sql(NAME, key, on=on)[0][0]
+
+
+def is_hit(app, on="main"):
+    hits = app.count("hits")
+    assert name(app, on=on) == "one"
+    return app.count("hits") > hits
+
+
+def served(app, on="main"):
+    until("a read is a hit", lambda: is_hit(app, on))
+
+
+def bypassed(app, expected="one", key=1):
+    """Reads twice, because the first read checks the session and the second relies on that."""
+    before = len(app.relay.afters), app.count("hits") + app.count("misses")
+    assert [name(app, key), name(app, key)] == [expected] * 2
+    assert (len(app.relay.afters), app.count("hits") + app.count("misses")) == before
+
+
+def reflects(app, expected):
+    """The stream is usually fast enough to hide an old token, so this also checks the token itself."""
+    database, start = app.site.database, len(app.relay.afters)
+    [position] = database.execute("SELECT pg_current_wal_insert_lsn()").fetchone()
+    assert name(app, 2) == expected
+    for after in set(app.relay.afters[start:]) - {"now"}:
+        assert database.execute("SELECT %s::pg_lsn >= %s::pg_lsn", [after[9:], position]).fetchone()[0], after
+
+
+def rename_elsewhere(app):
+    app.site.database.execute(RENAME, [value := uuid.uuid4().hex])
+    return value
+
+
+def database_statements(app):
+    query = "SELECT coalesce(sum(calls), 0) FROM pg_stat_statements WHERE userid = 'app'::regrole"
+    return app.site.database.execute(query).fetchone()[0]
+
+
+def cost_of_hits(app, action, hits):
+    """Returns how many statements the database ran for `action`, once it has had that many hits."""
+
+    def measure():
+        before = app.count("hits"), database_statements(app)
+        action()
+        return app.count("hits") == before[0] + hits and [database_statements(app) - before[1]]
+
+    return until(f"there are {hits} hits", measure)[0]
+
+
+def queries_only(tamper):
+    """Applies `tamper(reply)` to the replies of GCACHE.QUERY."""
+    return lambda command, reply: tamper(reply) if command[0] == b"GCACHE.QUERY" else reply
