@@ -19,8 +19,8 @@ impl Page {
 }
 
 /// The beginnings of paths in the repository.
-const ROOTS: [&str; 8] = [
-    "src/", "tests/", "bench/", "config/", "proto/", "docs/", "testkit/", ".ci/",
+const ROOTS: [&str; 9] = [
+    "src/", "tests/", "bench/", "config/", "proto/", "docs/", "testkit/", ".ci/", "clients/",
 ];
 
 /// A link within the repository leads to an existing file, and to a heading in it.
