@@ -219,7 +219,7 @@ impl Listed {
         };
         format!(
             "SELECT CASE WHEN t IS NULL THEN '' WHEN pg_catalog.octet_length(t) <= {} THEN t END, {SESSION_ID} \
-             FROM (SELECT) AS one LEFT JOIN (SELECT {row}::text FROM (\n{}\n) AS q OFFSET 0) AS q (t) ON true",
+             FROM (SELECT) AS base LEFT JOIN (SELECT {row}::text FROM (\n{}\n) AS q OFFSET 0) AS q (t) ON true",
             self.max_value_bytes, self.sql
         )
     }
