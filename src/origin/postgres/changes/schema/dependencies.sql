@@ -31,7 +31,8 @@ WITH RECURSIVE columns AS (
   JOIN pg_catalog.pg_namespace n ON n.oid = p.pronamespace AND n.nspname <> 'pg_catalog'
   WHERE CASE t.kind
     WHEN 'function' THEN t.schema IS NULL OR t.schema = n.nspname OR (t.schema = '' AND pg_catalog.pg_function_is_visible(p.oid))
-    WHEN 'field' THEN 1 BETWEEN pronargs - pronargdefaults AND pronargs AND (NOT t.is_column OR proargtypes[0] >= 16384) END
+    WHEN 'field' THEN 1 BETWEEN pronargs - pronargdefaults AND pronargs AND (NOT t.is_column
+      OR (SELECT typcategory = 'C' FROM pg_catalog.pg_type WHERE oid = proargtypes[0])) END
 ), named_types (oid) AS (
   SELECT oid FROM referenced WHERE class = 'pg_catalog.pg_type'::regclass
   UNION
