@@ -109,7 +109,7 @@ impl SettingsCheck {
                 group,
                 %error,
                 "replacing database connections; if this recurs, give all nodes the same role and options in \
-                 origin.url, or make the pooler reconnect"
+                 origin.url, correct an invalid value of the setting, or make the pooler reconnect"
             );
             server.retire_older(*replaced_at.insert(Instant::now()));
         }
