@@ -33,10 +33,15 @@ impl<'c> Walker<'c> {
         operands: &[Categories],
     ) -> Result<Categories, Refusal> {
         // Built-in operators match such operands without a user-defined cast.
+        let overloads = self.overloads(name, operands.len());
         let is_exact = [STRING, NUMBER, DATE].iter().any(|category| {
+            let fits = |oid: &u32| self.symbols.categories(*oid) == *category;
             operands
                 .iter()
                 .all(|it| *it == UNTYPED || it & ANY == *category)
+                && overloads
+                    .iter()
+                    .any(|it| it.is_built_in && it.parameters.iter().all(fits))
         });
         self.apply(&format!("the operator {name}"), name, operands, is_exact)
             .map(or_any)
@@ -117,6 +122,20 @@ impl<'c> Walker<'c> {
             ([_] | ["pg_catalog", _], Some(oid)) if *oid < FIRST_USER_OID => vec![*oid],
             _ => oids,
         }
+    }
+
+    /// Checks the assignment cast that turns a condition into a Boolean, or a limit or subscript into a number.
+    pub(super) fn assign(&mut self, value: Categories, target: Categories) -> Result<(), Refusal> {
+        if value == UNTYPED {
+            return Ok(());
+        }
+        let symbols = self.symbols;
+        let mut casts = symbols.casts.iter().filter(|it| {
+            it.is_assignable
+                && symbols.categories(it.target) == target
+                && symbols.categories(it.source) & value != 0
+        });
+        casts.try_for_each(|cast| self.user_cast(value, cast))
     }
 
     /// Checks an explicit cast.

@@ -7,6 +7,7 @@ use pg_query::protobuf::{AExpr, AExprKind, BoolExprType, SubLink, SubLinkType};
 
 use super::narrow::Fact;
 use super::scope::{Operand, Scope};
+use super::types::BOOLEAN;
 // A cycle: this file adds methods to the parent module's `Walker`.
 use super::{Refusal, Walker, child, names};
 use crate::statements::derivation::ValueType;
@@ -41,7 +42,7 @@ impl Walker<'_> {
                 self.visit(node, scope)?;
                 Ok(self.comparison(it, scope))
             }
-            _ => self.visit(node, scope).map(|_| Vec::new()),
+            _ => self.visit_as(BOOLEAN, node, scope).map(|_| Vec::new()),
         }
     }
 

@@ -30,6 +30,17 @@ impl Walker<'_> {
             .collect()
     }
 
+    /// Visits an expression that PostgreSQL converts to the category `target`.
+    pub(super) fn visit_as<'t>(
+        &mut self,
+        target: Categories,
+        node: Option<&'t NodeEnum>,
+        scope: &Scope<'t>,
+    ) -> Result<Categories, Refusal> {
+        let value = self.visit(node, scope)?;
+        self.assign(value, target).and(Ok(target))
+    }
+
     pub(super) fn visit<'t>(
         &mut self,
         node: Option<&'t NodeEnum>,
@@ -56,8 +67,8 @@ impl Walker<'_> {
             }
             NodeEnum::AExpr(it) => self.operation(it, scope),
             NodeEnum::AIndirection(it) => self.indirection(it, scope),
-            NodeEnum::BoolExpr(it) => self.visit_all(&it.args, scope).and(Ok(BOOLEAN)),
-            NodeEnum::BooleanTest(it) => self.visit(child(&it.arg), scope).and(Ok(BOOLEAN)),
+            NodeEnum::BoolExpr(it) => (it.args.iter()).try_fold(BOOLEAN, |_, it| self.visit_as(BOOLEAN, it.node.as_ref(), scope)),
+            NodeEnum::BooleanTest(it) => self.visit_as(BOOLEAN, child(&it.arg), scope),
             NodeEnum::CaseExpr(it) => self.case(it, scope),
             NodeEnum::CoalesceExpr(it) => Ok(common(&self.visit_all(&it.args, scope)?)),
             NodeEnum::CollateClause(it) => self.visit(child(&it.arg), scope),
@@ -135,6 +146,8 @@ impl Walker<'_> {
                 let test = self.visit(child(&arm.expr), scope)?;
                 if case.arg.is_some() {
                     self.operator("=", &[value, test])?;
+                } else {
+                    self.assign(test, BOOLEAN)?;
                 }
                 results.push(self.visit(child(&arm.result), scope)?);
             }
@@ -165,8 +178,8 @@ impl Walker<'_> {
                     self.attribute(&name.sval, value)? | self.field(&name.sval, value)
                 }
                 Some(NodeEnum::AIndices(it)) => {
-                    self.visit(child(&it.lidx), scope)?;
-                    self.visit(child(&it.uidx), scope)?;
+                    self.visit_as(NUMBER, child(&it.lidx), scope)?;
+                    self.visit_as(NUMBER, child(&it.uidx), scope)?;
                     // Types such as hstore have subscripts without being arrays.
                     let is_array = value & ANY & !(COMPOSITE | DATE | NUMBER) == 0;
                     if is_array { value } else { ANY }
@@ -235,7 +248,7 @@ impl Walker<'_> {
         let mut arguments = self.visit_all(&call.args, scope)?;
         let order = self.visit_all(&call.agg_order, scope)?;
         arguments.extend(order.iter().filter(|_| call.agg_within_group));
-        self.visit(child(&call.agg_filter), scope)?;
+        self.visit_as(BOOLEAN, child(&call.agg_filter), scope)?;
         self.call(name, &arguments)
     }
 
@@ -247,7 +260,7 @@ impl Walker<'_> {
         self.barriers += 1;
         self.visit_all(&window.partition_clause, scope)?;
         self.visit_all(&window.order_clause, scope)?;
-        self.visit(child(&window.start_offset), scope)?;
-        self.visit(child(&window.end_offset), scope)
+        self.visit_as(NUMBER, child(&window.start_offset), scope)?;
+        self.visit_as(NUMBER, child(&window.end_offset), scope)
     }
 }

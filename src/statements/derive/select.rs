@@ -9,7 +9,7 @@ use pg_query::protobuf::{Alias, JoinExpr, JoinType, Node, RangeFunction, RangeVa
 use super::fields::combined;
 use super::narrow::Fact;
 use super::scope::{Columns, Field, Operand, Range, Ranges, Scope, WILDCARD};
-use super::types::ANY;
+use super::types::{ANY, BOOLEAN, NUMBER};
 // A cycle: this file adds methods to the parent module's `Walker`.
 use super::{Refusal, Walker, child, last_name, names};
 
@@ -77,12 +77,9 @@ impl Walker<'_> {
         ] {
             self.visit_all(clause, &scope)?;
         }
-        for clause in [
-            &query.having_clause,
-            &query.limit_count,
-            &query.limit_offset,
-        ] {
-            self.visit(child(clause), &scope)?;
+        self.visit_as(BOOLEAN, child(&query.having_clause), &scope)?;
+        for clause in [&query.limit_count, &query.limit_offset] {
+            self.visit_as(NUMBER, child(clause), &scope)?;
         }
         // Otherwise a row that a later condition rejects still affects the other rows.
         let allows_pushdown = self.barriers == barriers

@@ -75,6 +75,7 @@ pub(super) struct Cast {
     pub(super) source: u32,
     pub(super) target: u32,
     pub(super) is_implicit: bool,
+    pub(super) is_assignable: bool,
     /// `None` for a built-in or binary cast, and 0 for one through text.
     pub(super) function: Option<u32>,
 }

@@ -4,14 +4,15 @@ use postgres_types::{Kind as TypeKind, Type};
 
 use super::catalog::with_large_stack;
 use crate::origin::postgres::changes::schema::catalog::LOCKED_RELATIONS;
-use crate::origin::postgres::changes::schema::error::is_invalid;
 use crate::origin::postgres::changes::schema::session::Session;
 use crate::origin::postgres::error::{PgError, bad_statement, unavailable};
-use crate::origin::postgres::pg_error::Cause;
 use crate::origin::postgres::query::listed::{Untyped, without_rows};
 use crate::sql_lexer::{Kind, tokenize};
-use crate::statements::derive::check_syntax;
+use crate::statements::derive::{Refusal, check_syntax};
 use crate::statements::{MAX_PARAMETERS, ParameterType, ValueType, parameter_count};
+
+/// Masking a literal can parse the whole statement.
+const MAX_MASKED_LITERALS: usize = 64;
 
 /// What PostgreSQL reports about a statement.
 #[derive(Clone)]
@@ -47,36 +48,36 @@ pub(super) async fn unchecked(
     let text = sql.to_owned();
     let masked = with_large_stack(move || {
         check_syntax(&text)?;
-        Ok(has_domain_code
-            .then(|| mask(&text))
-            .filter(|it| *it != text))
-    });
-    // The planner skips a subquery that it cannot pull up and that has a false condition. Privileges are still checked.
-    let unplanned = |sql: &str| {
-        format!("SELECT FROM (SELECT FROM (\n{sql}\n) AS q OFFSET 0) AS q WHERE false OFFSET 0")
-    };
-    if let Some(masked) = masked.await? {
-        match planned(session, &unplanned(&masked)).await {
-            // A NULL can be ambiguous where a parameter is not.
-            Err(error) if is_invalid(&error) && error.cause != Cause::PermissionDenied => {}
-            result => {
-                return result.map(|it| Described {
-                    is_masked: true,
-                    ..it
-                });
-            }
+        if has_domain_code {
+            mask(&text)
+        } else {
+            Ok(text)
         }
-    }
-    planned(session, &unplanned(sql)).await
+    });
+    let masked = masked.await?;
+    // The planner skips a subquery that it cannot pull up and that has a false condition. Privileges are still checked.
+    let unplanned =
+        format!("SELECT FROM (SELECT FROM (\n{masked}\n) AS q OFFSET 0) AS q WHERE false OFFSET 0");
+    Ok(Described {
+        is_masked: masked != sql,
+        ..planned(session, &unplanned).await?
+    })
 }
 
 /// Replaces the parameters, and the literals that may be arrays, ranges or rows, with NULL.
-fn mask(sql: &str) -> String {
+fn mask(sql: &str) -> Result<String, Refusal> {
+    let mut literals = 0;
     let (tokens, mut masked) = (tokenize(sql), sql.to_owned());
     for (index, token) in tokens.iter().enumerate().rev() {
         if token.kind == Kind::Parameter {
             masked.replace_range(token.start..token.end(), " (NULL)");
         } else if token.kind == Kind::Literal && token.text.contains(['{', '[', '(', '\\']) {
+            literals += 1;
+            if literals > MAX_MASKED_LITERALS {
+                return Err(format!(
+                    "it has more than {MAX_MASKED_LITERALS} strings that may be arrays, ranges or rows; pass them as parameters"
+                ));
+            }
             let (before, after) = (&masked[..token.start], &masked[token.end()..]);
             // `name 'text'` is a cast, unless the name is a keyword.
             let mut first = index.saturating_sub(1);
@@ -93,7 +94,7 @@ fn mask(sql: &str) -> String {
             };
         }
     }
-    masked
+    Ok(masked)
 }
 
 /// Describes a statement that may be planned. This also finds the relations of the functions that the planner inlines.

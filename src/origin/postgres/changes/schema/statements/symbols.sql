@@ -17,6 +17,7 @@ WITH RECURSIVE routines (name, oid, parameters, defaults, is_variadic, result, f
   FROM pg_catalog.pg_operator o WHERE oprname = ANY ($1::name[]) AND oprresult <> 0
 ), casts AS (
   SELECT castsource::int8 AS source, casttarget::int8 AS target, castcontext = 'i' AS is_implicit,
+    castcontext <> 'e' AS is_assignable,
     CASE WHEN k.oid >= 16384 AND castmethod <> 'b' THEN castfunc::int8 END AS function,
     -- Applied by JSON output, conditions, subscripts, LIMIT, and the search for a common type.
     castsource >= 16384 AND (t.typname = 'json' OR castcontext <> 'e' AND t.typname IN ('bool', 'int4', 'int8')
@@ -57,7 +58,8 @@ WITH RECURSIVE routines (name, oid, parameters, defaults, is_variadic, result, f
   FROM reached r, LATERAL (SELECT * FROM pg_catalog.pg_type WHERE oid = r.oid OFFSET 0) AS t
 ), functions AS (
   SELECT p.oid::int8, proretset, p.oid >= 16384 AND lanname NOT IN ('c', 'internal') AS is_replaceable,
-    provolatile = 'i' OR provolatile = 's' AND p.oid < 16384 AND (proname = ANY ($3::name[]) OR p.oid IN (
+    -- hstore declares a function as immutable that parses stored text as any type.
+    provolatile = 'i' AND prosrc <> 'hstore_populate_record' OR provolatile = 's' AND p.oid < 16384 AND (proname = ANY ($3::name[]) OR p.oid IN (
       SELECT oprcode::oid FROM pg_catalog.pg_operator WHERE oid < 16384 AND oprname = ANY ($3::name[]))) AS is_allowed
   FROM pg_catalog.pg_proc p JOIN pg_catalog.pg_language l ON l.oid = prolang
   WHERE p.oid = ANY (ARRAY(

@@ -97,6 +97,10 @@ const REFUSED: &[(&str, &[&str])] = &[
             "SELECT at::past FROM t",
             "SELECT ARRAY[at]::past[] FROM t",
             "SELECT keep(at) FROM t",
+            "SELECT FROM odd WHERE address",
+            "SELECT NOT address FROM odd",
+            "SELECT CASE WHEN address THEN 1 END FROM odd",
+            "SELECT FROM t LIMIT (SELECT address FROM odd)",
         ],
     ),
 ];
@@ -142,6 +146,31 @@ async fn mutable_code_is_refused_in_any_notation_and_its_overloads_are_not() {
 }
 
 #[tokio::test]
+async fn conversions_behind_immutable_operators_are_refused() {
+    let sql = "create extension hstore; create type event as (at timestamptz); \
+        create function spelled(int2) returns text stable language sql return 'a'; \
+        create cast (int2 as text) with function spelled as implicit;";
+    let f = start(
+        1,
+        sql,
+        &group("shop", "", &[("one", "SELECT id FROM users")]),
+    )
+    .await;
+    let cases = [
+        ("SELECT id::int2 LIKE id::int2 FROM users", "a cast to text"),
+        (
+            "SELECT NULL::event #= name::hstore FROM users",
+            "operator #=",
+        ),
+    ];
+    let (_, report) = plan(&f, &numbered(&cases)).await;
+    for (index, (sql, reason)) in cases.iter().enumerate() {
+        let found = findings(&report, &format!("statement s{index:02} cannot")).concat();
+        assert!(found.contains(reason), "{sql}: {found}");
+    }
+}
+
+#[tokio::test]
 async fn a_statement_is_planned_only_after_it_is_accepted() {
     // If `trap` runs, its error becomes the reason.
     let sql = "create function trap() returns int immutable language plpgsql as $$ begin raise 'evaluated'; end $$; \
@@ -157,7 +186,10 @@ async fn a_statement_is_planned_only_after_it_is_accepted() {
         ),
         ("SELECT FROM secret WHERE id = trap()", "permission denied"),
     ];
+    let long = format!("SELECT {}1", "'(', ".repeat(65));
     let domains = [
+        ("SELECT $1::checked, $2::int, -$2", "not unique"),
+        (long.as_str(), "more than 64 strings"),
         ("SELECT random(), $1::checked", "random"),
         ("SELECT random(), '{1}'::checked[]", "random"),
         ("SELECT random(), public._checked '{1}'", "random"),
@@ -166,15 +198,15 @@ async fn a_statement_is_planned_only_after_it_is_accepted() {
     for (ddl, cases) in [
         (
             "create table secret (id int); revoke all on secret from cache",
-            plain,
+            &plain[..],
         ),
         (
             "create domain checked as int check (value > trap())",
-            domains,
+            &domains[..],
         ),
     ] {
         f.sql(ddl);
-        let (_, report) = plan(&f, &numbered(&cases)).await;
+        let (_, report) = plan(&f, &numbered(cases)).await;
         for (index, (sql, reason)) in cases.iter().enumerate() {
             let found = findings(&report, &format!("statement s{index:02} cannot")).concat();
             assert!(found.contains(reason), "{sql}: {found}");

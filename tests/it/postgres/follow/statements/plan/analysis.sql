@@ -24,4 +24,9 @@ create operator class grades default for type grade using btree
 create function packed(inet) returns bytea stable language sql return ''::bytea;
 create cast (inet as bytea) with function packed as implicit;
 
+create function reachable(inet) returns bool stable language sql return true;
+create cast (inet as bool) with function reachable as assignment;
+create function hops(inet) returns int8 stable language sql return 1;
+create cast (inet as int8) with function hops as assignment;
+
 create table odd (id int primary key, target regclass, p point, g grade, address inet);
