@@ -88,8 +88,8 @@ class Expected {
       return [];
     }
     // The value can be private, such as a tenant or an API key.
-    const remedy = `ALTER ROLE "${this.comparison.role.replaceAll('"', '""')}" SET ${name} = VALUE`;
-    return [`${name}. To give gcache the application's value, run: ${remedy}`];
+    const remedy = `ALTER ROLE "${this.comparison.role.replaceAll('"', '""')}" SET ${name} = <value>`;
+    return [`${name}. To give gcache this connection's value, a superuser can run: ${remedy}`];
   }
 }
 

@@ -82,8 +82,8 @@ def compare(expected: Expected, custom: frozenset[str], settings: str) -> tuple[
                 differences.append(f"{name}, which must be {wanted}")
         elif _digest(value) not in expected.comparison["digests"].get(name, [_digest("")]):
             # The value can be private, such as a tenant or an API key.
-            remedy = f'ALTER ROLE "{role}" SET {name} = VALUE'
-            differences.append(f"{name}. To give gcache the application's value, run: {remedy}")
+            remedy = f'ALTER ROLE "{role}" SET {name} = <value>'
+            differences.append(f"{name}. To give gcache this connection's value, a superuser can run: {remedy}")
     if len(custom) > MAX_CUSTOM_NAMES:
         differences.append(f"more than {MAX_CUSTOM_NAMES} custom settings")
     if COMPUTED in custom:

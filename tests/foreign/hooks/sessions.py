@@ -80,7 +80,7 @@ def any_other_setting_bypasses_and_is_logged_once(app):
     for parameters in {"user": "tuned"}, {"options": "-c array_nulls=off"}, {"options": "--app.fourth=private"}:
         app.connect(**parameters)
         bypassed(app)
-    advised = re.findall(r'run: ALTER ROLE "cache" SET (\S+) = VALUE', app.exit())
+    advised = re.findall(r'run: ALTER ROLE "cache" SET (\S+) = <value>', app.exit())
     assert advised == [*settings, "app.first", "app.second", "app.third", "app.fourth"], advised
 
 
