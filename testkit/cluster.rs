@@ -1,5 +1,6 @@
 //! Operates a running cluster, and waits for its states. A failed command or an expired wait panics.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use gcache::hash::PARTITIONS;
@@ -11,13 +12,14 @@ use super::asked::is_shared_out;
 use super::http::{Answer, get, try_ask};
 use super::metrics;
 use super::processes::{Processes, index_of, name};
-use super::wait::{until, until_every};
+use super::wait::{poll, until};
 
 /// The timeout of one request to a node's control service.
 pub(crate) const RPC_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The interval between two reads of the replicated state, each of which costs a node milliseconds.
-pub(crate) const STATE_POLL: Duration = Duration::from_millis(30);
+/// The pause between two reads of the replicated state, each of which costs a node milliseconds.
+pub(crate) const STATE_POLL: RangeInclusive<Duration> =
+    Duration::from_millis(30)..=Duration::from_millis(100);
 
 /// The number of voters in a cluster with enough nodes.
 pub(crate) const VOTERS: usize = 3;
@@ -91,7 +93,7 @@ impl Processes {
         self.until_state(&claim, |state| {
             is_complete(state, nodes)
                 .then_some(())
-                .ok_or_else(|| format!("{state:?}"))
+                .ok_or_else(|| summary(state))
         })
         .await;
     }
@@ -142,7 +144,7 @@ impl Processes {
         claim: &str,
         condition: impl Fn(&State) -> Result<(), String>,
     ) -> State {
-        until_every(STATE_POLL, claim, async || {
+        poll(STATE_POLL, claim, async || {
             let state = self.agreed(RPC_TIMEOUT).await?;
             condition(&state).map(|()| state)
         })
@@ -180,6 +182,15 @@ impl Processes {
         }
         sum
     }
+}
+
+/// Describes a state for a failed wait. It omits the partition table, which is too large to format at every poll.
+pub(crate) fn summary(state: &State) -> String {
+    let members = state
+        .members()
+        .map(|it| (&it.name, it.status, state.table().owned_by(it.id)));
+    let members: Vec<_> = members.collect();
+    format!("epoch {}, {members:?}, {:?}", state.epoch(), state.quorum())
 }
 
 fn is_complete(state: &State, nodes: usize) -> bool {

@@ -1,7 +1,7 @@
 //! Waiting for a condition, with a deadline: the only way a test here lets time pass.
 
 use std::fmt::Debug;
-use std::ops::RangeBounds;
+use std::ops::{RangeBounds, RangeInclusive};
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
@@ -10,32 +10,63 @@ use tokio::time::{Instant, sleep};
 /// this long fails before the runner ends it, and says what it has seen.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
 
-/// Between two looks at a condition.
+/// The shortest pause between two checks of a condition.
 const POLL: Duration = Duration::from_millis(10);
 
-/// Looks until `look` says `Ok`, and gives what it found.
+/// The longest pause after an expensive check.
+const MAX_POLL: Duration = Duration::from_millis(200);
+
+/// Repeats `check` until it returns `Ok`. An expensive check is repeated less often as the wait goes on.
 ///
-/// Panics after [`PATIENCE`] with `claim` and the last `Err`: what was seen instead.
-pub(crate) async fn until<T, E: Debug>(claim: &str, look: impl AsyncFnMut() -> Result<T, E>) -> T {
-    until_every(POLL, claim, look).await
+/// Panics after [`PATIENCE`] with `claim` and the last `Err`.
+pub(crate) fn until<T, E: Debug>(
+    claim: &str,
+    check: impl AsyncFnMut() -> Result<T, E>,
+) -> impl Future<Output = T> {
+    poll(POLL..=MAX_POLL, claim, check)
 }
 
-/// The same with so much time between two looks: for what costs the processes something.
-pub(crate) async fn until_every<T, E: Debug>(
-    poll: Duration,
+/// As [`until`], with a fixed pause between checks.
+pub(crate) fn until_every<T, E: Debug>(
+    pause: Duration,
     claim: &str,
-    mut look: impl AsyncFnMut() -> Result<T, E>,
+    check: impl AsyncFnMut() -> Result<T, E>,
+) -> impl Future<Output = T> {
+    poll(pause..=pause, claim, check)
+}
+
+/// As [`until`], with pauses in this range. It is compiled once per caller, so its logic is in [`next_pause`].
+pub(crate) async fn poll<T, E: Debug>(
+    pauses: RangeInclusive<Duration>,
+    claim: &str,
+    mut check: impl AsyncFnMut() -> Result<T, E>,
 ) -> T {
     let began = Instant::now();
     loop {
-        match look().await {
+        let checked = Instant::now();
+        let pause = match check().await {
             Ok(found) => return found,
-            Err(seen) if began.elapsed() > PATIENCE => {
-                panic!("not within {PATIENCE:?}: {claim}; last seen: {seen:#?}")
-            }
-            Err(_) => sleep(poll).await,
-        }
+            Err(seen) => next_pause(&pauses, began, checked, claim, &seen),
+        };
+        sleep(pause).await;
     }
+}
+
+fn next_pause(
+    pauses: &RangeInclusive<Duration>,
+    began: Instant,
+    checked: Instant,
+    claim: &str,
+    seen: &dyn Debug,
+) -> Duration {
+    let waited = began.elapsed();
+    assert!(
+        waited <= PATIENCE,
+        "not within {PATIENCE:?}: {claim}; last seen: {seen:#?}"
+    );
+    // Checks that start a process would otherwise occupy a core. Backing off lengthens a wait by at most a tenth.
+    let backoff = (checked.elapsed() * 5).min(waited / 10);
+    backoff.clamp(*pauses.start(), *pauses.end())
 }
 
 /// Awaits `what`; panics after [`PATIENCE`] with `claim`.

@@ -8,6 +8,7 @@ use gcache::topology::model::member::MemberStatus;
 use crate::harness::grown::Grown;
 use crate::harness::setup::group;
 use crate::testkit::cloud_map::{CloudMap, Mood, Serving};
+use crate::testkit::cluster::summary;
 use crate::testkit::processes::{Seeds, name};
 use crate::testkit::wait::{PATIENCE, until};
 
@@ -191,7 +192,7 @@ async fn twelve_nodes_and_fifty_frontends_form_and_heal_by_cloud_map_alone() {
         if up.count() == NODES && moved {
             Ok(())
         } else {
-            Err(format!("{state:?}"))
+            Err(summary(&state))
         }
     })
     .await;

@@ -20,7 +20,7 @@ async fn vote(controlled: &Controlled, nodes: &[usize]) {
         if is_led && is_right {
             Ok(())
         } else {
-            Err(format!("{said:#?}"))
+            Err(format!("{said:?}"))
         }
     })
     .await;

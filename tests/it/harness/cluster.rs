@@ -14,11 +14,11 @@ use crate::harness::layout::Layout;
 use crate::harness::metrics;
 use crate::harness::setup::Setup;
 use crate::testkit::builder::Builder;
-use crate::testkit::cluster::{RPC_TIMEOUT, STATE_POLL, VOTERS};
+use crate::testkit::cluster::{RPC_TIMEOUT, STATE_POLL, VOTERS, summary};
 use crate::testkit::http::{get, try_ask};
 use crate::testkit::process::Process;
 use crate::testkit::processes::Processes;
-use crate::testkit::wait::{until, until_every};
+use crate::testkit::wait::{poll, until};
 
 /// The processes, and who owned what when all of them were last at rest.
 pub(crate) struct Cluster {
@@ -77,7 +77,7 @@ impl Cluster {
     /// Waits until every node is up, owns its share and acts for it, and every frontend knows; then the
     /// layout is what it is now.
     pub(crate) async fn complete(&mut self) {
-        let state = until_every(
+        let state = poll(
             STATE_POLL,
             "the nodes are one cluster at rest",
             async || {
@@ -112,7 +112,7 @@ impl Cluster {
         if is_whole {
             Ok(state)
         } else {
-            Err(format!("{state:?}"))
+            Err(summary(&state))
         }
     }
 

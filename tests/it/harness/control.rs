@@ -130,7 +130,7 @@ impl Controlled {
             }
             match unsettled(&said, self.nodes.len()) {
                 None => Ok(said),
-                Some(why) => Err(format!("{why}: {said:#?}")),
+                Some(why) => Err(format!("{why}: {said:?}")),
             }
         })
         .await
@@ -155,7 +155,7 @@ impl Controlled {
             });
             match at {
                 Some(at) if is_agreed && leader != 0 => Ok(nodes[at]),
-                _ => Err(format!("{said:#?}")),
+                _ => Err(format!("{said:?}")),
             }
         })
         .await
