@@ -118,14 +118,17 @@ async fn a_snapshot_is_written_once_and_says_what_it_holds() {
     for node in [0, 1] {
         grown.kill(&[node]);
     }
-    let ended = grown.operate(&["cluster", "snapshot", "other"]).await;
-    assert_refused(&ended, 1, &["no quorum"]);
+    // Each command waits for a leader until its deadline.
+    let (snapshot, removal) = tokio::join!(
+        grown.operate(&["cluster", "snapshot", "other"]),
+        grown.operate(&["cluster", "remove", "n1"]),
+    );
+    assert_refused(&snapshot, 1, &["no quorum"]);
+    assert_refused(&removal, 1, &["no quorum", "gcache cluster recover"]);
     assert!(!grown.folder().join("other").exists());
     let any = grown.json(&["cluster", "snapshot", "other", "--any"]).await;
     assert_eq!(any["confirmed"], false);
     assert_eq!(any["epoch"], told["epoch"]);
-    let ended = grown.operate(&["cluster", "remove", "n1"]).await;
-    assert_refused(&ended, 1, &["no quorum", "gcache cluster recover"]);
     let text = grown
         .operate(&["cluster", "snapshot", "third", "--any"])
         .await;
