@@ -6,12 +6,16 @@ use super::place::Place;
 use super::process::Bond;
 use super::processes::{Processes, Seeds};
 
+/// The operator's mTLS bundle, relative to the cluster's folder.
+pub(crate) const OPERATOR_BUNDLE: &str = "certs/operator.pem";
+
 /// A cluster before its start. By default it has no frontend, every node is a seed, and the origin is `rows.jsonl`.
 #[must_use]
 pub(crate) struct Builder {
     processes: Processes,
     frontends: usize,
     bootstraps: bool,
+    is_combined: bool,
 }
 
 impl Builder {
@@ -26,6 +30,7 @@ impl Builder {
             processes: Processes::new(place, nodes, folder),
             frontends: 0,
             bootstraps: false,
+            is_combined: false,
         }
     }
 
@@ -39,6 +44,21 @@ impl Builder {
     pub(crate) fn bootstrap(mut self) -> Self {
         self.bootstraps = true;
         self
+    }
+
+    /// Starts each node as `gcache serve`, which includes a frontend.
+    pub(crate) fn combined(mut self) -> Self {
+        self.is_combined = true;
+        self
+    }
+
+    /// Creates bundles in `certs/`, and gives nodes, frontends and commands theirs.
+    pub(crate) fn mtls(mut self) -> Self {
+        let created = self.processes.operate_blocking(&["certs", "new", "certs"]);
+        created.expect("the folder has no bundles yet");
+        self.processes.bundle = Some(OPERATOR_BUNDLE);
+        self.set_nodes(&["tls.bundle=certs/node.pem"])
+            .set_frontends(&["tls.bundle=certs/frontend.pem"])
     }
 
     /// Sets the nodes' `--origin`.
@@ -65,6 +85,14 @@ impl Builder {
     pub(crate) fn set_nodes(mut self, settings: &[impl ToString]) -> Self {
         self.processes
             .set_nodes
+            .extend(settings.iter().map(ToString::to_string));
+        self
+    }
+
+    /// Adds settings for the frontends only.
+    pub(crate) fn set_frontends(mut self, settings: &[impl ToString]) -> Self {
+        self.processes
+            .set_frontends
             .extend(settings.iter().map(ToString::to_string));
         self
     }
@@ -110,6 +138,10 @@ impl Builder {
     pub(crate) fn spawn(self) -> Processes {
         let mut processes = self.processes;
         for node in 0..processes.nodes.len() {
+            if self.is_combined {
+                processes.run_combined(node);
+                continue;
+            }
             let args = (self.bootstraps && node == 0).then_some("--bootstrap");
             processes.run_with(node, args.as_slice());
         }

@@ -183,6 +183,16 @@ impl Processes {
         self.gcache(&name, (at, node), &self.env, &args)
     }
 
+    /// Starts a node as `gcache serve`, with its default data directory.
+    pub(super) fn run_combined(&mut self, node: usize) {
+        let (name, at) = (name(node), self.hosts[node]);
+        let host = at.to_string();
+        let mut args = vec!["serve", "--id", &name, "--host", &host];
+        args.extend(["--origin", &self.origin]);
+        args.extend(settings(&self.set_nodes));
+        self.nodes[node] = Some(self.gcache(&name, (at, node), &self.env, &args));
+    }
+
     /// Starts a process in the place of a node: with these arguments and what all processes are told.
     pub(crate) fn run_as(&mut self, node: usize, env: &[(&str, &str)], args: &[&str]) {
         let process = self.gcache(&name(node), (self.hosts[node], node), env, args);

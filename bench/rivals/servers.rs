@@ -65,11 +65,7 @@ pub(crate) fn gcache(place: &Place, nodes: usize, origin: &str) -> Builder {
 
 /// Starts a cluster and applies `groups`. Returns once the ring is balanced and every frontend is ready.
 pub(crate) async fn serve(builder: Builder, groups: &str) -> anyhow::Result<Processes> {
-    prepare(builder.spawn(), groups).await
-}
-
-/// As [`serve`], for a cluster whose processes have been started.
-pub(crate) async fn prepare(cluster: Processes, groups: &str) -> anyhow::Result<Processes> {
+    let cluster = builder.spawn();
     cluster.write("groups.toml", groups);
     let starting = async {
         cluster.until_balanced().await;

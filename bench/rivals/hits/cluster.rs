@@ -1,4 +1,4 @@
-//! Starts a gcache cluster in front of PostgreSQL, warms its cache and reads its metrics.
+//! Configures a gcache cluster in front of PostgreSQL, warms its cache and reads its metrics.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use crate::servers::{self};
 use crate::testkit::address::{ADMIN, HTTP, RESP};
 use crate::testkit::http::{get_text, try_ask};
 use crate::testkit::metrics;
-use crate::testkit::processes::{Processes, name};
+use crate::testkit::processes::Processes;
 use crate::testkit::resp::ENABLE;
 use crate::testkit::wait::until;
 
@@ -61,7 +61,7 @@ impl Shape {
     };
 }
 
-pub(super) struct Cluster {
+pub(super) struct Deployment {
     pub(super) processes: Processes,
     pub(super) id: String,
     pub(super) shape: Shape,
@@ -80,45 +80,12 @@ fn groups(dataset: Dataset, has_near_cache: bool) -> String {
     servers::GROUPS.replace("table = 'rows'", &table) + &format!("near_cache = {has_near_cache}\n")
 }
 
-/// Starts the processes of a cluster.
-async fn spawn(mut processes: Processes, shape: Shape) -> Processes {
-    if shape.has_mtls {
-        processes.must(&["certs", "new", "certs"]).await;
-        processes.set_nodes.push("tls.bundle=certs/node.pem".into());
-        processes
-            .set_frontends
-            .push("tls.bundle=certs/frontend.pem".into());
-        processes.bundle = Some("certs/operator.pem");
-    }
-    if shape.frontends == 0 {
-        let (host, origin) = (processes.hosts[0].to_string(), processes.origin.clone());
-        processes.set.append(&mut processes.set_nodes);
-        processes.run_as(
-            0,
-            &[],
-            &[
-                "serve",
-                "--id",
-                &name(0),
-                "--host",
-                &host,
-                "--origin",
-                &origin,
-            ],
-        );
-    } else {
-        processes.run_all();
-        (0..shape.frontends).for_each(|_| processes.front());
-    }
-    processes
-}
-
 fn address(processes: &Processes, port: u16) -> SocketAddr {
     let first = processes.all_http().first().copied();
     SocketAddr::new(first.unwrap_or_else(|| processes.grpc(0)).ip(), port)
 }
 
-impl Cluster {
+impl Deployment {
     /// A port of the first process that serves clients.
     pub(super) fn address(&self, port: u16) -> SocketAddr {
         address(&self.processes, port)
@@ -144,8 +111,14 @@ impl Cluster {
         } else if dataset.keys * (dataset.value_bytes + ENTRY_OVERHEAD_BYTES) > MAX_DEFAULT_BYTES {
             builder = builder.set_nodes(&[servers::AMPLE_MEMORY]);
         }
-        let processes = spawn(builder.build(), shape).await;
-        let processes = servers::prepare(processes, &groups(dataset, shape.has_near_cache)).await?;
+        if shape.has_mtls {
+            builder = builder.mtls();
+        }
+        builder = match shape.frontends {
+            0 => builder.combined(),
+            frontends => builder.frontends(frontends),
+        };
+        let processes = servers::serve(builder, &groups(dataset, shape.has_near_cache)).await?;
         let (key, _) = rows::data(dataset).rows().next().context("no rows")?;
         let path = crate::workload::path(&key);
         let first_read = || try_ask(address(&processes, HTTP), "GET", &path);

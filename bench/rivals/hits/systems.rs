@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use nix::sys::signal::Signal;
 
-use super::cluster::{Cluster, Shape};
+use super::cluster::{Deployment, Shape};
 use super::load::{self, Endpoint, Outcome, Turn};
 use super::meter::Processes;
 use super::perf;
@@ -92,7 +92,7 @@ impl Spec {
 }
 
 enum System {
-    Gcache(Box<Cluster>),
+    Gcache(Box<Deployment>),
     Peer {
         server: Server,
         _place: Place,
@@ -207,8 +207,8 @@ impl Systems {
         shape: Shape,
         workers: usize,
         dataset: Dataset,
-    ) -> anyhow::Result<Cluster> {
-        Cluster::start(&self.place, shape, workers, self.postgres.url(), dataset).await
+    ) -> anyhow::Result<Deployment> {
+        Deployment::start(&self.place, shape, workers, self.postgres.url(), dataset).await
     }
 
     async fn start(&mut self, spec: Spec) -> anyhow::Result<System> {

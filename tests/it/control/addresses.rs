@@ -140,7 +140,7 @@ async fn a_cluster_with_mtls_runs_and_restarts_behind_forwarded_ports() {
         sql: "create table t (k int primary key, v text); insert into t select generate_series(1, 12), 'old'",
         ..Options::default()
     });
-    let mut cluster = with_bundles().await;
+    let mut cluster = with_bundles();
     cluster.origin = origin_url(&[&postgres]);
     // The checker would hide a lost invalidation.
     cluster.set = vec!["changes.checks_per_second=0".into()];

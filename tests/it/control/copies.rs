@@ -12,9 +12,7 @@ use crate::testkit::wait::until;
 
 /// Three nodes and a frontend, which serve `scores` with two copies.
 async fn serving() -> Grown {
-    let mut grown = Grown::new(3);
-    grown.run_all();
-    grown.front();
+    let grown = Grown::start(3, 1).await;
     shared_out(&grown, 3).await;
     apply(&grown, 2).await;
     grown.ready(0).await;

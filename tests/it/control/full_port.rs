@@ -95,7 +95,7 @@ async fn surplus_pipelines_are_refused_and_closed_and_the_cluster_fails_over() {
 
 #[tokio::test]
 async fn a_full_port_with_tls_admits_nodes_and_operators() {
-    let mut grown = with_bundles().await;
+    let mut grown = with_bundles();
     overfill(&mut grown).await;
     fail_over(&mut grown).await;
 }

@@ -3,13 +3,13 @@
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
+use crate::harness::fronted::server;
 use crate::harness::grown::Grown;
 use crate::harness::load::Load;
 use crate::harness::metrics::sum;
 use crate::harness::setup::{ROWS, Setup, group, value};
 use crate::harness::versions::{Versions, rows};
 use crate::testkit::http::Answer;
-use crate::testkit::postgres::Postgres;
 use crate::testkit::wait::until;
 
 /// Three nodes and a frontend, which serve `scores`, with these settings besides.
@@ -277,14 +277,8 @@ async fn who_is_ended_while_it_leaves_costs_no_read_and_what_it_had_sent_is_kept
 
 #[tokio::test]
 async fn what_was_deleted_stays_deleted_while_partitions_move_to_and_fro() {
-    let folder = tempfile::tempdir().expect("the machine has room for files");
-    let postgres = Postgres::start(folder.path(), &[], None);
-    postgres.sql(&rows());
-    let mut grown = Grown::new(3);
-    grown.origin = postgres.url().to_owned();
-    grown.run_all();
-    grown.front();
-    grown.front();
+    let (_folder, postgres) = server(&rows(), &[], None);
+    let mut grown = Grown::start_over(postgres.url(), 3, 2).await;
     shared_out(&grown, 3).await;
     let versions = Versions::over(&grown, &postgres).await;
     versions.go_on_for(3).await;

@@ -8,6 +8,7 @@ use crate::control::moves::{ask_for_all, fill, shared_out};
 use crate::harness::grown::Grown;
 use crate::harness::metrics::sum;
 use crate::harness::setup::{ROWS, group};
+use crate::testkit::builder::Builder;
 use crate::testkit::http::ask;
 use crate::testkit::wait::until;
 
@@ -27,14 +28,8 @@ const BROKEN: [&str; 5] = [
 ];
 
 /// Three nodes and a frontend that use mTLS. None is started.
-pub(super) async fn with_bundles() -> Grown {
-    let mut grown = Grown::new(3);
-    let made = grown.operate(&["certs", "new", "certs"]).await;
-    assert_eq!(made.code, Some(0), "{}", made.stderr);
-    grown.set_nodes = vec!["tls.bundle=certs/node.pem".into()];
-    grown.set_frontends = vec!["tls.bundle=certs/frontend.pem".into()];
-    grown.bundle = Some("certs/operator.pem");
-    grown
+pub(super) fn with_bundles() -> Grown {
+    Grown::build(Builder::new(3).mtls())
 }
 
 /// Starts the nodes that are not running and a frontend, which serve `scores` with two copies.
@@ -86,7 +81,7 @@ fn breaks(grown: &Grown) -> [(&'static str, usize); 5] {
 #[tokio::test]
 async fn no_stream_breaks_when_the_certificate_of_either_end_expires() {
     const CHANGED: usize = 100;
-    let mut grown = with_bundles().await;
+    let mut grown = with_bundles();
     // The frontend fills the port, which must not prevent the replacement of its pipelines.
     grown.set_nodes.push("node.max_connections=1".into());
     grown.set_frontends.push("process.workers=2".into());
@@ -127,7 +122,7 @@ async fn no_stream_breaks_when_the_certificate_of_either_end_expires() {
 async fn a_transfer_that_outlasts_a_certificate_is_completed() {
     /// Enough for a third of them to take more than ten seconds at the lowest rate, to two receivers.
     const BIG_ROWS: usize = 560;
-    let mut grown = with_bundles().await;
+    let mut grown = with_bundles();
     let settings = [SHORT, "transfer.max_rate=64KiB", "node.leave_timeout=60s"];
     grown.set_nodes.extend(settings.map(String::from));
     let value = "v".repeat(8 << 10);

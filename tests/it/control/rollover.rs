@@ -8,9 +8,10 @@ use std::time::Duration;
 use nix::sys::signal::Signal::SIGTERM;
 use tokio::sync::oneshot;
 
+use crate::harness::fronted::server;
 use crate::harness::grown::Grown;
 use crate::harness::versions::{Versions, rows};
-use crate::testkit::postgres::Postgres;
+use crate::testkit::builder::Builder;
 use crate::testkit::process::Process;
 use crate::testkit::wait::{in_time, pause};
 
@@ -51,16 +52,9 @@ async fn stop(mut processes: Vec<Process>) -> Vec<Process> {
 async fn all_voters_are_replaced_within_seconds_and_no_read_fails() {
     let rollovers = std::env::var("GCACHE_ROLLOVERS").ok();
     let rollovers = rollovers.and_then(|count| count.parse().ok());
-    let folder = tempfile::tempdir().expect("the machine has room for files");
-    let postgres = Postgres::start(folder.path(), &[], None);
-    postgres.sql(&rows());
-    let mut grown = Grown::new(NODES);
-    grown.origin = postgres.url().to_owned();
-    grown.set_nodes = vec!["node.leave_on_term=true".into()];
-    grown.run_all();
-    grown.front();
-    grown.front();
-    grown.complete(NODES).await;
+    let (_folder, postgres) = server(&rows(), &[], None);
+    let builder = Builder::new(NODES).frontends(2).origin(postgres.url());
+    let mut grown = Grown::start_with(builder.set_nodes(&["node.leave_on_term=true"])).await;
     let versions = Versions::over(&grown, &postgres).await;
     for _ in 0..rollovers.unwrap_or(ROLLOVERS) {
         versions.go_on_for(1).await;

@@ -8,10 +8,10 @@ use gcache::topology::commands::COMMAND_VERSION;
 use nix::sys::signal::Signal::SIGTERM;
 use tokio::time::Instant;
 
+use crate::harness::fronted::server;
 use crate::harness::grown::Grown;
 use crate::harness::setup::group;
 use crate::harness::versions::{Versions, rows};
-use crate::testkit::postgres::Postgres;
 use crate::testkit::process::{GCACHE, OLDEST_RELEASE, PREVIOUS_RELEASE, release_executable};
 use crate::testkit::wait::until;
 
@@ -124,9 +124,7 @@ async fn the_previous_release_and_this_one_go_forth_and_back_under_load_until_it
 async fn upgrade_from(commit: &str, version: u32) {
     let up_to = format!("up to {version}");
     let (old, new) = (release_executable(commit), PathBuf::from(GCACHE));
-    let folder = tempfile::tempdir().expect("the machine has room for files");
-    let postgres = Postgres::start(folder.path(), &[], None);
-    postgres.sql(&rows());
+    let (_folder, postgres) = server(&rows(), &[], None);
     let mut grown = Grown::new(3);
     grown.origin = postgres.url().to_owned();
     grown.executable.clone_from(&old);

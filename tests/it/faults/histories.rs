@@ -13,6 +13,7 @@ use nix::sys::signal::Signal;
 use tempfile::TempDir;
 
 use super::members::{has_status, owns_partitions};
+use crate::harness::fronted::server;
 use crate::harness::grown::Grown;
 use crate::harness::setup::group;
 use crate::harness::versions::{RESET_GROUP, Versions, rows};
@@ -81,9 +82,7 @@ impl Stage {
     /// With groups of so many copies.
     async fn set(copies: u8) -> Self {
         let mut grown = Grown::apart(NODES + 1, 2);
-        let folder = tempfile::tempdir().expect("the machine has room for files");
-        let postgres = Postgres::start(folder.path(), &["listen_addresses=*"], None);
-        postgres.sql(&rows());
+        let (folder, postgres) = server(&rows(), &["listen_addresses=*"], None);
         grown.origin = postgres.url().replace("127.0.0.1", &HUB.to_string());
         for node in 0..NODES {
             grown.run(node);

@@ -5,11 +5,12 @@ use nix::sys::signal::Signal;
 
 use crate::harness::claims::claims;
 use crate::harness::cluster::Cluster;
+use crate::harness::fronted::server;
 use crate::harness::grown::Grown;
 use crate::harness::setup::Setup;
 use crate::harness::versions::{Versions, rows};
+use crate::testkit::builder::Builder;
 use crate::testkit::http::{Connection, ask};
-use crate::testkit::postgres::Postgres;
 use crate::testkit::resp;
 use crate::testkit::wait::{until, until_in};
 
@@ -99,17 +100,9 @@ async fn are_hot(versions: &Versions) {
 
 #[tokio::test]
 async fn what_was_deleted_stays_deleted_while_hot_keys_move_and_their_owners_die() {
-    let folder = tempfile::tempdir().expect("the machine has room for files");
-    let postgres = Postgres::start(folder.path(), &[], None);
-    postgres.sql(&rows());
-    let mut grown = Grown::new(3);
-    grown.set = vec![HOT.to_owned()];
-    grown.set_frontends.push(resp::ENABLE.into());
-    grown.origin = postgres.url().to_owned();
-    grown.run_all();
-    grown.front();
-    grown.front();
-    grown.complete(3).await;
+    let (_folder, postgres) = server(&rows(), &[], None);
+    let builder = Builder::new(3).frontends(2).origin(postgres.url());
+    let mut grown = Grown::start_with(builder.set(&[HOT]).set_frontends(&[resp::ENABLE])).await;
     let versions = Versions::over(&grown, &postgres).await.with_resp(&grown);
     are_hot(&versions).await;
     let fourth = grown.another();

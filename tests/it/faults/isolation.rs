@@ -6,10 +6,12 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
+use crate::harness::fronted::server;
 use crate::harness::grown::Grown;
 use crate::harness::metrics::sum;
 use crate::harness::setup::group;
 use crate::harness::versions::rows;
+use crate::testkit::builder::Builder;
 use crate::testkit::http::{ask, ask_raw, get, request};
 use crate::testkit::postgres::Postgres;
 use crate::testkit::wait::until;
@@ -18,15 +20,10 @@ const ISOLATED: &str = "frontend is isolated";
 
 /// Three nodes and one frontend with this `frontend.deadline`, in front of a PostgreSQL server.
 async fn start(deadline: &str) -> (TempDir, Postgres, Grown) {
-    let folder = tempfile::tempdir().expect("the machine has room for files");
-    let postgres = Postgres::start(folder.path(), &[], None);
-    postgres.sql(&rows());
-    let mut grown = Grown::new(3);
-    grown.origin = postgres.url().to_owned();
-    grown.set_frontends = vec![format!("frontend.deadline={deadline}")];
-    (0..3).for_each(|node| grown.run(node));
-    grown.front();
-    grown.complete(3).await;
+    let (folder, postgres) = server(&rows(), &[], None);
+    let builder = Builder::new(3).frontends(1).origin(postgres.url());
+    let deadline = format!("frontend.deadline={deadline}");
+    let grown = Grown::start_with(builder.set_frontends(&[deadline])).await;
     grown.apply(&group("scores", "ttl = '60s'")).await;
     for node in 0..3 {
         grown.applies(node, "scores", 1).await;

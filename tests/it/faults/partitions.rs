@@ -9,12 +9,15 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
 
+use crate::harness::fronted::server;
 use crate::harness::grown::Grown;
 use crate::harness::load::Load;
 use crate::harness::metrics::sum;
 use crate::harness::setup::group;
 use crate::harness::versions::{Versions, rows};
+use crate::testkit::builder::Builder;
 use crate::testkit::network::HUB;
+use crate::testkit::place::Place;
 use crate::testkit::postgres::Postgres;
 use crate::testkit::process::Ended;
 use crate::testkit::wait::until;
@@ -28,20 +31,12 @@ struct Parted {
 
 impl Parted {
     async fn start(frontends: usize, rows: &str) -> Self {
-        let mut grown = Grown::apart(3, frontends);
-        let folder = tempfile::tempdir().expect("the machine has room for files");
-        let postgres = Postgres::start(folder.path(), &["listen_addresses=*"], None);
-        postgres.sql(rows);
-        grown.origin = postgres.url().replace("127.0.0.1", &HUB.to_string());
-        grown.run_all();
-        for _ in 0..frontends {
-            grown.front();
-        }
-        grown.complete(3).await;
+        let builder = Builder::at(Place::apart(3, frontends), 3, None).frontends(frontends);
+        let (folder, postgres) = server(rows, &["listen_addresses=*"], None);
+        let origin = postgres.url().replace("127.0.0.1", &HUB.to_string());
+        let grown = Grown::start_with(builder.origin(&origin)).await;
         grown.apply(&group("scores", "ttl = '60s'")).await;
-        for frontend in 0..frontends {
-            grown.ready(frontend).await;
-        }
+        grown.frontends_ready().await;
         Self {
             grown,
             postgres,
@@ -239,10 +234,7 @@ async fn of_all_frontends_without_a_database_only_one_that_is_cut_off_is_unready
 
 #[tokio::test]
 async fn a_frontend_that_is_cut_off_with_two_of_six_nodes_fails_no_read() {
-    let mut grown = Grown::apart(6, 1);
-    grown.run_all();
-    grown.front();
-    grown.complete(6).await;
+    let grown = Grown::start_with(Builder::at(Place::apart(6, 1), 6, None).frontends(1)).await;
     grown.apply(&group("scores", "ttl = '60s'")).await;
     grown.ready(0).await;
     let load = Load::start(&[grown.http(0)]);

@@ -30,10 +30,20 @@ impl DerefMut for Grown {
 impl Grown {
     /// The files for this many nodes, none of which is started.
     pub(crate) fn new(nodes: usize) -> Self {
-        Self(with_rows(Builder::new(nodes)).build())
+        Self::build(Builder::new(nodes))
     }
 
-    /// The same, with one DNS name for the seeds. It has no address before [`Processes::resolve`].
+    /// Writes the default rows, and starts nothing.
+    pub(crate) fn build(builder: Builder) -> Self {
+        Self(with_rows(builder).build())
+    }
+
+    /// Writes the default rows, and [starts](Builder::start) the cluster.
+    pub(crate) async fn start_with(builder: Builder) -> Self {
+        Self(with_rows(builder).start().await)
+    }
+
+    /// As [`Self::new`], with one DNS name for the seeds. It has no address before [`Processes::resolve`].
     pub(crate) fn named(nodes: usize) -> Self {
         let mut grown = Self::new(nodes);
         grown.seeds = Seeds::Name("nodes.test");
@@ -44,7 +54,7 @@ impl Grown {
     /// The same, where each process has a host of its own in a network that can be cut. The thread that
     /// calls it is at home there from now on, and so is what it starts.
     pub(crate) fn apart(nodes: usize, frontends: usize) -> Self {
-        Self(with_rows(Builder::at(Place::apart(nodes, frontends), nodes, None)).build())
+        Self::build(Builder::at(Place::apart(nodes, frontends), nodes, None))
     }
 
     /// This many nodes and frontends, which are one cluster, and ready.
@@ -54,8 +64,7 @@ impl Grown {
 
     /// The same, where the nodes load from `origin`.
     pub(crate) async fn start_over(origin: &str, nodes: usize, frontends: usize) -> Self {
-        let builder = Builder::new(nodes).frontends(frontends).origin(origin);
-        Self(with_rows(builder).start().await)
+        Self::start_with(Builder::new(nodes).frontends(frontends).origin(origin)).await
     }
 
     /// The links of a cluster that was made [`apart`](Self::apart).

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::fixture::{Fixture, HOLDER, LONG_TIMEOUTS, is_local, near_group, plain_group, settings};
+use super::fixture::{Fixture, HOLDER, LONG_TIMEOUTS, is_local, near_group, plain_group};
 use crate::harness::claims::claims;
 use crate::harness::grown::Grown;
+use crate::testkit::builder::Builder;
 use crate::testkit::http::{Connection, ask_raw, get, request};
 use crate::testkit::resp::{self, Client, Reply};
 use crate::testkit::wait::{until, until_every};
@@ -25,18 +26,12 @@ const CERTIFICATE_EXPIRY: Duration = Duration::from_secs(11);
 
 #[tokio::test]
 async fn frontends_serve_entries_locally_until_they_expire() {
-    let mut cluster = Grown::new(1);
-    let created = cluster.operate(&["certs", "new", "certs"]).await;
-    assert_eq!(created.code, Some(0), "{created:?}");
-    cluster.bundle = Some("certs/operator.pem");
-    cluster.set = settings(&[&LONG_TIMEOUTS[..], &["tls.lifetime=10s"]].concat());
-    cluster.set_nodes = settings(&["tls.bundle=certs/node.pem"]);
-    cluster.set_frontends = settings(&[
-        "tls.bundle=certs/frontend.pem",
-        "process.workers=2",
-        resp::ENABLE,
-        "resp.deadline=1m",
-    ]);
+    let builder = Builder::new(1)
+        .mtls()
+        .set(&LONG_TIMEOUTS)
+        .set(&["tls.lifetime=10s"])
+        .set_frontends(&["process.workers=2", resp::ENABLE, "resp.deadline=1m"]);
+    let cluster = Grown::build(builder);
     let groups = [
         near_group("rows"),
         near_group("renewed"),

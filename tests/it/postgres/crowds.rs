@@ -6,6 +6,7 @@ use tokio::time::Instant;
 use crate::harness::fronted::{query, server};
 use crate::harness::grown::Grown;
 use crate::harness::metrics::sum;
+use crate::testkit::builder::Builder;
 use crate::testkit::http::{ask_raw, request};
 
 /// A row of this length for any key.
@@ -17,19 +18,14 @@ const RESIDENT_MAX: f64 = (200 << 20) as f64;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_requests_for_a_thousand_long_rows_leave_memory_and_other_groups_alone() {
     let (_folder, postgres) = server("", &[], None);
-    let mut grown = Grown::new(3);
-    grown.origin = postgres.url().into();
-    // On a busy machine, PostgreSQL needs more than the default timeouts to generate the rows.
-    grown.set_nodes = vec![
-        "node.memory=64MiB".into(),
-        "origin.timeout=50s".into(),
-        "node.miss_queue_timeout=50s".into(),
-    ];
-    grown.set_frontends = vec!["frontend.deadline=1m".into()];
-    (0..3).for_each(|node| grown.run(node));
-    grown.front();
-    grown.complete(3).await;
-    grown.ready(0).await;
+    let builder = Builder::new(3)
+        .frontends(1)
+        .origin(postgres.url())
+        .set_nodes(&["node.memory=64MiB"])
+        // On a busy machine, PostgreSQL needs more than the default timeouts to generate the rows.
+        .set_nodes(&["origin.timeout=50s", "node.miss_queue_timeout=50s"])
+        .set_frontends(&["frontend.deadline=1m"]);
+    let grown = Grown::start_with(builder).await;
     let long = format!("SELECT k, repeat('v', {ROW_BYTES}) FROM unnest($1) k");
     let groups =
         query("long", "text", &long) + &query("short", "text", "SELECT k, k FROM unnest($1) k");
@@ -85,16 +81,14 @@ async fn two_requests_for_a_thousand_long_rows_leave_memory_and_other_groups_alo
 #[tokio::test]
 async fn a_crowd_of_values_that_are_longer_than_all_that_may_wait_is_served() {
     let (_folder, postgres) = server("", &[], None);
-    let mut grown = Grown::new(1);
-    grown.origin = postgres.url().into();
-    grown.set_nodes = vec!["node.memory=64MiB".into(), "node.max_unsent=8MiB".into()];
-    // On a busy machine, PostgreSQL needs more than the default five seconds to generate 96 MB.
-    grown.set_nodes.push("origin.timeout=50s".into());
-    grown.set_frontends = vec!["frontend.deadline=1m".into()];
-    grown.run(0);
-    grown.front();
-    grown.complete(1).await;
-    grown.ready(0).await;
+    let builder = Builder::new(1)
+        .frontends(1)
+        .origin(postgres.url())
+        .set_nodes(&["node.memory=64MiB", "node.max_unsent=8MiB"])
+        // On a busy machine, PostgreSQL needs more than the default five seconds to generate 96 MB.
+        .set_nodes(&["origin.timeout=50s"])
+        .set_frontends(&["frontend.deadline=1m"]);
+    let grown = Grown::start_with(builder).await;
     let long = "SELECT k, repeat('v', 3000000) FROM unnest($1) k";
     let groups = query("long", "text", long) + "max_value_bytes = '4MiB'\n";
     grown.apply(&groups).await;

@@ -169,11 +169,7 @@ async fn a_rejected_invalidation_still_removes_an_entry_from_before_a_type_chang
 #[tokio::test]
 async fn every_node_accepts_invalidations_of_the_new_type_after_a_type_change() {
     let (_folder, postgres) = server(SQL, &[], None);
-    let mut grown = Grown::new(3);
-    grown.origin = postgres.url().into();
-    (0..3).for_each(|node| grown.run(node));
-    grown.front();
-    grown.complete(3).await;
+    let grown = Grown::start_over(postgres.url(), 3, 1).await;
     grown.apply(&table("numbers", "t", "n", "v")).await;
     grown.ready(0).await;
     let http = grown.http(0);

@@ -8,6 +8,7 @@ use crate::harness::grown::Grown;
 use crate::harness::load::Load;
 use crate::harness::metrics;
 use crate::harness::setup::group;
+use crate::testkit::builder::Builder;
 use crate::testkit::process::Process;
 use crate::testkit::wait::{until, until_in};
 
@@ -18,18 +19,9 @@ const SHORT: &str = "tls.lifetime=10s";
 const RENEWALS: f64 = 3.0;
 
 /// The files of a cluster whose processes have bundles.
-async fn bundled(nodes: usize, more: &[&str]) -> Grown {
-    let mut grown = Grown::new(nodes);
-    let made = grown.operate(&["certs", "new", "certs"]).await;
-    assert_eq!(made.code, Some(0), "{}", made.stderr);
-    let own = |role: &str| {
-        let bundle = format!("tls.bundle=certs/{role}.pem");
-        let more = more.iter().map(|set| (*set).to_owned());
-        more.chain([bundle]).collect::<Vec<_>>()
-    };
-    (grown.set_nodes, grown.set_frontends) = (own("node"), own("frontend"));
-    grown.bundle = Some("certs/operator.pem");
-    grown
+fn bundled(nodes: usize, more: &[&str]) -> Grown {
+    let builder = Builder::new(nodes).set_nodes(more).set_frontends(more);
+    Grown::build(builder.mtls())
 }
 
 /// Runs its nodes and this many frontends until they serve `scores`.
@@ -56,7 +48,7 @@ async fn refused(grown: &Grown, node: usize, port: &str, reason: &str) -> f64 {
 
 #[tokio::test]
 async fn a_cluster_that_requires_tls_renews_its_certificates_and_loses_no_read() {
-    let mut grown = bundled(3, &[SHORT]).await;
+    let mut grown = bundled(3, &[SHORT]);
     serve(&mut grown, 2).await;
     let connects = async || {
         let admin = grown.frontend_admin(0);
@@ -169,7 +161,7 @@ async fn roll(grown: &mut Grown, mode: &str) {
 
 #[tokio::test]
 async fn a_cluster_goes_from_plain_text_to_tls_under_load() {
-    let mut grown = bundled(3, &["tls.mode=off"]).await;
+    let mut grown = bundled(3, &["tls.mode=off"]);
     grown.bundle = None;
     serve(&mut grown, 2).await;
     roll(&mut grown, "migrate").await;
@@ -202,7 +194,7 @@ async fn took_over(process: &Process, times: usize) {
 #[tokio::test]
 async fn authorities_are_replaced_while_the_cluster_serves() {
     // Renewed seldom, and looked after often enough for a test.
-    let mut grown = bundled(3, &["tls.lifetime=1m"]).await;
+    let mut grown = bundled(3, &["tls.lifetime=1m"]);
     serve(&mut grown, 2).await;
     let old = std::fs::read_to_string(grown.folder().join("certs/operator.pem")).unwrap();
     grown.write("old.pem", &old);
@@ -232,7 +224,7 @@ async fn authorities_are_replaced_while_the_cluster_serves() {
 
 #[tokio::test]
 async fn processes_have_certificates_of_another_authority_and_read_them_again() {
-    let mut grown = bundled(1, &[]).await;
+    let mut grown = bundled(1, &[]);
     let issue = async |grown: &Grown, role: &str, name: &str| {
         let bundle = format!("certs/{role}.pem");
         let made = grown

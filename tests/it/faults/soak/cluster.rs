@@ -14,18 +14,16 @@ use super::plan::{FRONTENDS, Features, JOINER, NODES, PLAIN_FRONTEND, Plan};
 use super::report::{Kind, Report, Violation};
 use super::resources::Monitor;
 use crate::harness::grown::Grown;
+use crate::testkit::builder::Builder;
 use crate::testkit::process::Process;
 use crate::testkit::resp;
-
-/// The operator's mTLS bundle, relative to the cluster's folder.
-pub(super) const OPERATOR_BUNDLE: &str = "certs/operator.pem";
 
 /// The data directory of the node that joins and leaves.
 const JOINER_DATA: &str = "joiner";
 
 const NEAR_CACHE: &str = "hot.max_age=500ms";
 
-pub(super) struct Cluster {
+pub(super) struct MonitoredCluster {
     pub(super) monitor: Monitor,
     pub(super) grown: Grown,
     pub(super) database: Database,
@@ -33,13 +31,11 @@ pub(super) struct Cluster {
     report: Arc<Report>,
 }
 
-impl Cluster {
+impl MonitoredCluster {
     /// Returns once every frontend serves the plan's groups.
     pub(super) async fn start(plan: &Plan, report: &Arc<Report>) -> Self {
         let database = Database::start(plan).await;
-        let mut grown = Grown::new(NODES + 1);
-        grown.must(&["certs", "new", "certs"]).await;
-        configure(&mut grown, plan.features);
+        let mut grown = Grown::build(configure(plan.features));
         for node in 0..NODES {
             run_node(&mut grown, node, plan.features, &database);
         }
@@ -60,9 +56,7 @@ impl Cluster {
             .iter()
             .map(|group| group.definition(plan.features.copies));
         grown.apply(&groups.collect::<String>()).await;
-        for frontend in 0..FRONTENDS {
-            grown.ready(frontend).await;
-        }
+        grown.frontends_ready().await;
         let monitor = Monitor::start(report, grown.folder(), database.addresses());
         for node in 0..NODES {
             monitor.watch(grown.process(node), Role::Node);
@@ -138,23 +132,15 @@ impl Cluster {
     }
 }
 
-fn configure(grown: &mut Grown, features: Features) {
-    grown.bundle = Some(OPERATOR_BUNDLE);
-    // Memory and descriptors grow with the number of workers, which must not depend on the machine.
-    grown.set = vec!["process.workers=2".into()];
-    if features.short_certificates {
-        grown.set.push("tls.lifetime=20s".into());
-    }
-    grown.set_frontends = vec![
-        "tls.bundle=certs/frontend.pem".into(),
+fn configure(features: Features) -> Builder {
+    let frontends = [
         format!("frontend.max_unread={MAX_UNREAD_MIB}MiB"),
         format!("hot.memory={NEAR_CACHE_MIB}MiB"),
         resp::ENABLE.into(),
         // Long enough for the slow queries.
         format!("resp.deadline={}s", LOAD_TIMEOUT.as_secs()),
     ];
-    let mut nodes = vec![
-        "tls.bundle=certs/node.pem".into(),
+    let nodes = [
         format!("node.memory={NODE_MEMORY_MIB}MiB"),
         format!("node.max_unsent={MAX_UNSENT_MIB}MiB"),
         format!("origin.timeout={}s", LOAD_TIMEOUT.as_secs()),
@@ -162,10 +148,20 @@ fn configure(grown: &mut Grown, features: Features) {
         "origin.max_concurrent_loads=2".into(),
         "origin.max_lifetime=45s".into(),
     ];
-    if features.near_cache {
-        nodes.push(NEAR_CACHE.into());
-    }
-    grown.set_nodes = nodes;
+    Builder::new(NODES + 1)
+        .mtls()
+        // Memory and descriptors grow with the number of workers, which must not depend on the machine.
+        .set(&["process.workers=2"])
+        .set(
+            features
+                .short_certificates
+                .then_some("tls.lifetime=20s")
+                .as_slice(),
+        )
+        .set_frontends(&frontends)
+        .set_nodes(&nodes)
+        .set_nodes(features.near_cache.then_some(NEAR_CACHE).as_slice())
+        .data_dir(JOINER, JOINER_DATA)
 }
 
 fn run_node(grown: &mut Grown, node: usize, features: Features, database: &Database) {
@@ -178,7 +174,6 @@ fn run_node(grown: &mut Grown, node: usize, features: Features, database: &Datab
         settings.push(format!("origin.replicas={urls}"));
     }
     if node == JOINER {
-        grown.data[node] = grown.folder().join(JOINER_DATA);
         settings.push("node.leave_on_term=true".to_owned());
     }
     let args: Vec<&str> = settings

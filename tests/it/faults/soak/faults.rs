@@ -7,7 +7,7 @@ use std::time::Duration;
 use gcache::topology::model::member::MemberStatus;
 
 use super::super::members::{has_status, owns_partitions, remove};
-use super::cluster::Cluster;
+use super::cluster::MonitoredCluster;
 use super::plan::{Fault, JOINER};
 use super::report::{Counts, Report};
 use crate::testkit::wait::until_every;
@@ -18,7 +18,7 @@ const RECOVERY_INVALIDATIONS: u64 = 10;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-pub(super) async fn inject(fault: Fault, cluster: &mut Cluster, report: &Report) {
+pub(super) async fn inject(fault: Fault, cluster: &mut MonitoredCluster, report: &Report) {
     report.log(&format!("{fault:?}"));
     match fault {
         Fault::Join => {
@@ -48,7 +48,7 @@ pub(super) async fn inject(fault: Fault, cluster: &mut Cluster, report: &Report)
     report.count(|counts| counts.faults += 1);
 }
 
-async fn start_after_failover(cluster: &mut Cluster, node: usize) {
+async fn start_after_failover(cluster: &mut MonitoredCluster, node: usize) {
     has_status(&cluster.grown, node, MemberStatus::Down).await;
     cluster.start_node(node);
     has_status(&cluster.grown, node, MemberStatus::Up).await;

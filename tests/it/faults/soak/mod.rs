@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, sleep_until};
 
-use self::cluster::Cluster;
+use self::cluster::MonitoredCluster;
 use self::plan::Plan;
 use self::report::{Kind, Report, Violation};
 use self::workload::Workload;
@@ -39,7 +39,7 @@ async fn guarantees_hold_under_mixed_load_and_faults() {
     let seconds = variable("GCACHE_SOAK_SECONDS", DEFAULT_SECONDS);
     let plan = Plan::new(seed, Duration::from_secs(seconds));
     let report = Arc::new(Report::new());
-    let mut cluster = Cluster::start(&plan, &report).await;
+    let mut cluster = MonitoredCluster::start(&plan, &report).await;
     report.log(&format!("started: {plan}"));
 
     let began = Instant::now();

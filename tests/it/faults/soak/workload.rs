@@ -10,13 +10,14 @@ use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::sleep;
 
 use super::client::{Client, Frontend, Keys, Protocol, Target};
-use super::cluster::{Cluster, OPERATOR_BUNDLE};
+use super::cluster::MonitoredCluster;
 use super::database::Writer;
 use super::groups::FIRST_SLOW_KEY;
 use super::logs;
 use super::oracle::{Invalidation, Oracle};
 use super::plan::{Calls, PLAIN_FRONTEND, Plan};
 use super::report::Report;
+use crate::testkit::builder::OPERATOR_BUNDLE;
 use crate::testkit::processes::Operator;
 
 /// The pause before an invalidation is retried.
@@ -29,7 +30,7 @@ const BURST_REQUESTS: usize = 48;
 pub(super) struct Workload(JoinSet<()>);
 
 impl Workload {
-    pub(super) fn start(plan: &Plan, cluster: &Cluster, report: &Arc<Report>) -> Self {
+    pub(super) fn start(plan: &Plan, cluster: &MonitoredCluster, report: &Arc<Report>) -> Self {
         let mut rng = Rng::with_seed(plan.seed);
         let mut tasks = JoinSet::new();
         let calls = plan.features.calls;

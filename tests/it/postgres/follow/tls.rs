@@ -1,8 +1,8 @@
 //! The stream between the reader and the nodes under mTLS.
 
 use crate::harness::followed::{Options, followed_table, is_hit, logical_server, origin_url};
-use crate::harness::grown::Grown;
 use crate::harness::metrics;
+use crate::testkit::builder::Builder;
 use crate::testkit::wait::until;
 
 #[tokio::test]
@@ -11,22 +11,14 @@ async fn changes_arrive_across_a_certificate_renewal_and_a_frontend_may_not_read
         sql: "create table t (k int primary key, v text); insert into t values (1, 'old')",
         ..Options::default()
     });
-    let mut cluster = Grown::new(1);
-    let made = cluster.operate(&["certs", "new", "certs"]).await;
-    assert_eq!(made.code, Some(0), "{}", made.stderr);
-    cluster.origin = origin_url(&[&postgres]);
-    // The checker would hide a lost invalidation.
-    cluster.set = vec!["changes.checks_per_second=0".into()];
-    cluster.set_nodes = vec![
-        "tls.bundle=certs/node.pem".into(),
-        "tls.lifetime=10s".into(),
-    ];
-    cluster.set_frontends = vec!["tls.bundle=certs/frontend.pem".into()];
-    cluster.bundle = Some("certs/operator.pem");
-    cluster.run(0);
-    cluster.front();
-    cluster.complete(1).await;
-    cluster.ready(0).await;
+    let builder = Builder::new(1)
+        .frontends(1)
+        .mtls()
+        .origin(&origin_url(&[&postgres]))
+        // The checker would hide a lost invalidation.
+        .set(&["changes.checks_per_second=0"])
+        .set_nodes(&["tls.lifetime=10s"]);
+    let mut cluster = builder.start().await;
     cluster.apply(&followed_table("t", "t", "k", "v")).await;
     cluster.tells(0, "changes: current").await;
 
