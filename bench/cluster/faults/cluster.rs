@@ -1,8 +1,6 @@
-//! The cluster that is measured, what is asked of it as an operator and a client would, and waiting for what is to
-//! come.
+//! Configures the measured cluster, and observes it as an operator and a client would.
 
 use std::net::SocketAddr;
-use std::ops::{Deref, DerefMut};
 use std::path::Path;
 use std::time::Duration;
 
@@ -26,101 +24,82 @@ const PAUSE: Duration = Duration::from_millis(10);
 /// How long one HTTP request may take.
 const REQUEST_MAX: Duration = Duration::from_secs(15);
 
-/// Its processes.
-pub(super) struct Cluster(Processes);
-
-impl Deref for Cluster {
-    type Target = Processes;
-
-    fn deref(&self) -> &Processes {
-        &self.0
-    }
+/// A cluster with a file origin, whose first three nodes are the seeds.
+pub(super) fn configure(folder: &Path, nodes: usize) -> Builder {
+    let builder = Builder::at(Place::loopback(), nodes, Some(folder));
+    let group =
+        "[groups.bench]\ntable = 'rows'\nkey_column = 'k'\nvalue_column = 'v'\nttl = '60s'\n";
+    let rows = (0..1_000).map(|n| format!("{{\"k\":\"{n}\",\"v\":\"{n}\"}}\n"));
+    builder
+        .seeds(Seeds::First(3))
+        .file("groups.toml", group)
+        .file("rows.jsonl", &rows.collect::<String>())
 }
 
-impl DerefMut for Cluster {
-    fn deref_mut(&mut self) -> &mut Processes {
-        &mut self.0
-    }
+/// What `cluster status` tells.
+fn status(cluster: &Processes) -> anyhow::Result<Value> {
+    let told = cluster.operate_blocking(&["cluster", "status", "--json"])?;
+    Ok(serde_json::from_str(&told)?)
 }
 
-impl Cluster {
-    /// So many nodes, none of which is started; the first three are the seeds.
-    pub(super) fn new(folder: &Path, nodes: usize) -> Self {
-        let builder = Builder::at(Place::loopback(), nodes, Some(folder));
-        let processes = builder.seeds(Seeds::First(3)).build();
-        let group =
-            "[groups.bench]\ntable = 'rows'\nkey_column = 'k'\nvalue_column = 'v'\nttl = '60s'\n";
-        processes.write("groups.toml", group);
-        let rows = (0..1_000).map(|n| format!("{{\"k\":\"{n}\",\"v\":\"{n}\"}}\n"));
-        processes.write("rows.jsonl", &rows.collect::<String>());
-        Self(processes)
-    }
+/// The index of the node that leads.
+pub(super) fn leader(cluster: &Processes) -> anyhow::Result<usize> {
+    let status = status(cluster)?;
+    status["leader"]
+        .as_str()
+        .and_then(index_of)
+        .context("no leader is elected")
+}
 
-    /// What `cluster status` tells.
-    fn standing(&self) -> anyhow::Result<Value> {
-        let told = self.operate_blocking(&["cluster", "status", "--json"])?;
-        Ok(serde_json::from_str(&told)?)
-    }
+/// Waits until so many members are up and own their share, and three of them vote.
+pub(super) fn complete(cluster: &Processes, nodes: usize) -> anyhow::Result<()> {
+    let fair = 4096 / nodes as u64;
+    until("the cluster is complete", || {
+        let status = status(cluster)?;
+        let members = status["members"].as_array().cloned().unwrap_or_default();
+        let is_well = |member: &Value| {
+            let owned = member["partitions"].as_u64().unwrap_or(0);
+            member["status"] == "up" && owned.abs_diff(fair) <= 1
+        };
+        let voters = members.iter().filter(|member| member["role"] != "learner");
+        let is_complete = members.len() == nodes
+            && members.iter().all(is_well)
+            && voters.count() == nodes.min(3)
+            && status["quorum"] == true;
+        if !is_complete {
+            bail!("{status}");
+        }
+        Ok(())
+    })
+}
 
-    /// The index of the node that leads.
-    pub(super) fn leader(&self) -> anyhow::Result<usize> {
-        let status = self.standing()?;
-        status["leader"]
-            .as_str()
-            .and_then(index_of)
-            .context("no leader is elected")
-    }
+/// Waits until a frontend answers for the group.
+pub(super) fn serves(cluster: &Processes, frontend: usize) -> anyhow::Result<()> {
+    until("a frontend serves", || {
+        match ask(cluster.http(frontend), "GET", "/v1/bench/1")? {
+            200 => Ok(()),
+            other => bail!("{other}"),
+        }
+    })
+}
 
-    /// Waits until so many members are up and own their share, and three of them vote.
-    pub(super) fn complete(&self, nodes: usize) -> anyhow::Result<()> {
-        let fair = 4096 / nodes as u64;
-        until("the cluster is complete", || {
-            let status = self.standing()?;
-            let members = status["members"].as_array().cloned().unwrap_or_default();
-            let is_well = |member: &Value| {
-                let owned = member["partitions"].as_u64().unwrap_or(0);
-                member["status"] == "up" && owned.abs_diff(fair) <= 1
-            };
-            let voters = members.iter().filter(|member| member["role"] != "learner");
-            let is_complete = members.len() == nodes
-                && members.iter().all(is_well)
-                && voters.count() == nodes.min(3)
-                && status["quorum"] == true;
-            if !is_complete {
-                bail!("{status}");
-            }
-            Ok(())
-        })
-    }
+/// Whether a frontend has applied this epoch, or a later one.
+pub(super) fn has_epoch(cluster: &Processes, frontend: usize, epoch: u64) -> anyhow::Result<bool> {
+    let admin = cluster.frontend_admin(frontend);
+    let (_, text) = ask_blocking(admin, "GET", "/readyz?verbose", REQUEST_MAX)?;
+    let known = text.split("epoch ").nth(1);
+    let digits: String = known
+        .unwrap_or_default()
+        .chars()
+        .take_while(char::is_ascii_digit)
+        .collect();
+    Ok(digits.parse::<u64>().is_ok_and(|known| known >= epoch))
+}
 
-    /// Waits until a frontend answers for the group.
-    pub(super) fn serves(&self, frontend: usize) -> anyhow::Result<()> {
-        until("a frontend serves", || {
-            match ask(self.http(frontend), "GET", "/v1/bench/1")? {
-                200 => Ok(()),
-                other => bail!("{other}"),
-            }
-        })
-    }
-
-    /// Whether a frontend goes by this epoch, or a later one.
-    pub(super) fn goes_by(&self, frontend: usize, epoch: u64) -> anyhow::Result<bool> {
-        let admin = self.frontend_admin(frontend);
-        let (_, text) = ask_blocking(admin, "GET", "/readyz?verbose", REQUEST_MAX)?;
-        let known = text.split("epoch ").nth(1);
-        let digits: String = known
-            .unwrap_or_default()
-            .chars()
-            .take_while(char::is_ascii_digit)
-            .collect();
-        Ok(digits.parse::<u64>().is_ok_and(|known| known >= epoch))
-    }
-
-    /// The processor time that all processes have used so far.
-    pub(super) fn cpu(&self) -> Duration {
-        let all = self.nodes.iter().flatten().chain(&self.frontends);
-        all.map(Process::cpu).sum()
-    }
+/// The processor time that all processes have used so far.
+pub(super) fn cpu(cluster: &Processes) -> Duration {
+    let all = cluster.nodes.iter().flatten().chain(&cluster.frontends);
+    all.map(Process::cpu).sum()
 }
 
 /// Looks until `look` succeeds.

@@ -6,8 +6,9 @@ use anyhow::{Context, bail};
 use tempfile::TempDir;
 use tokio::time::Instant;
 
-use super::cluster::{Cluster, until};
+use super::cluster::{complete, configure, cpu, has_epoch, serves, until};
 use super::row;
+use crate::testkit::processes::Processes;
 use crate::testkit::wait::pause;
 
 /// How long they are watched at rest.
@@ -17,21 +18,18 @@ const IDLE: Duration = Duration::from_secs(20);
 const CHANGES: usize = 10;
 
 pub(crate) fn measure(nodes: usize, frontends: usize, folder: &TempDir) -> anyhow::Result<String> {
-    let mut cluster = Cluster::new(folder.path(), nodes);
-    for node in 0..nodes {
-        cluster.run(node);
-    }
-    cluster.complete(nodes)?;
+    let mut cluster = configure(folder.path(), nodes).spawn();
+    complete(&cluster, nodes)?;
     for _ in 0..frontends {
         cluster.front();
     }
     cluster.operate_blocking(&["group", "apply", "groups.toml"])?;
     for frontend in 0..frontends {
-        cluster.serves(frontend)?;
+        serves(&cluster, frontend)?;
     }
-    let (began, before) = (Instant::now(), cluster.cpu());
+    let (began, before) = (Instant::now(), cpu(&cluster));
     pause(IDLE);
-    let used = cluster.cpu().saturating_sub(before);
+    let used = cpu(&cluster).saturating_sub(before);
     let cores = used.as_secs_f64() / began.elapsed().as_secs_f64();
     let mut took = Vec::new();
     for _ in 0..CHANGES {
@@ -45,14 +43,14 @@ pub(crate) fn measure(nodes: usize, frontends: usize, folder: &TempDir) -> anyho
 }
 
 /// How long after a command began all frontends go by what it changed.
-fn told(cluster: &Cluster, frontends: usize) -> anyhow::Result<Duration> {
+fn told(cluster: &Processes, frontends: usize) -> anyhow::Result<Duration> {
     let began = Instant::now();
     let told = cluster.operate_blocking(&["group", "reset", "bench", "--json"])?;
     let told: serde_json::Value = serde_json::from_str(&told)?;
     let epoch = told["epoch"].as_u64().context("an epoch")?;
     for frontend in 0..frontends {
         until("a frontend goes by it", || {
-            if cluster.goes_by(frontend, epoch)? {
+            if has_epoch(cluster, frontend, epoch)? {
                 Ok(())
             } else {
                 bail!("not yet")

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tempfile::TempDir;
 use tokio::time::Instant;
 
-use super::cluster::Cluster;
+use super::cluster::{complete, configure};
 use super::row;
 
 /// How long it takes to become one cluster, and for a fourth to own its share.
@@ -16,16 +16,16 @@ pub(crate) fn measure(
     let (mut formed, mut joined) = (Vec::<Duration>::new(), Vec::<Duration>::new());
     for _ in 0..starts {
         let folder = folder()?;
-        let mut cluster = Cluster::new(folder.path(), 4);
+        let mut cluster = configure(folder.path(), 4).build();
         let began = Instant::now();
         for node in 0..3 {
             cluster.run(node);
         }
-        cluster.complete(3)?;
+        complete(&cluster, 3)?;
         formed.push(began.elapsed());
         let began = Instant::now();
         cluster.run(3);
-        cluster.complete(4)?;
+        complete(&cluster, 4)?;
         joined.push(began.elapsed());
     }
     Ok(row(

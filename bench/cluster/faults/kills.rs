@@ -9,8 +9,9 @@ use anyhow::{Context, bail};
 use tempfile::TempDir;
 use tokio::time::Instant;
 
-use super::cluster::{Cluster, ask, until};
+use super::cluster::{ask, complete, configure, leader, serves, until};
 use super::row;
+use crate::testkit::processes::Processes;
 use crate::testkit::wait::pause;
 
 /// Keys that are read and deleted: every node owns some.
@@ -21,14 +22,10 @@ const READ_EVERY: Duration = Duration::from_millis(2);
 
 /// What becomes of metadata writes, deletes and reads around each kill.
 pub(crate) fn measure(kills: usize, folder: &TempDir) -> anyhow::Result<String> {
-    let mut cluster = Cluster::new(folder.path(), 3);
-    for node in 0..3 {
-        cluster.run(node);
-    }
-    cluster.front();
-    cluster.complete(3)?;
+    let mut cluster = configure(folder.path(), 3).frontends(1).spawn();
+    complete(&cluster, 3)?;
     cluster.operate_blocking(&["group", "apply", "groups.toml"])?;
-    cluster.serves(0)?;
+    serves(&cluster, 0)?;
     let (mut applied, mut deleted, mut reset) = (Vec::new(), Vec::new(), Vec::new());
     let (reads, failed) = (AtomicUsize::new(0), AtomicUsize::new(0));
     let is_over = AtomicBool::new(false);
@@ -76,8 +73,8 @@ struct Took {
     reset: Option<Duration>,
 }
 
-fn one(cluster: &mut Cluster, folder: &TempDir, kill: usize) -> anyhow::Result<Took> {
-    let leader = cluster.leader()?;
+fn one(cluster: &mut Processes, folder: &TempDir, kill: usize) -> anyhow::Result<Took> {
+    let leader = leader(cluster)?;
     // Another time to live each time, so that there is something to apply.
     let groups = format!(
         "[groups.bench]\ntable = 'rows'\nkey_column = 'k'\nvalue_column = 'v'\nttl = '{}s'\n",
@@ -100,7 +97,7 @@ fn one(cluster: &mut Cluster, folder: &TempDir, kill: usize) -> anyhow::Result<T
         (applied, deleted, reset)
     });
     cluster.run(leader);
-    cluster.complete(3)?;
+    complete(cluster, 3)?;
     Ok(Took {
         applied: applied?,
         deleted: deleted?,
@@ -109,14 +106,14 @@ fn one(cluster: &mut Cluster, folder: &TempDir, kill: usize) -> anyhow::Result<T
 }
 
 /// How long after `began` a command succeeds.
-fn acknowledged(cluster: &Cluster, args: &[&str], began: Instant) -> anyhow::Result<Duration> {
+fn acknowledged(cluster: &Processes, args: &[&str], began: Instant) -> anyhow::Result<Duration> {
     until("a command is done", || cluster.operate_blocking(args))?;
     Ok(began.elapsed())
 }
 
 /// How long after `began` the groups are another revision: that is when a metadata write was accepted.
 /// The command itself returns once all nodes are known to have applied it.
-fn committed(cluster: &Cluster, began: Instant, before: u64) -> anyhow::Result<Duration> {
+fn committed(cluster: &Processes, began: Instant, before: u64) -> anyhow::Result<Duration> {
     thread::scope(|scope| {
         let applying =
             scope.spawn(|| acknowledged(cluster, &["group", "apply", "groups.toml"], began));
@@ -132,7 +129,7 @@ fn committed(cluster: &Cluster, began: Instant, before: u64) -> anyhow::Result<D
     })
 }
 
-fn revision(cluster: &Cluster) -> anyhow::Result<u64> {
+fn revision(cluster: &Processes) -> anyhow::Result<u64> {
     let told = cluster.operate_blocking(&["group", "list", "--json"])?;
     let told: serde_json::Value = serde_json::from_str(&told)?;
     told["revision"].as_u64().context("a revision")

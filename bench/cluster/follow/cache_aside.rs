@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use tokio_postgres::{Client, Statement};
 
 use super::millis;
-use super::testbed::{Cluster, Database, Options, ROWS, connect, read};
+use super::testbed::{Database, Options, ROWS, connect, read, start_cluster};
 use super::valkey;
 use super::workload::{SELECT, UPDATE, WRITES_PER_SECOND, draw_id, schedule};
 use crate::print;
@@ -51,8 +51,8 @@ pub(super) async fn measure() -> anyhow::Result<()> {
         ("gcache, `Gcache-After: now`", &[("gcache-after", "now")]),
     ] {
         let database = Database::start()?;
-        let cluster = Cluster::start(database.server.url(), Options::default()).await;
-        let http = cluster.http();
+        let cluster = start_cluster(database.server.url(), Options::default()).await;
+        let http = cluster.http(0);
         run(name, &database, Target::Gcache { http, headers }).await?;
     }
     Ok(())

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::ensure;
 use tokio::time::{Instant, sleep};
 
-use super::testbed::{Cluster, Database, Options, ROWS, connect, read};
+use super::testbed::{Database, Options, ROWS, connect, find_reader, read, start_cluster};
 use crate::print;
 use crate::testkit::http::Connection;
 use crate::testkit::metrics::sum;
@@ -30,14 +30,14 @@ pub(super) async fn measure() -> anyhow::Result<()> {
 
 async fn insert(rows: usize) -> anyhow::Result<()> {
     let database = Database::start()?;
-    let cluster = Cluster::start(database.server.url(), Options::default()).await;
+    let cluster = start_cluster(database.server.url(), Options::default()).await;
     let client = connect(database.server.url()).await?;
-    let mut frontend = Connection::open(cluster.http()).await?;
+    let mut frontend = Connection::open(cluster.http(0)).await?;
     let (reader, generation) = (
-        cluster.reader().await,
-        cluster.processes.generation("accounts").await,
+        find_reader(&cluster).await,
+        cluster.generation("accounts").await,
     );
-    let peak = || peak_bytes(cluster.processes.process(reader).id()).unwrap_or(0) as f64;
+    let peak = || peak_bytes(cluster.process(reader).id()).unwrap_or(0) as f64;
     let (peak_before, last) = (peak(), ROWS + rows - 1);
     let write = async {
         let insert =
@@ -56,7 +56,7 @@ async fn insert(rows: usize) -> anyhow::Result<()> {
     let mut write = std::pin::pin!(in_time("the transaction is applied", write));
     let mut pending = 0.0_f64;
     let delay = loop {
-        let metrics = cluster.processes.node_metrics(reader).await;
+        let metrics = cluster.node_metrics(reader).await;
         pending = pending.max(sum(&metrics, "gcache_changes_pending_bytes", &[]));
         tokio::select! {
             delay = &mut write => break delay?,
@@ -67,7 +67,7 @@ async fn insert(rows: usize) -> anyhow::Result<()> {
         "| {rows} | {:.1} | {:.1} | {} | {:.2} |\n",
         pending / MIB,
         (peak() - peak_before) / MIB,
-        cluster.processes.generation("accounts").await - generation,
+        cluster.generation("accounts").await - generation,
         delay.as_secs_f64()
     ));
     Ok(())

@@ -6,11 +6,12 @@ use anyhow::ensure;
 use tokio::time::{Instant, sleep};
 
 use super::control_stream::{ControlStream, MARKER};
-use super::testbed::{Cluster, Database, Options, connect, is_cached, read, warm};
+use super::testbed::{Database, Options, connect, is_cached, read, start_cluster, warm};
 use super::workload::write_steadily;
 use super::{millis, quantile};
 use crate::print;
 use crate::testkit::http::Connection;
+use crate::testkit::processes::Processes;
 use crate::testkit::wait::in_time;
 
 const SAMPLES: usize = 500;
@@ -23,7 +24,7 @@ const STEADY_WRITES: u32 = 200;
 
 pub(super) async fn measure() -> anyhow::Result<()> {
     let database = Database::start()?;
-    let cluster = Cluster::start(database.server.url(), Options::default()).await;
+    let cluster = start_cluster(database.server.url(), Options::default()).await;
     let mut control = ControlStream::start(&database).await?;
     print(&format!(
         "\n## Latency\n\n{SAMPLES} samples each, interleaved.\n\n| Other writes/s | ms | p50 | p99 | max |\n|---|---|---|---|---|\n"
@@ -38,7 +39,7 @@ pub(super) async fn measure() -> anyhow::Result<()> {
 async fn sample(
     writes: u32,
     database: &Database,
-    cluster: &Cluster,
+    cluster: &Processes,
     control: &mut ControlStream<'_>,
 ) -> anyhow::Result<()> {
     let mut random = fastrand::Rng::with_seed(0);
@@ -48,7 +49,7 @@ async fn sample(
     };
     let update_followed = client.prepare(&update("accounts")).await?;
     let update_control = client.prepare(&update("control")).await?;
-    let mut frontend = Connection::open(cluster.http()).await?;
+    let mut frontend = Connection::open(cluster.http(0)).await?;
     let [mut commit, mut received, mut invalidated] = [const { Vec::new() }; 3];
     let [mut plain, mut strict] = [const { Vec::new() }; 2];
     for id in 0..SAMPLES {

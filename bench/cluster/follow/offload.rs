@@ -9,7 +9,7 @@ use anyhow::{bail, ensure};
 use futures_util::future::try_join_all;
 use tokio::time::sleep;
 
-use super::testbed::{Cluster, Database, Options, connect};
+use super::testbed::{Database, Options, connect, start_cluster};
 use super::workload::{SELECT, UPDATE, schedule};
 use super::{quantile, valkey};
 use crate::print;
@@ -80,11 +80,11 @@ pub(super) async fn measure(rounds: u32) -> anyhow::Result<()> {
         settings: vec![resp::ENABLE.to_owned()],
         ..Options::default()
     };
-    let cluster = Cluster::start(followed.server.url(), options).await;
+    let cluster = start_cluster(followed.server.url(), options).await;
     let direct = (&plain, Target::Direct);
     let (valkey, gcache) = (
         (&plain, Target::Valkey(address)),
-        (&followed, Target::Gcache(cluster.processes.resp(0))),
+        (&followed, Target::Gcache(cluster.resp(0))),
     );
     let mut runs = vec![(direct, None), (gcache, None)];
     runs.extend(

@@ -11,9 +11,10 @@ use tokio::time::{Instant, sleep};
 
 use super::control_stream::{ControlStream, MARKER};
 use super::quantile;
-use super::testbed::{Cluster, Database, Options, ROWS, is_cached, warm};
+use super::testbed::{Database, Options, ROWS, is_cached, start_cluster, until_stable, warm};
 use crate::print;
 use crate::testkit::http::Connection;
+use crate::testkit::processes::Processes;
 use crate::testkit::wait::in_time;
 
 /// The backlog's last transaction changes the rows below this ID, which are enough to reach every owner.
@@ -38,8 +39,8 @@ const BACKLOGS: [Backlog; 2] = [
 
 pub(super) async fn measure(rounds: u32) -> anyhow::Result<()> {
     let database = Database::start()?;
-    let cluster = Cluster::start(database.server.url(), Options::default()).await;
-    let generation = cluster.processes.generation("accounts").await;
+    let cluster = start_cluster(database.server.url(), Options::default()).await;
+    let generation = cluster.generation("accounts").await;
     print(&format!(
         "\n## Rate\n\nMedians of {rounds} interleaved rounds.\n\n\
          | Rows per transaction | gcache, rows/s | `pg_recvlogical`, rows/s | Ratio | Range |\n|---|---|---|---|---|\n"
@@ -63,7 +64,7 @@ pub(super) async fn measure(rounds: u32) -> anyhow::Result<()> {
         ));
     }
     ensure!(
-        cluster.processes.generation("accounts").await == generation,
+        cluster.generation("accounts").await == generation,
         "the group was reset, so not every key was invalidated separately"
     );
     Ok(())
@@ -71,11 +72,11 @@ pub(super) async fn measure(rounds: u32) -> anyhow::Result<()> {
 
 async fn drain_followed(
     database: &Database,
-    cluster: &Cluster,
+    cluster: &Processes,
     backlog: Backlog,
 ) -> anyhow::Result<Duration> {
-    cluster.wait_until_stable().await;
-    let mut frontend = Connection::open(cluster.http()).await?;
+    until_stable(cluster).await;
+    let mut frontend = Connection::open(cluster.http(0)).await?;
     for id in 0..SENTINELS {
         warm(&mut frontend, id).await?;
     }

@@ -2,7 +2,7 @@
 
 use anyhow::ensure;
 
-use super::testbed::{Cluster, Database, Options, connect, read};
+use super::testbed::{Database, Options, connect, read, start_cluster};
 use super::workload::schedule;
 use crate::print;
 use crate::testkit::http::Connection;
@@ -24,16 +24,16 @@ pub(super) async fn measure() -> anyhow::Result<()> {
         group: GROUPS,
         ..Options::default()
     };
-    let cluster = Cluster::start(database.server.url(), options).await;
+    let cluster = start_cluster(database.server.url(), options).await;
     let (writer, mut frontend) = (
         connect(database.server.url()).await?,
-        Connection::open(cluster.http()).await?,
+        Connection::open(cluster.http(0)).await?,
     );
     let (mut random, mut schedule) = (
         fastrand::Rng::with_seed(0),
         schedule(READS_PER_SECOND, 1, 0),
     );
-    let (generation, mut local) = (cluster.processes.generation("control").await, 0_u32);
+    let (generation, mut local) = (cluster.generation("control").await, 0_u32);
     for second in 0..WARM_UP_SECONDS + SECONDS {
         let is_measured = second >= WARM_UP_SECONDS;
         if is_measured {
@@ -51,7 +51,7 @@ pub(super) async fn measure() -> anyhow::Result<()> {
     print(&format!(
         "\n## Resets and the near cache\n\n{READS_PER_SECOND} uniform reads/s of {KEYS} keys for {SECONDS} s. Resets of another \
          group: {}. Local hits: {:.2}%.\n",
-        cluster.processes.generation("control").await - generation,
+        cluster.generation("control").await - generation,
         100.0 * f64::from(local) / f64::from(READS_PER_SECOND * SECONDS)
     ));
     Ok(())

@@ -6,9 +6,10 @@ use anyhow::ensure;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
-use super::testbed::{Cluster, Database, GROUP, Options};
+use super::testbed::{Database, GROUP, Options, find_reader, start_cluster};
 use super::workload::write_steadily;
 use crate::print;
+use crate::testkit::processes::Processes;
 use crate::testkit::wait::until_every;
 
 const WINDOW: Duration = Duration::from_secs(20);
@@ -60,13 +61,13 @@ async fn run(name: &str, tables: &[String], statements: &[String]) -> anyhow::Re
         database.server.sql(&chunk.concat());
     }
     database.server.sql("vacuum analyze");
-    let mut cluster = Cluster::start(database.server.url(), Options::default()).await;
+    let mut cluster = start_cluster(database.server.url(), Options::default()).await;
     let groups: String = tables
         .iter()
         .map(|table| GROUP.replace("accounts", table))
         .collect();
     let began = Instant::now();
-    cluster.processes.apply(&(groups + GROUP)).await;
+    cluster.apply(&(groups + GROUP)).await;
     let applied = began.elapsed();
     let term = until_following(&cluster, tables.len() + 1, 0).await;
     let started = began.elapsed().saturating_sub(applied);
@@ -78,15 +79,14 @@ async fn run(name: &str, tables: &[String], statements: &[String]) -> anyhow::Re
         Err(error) = write_steadily(database.server.url(), WRITES_PER_SECOND) => return Err(error),
     };
 
-    let generations = async |cluster: &Cluster| {
+    let generations = async |cluster: &Processes| {
         cluster
-            .processes
             .generation(tables.last().map_or("accounts", String::as_str))
             .await
     };
-    let (reader, before) = (cluster.reader().await, generations(&cluster).await);
+    let (reader, before) = (find_reader(&cluster).await, generations(&cluster).await);
     let began = Instant::now();
-    cluster.processes.kill(&[reader]);
+    cluster.kill(&[reader]);
     until_following(&cluster, tables.len() + 1, term).await;
     print(&format!(
         "| {name} | {idle:.2} | {busy:.2} | {:.1} | {:.1} | {:.1} |\n",
@@ -102,13 +102,12 @@ async fn run(name: &str, tables: &[String], statements: &[String]) -> anyhow::Re
 }
 
 /// Waits until a reader after `term` follows this many groups, and returns its term.
-async fn until_following(cluster: &Cluster, count: usize, term: u64) -> u64 {
+async fn until_following(cluster: &Processes, count: usize, term: u64) -> u64 {
     until_every(
         Duration::from_millis(200),
         "all groups are followed",
         async || {
             let output = cluster
-                .processes
                 .operate(&["changes", "status", "--json"])
                 .await
                 .stdout;

@@ -1,7 +1,6 @@
 //! Three nodes and a frontend that follow the table `accounts` of a new PostgreSQL server.
 
 use std::io;
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::ensure;
@@ -108,10 +107,6 @@ pub(super) async fn warm(frontend: &mut Connection, id: usize) -> anyhow::Result
     .await
 }
 
-pub(super) struct Cluster {
-    pub(super) processes: Processes,
-}
-
 /// The cluster's settings beyond the defaults.
 #[derive(Default)]
 pub(super) struct Options {
@@ -123,84 +118,75 @@ pub(super) struct Options {
     pub(super) hosts: Option<String>,
 }
 
-impl Cluster {
-    /// Returns once the group is current and the spare is ready.
-    pub(super) async fn start(origin: &str, options: Options) -> Self {
-        let mut builder = Builder::new(NODES).frontends(1).zones(NODES);
-        if let Some(hosts) = &options.hosts {
-            builder = builder.file("hosts", hosts);
+/// Returns once the group is current and the spare is ready.
+pub(super) async fn start_cluster(origin: &str, options: Options) -> Processes {
+    let mut builder = Builder::new(NODES).frontends(1).zones(NODES);
+    if let Some(hosts) = &options.hosts {
+        builder = builder.file("hosts", hosts);
+    }
+    let processes = builder.origin(origin).set(&options.settings).start().await;
+    processes.until_balanced().await;
+    processes.apply(&format!("{GROUP}{}", options.group)).await;
+    until_stable(&processes).await;
+    processes
+}
+
+/// Waits until a running node streams, and returns it.
+pub(super) async fn find_reader(cluster: &Processes) -> usize {
+    until_every(SLOW_POLL / 4, "a node streams", async || {
+        for node in cluster.running() {
+            if sum(
+                &cluster.node_metrics(node).await,
+                "gcache_changes_stream_up",
+                &[],
+            ) > 0.0
+            {
+                return Ok(node);
+            }
         }
-        let processes = builder.origin(origin).set(&options.settings).start().await;
-        processes.until_balanced().await;
-        processes.apply(&format!("{GROUP}{}", options.group)).await;
-        let cluster = Self { processes };
-        cluster.wait_until_stable().await;
-        cluster
-    }
+        Err(())
+    })
+    .await
+}
 
-    pub(super) fn http(&self) -> SocketAddr {
-        self.processes.http(0)
-    }
-
-    /// Waits until a running node streams, and returns it.
-    pub(super) async fn reader(&self) -> usize {
-        until_every(SLOW_POLL / 4, "a node streams", async || {
-            for node in self.processes.running() {
-                if sum(
-                    &self.processes.node_metrics(node).await,
-                    "gcache_changes_stream_up",
-                    &[],
-                ) > 0.0
-                {
-                    return Ok(node);
-                }
+/// Waits until the running nodes share the partitions evenly, the spare is ready and no node is behind.
+pub(super) async fn until_stable(cluster: &Processes) {
+    let has_voters = |state: &State| {
+        let voters = state.quorum().voters.len();
+        (voters == NODES).then_some(()).ok_or(voters.to_string())
+    };
+    cluster.until_state("three nodes vote", has_voters).await;
+    cluster.until_balanced().await;
+    until_every(SLOW_POLL, "the group is current", async || {
+        let (mut spares, mut lag) = (0.0, 0.0_f64);
+        for node in cluster.running() {
+            let metrics = cluster.node_metrics(node).await;
+            spares += sum(&metrics, "gcache_changes_spare_ready", &[]);
+            for group in [
+                "group=\"accounts\"",
+                "group=\"strict\"",
+                "group=\"statements\"",
+            ] {
+                lag = lag.max(sum(&metrics, "gcache_changes_lag_seconds", &[group]));
             }
-            Err(())
-        })
-        .await
-    }
-
-    /// Waits until the running nodes share the partitions evenly, the spare is ready and no node is behind.
-    pub(super) async fn wait_until_stable(&self) {
-        let has_voters = |state: &State| {
-            let voters = state.quorum().voters.len();
-            (voters == NODES).then_some(()).ok_or(voters.to_string())
-        };
-        self.processes
-            .until_state("three nodes vote", has_voters)
-            .await;
-        self.processes.until_balanced().await;
-        until_every(SLOW_POLL, "the group is current", async || {
-            let (mut spares, mut lag) = (0.0, 0.0_f64);
-            for node in self.processes.running() {
-                let metrics = self.processes.node_metrics(node).await;
-                spares += sum(&metrics, "gcache_changes_spare_ready", &[]);
-                for group in [
-                    "group=\"accounts\"",
-                    "group=\"strict\"",
-                    "group=\"statements\"",
-                ] {
-                    lag = lag.max(sum(&metrics, "gcache_changes_lag_seconds", &[group]));
-                }
+        }
+        let is_stable = spares > 0.0 && lag < 1.0;
+        is_stable.then_some(()).ok_or((spares, lag))
+    })
+    .await;
+    until("the frontend serves the group", async || {
+        match try_ask(cluster.http(0), "GET", "/v1/accounts/0").await {
+            Ok(it)
+                if it.status == 200
+                    && !it
+                        .cache_status()
+                        .replace("detail=hot", "")
+                        .contains("detail") =>
+            {
+                Ok(())
             }
-            let is_stable = spares > 0.0 && lag < 1.0;
-            is_stable.then_some(()).ok_or((spares, lag))
-        })
-        .await;
-        until("the frontend serves the group", async || {
-            match try_ask(self.http(), "GET", "/v1/accounts/0").await {
-                Ok(it)
-                    if it.status == 200
-                        && !it
-                            .cache_status()
-                            .replace("detail=hot", "")
-                            .contains("detail") =>
-                {
-                    Ok(())
-                }
-                other => Err(other),
-            }
-        })
-        .await;
-    }
+            other => Err(other),
+        }
+    })
+    .await;
 }

@@ -7,7 +7,8 @@ use serde_json::Value;
 use tokio::time::sleep;
 use tokio_postgres::Client;
 
-use crate::follow::testbed::{Cluster, ROWS, connect};
+use crate::follow::testbed::{ROWS, connect, until_stable};
+use crate::testkit::processes::Processes;
 use crate::testkit::wait::until_every;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -79,7 +80,7 @@ impl Administrator {
         &mut self,
         task: Task,
         primary: &str,
-        cluster: &Cluster,
+        cluster: &Processes,
     ) -> anyhow::Result<()> {
         self.serial += 1;
         let (client, n) = (connect(primary).await?, self.serial);
@@ -118,15 +119,12 @@ impl Administrator {
 
 /// Waits until the JSON output of a command contains something, and returns that.
 pub(super) async fn until_shown<T>(
-    cluster: &Cluster,
+    cluster: &Processes,
     command: [&str; 2],
     find: impl Fn(&Value) -> Option<T>,
 ) -> T {
     until_every(POLL_INTERVAL, &command.join(" "), async || {
-        let ended = cluster
-            .processes
-            .operate(&[command[0], command[1], "--json"])
-            .await;
+        let ended = cluster.operate(&[command[0], command[1], "--json"]).await;
         let output = serde_json::from_str(&ended.stdout).unwrap_or_default();
         find(&output).ok_or(ended.stdout)
     })
@@ -134,7 +132,7 @@ pub(super) async fn until_shown<T>(
 }
 
 /// The group cannot recover unaided, so this runs the SQL that its status names.
-async fn add_partition(client: &Client, cluster: &Cluster, n: usize) -> anyhow::Result<()> {
+async fn add_partition(client: &Client, cluster: &Processes, n: usize) -> anyhow::Result<()> {
     let (from, to) = (n * ROWS, (n + 1) * ROWS);
     let create = format!(
         "create table accounts_{n} partition of accounts (primary key (id)) for values from ({from}) to ({to})"
@@ -167,7 +165,7 @@ async fn hold_transaction(client: &Client) -> anyhow::Result<()> {
 
 /// Moves the nodes to a mirror of `accounts` in another schema, and back. The mirror then falls behind, so a load or
 /// a reader that stays there causes violations.
-async fn switch_schema(client: &Client, cluster: &Cluster, n: usize) -> anyhow::Result<()> {
+async fn switch_schema(client: &Client, cluster: &Processes, n: usize) -> anyhow::Result<()> {
     let mirror = format!("mirror_{n}");
     let create = format!(
         "create schema {mirror}; create table {mirror}.accounts (id bigint primary key, version bigint not null); \
@@ -186,7 +184,7 @@ async fn switch_schema(client: &Client, cluster: &Cluster, n: usize) -> anyhow::
         let is_adopted =
             |status: &Value| (status["database"]["schemas"] == format!("{{{path}}}")).then_some(());
         until_shown(cluster, ["cluster", "status"], is_adopted).await;
-        cluster.wait_until_stable().await;
+        until_stable(cluster).await;
         sleep(HOLD).await;
     }
     // By itself, DROP TRIGGER locks the partitions before their parent, and can deadlock with a write.

@@ -19,12 +19,15 @@ use tokio::time::{Instant, sleep};
 use self::administrator::{Administrator, until_shown};
 use self::clients::Clients;
 use self::reader::Frontend;
-use super::testbed::{Cluster, Database, Options, SERVER_SETTINGS};
+use super::testbed::{
+    Database, Options, SERVER_SETTINGS, find_reader, start_cluster, until_stable,
+};
 use super::workload::{WRITES_PER_SECOND, pgbench_script};
 use crate::print;
 use crate::testkit::address::Block;
 use crate::testkit::postgres::Postgres;
 use crate::testkit::process::{Process, Start};
+use crate::testkit::processes::Processes;
 use crate::testkit::relay::Relay;
 use crate::testkit::resp;
 use crate::testkit::wait::until;
@@ -79,7 +82,7 @@ const FAULTS: [Fault; 10] = [
 struct Soak {
     /// Dropped first, because its output is in the cluster's folder. `None` while writes are paused.
     writer: Option<Process>,
-    cluster: Cluster,
+    cluster: Processes,
     snapshot: Option<(Postgres, TempDir)>,
     standby: Postgres,
     database: Database,
@@ -127,8 +130,8 @@ pub(super) async fn measure(reads: u64, seed: u64) -> anyhow::Result<()> {
 }
 
 /// Writes until it is dropped or the server stops.
-fn pgbench(cluster: &Cluster, url: &str) -> Process {
-    cluster.processes.write("update.sql", &pgbench_script());
+fn pgbench(cluster: &Processes, url: &str) -> Process {
+    cluster.write("update.sql", &pgbench_script());
     let rate = format!("--rate={WRITES_PER_SECOND}");
     let args = [
         "--no-vacuum",
@@ -139,7 +142,7 @@ fn pgbench(cluster: &Cluster, url: &str) -> Process {
         &rate,
         url,
     ];
-    Start::new("pgbench", cluster.processes.folder()).program("pgbench", &args)
+    Start::new("pgbench", cluster.folder()).program("pgbench", &args)
 }
 
 impl Soak {
@@ -168,14 +171,14 @@ impl Soak {
             .map(|port| format!("{DATABASE_NAME}:{port}"))
             .join(",");
         let origin = format!("postgres://cache:sesame@{hosts}/postgres?sslmode=disable");
-        let cluster = Cluster::start(&origin, options).await;
+        let cluster = start_cluster(&origin, options).await;
         let host = format!("127.0.0.1:{}", database.server.port());
         let hosts = format!("{host},127.0.0.1:{}", standby.port());
         let primary =
             database.server.url().replace(&host, &hosts) + "?target_session_attrs=read-write";
         let frontend = Frontend {
-            http: cluster.http(),
-            resp: cluster.processes.resp(0),
+            http: cluster.http(0),
+            resp: cluster.resp(0),
         };
         let (clients, tasks) = Clients::start(frontend, &primary, MAX_STALENESS);
         let soak = Self {
@@ -199,12 +202,12 @@ impl Soak {
         event: impl AsyncFnOnce(&mut Self) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         self.clients.wait_for(self.clients.reads() + reads).await;
-        let generation = self.cluster.processes.generation("accounts").await;
+        let generation = self.cluster.generation("accounts").await;
         let began = Instant::now();
         event(self).await?;
         let duration = began.elapsed().as_secs_f64();
-        self.cluster.wait_until_stable().await;
-        let generations = self.cluster.processes.generation("accounts").await - generation;
+        until_stable(&self.cluster).await;
+        let generations = self.cluster.generation("accounts").await - generation;
         let recovery = began.elapsed().as_secs_f64() - duration;
         print(&format!(
             "| {name} | {duration:.1} | {recovery:.1} | {generations} |\n"
@@ -236,28 +239,29 @@ impl Soak {
         let address = self.addresses.node(1);
         self.relays
             .push(Relay::start((address, PORTS[0]), &snapshot));
-        (self.cluster.processes).write("hosts", &format!("{address} {DATABASE_NAME}\n"));
+        self.cluster
+            .write("hosts", &format!("{address} {DATABASE_NAME}\n"));
         let has_moved = |status: &Value| started_at(status).filter(|at| *at != before);
         until_shown(&self.cluster, ["cluster", "status"], has_moved).await;
-        self.cluster.wait_until_stable().await;
+        until_stable(&self.cluster).await;
         snapshot.url().clone_into(&mut primary);
         self.writer = Some(pgbench(&self.cluster, snapshot.url()));
         self.snapshot = Some((snapshot, folder));
     }
 
     async fn inject(&mut self, fault: Fault) {
-        let reader = self.cluster.reader().await;
-        let processes = &mut self.cluster.processes;
+        let reader = find_reader(&self.cluster).await;
+        let processes = &mut self.cluster;
         match fault {
             Fault::NodeJoins => {
                 let node = processes.another();
                 processes.run(node);
             }
-            Fault::NodeLeaves => self.terminate(self.cluster.processes.nodes.len() - 1).await,
+            Fault::NodeLeaves => self.terminate(self.cluster.nodes.len() - 1).await,
             Fault::ReaderKilled => {
                 processes.kill(&[reader]);
-                self.cluster.reader().await;
-                self.cluster.processes.run(reader);
+                find_reader(&self.cluster).await;
+                self.cluster.run(reader);
             }
             Fault::ReaderFrozen => {
                 processes.process(reader).signal(Signal::SIGSTOP);
@@ -266,7 +270,7 @@ impl Soak {
             }
             Fault::ReaderRestarted => {
                 self.terminate(reader).await;
-                self.cluster.processes.run(reader);
+                self.cluster.run(reader);
             }
             Fault::ReplicaPaused => {
                 self.standby.sql("select pg_wal_replay_pause()");
@@ -294,7 +298,7 @@ impl Soak {
     }
 
     async fn terminate(&mut self, node: usize) {
-        if let Some(process) = self.cluster.processes.nodes[node].take() {
+        if let Some(process) = self.cluster.nodes[node].take() {
             process.signal(Signal::SIGTERM);
             process.ended().await;
         }
