@@ -14,4 +14,5 @@ pub(crate) mod load;
 pub(crate) mod metrics;
 pub(crate) mod pgbouncer;
 pub(crate) mod setup;
+mod throttle;
 pub(crate) mod versions;
