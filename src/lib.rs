@@ -44,7 +44,8 @@
 //    ends here.
 // 5. Concurrent misses share one load (`src/cache/flight.rs`). `src/node/request/loader.rs` batches loads, and
 //    `loader/call.rs` passes them to the `Backend`: `src/origin/postgres/mod.rs`, which queries in `query/load.rs`.
-// 6. `src/cache/lead.rs` stores the row and wakes the waiters, whose responses `Deferred` in `read.rs` completes.
+// 6. `src/cache/load_permit.rs` stores the row and wakes the waiters, whose responses `Deferred` in `read.rs`
+//    completes.
 // 7. `src/frontend/request/cache_status.rs` derives `Cache-Status` from the response.
 //
 // A read of a statement group repeats steps 2 to 6 for its versions and its result: `src/frontend/route/statements.rs`.

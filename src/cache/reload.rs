@@ -2,7 +2,7 @@
 
 // A cycle with the parent module: this file holds more methods of `Cache`.
 use super::Cache;
-use super::lead::Lead;
+use super::load_permit::Lead;
 use super::request::Request;
 use super::retained::Retention;
 use crate::hash::KeyHash;

@@ -8,8 +8,8 @@
 use super::Cache;
 use super::entry::{Entry, Kind, Phase};
 use super::flight::Wait;
-use super::found::Found;
-use super::lead::Lead;
+use super::load_permit::Lead;
+use super::lookup_result::Found;
 use super::request::{Request, Role};
 use crate::ids::{Generation, GroupId, Millis};
 use crate::topology::view::{Stamps, View};

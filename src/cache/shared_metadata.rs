@@ -12,7 +12,7 @@ use triomphe::Arc;
 
 use super::entry::Kind;
 use crate::ids::{Generation, GroupId, Tenure};
-use crate::overload::shares::NumberHasher;
+use crate::overload::permits::NumberHasher;
 
 /// Minimum interner size at which unused values are purged. After a purge, the threshold is twice the remaining size.
 const MIN_PURGE_SIZE: usize = 1_024;

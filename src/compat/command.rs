@@ -37,9 +37,9 @@ pub struct SetGroups {
 #[derive(Clone, Debug, PartialEq)]
 #[cfg_attr(test, deprecated = "use the private successor")]
 pub struct Audited {
-    /// The caller's identity, at most [`MAX_WHO_BYTES`](crate::topology::model::audit::MAX_WHO_BYTES).
+    /// The caller's identity, at most [`MAX_WHO_BYTES`](crate::topology::model::audit_log::MAX_WHO_BYTES).
     pub who: Arc<str>,
-    /// A description of the change, at most [`MAX_WHAT_BYTES`](crate::topology::model::audit::MAX_WHAT_BYTES).
+    /// A description of the change, at most [`MAX_WHAT_BYTES`](crate::topology::model::audit_log::MAX_WHAT_BYTES).
     pub what: Arc<str>,
     /// The proposer's wall-clock time. Informational only; never compared.
     pub at_unix_ms: u64,

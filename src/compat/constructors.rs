@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use crate::config::{self, Config, PipelineConfig, Tls};
 use crate::frontend::{Access, TokenError};
 use crate::metrics::Registry;
-use crate::overload::shares::Bounds;
+use crate::overload::permits::Bounds;
 use crate::rpc::pipeline;
 use crate::security::{Identity, Security, SecurityError};
 use crate::trace::Tracer;

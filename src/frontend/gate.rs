@@ -13,7 +13,7 @@ use super::request::RouteError;
 use super::response_budget::{Reservation, ResponseBudget};
 use crate::ids::GroupId;
 use crate::metrics::{ByGroup, Registry};
-use crate::overload::shares::{self, Bounds, Full, Permits, Place};
+use crate::overload::permits::{self, Bounds, Full, Permits, Place};
 use crate::topology::model::group::CacheGroup;
 
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(30);
@@ -44,7 +44,7 @@ type Queue = Arc<tokio::sync::Mutex<()>>;
 
 /// The concurrency and memory limits. Shared by all requests of a frontend.
 pub(super) struct Gate {
-    permits: shares::Gate,
+    permits: permits::Gate,
     /// The limits for each [`WhenFull`], by its discriminant.
     limits: [Bounds; 3],
     /// The waiters of each group take turns. The connections' limits bound their number.
@@ -78,7 +78,7 @@ impl Gate {
             per_group: limits.per_group - limits.per_group / HEADROOM_DIVISOR,
         };
         Self {
-            permits: shares::Gate::new(limits),
+            permits: permits::Gate::new(limits),
             limits: [limits, without_headroom, limits],
             queues: Mutex::default(),
             response_budget,

@@ -1,6 +1,6 @@
 //! Seed status fixtures for the membership tests.
 
-use super::seen::SeedStatus;
+use super::seed_status::SeedStatus;
 use crate::ids::{Incarnation, NodeId};
 
 /// A seed called `name` that has opened no data directory and is in no cluster.

@@ -3,7 +3,7 @@
 //! Called by `joining` for a node with no Raft log and no known cluster.
 
 use super::Reason;
-use super::seen::SeedStatus;
+use super::seed_status::SeedStatus;
 use crate::ids::ClusterId;
 
 /// A node that has no Raft log yet.

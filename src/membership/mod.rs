@@ -5,33 +5,33 @@
 //!
 //! In lifecycle order:
 //!
-//! - `opening`: validates the Raft log in the data directory.
-//! - `founding`, `joining`: bootstrap or join a cluster when there is no Raft log.
+//! - `open_log`: validates the Raft log in the data directory.
+//! - `founding`, `join`: bootstrap or join a cluster when there is no Raft log.
 //! - `bootstrap`: does the same with `cluster.bootstrap_expect`.
-//! - `superseded`: detects that the member was removed or its cluster recovered.
-//! - `promises`: detects a rolled-back Raft log.
-//! - `announcing`: commits a new incarnation.
+//! - `obsolete_log`: detects that the member was removed or its cluster recovered.
+//! - `rollback`: detects a rolled-back Raft log.
+//! - `announce`: commits a new incarnation.
 //! - `origin_gate`: keeps a node out of the ring if only it cannot use the database.
 //! - `obstacle`: classifies the reasons why a node is not up.
 //! - `readiness`: derives the readiness checks.
-//! - `leaving`: hands off partitions before shutdown.
+//! - `leave`: hands off partitions before shutdown.
 //! - `protection`: decides when to request scale-in protection.
-//! - `ending`: handles the end of a membership, and degraded mode.
+//! - `termination`: handles the end of a membership, and degraded mode.
 //!
 //! Supporting modules:
 //!
 //! - `admitting`: handles other nodes' join, restart and leave requests.
-//! - `collecting`: deletes the directories of removed members.
+//! - `directory_gc`: deletes the directories of removed members.
 //! - `split`: selects a cluster when the seeds belong to several.
 //! - `contacts`: remembers and relays the addresses of members that have contacted a seed.
 //! - `orphan`: detects that a frontend's cluster has been replaced.
-//! - `seen`: observations of other nodes.
+//! - `seed_status`: observations of other nodes.
 
-pub mod opening;
+pub(crate) mod open_log;
 
 pub mod founding;
 
-pub mod joining;
+pub(crate) mod join;
 
 #[cfg(feature = "simulation")]
 pub mod bootstrap;
@@ -40,27 +40,27 @@ pub mod bootstrap;
 #[expect(unreachable_pub, reason = "its items are public for the simulator")]
 pub(crate) mod bootstrap;
 
-pub mod superseded;
+pub(crate) mod obsolete_log;
 
-pub mod promises;
+pub(crate) mod rollback;
 
-pub mod announcing;
+pub(crate) mod announce;
 
 pub mod obstacle;
 
 pub mod readiness;
 
-pub mod leaving;
+pub(crate) mod leave;
 
 pub mod protection;
 
-pub mod ending;
+pub(crate) mod termination;
 
 pub mod admitting;
 
-pub mod collecting;
+pub(crate) mod directory_gc;
 
-pub mod seen;
+pub(crate) mod seed_status;
 
 pub(crate) mod split;
 
@@ -72,6 +72,10 @@ pub(crate) mod orphan;
 
 #[cfg(test)]
 mod fixtures;
+
+pub use crate::compat::paths::membership::{
+    announcing, collecting, ending, joining, leaving, opening, promises, seen, superseded,
+};
 
 /// An operator-facing explanation of why a node is not participating in a cluster.
 pub type Reason = String;

@@ -6,7 +6,7 @@
 use std::fmt;
 
 use super::Reason;
-use super::superseded::Fate;
+use super::obsolete_log::Fate;
 use crate::ids::ClusterId;
 use crate::topology::commands::refusal::Refusal;
 

@@ -6,7 +6,7 @@
 //! Bootstrapping and joining never depend on the readiness of other nodes.
 
 use super::Reason;
-use super::leaving::Stage;
+use super::leave::Stage;
 use crate::ids::{ClusterId, Incarnation, NodeId};
 use crate::topology::model::member::MemberStatus;
 use crate::topology::state::State;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use parking_lot::RwLock;
 
-use crate::overload::shares::NumberHasher;
+use crate::overload::permits::NumberHasher;
 use crate::topology::model::group::CacheGroup;
 
 /// The handles `T` of each group. Clones share them. Groups come from the topology, which limits label cardinality.

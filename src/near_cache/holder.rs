@@ -9,7 +9,7 @@ use super::store::{Key, Store};
 use super::{Grant, Update};
 use crate::hash::KeyHash;
 use crate::ids::{GroupId, Millis};
-use crate::overload::shares::NumberHasher;
+use crate::overload::permits::NumberHasher;
 
 /// Maximum number of registered fills. Timed-out reads leak their fills, so all fills are cancelled at this limit.
 pub(super) const FILLS_MAX: usize = 16_384;

@@ -6,7 +6,7 @@ use std::hash::BuildHasherDefault;
 use super::{Grant, Recall, Renewal, Update};
 use crate::hash::KeyHash;
 use crate::ids::{Epoch, GroupId, Millis};
-use crate::overload::shares::NumberHasher;
+use crate::overload::permits::NumberHasher;
 use crate::ownership::LeaseState;
 use crate::ownership::loans::{LOAN_MAX_MS, over_at};
 

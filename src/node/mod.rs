@@ -12,12 +12,12 @@ mod local_id;
 mod maintenance;
 mod member;
 mod moves;
-mod place;
 mod port;
 mod request;
 pub(crate) mod settings;
 #[cfg(test)]
 mod tests;
+mod topology_source;
 
 use std::sync::Arc;
 
@@ -28,7 +28,6 @@ use tokio::sync::watch;
 use self::control_state::ControlState;
 use self::diagnostics::{explain, inspect, metrics, probe, targets};
 use self::maintenance::{compact, groups, pool_maintenance, sweep, view_watcher};
-pub use self::place::Place;
 use self::port::{Services, Stages, serve};
 use self::request::near_cache::trackers;
 use self::request::startup::StartupGate;
@@ -37,6 +36,7 @@ use self::settings::{
     cache_limits, loader_settings, max_message, near_cache_settings, read_settings,
     service_settings,
 };
+pub use self::topology_source::Place;
 use crate::admin::{Probe, Targets, export_readiness};
 use crate::cache::Cache;
 use crate::clock::Clock;
@@ -285,7 +285,7 @@ fn follow_changes(
         };
         changes::roles::start(context, shared.config, shared.registry, shared.shutdown);
     } else {
-        place::cover_fixed_view(
+        topology_source::cover_fixed_view(
             tracker.coverage(),
             &control_state.view.borrow(),
             shared.clock.now(),

@@ -40,7 +40,7 @@ use crate::cache::{Fallback, LoadError, LoadErrorKind};
 use crate::config;
 use crate::ids::GroupId;
 use crate::metrics::Registry;
-use crate::ownership::fences::{Need, Position};
+use crate::ownership::replica_fences::{Need, Position};
 use crate::statements::{Derivation, Statements};
 use crate::topology::model::group::CacheGroup;
 

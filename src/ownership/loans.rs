@@ -1,5 +1,5 @@
 //! The owner side of the legacy near-cache protocol. A *loan* is a short per-key lease that lets a frontend serve a hot
-//! key locally. Pure; [`borrowed`](super::borrowed) has the frontend side.
+//! key locally. Pure; `loan_cache` has the frontend side.
 //!
 //! No read returns a value after its invalidation is acknowledged:
 //!
@@ -19,7 +19,7 @@
 
 use std::collections::HashMap;
 
-use super::duty::{Duty, LeaseState};
+use super::authority::{Duty, LeaseState};
 use crate::hash::KeyHash;
 use crate::ids::Millis;
 

@@ -11,7 +11,7 @@
 
 use std::time::Duration;
 
-use super::duty::{Duty, LeaseState};
+use super::authority::{Duty, LeaseState};
 use crate::cache::{Heard, Role};
 use crate::ids::Millis;
 use crate::topology::model::group::CacheGroup;

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use super::envelope::{Envelope, Lane, Sender};
 use super::filter::MessageRefusal;
 use crate::ids::NodeId;
-use crate::membership::promises::Promised;
-use crate::membership::seen::Leads;
+use crate::membership::rollback::Promised;
+use crate::membership::seed_status::Leads;
 use crate::topology::Refusal;
 use crate::topology::commands::Change;
 use crate::topology::leader;
@@ -135,15 +135,15 @@ pub enum Outcome {
 impl Outcome {
     /// Converts the outcome of a leadership check for the leader's planning. `Readable` maps to `Applied`.
     #[must_use]
-    pub fn of_question(self) -> leader::event::Outcome {
+    pub fn of_question(self) -> leader::interface::Outcome {
         match self {
-            Self::Readable(_) => leader::event::Outcome::Applied,
+            Self::Readable(_) => leader::interface::Outcome::Applied,
             other => other.into(),
         }
     }
 }
 
-impl From<Outcome> for leader::event::Outcome {
+impl From<Outcome> for leader::interface::Outcome {
     /// Converts the outcome of a step that the leader proposed.
     fn from(outcome: Outcome) -> Self {
         match outcome {

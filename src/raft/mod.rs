@@ -19,9 +19,9 @@ pub mod driver;
 pub mod envelope;
 pub mod event;
 pub mod filter;
-pub mod graveyard;
 pub mod latch;
 pub mod log;
+pub(crate) mod node_directories;
 pub mod recovery;
 pub mod rocks;
 pub mod thread;
@@ -32,3 +32,5 @@ pub(crate) mod fuzz;
 mod logging;
 mod quorum;
 mod snapshot;
+
+pub use crate::compat::paths::raft::graveyard;

@@ -16,7 +16,7 @@ use rocksdb::{
 };
 use tokio::time::Instant;
 
-use crate::membership::opening::Found;
+use crate::membership::open_log::Found;
 use crate::metrics::{Histogram, Registry};
 use crate::raft::disk::{Batch, Column, Disk, DiskError, Row, Write};
 use crate::shutdown::Shutdown;

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::hash::BuildHasherDefault;
 
 use crate::hash::KeyHash;
-use crate::overload::shares::NumberHasher;
+use crate::overload::permits::NumberHasher;
 
 /// Keys tracked per group. A key with more than 1/N of the lookups is always tracked.
 const CAPACITY: usize = 128;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use crate::cache::budget::charge;
 use crate::cache::entries::{Cursor, Entries, HitRates, Insertion, SlotValue};
 use crate::cache::entry::Entry;
-use crate::cache::found::Found;
+use crate::cache::lookup_result::Found;
 use crate::cache::request::Request;
 use crate::hash::KeyHash;
 use crate::ids::{Generation, Millis, Tenure};

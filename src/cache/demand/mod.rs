@@ -16,11 +16,11 @@ use self::hot::HotKeys;
 use self::mini_caches::{MiniCache, MiniCaches, Outcome, is_sampled};
 use super::Cache;
 use super::entry::Entry;
-use super::found::Found;
+use super::lookup_result::Found;
 use super::request::{Request, Role};
 use crate::hash::KeyHash;
 use crate::ids::{GroupId, Millis};
-use crate::overload::shares::NumberHasher;
+use crate::overload::permits::NumberHasher;
 
 /// Mean number of lookups per sample.
 const MEAN_STRIDE: u32 = 32;

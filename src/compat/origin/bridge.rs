@@ -19,7 +19,7 @@ use crate::origin::{
     Backend, BoxFuture, ChangeSource, FallbackRequest, Finding, Land, LandMarked, OpenError,
     Timelines,
 };
-use crate::ownership::fences::{Need, Position};
+use crate::ownership::replica_fences::{Need, Position};
 use crate::topology::{CacheGroup, Group};
 
 /// Adapts a backend to [`Origin`].

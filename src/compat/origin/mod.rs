@@ -21,7 +21,7 @@ use crate::origin::{
     BoxFuture, ChangeSource, Finding, Land, LandMarked, OpenError, Reader, Row, Timelines,
     check_declared, from_csv, load_rows, open_database, open_file, provision_reader,
 };
-use crate::ownership::fences::{Need, Position};
+use crate::ownership::replica_fences::{Need, Position};
 use crate::topology::model::rules::MAX_VALUE_BYTES;
 
 /// The arguments of [`Origin::load_with_fallback`].

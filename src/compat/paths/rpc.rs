@@ -10,7 +10,9 @@ pub mod crowded {
 
 /// The released path of `rpc::pipeline::outbox`.
 pub mod outbox {
-    pub use crate::rpc::pipeline::outbox::*;
+    pub use crate::rpc::pipeline::outbox::{
+        Ahead, BatchLimits, Care, Frame, Outbox, Recall, Review, Sending, Sent, outbox,
+    };
 }
 
 /// The released path of `rpc::pipeline::parts`.
@@ -35,5 +37,5 @@ pub mod meant {
 
 /// The released path of `rpc::near_cache::loans`.
 pub mod borrowing {
-    pub use crate::rpc::near_cache::loans::*;
+    pub use crate::rpc::near_cache::loans::{Borrowing, Terms, Wish};
 }

@@ -17,7 +17,7 @@ use super::schedule::Schedule;
 use crate::frontend::gate::WhenFull;
 use crate::frontend::request::{Core, Problem, ReadMode, RouteError};
 use crate::frontend::route::{Lookups, Routed};
-use crate::overload::shares::Permits;
+use crate::overload::permits::Permits;
 use crate::rpc::proto::Op;
 use crate::statements::keys::Format;
 use crate::topology::model::group::CacheGroup;

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::hash::BuildHasherDefault;
 
 use crate::ids::GroupId;
-use crate::overload::shares::NumberHasher;
+use crate::overload::permits::NumberHasher;
 
 /// The maximum number of keys in flight, and of commands waiting to reply.
 pub(super) const IN_FLIGHT_MAX: usize = 1_024;

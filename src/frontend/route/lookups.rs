@@ -31,7 +31,7 @@ use crate::frontend::nodes::Routing;
 use crate::frontend::request::{ReadMode, RouteError};
 use crate::hash::KeyHash;
 use crate::ids::{Epoch, Millis};
-use crate::overload::shares::{Full, Permits};
+use crate::overload::permits::{Full, Permits};
 use crate::rpc::pipeline::inbox::{Delivery, Inbox};
 use crate::rpc::pipeline::local::LocalRead;
 use crate::rpc::pipeline::{CallError, MAX_BATCH_CALLS};

@@ -6,7 +6,7 @@ use crate::frontend::request::ReadMode;
 use crate::hash::KeyHash;
 use crate::ids::{GroupId, Millis};
 use crate::near_cache::{Found, Key, Prefetch};
-use crate::ownership::borrowed::{self, Look};
+use crate::ownership::loan_cache::{self, Look};
 use crate::rpc::near_cache::lease::{Fill, LocalHit, Stored};
 use crate::rpc::near_cache::loans;
 use crate::rpc::pipeline::Pipeline;
@@ -229,6 +229,6 @@ pub(super) fn near_cache_key<'a>(group: &CacheGroup, key: &'a [u8], hash: KeyHas
     Key { group, key, hash }
 }
 
-fn loan_key<'a>(&Key { group, key, hash }: &Key<'a>) -> borrowed::Key<'a> {
-    borrowed::Key { group, key, hash }
+fn loan_key<'a>(&Key { group, key, hash }: &Key<'a>) -> loan_cache::Key<'a> {
+    loan_cache::Key { group, key, hash }
 }

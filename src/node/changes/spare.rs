@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 
 use super::roles::{Assignment, Context};
 use crate::changes::takeover::{SlotCopy, exceeds_retention};
-use crate::membership::leaving::READER_CATCH_UP_MS;
+use crate::membership::leave::READER_CATCH_UP_MS;
 use crate::origin::changes::{ChangeError, ChangeErrorKind, ChangeSource, Slot};
 use crate::rpc::changes::{Session, SpareStatus};
 use crate::topology::model::changes::SPARE_CONNECTIONS;

@@ -7,7 +7,7 @@ use crate::security::Peer;
 use crate::topology::commands::{
     AuditedCommand, Command, DatabaseCommand, GroupRef, IdentityCommand, LogCommand,
 };
-use crate::topology::model::audit::{AUDIT_VERSION, MAX_WHAT_BYTES, MAX_WHO_BYTES, shortened};
+use crate::topology::model::audit_log::{AUDIT_VERSION, MAX_WHAT_BYTES, MAX_WHO_BYTES, shortened};
 use crate::topology::model::timing::shown;
 use crate::topology::state::State;
 

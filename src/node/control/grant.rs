@@ -8,7 +8,7 @@ use crate::rpc::control_proto::renew_reply::Outcome;
 use crate::rpc::control_proto::{Granted, RenewReply, RenewRequest, SettleReply};
 use crate::topology::connections::Connections;
 use crate::topology::leader::LoadReport;
-use crate::topology::leader::event::{Answer, Settled};
+use crate::topology::leader::interface::{Answer, Settled};
 use crate::topology::lease::Renewal;
 use crate::topology::moves::copies::Unheard;
 use crate::topology::moves::{MoveReport, UNHEARD_MAX};

@@ -26,7 +26,7 @@ use crate::clock::Clock;
 use crate::config::{NodeAddress, Seed};
 use crate::discovery::Discovery;
 use crate::identity::protection::Agent;
-use crate::membership::leaving::Stage;
+use crate::membership::leave::Stage;
 use crate::membership::origin_gate::Verdict;
 use crate::metrics::Registry;
 use crate::net::{Caller, Gate};

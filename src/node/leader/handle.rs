@@ -4,7 +4,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::ids::NodeId;
 use crate::topology::leader::LoadReport;
-use crate::topology::leader::event::{Answer, Removal, Settled};
+use crate::topology::leader::interface::{Answer, Removal, Settled};
 use crate::topology::lease::Renewal;
 use crate::topology::model::member::MAX_MEMBERS;
 

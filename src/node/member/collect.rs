@@ -1,17 +1,17 @@
 //! Garbage-collects the directories of removed members while this node is the leader.
 //!
-//! The rule is in [`crate::membership::collecting`]. Called by `lifecycle`, once for each membership.
+//! The rule is in [`crate::membership::directory_gc`]. Called by `lifecycle`, once for each membership.
 
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::{ActiveMember, MemberContext};
-use crate::membership::collecting::{Step, is_removed, look};
-use crate::membership::seen::Leads;
+use crate::membership::directory_gc::{Step, is_removed, look};
+use crate::membership::seed_status::Leads;
 use crate::net::jittered;
-use crate::raft::graveyard::Graveyard;
 use crate::raft::log::Ident;
+use crate::raft::node_directories::Graveyard;
 use crate::shutdown::Shutdown;
 use crate::topology::state::State;
 
@@ -74,7 +74,7 @@ fn sweep(collector: &Graveyard, state: &State) -> io::Result<u64> {
 mod tests {
     use super::*;
     use crate::ids::NodeId;
-    use crate::membership::collecting::KEPT_DIRECTORIES;
+    use crate::membership::directory_gc::KEPT_DIRECTORIES;
     use crate::raft::directory::Directory;
     use crate::raft::driver::Driver;
     use crate::raft::rocks::RocksDisk;

@@ -1,7 +1,7 @@
 //! Degraded mode after a Raft log failure: the node keeps serving in isolation until other members own its partitions,
 //! and then stops. If none takes over, `lifecycle` reopens the log once the disk is healthy.
 //!
-//! The rules are in [`crate::membership::ending`].
+//! The rules are in [`crate::membership::termination`].
 
 use std::fs::File;
 use std::io::{self, Write as _};
@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use super::{ActiveMember, MemberContext};
 use crate::clock::Clock;
 use crate::ids::NodeId;
-use crate::membership::ending::{self, LOOK_EVERY_MS, Next, Outliving};
+use crate::membership::termination::{self, LOOK_EVERY_MS, Next, Outliving};
 use crate::rpc::control::shown;
 use crate::topology::state::State;
 
@@ -100,7 +100,7 @@ async fn is_taken_over(shared: &MemberContext, last_state: &State, node: NodeId)
     let peers = shared.seeds_and_members(last_state);
     let queries = peers.iter().map(|other| shown(other, FETCH_STATE_TIMEOUT));
     let states = futures_util::future::join_all(queries).await;
-    ending::is_relieved(last_state, node, states.iter().flatten())
+    termination::is_relieved(last_state, node, states.iter().flatten())
 }
 
 /// Whether a write and fsync in the directory `path` succeed. The probe can hang indefinitely, so it runs on a detached

@@ -9,11 +9,11 @@ use tokio::time::{sleep, timeout};
 use super::proposer::submit_report;
 use super::{ActiveMember, MemberContext, pause};
 use crate::clock::unix_ms;
-use crate::membership::seen::Leads;
+use crate::membership::seed_status::Leads;
 use crate::origin::Timelines;
 use crate::ownership::identity::adoption;
 use crate::topology::commands::{AdoptIdentity, AuditedCommand, IdentityCommand, LogCommand};
-use crate::topology::model::audit::{MAX_WHAT_BYTES, shortened};
+use crate::topology::model::audit_log::{MAX_WHAT_BYTES, shortened};
 use crate::topology::model::identity::IDENTITY_VERSION;
 use crate::topology::state::State;
 

@@ -1,6 +1,6 @@
 //! Graceful leave: moves a node's partitions to other members before it stops, which avoids a failover.
 //!
-//! The rules are in [`crate::membership::leaving`]; this module connects them to the clock, the network and
+//! The rules are in [`crate::membership::leave`]; this module connects them to the clock, the network and
 //! Raft.
 
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use super::enter::submit_command;
 use super::{ActiveMember, MemberContext};
 use crate::clock::Clock;
 use crate::ids::as_millis;
-use crate::membership::leaving::{
+use crate::membership::leave::{
     Leaving, Next, Obstacle, SAY_EVERY_MS, Seen, Stage, StopNext, Stopping,
 };
 use crate::node::leader::step_down::step_down;

@@ -1,7 +1,7 @@
 //! Opens a member's Raft log. An existing log is resumed if it belongs to this member and its cluster still exists.
 //! With an empty log, the node bootstraps or joins a cluster.
 //!
-//! This module performs the I/O for the rules in [`crate::membership`] (`opening`, `founding` and `joining`).
+//! This module performs the I/O for the rules in [`crate::membership`] (`open_log`, `founding` and `join`).
 //! Bootstrapping requires a majority of the seeds to share this node's data directory, whose `CLUSTER` file prevents
 //! two nodes from both succeeding. The cluster is created in the node's own directory, then published atomically with
 //! link(2).
@@ -14,11 +14,11 @@ use super::superseded::{check_before_start, quarantine_log};
 use super::{MemberContext, pause, to_reason};
 use crate::config::NodeAddress;
 use crate::ids::{ClusterId, NodeId};
-use crate::membership::joining::Beginning;
+use crate::membership::join::Beginning;
 use crate::membership::obstacle::{Kind, Obstacle};
-use crate::membership::opening::{Found, FoundLog, Opening};
-use crate::membership::promises::OwnLog;
-use crate::membership::{Reason, founding, joining, opening};
+use crate::membership::open_log::{Found, FoundLog, Opening};
+use crate::membership::rollback::OwnLog;
+use crate::membership::{Reason, founding, join, open_log};
 use crate::raft::directory::{Directory, node_names};
 use crate::raft::driver::{Driver, Settings};
 use crate::raft::latch::{Published, Root};
@@ -56,7 +56,7 @@ impl LogOpener<'_> {
             let Some(contents) = self.inspect().await? else {
                 return Ok(None);
             };
-            match opening::open(contents, &self.shared.joiner, &self.directory.path()) {
+            match open_log::open(contents, &self.shared.joiner, &self.directory.path()) {
                 Opening::Begin => {
                     let disk = RocksDisk::open(&self.directory.log(), shutdown).await;
                     let keep_log = tokio::select! {
@@ -159,8 +159,7 @@ impl LogOpener<'_> {
                 }
             };
             let addresses: Vec<_> = others.iter().map(ToString::to_string).collect();
-            let obstacle = match joining::begin(cluster, &seeds, &candidate(self.shared, self.root))
-            {
+            let obstacle = match join::begin(cluster, &seeds, &candidate(self.shared, self.root)) {
                 // A seed with a different cluster name indicates a misconfiguration, so do not bootstrap.
                 Beginning::Found if name_mismatch.is_some() => Obstacle::before_founding(
                     "cluster not bootstrapped".into(),
@@ -272,7 +271,7 @@ fn bootstrap_cluster(root: &Root, disk: &mut RocksDisk, joiner: Joiner) -> Resul
 fn initialize_log(root: &Root, disk: &mut RocksDisk, entered: &Entered) -> Result<(), Reason> {
     let cluster = from_wire(&entered.cluster).map(ClusterId);
     let cluster = cluster.ok_or("the leader's response contains no cluster id")?;
-    joining::may_begin_in(cluster, publish(root, cluster)?)?;
+    join::may_begin_in(cluster, publish(root, cluster)?)?;
     Driver::join(disk, cluster, NodeId(entered.node)).map_err(to_reason)
 }
 

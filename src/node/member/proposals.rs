@@ -9,7 +9,7 @@ use super::ActiveMember;
 use crate::ids::NodeId;
 use crate::membership::admitting::{Admission, admit};
 use crate::membership::obstacle::Obstacle;
-use crate::membership::seen::Leads;
+use crate::membership::seed_status::Leads;
 use crate::raft::event::Outcome;
 use crate::rpc::control::to_wire;
 use crate::rpc::control_proto::enter_reply::Outcome as Reply;

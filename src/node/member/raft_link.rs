@@ -10,7 +10,7 @@ use crate::raft::envelope::{Envelope, Lane, Sender};
 use crate::raft::filter::MessageRefusal;
 use crate::raft::log::Ident;
 use crate::raft::thread::{Handle, Inbox, Post};
-use crate::raft::transport::book::{Address, Listing};
+use crate::raft::transport::address_book::{Address, Listing};
 use crate::raft::transport::{self, Refusal, Report, Transport};
 use crate::shutdown::Shutdown;
 use crate::topology::model::member::MemberRecord;

@@ -25,7 +25,7 @@ use crate::rpc::control_proto::{RenewRequest, Unheard};
 use crate::rpc::pipeline::Target;
 use crate::topology::connections::Connections;
 use crate::topology::leader::LoadReport;
-use crate::topology::leader::event::Answer;
+use crate::topology::leader::interface::Answer;
 use crate::topology::lease::{Grant, Lease, Renewal};
 use crate::topology::model::timing::LEASE_MS;
 use crate::topology::moves::MoveReport;

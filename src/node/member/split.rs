@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::MemberContext;
 use crate::ids::ClusterId;
 use crate::membership::obstacle::{Kind, Obstacle};
-use crate::membership::seen::SeedStatus;
+use crate::membership::seed_status::SeedStatus;
 use crate::membership::split::{Selection, Split};
 use crate::metrics::Registry;
 use crate::rpc::control::seed_monitor::{Round, SeedMonitor};

@@ -1,6 +1,6 @@
 //! Detects that this member was removed or its cluster superseded, and quarantines the obsolete Raft log.
 //!
-//! The rule is in [`crate::membership::superseded`]. Called when a Raft log is opened (`open_log`), and while the
+//! The rule is in [`crate::membership::obsolete_log`]. Called when a Raft log is opened (`open_log`), and while the
 //! member has no known leader (`lifecycle`).
 
 use std::time::Duration;
@@ -8,8 +8,8 @@ use std::time::Duration;
 use super::{MemberContext, to_reason};
 use crate::ids::{ClusterId, Incarnation, NodeId};
 use crate::membership::Reason;
-use crate::membership::promises::{OwnLog, Promised, Witness, stale};
-use crate::membership::superseded::{Fate, fate};
+use crate::membership::obsolete_log::{Fate, fate};
+use crate::membership::rollback::{OwnLog, Promised, Witness, stale};
 use crate::raft::directory::Directory;
 use crate::raft::event::Standing;
 use crate::raft::latch::Root;

@@ -10,7 +10,7 @@ use tokio::time::sleep;
 use super::proposer::propose;
 use super::{ActiveMember, MemberContext, identity, origin_gate, pause};
 use crate::clock::unix_ms;
-use crate::membership::seen::Leads;
+use crate::membership::seed_status::Leads;
 use crate::origin::Timelines;
 use crate::shutdown::Shutdown;
 use crate::topology::commands::{Command, DatabaseCommand, Observation};

@@ -1,7 +1,7 @@
 //! Maintains WAL fences, so that loads use only read replicas that have replayed far enough.
 //!
-//! The rules are in [`crate::ownership::fences`]. This module queries the primary's WAL position whenever a fence needs
-//! one. It is inactive if the origin has no replicas.
+//! The rules are in [`crate::ownership::replica_fences`]. This module queries the primary's WAL position whenever a
+//! fence needs one. It is inactive if the origin has no replicas.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +20,7 @@ use crate::node::lease::SharedLease;
 use crate::node::local_id::LocalId;
 use crate::origin::{Backend, Timelines};
 use crate::ownership::Duty;
-use crate::ownership::fences::{FENCED_KEYS_MAX, Fences, Loaded, Need};
+use crate::ownership::replica_fences::{FENCED_KEYS_MAX, Fences, Loaded, Need};
 use crate::shutdown::Shutdown;
 use crate::topology::view::{Route, View};
 

@@ -40,7 +40,7 @@ use crate::node::diagnostics::metrics::ReadMetrics;
 use crate::node::lease::SharedLease;
 use crate::node::local_id::LocalId;
 use crate::overload::queues::Class;
-use crate::ownership::answer;
+use crate::ownership::read_action;
 use crate::rpc::pipeline::kinds::Operation;
 use crate::rpc::proto::{Call, Detail, Status};
 use crate::rpc::wire::AnswerItem;
@@ -275,7 +275,7 @@ impl ReadPath {
             .node_lease
             .state()
             .duty(role, &validated.placement.route, now);
-        let action = answer::answer(duty, role, group.definition.on_isolated);
+        let action = read_action::answer(duty, role, group.definition.on_isolated);
         let mut lookup = Lookup {
             call,
             key,

@@ -24,7 +24,7 @@ use crate::net::{Affinity, Core, Gate as ClusterGate, Whom};
 use crate::node::diagnostics::explain::Explainer;
 use crate::node::diagnostics::metrics::BatchMetrics;
 use crate::node::moves::Moves;
-use crate::overload::shares::{Bounds, Gate};
+use crate::overload::permits::{Bounds, Gate};
 use crate::rpc::pipeline::core_balance::say_crowded;
 use crate::rpc::pipeline::outbox::{BatchLimits, Care, Outbox, Sending, outbox};
 use crate::rpc::pipeline::parts::takes_parts;

@@ -9,7 +9,7 @@ use super::{GROUP, MAX_VALUE_BYTES, TestNode, call, key_where, status, test_node
 use crate::cache::PREFETCH_KEYS;
 use crate::hash::KeyHash;
 use crate::ids::{Epoch, GroupId, Millis};
-use crate::node::place::cover_fixed_view;
+use crate::node::topology_source::cover_fixed_view;
 use crate::rpc::proto::{Call, Op, Role, Status};
 use crate::rpc::wire::AnswerItem;
 use crate::topology;

@@ -50,7 +50,7 @@ use crate::cache::LoadError;
 use crate::config;
 use crate::ids::GroupId;
 use crate::metrics::{Histogram, Registry};
-use crate::ownership::fences::{Need, Position};
+use crate::ownership::replica_fences::{Need, Position};
 use crate::statements::{Derivation, Statements};
 use crate::topology::model::group::CacheGroup;
 

@@ -3,7 +3,7 @@
 
 use super::*;
 use crate::ids::{Epoch, GroupId};
-use crate::ownership::borrowed::{Borrowed, Key, Lent, Look, Question, Recalls, Room};
+use crate::ownership::loan_cache::{Borrowed, Key, Lent, Look, Question, Recalls, Room};
 
 const GROUP: GroupId = GroupId(1);
 const NAMES: [&[u8]; 3] = [b"Tom", b"Ada", b"Joe"];

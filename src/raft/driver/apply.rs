@@ -5,7 +5,7 @@ use std::sync::Arc;
 use prost_for_raft::Message as _;
 use raft::eraftpb::{ConfChangeV2, Entry, EntryType};
 
-use super::mistake::Mistake;
+use super::injected_bug::Mistake;
 use super::{CHECKPOINT_EVERY, Driver, Fatal, Sink};
 use crate::raft::disk::Disk;
 use crate::raft::event::{Effect, Outcome, RequestId};

@@ -8,7 +8,7 @@
 
 mod apply;
 mod election;
-pub mod mistake;
+pub(crate) mod injected_bug;
 mod open;
 pub mod orphan;
 mod peer_activity;
@@ -25,7 +25,7 @@ use raft::eraftpb::{Message, MessageType};
 use raft::{RawNode, SnapshotStatus, StateRole};
 
 use self::election::Election;
-use self::mistake::Mistake;
+use self::injected_bug::Mistake;
 use self::peer_activity::PeerActivity;
 use self::requests::Requests;
 use super::disk::{Disk, DiskError};
@@ -41,6 +41,8 @@ use crate::topology::state::State;
 pub use self::settings::{
     CHECKPOINT_EVERY, ELECTION_TICKS, HEARTBEAT_TICKS, MAX_INFLIGHT_MESSAGES, Settings,
 };
+
+pub use crate::compat::paths::raft::mistake;
 
 /// An error that stops the driver permanently. The node must send no further Raft messages.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

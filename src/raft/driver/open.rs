@@ -6,7 +6,7 @@ use std::sync::Arc;
 use raft::RawNode;
 
 use super::election::Election;
-use super::mistake::Mistake;
+use super::injected_bug::Mistake;
 use super::requests::Requests;
 use super::{Driver, Settings};
 use crate::ids::{ClusterId, Incarnation, NodeId};

@@ -5,7 +5,7 @@ use raft::{GetEntriesContext, Storage as _};
 
 use super::Driver;
 use crate::ids::{Incarnation, NodeId};
-use crate::membership::promises::{OwnLog, Promise, Promised};
+use crate::membership::rollback::{OwnLog, Promise, Promised};
 use crate::raft::disk::Disk;
 use crate::raft::log::OpenError;
 

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use raft::Error;
 
-use super::mistake::Mistake;
+use super::injected_bug::Mistake;
 use super::{Driver, Sink};
 use crate::ids::NodeId;
 use crate::raft::disk::Disk;

@@ -14,7 +14,7 @@
 
 use raft::eraftpb::{HardState, Snapshot};
 
-use super::mistake::Mistake;
+use super::injected_bug::Mistake;
 use super::{Driver, Fatal, Sink};
 use crate::raft::disk::Disk;
 use crate::raft::event::{Effect, Outcome};

@@ -2,7 +2,7 @@
 
 use raft::{Config, ReadOnlyOption};
 
-use super::mistake::Mistake;
+use super::injected_bug::Mistake;
 use crate::ids::NodeId;
 
 /// The leader's heartbeat interval, in ticks.

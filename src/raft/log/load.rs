@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use raft::eraftpb::{Entry, HardState, Snapshot};
 
-use crate::membership::opening::Found;
+use crate::membership::open_log::Found;
 use crate::raft::disk::{Column, Disk, DiskError, Row};
 
 use super::ident::Ident;

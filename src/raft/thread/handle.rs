@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::sync::{oneshot, watch};
 
-use super::end::End;
+use super::exit_reason::End;
 use crate::ids::NodeId;
 use crate::raft::envelope::Envelope;
 use crate::raft::event::{Event, Outcome, RequestId, Standing};

@@ -7,7 +7,7 @@
 //! The thread terminates permanently on a [`Fatal`](super::driver::Fatal) error, a panic, a write that blocks for
 //! [`STALL_MAX`], or a stop request. It sends no messages afterwards, and [`End`] gives the reason.
 
-mod end;
+mod exit_reason;
 mod handle;
 mod metrics;
 mod watchdog;
@@ -33,7 +33,7 @@ use crate::metrics::Registry;
 use crate::topology::leader::TICK_MS;
 use crate::topology::state::State;
 
-pub use self::end::{End, STALL_MAX};
+pub use self::exit_reason::{End, STALL_MAX};
 pub use self::handle::{Handle, Inbox};
 pub use self::watchdog::STALL_NOTICED;
 pub use super::event::Standing;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::end::End;
+use super::exit_reason::End;
 
 /// Duration of a turn after which a warning is logged: one election timeout.
 pub const STALL_NOTICED: Duration = Duration::from_secs(1);
@@ -116,7 +116,7 @@ fn classify(started_at: u64, now: u64, max: Duration) -> TurnHealth {
 
 #[cfg(test)]
 mod tests {
-    use super::super::end::STALL_MAX;
+    use super::super::exit_reason::STALL_MAX;
     use super::*;
 
     #[test]

@@ -7,7 +7,7 @@ use http::Uri;
 use hyper_util::rt::TokioIo;
 use tonic::transport::Endpoint;
 
-use super::book::Address;
+use super::address_book::Address;
 use super::limits::{MAX_NACK_BYTES, MAX_WIRE_BYTES};
 use super::proto::raft_client::RaftClient;
 use crate::net::{Caller, Connection, Expiry, chain, dial};

@@ -2,7 +2,7 @@
 
 use prost::Message;
 
-use super::book::Address;
+use super::address_book::Address;
 use super::{proto, wire};
 use crate::ids::{ClusterId, Incarnation, NodeId};
 use crate::property::{Property, texts};

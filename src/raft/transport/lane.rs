@@ -12,7 +12,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Streaming;
 
-use super::book::Address;
+use super::address_book::Address;
 use super::connect::connect;
 use super::limits::{OPEN_TIMEOUT, RECONNECT_MAX, RECONNECT_MIN, REPORT_INTERVAL};
 use super::local::LocalNode;

@@ -1,6 +1,6 @@
 //! The local node's context for the sender tasks.
 
-use super::book::Address;
+use super::address_book::Address;
 use super::metrics::Metrics;
 use super::report::Reporter;
 use crate::net::Caller;

@@ -24,7 +24,7 @@
 //! per connection, concurrent snapshots and buffered bytes. Messages that do not fit in the inbox are dropped and
 //! counted.
 
-pub mod book;
+pub(crate) mod address_book;
 mod connect;
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) mod fuzz;
@@ -58,7 +58,7 @@ use parking_lot::{Mutex, RwLock};
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 
-use self::book::{Address, Listing};
+use self::address_book::{Address, Listing};
 pub use self::limits::max_bytes;
 use self::local::LocalNode;
 use self::metrics::Metrics;
@@ -70,6 +70,8 @@ use crate::ids::{ClusterId, NodeId};
 use crate::metrics::Registry;
 use crate::net::{Caller, Gate};
 use crate::shutdown::Shutdown;
+
+pub use crate::compat::paths::raft::book;
 
 /// Parameters for starting a transport.
 pub struct Parts {

@@ -14,7 +14,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::service::interceptor::InterceptedService;
 use tonic::{Code, Extensions, Request, Response, Status, Streaming};
 
-use super::book::{Address, Listing};
+use super::address_book::{Address, Listing};
 use super::connect::{
     CONNECTION_WINDOW_BYTES, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT, MAX_HEADER_LIST_BYTES,
     STREAM_WINDOW_BYTES,

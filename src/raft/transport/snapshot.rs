@@ -11,7 +11,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use super::book::Address;
+use super::address_book::Address;
 use super::connect::connect;
 use super::limits::{OPEN_TIMEOUT, SNAPSHOT_DEADLINE};
 use super::local::LocalNode;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use parking_lot::{Mutex, RwLock};
 use tokio::runtime::Handle;
 
-use super::book::{AddressBook, Listing};
+use super::address_book::{AddressBook, Listing};
 use super::local::LocalNode;
 use super::metrics::DropReason;
 use super::peer::Peer;

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::book::Address;
+use super::address_book::Address;
 use super::limits::SNAPSHOT_CHUNK_BYTES;
 use super::proto;
 use crate::ids::{ClusterId, Incarnation, NodeId};

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 
 use crate::hash::KeyHash;
 use crate::ids::Millis;
-use crate::ownership::borrowed::{Borrowed, Key, Lent, Look, Question, Room};
+use crate::ownership::loan_cache::{Borrowed, Key, Lent, Look, Question, Room};
 use crate::rpc::proto::{Answer, Detail};
 use crate::rpc::wire::Reply;
 

@@ -4,7 +4,7 @@ use std::task::Waker;
 
 use parking_lot::Mutex;
 
-use crate::overload::shares::Full;
+use crate::overload::permits::Full;
 use crate::rpc::wire::Reply;
 
 /// The reason why a call received no response.

@@ -130,7 +130,7 @@ impl FailureDetector {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::overload::shares::Bounds;
+    use crate::overload::permits::Bounds;
     use crate::rpc::near_cache::loans::Terms;
 
     fn settings() -> Settings {

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::inbox::{CallError, Delivery, Inbox};
 use crate::ids::{GroupId, as_millis};
-use crate::overload::shares::{Bounds, NumberHasher, Shares};
+use crate::overload::permits::{Bounds, NumberHasher, Shares};
 use crate::rpc::wire::{CallItem, Reply};
 
 const INDEX_BITS: u32 = 6;
@@ -398,7 +398,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::overload::shares::Full;
+    use crate::overload::permits::Full;
     use crate::rpc::proto::{Answer, Call};
 
     fn reply(id: u64) -> Reply {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::outbox::BatchLimits;
 use crate::config;
-use crate::overload::shares::Bounds;
+use crate::overload::permits::Bounds;
 use crate::rpc::near_cache::loans::Terms;
 
 /// Pipeline limits and timeouts. All fields except `borrows` come from `[pipeline]`.

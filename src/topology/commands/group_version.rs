@@ -1,7 +1,7 @@
 //! The command version that a group's options need. Pure.
 
 use crate::statements::STATEMENTS_VERSION;
-use crate::topology::model::audit::AUDIT_VERSION;
+use crate::topology::model::audit_log::AUDIT_VERSION;
 use crate::topology::model::follow::FOLLOW_VERSION;
 use crate::topology::model::group::{
     Admission, GroupDefinition, GroupSource, GroupValue, MEMORY_SHARE_VERSION, NEAR_CACHE_VERSION,

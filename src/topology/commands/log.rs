@@ -9,7 +9,7 @@ use super::group_version::required_version;
 use super::identity::IdentityCommand;
 use crate::statements::STATEMENTS_VERSION;
 use crate::statements::comparison::COMPARISON_VERSION;
-use crate::topology::model::audit::AUDIT_VERSION;
+use crate::topology::model::audit_log::AUDIT_VERSION;
 use crate::topology::model::changes::FINGERPRINT_UPDATE_VERSION;
 use crate::topology::model::group::GroupDefinition;
 use crate::topology::model::identity::IDENTITY_VERSION;
@@ -49,9 +49,9 @@ pub(crate) struct SetDefinitions {
 /// An audit record and the command that it describes.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct AuditedCommand {
-    /// The caller's identity, at most [`MAX_WHO_BYTES`](crate::topology::model::audit::MAX_WHO_BYTES).
+    /// The caller's identity, at most [`MAX_WHO_BYTES`](crate::topology::model::audit_log::MAX_WHO_BYTES).
     pub(crate) who: Arc<str>,
-    /// A description of the change, at most [`MAX_WHAT_BYTES`](crate::topology::model::audit::MAX_WHAT_BYTES).
+    /// A description of the change, at most [`MAX_WHAT_BYTES`](crate::topology::model::audit_log::MAX_WHAT_BYTES).
     pub(crate) what: Arc<str>,
     /// The proposer's wall-clock time. Informational only; never compared.
     pub(crate) at_unix_ms: u64,

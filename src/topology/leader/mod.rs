@@ -3,10 +3,10 @@
 //! Like the Raft driver, [`Leader::turn`] deterministically maps an event and a time to a list of effects. A real node
 //! and the simulators in tests/sim drive the same code.
 //!
-//! - `event`: events and effects.
-//! - `settings`, `mistake`: settings, and injected bugs for simulations.
+//! - `interface`: events and effects.
+//! - `settings`, `injected_bug`: settings, and injected bugs for simulations.
 //! - `term`: per-term state.
-//! - `decide`: the autopilot, which chooses the next step using `inputs`, `voters` and `removal`.
+//! - `autopilot`: chooses the next step using `inputs`, `voters` and `removal`.
 //! - `reader`: assignment of the change reader and its spare.
 //! - `slow_member`: draining of a member that is starved of CPU.
 //! - `pending_removals`: removals requested by operators.
@@ -14,10 +14,10 @@
 //!
 //! Running the production logic in a simulation is modeled on Neon's safekeepers.
 
-pub mod decide;
-pub mod event;
+pub(crate) mod autopilot;
+pub(crate) mod injected_bug;
 mod inputs;
-pub mod mistake;
+pub(crate) mod interface;
 mod pending_removals;
 mod reader;
 mod removal;
@@ -27,8 +27,8 @@ mod successor;
 mod term;
 mod voters;
 
-use self::event::{About, Answer, Outcome, Question, Removal, Settled};
-pub use self::event::{Around, Caller, Effect, Event, Standing};
+use self::interface::{About, Answer, Outcome, Question, Removal, Settled};
+pub use self::interface::{Around, Caller, Effect, Event, Standing};
 pub use self::pending_removals::{REMOVAL_MAX_MS, REMOVALS_MAX};
 pub use self::settings::Settings;
 pub(crate) use self::slow_member::LoadReport;
@@ -37,6 +37,8 @@ use self::term::Term;
 pub use self::voters::may_give_vote;
 use crate::ids::{Millis, NodeId};
 use crate::topology::lease::Renewal;
+
+pub use crate::compat::paths::leader::{decide, event, mistake};
 
 /// The duration of a Raft tick, the unit of time since last contact.
 pub const TICK_MS: u64 = 100;

@@ -4,9 +4,9 @@
 //! steps; a retry resumes it on the next leader.
 
 use super::TICK_MS;
-use super::decide::Step;
-use super::event::{Caller, Effect, Outcome, Removal};
+use super::autopilot::Step;
 use super::inputs::Facts;
+use super::interface::{Caller, Effect, Outcome, Removal};
 use super::removal;
 use crate::ids::{Epoch, Millis, NodeId};
 

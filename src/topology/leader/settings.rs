@@ -1,6 +1,6 @@
 //! Leader settings. Pure.
 
-use super::mistake::Mistake;
+use super::injected_bug::Mistake;
 
 /// The settings of a leader.
 #[derive(Clone, Debug)]

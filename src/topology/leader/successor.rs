@@ -1,7 +1,7 @@
 //! Selects the target of the leadership transfer at shutdown. Pure.
 
-use super::event::Standing;
 use super::inputs::MAX_LAG;
+use super::interface::Standing;
 use crate::ids::NodeId;
 use crate::topology::model::quorum::Progress;
 use crate::topology::state::State;

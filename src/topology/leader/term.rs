@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::TICK_MS;
-use super::decide::{Next, Step, decide};
-use super::event::{Answer, Around, Caller, Effect, Outcome, Report, Settled};
+use super::autopilot::{Next, Step, decide};
+use super::injected_bug::Mistake;
 use super::inputs::{Facts, LastRenewals, MemberTimes, Noted};
-use super::mistake::Mistake;
+use super::interface::{Answer, Around, Caller, Effect, Outcome, Report, Settled};
 use super::pending_removals::{RemovalStep, Removals};
 use super::reader;
 use super::settings::Settings;

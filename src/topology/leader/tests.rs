@@ -4,7 +4,7 @@ mod removal_failover;
 mod slow_member;
 mod timing;
 
-use super::decide::Step;
+use super::autopilot::Step;
 use super::*;
 use crate::ids::{Epoch, Incarnation, Millis};
 use crate::topology::commands::Command;

@@ -2,7 +2,7 @@
 //!
 //! Plain data and validation rules, independent of the Raft log and of placement.
 
-pub mod audit;
+pub(crate) mod audit_log;
 #[doc(hidden)]
 pub mod changes;
 pub mod connections;
@@ -18,3 +18,5 @@ pub mod partitions;
 pub mod quorum;
 pub mod rules;
 pub mod timing;
+
+pub use crate::compat::paths::model::audit;

@@ -16,7 +16,7 @@ use crate::compat::Mirror;
 use crate::ids::{ClusterId, Epoch, GroupId, Incarnation, NodeId};
 use crate::topology::commands::refusal::Refusal;
 use crate::topology::commands::{Agreed, Joiner, SHARES_VERSION};
-use crate::topology::model::audit::Noted;
+use crate::topology::model::audit_log::Noted;
 use crate::topology::model::changes::ChangesState;
 use crate::topology::model::connections::{CONNECTIONS, Share};
 use crate::topology::model::databases::Databases;
@@ -222,7 +222,7 @@ impl State {
             let members = self.members.values_mut();
             members.for_each(|member| member.share = Share::default());
         }
-        if version < crate::topology::model::audit::AUDIT_VERSION {
+        if version < crate::topology::model::audit_log::AUDIT_VERSION {
             self.audit = Arc::default();
         }
     }

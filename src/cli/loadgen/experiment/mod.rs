@@ -280,7 +280,7 @@ async fn collect_metadata(
     note: Option<String>,
     is_debug_cluster: bool,
 ) -> Result<(Record, usize), Failure> {
-    let snapshot = experiments::sight::Cluster::look(observer).await;
+    let snapshot = experiments::sample::Cluster::look(observer).await;
     let snapshot = snapshot.map_err(Failure::Failed)?;
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let members = snapshot.up().count();

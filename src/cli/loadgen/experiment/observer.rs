@@ -12,7 +12,7 @@ use crate::cli::scrape::{Sample, Scrape, scrape};
 use crate::clock::unix_ms;
 use crate::ids::NodeId;
 use crate::loadgen::experiments::ring::keys_by_partition;
-use crate::loadgen::experiments::sight::{self, Figures, Look, Node};
+use crate::loadgen::experiments::sample::{self, Figures, Look, Node};
 use crate::loadgen::experiments::totals::Counters;
 use crate::metrics::{CACHE_ENTRIES, LOADED_KEYS, NODE_CALLS};
 use crate::net::Caller;
@@ -86,7 +86,7 @@ impl Observer {
     }
 }
 
-impl sight::Cluster for Observer {
+impl sample::Cluster for Observer {
     async fn frontends(&self) -> usize {
         let Ok(state) = self.state().await else {
             return 0;

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::fallback::{BatchParams, Read};
 use crate::frontend::route::{FillMode, call, near_cache_key};
 use crate::hash::KeyHash;
-use crate::overload::shares::Permits;
+use crate::overload::permits::Permits;
 use crate::rpc::near_cache::lease::Fill;
 use crate::rpc::pipeline::inbox::Inbox;
 use crate::rpc::pipeline::{self, Pipeline};

@@ -12,7 +12,7 @@ use crate::frontend::route::failover::Failover;
 use crate::frontend::route::{FillMode, Router};
 use crate::hash::KeyHash;
 use crate::ids::{Epoch, Millis};
-use crate::overload::shares::Permits;
+use crate::overload::permits::Permits;
 use crate::rpc::proto::Role;
 use crate::topology::model::group::CacheGroup;
 use crate::topology::view::MemberIndex;

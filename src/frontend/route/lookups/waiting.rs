@@ -12,7 +12,7 @@ use super::Lookups;
 use super::batch::QueuedRead;
 use crate::frontend::gate::WhenFull;
 use crate::frontend::request::ReadMode;
-use crate::overload::shares::{Full, Permits};
+use crate::overload::permits::{Full, Permits};
 use crate::topology::model::group::CacheGroup;
 
 pub(super) struct Waiting {

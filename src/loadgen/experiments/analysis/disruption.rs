@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::sight::Look;
+use super::sample::Look;
 use super::windows::{Point, Sums, WINDOW_REQUESTS, between, windows};
 use crate::ids::NodeId;
 use crate::loadgen::experiments::scenario::run_measure::RunMeasure;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::record::Join;
-use super::sight::{Look, Node};
+use super::sample::{Look, Node};
 
 /// Returns the timelines of the nodes that joined between `start_ms` and `end_ms`, in Unix time.
 pub(super) fn joins(samples: &[Look], start_ms: f64, end_ms: f64) -> Vec<Join> {
@@ -66,8 +66,8 @@ fn join(name: &str, samples: &[&Look], start_ms: f64) -> Join {
 
 #[cfg(test)]
 mod tests {
-    use super::super::sight::Figures;
-    use super::super::sight::tests::sample;
+    use super::super::sample::Figures;
+    use super::super::sample::tests::sample;
     use super::*;
 
     #[test]

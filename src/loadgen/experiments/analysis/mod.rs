@@ -8,7 +8,7 @@ pub(super) mod record;
 pub(super) mod repeat;
 pub(super) mod results;
 pub mod ring;
-pub mod sight;
+pub(crate) mod sample;
 pub(super) mod steps;
 pub mod totals;
 pub mod windows;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::joins::joins;
 use super::record::{Minority, Series, Step};
-use super::sight::{Figures, Look, Node};
+use super::sample::{Figures, Look, Node};
 use super::totals::{Counters, totals};
 use super::windows::{Point, Second, Sums, between, points, windows};
 
@@ -294,7 +294,7 @@ fn rate(name: &str, before: &Look, after: &Look) -> f64 {
 
 #[cfg(test)]
 mod tests {
-    use super::super::sight::tests::sample;
+    use super::super::sample::tests::sample;
     use super::super::windows::Replies;
     use super::*;
 

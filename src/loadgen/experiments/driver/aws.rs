@@ -3,7 +3,7 @@
 use tokio::process::Command;
 
 use super::{ActionError, Driver, ON_DEMAND_NODES};
-use crate::loadgen::experiments::analysis::sight::{Look, Node};
+use crate::loadgen::experiments::analysis::sample::{Look, Node};
 use crate::loadgen::experiments::scenario::action::Action;
 
 impl Driver {

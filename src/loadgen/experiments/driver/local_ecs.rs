@@ -9,7 +9,7 @@ use tokio::net::UnixStream;
 use tokio::time::sleep;
 
 use super::{Driver, ON_DEMAND_NODES};
-use crate::loadgen::experiments::analysis::sight::Node;
+use crate::loadgen::experiments::analysis::sample::Node;
 use crate::loadgen::experiments::scenario::action::Action;
 
 /// Host cores per task vCPU when node sizes are compared.

@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use tokio::time::timeout;
 
 use self::processes::Processes;
-use crate::loadgen::experiments::analysis::sight::{Look, Node};
+use crate::loadgen::experiments::analysis::sample::{Look, Node};
 use crate::loadgen::experiments::scenario::action::Action;
 use crate::loadgen::experiments::scenario::operation::Operation;
 
@@ -314,8 +314,8 @@ fn targets(action: Action, sample: &Look) -> (Vec<&Node>, bool) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::loadgen::experiments::analysis::sight::Figures;
-    use crate::loadgen::experiments::analysis::sight::tests::sample;
+    use crate::loadgen::experiments::analysis::sample::Figures;
+    use crate::loadgen::experiments::analysis::sample::tests::sample;
 
     #[test]
     fn actions_are_for_those_who_lead_or_do_not() {

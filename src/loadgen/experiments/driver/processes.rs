@@ -25,7 +25,7 @@ use tokio_util::task::TaskTracker;
 
 use super::console;
 use super::{ActionError, Driver};
-use crate::loadgen::experiments::analysis::sight::{Look, Node};
+use crate::loadgen::experiments::analysis::sample::{Look, Node};
 use crate::loadgen::experiments::scenario::action::Action;
 
 /// How long to wait for a supervisor to restart a process.
@@ -292,7 +292,7 @@ mod tests {
     use std::net::TcpListener;
 
     use super::*;
-    use crate::loadgen::experiments::analysis::sight::tests::sample;
+    use crate::loadgen::experiments::analysis::sample::tests::sample;
 
     #[test]
     fn a_process_is_found_by_its_port_and_refused_if_it_is_several_nodes() {

@@ -6,7 +6,7 @@ use tokio::time::{sleep, timeout};
 
 use super::local_ecs::{POLL_INTERVAL, words};
 use super::{ActionEffect, ActionError, Driver};
-use crate::loadgen::experiments::analysis::sight::{Look, Node};
+use crate::loadgen::experiments::analysis::sample::{Look, Node};
 use crate::loadgen::experiments::scenario::operation::ZoneFault;
 
 /// The duration of a database failover: the lower end of the range that RDS documents for Multi-AZ instances.
@@ -137,8 +137,8 @@ mod tests {
 
     use super::super::Kind;
     use super::*;
-    use crate::loadgen::experiments::analysis::sight::Figures;
-    use crate::loadgen::experiments::analysis::sight::tests::sample;
+    use crate::loadgen::experiments::analysis::sample::Figures;
+    use crate::loadgen::experiments::analysis::sample::tests::sample;
     use crate::loadgen::experiments::scenario::operation::Operation;
 
     /// A cluster with one node in each zone. The node in zone c is the leader.

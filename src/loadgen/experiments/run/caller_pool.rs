@@ -7,7 +7,7 @@ use http::Method;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::place::Place;
+use super::load_target::Place;
 use crate::client::{OF_COMMANDS, ask_as, key_url};
 use crate::loadgen::connection::{AttemptResult, Connection, Route};
 use crate::loadgen::keys::Keys;

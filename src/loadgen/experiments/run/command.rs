@@ -11,7 +11,7 @@ use super::monitor::Monitor;
 use crate::clock::unix_ms;
 use crate::ids::NodeId;
 use crate::loadgen::experiments::analysis::disruption::{Change, Disruption, Moves, is_converged};
-use crate::loadgen::experiments::analysis::sight::{Cluster, Look};
+use crate::loadgen::experiments::analysis::sample::{Cluster, Look};
 use crate::loadgen::experiments::analysis::steps::timeline;
 use crate::loadgen::experiments::analysis::windows::Second;
 use crate::loadgen::experiments::driver::{ActionError, Driver};

@@ -15,7 +15,7 @@ use crate::config::{Layers, RuntimeConfig, load_layers};
 use crate::hash::KeyHash;
 use crate::ids::GroupId;
 use crate::loadgen::experiments::analysis::record::Direct;
-use crate::loadgen::experiments::analysis::sight::{Cluster, Look};
+use crate::loadgen::experiments::analysis::sample::{Cluster, Look};
 use crate::loadgen::experiments::analysis::steps::{cores, cpu_and_lookups};
 use crate::metrics::Registry;
 use crate::rpc::pipeline::{Metrics, Pipeline, Target};
@@ -165,8 +165,8 @@ async fn send_lookups(pipeline: Pipeline, keys: Arc<[Bytes]>, call: Call) -> Str
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::loadgen::experiments::analysis::sight::Figures;
-    use crate::loadgen::experiments::analysis::sight::tests::sample;
+    use crate::loadgen::experiments::analysis::sample::Figures;
+    use crate::loadgen::experiments::analysis::sample::tests::sample;
 
     #[test]
     fn a_look_up_costs_what_nodes_used_by_what_they_answered() {

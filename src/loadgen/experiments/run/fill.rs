@@ -5,9 +5,9 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use tokio::time::{sleep, timeout};
 
+use super::load_target::Place;
 use super::monitor::SAMPLE_INTERVAL;
-use super::place::Place;
-use crate::loadgen::experiments::analysis::sight::{Cluster, Look};
+use crate::loadgen::experiments::analysis::sample::{Cluster, Look};
 use crate::loadgen::experiments::driver::console;
 use crate::loadgen::progress::Progress;
 use crate::loadgen::run_part;

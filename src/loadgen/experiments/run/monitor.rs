@@ -7,7 +7,7 @@ use anyhow::Context;
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 
-use crate::loadgen::experiments::analysis::sight::{Cluster, Look, Node};
+use crate::loadgen::experiments::analysis::sample::{Cluster, Look, Node};
 use crate::loadgen::experiments::driver::ActionEffect;
 use crate::loadgen::experiments::scenario::action::Action;
 

@@ -1,6 +1,6 @@
 //! Resolves the target, group and rate of consecutive phases.
 
-use super::place::Place;
+use super::load_target::Place;
 use crate::loadgen::experiments::scenario::measure::{ExtraMeasure, Metric};
 use crate::loadgen::experiments::scenario::spec::{LoadSpec, PhaseSpec, Spec};
 

@@ -7,12 +7,12 @@ use bytes::Bytes;
 use tokio::time::sleep;
 
 use super::caller_pool::CallerPool;
+use super::load_target::Steady;
 use super::monitor::Monitor;
-use super::place::Steady;
 use super::{Setting, direct};
 use crate::clock::unix_ms;
 use crate::loadgen::experiments::analysis::record::{Record, Served, Stage};
-use crate::loadgen::experiments::analysis::sight::Cluster;
+use crate::loadgen::experiments::analysis::sample::Cluster;
 use crate::loadgen::experiments::analysis::steps::origin_loads;
 use crate::loadgen::experiments::driver::console;
 use crate::loadgen::experiments::driver::{ActionError, Driver};

@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep};
 use super::Setting;
 use super::caller_pool::{CallerPool, Responses};
 use crate::loadgen::experiments::analysis::record::{Afterwards, Record, Wave};
-use crate::loadgen::experiments::analysis::sight::{Cluster, Figures, Look, longest_wait};
+use crate::loadgen::experiments::analysis::sample::{Cluster, Figures, Look, longest_wait};
 use crate::loadgen::experiments::driver::ActionError;
 use crate::loadgen::experiments::driver::console;
 use crate::loadgen::experiments::scenario::spec::Spec;

@@ -12,15 +12,15 @@ use super::Setting;
 use super::caller_pool::CallerPool;
 use super::command;
 use super::fill;
+use super::load_target::{Place, SKEW, Steady, TIMEOUT};
 use super::monitor::Monitor;
-use super::place::{Place, SKEW, Steady, TIMEOUT};
 use super::segment::LoadSegment;
 use crate::clock::unix_ms;
 use crate::loadgen::experiments::analysis::disruption::Change;
 use crate::loadgen::experiments::analysis::outcomes::{Outcome, annotate, detection_floor};
 use crate::loadgen::experiments::analysis::record::Minority;
 use crate::loadgen::experiments::analysis::results::Results;
-use crate::loadgen::experiments::analysis::sight::{Cluster, Look};
+use crate::loadgen::experiments::analysis::sample::{Cluster, Look};
 use crate::loadgen::experiments::analysis::steps::{
     Baseline, PhaseEvents, cores, sum_seconds, summarize_steps,
 };

@@ -32,7 +32,7 @@ use super::roles::{Assignment, Context};
 use super::spare::{HeldCopy, is_reader_leaving};
 use super::status::Phase;
 use crate::ids::NodeId;
-use crate::membership::leaving::{READER_ANNOUNCE_MS, READER_CATCH_UP_MS, READER_HANDOVER_MS};
+use crate::membership::leave::{READER_ANNOUNCE_MS, READER_CATCH_UP_MS, READER_HANDOVER_MS};
 use crate::net::jittered;
 use crate::origin::changes::ChangeErrorKind;
 use crate::rpc::changes::SpareStatus;

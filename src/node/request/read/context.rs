@@ -18,7 +18,7 @@ use crate::node::local_id::LocalId;
 use crate::node::request::fencing::Fencing;
 use crate::node::request::near_cache::NearCacheState;
 use crate::node::request::responses::{self, refusal};
-use crate::ownership::answer::may_answer;
+use crate::ownership::read_action::may_answer;
 use crate::rpc::proto::{self, Call, Status};
 use crate::rpc::wire::AnswerItem;
 use crate::topology::model::group::CacheGroup;

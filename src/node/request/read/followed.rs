@@ -14,7 +14,7 @@ use crate::changes::result_plan::plan_for_result;
 use crate::changes::{After, KeyScope, Read, ReadPlan};
 use crate::ids::{GroupId, Millis, Partition, as_millis};
 use crate::node::diagnostics::metrics::FollowedOutcome;
-use crate::ownership::answer::{self, Answer};
+use crate::ownership::read_action::{self, Answer};
 use crate::rpc::pipeline::after;
 use crate::rpc::pipeline::kinds::Operation;
 use crate::rpc::proto::{Call, Detail, Status};
@@ -94,7 +94,7 @@ impl ReadPath {
         let partition = lookup.request.hash.partition();
         let scope = KeyScope::new(view.epoch(), group.id, following, partition);
         let coverage = self.context().changes.coverage();
-        let is_owner = action == Answer::LookUp(Role::Owner, answer::Detail::Ordinary);
+        let is_owner = action == Answer::LookUp(Role::Owner, read_action::Detail::Ordinary);
         let plan = |after| coverage.plan(&scope, Read { after, is_owner }, now);
         let mut plan = match requirement {
             Requirement::None | Requirement::Behind => plan(None),
@@ -170,7 +170,7 @@ impl ReadPath {
         let context = self.context();
         let detail = match action {
             Answer::Refusal => return self.look_up(lookup, action),
-            Answer::CachedOrLastResort(_) | Answer::LookUp(_, answer::Detail::Isolated) => {
+            Answer::CachedOrLastResort(_) | Answer::LookUp(_, read_action::Detail::Isolated) => {
                 Detail::Isolated
             }
             Answer::LookUp(..) => Detail::None,

@@ -15,7 +15,7 @@ use crate::ids::{GroupId, Millis, NodeId};
 use crate::node::diagnostics::metrics::CallOutcome;
 use crate::node::request::responses;
 use crate::ownership::LeaseState;
-use crate::ownership::answer::{self, Answer, Detail, may_answer};
+use crate::ownership::read_action::{self, Answer, Detail, may_answer};
 use crate::rpc::pipeline::kinds::Operation;
 use crate::rpc::proto::Call;
 use crate::rpc::wire::AnswerItem;
@@ -127,7 +127,7 @@ impl<'a, H: Iterator<Item = KeyHash>> Hits<'a, H> {
         let placement = view.standing(me, probe.hash.partition());
         let role = may_answer(requested_role(call.role()), placement.role)?;
         let duty = lease.duty(role, &placement.route, now);
-        let allowed = answer::answer(duty, role, group.definition.on_isolated);
+        let allowed = read_action::answer(duty, role, group.definition.on_isolated);
         if allowed != Answer::LookUp(Role::Owner, Detail::Ordinary) {
             return None;
         }

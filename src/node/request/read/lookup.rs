@@ -9,7 +9,7 @@ use crate::cache::{Entry, Found, Kind, Phase, Refused, Request, Retention, Role,
 use crate::node::diagnostics::metrics::{CallOutcome, FollowedOutcome};
 use crate::node::request::responses::Provenance;
 use crate::overload::queues::Class;
-use crate::ownership::answer::{self, Answer};
+use crate::ownership::read_action::{self, Answer};
 use crate::rpc::pipeline::kinds::Operation;
 use crate::rpc::proto::{Call, Detail, Status, Via};
 use crate::rpc::wire::AnswerItem;
@@ -283,10 +283,10 @@ fn limit_label(reason: Refused) -> &'static str {
 }
 
 /// Converts a detail to its wire type.
-fn wire(detail: answer::Detail) -> Detail {
+fn wire(detail: read_action::Detail) -> Detail {
     match detail {
-        answer::Detail::Ordinary => Detail::None,
-        answer::Detail::Standby => Detail::Standby,
-        answer::Detail::Isolated => Detail::Isolated,
+        read_action::Detail::Ordinary => Detail::None,
+        read_action::Detail::Standby => Detail::Standby,
+        read_action::Detail::Isolated => Detail::Isolated,
     }
 }

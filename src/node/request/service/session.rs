@@ -17,7 +17,7 @@ use crate::node::request::cluster_check::ExpectedCluster;
 use crate::node::request::near_cache::Borrower;
 use crate::node::request::near_cache::trackers::PipelineLease;
 use crate::node::request::read::{Caller, Deferred, Dispatch, mark_lent};
-use crate::overload::shares::{Full, Gate, Place};
+use crate::overload::permits::{Full, Gate, Place};
 use crate::rpc::near_cache::FILL;
 use crate::rpc::pipeline::behind;
 use crate::rpc::pipeline::outbox::Outbox;

@@ -23,7 +23,7 @@ use crate::metrics::Registry;
 use crate::origin::Timelines;
 use crate::origin::postgres::error::{ConnectError, OpenError};
 use crate::origin::postgres::url::{self, Address, SslMode};
-use crate::ownership::fences::{Need, Position};
+use crate::ownership::replica_fences::{Need, Position};
 
 /// The idle timeout for connections beyond `origin.initial_connections`.
 const IDLE_TIMEOUT: Duration = Duration::from_mins(5);

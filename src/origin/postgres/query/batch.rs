@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use crate::origin::keys::bad_key;
 use crate::origin::postgres::error::PgError;
 use crate::origin::{Land, Row};
-use crate::ownership::fences::Need;
+use crate::ownership::replica_fences::Need;
 use crate::topology::model::keys::{KeyFormat, NotAKey, check_formats};
 
 /// Delivers at most one row per key to the load's callback. Statements on different servers share it.
@@ -164,7 +164,7 @@ fn strictest(a: Need, b: Need) -> Need {
 mod tests {
     use super::*;
     use crate::cache::LoadErrorKind;
-    use crate::ownership::fences::Position;
+    use crate::ownership::replica_fences::Position;
     use crate::topology::model::keys::KeyType;
 
     fn keys(texts: &[&'static str]) -> Vec<Bytes> {

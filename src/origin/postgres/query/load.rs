@@ -24,7 +24,7 @@ use crate::origin::postgres::error::{Failure, PgError, Scope, blocked, is_lock_t
 use crate::origin::postgres::replica::Replica;
 use crate::origin::postgres::{GroupState, OriginState, Route, discard_on_cancel};
 use crate::origin::{Land, ValueLimit};
-use crate::ownership::fences::Need;
+use crate::ownership::replica_fences::Need;
 use crate::topology::model::group::{CacheGroup, GroupSource};
 
 /// Which servers a load may use, and how long it waits for the primary.

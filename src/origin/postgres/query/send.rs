@@ -19,7 +19,7 @@ use crate::origin::postgres::error::{Failure, PgError};
 use crate::origin::postgres::pool::connections::Connection;
 use crate::origin::postgres::pool::server::{Lane, Server};
 use crate::origin::postgres::replica::Replica;
-use crate::ownership::fences::Need;
+use crate::ownership::replica_fences::Need;
 use crate::topology::model::group::CacheGroup;
 
 /// The value bytes delivered between yields to the runtime, because delivery copies them.

@@ -19,7 +19,7 @@ use crate::origin::postgres::error::{Failure, PgError, Scope, bad_statement, is_
 use crate::origin::postgres::pool::connections::Connection;
 use crate::origin::postgres::pool::session::with_lock_timeout;
 use crate::origin::postgres::replica::replayed;
-use crate::ownership::fences::Need;
+use crate::ownership::replica_fences::Need;
 
 /// The maximum number of duplicate or unrequested rows. Beyond it, the statement is abandoned and its connection
 /// closed, because there may be millions more.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::ownership::fences::Position;
+use crate::ownership::replica_fences::Position;
 
 /// The maximum number of samples, which covers at least an hour.
 const MAX_SAMPLES: usize = 3_600;

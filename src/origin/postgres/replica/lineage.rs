@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::ownership::fences::Position;
+use crate::ownership::replica_fences::Position;
 
 const AURORA: &str = "Aurora replicas are not supported because their WAL position does not show what they \
     have replayed: leave origin.replicas empty";

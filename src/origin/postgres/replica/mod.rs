@@ -34,7 +34,7 @@ use super::url::TargetRole;
 use crate::cache::LoadErrorKind;
 use crate::config;
 use crate::metrics::Registry;
-use crate::ownership::fences::{Need, Position};
+use crate::ownership::replica_fences::{Need, Position};
 use crate::topology::model::databases::History;
 
 /// The timeout for a replica's WAL position query.

@@ -10,7 +10,7 @@ use crate::cache::LoadErrorKind;
 use crate::origin::postgres::error::{PgError, statement_error};
 use crate::origin::postgres::pool::connections::Connection;
 use crate::origin::postgres::pool::dial::history::STANDBY_TIMELINE;
-use crate::ownership::fences::Position;
+use crate::ownership::replica_fences::Position;
 
 /// The start of the clock that orders samples.
 static CLOCK: LazyLock<Instant> = LazyLock::new(Instant::now);

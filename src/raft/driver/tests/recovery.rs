@@ -2,7 +2,7 @@
 
 use super::cluster::{CLUSTER, Cluster, MemoryDisk, joiner};
 use crate::ids::{Incarnation, NodeId};
-use crate::membership::opening::Found;
+use crate::membership::open_log::Found;
 use crate::raft::disk::{Column, Disk};
 use crate::raft::driver::{CHECKPOINT_EVERY, Driver, Fatal, Settings};
 use crate::raft::event::{Event, RequestId};

@@ -7,7 +7,7 @@ use tokio::time::{MissedTickBehavior, interval};
 
 use super::{PipelineState, fail, open, when_woken};
 use crate::hash::KeyHash;
-use crate::ownership::borrowed::Recalls;
+use crate::ownership::loan_cache::Recalls;
 use crate::rpc::connect::Activity;
 use crate::rpc::pipeline::body::{Received, Replies};
 use crate::rpc::pipeline::liveness::{FailureDetector, Verdict};

@@ -6,7 +6,7 @@ use super::apply_to;
 use crate::ids::NodeId;
 use crate::topology::commands::refusal::Refusal;
 use crate::topology::commands::{AuditedCommand, Change, Command, LogCommand};
-use crate::topology::model::audit::{
+use crate::topology::model::audit_log::{
     AUDIT_VERSION, KEPT_CHANGES, MAX_WHAT_BYTES, MAX_WHO_BYTES, Noted,
 };
 use crate::topology::state::State;

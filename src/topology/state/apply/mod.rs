@@ -19,7 +19,7 @@ mod timing;
 use self::epoch::bump;
 use crate::topology::commands::refusal::Refusal;
 use crate::topology::commands::{Change, Command, Finalize, LogCommand, UNFINALIZED_VERSION};
-use crate::topology::model::audit::AUDIT_VERSION;
+use crate::topology::model::audit_log::AUDIT_VERSION;
 use crate::topology::model::keys::uuid_case::NORMALIZED_UUIDS_VERSION;
 use crate::topology::state::{Founding, State};
 

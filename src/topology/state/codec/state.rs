@@ -15,7 +15,7 @@ use super::timing;
 use super::{changes, databases, identity};
 use crate::ids::{ClusterId, Epoch, Generation, GroupId, NodeId};
 use crate::statements::STATEMENTS_VERSION;
-use crate::topology::model::audit::{
+use crate::topology::model::audit_log::{
     AUDIT_VERSION, KEPT_CHANGES, MAX_WHAT_BYTES, MAX_WHO_BYTES, Noted,
 };
 use crate::topology::model::connections::{CONNECTIONS, CONNECTIONS_MAX, Share};

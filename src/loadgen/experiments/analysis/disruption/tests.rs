@@ -1,7 +1,7 @@
 //! Tests of the measures that span a whole run.
 
 use super::*;
-use crate::loadgen::experiments::analysis::sight::tests::sample;
+use crate::loadgen::experiments::analysis::sample::tests::sample;
 
 /// 30 s before and 60 s after the first command. Each second is one window, with 90 % hits and 1 ms of latency.
 fn steady() -> Vec<Point> {

@@ -28,7 +28,7 @@ use crate::changes::reader::{Action, ProbeResult, Reader, ReaderSettings, Reader
 use crate::changes::takeover::{SlotCopy, is_stuck};
 use crate::changes::{Event, Lsn};
 use crate::ids::{GroupId, Millis};
-use crate::membership::leaving::READER_HANDOVER_MS;
+use crate::membership::leave::READER_HANDOVER_MS;
 use crate::node::changes::hub::{HubSession, NodeEvent};
 use crate::node::changes::roles::Context;
 use crate::node::changes::spare::HeldCopy;

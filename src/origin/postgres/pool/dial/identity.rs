@@ -18,7 +18,7 @@ use crate::origin::postgres::error::{ConnectError, unavailable};
 use crate::origin::postgres::pool::session::Session;
 use crate::origin::postgres::url::Endpoint;
 use crate::origin::timelines::ObservedIdentity;
-use crate::topology::model::audit::shortened;
+use crate::topology::model::audit_log::shortened;
 use crate::topology::model::databases::History;
 use crate::topology::model::identity::{DatabaseIdentity, MAX_TEXT_BYTES, ServerRun};
 

@@ -22,7 +22,7 @@ use crate::statements::derive::{Analysis, Refusal};
 use crate::statements::{
     Binding, Dependency, Derivation, Derived, MAX_REASON_BYTES, SESSION_SETTINGS,
 };
-use crate::topology::model::audit::shortened;
+use crate::topology::model::audit_log::shortened;
 use crate::topology::model::follow::{FollowAction, FollowedTable};
 
 /// The analysis of a statement group.

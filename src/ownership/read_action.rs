@@ -2,7 +2,7 @@
 //!
 //! A member uses its own view and lease, never those of the caller.
 
-use super::duty::Duty;
+use super::authority::Duty;
 use crate::cache::Role;
 use crate::topology::model::group::OnIsolated;
 use crate::topology::view::Role as ViewRole;

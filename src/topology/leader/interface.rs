@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use super::decide::Step;
+use super::autopilot::Step;
 use crate::ids::{Epoch, Millis, NodeId};
 use crate::topology::commands::refusal::Refusal;
 use crate::topology::lease::{Grant, LeaseRefusal, Renewal, Round};

@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::hash::KeyHash;
 use crate::ids::{GroupId, Millis};
-use crate::overload::shares::NumberHasher;
+use crate::overload::permits::NumberHasher;
 
 /// Requests per loan term at which a key is hot. A loan then saves the owner at least this many requests.
 const HOT_CALLS: u32 = 8;

@@ -8,7 +8,7 @@
 //! new process would be a new member, and replacing a majority of voters that way would lose the cluster.
 
 use super::Reason;
-use super::superseded::Fate;
+use super::obsolete_log::Fate;
 use crate::ids::{Millis, NodeId};
 use crate::topology::model::member::MemberStatus;
 use crate::topology::state::State;

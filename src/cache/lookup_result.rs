@@ -2,7 +2,7 @@
 
 use super::entry::Entry;
 use super::flight::Wait;
-use super::lead::Lead;
+use super::load_permit::Lead;
 use super::request::Refused;
 
 /// The result of [`Cache::get_or_join`](super::Cache::get_or_join).

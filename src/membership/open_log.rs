@@ -45,13 +45,13 @@ pub struct FoundLog<L> {
 /// The next step after opening the Raft log. Only [`AskFate`](Self::AskFate) keeps it open.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Opening<L> {
-    /// Bootstrap or join a cluster; see [`super::joining`].
+    /// Bootstrap or join a cluster; see [`super::join::begin`].
     Begin,
     /// Quarantine the directory for this reason, and retry.
     SetAside(Reason),
     /// Stop the control plane without modifying anything.
     Refuse(Obstacle),
-    /// Query the seeds, and use the log unless it is [obsolete](super::superseded::Fate). If it is, assign the data
+    /// Query the seeds, and use the log unless it is [obsolete](super::obsolete_log::Fate). If it is, assign the data
     /// directory to any successor cluster, quarantine the log, and retry.
     AskFate(L),
 }

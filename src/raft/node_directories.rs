@@ -1,6 +1,6 @@
 //! Garbage collection of directories under `ROOT/nodes` that belong to no member.
 //!
-//! The leader calls it for [`crate::membership::collecting`]. All functions block, and access only the given data
+//! The leader calls it for [`crate::membership::directory_gc`]. All functions block, and access only the given data
 //! directory.
 
 use std::fs;
@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use super::directory::Directory;
 use super::log::{Ident, Log, OpenError};
 use super::rocks::{RocksDisk, RocksError};
-use crate::membership::collecting::Lying;
+use crate::membership::directory_gc::Lying;
 
 /// The file that holds the Unix time, in seconds, since which the directory has belonged to no member.
 const MARK_FILE: &str = "UNUSED-SINCE";

@@ -7,7 +7,7 @@
 
 use std::fmt;
 
-use super::promises::Staleness;
+use super::rollback::Staleness;
 use crate::ids::{ClusterId, Incarnation, NodeId};
 use crate::topology::state::State;
 

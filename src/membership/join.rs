@@ -4,7 +4,7 @@
 
 use super::Reason;
 use super::founding::{Candidate, may_found};
-use super::seen::SeedStatus;
+use super::seed_status::SeedStatus;
 use crate::ids::ClusterId;
 
 /// The next step of a node without a Raft log.

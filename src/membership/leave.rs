@@ -16,7 +16,7 @@
 //!
 //! If the member is the change reader, it also waits until it has handed the stream to the spare.
 
-use super::seen::Leads;
+use super::seed_status::Leads;
 use crate::ids::{Epoch, Incarnation, Millis, NodeId};
 use crate::topology::commands::{Command, SetStatus};
 use crate::topology::leader::may_give_vote;

@@ -9,7 +9,7 @@
 
 use std::fmt;
 
-use super::superseded::Fate;
+use super::obsolete_log::Fate;
 use crate::ids::{ClusterId, Incarnation, NodeId};
 use crate::topology::state::State;
 

@@ -7,7 +7,7 @@
 //! whether it was removed or its cluster was recovered. Without a leader it also fetches the seeds' addresses: if all
 //! nodes have moved at once, the addresses in the state are invalid and cannot be updated until the nodes reconnect.
 
-use super::seen::Leads;
+use super::seed_status::Leads;
 use crate::ids::NodeId;
 use crate::topology::commands::{Command, Joiner, Resume, SetVoting};
 use crate::topology::model::member::MemberRecord;
@@ -22,7 +22,7 @@ pub const FATE_EVERY_MS: u64 = 10_000;
 pub enum Next {
     /// Fetch the seeds' Raft addresses and use them.
     LookForPeers,
-    /// Query the seeds to check whether the member's Raft log is [obsolete](super::superseded::Fate). If so, the
+    /// Query the seeds to check whether the member's Raft log is [obsolete](super::obsolete_log::Fate). If so, the
     /// membership ends.
     AskFate,
     /// Commit [`Announcing::command`] as the leader. Call [`Announcing::refused`] if it is rejected.

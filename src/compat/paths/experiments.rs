@@ -1,0 +1,6 @@
+//! Released paths of `loadgen::experiments` modules that have been renamed.
+
+/// The released path of `loadgen::experiments::sample`.
+pub mod sight {
+    pub use crate::loadgen::experiments::sample::{Cluster, Figures, Look, Node, longest_wait};
+}

@@ -1,0 +1,8 @@
+//! Released paths of `topology::model` modules that have been renamed.
+
+/// The released path of `topology::model::audit_log`.
+pub mod audit {
+    pub use crate::topology::model::audit_log::{
+        AUDIT_VERSION, KEPT_CHANGES, MAX_WHAT_BYTES, MAX_WHO_BYTES, Noted, shortened,
+    };
+}

@@ -1,0 +1,6 @@
+//! Released paths of `overload` modules that have been renamed.
+
+/// The released path of `overload::permits`.
+pub mod shares {
+    pub use crate::overload::permits::{Bounds, Full, Gate, Place};
+}
