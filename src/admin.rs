@@ -4,6 +4,7 @@
 //! behaves like `/readyz` until the first success and like `/livez` afterwards, so that a probe which restarts the
 //! process ignores later unreadiness. On nodes, `/targets` lists the cluster's processes for Prometheus.
 
+mod context;
 mod page;
 
 use std::future::Future;
@@ -18,6 +19,7 @@ use hyper::body::Incoming;
 use serde_json::Value;
 use tokio::net::TcpListener;
 
+pub use self::context::Asked;
 use crate::http::{Client, Limits, Port, Reply, Service, serve, text, with_type};
 use crate::metrics::Registry;
 use crate::net::Cores;
@@ -139,23 +141,6 @@ pub(crate) fn export_readiness(probe: &Probe, registry: &Registry) {
 
 /// Returns the scrape targets in the Prometheus HTTP service discovery format, or null without cluster state.
 pub type Targets = Arc<dyn Fn() -> Pin<Box<dyn Future<Output = Value> + Send>> + Send + Sync>;
-
-/// The admin port's context: the role-specific data and callbacks behind its endpoints.
-#[derive(Clone)]
-pub struct Asked {
-    /// The process's display name: its role and name.
-    pub who: String,
-    /// The readiness probe.
-    pub ready: Probe,
-    /// The source of `/targets`; `None` if the role does not serve it.
-    pub targets: Option<Targets>,
-}
-
-impl std::fmt::Debug for Asked {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_tuple("Asked").field(&self.who).finish()
-    }
-}
 
 /// Serves the admin port until shutdown begins.
 pub async fn run(listener: TcpListener, registry: Registry, role: Asked, shutdown: Shutdown) {

@@ -1,25 +1,19 @@
 //! A minimal HTTP client with one connection and one deadline per request. Used by the CLI and by `identity`.
 
+mod exchange;
+
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Uri, header};
+use http::{HeaderMap, HeaderValue, Method, Request, Uri, header};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use tokio::net::TcpStream;
 
+pub use self::exchange::{Answer, Bounds};
 use crate::security::{Stream, Visitor};
-
-/// The time and size limits of a request.
-#[derive(Clone, Copy, Debug)]
-pub struct Bounds {
-    /// The timeout from connecting to the end of the response.
-    pub deadline: Duration,
-    /// The maximum size of the response body.
-    pub body_bytes: usize,
-}
 
 /// The limits for CLI commands, which exceed every default server deadline and the maximum value size.
 pub const OF_COMMANDS: Bounds = Bounds {
@@ -54,15 +48,6 @@ const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'.')
     .remove(b'_')
     .remove(b'~');
-
-/// An HTTP response.
-#[derive(Clone, Debug)]
-pub struct Answer {
-    /// The status.
-    pub status: StatusCode,
-    /// The whole body.
-    pub body: Bytes,
-}
 
 /// The URL of a key.
 #[must_use]

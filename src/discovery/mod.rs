@@ -9,6 +9,7 @@ mod cloud_map;
 #[cfg(not(feature = "cloud-map"))]
 #[path = "no_cloud_map.rs"]
 mod cloud_map;
+mod listing_status;
 mod name;
 
 use std::io;
@@ -24,6 +25,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::cloud_map::CloudMap;
+pub use self::listing_status::Listed;
 pub use self::name::ADDRESSES_MAX;
 use self::name::Name;
 use crate::config::{NodeAddress, Registered, Seed};
@@ -49,17 +51,6 @@ const STARTUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The pauses between a command's attempts to query Cloud Map.
 const RETRY_PAUSES: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(2)];
-
-/// Whether discovery lists an address.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Listed {
-    /// The address is a seed, or a seed name resolves to it.
-    Yes,
-    /// All names have resolved recently and repeatedly, without this address.
-    No,
-    /// Inconclusive: no seed is a name, or a name's results are insufficient or outdated.
-    Unknown,
-}
 
 /// The function that resolves a seed, which tests replace.
 type Resolve = Arc<dyn Fn(Seed) -> BoxFuture<'static, io::Result<Vec<IpAddr>>> + Send + Sync>;

@@ -1,5 +1,6 @@
 //! The frontend: a stateless HTTP and RESP server that routes each key to the node that owns it.
 
+mod client_security;
 mod gate;
 mod http;
 mod isolation;
@@ -21,6 +22,7 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+pub use self::client_security::Entrance;
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) use self::http::fuzz;
 use self::isolation::Isolation;
@@ -43,7 +45,7 @@ use crate::rpc::near_cache::lease::NearCache;
 use crate::rpc::near_cache::loans::Terms;
 use crate::rpc::pipeline::Settings;
 use crate::rpc::pipeline::local::LocalNode;
-use crate::security::{Front, Security};
+use crate::security::Security;
 use crate::shutdown::Shutdown;
 use crate::topology::view::View;
 use crate::trace::Tracer;
@@ -80,15 +82,6 @@ pub(crate) struct FrontendContext {
     pub(crate) dev_manifest: Option<bytes::Bytes>,
     /// The node of this process, which is then called in memory.
     pub(crate) local_node: Option<LocalNode>,
-}
-
-/// Client-facing security. The default is plain HTTP without authentication.
-#[derive(Debug, Default)]
-pub struct Entrance {
-    /// The tokens, and the operations that require one.
-    pub access: Access,
-    /// The TLS certificate of the client ports.
-    pub front: Option<Front>,
 }
 
 /// A frontend that has been started.

@@ -3,6 +3,7 @@
 //! A node's loader and the load generator's verification call it with batches of keys. Caching and request coalescing
 //! are the caller's responsibility.
 
+mod callback;
 mod keys;
 mod limit;
 pub mod memory;
@@ -28,6 +29,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+pub use self::callback::{Land, LandMarked};
 pub(crate) use self::keys::{check_declared, redacted};
 pub(crate) use self::limit::ValueLimit;
 pub(crate) use self::postgres::OUTPUT_SETTINGS;
@@ -51,13 +53,6 @@ pub use crate::compat::origin::{
 
 /// The result of loading one key: its value, `None` if the key does not exist, or an error.
 pub type Row = Result<Option<Bytes>, LoadError>;
-
-/// A callback that receives each row as it arrives, with the index of its key in the request.
-pub type Land<'a> = dyn FnMut(usize, Row) + Send + 'a;
-
-/// Like [`Land`], but also receives whether an unreachable primary affected the row.
-#[doc(hidden)]
-pub type LandMarked<'a> = dyn FnMut(usize, Row, Fallback) + Send + 'a;
 
 /// The arguments of [`Backend::load_with_fallback`].
 #[derive(Clone, Copy, Debug)]

@@ -1,18 +1,20 @@
 //! The driver's inputs (events) and outputs (effects).
 
+mod status;
+
 use std::sync::Arc;
 
 use bytes::Bytes;
 
+pub use self::status::Standing;
 use super::envelope::{Envelope, Lane, Sender};
 use super::filter::MessageRefusal;
 use crate::ids::NodeId;
-use crate::membership::rollback::Promised;
 use crate::membership::seed_status::Leads;
 use crate::topology::Refusal;
 use crate::topology::commands::Change;
 use crate::topology::leader;
-use crate::topology::model::quorum::{Progress, QuorumChange};
+use crate::topology::model::quorum::QuorumChange;
 use crate::topology::state::State;
 
 /// Identifies a request to the driver. Chosen by the caller, and unique within a process.
@@ -77,34 +79,6 @@ impl From<Role> for Leads {
             _ if role.is_leader => Self::Itself,
             Some(_) => Self::Another,
             None => Self::Nobody,
-        }
-    }
-}
-
-/// The driver's published status.
-#[derive(Clone, Debug, Default)]
-pub struct Standing {
-    /// The current leader and term.
-    pub role: Role,
-    /// The last index that was applied.
-    pub applied: u64,
-    /// The last index that is known to be committed.
-    pub commit: u64,
-    /// Each peer's replication progress. Empty unless this node is the leader.
-    pub progress: Vec<Progress>,
-    /// The votes and acknowledgments received from each peer since this node started.
-    pub promised: Vec<(NodeId, Promised)>,
-}
-
-impl Standing {
-    /// Returns the part of the status that the leader's planning uses.
-    #[must_use]
-    pub fn leading(&self) -> leader::Standing {
-        leader::Standing {
-            leads: self.role.is_leader.then_some(self.role.term),
-            commit: self.commit,
-            applied: self.applied,
-            progress: self.progress.clone(),
         }
     }
 }

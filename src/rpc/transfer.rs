@@ -1,91 +1,18 @@
 //! The wire format of transfers: entries and invalidations, with their keys and values packed into one buffer.
 
+mod received;
+
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
+pub use self::received::{Came, CameEntry};
 use super::proto::hand_over_item::Kind as WireKind;
 use super::proto::{HandOverBatch, HandOverFound, HandOverItem};
-use crate::cache::{Entry, EntryParts, History, Item, Kind, Usage, Verb, Void};
+use crate::cache::{Entry, Item, Kind, Verb, Void};
 use crate::hash::{KeyHash, MAX_KEY_BYTES, PARTITIONS};
-use crate::ids::{Generation, GroupId, Millis, Partition, Tenure};
+use crate::ids::{GroupId, Millis, Partition, Tenure};
 
 /// Approximate size of a record, excluding its key and value.
 const RECORD_BYTES: usize = 48;
-
-/// A received item.
-#[derive(Clone, Debug)]
-pub enum Came {
-    /// A cache entry.
-    Entry(CameEntry),
-    /// An invalidation.
-    Void(Void),
-    /// An announcement that these partitions are replicated with this stamp.
-    Keep(Vec<Partition>, Tenure),
-}
-
-/// A received entry.
-#[derive(Clone, Debug)]
-pub struct CameEntry {
-    record: HandOverItem,
-    key: Bytes,
-    value: Bytes,
-}
-
-impl CameEntry {
-    /// The entry's access statistics on the sender.
-    #[must_use]
-    pub fn usage(&self) -> Usage {
-        Usage {
-            history: History(self.record.history),
-            is_spare: self.record.is_spare,
-        }
-    }
-
-    /// The partition of the entry's key.
-    #[must_use]
-    pub fn partition(&self) -> Partition {
-        KeyHash::of(GroupId(self.record.group), &self.key).partition()
-    }
-
-    /// Returns the fields for storing the entry under `tenure`, given that it was received at `now`.
-    ///
-    /// The entry keeps its remaining TTL and stale windows at any `now`. It also keeps its age if `now` is at least
-    /// that age, which a node's clock ensures for every live entry.
-    #[must_use]
-    pub fn parts(&self, now: Millis, tenure: Tenure) -> EntryParts<'_> {
-        let group = GroupId(self.record.group);
-        // Any part of the age that predates the clock's origin is subtracted from the lifetimes instead.
-        let excess_age_ms =
-            u32::try_from(self.record.age_ms.saturating_sub(now.0)).unwrap_or(u32::MAX);
-        let stale_for_ms = excess_age_ms.saturating_sub(self.record.fresh_ms);
-        let remaining = |window_ms: u32| {
-            let window_ms = window_ms.min(u32::MAX - self.record.fresh_ms);
-            window_ms.saturating_sub(stale_for_ms)
-        };
-        let (stale_ms, stale_if_error_ms) = (self.record.stale_ms, self.record.stale_if_error_ms);
-        let (stale_ms, stale_if_error_ms) = if excess_age_ms == 0 {
-            (stale_ms, stale_if_error_ms)
-        } else {
-            (remaining(stale_ms), remaining(stale_if_error_ms))
-        };
-        EntryParts {
-            partition: self.partition(),
-            group,
-            key: &self.key,
-            value: &self.value,
-            kind: match self.record.kind() {
-                WireKind::Absent => Kind::Negative,
-                _ => Kind::Value,
-            },
-            standby: false,
-            tenure,
-            generation: Generation(self.record.generation),
-            filled_at: Millis(now.0.saturating_sub(self.record.age_ms)),
-            fresh_ms: self.record.fresh_ms.saturating_sub(excess_age_ms),
-            stale_ms,
-            stale_if_error_ms,
-        }
-    }
-}
 
 /// The approximate encoded size of an item.
 #[must_use]
@@ -243,6 +170,8 @@ fn len_u32(len: usize) -> u32 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cache::{EntryParts, History, Usage};
+    use crate::ids::Generation;
 
     #[test]
     fn items_come_out_as_they_went_in_and_older_by_what_they_were() {

@@ -3,12 +3,14 @@
 //! Keys and values are stored outside their records, so that a receiver can slice them from the frame without copying.
 //! `body` encodes the same format without building these messages.
 
+mod items;
+
 use bytes::{Bytes, BytesMut};
 use tokio::time::Instant;
 
+pub use self::items::{AnswerItem, Came};
 use super::pipeline::outbox::{Ahead, Frame};
 use super::proto::{Answer, Call, PipelineReply, PipelineRequest, Trace};
-use crate::cache::Entry;
 use crate::hash::KeyHash;
 use crate::ids::{GroupId, SpanContext};
 
@@ -29,41 +31,6 @@ pub struct CallItem {
     pub trace: Option<SpanContext>,
     /// The caller's deadline.
     pub until: Instant,
-}
-
-/// A received call, with its key and the caller's span.
-pub type Came = (Call, Bytes, Option<SpanContext>);
-
-/// A response and its value, waiting to be sent.
-#[derive(Clone, Debug)]
-pub struct AnswerItem {
-    /// The record. Before sending, `value_bytes` is 0 for a whole value. For a part, it is the part's length, and
-    /// `rest_bytes` is the length that follows.
-    pub answer: Answer,
-    /// The entry that holds the value, if any.
-    pub value: Option<Entry>,
-}
-
-impl AnswerItem {
-    /// The value, or the part of it that this item carries.
-    #[inline]
-    pub(super) fn bytes(&self) -> &[u8] {
-        let value = self.value.as_ref().map_or(&[][..], Entry::value);
-        match self.answer.value_bytes as usize {
-            0 => value,
-            part => {
-                let end = value.len() - self.answer.rest_bytes as usize;
-                &value[end - part..end]
-            }
-        }
-    }
-}
-
-/// Lets a message reference a large cached value without copying it.
-impl AsRef<[u8]> for AnswerItem {
-    fn as_ref(&self) -> &[u8] {
-        self.bytes()
-    }
 }
 
 /// A received response and its value.
@@ -261,6 +228,7 @@ fn check(claimed: usize, present: usize) -> Result<(), Malformed> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cache::Entry;
     use crate::cache::{EntryParts, Kind};
     use crate::ids::{Generation, GroupId, Millis, Partition, Tenure};
 

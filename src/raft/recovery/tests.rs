@@ -4,10 +4,12 @@ use tempfile::TempDir;
 
 use super::stages::{RecoveryRun, STAGES};
 use super::*;
-use crate::ids::Incarnation;
+use crate::ids::{ClusterId, Incarnation};
+use crate::raft::directory::Directory;
 use crate::raft::driver::{Driver, Settings};
 use crate::raft::event::{Event, RequestId};
-use crate::raft::latch::Published;
+use crate::raft::latch::{Published, Root};
+use crate::raft::rocks::RocksDisk;
 use crate::topology::commands::{Agreed, Command, GroupRef, LogCommand, SetDefinitions};
 use crate::topology::fixtures::named;
 use crate::topology::model::group::{GroupDefinition, GroupSource};

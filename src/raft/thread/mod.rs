@@ -10,6 +10,7 @@
 mod exit_reason;
 mod handle;
 mod metrics;
+mod sink;
 mod watchdog;
 
 use std::collections::BTreeMap;
@@ -23,12 +24,11 @@ use tokio::time::Instant;
 
 use self::handle::Input;
 use self::metrics::Metrics;
+pub use self::sink::Post;
 use self::watchdog::Watchdog;
 use super::disk::Disk;
 use super::driver::{Driver, ELECTION_TICKS};
-use super::envelope::{Envelope, Lane, Sender};
 use super::event::{Effect, Event, Outcome, RequestId};
-use super::filter::MessageRefusal;
 use crate::metrics::Registry;
 use crate::topology::leader::TICK_MS;
 use crate::topology::state::State;
@@ -50,15 +50,6 @@ const MAX_TURN_EVENTS: usize = 512;
 /// Maximum number of missed ticks that a turn catches up on. A delayed thread must not start an election while the
 /// leader's heartbeats are still in its inbox.
 const MAX_CATCH_UP_TICKS: u32 = ELECTION_TICKS as u32 / 2;
-
-/// The outbound message sink. Its methods must not block.
-pub trait Post: Send {
-    /// Sends a message, or reports the failure to the [`Inbox`].
-    fn send(&mut self, lane: Lane, envelope: Envelope);
-
-    /// Notifies a sender that its messages are rejected.
-    fn refuse(&mut self, sender: Sender, refusal: MessageRefusal);
-}
 
 /// Starts the thread of `driver`, whose messages go to `post`.
 ///

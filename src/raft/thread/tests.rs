@@ -9,6 +9,8 @@ use crate::ids::{ClusterId, NodeId};
 use crate::raft::disk::{Batch, Column, DiskError, Row, Write};
 use crate::raft::driver::Fatal;
 use crate::raft::driver::Settings;
+use crate::raft::envelope::{Envelope, Lane, Sender};
+use crate::raft::filter::MessageRefusal;
 use crate::topology::commands::{Agreed, Command, GroupRef, Joiner};
 use crate::topology::fixtures::named;
 use crate::topology::state::Founding;

@@ -1,8 +1,10 @@
 //! Client of the `Control` gRPC service.
 
 pub(crate) mod bootstrap;
+mod cached_client;
 pub(crate) mod contacts;
 pub(crate) mod departures;
+mod failure;
 pub(crate) mod leader;
 pub(crate) mod load;
 pub(crate) mod probe;
@@ -13,72 +15,27 @@ pub(crate) mod watch;
 use std::time::Duration;
 
 use futures_util::stream::{self, Stream, StreamExt};
-use parking_lot::Mutex;
 use prost::bytes::Bytes;
 
+pub use self::cached_client::KeptClient;
 use self::departures::{FollowerList, StopNotice};
+pub use self::failure::Unanswered;
 use super::connect::Target;
 use super::control_proto::control_client::ControlClient;
 use super::control_proto::{
     CheckGroupsReply, CheckGroupsRequest, CommitReply, CommitRequest, EnterReply, EnterRequest,
     FollowersReply, FollowersRequest, Process, ReachReply, ReachRequest, RemoveReply,
-    RemoveRequest, RenewReply, RenewRequest, SettleReply, SettleRequest, StatusReply,
-    StatusRequest, Topology, TransferReply, TransferRequest, WatchRequest,
+    RemoveRequest, SettleReply, SettleRequest, StatusReply, StatusRequest, Topology, TransferReply,
+    TransferRequest, WatchRequest,
 };
 
 use crate::ids::{Epoch, NodeId};
-use crate::net::{Connection, Expiry, is_other_name};
-use crate::topology::leader::LoadReport;
+use crate::net::{Connection, Expiry};
 use crate::topology::model::member::MemberRecord;
 use crate::topology::state::State;
 
 /// Maximum size of a control message. It fits a state with the maximum of 1.5 MiB of groups and their history.
 pub const MAX_CONTROL_BYTES: usize = 4 << 20;
-
-/// A failed request to a node.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{target}: {reason}")]
-pub struct Unanswered {
-    target: String,
-    reason: String,
-    /// Whether the request may have reached the node, and so may have taken effect.
-    pub is_sent: bool,
-    /// Whether the node rejected the caller because their cluster names differ.
-    pub is_other_name: bool,
-    /// Whether the node rejected the caller's role, so that a retry cannot succeed.
-    pub(crate) is_denied: bool,
-}
-
-impl Unanswered {
-    /// Creates an error for a request that may have reached `target`.
-    #[must_use]
-    pub fn new(target: &Target, reason: impl Into<String>) -> Self {
-        Self {
-            target: target.to_string(),
-            reason: reason.into(),
-            is_sent: true,
-            is_other_name: false,
-            is_denied: false,
-        }
-    }
-
-    /// Creates an error from a gRPC status returned by `target`.
-    fn from_status(target: &Target, status: &tonic::Status) -> Self {
-        Self {
-            is_other_name: is_other_name(status),
-            is_denied: status.code() == tonic::Code::PermissionDenied,
-            ..Self::new(target, status.message())
-        }
-    }
-
-    /// Creates an error for a request that was never sent.
-    fn unsent(target: &Target, reason: impl Into<String>) -> Self {
-        Self {
-            is_sent: false,
-            ..Self::new(target, reason)
-        }
-    }
-}
 
 /// Summarizes several failures. Each distinct reason appears once, with the first node that failed for that reason.
 #[must_use]
@@ -305,67 +262,9 @@ pub async fn check_groups(
     .await
 }
 
-/// A client for frequent requests, which reuses its connection to the most recent target.
-#[derive(Debug, Default)]
-pub struct KeptClient {
-    open: Mutex<Option<(Target, Client, Expiry)>>,
-}
-
 /// The former name of [`KeptClient`].
 #[deprecated(note = "use `KeptClient`")]
 pub type Line = KeptClient;
-
-impl KeptClient {
-    /// Requests a lease renewal from the node at `target`.
-    ///
-    /// # Errors
-    /// The request fails or times out. The next request reconnects.
-    pub async fn renew(
-        &self,
-        target: &Target,
-        request: RenewRequest,
-        timeout: Duration,
-    ) -> Result<RenewReply, Unanswered> {
-        self.renew_with_load(target, request, None, timeout).await
-    }
-
-    /// As [`renew`](Self::renew), and reports the member's load.
-    pub(crate) async fn renew_with_load(
-        &self,
-        target: &Target,
-        request: RenewRequest,
-        report: Option<LoadReport>,
-        timeout: Duration,
-    ) -> Result<RenewReply, Unanswered> {
-        let mut request = tonic::Request::new(request);
-        if let Some(report) = report {
-            load::write(report, request.metadata_mut());
-        }
-        let cached = self.open.lock().clone();
-        let cached = cached.filter(|(cached, _, expiry)| cached == target && !expiry.is_due());
-        let attempt = async {
-            let mut client = match cached {
-                Some((_, client, _)) => client,
-                None => {
-                    let (channel, expiry) = channel(target, timeout).await?;
-                    let client = client(channel);
-                    *self.open.lock() = Some((target.clone(), client.clone(), expiry));
-                    client
-                }
-            };
-            let result = client.renew(request).await;
-            result.map_err(|status| Unanswered::new(target, status.message()))
-        };
-        let result = tokio::time::timeout(timeout, attempt).await;
-        let result = result
-            .map_err(|_| Unanswered::new(target, format!("no response within {timeout:?}")))
-            .flatten();
-        if result.is_err() {
-            self.open.lock().take_if(|(cached, ..)| cached == target);
-        }
-        Ok(result?.into_inner())
-    }
-}
 
 /// Fetches the local, possibly stale, state of the node at `target`.
 ///

@@ -9,6 +9,7 @@ pub(crate) mod body;
 pub(crate) mod core_balance;
 pub(crate) mod etag;
 pub(crate) mod flusher;
+mod in_flight;
 pub(crate) mod inbox;
 pub(crate) mod kinds;
 pub(super) mod liveness;
@@ -23,10 +24,8 @@ pub(super) mod settings;
 pub(super) mod stream;
 pub(crate) mod unsent;
 
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -34,11 +33,12 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use self::flusher::Flusher;
+pub use self::in_flight::Begun;
 pub use self::inbox::CallError;
 use self::inbox::Inbox;
 use self::local::LocalService;
 pub(crate) use self::pending::MAX_BATCH_CALLS;
-use self::pending::{Mask, Pending, Ticket};
+use self::pending::{Mask, Pending};
 pub use self::settings::Settings;
 pub use self::stream::Metrics;
 use self::stream::PipelineState;
@@ -48,7 +48,6 @@ use super::near_cache::loans::Borrowing;
 use super::proto::Call;
 use super::wire::{CallItem, Reply};
 use crate::ids::{GroupId, SpanContext};
-use crate::metrics::Histogram;
 use crate::shutdown::Shutdown;
 
 /// A pipeline to one node. Clones share it. It is closed when the `Shutdown` passed to `open` begins.
@@ -285,27 +284,5 @@ impl Drop for Batch {
         if let Some(first_id) = self.first_id {
             self.shared.pending.cancel(first_id);
         }
-    }
-}
-
-/// An in-flight call, which resolves to its response or to [`CallError::Lost`].
-pub struct Begun<'a> {
-    ticket: Ticket<'a>,
-    /// The start time, if the call is sampled for latency.
-    timed: Option<Instant>,
-    latency: &'a Histogram,
-}
-
-impl Future for Begun<'_> {
-    type Output = Result<Reply, CallError>;
-
-    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let reply = ready!(Pin::new(&mut self.ticket.answer).poll(cx));
-        let mut reply = reply.map_err(|_| CallError::Lost)?;
-        self::body::release_frame(&mut reply.value);
-        if let Some(started_at) = self.timed {
-            self.latency.record(started_at.elapsed());
-        }
-        Poll::Ready(Ok(reply))
     }
 }

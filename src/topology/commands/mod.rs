@@ -11,6 +11,7 @@ mod identity;
 mod log;
 pub mod refusal;
 pub(super) mod runs;
+mod shared_settings;
 
 use std::sync::Arc;
 
@@ -20,7 +21,7 @@ pub use self::follow::{FollowCommand, ReaderHeader};
 pub(crate) use self::follow::{StartStatements, UpdateFingerprint};
 pub(crate) use self::identity::{AdoptIdentity, IdentityCommand, ReportIdentity};
 pub(crate) use self::log::{AuditedCommand, LogCommand, SetDefinitions};
-use crate::hash::{HASH_NAME, PARTITIONS};
+pub use self::shared_settings::Agreed;
 use crate::ids::{Epoch, Generation, GroupId, Incarnation, NodeId, Partition, Tenure};
 use crate::topology::model::databases::DATABASES_VERSION;
 use crate::topology::model::follow::FOLLOW_VERSION;
@@ -61,12 +62,6 @@ pub const UNFINALIZED_VERSION: u32 = 2;
 
 /// The first command version with a cluster-wide origin connection budget.
 pub const SHARES_VERSION: u32 = 5;
-
-/// The version of the protocol between nodes and frontends.
-const PROTOCOL: u32 = 1;
-
-/// The seed of the key hash.
-const HASH_SEED: u64 = 0;
 
 /// A state machine command: the payload of a Raft log entry.
 #[derive(Clone, Debug, PartialEq)]
@@ -149,32 +144,6 @@ pub struct Joiner {
     pub cluster_name: Option<Arc<str>>,
     /// Whether the node is a non-preferred voter, used only if no other is available. Always false before version 3.
     pub votes_last: bool,
-}
-
-/// Settings that all processes of a cluster must share, because the owner of a key depends on them.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Agreed {
-    /// The name of the key hash function.
-    pub hash: Arc<str>,
-    /// The hash seed.
-    pub hash_seed: u64,
-    /// The number of partitions.
-    pub partitions: u32,
-    /// The version of the protocol between nodes and frontends.
-    pub protocol: u32,
-}
-
-impl Agreed {
-    /// The settings of this executable.
-    #[must_use]
-    pub fn ours() -> Self {
-        Self {
-            hash: HASH_NAME.into(),
-            hash_seed: HASH_SEED,
-            partitions: PARTITIONS as u32,
-            protocol: PROTOCOL,
-        }
-    }
 }
 
 /// The restart of a member.

@@ -1,5 +1,6 @@
 //! Key types and their canonical spellings. Pure.
 
+mod error;
 pub(crate) mod full_date;
 mod numeric;
 mod timestamp;
@@ -8,6 +9,8 @@ pub(crate) mod uuid_case;
 use std::borrow::Cow;
 
 use time::{Date, Month};
+
+pub use self::error::NotAKey;
 
 /// The type of a group's keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -26,26 +29,8 @@ pub enum KeyType {
     Date,
 }
 
-/// An invalid key. The message describes the expected format.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a key of this group must be {expects}")]
-pub struct NotAKey {
-    expects: Cow<'static, str>,
-}
-
 /// The maximum length of a suggested key. Longer suggestions are omitted, because error messages are truncated.
 const MAX_SUGGESTION_BYTES: usize = 256;
-
-impl NotAKey {
-    /// Describes the accepted form, with the canonical spelling of the rejected key if it has one.
-    fn new(expects: impl Into<Cow<'static, str>>, canonical: Option<String>) -> Self {
-        let mut expects = expects.into();
-        if let Some(key) = canonical.filter(|key| (1..=MAX_SUGGESTION_BYTES).contains(&key.len())) {
-            expects = format!("{expects}; did you mean \"{key}\"?").into();
-        }
-        Self { expects }
-    }
-}
 
 impl KeyType {
     /// Every type with its name in the groups file and in PostgreSQL.

@@ -3,19 +3,13 @@
 //! An owner acknowledges an invalidation only after a standby with copies has applied it. If the standby does not
 //! respond, the owner reports it to the leader, and waits for the Raft entry that disables its copies.
 
+mod unresponsive;
+
+pub use self::unresponsive::Unheard;
 use crate::ids::{Epoch, Millis, NodeId, Partition};
 use crate::topology::commands::runs::runs;
 use crate::topology::commands::{Command, CopiesRun};
 use crate::topology::state::State;
-
-/// A standby that may have copies but no longer acknowledges invalidations.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Unheard {
-    /// The standby.
-    pub standby: NodeId,
-    /// The report applies to copies enabled in or before this epoch.
-    pub since: Epoch,
-}
 
 /// The initial backoff before copies are re-enabled. It doubles, up to [`COPIES_PAUSE_MAX_MS`], whenever a standby is
 /// reported again soon afterwards.

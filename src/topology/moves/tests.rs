@@ -1,6 +1,7 @@
 //! Tests of planning, activating and aborting moves.
 
 use super::*;
+use crate::ids::{Epoch, Millis};
 use crate::topology::commands::Joiner;
 use crate::topology::fixtures::{cluster, joiner, status};
 

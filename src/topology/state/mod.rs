@@ -4,6 +4,7 @@
 //! nodes. Other modules only read it. `apply` implements the commands, and `codec` the encoding.
 
 pub(super) mod apply;
+mod bootstrap;
 pub mod codec;
 mod definitions;
 pub mod recover;
@@ -12,10 +13,11 @@ pub mod snapshot_file;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+pub use self::bootstrap::Founding;
 use crate::compat::Mirror;
 use crate::ids::{ClusterId, Epoch, GroupId, Incarnation, NodeId};
 use crate::topology::commands::refusal::Refusal;
-use crate::topology::commands::{Agreed, Joiner, SHARES_VERSION};
+use crate::topology::commands::{Agreed, SHARES_VERSION};
 use crate::topology::model::audit_log::Noted;
 use crate::topology::model::changes::ChangesState;
 use crate::topology::model::connections::{CONNECTIONS, Share};
@@ -46,19 +48,6 @@ const BOOTSTRAP_ID: NodeId = NodeId(1);
 
 /// The version of an empty state.
 const FIRST_VERSION: u32 = 1;
-
-/// The parameters for bootstrapping a cluster.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Founding {
-    /// A randomly generated ID.
-    pub cluster: ClusterId,
-    /// The clusters that this one supersedes, oldest first. Only the last [`KEPT_SUPERSEDED`] are retained.
-    pub supersedes: Vec<ClusterId>,
-    /// The settings that all processes must share.
-    pub settings: Agreed,
-    /// The bootstrap node, which becomes member 1.
-    pub first: Joiner,
-}
 
 /// A revision of the groups, with the complete set of definitions.
 #[derive(Clone, Debug, PartialEq)]

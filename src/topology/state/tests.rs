@@ -13,7 +13,7 @@ use crate::ids::{Generation, Partition, Tenure};
 use crate::topology::commands::{
     AbortRun, ActivateRun, Assign, Change, GroupRef, MoveRun, PrepareMoves, Resume, Run, SetStatus,
 };
-use crate::topology::commands::{Command, LogCommand};
+use crate::topology::commands::{Command, Joiner, LogCommand};
 use crate::topology::fixtures::{cluster, founding, joiner, query_spec, set_groups, table_spec};
 use crate::topology::model::member::MAX_WEIGHT;
 
