@@ -14,6 +14,15 @@ RUSTDOC_FLAGS = ["-Zunstable-options", "--output-format=json", "--document-priva
 # Programs on stable Rust cannot name these.
 UNSTABLE_TRAITS = {"Freeze", "UnsafeUnpin", "TrivialClone"}
 
+# The released names of renamed types that have no public path. Other crates can use them, but cannot name them.
+RELEASED_NAMES = {
+    "AutopilotInputs": "Facts",
+    "ClientResults": "Served",
+    "ClusterNameInterceptor": "Naming",
+    "FinalState": "Afterwards",
+    "TermObservations": "Noted",
+}
+
 
 class PrivateItem(Exception):
     """A declaration mentions an item that other crates cannot use."""
@@ -84,7 +93,7 @@ class Api:
         if not local or not is_public(local) or self.has_all_names:
             raise PrivateItem(name)
         # A type without a public path is still usable through the signature that returns it.
-        self.names[item] = f"_::{name}"
+        self.names[item] = f"_::{RELEASED_NAMES.get(name, name)}"
         for path, child in self.walk(local, self.names[item]):
             self.names.setdefault(child, path)
         return self.names[item]

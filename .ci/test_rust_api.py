@@ -6,9 +6,10 @@ import subprocess
 import tempfile
 import unittest
 from pathlib import Path
+from unittest import mock
 
 from compat import differences
-from rust_api import RUSTDOC_FLAGS, Api
+from rust_api import RELEASED_NAMES, RUSTDOC_FLAGS, Api
 
 LIBRARY = """
 pub mod log {
@@ -70,8 +71,16 @@ class RustApi(unittest.TestCase):
             ("epoch: u64", "version: u64, extra: String"),
             ("command: &Command", "entry: &Command"),
             ("pub struct Spec { pub ttl: u32 }", "mod old { pub struct Spec { pub ttl: u32 } } pub use old::Spec;"),
+            ("pub struct Spec { pub ttl: u32 }", "mod m { pub struct New { pub ttl: u32 } } pub use m::New as Spec;"),
             ("// more", "pub(crate) struct New; impl From<New> for Spec { fn from(_: New) -> Self { loop {} } }"),
             ("// more", "impl State { pub(crate) fn apply_entry(&self) {} }"),
         ):
             with self.subTest(new):
                 self.assertEqual(self.report(old, new), "")
+
+    def test_a_renamed_type_without_a_path_is_checked_under_its_released_name(self):
+        renamed = LIBRARY.replace("Unnamed", "Renamed")
+        self.assertNotEqual(shapes(renamed), self.released)
+        with mock.patch.dict(RELEASED_NAMES, Renamed="Unnamed"):
+            self.assertEqual(shapes(renamed), self.released)
+            self.assertNotEqual(shapes(renamed.replace("count: u8", "count: u16")), self.released)

@@ -19,11 +19,14 @@ use hyper::body::Incoming;
 use serde_json::Value;
 use tokio::net::TcpListener;
 
-pub use self::context::Asked;
+pub(crate) use self::context::AdminContext;
 use crate::http::{Client, Limits, Port, Reply, Service, serve, text, with_type};
 use crate::metrics::Registry;
 use crate::net::Cores;
 use crate::shutdown::Shutdown;
+
+// Released names.
+pub use self::context::AdminContext as Asked;
 
 /// The path at which `gcache dev` publishes its addresses, on both the admin port and the frontend's HTTP port.
 pub(crate) const DEV_PATH: &str = "/dev.json";
@@ -143,7 +146,12 @@ pub(crate) fn export_readiness(probe: &Probe, registry: &Registry) {
 pub type Targets = Arc<dyn Fn() -> Pin<Box<dyn Future<Output = Value> + Send>> + Send + Sync>;
 
 /// Serves the admin port until shutdown begins.
-pub async fn run(listener: TcpListener, registry: Registry, role: Asked, shutdown: Shutdown) {
+pub async fn run(
+    listener: TcpListener,
+    registry: Registry,
+    role: AdminContext,
+    shutdown: Shutdown,
+) {
     run_with(listener, registry, role, None, shutdown).await;
 }
 
@@ -151,7 +159,7 @@ pub async fn run(listener: TcpListener, registry: Registry, role: Asked, shutdow
 pub(crate) async fn run_with(
     listener: TcpListener,
     registry: Registry,
-    role: Asked,
+    role: AdminContext,
     dev_manifest: Option<Bytes>,
     shutdown: Shutdown,
 ) {
@@ -215,7 +223,7 @@ impl<S: Service> Service for HealthFirst<S> {
 async fn route(
     request: &Request<Incoming>,
     registry: &Registry,
-    role: &Asked,
+    role: &AdminContext,
     has_started: &AtomicBool,
 ) -> Reply {
     if !matches!(*request.method(), Method::GET | Method::HEAD) {

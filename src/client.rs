@@ -12,11 +12,14 @@ use hyper_util::rt::TokioIo;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use tokio::net::TcpStream;
 
-pub use self::exchange::{Answer, Bounds};
-use crate::security::{Stream, Visitor};
+pub(crate) use self::exchange::{HttpResponse, RequestLimits};
+use crate::security::{ClientCredentials, Stream};
+
+// Released names.
+pub use self::exchange::{HttpResponse as Answer, RequestLimits as Bounds};
 
 /// The limits for CLI commands, which exceed every default server deadline and the maximum value size.
-pub const OF_COMMANDS: Bounds = Bounds {
+pub const OF_COMMANDS: RequestLimits = RequestLimits {
     deadline: Duration::from_secs(30),
     body_bytes: 256 << 20,
 };
@@ -65,7 +68,7 @@ pub fn escape(bytes: &[u8]) -> impl std::fmt::Display {
 ///
 /// # Errors
 /// [`ClientError`]. A response with an error status is returned as `Ok`.
-pub async fn ask(method: Method, url: &str) -> Result<Answer, ClientError> {
+pub async fn ask(method: Method, url: &str) -> Result<HttpResponse, ClientError> {
     ask_within(method, url, OF_COMMANDS).await
 }
 
@@ -73,8 +76,12 @@ pub async fn ask(method: Method, url: &str) -> Result<Answer, ClientError> {
 ///
 /// # Errors
 /// [`ClientError`]. A response with an error status is returned as `Ok`.
-pub async fn ask_within(method: Method, url: &str, limits: Bounds) -> Result<Answer, ClientError> {
-    ask_as(&Visitor::default(), method, url, limits).await
+pub async fn ask_within(
+    method: Method,
+    url: &str,
+    limits: RequestLimits,
+) -> Result<HttpResponse, ClientError> {
+    ask_as(&ClientCredentials::default(), method, url, limits).await
 }
 
 /// Like [`ask_within`], with the token and TLS configuration of `credentials`.
@@ -82,11 +89,11 @@ pub async fn ask_within(method: Method, url: &str, limits: Bounds) -> Result<Ans
 /// # Errors
 /// [`ClientError`]. A response with an error status is returned as `Ok`.
 pub async fn ask_as(
-    credentials: &Visitor,
+    credentials: &ClientCredentials,
     method: Method,
     url: &str,
-    limits: Bounds,
-) -> Result<Answer, ClientError> {
+    limits: RequestLimits,
+) -> Result<HttpResponse, ClientError> {
     let result = send(
         credentials,
         (method, url),
@@ -99,11 +106,11 @@ pub async fn ask_as(
 
 /// Sends a GET with additional headers. Returns the response and its headers.
 pub(crate) async fn get_with_headers(
-    credentials: &Visitor,
+    credentials: &ClientCredentials,
     url: &str,
     headers: HeaderMap,
-    limits: Bounds,
-) -> Result<(Answer, HeaderMap), ClientError> {
+    limits: RequestLimits,
+) -> Result<(HttpResponse, HeaderMap), ClientError> {
     let content = RequestContent {
         headers,
         body: Bytes::new(),
@@ -119,8 +126,8 @@ pub async fn send_json(
     method: Method,
     url: &str,
     body: &serde_json::Value,
-    limits: Bounds,
-) -> Result<Answer, ClientError> {
+    limits: RequestLimits,
+) -> Result<HttpResponse, ClientError> {
     send_text(method, url, body.to_string(), limits).await
 }
 
@@ -132,14 +139,20 @@ pub async fn send_text(
     method: Method,
     url: &str,
     json: String,
-    limits: Bounds,
-) -> Result<Answer, ClientError> {
+    limits: RequestLimits,
+) -> Result<HttpResponse, ClientError> {
     let kind = HeaderValue::from_static("application/json");
     let content = RequestContent {
         headers: HeaderMap::from_iter([(header::CONTENT_TYPE, kind)]),
         body: json.into(),
     };
-    let result = send(&Visitor::default(), (method, url), content, limits).await;
+    let result = send(
+        &ClientCredentials::default(),
+        (method, url),
+        content,
+        limits,
+    )
+    .await;
     result.map(|(response, _)| response)
 }
 
@@ -151,11 +164,11 @@ struct RequestContent {
 }
 
 async fn send(
-    credentials: &Visitor,
+    credentials: &ClientCredentials,
     (method, url): (Method, &str),
     content: RequestContent,
-    limits: Bounds,
-) -> Result<(Answer, HeaderMap), ClientError> {
+    limits: RequestLimits,
+) -> Result<(HttpResponse, HeaderMap), ClientError> {
     let bad_url = |reason: String| ClientError::Url {
         url: url.to_owned(),
         reason,
@@ -210,13 +223,13 @@ async fn exchange(
     stream: Stream,
     request: Request<Full<Bytes>>,
     max_bytes: usize,
-) -> Result<(Answer, HeaderMap), BoxError> {
+) -> Result<(HttpResponse, HeaderMap), BoxError> {
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
     let mut exchange = std::pin::pin!(async {
         let (head, body) = sender.send_request(request).await?.into_parts();
         let body = Limited::new(body, max_bytes).collect().await?.to_bytes();
         let status = head.status;
-        Ok((Answer { status, body }, head.headers))
+        Ok((HttpResponse { status, body }, head.headers))
     });
     tokio::select! {
         response = &mut exchange => response,

@@ -27,6 +27,7 @@
 //
 // `src/compat/` implements the released Rust API on top of these. The executable uses private successors:
 // `RuntimeConfig` for `Config`, `GroupDefinition` for `GroupSpec`, `LogCommand` for `Command`, `Backend` for `Origin`.
+// A `pub use New as Old` keeps the released name of a renamed type for other crates, including tests/.
 // docs/internals/architecture.md#terms defines the vocabulary.
 //
 // ## A GET

@@ -4,7 +4,7 @@ use super::{Probe, Targets};
 
 /// The admin port's context: the role-specific data and callbacks behind its endpoints.
 #[derive(Clone)]
-pub struct Asked {
+pub struct AdminContext {
     /// The process's display name: its role and name.
     pub who: String,
     /// The readiness probe.
@@ -13,8 +13,8 @@ pub struct Asked {
     pub targets: Option<Targets>,
 }
 
-impl std::fmt::Debug for Asked {
+impl std::fmt::Debug for AdminContext {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_tuple("Asked").field(&self.who).finish()
+        f.debug_tuple("AdminContext").field(&self.who).finish()
     }
 }

@@ -1,6 +1,6 @@
 //! The HTML status page, with the process's name, version and readiness checks.
 
-use super::{Asked, Check, Readiness};
+use super::{AdminContext, Check, Readiness};
 
 /// The page header, which reloads the page every 5 s.
 const HEAD: &str = r#"<!doctype html>
@@ -19,7 +19,7 @@ const HEAD: &str = r#"<!doctype html>
 "#;
 
 /// Renders the status page.
-pub(super) fn page(role: &Asked, readiness: &Readiness) -> String {
+pub(super) fn page(role: &AdminContext, readiness: &Readiness) -> String {
     let process_name = escape(&role.who);
     let (class, state) = if readiness.is_ready() {
         ("well", "ready")
@@ -81,7 +81,7 @@ mod tests {
     fn what_is_lacking_stands_in_the_page_and_markup_does_not() {
         let mut readiness = Readiness::default();
         readiness.check("origin", Ok(Some("<b>postgres</b>".into())));
-        let role = Asked {
+        let role = AdminContext {
             who: "node n1".into(),
             ready: Arc::new(Readiness::default),
             targets: None,

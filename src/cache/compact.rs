@@ -9,7 +9,7 @@ use std::ops::ControlFlow;
 use super::Cache;
 use super::entries::Cursor;
 use super::entry::{Entry, HEADER_BYTES};
-use super::invalidate::Round;
+use super::invalidate::SweepCursor;
 use crate::hash::SHARDS;
 
 /// Bytes copied per acquisition of a shard lock, which takes less than 0.1 ms.
@@ -26,7 +26,7 @@ impl Cache {
     /// moved.
     ///
     /// Holds one shard lock briefly.
-    pub fn compact(&self, round: &mut Round, retired: &mut Vec<Entry>) -> u64 {
+    pub fn compact(&self, round: &mut SweepCursor, retired: &mut Vec<Entry>) -> u64 {
         let Some(shard) = self.inner.shards.get(round.shard) else {
             return 0;
         };

@@ -12,7 +12,7 @@ use crate::topology::view::Stamps;
 
 /// The validity of an entry's stamps under a view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Worth {
+pub enum StampValidity {
     /// Servable in the given role, subject to its lifetime.
     Valid,
     /// Obsolete: invalid under this and every later view. The next lookup removes the entry.
@@ -33,13 +33,13 @@ impl Entry {
     /// Returns the entry's validity for these stamps and this role, ignoring its lifetime. `role` is `None` for a
     /// member that is neither the partition's owner nor its standby.
     #[must_use]
-    pub fn worth(&self, stamps: &Stamps, role: Option<Role>) -> Worth {
+    pub fn worth(&self, stamps: &Stamps, role: Option<Role>) -> StampValidity {
         if self.is_obsolete(stamps) {
-            Worth::Void
+            StampValidity::Void
         } else if role.is_some_and(|role| self.is_valid(stamps, role)) {
-            Worth::Valid
+            StampValidity::Valid
         } else {
-            Worth::Unused
+            StampValidity::Unused
         }
     }
 }

@@ -39,7 +39,7 @@ pub enum Item {
     /// A cached entry and its usage at the owner.
     Entry(Entry, Usage),
     /// An invalidation.
-    Void(Void),
+    Void(Invalidation),
     /// Announces that these partitions are now replicated on this feed. Their copies get this stamp.
     Keep(Box<[Partition]>, Tenure),
 }
@@ -55,7 +55,7 @@ pub struct Usage {
 
 /// The invalidation of one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Void {
+pub struct Invalidation {
     /// The key's group.
     pub group: GroupId,
     /// The key.
@@ -63,14 +63,14 @@ pub struct Void {
     /// The key's hash.
     pub hash: KeyHash,
     /// Delete or expire.
-    pub verb: Verb,
+    pub verb: InvalidationKind,
     /// The invalidation came from the receiver, and is echoed because the value may have been transferred back since.
     pub is_echo: bool,
 }
 
 /// The kind of invalidation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verb {
+pub enum InvalidationKind {
     /// The value is never served again.
     Delete,
     /// The value becomes stale.
@@ -79,7 +79,7 @@ pub enum Verb {
 
 /// Why a feed has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum End {
+pub enum FeedEndReason {
     /// The feed is no longer needed: the move completed or was cancelled.
     Over,
     /// Delivery to the receiver failed.
@@ -127,18 +127,18 @@ struct State {
     /// One per unacknowledged invalidation, in order; at most [`FEED_VOIDS_MAX`].
     waiters: Waiters,
     dropped_entries: u64,
-    end: Option<End>,
+    end: Option<FeedEndReason>,
 }
 
 /// The acknowledgement status of an invalidation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Heard {
+pub enum AckStatus {
     /// The receiver has applied the invalidation.
     Applied,
     /// The acknowledgement is pending.
     Waits,
     /// The feed ended first. The outcome is unknown, and the invalidation is not resent.
-    Ended(End),
+    Ended(FeedEndReason),
 }
 
 /// A handle for awaiting the acknowledgement of one invalidation.
@@ -234,7 +234,7 @@ impl Feed {
     }
 
     /// Enqueues an invalidation. The caller must hold the shard lock.
-    pub(super) fn publish_invalidation(&self, invalidation: Void) -> Receipt {
+    pub(super) fn publish_invalidation(&self, invalidation: Invalidation) -> Receipt {
         let (waiter, resolved) = oneshot::channel();
         let mut state = self.0.state.lock();
         state.last_mark += 1;
@@ -242,7 +242,7 @@ impl Feed {
         let mut ended = Waiters::new();
         if state.end.is_none() {
             if mark - state.acknowledged > FEED_VOIDS_MAX {
-                ended = state.finish(End::Broken);
+                ended = state.finish(FeedEndReason::Broken);
                 self.0.drained.notify_waiters();
             } else {
                 state.items.push_back(Item::Void(invalidation));
@@ -313,7 +313,7 @@ impl Feed {
     }
 
     /// Ends the feed and discards queued items. Only the first call sets the reason.
-    pub fn finish(&self, end: End) {
+    pub fn finish(&self, end: FeedEndReason) {
         let ended = self.0.state.lock().finish(end);
         drop(ended);
         self.0.drained.notify_waiters();
@@ -322,7 +322,7 @@ impl Feed {
 
     /// Returns why the feed ended, or `None` while it is open.
     #[must_use]
-    pub fn end(&self) -> Option<End> {
+    pub fn end(&self) -> Option<FeedEndReason> {
         self.0.state.lock().end
     }
 
@@ -340,7 +340,7 @@ impl Feed {
 impl State {
     /// Returns the waiters, which the caller must drop outside the lock.
     #[must_use]
-    fn finish(&mut self, end: End) -> Waiters {
+    fn finish(&mut self, end: FeedEndReason) -> Waiters {
         if self.end.is_none() {
             self.end = Some(end);
             let is_entry = |item: &&Item| matches!(item, Item::Entry(..));
@@ -356,19 +356,19 @@ impl State {
 impl Receipt {
     /// Returns the current acknowledgement status.
     #[must_use]
-    pub fn heard(&self) -> Heard {
+    pub fn heard(&self) -> AckStatus {
         let state = self.feed.0.state.lock();
         match state.end {
-            _ if state.acknowledged >= self.mark => Heard::Applied,
-            Some(end) => Heard::Ended(end),
-            None => Heard::Waits,
+            _ if state.acknowledged >= self.mark => AckStatus::Applied,
+            Some(end) => AckStatus::Ended(end),
+            None => AckStatus::Waits,
         }
     }
 
-    /// Waits, without a timeout, for the acknowledgement or the end of the feed. Never returns [`Heard::Waits`].
+    /// Waits, without a timeout, for the acknowledgement or the end of the feed. Never returns [`AckStatus::Waits`].
     /// Cancel-safe.
-    pub async fn wait(&mut self) -> Heard {
-        if self.heard() == Heard::Waits {
+    pub async fn wait(&mut self) -> AckStatus {
+        if self.heard() == AckStatus::Waits {
             let _ended = (&mut self.resolved).await;
         }
         self.heard()
@@ -400,12 +400,12 @@ mod tests {
 
     use super::*;
 
-    fn invalidation(key: &[u8]) -> Void {
-        Void {
+    fn invalidation(key: &[u8]) -> Invalidation {
+        Invalidation {
             group: GroupId(1),
             key: key.into(),
             hash: KeyHash::of(GroupId(1), key),
-            verb: Verb::Delete,
+            verb: InvalidationKind::Delete,
             is_echo: false,
         }
     }
@@ -418,20 +418,20 @@ mod tests {
             feed.publish_invalidation(invalidation(b"b")),
         );
         feed.acknowledge(2);
-        assert_eq!(first.heard(), Heard::Waits, "nothing was sent yet");
+        assert_eq!(first.heard(), AckStatus::Waits, "nothing was sent yet");
         assert_eq!(feed.take(1).mark, 1);
         feed.acknowledge(1);
         assert_eq!(
             (first.heard(), second.heard()),
-            (Heard::Applied, Heard::Waits)
+            (AckStatus::Applied, AckStatus::Waits)
         );
-        feed.finish(End::Over);
-        feed.finish(End::Broken);
-        assert_eq!(first.heard(), Heard::Applied);
-        assert_eq!(second.heard(), Heard::Ended(End::Over));
+        feed.finish(FeedEndReason::Over);
+        feed.finish(FeedEndReason::Broken);
+        assert_eq!(first.heard(), AckStatus::Applied);
+        assert_eq!(second.heard(), AckStatus::Ended(FeedEndReason::Over));
         assert_eq!(
             feed.publish_invalidation(invalidation(b"c")).heard(),
-            Heard::Ended(End::Over),
+            AckStatus::Ended(FeedEndReason::Over),
             "too late"
         );
         assert!(feed.take(9).items.is_empty());
@@ -445,7 +445,7 @@ mod tests {
         }
         assert_eq!(feed.end(), None);
         let last = feed.publish_invalidation(invalidation(b"a"));
-        assert_eq!(last.heard(), Heard::Ended(End::Broken));
+        assert_eq!(last.heard(), AckStatus::Ended(FeedEndReason::Broken));
     }
 
     #[test]
@@ -476,11 +476,14 @@ mod tests {
             tokio::task::yield_now().await;
             feed.acknowledge(1);
             tokio::task::yield_now().await;
-            feed.finish(End::Broken);
+            feed.finish(FeedEndReason::Broken);
             assert!(!feed.filled().await);
         };
         let (first, second, ()) = tokio::join!(first.wait(), second.wait(), receiver);
-        assert_eq!((first, second), (Heard::Applied, Heard::Ended(End::Broken)));
+        assert_eq!(
+            (first, second),
+            (AckStatus::Applied, AckStatus::Ended(FeedEndReason::Broken))
+        );
     }
 
     #[tokio::test]
@@ -509,7 +512,7 @@ mod tests {
             tokio::task::yield_now().await;
         }
         for wait in waits {
-            assert_eq!(wait.await.unwrap(), Heard::Applied);
+            assert_eq!(wait.await.unwrap(), AckStatus::Applied);
         }
         assert_eq!(polls.load(Ordering::Relaxed) as u64, 2 * DELETES);
     }

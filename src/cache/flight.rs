@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 
 use super::entry::Entry;
 use super::load::Fallback;
-use super::request::{Refused, Request, Role, STANDBY_MS};
+use super::request::{Request, Role, STANDBY_MS, WaiterLimit};
 use super::retained::Retention;
 use super::waiters::Waiters;
 use crate::hash::KeyHash;
@@ -102,13 +102,13 @@ impl Flight {
     }
 
     /// Registers a waiter. The caller must hold the shard lock.
-    pub(super) fn enter(self: &Arc<Self>) -> Result<Wait, Refused> {
+    pub(super) fn enter(self: &Arc<Self>) -> Result<Waiter, WaiterLimit> {
         if self.waiting.load(Ordering::Relaxed) >= self.waiters.max_per_key() {
-            return Err(Refused::PerKey);
+            return Err(WaiterLimit::PerKey);
         }
         self.waiters.enter(self.group)?;
         self.waiting.fetch_add(1, Ordering::Relaxed);
-        Ok(Wait {
+        Ok(Waiter {
             flight: Arc::clone(self),
         })
     }
@@ -231,11 +231,11 @@ impl Flights {
 
 /// A caller's waiter slot in a flight. Dropping it releases the slot without cancelling the load.
 #[must_use = "an unused waiter slot counts against the limits"]
-pub struct Wait {
+pub struct Waiter {
     flight: Arc<Flight>,
 }
 
-impl Wait {
+impl Waiter {
     /// Waits until the load succeeds, fails or is abandoned. Callers apply their own timeout.
     ///
     /// Cancel-safe: dropping the future only releases the waiter slot.
@@ -259,16 +259,16 @@ impl Wait {
     }
 }
 
-impl Drop for Wait {
+impl Drop for Waiter {
     fn drop(&mut self) {
         self.flight.waiting.fetch_sub(1, Ordering::Relaxed);
         self.flight.waiters.leave(self.flight.group);
     }
 }
 
-impl fmt::Debug for Wait {
+impl fmt::Debug for Waiter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Wait")
+        f.debug_struct("Waiter")
             .field("hash", &self.flight.hash)
             .finish_non_exhaustive()
     }

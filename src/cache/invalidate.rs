@@ -6,7 +6,7 @@ use super::Cache;
 use super::accounts::RemovalCause;
 use super::entries::Cursor;
 use super::entry::Entry;
-use super::feed::{Receipt, Verb, Void};
+use super::feed::{Invalidation, InvalidationKind, Receipt};
 use super::flight::Flight;
 use crate::hash::{KeyHash, SHARDS};
 use crate::ids::{Generation, GroupId, Millis, NodeId, Partition};
@@ -19,12 +19,12 @@ const EXPIRY_CHUNK: usize = 1 << 16;
 
 /// The position of an incremental pass over all shards.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Round {
+pub struct SweepCursor {
     pub(super) shard: usize,
     pub(super) cursor: Cursor,
 }
 
-impl Round {
+impl SweepCursor {
     /// Whether the pass is complete.
     #[must_use]
     pub fn is_over(&self) -> bool {
@@ -34,7 +34,7 @@ impl Round {
 
 /// The result of invalidating a key.
 #[derive(Debug)]
-pub struct Voided {
+pub struct InvalidationResult {
     /// Whether the key had an entry, servable or not.
     pub found: bool,
     /// One receipt for each member that must apply the invalidation before it is acknowledged.
@@ -53,20 +53,36 @@ pub struct Reset {
 impl Cache {
     /// Removes the key's entry and closes its flights in all roles. Existing waiters receive their result, but it is
     /// not stored, and later callers start a new flight.
-    pub fn delete(&self, group: GroupId, key: &[u8], hash: KeyHash) -> Voided {
+    pub fn delete(&self, group: GroupId, key: &[u8], hash: KeyHash) -> InvalidationResult {
         // A delete does not use the time.
-        self.invalidate_key((group, key, hash), Verb::Delete, Millis(0), None)
+        self.invalidate_key(
+            (group, key, hash),
+            InvalidationKind::Delete,
+            Millis(0),
+            None,
+        )
     }
 
     /// Marks the key's value stale and starts its stale windows at `now`, or removes it if it has none. Closes flights
     /// like [`delete`](Self::delete), so that an earlier origin read is not cached as fresh.
-    pub fn expire(&self, group: GroupId, key: &[u8], hash: KeyHash, now: Millis) -> Voided {
-        self.invalidate_key((group, key, hash), Verb::Expire, now, None)
+    pub fn expire(
+        &self,
+        group: GroupId,
+        key: &[u8],
+        hash: KeyHash,
+        now: Millis,
+    ) -> InvalidationResult {
+        self.invalidate_key((group, key, hash), InvalidationKind::Expire, now, None)
     }
 
     /// Applies an invalidation from the source of a transfer or copy stream. Returns receipts for the members to which
     /// it is forwarded.
-    pub fn apply_void(&self, invalidation: &Void, from: NodeId, now: Millis) -> Vec<Receipt> {
+    pub fn apply_void(
+        &self,
+        invalidation: &Invalidation,
+        from: NodeId,
+        now: Millis,
+    ) -> Vec<Receipt> {
         let key = (invalidation.group, &*invalidation.key, invalidation.hash);
         self.invalidate_key(
             key,
@@ -80,7 +96,7 @@ impl Cache {
     /// As [`apply_void`](Self::apply_void), for a standby's copy. The invalidation is never echoed to the owner.
     pub fn apply_copied_void(
         &self,
-        invalidation: &Void,
+        invalidation: &Invalidation,
         from: NodeId,
         now: Millis,
     ) -> Vec<Receipt> {
@@ -93,23 +109,25 @@ impl Cache {
     fn invalidate_key(
         &self,
         (group, key, hash): (GroupId, &[u8], KeyHash),
-        verb: Verb,
+        verb: InvalidationKind,
         now: Millis,
         from: Option<(NodeId, bool)>,
-    ) -> Voided {
+    ) -> InvalidationResult {
         let inner = &self.inner;
         let mut shard = self.shard(hash);
         shard.flights.close_key(group, key, hash);
         let found = match verb {
-            Verb::Delete => shard.remove((group, key, hash), RemovalCause::Deleted, &inner.budget),
-            Verb::Expire => shard.expire((group, key, hash), now, &inner.budget),
+            InvalidationKind::Delete => {
+                shard.remove((group, key, hash), RemovalCause::Deleted, &inner.budget)
+            }
+            InvalidationKind::Expire => shard.expire((group, key, hash), now, &inner.budget),
         };
-        let expires_at = (verb == Verb::Expire).then_some(now);
+        let expires_at = (verb == InvalidationKind::Expire).then_some(now);
         inner.demand.record_invalidation(hash, expires_at);
         if from.is_none() {
             inner.incoming.record_invalidation(hash);
         }
-        let invalidation = |is_echo| Void {
+        let invalidation = |is_echo| Invalidation {
             group,
             key: key.into(),
             hash,
@@ -120,7 +138,7 @@ impl Cache {
             inner
                 .subscriptions
                 .publish_invalidation(invalidation, (group, hash.partition()), from);
-        Voided { found, receipts }
+        InvalidationResult { found, receipts }
     }
 
     /// Closes flights and removes entries older than each group's generation in `resets`. Their stamps already
@@ -196,7 +214,7 @@ impl Cache {
 
     /// Removes all entries that are past their TTL and stale windows at `now`. Returns the number removed.
     pub fn sweep(&self, now: Millis) -> usize {
-        let (mut round, mut dropped) = (Round::default(), 0);
+        let (mut round, mut dropped) = (SweepCursor::default(), 0);
         while !round.is_over() {
             dropped += self.sweep_some(&mut round, now);
         }
@@ -207,7 +225,7 @@ impl Cache {
     /// round.
     ///
     /// Holds one shard lock briefly.
-    pub fn sweep_some(&self, round: &mut Round, now: Millis) -> usize {
+    pub fn sweep_some(&self, round: &mut SweepCursor, now: Millis) -> usize {
         let Some(shard) = self.inner.shards.get(round.shard) else {
             return 0;
         };
@@ -219,7 +237,7 @@ impl Cache {
             &self.inner.budget,
         );
         if round.cursor.is_at_end() {
-            *round = Round {
+            *round = SweepCursor {
                 shard: round.shard + 1,
                 cursor: Cursor::default(),
             };

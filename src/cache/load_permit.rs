@@ -17,14 +17,14 @@ use crate::ids::{GroupId, Millis, SpanContext};
 /// Dropping it unfinished (on panic, abort or shutdown) closes the flight and fails all waiters with
 /// [`Internal`](LoadErrorKind::Internal). A later flight for the key is unaffected.
 #[must_use = "dropping it fails the load for all waiters"]
-pub struct Lead {
+pub struct LoadPermit {
     cache: Cache,
     flight: Arc<Flight>,
     finished: bool,
     trace: Option<SpanContext>,
 }
 
-impl Lead {
+impl LoadPermit {
     pub(super) fn new(cache: Cache, flight: Arc<Flight>) -> Self {
         Self {
             cache,
@@ -191,7 +191,7 @@ fn contents<'a>(loaded: &'a Loaded<'_>) -> (Kind, &'a [u8]) {
     }
 }
 
-impl Drop for Lead {
+impl Drop for LoadPermit {
     fn drop(&mut self) {
         if self.finished {
             return;
@@ -203,9 +203,9 @@ impl Drop for Lead {
     }
 }
 
-impl fmt::Debug for Lead {
+impl fmt::Debug for LoadPermit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Lead")
+        f.debug_struct("LoadPermit")
             .field("hash", &self.flight.hash)
             .field("role", &self.flight.role)
             .field("token", &self.flight.token)

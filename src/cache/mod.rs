@@ -60,30 +60,35 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 use parking_lot::{Mutex, MutexGuard, RwLock};
 
 pub(crate) use self::accounts::REMOVAL_CAUSES;
-pub use self::demand::{AtSize, Estimate, HOTTEST, HotKey, SIZES};
+pub(crate) use self::demand::SizeRatios;
+pub use self::demand::{Estimate, HOTTEST, HotKey, SIZES};
 pub use self::entries::History;
 pub(crate) use self::entry::LIFETIME_MAX_MS;
 pub use self::entry::{Entry, EntryParts, Kind, Phase, REPORTED_EVERY_MS};
-pub use self::explain::Worth;
+pub(crate) use self::explain::StampValidity;
+pub(crate) use self::feed::{AckStatus, FeedEndReason, Invalidation, InvalidationKind};
 pub use self::feed::{
-    Batch, End, FEED_BYTES_MAX, FEED_USED_MAX, FEED_VOIDS_MAX, Feed, Heard, Item, Receipt,
-    USED_AT_ONCE, Usage, Verb, Void,
+    Batch, FEED_BYTES_MAX, FEED_USED_MAX, FEED_VOIDS_MAX, Feed, Item, Receipt, USED_AT_ONCE, Usage,
 };
 pub(crate) use self::flight::CompletedLoad;
-pub use self::flight::{LoadOutcome, Token, Wait};
+pub(crate) use self::flight::Waiter;
+pub use self::flight::{LoadOutcome, Token};
 pub use self::freshness::{Fill, Freshness};
 pub use self::incoming::{ARRIVAL_VOIDS_MAX, StreamId};
-pub use self::invalidate::{Reset, Round, Voided};
+pub use self::invalidate::Reset;
+pub(crate) use self::invalidate::{InvalidationResult, SweepCursor};
 pub(crate) use self::load::Fallback;
 pub use self::load::{LoadError, LoadErrorKind, Loaded, MAX_MESSAGE_BYTES};
-pub use self::load_permit::Lead;
-pub use self::lookup_result::Found;
+pub(crate) use self::load_permit::LoadPermit;
+pub(crate) use self::lookup_result::LookupResult;
 pub(crate) use self::prefetch::{PREFETCH_KEYS, Probe};
-pub use self::request::{Limits, Refused, Request, Role, STANDBY_MS};
+pub(crate) use self::request::WaiterLimit;
+pub use self::request::{Limits, Request, Role, STANDBY_MS};
 pub(crate) use self::retained::Retention;
 pub(crate) use self::scan::Scan;
 pub use self::stats::{AGES_MS, Ages, Counts, GroupStats, Stats};
-pub use self::subscriptions::{PartitionSet, Walk};
+pub(crate) use self::subscriptions::ExportProgress;
+pub use self::subscriptions::PartitionSet;
 pub use crate::compat::paths::cache::*;
 
 use self::budget::Budget;
@@ -97,6 +102,19 @@ use self::waiters::Waiters;
 use crate::hash::{KeyHash, SHARDS};
 use crate::ids::GroupId;
 pub use crate::topology::view::Stamps;
+
+// Released names.
+pub use self::demand::SizeRatios as AtSize;
+pub use self::explain::StampValidity as Worth;
+pub use self::feed::{
+    AckStatus as Heard, FeedEndReason as End, Invalidation as Void, InvalidationKind as Verb,
+};
+pub use self::flight::Waiter as Wait;
+pub use self::invalidate::{InvalidationResult as Voided, SweepCursor as Round};
+pub use self::load_permit::LoadPermit as Lead;
+pub use self::lookup_result::LookupResult as Found;
+pub use self::request::WaiterLimit as Refused;
+pub use self::subscriptions::ExportProgress as Walk;
 
 /// A node's cache. Cloning shares it; every method may be called from any thread.
 #[derive(Clone)]
@@ -150,18 +168,22 @@ impl Cache {
 
     /// Returns a servable entry, or joins or opens the key's flight.
     ///
-    /// The lookup and the join are atomic, as are storing a result and closing its flight. A `Lead` therefore
+    /// The lookup and the join are atomic, as are storing a result and closing its flight. A `LoadPermit` therefore
     /// guarantees that no other flight for the key is open or has completed since the lookup, and the loader need not
     /// check the cache again.
     #[inline]
-    pub fn get_or_join(&self, request: &Request<'_>) -> Found {
+    pub fn get_or_join(&self, request: &Request<'_>) -> LookupResult {
         self.get_or_join_with(request, Retention::NONE)
     }
 
-    /// As [`get_or_join`](Self::get_or_join). A retained entry is [`Found::Fresh`] with a generation below the
+    /// As [`get_or_join`](Self::get_or_join). A retained entry is [`LookupResult::Fresh`] with a generation below the
     /// request's.
     #[inline(always)]
-    pub(crate) fn get_or_join_with(&self, request: &Request<'_>, retention: Retention) -> Found {
+    pub(crate) fn get_or_join_with(
+        &self,
+        request: &Request<'_>,
+        retention: Retention,
+    ) -> LookupResult {
         let mut shard = self.shard(request.hash);
         let sampling = shard.stride.advance(request.now);
         let found = self.find(&mut shard, request, retention);
@@ -190,24 +212,24 @@ impl Cache {
     }
 
     #[inline(always)]
-    fn find(&self, shard: &mut Shard, request: &Request<'_>, retention: Retention) -> Found {
+    fn find(&self, shard: &mut Shard, request: &Request<'_>, retention: Retention) -> LookupResult {
         let fallback = match shard.lookup(request, retention, &self.inner.budget) {
             Some((entry, Phase::Fresh)) => {
                 self.inner
                     .subscriptions
                     .record_access(&entry, request.hash, request.now);
-                return Found::Fresh(entry);
+                return LookupResult::Fresh(entry);
             }
             // The origin failed recently, so do not retry until `error_ttl` has passed.
             Some((entry, _)) if entry.is_in_backoff(request.now) => {
-                return Found::Stale {
+                return LookupResult::Stale {
                     entry,
                     refresh: None,
                 };
             }
             Some((entry, Phase::Stale)) => {
                 let refresh = self.refresh(shard, request, retention);
-                return Found::Stale { entry, refresh };
+                return LookupResult::Stale { entry, refresh };
             }
             Some((entry, _)) => Some(entry),
             None => None,
@@ -251,13 +273,13 @@ impl Cache {
         shard: &mut Shard,
         request: &Request<'_>,
         retention: Retention,
-    ) -> Option<Lead> {
+    ) -> Option<LoadPermit> {
         if shard.flights.joinable(request).is_some() {
             return None;
         }
         let flight = Flight::new(request, retention, &self.inner.waiters);
         shard.flights.add(&flight);
-        Some(Lead::new(self.clone(), flight))
+        Some(LoadPermit::new(self.clone(), flight))
     }
 
     fn join(
@@ -266,25 +288,25 @@ impl Cache {
         request: &Request<'_>,
         retention: Retention,
         fallback: Option<Entry>,
-    ) -> Found {
+    ) -> LookupResult {
         if let Some(flight) = shard.flights.joinable(request) {
             return match flight.enter() {
-                Ok(wait) => Found::Wait { wait, fallback },
-                Err(reason) => Found::Refused { reason, fallback },
+                Ok(wait) => LookupResult::Wait { wait, fallback },
+                Err(reason) => LookupResult::Refused { reason, fallback },
             };
         }
         let flight = Flight::new(request, retention, &self.inner.waiters);
         match flight.enter() {
             Ok(wait) => {
                 shard.flights.add(&flight);
-                let lead = Lead::new(self.clone(), flight);
-                Found::Lead {
+                let lead = LoadPermit::new(self.clone(), flight);
+                LookupResult::Lead {
                     lead,
                     wait,
                     fallback,
                 }
             }
-            Err(reason) => Found::Refused { reason, fallback },
+            Err(reason) => LookupResult::Refused { reason, fallback },
         }
     }
 

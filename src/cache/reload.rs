@@ -2,7 +2,7 @@
 
 // A cycle with the parent module: this file holds more methods of `Cache`.
 use super::Cache;
-use super::load_permit::Lead;
+use super::load_permit::LoadPermit;
 use super::request::Request;
 use super::retained::Retention;
 use crate::hash::KeyHash;
@@ -14,7 +14,7 @@ impl Cache {
     }
 
     /// Opens a flight without waiters. Returns `None` if the key has an entry or is being loaded.
-    pub(crate) fn reload(&self, request: &Request<'_>) -> Option<Lead> {
+    pub(crate) fn reload(&self, request: &Request<'_>) -> Option<LoadPermit> {
         let mut shard = self.shard(request.hash);
         let key = (request.group, request.key, request.hash);
         if shard.peek(key).is_some() {

@@ -53,7 +53,7 @@ pub struct Request<'a> {
 
 /// The waiter limit that rejected a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refused {
+pub enum WaiterLimit {
     /// [`Limits::max_waiters_per_key`] is reached.
     #[error("too many requests are waiting for this key")]
     PerKey,

@@ -7,9 +7,9 @@
 // A cycle with the parent module: this file holds more methods of `Cache`.
 use super::Cache;
 use super::entry::{Entry, Kind, Phase};
-use super::flight::Wait;
-use super::load_permit::Lead;
-use super::lookup_result::Found;
+use super::flight::Waiter;
+use super::load_permit::LoadPermit;
+use super::lookup_result::LookupResult;
 use super::request::{Request, Role};
 use crate::ids::{Generation, GroupId, Millis};
 use crate::topology::view::{Stamps, View};
@@ -66,7 +66,7 @@ impl Cache {
         request: &Request<'_>,
         retention: Retention,
         entry: &Entry,
-    ) -> Option<Lead> {
+    ) -> Option<LoadPermit> {
         // A reload would replace a standby's copy with an entry that expires after two seconds.
         if request.role != Role::Owner || entry.is_in_backoff(request.now) {
             return None;
@@ -85,7 +85,7 @@ impl Cache {
         &self,
         request: &Request<'_>,
         not_before: Millis,
-    ) -> Option<(Wait, Millis)> {
+    ) -> Option<(Waiter, Millis)> {
         let mut shard = self.shard(request.hash);
         let flight = shard.flights.joinable(request);
         let flight = flight.filter(|flight| flight.started >= not_before)?;
@@ -93,16 +93,20 @@ impl Cache {
     }
 
     /// As [`get_or_join_with`](Self::get_or_join_with), but an expired entry is a miss, and no fallback. The result
-    /// is [`Found::Stale`] only during the backoff after a failed load, and must not be served.
-    pub(crate) fn get_fresh_or_join(&self, request: &Request<'_>, retention: Retention) -> Found {
+    /// is [`LookupResult::Stale`] only during the backoff after a failed load, and must not be served.
+    pub(crate) fn get_fresh_or_join(
+        &self,
+        request: &Request<'_>,
+        retention: Retention,
+    ) -> LookupResult {
         let mut shard = self.shard(request.hash);
         let sampling = shard.stride.advance(request.now);
         let found = match shard.lookup(request, retention, &self.inner.budget) {
             Some((entry, Phase::Fresh)) => {
                 (self.inner.subscriptions).record_access(&entry, request.hash, request.now);
-                Found::Fresh(entry)
+                LookupResult::Fresh(entry)
             }
-            Some((entry, _)) if entry.is_in_backoff(request.now) => Found::Stale {
+            Some((entry, _)) if entry.is_in_backoff(request.now) => LookupResult::Stale {
                 entry,
                 refresh: None,
             },
@@ -113,7 +117,11 @@ impl Cache {
     }
 
     /// Joins or opens a last-resort flight whose query starts after `not_before`. Never returns a cached entry.
-    pub(crate) fn join_started_after(&self, request: &Request<'_>, not_before: Millis) -> Found {
+    pub(crate) fn join_started_after(
+        &self,
+        request: &Request<'_>,
+        not_before: Millis,
+    ) -> LookupResult {
         let request = Request {
             role: Role::LastResort,
             ..*request

@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use super::Cache;
 use super::entries::ExportCursor;
 use super::entry::{Entry, Kind, Phase};
-use super::feed::{Feed, Receipt, Usage, Void};
+use super::feed::{Feed, Invalidation, Receipt, Usage};
 use crate::hash::{KeyHash, PARTITIONS, SHARDS};
 use crate::ids::{GroupId, Millis, NodeId, Partition};
 
@@ -138,7 +138,7 @@ impl Subscriptions {
     /// in transit, so the invalidation is echoed. Echoes are not echoed, which prevents a loop.
     pub(super) fn publish_invalidation(
         &self,
-        invalidation: impl Fn(bool) -> Void,
+        invalidation: impl Fn(bool) -> Invalidation,
         (group, partition): (GroupId, Partition),
         from: Option<(NodeId, bool)>,
     ) -> Vec<Receipt> {
@@ -182,7 +182,7 @@ fn is_transferable(entry: &Entry) -> bool {
 /// The progress of exporting existing entries to a feed. Shards are visited in round-robin order, frequently used
 /// entries first.
 #[derive(Debug)]
-pub struct Walk {
+pub struct ExportProgress {
     partitions: PartitionSet,
     /// The cursor of each shard; `None` once it is finished.
     cursors: Vec<Option<ExportCursor>>,
@@ -194,7 +194,7 @@ pub struct Walk {
     work: usize,
 }
 
-impl Walk {
+impl ExportProgress {
     /// Creates a walk over the entries of these partitions.
     #[must_use]
     pub fn over(partitions: PartitionSet) -> Self {
@@ -309,7 +309,7 @@ impl Cache {
     /// A caller that pauses after each batch therefore pauses in proportion to the work, not to the number of shards.
     pub(crate) fn walk_batch(
         &self,
-        walk: &mut Walk,
+        walk: &mut ExportProgress,
         feed: &Feed,
         now: Millis,
         is_selected: impl Fn(&Entry) -> bool,
@@ -327,7 +327,7 @@ impl Cache {
     /// Holds one shard lock briefly. Does nothing while the feed is full.
     pub fn walk(
         &self,
-        walk: &mut Walk,
+        walk: &mut ExportProgress,
         feed: &Feed,
         now: Millis,
         is_selected: impl Fn(&Entry) -> bool,

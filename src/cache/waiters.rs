@@ -5,7 +5,7 @@ use std::collections::hash_map::{Entry as MapEntry, HashMap};
 
 use parking_lot::Mutex;
 
-use super::request::{Limits, Refused};
+use super::request::{Limits, WaiterLimit};
 use crate::ids::GroupId;
 
 /// Counts the waiters of all flights, open and closed. Shared by all shards.
@@ -39,15 +39,15 @@ impl Waiters {
     }
 
     /// Acquires a waiter slot for `group`.
-    pub(super) fn enter(&self, group: GroupId) -> Result<(), Refused> {
+    pub(super) fn enter(&self, group: GroupId) -> Result<(), WaiterLimit> {
         let mut counts = self.counts.lock();
         let count = counts.by_group.get(&group).copied().unwrap_or(0);
         if count >= self.max_per_group {
-            return Err(Refused::PerGroup);
+            return Err(WaiterLimit::PerGroup);
         }
         // A dynamic threshold, so that busy groups leave slots for other groups.
         if count >= self.max - counts.total {
-            return Err(Refused::InAll);
+            return Err(WaiterLimit::InAll);
         }
         counts.by_group.insert(group, count + 1);
         counts.total += 1;

@@ -20,8 +20,12 @@ mod snapshot;
 pub mod takeover;
 
 pub use self::barrier::{Barrier, GroupStart, PartitionSet};
-pub use self::coverage::{Applied, Coverage, KeyScope, Recorded};
+pub(crate) use self::coverage::BarrierOutcome;
+pub use self::coverage::{Applied, Coverage, KeyScope};
 pub use self::event::{Event, Work};
 pub use self::position::{After, Lsn, Position, PositionError};
 pub use self::read_plan::{Read, ReadPlan};
 pub use self::snapshot::Snapshot;
+
+// Released names.
+pub use self::coverage::BarrierOutcome as Recorded;

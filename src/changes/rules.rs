@@ -68,12 +68,12 @@ pub(crate) struct DependencyId {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct KeyColumn {
     pub(crate) name: String,
-    pub(crate) spelling: Spelling,
+    pub(crate) spelling: KeyConversion,
 }
 
 /// The conversion from a column's text output, with `DateStyle=ISO` and `TimeZone=UTC`, to its canonical key form.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Spelling {
+pub(crate) enum KeyConversion {
     /// The output is the key: text, `citext`, enums, integers, `uuid` and `date`.
     Verbatim,
     /// `char(n)`, without its padding.
@@ -84,7 +84,7 @@ pub(crate) enum Spelling {
     Timestamptz,
 }
 
-impl Spelling {
+impl KeyConversion {
     /// The conversion to keys of this format.
     pub(crate) fn from_format(format: KeyFormat) -> Self {
         match format {

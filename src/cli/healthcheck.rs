@@ -12,7 +12,7 @@ use super::args::help::TARGET;
 use super::failure::Failure;
 use super::identity::listening_host;
 use super::key::describe;
-use crate::client::{Bounds, OF_COMMANDS, ask_within};
+use crate::client::{OF_COMMANDS, RequestLimits, ask_within};
 use crate::config::{BindHost, Host, NodeAddress};
 
 #[derive(Debug, ClapArgs)]
@@ -54,7 +54,7 @@ pub(super) async fn healthcheck(args: Healthcheck) -> Result<(), Failure> {
         (false, true) => "/startedz",
         (false, false) => "/livez",
     };
-    let limits = Bounds {
+    let limits = RequestLimits {
         deadline: args.timeout,
         ..OF_COMMANDS
     };

@@ -6,8 +6,8 @@ use super::addresses::resolve_bind_host;
 use super::failure::Failure;
 use super::setup::Configured;
 use crate::config::{
-    BindHost, ByteSize, CacheMemory, Capacity, DEFAULT_ZONE, Host, MayVote, ProcessId, ProcessZone,
-    RuntimeConfig,
+    BindHost, ByteSize, CacheMemory, Capacity, DEFAULT_ZONE, Host, ProcessId, ProcessZone,
+    RuntimeConfig, VoterEligibility,
 };
 use crate::identity::{self, IdentityError, Limits, Task, VARIABLE};
 
@@ -91,8 +91,8 @@ async fn apply_metadata(
     if let (Capacity::Auto, Some(true)) = (process.capacity, task.is_on_spot()) {
         process.capacity = Capacity::Spot;
     }
-    if is_node && config.raft.may_vote == MayVote::FromTaskMetadata {
-        config.raft.may_vote = MayVote::Literal(may_vote(&task)?);
+    if is_node && config.raft.may_vote == VoterEligibility::FromTaskMetadata {
+        config.raft.may_vote = VoterEligibility::Literal(may_vote(&task)?);
     }
     process.zone = zone(&process.zone, task.zone)?;
     tracing::info!(
@@ -111,7 +111,7 @@ fn metadata_required_by(
     is_in_task: bool,
 ) -> Option<&'static str> {
     let process = &config.process;
-    let vote_needs_metadata = config.raft.may_vote == MayVote::FromTaskMetadata;
+    let vote_needs_metadata = config.raft.may_vote == VoterEligibility::FromTaskMetadata;
     let host_needs_metadata = match process.host {
         BindHost::Address(Host::FromTaskMetadata) => true,
         BindHost::Address(Host::Auto) => is_in_task,

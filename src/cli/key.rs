@@ -13,7 +13,7 @@ use super::failure::Failure;
 use super::print::{write, write_raw};
 use super::security;
 use crate::changes::After;
-use crate::client::{Answer, Bounds, OF_COMMANDS, ask_as, get_with_headers, key_url};
+use crate::client::{HttpResponse, OF_COMMANDS, RequestLimits, ask_as, get_with_headers, key_url};
 use crate::rpc::pipeline::after;
 
 /// Frontend connection flags.
@@ -56,8 +56,8 @@ pub(super) struct Del {
 }
 
 impl Url {
-    fn limits(&self) -> Bounds {
-        Bounds {
+    fn limits(&self) -> RequestLimits {
+        RequestLimits {
             deadline: self.timeout,
             ..OF_COMMANDS
         }
@@ -94,7 +94,7 @@ pub(super) async fn del(args: Del) -> Result<(), Failure> {
 }
 
 /// Fails with the frontend's error message unless the status is 2xx.
-fn check(response: &Answer) -> Result<(), Failure> {
+fn check(response: &HttpResponse) -> Result<(), Failure> {
     if response.status.is_success() {
         return Ok(());
     }
@@ -102,7 +102,7 @@ fn check(response: &Answer) -> Result<(), Failure> {
 }
 
 /// Describes a problem in one line: the detail if there is one, else the title, and the status.
-pub(super) fn describe(response: &Answer) -> String {
+pub(super) fn describe(response: &HttpResponse) -> String {
     let problem: serde_json::Value = serde_json::from_slice(&response.body).unwrap_or_default();
     let text = ["detail", "title"]
         .iter()

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use http::{Method, StatusCode};
 
-use crate::client::{Bounds, ask_within};
+use crate::client::{RequestLimits, ask_within};
 pub(super) use crate::metrics::sample::Sample;
 use crate::metrics::sample::parse;
 use crate::rpc::control_proto::Process;
@@ -38,7 +38,7 @@ pub(super) async fn scrape(process: Process) -> Scrape {
 
 /// As [`scrape`], with another timeout.
 pub(super) async fn scrape_within(process: Process, timeout: Duration) -> Scrape {
-    let limits = Bounds {
+    let limits = RequestLimits {
         deadline: timeout,
         body_bytes: MAX_BODY_BYTES,
     };

@@ -11,9 +11,11 @@ use super::args::help::CLUSTER;
 use super::failure::Failure;
 use super::setup::{name, variable};
 use crate::config::{RuntimeConfig, TextSource, TlsConfig, TlsMode, TokenList, redact_path};
-use crate::frontend::{Access, Entrance};
+use crate::frontend::{Access, ClientSecurity};
 use crate::identity::VARIABLE;
-use crate::security::{Front, Identity, Role, Security, SecurityError, Visitor, read_token_file};
+use crate::security::{
+    ClientCredentials, FrontendTls, Identity, Role, Security, SecurityError, read_token_file,
+};
 use crate::telemetry::complain;
 
 /// The environment variable with the location of the operator bundle.
@@ -93,7 +95,7 @@ pub(super) fn drain_delay() -> Duration {
 const TOKEN_VARIABLE: &str = "GCACHE_TOKEN";
 
 /// Loads the CA certificates and token that a command uses to connect to a frontend.
-pub(super) fn for_client(args: &args::ClientArgs) -> Result<Visitor, Failure> {
+pub(super) fn for_client(args: &args::ClientArgs) -> Result<ClientCredentials, Failure> {
     let token = match &args.token_file {
         Some(path) => read_client_token(path)?,
         None => std::env::var(TOKEN_VARIABLE).ok().and_then(|value| {
@@ -103,7 +105,7 @@ pub(super) fn for_client(args: &args::ClientArgs) -> Result<Visitor, Failure> {
             list.for_client().or(first_line).map(str::to_owned)
         }),
     };
-    Ok(Visitor::new(args.ca.clone(), token.as_deref())?)
+    Ok(ClientCredentials::new(args.ca.clone(), token.as_deref())?)
 }
 
 /// Returns the first token in a token file, and prints any warnings to stderr.
@@ -128,7 +130,7 @@ fn read_client_token(path: &Path) -> Result<Option<String>, Failure> {
 }
 
 /// Loads the tokens and TLS certificate of a frontend's client ports.
-pub(super) fn for_client_ports(config: &RuntimeConfig) -> Result<Entrance, Failure> {
+pub(super) fn for_client_ports(config: &RuntimeConfig) -> Result<ClientSecurity, Failure> {
     let frontend = &config.frontend;
     let access =
         Access::from_config(frontend).map_err(|error| Failure::Usage(error.to_string()))?;
@@ -136,8 +138,8 @@ pub(super) fn for_client_ports(config: &RuntimeConfig) -> Result<Entrance, Failu
         .tls_certificate
         .clone()
         .zip(frontend.tls_key.clone());
-    let front = files.map(|(certificate, key)| Front::open(certificate, key));
-    Ok(Entrance {
+    let front = files.map(|(certificate, key)| FrontendTls::open(certificate, key));
+    Ok(ClientSecurity {
         access,
         front: front.transpose()?,
     })

@@ -282,9 +282,9 @@ mod tests {
     use super::*;
     use crate::ids::ClusterId;
     use crate::property::{Property, seeded, texts};
-    use crate::topology::commands::Agreed;
+    use crate::topology::commands::SharedSettings;
     use crate::topology::fixtures::named;
-    use crate::topology::state::Founding;
+    use crate::topology::state::BootstrapParams;
 
     fn read(changes: &[&str]) -> Result<RequestedSettings, Vec<String>> {
         let changes: Vec<String> = changes.iter().map(ToString::to_string).collect();
@@ -293,10 +293,10 @@ mod tests {
 
     /// A single-member cluster with these timing changes applied in order.
     fn state(times: &[(u64, u64)]) -> State {
-        let mut state = State::found(Founding {
+        let mut state = State::found(BootstrapParams {
             cluster: ClusterId(1),
             supersedes: Vec::new(),
-            settings: Agreed::ours(),
+            settings: SharedSettings::ours(),
             first: named("n1"),
         });
         for (lease_ms, down_ms) in times {

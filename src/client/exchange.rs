@@ -7,7 +7,7 @@ use http::StatusCode;
 
 /// The time and size limits of a request.
 #[derive(Clone, Copy, Debug)]
-pub struct Bounds {
+pub struct RequestLimits {
     /// The timeout from connecting to the end of the response.
     pub deadline: Duration,
     /// The maximum size of the response body.
@@ -16,7 +16,7 @@ pub struct Bounds {
 
 /// An HTTP response.
 #[derive(Clone, Debug)]
-pub struct Answer {
+pub struct HttpResponse {
     /// The status.
     pub status: StatusCode,
     /// The whole body.

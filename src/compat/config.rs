@@ -9,10 +9,10 @@ use std::time::Duration;
 use crate::config::{
     Access, AccessLog, BindHost, ByteSize, CacheMemory, Capacity, ChangesConfig, ClusterConfig,
     ConfigError, DEFAULTS, FrontendConfig, Host, HotConfig, Layers, LoadedConfig, LogFormat,
-    MayVote, NodeConfig, OriginConfig, OriginUrl, PipelineConfig, Pooler, PostgresUrl,
-    ProcessConfig, ProcessId, ProcessZone, RaftConfig, Replica, RuntimeConfig, Secret, Seed,
-    TextSource, TlsConfig, TlsMode, Token, TokenConfig, TokenConfigs, TraceConfig, TransferConfig,
-    load_layers,
+    NodeConfig, OriginConfig, OriginUrl, PipelineConfig, Pooler, PostgresUrl, ProcessConfig,
+    ProcessId, ProcessZone, RaftConfig, Replica, RuntimeConfig, Secret, Seed, TextSource,
+    TlsConfig, TlsMode, Token, TokenConfig, TokenConfigs, TraceConfig, TransferConfig,
+    VoterEligibility, load_layers,
 };
 
 macro_rules! released_sections {
@@ -137,7 +137,7 @@ released_sections! {
         kept_entries: u64,
         election_ticks: usize,
         voters: usize,
-        may_vote: MayVote,
+        may_vote: VoterEligibility,
     }
     transfer: Transfer from TransferConfig {
         enabled: bool,

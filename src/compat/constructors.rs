@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use crate::config::{self, Config, PipelineConfig, Tls};
 use crate::frontend::{Access, TokenError};
 use crate::metrics::Registry;
-use crate::overload::permits::Bounds;
+use crate::overload::permits::PermitLimits;
 use crate::rpc::pipeline;
 use crate::security::{Identity, Security, SecurityError};
 use crate::trace::Tracer;
@@ -56,7 +56,7 @@ impl From<&config::Pipeline> for pipeline::Settings {
     }
 }
 
-impl From<&config::Pipeline> for Bounds {
+impl From<&config::Pipeline> for PermitLimits {
     fn from(section: &config::Pipeline) -> Self {
         Self::from(&PipelineConfig::from(section))
     }

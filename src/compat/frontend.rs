@@ -4,7 +4,7 @@ use tokio::net::TcpListener;
 
 use crate::clock::Clock;
 use crate::config::Config;
-use crate::frontend::{Entrance, Frontend, FrontendContext, Views, spawn};
+use crate::frontend::{ClientSecurity, Frontend, FrontendContext, Views, spawn};
 use crate::metrics::Registry;
 use crate::net::Cores;
 use crate::security::Security;
@@ -21,7 +21,7 @@ pub struct Parts {
     /// The mTLS credentials for connections to nodes.
     pub security: Security,
     /// Client authorization and TLS.
-    pub entrance: Entrance,
+    pub entrance: ClientSecurity,
     /// The metrics registry.
     pub registry: Registry,
     /// The process's clock.

@@ -6,7 +6,7 @@ use super::group::Group;
 use super::origin::{Origin, import};
 use crate::loadgen::plan::Plan;
 use crate::loadgen::{Client, GroundTruth, Report, Run, Timeline, Workload};
-use crate::security::Visitor;
+use crate::security::ClientCredentials;
 use crate::shutdown::Shutdown;
 
 /// The source of truth for verification.
@@ -23,7 +23,7 @@ pub struct Truth {
 /// # Errors
 /// No frontend is reachable, or a worker cannot be started. Failed requests are not an error; see [`Report::failure`].
 pub async fn run(
-    (plan, visitor): (Plan, Visitor),
+    (plan, visitor): (Plan, ClientCredentials),
     truth: Option<Truth>,
     timeline: Option<Timeline>,
     shutdown: Shutdown,

@@ -8,14 +8,14 @@ use crate::clock::Clock;
 use crate::config::Config;
 use crate::metrics::Registry;
 use crate::net::Cores;
-use crate::node::{Node, NodeContext, Place, spawn};
+use crate::node::{Node, NodeContext, TopologySource, spawn};
 use crate::origin::Origin;
 use crate::shutdown::Shutdown;
 
 /// The resources that a node needs in addition to its configuration. The caller binds the listener.
 pub struct Parts {
     /// The source of the member ID and the view.
-    pub place: Place,
+    pub place: TopologySource,
     /// The bound listener of the gRPC server.
     pub listener: TcpListener,
     /// The runtimes that serve connections. Everything else, including loads and moves, runs on the runtime that starts

@@ -8,7 +8,7 @@ use crate::loadgen::experiments::scenario::operation::Operation;
 use crate::loadgen::experiments::scenario::spec::{
     ClientSpec, HypothesisSpec, LoadSpec, PhaseSpec, Spec, first_group,
 };
-use crate::loadgen::experiments::scenario::{Price, Stage, Wave, Whose, Workload};
+use crate::loadgen::experiments::scenario::{HypothesisKind, Price, Stage, Wave, Workload};
 
 /// The built-in scenarios whose load and actions the public types can represent.
 const NAMES: [&str; 4] = ["scaling", "stampede", "fault", "cost"];
@@ -86,7 +86,7 @@ pub struct Hypothesis {
     /// The text of the claim.
     pub claim: String,
     /// Whether the claim is a requirement or a stretch target.
-    pub of: Whose,
+    pub of: HypothesisKind,
     /// The measured quantity.
     pub measure: Measure,
     /// Restricts the measurement to the phases of these actions; unrestricted if empty.

@@ -13,7 +13,7 @@ use crate::topology::state::GroupsRevision;
 use crate::topology::view::fixed::static_view;
 use crate::topology::view::stamps;
 use crate::topology::{
-    CacheGroup, Member, PartitionTable, Route, Stamps, Standing, State, View, ViewError,
+    CacheGroup, Member, PartitionRole, PartitionTable, Route, Stamps, State, View, ViewError,
 };
 
 /// A revision of the groups, with the complete set of definitions.
@@ -127,7 +127,7 @@ impl View {
     }
 }
 
-impl Standing {
+impl PartitionRole {
     /// The stamps that a valid entry of `group` has in this partition.
     #[must_use]
     #[inline]
@@ -149,13 +149,18 @@ pub fn fixed_view(
 
 /// Returns the effective route, which determines whether the owner may acknowledge an invalidation in `group`.
 #[must_use]
-pub fn acts_by(standing: &Standing, group: Option<&Group>) -> Route {
+pub fn acts_by(standing: &PartitionRole, group: Option<&Group>) -> Route {
     effective_route(standing, group.map(CacheGroup::from).as_ref())
 }
 
 /// Whether this member owns the partition, under a lease that lets it acknowledge an invalidation.
 #[must_use]
-pub fn is_done(standing: &Standing, group: Option<&Group>, lease: LeaseState, now: Millis) -> bool {
+pub fn is_done(
+    standing: &PartitionRole,
+    group: Option<&Group>,
+    lease: LeaseState,
+    now: Millis,
+) -> bool {
     is_settled(standing, group.map(CacheGroup::from).as_ref(), lease, now)
 }
 

@@ -21,20 +21,23 @@ mod tests;
 
 pub(crate) use groups::{parse_groups, parse_groups_where, statement_text};
 pub use loader::layers::{Flag, Layers, NAME_VARIABLE, SEEDS_VARIABLE};
-pub use loader::location::{Place, SourceFile};
-pub use loader::report::{ConfigError, Mistake};
+pub(crate) use loader::location::Location;
+pub use loader::location::SourceFile;
+pub use loader::report::ConfigError;
 pub use prices::{Prices, Task as TaskPrices};
 pub use sections::frontend::AccessLog;
 pub use sections::memory::CacheMemory;
+pub(crate) use sections::names::VoterEligibility;
 pub use sections::names::{
-    Capacity, DEFAULT_ZONE, Host, LogFormat, MayVote, OriginUrl, PostgresUrl, ProcessId,
-    ProcessZone, read_cluster_name, read_host,
+    Capacity, DEFAULT_ZONE, Host, LogFormat, OriginUrl, PostgresUrl, ProcessId, ProcessZone,
+    read_cluster_name, read_host,
 };
 pub use sections::pooler::Pooler;
 pub use sections::replicas::Replica;
 pub use sections::secret::Secret;
 pub(crate) use sections::secret::secret_region;
-pub use sections::seeds::{NodeAddress, Registered, SEED_PORT, Seed, read_seeds};
+pub(crate) use sections::seeds::CloudMapService;
+pub use sections::seeds::{NodeAddress, SEED_PORT, Seed, read_seeds};
 pub use sections::tls::{TextSource, TlsMode};
 pub use sections::tokens::{Access, Scope, Token, TokenSource};
 pub(crate) use sections::tokens::{TokenConfig, TokenConfigs};
@@ -76,6 +79,12 @@ pub use crate::compat::config::{
 #[cfg_attr(test, expect(deprecated, reason = "released path"))]
 pub use crate::compat::group::read_groups;
 
+// Released names.
+pub use loader::location::Location as Place;
+pub use loader::report::Diagnostic as Mistake;
+pub use sections::names::VoterEligibility as MayVote;
+pub use sections::seeds::CloudMapService as Registered;
+
 impl ProcessConfig {
     /// The bind address of listeners, and the source address of outgoing connections.
     ///
@@ -112,8 +121,8 @@ impl RaftConfig {
     #[must_use]
     pub(crate) fn votes_last(&self) -> bool {
         match self.may_vote {
-            MayVote::Literal(may_vote) => !may_vote,
-            MayVote::FromTaskMetadata => panic!("ECS task metadata has not been resolved"),
+            VoterEligibility::Literal(may_vote) => !may_vote,
+            VoterEligibility::FromTaskMetadata => panic!("ECS task metadata has not been resolved"),
         }
     }
 }

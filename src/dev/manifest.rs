@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Endpoints, MAX_LISTED_SEEDS, internal_address};
 use crate::admin::DEV_PATH;
-use crate::client::{Bounds, ask_within};
+use crate::client::{RequestLimits, ask_within};
 
 /// The base URL of a frontend with default settings.
 pub(crate) const DEFAULT_URL: &str = "http://127.0.0.1:9999";
@@ -20,7 +20,7 @@ pub(crate) const DEFAULT_URL: &str = "http://127.0.0.1:9999";
 /// The base URL of the default admin port, used to find a `gcache dev` that was started with a different `--port`.
 pub(crate) const DEFAULT_ADMIN_URL: &str = "http://127.0.0.1:2112";
 
-const LIMITS: Bounds = Bounds {
+const LIMITS: RequestLimits = RequestLimits {
     deadline: Duration::from_secs(3),
     body_bytes: 4 << 10,
 };

@@ -26,7 +26,7 @@ pub use self::banner::banner;
 pub(crate) use self::banner::{banner_for_statements, banner_with_examples};
 use self::formation::{Formation, POLL_INTERVAL, name};
 use self::manifest::Manifest;
-use crate::admin::{self, Asked, Probe, Targets};
+use crate::admin::{self, AdminContext, Probe, Targets};
 use crate::clock::Clock;
 use crate::config::{NodeAddress, RuntimeConfig, Seed};
 use crate::ids::Incarnation;
@@ -40,7 +40,7 @@ use crate::rpc::pipeline::Target;
 use crate::security::Security;
 use crate::shutdown::Shutdown;
 use crate::telemetry::LostLines;
-use crate::topology::commands::{Agreed, COMMAND_VERSION, Joiner};
+use crate::topology::commands::{COMMAND_VERSION, Joiner, SharedSettings};
 use crate::topology::model::group::GroupDefinition;
 use crate::topology::model::member::{MAX_WEIGHT, Zone};
 use crate::{frontend, machine, node};
@@ -343,7 +343,7 @@ impl ProcessContext<'_> {
         registry.describe_process("node", joiner.zone.as_str(), (capacity, "off"));
         let context = node::NodeContext {
             initial_members: None,
-            place: node::Place::Agreed(Box::new(self.control(joiner, ports.raft, seeds))),
+            place: node::TopologySource::Agreed(Box::new(self.control(joiner, ports.raft, seeds))),
             listener: ports.grpc,
             cores: self.cores.clone(),
             origin: Arc::clone(&self.origin),
@@ -371,7 +371,7 @@ impl ProcessContext<'_> {
             weight: mebibytes.clamp(1, MAX_WEIGHT),
             incarnation: Incarnation(0),
             version: COMMAND_VERSION,
-            settings: Agreed::ours(),
+            settings: SharedSettings::ours(),
             nonce: 0,
             leaves_on_term: false,
             cluster_name: Some(self.config.cluster.name.as_str().into()),
@@ -408,7 +408,7 @@ impl ProcessContext<'_> {
     }
 
     fn admin(&self, listener: TcpListener, ready: Probe, targets: Option<Targets>) {
-        let endpoints = Asked {
+        let endpoints = AdminContext {
             who: "dev".into(),
             ready,
             targets,
@@ -441,7 +441,7 @@ impl ProcessContext<'_> {
             listener,
             cores: self.cores.clone(),
             security: Security::default(),
-            entrance: frontend::Entrance {
+            entrance: frontend::ClientSecurity {
                 access,
                 front: None,
             },

@@ -2,7 +2,7 @@
 
 /// Whether discovery lists an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Listed {
+pub enum ListingStatus {
     /// The address is a seed, or a seed name resolves to it.
     Yes,
     /// All names have resolved recently and repeatedly, without this address.

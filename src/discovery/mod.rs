@@ -25,13 +25,16 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::cloud_map::CloudMap;
-pub use self::listing_status::Listed;
+pub(crate) use self::listing_status::ListingStatus;
 pub use self::name::ADDRESSES_MAX;
 use self::name::Name;
-use crate::config::{NodeAddress, Registered, Seed};
+use crate::config::{CloudMapService, NodeAddress, Seed};
 use crate::metrics::Registry;
 use crate::net::jittered;
 use crate::shutdown::Shutdown;
+
+// Released names.
+pub use self::listing_status::ListingStatus as Listed;
 
 /// The refresh interval of a resolved name. Jitter shortens it by up to half.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
@@ -208,30 +211,30 @@ impl Discovery {
     }
 
     /// Whether discovery lists the node with this host and gRPC port. The leader uses this to decide whether an
-    /// unresponsive member may return. [`Listed::No`] requires about a minute of results without the address, the
-    /// latest within 30 s.
+    /// unresponsive member may return. [`ListingStatus::No`] requires about a minute of results without the address,
+    /// the latest within 30 s.
     #[must_use]
-    pub fn lists(&self, host: &str, port: u16) -> Listed {
+    pub fn lists(&self, host: &str, port: u16) -> ListingStatus {
         // Lookups return IP addresses, which cannot be matched against a member's host name.
         let Ok(address) = host.parse::<IpAddr>() else {
-            return Listed::Unknown;
+            return ListingStatus::Unknown;
         };
         if self.shared.addresses.contains(&node_address(address, port)) {
-            return Listed::Yes;
+            return ListingStatus::Yes;
         }
         let now = Instant::now();
         let mut listed = if self.is_fixed() {
-            Listed::Unknown
+            ListingStatus::Unknown
         } else {
-            Listed::No
+            ListingStatus::No
         };
         for name in &self.shared.names {
             let name = name.lock();
             if name.seed.port() == port && name.addresses().any(|ip| ip == address) {
-                return Listed::Yes;
+                return ListingStatus::Yes;
             }
             if !name.is_conclusive(now) {
-                listed = Listed::Unknown;
+                listed = ListingStatus::Unknown;
             }
         }
         listed
@@ -379,7 +382,7 @@ pub async fn find(seeds: &[Seed]) -> Result<Vec<NodeAddress>, String> {
 /// Looks up a service, and retries errors that may be transient. The client limits the time of each attempt.
 async fn lookup_with_retries(
     cloud_map: &CloudMap,
-    service: &Registered,
+    service: &CloudMapService,
 ) -> io::Result<Vec<IpAddr>> {
     use io::ErrorKind::{NotConnected, Other, QuotaExceeded};
     for pause in RETRY_PAUSES {

@@ -3,7 +3,7 @@
 use std::io;
 use std::net::IpAddr;
 
-use crate::config::Registered;
+use crate::config::CloudMapService;
 use crate::metrics::Registry;
 
 pub(super) struct CloudMap;
@@ -13,7 +13,7 @@ impl CloudMap {
         Self
     }
 
-    pub(super) async fn lookup(&self, _: &Registered) -> io::Result<Vec<IpAddr>> {
+    pub(super) async fn lookup(&self, _: &CloudMapService) -> io::Result<Vec<IpAddr>> {
         let reason = "this gcache was built without the feature cloud-map";
         Err(io::Error::new(io::ErrorKind::Unsupported, reason))
     }

@@ -76,9 +76,9 @@ async fn an_address_among_the_seeds_is_never_asked_for() {
     assert_eq!(addresses(&discovery), "10.0.0.1:8001 [::1]:9");
     assert_eq!(dns.lookups.load(Ordering::Relaxed), 0);
     assert!(discovery.is_fixed());
-    assert_eq!(discovery.lists("10.0.0.1", 8001), Listed::Yes);
-    assert_eq!(discovery.lists("0:0::1", 9), Listed::Yes);
-    assert_eq!(discovery.lists("10.0.0.1", 8002), Listed::Unknown);
+    assert_eq!(discovery.lists("10.0.0.1", 8001), ListingStatus::Yes);
+    assert_eq!(discovery.lists("0:0::1", 9), ListingStatus::Yes);
+    assert_eq!(discovery.lists("10.0.0.1", 8002), ListingStatus::Unknown);
 }
 
 #[tokio::test(start_paused = true)]
@@ -100,19 +100,19 @@ async fn only_a_minute_of_answers_without_it_denies_an_address() {
     dns.set(&["10.0.0.1", "10.0.0.2"]);
     let discovery = dns.start("nodes.test");
     discovery.settled().await;
-    assert_eq!(discovery.lists("10.0.0.1", 8001), Listed::Yes);
+    assert_eq!(discovery.lists("10.0.0.1", 8001), ListingStatus::Yes);
     assert_eq!(
         discovery.lists("10.0.0.3", 8001),
-        Listed::Unknown,
+        ListingStatus::Unknown,
         "a single result may be incomplete"
     );
     dns.set(&["10.0.0.1"]);
     advance(REFRESH_INTERVAL * 2).await;
-    assert_eq!(discovery.lists("10.0.0.2", 8001), Listed::Yes);
+    assert_eq!(discovery.lists("10.0.0.2", 8001), ListingStatus::Yes);
     advance(EXPIRY_TIME).await;
-    assert_eq!(discovery.lists("10.0.0.2", 8001), Listed::No);
-    assert_eq!(discovery.lists("10.0.0.1", 8002), Listed::No);
-    assert_eq!(discovery.lists("n1.test", 8001), Listed::Unknown);
+    assert_eq!(discovery.lists("10.0.0.2", 8001), ListingStatus::No);
+    assert_eq!(discovery.lists("10.0.0.1", 8002), ListingStatus::No);
+    assert_eq!(discovery.lists("n1.test", 8001), ListingStatus::Unknown);
 }
 
 #[tokio::test(start_paused = true)]
@@ -121,7 +121,7 @@ async fn a_failing_name_keeps_its_addresses_and_denies_nothing() {
     dns.set(&["10.0.0.1"]);
     let discovery = dns.start("nodes.test");
     advance(EXPIRY_TIME).await;
-    assert_eq!(discovery.lists("10.0.0.2", 8001), Listed::No);
+    assert_eq!(discovery.lists("10.0.0.2", 8001), ListingStatus::No);
     for is_empty in [true, false] {
         if is_empty {
             dns.set(&[]);
@@ -130,8 +130,8 @@ async fn a_failing_name_keeps_its_addresses_and_denies_nothing() {
         }
         advance(MAX_RESULT_AGE + REFRESH_INTERVAL).await;
         assert_eq!(addresses(&discovery), "10.0.0.1:8001");
-        assert_eq!(discovery.lists("10.0.0.2", 8001), Listed::Unknown);
-        assert_eq!(discovery.lists("10.0.0.1", 8001), Listed::Yes);
+        assert_eq!(discovery.lists("10.0.0.2", 8001), ListingStatus::Unknown);
+        assert_eq!(discovery.lists("10.0.0.1", 8001), ListingStatus::Yes);
     }
 }
 
@@ -163,5 +163,5 @@ async fn a_name_without_an_address_delays_the_start_for_no_longer_than_it_may() 
         "a pending lookup is not repeated"
     );
     assert_eq!(addresses(&discovery), "10.0.0.7:8001");
-    assert_eq!(discovery.lists("10.0.0.1", 8001), Listed::Unknown);
+    assert_eq!(discovery.lists("10.0.0.1", 8001), ListingStatus::Unknown);
 }

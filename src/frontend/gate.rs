@@ -13,7 +13,7 @@ use super::request::RouteError;
 use super::response_budget::{Reservation, ResponseBudget};
 use crate::ids::GroupId;
 use crate::metrics::{ByGroup, Registry};
-use crate::overload::permits::{self, Bounds, Full, Permits, Place};
+use crate::overload::permits::{self, Full, Permit, PermitLimits, Permits};
 use crate::topology::model::group::CacheGroup;
 
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(30);
@@ -46,7 +46,7 @@ type Queue = Arc<tokio::sync::Mutex<()>>;
 pub(super) struct Gate {
     permits: permits::Gate,
     /// The limits for each [`WhenFull`], by its discriminant.
-    limits: [Bounds; 3],
+    limits: [PermitLimits; 3],
     /// The waiters of each group take turns. The connections' limits bound their number.
     queues: Mutex<HashMap<(GroupId, WhenFull), Queue>>,
     response_budget: ResponseBudget,
@@ -69,11 +69,11 @@ const LIMITS: [&str; 5] = [
 
 impl Gate {
     pub(super) fn new(
-        limits: Bounds,
+        limits: PermitLimits,
         response_budget: ResponseBudget,
         registry: &Registry,
     ) -> Self {
-        let without_headroom = Bounds {
+        let without_headroom = PermitLimits {
             in_all: limits.in_all - limits.in_all / HEADROOM_DIVISOR,
             per_group: limits.per_group - limits.per_group / HEADROOM_DIVISOR,
         };
@@ -90,7 +90,7 @@ impl Gate {
     }
 
     /// Acquires a permit for a lookup in `group`. Otherwise counts the refusal, and returns the limit that was reached.
-    pub(super) fn acquire(&self, group: &CacheGroup) -> Result<Place, RouteError> {
+    pub(super) fn acquire(&self, group: &CacheGroup) -> Result<Permit, RouteError> {
         let result = self.permits.enter(group.id);
         result.map_err(|full| self.refuse_permit(group, full))
     }
@@ -266,7 +266,7 @@ mod tests {
     const GROUP: GroupId = GroupId(1);
 
     fn gate() -> Gate {
-        let limits = Bounds {
+        let limits = PermitLimits {
             in_all: 2,
             per_group: 2,
         };

@@ -22,7 +22,7 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-pub use self::client_security::Entrance;
+pub(crate) use self::client_security::ClientSecurity;
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) use self::http::fuzz;
 use self::isolation::Isolation;
@@ -38,11 +38,11 @@ use crate::discovery::Discovery;
 use crate::ids::{Epoch, as_millis};
 use crate::metrics::Registry;
 use crate::net::{Caller, Cores};
-use crate::overload::permits::Bounds;
-use crate::ownership::loan_cache::Room;
+use crate::overload::permits::PermitLimits;
+use crate::ownership::loan_cache::LoanBudget;
 use crate::rpc::control_proto::Process;
 use crate::rpc::near_cache::lease::NearCache;
-use crate::rpc::near_cache::loans::Terms;
+use crate::rpc::near_cache::loans::LoanSettings;
 use crate::rpc::pipeline::Settings;
 use crate::rpc::pipeline::local::LocalNode;
 use crate::security::Security;
@@ -58,6 +58,9 @@ pub use crate::compat::frontend::{Parts, start};
 #[cfg_attr(test, expect(deprecated, reason = "released path"))]
 pub use crate::compat::frontend::start_with_resp;
 
+// Released names.
+pub use self::client_security::ClientSecurity as Entrance;
+
 /// The runtime dependencies of a frontend.
 pub(crate) struct FrontendContext {
     /// The HTTP listener, bound by the caller.
@@ -69,7 +72,7 @@ pub(crate) struct FrontendContext {
     /// The mTLS credentials for connections to nodes.
     pub(crate) security: Security,
     /// Client authorization and TLS.
-    pub(crate) entrance: Entrance,
+    pub(crate) entrance: ClientSecurity,
     /// The metrics registry.
     pub(crate) registry: Registry,
     /// The process's clock.
@@ -244,9 +247,9 @@ pub(crate) fn spawn(config: &RuntimeConfig, context: FrontendContext) -> Fronten
 /// The settings of pipelines. Also exports the memory of the near cache, including per-key loans from older nodes.
 fn pipelines(config: &RuntimeConfig, near_cache: &Arc<NearCache>, registry: &Registry) -> Settings {
     let near_cache = Arc::downgrade(near_cache);
-    let loan_budget = Room::new(config.hot.memory.0);
+    let loan_budget = LoanBudget::new(config.hot.memory.0);
     let gauge = registry.gauge("gcache_frontend_hot_bytes", &[]);
-    let borrows = Terms {
+    let borrows = LoanSettings {
         borrow_ms: u32::try_from(as_millis(config.hot.max_age)).unwrap_or(u32::MAX),
         room: loan_budget.clone(),
     };
@@ -274,7 +277,7 @@ fn router(
     let frontend = &config.frontend;
     let budget =
         retry_budget::RetryBudget::new(frontend.retry_ratio, frontend.retry_floor_per_second);
-    let limits = Bounds {
+    let limits = PermitLimits {
         in_all: frontend.max_waiting,
         per_group: frontend.max_waiting_per_group,
     };

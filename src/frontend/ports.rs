@@ -15,7 +15,7 @@ use crate::config::RuntimeConfig;
 use crate::http::{Admit, ConnectionSlots, Limits, Permit, Port, serve_with_slots};
 use crate::metrics::Registry;
 use crate::net::Cores;
-use crate::security::Front;
+use crate::security::FrontendTls;
 use crate::shutdown::Shutdown;
 use crate::trace::Tracer;
 
@@ -30,7 +30,7 @@ pub(super) struct Ports<'a> {
     pub(super) tracer: &'a Tracer,
     pub(super) ready: Probe,
     pub(super) drainer: &'a Drainer,
-    pub(super) front: Option<Front>,
+    pub(super) front: Option<FrontendTls>,
     pub(super) cores: Cores,
     /// Owns the tasks of the ports and their connections.
     pub(super) shutdown: &'a Shutdown,
@@ -39,7 +39,7 @@ pub(super) struct Ports<'a> {
 /// The state of the client ports that an operator must know.
 pub(super) struct PortChecks {
     guard: Arc<Guard>,
-    front: Option<Front>,
+    front: Option<FrontendTls>,
     permits: Arc<Semaphore>,
 }
 
@@ -57,7 +57,7 @@ impl PortChecks {
                 readiness.warn("tokens", problem);
             }
         }
-        if let Some(problem) = self.front.as_ref().and_then(Front::problem) {
+        if let Some(problem) = self.front.as_ref().and_then(FrontendTls::problem) {
             readiness.warn("certificate", problem);
         }
         let full = self.guard.full_entries();
@@ -140,7 +140,7 @@ impl Ports<'_> {
             permits,
             connections: Protocol::Resp.connections(self.registry),
             stats: resp::Stats::default(),
-            closing: resp::Closing {
+            closing: resp::CloseSources {
                 drain: self.drainer.end.subscribe(),
                 isolations: self.isolations.clone(),
                 max_age: self.config.resp.max_connection_age,

@@ -29,7 +29,7 @@ use crate::net::{Caller, jittered, race};
 use crate::rpc::control::leader::Search;
 use crate::rpc::control::seed_monitor::{NOT_JOINED, SeedMonitor};
 use crate::rpc::control::watch::{Topologies, follow};
-use crate::rpc::control::{Unanswered, announce_stop, from_wire, reasons, watch as open};
+use crate::rpc::control::{RequestFailure, announce_stop, from_wire, reasons, watch as open};
 use crate::rpc::control_proto::{Process, Topology, WatchRequest};
 use crate::rpc::pipeline::Target;
 use crate::shutdown::Shutdown;
@@ -276,7 +276,7 @@ impl TopologyWatcher {
         &self,
         targets: &[Target],
         routing: &watch::Receiver<Arc<Routing>>,
-    ) -> Result<(Target, Topology, Topologies), Vec<Unanswered>> {
+    ) -> Result<(Target, Topology, Topologies), Vec<RequestFailure>> {
         let request = WatchRequest {
             epoch: self.views.borrow().epoch().0,
             follower: Some(self.process.clone()),
@@ -354,7 +354,7 @@ impl TopologyWatcher {
         target: &Target,
         first: Topology,
         mut topologies: Topologies,
-    ) -> Result<(), Unanswered> {
+    ) -> Result<(), RequestFailure> {
         let (mut isolated, mut topology) = (0, first);
         loop {
             if from_wire(&topology.cluster).map(ClusterId) != self.cluster() {
@@ -375,7 +375,7 @@ impl TopologyWatcher {
 
     /// Fetches the full topology from a node of another cluster, which may supersede the current one. Epochs are not
     /// comparable across clusters.
-    async fn check_other_cluster(&mut self, target: &Target) -> Result<(), Unanswered> {
+    async fn check_other_cluster(&mut self, target: &Target) -> Result<(), RequestFailure> {
         let request = WatchRequest::default();
         let topology = first(target, request, OPEN_TIMEOUT).await?;
         self.accept(target, &topology);
@@ -438,7 +438,7 @@ async fn first(
     target: &Target,
     request: WatchRequest,
     timeout_duration: Duration,
-) -> Result<Topology, Unanswered> {
+) -> Result<Topology, RequestFailure> {
     let mut topologies = open(target, request, timeout_duration).await?.boxed();
     next(target, &mut topologies, timeout_duration).await
 }
@@ -448,12 +448,13 @@ async fn next(
     target: &Target,
     topologies: &mut Topologies,
     timeout_duration: Duration,
-) -> Result<Topology, Unanswered> {
+) -> Result<Topology, RequestFailure> {
     let next = timeout(timeout_duration, topologies.next()).await;
     let next = next.map(Option::transpose);
-    let next = next.map_err(|_| Unanswered::new(target, "timed out waiting for the topology"))?;
-    let next = next.map_err(|status| Unanswered::new(target, status.message()))?;
-    next.ok_or_else(|| Unanswered::new(target, "the node closed the topology stream"))
+    let next =
+        next.map_err(|_| RequestFailure::new(target, "timed out waiting for the topology"))?;
+    let next = next.map_err(|status| RequestFailure::new(target, status.message()))?;
+    next.ok_or_else(|| RequestFailure::new(target, "the node closed the topology stream"))
 }
 
 /// Orders the targets of one round: some members, then seeds that are not members, then the other members, because

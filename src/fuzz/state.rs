@@ -16,7 +16,7 @@ use crate::topology::model::follow::{Follow, FollowAction, FollowedTable, ResetR
 use crate::topology::model::group::GroupDefinition;
 use crate::topology::model::member::MemberStatus;
 use crate::topology::state::snapshot_file;
-use crate::topology::{Agreed, COMMAND_VERSION, Command, Founding, Joiner, State};
+use crate::topology::{BootstrapParams, COMMAND_VERSION, Command, Joiner, SharedSettings, State};
 
 pub(super) const PROPERTIES: &[Property] = &[
     Property {
@@ -149,10 +149,10 @@ fn node(number: u64) -> Joiner {
 }
 
 fn bootstrapped() -> State {
-    State::found(Founding {
+    State::found(BootstrapParams {
         cluster: ClusterId(1),
         supersedes: vec![ClusterId(2)],
-        settings: Agreed::ours(),
+        settings: SharedSettings::ours(),
         first: node(1),
     })
 }

@@ -24,8 +24,8 @@ use tokio::time::timeout;
 use super::parse_errors::ParseErrorStream;
 use super::timeouts::{TimeoutStream, Timeouts};
 use super::{Limits, MIN_HEADER_BYTES, Reply, RequestTimer, text};
-use crate::net::{Affinity, Cores, MobileStream, Passed, open_file_limit};
-use crate::security::{Front, Stream};
+use crate::net::{Affinity, Cores, Handoff, MobileStream, open_file_limit};
+use crate::security::{FrontendTls, Stream};
 use crate::shutdown::Shutdown;
 
 /// Backoff after a failed accept, such as when file descriptors are exhausted.
@@ -126,7 +126,7 @@ pub struct Port {
     /// Connection limits and timeouts.
     pub limits: Limits,
     /// The TLS acceptor, or `None` for plaintext.
-    pub front: Option<Front>,
+    pub front: Option<FrontendTls>,
     /// The number of open connections, excluding parked ones.
     pub connections: Gauge,
     /// While set, responses carry `Connection: close`.
@@ -143,7 +143,7 @@ pub(crate) type Admit =
 /// State shared by the connections of a port.
 struct ListenerState<S> {
     limits: Limits,
-    front: Option<Front>,
+    front: Option<FrontendTls>,
     is_draining: Arc<AtomicBool>,
     /// One service per worker.
     services: Vec<S>,
@@ -342,9 +342,9 @@ async fn accept(
 
 /// Sets the socket options, and performs the TLS handshake if TLS is configured.
 pub(crate) async fn set_up(
-    handover: Passed,
+    handover: Handoff,
     affinity: &Affinity,
-    front: Option<&Front>,
+    front: Option<&FrontendTls>,
 ) -> std::io::Result<MobileStream> {
     let (stream, load_guard) = handover.arrive()?;
     // Otherwise a small response may wait 40 ms for the client's delayed ACK.
@@ -388,7 +388,7 @@ async fn respond_parked<S: Service>(
 }
 
 async fn handle_connection<S: Service>(
-    handover: Passed,
+    handover: Handoff,
     affinity: Affinity,
     slot: ConnectionSlot,
     state: Arc<ListenerState<S>>,

@@ -13,7 +13,7 @@ use http::{Method, StatusCode};
 use serde::Deserialize;
 use tokio::time::sleep;
 
-use crate::client::{Bounds, ClientError, ask_within};
+use crate::client::{ClientError, RequestLimits, ask_within};
 
 /// The environment variable with the URL of the container's metadata endpoint.
 pub const VARIABLE: &str = "ECS_CONTAINER_METADATA_URI_V4";
@@ -28,7 +28,7 @@ const SPOT: &str = "FARGATE_SPOT";
 const RETRY_DELAY: Duration = Duration::from_millis(300);
 
 /// The limits of one attempt. The endpoint is local, and a response is a few KiB.
-const REQUEST_LIMITS: Bounds = Bounds {
+const REQUEST_LIMITS: RequestLimits = RequestLimits {
     deadline: Duration::from_secs(1),
     body_bytes: 1 << 20,
 };

@@ -6,13 +6,13 @@ use std::time::Duration;
 use http::{Method, StatusCode};
 use serde_json::json;
 
-use crate::client::{Bounds, send_json};
+use crate::client::{RequestLimits, send_json};
 
 /// The environment variable with the URL of the ECS agent.
 pub const VARIABLE: &str = "ECS_AGENT_URI";
 
 /// The limits of one request, allowing for the agent's own call to the ECS API.
-const REQUEST_LIMITS: Bounds = Bounds {
+const REQUEST_LIMITS: RequestLimits = RequestLimits {
     deadline: Duration::from_secs(5),
     body_bytes: 64 << 10,
 };

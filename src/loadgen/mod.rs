@@ -46,7 +46,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
 pub use replies::Replies;
-pub use report::{Latency, Planned, Report};
+pub use report::{Latency, Report};
 pub use timeline::{Second, Timeline};
 pub(crate) use verify::GroundTruth;
 pub use verify::{Difference, Verification};
@@ -67,11 +67,14 @@ use record::Record;
 use worker_state::{Snapshot, WorkerContext};
 
 use crate::clock::unix_ms;
-use crate::security::Visitor;
+use crate::security::ClientCredentials;
 use crate::shutdown::Shutdown;
 
 #[cfg_attr(test, expect(deprecated, reason = "released path"))]
 pub use crate::compat::loadgen::{Truth, run};
+
+// Released names.
+pub use report::RunParameters as Planned;
 
 /// The maximum number of worker threads. More would only compete for CPU.
 const MAX_WORKERS: usize = 4;
@@ -97,7 +100,7 @@ const PING_TIMEOUT: Duration = Duration::from_secs(1);
 /// The inputs of a run.
 pub(crate) struct Run {
     pub(crate) plan: Plan,
-    pub(crate) visitor: Visitor,
+    pub(crate) visitor: ClientCredentials,
     pub(crate) client: Client,
     /// Must have passed [`Workload::check`].
     pub(crate) workload: Workload,
@@ -118,7 +121,7 @@ impl Run {
 
 /// Like [`run`], with a caller-supplied progress display.
 async fn run_part(
-    (plan, visitor): (Plan, Visitor),
+    (plan, visitor): (Plan, ClientCredentials),
     truth: Option<GroundTruth>,
     (timeline, progress): (Option<Timeline>, Progress),
     shutdown: Shutdown,
@@ -309,7 +312,7 @@ async fn collect(
 /// URL is reachable.
 async fn routes(
     plan: &Plan,
-    credentials: &Visitor,
+    credentials: &ClientCredentials,
     keys: &Keys,
     hash_bodies: bool,
 ) -> anyhow::Result<Vec<Route>> {
@@ -320,7 +323,7 @@ async fn routes(
 async fn routes_for(
     client: Client,
     plan: &Plan,
-    credentials: &Visitor,
+    credentials: &ClientCredentials,
     keys: &Keys,
     hash_bodies: bool,
 ) -> anyhow::Result<Vec<Route>> {

@@ -18,7 +18,7 @@ use super::workload::Workload;
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Report {
     /// The run's parameters.
-    pub plan: Planned,
+    pub plan: RunParameters,
     /// The time from the end of the warm-up to the last response or the end of the plan, whichever is later.
     pub measured_seconds: f64,
     /// Whether a signal ended the run early.
@@ -83,7 +83,7 @@ pub(crate) struct Outcome {
 
 /// The parameters of a run, as reported.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct Planned {
+pub struct RunParameters {
     /// Base URLs of the frontends.
     pub urls: Vec<String>,
     /// The cache group.
@@ -137,7 +137,7 @@ impl Report {
         let (completed, failed) = (record.completed(), record.failed());
         let measured_seconds = measured.as_secs_f64();
         Self {
-            plan: Planned::new(plan),
+            plan: RunParameters::new(plan),
             measured_seconds,
             interrupted,
             requests: completed + failed + record.unsent + record.unfinished,
@@ -195,7 +195,7 @@ pub(super) fn json(report: &impl Serialize) -> String {
     text + "\n"
 }
 
-impl Planned {
+impl RunParameters {
     fn new(plan: &Plan) -> Self {
         let (pacing, rate_per_second, arrivals, connections) = match plan.pacing {
             Pacing::Open {

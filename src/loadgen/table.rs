@@ -6,7 +6,7 @@ use bytesize::ByteSize;
 
 use super::failures::FailureCount;
 use super::marks::MarkCounts;
-use super::report::{Latency, Outcome, Planned, Report};
+use super::report::{Latency, Outcome, Report, RunParameters};
 use super::verify::Verification;
 use super::workload::Workload;
 
@@ -152,7 +152,7 @@ impl Display for Workload {
 }
 
 /// The plan, in one line.
-impl Display for Planned {
+impl Display for RunParameters {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         match (self.rate_per_second, &self.arrivals) {
             (Some(rate), Some(arrivals)) => write!(f, "open loop: {rate} requests/s, {arrivals}")?,

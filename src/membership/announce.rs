@@ -7,7 +7,7 @@
 //! whether it was removed or its cluster was recovered. Without a leader it also fetches the seeds' addresses: if all
 //! nodes have moved at once, the addresses in the state are invalid and cannot be updated until the nodes reconnect.
 
-use super::seed_status::Leads;
+use super::seed_status::KnownLeader;
 use crate::ids::NodeId;
 use crate::topology::commands::{Command, Joiner, Resume, SetVoting};
 use crate::topology::model::member::MemberRecord;
@@ -19,15 +19,15 @@ pub const FATE_EVERY_MS: u64 = 10_000;
 
 /// The next step of an announcement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Next {
+pub enum AnnounceStep {
     /// Fetch the seeds' Raft addresses and use them.
     LookForPeers,
-    /// Query the seeds to check whether the member's Raft log is [obsolete](super::obsolete_log::Fate). If so, the
-    /// membership ends.
+    /// Query the seeds to check whether the member's Raft log is [obsolete](super::obsolete_log::ObsoleteReason). If
+    /// so, the membership ends.
     AskFate,
-    /// Commit [`Announcing::command`] as the leader. Call [`Announcing::refused`] if it is rejected.
+    /// Commit [`Announcer::command`] as the leader. Call [`Announcer::refused`] if it is rejected.
     CommitHere,
-    /// Submit [`Announcing::command`] to the leader through the seeds and members. Call [`Announcing::refused`] if one
+    /// Submit [`Announcer::command`] to the leader through the seeds and members. Call [`Announcer::refused`] if one
     /// rejects it and none commits it.
     AskOthers,
     /// Back off for a short random time, or until the leader changes.
@@ -38,7 +38,7 @@ pub enum Next {
 
 /// The state machine of an announcement. The caller completes each step before requesting the next.
 #[derive(Clone, Debug)]
-pub struct Announcing {
+pub struct Announcer {
     node: NodeId,
     joiner: Joiner,
     last: LastStep,
@@ -58,7 +58,7 @@ enum LastStep {
     Rechecked,
 }
 
-impl Announcing {
+impl Announcer {
     /// Starts announcing member `node`, described by `joiner`.
     #[must_use]
     pub fn new(node: NodeId, joiner: Joiner) -> Self {
@@ -84,28 +84,34 @@ impl Announcing {
     }
 
     /// Returns the next step, given the applied state and the known leader.
-    pub fn next(&mut self, state: &State, leader: Leads) -> Next {
+    pub fn next(&mut self, state: &State, leader: KnownLeader) -> AnnounceStep {
         let (next, last) = match self.last {
-            LastStep::Paused if leader == Leads::Nobody => {
-                (Next::LookForPeers, LastStep::DiscoveredPeers)
+            LastStep::Paused if leader == KnownLeader::Nobody => {
+                (AnnounceStep::LookForPeers, LastStep::DiscoveredPeers)
             }
-            LastStep::DiscoveredPeers => (Next::AskFate, LastStep::QueriedSeeds),
+            LastStep::DiscoveredPeers => (AnnounceStep::AskFate, LastStep::QueriedSeeds),
             LastStep::Paused | LastStep::QueriedSeeds if self.is_done(state) => {
-                (Next::Wait(FATE_EVERY_MS), LastStep::Waited)
+                (AnnounceStep::Wait(FATE_EVERY_MS), LastStep::Waited)
             }
-            LastStep::Paused | LastStep::QueriedSeeds if leader == Leads::Itself => {
-                (Next::CommitHere, LastStep::Announced)
+            LastStep::Paused | LastStep::QueriedSeeds if leader == KnownLeader::Itself => {
+                (AnnounceStep::CommitHere, LastStep::Announced)
             }
-            LastStep::Paused | LastStep::QueriedSeeds => (Next::AskOthers, LastStep::Announced),
-            LastStep::Announced => (Next::Pause, LastStep::Paused),
-            LastStep::Rejected => (Next::AskFate, LastStep::Announced),
-            LastStep::Waited if leader == Leads::Nobody || self.has_later_incarnation(state) => {
-                (Next::AskFate, LastStep::Rechecked)
+            LastStep::Paused | LastStep::QueriedSeeds => {
+                (AnnounceStep::AskOthers, LastStep::Announced)
+            }
+            LastStep::Announced => (AnnounceStep::Pause, LastStep::Paused),
+            LastStep::Rejected => (AnnounceStep::AskFate, LastStep::Announced),
+            LastStep::Waited
+                if leader == KnownLeader::Nobody || self.has_later_incarnation(state) =>
+            {
+                (AnnounceStep::AskFate, LastStep::Rechecked)
             }
             LastStep::Waited | LastStep::Rechecked if !self.is_voting_preference_current(state) => {
-                (Next::Pause, LastStep::Paused)
+                (AnnounceStep::Pause, LastStep::Paused)
             }
-            LastStep::Waited | LastStep::Rechecked => (Next::Wait(FATE_EVERY_MS), LastStep::Waited),
+            LastStep::Waited | LastStep::Rechecked => {
+                (AnnounceStep::Wait(FATE_EVERY_MS), LastStep::Waited)
+            }
         };
         self.last = last;
         next
@@ -150,11 +156,11 @@ impl Announcing {
 mod tests {
     use super::*;
     use crate::ids::{ClusterId, Incarnation};
-    use crate::topology::commands::Agreed;
+    use crate::topology::commands::SharedSettings;
     use crate::topology::fixtures::{cluster, named};
-    use crate::topology::state::Founding;
+    use crate::topology::state::BootstrapParams;
 
-    const WAIT: Next = Next::Wait(FATE_EVERY_MS);
+    const WAIT: AnnounceStep = AnnounceStep::Wait(FATE_EVERY_MS);
 
     /// The description of member 3 with this incarnation.
     fn joiner(incarnation: Incarnation) -> Joiner {
@@ -166,8 +172,8 @@ mod tests {
 
     #[test]
     fn a_start_is_announced_until_the_state_has_it() {
-        use Leads::{Another, Itself, Nobody};
-        use Next::{AskFate, AskOthers, CommitHere, LookForPeers, Pause};
+        use AnnounceStep::{AskFate, AskOthers, CommitHere, LookForPeers, Pause};
+        use KnownLeader::{Another, Itself, Nobody};
         let (populated, empty) = (cluster(3), State::unknown(ClusterId(1)));
         // The state has member 3's first incarnation, but not its second.
         let (old, new) = (Incarnation(1), Incarnation(2));
@@ -230,7 +236,7 @@ mod tests {
                 ],
             ),
         ] {
-            let mut announcing = Announcing::new(NodeId(3), joiner(incarnation));
+            let mut announcing = Announcer::new(NodeId(3), joiner(incarnation));
             for (n, (state, leader, next)) in steps.iter().enumerate() {
                 let step = announcing.next(state, *leader);
                 assert_eq!(step, *next, "step {n} of {steps:?}");
@@ -241,13 +247,13 @@ mod tests {
     #[test]
     fn a_refused_member_asks_for_its_fate_and_then_again() {
         let populated = cluster(3);
-        let mut announcing = Announcing::new(NodeId(3), joiner(Incarnation(2)));
+        let mut announcing = Announcer::new(NodeId(3), joiner(Incarnation(2)));
         for _ in 0..2 {
-            let next = announcing.next(&populated, Leads::Another);
-            assert_eq!(next, Next::AskOthers);
+            let next = announcing.next(&populated, KnownLeader::Another);
+            assert_eq!(next, AnnounceStep::AskOthers);
             announcing.refused();
-            for next in [Next::AskFate, Next::Pause] {
-                assert_eq!(announcing.next(&populated, Leads::Another), next);
+            for next in [AnnounceStep::AskFate, AnnounceStep::Pause] {
+                assert_eq!(announcing.next(&populated, KnownLeader::Another), next);
             }
         }
     }
@@ -258,11 +264,11 @@ mod tests {
             votes_last: true,
             ..joiner(Incarnation(1))
         };
-        let mut announcing = Announcing::new(NodeId(3), non_preferred_voter);
-        let mut state = State::found(Founding {
+        let mut announcing = Announcer::new(NodeId(3), non_preferred_voter);
+        let mut state = State::found(BootstrapParams {
             cluster: ClusterId(1),
             supersedes: Vec::new(),
-            settings: Agreed::ours(),
+            settings: SharedSettings::ours(),
             first: named("node-1"),
         });
         for name in ["node-2", "node-3"] {
@@ -270,15 +276,24 @@ mod tests {
         }
         state.set_version(2);
         for _ in 0..2 {
-            assert_eq!(announcing.next(&state, Leads::Another), WAIT);
+            assert_eq!(announcing.next(&state, KnownLeader::Another), WAIT);
         }
         state.set_version(3);
-        assert_eq!(announcing.next(&state, Leads::Another), Next::Pause);
-        assert_eq!(announcing.next(&state, Leads::Another), Next::AskOthers);
+        assert_eq!(
+            announcing.next(&state, KnownLeader::Another),
+            AnnounceStep::Pause
+        );
+        assert_eq!(
+            announcing.next(&state, KnownLeader::Another),
+            AnnounceStep::AskOthers
+        );
         let command = announcing.command(&state);
         assert!(matches!(command, Command::SetVoting(_)), "{command:?}");
         state.apply(&command).unwrap();
-        assert_eq!(announcing.next(&state, Leads::Another), Next::Pause);
-        assert_eq!(announcing.next(&state, Leads::Another), WAIT);
+        assert_eq!(
+            announcing.next(&state, KnownLeader::Another),
+            AnnounceStep::Pause
+        );
+        assert_eq!(announcing.next(&state, KnownLeader::Another), WAIT);
     }
 }

@@ -20,7 +20,7 @@ pub const CHECKED_AT_ONCE: usize = 4;
 
 /// A node directory found by a scan.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Lying {
+pub struct ScannedDirectory {
     /// The node's name, with the suffix `~N` if the directory is quarantined.
     pub directory: String,
     /// The time since it was marked as orphaned; `None` if it is not marked.
@@ -40,11 +40,11 @@ pub enum Step {
 
 /// Plans one collection pass over the node directories, using the leader's state.
 #[must_use]
-pub fn look(state: &State, directories: &[Lying]) -> Vec<Step> {
+pub fn look(state: &State, directories: &[ScannedDirectory]) -> Vec<Step> {
     let is_in_use = |directory: &str| state.members().any(|member| *member.name == *directory);
     let mut steps = Vec::new();
     let mut marked = Vec::new();
-    for Lying {
+    for ScannedDirectory {
         directory,
         marked: age,
     } in directories
@@ -86,8 +86,8 @@ mod tests {
 
     const HOUR: Duration = Duration::from_hours(1);
 
-    fn node_dir(directory: &str, marked: Option<u32>) -> Lying {
-        Lying {
+    fn node_dir(directory: &str, marked: Option<u32>) -> ScannedDirectory {
+        ScannedDirectory {
             directory: directory.to_owned(),
             marked: marked.map(|hours| HOUR * hours),
         }

@@ -9,7 +9,7 @@ use crate::ids::ClusterId;
 
 /// The next step of a node without a Raft log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Beginning {
+pub enum JoinStep {
     /// Bootstrap a cluster.
     Found,
     /// Request to join this cluster through the seeds. On failure, wait and retry.
@@ -27,13 +27,13 @@ pub fn begin(
     directory_cluster: Option<ClusterId>,
     seeds: &[SeedStatus],
     candidate: &Candidate<'_>,
-) -> Beginning {
+) -> JoinStep {
     let known_cluster = directory_cluster.or_else(|| seeds.iter().find_map(|seed| seed.cluster));
     match known_cluster {
-        Some(cluster) => Beginning::Enter(cluster),
+        Some(cluster) => JoinStep::Enter(cluster),
         None => match may_found(candidate, seeds) {
-            Ok(()) => Beginning::Found,
-            Err(reason) => Beginning::Wait(reason),
+            Ok(()) => JoinStep::Found,
+            Err(reason) => JoinStep::Wait(reason),
         },
     }
 }
@@ -78,32 +78,32 @@ mod tests {
             ..bootstrapper.clone()
         };
         for (directory_cluster, seeds, candidate, expected) in [
-            (None, vec![], &bootstrapper, Beginning::Found),
-            (None, vec![seed("b")], &bootstrapper, Beginning::Found),
+            (None, vec![], &bootstrapper, JoinStep::Found),
+            (None, vec![seed("b")], &bootstrapper, JoinStep::Found),
             (
                 Some(cluster_1),
                 vec![],
                 &bootstrapper,
-                Beginning::Enter(cluster_1),
+                JoinStep::Enter(cluster_1),
             ),
             (
                 Some(cluster_1),
                 vec![member_of(cluster_2)],
                 &bootstrapper,
-                Beginning::Enter(cluster_1),
+                JoinStep::Enter(cluster_1),
             ),
             (
                 None,
                 vec![member_of(cluster_2)],
                 &bootstrapper,
-                Beginning::Enter(cluster_2),
+                JoinStep::Enter(cluster_2),
             ),
             // A node resolves such a split before it calls `begin`.
             (
                 None,
                 vec![seed("c"), member_of(cluster_3), member_of(cluster_2)],
                 &ineligible,
-                Beginning::Enter(cluster_3),
+                JoinStep::Enter(cluster_3),
             ),
         ] {
             assert_eq!(
@@ -112,7 +112,7 @@ mod tests {
                 "{directory_cluster:?} {seeds:?}"
             );
         }
-        assert!(matches!(begin(None, &[], &ineligible), Beginning::Wait(_)));
+        assert!(matches!(begin(None, &[], &ineligible), JoinStep::Wait(_)));
     }
 
     #[test]

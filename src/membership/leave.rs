@@ -1,7 +1,7 @@
 //! Graceful leave: a member hands off its partitions before it stops, which avoids a failover. Pure.
 //!
-//! Two state machines run concurrently. [`Leaving`] announces the leave and waits until the handoff is settled.
-//! [`Stopping`] enforces the process's shutdown timeout.
+//! Two state machines run concurrently. [`GracefulLeave`] announces the leave and waits until the handoff is settled.
+//! [`ShutdownTimer`] enforces the process's shutdown timeout.
 //!
 //! The node remains a member, and regains its partitions and its vote when it restarts. A member that leaves
 //! permanently (`leave_on_term`) also gives up its vote, as the last step: it votes until the leader has replaced it or
@@ -16,7 +16,7 @@
 //!
 //! If the member is the change reader, it also waits until it has handed the stream to the spare.
 
-use super::seed_status::Leads;
+use super::seed_status::KnownLeader;
 use crate::ids::{Epoch, Incarnation, Millis, NodeId};
 use crate::topology::commands::{Command, SetStatus};
 use crate::topology::leader::may_give_vote;
@@ -61,23 +61,23 @@ pub enum Stage {
     GaveUp,
 }
 
-/// The inputs to [`Leaving::next`].
+/// The inputs to [`GracefulLeave::next`].
 #[derive(Clone, Copy, Debug)]
-pub struct Seen<'a> {
+pub struct LeaveInputs<'a> {
     /// The member's applied state.
     pub state: &'a State,
     /// The latest known settled epoch.
     pub settled: Epoch,
     /// The known leader.
-    pub leads: Leads,
+    pub leads: KnownLeader,
 }
 
 /// The next step of a leaving member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Next {
-    /// Commit [`Leaving::command`] as the leader, then wait as for [`Wait`](Self::Wait).
+pub enum LeaveStep {
+    /// Commit [`GracefulLeave::command`] as the leader, then wait as for [`Wait`](Self::Wait).
     CommitHere,
-    /// Submit [`Leaving::command`] to the leader through the seeds and members, then wait.
+    /// Submit [`GracefulLeave::command`] to the leader through the seeds and members, then wait.
     AskOthers,
     /// Wait until the state changes, for [`SAY_EVERY_MS`] at most.
     Wait,
@@ -102,7 +102,7 @@ pub enum Obstacle {
 
 /// The state machine of a leaving member.
 #[derive(Clone, Debug)]
-pub struct Leaving {
+pub struct GracefulLeave {
     node_id: NodeId,
     incarnation: Incarnation,
     started_at: Millis,
@@ -113,7 +113,7 @@ pub struct Leaving {
     drained_at: Option<Epoch>,
 }
 
-impl Leaving {
+impl GracefulLeave {
     /// Starts the leave of this `incarnation` of member `node_id`.
     #[must_use]
     pub fn new(node_id: NodeId, incarnation: Incarnation, now: Millis) -> Self {
@@ -137,11 +137,11 @@ impl Leaving {
     }
 
     /// The next step.
-    pub fn next(&mut self, now: Millis, inputs: &Seen<'_>) -> Next {
+    pub fn next(&mut self, now: Millis, inputs: &LeaveInputs<'_>) -> LeaveStep {
         let state = inputs.state;
         let can_transfer_vote = may_give_vote(state, self.node_id);
         let handoff = self.handoff(inputs);
-        if inputs.leads != Leads::Nobody {
+        if inputs.leads != KnownLeader::Nobody {
             self.leader_seen_at = now;
         }
         // Announce a permanent leave even while paused, because other leaving members rely on it.
@@ -154,31 +154,31 @@ impl Leaving {
             // A long time without a leader suggests that others are stopping too. Give up, unless that would lose a
             // vote.
             return match inputs.leads {
-                Leads::Itself => Next::CommitHere,
-                Leads::Nobody if !can_transfer_vote && self.is_leaderless(now) => {
-                    Next::GiveUp(Obstacle::Leaderless)
+                KnownLeader::Itself => LeaveStep::CommitHere,
+                KnownLeader::Nobody if !can_transfer_vote && self.is_leaderless(now) => {
+                    LeaveStep::GiveUp(Obstacle::Leaderless)
                 }
-                Leads::Another | Leads::Nobody => Next::AskOthers,
+                KnownLeader::Another | KnownLeader::Nobody => LeaveStep::AskOthers,
             };
         }
         match handoff {
-            Handoff::InProgress if can_transfer_vote || !self.is_leaderless(now) => Next::Wait,
-            Handoff::InProgress => Next::GiveUp(Obstacle::Leaderless),
+            Handoff::InProgress if can_transfer_vote || !self.is_leaderless(now) => LeaveStep::Wait,
+            Handoff::InProgress => LeaveStep::GiveUp(Obstacle::Leaderless),
             _ if can_transfer_vote
-                && inputs.leads == Leads::Itself
+                && inputs.leads == KnownLeader::Itself
                 && is_another_voter_up(state, self.node_id) =>
             {
-                Next::HandOver
+                LeaveStep::HandOver
             }
-            _ if can_transfer_vote => Next::Wait,
-            _ if self.is_handing_stream_over(now, state) => Next::Wait,
-            Handoff::Blocked(obstacle) => Next::GiveUp(obstacle),
-            Handoff::Complete => Next::HasLeft,
+            _ if can_transfer_vote => LeaveStep::Wait,
+            _ if self.is_handing_stream_over(now, state) => LeaveStep::Wait,
+            Handoff::Blocked(obstacle) => LeaveStep::GiveUp(obstacle),
+            Handoff::Complete => LeaveStep::HasLeft,
         }
     }
 
     /// Returns the progress of the partition handoff.
-    fn handoff(&mut self, inputs: &Seen<'_>) -> Handoff {
+    fn handoff(&mut self, inputs: &LeaveInputs<'_>) -> Handoff {
         let state = inputs.state;
         let owned = state.table().owned_by(self.node_id);
         let is_drained = is_announced(state, self.node_id) && owned == 0;
@@ -251,7 +251,7 @@ fn is_another_up(state: &State, node_id: NodeId) -> bool {
 
 /// Enforces the leave timeout during shutdown.
 #[derive(Clone, Debug)]
-pub struct Stopping {
+pub struct ShutdownTimer {
     started_at: Millis,
     timeout_ms: u64,
     has_reported: bool,
@@ -259,7 +259,7 @@ pub struct Stopping {
 
 /// The next step of a process that is shutting down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum StopNext {
+pub enum ShutdownStep {
     /// Wait until this moment, or until the stage changes.
     Wait(Millis),
     /// Report that shutdown is imminent. The new owners reload any entries that were not transferred.
@@ -272,7 +272,7 @@ pub enum StopNext {
     TimeIsUp,
 }
 
-impl Stopping {
+impl ShutdownTimer {
     /// Starts the shutdown at `now`. Returns `None` if there is nothing to wait for: the node is not a member, its
     /// control plane has stopped, or the timeout is zero.
     #[must_use]
@@ -286,22 +286,22 @@ impl Stopping {
     }
 
     /// Returns the next step. Transfers may use all but the last few seconds of the timeout.
-    pub fn next(&mut self, now: Millis, stage: Stage) -> StopNext {
+    pub fn next(&mut self, now: Millis, stage: Stage) -> ShutdownStep {
         let reserved = MAX_SETTLE_MS.min(self.timeout_ms / 2);
         let transfer_deadline = self.started_at.plus(self.timeout_ms - reserved);
         let deadline = self.started_at.plus(self.timeout_ms);
         match stage {
-            Stage::HasLeft => StopNext::HasLeft,
-            Stage::GaveUp => StopNext::GaveUp,
+            Stage::HasLeft => ShutdownStep::HasLeft,
+            Stage::GaveUp => ShutdownStep::GaveUp,
             Stage::Stays | Stage::Leaves if !self.has_reported => {
                 if now < transfer_deadline {
-                    return StopNext::Wait(transfer_deadline);
+                    return ShutdownStep::Wait(transfer_deadline);
                 }
                 self.has_reported = true;
-                StopNext::StopsSoon
+                ShutdownStep::StopsSoon
             }
-            Stage::Stays | Stage::Leaves if now < deadline => StopNext::Wait(deadline),
-            Stage::Stays | Stage::Leaves => StopNext::TimeIsUp,
+            Stage::Stays | Stage::Leaves if now < deadline => ShutdownStep::Wait(deadline),
+            Stage::Stays | Stage::Leaves => ShutdownStep::TimeIsUp,
         }
     }
 }

@@ -13,7 +13,7 @@ use crate::topology::state::State;
 
 /// The reason why a member's Raft log is obsolete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
+pub enum ObsoleteReason {
     /// An operator recovered the cluster under another id.
     Superseded {
         /// The cluster ID in the log.
@@ -32,7 +32,7 @@ pub enum Fate {
     },
 }
 
-impl fmt::Display for Fate {
+impl fmt::Display for ObsoleteReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Superseded { old, new } => {
@@ -52,7 +52,7 @@ impl fmt::Display for Fate {
     }
 }
 
-impl Fate {
+impl ObsoleteReason {
     /// The data directory's new cluster, or `None` if it is unchanged. Only an operator's recovery supersedes a
     /// cluster.
     #[must_use]
@@ -70,7 +70,7 @@ pub fn fate<'a, S>(
     old: ClusterId,
     (node, incarnation): (NodeId, Incarnation),
     states: S,
-) -> Option<Fate>
+) -> Option<ObsoleteReason>
 where
     S: IntoIterator<Item = &'a State>,
     S::IntoIter: Clone,
@@ -82,18 +82,18 @@ where
         .find(|state| state.supersedes().contains(&old));
     if let Some(successor) = successor {
         let new = successor.cluster();
-        return Some(Fate::Superseded { old, new });
+        return Some(ObsoleteReason::Superseded { old, new });
     }
     let mut cluster_states = states.filter(|state| state.cluster() == old);
     if cluster_states.clone().any(|state| state.is_tombstone(node)) {
-        return Some(Fate::Removed(node));
+        return Some(ObsoleteReason::Removed(node));
     }
     let later = cluster_states.find_map(|state| {
         let committed = state.member(node)?.incarnation;
         (committed > incarnation).then_some(committed)
     });
     let evidence = Staleness::Agreed(later?);
-    Some(Fate::Stale {
+    Some(ObsoleteReason::Stale {
         node,
         why: evidence,
     })
@@ -105,7 +105,7 @@ mod tests {
     use crate::ids::Incarnation;
     use crate::topology::commands::{Command, Joiner, Resume};
     use crate::topology::fixtures::{cluster, named};
-    use crate::topology::state::Founding;
+    use crate::topology::state::BootstrapParams;
 
     #[test]
     fn a_recovery_counts_before_a_removal_and_that_before_a_later_start() {
@@ -132,7 +132,7 @@ mod tests {
             state
         };
         let recovered = |supersedes| {
-            State::found(Founding {
+            State::found(BootstrapParams {
                 cluster: ClusterId(9),
                 supersedes,
                 settings: named("x").settings,
@@ -141,9 +141,9 @@ mod tests {
         };
         let (successor, unrelated) = (recovered(vec![ClusterId(4), old]), recovered(Vec::new()));
         let new = successor.cluster();
-        let superseded = Some(Fate::Superseded { old, new });
+        let superseded = Some(ObsoleteReason::Superseded { old, new });
         let evidence = Staleness::Agreed(Incarnation(2));
-        let later = Some(Fate::Stale {
+        let later = Some(ObsoleteReason::Stale {
             node,
             why: evidence,
         });
@@ -155,12 +155,12 @@ mod tests {
             (
                 "restarted, then removed",
                 vec![&restarted, &removed],
-                Some(Fate::Removed(node)),
+                Some(ObsoleteReason::Removed(node)),
             ),
             (
                 "removed",
                 vec![&initial, &removed],
-                Some(Fate::Removed(node)),
+                Some(ObsoleteReason::Removed(node)),
             ),
             ("recovered", vec![&initial, &successor], superseded),
             ("both", vec![&removed, &successor], superseded),

@@ -6,7 +6,7 @@
 use std::fmt;
 
 use super::Reason;
-use super::obsolete_log::Fate;
+use super::obsolete_log::ObsoleteReason;
 use crate::ids::ClusterId;
 use crate::topology::commands::refusal::Refusal;
 
@@ -99,13 +99,13 @@ impl From<&Refusal> for Kind {
     }
 }
 
-impl From<&Fate> for Obstacle {
+impl From<&ObsoleteReason> for Obstacle {
     /// The node's Raft log is obsolete, so it rejoins as a new member.
-    fn from(fate: &Fate) -> Self {
+    fn from(fate: &ObsoleteReason) -> Self {
         let kind = match fate {
-            Fate::Superseded { .. } => Kind::OtherCluster,
-            Fate::Removed(_) => Kind::Removed,
-            Fate::Stale { .. } => Kind::StaleCopy,
+            ObsoleteReason::Superseded { .. } => Kind::OtherCluster,
+            ObsoleteReason::Removed(_) => Kind::Removed,
+            ObsoleteReason::Stale { .. } => Kind::StaleCopy,
         };
         Self::new(
             kind,

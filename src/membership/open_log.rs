@@ -13,7 +13,7 @@ use crate::topology::commands::Joiner;
 
 /// The result of opening the Raft log. `L` is the open log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Found<L> {
+pub enum OpenOutcome<L> {
     /// There is no log.
     Nothing,
     /// The log is corrupt.
@@ -21,12 +21,12 @@ pub enum Found<L> {
     /// The log cannot be opened but may be intact, for example because a later version wrote it.
     Unusable(Reason),
     /// The log is intact.
-    Log(FoundLog<L>),
+    Log(IntactLog<L>),
 }
 
 /// An intact Raft log and its identity.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FoundLog<L> {
+pub struct IntactLog<L> {
     /// The log itself.
     pub log: L,
     /// Its cluster.
@@ -44,33 +44,33 @@ pub struct FoundLog<L> {
 
 /// The next step after opening the Raft log. Only [`AskFate`](Self::AskFate) keeps it open.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Opening<L> {
+pub enum OpenStep<L> {
     /// Bootstrap or join a cluster; see [`super::join::begin`].
     Begin,
     /// Quarantine the directory for this reason, and retry.
     SetAside(Reason),
     /// Stop the control plane without modifying anything.
     Refuse(Obstacle),
-    /// Query the seeds, and use the log unless it is [obsolete](super::obsolete_log::Fate). If it is, assign the data
-    /// directory to any successor cluster, quarantine the log, and retry.
+    /// Query the seeds, and use the log unless it is [obsolete](super::obsolete_log::ObsoleteReason). If it is, assign
+    /// the data directory to any successor cluster, quarantine the log, and retry.
     AskFate(L),
 }
 
 /// Returns the next step for the log `found` in `directory`.
 #[must_use]
-pub fn open<L>(found: Found<L>, joiner: &Joiner, directory: &Path) -> Opening<L> {
-    let refuse = |kind, reason: Reason| Opening::Refuse(Obstacle::new(kind, reason));
+pub fn open<L>(found: OpenOutcome<L>, joiner: &Joiner, directory: &Path) -> OpenStep<L> {
+    let refuse = |kind, reason: Reason| OpenStep::Refuse(Obstacle::new(kind, reason));
     match found {
-        Found::Nothing => Opening::Begin,
-        Found::Corrupt(reason) => Opening::SetAside(reason),
-        Found::Unusable(reason) => refuse(Kind::Directory, reason),
-        Found::Log(found) if found.cluster != found.latched => Opening::SetAside(format!(
+        OpenOutcome::Nothing => OpenStep::Begin,
+        OpenOutcome::Corrupt(reason) => OpenStep::SetAside(reason),
+        OpenOutcome::Unusable(reason) => refuse(Kind::Directory, reason),
+        OpenOutcome::Log(found) if found.cluster != found.latched => OpenStep::SetAside(format!(
             "the Raft log belongs to cluster {}, but the data directory belongs to another cluster",
             found.cluster
         )),
         // With swapped directories, two nodes would assume each other's identity, and peers would use the wrong
         // addresses.
-        Found::Log(FoundLog {
+        OpenOutcome::Log(IntactLog {
             node,
             name: Some(log_node_name),
             ..
@@ -84,7 +84,7 @@ pub fn open<L>(found: Found<L>, joiner: &Joiner, directory: &Path) -> Opening<L>
             ),
         ),
         // All other members would reject a node with a different cluster name.
-        Found::Log(FoundLog {
+        OpenOutcome::Log(IntactLog {
             cluster_name: Some(log_cluster_name),
             ..
         }) if Some(&log_cluster_name) != joiner.cluster_name.as_ref() => refuse(
@@ -96,7 +96,7 @@ pub fn open<L>(found: Found<L>, joiner: &Joiner, directory: &Path) -> Opening<L>
                 joiner.cluster_name.as_deref().unwrap_or_default(),
             ),
         ),
-        Found::Log(found) => Opening::AskFate(found.log),
+        OpenOutcome::Log(found) => OpenStep::AskFate(found.log),
     }
 }
 
@@ -107,7 +107,7 @@ mod tests {
 
     #[test]
     fn only_an_intact_log_of_this_member_and_this_cluster_is_run() {
-        let valid_log = FoundLog {
+        let valid_log = IntactLog {
             log: (),
             cluster: ClusterId(1),
             latched: ClusterId(1),
@@ -119,10 +119,10 @@ mod tests {
             cluster_name: Some("east".into()),
             ..named("a")
         };
-        let modified = |change: fn(&mut FoundLog<()>)| {
+        let modified = |change: fn(&mut IntactLog<()>)| {
             let mut log = valid_log.clone();
             change(&mut log);
-            Found::Log(log)
+            OpenOutcome::Log(log)
         };
         let newer = "the snapshot cannot be used: version 9 is in use";
         let matching = modified(|_| {});
@@ -136,15 +136,19 @@ mod tests {
             log.name = Some("b".into());
         });
         for (found, expected, reason) in [
-            (Found::Nothing, "begin", ""),
+            (OpenOutcome::Nothing, "begin", ""),
             (
-                Found::Corrupt("bad checksum".into()),
+                OpenOutcome::Corrupt("bad checksum".into()),
                 "quarantine",
                 "bad checksum",
             ),
             // After a downgrade the log is still intact.
-            (Found::Unusable(newer.into()), "refuse", newer),
-            (Found::Unusable("no space".into()), "refuse", "no space"),
+            (OpenOutcome::Unusable(newer.into()), "refuse", newer),
+            (
+                OpenOutcome::Unusable("no space".into()),
+                "refuse",
+                "no space",
+            ),
             (matching, "query", ""),
             (no_snapshot, "query", ""),
             (unnamed, "query", ""),
@@ -163,10 +167,10 @@ mod tests {
         ] {
             let text = format!("{found:?}");
             let (action, message) = match open(found, &node, Path::new("/data/nodes/a")) {
-                Opening::Begin => ("begin", String::new()),
-                Opening::SetAside(message) => ("quarantine", message),
-                Opening::Refuse(obstacle) => ("refuse", obstacle.why),
-                Opening::AskFate(()) => ("query", String::new()),
+                OpenStep::Begin => ("begin", String::new()),
+                OpenStep::SetAside(message) => ("quarantine", message),
+                OpenStep::Refuse(obstacle) => ("refuse", obstacle.why),
+                OpenStep::AskFate(()) => ("query", String::new()),
             };
             assert_eq!(action, expected, "{text}");
             assert!(message.contains(reason), "{text}: {message}");

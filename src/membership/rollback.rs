@@ -9,13 +9,13 @@
 
 use std::fmt;
 
-use super::obsolete_log::Fate;
+use super::obsolete_log::ObsoleteReason;
 use crate::ids::{ClusterId, Incarnation, NodeId};
 use crate::topology::state::State;
 
 /// A member's durable state, as implied by the messages that one node has received since its own startup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Promised {
+pub struct AckedState {
     /// The member's highest incarnation.
     pub incarnation: Incarnation,
     /// The latest term in which the member has sent anything.
@@ -28,7 +28,7 @@ pub struct Promised {
 
 /// The durable state that a message implies, in addition to its term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Promise {
+pub enum ImpliedState {
     /// The message implies no further durable state.
     Nothing,
     /// All entries up to this index are on the sender's disk.
@@ -37,9 +37,9 @@ pub enum Promise {
     Votes,
 }
 
-impl Promised {
+impl AckedState {
     /// Records a message that the member sent with `incarnation` in `term`.
-    pub fn note(&mut self, incarnation: Incarnation, term: u64, promise: Promise) {
+    pub fn note(&mut self, incarnation: Incarnation, term: u64, promise: ImpliedState) {
         self.incarnation = self.incarnation.max(incarnation);
         if term < self.term {
             return;
@@ -48,16 +48,16 @@ impl Promised {
             (self.term, self.index, self.has_voted) = (term, 0, false);
         }
         match promise {
-            Promise::Nothing => {}
-            Promise::Acknowledges(index) => self.index = self.index.max(index),
-            Promise::Votes => self.has_voted = true,
+            ImpliedState::Nothing => {}
+            ImpliedState::Acknowledges(index) => self.index = self.index.max(index),
+            ImpliedState::Votes => self.has_voted = true,
         }
     }
 }
 
 /// A summary of a member's Raft log at startup.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct OwnLog {
+pub struct LocalLog {
     /// Its cluster.
     pub cluster: ClusterId,
     /// The member.
@@ -88,7 +88,7 @@ pub struct Witness {
     /// Its commit index.
     pub commit: u64,
     /// The requesting member's state, as observed by the seed.
-    pub promised: Promised,
+    pub promised: AckedState,
 }
 
 /// Evidence that a member's Raft log is an outdated copy.
@@ -147,11 +147,11 @@ impl fmt::Display for Staleness {
 
 /// Checks the seeds' reports and states for evidence that `local_log` is an outdated copy.
 pub fn stale<'a>(
-    local_log: &OwnLog,
+    local_log: &LocalLog,
     reports: &[Witness],
     states: impl IntoIterator<Item = &'a State>,
-) -> Option<Fate> {
-    let OwnLog { cluster, node, .. } = *local_log;
+) -> Option<ObsoleteReason> {
+    let LocalLog { cluster, node, .. } = *local_log;
     let mut states = states
         .into_iter()
         .filter(|state| state.cluster() == cluster);
@@ -162,20 +162,20 @@ pub fn stale<'a>(
     let mut reports = reports.iter().filter(|report| report.cluster == cluster);
     let evidence =
         committed.or_else(|| reports.find_map(|report| find_rollback(local_log, report)));
-    evidence.map(|evidence| Fate::Stale {
+    evidence.map(|evidence| ObsoleteReason::Stale {
         node,
         why: evidence,
     })
 }
 
 /// Checks `local_log` against the report of one member of the same cluster.
-fn find_rollback(local_log: &OwnLog, report: &Witness) -> Option<Staleness> {
+fn find_rollback(local_log: &LocalLog, report: &Witness) -> Option<Staleness> {
     let known_incarnation = report.incarnation;
     if report.node == local_log.node {
         return (known_incarnation >= local_log.incarnation)
             .then_some(Staleness::Runs(known_incarnation));
     }
-    let Promised {
+    let AckedState {
         incarnation,
         term,
         index,
@@ -204,8 +204,8 @@ mod tests {
 
     const NODE: NodeId = NodeId(3);
 
-    fn local_log(state: &State) -> OwnLog {
-        OwnLog {
+    fn local_log(state: &State) -> LocalLog {
+        LocalLog {
             cluster: state.cluster(),
             node: NODE,
             incarnation: Incarnation(4),
@@ -223,7 +223,7 @@ mod tests {
             incarnation: Incarnation(9),
             term: 8,
             commit: 60,
-            promised: Promised {
+            promised: AckedState {
                 incarnation: Incarnation(3),
                 term: 7,
                 index: 50,
@@ -236,13 +236,13 @@ mod tests {
     fn a_log_that_has_forgotten_a_promise_is_an_old_copy() {
         let state = cluster(3);
         let (local_log, peer) = (local_log(&state), peer(&state));
-        let promised = |change: fn(&mut Promised)| {
+        let promised = |change: fn(&mut AckedState)| {
             let mut peer = peer.clone();
             change(&mut peer.promised);
             peer
         };
         let is_stale =
-            |local_log: &OwnLog, report: Witness| stale(local_log, &[report], []).is_some();
+            |local_log: &LocalLog, report: Witness| stale(local_log, &[report], []).is_some();
         // Peers may be far ahead of an intact log.
         assert!(!is_stale(&local_log, peer.clone()));
         assert!(!is_stale(
@@ -250,7 +250,7 @@ mod tests {
             promised(|state| (state.term, state.index) = (6, 99))
         ));
         for change in [
-            (|state| state.incarnation = Incarnation(4)) as fn(&mut Promised),
+            (|state| state.incarnation = Incarnation(4)) as fn(&mut AckedState),
             |state| state.term = 8,
             |state| state.index = 51,
             |state| state.has_voted = true,
@@ -261,7 +261,7 @@ mod tests {
             other_cluster.cluster = ClusterId(1);
             assert!(!is_stale(&local_log, other_cluster));
         }
-        let voted = OwnLog {
+        let voted = LocalLog {
             has_voted: true,
             ..local_log.clone()
         };
@@ -271,7 +271,7 @@ mod tests {
     #[test]
     fn nothing_is_agreed_without_the_only_voter() {
         let state = cluster(3);
-        let local_log = OwnLog {
+        let local_log = LocalLog {
             is_alone: true,
             ..local_log(&state)
         };
@@ -292,7 +292,7 @@ mod tests {
             let node = NODE;
             assert_eq!(
                 stale(&local_log, &[report], []),
-                Some(Fate::Stale {
+                Some(ObsoleteReason::Stale {
                     node,
                     why: evidence
                 })
@@ -325,15 +325,15 @@ mod tests {
 
     #[test]
     fn a_later_term_begins_with_no_promise() {
-        let mut promised = Promised::default();
+        let mut promised = AckedState::default();
         let incarnation = Incarnation(2);
         for (term, promise, expected) in [
-            (4, Promise::Acknowledges(9), (4, 9, false)),
-            (4, Promise::Acknowledges(8), (4, 9, false)),
-            (3, Promise::Votes, (4, 9, false)),
-            (5, Promise::Nothing, (5, 0, false)),
-            (5, Promise::Votes, (5, 0, true)),
-            (5, Promise::Acknowledges(3), (5, 3, true)),
+            (4, ImpliedState::Acknowledges(9), (4, 9, false)),
+            (4, ImpliedState::Acknowledges(8), (4, 9, false)),
+            (3, ImpliedState::Votes, (4, 9, false)),
+            (5, ImpliedState::Nothing, (5, 0, false)),
+            (5, ImpliedState::Votes, (5, 0, true)),
+            (5, ImpliedState::Acknowledges(3), (5, 3, true)),
         ] {
             promised.note(incarnation, term, promise);
             let actual = (promised.term, promised.index, promised.has_voted);

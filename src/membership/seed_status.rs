@@ -31,7 +31,7 @@ impl SeedStatus {
 
 /// The current leader, from one member's point of view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Leads {
+pub enum KnownLeader {
     /// No leader is known.
     Nobody,
     /// Another member is the leader.

@@ -8,7 +8,7 @@
 //! new process would be a new member, and replacing a majority of voters that way would lose the cluster.
 
 use super::Reason;
-use super::obsolete_log::Fate;
+use super::obsolete_log::ObsoleteReason;
 use crate::ids::{Millis, NodeId};
 use crate::topology::model::member::MemberStatus;
 use crate::topology::state::State;
@@ -22,31 +22,31 @@ pub const REOPEN_AFTER_MS: u64 = 60_000;
 
 /// How a membership ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Ended {
+pub enum EndReason {
     /// The process is shutting down. A leader first transfers its leadership if other nodes remain.
     Stopped,
     /// The member was removed or its cluster superseded. The data directory is assigned to any successor cluster, the
     /// Raft log is quarantined, and the node starts over without one.
-    Sealed(Fate),
+    Sealed(ObsoleteReason),
     /// Raft has failed, which stops the control plane.
     Failed(Reason),
 }
 
-impl From<Fate> for Ended {
+impl From<ObsoleteReason> for EndReason {
     /// Converts the reason why a running member's Raft log is obsolete. A stale member may share its directory with a
     /// later incarnation, so it exits without modifying anything. The next process validates the Raft log before using
     /// it.
-    fn from(reason: Fate) -> Self {
+    fn from(reason: ObsoleteReason) -> Self {
         match reason {
-            Fate::Superseded { .. } | Fate::Removed(_) => Self::Sealed(reason),
-            Fate::Stale { .. } => Self::Failed(reason.to_string()),
+            ObsoleteReason::Superseded { .. } | ObsoleteReason::Removed(_) => Self::Sealed(reason),
+            ObsoleteReason::Stale { .. } => Self::Failed(reason.to_string()),
         }
     }
 }
 
 /// A node's action after its control plane has stopped. `M` is its membership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum After<M> {
+pub enum EndAction<M> {
     /// Keep serving as that member, and check [`is_relieved`] every [`LOOK_EVERY_MS`].
     ServesOn(M),
     /// Exit immediately.
@@ -56,16 +56,16 @@ pub enum After<M> {
 /// Decides how to proceed after the control plane has stopped. A non-member can no longer join, so it exits to make the
 /// failure visible. A member keeps serving its cached values.
 #[must_use]
-pub fn after<M>(membership: Option<M>) -> After<M> {
+pub fn after<M>(membership: Option<M>) -> EndAction<M> {
     match membership {
-        Some(membership) => After::ServesOn(membership),
-        None => After::Stops,
+        Some(membership) => EndAction::ServesOn(membership),
+        None => EndAction::Stops,
     }
 }
 
 /// The next step of a node in degraded mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Next {
+pub enum DegradedStep {
     /// Exit, because other members own its partitions.
     Stops,
     /// Check again after [`LOOK_EVERY_MS`].
@@ -76,11 +76,11 @@ pub enum Next {
 
 /// The degraded mode of a node that keeps serving after a Raft log failure.
 #[derive(Clone, Copy, Debug)]
-pub struct Outliving {
+pub struct DegradedMode {
     since: Millis,
 }
 
-impl Outliving {
+impl DegradedMode {
     /// Enters degraded mode at `now`.
     #[must_use]
     pub fn new(now: Millis) -> Self {
@@ -89,11 +89,11 @@ impl Outliving {
 
     /// Returns the next step, given the result of [`is_relieved`].
     #[must_use]
-    pub fn next(&self, now: Millis, is_relieved: bool) -> Next {
+    pub fn next(&self, now: Millis, is_relieved: bool) -> DegradedStep {
         match is_relieved {
-            true => Next::Stops,
-            false if now.since(self.since) < REOPEN_AFTER_MS => Next::Waits,
-            false => Next::Probes,
+            true => DegradedStep::Stops,
+            false if now.since(self.since) < REOPEN_AFTER_MS => DegradedStep::Waits,
+            false => DegradedStep::Probes,
         }
     }
 }
@@ -129,7 +129,7 @@ mod tests {
     use super::*;
     use crate::ids::ClusterId;
     use crate::topology::fixtures::{cluster, named, status};
-    use crate::topology::state::Founding;
+    use crate::topology::state::BootstrapParams;
 
     #[test]
     fn a_node_is_relieved_by_a_topology_that_goes_on_without_it() {
@@ -141,7 +141,7 @@ mod tests {
         down.apply(&local_state.plan_fail_over(node_id).unwrap())
             .unwrap();
         let recovered = |supersedes| {
-            State::found(Founding {
+            State::found(BootstrapParams {
                 cluster: ClusterId(9),
                 supersedes,
                 settings: named("x").settings,
@@ -191,13 +191,13 @@ mod tests {
 
     #[test]
     fn a_failed_log_is_opened_again_once_others_had_time_to_take_over() {
-        let degraded = Outliving::new(Millis(5));
+        let degraded = DegradedMode::new(Millis(5));
         for (now, is_relieved, next) in [
-            (5, false, Next::Waits),
-            (60_004, false, Next::Waits),
-            (60_004, true, Next::Stops),
-            (60_005, false, Next::Probes),
-            (90_000, true, Next::Stops),
+            (5, false, DegradedStep::Waits),
+            (60_004, false, DegradedStep::Waits),
+            (60_004, true, DegradedStep::Stops),
+            (60_005, false, DegradedStep::Probes),
+            (90_000, true, DegradedStep::Stops),
         ] {
             assert_eq!(degraded.next(Millis(now), is_relieved), next, "{now}");
         }
@@ -205,7 +205,7 @@ mod tests {
 
     #[test]
     fn only_a_member_serves_on_without_a_control_plane() {
-        assert_eq!(after(Some(NodeId(3))), After::ServesOn(NodeId(3)));
-        assert_eq!(after(None::<NodeId>), After::Stops);
+        assert_eq!(after(Some(NodeId(3))), EndAction::ServesOn(NodeId(3)));
+        assert_eq!(after(None::<NodeId>), EndAction::Stops);
     }
 }

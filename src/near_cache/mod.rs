@@ -25,10 +25,14 @@ mod tracker;
 pub use self::entry::Entry;
 pub use self::holder::{Fill, Holder, Loan};
 pub(crate) use self::recall::Recall;
-pub use self::store::{Found, Key, Prefetch, Store};
+pub(crate) use self::store::LookupResult;
+pub use self::store::{Key, Prefetch, Store};
 pub use self::tracker::{Revocation, Tracker, Validity};
 use crate::hash::KeyHash;
 use crate::ids::{GroupId, Millis};
+
+// Released names.
+pub use self::store::LookupResult as Found;
 
 /// A request to renew a stream's lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

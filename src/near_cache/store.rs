@@ -45,7 +45,7 @@ pub struct Key<'a> {
 
 /// The result of a lookup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Found<T> {
+pub enum LookupResult<T> {
     /// The key may be served locally.
     Hit(T),
     /// A miss that is admitted: read the key from its owner, and fill the near cache.
@@ -182,15 +182,17 @@ impl<V> Store<V> {
         key: &Key<'_>,
         now: Millis,
         serve: impl FnOnce(&Entry<V>, u64) -> T,
-    ) -> Found<T> {
+    ) -> LookupResult<T> {
         let table = self.shard(key.hash).table.read();
         match table.get(self.tag(key.hash)) {
-            Some(slot) => serve_valid(slot, key, now, serve).map_or(Found::Wanted, Found::Hit),
-            None if table.bytes() < self.shard_bytes / 2 || self.record_miss(key.hash) => {
-                Found::Wanted
+            Some(slot) => {
+                serve_valid(slot, key, now, serve).map_or(LookupResult::Wanted, LookupResult::Hit)
             }
-            None if is_randomly_admitted(key.hash, now) => Found::Wanted,
-            None => Found::Unwanted,
+            None if table.bytes() < self.shard_bytes / 2 || self.record_miss(key.hash) => {
+                LookupResult::Wanted
+            }
+            None if is_randomly_admitted(key.hash, now) => LookupResult::Wanted,
+            None => LookupResult::Unwanted,
         }
     }
 

@@ -15,7 +15,7 @@ use tokio::time::{Sleep, sleep};
 use tonic::transport::server::Connected;
 
 use super::affinity::Affinity;
-use super::cores::{Core, Passed, Seat};
+use super::cores::{ConnectionGuard, Core, Handoff};
 use super::delegate::delegate_writes;
 use crate::security::{Peer, Stream as SecureStream};
 
@@ -78,12 +78,12 @@ struct ConnectionPermit {
     _slot: OwnedSemaphorePermit,
     open: Gauge,
     /// Counts the connection in its core's load, once it has been handed to one.
-    _load_guard: Option<Seat>,
+    _load_guard: Option<ConnectionGuard>,
 }
 
 /// A connection being handed over to the core that will serve it.
-pub struct Passing {
-    stream: Passed,
+pub struct AcceptedHandoff {
+    stream: Handoff,
     permit: ConnectionPermit,
 }
 
@@ -118,7 +118,7 @@ impl Accepted {
     ///
     /// # Errors
     /// The connection is already encrypted, or cannot be deregistered from its runtime.
-    pub fn pass(self, core: &Core) -> std::io::Result<Passing> {
+    pub fn pass(self, core: &Core) -> std::io::Result<AcceptedHandoff> {
         let Self {
             stream,
             _permit: permit,
@@ -126,7 +126,7 @@ impl Accepted {
         } = self;
         let stream = stream.into_plain();
         let stream = stream.map_err(|_| std::io::ErrorKind::InvalidInput)?;
-        Ok(Passing {
+        Ok(AcceptedHandoff {
             stream: core.take(stream)?,
             permit,
         })
@@ -160,7 +160,7 @@ impl Accepted {
     }
 }
 
-impl Passing {
+impl AcceptedHandoff {
     /// Completes the handover. Must be called on the target core.
     ///
     /// # Errors

@@ -17,7 +17,7 @@ use socket2::SockRef;
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio::net::TcpStream;
 
-use super::cores::{Core, Cores, Seat};
+use super::cores::{ConnectionGuard, Core, Cores};
 use super::delegate::delegate_writes;
 use crate::security::{Peer, Stream};
 
@@ -214,11 +214,11 @@ impl Future for MobileTask {
 pub(crate) struct MobileStream {
     stream: Stream,
     affinity: Affinity,
-    _load_guard: Seat,
+    _load_guard: ConnectionGuard,
 }
 
 impl MobileStream {
-    pub(crate) fn new(stream: Stream, affinity: Affinity, load_guard: Seat) -> Self {
+    pub(crate) fn new(stream: Stream, affinity: Affinity, load_guard: ConnectionGuard) -> Self {
         Self {
             stream,
             affinity,

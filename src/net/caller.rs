@@ -25,7 +25,7 @@ const NAME_HEADER: &str = "gcache-cluster";
 pub const DEFAULT_CLUSTER: &str = "gcache";
 
 /// A connection whose requests name the caller's cluster.
-pub type Connection = InterceptedService<Channel, Naming>;
+pub type Connection = InterceptedService<Channel, ClusterNameInterceptor>;
 
 /// A cluster name: 1 to 63 characters of `a-z 0-9 . -`, validated by the configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -83,7 +83,7 @@ impl Caller {
     /// Wraps `channel` so that requests carry the cluster name.
     #[must_use]
     pub fn over(&self, channel: Channel) -> Connection {
-        InterceptedService::new(channel, Naming(ascii(&self.cluster)))
+        InterceptedService::new(channel, ClusterNameInterceptor(ascii(&self.cluster)))
     }
 }
 
@@ -94,9 +94,9 @@ fn ascii(name: &ClusterName) -> Option<MetadataValue<Ascii>> {
 
 /// An interceptor that adds the caller's cluster name to each request.
 #[derive(Clone, Debug)]
-pub struct Naming(Option<MetadataValue<Ascii>>);
+pub struct ClusterNameInterceptor(Option<MetadataValue<Ascii>>);
 
-impl Interceptor for Naming {
+impl Interceptor for ClusterNameInterceptor {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
         if let Some(name) = &self.0 {
             request.metadata_mut().insert(NAME_HEADER, name.clone());
@@ -107,7 +107,7 @@ impl Interceptor for Naming {
 
 /// The roles that may call a method. Not enforced on plaintext connections, which are unauthenticated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Whom {
+pub enum AllowedRoles {
     /// Any process of the cluster.
     All,
     /// Nodes.
@@ -118,7 +118,7 @@ pub enum Whom {
     Operators,
 }
 
-impl Whom {
+impl AllowedRoles {
     fn allows(self, role: Role) -> bool {
         match self {
             Self::All => true,
@@ -194,7 +194,7 @@ impl Gate {
     ///
     /// # Errors
     /// The cluster name does not match, or the role is not allowed.
-    pub fn admit<T>(&self, request: &Request<T>, allowed: Whom) -> Result<(), Status> {
+    pub fn admit<T>(&self, request: &Request<T>, allowed: AllowedRoles) -> Result<(), Status> {
         self.check(request.metadata())?;
         allowed.check(request.extensions())
     }
@@ -264,7 +264,12 @@ mod tests {
             (Role::Operator, [true, false, false, true]),
         ] {
             let caller = connection(Some(Identity::new("east", role, "a")));
-            let all = [Whom::All, Whom::Nodes, Whom::Servers, Whom::Operators];
+            let all = [
+                AllowedRoles::All,
+                AllowedRoles::Nodes,
+                AllowedRoles::Servers,
+                AllowedRoles::Operators,
+            ];
             assert_eq!(
                 all.map(|allowed| allowed.check(&caller).is_ok()),
                 expected,
@@ -273,7 +278,7 @@ mod tests {
             assert!(speaks_for(&caller, "a") && !speaks_for(&caller, "b"));
         }
         let plaintext = connection(None);
-        assert!(Whom::Nodes.check(&plaintext).is_ok() && speaks_for(&plaintext, "b"));
+        assert!(AllowedRoles::Nodes.check(&plaintext).is_ok() && speaks_for(&plaintext, "b"));
     }
 
     /// The headers of a caller with this cluster name, or of an older version if `None`.
@@ -282,7 +287,9 @@ mod tests {
         match name {
             None => request.into_parts().0,
             Some(name) => {
-                let request = Naming(ascii(&name.into())).call(request).unwrap();
+                let request = ClusterNameInterceptor(ascii(&name.into()))
+                    .call(request)
+                    .unwrap();
                 request.into_parts().0
             }
         }

@@ -228,9 +228,9 @@ impl Core {
 
     /// Counts a pipeline in this core's load until the returned guard is dropped.
     #[must_use]
-    pub fn pipeline(&self) -> Carried {
+    pub fn pipeline(&self) -> PipelineGuard {
         self.load().pipelines.fetch_add(1, Ordering::Relaxed);
-        Carried(self.clone())
+        PipelineGuard(self.clone())
     }
 
     /// Whether this core has so many more pipelines than another that one should move. Imbalance can arise because a
@@ -246,22 +246,22 @@ impl Core {
     ///
     /// # Errors
     /// The socket cannot be deregistered from its current runtime.
-    pub fn take(&self, stream: TcpStream) -> io::Result<Passed> {
+    pub fn take(&self, stream: TcpStream) -> io::Result<Handoff> {
         self.load().connections.fetch_add(1, Ordering::Relaxed);
-        let load_guard = Seat(self.clone());
+        let load_guard = ConnectionGuard(self.clone());
         let stream = match self.0.runtime {
             Some(_) => Io::Passed(stream.into_std()?),
             None => Io::SameRuntime(stream),
         };
-        Ok(Passed { stream, load_guard })
+        Ok(Handoff { stream, load_guard })
     }
 }
 
 /// A connection being handed over to the core that will serve it.
 #[derive(Debug)]
-pub struct Passed {
+pub struct Handoff {
     stream: Io,
-    load_guard: Seat,
+    load_guard: ConnectionGuard,
 }
 
 #[derive(Debug)]
@@ -272,9 +272,9 @@ enum Io {
 
 /// Counts a connection in its core's load until dropped.
 #[derive(Debug)]
-pub struct Seat(Core);
+pub struct ConnectionGuard(Core);
 
-impl Drop for Seat {
+impl Drop for ConnectionGuard {
     fn drop(&mut self) {
         self.0.load().connections.fetch_sub(1, Ordering::Relaxed);
     }
@@ -282,20 +282,20 @@ impl Drop for Seat {
 
 /// Counts a pipeline in its core's load until dropped.
 #[derive(Debug)]
-pub struct Carried(Core);
+pub struct PipelineGuard(Core);
 
-impl Drop for Carried {
+impl Drop for PipelineGuard {
     fn drop(&mut self) {
         self.0.load().pipelines.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
-impl Passed {
+impl Handoff {
     /// Completes the handover. Must be called on the target core. Keep the returned guard as long as the connection.
     ///
     /// # Errors
     /// The socket cannot be registered with the core's runtime.
-    pub fn arrive(self) -> io::Result<(TcpStream, Seat)> {
+    pub fn arrive(self) -> io::Result<(TcpStream, ConnectionGuard)> {
         let stream = match self.stream {
             Io::SameRuntime(stream) => stream,
             Io::Passed(stream) => TcpStream::from_std(stream)?,

@@ -22,7 +22,7 @@ const MAX_HANDSHAKES_PER_ADDRESS: u32 = 256;
 /// Performs up to `max` concurrent handshakes on `incoming`, and yields the connections that are accepted for `port`.
 pub fn secured(
     incoming: impl Stream<Item = io::Result<Accepted>> + Send,
-    (security, port, unauthenticated): (Security, Port, Unknown),
+    (security, port, unauthenticated): (Security, Port, PendingHandshakes),
     max: usize,
 ) -> impl Stream<Item = io::Result<Accepted>> + Send {
     incoming
@@ -36,15 +36,15 @@ pub fn secured(
 
 /// Counts a port's unauthenticated connections by source address. Clones share the counts.
 #[derive(Clone, Default)]
-pub struct Unknown(Arc<Mutex<HashMap<IpAddr, u32>>>);
+pub struct PendingHandshakes(Arc<Mutex<HashMap<IpAddr, u32>>>);
 
 /// Counts one unauthenticated connection until dropped.
 struct HandshakeGuard {
-    counts: Unknown,
+    counts: PendingHandshakes,
     from: IpAddr,
 }
 
-impl Unknown {
+impl PendingHandshakes {
     /// Registers a connection, or returns `None` if its address is at the limit.
     fn try_acquire(&self, from: IpAddr) -> Option<HandshakeGuard> {
         let mut counts = self.0.lock();
@@ -75,7 +75,7 @@ async fn secure(
     accepted: io::Result<Accepted>,
     security: Security,
     port: Port,
-    unauthenticated: Unknown,
+    unauthenticated: PendingHandshakes,
 ) -> Option<io::Result<Accepted>> {
     let accepted = match accepted {
         Ok(accepted) if security.is_on() => accepted,
@@ -101,7 +101,7 @@ mod tests {
 
     #[test]
     fn one_address_has_so_many_unknown_connections_and_no_more() {
-        let unauthenticated = Unknown::default();
+        let unauthenticated = PendingHandshakes::default();
         let (first, second) = ([10, 0, 0, 1].into(), [10, 0, 0, 2].into());
         let mut guards: Vec<_> = (0..MAX_HANDSHAKES_PER_ADDRESS)
             .map(|_| unauthenticated.try_acquire(first).unwrap())

@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::cache::Role;
 use crate::clock::Clock;
 use crate::ids::{Epoch, Millis};
-use crate::ownership::{Duty, LeaseState};
+use crate::ownership::{Authority, LeaseState};
 use crate::topology::view::Route;
 
 /// This node's current lease. Clones share it.
@@ -76,20 +76,20 @@ impl SharedLease {
         }
     }
 
-    /// Waits until this node is the active owner of `route`, or until the deadline. Returns its [`Duty`] at that time.
-    /// Cancel-safe.
+    /// Waits until this node is the active owner of `route`, or until the deadline. Returns its [`Authority`] at that
+    /// time. Cancel-safe.
     pub(super) async fn wait_until_active(
         &self,
         route: &Route,
         clock: Clock,
         deadline: Instant,
-    ) -> Duty {
+    ) -> Authority {
         let duty = || self.state().duty(Role::Owner, route, clock.now());
         loop {
             // Created before the check, so that no change between the two is missed.
             let changed = self.0.changed.notified();
-            if duty() == Duty::Acts {
-                return Duty::Acts;
+            if duty() == Authority::Acts {
+                return Authority::Acts;
             }
             if timeout_at(deadline, changed).await.is_err() {
                 return duty();
@@ -122,8 +122,8 @@ mod tests {
             let last = route(u64::MAX, u64::MAX);
             node_lease.state().duty(Role::Owner, &last, Millis(now))
         };
-        assert_eq!(duty(&SharedLease::default(), 0), Duty::Isolated);
-        assert_eq!(duty(&SharedLease::unlimited(), 1 << 40), Duty::Acts);
+        assert_eq!(duty(&SharedLease::default(), 0), Authority::Isolated);
+        assert_eq!(duty(&SharedLease::unlimited(), 1 << 40), Authority::Acts);
     }
 
     #[tokio::test(start_paused = true)]
@@ -135,14 +135,14 @@ mod tests {
             node_lease
                 .wait_until_active(&third, clock, deadline_in(500))
                 .await,
-            Duty::Isolated
+            Authority::Isolated
         );
         node_lease.set(Millis(9_000), Epoch(2));
         assert_eq!(
             node_lease
                 .wait_until_active(&third, clock, deadline_in(500))
                 .await,
-            Duty::Arrives
+            Authority::Arrives
         );
         let wait = node_lease.wait_until_active(&third, clock, deadline_in(5_000));
         let settle = async {
@@ -150,6 +150,6 @@ mod tests {
             node_lease.set(Millis(9_000), Epoch(3));
         };
         let (duty, ()) = tokio::join!(wait, settle);
-        assert!(duty == Duty::Acts && clock.now() < Millis(1_500));
+        assert!(duty == Authority::Acts && clock.now() < Millis(1_500));
     }
 }

@@ -36,7 +36,7 @@ use self::settings::{
     cache_limits, loader_settings, max_message, near_cache_settings, read_settings,
     service_settings,
 };
-pub use self::topology_source::Place;
+pub(crate) use self::topology_source::TopologySource;
 use crate::admin::{Probe, Targets, export_readiness};
 use crate::cache::Cache;
 use crate::clock::Clock;
@@ -53,10 +53,13 @@ use crate::topology::view::View;
 #[cfg_attr(test, expect(deprecated, reason = "released path"))]
 pub use crate::compat::node::{Parts, start};
 
+// Released names.
+pub use self::topology_source::TopologySource as Place;
+
 /// The resources that a node needs in addition to its configuration. The caller binds the listener.
 pub(crate) struct NodeContext {
     /// The source of the member ID and the view.
-    pub(crate) place: Place,
+    pub(crate) place: TopologySource,
     /// The bound listener of the gRPC server.
     pub(crate) listener: TcpListener,
     /// The runtimes that serve connections. Everything else, including loads and moves, runs on the runtime that starts
@@ -79,7 +82,7 @@ pub struct Node {
     /// The readiness probe.
     pub ready: Probe,
     /// Triggers a graceful leave before shutdown.
-    pub leaver: member::Leaver,
+    pub leaver: member::LeaveHandle,
     /// Lists the cluster's processes for Prometheus; `None` with a fixed view.
     pub targets: Option<Targets>,
 }
@@ -148,7 +151,7 @@ pub(crate) fn spawn_with_service(
     ));
     export_readiness(&ready, &registry);
     let node = Node {
-        leaver: leaver.unwrap_or_else(member::Leaver::noop),
+        leaver: leaver.unwrap_or_else(member::LeaveHandle::noop),
         targets: targets::targets(control.as_ref(), config),
         ready,
     };

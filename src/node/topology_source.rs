@@ -19,7 +19,7 @@ use crate::shutdown::Shutdown;
 use crate::topology::view::View;
 
 /// The source of a node's member ID and view.
-pub enum Place {
+pub enum TopologySource {
     /// A fixed ID and an external view, without a lease. For tests and benchmarks of the data plane.
     Fixed {
         /// The member ID.
@@ -57,7 +57,7 @@ pub(super) fn cover_fixed_view(coverage: &Coverage, view: &View, now: Millis) {
     coverage.record(&barrier, Applied { epoch, term });
 }
 
-impl Place {
+impl TopologySource {
     /// Starts the control plane, if any. Returns its service and the state that the data plane needs.
     pub(super) fn start(
         self,

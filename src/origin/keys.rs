@@ -2,7 +2,7 @@
 
 use crate::cache::{LoadError, LoadErrorKind};
 use crate::topology::model::group::GroupSource;
-use crate::topology::model::keys::{KeyType, NotAKey, check_part_count};
+use crate::topology::model::keys::{InvalidKey, KeyType, check_part_count};
 
 /// The group's declared key type, if any.
 pub(super) fn declared_type(source: &GroupSource) -> Option<KeyType> {
@@ -31,7 +31,7 @@ pub(crate) fn check_declared(source: &GroupSource, key: &[u8]) -> Result<(), Loa
 }
 
 /// Converts a key validation error to the error that loads and invalidations return.
-pub(super) fn bad_key(error: NotAKey) -> LoadError {
+pub(super) fn bad_key(error: InvalidKey) -> LoadError {
     LoadError::new(LoadErrorKind::BadKey, error.to_string())
 }
 

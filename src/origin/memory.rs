@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 
 use super::keys::check_declared;
 use super::rows::{Index, Projection, Table, Tables};
-use super::{Backend, BoxFuture, Finding, Land};
+use super::{Backend, BoxFuture, Finding, RowCallback};
 use crate::cache::{LoadError, LoadErrorKind};
 use crate::topology::model::group::{CacheGroup, GroupSource, GroupValue};
 use crate::topology::model::names::TableName;
@@ -256,7 +256,7 @@ impl Backend for Memory {
         &'a self,
         group: &'a CacheGroup,
         keys: &'a [Bytes],
-        on_row: &'a mut Land<'_>,
+        on_row: &'a mut RowCallback<'_>,
     ) -> BoxFuture<'a, Result<(), LoadError>> {
         Box::pin(async move {
             self.calls.fetch_add(1, Ordering::Relaxed);

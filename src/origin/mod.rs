@@ -29,7 +29,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-pub use self::callback::{Land, LandMarked};
+pub(crate) use self::callback::{MarkedRowCallback, RowCallback};
 pub(crate) use self::keys::{check_declared, redacted};
 pub(crate) use self::limit::ValueLimit;
 pub(crate) use self::postgres::OUTPUT_SETTINGS;
@@ -42,7 +42,7 @@ use crate::cache::{Fallback, LoadError, LoadErrorKind};
 use crate::config;
 use crate::ids::GroupId;
 use crate::metrics::Registry;
-use crate::ownership::replica_fences::{Need, Position};
+use crate::ownership::replica_fences::{Position, ServerRequirement};
 use crate::statements::{Derivation, Statements};
 use crate::topology::model::group::CacheGroup;
 
@@ -50,6 +50,9 @@ use crate::topology::model::group::CacheGroup;
 pub use crate::compat::origin::{
     FallbackLoad, Origin, embedded, load_all, make_reader, open_postgres, open_rows,
 };
+
+// Released names.
+pub use self::callback::{MarkedRowCallback as LandMarked, RowCallback as Land};
 
 /// The result of loading one key: its value, `None` if the key does not exist, or an error.
 pub type Row = Result<Option<Bytes>, LoadError>;
@@ -60,7 +63,7 @@ pub(crate) struct FallbackRequest<'a> {
     pub(crate) group: &'a CacheGroup,
     pub(crate) keys: &'a [Bytes],
     /// The freshness requirement of each key, in the order of `keys`.
-    pub(crate) needs: &'a [Need],
+    pub(crate) needs: &'a [ServerRequirement],
     /// The timeout for a probe query, after which the primary is considered unreachable.
     pub(crate) max_silence: Duration,
 }
@@ -153,7 +156,7 @@ pub(crate) trait Backend: Send + Sync + std::fmt::Debug {
         &'a self,
         group: &'a CacheGroup,
         keys: &'a [Bytes],
-        on_row: &'a mut Land<'_>,
+        on_row: &'a mut RowCallback<'_>,
     ) -> BoxFuture<'a, Result<(), LoadError>>;
 
     /// Checks that `group` can be loaded, without reading its rows.
@@ -243,8 +246,8 @@ pub(crate) trait Backend: Send + Sync + std::fmt::Debug {
         &'a self,
         group: &'a CacheGroup,
         keys: &'a [Bytes],
-        needs: &'a [Need],
-        on_row: &'a mut Land<'_>,
+        needs: &'a [ServerRequirement],
+        on_row: &'a mut RowCallback<'_>,
     ) -> BoxFuture<'a, Result<(), LoadError>> {
         let _ignored = needs;
         self.load(group, keys, on_row)
@@ -258,7 +261,7 @@ pub(crate) trait Backend: Send + Sync + std::fmt::Debug {
     fn load_with_fallback<'a>(
         &'a self,
         load: FallbackRequest<'a>,
-        on_row: &'a mut LandMarked<'_>,
+        on_row: &'a mut MarkedRowCallback<'_>,
     ) -> BoxFuture<'a, Result<(), LoadError>> {
         Box::pin(async move {
             let mut on_row = |index: usize, row: Row| on_row(index, row, Fallback::None);

@@ -15,7 +15,7 @@ use crate::ids::GroupId;
 
 /// Permit limits.
 #[derive(Clone, Copy, Debug)]
-pub struct Bounds {
+pub struct PermitLimits {
     /// The limit for all groups together, at least 1.
     pub in_all: usize,
     /// The limit for one group.
@@ -25,22 +25,22 @@ pub struct Bounds {
 /// The limit that rejected a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Full {
-    /// [`Bounds::in_all`]: the group already holds at least as many permits as remain free.
+    /// [`PermitLimits::in_all`]: the group already holds at least as many permits as remain free.
     InAll,
-    /// [`Bounds::per_group`].
+    /// [`PermitLimits::per_group`].
     PerGroup,
 }
 
 /// Permit counts, in total and per group.
 #[derive(Debug)]
 pub(crate) struct Shares {
-    limits: Bounds,
+    limits: PermitLimits,
     taken: usize,
     by_group: HashMap<u64, usize, BuildHasherDefault<NumberHasher>>,
 }
 
 impl Shares {
-    pub(crate) fn new(limits: Bounds) -> Self {
+    pub(crate) fn new(limits: PermitLimits) -> Self {
         Self {
             limits,
             taken: 0,
@@ -63,7 +63,7 @@ impl Shares {
     #[inline]
     fn enter_within(
         &mut self,
-        limits: Bounds,
+        limits: PermitLimits,
         group: GroupId,
         wanted: usize,
     ) -> Result<usize, Full> {
@@ -116,7 +116,7 @@ pub struct Gate {
 /// A permit from a [`Gate`]. Released on drop.
 #[derive(Debug)]
 #[must_use = "dropping it releases the permit"]
-pub struct Place {
+pub struct Permit {
     gate: Gate,
     group: GroupId,
 }
@@ -124,7 +124,7 @@ pub struct Place {
 impl Gate {
     /// Creates a gate with all permits available.
     #[must_use]
-    pub fn new(limits: Bounds) -> Self {
+    pub fn new(limits: PermitLimits) -> Self {
         Self {
             shares: Arc::new(Mutex::new(Shares::new(limits))),
         }
@@ -134,9 +134,9 @@ impl Gate {
     ///
     /// # Errors
     /// Returns the limit that was reached.
-    pub fn enter(&self, group: GroupId) -> Result<Place, Full> {
+    pub fn enter(&self, group: GroupId) -> Result<Permit, Full> {
         self.shares.lock().enter(group)?;
-        Ok(Place {
+        Ok(Permit {
             gate: self.clone(),
             group,
         })
@@ -149,7 +149,7 @@ impl Gate {
     #[inline]
     pub(crate) fn enter_within(
         &self,
-        limits: Bounds,
+        limits: PermitLimits,
         group: GroupId,
         wanted: usize,
     ) -> Result<Permits<'_>, Full> {
@@ -168,7 +168,7 @@ impl Gate {
     }
 }
 
-impl Drop for Place {
+impl Drop for Permit {
     fn drop(&mut self) {
         self.gate.shares.lock().leave(self.group);
     }
@@ -261,7 +261,7 @@ mod tests {
 
     #[test]
     fn a_group_has_its_bound_and_a_place_that_is_given_back_is_free() {
-        let mut shares = Shares::new(Bounds {
+        let mut shares = Shares::new(PermitLimits {
             in_all: 100,
             per_group: 10,
         });
@@ -273,7 +273,7 @@ mod tests {
 
     #[test]
     fn another_group_finds_a_place_however_many_take_all_they_can() {
-        let mut shares = Shares::new(Bounds {
+        let mut shares = Shares::new(PermitLimits {
             in_all: 1024,
             per_group: 1024,
         });
@@ -287,7 +287,7 @@ mod tests {
     fn a_batch_gets_as_many_places_as_single_calls_would() {
         for in_all in 1..12 {
             for per_group in 1..8 {
-                let limits = Bounds { in_all, per_group };
+                let limits = PermitLimits { in_all, per_group };
                 let (mut batched, mut single) = (Shares::new(limits), Shares::new(limits));
                 for (group, wanted) in [(1, 2), (2, 3), (1, 9), (3, 1), (2, 9), (1, 1)] {
                     let group = GroupId(group);
@@ -301,7 +301,7 @@ mod tests {
 
     #[test]
     fn places_are_given_back_once_however_they_are_split_and_joined() {
-        let gate = Gate::new(Bounds {
+        let gate = Gate::new(PermitLimits {
             in_all: 100,
             per_group: 3,
         });
@@ -321,7 +321,7 @@ mod tests {
 
     #[test]
     fn a_group_without_places_is_not_remembered() {
-        let gate = Gate::new(Bounds {
+        let gate = Gate::new(PermitLimits {
             in_all: 1,
             per_group: 1,
         });

@@ -10,7 +10,7 @@ use crate::topology::view::Route;
 
 /// A member's authority over a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Duty {
+pub enum Authority {
     /// Active: the member has full authority in its role. If it is the owner, its ownership is exclusive.
     Acts,
     /// Taking over: the member became the owner through a move that is not yet settled. The previous owner forwards
@@ -23,7 +23,7 @@ pub enum Duty {
     Isolated,
 }
 
-/// The lease fields that determine a [`Duty`].
+/// The lease fields that determine a [`Authority`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaseState {
     /// The expiry time, on the member's clock.
@@ -43,16 +43,16 @@ impl LeaseState {
     /// Returns the member's authority in `role` over the partition of `route`.
     #[must_use]
     #[inline]
-    pub fn duty(self, role: Role, route: &Route, now: Millis) -> Duty {
+    pub fn duty(self, role: Role, route: &Route, now: Millis) -> Authority {
         if !self.is_valid(now) {
-            Duty::Isolated
+            Authority::Isolated
         } else if role != Role::Owner || self.settled >= route.since {
-            Duty::Acts
+            Authority::Acts
         } else if route.since.0 > route.tenure.0 {
             // Acquired through a move, which completes only after its preparation is settled.
-            Duty::TakesOver
+            Authority::TakesOver
         } else {
-            Duty::Arrives
+            Authority::Arrives
         }
     }
 }
@@ -80,18 +80,18 @@ mod tests {
         };
         // The role, the tenure, the first epoch of ownership, the time, and the expected duty.
         let table = [
-            (Owner, 7, 7, 1_999, Duty::Acts),
-            (Owner, 6, 7, 1_999, Duty::Acts),
-            (Owner, 8, 8, 1_999, Duty::Arrives),
-            (Owner, 7, 8, 1_999, Duty::TakesOver),
-            (Owner, 7, 7, 2_000, Duty::Isolated),
-            (Owner, 7, 8, 2_000, Duty::Isolated),
+            (Owner, 7, 7, 1_999, Authority::Acts),
+            (Owner, 6, 7, 1_999, Authority::Acts),
+            (Owner, 8, 8, 1_999, Authority::Arrives),
+            (Owner, 7, 8, 1_999, Authority::TakesOver),
+            (Owner, 7, 7, 2_000, Authority::Isolated),
+            (Owner, 7, 8, 2_000, Authority::Isolated),
             // A standby or last resort needs only a lease.
-            (Standby, 8, 8, 1_999, Duty::Acts),
-            (Standby, 7, 8, 1_999, Duty::Acts),
-            (Standby, 7, 7, 2_000, Duty::Isolated),
-            (LastResort, 8, 8, 1_999, Duty::Acts),
-            (LastResort, 7, 7, 2_000, Duty::Isolated),
+            (Standby, 8, 8, 1_999, Authority::Acts),
+            (Standby, 7, 8, 1_999, Authority::Acts),
+            (Standby, 7, 7, 2_000, Authority::Isolated),
+            (LastResort, 8, 8, 1_999, Authority::Acts),
+            (LastResort, 7, 7, 2_000, Authority::Isolated),
         ];
         for (role, tenure, since, now, duty) in table {
             let route = Route {

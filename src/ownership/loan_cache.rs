@@ -28,7 +28,7 @@ const OVERHEAD_BYTES: usize = 256;
 
 /// The memory budget for loans, shared by all pipelines of a process through clones. The default is zero.
 #[derive(Clone, Debug, Default)]
-pub struct Room(Arc<Budget>);
+pub struct LoanBudget(Arc<Budget>);
 
 #[derive(Debug, Default)]
 struct Budget {
@@ -39,11 +39,11 @@ struct Budget {
 /// The memory reserved for one value. Released on drop.
 #[derive(Debug)]
 struct Reservation {
-    budget: Room,
+    budget: LoanBudget,
     bytes: u64,
 }
 
-impl Room {
+impl LoanBudget {
     /// Creates a budget of `max` bytes.
     #[must_use]
     pub fn new(max: u64) -> Self {
@@ -90,7 +90,7 @@ pub struct Key<'a> {
 
 /// The result of a near-cache lookup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Look<V> {
+pub enum LoanLookup<V> {
     /// A hit.
     Borrowed(V),
     /// A miss on a hot key. The frontend should request a loan.
@@ -101,7 +101,7 @@ pub enum Look<V> {
 
 /// A pending loan request.
 #[derive(Clone, Copy, Debug)]
-pub struct Question {
+pub struct LoanRequest {
     /// When the request was sent, which is the start of the loan.
     pub asked_at: Millis,
     /// The number of invalidations at that time.
@@ -110,7 +110,7 @@ pub struct Question {
 
 /// A granted loan.
 #[derive(Debug)]
-pub struct Lent<V> {
+pub struct GrantedLoan<V> {
     /// The value.
     pub value: V,
     /// The value's size.
@@ -130,17 +130,17 @@ struct CachedValue<V> {
 
 /// The near cache of values that a frontend holds on loan from one node. `V` is the response type.
 #[derive(Debug)]
-pub struct Borrowed<V> {
+pub struct LoanCache<V> {
     values: HashMap<KeyHash, CachedValue<V>, BuildHasherDefault<NumberHasher>>,
     calls: HotKeyDetector,
     invalidations: u64,
-    budget: Room,
+    budget: LoanBudget,
 }
 
-impl<V> Borrowed<V> {
+impl<V> LoanCache<V> {
     /// Creates an empty set. Request counts reset every `window_ms`, which should equal the loan term.
     #[must_use]
-    pub fn new(window_ms: u64, budget: Room) -> Self {
+    pub fn new(window_ms: u64, budget: LoanBudget) -> Self {
         Self {
             values: HashMap::default(),
             calls: HotKeyDetector::new(window_ms),
@@ -150,24 +150,24 @@ impl<V> Borrowed<V> {
     }
 
     /// Looks up a key, and counts a miss for hot key detection.
-    pub fn look(&mut self, requested: &Key<'_>, now: Millis) -> Look<&V> {
+    pub fn look(&mut self, requested: &Key<'_>, now: Millis) -> LoanLookup<&V> {
         if let Some(cached) = self.values.get(&requested.hash)
             && (cached.group, &*cached.key) == (requested.group, requested.key)
             && now < cached.until
         {
-            return Look::Borrowed(&cached.value);
+            return LoanLookup::Borrowed(&cached.value);
         }
         if self.calls.is_hot(requested.hash, now) {
-            Look::Hot
+            LoanLookup::Hot
         } else {
-            Look::Cold
+            LoanLookup::Cold
         }
     }
 
     /// Starts a loan request. Call this before sending it, because the term counts from `now`.
     #[must_use]
-    pub fn ask(&self, now: Millis) -> Question {
-        Question {
+    pub fn ask(&self, now: Millis) -> LoanRequest {
+        LoanRequest {
             asked_at: now,
             invalidations: self.invalidations,
         }
@@ -175,7 +175,7 @@ impl<V> Borrowed<V> {
 
     /// Stores a granted loan if it fits the budget. Discards it after any invalidation since the request, which may
     /// have been for this key.
-    pub fn keep(&mut self, request: Question, requested: &Key<'_>, lent: Lent<V>) {
+    pub fn keep(&mut self, request: LoanRequest, requested: &Key<'_>, lent: GrantedLoan<V>) {
         if request.invalidations != self.invalidations {
             return;
         }
@@ -257,7 +257,7 @@ impl HotKeyDetector {
 pub struct Recalls(u64);
 
 impl Recalls {
-    /// Records a recall. Returns the argument for [`Borrowed::give_back`]: the hash, or `None` after a gap.
+    /// Records a recall. Returns the argument for [`LoanCache::give_back`]: the hash, or `None` after a gap.
     pub fn come(&mut self, number: u64, hash: KeyHash) -> Option<KeyHash> {
         let is_next = number == self.0 + 1;
         self.0 = number;
@@ -280,8 +280,8 @@ mod tests {
         }
     }
 
-    fn lent(value: u64) -> Lent<u64> {
-        Lent {
+    fn lent(value: u64) -> GrantedLoan<u64> {
+        GrantedLoan {
             value,
             bytes: 8,
             term_ms: 500,
@@ -289,8 +289,8 @@ mod tests {
     }
 
     /// Has capacity for two values.
-    fn borrowed() -> Borrowed<u64> {
-        Borrowed::new(500, Room::new(2 * (OVERHEAD_BYTES as u64 + 16)))
+    fn borrowed() -> LoanCache<u64> {
+        LoanCache::new(500, LoanBudget::new(2 * (OVERHEAD_BYTES as u64 + 16)))
     }
 
     #[test]
@@ -298,12 +298,12 @@ mod tests {
         let (mut borrowed, tom) = (borrowed(), key(b"Tom"));
         let request = borrowed.ask(Millis(1_000));
         borrowed.keep(request, &tom, lent(7));
-        assert_eq!(borrowed.look(&tom, Millis(1_499)), Look::Borrowed(&7));
-        assert_eq!(borrowed.look(&tom, Millis(1_500)), Look::Cold);
+        assert_eq!(borrowed.look(&tom, Millis(1_499)), LoanLookup::Borrowed(&7));
+        assert_eq!(borrowed.look(&tom, Millis(1_500)), LoanLookup::Cold);
         let other = Key { key: b"Ada", ..tom };
         assert_eq!(
             borrowed.look(&other, Millis(1_001)),
-            Look::Cold,
+            LoanLookup::Cold,
             "another key may have the same hash"
         );
     }
@@ -315,12 +315,12 @@ mod tests {
         borrowed.keep(request, &tom, lent(7));
         borrowed.keep(request, &ada, lent(8));
         borrowed.give_back(Some(tom.hash));
-        assert_eq!(borrowed.look(&tom, Millis(1)), Look::Cold);
-        assert_eq!(borrowed.look(&ada, Millis(1)), Look::Borrowed(&8));
+        assert_eq!(borrowed.look(&tom, Millis(1)), LoanLookup::Cold);
+        assert_eq!(borrowed.look(&ada, Millis(1)), LoanLookup::Borrowed(&8));
         borrowed.keep(request, &tom, lent(7));
-        assert_eq!(borrowed.look(&tom, Millis(1)), Look::Cold);
+        assert_eq!(borrowed.look(&tom, Millis(1)), LoanLookup::Cold);
         borrowed.give_back(None);
-        assert_eq!(borrowed.look(&ada, Millis(1)), Look::Cold);
+        assert_eq!(borrowed.look(&ada, Millis(1)), LoanLookup::Cold);
         assert_eq!(borrowed.budget.bytes(), 0);
     }
 
@@ -337,7 +337,7 @@ mod tests {
         let mut keep = |at: u64, name: &[u8]| {
             let request = borrowed.ask(Millis(at));
             borrowed.keep(request, &key(name), lent(at));
-            borrowed.look(&key(name), Millis(at)) == Look::Borrowed(&at)
+            borrowed.look(&key(name), Millis(at)) == LoanLookup::Borrowed(&at)
         };
         assert!(keep(0, b"a") && keep(0, b"b"));
         assert!(!keep(499, b"c"));

@@ -19,7 +19,7 @@
 
 use std::collections::HashMap;
 
-use super::authority::{Duty, LeaseState};
+use super::authority::{Authority, LeaseState};
 use crate::hash::KeyHash;
 use crate::ids::Millis;
 
@@ -32,13 +32,13 @@ pub const LOANS_MAX: usize = 16_384;
 /// Returns the term to grant for a request of `requested_ms`, or 0 for no loan. `duty` is the member's duty as the
 /// key's owner.
 #[must_use]
-pub fn term_ms(requested_ms: u64, duty: Duty, lease: LeaseState, now: Millis) -> u64 {
+pub fn term_ms(requested_ms: u64, duty: Authority, lease: LeaseState, now: Millis) -> u64 {
     match duty {
-        Duty::Acts => requested_ms
+        Authority::Acts => requested_ms
             .min(LOAN_MAX_MS)
             .min(lease.until.since(now) / 2),
         // Another member may acknowledge deletes of the key.
-        Duty::TakesOver | Duty::Arrives | Duty::Isolated => 0,
+        Authority::TakesOver | Authority::Arrives | Authority::Isolated => 0,
     }
 }
 

@@ -23,6 +23,10 @@ pub mod settle;
 pub mod streams;
 pub(crate) mod timelines;
 
-pub use self::authority::{Duty, LeaseState};
+pub(crate) use self::authority::Authority;
+pub use self::authority::LeaseState;
 
 pub use crate::compat::paths::ownership::{answer, borrowed, duty, fences};
+
+// Released names.
+pub use self::authority::Authority as Duty;

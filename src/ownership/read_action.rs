@@ -2,14 +2,14 @@
 //!
 //! A member uses its own view and lease, never those of the caller.
 
-use super::authority::Duty;
+use super::authority::Authority;
 use crate::cache::Role;
 use crate::topology::model::group::OnIsolated;
 use crate::topology::view::Role as ViewRole;
 
 /// The action to take for a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum ReadAction {
     /// Reject it, because the member is isolated.
     Refusal,
     /// Serve it from the cache or load it, in this role.
@@ -48,14 +48,16 @@ pub fn may_answer(requested: Role, view_role: ViewRole) -> Option<Role> {
 /// Decides how to serve a read in the `role` returned by [`may_answer`].
 #[must_use]
 #[inline]
-pub fn answer(duty: Duty, role: Role, on_isolated: OnIsolated) -> Answer {
+pub fn answer(duty: Authority, role: Role, on_isolated: OnIsolated) -> ReadAction {
     match (duty, on_isolated) {
-        (Duty::Acts | Duty::TakesOver, _) => Answer::LookUp(role, Detail::Ordinary),
+        (Authority::Acts | Authority::TakesOver, _) => ReadAction::LookUp(role, Detail::Ordinary),
         // The previous owner may still acknowledge deletes that this member would miss.
-        (Duty::Arrives, _) => Answer::LookUp(Role::Standby, Detail::Standby),
-        (Duty::Isolated, OnIsolated::Refuse) => Answer::Refusal,
-        (Duty::Isolated, OnIsolated::Origin) => Answer::LookUp(Role::LastResort, Detail::Isolated),
-        (Duty::Isolated, OnIsolated::Serve) => Answer::CachedOrLastResort(role),
+        (Authority::Arrives, _) => ReadAction::LookUp(Role::Standby, Detail::Standby),
+        (Authority::Isolated, OnIsolated::Refuse) => ReadAction::Refusal,
+        (Authority::Isolated, OnIsolated::Origin) => {
+            ReadAction::LookUp(Role::LastResort, Detail::Isolated)
+        }
+        (Authority::Isolated, OnIsolated::Serve) => ReadAction::CachedOrLastResort(role),
     }
 }
 
@@ -83,28 +85,32 @@ mod tests {
     fn a_read_is_answered_as_far_as_duty_and_group_allow() {
         use OnIsolated::{Origin, Refuse, Serve};
         use Role::{LastResort, Owner, Standby};
-        let ordinary = |role| Answer::LookUp(role, Detail::Ordinary);
-        let arriving = Answer::LookUp(Standby, Detail::Standby);
-        let isolated = Answer::LookUp(LastResort, Detail::Isolated);
+        let ordinary = |role| ReadAction::LookUp(role, Detail::Ordinary);
+        let arriving = ReadAction::LookUp(Standby, Detail::Standby);
+        let isolated = ReadAction::LookUp(LastResort, Detail::Isolated);
         // The duty, the role, and the result for each `on_isolated` setting.
         let table = [
-            (Duty::Acts, Owner, [ordinary(Owner); 3]),
-            (Duty::Acts, Standby, [ordinary(Standby); 3]),
-            (Duty::Acts, LastResort, [ordinary(LastResort); 3]),
-            (Duty::TakesOver, Owner, [ordinary(Owner); 3]),
-            (Duty::Arrives, Owner, [arriving; 3]),
+            (Authority::Acts, Owner, [ordinary(Owner); 3]),
+            (Authority::Acts, Standby, [ordinary(Standby); 3]),
+            (Authority::Acts, LastResort, [ordinary(LastResort); 3]),
+            (Authority::TakesOver, Owner, [ordinary(Owner); 3]),
+            (Authority::Arrives, Owner, [arriving; 3]),
             (
-                Duty::Isolated,
+                Authority::Isolated,
                 Owner,
-                [Answer::CachedOrLastResort(Owner), isolated, Answer::Refusal],
+                [
+                    ReadAction::CachedOrLastResort(Owner),
+                    isolated,
+                    ReadAction::Refusal,
+                ],
             ),
             (
-                Duty::Isolated,
+                Authority::Isolated,
                 Standby,
                 [
-                    Answer::CachedOrLastResort(Standby),
+                    ReadAction::CachedOrLastResort(Standby),
                     isolated,
-                    Answer::Refusal,
+                    ReadAction::Refusal,
                 ],
             ),
         ];

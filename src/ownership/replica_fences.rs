@@ -39,14 +39,14 @@ pub struct Position {
 
 /// The requirement on the server that handles a load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Need {
+pub enum ServerRequirement {
     /// It must be the primary.
     Primary,
     /// It must have replayed the WAL to this position.
     Replayed(Position),
 }
 
-impl Need {
+impl ServerRequirement {
     /// Whether a replica qualifies, given the position that it reported *before* reading the row.
     ///
     /// The timeline must match: a replica that missed a promotion can have a higher LSN and still lack later writes.
@@ -63,7 +63,7 @@ impl Need {
 
 /// The key and stamps of a load.
 #[derive(Clone, Copy, Debug)]
-pub struct Loaded {
+pub struct LoadKey {
     /// The hash of the key.
     pub hash: KeyHash,
     /// The tenure of the key's partition.
@@ -141,7 +141,7 @@ impl Fences {
     }
 
     /// Returns the requirement for an owner's load that starts now.
-    pub fn need(&mut self, load: &Loaded) -> Need {
+    pub fn need(&mut self, load: &LoadKey) -> ServerRequirement {
         let partition_fence = self.acts(load.hash.partition(), load.tenure);
         let next = self.last_query + 1;
         let group_fence = self
@@ -160,11 +160,11 @@ impl Fences {
         // The results are sorted, so the first match has the lowest sufficient LSN.
         let result = self.results.iter().find(|(number, _)| *number >= fence);
         match result {
-            Some((_, lsn)) => Need::Replayed(Position {
+            Some((_, lsn)) => ServerRequirement::Replayed(Position {
                 timeline: self.timeline,
                 lsn: *lsn,
             }),
-            None => Need::Primary,
+            None => ServerRequirement::Primary,
         }
     }
 
@@ -226,8 +226,8 @@ impl Fences {
 mod tests {
     use super::*;
 
-    fn load(key: u64, tenure: u64, generation: u32) -> Loaded {
-        Loaded {
+    fn load(key: u64, tenure: u64, generation: u32) -> LoadKey {
+        LoadKey {
             hash: KeyHash(key),
             tenure: Tenure(tenure),
             group: GroupId(1),
@@ -253,11 +253,11 @@ mod tests {
         let (first, second) = (load(1, 1, 1), load(2, 1, 1));
         assert_eq!(
             fences.need(&first),
-            Need::Primary,
+            ServerRequirement::Primary,
             "the partition is newly acquired"
         );
         settle(&mut fences, at(1, 100));
-        assert_eq!(fences.need(&first), Need::Replayed(at(1, 100)));
+        assert_eq!(fences.need(&first), ServerRequirement::Replayed(at(1, 100)));
         assert!(!fences.has_question());
 
         let before = fences.ask();
@@ -265,10 +265,13 @@ mod tests {
         fences.answered(before, at(1, 200));
         assert_eq!(
             fences.need(&first),
-            Need::Primary,
+            ServerRequirement::Primary,
             "the query started before the delete"
         );
-        assert_eq!(fences.need(&second), Need::Replayed(at(1, 100)));
+        assert_eq!(
+            fences.need(&second),
+            ServerRequirement::Replayed(at(1, 100))
+        );
         settle(&mut fences, at(1, 300));
         let need = fences.need(&first);
         assert!(need.is_met(at(1, 300)) && !need.is_met(at(1, 299)));
@@ -281,10 +284,13 @@ mod tests {
         fences.need(&first);
         fences.acts(second.hash.partition(), Tenure(1));
         settle(&mut fences, at(1, 100));
-        assert_eq!(fences.need(&second), Need::Replayed(at(1, 100)));
+        assert_eq!(
+            fences.need(&second),
+            ServerRequirement::Replayed(at(1, 100))
+        );
         assert_eq!(
             fences.need(&later),
-            Need::Primary,
+            ServerRequirement::Primary,
             "acquired after the query"
         );
     }
@@ -295,9 +301,13 @@ mod tests {
         fences.need(&load(1, 1, 1));
         settle(&mut fences, at(1, 100));
         for loaded in [load(1, 2, 1), load(1, 2, 2)] {
-            assert_eq!(fences.need(&loaded), Need::Primary, "{loaded:?}");
+            assert_eq!(
+                fences.need(&loaded),
+                ServerRequirement::Primary,
+                "{loaded:?}"
+            );
             settle(&mut fences, at(1, 200));
-            assert_ne!(fences.need(&loaded), Need::Primary);
+            assert_ne!(fences.need(&loaded), ServerRequirement::Primary);
         }
     }
 
@@ -310,9 +320,12 @@ mod tests {
             fences.key(KeyHash(key));
         }
         assert_eq!(fences.keys(), 2);
-        assert_eq!(fences.need(&load(9, 1, 1)), Need::Primary);
+        assert_eq!(fences.need(&load(9, 1, 1)), ServerRequirement::Primary);
         settle(&mut fences, at(1, 200));
-        assert_eq!(fences.need(&load(9, 1, 1)), Need::Replayed(at(1, 200)));
+        assert_eq!(
+            fences.need(&load(9, 1, 1)),
+            ServerRequirement::Replayed(at(1, 200))
+        );
         // Repeated invalidations of a key use one fence.
         for lsn in 3..99 {
             fences.key(KeyHash(3));
@@ -350,7 +363,7 @@ mod tests {
         assert_eq!(fences.results.len(), MAX_RESULTS);
         assert_eq!(
             fences.need(&first),
-            Need::Replayed(at(1, 200 - MAX_RESULTS as u64))
+            ServerRequirement::Replayed(at(1, 200 - MAX_RESULTS as u64))
         );
     }
 }

@@ -11,11 +11,11 @@
 
 use std::time::Duration;
 
-use super::authority::{Duty, LeaseState};
-use crate::cache::{Heard, Role};
+use super::authority::{Authority, LeaseState};
+use crate::cache::{AckStatus, Role};
 use crate::ids::Millis;
 use crate::topology::model::group::CacheGroup;
-use crate::topology::view::{Role as ViewRole, Route, Standing};
+use crate::topology::view::{PartitionRole, Role as ViewRole, Route};
 
 #[cfg_attr(test, expect(deprecated, reason = "released path"))]
 pub use crate::compat::topology::{acts_by, is_done};
@@ -63,7 +63,7 @@ pub enum Unsettled {
 /// Returns the route used to check a delete. Its `since` is the epoch that must be settled to rule out a former owner
 /// or a former standby with copies of the group.
 #[must_use]
-pub(crate) fn effective_route(placement: &Standing, group: Option<&CacheGroup>) -> Route {
+pub(crate) fn effective_route(placement: &PartitionRole, group: Option<&CacheGroup>) -> Route {
     let copies_since = match group {
         // This group has no copies, and the copies of other groups do not matter.
         Some(group) if group.definition.copies == 1 => group.copies_since,
@@ -80,14 +80,14 @@ pub(crate) fn effective_route(placement: &Standing, group: Option<&CacheGroup>) 
 /// - `has_other_holders`: other members or near caches must apply the delete.
 /// - `is_latest`: the view used for the drop is still current.
 #[must_use]
-pub fn after_drop(duty: Duty, has_other_holders: bool, is_latest: bool) -> AfterDrop {
+pub fn after_drop(duty: Authority, has_other_holders: bool, is_latest: bool) -> AfterDrop {
     match duty {
         // With an outdated view, the value may have been dropped after the partition was sent to its new owner.
-        Duty::Acts if is_latest && !has_other_holders => AfterDrop::Acknowledge,
-        Duty::Acts => AfterDrop::WaitForReceipts(ARRIVAL_PATIENCE),
-        Duty::Arrives | Duty::TakesOver => AfterDrop::WaitToAct(ARRIVAL_PATIENCE),
+        Authority::Acts if is_latest && !has_other_holders => AfterDrop::Acknowledge,
+        Authority::Acts => AfterDrop::WaitForReceipts(ARRIVAL_PATIENCE),
+        Authority::Arrives | Authority::TakesOver => AfterDrop::WaitToAct(ARRIVAL_PATIENCE),
         // The member may have just started, or its cluster may have lost its leader.
-        Duty::Isolated => AfterDrop::WaitToAct(ISOLATED_PATIENCE),
+        Authority::Isolated => AfterDrop::WaitToAct(ISOLATED_PATIENCE),
     }
 }
 
@@ -97,22 +97,24 @@ pub fn after_drop(duty: Duty, has_other_holders: bool, is_latest: bool) -> After
 /// If a feed has ended, its move has completed, was cancelled or is about to be. Each case ends in a commit, so a retry
 /// can succeed.
 #[must_use]
-pub fn after_receipts(status: Heard, is_settled: bool, has_timed_out: bool) -> AfterWait {
+pub fn after_receipts(status: AckStatus, is_settled: bool, has_timed_out: bool) -> AfterWait {
     match status {
-        Heard::Applied if is_settled => AfterWait::Acknowledge,
-        Heard::Applied => AfterWait::Again,
-        Heard::Waits | Heard::Ended(_) if has_timed_out => AfterWait::GiveUp(Unsettled::Unheard),
-        Heard::Waits | Heard::Ended(_) => AfterWait::Again,
+        AckStatus::Applied if is_settled => AfterWait::Acknowledge,
+        AckStatus::Applied => AfterWait::Again,
+        AckStatus::Waits | AckStatus::Ended(_) if has_timed_out => {
+            AfterWait::GiveUp(Unsettled::Unheard)
+        }
+        AckStatus::Waits | AckStatus::Ended(_) => AfterWait::Again,
     }
 }
 
 /// Returns the next step after waiting to become active. `duty` is the duty at the end of the wait.
 #[must_use]
-pub fn after_arrival(duty: Duty) -> AfterWait {
+pub fn after_arrival(duty: Authority) -> AfterWait {
     match duty {
-        Duty::Acts => AfterWait::Again,
-        Duty::Arrives | Duty::TakesOver => AfterWait::GiveUp(Unsettled::Arriving),
-        Duty::Isolated => AfterWait::GiveUp(Unsettled::Isolated),
+        Authority::Acts => AfterWait::Again,
+        Authority::Arrives | Authority::TakesOver => AfterWait::GiveUp(Unsettled::Arriving),
+        Authority::Isolated => AfterWait::GiveUp(Unsettled::Isolated),
     }
 }
 
@@ -120,19 +122,19 @@ pub fn after_arrival(duty: Duty) -> AfterWait {
 /// applied the delete. `group` is `None` if the group has been removed.
 #[must_use]
 pub(crate) fn is_settled(
-    placement: &Standing,
+    placement: &PartitionRole,
     group: Option<&CacheGroup>,
     lease: LeaseState,
     now: Millis,
 ) -> bool {
     let duty = lease.duty(Role::Owner, &effective_route(placement, group), now);
-    placement.role == ViewRole::Owner && duty == Duty::Acts
+    placement.role == ViewRole::Owner && duty == Authority::Acts
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cache::End;
+    use crate::cache::FeedEndReason;
     use crate::ids::{Epoch, Generation, GroupId, Partition, Tenure};
     use crate::topology::fixtures::table_spec;
     use crate::topology::model::partitions::Copies;
@@ -152,8 +154,8 @@ mod tests {
     }
 
     /// An owner since epoch 5, of a partition with copies since epoch 8.
-    fn placement(role: ViewRole) -> Standing {
-        Standing {
+    fn placement(role: ViewRole) -> PartitionRole {
+        PartitionRole {
             route: Route {
                 partition: Partition(7),
                 owner: None,
@@ -189,14 +191,14 @@ mod tests {
         let isolated = AfterDrop::WaitToAct(ISOLATED_PATIENCE);
         // The duty, whether there are other holders, whether the view is current, and the next step.
         let table = [
-            (Duty::Acts, false, true, AfterDrop::Acknowledge),
-            (Duty::Acts, true, true, receipts),
-            (Duty::Acts, false, false, receipts),
-            (Duty::Acts, true, false, receipts),
-            (Duty::TakesOver, false, true, arrival),
-            (Duty::Arrives, false, true, arrival),
-            (Duty::Isolated, false, true, isolated),
-            (Duty::Isolated, true, false, isolated),
+            (Authority::Acts, false, true, AfterDrop::Acknowledge),
+            (Authority::Acts, true, true, receipts),
+            (Authority::Acts, false, false, receipts),
+            (Authority::Acts, true, false, receipts),
+            (Authority::TakesOver, false, true, arrival),
+            (Authority::Arrives, false, true, arrival),
+            (Authority::Isolated, false, true, isolated),
+            (Authority::Isolated, true, false, isolated),
         ];
         for (duty, has_other_holders, is_latest, expected) in table {
             let actual = after_drop(duty, has_other_holders, is_latest);
@@ -207,15 +209,15 @@ mod tests {
     #[test]
     fn a_wait_ends_with_an_acknowledgement_only_if_all_have_heard_and_the_conditions_still_hold() {
         let unacknowledged = AfterWait::GiveUp(Unsettled::Unheard);
-        let ended = Heard::Ended(End::Broken);
+        let ended = AckStatus::Ended(FeedEndReason::Broken);
         // The receipt status, whether the conditions hold, whether the wait timed out, and the next step.
         let table = [
-            (Heard::Applied, true, false, AfterWait::Acknowledge),
-            (Heard::Applied, true, true, AfterWait::Acknowledge),
-            (Heard::Applied, false, false, AfterWait::Again),
+            (AckStatus::Applied, true, false, AfterWait::Acknowledge),
+            (AckStatus::Applied, true, true, AfterWait::Acknowledge),
+            (AckStatus::Applied, false, false, AfterWait::Again),
             (ended, true, false, AfterWait::Again),
             (ended, true, true, unacknowledged),
-            (Heard::Waits, true, true, unacknowledged),
+            (AckStatus::Waits, true, true, unacknowledged),
         ];
         for (status, is_settled, has_timed_out, expected) in table {
             let actual = after_receipts(status, is_settled, has_timed_out);
@@ -226,10 +228,10 @@ mod tests {
     #[test]
     fn a_wait_to_act_that_does_not_end_in_time_names_its_reason() {
         let table = [
-            (Duty::Acts, AfterWait::Again),
-            (Duty::TakesOver, AfterWait::GiveUp(Unsettled::Arriving)),
-            (Duty::Arrives, AfterWait::GiveUp(Unsettled::Arriving)),
-            (Duty::Isolated, AfterWait::GiveUp(Unsettled::Isolated)),
+            (Authority::Acts, AfterWait::Again),
+            (Authority::TakesOver, AfterWait::GiveUp(Unsettled::Arriving)),
+            (Authority::Arrives, AfterWait::GiveUp(Unsettled::Arriving)),
+            (Authority::Isolated, AfterWait::GiveUp(Unsettled::Isolated)),
         ];
         for (duty, expected) in table {
             assert_eq!(after_arrival(duty), expected, "{duty:?}");

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::cache::{Entry, Phase};
 use crate::ids::{Epoch, Generation, GroupId, Millis, NodeId, Partition, Tenure};
-use crate::topology::moves::copies::Unheard;
+use crate::topology::moves::copies::UnresponsiveStandby;
 use crate::topology::view::{Role, View};
 
 /// The stamps of copies, by partition.
@@ -115,9 +115,9 @@ pub fn may_begin_anew(broken: Tenure, stamps: &CopyStamps) -> bool {
 
 /// Builds the report that `standby` may have missed invalidations, up to the latest of `broken` and `stamps`.
 #[must_use]
-pub fn unheard(standby: NodeId, broken: Tenure, stamps: &CopyStamps) -> Unheard {
+pub fn unheard(standby: NodeId, broken: Tenure, stamps: &CopyStamps) -> UnresponsiveStandby {
     let latest = stamps.values().copied().max().unwrap_or_default();
-    Unheard {
+    UnresponsiveStandby {
         standby,
         since: Epoch(broken.max(latest).0),
     }

@@ -6,16 +6,19 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-pub use self::status::Standing;
+pub(crate) use self::status::DriverStatus;
 use super::envelope::{Envelope, Lane, Sender};
 use super::filter::MessageRefusal;
 use crate::ids::NodeId;
-use crate::membership::seed_status::Leads;
+use crate::membership::seed_status::KnownLeader;
 use crate::topology::Refusal;
 use crate::topology::commands::Change;
 use crate::topology::leader;
 use crate::topology::model::quorum::QuorumChange;
 use crate::topology::state::State;
+
+// Released names.
+pub use self::status::DriverStatus as Standing;
 
 /// Identifies a request to the driver. Chosen by the caller, and unique within a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -73,7 +76,7 @@ pub struct Role {
     pub is_leader: bool,
 }
 
-impl From<Role> for Leads {
+impl From<Role> for KnownLeader {
     fn from(role: Role) -> Self {
         match role.leader {
             _ if role.is_leader => Self::Itself,

@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use super::directory::Directory;
 use super::log::{Ident, Log, OpenError};
 use super::rocks::{RocksDisk, RocksError};
-use crate::membership::directory_gc::Lying;
+use crate::membership::directory_gc::ScannedDirectory;
 
 /// The file that holds the Unix time, in seconds, since which the directory has belonged to no member.
 const MARK_FILE: &str = "UNUSED-SINCE";
@@ -21,11 +21,11 @@ const DELETING_PREFIX: &str = ".collected~";
 
 /// Lists, marks and deletes the node directories of one data directory.
 #[derive(Clone, Debug)]
-pub struct Graveyard {
+pub struct NodeDirectories {
     nodes: PathBuf,
 }
 
-impl Graveyard {
+impl NodeDirectories {
     /// Creates a collector for the data directory `root`.
     #[must_use]
     pub fn of(root: &Path) -> Self {
@@ -38,7 +38,7 @@ impl Graveyard {
     ///
     /// # Errors
     /// A file system operation failed.
-    pub fn look(&self) -> io::Result<Vec<Lying>> {
+    pub fn look(&self) -> io::Result<Vec<ScannedDirectory>> {
         let mut directories = Vec::new();
         for entry in fs::read_dir(&self.nodes)? {
             let entry = entry?;
@@ -54,7 +54,7 @@ impl Graveyard {
                 .map_or(&*directory, |(name, _)| name);
             if Directory::new(&self.nodes, name).is_ok() && entry.path().is_dir() {
                 let marked = self.marked(&directory);
-                directories.push(Lying { directory, marked });
+                directories.push(ScannedDirectory { directory, marked });
             }
         }
         Ok(directories)
@@ -146,7 +146,7 @@ mod tests {
         RocksDisk::open_now(&directory.log()).unwrap()
     }
 
-    fn names(collector: &Graveyard) -> Vec<(String, bool)> {
+    fn names(collector: &NodeDirectories) -> Vec<(String, bool)> {
         let directories = collector.look().unwrap().into_iter();
         let mut names: Vec<_> = directories
             .map(|entry| (entry.directory, entry.marked.is_some()))
@@ -166,7 +166,7 @@ mod tests {
         fs::create_dir_all(&bad).unwrap();
         fs::write(bad.join("CURRENT"), "nonsense").unwrap();
         let busy = disk(root.path(), "busy");
-        let collector = Graveyard::of(root.path());
+        let collector = NodeDirectories::of(root.path());
         let is_removed = |ident: &Ident| ident.node == NodeId(3);
         for (name, is_deleted) in [
             ("gone", true),
@@ -190,7 +190,7 @@ mod tests {
         for name in ["a", "a~1", ".recovery~a", ".collected~b", "file"] {
             fs::create_dir_all(nodes.join(name)).unwrap();
         }
-        let collector = Graveyard::of(root.path());
+        let collector = NodeDirectories::of(root.path());
         collector.mark("a~1").unwrap();
         let expected = [("a", false), ("a~1", true), ("file", false)];
         let expected = expected.map(|(name, marked)| (name.to_owned(), marked));

@@ -16,7 +16,7 @@ use rocksdb::{
 };
 use tokio::time::Instant;
 
-use crate::membership::open_log::Found;
+use crate::membership::open_log::OpenOutcome;
 use crate::metrics::{Histogram, Registry};
 use crate::raft::disk::{Batch, Column, Disk, DiskError, Row, Write};
 use crate::shutdown::Shutdown;
@@ -98,7 +98,7 @@ pub enum RocksError {
     },
 }
 
-impl<L> From<RocksError> for Found<L> {
+impl<L> From<RocksError> for OpenOutcome<L> {
     fn from(error: RocksError) -> Self {
         match error {
             RocksError::Corrupt { .. } => Self::Corrupt(error.to_string()),

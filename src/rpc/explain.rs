@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::connect::Target;
-use super::control::{Unanswered, call_node};
+use super::control::{RequestFailure, call_node};
 use super::proto::cache_client::CacheClient;
 use super::proto::{DemandReply, DemandRequest, ExplainReply, ExplainRequest};
 
@@ -16,7 +16,7 @@ pub async fn explain(
     target: &Target,
     request: ExplainRequest,
     timeout: Duration,
-) -> Result<ExplainReply, Unanswered> {
+) -> Result<ExplainReply, RequestFailure> {
     call_node(target, timeout, async move |channel| {
         CacheClient::new(channel).explain(request).await
     })
@@ -32,7 +32,7 @@ pub async fn demand(
     target: &Target,
     request: DemandRequest,
     timeout: Duration,
-) -> Result<DemandReply, Unanswered> {
+) -> Result<DemandReply, RequestFailure> {
     call_node(target, timeout, async move |channel| {
         CacheClient::new(channel).demand(request).await
     })

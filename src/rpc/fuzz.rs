@@ -14,9 +14,9 @@ use super::pipeline::body::Decoder;
 use super::pipeline::etag::{self, Validator};
 use super::pipeline::parts::Reassembler;
 use super::proto::{Answer, Call, HandOverBatch, PipelineReply, PipelineRequest, Trace};
-use super::transfer::{self, Came};
+use super::transfer::{self, ReceivedItem};
 use super::wire;
-use crate::cache::{Entry, EntryParts, History, Item, Kind, Usage, Verb, Void};
+use crate::cache::{Entry, EntryParts, History, Invalidation, InvalidationKind, Item, Kind, Usage};
 use crate::hash::{KeyHash, MAX_KEY_BYTES, PARTITIONS};
 use crate::ids::{Epoch, Generation, GroupId, Millis, Partition, Tenure};
 use crate::membership::bootstrap::Report;
@@ -168,11 +168,11 @@ fn batch_seeds() -> Vec<Vec<u8>> {
         history: History(5),
         is_spare: true,
     };
-    let invalidation = Void {
+    let invalidation = Invalidation {
         group: GroupId(3),
         hash: KeyHash::of(GroupId(3), b"Sam"),
         key: b"Sam"[..].into(),
-        verb: Verb::Expire,
+        verb: InvalidationKind::Expire,
         is_echo: true,
     };
     let items = [
@@ -338,7 +338,7 @@ fn batch(input: &[u8]) {
         .flatten()
     {
         match item {
-            Came::Entry(received) => {
+            ReceivedItem::Entry(received) => {
                 let now = Millis(1_000);
                 let entry = Entry::new(&received.parts(now, Tenure(1)));
                 let _ = (
@@ -347,8 +347,8 @@ fn batch(input: &[u8]) {
                     entry.serves_on_error(now),
                 );
             }
-            Came::Void(invalidation) => assert!(invalidation.key.len() <= MAX_KEY_BYTES),
-            Came::Keep(partitions, _) => {
+            ReceivedItem::Void(invalidation) => assert!(invalidation.key.len() <= MAX_KEY_BYTES),
+            ReceivedItem::Keep(partitions, _) => {
                 assert!(
                     partitions
                         .iter()

@@ -4,12 +4,15 @@ mod received;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-pub use self::received::{Came, CameEntry};
+pub(crate) use self::received::{ReceivedEntry, ReceivedItem};
 use super::proto::hand_over_item::Kind as WireKind;
 use super::proto::{HandOverBatch, HandOverFound, HandOverItem};
-use crate::cache::{Entry, Item, Kind, Verb, Void};
+use crate::cache::{Entry, Invalidation, InvalidationKind, Item, Kind};
 use crate::hash::{KeyHash, MAX_KEY_BYTES, PARTITIONS};
 use crate::ids::{GroupId, Millis, Partition, Tenure};
+
+// Released names.
+pub use self::received::{ReceivedEntry as CameEntry, ReceivedItem as Came};
 
 /// Approximate size of a record, excluding its key and value.
 const RECORD_BYTES: usize = 48;
@@ -42,8 +45,8 @@ pub fn batch(items: &[Item], mark: u64, is_warm: bool, now: Millis) -> HandOverB
         Item::Void(invalidation) => {
             bytes.extend_from_slice(&invalidation.key);
             let kind = match invalidation.verb {
-                Verb::Delete => WireKind::Deleted,
-                Verb::Expire => WireKind::Expired,
+                InvalidationKind::Delete => WireKind::Deleted,
+                InvalidationKind::Expire => WireKind::Expired,
             };
             HandOverItem {
                 kind: kind.into(),
@@ -89,17 +92,20 @@ pub fn found(id: u64, entry: Option<&Entry>, now: Millis) -> HandOverFound {
 
 /// Decodes the entry in a lookup response; `None` if it is absent or malformed.
 #[must_use]
-pub fn came(found: HandOverFound) -> Option<CameEntry> {
+pub fn came(found: HandOverFound) -> Option<ReceivedEntry> {
     let item = found.item?;
     let mut decoded = items(vec![item], found.bytes)?;
     match decoded.next()? {
-        Came::Entry(entry) => Some(entry),
-        Came::Void(_) | Came::Keep(..) => None,
+        ReceivedItem::Entry(entry) => Some(entry),
+        ReceivedItem::Void(_) | ReceivedItem::Keep(..) => None,
     }
 }
 
 /// Decodes the items of a batch; `None` if the lengths are inconsistent or a key is too long.
-pub fn items(records: Vec<HandOverItem>, bytes: Bytes) -> Option<impl Iterator<Item = Came>> {
+pub fn items(
+    records: Vec<HandOverItem>,
+    bytes: Bytes,
+) -> Option<impl Iterator<Item = ReceivedItem>> {
     let len = |item: &HandOverItem| item.key_bytes as usize + item.value_bytes as usize;
     let is_key = |item: &HandOverItem| {
         item.key_bytes as usize <= MAX_KEY_BYTES || item.kind() == WireKind::Kept
@@ -113,7 +119,7 @@ pub fn items(records: Vec<HandOverItem>, bytes: Bytes) -> Option<impl Iterator<I
         let value = bytes.split_to(record.value_bytes as usize);
         let invalidation = |verb| {
             let group = GroupId(record.group);
-            Came::Void(Void {
+            ReceivedItem::Void(Invalidation {
                 group,
                 hash: KeyHash::of(group, &key),
                 key: key[..].into(),
@@ -122,23 +128,25 @@ pub fn items(records: Vec<HandOverItem>, bytes: Bytes) -> Option<impl Iterator<I
             })
         };
         match record.kind() {
-            WireKind::Deleted => invalidation(Verb::Delete),
-            WireKind::Expired => invalidation(Verb::Expire),
+            WireKind::Deleted => invalidation(InvalidationKind::Delete),
+            WireKind::Expired => invalidation(InvalidationKind::Expire),
             WireKind::Kept => decode_announcement(&key),
-            WireKind::Value | WireKind::Absent => Came::Entry(CameEntry { record, key, value }),
+            WireKind::Value | WireKind::Absent => {
+                ReceivedItem::Entry(ReceivedEntry { record, key, value })
+            }
         }
     }))
 }
 
 /// Decodes a replication announcement, ignoring invalid partition numbers.
-fn decode_announcement(mut bytes: &[u8]) -> Came {
+fn decode_announcement(mut bytes: &[u8]) -> ReceivedItem {
     let stamp = bytes.try_get_u64_le().unwrap_or_default();
     let mut partitions = Vec::with_capacity(bytes.len() / size_of::<u16>());
     while let Ok(partition) = bytes.try_get_u16_le() {
         partitions.push(Partition(partition));
     }
     partitions.retain(|partition| usize::from(partition.0) < PARTITIONS);
-    Came::Keep(partitions, Tenure(stamp))
+    ReceivedItem::Keep(partitions, Tenure(stamp))
 }
 
 fn record(entry: &Entry, now: Millis) -> HandOverItem {
@@ -190,11 +198,11 @@ mod tests {
             stale_ms: 50,
             stale_if_error_ms: 200,
         });
-        let invalidation = Void {
+        let invalidation = Invalidation {
             group,
             key: b"Ann"[..].into(),
             hash: KeyHash::of(group, b"Ann"),
-            verb: Verb::Expire,
+            verb: InvalidationKind::Expire,
             is_echo: true,
         };
         let usage = Usage {
@@ -210,14 +218,16 @@ mod tests {
         let message = batch(&sent, 7, true, Millis(1_040));
         assert_eq!((message.mark, message.is_warm), (7, true));
         let mut received = items(message.items.clone(), message.bytes.clone()).unwrap();
-        assert!(matches!(received.next(), Some(Came::Void(decoded)) if decoded == invalidation));
-        let Some(Came::Entry(decoded)) = received.next() else {
+        assert!(
+            matches!(received.next(), Some(ReceivedItem::Void(decoded)) if decoded == invalidation)
+        );
+        let Some(ReceivedItem::Entry(decoded)) = received.next() else {
             panic!("the second is an entry");
         };
         assert_eq!(decoded.usage(), usage);
         let last = received.next();
         assert!(
-            matches!(last, Some(Came::Keep(decoded, Tenure(stamp))) if *decoded == *partitions && stamp == 1 << 40)
+            matches!(last, Some(ReceivedItem::Keep(decoded, Tenure(stamp))) if *decoded == *partitions && stamp == 1 << 40)
         );
         // Times are relative to the receiver's clock.
         let expected = EntryParts {

@@ -8,11 +8,14 @@ mod items;
 use bytes::{Bytes, BytesMut};
 use tokio::time::Instant;
 
-pub use self::items::{AnswerItem, Came};
-use super::pipeline::outbox::{Ahead, Frame};
+pub(crate) use self::items::{ReceivedCall, ResponseItem};
+use super::pipeline::outbox::{ControlFields, Frame};
 use super::proto::{Answer, Call, PipelineReply, PipelineRequest, Trace};
 use crate::hash::KeyHash;
 use crate::ids::{GroupId, SpanContext};
+
+// Released names.
+pub use self::items::{ReceivedCall as Came, ResponseItem as AnswerItem};
 
 /// Approximate size of a record, excluding its key, value and text.
 pub(super) const RECORD_BYTES: usize = 32;
@@ -78,7 +81,7 @@ impl Frame for PipelineRequest {
         RECORD_BYTES + item.key.len()
     }
 
-    fn assemble(control: Ahead, items: Vec<CallItem>) -> Self {
+    fn assemble(control: ControlFields, items: Vec<CallItem>) -> Self {
         let mut keys = BytesMut::with_capacity(items.iter().map(|item| item.key.len()).sum());
         let mut traces = Vec::new();
         let calls = items
@@ -108,13 +111,13 @@ impl Frame for PipelineRequest {
 }
 
 impl Frame for PipelineReply {
-    type Item = AnswerItem;
+    type Item = ResponseItem;
 
-    fn weight(item: &AnswerItem) -> usize {
+    fn weight(item: &ResponseItem) -> usize {
         RECORD_BYTES + item.answer.message.len() + item.bytes().len()
     }
 
-    fn cut(item: &mut AnswerItem, bytes: usize) -> Option<AnswerItem> {
+    fn cut(item: &mut ResponseItem, bytes: usize) -> Option<ResponseItem> {
         let remaining = item.bytes().len();
         if remaining <= bytes {
             return None;
@@ -126,7 +129,7 @@ impl Frame for PipelineReply {
             value_bytes: rest,
             ..Answer::default()
         };
-        let mut first = AnswerItem {
+        let mut first = ResponseItem {
             answer: std::mem::replace(&mut item.answer, tail),
             value: item.value.clone(),
         };
@@ -135,7 +138,7 @@ impl Frame for PipelineReply {
         Some(first)
     }
 
-    fn assemble(control: Ahead, mut items: Vec<AnswerItem>) -> Self {
+    fn assemble(control: ControlFields, mut items: Vec<ResponseItem>) -> Self {
         let values = match &items[..] {
             [only] if only.bytes().len() > MAX_COPIED_BYTES => Bytes::from_owner(only.clone()),
             _ => {
@@ -170,7 +173,7 @@ pub(super) fn len_u32(len: usize) -> u32 {
 ///
 /// # Errors
 /// [`Malformed`]: the whole message is rejected.
-pub fn calls(message: PipelineRequest) -> Result<impl Iterator<Item = Came>, Malformed> {
+pub fn calls(message: PipelineRequest) -> Result<impl Iterator<Item = ReceivedCall>, Malformed> {
     check_keys(&message)?;
     let mut keys = message.keys;
     let mut traces = message.traces.into_iter().peekable();
@@ -253,9 +256,9 @@ mod tests {
     #[test]
     fn calls_come_out_as_they_went_in() {
         let message = PipelineRequest::assemble(
-            Ahead {
+            ControlFields {
                 ping: 9,
-                ..Ahead::default()
+                ..ControlFields::default()
             },
             vec![item(1, b"Tom"), item(2, b""), item(3, b"x")],
         );
@@ -293,7 +296,7 @@ mod tests {
             age_ms: 7,
             ..Answer::default()
         };
-        let mut item = AnswerItem {
+        let mut item = ResponseItem {
             answer,
             value: Some(Entry::new(&parts)),
         };
@@ -302,7 +305,7 @@ mod tests {
             sent.push(part);
         }
         sent.push(item);
-        let parts = replies(PipelineReply::assemble(Ahead::default(), sent)).unwrap();
+        let parts = replies(PipelineReply::assemble(ControlFields::default(), sent)).unwrap();
         let parts: Vec<_> = parts
             .map(|Reply { answer, value }| (answer.id, answer.age_ms, answer.rest_bytes, value))
             .collect();
@@ -316,7 +319,8 @@ mod tests {
 
     #[test]
     fn a_message_that_does_not_add_up_is_refused() {
-        let mut message = PipelineRequest::assemble(Ahead::default(), vec![item(1, b"Tom")]);
+        let mut message =
+            PipelineRequest::assemble(ControlFields::default(), vec![item(1, b"Tom")]);
         message.calls[0].key_bytes = u32::MAX;
         assert!(calls(message).is_err());
     }

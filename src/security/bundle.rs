@@ -194,7 +194,7 @@ fn encode_bundles(by_role: Vec<Vec<Authority>>) -> Bundles {
 
 /// PEM files issued from a bundle for a third-party client.
 #[derive(Clone)]
-pub struct ForeignFiles {
+pub struct ClientPemFiles {
     /// The certificate, in PEM form.
     pub certificate: String,
     /// The private key.
@@ -203,9 +203,9 @@ pub struct ForeignFiles {
     pub authorities: String,
 }
 
-impl std::fmt::Debug for ForeignFiles {
+impl std::fmt::Debug for ClientPemFiles {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("ForeignFiles")
+        f.debug_struct("ClientPemFiles")
             .field("certificate", &self.certificate)
             .field("authorities", &self.authorities)
             .finish_non_exhaustive()
@@ -222,12 +222,12 @@ pub fn issue(
     name: &str,
     now: SystemTime,
     lifetime: Duration,
-) -> Result<ForeignFiles, SecurityError> {
+) -> Result<ClientPemFiles, SecurityError> {
     let bundle = Bundle::read(bundle)?;
     let (authority, not_after) = bundle.signer(now)?;
     let identity = Identity::new(&authority.scope.cluster, authority.scope.role, name);
     let issued = authority.issue(&identity, now, not_after.min(now + lifetime))?;
-    Ok(ForeignFiles {
+    Ok(ClientPemFiles {
         certificate: certificate(&issued.certificate),
         key: section("PRIVATE KEY", issued.key.secret_der()),
         authorities: bundle.trusted().map(certificate).collect(),

@@ -20,21 +20,21 @@ use super::{HANDSHAKE_TIMEOUT, SecurityError, Stream};
 
 /// A frontend client's credentials. The default trusts the system's CAs and has no token.
 #[derive(Clone, Default)]
-pub struct Visitor {
+pub struct ClientCredentials {
     ca: Option<PathBuf>,
     config: Arc<OnceLock<Arc<ClientConfig>>>,
     authorization: Option<HeaderValue>,
 }
 
-impl fmt::Debug for Visitor {
+impl fmt::Debug for ClientCredentials {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Visitor")
+        f.debug_struct("ClientCredentials")
             .field("ca", &self.ca)
             .finish_non_exhaustive()
     }
 }
 
-impl Visitor {
+impl ClientCredentials {
     /// Creates credentials with an optional CA file and bearer token.
     ///
     /// # Errors

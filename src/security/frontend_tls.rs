@@ -32,7 +32,7 @@ const HTTP_1: &[u8] = b"http/1.1";
 
 /// A TLS acceptor for clients, with a reloadable certificate. Clones share the certificate.
 #[derive(Clone)]
-pub struct Front {
+pub struct FrontendTls {
     certificate: PathBuf,
     key: PathBuf,
     current: Arc<watch::Sender<LoadedCertificate>>,
@@ -48,9 +48,11 @@ struct LoadedCertificate {
     reload_error: Option<String>,
 }
 
-impl std::fmt::Debug for Front {
+impl std::fmt::Debug for FrontendTls {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_tuple("Front").field(&self.certificate).finish()
+        f.debug_tuple("FrontendTls")
+            .field(&self.certificate)
+            .finish()
     }
 }
 
@@ -84,7 +86,7 @@ impl LoadedCertificate {
     }
 }
 
-impl Front {
+impl FrontendTls {
     /// Loads a certificate chain and its private key.
     ///
     /// # Errors

@@ -94,15 +94,15 @@ impl fmt::Display for Identity {
 /// A string is not a valid identity URI.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("not of the form gcache://CLUSTER/ROLE/NAME")]
-pub struct NotAnIdentity;
+pub struct ParseIdentityError;
 
 impl FromStr for Identity {
-    type Err = NotAnIdentity;
+    type Err = ParseIdentityError;
 
-    fn from_str(uri: &str) -> Result<Self, NotAnIdentity> {
-        let rest = uri.strip_prefix(SCHEME).ok_or(NotAnIdentity)?;
-        let (scope, name) = rest.rsplit_once('/').ok_or(NotAnIdentity)?;
-        let Scope { cluster, role } = Scope::read(scope).ok_or(NotAnIdentity)?;
+    fn from_str(uri: &str) -> Result<Self, ParseIdentityError> {
+        let rest = uri.strip_prefix(SCHEME).ok_or(ParseIdentityError)?;
+        let (scope, name) = rest.rsplit_once('/').ok_or(ParseIdentityError)?;
+        let Scope { cluster, role } = Scope::read(scope).ok_or(ParseIdentityError)?;
         let is_valid = name == ANY || is_name(name);
         is_valid
             .then(|| Self {
@@ -110,7 +110,7 @@ impl FromStr for Identity {
                 role,
                 name: name.to_owned(),
             })
-            .ok_or(NotAnIdentity)
+            .ok_or(ParseIdentityError)
     }
 }
 
@@ -176,7 +176,7 @@ mod tests {
             "gcache://east/node/a/b",
             "gcache://east/node/A B",
         ] {
-            assert_eq!(text.parse::<Identity>(), Err(NotAnIdentity), "{text}");
+            assert_eq!(text.parse::<Identity>(), Err(ParseIdentityError), "{text}");
         }
         let sanitized = Identity::new("east", Role::Frontend, "-Ann's_Mac-");
         assert_eq!(sanitized.to_string().parse(), Ok(sanitized.clone()));

@@ -41,11 +41,11 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-pub use self::bundle::{Bundles, ForeignFiles, Step, issue, new_bundles, rotate};
-pub use self::client_credentials::Visitor;
+pub use self::bundle::{Bundles, Step, issue, new_bundles, rotate};
+pub(crate) use self::client_credentials::ClientCredentials;
 use self::credentials::Credentials;
 pub(crate) use self::database::{DatabaseVerifier, public_key};
-pub use self::frontend_tls::Front;
+pub(crate) use self::frontend_tls::FrontendTls;
 pub use self::identity::{Identity, Role};
 use self::metrics::Metrics;
 pub(crate) use self::roots::TrustedCa;
@@ -56,6 +56,11 @@ pub(crate) use self::token_file::read_token_file;
 pub use self::trust::Refusal;
 use crate::clock::calendar;
 use crate::config::{TlsConfig, TlsMode};
+
+// Released names.
+pub use self::bundle::ClientPemFiles as ForeignFiles;
+pub use self::client_credentials::ClientCredentials as Visitor;
+pub use self::frontend_tls::FrontendTls as Front;
 
 /// Timeout for a TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -208,9 +208,9 @@ fn command(state: &State, allocations: &[Allocation]) -> Option<Command> {
 mod tests {
     use super::*;
     use crate::ids::{ClusterId, Incarnation};
-    use crate::topology::commands::{Agreed, SetStatus};
+    use crate::topology::commands::{SetStatus, SharedSettings};
     use crate::topology::fixtures::named;
-    use crate::topology::state::Founding;
+    use crate::topology::state::BootstrapParams;
 
     /// A cluster whose members use their full shares.
     struct Cluster {
@@ -222,10 +222,10 @@ mod tests {
     impl Cluster {
         fn new(members: u64, budget: u32, requested: u32) -> Self {
             let mut cluster = Self {
-                state: State::found(Founding {
+                state: State::found(BootstrapParams {
                     cluster: ClusterId(1),
                     supersedes: Vec::new(),
-                    settings: Agreed::ours(),
+                    settings: SharedSettings::ours(),
                     first: named("n1"),
                 }),
                 reports: BTreeMap::new(),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::ids::{ClusterId, Incarnation, NodeId};
 use crate::topology::commands::{
-    Agreed, COMMAND_VERSION, Change, Command, Joiner, SetDefinitions, SetStatus,
+    COMMAND_VERSION, Change, Command, Joiner, SetDefinitions, SetStatus, SharedSettings,
 };
 use crate::topology::model::follow::Follow;
 use crate::topology::model::group::{
@@ -13,7 +13,7 @@ use crate::topology::model::group::{
 };
 use crate::topology::model::keys::KeyType;
 use crate::topology::model::member::{MemberStatus, Zone};
-use crate::topology::state::{Founding, State};
+use crate::topology::state::{BootstrapParams, State};
 
 /// Join metadata for node `n`, in one of three zones.
 pub(crate) fn joiner(n: u64) -> Joiner {
@@ -27,7 +27,7 @@ pub(crate) fn joiner(n: u64) -> Joiner {
         weight: 1024,
         incarnation: Incarnation(1),
         version: 2,
-        settings: Agreed::ours(),
+        settings: SharedSettings::ours(),
         nonce: 0x1000 + n,
         leaves_on_term: false,
         cluster_name: None,
@@ -47,7 +47,7 @@ pub(crate) fn named(name: &str) -> Joiner {
         weight: 1,
         incarnation: Incarnation(1),
         version: COMMAND_VERSION,
-        settings: Agreed::ours(),
+        settings: SharedSettings::ours(),
         nonce: 0,
         leaves_on_term: false,
         cluster_name: None,
@@ -55,11 +55,11 @@ pub(crate) fn named(name: &str) -> Joiner {
     }
 }
 
-pub(super) fn founding() -> Founding {
-    Founding {
+pub(super) fn founding() -> BootstrapParams {
+    BootstrapParams {
         cluster: ClusterId(0x0123_4567_89ab_cdef_0011_2233_4455_6677),
         supersedes: vec![ClusterId(7), ClusterId(8)],
-        settings: Agreed::ours(),
+        settings: SharedSettings::ours(),
         first: joiner(1),
     }
 }

@@ -120,11 +120,11 @@ fn number(number: usize) -> String {
 mod tests {
     use super::*;
     use crate::ids::{ClusterId, Incarnation};
-    use crate::topology::commands::{Agreed, Command, Joiner, SetStatus};
+    use crate::topology::commands::{Command, Joiner, SetStatus, SharedSettings};
     use crate::topology::fixtures::named;
     use crate::topology::model::member::Zone;
     use crate::topology::model::quorum::Quorum;
-    use crate::topology::state::Founding;
+    use crate::topology::state::BootstrapParams;
 
     /// One member per entry in `zones`, of which the first `voters` vote. Zone "spot" has non-preferred voters.
     fn members(zones: &[&str], voters: u64) -> State {
@@ -133,10 +133,10 @@ mod tests {
             votes_last: zones[number - 1] == "spot",
             ..named(&format!("node-{number}"))
         };
-        let mut state = State::found(Founding {
+        let mut state = State::found(BootstrapParams {
             cluster: ClusterId(1),
             supersedes: Vec::new(),
-            settings: Agreed::ours(),
+            settings: SharedSettings::ours(),
             first: joiner(1),
         });
         for number in 2..=zones.len() {

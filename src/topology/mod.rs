@@ -44,8 +44,10 @@ pub mod losses;
 pub(crate) mod fixtures;
 
 pub use crate::compat::paths::topology::*;
+#[cfg(any(test, feature = "fuzz"))]
+pub(crate) use commands::SharedSettings;
 pub use commands::refusal::Refusal;
-pub use commands::{Agreed, COMMAND_VERSION, Change, Command, Joiner};
+pub use commands::{COMMAND_VERSION, Change, Command, Joiner};
 pub(crate) use model::group::CacheGroup;
 pub use model::keys::KeyType;
 pub use model::member::{
@@ -54,14 +56,20 @@ pub use model::member::{
 pub use model::partitions::{Assignment, Move, PartitionTable, PendingMove, WrongLength, moves};
 pub use model::quorum::{Quorum, QuorumChange, QuorumRole};
 pub use placement::place;
+#[cfg(any(test, feature = "fuzz"))]
+pub(crate) use state::BootstrapParams;
+pub use state::State;
 pub use state::codec::DecodeError;
-pub use state::{Founding, State};
-pub use view::{
-    MemberIndex, PartitionRule, Role, Route, Stamps, Standing, View, ViewError, ViewMistake,
-};
+pub(crate) use view::PartitionRole;
+pub use view::{MemberIndex, PartitionRule, Role, Route, Stamps, View, ViewError};
 
 #[cfg_attr(test, expect(deprecated, reason = "released path"))]
 pub use crate::compat::{
     group::{Group, GroupSpec, Source},
     topology::Revision,
 };
+
+// Released names.
+pub use commands::Agreed;
+pub use state::Founding;
+pub use view::{Standing, ViewMistake};

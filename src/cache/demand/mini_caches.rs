@@ -10,7 +10,7 @@ use std::sync::Arc;
 use crate::cache::budget::charge;
 use crate::cache::entries::{Cursor, Entries, HitRates, Insertion, SlotValue};
 use crate::cache::entry::Entry;
-use crate::cache::lookup_result::Found;
+use crate::cache::lookup_result::LookupResult;
 use crate::cache::request::Request;
 use crate::hash::KeyHash;
 use crate::ids::{Generation, Millis, Tenure};
@@ -283,7 +283,7 @@ impl MiniCaches {
     pub(super) fn simulate_lookup(
         &mut self,
         request: &Request<'_>,
-        found: &Found,
+        found: &LookupResult,
     ) -> [Outcome; MiniCache::COUNT] {
         let hash = request.hash;
         if !is_sampled(hash.0, self.sample_interval) {
@@ -312,12 +312,12 @@ impl MiniCaches {
     }
 
     /// Returns the key's size and lifetimes from the real cache or any miniature cache.
-    fn known_entry(&self, hash: KeyHash, found: &Found) -> Option<Ghost> {
+    fn known_entry(&self, hash: KeyHash, found: &LookupResult) -> Option<Ghost> {
         let entry = match found {
-            Found::Fresh(entry) | Found::Stale { entry, .. } => Some(entry),
-            Found::Lead { fallback, .. }
-            | Found::Wait { fallback, .. }
-            | Found::Refused { fallback, .. } => fallback.as_ref(),
+            LookupResult::Fresh(entry) | LookupResult::Stale { entry, .. } => Some(entry),
+            LookupResult::Lead { fallback, .. }
+            | LookupResult::Wait { fallback, .. }
+            | LookupResult::Refused { fallback, .. } => fallback.as_ref(),
         };
         entry
             .map(|entry| Ghost::from_entry(hash, entry))

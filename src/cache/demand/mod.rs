@@ -16,7 +16,7 @@ use self::hot::HotKeys;
 use self::mini_caches::{MiniCache, MiniCaches, Outcome, is_sampled};
 use super::Cache;
 use super::entry::Entry;
-use super::lookup_result::Found;
+use super::lookup_result::LookupResult;
 use super::request::{Request, Role};
 use crate::hash::KeyHash;
 use crate::ids::{GroupId, Millis};
@@ -48,14 +48,14 @@ pub struct Estimate {
     /// Lookups per second.
     pub calls_per_second: f64,
     /// The ratios at the current cache size.
-    pub present: AtSize,
+    pub present: SizeRatios,
     /// The ratios at each of [`SIZES`].
-    pub sizes: [AtSize; SIZES.len()],
+    pub sizes: [SizeRatios; SIZES.len()],
 }
 
 /// Estimated ratios at one cache size.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct AtSize {
+pub struct SizeRatios {
     /// The fraction of lookups that do not wait for a load.
     pub hit_ratio: f64,
     /// Origin loads per lookup.
@@ -217,7 +217,12 @@ impl Demand {
 
     /// Records a lookup and its result if it is sampled, which is rare.
     #[inline]
-    pub(super) fn record_lookup(&self, request: &Request<'_>, found: &Found, sampling: Sampling) {
+    pub(super) fn record_lookup(
+        &self,
+        request: &Request<'_>,
+        found: &LookupResult,
+        sampling: Sampling,
+    ) {
         if (sampling.weight > 0 || self.is_key_in_sample(request.hash))
             && request.role == Role::Owner
         {
@@ -229,7 +234,7 @@ impl Demand {
     #[inline(always)]
     pub(super) fn record_hit(&self, request: &Request<'_>, entry: &Entry, sampling: Sampling) {
         if sampling.weight > 0 || self.is_key_in_sample(request.hash) {
-            self.record_lookup(request, &Found::Fresh(entry.clone()), sampling);
+            self.record_lookup(request, &LookupResult::Fresh(entry.clone()), sampling);
         }
     }
 
@@ -348,15 +353,15 @@ fn share(part: f64, total: f64) -> f64 {
 }
 
 impl Sample {
-    fn record_lookup(&mut self, request: &Request<'_>, found: &Found, sampling: Sampling) {
+    fn record_lookup(&mut self, request: &Request<'_>, found: &LookupResult, sampling: Sampling) {
         let _seconds = self.age(request.now);
         let group = self.groups.entry(request.group.0.into()).or_default();
         if sampling.weight > 0 {
             let (is_hit, loads) = match found {
-                Found::Fresh(_) => (true, false),
-                Found::Stale { refresh, .. } => (true, refresh.is_some()),
-                Found::Lead { .. } => (false, true),
-                Found::Wait { .. } | Found::Refused { .. } => (false, false),
+                LookupResult::Fresh(_) => (true, false),
+                LookupResult::Stale { refresh, .. } => (true, refresh.is_some()),
+                LookupResult::Lead { .. } => (false, true),
+                LookupResult::Wait { .. } | LookupResult::Refused { .. } => (false, false),
             };
             group.calls += f64::from(sampling.weight);
             group.counts.record(is_hit, loads, sampling.weight.into());
@@ -421,7 +426,7 @@ impl GroupSample {
     fn estimate(&self, seconds: f64) -> Estimate {
         let at_size = |mini: &Counts| {
             let current = &self.mini[MiniCache::CURRENT];
-            AtSize {
+            SizeRatios {
                 hit_ratio: share(self.counts.hits + mini.hits - current.hits, self.calls),
                 load_ratio: share(self.counts.loads + mini.loads - current.loads, self.calls),
             }

@@ -7,7 +7,7 @@ const SMALL_KEYS: u32 = 16_000;
 
 /// Reads a key, loading `bytes` bytes on a miss. Returns whether it was a hit.
 fn read(fixture: &Fixture, key: &str, bytes: usize) -> bool {
-    let Found::Lead { lead, .. } = fixture.lookup(key) else {
+    let LookupResult::Lead { lead, .. } = fixture.lookup(key) else {
         return true;
     };
     lead.finish(Loaded::Value(&vec![7; bytes]), &fixture.fill());

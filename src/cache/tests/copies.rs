@@ -1,7 +1,9 @@
 //! Standby copies: validity, retention and access reports.
 
 use super::*;
-use crate::cache::{EntryParts, Feed, Item, REPORTED_EVERY_MS, StreamId, Usage, Verb, Void};
+use crate::cache::{
+    EntryParts, Feed, Invalidation, InvalidationKind, Item, REPORTED_EVERY_MS, StreamId, Usage,
+};
 use crate::ids::Partition;
 
 /// The stamp of the standby's current assignment.
@@ -187,13 +189,13 @@ fn use_is_reported_once_in_a_while_and_keeps_a_copy_as_long_as_its_original() {
     assert!(feed.take(9).used.is_empty());
     for _ in 0..10 {
         owner.get("a").unwrap();
-        assert!(matches!(owner.lookup("a"), Found::Fresh(_)));
+        assert!(matches!(owner.lookup("a"), LookupResult::Fresh(_)));
     }
     assert_eq!(feed.take(9).used, [hash("a")]);
-    assert!(matches!(owner.lookup("a"), Found::Fresh(_)));
+    assert!(matches!(owner.lookup("a"), LookupResult::Fresh(_)));
     assert!(feed.take(9).used.is_empty(), "reports are rate-limited");
     owner.advance(REPORTED_EVERY_MS);
-    assert!(matches!(owner.lookup("a"), Found::Fresh(_)));
+    assert!(matches!(owner.lookup("a"), LookupResult::Fresh(_)));
     assert_eq!(feed.take(9).used, [hash("a")]);
 
     let fixture = standby();
@@ -268,11 +270,11 @@ fn what_is_still_on_its_way_of_an_owner_that_was_started_again_is_not_kept() {
 fn a_member_that_reports_a_delete_hears_nothing_of_it_again() {
     let fixture = Fixture::new();
     let feed = fixture.subscribe_group("a");
-    let invalidation = Void {
+    let invalidation = Invalidation {
         group: GROUP,
         key: b"a"[..].into(),
         hash: hash("a"),
-        verb: Verb::Delete,
+        verb: InvalidationKind::Delete,
         is_echo: false,
     };
     assert!(
@@ -359,12 +361,12 @@ fn a_failed_load_of_a_standby_leaves_its_copy_which_answers_in_its_place() {
         let mut fixture = standby();
         fixture.expect_copies("a", STAMP);
         assert!(fixture.copy("a", "1", STAMP, age));
-        let Found::Lead { lead, fallback, .. } = fixture.lookup("a") else {
+        let LookupResult::Lead { lead, fallback, .. } = fixture.lookup("a") else {
             panic!("a standby must not serve a stale copy during the load");
         };
         assert_eq!(fallback.unwrap().value(), b"1");
         assert!(!lead.finish(failed(UNAVAILABLE), &fixture.fill()).stored);
-        let Found::Stale { entry, refresh } = fixture.lookup("a") else {
+        let LookupResult::Stale { entry, refresh } = fixture.lookup("a") else {
             panic!("expected a backoff after the origin failure");
         };
         assert!(entry.value() == b"1" && refresh.is_none());
@@ -374,10 +376,10 @@ fn a_failed_load_of_a_standby_leaves_its_copy_which_answers_in_its_place() {
         fixture.promote(STAMP);
         assert!(matches!(
             fixture.lookup("a"),
-            Found::Stale { refresh: None, .. }
+            LookupResult::Stale { refresh: None, .. }
         ));
         fixture.advance(u64::from(RULES.error_ttl_ms));
-        let Found::Lead { fallback, .. } = fixture.lookup("a") else {
+        let LookupResult::Lead { fallback, .. } = fixture.lookup("a") else {
             panic!("the origin may have recovered");
         };
         assert_eq!(fallback.unwrap().value(), b"1");

@@ -10,7 +10,7 @@ fn cyclic_hit_ratio(is_deleted: bool) -> f64 {
     let keys: Vec<String> = (0..10_000).map(|number| format!("key-{number}")).collect();
     for key in keys.iter().cycle().take(40_000) {
         fixture.advance(1);
-        if let Found::Lead { lead, .. } = fixture.lookup(key) {
+        if let LookupResult::Lead { lead, .. } = fixture.lookup(key) {
             lead.finish(Loaded::Value(b"value"), &fixture.fill());
         }
         if is_deleted {
@@ -38,7 +38,7 @@ fn a_large_value_leaves_the_estimates_of_others_alone() {
         fixture.load(&format!("large-{number}"), Loaded::Value(&large));
         for other in 0..50 {
             let found = fixture.lookup(&format!("small-{other}"));
-            if let Found::Lead { lead, .. } = found {
+            if let LookupResult::Lead { lead, .. } = found {
                 lead.finish(Loaded::Value(b"value"), &fixture.fill());
             }
         }
@@ -53,7 +53,7 @@ fn what_nobody_asks_for_any_more_is_forgotten() {
     let mut fixture = Fixture::new();
     fixture.load_value("once", "value");
     for _ in 0..200 {
-        assert!(matches!(fixture.lookup("once"), Found::Fresh(_)));
+        assert!(matches!(fixture.lookup("once"), LookupResult::Fresh(_)));
     }
     assert_eq!(fixture.cache.estimates(fixture.now).len(), 1);
     assert_eq!(

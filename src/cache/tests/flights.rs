@@ -26,7 +26,7 @@ fn the_first_caller_leads_and_the_others_wait_for_the_same_bytes() {
 fn whoever_comes_after_the_landing_finds_the_entry_and_starts_no_second_load() {
     let fixture = Fixture::new();
     fixture.load_value("k", "v");
-    assert!(matches!(fixture.lookup("k"), Found::Fresh(_)));
+    assert!(matches!(fixture.lookup("k"), LookupResult::Fresh(_)));
     fixture.assert_settled();
 }
 
@@ -78,7 +78,7 @@ fn an_aborted_refresh_leaves_the_stale_value_and_the_next_caller_refreshes() {
     fixture.load_value("k", "v");
     fixture.advance(1_000);
     for _ in 0..2 {
-        let Found::Stale {
+        let LookupResult::Stale {
             entry,
             refresh: Some(refresh),
         } = fixture.lookup("k")
@@ -142,8 +142,8 @@ fn waiters_per_key_are_bounded_exactly() {
     let others = [fixture.join("k"), fixture.join("k")];
     assert!(matches!(
         fixture.lookup("k"),
-        Found::Refused {
-            reason: Refused::PerKey,
+        LookupResult::Refused {
+            reason: WaiterLimit::PerKey,
             ..
         }
     ));
@@ -152,8 +152,8 @@ fn waiters_per_key_are_bounded_exactly() {
     let last = fixture.join("k");
     assert!(matches!(
         fixture.lookup("k"),
-        Found::Refused {
-            reason: Refused::PerKey,
+        LookupResult::Refused {
+            reason: WaiterLimit::PerKey,
             ..
         }
     ));
@@ -170,8 +170,8 @@ fn waiters_per_group_are_bounded_exactly_and_a_refused_caller_opens_no_flight() 
         assert!(
             matches!(
                 fixture.lookup(key),
-                Found::Refused {
-                    reason: Refused::PerGroup,
+                LookupResult::Refused {
+                    reason: WaiterLimit::PerGroup,
                     ..
                 }
             ),
@@ -186,7 +186,7 @@ fn waiters_per_group_are_bounded_exactly_and_a_refused_caller_opens_no_flight() 
     };
     let in_other_group = fixture.cache.get_or_join(&other);
     assert!(
-        matches!(in_other_group, Found::Lead { .. }),
+        matches!(in_other_group, LookupResult::Lead { .. }),
         "groups do not crowd each other out"
     );
     drop(third);
@@ -210,19 +210,19 @@ fn groups_that_many_wait_for_leave_places_for_another() {
         let mut waits = Vec::new();
         let refused = loop {
             match in_group(group, "a") {
-                Found::Refused { reason, .. } => break reason,
+                LookupResult::Refused { reason, .. } => break reason,
                 found => waits.push(found),
             }
         };
         let expected = if group == 1 {
-            Refused::PerGroup
+            WaiterLimit::PerGroup
         } else {
-            Refused::InAll
+            WaiterLimit::InAll
         };
         assert_eq!((waits.len(), refused), (slots, expected), "group {group}");
         std::mem::forget(waits);
     }
-    assert!(matches!(in_group(5, "a"), Found::Lead { .. }));
+    assert!(matches!(in_group(5, "a"), LookupResult::Lead { .. }));
 }
 
 #[test]
@@ -231,7 +231,7 @@ fn a_refused_caller_gets_the_value_that_may_be_served_on_errors() {
     fixture.load_value("k", "v");
     fixture.advance(2_000);
     let (_lead, _wait) = fixture.lead("k");
-    let Found::Refused {
+    let LookupResult::Refused {
         fallback: Some(entry),
         ..
     } = fixture.lookup("k")
@@ -274,7 +274,7 @@ fn keys_with_one_hash_have_flights_of_their_own() {
         hash: hash("a"),
         ..fixture.request(key)
     };
-    let Found::Lead {
+    let LookupResult::Lead {
         lead: a,
         wait: wait_a,
         ..
@@ -282,7 +282,7 @@ fn keys_with_one_hash_have_flights_of_their_own() {
     else {
         panic!()
     };
-    let Found::Lead {
+    let LookupResult::Lead {
         lead: b,
         wait: wait_b,
         ..

@@ -5,14 +5,14 @@ use super::*;
 /// Asserts that `key` is stale. Returns its entry and whether a refresh was offered.
 fn stale(fixture: &Fixture, key: &str) -> (Entry, bool) {
     match fixture.lookup(key) {
-        Found::Stale { entry, refresh } => (entry, refresh.is_some()),
+        LookupResult::Stale { entry, refresh } => (entry, refresh.is_some()),
         other => panic!("{key} should be stale, not {other:?}"),
     }
 }
 
-fn fallback(fixture: &Fixture, key: &str) -> (Lead, Option<Entry>) {
+fn fallback(fixture: &Fixture, key: &str) -> (LoadPermit, Option<Entry>) {
     match fixture.lookup(key) {
-        Found::Lead { lead, fallback, .. } => (lead, fallback),
+        LookupResult::Lead { lead, fallback, .. } => (lead, fallback),
         other => panic!("expected Lead for {key}, got {other:?}"),
     }
 }
@@ -22,7 +22,7 @@ fn a_value_is_fresh_then_stale_then_a_miss_with_a_fallback_then_gone() {
     let mut fixture = Fixture::new();
     fixture.load_value("k", "v");
     fixture.advance(999);
-    assert!(matches!(fixture.lookup("k"), Found::Fresh(_)));
+    assert!(matches!(fixture.lookup("k"), LookupResult::Fresh(_)));
     fixture.advance(1);
     assert!(stale(&fixture, "k").1);
     assert!(
@@ -46,7 +46,7 @@ fn a_stale_value_has_exactly_one_refresher() {
     let mut fixture = Fixture::new();
     fixture.load_value("k", "old");
     fixture.advance(1_000);
-    let Found::Stale {
+    let LookupResult::Stale {
         refresh: Some(refresh),
         ..
     } = fixture.lookup("k")
@@ -54,7 +54,7 @@ fn a_stale_value_has_exactly_one_refresher() {
         panic!()
     };
     for _ in 0..10 {
-        let Found::Stale {
+        let LookupResult::Stale {
             entry,
             refresh: None,
         } = fixture.lookup("k")
@@ -77,7 +77,7 @@ fn once_the_stale_window_closes_callers_join_the_running_refresh() {
     let mut fixture = Fixture::new();
     fixture.load_value("k", "old");
     fixture.advance(1_000);
-    let Found::Stale {
+    let LookupResult::Stale {
         refresh: Some(refresh),
         ..
     } = fixture.lookup("k")
@@ -85,7 +85,7 @@ fn once_the_stale_window_closes_callers_join_the_running_refresh() {
         panic!()
     };
     fixture.advance(500);
-    let Found::Wait {
+    let LookupResult::Wait {
         wait,
         fallback: Some(_),
     } = fixture.lookup("k")
@@ -102,7 +102,7 @@ fn a_failed_refresh_keeps_the_stale_value_and_spares_the_origin_for_error_ttl() 
     let mut fixture = Fixture::new();
     fixture.load_value("k", "v");
     fixture.advance(1_000);
-    let Found::Stale {
+    let LookupResult::Stale {
         refresh: Some(refresh),
         ..
     } = fixture.lookup("k")
@@ -144,7 +144,7 @@ fn overload_does_not_keep_the_origin_from_being_asked() {
     let mut fixture = Fixture::new();
     fixture.load_value("k", "v");
     fixture.advance(1_000);
-    let Found::Stale {
+    let LookupResult::Stale {
         refresh: Some(refresh),
         ..
     } = fixture.lookup("k")
@@ -160,7 +160,7 @@ fn a_failure_without_a_value_is_remembered_for_error_ttl() {
     let mut fixture = Fixture::new();
     assert!(fixture.load("k", failed(UNAVAILABLE)).stored);
     fixture.advance(199);
-    let Found::Fresh(entry) = fixture.lookup("k") else {
+    let LookupResult::Fresh(entry) = fixture.lookup("k") else {
         panic!()
     };
     let error = entry.error().unwrap();
@@ -195,7 +195,7 @@ fn absence_is_believed_for_negative_ttl_and_replaces_a_stale_value() {
     let mut fixture = Fixture::new();
     fixture.load_value("k", "v");
     fixture.advance(1_000);
-    let Found::Stale {
+    let LookupResult::Stale {
         refresh: Some(refresh),
         ..
     } = fixture.lookup("k")
@@ -204,7 +204,7 @@ fn absence_is_believed_for_negative_ttl_and_replaces_a_stale_value() {
     };
     assert!(refresh.finish(Loaded::Absent, &fixture.fill()).stored);
     fixture.advance(299);
-    let Found::Fresh(entry) = fixture.lookup("k") else {
+    let LookupResult::Fresh(entry) = fixture.lookup("k") else {
         panic!()
     };
     assert_eq!((entry.kind(), entry.value()), (Kind::Negative, &b""[..]));
@@ -231,7 +231,7 @@ fn an_answer_that_is_not_stored_still_ends_the_older_one() {
         fixture.load_value("k", "old");
         fixture.advance(1_000);
         change(&mut fixture.rules);
-        let Found::Stale {
+        let LookupResult::Stale {
             refresh: Some(refresh),
             ..
         } = fixture.lookup("k")
@@ -257,7 +257,7 @@ fn the_sweep_drops_what_has_ended_and_nothing_else() {
     fixture.advance(2_999);
     assert_eq!(fixture.cache.sweep(fixture.now), 0, "windows are not over");
     fixture.advance(1 + 256);
-    let (mut round, mut dropped) = (Round::default(), 0);
+    let (mut round, mut dropped) = (SweepCursor::default(), 0);
     for _ in 0..100 {
         dropped += fixture.cache.sweep_some(&mut round, fixture.now);
     }

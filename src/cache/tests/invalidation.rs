@@ -106,7 +106,7 @@ fn an_expired_entry_is_stale_from_now_and_its_windows_begin_now() {
     fixture.load_value("k", "v");
     fixture.advance(100);
     assert!(fixture.expire("k"));
-    let Found::Stale {
+    let LookupResult::Stale {
         entry,
         refresh: Some(refresh),
     } = fixture.lookup("k")
@@ -116,14 +116,14 @@ fn an_expired_entry_is_stale_from_now_and_its_windows_begin_now() {
     assert_eq!(entry.ttl_left_ms(fixture.now), 0);
     drop(refresh);
     fixture.advance(500);
-    let Found::Lead {
+    let LookupResult::Lead {
         fallback: Some(_), ..
     } = fixture.lookup("k")
     else {
         panic!()
     };
     fixture.advance(4_500);
-    let Found::Lead { fallback: None, .. } = fixture.lookup("k") else {
+    let LookupResult::Lead { fallback: None, .. } = fixture.lookup("k") else {
         panic!()
     };
     fixture.assert_settled();
@@ -200,7 +200,7 @@ fn a_reset_gives_back_the_memory_of_its_group_only() {
             hash: KeyHash::of(other, key.as_bytes()),
             ..fixture.request(&key)
         };
-        let Found::Lead { lead, .. } = fixture.cache.get_or_join(&request) else {
+        let LookupResult::Lead { lead, .. } = fixture.cache.get_or_join(&request) else {
             panic!()
         };
         lead.finish(Loaded::Value(b"v"), &fixture.fill());

@@ -13,7 +13,7 @@ fn read(fixture: &Fixture, group: GroupId, key: u32, bytes: usize) -> bool {
         hash: KeyHash::of(group, key.as_bytes()),
         ..fixture.request(&key)
     };
-    let Found::Lead { lead, .. } = fixture.cache.get_or_join(&request) else {
+    let LookupResult::Lead { lead, .. } = fixture.cache.get_or_join(&request) else {
         return true;
     };
     lead.finish(Loaded::Value(&vec![7; bytes]), &fixture.fill());

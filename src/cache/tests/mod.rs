@@ -102,7 +102,7 @@ impl Fixture {
         }
     }
 
-    fn lookup(&self, key: &str) -> Found {
+    fn lookup(&self, key: &str) -> LookupResult {
         self.cache.get_or_join(&self.request(key))
     }
 
@@ -111,17 +111,17 @@ impl Fixture {
     }
 
     /// Asserts a miss that opens a flight.
-    fn lead(&self, key: &str) -> (Lead, Wait) {
+    fn lead(&self, key: &str) -> (LoadPermit, Waiter) {
         match self.lookup(key) {
-            Found::Lead { lead, wait, .. } => (lead, wait),
+            LookupResult::Lead { lead, wait, .. } => (lead, wait),
             other => panic!("expected Lead for {key}, got {other:?}"),
         }
     }
 
     /// Asserts a miss that joins a flight.
-    fn join(&self, key: &str) -> Wait {
+    fn join(&self, key: &str) -> Waiter {
         match self.lookup(key) {
-            Found::Wait { wait, .. } => wait,
+            LookupResult::Wait { wait, .. } => wait,
             other => panic!("expected Wait for {key}, got {other:?}"),
         }
     }
@@ -180,7 +180,7 @@ fn failed(kind: LoadErrorKind) -> Loaded<'static> {
 }
 
 /// Polls `wait` once, without a runtime, and releases its slot. Returns `None` while the load is in progress.
-fn outcome_now(wait: Wait) -> Option<LoadOutcome> {
+fn outcome_now(wait: Waiter) -> Option<LoadOutcome> {
     match pin!(wait.outcome()).poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(outcome) => Some(outcome),
         Poll::Pending => None,

@@ -47,7 +47,7 @@ struct Load {
     token: Token,
     started: Millis,
     is_open: bool,
-    lead: Lead,
+    lead: LoadPermit,
 }
 
 struct Model {
@@ -57,7 +57,7 @@ struct Model {
     generations: [Generation; 2],
     entries: BTreeMap<u8, ModelEntry>,
     loads: Vec<Load>,
-    waits: Vec<(u32, Wait)>,
+    waits: Vec<(u32, Waiter)>,
     flights: u32,
     values: u32,
 }
@@ -142,10 +142,10 @@ impl Model {
         };
         let found = self.fixture.cache.get_or_join(&request);
         let served = match &found {
-            Found::Fresh(entry) | Found::Stale { entry, .. } => Some(entry),
-            Found::Lead { fallback, .. }
-            | Found::Wait { fallback, .. }
-            | Found::Refused { fallback, .. } => fallback.as_ref(),
+            LookupResult::Fresh(entry) | LookupResult::Stale { entry, .. } => Some(entry),
+            LookupResult::Lead { fallback, .. }
+            | LookupResult::Wait { fallback, .. }
+            | LookupResult::Refused { fallback, .. } => fallback.as_ref(),
         };
         if served.is_none() && !self.is_exact {
             // If the model has a servable entry for this key, the real cache evicted it.
@@ -174,9 +174,9 @@ impl Model {
             .is_some_and(|(model_entry, _)| self.now() < model_entry.retry_at);
         let phase = expected.map(|(_, phase)| phase);
         match (found, phase) {
-            (Found::Fresh(_), Some(Phase::Fresh)) => {}
-            (Found::Stale { refresh: None, .. }, Some(_)) if backoff => {}
-            (Found::Stale { refresh, .. }, Some(Phase::Stale)) if !backoff => {
+            (LookupResult::Fresh(_), Some(Phase::Fresh)) => {}
+            (LookupResult::Stale { refresh: None, .. }, Some(_)) if backoff => {}
+            (LookupResult::Stale { refresh, .. }, Some(Phase::Stale)) if !backoff => {
                 assert_eq!(
                     refresh.is_none(),
                     self.joinable_flight(key, role).is_some(),
@@ -186,7 +186,9 @@ impl Model {
                     self.start(key, lead);
                 }
             }
-            (Found::Lead { lead, wait, .. }, None | Some(Phase::StaleOnError)) if !backoff => {
+            (LookupResult::Lead { lead, wait, .. }, None | Some(Phase::StaleOnError))
+                if !backoff =>
+            {
                 assert_eq!(
                     self.joinable_flight(key, role),
                     None,
@@ -195,7 +197,7 @@ impl Model {
                 let number = self.start(key, lead);
                 self.waits.push((number, wait));
             }
-            (Found::Wait { wait, .. }, None | Some(Phase::StaleOnError)) if !backoff => {
+            (LookupResult::Wait { wait, .. }, None | Some(Phase::StaleOnError)) if !backoff => {
                 let number = self
                     .joinable_flight(key, role)
                     .expect("there is no flight to wait for");
@@ -205,7 +207,7 @@ impl Model {
         }
     }
 
-    fn start(&mut self, key: u8, lead: Lead) -> u32 {
+    fn start(&mut self, key: u8, lead: LoadPermit) -> u32 {
         self.flights += 1;
         let (role, token, started) = (lead.role(), lead.token(), lead.started());
         self.loads.push(Load {
@@ -348,7 +350,7 @@ impl Model {
             .into_iter()
             .partition(|(flight, _)| *flight == number);
         self.waits = waiting;
-        let done: Vec<(u32, Wait)> = done;
+        let done: Vec<(u32, Waiter)> = done;
         for (_, wait) in done {
             let received = outcome_now(wait).expect("the flight is complete");
             assert!(received.entry.is_same(&outcome.entry) && received.stored == outcome.stored);
@@ -436,7 +438,7 @@ impl Model {
             Step::NewTenure { inherits } => self.new_tenure(inherits),
             Step::Advance { ms } => self.fixture.advance(ms),
             Step::Sweep { max } => {
-                let (cache, mut round) = (&self.fixture.cache, Round::default());
+                let (cache, mut round) = (&self.fixture.cache, SweepCursor::default());
                 let dropped = (0..max).map(|_| cache.sweep_some(&mut round, self.fixture.now));
                 assert!(dropped.sum::<usize>() <= usize::from(KEYS));
             }

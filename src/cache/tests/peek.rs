@@ -48,11 +48,11 @@ fn what_has_ended_or_is_void_is_still_shown() {
     let entry = fixture.peek("k").unwrap();
     assert_eq!(entry.phase(fixture.now), Phase::Dead);
     let owner = Some(Role::Owner);
-    assert_eq!(entry.worth(&fixture.stamps, owner), Worth::Valid);
+    assert_eq!(entry.worth(&fixture.stamps, owner), StampValidity::Valid);
     fixture.stamps.generation.0 += 1;
     assert_eq!(
         fixture.peek("k").unwrap().worth(&fixture.stamps, owner),
-        Worth::Void
+        StampValidity::Void
     );
     assert!(fixture.get("k").is_none());
     assert!(fixture.peek("k").is_none(), "the lookup removed it");
@@ -65,9 +65,9 @@ fn an_entry_of_another_role_or_a_newer_view_is_unused() {
     fixture.load_value("k", "v");
     let entry = fixture.peek("k").unwrap();
     for (role, validity) in [
-        (Some(Role::Standby), Worth::Valid),
-        (Some(Role::Owner), Worth::Unused),
-        (None, Worth::Unused),
+        (Some(Role::Standby), StampValidity::Valid),
+        (Some(Role::Owner), StampValidity::Unused),
+        (None, StampValidity::Unused),
     ] {
         assert_eq!(entry.worth(&fixture.stamps, role), validity, "{role:?}");
     }
@@ -75,16 +75,25 @@ fn an_entry_of_another_role_or_a_newer_view_is_unused() {
         tenure: Tenure(9),
         ..STAMPS
     };
-    assert_eq!(entry.worth(&older, Some(Role::Standby)), Worth::Unused);
+    assert_eq!(
+        entry.worth(&older, Some(Role::Standby)),
+        StampValidity::Unused
+    );
     let newer = Stamps {
         tenure: Tenure(11),
         ..STAMPS
     };
-    assert_eq!(entry.worth(&newer, Some(Role::Standby)), Worth::Void);
+    assert_eq!(
+        entry.worth(&newer, Some(Role::Standby)),
+        StampValidity::Void
+    );
     let next_owner = Stamps {
         inherits: Some(STAMPS.tenure),
         copies: None,
         ..newer
     };
-    assert_eq!(entry.worth(&next_owner, Some(Role::Standby)), Worth::Valid);
+    assert_eq!(
+        entry.worth(&next_owner, Some(Role::Standby)),
+        StampValidity::Valid
+    );
 }

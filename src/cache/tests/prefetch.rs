@@ -39,7 +39,7 @@ fn fast_hits_enter_the_estimates_and_the_eviction_policy_as_others_do() {
     }
     for key in keys.iter().cycle().take(20_000) {
         assert!(fresh_value(&fast, key, Probe::new(hash(key))).is_some());
-        assert!(matches!(general.lookup(key), Found::Fresh(_)));
+        assert!(matches!(general.lookup(key), LookupResult::Fresh(_)));
     }
     let estimates = fast.cache.estimates(fast.now);
     assert!(estimates[&GROUP].present.hit_ratio > 0.9);

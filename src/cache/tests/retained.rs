@@ -21,7 +21,7 @@ impl Fixture {
         self.cache.get_with(&self.request(key), retention)
     }
 
-    fn revalidate(&self, key: &str) -> Option<Lead> {
+    fn revalidate(&self, key: &str) -> Option<LoadPermit> {
         let entry = self.find(key, SERVING).expect("it is served");
         self.cache.revalidate(&self.request(key), SERVING, &entry)
     }
@@ -41,7 +41,7 @@ fn a_retained_entry_is_served_only_on_request_and_within_its_ttl() {
     let found = fixture
         .cache
         .get_or_join_with(&fixture.request("a"), SERVING);
-    assert!(matches!(found, Found::Lead { fallback: None, .. }));
+    assert!(matches!(found, LookupResult::Lead { fallback: None, .. }));
     drop(found);
     assert_eq!(fixture.cache.stats().entries, 0);
     fixture.assert_settled();
@@ -79,7 +79,7 @@ fn a_retained_entry_outlives_failed_reloads_until_one_succeeds() {
         let strict = fixture
             .cache
             .get_or_join_with(&fixture.request("a"), STRICT);
-        let Found::Lead {
+        let LookupResult::Lead {
             lead,
             wait,
             fallback: None,
@@ -122,13 +122,16 @@ fn a_read_of_the_primary_joins_only_a_query_that_starts_after_it() {
             .join_started_after(&fixture.request("a"), since)
     };
     let arrived = fixture.now;
-    let Found::Lead { lead, .. } = read(&fixture, arrived) else {
+    let LookupResult::Lead { lead, .. } = read(&fixture, arrived) else {
         panic!("the entry is ignored");
     };
     fixture.advance(5);
     let queued = read(&fixture, fixture.now);
-    assert!(matches!(queued, Found::Wait { fallback: None, .. }));
+    assert!(matches!(queued, LookupResult::Wait { fallback: None, .. }));
     lead.dispatch(fixture.now);
-    assert!(matches!(read(&fixture, arrived), Found::Wait { .. }));
-    assert!(matches!(read(&fixture, fixture.now), Found::Lead { .. }));
+    assert!(matches!(read(&fixture, arrived), LookupResult::Wait { .. }));
+    assert!(matches!(
+        read(&fixture, fixture.now),
+        LookupResult::Lead { .. }
+    ));
 }

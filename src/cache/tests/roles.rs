@@ -27,7 +27,7 @@ fn a_standbys_answer_lives_two_seconds_from_the_loads_start() {
         .stored
     );
     fixture.advance(1_299);
-    assert!(matches!(fixture.lookup("k"), Found::Fresh(_)));
+    assert!(matches!(fixture.lookup("k"), LookupResult::Fresh(_)));
     fixture.advance(1);
     let (_lead, wait) = fixture.lead("k");
     drop(wait);

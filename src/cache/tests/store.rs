@@ -46,7 +46,7 @@ fn entries_that_are_moved_closer_together_stay_what_they_are() {
     };
     let (before, large) = (keys.iter().map(peek), peek(&"large".into()));
     let before: Vec<Entry> = before.collect();
-    let (mut round, mut retired, mut moved) = (Round::default(), Vec::new(), 0);
+    let (mut round, mut retired, mut moved) = (SweepCursor::default(), Vec::new(), 0);
     while !round.is_over() {
         moved += fixture.cache.compact(&mut round, &mut retired);
     }
@@ -162,7 +162,7 @@ fn keys_with_one_hash_are_two_keys() {
         ..fixture.request(key)
     };
     let load = |key: &'static str| {
-        let Found::Lead { lead, .. } = fixture.cache.get_or_join(&collide(key)) else {
+        let LookupResult::Lead { lead, .. } = fixture.cache.get_or_join(&collide(key)) else {
             panic!()
         };
         lead.finish(Loaded::Value(key.as_bytes()), &fixture.fill());

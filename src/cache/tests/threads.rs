@@ -18,11 +18,11 @@ fn each_key_is_loaded_by_one_thread() {
                 start.wait();
                 for (i, loads) in loads.iter().enumerate() {
                     match fixture.lookup(&format!("{i}")) {
-                        Found::Lead { lead, .. } => {
+                        LookupResult::Lead { lead, .. } => {
                             loads.fetch_add(1, Ordering::Relaxed);
                             lead.finish(Loaded::Value(b"v"), &fixture.fill());
                         }
-                        Found::Fresh(_) | Found::Wait { .. } => {}
+                        LookupResult::Fresh(_) | LookupResult::Wait { .. } => {}
                         other => panic!("{other:?}"),
                     }
                 }
@@ -47,10 +47,10 @@ fn threads_that_fill_evict_and_delete_keep_the_books_and_the_budget() {
                     let large = random.u32(..200) == 0;
                     let value = vec![0; if large { 20_000 } else { random.usize(..200) }];
                     match fixture.lookup(&key) {
-                        Found::Lead { lead, .. } => {
+                        LookupResult::Lead { lead, .. } => {
                             lead.finish(Loaded::Value(&value), &fixture.fill());
                         }
-                        Found::Fresh(_) if random.bool() => {
+                        LookupResult::Fresh(_) if random.bool() => {
                             fixture.delete(&key);
                         }
                         _ => {}

@@ -68,8 +68,8 @@ fn what_happens_to_a_tapped_partition_is_reported_in_order() {
     assert_eq!(drain_feed(&feed), ["a=1", "Delete a", "a=2", "Expire a"]);
     assert_eq!((deleted.receipts.len(), expired.receipts.len()), (1, 1));
     feed.acknowledge(1);
-    assert_eq!(deleted.receipts[0].heard(), Heard::Applied);
-    assert_eq!(expired.receipts[0].heard(), Heard::Waits);
+    assert_eq!(deleted.receipts[0].heard(), AckStatus::Applied);
+    assert_eq!(expired.receipts[0].heard(), AckStatus::Waits);
     fixture.cache.untap(&feed);
     fixture.delete("a");
     assert_eq!(drain_feed(&feed), Vec::<String>::new());
@@ -100,7 +100,7 @@ fn a_walk_reports_all_that_is_meant_once_and_what_ends_last_first() {
     let all_partitions = (0..4_096).map(Partition).collect();
     fixture.cache.tap(OTHER, all_partitions, feed.clone());
     let is_even = |entry: &Entry| entry.key().last().is_some_and(|last| last % 2 == 0);
-    let mut walk = Walk::over((0..4_096).map(Partition).collect());
+    let mut walk = ExportProgress::over((0..4_096).map(Partition).collect());
     let mut bytes = 0;
     while !walk.is_over() {
         bytes += fixture.cache.walk(&mut walk, &feed, fixture.now, is_even);
@@ -124,7 +124,7 @@ fn the_number_of_batches_follows_the_entries_and_not_the_shards() {
             fixture.load_value(&format!("key{n}"), "v");
         }
         let feed = Feed::new();
-        let mut walk = Walk::over((0..4_096).map(Partition).collect());
+        let mut walk = ExportProgress::over((0..4_096).map(Partition).collect());
         let (mut batches, mut sent) = (0, 0);
         while !walk.is_over() {
             fixture
@@ -146,7 +146,7 @@ fn a_walk_passes_over_other_partitions() {
     }
     let is_selected = |partition: Partition| partition.0.is_multiple_of(3);
     let feed = Feed::new();
-    let mut walk = Walk::over(
+    let mut walk = ExportProgress::over(
         (0..4_096)
             .map(Partition)
             .filter(|partition| is_selected(*partition))
@@ -175,7 +175,7 @@ fn a_walk_waits_for_room_and_leaves_nothing_out() {
     }
     let feed = Feed::new();
     let all_partitions = (0..4_096).map(Partition).collect();
-    let (mut walk, mut count, mut rounds) = (Walk::over(all_partitions), 0, 0);
+    let (mut walk, mut count, mut rounds) = (ExportProgress::over(all_partitions), 0, 0);
     while !walk.is_over() || feed.has_room() && count < 200 {
         while feed.has_room() && !walk.is_over() {
             fixture.cache.walk(&mut walk, &feed, fixture.now, |_| true);
@@ -224,11 +224,11 @@ fn the_owner_is_heard_and_nothing_older_comes_back_for_what_was_taken_back_here(
     let mut fixture = Fixture::new();
     fixture.expect("a");
     fixture.import("a", "1", 0);
-    let invalidation = Void {
+    let invalidation = Invalidation {
         group: GROUP,
         key: b"a"[..].into(),
         hash: hash("a"),
-        verb: Verb::Delete,
+        verb: InvalidationKind::Delete,
         is_echo: false,
     };
     assert!(
@@ -259,16 +259,16 @@ fn a_member_that_is_given_a_key_back_hears_an_echo_of_its_delete() {
     fixture.import("a", "1", 0);
     let feed = fixture.subscribe("a");
     let partition = hash("a").partition();
-    let mut walk = Walk::over([partition].into_iter().collect());
+    let mut walk = ExportProgress::over([partition].into_iter().collect());
     while !walk.is_over() {
         fixture.cache.walk(&mut walk, &feed, fixture.now, |_| true);
     }
     // The entry in transit to the peer was received from it before this invalidation.
-    let delete = |is_echo| Void {
+    let delete = |is_echo| Invalidation {
         group: GROUP,
         key: b"a"[..].into(),
         hash: hash("a"),
-        verb: Verb::Delete,
+        verb: InvalidationKind::Delete,
         is_echo,
     };
     let receipts = |is_echo| {

@@ -59,7 +59,7 @@ pub struct Applied {
 
 /// The result of [`Coverage::record`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Recorded {
+pub enum BarrierOutcome {
     /// The barrier was accepted and recorded.
     Counted,
     /// The barrier was discarded, because it is from a replaced reader or matches no known request.
@@ -142,17 +142,17 @@ impl Coverage {
     }
 
     /// Records a barrier, if it is valid for the `applied` epoch and term.
-    pub fn record(&self, barrier: &Barrier, applied: Applied) -> Recorded {
+    pub fn record(&self, barrier: &Barrier, applied: Applied) -> BarrierOutcome {
         if barrier.term < applied.term || barrier.request >= self.next_request() {
-            return Recorded::Void;
+            return BarrierOutcome::Void;
         }
         if barrier.epoch > applied.epoch {
-            return Recorded::Early;
+            return BarrierOutcome::Early;
         }
         let mut history = self.history.lock();
         let sent_at = history.sent_at(barrier.request);
         if barrier.is_periodic && sent_at.is_none() {
-            return Recorded::Void;
+            return BarrierOutcome::Void;
         }
         let progress = Progress {
             request: barrier.request,
@@ -170,7 +170,7 @@ impl Coverage {
         if !history.highest.is_some_and(is_included) {
             history.highest = Some((barrier.term, barrier.position));
         }
-        Recorded::Counted
+        BarrierOutcome::Counted
     }
 
     /// Discards all barriers when the node switches to a recovered cluster, whose epochs and terms may be lower. No

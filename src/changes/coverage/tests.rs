@@ -49,7 +49,7 @@ fn starts(group: GroupId, start: u64) -> std::sync::Arc<[GroupStart]> {
 fn covered_at(time: u64) -> Coverage {
     let coverage = Coverage::new(100);
     let recorded = coverage.record(&barrier(&coverage, time, &[]), APPLIED);
-    assert_eq!(recorded, Recorded::Counted);
+    assert_eq!(recorded, BarrierOutcome::Counted);
     coverage
 }
 
@@ -136,10 +136,10 @@ fn foreign_outdated_and_early_barriers_do_not_count() {
     let coverage = Coverage::new(100);
     let valid = barrier(&coverage, 0, &[]);
     for (request, term, epoch, expected) in [
-        (99, 2, 5, Recorded::Void),
-        (101, 2, 5, Recorded::Void),
-        (100, 1, 5, Recorded::Void),
-        (100, 2, 6, Recorded::Early),
+        (99, 2, 5, BarrierOutcome::Void),
+        (101, 2, 5, BarrierOutcome::Void),
+        (100, 1, 5, BarrierOutcome::Void),
+        (100, 2, 6, BarrierOutcome::Early),
     ] {
         let barrier = Barrier {
             request,

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::writer::{Cell, Writer};
 use super::{DecodeError, Extractor};
-use crate::changes::rules::{KeyColumn, RuleAction, Spelling, TableRule};
+use crate::changes::rules::{KeyColumn, KeyConversion, RuleAction, TableRule};
 use crate::changes::{Event, Lsn, Work};
 use crate::hash::MAX_KEY_BYTES;
 use crate::ids::GroupId;
@@ -54,7 +54,7 @@ fn extractor() -> Extractor {
         name: name.to_owned(),
         spelling,
     };
-    let pair = ["b", "a"].map(|name| column(name, Spelling::Verbatim));
+    let pair = ["b", "a"].map(|name| column(name, KeyConversion::Verbatim));
     let rule = |relation, action| TableRule {
         relations: vec![relation],
         action,
@@ -62,9 +62,9 @@ fn extractor() -> Extractor {
     };
     let mapping = RuleAction::Map {
         mapping: 0,
-        columns: vec![column("a", Spelling::Char)],
+        columns: vec![column("a", KeyConversion::Char)],
     };
-    let number = vec![column("b", Spelling::Numeric(None))];
+    let number = vec![column("b", KeyConversion::Numeric(None))];
     let rules = [
         rule(
             1,
@@ -201,7 +201,7 @@ fn a_converted_value_is_a_valid_key(input: &[u8]) {
         KeyFormat::Timestamp,
         KeyFormat::Timestamptz,
     ] {
-        if let Some(key) = Spelling::from_format(format).convert(&output) {
+        if let Some(key) = KeyConversion::from_format(format).convert(&output) {
             assert_eq!(check_formats(&[format], key.as_bytes()), Ok(()));
         }
     }

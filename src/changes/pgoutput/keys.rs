@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::encoding::Encoding;
 use super::relations::{Columns, Part, Plan};
 use super::row::{Operation, Row, Tuple, Value};
-use crate::changes::rules::{DependencyId, Spelling};
+use crate::changes::rules::{DependencyId, KeyConversion};
 use crate::hash::MAX_KEY_BYTES;
 use crate::statements::keys::version_key;
 use crate::topology::model::keys::joined;
@@ -103,7 +103,7 @@ impl<'a> KeyBuilder<'a> {
                 None => Err(Undecodable),
             },
             // Other conversions remove padding, which can shorten the value to a valid key.
-            Some(Value::TooLong) if is_key && part.spelling == Spelling::Verbatim => Ok(None),
+            Some(Value::TooLong) if is_key && part.spelling == KeyConversion::Verbatim => Ok(None),
             Some(Value::TooLong | Value::Unchanged) | None => Err(Undecodable),
         }
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::error::DecodeError;
 use super::message::{Column, Relation};
-use crate::changes::rules::{DependencyId, KeyColumn, RuleAction, Shape, Spelling, TableRule};
+use crate::changes::rules::{DependencyId, KeyColumn, KeyConversion, RuleAction, Shape, TableRule};
 use crate::ids::GroupId;
 use crate::topology::model::follow::ResetReason;
 
@@ -43,7 +43,7 @@ pub(super) struct Columns {
 pub(super) struct Part {
     /// The index among all columns of the table.
     pub(super) column: u16,
-    pub(super) spelling: Spelling,
+    pub(super) spelling: KeyConversion,
 }
 
 /// The table descriptions and the groups' rules. Descriptions are kept for all published tables, because a group may

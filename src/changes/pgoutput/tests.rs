@@ -4,19 +4,19 @@ use super::decoder::MAX_VALUE_BYTES;
 use super::writer::Cell::{Null, Text, Unchanged};
 use super::writer::{Cell, Writer};
 use super::*;
-use crate::changes::rules::{KeyColumn, RuleAction, Shape, Spelling};
+use crate::changes::rules::{KeyColumn, KeyConversion, RuleAction, Shape};
 use crate::hash::MAX_KEY_BYTES;
 
 const GROUP: GroupId = GroupId(1);
 const TABLE: u32 = 16_400;
 const PARTITION: u32 = 16_401;
 
-fn column(spelling: Spelling) -> Vec<KeyColumn> {
+fn column(spelling: KeyConversion) -> Vec<KeyColumn> {
     let name = "k".to_owned();
     vec![KeyColumn { name, spelling }]
 }
 
-fn key(spelling: Spelling) -> RuleAction {
+fn key(spelling: KeyConversion) -> RuleAction {
     let columns = column(spelling);
     RuleAction::Key { columns }
 }
@@ -73,7 +73,7 @@ fn insert_events(action: RuleAction, cell: Cell<'_>) -> String {
 #[test]
 fn an_update_yields_each_distinct_key_once() {
     let update = |tuples: &[(u8, &[Cell<'_>])]| {
-        row_events(key(Spelling::Verbatim), &["v", "*k"], b'U', tuples)
+        row_events(key(KeyConversion::Verbatim), &["v", "*k"], b'U', tuples)
     };
     let (key_1, key_2) = ([Null, Text(b"1")], [Text(b"value"), Text(b"2")]);
     assert_eq!(update(&[(b'N', &key_2)]), "7 key 2");
@@ -92,14 +92,19 @@ fn an_update_yields_each_distinct_key_once() {
 fn a_key_that_the_stream_does_not_carry_resets_the_group() {
     let row = |columns: &[&str], tag, marker| {
         let cells = [Text(b"1"), Text(b"2")];
-        row_events(key(Spelling::Verbatim), columns, tag, &[(marker, &cells)])
+        row_events(
+            key(KeyConversion::Verbatim),
+            columns,
+            tag,
+            &[(marker, &cells)],
+        )
     };
     assert_eq!(row(&["*id", "k"], b'I', b'N'), "7 key 2");
     assert_eq!(row(&["*id", "k"], b'U', b'N'), "7 UndecodableKey");
     assert_eq!(row(&["*id", "k"], b'D', b'K'), "7 UndecodableKey");
     assert_eq!(row(&["*id", "renamed"], b'I', b'N'), "7 UndecodableKey");
     assert_eq!(row(&["*k", "a", "b"], b'I', b'N'), "7 UndecodableKey");
-    let other_type = insert_events(key(Spelling::Timestamp), Text(b"28.02.2026"));
+    let other_type = insert_events(key(KeyConversion::Timestamp), Text(b"28.02.2026"));
     assert_eq!(other_type, "7 UndecodableKey");
 }
 
@@ -107,7 +112,7 @@ fn a_key_that_the_stream_does_not_carry_resets_the_group() {
 fn a_value_that_cannot_be_a_key_is_skipped_unless_it_can_lead_to_one() {
     let mapping = || RuleAction::Map {
         mapping: 3,
-        columns: column(Spelling::Verbatim),
+        columns: column(KeyConversion::Verbatim),
     };
     let long = [b'x'; MAX_KEY_BYTES + 1];
     let mut padded = vec![b' '; MAX_VALUE_BYTES + 1];
@@ -119,10 +124,10 @@ fn a_value_that_cannot_be_a_key_is_skipped_unless_it_can_lead_to_one() {
         (Text(b"\xe9"), "7 UndecodableKey"),
         (Text(&padded), "7 UndecodableKey"),
     ] {
-        assert_eq!(insert_events(key(Spelling::Verbatim), cell), "");
+        assert_eq!(insert_events(key(KeyConversion::Verbatim), cell), "");
         assert_eq!(insert_events(mapping(), cell), mapped);
     }
-    let char_events = |value: &[u8]| insert_events(key(Spelling::Char), Text(value));
+    let char_events = |value: &[u8]| insert_events(key(KeyConversion::Char), Text(value));
     assert_eq!(char_events(&padded[..MAX_VALUE_BYTES]), "7 key x");
     assert_eq!(char_events(&padded), "7 UndecodableKey");
 }
@@ -136,7 +141,10 @@ fn columns_are_found_by_name_in_each_partition_and_after_a_new_description() {
     writer.row(b'I', TABLE, &row).row(b'I', PARTITION, &row);
     writer.relation(TABLE, &["v", "*k"]).row(b'I', TABLE, &row);
     assert_eq!(
-        feed(&mut extractor_for(key(Spelling::Verbatim)), &mut writer),
+        feed(
+            &mut extractor_for(key(KeyConversion::Verbatim)),
+            &mut writer
+        ),
         ["7 key first", "7 key second", "7 key second"]
     );
 }
@@ -149,7 +157,7 @@ fn a_group_can_follow_a_table_that_was_described_earlier() {
         feed(extractor, writer.row(b'I', TABLE, &[(b'N', &[Text(b"1")])]))
     };
     assert!(insert(&mut extractor).is_empty());
-    extractor.set_group(GROUP, &rules(key(Spelling::Verbatim)));
+    extractor.set_group(GROUP, &rules(key(KeyConversion::Verbatim)));
     assert_eq!(insert(&mut extractor), ["7 key 1"]);
     extractor.set_group(GroupId(2), &rules(RuleAction::Reset));
     assert_eq!(insert(&mut extractor), ["7 key 1", "7 ResetTable"]);
@@ -174,7 +182,11 @@ fn streamed_changes_belong_to_the_top_level_transaction() {
     writer.stream_abort(7, 8).stream_abort(30, 30);
     writer.stream_commit(7, 200);
     assert_eq!(
-        feed(&mut extractor_for(key(Spelling::Verbatim)), &mut writer).join(", "),
+        feed(
+            &mut extractor_for(key(KeyConversion::Verbatim)),
+            &mut writer
+        )
+        .join(", "),
         "7 key 1, 20 Truncate, 20 commit 100, 30 Truncate, 30 abort, 7 commit 200"
     );
 }
@@ -201,7 +213,10 @@ fn keepalives_never_go_back_and_other_messages_are_skipped() {
 #[test]
 fn a_gigabyte_column_is_skipped_as_it_arrives() {
     const GIGABYTE: u32 = 1 << 30;
-    let (mut extractor, mut writer) = (extractor_for(key(Spelling::Verbatim)), Writer::default());
+    let (mut extractor, mut writer) = (
+        extractor_for(key(KeyConversion::Verbatim)),
+        Writer::default(),
+    );
     feed(
         &mut extractor,
         writer.begin(7).relation(TABLE, &["v", "*k"]),
@@ -227,7 +242,7 @@ fn a_stream_that_cannot_continue_names_the_cause() {
     let error = |write: fn(&mut Writer) -> &mut Writer| {
         let mut writer = Writer::default();
         let bytes = &write(&mut writer).bytes;
-        let result = extractor_for(key(Spelling::Verbatim)).feed(bytes, &mut Vec::new());
+        let result = extractor_for(key(KeyConversion::Verbatim)).feed(bytes, &mut Vec::new());
         result.unwrap_err().to_string()
     };
     assert_eq!(
@@ -246,7 +261,7 @@ fn a_stream_that_cannot_continue_names_the_cause() {
 #[test]
 fn an_unknown_table_with_the_columns_of_a_partitioned_one_yields_keys() {
     let names = |names: &[&str]| names.iter().map(|name| name.as_bytes().into()).collect();
-    let [mut rule] = rules(key(Spelling::Verbatim));
+    let [mut rule] = rules(key(KeyConversion::Verbatim));
     rule.partition_shape = Some(Shape {
         ordinary: names(&["k", "v"]),
         generated: names(&["g"]),

@@ -14,7 +14,7 @@ use crate::cli::print::{format_timestamp, plain, print_json, table, write};
 use crate::escape;
 use crate::ids::{GroupId, as_millis};
 use crate::rpc::changes::{self, wire};
-use crate::rpc::control::Unanswered;
+use crate::rpc::control::RequestFailure;
 use crate::topology::model::changes::{Assignee, GroupProgress, ResetRecord};
 use crate::topology::model::member::{MemberRecord, MemberStatus};
 use crate::topology::state::State;
@@ -28,7 +28,7 @@ const NAME_WIDTH: usize = 10;
 /// One member's response.
 struct Report<'a> {
     member: &'a MemberRecord,
-    status: Result<wire::StatusResponse, Unanswered>,
+    status: Result<wire::StatusResponse, RequestFailure>,
 }
 
 pub(super) async fn status(operator: &OperatorArgs) -> Result<(), Failure> {

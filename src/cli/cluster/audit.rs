@@ -6,7 +6,7 @@ use crate::cli::args::OperatorArgs;
 use crate::cli::cluster_client::Cluster;
 use crate::cli::failure::Failure;
 use crate::cli::print::{format_timestamp, print_json, table, write};
-use crate::topology::model::audit_log::Noted;
+use crate::topology::model::audit_log::AuditRecord;
 
 /// Prints the retained entries, oldest first.
 pub(super) async fn audit(operator: &OperatorArgs) -> Result<(), Failure> {
@@ -19,7 +19,7 @@ pub(super) async fn audit(operator: &OperatorArgs) -> Result<(), Failure> {
     write(text.as_bytes(), false)
 }
 
-fn row(entry: &Noted) -> Value {
+fn row(entry: &AuditRecord) -> Value {
     json!({
         "at": format_timestamp(entry.at_unix_ms),
         "epoch": entry.epoch.0,

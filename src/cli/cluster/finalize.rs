@@ -81,7 +81,7 @@ mod tests {
     use crate::ids::{ClusterId, Incarnation, NodeId};
     use crate::topology::commands::{Joiner, Resume};
     use crate::topology::fixtures::named;
-    use crate::topology::state::Founding;
+    use crate::topology::state::BootstrapParams;
 
     /// A cluster at version 2 whose second and third members support `version`.
     fn state(version: u32) -> State {
@@ -89,7 +89,7 @@ mod tests {
             version: 2,
             ..named("a")
         };
-        let mut state = State::found(Founding {
+        let mut state = State::found(BootstrapParams {
             cluster: ClusterId(1),
             supersedes: Vec::new(),
             settings: first.settings.clone(),

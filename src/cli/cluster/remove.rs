@@ -91,16 +91,16 @@ fn find_member(state: &State, text: &str) -> Result<NodeId, String> {
 mod tests {
     use super::*;
     use crate::ids::ClusterId;
-    use crate::topology::commands::{Agreed, Command};
+    use crate::topology::commands::{Command, SharedSettings};
     use crate::topology::fixtures;
-    use crate::topology::state::Founding;
+    use crate::topology::state::BootstrapParams;
 
     #[test]
     fn a_member_is_named_by_its_name_or_its_id_also_when_it_is_gone() {
-        let mut state = State::found(Founding {
+        let mut state = State::found(BootstrapParams {
             cluster: ClusterId(1),
             supersedes: Vec::new(),
-            settings: Agreed::ours(),
+            settings: SharedSettings::ours(),
             first: fixtures::named("n1"),
         });
         for name in ["n2", "n3", "1"] {

@@ -24,7 +24,7 @@ use crate::net::{Caller, ClusterName};
 use crate::rpc::control::departures::FollowerList;
 use crate::rpc::control::leader::Search;
 use crate::rpc::control::seed_monitor::SeedMonitor;
-use crate::rpc::control::{self, Unanswered};
+use crate::rpc::control::{self, RequestFailure};
 use crate::rpc::control_proto::commit_reply::Outcome;
 use crate::rpc::control_proto::remove_reply::Outcome as Removal;
 use crate::rpc::control_proto::{Committed, Process, Redirect, Removed, StatusReply, WatchRequest};
@@ -245,9 +245,9 @@ impl Cluster {
             };
             let mut topologies = control::watch(target, request, REQUEST_TIMEOUT).await?;
             let first = topologies.message().await;
-            let first = first.map_err(|status| Unanswered::new(target, status.message()))?;
+            let first = first.map_err(|status| RequestFailure::new(target, status.message()))?;
             let first = first.ok_or_else(|| {
-                Unanswered::new(target, "the topology stream ended without a response")
+                RequestFailure::new(target, "the topology stream ended without a response")
             })?;
             if let Some(redirect) = first.redirect {
                 return Ok(LeaderReply::Redirect(redirect));
@@ -370,7 +370,7 @@ impl Cluster {
     async fn call<T>(
         &self,
         is_change: bool,
-        call: impl AsyncFn(&Target) -> Result<LeaderReply<T>, Unanswered>,
+        call: impl AsyncFn(&Target) -> Result<LeaderReply<T>, RequestFailure>,
     ) -> Result<T, Failure> {
         let deadline = Instant::now() + DEADLINE;
         let (mut errors, mut has_leader) = (Vec::new(), false);

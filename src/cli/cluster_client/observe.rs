@@ -279,15 +279,15 @@ fn newest(states: Vec<State>) -> Result<State, String> {
 mod tests {
     use super::*;
     use crate::ids::ClusterId;
-    use crate::topology::commands::{Agreed, Command};
+    use crate::topology::commands::{Command, SharedSettings};
     use crate::topology::fixtures::named;
-    use crate::topology::state::Founding;
+    use crate::topology::state::BootstrapParams;
 
     fn state(cluster: u128, supersedes: &[u128], members: u64) -> State {
-        let mut state = State::found(Founding {
+        let mut state = State::found(BootstrapParams {
             cluster: ClusterId(cluster),
             supersedes: supersedes.iter().copied().map(ClusterId).collect(),
-            settings: Agreed::ours(),
+            settings: SharedSettings::ours(),
             first: named("n1"),
         });
         for n in 2..=members {

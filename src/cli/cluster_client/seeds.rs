@@ -11,7 +11,7 @@ use crate::cli::failure::Failure;
 use crate::discovery::ADDRESSES_MAX;
 use crate::ids::ClusterId;
 use crate::membership::split::{SeedClusters, Selection};
-use crate::rpc::control::Unanswered;
+use crate::rpc::control::RequestFailure;
 use crate::rpc::pipeline::Target;
 use crate::topology::state::State;
 
@@ -74,10 +74,10 @@ impl Cluster {
     pub(super) async fn call_verified<T>(
         &self,
         target: &Target,
-        call: &impl AsyncFn(&Target) -> Result<LeaderReply<T>, Unanswered>,
-    ) -> Result<LeaderReply<T>, Unanswered> {
+        call: &impl AsyncFn(&Target) -> Result<LeaderReply<T>, RequestFailure>,
+    ) -> Result<LeaderReply<T>, RequestFailure> {
         let address = target.to_string();
-        let mark_unsent = |mut error: Unanswered| {
+        let mark_unsent = |mut error: RequestFailure| {
             error.is_sent = false;
             error
         };
@@ -94,7 +94,7 @@ impl Cluster {
             Ok(selected) if selected == cluster => call(target).await,
             Ok(_) => {
                 let reason = "its cluster was superseded by a recovery";
-                Err(mark_unsent(Unanswered::new(target, reason)))
+                Err(mark_unsent(RequestFailure::new(target, reason)))
             }
             Err(split) => Ok(LeaderReply::Refused(split.text())),
         }

@@ -11,7 +11,7 @@ use crate::cli::changes;
 use crate::cli::cluster_client::{Cluster, Observation};
 use crate::cli::loadgen::experiment::LOADGEN;
 use crate::cli::scrape::{Sample, admin_url, scrape_within};
-use crate::client::{Bounds, OF_COMMANDS, ask_within};
+use crate::client::{OF_COMMANDS, RequestLimits, ask_within};
 use crate::rpc::control::bootstrap::status_and_admin_port;
 use crate::rpc::control::probe::logs_in;
 use crate::rpc::control::process;
@@ -30,13 +30,13 @@ pub(super) struct Findings {
     /// The output of `changes status --json`, or null without a cluster state.
     pub(super) changes: Value,
     /// One for each admin address.
-    pub(super) processes: Vec<Examined>,
+    pub(super) processes: Vec<AdminResponses>,
     /// The frontends that have disconnected without announcing a shutdown.
     pub(super) lost: Vec<Process>,
 }
 
 /// The responses of one admin port.
-pub(super) struct Examined {
+pub(super) struct AdminResponses {
     pub(super) process: Process,
     /// The body of `/readyz?verbose`, or why there is none.
     pub(super) readiness: Result<String, String>,
@@ -46,7 +46,7 @@ pub(super) struct Examined {
 }
 
 /// A process, and its gRPC address if it is a node.
-type Listed = (Process, Option<Target>);
+type ListedProcess = (Process, Option<Target>);
 
 pub(super) async fn collect(cluster: &Cluster, tests_logins: bool) -> Findings {
     let (observation, seeds) = tokio::join!(cluster.observe(), seeds(cluster));
@@ -63,13 +63,13 @@ pub(super) async fn collect(cluster: &Cluster, tests_logins: bool) -> Findings {
             .iter()
             .any(|(it, node)| node.is_some() && it.name == seed.name)
     };
-    let others: Vec<Listed> = seeds
+    let others: Vec<ListedProcess> = seeds
         .into_iter()
         .filter(|(seed, _)| !is_member(seed))
         .collect();
     listed.extend(others);
     // The roles of `gcache serve` share an admin port.
-    let mut distinct: Vec<Listed> = Vec::new();
+    let mut distinct: Vec<ListedProcess> = Vec::new();
     for (process, node) in listed {
         if !distinct.iter().any(|(it, _)| is_same_address(it, &process)) {
             distinct.push((process, node.filter(|_| tests_logins)));
@@ -89,7 +89,10 @@ fn is_same_address(left: &Process, right: &Process) -> bool {
 }
 
 /// Also returns which of the frontends are lost.
-async fn members_and_frontends(cluster: &Cluster, state: &State) -> (Vec<Listed>, Vec<Process>) {
+async fn members_and_frontends(
+    cluster: &Cluster,
+    state: &State,
+) -> (Vec<ListedProcess>, Vec<Process>) {
     let members = state
         .members()
         .filter(|it| !(it.leaves_on_term && it.has_left));
@@ -101,7 +104,7 @@ async fn members_and_frontends(cluster: &Cluster, state: &State) -> (Vec<Listed>
     let mut frontends = [watchers.followers, watchers.lost.clone()].concat();
     frontends.retain(|it| it.role != LOADGEN);
     frontends.sort_by(|left, right| left.name.cmp(&right.name));
-    let mut listed: Vec<Listed> = members
+    let mut listed: Vec<ListedProcess> = members
         .chain(frontends.into_iter().map(|it| (it, None)))
         .collect();
     listed.retain(|(process, _)| process.admin_port != 0);
@@ -109,7 +112,7 @@ async fn members_and_frontends(cluster: &Cluster, state: &State) -> (Vec<Listed>
 }
 
 /// The seeds that respond with their name and admin port.
-async fn seeds(cluster: &Cluster) -> Vec<Listed> {
+async fn seeds(cluster: &Cluster) -> Vec<ListedProcess> {
     let requests = cluster.seeds().iter().map(async |seed| {
         let (status, admin_port) = status_and_admin_port(seed, TIMEOUT).await.ok()?;
         let process = Process {
@@ -124,13 +127,13 @@ async fn seeds(cluster: &Cluster) -> Vec<Listed> {
     join_all(requests).await.into_iter().flatten().collect()
 }
 
-async fn examine((process, node): Listed) -> Examined {
+async fn examine((process, node): ListedProcess) -> AdminResponses {
     // The login comes first, so that the readiness checks show its error.
     let has_failed_login = match node {
         Some(node) => logs_in(node).await == Some(false),
         None => false,
     };
-    let limits = Bounds {
+    let limits = RequestLimits {
         deadline: TIMEOUT,
         ..OF_COMMANDS
     };
@@ -148,7 +151,7 @@ async fn examine((process, node): Listed) -> Examined {
                 .then_some(body)
                 .ok_or_else(|| format!("{url} is not the admin port of a gcache process"))
         });
-    Examined {
+    AdminResponses {
         process: scrape.process,
         readiness,
         samples: scrape.samples,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytesize::ByteSize;
 use serde_json::Value;
 
-use super::collect::{Examined, Findings};
+use super::collect::{AdminResponses, Findings};
 use super::problem::Problem;
 use crate::cli::changes::status::items;
 use crate::cli::cluster_client::Observation;
@@ -40,13 +40,13 @@ pub(super) fn diagnose(findings: &Findings, min_frontends: usize) -> Vec<Problem
         Ok(_) => Vec::new(),
     };
     let follow = follow(&findings.changes);
-    let roles = findings.processes.iter().flat_map(Examined::roles);
+    let roles = findings.processes.iter().flat_map(AdminResponses::roles);
     let frontends = roles
         .filter(|info| info.label("role") == "frontend")
         .count();
     for examined in &findings.processes {
         // The nodes list a crashed frontend for minutes, even after its replacement has started elsewhere.
-        let is_replacement = |it: &Examined| {
+        let is_replacement = |it: &AdminResponses| {
             it.readiness.is_ok()
                 && it.process.name == examined.process.name
                 && it.process.host != examined.process.host
@@ -88,7 +88,7 @@ fn no_leader(state: &State) -> String {
     )
 }
 
-impl Examined {
+impl AdminResponses {
     /// The mark, name and text of each readiness check.
     fn checks(&self) -> impl Iterator<Item = (&str, &str, &str)> {
         let lines = self
@@ -117,7 +117,7 @@ impl Examined {
     }
 }
 
-fn process(examined: &Examined, state: Option<&State>) -> Vec<Problem> {
+fn process(examined: &AdminResponses, state: Option<&State>) -> Vec<Problem> {
     let (name, role) = (&examined.process.name, &examined.process.role);
     let mut members = state.into_iter().flat_map(State::members);
     let member = members.find(|member| role == "node" && *member.name == **name);
@@ -156,7 +156,7 @@ fn process(examined: &Examined, state: Option<&State>) -> Vec<Problem> {
     problems
 }
 
-fn memory(examined: &Examined, budget: Option<ByteSize>) -> Option<String> {
+fn memory(examined: &AdminResponses, budget: Option<ByteSize>) -> Option<String> {
     let limit = examined
         .gauge("gcache_process_memory_limit_bytes")
         .filter(|it| *it > 0.0)?;
@@ -292,9 +292,9 @@ fn follow(changes: &Value) -> Vec<Problem> {
     causes.into_iter().map(problem).collect()
 }
 
-fn versions(state: &State, processes: &[Examined]) -> Option<Problem> {
+fn versions(state: &State, processes: &[AdminResponses]) -> Option<Problem> {
     let mut names: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for info in processes.iter().flat_map(Examined::roles) {
+    for info in processes.iter().flat_map(AdminResponses::roles) {
         let build = format!("{} ({})", info.label("version"), info.label("commit"));
         names
             .entry(build)
@@ -318,7 +318,7 @@ fn versions(state: &State, processes: &[Examined]) -> Option<Problem> {
 }
 
 /// Processes of one role whose CAs differ have missed a step of a rotation.
-fn different_cas(processes: &[Examined]) -> Vec<Problem> {
+fn different_cas(processes: &[AdminResponses]) -> Vec<Problem> {
     let mut by_role: BTreeMap<&str, BTreeMap<String, Vec<String>>> = BTreeMap::new();
     let mut by_trust: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for examined in processes {

@@ -17,7 +17,7 @@ use crate::hash::PARTITIONS;
 use crate::ids::NodeId;
 use crate::topology::model::member::MemberRecord;
 use crate::topology::model::rules::{MAX_NAME_BYTES, is_name};
-use crate::topology::moves::forecast::{Change, Forecast, Impossible, Share};
+use crate::topology::moves::forecast::{Change, Forecast, ForecastError, Share};
 use crate::topology::state::State;
 
 /// The arguments of `ring plan`. The changes are made all at once.
@@ -85,7 +85,7 @@ pub(super) async fn plan(args: &Plan) -> Result<(), Failure> {
     let state = Cluster::from_args(&args.operator).await?.state().await?;
     let changes = [&args.weight[..], &args.join, &args.leave].concat();
     let forecast = Forecast::of(&state, &changes).map_err(|impossible| match impossible {
-        Impossible::Weight(_) => Failure::Usage(impossible.to_string()),
+        ForecastError::Weight(_) => Failure::Usage(impossible.to_string()),
         other => Failure::Failed(other.to_string()),
     })?;
     let records: Vec<&MemberRecord> = state.members().collect();

@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use http::Method;
 use tokio::time::{Instant, sleep};
 
-use crate::client::{Bounds, ask_within};
+use crate::client::{RequestLimits, ask_within};
 use crate::metrics::sample::parse;
 use crate::metrics::{CACHE_ENTRIES, CACHE_MEMORY, LOADED_KEYS, NODE_CALLS};
 use crate::topology::model::member::MemberRecord;
@@ -15,7 +15,7 @@ use crate::topology::model::member::MemberRecord;
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The timeout and size limit of a scrape.
-const LIMITS: Bounds = Bounds {
+const LIMITS: RequestLimits = RequestLimits {
     deadline: Duration::from_secs(1),
     body_bytes: 16 << 20,
 };

@@ -12,7 +12,7 @@ use super::frontend::{PreparedFrontend, describe_process, drain};
 use super::groups_file::{GroupsFile, Progress};
 use super::node::{PreparedNode, keep_stored_name};
 use super::process::Process;
-use crate::admin::{Asked, Probe, with_checks};
+use crate::admin::{AdminContext, Probe, with_checks};
 use crate::cli::args::common::{Advertise, Cluster, Common, flag};
 use crate::cli::args::help::NETWORK;
 use crate::cli::failure::Failure;
@@ -124,7 +124,7 @@ pub(in crate::cli) async fn serve(
     if groups.is_some() {
         ready = with_checks(ready, move |readiness| observed.borrow().report(readiness));
     }
-    let endpoints = Asked {
+    let endpoints = AdminContext {
         who: format!("node and frontend {}", name(&config)),
         ready,
         targets: node.targets,

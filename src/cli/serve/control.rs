@@ -13,7 +13,7 @@ use crate::net::{BACKLOG, Caller};
 use crate::node::control::Parts;
 use crate::raft::driver::Settings;
 use crate::security::Security;
-use crate::topology::commands::{Agreed, COMMAND_VERSION, Joiner};
+use crate::topology::commands::{COMMAND_VERSION, Joiner, SharedSettings};
 use crate::topology::model::member::{MAX_WEIGHT, Zone};
 use crate::topology::model::rules::is_name;
 
@@ -84,7 +84,7 @@ pub(super) fn parts(
             weight: mebibytes.clamp(1, MAX_WEIGHT),
             incarnation: Incarnation(0),
             version: command_version(),
-            settings: Agreed::ours(),
+            settings: SharedSettings::ours(),
             nonce: 0,
             leaves_on_term: config.node.leave_on_term,
             cluster_name: Some(config.cluster.name.as_str().into()),

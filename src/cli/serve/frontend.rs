@@ -6,7 +6,7 @@ use clap::Args as ClapArgs;
 use tokio::net::TcpListener;
 
 use super::process::Process;
-use crate::admin::Asked;
+use crate::admin::AdminContext;
 use crate::cli::addresses::{advertised_host, advertised_port};
 use crate::cli::args::common::{Advertise, Cluster, Common, flag};
 use crate::cli::args::help::NETWORK;
@@ -87,7 +87,7 @@ pub(in crate::cli) async fn frontend(configured: Configured, cores: Cores) -> Re
     let prepared = PreparedFrontend::new(&config, description)?;
     let process = Process::start(&config, &dropped_logs, sources, security, cores)?;
     let frontend = prepared.spawn(&config, &process, None);
-    let endpoints = Asked {
+    let endpoints = AdminContext {
         who: format!("frontend {}", name(&config)),
         ready: frontend.ready,
         targets: None,

@@ -9,7 +9,7 @@ use tokio::net::TcpListener;
 use super::bootstrap::initial_members;
 use super::control;
 use super::process::Process;
-use crate::admin::Asked;
+use crate::admin::AdminContext;
 use crate::cli::args::common::{Advertise, Cluster, Common, flag};
 use crate::cli::args::help::NETWORK;
 use crate::cli::failure::Failure;
@@ -115,7 +115,7 @@ pub(in crate::cli) async fn node(
     let prepared = PreparedNode::new(&config, has_bootstrap_flag)?;
     let process = Process::start(&config, &dropped_logs, sources, prepared.security(), cores)?;
     let (node, _) = prepared.spawn(&config, &process);
-    let endpoints = Asked {
+    let endpoints = AdminContext {
         who: format!("node {}", name(&config)),
         ready: node.ready,
         targets: node.targets,

@@ -3,7 +3,7 @@
 use tokio::sync::watch;
 
 use super::reload;
-use crate::admin::{self, Asked, with_checks};
+use crate::admin::{self, AdminContext, with_checks};
 use crate::cli::failure::Failure;
 use crate::cli::setup::{Sources, name};
 use crate::config::RuntimeConfig;
@@ -71,7 +71,7 @@ impl Process {
     pub(super) async fn run(
         self,
         config: &RuntimeConfig,
-        mut endpoints: Asked,
+        mut endpoints: AdminContext,
         leave: impl Future<Output = ()>,
     ) -> Result<(), Failure> {
         let Self {

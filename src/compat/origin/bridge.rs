@@ -16,10 +16,10 @@ use crate::ids::GroupId;
 use crate::metrics::Registry;
 use crate::origin::memory::Memory;
 use crate::origin::{
-    Backend, BoxFuture, ChangeSource, FallbackRequest, Finding, Land, LandMarked, OpenError,
-    Timelines,
+    Backend, BoxFuture, ChangeSource, FallbackRequest, Finding, MarkedRowCallback, OpenError,
+    RowCallback, Timelines,
 };
-use crate::ownership::replica_fences::{Need, Position};
+use crate::ownership::replica_fences::{Position, ServerRequirement};
 use crate::topology::{CacheGroup, Group};
 
 /// Adapts a backend to [`Origin`].
@@ -74,7 +74,7 @@ macro_rules! bridge {
             fn load_with_fallback<'a>(
                 &'a self,
                 load: FallbackLoad<'a>,
-                on_row: &'a mut LandMarked<'_>,
+                on_row: &'a mut MarkedRowCallback<'_>,
             ) -> LoadFuture<'a, ()> {
                 let FallbackLoad { group, keys, needs, max_silence } = load;
                 Box::pin(async move {
@@ -100,7 +100,7 @@ macro_rules! bridge {
             fn load_with_fallback<'a>(
                 &'a self,
                 load: FallbackRequest<'a>,
-                on_row: &'a mut LandMarked<'_>,
+                on_row: &'a mut MarkedRowCallback<'_>,
             ) -> LoadFuture<'a, ()> {
                 let FallbackRequest { group, keys, needs, max_silence } = load;
                 Box::pin(async move {
@@ -118,8 +118,8 @@ macro_rules! bridge {
 
 bridge! {
     with_group<'a> {
-        load = load(keys: &'a [Bytes], on_row: &'a mut Land<'_>) -> ();
-        load_where = load_fenced(keys: &'a [Bytes], needs: &'a [Need], on_row: &'a mut Land<'_>) -> ();
+        load = load(keys: &'a [Bytes], on_row: &'a mut RowCallback<'_>) -> ();
+        load_where = load_fenced(keys: &'a [Bytes], needs: &'a [ServerRequirement], on_row: &'a mut RowCallback<'_>) -> ();
         check = check() -> ();
         check_key = check_key(key: &'a [u8]) -> ();
         inspect = inspect() -> Vec<Finding>;
@@ -153,7 +153,7 @@ impl Origin for Memory {
         &'a self,
         group: &'a Group,
         keys: &'a [Bytes],
-        on_row: &'a mut Land<'_>,
+        on_row: &'a mut RowCallback<'_>,
     ) -> LoadFuture<'a, ()> {
         Box::pin(async move { Backend::load(self, &group.into(), keys, on_row).await })
     }

@@ -18,10 +18,10 @@ use crate::metrics::Registry;
 use crate::origin::memory::Faults;
 use crate::origin::rows::RowsError;
 use crate::origin::{
-    BoxFuture, ChangeSource, Finding, Land, LandMarked, OpenError, Reader, Row, Timelines,
-    check_declared, from_csv, load_rows, open_database, open_file, provision_reader,
+    BoxFuture, ChangeSource, Finding, MarkedRowCallback, OpenError, Reader, Row, RowCallback,
+    Timelines, check_declared, from_csv, load_rows, open_database, open_file, provision_reader,
 };
-use crate::ownership::replica_fences::{Need, Position};
+use crate::ownership::replica_fences::{Position, ServerRequirement};
 use crate::topology::model::rules::MAX_VALUE_BYTES;
 
 /// The arguments of [`Origin::load_with_fallback`].
@@ -30,7 +30,7 @@ use crate::topology::model::rules::MAX_VALUE_BYTES;
 pub struct FallbackLoad<'a> {
     group: &'a Group,
     keys: &'a [Bytes],
-    needs: &'a [Need],
+    needs: &'a [ServerRequirement],
     max_silence: Duration,
 }
 
@@ -47,7 +47,7 @@ pub trait Origin: Send + Sync + std::fmt::Debug {
         &'a self,
         group: &'a Group,
         keys: &'a [Bytes],
-        on_row: &'a mut Land<'_>,
+        on_row: &'a mut RowCallback<'_>,
     ) -> BoxFuture<'a, Result<(), LoadError>>;
 
     /// Checks that `group` can be loaded, without reading its rows.
@@ -113,8 +113,8 @@ pub trait Origin: Send + Sync + std::fmt::Debug {
         &'a self,
         group: &'a Group,
         keys: &'a [Bytes],
-        needs: &'a [Need],
-        on_row: &'a mut Land<'_>,
+        needs: &'a [ServerRequirement],
+        on_row: &'a mut RowCallback<'_>,
     ) -> BoxFuture<'a, Result<(), LoadError>> {
         let _ignored_without_replicas = needs;
         self.load(group, keys, on_row)
@@ -129,7 +129,7 @@ pub trait Origin: Send + Sync + std::fmt::Debug {
     fn load_with_fallback<'a>(
         &'a self,
         load: FallbackLoad<'a>,
-        on_row: &'a mut LandMarked<'_>,
+        on_row: &'a mut MarkedRowCallback<'_>,
     ) -> BoxFuture<'a, Result<(), LoadError>> {
         Box::pin(async move {
             let mut on_row = |index: usize, row: Row| on_row(index, row, Fallback::None);

@@ -1,6 +1,8 @@
 //! Former names, kept for programs written against a1f2860.
 
-use crate::cache::{Cache, Entry, Receipt, Role, Stamps, Void, Walk, Worth};
+use crate::cache::{
+    Cache, Entry, ExportProgress, Invalidation, Receipt, Role, StampValidity, Stamps,
+};
 use crate::hash::PARTITIONS;
 use crate::ids::{Millis, NodeId, Partition};
 
@@ -11,7 +13,7 @@ pub use crate::cache::{
 impl Cache {
     /// Applies an invalidation from another member, without echoing it back.
     #[deprecated(note = "use `apply_void` or `apply_copied_void`")]
-    pub fn told(&self, void: &Void, from: NodeId, now: Millis) -> Vec<Receipt> {
+    pub fn told(&self, void: &Invalidation, from: NodeId, now: Millis) -> Vec<Receipt> {
         self.apply_copied_void(void, from, now)
     }
 }
@@ -20,12 +22,12 @@ impl Entry {
     /// The former name of [`worth`](Self::worth).
     #[deprecated(note = "use `worth`")]
     #[must_use]
-    pub fn standing(&self, stamps: &Stamps, role: Option<Role>) -> Worth {
+    pub fn standing(&self, stamps: &Stamps, role: Option<Role>) -> StampValidity {
         self.worth(stamps, role)
     }
 }
 
-impl Walk {
+impl ExportProgress {
     /// A walk over all partitions.
     #[deprecated(note = "use `over`")]
     #[must_use]
@@ -34,7 +36,7 @@ impl Walk {
     }
 }
 
-impl Default for Walk {
+impl Default for ExportProgress {
     fn default() -> Self {
         Self::over((0..).take(PARTITIONS).map(Partition).collect())
     }

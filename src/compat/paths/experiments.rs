@@ -2,5 +2,7 @@
 
 /// The released path of `loadgen::experiments::sample`.
 pub mod sight {
-    pub use crate::loadgen::experiments::sample::{Cluster, Figures, Look, Node, longest_wait};
+    pub use crate::loadgen::experiments::sample::{
+        Cluster, ClusterSample as Look, Node, NodeMetrics as Figures, longest_wait,
+    };
 }

@@ -3,17 +3,18 @@
 /// The released path of `topology::leader::interface`.
 pub mod event {
     pub use crate::topology::leader::interface::{
-        About, Answer, Around, Caller, Effect, Event, Outcome, Question, Removal, Report, Settled,
-        Standing,
+        Caller, CheckPurpose as About, Effect, Event, EventContext as Around,
+        LeadershipCheck as Question, Outcome, RaftStatus as Standing, Removal,
+        RenewalResponse as Answer, Report, Settled,
     };
 }
 
 /// The released path of `topology::leader::injected_bug`.
 pub mod mistake {
-    pub use crate::topology::leader::injected_bug::Mistake;
+    pub use crate::topology::leader::injected_bug::InjectedBug as Mistake;
 }
 
 /// The released path of `topology::leader::autopilot`.
 pub mod decide {
-    pub use crate::topology::leader::autopilot::{Next, Step, decide};
+    pub use crate::topology::leader::autopilot::{Decision as Next, Step, decide};
 }

@@ -3,6 +3,6 @@
 /// The released path of `topology::model::audit_log`.
 pub mod audit {
     pub use crate::topology::model::audit_log::{
-        AUDIT_VERSION, KEPT_CHANGES, MAX_WHAT_BYTES, MAX_WHO_BYTES, Noted, shortened,
+        AUDIT_VERSION, AuditRecord as Noted, KEPT_CHANGES, MAX_WHAT_BYTES, MAX_WHO_BYTES, shortened,
     };
 }

@@ -2,5 +2,5 @@
 
 /// The released path of `overload::permits`.
 pub mod shares {
-    pub use crate::overload::permits::{Bounds, Full, Gate, Place};
+    pub use crate::overload::permits::{Full, Gate, Permit as Place, PermitLimits as Bounds};
 }

@@ -11,7 +11,8 @@ pub mod crowded {
 /// The released path of `rpc::pipeline::outbox`.
 pub mod outbox {
     pub use crate::rpc::pipeline::outbox::{
-        Ahead, BatchLimits, Care, Frame, Outbox, Recall, Review, Sending, Sent, outbox,
+        BatchLimits, ControlFields as Ahead, Frame, Outbox, OutboxStream as Sending,
+        QueueFilter as Review, QueuePolicy as Care, Recall, SendMetrics as Sent, outbox,
     };
 }
 
@@ -37,5 +38,7 @@ pub mod meant {
 
 /// The released path of `rpc::near_cache::loans`.
 pub mod borrowing {
-    pub use crate::rpc::near_cache::loans::{Borrowing, Terms, Wish};
+    pub use crate::rpc::near_cache::loans::{
+        LoanSettings as Terms, PendingLoan as Wish, PipelineLoans as Borrowing,
+    };
 }

@@ -8,7 +8,7 @@ use std::collections::HashSet;
 use serde::de::DeserializeOwned;
 use toml::de::{DeTable, DeValue};
 
-use super::location::{Lines, Place, SourceFile};
+use super::location::{Lines, Location, SourceFile};
 use super::report::{ErrorList, paste_artifact, quote};
 use super::suggest::suggest_name;
 use crate::config::syntax::rule::Rule;
@@ -41,7 +41,8 @@ pub(crate) fn from_toml<T: DeserializeOwned>(text: &str) -> Result<T, String> {
         };
         let lines = Lines::new(SourceFile { name: "", text });
         match error.span().map(|span| lines.location(span.start)) {
-            Some(Place::File { line, column, .. }) => match paste_artifact(lines.text(line - 1)) {
+            Some(Location::File { line, column, .. }) => match paste_artifact(lines.text(line - 1))
+            {
                 Some((problem, remedy)) => format!("line {line} has {problem}; {remedy}"),
                 None => format!("line {line}, column {column}: {message}"),
             },
@@ -123,12 +124,12 @@ impl<'a> Document<'a> {
     }
 
     /// The location of the byte at `offset`.
-    pub(in crate::config) fn location(&self, offset: usize) -> Place {
+    pub(in crate::config) fn location(&self, offset: usize) -> Location {
         self.lines.location(offset)
     }
 
     /// The location for errors that concern the whole document, such as a missing section.
-    pub(in crate::config) fn file_location(&self) -> Place {
+    pub(in crate::config) fn file_location(&self) -> Location {
         self.lines.file_location()
     }
 

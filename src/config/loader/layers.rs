@@ -7,7 +7,7 @@ use std::ffi::{OsStr, OsString};
 use toml::de::DeValue;
 
 use super::document::{Document, describe};
-use super::location::{Place, SourceFile};
+use super::location::{Location, SourceFile};
 use super::report::{ErrorList, quote};
 use super::settings::Settings;
 use super::suggest::suggest_name;
@@ -81,7 +81,7 @@ pub(in crate::config) fn apply_all(
     }
     for flag in &layers.flags {
         let (section, key) = flag.setting.split_once('.').unwrap_or((flag.setting, ""));
-        let location = Place::Flag(flag.name.to_owned());
+        let location = Location::Flag(flag.name.to_owned());
         settings.apply(
             (section, key),
             RawValue::Untyped(flag.value.clone()),
@@ -115,7 +115,7 @@ fn apply_document(
                 };
                 if !document.has_syntax_error_at(offset) {
                     let location = if is_default {
-                        Place::Default
+                        Location::Default
                     } else {
                         document.location(offset)
                     };
@@ -170,7 +170,7 @@ fn apply_environment(
         };
         // Invalid UTF-8 becomes U+FFFD, which the rules for seeds and names reject.
         let text = RawValue::Untyped(text.to_string_lossy().into_owned());
-        let location = Place::Environment(variable.to_owned());
+        let location = Location::Environment(variable.to_owned());
         settings.apply(("cluster", key), text, location, errors);
     }
     let mut prefixed: Vec<(String, &OsStr)> = environment
@@ -180,7 +180,7 @@ fn apply_environment(
         .collect();
     prefixed.sort();
     for (name, value) in prefixed {
-        let location = Place::Environment(name.clone());
+        let location = Location::Environment(name.clone());
         let parts = name
             .strip_prefix(PREFIX)
             .and_then(|rest| rest.split_once(SEPARATOR));
@@ -236,13 +236,13 @@ fn apply_set(set: &str, settings: &mut Settings, errors: &mut ErrorList) {
             None => set.to_owned(),
         };
         errors.push(
-            Place::Set(String::new()),
+            Location::Set(String::new()),
             format!("invalid argument {}", quote(&redacted)),
             "expected section.key=value".to_owned(),
         );
         return;
     };
-    let location = Place::Set(display_name(&format!("{section}.{key}")));
+    let location = Location::Set(display_name(&format!("{section}.{key}")));
     settings.apply(
         (section, key),
         RawValue::Untyped(value.to_owned()),

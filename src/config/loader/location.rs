@@ -51,11 +51,11 @@ impl<'a> Lines<'a> {
     }
 
     /// The location of the byte at `offset`.
-    pub(in crate::config) fn location(&self, offset: usize) -> Place {
+    pub(in crate::config) fn location(&self, offset: usize) -> Location {
         let line = self.line(offset);
         let text = self.text(line);
         let before = &text[..text.floor_char_boundary(offset - self.starts[line])];
-        Place::File {
+        Location::File {
             name: self.file.name.to_owned(),
             line: line + 1,
             column: before.chars().count() + 1,
@@ -63,14 +63,14 @@ impl<'a> Lines<'a> {
     }
 
     /// The location for errors that concern the whole file.
-    pub(in crate::config) fn file_location(&self) -> Place {
-        Place::WholeFile(self.file.name.to_owned())
+    pub(in crate::config) fn file_location(&self) -> Location {
+        Location::WholeFile(self.file.name.to_owned())
     }
 }
 
 /// The source location of a setting.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Place {
+pub enum Location {
     /// In the defaults that are compiled in.
     Default,
     /// In a file.
@@ -92,7 +92,7 @@ pub enum Place {
     Flag(String),
 }
 
-impl Place {
+impl Location {
     /// The sort key: layer precedence, then position in the file.
     pub(in crate::config) fn order(&self) -> (u8, usize, usize) {
         match self {
@@ -106,7 +106,7 @@ impl Place {
     }
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for Location {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Default => f.write_str("default"),

@@ -4,7 +4,7 @@
 
 use std::fmt;
 
-use super::location::Place;
+use super::location::Location;
 use crate::config::redact::{HIDDEN, redact_rejected};
 
 /// The maximum number of errors that a report lists. Further errors are only counted.
@@ -15,16 +15,16 @@ const MAX_QUOTED_CHARS: usize = 80;
 
 /// One configuration error, with its location and remedy.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Mistake {
+pub struct Diagnostic {
     /// The source location.
-    pub place: Place,
+    pub place: Location,
     /// The problem, without credentials.
     pub what: String,
     /// The remedy, or the expected value.
     pub right: String,
 }
 
-impl fmt::Display for Mistake {
+impl fmt::Display for Diagnostic {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {}; {}", self.place, self.what, self.right)
     }
@@ -35,14 +35,14 @@ impl fmt::Display for Mistake {
 /// The input must be corrected; a retry cannot succeed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConfigError {
-    mistakes: Vec<Mistake>,
+    mistakes: Vec<Diagnostic>,
     unlisted: usize,
 }
 
 impl ConfigError {
     /// The errors, ordered by layer and file position. The list is capped; `Display` also counts the omitted errors.
     #[must_use]
-    pub fn mistakes(&self) -> &[Mistake] {
+    pub fn mistakes(&self) -> &[Diagnostic] {
         &self.mistakes
     }
 }
@@ -68,23 +68,23 @@ impl fmt::Display for ConfigError {
 /// Accumulates errors during parsing.
 #[derive(Default)]
 pub(in crate::config) struct ErrorList {
-    listed: Vec<Mistake>,
+    listed: Vec<Diagnostic>,
     unlisted: usize,
 }
 
 impl ErrorList {
-    pub(in crate::config) fn push(&mut self, location: Place, problem: String, remedy: String) {
+    pub(in crate::config) fn push(&mut self, location: Location, problem: String, remedy: String) {
         self.push_with(|| (location, problem, remedy));
     }
 
     /// Adds an error lazily. Beyond the list's limit the closure is not called, which keeps a large invalid file cheap.
     pub(in crate::config) fn push_with(
         &mut self,
-        make_error: impl FnOnce() -> (Place, String, String),
+        make_error: impl FnOnce() -> (Location, String, String),
     ) {
         if self.listed.len() < MAX_LISTED {
             let (location, problem, remedy) = make_error();
-            self.listed.push(Mistake {
+            self.listed.push(Diagnostic {
                 place: location,
                 what: problem,
                 right: remedy,
@@ -156,7 +156,7 @@ mod tests {
         let mut errors = ErrorList::default();
         for n in 0..250 {
             errors.push(
-                Place::Default,
+                Location::Default,
                 format!("mistake {n}"),
                 "expected none".to_owned(),
             );

@@ -2,7 +2,7 @@
 //!
 //! `layers` fills this table, and `Config` is built from it.
 
-use super::location::Place;
+use super::location::Location;
 use super::report::ErrorList;
 use super::schema::{Key, Schema};
 use crate::config::syntax::rule::Rule;
@@ -21,7 +21,7 @@ pub(in crate::config) struct Row {
     /// The last valid value; `None` until the defaults are applied.
     pub(in crate::config) raw: Option<RawValue>,
     /// The source location of that value.
-    pub(in crate::config) location: Place,
+    pub(in crate::config) location: Location,
     /// A later layer had an invalid value, so the current value is not the intended one.
     pub(in crate::config) has_error: bool,
 }
@@ -47,7 +47,7 @@ impl Settings {
                 section,
                 key,
                 raw: None,
-                location: Place::Default,
+                location: Location::Default,
                 has_error: false,
             })
             .collect();
@@ -71,7 +71,7 @@ impl Settings {
         &mut self,
         (section, key): (&str, &str),
         raw: RawValue,
-        location: Place,
+        location: Location,
         errors: &mut ErrorList,
     ) {
         let Some(row) = self

@@ -36,7 +36,7 @@ pub(in crate::config) fn check(
         if first.has_error || second.has_error {
             continue;
         }
-        let location = if first.location == crate::config::Place::Default {
+        let location = if first.location == crate::config::Location::Default {
             &second.location
         } else {
             &first.location

@@ -28,9 +28,9 @@ use self::frontend::{ACCESS_LOG, AccessLog, AutoDuration};
 use self::log_filter::LogFilter;
 use self::memory::{CacheMemory, Memory};
 use self::names::{
-    CAPACITY, CLUSTER_NAME, Capacity, LOG_FORMAT, LogFormat, MayVote, OPTIONAL_ADDRESS,
-    OPTIONAL_COLLECTOR, OPTIONAL_COMMAND, OPTIONAL_DIRECTORY, OPTIONAL_FILE, OPTIONAL_ORIGIN,
-    OPTIONAL_USER, OriginUrl, PROCESS_ID, PROCESS_ZONE, PostgresUrl, ProcessId, ProcessZone, Vote,
+    CAPACITY, CLUSTER_NAME, Capacity, LOG_FORMAT, LogFormat, OPTIONAL_ADDRESS, OPTIONAL_COLLECTOR,
+    OPTIONAL_COMMAND, OPTIONAL_DIRECTORY, OPTIONAL_FILE, OPTIONAL_ORIGIN, OPTIONAL_USER, OriginUrl,
+    PROCESS_ID, PROCESS_ZONE, PostgresUrl, ProcessId, ProcessZone, Vote, VoterEligibility,
 };
 use self::pooler::{POOLER, Pooler};
 use self::replicas::{Replica, Replicas};
@@ -230,7 +230,7 @@ sections! {
         /// The target number of voters.
         voters: usize = Either(3, 5);
         /// Whether this node is eligible as a voter. If not, it votes only when no other candidate is available.
-        may_vote: MayVote = Vote;
+        may_vote: VoterEligibility = Vote;
     }
 
     /// Transfer of cached entries during partition moves.

@@ -247,23 +247,23 @@ pub(in crate::config) const CAPACITY: Text<Capacity> = Text {
 
 /// A node's eligibility as a Raft voter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum MayVote {
+pub enum VoterEligibility {
     /// Eligible unless the ECS task metadata reports Spot capacity.
     FromTaskMetadata,
     /// An explicit value.
     Literal(bool),
 }
 
-/// [`MayVote`] as a setting.
+/// [`VoterEligibility`] as a setting.
 pub(in crate::config) struct Vote;
 
 impl Rule for Vote {
-    type Out = MayVote;
+    type Out = VoterEligibility;
 
-    fn read(&self, raw: &RawValue) -> Option<MayVote> {
+    fn read(&self, raw: &RawValue) -> Option<VoterEligibility> {
         match Switch.read(raw) {
-            Some(may_vote) => Some(MayVote::Literal(may_vote)),
-            None => (raw.text()? == FROM_TASK).then_some(MayVote::FromTaskMetadata),
+            Some(may_vote) => Some(VoterEligibility::Literal(may_vote)),
+            None => (raw.text()? == FROM_TASK).then_some(VoterEligibility::FromTaskMetadata),
         }
     }
 
@@ -271,10 +271,10 @@ impl Rule for Vote {
         format!("true, false or \"{FROM_TASK}\"")
     }
 
-    fn show(&self, value: &MayVote) -> String {
+    fn show(&self, value: &VoterEligibility) -> String {
         match value {
-            MayVote::FromTaskMetadata => format!("{FROM_TASK:?}"),
-            MayVote::Literal(may_vote) => may_vote.to_string(),
+            VoterEligibility::FromTaskMetadata => format!("{FROM_TASK:?}"),
+            VoterEligibility::Literal(may_vote) => may_vote.to_string(),
         }
     }
 }

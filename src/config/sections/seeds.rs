@@ -21,12 +21,12 @@ pub enum Seed {
     /// An IP address, or all addresses of a DNS name.
     At(NodeAddress),
     /// All instances registered with an AWS Cloud Map service.
-    CloudMap(Registered),
+    CloudMap(CloudMapService),
 }
 
 /// The instances of a service in AWS Cloud Map.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Registered {
+pub struct CloudMapService {
     /// The namespace, such as `gcache.internal` in `nodes.gcache.internal`.
     pub namespace: String,
     /// The service name.
@@ -159,7 +159,7 @@ impl Seed {
             .strip_prefix(CLOUD_MAP)
             .filter(|rest| rest.contains('/'))
         {
-            Some(rest) => Registered::read(rest).map(Self::CloudMap),
+            Some(rest) => CloudMapService::read(rest).map(Self::CloudMap),
             None => NodeAddress::read(text).map(Self::At),
         }
     }
@@ -210,7 +210,7 @@ impl NodeAddress {
     }
 }
 
-impl Registered {
+impl CloudMapService {
     fn read(text: &str) -> Option<Self> {
         let (namespace, rest) = text.split_once('/')?;
         let (service, port) = split_port(rest);
@@ -258,7 +258,7 @@ impl fmt::Display for NodeAddress {
     }
 }
 
-impl fmt::Display for Registered {
+impl fmt::Display for CloudMapService {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {
             namespace,

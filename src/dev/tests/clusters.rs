@@ -4,7 +4,7 @@
 use http::{Method, StatusCode};
 
 use super::*;
-use crate::client::{Answer, ask, key_url};
+use crate::client::{HttpResponse, ask, key_url};
 use crate::config::{Layers, SourceFile, load_layers, parse_groups};
 use crate::ids::Epoch;
 use crate::origin::from_csv;
@@ -59,7 +59,7 @@ async fn a_node_answers_nobody_who_follows_another_cluster() {
     let [old_url, new_url] = GROUPS.map(url);
     let ready = fixture(frontend_view).frontend(http);
     until_ready(&ready).await.unwrap();
-    let get = async |url: &str| -> Answer { ask(Method::GET, url).await.unwrap() };
+    let get = async |url: &str| -> HttpResponse { ask(Method::GET, url).await.unwrap() };
     assert_eq!(get(&old_url).await.status, StatusCode::OK);
 
     // The node switches clusters, as in a recovery, before the frontend does.

@@ -10,7 +10,7 @@ use super::*;
 use crate::cache::LoadError;
 use crate::client::{ask, key_url};
 use crate::config::{Layers, SourceFile, load_layers, parse_groups};
-use crate::origin::{BoxFuture, Land};
+use crate::origin::{BoxFuture, RowCallback};
 use crate::topology::CacheGroup;
 
 const KEYS: usize = 6;
@@ -41,7 +41,7 @@ impl Backend for Versions {
         &'a self,
         _: &'a CacheGroup,
         keys: &'a [Bytes],
-        deliver: &'a mut Land<'_>,
+        deliver: &'a mut RowCallback<'_>,
     ) -> BoxFuture<'a, Result<(), LoadError>> {
         Box::pin(async move {
             self.loads.fetch_add(1, Ordering::Relaxed);

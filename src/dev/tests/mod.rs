@@ -30,7 +30,7 @@ impl Fixture<'_> {
     fn node(&self, member: &Member, listener: TcpListener) {
         let context = node::NodeContext {
             initial_members: None,
-            place: node::Place::Fixed {
+            place: node::TopologySource::Fixed {
                 me: member.id,
                 view: self.view.clone(),
             },
@@ -52,7 +52,7 @@ impl Fixture<'_> {
             listener,
             cores: Cores::default(),
             security: Security::default(),
-            entrance: frontend::Entrance::default(),
+            entrance: frontend::ClientSecurity::default(),
             views: frontend::Views::Given(self.view.clone()),
             registry: self.registry.labelled("node", "frontend"),
             clock: self.clock,

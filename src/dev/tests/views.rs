@@ -3,7 +3,7 @@
 use http::{Method, StatusCode};
 
 use super::*;
-use crate::client::{Answer, ask, key_url};
+use crate::client::{HttpResponse, ask, key_url};
 use crate::config::{Layers, SourceFile, load_layers, parse_groups};
 use crate::hash::KeyHash;
 use crate::ids::{Epoch, GroupId};
@@ -117,11 +117,11 @@ impl Cluster {
             .expect("the frontend refreshes its view");
     }
 
-    async fn get(&self, key: &str) -> Answer {
+    async fn get(&self, key: &str) -> HttpResponse {
         self.request(Method::GET, key).await
     }
 
-    async fn request(&self, method: Method, key: &str) -> Answer {
+    async fn request(&self, method: Method, key: &str) -> HttpResponse {
         ask(
             method,
             &key_url(&format!("http://{}", self.http), "g", key.as_bytes()),

@@ -25,7 +25,7 @@ use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
 use crate::aws;
-use crate::config::Registered;
+use crate::config::CloudMapService;
 use crate::metrics::Registry;
 
 /// The maximum age of a cached list. An unchanged revision is not conclusive, because recreating a service resets it.
@@ -40,7 +40,7 @@ const ENDPOINTS: [&str; 2] = ["AWS_ENDPOINT_URL_SERVICEDISCOVERY", "AWS_ENDPOINT
 pub(super) struct CloudMap {
     /// Created on first use.
     client: OnceCell<Client>,
-    cached: Mutex<HashMap<Registered, CachedList>>,
+    cached: Mutex<HashMap<CloudMapService, CachedList>>,
     calls: Calls,
 }
 
@@ -65,7 +65,7 @@ impl CloudMap {
     ///
     /// # Errors
     /// The request failed. The error kind is `QuotaExceeded` if it was throttled.
-    pub(super) async fn lookup(&self, service: &Registered) -> io::Result<Vec<IpAddr>> {
+    pub(super) async fn lookup(&self, service: &CloudMapService) -> io::Result<Vec<IpAddr>> {
         let client = self.client.get_or_try_init(client_from_env).await?;
         let previous = self.cached.lock().get(service).cloned();
         let mut revision = None;
@@ -90,7 +90,11 @@ impl CloudMap {
         Ok(addresses)
     }
 
-    async fn revision(&self, client: &Client, service: &Registered) -> io::Result<Option<i64>> {
+    async fn revision(
+        &self,
+        client: &Client,
+        service: &CloudMapService,
+    ) -> io::Result<Option<i64>> {
         let call = client
             .discover_instances_revision()
             .namespace_name(&service.namespace)
@@ -99,7 +103,11 @@ impl CloudMap {
         Ok(response.instances_revision())
     }
 
-    async fn instances(&self, client: &Client, service: &Registered) -> io::Result<Vec<IpAddr>> {
+    async fn instances(
+        &self,
+        client: &Client,
+        service: &CloudMapService,
+    ) -> io::Result<Vec<IpAddr>> {
         let call = client
             .discover_instances()
             .namespace_name(&service.namespace)

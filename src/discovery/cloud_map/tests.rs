@@ -11,7 +11,7 @@ use crate::config::{Seed, read_seeds};
 #[path = "../../../testkit/cloud_map.rs"]
 mod scripted;
 
-fn service() -> Registered {
+fn service() -> CloudMapService {
     match read_seeds("cloudmap:test/nodes").unwrap().remove(0) {
         Seed::CloudMap(service) => service,
         Seed::At(_) => panic!("expected a Cloud Map seed"),

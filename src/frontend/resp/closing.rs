@@ -35,7 +35,7 @@ pub(super) type Signals<'a> = FuturesUnordered<BoxFuture<'a, Close>>;
 
 /// The sources of the signals.
 #[derive(Clone)]
-pub(in crate::frontend) struct Closing {
+pub(in crate::frontend) struct CloseSources {
     /// The end of the drain, once it has begun.
     pub(in crate::frontend) drain: watch::Receiver<Option<Instant>>,
     /// Changes whenever the frontend becomes isolated.
@@ -44,7 +44,7 @@ pub(in crate::frontend) struct Closing {
     pub(in crate::frontend) max_age: Duration,
 }
 
-impl Closing {
+impl CloseSources {
     /// Returns the signals of a new connection. They ignore a drain or isolation that has already begun, because the
     /// client has just been routed here again and may have no other frontend.
     pub(super) fn signals<'a>(&self, shutdown: &'a Shutdown) -> Signals<'a> {

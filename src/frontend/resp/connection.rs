@@ -57,7 +57,7 @@ enum Source {
 }
 
 /// The limits on reading from a client to which replies can no longer be sent.
-struct Abandoned {
+struct DrainLimits {
     remaining_bytes: usize,
     deadline: Instant,
 }
@@ -78,7 +78,7 @@ pub(super) struct Connection<'a, S> {
     needs_flush: bool,
     closes_when_idle: bool,
     /// Set once replies cannot be sent.
-    abandoned: Option<Abandoned>,
+    abandoned: Option<DrainLimits>,
     /// When reading from the socket stops unconditionally.
     stop_at: Option<Instant>,
     /// When the connection is closed if the client still needs to authenticate.
@@ -388,7 +388,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         if let Err(error) = result {
             tracing::debug!(%error, "failed to send replies");
             self.executor.schedule.abandon();
-            self.abandoned = Some(Abandoned {
+            self.abandoned = Some(DrainLimits {
                 remaining_bytes: ABANDONED_MAX_BYTES,
                 deadline: now + ABANDONED_TIMEOUT,
             });

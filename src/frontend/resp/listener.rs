@@ -12,15 +12,15 @@ use tokio::net::TcpListener;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{sleep, timeout};
 
-use super::closing::Closing;
+use super::closing::CloseSources;
 use super::connection::{Connection, Worker};
 use super::errors::ErrorReply;
 use super::record::Recorder;
 use super::stats::Stats;
 use crate::frontend::request::Core;
 use crate::http::{ACCEPT_BACKOFF, Limits, set_up};
-use crate::net::{Affinity, Cores, MobileStream, Passed};
-use crate::security::Front;
+use crate::net::{Affinity, Cores, Handoff, MobileStream};
+use crate::security::FrontendTls;
 use crate::shutdown::Shutdown;
 
 /// Connections have no idle timeout. Keepalive detects dead clients, and keeps a load balancer's flow open.
@@ -42,12 +42,12 @@ pub(in crate::frontend) struct Server {
     pub(in crate::frontend) limits: Limits,
     /// `resp.deadline`.
     pub(in crate::frontend) read_timeout: Duration,
-    pub(in crate::frontend) front: Option<Front>,
+    pub(in crate::frontend) front: Option<FrontendTls>,
     /// The permits of `frontend.max_connections`, shared with HTTP.
     pub(in crate::frontend) permits: Arc<Semaphore>,
     pub(in crate::frontend) connections: Gauge,
     pub(in crate::frontend) stats: Stats,
-    pub(in crate::frontend) closing: Closing,
+    pub(in crate::frontend) closing: CloseSources,
     pub(in crate::frontend) shutdown: Shutdown,
 }
 
@@ -88,7 +88,7 @@ impl Server {
         }
     }
 
-    async fn open(&self, handover: Passed, affinity: &Affinity) -> io::Result<MobileStream> {
+    async fn open(&self, handover: Handoff, affinity: &Affinity) -> io::Result<MobileStream> {
         tokio::select! {
             stream = set_up(handover, affinity, self.front.as_ref()) => stream,
             () = self.shutdown.begun() => Err(io::ErrorKind::Interrupted.into()),
@@ -97,7 +97,7 @@ impl Server {
 
     async fn serve_connection(
         self: Arc<Self>,
-        handover: Passed,
+        handover: Handoff,
         affinity: Affinity,
         id: u64,
         permit: OwnedSemaphorePermit,
@@ -122,7 +122,7 @@ impl Server {
 
     async fn refuse(
         self: Arc<Self>,
-        handover: Passed,
+        handover: Handoff,
         affinity: Affinity,
         _permit: OwnedSemaphorePermit,
     ) -> io::Result<()> {

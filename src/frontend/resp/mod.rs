@@ -25,6 +25,6 @@ mod session;
 mod stats;
 mod window;
 
-pub(super) use self::closing::Closing;
+pub(super) use self::closing::CloseSources;
 pub(super) use self::listener::Server;
 pub(super) use self::stats::Stats;

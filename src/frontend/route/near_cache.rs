@@ -5,8 +5,8 @@ use crate::frontend::nodes::Routing;
 use crate::frontend::request::ReadMode;
 use crate::hash::KeyHash;
 use crate::ids::{GroupId, Millis};
-use crate::near_cache::{Found, Key, Prefetch};
-use crate::ownership::loan_cache::{self, Look};
+use crate::near_cache::{Key, LookupResult, Prefetch};
+use crate::ownership::loan_cache::{self, LoanLookup};
 use crate::rpc::near_cache::lease::{Fill, LocalHit, Stored};
 use crate::rpc::near_cache::loans;
 use crate::rpc::pipeline::Pipeline;
@@ -28,7 +28,7 @@ pub(super) enum FillMode {
 /// The fill requested by a call in flight.
 pub(super) enum PendingFill {
     Lease(Fill),
-    Loan(loans::Wish),
+    Loan(loans::PendingLoan),
 }
 
 impl PendingFill {
@@ -160,9 +160,9 @@ impl Router {
     #[inline]
     pub(super) fn read_locally(&self, key: &Key<'_>, now: Millis) -> Result<Routed, FillMode> {
         match self.near_cache.get(key, now) {
-            Found::Hit(hit) => Ok(hit.into()),
-            Found::Wanted => Err(FillMode::Lease),
-            Found::Unwanted => Err(FillMode::None),
+            LookupResult::Hit(hit) => Ok(hit.into()),
+            LookupResult::Wanted => Err(FillMode::Lease),
+            LookupResult::Unwanted => Err(FillMode::None),
         }
     }
 
@@ -184,9 +184,9 @@ impl Router {
             return Err(fill_mode);
         };
         match pipeline.borrowing().look(&loan_key(key), now) {
-            Look::Borrowed(reply) => Ok(Routed::new(reply, Role::Owner)),
-            Look::Hot => Err(FillMode::Loan),
-            Look::Cold => Err(FillMode::None),
+            LoanLookup::Borrowed(reply) => Ok(Routed::new(reply, Role::Owner)),
+            LoanLookup::Hot => Err(FillMode::Loan),
+            LoanLookup::Cold => Err(FillMode::None),
         }
     }
 

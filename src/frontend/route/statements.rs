@@ -20,7 +20,7 @@ use crate::topology::model::group::CacheGroup;
 
 /// The `result` label of a read.
 #[derive(Clone, Copy)]
-enum Served {
+enum ResultLabel {
     Hit,
     Load,
     Uncached,
@@ -44,11 +44,11 @@ impl StatementMetrics {
 
     pub(super) fn register_group(&self, group: &CacheGroup) {
         if group.definition.statements().is_some() {
-            self.add(group, Served::Hit, 0);
+            self.add(group, ResultLabel::Hit, 0);
         }
     }
 
-    fn add(&self, group: &CacheGroup, served: Served, reads: u64) {
+    fn add(&self, group: &CacheGroup, served: ResultLabel, reads: u64) {
         let register = |name: &str| {
             ["hit", "load", "uncached", "unmatched", "failed"].map(|result| {
                 let labels = [("group", name), ("result", result)];
@@ -82,14 +82,16 @@ impl Router {
         let (Some(statements), Some(derivation)) =
             (group.definition.statements(), &group.derivation)
         else {
-            self.metrics.statements.add(group, Served::Uncached, 1);
+            self.metrics.statements.add(group, ResultLabel::Uncached, 1);
             return None;
         };
         let arguments: Option<Vec<&str>> = arguments.map(|it| str::from_utf8(it).ok()).collect();
         let texts = str::from_utf8(sql).ok().zip(arguments);
         let key = texts.and_then(|(sql, arguments)| statements.key_of(derivation, sql, &arguments));
         if key.is_none() {
-            self.metrics.statements.add(group, Served::Unmatched, 1);
+            self.metrics
+                .statements
+                .add(group, ResultLabel::Unmatched, 1);
         }
         key.map(Bytes::from)
     }
@@ -119,7 +121,10 @@ impl Router {
                         Status::BadKey | Status::TooLarge | Status::OriginTimeout
                     ) =>
             {
-                (Served::Uncached, Ok(local(Status::Absent, String::new())))
+                (
+                    ResultLabel::Uncached,
+                    Ok(local(Status::Absent, String::new())),
+                )
             }
             Ok((served, mut routed)) => {
                 let value = &mut routed.reply.value;
@@ -129,12 +134,12 @@ impl Router {
                     routed.reply.answer.status(),
                     Status::Ok | Status::Absent | Status::NotCached
                 );
-                (if is_ok { served } else { Served::Failed }, Ok(routed))
+                (if is_ok { served } else { ResultLabel::Failed }, Ok(routed))
             }
-            Err(error) => (Served::Failed, Err(error)),
+            Err(error) => (ResultLabel::Failed, Err(error)),
         };
         // A hook repeats a prefetch that has missed as an ordinary read.
-        if !matches!(served, Served::Uncached) || mode.call(Role::Owner).0 != Op::Cached {
+        if !matches!(served, ResultLabel::Uncached) || mode.call(Role::Owner).0 != Op::Cached {
             self.metrics.statements.add(group, served, 1);
         }
         result
@@ -142,7 +147,11 @@ impl Router {
 }
 
 impl StatementRead<'_> {
-    async fn run(&self, key: &[u8], when_full: WhenFull) -> Result<(Served, Routed), RouteError> {
+    async fn run(
+        &self,
+        key: &[u8],
+        when_full: WhenFull,
+    ) -> Result<(ResultLabel, Routed), RouteError> {
         let (router, group) = (self.router, self.group);
         let statements = group
             .definition
@@ -151,10 +160,10 @@ impl StatementRead<'_> {
         let request = match Request::parse(statements, group.derivation.as_deref(), key) {
             Ok(request) => request,
             Err(RequestError::BadKey(message)) => {
-                return Ok((Served::Failed, local(Status::BadKey, message)));
+                return Ok((ResultLabel::Failed, local(Status::BadKey, message)));
             }
             Err(RequestError::Refused(message)) => {
-                return Ok((Served::Failed, local(Status::BadStatement, message)));
+                return Ok((ResultLabel::Failed, local(Status::BadStatement, message)));
             }
         };
         let _permit = match router.gate.try_acquire(group.id, 1, when_full) {
@@ -169,17 +178,20 @@ impl StatementRead<'_> {
         let started_at = router.clock.now();
         let (served, routed) = match self.cached(&request).await? {
             Some(routed) if matches!(routed.reply.answer.via(), Via::Hit | Via::Stale) => {
-                (Served::Hit, routed)
+                (ResultLabel::Hit, routed)
             }
-            Some(routed) => (Served::Load, routed),
+            Some(routed) => (ResultLabel::Load, routed),
             None if self.format == Format::Table => {
-                return Ok((Served::Uncached, local(Status::Absent, String::new())));
+                return Ok((ResultLabel::Uncached, local(Status::Absent, String::new())));
             }
             None if self.mode.call(Role::Owner).0 == Op::Cached => {
-                return Ok((Served::Uncached, local(Status::NotCached, String::new())));
+                return Ok((
+                    ResultLabel::Uncached,
+                    local(Status::NotCached, String::new()),
+                ));
             }
             None => (
-                Served::Uncached,
+                ResultLabel::Uncached,
                 self.entry(ReadMode::BYPASS, &self.result_key(&request, None))
                     .await?,
             ),

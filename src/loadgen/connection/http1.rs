@@ -227,7 +227,7 @@ mod tests {
     use crate::loadgen::keys::Keys;
     use crate::loadgen::plan::Plan;
     use crate::loadgen::plan::tests::options;
-    use crate::security::Visitor;
+    use crate::security::ClientCredentials;
 
     /// Serves one request per connection and then closes it.
     async fn serve_one_request_per_connection(listener: TcpListener, reply: &'static [u8]) {
@@ -245,7 +245,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let route = Route {
             address: listener.local_addr().unwrap(),
-            credentials: Visitor::default(),
+            credentials: ClientCredentials::default(),
             tls_name: None,
             protocol: Protocol::Http {
                 host: HeaderValue::from_static("test"),

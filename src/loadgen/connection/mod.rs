@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::digests::Digest;
 use super::keys::Keys;
 use super::workload::Request;
-use crate::security::{Stream, Visitor};
+use crate::security::{ClientCredentials, Stream};
 
 /// The reason that a request got no response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -88,7 +88,7 @@ pub(super) enum Protocol {
 pub(super) struct Route {
     pub(super) address: SocketAddr,
     /// The client's token and TLS configuration.
-    pub(super) credentials: Visitor,
+    pub(super) credentials: ClientCredentials,
     /// The name to verify in the frontend's certificate; `None` without TLS.
     pub(super) tls_name: Option<String>,
     pub(super) protocol: Protocol,

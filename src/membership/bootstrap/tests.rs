@@ -4,10 +4,10 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 
 use super::*;
 use crate::ids::NodeId;
-use crate::topology::commands::{Agreed, Command};
+use crate::topology::commands::{Command, SharedSettings};
 use crate::topology::fixtures::{named, status};
 use crate::topology::model::member::MemberStatus;
-use crate::topology::state::Founding;
+use crate::topology::state::BootstrapParams;
 
 fn list(seeds: &[&str]) -> SeedList {
     SeedList::of(&seeds.iter().map(ToString::to_string).collect::<Vec<_>>())
@@ -127,10 +127,10 @@ fn a_cluster_of_an_older_release_is_joined() {
 #[test]
 fn a_recovery_or_a_removal_ends_the_wait_for_a_majority() {
     let bootstrap = |supersedes| {
-        State::found(Founding {
+        State::found(BootstrapParams {
             cluster: ClusterId(1),
             supersedes,
-            settings: Agreed::ours(),
+            settings: SharedSettings::ours(),
             first: named("n1"),
         })
     };

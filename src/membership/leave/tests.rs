@@ -7,13 +7,13 @@ use crate::topology::model::quorum::Quorum;
 
 const NODE_ID: NodeId = NodeId(3);
 
-fn leaving() -> Leaving {
-    Leaving::new(NODE_ID, Incarnation(1), Millis(0))
+fn leaving() -> GracefulLeave {
+    GracefulLeave::new(NODE_ID, Incarnation(1), Millis(0))
 }
 
 /// Combines `state` with the settled epoch and the known leader.
-fn inputs(state: &State, settled: Epoch, leads: Leads) -> Seen<'_> {
-    Seen {
+fn inputs(state: &State, settled: Epoch, leads: KnownLeader) -> LeaveInputs<'_> {
+    LeaveInputs {
         state,
         settled,
         leads,
@@ -42,34 +42,40 @@ fn paused(mut state: State) -> State {
 
 #[test]
 fn a_member_has_left_once_others_own_all_and_every_member_knows() {
-    use Leads::{Another, Itself, Nobody};
+    use KnownLeader::{Another, Itself, Nobody};
     let (up, announced, drained) = (cluster(3), announced(3), drained(3));
     let old = Epoch(0);
     for (case, state, settled, leads, next) in [
-        ("is the leader", &up, old, Itself, Next::CommitHere),
-        ("is a follower", &up, old, Another, Next::AskOthers),
-        ("no known leader", &up, old, Nobody, Next::AskOthers),
+        ("is the leader", &up, old, Itself, LeaveStep::CommitHere),
+        ("is a follower", &up, old, Another, LeaveStep::AskOthers),
+        ("no known leader", &up, old, Nobody, LeaveStep::AskOthers),
         (
             "still owns partitions",
             &announced,
             announced.epoch(),
             Another,
-            Next::Wait,
+            LeaveStep::Wait,
         ),
         (
             "not settled",
             &drained,
             announced.epoch(),
             Another,
-            Next::Wait,
+            LeaveStep::Wait,
         ),
-        ("settled", &drained, drained.epoch(), Another, Next::HasLeft),
+        (
+            "settled",
+            &drained,
+            drained.epoch(),
+            Another,
+            LeaveStep::HasLeft,
+        ),
         (
             "settled, no leader",
             &drained,
             drained.epoch(),
             Nobody,
-            Next::HasLeft,
+            LeaveStep::HasLeft,
         ),
     ] {
         let step = leaving().next(Millis(0), &inputs(state, settled, leads));
@@ -110,7 +116,7 @@ fn announce_leave(state: &mut State, id: u64) {
 
 #[test]
 fn a_voter_that_leaves_for_good_waits_until_another_has_its_vote() {
-    use Leads::{Another, Itself, Nobody};
+    use KnownLeader::{Another, Itself, Nobody};
     let scenario = |count, voters, leaving: &[u64]| {
         let mut state = ephemeral_cluster(count, voters);
         announce_leave(&mut state, 1);
@@ -129,60 +135,65 @@ fn a_voter_that_leaves_for_good_waits_until_another_has_its_vote() {
             "a learner can vote",
             scenario(4, 3, &[]),
             Another,
-            Next::Wait,
+            LeaveStep::Wait,
         ),
         (
             "a leader steps down",
             scenario(4, 3, &[]),
             Itself,
-            Next::HandOver,
+            LeaveStep::HandOver,
         ),
-        ("without a leader", scenario(4, 3, &[]), Nobody, Next::Wait),
+        (
+            "without a leader",
+            scenario(4, 3, &[]),
+            Nobody,
+            LeaveStep::Wait,
+        ),
         (
             "a learner must be promoted first",
             scenario(2, 1, &[]),
             Itself,
-            Next::Wait,
+            LeaveStep::Wait,
         ),
         (
             "two voters shrink to one",
             scenario(2, 2, &[]),
             Itself,
-            Next::HandOver,
+            LeaveStep::HandOver,
         ),
         (
             "three voters shrink to one",
             scenario(3, 3, &[2]),
             Another,
-            Next::Wait,
+            LeaveStep::Wait,
         ),
         (
             "three voters shrink to one, with one down",
             voter_down,
             Another,
-            Next::Wait,
+            LeaveStep::Wait,
         ),
         (
             "no replacement voter",
             scenario(3, 3, &[]),
             Another,
-            Next::HasLeft,
+            LeaveStep::HasLeft,
         ),
         (
             "all members leave",
             scenario(3, 3, &[2, 3]),
             Another,
-            Next::HasLeft,
+            LeaveStep::HasLeft,
         ),
         (
             "no longer a voter",
             scenario(4, 0, &[]),
             Another,
-            Next::HasLeft,
+            LeaveStep::HasLeft,
         ),
     ] {
-        let mut leaving = Leaving::new(NodeId(1), Incarnation(2), Millis(0));
-        // There is no timeout here, because `Stopping` enforces one.
+        let mut leaving = GracefulLeave::new(NodeId(1), Incarnation(2), Millis(0));
+        // There is no timeout here, because `ShutdownTimer` enforces one.
         for now in [0, 60_000] {
             let inputs = inputs(&state, state.epoch(), leads);
             assert_eq!(leaving.next(Millis(now), &inputs), next, "{case}");
@@ -194,23 +205,26 @@ fn a_voter_that_leaves_for_good_waits_until_another_has_its_vote() {
 fn a_paused_ring_holds_partitions_and_no_votes() {
     // Other leaving members rely on the announcement, even if the vote cannot be transferred.
     let no_learner = paused(ephemeral_cluster(3, 3));
-    let mut leaving = Leaving::new(NodeId(1), Incarnation(2), Millis(0));
-    let next = leaving.next(Millis(0), &inputs(&no_learner, Epoch(0), Leads::Another));
-    assert_eq!(next, Next::AskOthers);
+    let mut leaving = GracefulLeave::new(NodeId(1), Incarnation(2), Millis(0));
+    let next = leaving.next(
+        Millis(0),
+        &inputs(&no_learner, Epoch(0), KnownLeader::Another),
+    );
+    assert_eq!(next, LeaveStep::AskOthers);
     let mut state = paused(ephemeral_cluster(4, 3));
     let owned = state.table().owned_by(NodeId(1));
-    let mut leaving = Leaving::new(NodeId(1), Incarnation(2), Millis(0));
+    let mut leaving = GracefulLeave::new(NodeId(1), Incarnation(2), Millis(0));
     let mut next =
-        |state: &State| leaving.next(Millis(0), &inputs(state, Epoch(0), Leads::Another));
-    assert_eq!(next(&state), Next::AskOthers);
+        |state: &State| leaving.next(Millis(0), &inputs(state, Epoch(0), KnownLeader::Another));
+    assert_eq!(next(&state), LeaveStep::AskOthers);
     announce_leave(&mut state, 1);
-    assert_eq!(next(&state), Next::Wait);
+    assert_eq!(next(&state), LeaveStep::Wait);
     state.set_quorum(Quorum {
         voters: [2, 3, 4].map(NodeId).into(),
         learners: [NodeId(1)].into(),
         ..Quorum::default()
     });
-    assert_eq!(next(&state), Next::GiveUp(Obstacle::Paused(owned)));
+    assert_eq!(next(&state), LeaveStep::GiveUp(Obstacle::Paused(owned)));
 }
 
 #[test]
@@ -221,9 +235,9 @@ fn a_voter_that_comes_back_keeps_its_vote() {
     let plan = state.plan_fail_over(node_id).unwrap();
     state.apply(&plan).unwrap();
     assert!(state.quorum().voters.contains(&node_id));
-    let mut leaving = Leaving::new(node_id, Incarnation(1), Millis(0));
-    let inputs = inputs(&state, state.epoch(), Leads::Itself);
-    assert_eq!(leaving.next(Millis(0), &inputs), Next::HasLeft);
+    let mut leaving = GracefulLeave::new(node_id, Incarnation(1), Millis(0));
+    let inputs = inputs(&state, state.epoch(), KnownLeader::Itself);
+    assert_eq!(leaving.next(Millis(0), &inputs), LeaveStep::HasLeft);
 }
 
 #[test]
@@ -242,9 +256,9 @@ fn a_member_gives_up_where_nothing_can_move() {
         ("all leave", 2, &all_leave, Obstacle::NobodyElse),
         ("paused", 3, &paused_state, Obstacle::Paused(owned)),
     ] {
-        let mut leaving = Leaving::new(NodeId(node_id), Incarnation(1), Millis(0));
-        let next = leaving.next(Millis(0), &inputs(state, Epoch(0), Leads::Another));
-        assert_eq!(next, Next::GiveUp(obstacle), "{case}");
+        let mut leaving = GracefulLeave::new(NodeId(node_id), Incarnation(1), Millis(0));
+        let next = leaving.next(Millis(0), &inputs(state, Epoch(0), KnownLeader::Another));
+        assert_eq!(next, LeaveStep::GiveUp(obstacle), "{case}");
     }
     // A pause blocks neither moves in progress nor a member without partitions.
     let moving = {
@@ -254,8 +268,8 @@ fn a_member_gives_up_where_nothing_can_move() {
         paused(state)
     };
     for state in [moving, paused(drained(3))] {
-        let next = leaving().next(Millis(0), &inputs(&state, Epoch(0), Leads::Another));
-        assert_eq!(next, Next::Wait);
+        let next = leaving().next(Millis(0), &inputs(&state, Epoch(0), KnownLeader::Another));
+        assert_eq!(next, LeaveStep::Wait);
     }
 }
 
@@ -264,11 +278,15 @@ fn a_member_waits_three_seconds_for_a_leader() {
     let state = announced(3);
     let mut leaving = leaving();
     for (now, leads, next) in [
-        (0, Leads::Nobody, Next::Wait),
-        (3_000, Leads::Nobody, Next::Wait),
-        (3_100, Leads::Another, Next::Wait),
-        (6_100, Leads::Nobody, Next::Wait),
-        (6_101, Leads::Nobody, Next::GiveUp(Obstacle::Leaderless)),
+        (0, KnownLeader::Nobody, LeaveStep::Wait),
+        (3_000, KnownLeader::Nobody, LeaveStep::Wait),
+        (3_100, KnownLeader::Another, LeaveStep::Wait),
+        (6_100, KnownLeader::Nobody, LeaveStep::Wait),
+        (
+            6_101,
+            KnownLeader::Nobody,
+            LeaveStep::GiveUp(Obstacle::Leaderless),
+        ),
     ] {
         let step = leaving.next(Millis(now), &inputs(&state, Epoch(0), leads));
         assert_eq!(step, next, "at {now} ms");
@@ -280,12 +298,12 @@ fn later_epochs_are_not_waited_for() {
     let mut state = drained(3);
     let mut leaving = leaving();
     let first = state.epoch();
-    let next = leaving.next(Millis(0), &inputs(&state, Epoch(0), Leads::Another));
-    assert_eq!(next, Next::Wait);
+    let next = leaving.next(Millis(0), &inputs(&state, Epoch(0), KnownLeader::Another));
+    assert_eq!(next, LeaveStep::Wait);
     state.apply(&Command::SetPaused(true)).unwrap();
     assert!(state.epoch() > first);
-    let next = leaving.next(Millis(0), &inputs(&state, first, Leads::Another));
-    assert_eq!(next, Next::HasLeft);
+    let next = leaving.next(Millis(0), &inputs(&state, first, KnownLeader::Another));
+    assert_eq!(next, LeaveStep::HasLeft);
 }
 
 #[test]
@@ -296,7 +314,7 @@ fn a_process_waits_only_for_a_member_whose_control_plane_works() {
         (90_000, true, true, false),
         (0, true, false, false),
     ] {
-        let stopping = Stopping::begin(Millis(5), timeout, is_member, has_ended);
+        let stopping = ShutdownTimer::begin(Millis(5), timeout, is_member, has_ended);
         assert_eq!(
             stopping.is_some(),
             should_wait,
@@ -307,11 +325,11 @@ fn a_process_waits_only_for_a_member_whose_control_plane_works() {
 
 #[test]
 fn a_process_reserves_time_for_the_agreement() {
-    use StopNext::{StopsSoon, TimeIsUp, Wait};
+    use ShutdownStep::{StopsSoon, TimeIsUp, Wait};
     for (timeout, transfer_deadline) in [(90_000, 85_000), (10_000, 5_000), (4_000, 2_000), (1, 1)]
     {
         let (transfer_deadline, deadline) = (Millis(7 + transfer_deadline), Millis(7 + timeout));
-        let mut stopping = Stopping::begin(Millis(7), timeout, true, false).unwrap();
+        let mut stopping = ShutdownTimer::begin(Millis(7), timeout, true, false).unwrap();
         let last = if deadline > transfer_deadline {
             Wait(deadline)
         } else {
@@ -331,11 +349,11 @@ fn a_process_reserves_time_for_the_agreement() {
         }
     }
     for (stage, next) in [
-        (Stage::HasLeft, StopNext::HasLeft),
-        (Stage::GaveUp, StopNext::GaveUp),
+        (Stage::HasLeft, ShutdownStep::HasLeft),
+        (Stage::GaveUp, ShutdownStep::GaveUp),
     ] {
         for now in [0, 86_000, 90_000] {
-            let mut stopping = Stopping::begin(Millis(0), 90_000, true, false).unwrap();
+            let mut stopping = ShutdownTimer::begin(Millis(0), 90_000, true, false).unwrap();
             assert_eq!(stopping.next(Millis(now), stage), next, "at {now} ms");
         }
     }
@@ -364,14 +382,17 @@ fn a_change_reader_leaves_once_it_has_resigned_or_its_time_is_up() {
     let next = |state: &State, now, leads| {
         leaving().next(Millis(now), &inputs(state, state.epoch(), leads))
     };
-    assert_eq!(next(&state, READER_HANDOVER_MS, Leads::Another), Next::Wait);
     assert_eq!(
-        next(&state, READER_HANDOVER_MS, Leads::Nobody),
-        Next::HasLeft
+        next(&state, READER_HANDOVER_MS, KnownLeader::Another),
+        LeaveStep::Wait
     );
     assert_eq!(
-        next(&state, READER_RESIGN_TIMEOUT_MS, Leads::Another),
-        Next::HasLeft
+        next(&state, READER_HANDOVER_MS, KnownLeader::Nobody),
+        LeaveStep::HasLeft
+    );
+    assert_eq!(
+        next(&state, READER_RESIGN_TIMEOUT_MS, KnownLeader::Another),
+        LeaveStep::HasLeft
     );
 
     let resign = FollowCommand::Resign {
@@ -379,5 +400,5 @@ fn a_change_reader_leaves_once_it_has_resigned_or_its_time_is_up() {
         term: 1,
     };
     state.apply(&resign.into()).unwrap();
-    assert_eq!(next(&state, 0, Leads::Another), Next::HasLeft);
+    assert_eq!(next(&state, 0, KnownLeader::Another), LeaveStep::HasLeft);
 }

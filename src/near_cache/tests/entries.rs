@@ -66,7 +66,7 @@ fn values_are_stored_up_to_half_of_a_shard() {
 /// A store of 1 MiB that is more than half full of the keys below 100.
 fn nearly_full() -> Link {
     let mut link = Link::new(1 << 20);
-    assert_eq!(link.get(0), Found::Wanted);
+    assert_eq!(link.get(0), LookupResult::Wanted);
     (0..100).for_each(|id| assert!(link.fill(id, 8_000)));
     link
 }
@@ -77,15 +77,15 @@ fn a_full_store_admits_keys_at_their_second_miss_and_few_earlier() {
     let mut admitted_early = 0;
     for id in 1_000..2_000 {
         assert!(!link.has(id), "a peek is no miss");
-        admitted_early += u32::from(link.get(id) == Found::Wanted);
-        assert_eq!(link.get(id), Found::Wanted);
+        admitted_early += u32::from(link.get(id) == LookupResult::Wanted);
+        assert_eq!(link.get(id), LookupResult::Wanted);
     }
     assert!(admitted_early < 100, "{admitted_early} of 1000");
 
     for id in 0..3 {
         link.recall(id);
         link.deliver();
-        assert_eq!(link.get(id), Found::Wanted);
+        assert_eq!(link.get(id), LookupResult::Wanted);
     }
 }
 
@@ -118,7 +118,7 @@ fn a_concurrent_read_never_sees_a_recalled_entry_under_the_next_grant() {
         scope.spawn(|| {
             while !is_done.load(SeqCst) {
                 let current = version.load(SeqCst);
-                if let Found::Hit(served) = get(&store, 1, leased_at(current + 1)) {
+                if let LookupResult::Hit(served) = get(&store, 1, leased_at(current + 1)) {
                     assert!(served > current, "{served} was served after its lease");
                 }
             }

@@ -46,7 +46,7 @@ fn response(value: u64, bytes: usize) -> Option<Loan<'static, u64>> {
     })
 }
 
-fn get(store: &Store<u64>, id: u64, now: Millis) -> Found<u64> {
+fn get(store: &Store<u64>, id: u64, now: Millis) -> LookupResult<u64> {
     with_key(id, |key| store.get(key, now, |entry, _| *entry.value()))
 }
 
@@ -113,7 +113,7 @@ impl Link {
         self.finish_fill(fill, id, response(id, bytes))
     }
 
-    fn get(&self, id: u64) -> Found<u64> {
+    fn get(&self, id: u64) -> LookupResult<u64> {
         get(&self.store, id, self.now)
     }
 
@@ -124,10 +124,10 @@ impl Link {
     /// Reads a key like a frontend, filling the store on an admitted miss. Returns whether it was a hit.
     fn read(&mut self, id: u64, bytes: usize) -> bool {
         let found = self.get(id);
-        if found == Found::Wanted {
+        if found == LookupResult::Wanted {
             self.fill(id, bytes);
         }
-        found == Found::Hit(id)
+        found == LookupResult::Hit(id)
     }
 
     fn recall(&mut self, id: u64) -> Option<Revocation> {
@@ -141,9 +141,9 @@ fn an_entry_is_served_while_it_is_fresh_and_its_lease_runs() {
     assert!(!link.holder.needs_lease(START));
     link.fill(1, 0);
     link.now = START.plus(TERM_MS - 1);
-    assert_eq!(link.get(1), Found::Hit(1));
+    assert_eq!(link.get(1), LookupResult::Hit(1));
     link.now = START.plus(TERM_MS);
-    assert_eq!(link.get(1), Found::Wanted);
+    assert_eq!(link.get(1), LookupResult::Wanted);
 
     link.now = START.plus(TTL_MS - 1);
     link.renew();
@@ -151,7 +151,7 @@ fn an_entry_is_served_while_it_is_fresh_and_its_lease_runs() {
     assert_eq!(age, Some(TTL_MS - 1));
     assert!(link.holder.needs_lease(link.now));
     link.now = START.plus(TTL_MS);
-    assert_eq!(link.get(1), Found::Wanted);
+    assert_eq!(link.get(1), LookupResult::Wanted);
     assert!(!link.holder.needs_lease(link.now));
 }
 
@@ -217,7 +217,10 @@ fn a_recall_cancels_only_earlier_fills_of_its_key() {
     assert!(!link.finish_fill(earlier, 1, response(10, 0)));
     assert!(link.finish_fill(later, 1, response(11, 0)));
     assert!(link.finish_fill(other, 2, response(20, 0)));
-    assert_eq!((link.get(1), link.get(2)), (Found::Hit(11), Found::Hit(20)));
+    assert_eq!(
+        (link.get(1), link.get(2)),
+        (LookupResult::Hit(11), LookupResult::Hit(20))
+    );
 }
 
 #[test]
@@ -349,8 +352,8 @@ fn a_followed_group_is_served_only_within_its_coverage() {
     link.validity.groups = vec![(GROUP, START.plus(320)), (GroupId(2), Millis(0))];
     link.renew();
     // The clock drift margin is 12 ms.
-    assert_eq!(get(&link.store, 1, START.plus(307)), Found::Hit(1));
-    assert_eq!(get(&link.store, 1, START.plus(308)), Found::Wanted);
+    assert_eq!(get(&link.store, 1, START.plus(307)), LookupResult::Hit(1));
+    assert_eq!(get(&link.store, 1, START.plus(308)), LookupResult::Wanted);
 }
 
 #[test]
@@ -360,7 +363,7 @@ fn a_group_that_is_behind_is_not_served_to_a_read_that_began_before_the_renewal(
     link.validity.groups = vec![(GROUP, Millis(0))];
     link.now = START.plus(10_000);
     link.renew();
-    assert_eq!(get(&link.store, 1, START.plus(9_999)), Found::Wanted);
+    assert_eq!(get(&link.store, 1, START.plus(9_999)), LookupResult::Wanted);
 }
 
 #[test]

@@ -14,7 +14,7 @@ use super::lag::Lag;
 use super::versions::VersionLookup;
 use crate::admin::{Probe, Readiness};
 use crate::ids::NodeId;
-use crate::net::{Gate, Whom, speaks_for};
+use crate::net::{AllowedRoles, Gate, speaks_for};
 use crate::node::change_tracker::ChangeTracker;
 use crate::node::diagnostics::inspect::Inspector;
 use crate::rpc::changes::wire::changes_server::Changes;
@@ -101,7 +101,7 @@ impl Changes for Service {
         &self,
         request: Request<Streaming<wire::NodeMessage>>,
     ) -> Result<Response<Self::SubscribeStream>, Status> {
-        self.gate.admit(&request, Whom::Nodes)?;
+        self.gate.admit(&request, AllowedRoles::Nodes)?;
         let (_, connection, mut messages) = request.into_parts();
         let first = timeout(HELLO_TIMEOUT, messages.message()).await;
         let first = first.unwrap_or(Ok(None))?.and_then(|first| first.message);
@@ -129,7 +129,7 @@ impl Changes for Service {
         &self,
         request: Request<wire::VerifyRequest>,
     ) -> Result<Response<Self::VerifyStream>, Status> {
-        self.gate.admit(&request, Whom::Operators)?;
+        self.gate.admit(&request, AllowedRoles::Operators)?;
         let progress = self.checker.verify(request.into_inner());
         Ok(Response::new(progress.map(Ok).boxed()))
     }
@@ -138,7 +138,7 @@ impl Changes for Service {
         &self,
         request: Request<wire::DeriveRequest>,
     ) -> Result<Response<wire::DeriveResponse>, Status> {
-        self.gate.admit(&request, Whom::Operators)?;
+        self.gate.admit(&request, AllowedRoles::Operators)?;
         self.inspector
             .derive(&request.get_ref().command)
             .await
@@ -149,7 +149,7 @@ impl Changes for Service {
         &self,
         request: Request<wire::PeekVersionsRequest>,
     ) -> Result<Response<wire::PeekVersionsResponse>, Status> {
-        self.gate.admit(&request, Whom::Nodes)?;
+        self.gate.admit(&request, AllowedRoles::Nodes)?;
         let response = self.versions.peek(request.into_inner()).await;
         response.map(Response::new).map_err(Status::unavailable)
     }
@@ -158,7 +158,7 @@ impl Changes for Service {
         &self,
         request: Request<wire::StatusRequest>,
     ) -> Result<Response<wire::StatusResponse>, Status> {
-        self.gate.admit(&request, Whom::Operators)?;
+        self.gate.admit(&request, AllowedRoles::Operators)?;
         let groups = self.lag.groups().into_iter();
         let groups = groups.map(|group| wire::GroupLag {
             group: group.id.0,

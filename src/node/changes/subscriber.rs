@@ -15,7 +15,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
-use crate::changes::{Applied, Barrier, Recorded};
+use crate::changes::{Applied, Barrier, BarrierOutcome};
 use crate::net::{Caller, Expiry, jittered};
 use crate::node::change_tracker::ChangeTracker;
 use crate::node::local_id::LocalId;
@@ -329,9 +329,9 @@ impl Stream<'_> {
             term: view.changes().term,
         };
         match tracker.coverage().record(&barrier, applied) {
-            Recorded::Counted => tracker.wake_waiters(),
-            Recorded::Void => {}
-            Recorded::Early => {
+            BarrierOutcome::Counted => tracker.wake_waiters(),
+            BarrierOutcome::Void => {}
+            BarrierOutcome::Early => {
                 if self.early.len() == MAX_EARLY_BARRIERS {
                     self.early.pop_front();
                 }

@@ -9,7 +9,7 @@ use futures_util::future::{join_all, try_join_all};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::cache::{Cache, Entry, Retention, Role, Worth};
+use crate::cache::{Cache, Entry, Retention, Role, StampValidity};
 use crate::changes::KeyScope;
 use crate::clock::Clock;
 use crate::hash::KeyHash;
@@ -176,7 +176,7 @@ impl VersionLookup {
         let stamps = placement.stamps_of(group);
         let retained = Retention::for_group(view, id).stamps_for(&entry, &stamps, self.clock.now());
         let worth = entry.worth(&retained.unwrap_or(stamps), Some(Role::Owner));
-        (placement.role == view::Role::Owner && worth == Worth::Valid).then_some(entry)
+        (placement.role == view::Role::Owner && worth == StampValidity::Valid).then_some(entry)
     }
 }
 

@@ -8,9 +8,9 @@ use crate::rpc::control_proto::renew_reply::Outcome;
 use crate::rpc::control_proto::{Granted, RenewReply, RenewRequest, SettleReply};
 use crate::topology::connections::Connections;
 use crate::topology::leader::LoadReport;
-use crate::topology::leader::interface::{Answer, Settled};
+use crate::topology::leader::interface::{RenewalResponse, Settled};
 use crate::topology::lease::Renewal;
-use crate::topology::moves::copies::Unheard;
+use crate::topology::moves::copies::UnresponsiveStandby;
 use crate::topology::moves::{MoveReport, UNHEARD_MAX};
 
 /// Renews a member's lease, if a quorum confirms that this node is the leader. Cancel-safe.
@@ -38,19 +38,19 @@ pub(super) async fn renew(
     let role = active_member.raft.standing().borrow().role;
     let outcome = if role.is_leader {
         match active_member.leader.renew(renewal, load).await {
-            Answer::Granted(grant) => Outcome::Granted(Granted {
+            RenewalResponse::Granted(grant) => Outcome::Granted(Granted {
                 epoch: grant.epoch.0,
                 settled: grant.settled.0,
                 lease_ms: grant.lease_ms,
             }),
-            Answer::Refused(refusal) => Outcome::Refused(refusal.to_string()),
-            Answer::Removed => {
+            RenewalResponse::Refused(refusal) => Outcome::Refused(refusal.to_string()),
+            RenewalResponse::Removed => {
                 let id = renewal.member;
                 Outcome::Removed(format!(
                     "member {id} was removed, and member ids are never reused"
                 ))
             }
-            Answer::NotLeader => Outcome::Redirect(active_member.redirect(None)),
+            RenewalResponse::NotLeader => Outcome::Redirect(active_member.redirect(None)),
         }
     } else {
         Outcome::Redirect(active_member.redirect(role.leader))
@@ -61,9 +61,11 @@ pub(super) async fn renew(
 }
 
 /// Decodes the standbys that a member reports as unresponsive.
-fn decode_unresponsive(reported: &[control_proto::Unheard]) -> [Option<Unheard>; UNHEARD_MAX] {
+fn decode_unresponsive(
+    reported: &[control_proto::Unheard],
+) -> [Option<UnresponsiveStandby>; UNHEARD_MAX] {
     std::array::from_fn(|index| {
-        reported.get(index).map(|report| Unheard {
+        reported.get(index).map(|report| UnresponsiveStandby {
             standby: NodeId(report.standby),
             since: Epoch(report.since),
         })

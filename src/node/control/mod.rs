@@ -39,7 +39,9 @@ use crate::shutdown::Shutdown;
 use crate::topology::commands::Joiner;
 
 pub(super) use self::service::Service;
-pub use super::member::Leaver;
+
+// Released names.
+pub use super::member::LeaveHandle as Leaver;
 
 /// Settings and resources for starting a node's control plane.
 pub struct Parts {

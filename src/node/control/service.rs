@@ -18,12 +18,12 @@ use crate::membership::admitting::{is_meant, member_of};
 use crate::membership::bootstrap::is_past_bootstrap;
 use crate::membership::obstacle::{Kind, Obstacle};
 use crate::membership::origin_gate;
-use crate::net::{Whom, speaks_for};
+use crate::net::{AllowedRoles, speaks_for};
 use crate::node::ControlState;
 use crate::node::diagnostics::inspect::Inspector;
 use crate::node::member::proposals::{REQUEST_TIMEOUT, members, redirect};
 use crate::node::member::superseded::encode_promises;
-use crate::node::member::{ActiveMember, Leaver, MemberContext, Proposer};
+use crate::node::member::{ActiveMember, LeaveHandle, MemberContext, Proposer};
 use crate::rpc::control::bootstrap::{write_admin_port, write_report};
 use crate::rpc::control::departures::{FollowerList, StopNotice};
 use crate::rpc::control::probe::Probe;
@@ -85,8 +85,8 @@ impl Service {
     }
 
     /// The handle that triggers a graceful leave.
-    pub(in crate::node) fn leaver(&self) -> Leaver {
-        Leaver::new(Some(Arc::clone(&self.shared)))
+    pub(in crate::node) fn leaver(&self) -> LeaveHandle {
+        LeaveHandle::new(Some(Arc::clone(&self.shared)))
     }
 
     /// Subscribes to whether the node's use of the origin allows it to own partitions.
@@ -245,14 +245,14 @@ impl Control for Service {
         &self,
         request: Request<Streaming<WatchRequest>>,
     ) -> Result<Response<Topologies>, Status> {
-        self.shared.gate.admit(&request, Whom::All)?;
+        self.shared.gate.admit(&request, AllowedRoles::All)?;
         let from = request.extensions().get::<Peer>();
         let from = from.and_then(|peer| peer.address);
         let ticket = Ticket::from_request(&request);
         let notice = StopNotice::read(request.metadata());
         let probe = Probe::read(request.metadata());
         if probe == Some(Probe::Login) {
-            Whom::Operators.check(request.extensions())?;
+            AllowedRoles::Operators.check(request.extensions())?;
         }
         let mut requests = request.into_inner();
         let first = tokio::time::timeout(REQUEST_TIMEOUT, requests.message()).await;
@@ -297,7 +297,7 @@ impl Control for Service {
     }
 
     async fn reach(&self, request: Request<ReachRequest>) -> Result<Response<ReachReply>, Status> {
-        self.shared.gate.admit(&request, Whom::All)?;
+        self.shared.gate.admit(&request, AllowedRoles::All)?;
         let epoch = Epoch(request.into_inner().epoch);
         Ok(Response::new(self.watchers.reach(epoch).await))
     }
@@ -306,12 +306,12 @@ impl Control for Service {
         &self,
         request: Request<FollowersRequest>,
     ) -> Result<Response<FollowersReply>, Status> {
-        self.shared.gate.admit(&request, Whom::All)?;
+        self.shared.gate.admit(&request, AllowedRoles::All)?;
         Ok(self.watchers.list().into_response(request.metadata()))
     }
 
     async fn renew(&self, request: Request<RenewRequest>) -> Result<Response<RenewReply>, Status> {
-        self.shared.gate.admit(&request, Whom::Nodes)?;
+        self.shared.gate.admit(&request, AllowedRoles::Nodes)?;
         let (headers, connection, request) = request.into_parts();
         let active_member = self.active_member()?;
         active_member.check_name(NodeId(request.node), &connection)?;
@@ -330,7 +330,7 @@ impl Control for Service {
         &self,
         request: Request<SettleRequest>,
     ) -> Result<Response<SettleReply>, Status> {
-        self.shared.gate.admit(&request, Whom::All)?;
+        self.shared.gate.admit(&request, AllowedRoles::All)?;
         let epoch = Epoch(request.into_inner().epoch);
         Ok(Response::new(
             grant::settle(&*self.active_member()?, epoch).await,
@@ -341,7 +341,7 @@ impl Control for Service {
         &self,
         request: Request<TransferRequest>,
     ) -> Result<Response<TransferReply>, Status> {
-        self.shared.gate.admit(&request, Whom::Operators)?;
+        self.shared.gate.admit(&request, AllowedRoles::Operators)?;
         let to = NodeId(request.into_inner().node);
         let reply = match self.shared.active_member() {
             Some(active_member) => operator::transfer(&active_member, to).await,
@@ -357,7 +357,7 @@ impl Control for Service {
         &self,
         request: Request<CommitRequest>,
     ) -> Result<Response<CommitReply>, Status> {
-        self.shared.gate.admit(&request, Whom::Operators)?;
+        self.shared.gate.admit(&request, AllowedRoles::Operators)?;
         let actor = actor_name(request.extensions());
         let command = LogCommand::decode(&request.into_inner().command)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
@@ -383,7 +383,7 @@ impl Control for Service {
         contacts::advertise(response.metadata_mut(), &self.shared.joiner.host);
         write_admin_port(self.shared.joiner.admin_port, response.metadata_mut());
         if let Some(contact) = contacts::read(request.metadata()).pop() {
-            self.shared.gate.admit(&request, Whom::Nodes)?;
+            self.shared.gate.admit(&request, AllowedRoles::Nodes)?;
             check_name(Some(&contact.name), request.extensions())?;
             contacts::write(
                 &self.shared.record_contact(contact),
@@ -405,7 +405,7 @@ impl Control for Service {
 
     async fn enter(&self, request: Request<EnterRequest>) -> Result<Response<EnterReply>, Status> {
         self.shared.gate.check_if_named(request.metadata())?;
-        Whom::Nodes.check(request.extensions())?;
+        AllowedRoles::Nodes.check(request.extensions())?;
         let (_, connection, request) = request.into_parts();
         Ok(Response::new(
             match self.enter(request, &connection).await? {
@@ -425,7 +425,7 @@ impl Control for Service {
         &self,
         request: Request<CheckGroupsRequest>,
     ) -> Result<Response<CheckGroupsReply>, Status> {
-        self.shared.gate.admit(&request, Whom::Operators)?;
+        self.shared.gate.admit(&request, AllowedRoles::Operators)?;
         let reply = self.inspector.check(&request.get_ref().command).await?;
         Ok(Response::new(reply))
     }
@@ -434,7 +434,7 @@ impl Control for Service {
         &self,
         request: Request<RemoveRequest>,
     ) -> Result<Response<RemoveReply>, Status> {
-        self.shared.gate.admit(&request, Whom::Operators)?;
+        self.shared.gate.admit(&request, AllowedRoles::Operators)?;
         let actor = actor_name(request.extensions());
         let id = NodeId(request.into_inner().node);
         let outcome = match self.shared.active_member() {

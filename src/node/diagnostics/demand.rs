@@ -3,7 +3,7 @@
 use metrics::Gauge;
 
 use super::explain::Explainer;
-use crate::cache::{AtSize, Cache, Estimate, HOTTEST, SIZES};
+use crate::cache::{Cache, Estimate, HOTTEST, SIZES, SizeRatios};
 use crate::ids::{GroupId, Millis};
 use crate::metrics::{ByGroup, Registry};
 use crate::rpc::proto::{DemandReply, DemandRequest, GroupDemand, HotKey, SizeEstimate};
@@ -39,7 +39,7 @@ impl Explainer {
 }
 
 fn group(id: GroupId, estimate: &Estimate) -> GroupDemand {
-    let size = |(times_memory, ratios): (f64, &AtSize)| SizeEstimate {
+    let size = |(times_memory, ratios): (f64, &SizeRatios)| SizeEstimate {
         times_memory,
         hit_ratio: ratios.hit_ratio,
         load_ratio: ratios.load_ratio,

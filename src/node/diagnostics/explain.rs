@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
-use crate::cache::{Cache, Entry, Kind, Phase, Retention, Role, Stamps, Worth};
+use crate::cache::{Cache, Entry, Kind, Phase, Retention, Role, StampValidity, Stamps};
 use crate::clock::Clock;
 use crate::hash::{KeyHash, MAX_KEY_BYTES};
 use crate::ids::{GroupId, Millis};
@@ -116,9 +116,9 @@ fn describe(entry: &Entry, stamps: &Stamps, view_role: ViewRole, now: Millis) ->
         ViewRole::Neither => None,
     };
     let validity = match entry.worth(stamps, role) {
-        Worth::Valid => EntryStanding::Valid,
-        Worth::Void => EntryStanding::Void,
-        Worth::Unused => EntryStanding::Unused,
+        StampValidity::Valid => EntryStanding::Valid,
+        StampValidity::Void => EntryStanding::Void,
+        StampValidity::Unused => EntryStanding::Unused,
     };
     CachedEntry {
         kind: kind.into(),

@@ -7,7 +7,7 @@ use metrics::{Counter, Gauge};
 use crate::cache::{Cache, Kind, REMOVAL_CAUSES};
 use crate::ids::{Epoch, NodeId};
 use crate::metrics::{ByGroup, CACHE_ENTRIES, CACHE_MEMORY, Histogram, NODE_CALLS, Registry};
-use crate::rpc::pipeline::outbox::Sent;
+use crate::rpc::pipeline::outbox::SendMetrics;
 use crate::rpc::proto::Via;
 use crate::topology::model::group::CacheGroup;
 use crate::topology::view::{MemberIndex, Moving, Route, View};
@@ -401,7 +401,7 @@ pub(in crate::node) fn collected(registry: &Registry) -> Counter {
 #[derive(Clone)]
 pub(in crate::node) struct BatchMetrics {
     /// Sizes of response batches.
-    pub(in crate::node) sent: Sent,
+    pub(in crate::node) sent: SendMetrics,
     /// Time to process one message, excluding loads.
     pub(in crate::node) served: Histogram,
 }
@@ -409,7 +409,7 @@ pub(in crate::node) struct BatchMetrics {
 impl BatchMetrics {
     pub(in crate::node) fn register(registry: &Registry) -> Self {
         Self {
-            sent: Sent {
+            sent: SendMetrics {
                 items: registry.histogram("gcache_node_sent_batch_calls", &[]),
                 // Frontends count the bytes, by zone.
                 bytes: Counter::noop(),

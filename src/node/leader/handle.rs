@@ -4,7 +4,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::ids::NodeId;
 use crate::topology::leader::LoadReport;
-use crate::topology::leader::interface::{Answer, Removal, Settled};
+use crate::topology::leader::interface::{Removal, RenewalResponse, Settled};
 use crate::topology::lease::Renewal;
 use crate::topology::model::member::MAX_MEMBERS;
 
@@ -13,7 +13,11 @@ const MAX_QUEUED_REQUESTS: usize = 4 * MAX_MEMBERS;
 
 /// A request with its response channel.
 pub(super) enum LeaderRequest {
-    Renew(Renewal, Option<LoadReport>, oneshot::Sender<Answer>),
+    Renew(
+        Renewal,
+        Option<LoadReport>,
+        oneshot::Sender<RenewalResponse>,
+    ),
     Remove(NodeId, oneshot::Sender<Removal>),
 }
 
@@ -41,16 +45,16 @@ impl LeaderHandle {
         &self,
         renewal: Renewal,
         load: Option<LoadReport>,
-    ) -> Answer {
+    ) -> RenewalResponse {
         let (response, receiver) = oneshot::channel();
         if self
             .requests
             .try_send(LeaderRequest::Renew(renewal, load, response))
             .is_err()
         {
-            return Answer::NotLeader;
+            return RenewalResponse::NotLeader;
         }
-        receiver.await.unwrap_or(Answer::NotLeader)
+        receiver.await.unwrap_or(RenewalResponse::NotLeader)
     }
 
     /// Requests the permanent removal of a member. Cancellation stops the removal after the current step and undoes

@@ -16,13 +16,17 @@ use tokio::time::MissedTickBehavior;
 use self::handle::{LeaderHandle, LeaderRequest};
 use self::step_down::transfer_leadership;
 use crate::clock::Clock;
-use crate::discovery::{Discovery, Listed};
+use crate::discovery::{Discovery, ListingStatus};
 use crate::ids::NodeId;
 use crate::raft::thread::Handle;
 use crate::shutdown::Shutdown;
 use crate::topology::leader::autopilot::Step;
-use crate::topology::leader::interface::{Answer, Outcome, Question, Removal, Report, Settled};
-use crate::topology::leader::{Around, Caller, Effect, Event, Leader as Core, Settings, Standing};
+use crate::topology::leader::interface::{
+    LeadershipCheck, Outcome, Removal, RenewalResponse, Report, Settled,
+};
+use crate::topology::leader::{
+    Caller, Effect, Event, EventContext, Leader as Core, RaftStatus, Settings,
+};
 use crate::topology::model::member::{MemberRecord, MemberStatus};
 use crate::topology::state::State;
 
@@ -50,7 +54,7 @@ pub(in crate::node) struct Leader {
     leader_term: Option<u64>,
     /// The next request ID.
     next_id: u64,
-    pending_renewals: BTreeMap<Caller, oneshot::Sender<Answer>>,
+    pending_renewals: BTreeMap<Caller, oneshot::Sender<RenewalResponse>>,
     pending_removals: BTreeMap<Caller, oneshot::Sender<Removal>>,
     /// At most one renewal round, one step, and one leadership check per removal.
     in_flight: FuturesUnordered<Operation>,
@@ -111,9 +115,9 @@ impl Leader {
         }
     }
 
-    fn handle_event(&mut self, event: Event, status: &Standing) {
+    fn handle_event(&mut self, event: Event, status: &RaftStatus) {
         let state = self.raft.state().borrow().clone();
-        let context = Around {
+        let context = EventContext {
             now: self.clock.now(),
             state: &state,
             standing: status,
@@ -198,7 +202,7 @@ impl Leader {
         }
         let is_unlisted = |member: &&MemberRecord| {
             member.status == MemberStatus::Down
-                && self.discovery.lists(&member.host, member.grpc_port) == Listed::No
+                && self.discovery.lists(&member.host, member.grpc_port) == ListingStatus::No
         };
         let state = self.raft.state().borrow().clone();
         let unlisted = state.members().filter(is_unlisted);
@@ -207,7 +211,7 @@ impl Leader {
 }
 
 /// Confirms this node's leadership with a quorum (Raft read index).
-fn confirm_leadership(raft: Handle, check: Question) -> Operation {
+fn confirm_leadership(raft: Handle, check: LeadershipCheck) -> Operation {
     Box::pin(async move {
         let outcome = raft.read(READ_INDEX_TIMEOUT).await.of_question();
         Event::Answered {

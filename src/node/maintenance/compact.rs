@@ -12,7 +12,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
 use super::throttle::{Throttle, TimerDelay};
-use crate::cache::{Cache, Entry, Round};
+use crate::cache::{Cache, Entry, SweepCursor};
 use crate::machine::heap::Heap;
 use crate::metrics::Registry;
 use crate::shutdown::Shutdown;
@@ -106,7 +106,7 @@ pub(in crate::node) async fn run(
 
 /// Reallocates every entry once.
 fn compact_all(cache: &Cache, moved: &Counter, delay: &TimerDelay, stop: &Shutdown) {
-    let (mut round, mut retired) = (Round::default(), Vec::<Entry>::new());
+    let (mut round, mut retired) = (SweepCursor::default(), Vec::<Entry>::new());
     let (mut retired_bytes, slice_start) = (0, Cell::new(Instant::now()));
     while !round.is_over() && !stop.has_begun() {
         let bytes = cache.compact(&mut round, &mut retired);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use ::metrics::Gauge;
 use tokio::sync::watch;
 
-use crate::cache::{Cache, Round};
+use crate::cache::{Cache, SweepCursor};
 use crate::clock::Clock;
 use crate::config::{CacheMemory, RuntimeConfig};
 use crate::ids::Millis;
@@ -98,7 +98,7 @@ impl Sweeper {
 
     /// Removes all entries that have expired by `now`.
     async fn sweep(&self, now: Millis) {
-        let (mut round, mut dropped, mut steps) = (Round::default(), 0, 0);
+        let (mut round, mut dropped, mut steps) = (SweepCursor::default(), 0, 0);
         while !round.is_over() {
             dropped += self.cache.sweep_some(&mut round, now);
             steps += 1;

@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use super::{ActiveMember, MemberContext};
 use crate::membership::directory_gc::{Step, is_removed, look};
-use crate::membership::seed_status::Leads;
+use crate::membership::seed_status::KnownLeader;
 use crate::net::jittered;
 use crate::raft::log::Ident;
-use crate::raft::node_directories::Graveyard;
+use crate::raft::node_directories::NodeDirectories;
 use crate::shutdown::Shutdown;
 use crate::topology::state::State;
 
@@ -32,12 +32,12 @@ pub(super) async fn collect(
         let Some(root) = shared
             .root
             .get()
-            .filter(|_| active_member.leadership() == Leads::Itself)
+            .filter(|_| active_member.leadership() == KnownLeader::Itself)
         else {
             continue;
         };
         let (collector, state) = (
-            Graveyard::of(root.path()),
+            NodeDirectories::of(root.path()),
             active_member.raft.state().borrow().clone(),
         );
         let scan = tokio::task::spawn_blocking(move || sweep(&collector, &state));
@@ -50,7 +50,7 @@ pub(super) async fn collect(
 }
 
 /// Runs one blocking scan. Returns the number of deleted directories.
-fn sweep(collector: &Graveyard, state: &State) -> io::Result<u64> {
+fn sweep(collector: &NodeDirectories, state: &State) -> io::Result<u64> {
     let mut collected = 0;
     for step in look(state, &collector.look()?) {
         match step {
@@ -97,7 +97,7 @@ mod tests {
             let mut disk = RocksDisk::open_now(&directory.log()).unwrap();
             Driver::join(&mut disk, state.cluster(), NodeId(node)).unwrap();
         }
-        let collector = Graveyard::of(root.path());
+        let collector = NodeDirectories::of(root.path());
         assert_eq!(sweep(&collector, &state).unwrap(), 0);
         let mark = nodes.join("node-3/UNUSED-SINCE");
         assert!(mark.exists() && !nodes.join("node-1/UNUSED-SINCE").exists());

@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use super::{ActiveMember, MemberContext};
 use crate::clock::Clock;
 use crate::ids::NodeId;
-use crate::membership::termination::{self, LOOK_EVERY_MS, Next, Outliving};
+use crate::membership::termination::{self, DegradedMode, DegradedStep, LOOK_EVERY_MS};
 use crate::rpc::control::shown;
 use crate::topology::state::State;
 
@@ -52,7 +52,7 @@ pub(super) async fn run_degraded(
     path: &Path,
 ) -> DegradedOutcome {
     let clock = Clock::start();
-    let degraded = Outliving::new(clock.now());
+    let degraded = DegradedMode::new(clock.now());
     let monitor = async {
         let last_state = active_member.raft.state().borrow().clone();
         // The probe stays pending across iterations: a disk may hang for minutes, and other members may take over
@@ -61,8 +61,8 @@ pub(super) async fn run_degraded(
         loop {
             let is_taken_over = is_taken_over(shared, &last_state, active_member.ident.node).await;
             match degraded.next(clock.now(), is_taken_over) {
-                Next::Stops => return DegradedOutcome::Stop,
-                Next::Probes => {
+                DegradedStep::Stops => return DegradedOutcome::Stop,
+                DegradedStep::Probes => {
                     let pending =
                         probe.get_or_insert_with(|| is_disk_healthy(path.to_owned()).boxed());
                     match timeout(CHECK_INTERVAL, pending).await {
@@ -71,7 +71,7 @@ pub(super) async fn run_degraded(
                         Err(_) => {}
                     }
                 }
-                Next::Waits => {}
+                DegradedStep::Waits => {}
             }
             tokio::time::sleep(CHECK_INTERVAL).await;
         }

@@ -9,7 +9,7 @@ use tokio::time::{sleep, timeout};
 use super::proposer::submit_report;
 use super::{ActiveMember, MemberContext, pause};
 use crate::clock::unix_ms;
-use crate::membership::seed_status::Leads;
+use crate::membership::seed_status::KnownLeader;
 use crate::origin::Timelines;
 use crate::ownership::identity::adoption;
 use crate::topology::commands::{AdoptIdentity, AuditedCommand, IdentityCommand, LogCommand};
@@ -36,11 +36,12 @@ pub(super) async fn run(timelines: &Timelines, shared: &MemberContext, member: &
         }
         let since_ms = adopted_at.map_or(u64::MAX, |at| shared.clock.now().since(at));
         let remaining = Duration::from_millis(adoption::RETURN_MS.saturating_sub(since_ms));
-        let is_active = state.version() >= IDENTITY_VERSION && leads != Leads::Nobody;
+        let is_active = state.version() >= IDENTITY_VERSION && leads != KnownLeader::Nobody;
         // Do not delegate when nodes share an origin, or while the leader may be on another server.
         if shared.origin.is_some() {
             let is_agreed = adoption::votes(&state).iter().all(|(_, it)| it.is_none());
-            timelines.delegate_shutdown_checks(is_active && is_agreed && leads == Leads::Another);
+            timelines
+                .delegate_shutdown_checks(is_active && is_agreed && leads == KnownLeader::Another);
         }
         if is_active
             && let Some((command, reset)) = next_command(timelines, member, &state, since_ms)
@@ -54,7 +55,7 @@ pub(super) async fn run(timelines: &Timelines, shared: &MemberContext, member: &
             continue;
         }
         let new_role = async {
-            let changed = roles.wait_for(|standing| Leads::from(standing.role) != leads);
+            let changed = roles.wait_for(|standing| KnownLeader::from(standing.role) != leads);
             changed.await.is_ok()
         };
         let is_running = tokio::select! {
@@ -87,7 +88,7 @@ fn next_command(
             return Some((LogCommand::Identity(command), None));
         }
     }
-    if member.leadership() != Leads::Itself {
+    if member.leadership() != KnownLeader::Itself {
         return None;
     }
     let adoption = adoption::decide(state, unix_ms())?;

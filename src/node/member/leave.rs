@@ -13,23 +13,24 @@ use super::{ActiveMember, MemberContext};
 use crate::clock::Clock;
 use crate::ids::as_millis;
 use crate::membership::leave::{
-    Leaving, Next, Obstacle, SAY_EVERY_MS, Seen, Stage, StopNext, Stopping,
+    GracefulLeave, LeaveInputs, LeaveStep, Obstacle, SAY_EVERY_MS, ShutdownStep, ShutdownTimer,
+    Stage,
 };
 use crate::node::leader::step_down::step_down;
 
 /// A handle that triggers a node's graceful leave. Clones refer to the same node.
 #[derive(Clone)]
-pub struct Leaver {
+pub struct LeaveHandle {
     shared: Option<Arc<MemberContext>>,
 }
 
-impl std::fmt::Debug for Leaver {
+impl std::fmt::Debug for LeaveHandle {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Leaver")
+        f.write_str("LeaveHandle")
     }
 }
 
-impl Leaver {
+impl LeaveHandle {
     pub(in crate::node) fn new(shared: Option<Arc<MemberContext>>) -> Self {
         Self { shared }
     }
@@ -51,7 +52,7 @@ impl Leaver {
         let is_member = shared.active_member().is_some() && !shared.is_gated();
         let has_ended = shared.ended.lock().is_some();
         let grace_ms = as_millis(grace_period);
-        let stopping = Stopping::begin(clock.now(), grace_ms, is_member, has_ended);
+        let stopping = ShutdownTimer::begin(clock.now(), grace_ms, is_member, has_ended);
         let Some(mut stopping) = stopping else {
             return;
         };
@@ -60,26 +61,26 @@ impl Leaver {
         loop {
             let (now, current_stage) = (clock.now(), *stage.borrow_and_update());
             match stopping.next(now, current_stage) {
-                StopNext::Wait(until) => tokio::select! {
+                ShutdownStep::Wait(until) => tokio::select! {
                     _ = stage.changed() => {}
                     () = sleep(Duration::from_millis(until.since(now))) => {}
                     () = shared.shutdown.begun() => return,
                 },
-                StopNext::StopsSoon => {
+                ShutdownStep::StopsSoon => {
                     tracing::warn!(
                         "not enough time to transfer all entries before shutdown, the rest will be reloaded from \
                          the origin"
                     );
                     shared.renewer.report_stopping();
                 }
-                StopNext::HasLeft => {
+                ShutdownStep::HasLeft => {
                     let elapsed = Duration::from_millis(now.0);
                     return tracing::info!(took = ?elapsed, "left the ring");
                 }
-                StopNext::GaveUp => {
+                ShutdownStep::GaveUp => {
                     return tracing::info!("stopping without leaving the ring");
                 }
-                StopNext::TimeIsUp => {
+                ShutdownStep::TimeIsUp => {
                     return tracing::warn!(
                         patience = ?grace_period,
                         "stopping before all partitions were moved to other members"
@@ -108,17 +109,19 @@ pub(super) async fn leave_on_request(shared: &MemberContext, active_member: &Act
 async fn leave(shared: &MemberContext, active_member: &ActiveMember) -> Stage {
     let ident = &active_member.ident;
     let clock = Clock::start();
-    let mut leaving = Leaving::new(ident.node, ident.incarnation, clock.now());
+    let mut leaving = GracefulLeave::new(ident.node, ident.incarnation, clock.now());
     loop {
         let state = active_member.raft.state().borrow().clone();
-        let snapshot = Seen {
+        let snapshot = LeaveInputs {
             state: &state,
             settled: shared.renewer.settled(),
             leads: active_member.leadership(),
         };
         match leaving.next(clock.now(), &snapshot) {
-            Next::CommitHere => drop(active_member.admit(&leaving.command(), ident.node).await),
-            Next::AskOthers => {
+            LeaveStep::CommitHere => {
+                drop(active_member.admit(&leaving.command(), ident.node).await)
+            }
+            LeaveStep::AskOthers => {
                 let targets = shared.seeds_and_members(&state);
                 let command = leaving.command();
                 if let Err(reason) = submit_command(shared, ident.cluster, &command, targets).await
@@ -126,10 +129,10 @@ async fn leave(shared: &MemberContext, active_member: &ActiveMember) -> Stage {
                     tracing::warn!(why = %reason, "failed to announce that this node is leaving");
                 }
             }
-            Next::Wait => {}
-            Next::HandOver => step_down(ident.node, &active_member.raft).await,
-            Next::HasLeft => return Stage::HasLeft,
-            Next::GiveUp(obstacle) => {
+            LeaveStep::Wait => {}
+            LeaveStep::HandOver => step_down(ident.node, &active_member.raft).await,
+            LeaveStep::HasLeft => return Stage::HasLeft,
+            LeaveStep::GiveUp(obstacle) => {
                 log_obstacle(obstacle);
                 return Stage::GaveUp;
             }

@@ -24,10 +24,10 @@ use super::{ActiveMember, MemberContext, pause, share, timelines, to_reason};
 use crate::clock::Clock;
 use crate::identity::protection::Agent;
 use crate::membership::Reason;
-use crate::membership::announce::{Announcing, Next};
-use crate::membership::obsolete_log::Fate;
+use crate::membership::announce::{AnnounceStep, Announcer};
+use crate::membership::obsolete_log::ObsoleteReason;
 use crate::membership::obstacle::Obstacle;
-use crate::membership::termination::{After, Ended, after};
+use crate::membership::termination::{EndAction, EndReason, after};
 use crate::metrics::Registry;
 use crate::net::Caller;
 use crate::node::leader::Leader;
@@ -36,7 +36,7 @@ use crate::raft::directory::Directory;
 use crate::raft::driver::{Driver, Settings as DriverSettings};
 use crate::raft::latch::Root;
 use crate::raft::rocks::RocksDisk;
-use crate::raft::thread::{self, Standing};
+use crate::raft::thread::{self, DriverStatus};
 use crate::raft::transport::address_book::Address;
 use crate::raft::transport::{self, Full, Transport};
 use crate::shutdown::Shutdown;
@@ -83,14 +83,14 @@ impl Lifecycle {
             tracing::error!(target: LOG_TARGET, error = %reason, "control plane ended");
             *self.shared.ended.lock() = Some(reason);
             let outcome = match after(self.shared.active_member()) {
-                After::ServesOn(active_member) => {
+                EndAction::ServesOn(active_member) => {
                     // Probe the node's own directory, since nodes that share the root may probe concurrently.
                     let directory = Directory::new(&self.path, &self.shared.joiner.name);
                     let path =
                         directory.map_or_else(|_| self.path.clone(), |directory| directory.path());
                     run_degraded(&self.shared, &active_member, &path).await
                 }
-                After::Stops => {
+                EndAction::Stops => {
                     self.shutdown.begin();
                     DegradedOutcome::Stop
                 }
@@ -128,9 +128,9 @@ impl Lifecycle {
                 .run_membership(driver, raft_listener.map_err(to_reason)?)
                 .await?
             {
-                Ended::Stopped => return Ok(()),
-                Ended::Failed(reason) => return Err(reason),
-                Ended::Sealed(cause) => {
+                EndReason::Stopped => return Ok(()),
+                EndReason::Failed(reason) => return Err(reason),
+                EndReason::Sealed(cause) => {
                     self.shared.obstacles.record((&cause).into());
                     quarantine_log(root, &directory, cause)?;
                 }
@@ -143,7 +143,7 @@ impl Lifecycle {
         &self,
         driver: Driver<RocksDisk>,
         listener: TcpListener,
-    ) -> Result<Ended, Reason> {
+    ) -> Result<EndReason, Reason> {
         let shared = &self.shared;
         // If other nodes keep running, the transport must stop after the Raft thread, which sends until it exits.
         let network = if self.transfers_leadership {
@@ -184,23 +184,23 @@ impl Lifecycle {
         }
         let mut end = raft.end();
         let ended = tokio::select! {
-            () = self.shutdown.begun() => Ended::Stopped,
+            () = self.shutdown.begun() => EndReason::Stopped,
             true = renew(Arc::clone(shared), Arc::clone(&member)) => {
-                Ended::Sealed(Fate::Removed(ident.node))
+                EndReason::Sealed(ObsoleteReason::Removed(ident.node))
             }
             end = async { end.wait_for(Option::is_some).await.map(|end| end.clone()) } => {
                 let end = end.ok().flatten();
-                Ended::Failed(end.map_or("the raft thread exited".into(), |end| end.to_string()))
+                EndReason::Failed(end.map_or("the raft thread exited".into(), |end| end.to_string()))
             }
             cause = self.announce(&member, &transport) => cause.into(),
-            () = Box::pin(report_to_seeds(shared, &member, &transport)) => Ended::Stopped,
-            () = Box::pin(leave_on_request(&self.shared, &member)) => Ended::Stopped,
+            () = Box::pin(report_to_seeds(shared, &member, &transport)) => EndReason::Stopped,
+            () = Box::pin(leave_on_request(&self.shared, &member)) => EndReason::Stopped,
         };
         match ended {
-            Ended::Failed(_) => {}
-            Ended::Stopped if self.transfers_leadership => step_down(ident.node, raft).await,
-            Ended::Stopped => {}
-            Ended::Sealed(_) => shared.clear_membership(),
+            EndReason::Failed(_) => {}
+            EndReason::Stopped if self.transfers_leadership => step_down(ident.node, raft).await,
+            EndReason::Stopped => {}
+            EndReason::Sealed(_) => shared.clear_membership(),
         }
         raft.stop(STOP_TIMEOUT).await;
         tasks.finish(STOP_TIMEOUT).await;
@@ -270,46 +270,50 @@ impl Lifecycle {
     }
 
     /// Announces this node's restart and addresses. Returns only if its membership turns out to be obsolete.
-    async fn announce(&self, active_member: &ActiveMember, transport: &Transport) -> Fate {
+    async fn announce(
+        &self,
+        active_member: &ActiveMember,
+        transport: &Transport,
+    ) -> ObsoleteReason {
         let ident = &active_member.ident;
         let joiner = Joiner {
             incarnation: ident.incarnation,
             ..self.shared.joiner.clone()
         };
         // The nonce in `joiner` is ignored: the member keeps the nonce of its directory.
-        let mut announcing = Announcing::new(ident.node, joiner);
+        let mut announcing = Announcer::new(ident.node, joiner);
         let started_at = Instant::now();
         // A reason from before the join must not hide why the member is not up.
         let mut outdated = self.shared.obstacles.latest();
         loop {
             let state = active_member.raft.state().borrow().clone();
             let refusal = match announcing.next(&state, active_member.leadership()) {
-                Next::LookForPeers => {
+                AnnounceStep::LookForPeers => {
                     discover_peers(&self.shared, active_member, transport).await;
                     None
                 }
-                Next::AskFate => {
+                AnnounceStep::AskFate => {
                     if let Some(cause) = check_superseded(&self.shared, ident).await {
                         return cause;
                     }
                     None
                 }
-                Next::CommitHere => {
+                AnnounceStep::CommitHere => {
                     let command = announcing.command(&state);
                     active_member.admit(&command, ident.node).await.err()
                 }
-                Next::AskOthers => {
+                AnnounceStep::AskOthers => {
                     let targets = self.shared.seeds_and_members(&state);
                     let command = announcing.command(&state);
                     let response =
                         submit_command(&self.shared, ident.cluster, &command, targets).await;
                     response.err()
                 }
-                Next::Pause => {
+                AnnounceStep::Pause => {
                     pause_until_leader_change(active_member).await;
                     None
                 }
-                Next::Wait(ms) => {
+                AnnounceStep::Wait(ms) => {
                     tokio::time::sleep(Duration::from_millis(ms)).await;
                     None
                 }
@@ -353,7 +357,7 @@ impl Lifecycle {
 async fn pause_until_leader_change(active_member: &ActiveMember) {
     let mut status = active_member.raft.standing();
     let leader = status.borrow_and_update().role.leader;
-    let has_changed = |status: &Standing| status.role.leader != leader;
+    let has_changed = |status: &DriverStatus| status.role.leader != leader;
     tokio::select! {
         () = pause() => {}
         _ = status.wait_for(has_changed) => {}

@@ -55,7 +55,7 @@ use crate::membership::Reason;
 use crate::membership::contacts::Contacts;
 use crate::membership::leave::Stage;
 use crate::membership::origin_gate::Verdict;
-use crate::membership::seed_status::Leads;
+use crate::membership::seed_status::KnownLeader;
 use crate::net::{Caller, Gate, jittered};
 use crate::node::local_id::LocalId;
 use crate::origin::{Backend, Timelines};
@@ -71,7 +71,7 @@ use crate::topology::state::State;
 use crate::topology::view::View;
 
 pub(super) use self::bootstrap::Bootstrapper;
-pub use self::leave::Leaver;
+pub use self::leave::LeaveHandle;
 pub(super) use self::lifecycle::Lifecycle;
 pub(super) use self::obstacles::Obstacles;
 pub(super) use self::own_address::OwnAddress;
@@ -139,7 +139,7 @@ pub(in crate::node) struct ActiveMember {
 
 impl ActiveMember {
     /// Whether this member, another member or no member is the known leader.
-    fn leadership(&self) -> Leads {
+    fn leadership(&self) -> KnownLeader {
         self.raft.standing().borrow().role.into()
     }
 }

@@ -14,10 +14,10 @@ use super::superseded::{check_before_start, quarantine_log};
 use super::{MemberContext, pause, to_reason};
 use crate::config::NodeAddress;
 use crate::ids::{ClusterId, NodeId};
-use crate::membership::join::Beginning;
+use crate::membership::join::JoinStep;
 use crate::membership::obstacle::{Kind, Obstacle};
-use crate::membership::open_log::{Found, FoundLog, Opening};
-use crate::membership::rollback::OwnLog;
+use crate::membership::open_log::{IntactLog, OpenOutcome, OpenStep};
+use crate::membership::rollback::LocalLog;
 use crate::membership::{Reason, founding, join, open_log};
 use crate::raft::directory::{Directory, node_names};
 use crate::raft::driver::{Driver, Settings};
@@ -28,7 +28,7 @@ use crate::rpc::control::from_wire;
 use crate::rpc::control_proto::Entered;
 use crate::rpc::pipeline::Target;
 use crate::topology::commands::{Command, Joiner};
-use crate::topology::state::{Founding, State};
+use crate::topology::state::{BootstrapParams, State};
 
 /// The log target, kept stable for existing log filters.
 const LOG_TARGET: &str = "gcache::node::member::admission";
@@ -57,7 +57,7 @@ impl LogOpener<'_> {
                 return Ok(None);
             };
             match open_log::open(contents, &self.shared.joiner, &self.directory.path()) {
-                Opening::Begin => {
+                OpenStep::Begin => {
                     let disk = RocksDisk::open(&self.directory.log(), shutdown).await;
                     let keep_log = tokio::select! {
                         result = self.initialize(disk.map_err(to_reason)?) => result?,
@@ -67,14 +67,14 @@ impl LogOpener<'_> {
                         self.directory.discard().map_err(to_reason)?;
                     }
                 }
-                Opening::SetAside(reason) => {
+                OpenStep::SetAside(reason) => {
                     self.directory.set_aside(&reason).map_err(to_reason)?;
                 }
-                Opening::Refuse(obstacle) => {
+                OpenStep::Refuse(obstacle) => {
                     self.shared.obstacles.record(obstacle.clone());
                     return Err(obstacle.why);
                 }
-                Opening::AskFate(driver) => {
+                OpenStep::AskFate(driver) => {
                     let log = driver.own_log().map_err(to_reason)?;
                     let cause = tokio::select! {
                         cause = check_before_start(self.shared, &log, driver.state()) => cause,
@@ -94,7 +94,7 @@ impl LogOpener<'_> {
 
     /// Inspects the directory. If it has a Raft log, publishes that log's cluster, since the bootstrap node may have
     /// crashed before doing so. Returns `None` on shutdown.
-    async fn inspect(&self) -> Result<Option<Found<Driver<RocksDisk>>>, Reason> {
+    async fn inspect(&self) -> Result<Option<OpenOutcome<Driver<RocksDisk>>>, Reason> {
         let disk = match RocksDisk::open(&self.directory.log(), &self.shared.shutdown).await {
             Ok(disk) => disk,
             Err(RocksError::Stopped { .. }) => return Ok(None),
@@ -110,7 +110,7 @@ impl LogOpener<'_> {
         };
         let Ident { cluster, node, .. } = *driver.ident();
         let member = driver.state().member(node);
-        Ok(Some(Found::Log(FoundLog {
+        Ok(Some(OpenOutcome::Log(IntactLog {
             cluster,
             latched: publish(self.root, cluster)?,
             node,
@@ -161,16 +161,16 @@ impl LogOpener<'_> {
             let addresses: Vec<_> = others.iter().map(ToString::to_string).collect();
             let obstacle = match join::begin(cluster, &seeds, &candidate(self.shared, self.root)) {
                 // A seed with a different cluster name indicates a misconfiguration, so do not bootstrap.
-                Beginning::Found if name_mismatch.is_some() => Obstacle::before_founding(
+                JoinStep::Found if name_mismatch.is_some() => Obstacle::before_founding(
                     "cluster not bootstrapped".into(),
                     &addresses,
                     seeds.len(),
                 ),
-                Beginning::Found => return bootstrap_cluster(self.root, &mut disk, joiner),
-                Beginning::Wait(reason) => {
+                JoinStep::Found => return bootstrap_cluster(self.root, &mut disk, joiner),
+                JoinStep::Wait(reason) => {
                     Obstacle::before_founding(reason, &addresses, seeds.len())
                 }
-                Beginning::Enter(cluster) => {
+                JoinStep::Enter(cluster) => {
                     let join = Command::Join(joiner.clone());
                     let outcome = submit_command(self.shared, cluster, &join, others).await;
                     match (outcome, running_member) {
@@ -229,7 +229,7 @@ impl LogOpener<'_> {
     }
 
     /// If this node is the sole voter, records its address in the data directory so that others can join.
-    fn record_sole_voter(&self, log: &OwnLog) {
+    fn record_sole_voter(&self, log: &LocalLog) {
         if !log.is_alone {
             return;
         }
@@ -247,7 +247,7 @@ impl LogOpener<'_> {
 /// Bootstraps a cluster on `disk` and publishes it. Returns false if another node won the race.
 fn bootstrap_cluster(root: &Root, disk: &mut RocksDisk, joiner: Joiner) -> Result<bool, Reason> {
     let cluster = ClusterId(uuid::Uuid::new_v4().as_u128());
-    let founding = Founding {
+    let founding = BootstrapParams {
         cluster,
         supersedes: Vec::new(),
         settings: joiner.settings.clone(),

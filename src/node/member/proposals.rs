@@ -9,7 +9,7 @@ use super::ActiveMember;
 use crate::ids::NodeId;
 use crate::membership::admitting::{Admission, admit};
 use crate::membership::obstacle::Obstacle;
-use crate::membership::seed_status::Leads;
+use crate::membership::seed_status::KnownLeader;
 use crate::raft::event::Outcome;
 use crate::rpc::control::to_wire;
 use crate::rpc::control_proto::enter_reply::Outcome as Reply;
@@ -37,7 +37,7 @@ impl ActiveMember {
         command: &Command,
         node: NodeId,
     ) -> Result<Reply, Obstacle> {
-        let is_leader = self.leadership() == Leads::Itself;
+        let is_leader = self.leadership() == KnownLeader::Itself;
         let state = self.raft.state().borrow().clone();
         let command = &match admit(&state, command, is_leader) {
             Admission::Known => return Ok(self.entered(node)),
@@ -56,7 +56,7 @@ impl ActiveMember {
         node: NodeId,
     ) -> Result<Reply, Obstacle> {
         let obstacle = |refusal: Refusal| Obstacle::new((&refusal).into(), refusal.to_string());
-        if self.leadership() == Leads::Itself {
+        if self.leadership() == KnownLeader::Itself {
             // Retries of an invalid command must not grow the Raft log.
             let mut state = State::clone(&self.raft.state().borrow());
             state.apply_entry(command).map_err(obstacle)?;

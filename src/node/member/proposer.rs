@@ -7,7 +7,7 @@ use super::{ActiveMember, MemberContext};
 use crate::membership::Reason;
 use crate::membership::leave::Stage;
 use crate::membership::obstacle::Obstacle;
-use crate::membership::seed_status::Leads;
+use crate::membership::seed_status::KnownLeader;
 use crate::raft::log::Ident;
 use crate::rpc::control_proto::enter_reply::Outcome as Reply;
 use crate::rpc::pipeline::Target;
@@ -65,12 +65,12 @@ pub(super) async fn propose(
     command: &Command,
 ) -> Option<Obstacle> {
     match active_member.leadership() {
-        Leads::Itself => active_member
+        KnownLeader::Itself => active_member
             .admit(command, active_member.ident.node)
             .await
             .err(),
-        Leads::Nobody => None,
-        Leads::Another => {
+        KnownLeader::Nobody => None,
+        KnownLeader::Another => {
             let targets = leader_targets(shared, active_member);
             let response = submit_command(shared, active_member.ident.cluster, command, targets);
             response.await.err()
@@ -84,7 +84,7 @@ pub(super) async fn submit_report(
     member: &ActiveMember,
     command: &LogCommand,
 ) -> Result<bool, Obstacle> {
-    if member.leadership() == Leads::Itself {
+    if member.leadership() == KnownLeader::Itself {
         let reply = member.commit_report(command, member.ident.node).await;
         reply.map(|reply| matches!(reply, Reply::Entered(_)))
     } else {

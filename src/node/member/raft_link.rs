@@ -9,8 +9,8 @@ use crate::membership::readiness::is_up;
 use crate::raft::envelope::{Envelope, Lane, Sender};
 use crate::raft::filter::MessageRefusal;
 use crate::raft::log::Ident;
-use crate::raft::thread::{Handle, Inbox, Post};
-use crate::raft::transport::address_book::{Address, Listing};
+use crate::raft::thread::{Handle, Inbox, MessageSink};
+use crate::raft::transport::address_book::{Address, AddressEntry};
 use crate::raft::transport::{self, Refusal, Report, Transport};
 use crate::shutdown::Shutdown;
 use crate::topology::model::member::MemberRecord;
@@ -30,7 +30,7 @@ impl RaftLink {
     }
 }
 
-impl Post for RaftLink {
+impl MessageSink for RaftLink {
     fn send(&mut self, lane: Lane, envelope: Envelope) {
         // The transport starts before the first tick, so there is nothing to send until then.
         if let Some(transport) = self.transport.get() {
@@ -163,8 +163,8 @@ pub(super) fn names(state: &State) -> impl Iterator<Item = (NodeId, Arc<str>)> {
     members.map(|member| (member.id, Arc::from(&*member.name)))
 }
 
-pub(super) fn listings(state: &State) -> Vec<Listing> {
-    let listing = |member: &MemberRecord| Listing {
+pub(super) fn listings(state: &State) -> Vec<AddressEntry> {
+    let listing = |member: &MemberRecord| AddressEntry {
         node: member.id,
         incarnation: member.incarnation,
         address: Address {

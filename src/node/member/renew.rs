@@ -19,13 +19,13 @@ use crate::node::leader::handle::LeaderHandle;
 use crate::node::lease::SharedLease;
 use crate::ownership::loans::{LOAN_MAX_MS, over_at};
 use crate::rpc::control::leader::named_leader;
-use crate::rpc::control::{KeptClient, to_wire};
+use crate::rpc::control::{CachedClient, to_wire};
 use crate::rpc::control_proto::renew_reply::Outcome;
 use crate::rpc::control_proto::{RenewRequest, Unheard};
 use crate::rpc::pipeline::Target;
 use crate::topology::connections::Connections;
 use crate::topology::leader::LoadReport;
-use crate::topology::leader::interface::Answer;
+use crate::topology::leader::interface::RenewalResponse;
 use crate::topology::lease::{Grant, Lease, Renewal};
 use crate::topology::model::timing::LEASE_MS;
 use crate::topology::moves::MoveReport;
@@ -257,7 +257,7 @@ impl Renewer {
 pub(super) async fn renew(shared: Arc<MemberContext>, active_member: Arc<ActiveMember>) -> bool {
     let renewer = &shared.renewer;
     let client = Arc::new(RenewalClient {
-        client: KeptClient::default(),
+        client: CachedClient::default(),
         hint: Mutex::default(),
         removed: Notify::new(),
         shared: Arc::clone(&shared),
@@ -307,7 +307,7 @@ pub(super) async fn renew(shared: Arc<MemberContext>, active_member: Arc<ActiveM
 struct RenewalClient {
     shared: Arc<MemberContext>,
     active_member: Arc<ActiveMember>,
-    client: KeptClient,
+    client: CachedClient,
     /// The presumed leader: the source of the last grant, or the target of a redirect.
     hint: Mutex<Option<Target>>,
     removed: Notify,
@@ -354,13 +354,13 @@ impl RenewalClient {
     async fn renew_locally(&self, renewal: Renewal) -> Option<bool> {
         let leader: &LeaderHandle = &self.active_member.leader;
         match leader.renew(renewal, self.shared.renewer.load()).await {
-            Answer::Granted(grant) => {
+            RenewalResponse::Granted(grant) => {
                 self.record_grant(&grant);
                 return Some(true);
             }
-            Answer::Refused(refusal) => tracing::debug!(%refusal, "failed to renew lease"),
-            Answer::Removed => self.removed.notify_one(),
-            Answer::NotLeader => {
+            RenewalResponse::Refused(refusal) => tracing::debug!(%refusal, "failed to renew lease"),
+            RenewalResponse::Removed => self.removed.notify_one(),
+            RenewalResponse::NotLeader => {
                 self.shared.renewer.renew_now();
                 return None;
             }

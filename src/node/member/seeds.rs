@@ -10,11 +10,11 @@ use crate::ids::{ClusterId, Incarnation, NodeId};
 use crate::membership::contacts::{Contact, Reporter};
 use crate::membership::founding::Candidate;
 use crate::membership::obstacle::Obstacle;
-use crate::membership::seed_status::{Leads, SeedStatus};
+use crate::membership::seed_status::{KnownLeader, SeedStatus};
 use crate::net::jittered;
 use crate::raft::latch::Root;
 use crate::raft::transport::Transport;
-use crate::raft::transport::address_book::{Address, Listing};
+use crate::raft::transport::address_book::{Address, AddressEntry};
 use crate::rpc::control::contacts::{Exchange, exchange};
 use crate::rpc::control::from_wire;
 use crate::rpc::control_proto::Member;
@@ -131,7 +131,7 @@ pub(super) async fn report_to_seeds(
         let seeds = shared.discovery.places();
         let reporter = Reporter {
             node: active_member.ident.node,
-            has_leader: active_member.leadership() != Leads::Nobody,
+            has_leader: active_member.leadership() != KnownLeader::Nobody,
             is_seed: seeds.iter().any(|seed| shared.is_local_address(seed)),
             seeds: seeds.len(),
         };
@@ -174,7 +174,7 @@ pub(super) async fn discover_peers(
         .filter(|it| state.member(it.node).is_some());
     let moved = moved.map(|it| (it.node, it.incarnation, it.host, it.raft_port));
     for (node, incarnation, host, port) in seeds.chain(moved) {
-        transport.learn_address(Listing {
+        transport.learn_address(AddressEntry {
             node,
             incarnation,
             address: Address { host, port },

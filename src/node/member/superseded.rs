@@ -8,10 +8,10 @@ use std::time::Duration;
 use super::{MemberContext, to_reason};
 use crate::ids::{ClusterId, Incarnation, NodeId};
 use crate::membership::Reason;
-use crate::membership::obsolete_log::{Fate, fate};
-use crate::membership::rollback::{OwnLog, Promised, Witness, stale};
+use crate::membership::obsolete_log::{ObsoleteReason, fate};
+use crate::membership::rollback::{AckedState, LocalLog, Witness, stale};
 use crate::raft::directory::Directory;
-use crate::raft::event::Standing;
+use crate::raft::event::DriverStatus;
 use crate::raft::latch::Root;
 use crate::raft::log::Ident;
 use crate::rpc::control::{from_wire, shown, status};
@@ -22,7 +22,10 @@ use crate::topology::state::State;
 const FETCH_STATE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Checks with the seeds whether this membership is obsolete. Returns `None` if no response shows that. Cancel-safe.
-pub(super) async fn check_superseded(shared: &MemberContext, ident: &Ident) -> Option<Fate> {
+pub(super) async fn check_superseded(
+    shared: &MemberContext,
+    ident: &Ident,
+) -> Option<ObsoleteReason> {
     let peers = shared.other_seeds();
     let queries = peers.iter().map(|seed| shown(seed, FETCH_STATE_TIMEOUT));
     let states = futures_util::future::join_all(queries).await;
@@ -34,9 +37,9 @@ pub(super) async fn check_superseded(shared: &MemberContext, ident: &Ident) -> O
 /// log was rolled back. Returns `None` if no response shows either. Cancel-safe.
 pub(super) async fn check_before_start(
     shared: &MemberContext,
-    log: &OwnLog,
+    log: &LocalLog,
     state: &State,
-) -> Option<Fate> {
+) -> Option<ObsoleteReason> {
     // DNS seeds are unknown until the first lookup completes.
     shared.discovery.settled().await;
     let mut peers = shared.other_seeds();
@@ -69,7 +72,7 @@ pub(super) async fn check_before_start(
 
 /// Encodes the votes and log positions that peers have acknowledged, which a restarting member uses to detect a
 /// rollback.
-pub(in crate::node) fn encode_promises(status: &Standing) -> Vec<WirePromised> {
+pub(in crate::node) fn encode_promises(status: &DriverStatus) -> Vec<WirePromised> {
     let promised = status.promised.iter();
     let promised = promised.map(|(node, promised)| WirePromised {
         node: node.0,
@@ -91,7 +94,7 @@ fn decode_witness(status: &StatusReply, node: NodeId) -> Option<Witness> {
         incarnation: Incarnation(status.incarnation),
         term: status.term,
         commit: status.commit,
-        promised: promised.map_or_else(Promised::default, |record| Promised {
+        promised: promised.map_or_else(AckedState::default, |record| AckedState {
             incarnation: Incarnation(record.incarnation),
             term: record.term,
             index: record.index,
@@ -104,7 +107,7 @@ fn decode_witness(status: &StatusReply, node: NodeId) -> Option<Witness> {
 pub(super) fn quarantine_log(
     root: &Root,
     directory: &Directory,
-    cause: Fate,
+    cause: ObsoleteReason,
 ) -> Result<(), Reason> {
     if let Some(successor) = cause.successor() {
         root.replace(successor).map_err(to_reason)?;

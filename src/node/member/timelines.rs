@@ -10,7 +10,7 @@ use tokio::time::sleep;
 use super::proposer::propose;
 use super::{ActiveMember, MemberContext, identity, origin_gate, pause};
 use crate::clock::unix_ms;
-use crate::membership::seed_status::Leads;
+use crate::membership::seed_status::KnownLeader;
 use crate::origin::Timelines;
 use crate::shutdown::Shutdown;
 use crate::topology::commands::{Command, DatabaseCommand, Observation};
@@ -44,7 +44,7 @@ pub(super) async fn run(
 async fn release_without_leader(timelines: &Timelines, active_member: &ActiveMember) {
     while !timelines.is_released() {
         sleep(LEADER_TIMEOUT).await;
-        if active_member.leadership() == Leads::Nobody && timelines.release() {
+        if active_member.leadership() == KnownLeader::Nobody && timelines.release() {
             tracing::warn!(
                 "no raft leader, using the database timelines in this node's own raft log"
             );

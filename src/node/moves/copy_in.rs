@@ -16,7 +16,7 @@ use crate::ownership::streams::may_keep_copies;
 use crate::rpc::proto::hand_over_message::What;
 use crate::rpc::proto::hand_over_reply::What as Reply;
 use crate::rpc::proto::{HandOverBatch, HandOverMessage, HandOverMissing, HandOverReply};
-use crate::rpc::transfer::{self, Came};
+use crate::rpc::transfer::{self, ReceivedItem};
 
 /// The state of one stream from an owner.
 struct ReplicaStream {
@@ -85,13 +85,15 @@ impl Moves {
         let (mut stored, mut discarded) = (0, 0);
         for item in items {
             match item {
-                Came::Void(invalidation) => receipts.extend(context.cache.apply_copied_void(
-                    &invalidation,
-                    replica.from,
-                    now,
-                )),
-                Came::Keep(partitions, stamp) => self.expect_copies(replica, &partitions, stamp),
-                Came::Entry(entry) => {
+                ReceivedItem::Void(invalidation) => receipts.extend(
+                    context
+                        .cache
+                        .apply_copied_void(&invalidation, replica.from, now),
+                ),
+                ReceivedItem::Keep(partitions, stamp) => {
+                    self.expect_copies(replica, &partitions, stamp)
+                }
+                ReceivedItem::Entry(entry) => {
                     let stamp = replica.stamps.get(&entry.partition()).copied();
                     let is_stored = stamp.is_some_and(|stamp| {
                         let copy = entry.parts(now, stamp);

@@ -20,14 +20,14 @@ use tokio::time::{Instant, sleep_until};
 use super::Moves;
 use super::outgoing::{Event, Outgoing};
 use super::stream::{Scanner, SentCounters, StreamError};
-use crate::cache::{Cache, End, Entry, Feed, PartitionSet, Walk};
+use crate::cache::{Cache, Entry, ExportProgress, Feed, FeedEndReason, PartitionSet};
 use crate::hash::KeyHash;
 use crate::ids::{GroupId, NodeId, Partition, Tenure};
 use crate::ownership::streams::{CopyStamps, may_begin_anew, unheard};
 use crate::rpc::pipeline::Target;
 use crate::rpc::proto::HandOverBegin;
 use crate::rpc::proto::hand_over_reply::What as Reply;
-use crate::topology::moves::copies::Unheard;
+use crate::topology::moves::copies::UnresponsiveStandby;
 
 /// How often keys in use are reported to the standby.
 const ACCESS_REPORT_INTERVAL: Duration = Duration::from_millis(500);
@@ -94,13 +94,13 @@ impl Copier {
 
     /// Stops replication to this standby.
     pub(super) fn end(&self, cache: &Cache) {
-        self.0.feed.finish(End::Over);
+        self.0.feed.finish(FeedEndReason::Over);
         cache.untap(&self.0.feed);
     }
 
     /// Marks the stream as failed. Deletes of keys that the standby may hold are no longer acknowledged.
     fn mark_failed(&self) {
-        self.0.feed.finish(End::Broken);
+        self.0.feed.finish(FeedEndReason::Broken);
         let mut state = self.0.state.lock();
         state.broken = state.stamps.values().copied().max();
     }
@@ -112,7 +112,7 @@ impl Copier {
     }
 
     /// Returns the report for the leader if the stream has failed.
-    pub(super) fn failure_report(&self) -> Option<Unheard> {
+    pub(super) fn failure_report(&self) -> Option<UnresponsiveStandby> {
         let mut state = self.0.state.lock();
         let report = unheard(self.0.to, state.broken?, &state.stamps);
         state.broken = Some(Tenure(report.since.0));
@@ -126,7 +126,7 @@ impl Copier {
             result = self.send(&moves, &target, &sent) => result,
             () = shutdown.begun() => {
                 // The standby has applied everything that was acknowledged, and is about to become the owner.
-                self.0.feed.finish(End::Broken);
+                self.0.feed.finish(FeedEndReason::Broken);
                 return;
             }
         };
@@ -159,8 +159,8 @@ impl Copier {
         let mut is_report_due = false;
         loop {
             match feed.end() {
-                Some(End::Over) => return Ok(()),
-                Some(End::Broken) => {
+                Some(FeedEndReason::Over) => return Ok(()),
+                Some(FeedEndReason::Broken) => {
                     return Err("too many unacknowledged invalidations".into());
                 }
                 None => {}
@@ -203,7 +203,7 @@ impl Copier {
     /// Starts a scan of the partitions that still need a backfill, if any.
     fn next_scan(&self, moves: &Moves) -> Option<Scanner> {
         let unscanned = std::mem::take(&mut self.0.state.lock().unscanned);
-        let walk = || Walk::spare(unscanned.iter().copied().collect());
+        let walk = || ExportProgress::spare(unscanned.iter().copied().collect());
         (!unscanned.is_empty()).then(|| Scanner::new(moves, walk()))
     }
 

@@ -15,7 +15,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
 use super::Moves;
-use crate::cache::{Heard, Receipt, StreamId};
+use crate::cache::{AckStatus, Receipt, StreamId};
 use crate::hash::KeyHash;
 use crate::ids::{Generation, GroupId, Incarnation, NodeId, Partition, Tenure};
 use crate::node::maintenance::throttle::TimerDelay;
@@ -25,7 +25,7 @@ use crate::rpc::proto::hand_over_reply::What as Reply;
 use crate::rpc::proto::{
     HandOverAsk, HandOverBatch, HandOverBegin, HandOverMessage, HandOverReply,
 };
-use crate::rpc::transfer::{self, Came, CameEntry};
+use crate::rpc::transfer::{self, ReceivedEntry, ReceivedItem};
 use crate::topology::model::member::MAX_MEMBERS;
 
 /// Maximum concurrent incoming streams. Each member can have a transfer, a just-finished transfer, a replication stream
@@ -59,7 +59,7 @@ struct Inner {
     stream_id: StreamId,
     sender: mpsc::Sender<Result<HandOverReply, Status>>,
     next_id: AtomicU64,
-    pending: Mutex<HashMap<u64, oneshot::Sender<Option<CameEntry>>>>,
+    pending: Mutex<HashMap<u64, oneshot::Sender<Option<ReceivedEntry>>>>,
 }
 
 /// Unregisters a pending lookup when dropped.
@@ -259,14 +259,14 @@ impl Moves {
         let (mut stored, mut discarded) = (0, 0);
         for item in items {
             match item {
-                Came::Void(invalidation) => {
+                ReceivedItem::Void(invalidation) => {
                     context.fencing.fence_key(invalidation.hash);
                     receipts.extend(context.cache.apply_void(&invalidation, from, now));
                 }
-                Came::Keep(..) => {
+                ReceivedItem::Keep(..) => {
                     return Err("unexpected replicated entry in the partition transfer".into());
                 }
-                Came::Entry(entry) => {
+                ReceivedItem::Entry(entry) => {
                     let (tenure, stream_id) = (link.0.tenure, link.0.stream_id);
                     let is_stored = {
                         let source = (stream_id, entry.usage().history);
@@ -313,7 +313,7 @@ impl Moves {
 pub(super) async fn wait_for_receipts(receipts: Vec<Receipt>) -> Result<(), String> {
     for mut receipt in receipts {
         match timeout(FORWARD_TIMEOUT, receipt.wait()).await {
-            Ok(Heard::Applied) => {}
+            Ok(AckStatus::Applied) => {}
             Ok(_) | Err(_) => {
                 return Err("the downstream member did not acknowledge an invalidation".into());
             }
@@ -336,7 +336,7 @@ impl Peek {
         group: GroupId,
         generation: Generation,
         key: Bytes,
-    ) -> Option<CameEntry> {
+    ) -> Option<ReceivedEntry> {
         let metrics = &self.moves.0.metrics;
         let link = &*self.link.0;
         let id = link.next_id.fetch_add(1, Ordering::Relaxed);

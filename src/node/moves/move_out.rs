@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep_until};
 use super::outgoing::{Event, Outgoing};
 use super::stream::{Scanner, Sender, SentCounters, StreamError, message};
 use super::{Moves, PEEK_WINDOW};
-use crate::cache::{End, Entry, Feed, Item, PartitionSet, Usage, Walk};
+use crate::cache::{Entry, ExportProgress, Feed, FeedEndReason, Item, PartitionSet, Usage};
 use crate::hash::KeyHash;
 use crate::ids::{Generation, GroupId, NodeId, Partition, Tenure};
 use crate::ownership::streams::{CopyStamps, may_give};
@@ -62,7 +62,7 @@ impl Source {
     /// Ends the move: the partitions in `moved` belong to the receiver now.
     pub(super) fn end(&self, moved: MovedPartitions) {
         // Finish the feed first, so that the sending task sees the count of skipped entries and keeps serving lookups.
-        self.0.feed.finish(End::Over);
+        self.0.feed.finish(FeedEndReason::Over);
         *self.0.moved.lock() = Some(moved);
         self.0.ended.notify_one();
     }
@@ -82,7 +82,7 @@ impl Source {
             Err(_) if self.0.moved.lock().is_some() => moves.0.metrics.completed.increment(1),
             Err(reason) => {
                 tracing::warn!(%to, %tenure, why = reason, "partition transfer failed");
-                self.0.feed.finish(End::Broken);
+                self.0.feed.finish(FeedEndReason::Broken);
                 moves.0.metrics.broken.increment(1);
                 moves.report_failure(tenure);
             }
@@ -96,7 +96,7 @@ impl Source {
         sent: &SentCounters,
     ) -> Result<(), StreamError> {
         let mut stream = self.begin(moves, target).await?;
-        let walk = Walk::over(self.0.partitions.clone());
+        let walk = ExportProgress::over(self.0.partitions.clone());
         let mut scanner = Scanner::new(moves, walk);
         let mut is_warm = false;
         loop {
@@ -119,7 +119,7 @@ impl Source {
             if is_filled || has_sent_all {
                 is_warm |= stream.send_batch(has_sent_all, sent).await?;
             }
-            if self.0.feed.end() == Some(End::Broken) {
+            if self.0.feed.end() == Some(FeedEndReason::Broken) {
                 return Err("too many unacknowledged invalidations".into());
             }
         }

@@ -11,7 +11,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
 use super::Moves;
-use crate::cache::{Entry, Feed, Item, Retention, Role, Walk, Worth};
+use crate::cache::{Entry, ExportProgress, Feed, Item, Retention, Role, StampValidity};
 use crate::net::Connection;
 use crate::node::maintenance::throttle::TimerDelay;
 use crate::ownership::streams::CopyStamps;
@@ -158,7 +158,7 @@ pub(super) fn message(content: What) -> HandOverMessage {
 
 /// Scans existing entries into a feed, subject to the rate limit and to CPU throttling.
 pub(super) struct Scanner {
-    pub(super) walk: Walk,
+    pub(super) walk: ExportProgress,
     rate: u64,
     /// `None` once the scan has finished.
     delay: Option<Arc<TimerDelay>>,
@@ -167,7 +167,7 @@ pub(super) struct Scanner {
 }
 
 impl Scanner {
-    pub(super) fn new(moves: &Moves, walk: Walk) -> Self {
+    pub(super) fn new(moves: &Moves, walk: ExportProgress) -> Self {
         let context = &moves.0.context;
         Self {
             walk,
@@ -217,7 +217,7 @@ impl Moves {
                 let stamps = view.stamps_of(entry.partition(), group);
                 let retained =
                     Retention::for_group(&view, group.id).stamps_for(entry, &stamps, now);
-                entry.worth(&retained.unwrap_or(stamps), Some(Role::Owner)) == Worth::Valid
+                entry.worth(&retained.unwrap_or(stamps), Some(Role::Owner)) == StampValidity::Valid
             })
         }
     }

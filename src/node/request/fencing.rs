@@ -10,7 +10,7 @@ use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use crate::cache::{Lead, Role};
+use crate::cache::{LoadPermit, Role};
 use crate::clock::Clock;
 use crate::hash::KeyHash;
 use crate::ids::{Partition, Tenure};
@@ -19,8 +19,8 @@ use crate::node::control_state::ControlState;
 use crate::node::lease::SharedLease;
 use crate::node::local_id::LocalId;
 use crate::origin::{Backend, Timelines};
-use crate::ownership::Duty;
-use crate::ownership::replica_fences::{FENCED_KEYS_MAX, Fences, Loaded, Need};
+use crate::ownership::Authority;
+use crate::ownership::replica_fences::{FENCED_KEYS_MAX, Fences, LoadKey, ServerRequirement};
 use crate::shutdown::Shutdown;
 use crate::topology::view::{Route, View};
 
@@ -57,7 +57,8 @@ impl Ownership {
         let (me, view) = (self.me.get(), Arc::clone(&self.view.borrow()));
         let (lease, now) = (self.node_lease.state(), self.clock.now());
         let is_active = |route: &Route| {
-            view.is_owner(me, route.partition) && lease.duty(Role::Owner, route, now) == Duty::Acts
+            view.is_owner(me, route.partition)
+                && lease.duty(Role::Owner, route, now) == Authority::Acts
         };
         let owned = view.routes().filter(is_active);
         owned.map(|route| (route.partition, route.tenure)).collect()
@@ -150,17 +151,17 @@ impl Fencing {
     /// Returns the replay requirement of each load that starts now; `None` without replicas.
     pub(in crate::node) fn needs<'a>(
         &self,
-        leads: impl Iterator<Item = &'a Lead>,
-    ) -> Option<Vec<Need>> {
+        leads: impl Iterator<Item = &'a LoadPermit>,
+    ) -> Option<Vec<ServerRequirement>> {
         let shared = self.0.as_ref()?;
         let mut fences = shared.fences();
-        let need = |lead: &Lead| {
+        let need = |lead: &LoadPermit| {
             // A standby or last resort has not seen the owner's deletes.
             if lead.role() != Role::Owner {
-                return Need::Primary;
+                return ServerRequirement::Primary;
             }
             let token = lead.token();
-            fences.need(&Loaded {
+            fences.need(&LoadKey {
                 hash: lead.hash(),
                 tenure: token.tenure,
                 group: lead.group(),

@@ -21,7 +21,7 @@ use tokio::time::Instant;
 use self::call::run;
 use self::metrics::Metrics;
 use super::fencing::Fencing;
-use crate::cache::{Lead, LoadError, LoadErrorKind};
+use crate::cache::{LoadError, LoadErrorKind, LoadPermit};
 use crate::clock::Clock;
 use crate::ids::{GroupId, Millis, as_millis};
 use crate::metrics::Registry;
@@ -73,7 +73,7 @@ impl Settings {
 
 /// A submitted load.
 struct PendingLoad {
-    lead: Lead,
+    lead: LoadPermit,
     /// When it was submitted.
     submitted_at: Instant,
     /// The first caller's remaining time at submission.
@@ -225,7 +225,7 @@ impl Loader {
     /// entry is no newer.
     pub(in crate::node) fn submit(
         &self,
-        mut lead: Lead,
+        mut lead: LoadPermit,
         class: Class,
         deadline: Millis,
         parent: &Span,

@@ -32,7 +32,7 @@ use super::loader::Loader;
 use super::near_cache::NearCacheState;
 use super::near_cache::trackers::Trackers;
 use super::responses::{self, Provenance, refusal};
-use crate::cache::{Cache, Entry, Lead, Request, Wait};
+use crate::cache::{Cache, Entry, LoadPermit, Request, Waiter};
 use crate::clock::Clock;
 use crate::ids::{Epoch, GroupId, Millis, as_millis};
 use crate::node::change_tracker::ChangeTracker;
@@ -43,7 +43,7 @@ use crate::overload::queues::Class;
 use crate::ownership::read_action;
 use crate::rpc::pipeline::kinds::Operation;
 use crate::rpc::proto::{Call, Detail, Status};
-use crate::rpc::wire::AnswerItem;
+use crate::rpc::wire::ResponseItem;
 use crate::topology::view::View;
 use crate::trace::Span;
 
@@ -83,7 +83,7 @@ pub(super) struct ReadPathState {
 /// An immediate or deferred response.
 pub(in crate::node) enum Dispatch {
     /// The call completed without waiting.
-    Now(AnswerItem),
+    Now(ResponseItem),
     /// The call must wait, in a separate task.
     Deferred(Deferred),
 }
@@ -113,7 +113,7 @@ enum WaitReason {
     /// A view with at least the call's epoch. Holds the key.
     Epoch(Bytes),
     /// The completion of a delete.
-    Delete(BoxFuture<'static, AnswerItem>),
+    Delete(BoxFuture<'static, ResponseItem>),
     Barrier(BarrierWait),
     Load(Load),
     Reload(Box<ReloadWait>),
@@ -121,7 +121,7 @@ enum WaitReason {
 
 /// A load that a call waits for.
 struct Load {
-    wait: Wait,
+    wait: Waiter,
     fallback: Option<Entry>,
     is_leader: bool,
     detail: Detail,
@@ -191,7 +191,7 @@ impl ReadPath {
         view: &View,
         limit: &'static str,
         reason: &str,
-    ) -> AnswerItem {
+    ) -> ResponseItem {
         if let Some(group) = view.cache_group(group) {
             self.context().metrics.count_limited(group, limit);
         }
@@ -306,7 +306,7 @@ impl ReadPath {
         self.look_up(&mut lookup, action)
     }
 
-    fn submit(&self, lead: Lead, class: Class, call: &Call, span: &Span) {
+    fn submit(&self, lead: LoadPermit, class: Class, call: &Call, span: &Span) {
         let remaining = self
             .context()
             .deadline(call)
@@ -327,7 +327,13 @@ impl ReadPath {
 
     /// Builds the response for an entry as of `now`.
     #[inline(always)]
-    fn serve(&self, call: &Call, entry: Entry, provenance: Provenance, now: Millis) -> AnswerItem {
+    fn serve(
+        &self,
+        call: &Call,
+        entry: Entry,
+        provenance: Provenance,
+        now: Millis,
+    ) -> ResponseItem {
         if entry.value().len() > self.shared.settings.max_value_bytes {
             let message = format!(
                 "the value is {} bytes; pipeline.max_message allows at most {}",
@@ -342,7 +348,7 @@ impl ReadPath {
 
 impl Deferred {
     /// Waits for the response until the call's deadline. Cancel-safe.
-    pub(in crate::node) async fn response(self, caller: Caller) -> AnswerItem {
+    pub(in crate::node) async fn response(self, caller: Caller) -> ResponseItem {
         let Self {
             path,
             call,

@@ -5,11 +5,11 @@ use crate::ids::{Epoch, Millis};
 use crate::rpc::pipeline::behind;
 use crate::rpc::proto::{Answer, Detail, Status, Via};
 use crate::rpc::status;
-use crate::rpc::wire::AnswerItem;
+use crate::rpc::wire::ResponseItem;
 
 /// A response with a status and a message, but no value.
-pub(in crate::node) fn refusal(id: u64, status: Status, message: &str) -> AnswerItem {
-    AnswerItem {
+pub(in crate::node) fn refusal(id: u64, status: Status, message: &str) -> ResponseItem {
+    ResponseItem {
         answer: Answer {
             id,
             status: status.into(),
@@ -21,12 +21,12 @@ pub(in crate::node) fn refusal(id: u64, status: Status, message: &str) -> Answer
 }
 
 /// The response to a successful delete or expire.
-pub(in crate::node) fn done(id: u64) -> AnswerItem {
+pub(in crate::node) fn done(id: u64) -> ResponseItem {
     refusal(id, Status::Ok, "")
 }
 
 /// The response when this node does not serve the key in its view of `epoch`.
-pub(in crate::node) fn not_owner(id: u64, epoch: Epoch) -> AnswerItem {
+pub(in crate::node) fn not_owner(id: u64, epoch: Epoch) -> ResponseItem {
     let mut item = refusal(id, Status::NotOwner, "another member owns this key");
     item.answer.epoch = epoch.0;
     item
@@ -58,7 +58,7 @@ impl Provenance {
 
 /// [`for_entry`] for a fresh value without a mark.
 #[inline(always)]
-pub(in crate::node) fn for_hit(id: u64, entry: Entry, now: Millis) -> AnswerItem {
+pub(in crate::node) fn for_hit(id: u64, entry: Entry, now: Millis) -> ResponseItem {
     let answer = Answer {
         id,
         status: Status::Ok.into(),
@@ -68,7 +68,7 @@ pub(in crate::node) fn for_hit(id: u64, entry: Entry, now: Millis) -> AnswerItem
         ..Answer::default()
     };
     let value = Some(entry);
-    AnswerItem { answer, value }
+    ResponseItem { answer, value }
 }
 
 /// Builds the response for an entry: a value, an absence or a load error.
@@ -77,7 +77,7 @@ pub(in crate::node) fn for_entry(
     entry: Entry,
     provenance: Provenance,
     now: Millis,
-) -> AnswerItem {
+) -> ResponseItem {
     let (status, message) = match entry.kind() {
         Kind::Value => (Status::Ok, String::new()),
         Kind::Negative => (
@@ -105,5 +105,5 @@ pub(in crate::node) fn for_entry(
         behind::mark(&mut answer);
     }
     let value = (entry.kind() == Kind::Value).then_some(entry);
-    AnswerItem { answer, value }
+    ResponseItem { answer, value }
 }

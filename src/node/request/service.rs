@@ -20,13 +20,13 @@ use super::read::{Caller, Dispatch, ReadPath};
 use super::startup::StartupGate;
 use crate::hash::KeyHash;
 use crate::ids::Epoch;
-use crate::net::{Affinity, Core, Gate as ClusterGate, Whom};
+use crate::net::{Affinity, AllowedRoles, Core, Gate as ClusterGate};
 use crate::node::diagnostics::explain::Explainer;
 use crate::node::diagnostics::metrics::BatchMetrics;
 use crate::node::moves::Moves;
-use crate::overload::permits::{Bounds, Gate};
+use crate::overload::permits::{Gate, PermitLimits};
 use crate::rpc::pipeline::core_balance::say_crowded;
-use crate::rpc::pipeline::outbox::{BatchLimits, Care, Outbox, Sending, outbox};
+use crate::rpc::pipeline::outbox::{BatchLimits, Outbox, OutboxStream, QueuePolicy, outbox};
 use crate::rpc::pipeline::parts::takes_parts;
 use crate::rpc::pipeline::unsent::Unsent;
 use crate::rpc::pipeline::{after, behind, body, replica_read};
@@ -38,7 +38,7 @@ use crate::rpc::proto::{
 use crate::rpc::server::cluster_header::meant;
 use crate::rpc::server::connection_limit::{Purpose, Ticket};
 use crate::rpc::status::to_grpc;
-use crate::rpc::wire::AnswerItem;
+use crate::rpc::wire::ResponseItem;
 use crate::shutdown::Shutdown;
 use crate::topology::model::group::CacheGroup;
 use crate::topology::view::View;
@@ -51,7 +51,7 @@ pub(in crate::node) struct Settings {
     pub(in crate::node) batch: BatchLimits,
     /// Maximum calls per pipeline that wait for loads; further ones are rejected as overloaded. Calls that were
     /// cancelled at the frontend still count until their deadline.
-    pub(in crate::node) max_in_flight: Bounds,
+    pub(in crate::node) max_in_flight: PermitLimits,
 }
 
 /// Serves calls. Cheap to clone.
@@ -120,8 +120,8 @@ impl Service {
         &self,
         expected_cluster: ExpectedCluster,
         features: Features,
-    ) -> (PipelineSession, Sending<PipelineReply>) {
-        let accounting = Care::Count {
+    ) -> (PipelineSession, OutboxStream<PipelineReply>) {
+        let accounting = QueuePolicy::Count {
             unsent: self.unsent.clone(),
             in_parts: features.takes_parts,
         };
@@ -180,7 +180,7 @@ impl Cache for Service {
         &self,
         request: Request<Streaming<HandOverMessage>>,
     ) -> Result<Response<TransferReplies>, Status> {
-        self.gate.admit(&request, Whom::Nodes)?;
+        self.gate.admit(&request, AllowedRoles::Nodes)?;
         let Some(moves) = &self.moves else {
             return Err(Status::unimplemented(
                 "this node does not accept partition transfers",
@@ -194,7 +194,7 @@ impl Cache for Service {
         &self,
         request: Request<Streaming<PipelineRequest>>,
     ) -> Result<Response<Replies>, Status> {
-        self.gate.admit(&request, Whom::Servers)?;
+        self.gate.admit(&request, AllowedRoles::Servers)?;
         let expected_cluster = ExpectedCluster::new(meant(request.metadata()));
         expected_cluster.check(&self.path.view())?;
         Ticket::from_request(&request).admit(Purpose::Lookups)?;
@@ -248,7 +248,7 @@ impl Cache for Service {
         let key = view.normalize_key(group, &key).map_or(key, Bytes::from);
         let bare_key = key.clone();
         let key = after.map_or(key, |after| after::attach(after, &mut call, &bare_key));
-        let AnswerItem { answer, value } = match self.path.begin(call, key, &view, span) {
+        let ResponseItem { answer, value } = match self.path.begin(call, key, &view, span) {
             Dispatch::Now(item) => item,
             // Use a tracked task, so that shutdown waits for the call.
             Dispatch::Deferred(deferred) => self
@@ -283,7 +283,7 @@ impl Cache for Service {
         &self,
         request: Request<ExplainRequest>,
     ) -> Result<Response<ExplainReply>, Status> {
-        self.gate.admit(&request, Whom::All)?;
+        self.gate.admit(&request, AllowedRoles::All)?;
         let result = self.explainer.explain(request.get_ref());
         result.map(Response::new).map_err(Status::invalid_argument)
     }
@@ -292,7 +292,7 @@ impl Cache for Service {
         &self,
         request: Request<DemandRequest>,
     ) -> Result<Response<DemandReply>, Status> {
-        self.gate.admit(&request, Whom::All)?;
+        self.gate.admit(&request, AllowedRoles::All)?;
         let reply = self.explainer.demand(request.get_ref());
         Ok(Response::new(reply))
     }

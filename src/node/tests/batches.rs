@@ -12,7 +12,7 @@ use crate::metrics::Registry;
 use crate::node::request::invalidate::Invalidator;
 use crate::node::request::near_cache::Borrower;
 use crate::rpc::changes::{Acknowledge, ChangedKey};
-use crate::rpc::pipeline::outbox::{BatchLimits, Care, Sent, outbox};
+use crate::rpc::pipeline::outbox::{BatchLimits, QueuePolicy, SendMetrics, outbox};
 use crate::rpc::pipeline::unsent::Unsent;
 use crate::topology::Role;
 
@@ -63,11 +63,11 @@ async fn a_key_that_waits_for_a_frontend_delays_no_other() {
         items: 10,
         bytes: 1 << 20,
     };
-    let accounting = Care::Count {
+    let accounting = QueuePolicy::Count {
         unsent: Unsent::new(1 << 20),
         in_parts: false,
     };
-    let (outbox, _unread) = outbox(limits, Sent::unseen(), accounting);
+    let (outbox, _unread) = outbox(limits, SendMetrics::unseen(), accounting);
     let (hash, lent_at) = (KeyHash::of(GROUP, b"lent"), node.clock.now());
     assert!(
         node.near_cache

@@ -13,7 +13,7 @@ use crate::hash::PARTITIONS;
 use crate::ids::{Epoch, Generation, GroupId, NodeId};
 use crate::metrics::Registry;
 use crate::node::maintenance::groups::Checker;
-use crate::origin::{Backend, BoxFuture, Land};
+use crate::origin::{Backend, BoxFuture, RowCallback};
 use crate::shutdown::Shutdown;
 use crate::topology::model::group::{CacheGroup, GroupSource};
 use crate::topology::place;
@@ -28,7 +28,7 @@ impl Backend for RecordingOrigin {
         &'a self,
         _: &'a CacheGroup,
         _: &'a [Bytes],
-        _: &'a mut Land<'_>,
+        _: &'a mut RowCallback<'_>,
     ) -> BoxFuture<'a, Result<(), LoadError>> {
         Box::pin(std::future::pending())
     }

@@ -11,7 +11,7 @@ use crate::hash::KeyHash;
 use crate::ids::{Epoch, GroupId, Millis};
 use crate::node::topology_source::cover_fixed_view;
 use crate::rpc::proto::{Call, Op, Role, Status};
-use crate::rpc::wire::AnswerItem;
+use crate::rpc::wire::ResponseItem;
 use crate::topology;
 
 const OTHER: GroupId = GroupId(2);
@@ -29,7 +29,7 @@ fn hash(call: &Call, key: &str) -> KeyHash {
 }
 
 /// The fast path's response to each call of one message.
-fn serve(node: &TestNode, message: &[(Call, &str)]) -> Vec<Option<AnswerItem>> {
+fn serve(node: &TestNode, message: &[(Call, &str)]) -> Vec<Option<ResponseItem>> {
     let view = node.path.view();
     let hashes = message.iter().map(|(call, key)| hash(call, key));
     let mut hits = node.path.hits(&view, hashes);
@@ -64,7 +64,7 @@ async fn a_long_mixed_message_gets_the_general_paths_answers_and_counts() {
         message.push((call, &**key));
     }
     advance(Duration::from_millis(1_234)).await;
-    let summary = |item: AnswerItem| (item.answer, item.value.unwrap().value().to_vec());
+    let summary = |item: ResponseItem| (item.answer, item.value.unwrap().value().to_vec());
     let served = serve(&node, &message);
     let counts = [hit_count(&node, "g"), hit_count(&node, "other")];
     assert_eq!(counts, [70, 20]);

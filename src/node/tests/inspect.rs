@@ -11,7 +11,7 @@ use super::groups;
 use crate::cache::LoadError;
 use crate::config::{Layers, RuntimeConfig, load_layers};
 use crate::node::diagnostics::inspect::Inspector;
-use crate::origin::{Backend, BoxFuture, Land};
+use crate::origin::{Backend, BoxFuture, RowCallback};
 use crate::rpc::control_proto::CheckGroupsReply;
 use crate::topology::commands::{Command, GroupRef, LogCommand, SetDefinitions};
 use crate::topology::model::group::GroupDefinition;
@@ -29,7 +29,7 @@ impl Backend for HangingOrigin {
         &'a self,
         _: &'a CacheGroup,
         _: &'a [Bytes],
-        _: &'a mut Land<'_>,
+        _: &'a mut RowCallback<'_>,
     ) -> BoxFuture<'a, Result<(), LoadError>> {
         Box::pin(std::future::pending())
     }

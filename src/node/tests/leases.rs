@@ -1,7 +1,7 @@
 //! Reads and deletes on a node that has no lease, or whose tenure is not settled.
 
 use super::{GROUP, ME, TestNode, call, cluster_view, status, test_node};
-use crate::cache::{End, Feed};
+use crate::cache::{Feed, FeedEndReason};
 use crate::hash::KeyHash;
 use crate::ids::{Epoch, GroupId, Millis, NodeId};
 use crate::net::Gate;
@@ -9,7 +9,7 @@ use crate::node::control_state::ControlState;
 use crate::node::maintenance::view_watcher::watch_views;
 use crate::rpc::pipeline::kinds::Mark;
 use crate::rpc::proto::{Call, Op, Role, Status, Via};
-use crate::rpc::wire::AnswerItem;
+use crate::rpc::wire::ResponseItem;
 use crate::shutdown::Shutdown;
 
 /// Group IDs are assigned in name order.
@@ -23,7 +23,7 @@ fn group_call(group: GroupId, op: Op) -> Call {
     }
 }
 
-fn summary(item: &AnswerItem) -> (Status, Via, Mark, bool) {
+fn summary(item: &ResponseItem) -> (Status, Via, Mark, bool) {
     let response = &item.answer;
     (
         status(item),
@@ -166,7 +166,7 @@ async fn a_delete_that_does_not_reach_the_next_owner_is_tried_until_its_deadline
 {
     let node = test_node(1, 10);
     let feed = Feed::new();
-    feed.finish(End::Broken);
+    feed.finish(FeedEndReason::Broken);
     subscribe(&node, &feed);
     let refused = node.request(group_call(GROUP, Op::Delete), "Tom").await;
     assert_eq!(status(&refused), Status::Isolated);

@@ -10,7 +10,9 @@ use crate::hash::KeyHash;
 use crate::ids::{Epoch, Millis};
 use crate::node::request::near_cache::Borrower;
 use crate::node::request::read::{Dispatch, mark_lent};
-use crate::rpc::pipeline::outbox::{BatchLimits, Care, Outbox, Sending, Sent, outbox};
+use crate::rpc::pipeline::outbox::{
+    BatchLimits, Outbox, OutboxStream, QueuePolicy, SendMetrics, outbox,
+};
 use crate::rpc::pipeline::unsent::Unsent;
 use crate::rpc::proto::{Call, Op, PipelineReply, Role, Status, Via};
 use crate::trace::Span;
@@ -25,16 +27,17 @@ async fn with_tom() -> TestNode {
 }
 
 /// A mock frontend and the messages sent to it.
-fn frontend() -> (Borrower, Sending<PipelineReply>) {
+fn frontend() -> (Borrower, OutboxStream<PipelineReply>) {
     let limits = BatchLimits {
         items: 10,
         bytes: 1 << 20,
     };
-    let accounting = Care::Count {
+    let accounting = QueuePolicy::Count {
         unsent: Unsent::new(1 << 20),
         in_parts: false,
     };
-    let (outbox, sending): (Outbox<PipelineReply>, _) = outbox(limits, Sent::unseen(), accounting);
+    let (outbox, sending): (Outbox<PipelineReply>, _) =
+        outbox(limits, SendMetrics::unseen(), accounting);
     (Borrower::new(outbox), sending)
 }
 

@@ -34,10 +34,10 @@ use crate::node::request::loader::{self, Loader};
 use crate::node::request::near_cache::NearCacheState;
 use crate::node::request::near_cache::trackers;
 use crate::node::request::read::{self, Caller, Dispatch, ReadPath};
-use crate::origin::{Backend, BoxFuture, Land, Row};
+use crate::origin::{Backend, BoxFuture, Row, RowCallback};
 use crate::rpc::pipeline::unsent::Unsent;
 use crate::rpc::proto::{Call, Op, Role, Status};
-use crate::rpc::wire::AnswerItem;
+use crate::rpc::wire::ResponseItem;
 use crate::shutdown::Shutdown;
 use crate::topology::model::group::CacheGroup;
 use crate::topology::view::View;
@@ -126,7 +126,7 @@ impl Backend for MockOrigin {
         &'a self,
         _: &'a CacheGroup,
         keys: &'a [Bytes],
-        land: &'a mut Land<'_>,
+        land: &'a mut RowCallback<'_>,
     ) -> BoxFuture<'a, Result<(), LoadError>> {
         Box::pin(async move {
             self.calls.lock().push(keys.to_vec());
@@ -305,7 +305,7 @@ fn node_with_max_age(
 }
 
 impl TestNode {
-    async fn request(&self, call: Call, key: &str) -> AnswerItem {
+    async fn request(&self, call: Call, key: &str) -> ResponseItem {
         match self.path.begin(
             call,
             Bytes::copy_from_slice(key.as_bytes()),
@@ -317,7 +317,7 @@ impl TestNode {
         }
     }
 
-    async fn get(&self, key: &str) -> AnswerItem {
+    async fn get(&self, key: &str) -> ResponseItem {
         self.request(call(Op::Get, Role::Owner), key).await
     }
 }
@@ -332,7 +332,7 @@ fn call(op: Op, role: Role) -> Call {
     }
 }
 
-fn status(item: &AnswerItem) -> Status {
+fn status(item: &ResponseItem) -> Status {
     item.answer.status()
 }
 

@@ -8,7 +8,7 @@ use crate::cache::{EntryParts, Kind, StreamId, Usage};
 use crate::hash::KeyHash;
 use crate::ids::{Epoch, Generation, GroupId, Incarnation, Millis, NodeId, Tenure};
 use crate::rpc::proto::{Call, Op, Role, Status, Via};
-use crate::rpc::wire::AnswerItem;
+use crate::rpc::wire::ResponseItem;
 use crate::topology::model::group::CacheGroup;
 use crate::topology::model::partitions::{Assignment, Copies, PartitionTable};
 use crate::topology::view::View;
@@ -91,7 +91,7 @@ fn copy(node: &TestNode, age_ms: u64) {
     );
 }
 
-async fn request(node: &TestNode, role: Role) -> AnswerItem {
+async fn request(node: &TestNode, role: Role) -> ResponseItem {
     let call = Call {
         group: REPLICATED.0,
         epoch: 6,
@@ -101,7 +101,7 @@ async fn request(node: &TestNode, role: Role) -> AnswerItem {
 }
 
 /// The response's status and source, and the number of origin calls so far.
-fn summary(node: &TestNode, item: &AnswerItem) -> (Status, Via, usize) {
+fn summary(node: &TestNode, item: &ResponseItem) -> (Status, Via, usize) {
     (
         status(item),
         item.answer.via(),

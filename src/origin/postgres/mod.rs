@@ -45,12 +45,14 @@ use self::replica::Replicas;
 use self::replica::pause::ReplicaPause;
 use self::url::TargetRole;
 use self::validate::key_check::KeyTypes;
-use super::{Backend, BoxFuture, FallbackRequest, Finding, Land, LandMarked, Timelines};
+use super::{
+    Backend, BoxFuture, FallbackRequest, Finding, MarkedRowCallback, RowCallback, Timelines,
+};
 use crate::cache::LoadError;
 use crate::config;
 use crate::ids::GroupId;
 use crate::metrics::{Histogram, Registry};
-use crate::ownership::replica_fences::{Need, Position};
+use crate::ownership::replica_fences::{Position, ServerRequirement};
 use crate::statements::{Derivation, Statements};
 use crate::topology::model::group::CacheGroup;
 
@@ -271,7 +273,7 @@ impl Backend for Postgres {
         &'a self,
         group: &'a CacheGroup,
         keys: &'a [Bytes],
-        on_row: &'a mut Land<'_>,
+        on_row: &'a mut RowCallback<'_>,
     ) -> BoxFuture<'a, Result<(), LoadError>> {
         Box::pin(self.shared.load(group, (keys, &[]), on_row).err_into())
     }
@@ -280,8 +282,8 @@ impl Backend for Postgres {
         &'a self,
         group: &'a CacheGroup,
         keys: &'a [Bytes],
-        needs: &'a [Need],
-        on_row: &'a mut Land<'_>,
+        needs: &'a [ServerRequirement],
+        on_row: &'a mut RowCallback<'_>,
     ) -> BoxFuture<'a, Result<(), LoadError>> {
         Box::pin(self.shared.load(group, (keys, needs), on_row).err_into())
     }
@@ -289,7 +291,7 @@ impl Backend for Postgres {
     fn load_with_fallback<'a>(
         &'a self,
         load: FallbackRequest<'a>,
-        on_row: &'a mut LandMarked<'_>,
+        on_row: &'a mut MarkedRowCallback<'_>,
     ) -> BoxFuture<'a, Result<(), LoadError>> {
         Box::pin(self.shared.load_with_fallback(load, on_row).err_into())
     }

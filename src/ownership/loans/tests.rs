@@ -3,7 +3,9 @@
 
 use super::*;
 use crate::ids::{Epoch, GroupId};
-use crate::ownership::loan_cache::{Borrowed, Key, Lent, Look, Question, Recalls, Room};
+use crate::ownership::loan_cache::{
+    GrantedLoan, Key, LoanBudget, LoanCache, LoanLookup, LoanRequest, Recalls,
+};
 
 const GROUP: GroupId = GroupId(1);
 const NAMES: [&[u8]; 3] = [b"Tom", b"Ada", b"Joe"];
@@ -25,9 +27,9 @@ fn key(index: usize) -> Key<'static> {
 /// A message between the owner and a frontend.
 enum Message {
     /// A loan request for a key.
-    Request(usize, Question),
+    Request(usize, LoanRequest),
     /// A grant: the key, the request, the version and the term.
-    Lent(usize, Question, u64, u64),
+    Lent(usize, LoanRequest, u64, u64),
     Recall(u64, KeyHash),
     Confirm(u64),
 }
@@ -36,7 +38,7 @@ enum Message {
 type Delete = (usize, u64, Vec<(usize, u64, Millis)>);
 
 struct Frontend {
-    borrowed: Borrowed<u64>,
+    borrowed: LoanCache<u64>,
     recalls: Recalls,
     /// The numbers of the last recall sent and the last one confirmed.
     sent: u64,
@@ -80,7 +82,7 @@ impl World {
     fn new(seed: u64, bug: InjectedBug) -> Self {
         let mut random = fastrand::Rng::with_seed(seed);
         let frontends = (0..FRONTENDS).map(|_| Frontend {
-            borrowed: Borrowed::new(LOAN_MAX_MS, Room::new(1 << 20)),
+            borrowed: LoanCache::new(LOAN_MAX_MS, LoanBudget::new(1 << 20)),
             recalls: Recalls::default(),
             sent: 0,
             confirmed: 0,
@@ -127,18 +129,18 @@ impl World {
         let now = self.frontend_time(frontend);
         let borrowed = &mut self.frontends[frontend].borrowed;
         match borrowed.look(&key(index), now) {
-            Look::Borrowed(version) => {
+            LoanLookup::Borrowed(version) => {
                 let (version, floor) = (*version, self.floors[index]);
                 self.hits += 1;
                 if version < floor {
                     return Err(format!("{version} after {floor} at {} ms", self.now));
                 }
             }
-            Look::Hot => {
+            LoanLookup::Hot => {
                 let request = borrowed.ask(now);
                 self.send(frontend, Message::Request(index, request));
             }
-            Look::Cold => {}
+            LoanLookup::Cold => {}
         }
         Ok(())
     }
@@ -188,7 +190,7 @@ impl World {
                     InjectedBug::StartedLate => borrowed.ask(now),
                     _ => request,
                 };
-                let lent = Lent {
+                let lent = GrantedLoan {
                     value: version,
                     bytes: 8,
                     term_ms,
@@ -208,7 +210,7 @@ impl World {
         }
     }
 
-    fn lend(&mut self, frontend: usize, index: usize, request: Question) {
+    fn lend(&mut self, frontend: usize, index: usize, request: LoanRequest) {
         let now = self.owner_time();
         let loan = Loan {
             hash: key(index).hash,
@@ -304,13 +306,13 @@ fn a_member_lends_while_it_acts_and_for_half_of_its_lease_at_most() {
         settled: Epoch(0),
     };
     for (requested_ms, duty, until, term) in [
-        (300, Duty::Acts, 5_000, 300),
-        (9_000, Duty::Acts, 5_000, LOAN_MAX_MS),
-        (300, Duty::Acts, 1_400, 200),
-        (300, Duty::Acts, 900, 0),
-        (300, Duty::TakesOver, 5_000, 0),
-        (300, Duty::Arrives, 5_000, 0),
-        (300, Duty::Isolated, 5_000, 0),
+        (300, Authority::Acts, 5_000, 300),
+        (9_000, Authority::Acts, 5_000, LOAN_MAX_MS),
+        (300, Authority::Acts, 1_400, 200),
+        (300, Authority::Acts, 900, 0),
+        (300, Authority::TakesOver, 5_000, 0),
+        (300, Authority::Arrives, 5_000, 0),
+        (300, Authority::Isolated, 5_000, 0),
     ] {
         let actual = term_ms(requested_ms, duty, lease(until), Millis(1_000));
         assert_eq!(actual, term, "{requested_ms} {duty:?} {until}");

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use prost_for_raft::Message as _;
 use raft::eraftpb::{ConfChangeV2, Entry, EntryType};
 
-use super::injected_bug::Mistake;
+use super::injected_bug::InjectedBug;
 use super::{CHECKPOINT_EVERY, Driver, Fatal, Sink};
 use crate::raft::disk::Disk;
 use crate::raft::event::{Effect, Outcome, RequestId};
@@ -24,7 +24,7 @@ impl<D: Disk> Driver<D> {
         if entries.is_empty() {
             return Ok(());
         }
-        if self.has_bug(Mistake::SnapshotAtCommit) {
+        if self.has_bug(InjectedBug::SnapshotAtCommit) {
             self.offer_snapshot();
         }
         let mut outcomes = Vec::new();
@@ -47,7 +47,7 @@ impl<D: Disk> Driver<D> {
                 }
             }
         }
-        if !self.has_bug(Mistake::SnapshotAtCommit) {
+        if !self.has_bug(InjectedBug::SnapshotAtCommit) {
             self.offer_snapshot();
         }
         effects(Effect::Applied(self.state.clone()));
@@ -69,15 +69,15 @@ impl<D: Disk> Driver<D> {
             EntryType::EntryNormal => {
                 let command = match LogCommand::decode(&entry.data) {
                     Ok(command) => self.inject_clock_bug(command),
-                    Err(_) if self.has_bug(Mistake::UnknownCommandSkipped) => return Ok(None),
+                    Err(_) if self.has_bug(InjectedBug::UnknownCommandSkipped) => return Ok(None),
                     Err(error) => {
                         return self
                             .reject_unknown(&error)
                             .ok_or_else(|| unreadable(error.to_string()));
                     }
                 };
-                let is_applied_twice = self.has_bug(Mistake::AppliedTwice);
-                let is_unchecked = self.has_bug(Mistake::UnknownCommandApplied);
+                let is_applied_twice = self.has_bug(InjectedBug::AppliedTwice);
+                let is_unchecked = self.has_bug(InjectedBug::UnknownCommandApplied);
                 let state = Arc::make_mut(&mut self.state);
                 let result = if is_unchecked {
                     state.apply_unchecked(&command)
@@ -128,7 +128,7 @@ impl<D: Disk> Driver<D> {
     /// an entry (raft-rs#584).
     fn step_down_if_removed(&mut self) {
         let is_removed = !self.state.quorum().is_voter(self.ident.node);
-        if self.is_leader() && is_removed && !self.has_bug(Mistake::LeaderRemovesItself) {
+        if self.is_leader() && is_removed && !self.has_bug(InjectedBug::LeaderRemovesItself) {
             // Drop messages queued while applying earlier entries of this `Ready`: `advance` allows them only on a
             // leader. The commit of the removal has already been broadcast.
             self.raw.raft.msgs.clear();
@@ -169,7 +169,7 @@ impl<D: Disk> Driver<D> {
         if self.applied == 0 {
             return;
         }
-        let index = if self.has_bug(Mistake::SnapshotAtCommit) {
+        let index = if self.has_bug(InjectedBug::SnapshotAtCommit) {
             self.commit()
         } else {
             self.applied
@@ -212,7 +212,7 @@ impl<D: Disk> Driver<D> {
 
     /// Returns `command` unchanged, unless the `ClockApplied` bug is injected.
     fn inject_clock_bug(&self, mut command: LogCommand) -> LogCommand {
-        if self.has_bug(Mistake::ClockApplied)
+        if self.has_bug(InjectedBug::ClockApplied)
             && let LogCommand::SetGroups(set) = &mut command
         {
             set.at_unix_ms = self.ticks;
@@ -230,7 +230,7 @@ impl<D: Disk> Driver<D> {
     /// Injects the `IdReused` bug if it is enabled.
     #[cfg(feature = "simulation")]
     fn forget_ids(&mut self) {
-        if self.has_bug(Mistake::IdReused) {
+        if self.has_bug(InjectedBug::IdReused) {
             Arc::make_mut(&mut self.state).forget_ids();
         }
     }

@@ -1,10 +1,10 @@
 //! Bugs that can be injected into the driver to verify that the simulator detects them.
 //!
-//! [`Mistake`] is always defined, but injection requires the `simulation` feature.
+//! [`InjectedBug`] is always defined, but injection requires the `simulation` feature.
 
 /// An injectable bug, modeled on a known pitfall of Raft implementations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Mistake {
+pub enum InjectedBug {
     /// Votes and acknowledgments are sent before they are persisted.
     SendBeforePersist,
     /// Writes are never synced.
@@ -57,7 +57,7 @@ pub enum Mistake {
     StatesNotCompared,
 }
 
-impl Mistake {
+impl InjectedBug {
     /// All injectable bugs.
     pub const ALL: [Self; 25] = [
         Self::SendBeforePersist,

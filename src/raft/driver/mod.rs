@@ -25,12 +25,12 @@ use raft::eraftpb::{Message, MessageType};
 use raft::{RawNode, SnapshotStatus, StateRole};
 
 use self::election::Election;
-use self::injected_bug::Mistake;
+use self::injected_bug::InjectedBug;
 use self::peer_activity::PeerActivity;
 use self::requests::Requests;
 use super::disk::{Disk, DiskError};
 use super::envelope::{Envelope, Lane, Sender};
-use super::event::{Effect, Event, Outcome, RequestId, Role, Standing};
+use super::event::{DriverStatus, Effect, Event, Outcome, RequestId, Role};
 use super::filter::{self, FilterContext, MessageRefusal};
 use super::log::{Ident, Log};
 use crate::ids::{Incarnation, NodeId};
@@ -198,7 +198,7 @@ impl<D: Disk> Driver<D> {
             return;
         }
         if let Some((index, hash)) = envelope.checkpoint
-            && !self.has_bug(Mistake::StatesNotCompared)
+            && !self.has_bug(InjectedBug::StatesNotCompared)
             && self
                 .checkpoints
                 .get(&index)
@@ -235,7 +235,7 @@ impl<D: Disk> Driver<D> {
     }
 
     fn snapshot_sent(&mut self, peer: NodeId, is_sent: bool) {
-        if self.has_bug(Mistake::LostSnapshotReport) {
+        if self.has_bug(InjectedBug::LostSnapshotReport) {
             return;
         }
         let status = if is_sent {
@@ -312,12 +312,12 @@ impl<D: Disk> Driver<D> {
     /// Decodes a rejected message if an injected bug disables the check that rejected it.
     fn bypass_filter(&self, envelope: &Envelope, refusal: MessageRefusal) -> Option<Message> {
         let bug = match refusal {
-            MessageRefusal::Cluster => Mistake::OtherClusterHeard,
-            MessageRefusal::Addressee => Mistake::OtherAddresseeHeard,
-            MessageRefusal::Tombstoned => Mistake::RemovedHeard,
-            MessageRefusal::Incarnation => Mistake::OldStartHeard,
+            MessageRefusal::Cluster => InjectedBug::OtherClusterHeard,
+            MessageRefusal::Addressee => InjectedBug::OtherAddresseeHeard,
+            MessageRefusal::Tombstoned => InjectedBug::RemovedHeard,
+            MessageRefusal::Incarnation => InjectedBug::OldStartHeard,
             MessageRefusal::Size | MessageRefusal::Malformed | MessageRefusal::Kind => {
-                Mistake::MalformedHeard
+                InjectedBug::MalformedHeard
             }
         };
         let message = self.has_bug(bug).then_some(&envelope.message[..])?;
@@ -325,7 +325,7 @@ impl<D: Disk> Driver<D> {
     }
 
     /// Whether the simulator has injected this bug.
-    fn has_bug(&self, bug: Mistake) -> bool {
+    fn has_bug(&self, bug: InjectedBug) -> bool {
         self.settings.has_bug(bug)
     }
 
@@ -415,8 +415,8 @@ impl<D: Disk> Driver<D> {
 
     /// Returns the driver's current status.
     #[must_use]
-    pub fn standing(&self) -> Standing {
-        Standing {
+    pub fn standing(&self) -> DriverStatus {
+        DriverStatus {
             role: self.role,
             applied: self.applied,
             commit: self.commit(),

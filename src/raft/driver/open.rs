@@ -6,7 +6,7 @@ use std::sync::Arc;
 use raft::RawNode;
 
 use super::election::Election;
-use super::injected_bug::Mistake;
+use super::injected_bug::InjectedBug;
 use super::requests::Requests;
 use super::{Driver, Settings};
 use crate::ids::{ClusterId, Incarnation, NodeId};
@@ -65,7 +65,7 @@ impl<D: Disk> Driver<D> {
         // Decode the state before incrementing the incarnation, so that a newer version's log is not modified.
         decode_state(&log)?;
         log.count_start()?;
-        if settings.has_bug(Mistake::DiskErrorIgnored) {
+        if settings.has_bug(InjectedBug::DiskErrorIgnored) {
             log.ignore_failures();
         }
         Self::of(log, settings)

@@ -5,7 +5,7 @@ use raft::{GetEntriesContext, Storage as _};
 
 use super::Driver;
 use crate::ids::{Incarnation, NodeId};
-use crate::membership::rollback::{OwnLog, Promise, Promised};
+use crate::membership::rollback::{AckedState, ImpliedState, LocalLog};
 use crate::raft::disk::Disk;
 use crate::raft::log::OpenError;
 
@@ -14,7 +14,7 @@ use crate::raft::log::OpenError;
 pub(super) struct PeerActivity {
     /// The tick at which the last message arrived.
     pub(super) tick: u64,
-    pub(super) promised: Promised,
+    pub(super) promised: AckedState,
 }
 
 impl PeerActivity {
@@ -24,15 +24,15 @@ impl PeerActivity {
         let promise = match message.get_msg_type() {
             // Pre-votes are not persisted, and carry a term that the sender may never enter.
             MessageType::MsgRequestPreVote | MessageType::MsgRequestPreVoteResponse => {
-                return self.promised.note(incarnation, 0, Promise::Nothing);
+                return self.promised.note(incarnation, 0, ImpliedState::Nothing);
             }
             MessageType::MsgAppendResponse if !message.reject => {
-                Promise::Acknowledges(message.index)
+                ImpliedState::Acknowledges(message.index)
             }
-            MessageType::MsgRequestVoteResponse if !message.reject => Promise::Votes,
+            MessageType::MsgRequestVoteResponse if !message.reject => ImpliedState::Votes,
             // A candidate votes for itself.
-            MessageType::MsgRequestVote => Promise::Votes,
-            _ => Promise::Nothing,
+            MessageType::MsgRequestVote => ImpliedState::Votes,
+            _ => ImpliedState::Nothing,
         };
         self.promised.note(incarnation, message.term, promise);
     }
@@ -41,7 +41,7 @@ impl PeerActivity {
 impl<D: Disk> Driver<D> {
     /// Returns the votes and acknowledgments received from each peer since this node started.
     #[must_use]
-    pub fn heard_promises(&self) -> Vec<(NodeId, Promised)> {
+    pub fn heard_promises(&self) -> Vec<(NodeId, AckedState)> {
         let activity = self.activity.iter();
         activity
             .map(|(node, activity)| (*node, activity.promised))
@@ -52,7 +52,7 @@ impl<D: Disk> Driver<D> {
     ///
     /// # Errors
     /// The log is inconsistent.
-    pub fn own_log(&self) -> Result<OwnLog, OpenError> {
+    pub fn own_log(&self) -> Result<LocalLog, OpenError> {
         let log = self.raw.store();
         let hard = log.hard_state();
         let (first, last) = (self.applied + 1, log.end().index);
@@ -65,7 +65,7 @@ impl<D: Disk> Driver<D> {
         let is_conf_change =
             |entry: &raft::eraftpb::Entry| entry.get_entry_type() != EntryType::EntryNormal;
         let is_alone = self.state.quorum().is_alone(self.ident.node);
-        Ok(OwnLog {
+        Ok(LocalLog {
             cluster: self.ident.cluster,
             node: self.ident.node,
             incarnation: self.ident.incarnation,

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use raft::Error;
 
-use super::injected_bug::Mistake;
+use super::injected_bug::InjectedBug;
 use super::{Driver, Sink};
 use crate::ids::NodeId;
 use crate::raft::disk::Disk;
@@ -34,7 +34,7 @@ impl<D: Disk> Driver<D> {
             Outcome::Refused("failed to decode the command")
         })?;
         let is_unsupported = self.state.check_version(&decoded).is_err();
-        if is_unsupported && !self.has_bug(Mistake::UnknownCommandApplied) {
+        if is_unsupported && !self.has_bug(InjectedBug::UnknownCommandApplied) {
             return Err(Outcome::Refused(
                 "not every member supports this command yet, or its version is not finalized",
             ));
@@ -91,7 +91,7 @@ impl<D: Disk> Driver<D> {
         effects: Sink<'_>,
     ) -> Result<(), Outcome> {
         self.check_can_propose()?;
-        if self.has_bug(Mistake::ConfChangeWhilePending) {
+        if self.has_bug(InjectedBug::ConfChangeWhilePending) {
             self.raw.raft.pending_conf_index = 0;
         } else if self.raw.raft.has_pending_conf() {
             return Err(Outcome::Refused("another voter change is in progress"));
@@ -116,7 +116,7 @@ impl<D: Disk> Driver<D> {
         if self.state.may_change_quorum(change).is_err() {
             return Err("the voter change names a node that is not a member, or leaves no voters");
         }
-        if self.has_bug(Mistake::LeaderRemovesItself) {
+        if self.has_bug(InjectedBug::LeaderRemovesItself) {
             return Ok(());
         }
         let removes_self = |(node, role): &(NodeId, QuorumRole)| {
@@ -152,11 +152,13 @@ impl<D: Disk> Driver<D> {
         if !self.is_leader()
             || !quorum.is_joint()
             || is_busy
-            || self.has_bug(Mistake::JointNeverLeft)
+            || self.has_bug(InjectedBug::JointNeverLeft)
         {
             return;
         }
-        if quorum.voters.contains(&self.ident.node) || self.has_bug(Mistake::LeaderRemovesItself) {
+        if quorum.voters.contains(&self.ident.node)
+            || self.has_bug(InjectedBug::LeaderRemovesItself)
+        {
             let leave = conf_change(&QuorumChange::default());
             // Tried again on the next turn if it is dropped.
             let _result = self.raw.propose_conf_change(Vec::new(), leave);
@@ -195,7 +197,7 @@ impl<D: Disk> Driver<D> {
             }
             return;
         }
-        let is_reused = self.has_bug(Mistake::ContextReused);
+        let is_reused = self.has_bug(InjectedBug::ContextReused);
         if let Some(context) = self.requests.batch_reads(self.ticks, is_reused) {
             self.raw.read_index(context);
         }

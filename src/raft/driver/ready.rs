@@ -14,7 +14,7 @@
 
 use raft::eraftpb::{HardState, Snapshot};
 
-use super::injected_bug::Mistake;
+use super::injected_bug::InjectedBug;
 use super::{Driver, Fatal, Sink};
 use crate::raft::disk::Disk;
 use crate::raft::event::{Effect, Outcome};
@@ -37,13 +37,13 @@ impl<D: Disk> Driver<D> {
             self.report_role(effects);
             self.send(ready.take_messages(), effects);
         }
-        if self.has_bug(Mistake::SendBeforePersist) {
+        if self.has_bug(InjectedBug::SendBeforePersist) {
             self.send(ready.take_persisted_messages(), effects);
         }
 
         let received = Some(ready.snapshot()).filter(|snapshot| !snapshot.is_empty());
         let received = received.cloned();
-        let is_synced = ready.must_sync() && !self.has_bug(Mistake::SkippedSync);
+        let is_synced = ready.must_sync() && !self.has_bug(InjectedBug::SkippedSync);
         let hard = ready.hs().map(|hard| self.hard_state_to_persist(hard));
         self.raw.mut_store().persist(
             received.as_ref(),
@@ -87,7 +87,7 @@ impl<D: Disk> Driver<D> {
     /// Returns the hard state to persist: `hard` itself, unless the `VoteNotPersisted` bug is injected.
     fn hard_state_to_persist(&self, hard: &HardState) -> HardState {
         let mut hard = hard.clone();
-        if self.has_bug(Mistake::VoteNotPersisted) {
+        if self.has_bug(InjectedBug::VoteNotPersisted) {
             hard.vote = raft::INVALID_ID;
         }
         hard

@@ -2,7 +2,7 @@
 
 use raft::{Config, ReadOnlyOption};
 
-use super::injected_bug::Mistake;
+use super::injected_bug::InjectedBug;
 use crate::ids::NodeId;
 
 /// The leader's heartbeat interval, in ticks.
@@ -38,7 +38,7 @@ pub struct Settings {
     pub pending_max: usize,
     /// The bug to inject, if any.
     #[cfg(feature = "simulation")]
-    pub mistake: Option<Mistake>,
+    pub mistake: Option<InjectedBug>,
 }
 
 impl Default for Settings {
@@ -59,20 +59,20 @@ impl Default for Settings {
 impl Settings {
     /// Whether this bug is injected.
     #[cfg(feature = "simulation")]
-    pub(super) fn has_bug(&self, bug: Mistake) -> bool {
+    pub(super) fn has_bug(&self, bug: InjectedBug) -> bool {
         self.mistake == Some(bug)
     }
 
     /// Always false: bugs are injected only in simulations.
     #[cfg(not(feature = "simulation"))]
     #[expect(clippy::unused_self, reason = "used with the simulation feature")]
-    pub(super) fn has_bug(&self, _: Mistake) -> bool {
+    pub(super) fn has_bug(&self, _: InjectedBug) -> bool {
         false
     }
 
     /// Returns the raft-rs configuration: pre-vote, quorum checks, quorum-confirmed reads and explicit limits.
     pub(super) fn raft_config(&self, node: NodeId, applied: u64) -> Config {
-        let read_only_option = if self.has_bug(Mistake::ReadWithoutQuorum) {
+        let read_only_option = if self.has_bug(InjectedBug::ReadWithoutQuorum) {
             ReadOnlyOption::LeaseBased
         } else {
             ReadOnlyOption::Safe
@@ -86,8 +86,8 @@ impl Settings {
             applied,
             max_size_per_msg: MAX_MESSAGE_ENTRIES_BYTES,
             max_inflight_msgs: MAX_INFLIGHT_MESSAGES,
-            check_quorum: !self.has_bug(Mistake::NoQuorumCheck),
-            pre_vote: !self.has_bug(Mistake::NoPreVote),
+            check_quorum: !self.has_bug(InjectedBug::NoQuorumCheck),
+            pre_vote: !self.has_bug(InjectedBug::NoPreVote),
             read_only_option,
             max_uncommitted_size: MAX_UNCOMMITTED_BYTES,
             max_committed_size_per_ready: MAX_APPLIED_BYTES,

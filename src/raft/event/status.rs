@@ -2,13 +2,13 @@
 
 use super::Role;
 use crate::ids::NodeId;
-use crate::membership::rollback::Promised;
+use crate::membership::rollback::AckedState;
 use crate::topology::leader;
 use crate::topology::model::quorum::Progress;
 
 /// The driver's published status.
 #[derive(Clone, Debug, Default)]
-pub struct Standing {
+pub struct DriverStatus {
     /// The current leader and term.
     pub role: Role,
     /// The last index that was applied.
@@ -18,14 +18,14 @@ pub struct Standing {
     /// Each peer's replication progress. Empty unless this node is the leader.
     pub progress: Vec<Progress>,
     /// The votes and acknowledgments received from each peer since this node started.
-    pub promised: Vec<(NodeId, Promised)>,
+    pub promised: Vec<(NodeId, AckedState)>,
 }
 
-impl Standing {
+impl DriverStatus {
     /// Returns the part of the status that the leader's planning uses.
     #[must_use]
-    pub fn leading(&self) -> leader::Standing {
-        leader::Standing {
+    pub fn leading(&self) -> leader::RaftStatus {
+        leader::RaftStatus {
             leads: self.role.is_leader.then_some(self.role.term),
             commit: self.commit,
             applied: self.applied,

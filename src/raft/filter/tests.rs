@@ -4,9 +4,9 @@ use raft::eraftpb::{Entry, Snapshot};
 
 use super::*;
 use crate::raft::snapshot as snapshots;
-use crate::topology::commands::{Agreed, Command, Joiner};
+use crate::topology::commands::{Command, Joiner, SharedSettings};
 use crate::topology::fixtures::named;
-use crate::topology::state::Founding;
+use crate::topology::state::BootstrapParams;
 
 const CLUSTER: ClusterId = ClusterId(5);
 
@@ -19,10 +19,10 @@ fn joiner() -> Joiner {
 }
 
 fn state() -> State {
-    State::found(Founding {
+    State::found(BootstrapParams {
         cluster: CLUSTER,
         supersedes: Vec::new(),
-        settings: Agreed::ours(),
+        settings: SharedSettings::ours(),
         first: joiner(),
     })
 }

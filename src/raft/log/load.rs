@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use raft::eraftpb::{Entry, HardState, Snapshot};
 
-use crate::membership::open_log::Found;
+use crate::membership::open_log::OpenOutcome;
 use crate::raft::disk::{Column, Disk, DiskError, Row};
 
 use super::ident::Ident;
@@ -54,7 +54,7 @@ pub enum OpenError {
     Unfit(String),
 }
 
-impl<L> From<OpenError> for Found<L> {
+impl<L> From<OpenError> for OpenOutcome<L> {
     fn from(error: OpenError) -> Self {
         match error {
             OpenError::Empty => Self::Nothing,

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use crate::ids::Incarnation;
-use crate::topology::commands::{Agreed, COMMAND_VERSION, Joiner};
+use crate::topology::commands::{COMMAND_VERSION, Joiner, SharedSettings};
 use crate::topology::model::member::Zone;
 use crate::topology::state::State;
 
@@ -17,7 +17,7 @@ const WEIGHT: u32 = 1;
 
 /// The node that bootstraps a recovered cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Founder {
+pub struct BootstrapNode {
     /// The node's name.
     pub name: String,
     /// The node's address, if known before it starts.
@@ -26,7 +26,7 @@ pub struct Founder {
     pub zone: Option<String>,
 }
 
-impl From<&str> for Founder {
+impl From<&str> for BootstrapNode {
     fn from(name: &str) -> Self {
         Self {
             name: name.to_owned(),
@@ -36,7 +36,7 @@ impl From<&str> for Founder {
     }
 }
 
-impl Founder {
+impl BootstrapNode {
     /// Builds the first member's record, which the node updates at startup. Defaults come from the former member of the
     /// same name. A new node copies another member's ports and weight, and uses its name as its host.
     pub(super) fn joiner(&self, state: &State) -> Joiner {
@@ -59,7 +59,7 @@ impl Founder {
             weight: template.map_or(WEIGHT, |template| template.weight),
             incarnation: Incarnation(0),
             version: COMMAND_VERSION,
-            settings: Agreed::ours(),
+            settings: SharedSettings::ours(),
             nonce: 0,
             leaves_on_term: false,
             cluster_name: state.cluster_name().cloned(),
@@ -77,18 +77,18 @@ mod tests {
     fn a_new_node_is_like_a_member_and_where_it_says() {
         let state = cluster(2);
         let member = state.members().next().unwrap();
-        let existing = Founder::from(&*member.name).joiner(&state);
+        let existing = BootstrapNode::from(&*member.name).joiner(&state);
         assert_eq!(
             (&existing.host, &existing.zone),
             (&member.host, &member.zone)
         );
-        let new = Founder::from("n9").joiner(&state);
+        let new = BootstrapNode::from("n9").joiner(&state);
         assert_eq!((&*new.host, &new.zone), ("n9", &Zone::new(DEFAULT_ZONE)));
         assert_eq!(new.weight, member.weight);
-        let customized = Founder {
+        let customized = BootstrapNode {
             address: Some([10, 0, 0, 7].into()),
             zone: Some("b".to_owned()),
-            ..Founder::from("n9")
+            ..BootstrapNode::from("n9")
         };
         let customized = customized.joiner(&state);
         assert_eq!(

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::Plan;
-use super::bootstrap_node::Founder;
+use super::bootstrap_node::BootstrapNode;
 use super::error::RecoveryError;
 use super::ranking::{LogSummary, order};
 use crate::ids::ClusterId;
@@ -18,7 +18,7 @@ use crate::topology::state::recover::Recovery;
 
 /// A Raft log found in the data directory.
 #[derive(Debug)]
-pub struct Found {
+pub struct DiscoveredLog {
     /// The directory name: the node's name, followed by `~N` if quarantined.
     pub directory: String,
     /// The log, or why it cannot be used.
@@ -30,7 +30,7 @@ pub struct Found {
     pub rating: Option<usize>,
 }
 
-impl Found {
+impl DiscoveredLog {
     /// The name of the node that owns the log.
     #[must_use]
     pub fn node(&self) -> &str {
@@ -47,21 +47,21 @@ impl Found {
 
 /// All Raft logs of a data directory. Holds their locks, so that no node can open them.
 #[derive(Debug)]
-pub struct Survey {
+pub struct LogInventory {
     pub(super) root: PathBuf,
     pub(super) latched: Option<ClusterId>,
-    pub(super) found: Vec<Found>,
+    pub(super) found: Vec<DiscoveredLog>,
     pub(super) unfinished: Option<(String, Orphan<RocksDisk>)>,
 }
 
-impl Survey {
+impl LogInventory {
     /// Opens and reads every log under `root`. Blocks, and writes only the files that RocksDB updates on open.
     ///
     /// A missing directory is an error if `must_exist` is set, and is treated as empty otherwise.
     ///
     /// # Errors
     /// [`RecoveryError::Running`] if a log is in use, [`RecoveryError::NoDirectory`], or a file system error. A corrupt
-    /// log is not an error, but is [reported](Found::log).
+    /// log is not an error, but is [reported](DiscoveredLog::log).
     pub fn take(root: &Path, must_exist: bool) -> Result<Self, RecoveryError> {
         let latched = Root::peek(root)?;
         let nodes = root.join("nodes");
@@ -118,7 +118,7 @@ impl Survey {
 
     /// All logs, including quarantined ones, sorted by directory name.
     #[must_use]
-    pub fn found(&self) -> &[Found] {
+    pub fn found(&self) -> &[DiscoveredLog] {
         &self.found
     }
 
@@ -137,13 +137,13 @@ impl Survey {
     pub fn plan(
         &self,
         saved: Option<State>,
-        bootstrap_node: Option<&Founder>,
+        bootstrap_node: Option<&BootstrapNode>,
     ) -> Result<Plan, RecoveryError> {
         let best = self.best();
         let node = best
             .as_ref()
             .ok()
-            .map(|(found, _)| Founder::from(found.node()));
+            .map(|(found, _)| BootstrapNode::from(found.node()));
         let (from, log) = match saved {
             Some(state) => (Arc::new(state), None),
             None => {
@@ -177,7 +177,7 @@ impl Survey {
     }
 
     /// The most up-to-date log.
-    pub(super) fn best(&self) -> Result<(&Found, &Orphan<RocksDisk>), RecoveryError> {
+    pub(super) fn best(&self) -> Result<(&DiscoveredLog, &Orphan<RocksDisk>), RecoveryError> {
         let positions = self.order().map_err(RecoveryError::Several)?;
         let best = positions.first().map(|position| &self.found[*position]);
         best.and_then(|found| Some((found, found.log.as_ref().ok()?)))
@@ -256,7 +256,7 @@ fn directory_names(entries: std::fs::ReadDir, nodes: &Path) -> Result<Vec<String
 }
 
 /// Reads the log of a directory below `nodes`.
-fn read(directory: String, nodes: &Path) -> Result<Found, RecoveryError> {
+fn read(directory: String, nodes: &Path) -> Result<DiscoveredLog, RecoveryError> {
     let path = nodes.join(&directory).join("log");
     let (log, is_waiting) = if path.join("CURRENT").exists() {
         match RocksDisk::open_now(&path) {
@@ -276,7 +276,7 @@ fn read(directory: String, nodes: &Path) -> Result<Found, RecoveryError> {
         // Opening would create a database.
         (Err("the directory contains no Raft log".into()), false)
     };
-    Ok(Found {
+    Ok(DiscoveredLog {
         directory,
         log,
         is_waiting,

@@ -1,8 +1,9 @@
 //! Offline recovery after permanent quorum loss (`gcache cluster recover`): bootstraps a new cluster from the old Raft
 //! logs.
 //!
-//! All nodes with a log in the data directory must be stopped. A [`Survey`] opens and locks the logs, a [`Plan`]
-//! describes the recovery, and [`Survey::recover`] executes it. After a crash at any point, the same command resumes.
+//! All nodes with a log in the data directory must be stopped. A [`LogInventory`] opens and locks the logs, a [`Plan`]
+//! describes the recovery, and [`LogInventory::recover`] executes it. After a crash at any point, the same command
+//! resumes.
 
 mod bootstrap_node;
 mod error;
@@ -17,13 +18,17 @@ mod tests;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-pub use self::inventory::{Found, Survey};
+pub(crate) use self::inventory::{DiscoveredLog, LogInventory};
 use crate::ids::NodeId;
 use crate::topology::state::State;
 use crate::topology::state::recover::Recovery;
 
-pub use self::bootstrap_node::Founder;
+pub(crate) use self::bootstrap_node::BootstrapNode;
 pub use self::error::RecoveryError;
+
+// Released names.
+pub use self::bootstrap_node::BootstrapNode as Founder;
+pub use self::inventory::{DiscoveredLog as Found, LogInventory as Survey};
 
 /// A planned recovery. Creating it has no side effects.
 #[derive(Clone, Debug)]

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use super::{Found, Recovered, RecoveryError, Survey};
+use super::{DiscoveredLog, LogInventory, Recovered, RecoveryError};
 use crate::ids::{Incarnation, NodeId};
 use crate::raft::driver::orphan::Orphan;
 use crate::raft::rocks::RocksDisk;
 
-impl Survey {
+impl LogInventory {
     /// Returns the result of a completed recovery whose bootstrap node has not started yet. Recovering again would
     /// needlessly create another cluster.
     #[must_use]
@@ -66,7 +66,7 @@ impl Survey {
         if self.latched.is_some_and(|latched| latched != cluster) {
             return None;
         }
-        let is_voter_log = |node: NodeId, found: &&Found| {
+        let is_voter_log = |node: NodeId, found: &&DiscoveredLog| {
             let matches_voter = |log: &Orphan<RocksDisk>| {
                 let ident = log.ident();
                 (ident.cluster, ident.node) == (cluster, node) && log.end().index > 0

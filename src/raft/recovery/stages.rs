@@ -6,7 +6,7 @@
 
 use std::path::PathBuf;
 
-use super::{Plan, Recovered, RecoveryError, Survey};
+use super::{LogInventory, Plan, Recovered, RecoveryError};
 use crate::ids::{ClusterId, NodeId};
 use crate::raft::directory::{DRAFT_PREFIX, Directory};
 use crate::raft::driver::Driver;
@@ -30,7 +30,7 @@ const FIRST_STAGE_AFTER_COMMIT: usize = 3;
 
 /// A recovery in progress. It holds the locks of all logs.
 pub(super) struct RecoveryRun {
-    survey: Survey,
+    survey: LogInventory,
     /// The bootstrap node's directory.
     directory: Directory,
     plan: Option<Plan>,
@@ -38,9 +38,9 @@ pub(super) struct RecoveryRun {
     quarantine_path: Option<PathBuf>,
 }
 
-impl Survey {
+impl LogInventory {
     /// Executes `plan`. Blocks. After a crash or an error, take a new survey, and either retry or finish the
-    /// [unfinished](Survey::unfinished) recovery.
+    /// [unfinished](LogInventory::unfinished) recovery.
     ///
     /// # Errors
     /// [`RecoveryError::Begun`] if an earlier recovery is unfinished, or a file system error.
@@ -69,7 +69,7 @@ impl Survey {
 }
 
 impl RecoveryRun {
-    pub(super) fn begin(survey: Survey, plan: Plan) -> Result<Self, RecoveryError> {
+    pub(super) fn begin(survey: LogInventory, plan: Plan) -> Result<Self, RecoveryError> {
         if let Some((name, _)) = &survey.unfinished {
             return Err(RecoveryError::Begun {
                 founder: name.clone(),
@@ -84,7 +84,7 @@ impl RecoveryRun {
         })
     }
 
-    fn resume(mut survey: Survey, id: Option<&str>) -> Result<Option<Self>, RecoveryError> {
+    fn resume(mut survey: LogInventory, id: Option<&str>) -> Result<Option<Self>, RecoveryError> {
         let Some((name, log)) = survey.unfinished.take() else {
             return Ok(None);
         };

@@ -10,20 +10,20 @@ use crate::raft::driver::{Driver, Settings};
 use crate::raft::event::{Event, RequestId};
 use crate::raft::latch::{Published, Root};
 use crate::raft::rocks::RocksDisk;
-use crate::topology::commands::{Agreed, Command, GroupRef, LogCommand, SetDefinitions};
+use crate::topology::commands::{Command, GroupRef, LogCommand, SetDefinitions, SharedSettings};
 use crate::topology::fixtures::named;
 use crate::topology::model::group::{GroupDefinition, GroupSource};
 use crate::topology::model::keys::KeyType;
-use crate::topology::state::Founding;
+use crate::topology::state::BootstrapParams;
 
 const OLD: ClusterId = ClusterId(1);
 
 /// The state of a cluster whose members are n1, n2 and n3.
 fn three_member_state() -> State {
-    let mut state = State::found(Founding {
+    let mut state = State::found(BootstrapParams {
         cluster: OLD,
         supersedes: Vec::new(),
-        settings: Agreed::ours(),
+        settings: SharedSettings::ours(),
         first: named("n1"),
     });
     for name in ["n2", "n3"] {
@@ -69,10 +69,10 @@ fn disk(root: &TempDir, name: &str) -> RocksDisk {
 /// Writes a bootstrapped log of `cluster`, followed by `commands`.
 fn write(root: &TempDir, name: &str, cluster: ClusterId, commands: &[LogCommand]) {
     let mut disk = disk(root, name);
-    let state = State::found(Founding {
+    let state = State::found(BootstrapParams {
         cluster,
         supersedes: Vec::new(),
-        settings: Agreed::ours(),
+        settings: SharedSettings::ours(),
         first: named("n1"),
     });
     let state = if cluster == OLD {
@@ -108,8 +108,8 @@ fn lost_cluster() -> TempDir {
     root
 }
 
-fn survey(root: &TempDir) -> Survey {
-    Survey::take(root.path(), true).unwrap()
+fn survey(root: &TempDir) -> LogInventory {
+    LogInventory::take(root.path(), true).unwrap()
 }
 
 /// Runs or resumes a recovery, as the command does.
@@ -246,12 +246,12 @@ fn a_begun_recovery_has_one_founder() {
 fn a_log_in_use_refuses_the_whole() {
     let root = lost_cluster();
     let open_disk = disk(&root, "n1");
-    let error = Survey::take(root.path(), true).unwrap_err();
+    let error = LogInventory::take(root.path(), true).unwrap_err();
     assert!(error.to_string().starts_with("n1 is running"), "{error}");
     drop(open_disk);
     survey(&root);
     let missing = root.path().join("nowhere");
-    let error = Survey::take(&missing, true).unwrap_err();
+    let error = LogInventory::take(&missing, true).unwrap_err();
     assert!(matches!(error, RecoveryError::NoDirectory { .. }));
     assert!(!missing.exists());
 }
@@ -391,7 +391,7 @@ fn a_node_that_waits_to_join_is_in_nobodys_way_and_founds_nothing_itself() {
     let mut waiting = waiting;
     let latched = Root::peek(root.path()).unwrap().unwrap();
     Driver::join(&mut waiting, latched, NodeId(5)).unwrap();
-    let error = Survey::take(root.path(), true).unwrap_err();
+    let error = LogInventory::take(root.path(), true).unwrap_err();
     assert!(
         error.to_string().starts_with("task-8 is running"),
         "{error}"

@@ -185,8 +185,8 @@ fn somebody_elses_database_is_refused() {
     let error = RocksDisk::open_now(root.path()).unwrap_err();
     // The database may belong to a newer version, so it is not quarantined.
     assert!(matches!(error, RocksError::Unknown { .. }), "{error}");
-    let found = Found::<()>::from(error);
-    assert!(matches!(found, Found::Unusable(_)), "{found:?}");
+    let found = OpenOutcome::<()>::from(error);
+    assert!(matches!(found, OpenOutcome::Unusable(_)), "{found:?}");
 }
 
 #[test]

@@ -9,7 +9,7 @@ pub const STALL_MAX: Duration = Duration::from_secs(30);
 
 /// The reason why a Raft thread terminated.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum End {
+pub enum ExitReason {
     /// A stop was requested.
     #[error("the raft thread was stopped")]
     Stopped,

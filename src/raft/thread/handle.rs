@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use tokio::sync::{oneshot, watch};
 
-use super::exit_reason::End;
+use super::exit_reason::ExitReason;
 use crate::ids::NodeId;
 use crate::raft::envelope::Envelope;
-use crate::raft::event::{Event, Outcome, RequestId, Standing};
+use crate::raft::event::{DriverStatus, Event, Outcome, RequestId};
 use crate::topology::commands::LogCommand;
 use crate::topology::model::quorum::QuorumChange;
 use crate::topology::state::State;
@@ -91,8 +91,8 @@ impl Inbox {
 pub struct Handle {
     inbox: InboxSender,
     state: watch::Receiver<Arc<State>>,
-    standing: watch::Receiver<Standing>,
-    end: watch::Receiver<Option<End>>,
+    standing: watch::Receiver<DriverStatus>,
+    end: watch::Receiver<Option<ExitReason>>,
 }
 
 impl std::fmt::Debug for Handle {
@@ -107,8 +107,8 @@ impl Handle {
     pub(super) fn new(
         inbox: InboxSender,
         state: watch::Receiver<Arc<State>>,
-        standing: watch::Receiver<Standing>,
-        end: watch::Receiver<Option<End>>,
+        standing: watch::Receiver<DriverStatus>,
+        end: watch::Receiver<Option<ExitReason>>,
     ) -> Self {
         Self {
             inbox,
@@ -132,13 +132,13 @@ impl Handle {
 
     /// Watches the leadership and replication status.
     #[must_use]
-    pub fn standing(&self) -> watch::Receiver<Standing> {
+    pub fn standing(&self) -> watch::Receiver<DriverStatus> {
         self.standing.clone()
     }
 
     /// Watches the termination reason, which is `None` while the thread runs.
     #[must_use]
-    pub fn end(&self) -> watch::Receiver<Option<End>> {
+    pub fn end(&self) -> watch::Receiver<Option<ExitReason>> {
         self.end.clone()
     }
 
@@ -160,7 +160,7 @@ impl Handle {
         self.submit(Operation::Read, timeout).await
     }
 
-    /// Starts a leadership transfer to `to`. Watch the [`Standing`] for its completion.
+    /// Starts a leadership transfer to `to`. Watch the [`DriverStatus`] for its completion.
     pub async fn transfer(&self, to: NodeId, timeout: Duration) -> Outcome {
         self.submit(Operation::Transfer(to), timeout).await
     }

@@ -5,7 +5,7 @@
 //! messages are dropped and requests are rejected.
 //!
 //! The thread terminates permanently on a [`Fatal`](super::driver::Fatal) error, a panic, a write that blocks for
-//! [`STALL_MAX`], or a stop request. It sends no messages afterwards, and [`End`] gives the reason.
+//! [`STALL_MAX`], or a stop request. It sends no messages afterwards, and [`ExitReason`] gives the reason.
 
 mod exit_reason;
 mod handle;
@@ -24,7 +24,7 @@ use tokio::time::Instant;
 
 use self::handle::Input;
 use self::metrics::Metrics;
-pub use self::sink::Post;
+pub(crate) use self::sink::MessageSink;
 use self::watchdog::Watchdog;
 use super::disk::Disk;
 use super::driver::{Driver, ELECTION_TICKS};
@@ -33,9 +33,15 @@ use crate::metrics::Registry;
 use crate::topology::leader::TICK_MS;
 use crate::topology::state::State;
 
-pub use self::exit_reason::{End, STALL_MAX};
+pub(crate) use self::exit_reason::ExitReason;
+pub use self::exit_reason::STALL_MAX;
 pub use self::handle::{Handle, Inbox};
 pub use self::watchdog::STALL_NOTICED;
+pub(crate) use super::event::DriverStatus;
+
+// Released names.
+pub use self::exit_reason::ExitReason as End;
+pub use self::sink::MessageSink as Post;
 pub use super::event::Standing;
 
 /// Time between two ticks of the driver.
@@ -58,7 +64,7 @@ const MAX_CATCH_UP_TICKS: u32 = ELECTION_TICKS as u32 / 2;
 pub fn start<D: Disk + 'static>(
     driver: Driver<D>,
     registry: &Registry,
-    post: impl Post + 'static,
+    post: impl MessageSink + 'static,
 ) -> std::io::Result<Handle> {
     start_with_stall_timeout(driver, registry, post, STALL_MAX)
 }
@@ -67,13 +73,13 @@ pub fn start<D: Disk + 'static>(
 fn start_with_stall_timeout<D: Disk + 'static>(
     mut driver: Driver<D>,
     registry: &Registry,
-    post: impl Post + 'static,
+    post: impl MessageSink + 'static,
     stall_timeout: Duration,
 ) -> std::io::Result<Handle> {
     driver.register(registry);
     let (inbox, events) = sync_channel(INBOX_MAX);
     let (state_tx, state) = watch::channel(driver.state().clone());
-    let (status_tx, standing) = watch::channel(Standing::default());
+    let (status_tx, standing) = watch::channel(DriverStatus::default());
     let (end_tx, end) = watch::channel(None);
     let watchdog = Watchdog::start(end_tx.clone(), stall_timeout)?;
     let thread = Thread {
@@ -93,7 +99,7 @@ fn start_with_stall_timeout<D: Disk + 'static>(
             let end = thread.run(events);
             watchdog.stop();
             match &end {
-                End::Stopped => tracing::info!("raft thread stopped"),
+                ExitReason::Stopped => tracing::info!("raft thread stopped"),
                 end => tracing::error!(%end, "raft thread failed"),
             }
             end_tx.send_if_modified(|current| {
@@ -113,25 +119,25 @@ struct PendingRequest {
 
 struct Thread<D: Disk> {
     driver: Driver<D>,
-    post: Box<dyn Post>,
+    post: Box<dyn MessageSink>,
     pending: BTreeMap<RequestId, PendingRequest>,
     next_request: u64,
     metrics: Metrics,
     state_tx: watch::Sender<Arc<State>>,
-    status_tx: watch::Sender<Standing>,
+    status_tx: watch::Sender<DriverStatus>,
     watchdog: Arc<Watchdog>,
 }
 
 impl<D: Disk> Thread<D> {
     /// Runs the driver until termination, then drops it and the inbox. This releases the disk's lock.
-    fn run(mut self, inbox: Receiver<Input>) -> End {
+    fn run(mut self, inbox: Receiver<Input>) -> ExitReason {
         let mut last_tick = Instant::now();
         loop {
             let timeout = (last_tick + TICK).saturating_duration_since(Instant::now());
             let first = match inbox.recv_timeout(timeout) {
                 Ok(input) => Some(input),
                 Err(RecvTimeoutError::Timeout) => None,
-                Err(RecvTimeoutError::Disconnected) => return End::Stopped,
+                Err(RecvTimeoutError::Disconnected) => return ExitReason::Stopped,
             };
             let mut events = Vec::new();
             for input in first
@@ -141,7 +147,7 @@ impl<D: Disk> Thread<D> {
             {
                 match self.event(input) {
                     Some(event) => events.push(event),
-                    None => return End::Stopped,
+                    None => return ExitReason::Stopped,
                 }
             }
             let due = last_tick.elapsed().as_millis() / TICK.as_millis();
@@ -180,7 +186,7 @@ impl<D: Disk> Thread<D> {
         }
     }
 
-    fn turn(&mut self, events: Vec<Event>) -> Result<(), End> {
+    fn turn(&mut self, events: Vec<Event>) -> Result<(), ExitReason> {
         let Self {
             driver,
             post,
@@ -230,9 +236,9 @@ impl<D: Disk> Thread<D> {
         }));
         watchdog.finish();
         if watchdog.has_timed_out() {
-            return Err(End::Stalled);
+            return Err(ExitReason::Stalled);
         }
-        result.map_err(|panic| End::Panicked(panic_message(panic.as_ref())))??;
+        result.map_err(|panic| ExitReason::Panicked(panic_message(panic.as_ref())))??;
         self.metrics.record_turn(&self.driver, started_at.elapsed());
         self.publish();
         Ok(())

@@ -4,7 +4,7 @@ use crate::raft::envelope::{Envelope, Lane, Sender};
 use crate::raft::filter::MessageRefusal;
 
 /// The outbound message sink. Its methods must not block.
-pub trait Post: Send {
+pub trait MessageSink: Send {
     /// Sends a message, or reports the failure to the [`Inbox`](super::Inbox).
     fn send(&mut self, lane: Lane, envelope: Envelope);
 

@@ -11,9 +11,9 @@ use crate::raft::driver::Fatal;
 use crate::raft::driver::Settings;
 use crate::raft::envelope::{Envelope, Lane, Sender};
 use crate::raft::filter::MessageRefusal;
-use crate::topology::commands::{Agreed, Command, GroupRef, Joiner};
+use crate::topology::commands::{Command, GroupRef, Joiner, SharedSettings};
 use crate::topology::fixtures::named;
-use crate::topology::state::Founding;
+use crate::topology::state::BootstrapParams;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -62,7 +62,7 @@ impl Disk for FaultyDisk {
 /// Discards all messages.
 struct NullSink;
 
-impl Post for NullSink {
+impl MessageSink for NullSink {
     fn send(&mut self, _: Lane, _: Envelope) {}
 
     fn refuse(&mut self, _: Sender, _: MessageRefusal) {}
@@ -83,10 +83,10 @@ async fn single_node() -> SingleNode {
 /// Like `single_node`, with a custom stall timeout.
 async fn single_node_with_timeout(stall_timeout: Duration) -> SingleNode {
     let cluster = ClusterId(1);
-    let state = State::found(Founding {
+    let state = State::found(BootstrapParams {
         cluster,
         supersedes: Vec::new(),
-        settings: Agreed::ours(),
+        settings: SharedSettings::ours(),
         first: Joiner {
             version: 1,
             ..named("n1")
@@ -116,7 +116,7 @@ fn command() -> Command {
     Command::ResetGroup(GroupRef::Name("nobody".into()))
 }
 
-async fn end(raft: &Handle) -> End {
+async fn end(raft: &Handle) -> ExitReason {
     let mut end = raft.end();
     let ended = end.wait_for(Option::is_some);
     let ended = tokio::time::timeout(TIMEOUT, ended).await.unwrap();
@@ -136,7 +136,7 @@ async fn a_lone_node_leads_commits_and_answers_reads() {
     );
     assert_eq!(single_node.raft.compact(TIMEOUT).await, Outcome::Done);
     single_node.raft.stop(TIMEOUT).await;
-    assert_eq!(end(&single_node.raft).await, End::Stopped);
+    assert_eq!(end(&single_node.raft).await, ExitReason::Stopped);
     let late = single_node.raft.read(TIMEOUT).await;
     assert_eq!(late, Outcome::Refused("Raft has stopped on this node"));
 }
@@ -149,7 +149,7 @@ async fn a_disk_that_fails_ends_the_thread_and_leaves_the_request_unknown() {
     assert_eq!(outcome, Outcome::Unknown);
     assert!(matches!(
         end(&single_node.raft).await,
-        End::Fatal(Fatal::Disk(_))
+        ExitReason::Fatal(Fatal::Disk(_))
     ));
 }
 
@@ -160,7 +160,7 @@ async fn a_panic_ends_the_thread_and_not_the_process() {
     let outcome = single_node.raft.propose(&command(), TIMEOUT).await;
     assert_eq!(outcome, Outcome::Unknown);
     let ended = end(&single_node.raft).await;
-    assert_eq!(ended, End::Panicked("injected disk panic".into()));
+    assert_eq!(ended, ExitReason::Panicked("injected disk panic".into()));
 }
 
 #[tokio::test]
@@ -171,7 +171,7 @@ async fn the_thread_ends_with_its_last_handle() {
     drop((raft, single_node));
     let ended = ended.wait_for(Option::is_some);
     let ended = tokio::time::timeout(TIMEOUT, ended).await.unwrap();
-    assert_eq!(*ended.unwrap(), Some(End::Stopped));
+    assert_eq!(*ended.unwrap(), Some(ExitReason::Stopped));
 }
 
 #[tokio::test]
@@ -180,11 +180,11 @@ async fn a_disk_that_hangs_ends_the_thread_for_good_even_if_it_comes_back() {
     single_node.hangs.store(true, Ordering::SeqCst);
     let raft = single_node.raft.clone();
     let pending = tokio::spawn(async move { raft.propose(&command(), TIMEOUT).await });
-    assert_eq!(end(&single_node.raft).await, End::Stalled);
+    assert_eq!(end(&single_node.raft).await, ExitReason::Stalled);
     single_node.hangs.store(false, Ordering::SeqCst);
     // The write returns and commits the entry, but the outcome is not reported.
     assert_eq!(pending.await.unwrap(), Outcome::Unknown);
     let late = single_node.raft.read(TIMEOUT).await;
     assert_eq!(late, Outcome::Refused("Raft has stopped on this node"));
-    assert_eq!(end(&single_node.raft).await, End::Stalled);
+    assert_eq!(end(&single_node.raft).await, ExitReason::Stalled);
 }

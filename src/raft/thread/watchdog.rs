@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::exit_reason::End;
+use super::exit_reason::ExitReason;
 
 /// Duration of a turn after which a warning is logged: one election timeout.
 pub const STALL_NOTICED: Duration = Duration::from_secs(1);
@@ -35,7 +35,7 @@ pub(super) struct Watchdog {
 impl Watchdog {
     /// Starts the watchdog thread, which reports a stall timeout on `end_tx`.
     pub(super) fn start(
-        end_tx: watch::Sender<Option<End>>,
+        end_tx: watch::Sender<Option<ExitReason>>,
         max: Duration,
     ) -> std::io::Result<Arc<Self>> {
         let watchdog = Arc::new(Self {
@@ -52,7 +52,7 @@ impl Watchdog {
         Ok(watchdog)
     }
 
-    fn watch(&self, end_tx: &watch::Sender<Option<End>>) {
+    fn watch(&self, end_tx: &watch::Sender<Option<ExitReason>>) {
         let mut warned_for = IDLE;
         while !self.is_stopped.load(Ordering::Acquire) {
             std::thread::park_timeout(POLL_INTERVAL);
@@ -65,7 +65,7 @@ impl Watchdog {
             if health == TurnHealth::TimedOut && !self.has_timed_out.swap(true, Ordering::AcqRel) {
                 tracing::error!("raft thread stalled for too long, treating it as failed");
                 end_tx.send_if_modified(|current| {
-                    current.get_or_insert(End::Stalled);
+                    current.get_or_insert(ExitReason::Stalled);
                     true
                 });
                 return;

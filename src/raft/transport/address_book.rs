@@ -38,22 +38,22 @@ impl fmt::Display for Address {
 /// An address could not be parsed.
 #[derive(Debug, thiserror::Error)]
 #[error("not an address of the form host:port or [ipv6]:port")]
-pub struct NotAnAddress;
+pub struct ParseAddressError;
 
 impl FromStr for Address {
-    type Err = NotAnAddress;
+    type Err = ParseAddressError;
 
-    fn from_str(text: &str) -> Result<Self, NotAnAddress> {
-        let (host, port) = text.rsplit_once(':').ok_or(NotAnAddress)?;
+    fn from_str(text: &str) -> Result<Self, ParseAddressError> {
+        let (host, port) = text.rsplit_once(':').ok_or(ParseAddressError)?;
         let bracketed = host.strip_prefix('[').and_then(|h| h.strip_suffix(']'));
         let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
         let is_valid = match bracketed {
             Some(host) => host.parse::<std::net::Ipv6Addr>().is_ok(),
             None => !host.is_empty() && host.len() <= MAX_HOST_BYTES && host.chars().all(is_plain),
         };
-        let port = port.parse().map_err(|_| NotAnAddress)?;
+        let port = port.parse().map_err(|_| ParseAddressError)?;
         if !is_valid || port == 0 {
-            return Err(NotAnAddress);
+            return Err(ParseAddressError);
         }
         Ok(Self {
             host: bracketed.unwrap_or(host).to_owned(),
@@ -73,7 +73,7 @@ impl From<std::net::SocketAddr> for Address {
 
 /// The address of one incarnation of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Listing {
+pub struct AddressEntry {
     /// The node at the address.
     pub node: NodeId,
     /// The incarnation that announced the address.
@@ -85,9 +85,9 @@ pub struct Listing {
 /// The current address of each node.
 #[derive(Debug, Default)]
 pub(super) struct AddressBook {
-    known: BTreeMap<NodeId, Listing>,
+    known: BTreeMap<NodeId, AddressEntry>,
     /// Announced addresses that are newer than those in the state.
-    learned: BTreeMap<NodeId, Listing>,
+    learned: BTreeMap<NodeId, AddressEntry>,
 }
 
 impl AddressBook {
@@ -95,7 +95,7 @@ impl AddressBook {
     /// equal or newer incarnation, or no longer lists the node.
     ///
     /// An empty state keeps all learned addresses, so that a joining node can respond to the leader.
-    pub(super) fn replace(&mut self, listings: impl IntoIterator<Item = Listing>) {
+    pub(super) fn replace(&mut self, listings: impl IntoIterator<Item = AddressEntry>) {
         self.known = listings.into_iter().map(|l| (l.node, l)).collect();
         if self.known.is_empty() {
             return;
@@ -109,8 +109,8 @@ impl AddressBook {
     }
 
     /// Records an announced address. Returns whether it was accepted as the node's current address.
-    pub(super) fn learn(&mut self, listing: Listing) -> bool {
-        let is_newer = |old: &Listing| old.incarnation < listing.incarnation;
+    pub(super) fn learn(&mut self, listing: AddressEntry) -> bool {
+        let is_newer = |old: &AddressEntry| old.incarnation < listing.incarnation;
         let is_wanted = match self.known.get(&listing.node) {
             Some(known) => is_newer(known) && known.address != listing.address,
             // A node without a state has no peer addresses, but must be able to respond to the leader.
@@ -142,8 +142,8 @@ impl AddressBook {
 mod tests {
     use super::*;
 
-    fn listing(node: u64, incarnation: u64, address: &str) -> Listing {
-        Listing {
+    fn listing(node: u64, incarnation: u64, address: &str) -> AddressEntry {
+        AddressEntry {
             node: NodeId(node),
             incarnation: Incarnation(incarnation),
             address: address.parse().unwrap(),

@@ -58,7 +58,7 @@ use parking_lot::{Mutex, RwLock};
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 
-use self::address_book::{Address, Listing};
+use self::address_book::{Address, AddressEntry};
 pub use self::limits::max_bytes;
 use self::local::LocalNode;
 use self::metrics::Metrics;
@@ -154,7 +154,7 @@ impl Transport {
 
     /// Sets the node addresses from the replicated state. Drops unlisted peers, and reconnects to those whose address
     /// changed. Can be called from any thread.
-    pub fn set_addresses(&self, listings: impl IntoIterator<Item = Listing>) {
+    pub fn set_addresses(&self, listings: impl IntoIterator<Item = AddressEntry>) {
         let mut book = self.shared.book.lock();
         book.replace(listings);
         self.shared.reconcile_peers(&book);
@@ -168,7 +168,7 @@ impl Transport {
 
     /// Records an address from outside the state, such as discovery. If its incarnation is newer than the state's, it
     /// is used until the state catches up. Can be called from any thread.
-    pub fn learn_address(&self, listing: Listing) {
+    pub fn learn_address(&self, listing: AddressEntry) {
         self.shared.learn(listing);
     }
 

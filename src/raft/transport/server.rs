@@ -14,7 +14,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::service::interceptor::InterceptedService;
 use tonic::{Code, Extensions, Request, Response, Status, Streaming};
 
-use super::address_book::{Address, Listing};
+use super::address_book::{Address, AddressEntry};
 use super::connect::{
     CONNECTION_WINDOW_BYTES, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT, MAX_HEADER_LIST_BYTES,
     STREAM_WINDOW_BYTES,
@@ -29,7 +29,7 @@ use super::report::{Full, Inbox};
 use super::senders::{Nacks, Registration};
 use super::state::TransportState;
 use super::wire::{Malformed, decode};
-use crate::net::{Gate, PerConnection, Unknown, incoming, secured, speaks_for};
+use crate::net::{Gate, PendingHandshakes, PerConnection, incoming, secured, speaks_for};
 use crate::raft::envelope::{Envelope, Lane, Sender};
 use crate::security::Port;
 use crate::shutdown::Shutdown;
@@ -79,7 +79,7 @@ pub(super) async fn serve(
         .serve_with_incoming_shutdown(
             secured(
                 incoming(listener, MAX_CONNECTIONS, Gauge::noop()),
-                (security, Port::Raft, Unknown::default()),
+                (security, Port::Raft, PendingHandshakes::default()),
                 MAX_CONNECTIONS,
             ),
             async move { stopping.begun().await },
@@ -235,7 +235,7 @@ impl Service {
             return;
         }
         match address.parse::<Address>() {
-            Ok(address) => self.shared.learn(Listing {
+            Ok(address) => self.shared.learn(AddressEntry {
                 node: envelope.from,
                 incarnation: envelope.incarnation,
                 address,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use parking_lot::{Mutex, RwLock};
 use tokio::runtime::Handle;
 
-use super::address_book::{AddressBook, Listing};
+use super::address_book::{AddressBook, AddressEntry};
 use super::local::LocalNode;
 use super::metrics::DropReason;
 use super::peer::Peer;
@@ -38,7 +38,7 @@ pub(super) struct TransportState {
 
 impl TransportState {
     /// Records an announced address, unless it is stale.
-    pub(super) fn learn(&self, listing: Listing) {
+    pub(super) fn learn(&self, listing: AddressEntry) {
         let mut book = self.book.lock();
         let (peer, address) = (listing.node, listing.address.to_string());
         if peer != self.node && book.learn(listing) {

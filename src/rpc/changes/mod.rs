@@ -24,7 +24,7 @@ use self::wire::node_message::Message as Upstream;
 use self::wire::reader_message::Message as Downstream;
 pub(crate) use self::wire::{Acknowledge, Session};
 use super::connect::Target;
-use super::control::{Unanswered, call_node};
+use super::control::{RequestFailure, call_node};
 use crate::changes::distrust::Distrust;
 use crate::changes::{Barrier, GroupStart, Lsn, PartitionSet, Position};
 use crate::ids::{Epoch, GroupId};
@@ -94,7 +94,7 @@ pub(crate) struct Malformed(&'static str);
 pub(crate) async fn status(
     target: &Target,
     timeout: Duration,
-) -> Result<wire::StatusResponse, Unanswered> {
+) -> Result<wire::StatusResponse, RequestFailure> {
     call_node(target, timeout, async |connection| {
         let mut client = ChangesClient::new(connection);
         client.get_status(wire::StatusRequest {}).await

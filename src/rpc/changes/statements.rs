@@ -5,14 +5,14 @@ use std::time::Duration;
 use super::wire::changes_client::ChangesClient;
 use super::wire::{DeriveRequest, DeriveResponse, PeekVersionsRequest, PeekVersionsResponse};
 use crate::rpc::connect::Target;
-use crate::rpc::control::{Unanswered, call_node};
+use crate::rpc::control::{RequestFailure, call_node};
 
 /// Calls `Derive`.
 pub(crate) async fn derive(
     target: &Target,
     request: DeriveRequest,
     timeout: Duration,
-) -> Result<DeriveResponse, Unanswered> {
+) -> Result<DeriveResponse, RequestFailure> {
     call_node(target, timeout, async |connection| {
         ChangesClient::new(connection).derive(request).await
     })
@@ -24,7 +24,7 @@ pub(crate) async fn peek_versions(
     target: &Target,
     request: PeekVersionsRequest,
     timeout: Duration,
-) -> Result<PeekVersionsResponse, Unanswered> {
+) -> Result<PeekVersionsResponse, RequestFailure> {
     call_node(target, timeout, async |connection| {
         ChangesClient::new(connection).peek_versions(request).await
     })

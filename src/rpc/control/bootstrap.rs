@@ -6,7 +6,7 @@ use std::time::Duration;
 use tonic::Response;
 use tonic::metadata::MetadataMap;
 
-use super::{Unanswered, call_control, from_wire};
+use super::{RequestFailure, call_control, from_wire};
 use crate::ids::ClusterId;
 use crate::membership::bootstrap::{Failure, Peer, Report};
 use crate::rpc::connect::Target;
@@ -32,7 +32,7 @@ pub(crate) fn write_admin_port(port: u16, headers: &mut MetadataMap) {
 pub(crate) async fn status_and_admin_port(
     target: &Target,
     timeout: Duration,
-) -> Result<(StatusReply, Option<u16>), Unanswered> {
+) -> Result<(StatusReply, Option<u16>), RequestFailure> {
     let response = status_response(target, timeout).await?;
     let header = response.metadata().get(ADMIN_PORT_HEADER);
     let port = header.and_then(|value| value.to_str().ok()?.parse().ok());
@@ -42,7 +42,7 @@ pub(crate) async fn status_and_admin_port(
 async fn status_response(
     target: &Target,
     timeout: Duration,
-) -> Result<Response<StatusReply>, Unanswered> {
+) -> Result<Response<StatusReply>, RequestFailure> {
     let response = call_control(target, timeout, async |mut client| {
         client.status(StatusRequest {}).await.map(Response::new)
     });

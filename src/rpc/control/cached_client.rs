@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::failure::Unanswered;
+use super::failure::RequestFailure;
 use super::{Client, channel, client, load};
 use crate::net::Expiry;
 use crate::rpc::connect::Target;
@@ -13,11 +13,11 @@ use crate::topology::leader::LoadReport;
 
 /// A client for frequent requests, which reuses its connection to the most recent target.
 #[derive(Debug, Default)]
-pub struct KeptClient {
+pub struct CachedClient {
     open: Mutex<Option<(Target, Client, Expiry)>>,
 }
 
-impl KeptClient {
+impl CachedClient {
     /// Requests a lease renewal from the node at `target`.
     ///
     /// # Errors
@@ -27,7 +27,7 @@ impl KeptClient {
         target: &Target,
         request: RenewRequest,
         timeout: Duration,
-    ) -> Result<RenewReply, Unanswered> {
+    ) -> Result<RenewReply, RequestFailure> {
         self.renew_with_load(target, request, None, timeout).await
     }
 
@@ -38,7 +38,7 @@ impl KeptClient {
         request: RenewRequest,
         report: Option<LoadReport>,
         timeout: Duration,
-    ) -> Result<RenewReply, Unanswered> {
+    ) -> Result<RenewReply, RequestFailure> {
         let mut request = tonic::Request::new(request);
         if let Some(report) = report {
             load::write(report, request.metadata_mut());
@@ -56,11 +56,11 @@ impl KeptClient {
                 }
             };
             let result = client.renew(request).await;
-            result.map_err(|status| Unanswered::new(target, status.message()))
+            result.map_err(|status| RequestFailure::new(target, status.message()))
         };
         let result = tokio::time::timeout(timeout, attempt).await;
         let result = result
-            .map_err(|_| Unanswered::new(target, format!("no response within {timeout:?}")))
+            .map_err(|_| RequestFailure::new(target, format!("no response within {timeout:?}")))
             .flatten();
         if result.is_err() {
             self.open.lock().take_if(|(cached, ..)| cached == target);

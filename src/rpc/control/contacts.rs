@@ -6,7 +6,7 @@ use std::time::Duration;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response};
 
-use super::{Unanswered, call_control};
+use super::{RequestFailure, call_control};
 use crate::membership::contacts::Contact;
 use crate::rpc::connect::Target;
 use crate::rpc::control_proto::{StatusReply, StatusRequest};
@@ -63,7 +63,7 @@ pub(crate) async fn exchange(
     target: &Target,
     own: Option<&Contact>,
     timeout: Duration,
-) -> Result<Exchange, Unanswered> {
+) -> Result<Exchange, RequestFailure> {
     let mut request = Request::new(StatusRequest {});
     write(
         own.map_or(&[], std::slice::from_ref),

@@ -6,7 +6,7 @@ use crate::rpc::connect::Target;
 /// A failed request to a node.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{target}: {reason}")]
-pub struct Unanswered {
+pub struct RequestFailure {
     pub(super) target: String,
     pub(super) reason: String,
     /// Whether the request may have reached the node, and so may have taken effect.
@@ -17,7 +17,7 @@ pub struct Unanswered {
     pub(crate) is_denied: bool,
 }
 
-impl Unanswered {
+impl RequestFailure {
     /// Creates an error for a request that may have reached `target`.
     #[must_use]
     pub fn new(target: &Target, reason: impl Into<String>) -> Self {

@@ -17,9 +17,9 @@ use std::time::Duration;
 use futures_util::stream::{self, Stream, StreamExt};
 use prost::bytes::Bytes;
 
-pub use self::cached_client::KeptClient;
+pub(crate) use self::cached_client::CachedClient;
 use self::departures::{FollowerList, StopNotice};
-pub use self::failure::Unanswered;
+pub(crate) use self::failure::RequestFailure;
 use super::connect::Target;
 use super::control_proto::control_client::ControlClient;
 use super::control_proto::{
@@ -34,13 +34,17 @@ use crate::net::{Connection, Expiry};
 use crate::topology::model::member::MemberRecord;
 use crate::topology::state::State;
 
+// Released names.
+pub use self::cached_client::CachedClient as KeptClient;
+pub use self::failure::RequestFailure as Unanswered;
+
 /// Maximum size of a control message. It fits a state with the maximum of 1.5 MiB of groups and their history.
 pub const MAX_CONTROL_BYTES: usize = 4 << 20;
 
 /// Summarizes several failures. Each distinct reason appears once, with the first node that failed for that reason.
 #[must_use]
-pub fn reasons(errors: &[Unanswered]) -> String {
-    let mut distinct: Vec<&Unanswered> = Vec::new();
+pub fn reasons(errors: &[RequestFailure]) -> String {
+    let mut distinct: Vec<&RequestFailure> = Vec::new();
     for error in errors {
         if distinct.iter().all(|other| other.reason != error.reason) {
             distinct.push(error);
@@ -54,7 +58,7 @@ pub fn reasons(errors: &[Unanswered]) -> String {
 ///
 /// # Errors
 /// The request fails or times out.
-pub async fn status(target: &Target, timeout: Duration) -> Result<StatusReply, Unanswered> {
+pub async fn status(target: &Target, timeout: Duration) -> Result<StatusReply, RequestFailure> {
     call_control(target, timeout, async |mut client| {
         client.status(StatusRequest {}).await
     })
@@ -69,7 +73,7 @@ pub async fn enter(
     target: &Target,
     request: EnterRequest,
     timeout: Duration,
-) -> Result<EnterReply, Unanswered> {
+) -> Result<EnterReply, RequestFailure> {
     check_size(target, request.command.len())?;
     call_control(target, timeout, async move |mut client| {
         client.enter(request).await
@@ -85,7 +89,7 @@ pub async fn commit(
     target: &Target,
     command: Bytes,
     timeout: Duration,
-) -> Result<CommitReply, Unanswered> {
+) -> Result<CommitReply, RequestFailure> {
     check_size(target, command.len())?;
     call_control(target, timeout, async move |mut client| {
         client.commit(CommitRequest { command }).await
@@ -101,7 +105,7 @@ pub async fn transfer(
     target: &Target,
     to: NodeId,
     timeout: Duration,
-) -> Result<TransferReply, Unanswered> {
+) -> Result<TransferReply, RequestFailure> {
     let request = TransferRequest { node: to.0 };
     call_control(target, timeout, async move |mut client| {
         client.transfer(request).await
@@ -117,7 +121,7 @@ pub async fn settle(
     target: &Target,
     epoch: Epoch,
     timeout: Duration,
-) -> Result<SettleReply, Unanswered> {
+) -> Result<SettleReply, RequestFailure> {
     let request = SettleRequest { epoch: epoch.0 };
     call_control(target, timeout, async move |mut client| {
         client.settle(request).await
@@ -133,7 +137,7 @@ pub async fn remove(
     target: &Target,
     member: NodeId,
     timeout: Duration,
-) -> Result<RemoveReply, Unanswered> {
+) -> Result<RemoveReply, RequestFailure> {
     let request = RemoveRequest { node: member.0 };
     call_control(target, timeout, async move |mut client| {
         client.remove(request).await
@@ -149,7 +153,7 @@ pub async fn watch(
     target: &Target,
     request: WatchRequest,
     timeout: Duration,
-) -> Result<tonic::Streaming<Topology>, Unanswered> {
+) -> Result<tonic::Streaming<Topology>, RequestFailure> {
     follow(target, request, timeout, stream::empty()).await
 }
 
@@ -162,7 +166,7 @@ pub async fn follow(
     request: WatchRequest,
     timeout: Duration,
     epochs: impl Stream<Item = Epoch> + Send + 'static,
-) -> Result<tonic::Streaming<Topology>, Unanswered> {
+) -> Result<tonic::Streaming<Topology>, RequestFailure> {
     let reports = epochs.map(|epoch| WatchRequest {
         epoch: epoch.0,
         ..WatchRequest::default()
@@ -182,7 +186,7 @@ pub async fn reach(
     target: &Target,
     epoch: Epoch,
     timeout: Duration,
-) -> Result<ReachReply, Unanswered> {
+) -> Result<ReachReply, RequestFailure> {
     let request = ReachRequest { epoch: epoch.0 };
     call_control(target, timeout, async move |mut client| {
         client.reach(request).await
@@ -194,7 +198,7 @@ pub async fn reach(
 ///
 /// # Errors
 /// The request fails or times out, or the node runs an older release.
-pub async fn followers(target: &Target, timeout: Duration) -> Result<Vec<Process>, Unanswered> {
+pub async fn followers(target: &Target, timeout: Duration) -> Result<Vec<Process>, RequestFailure> {
     let reply: FollowersReply = call_control(target, timeout, async move |mut client| {
         client.followers(FollowersRequest {}).await
     })
@@ -206,7 +210,7 @@ pub async fn followers(target: &Target, timeout: Duration) -> Result<Vec<Process
 pub(crate) async fn list_followers(
     target: &Target,
     timeout: Duration,
-) -> Result<FollowerList, Unanswered> {
+) -> Result<FollowerList, RequestFailure> {
     call_control(target, timeout, async move |mut client| {
         let response = client.followers(FollowerList::request()).await;
         response.map(|response| tonic::Response::new(FollowerList::from_response(response)))
@@ -219,7 +223,7 @@ pub(crate) async fn announce_stop(
     target: &Target,
     follower: Process,
     timeout: Duration,
-) -> Result<(), Unanswered> {
+) -> Result<(), RequestFailure> {
     let mut request = tonic::Request::new(stream::iter([WatchRequest {
         // Nodes of older releases treat this as a watch, and need not send a topology.
         epoch: u64::MAX,
@@ -254,7 +258,7 @@ pub async fn check_groups(
     target: &Target,
     command: Bytes,
     timeout: Duration,
-) -> Result<CheckGroupsReply, Unanswered> {
+) -> Result<CheckGroupsReply, RequestFailure> {
     check_size(target, command.len())?;
     call_control(target, timeout, async move |mut client| {
         client.check_groups(CheckGroupsRequest { command }).await
@@ -264,35 +268,36 @@ pub async fn check_groups(
 
 /// The former name of [`KeptClient`].
 #[deprecated(note = "use `KeptClient`")]
-pub type Line = KeptClient;
+pub type Line = CachedClient;
 
 /// Fetches the local, possibly stale, state of the node at `target`.
 ///
 /// # Errors
 /// The request fails or times out, or the node has not joined a cluster.
-pub async fn shown(target: &Target, timeout: Duration) -> Result<State, Unanswered> {
+pub async fn shown(target: &Target, timeout: Duration) -> Result<State, RequestFailure> {
     let request = WatchRequest::default();
     let mut topologies = watch(target, request, timeout).await?;
     let first = tokio::time::timeout(timeout, topologies.message()).await;
-    let first = first.map_err(|_| Unanswered::new(target, "timed out waiting for the topology"))?;
-    let first = first.map_err(|status| Unanswered::new(target, status.message()))?;
+    let first =
+        first.map_err(|_| RequestFailure::new(target, "timed out waiting for the topology"))?;
+    let first = first.map_err(|status| RequestFailure::new(target, status.message()))?;
     let first = first.ok_or_else(|| {
-        Unanswered::new(
+        RequestFailure::new(
             target,
             "the node closed the stream before sending the topology",
         )
     })?;
-    State::decode(&first.state).map_err(|error| Unanswered::new(target, error.to_string()))
+    State::decode(&first.state).map_err(|error| RequestFailure::new(target, error.to_string()))
 }
 
 /// Rejects an oversized command, which would otherwise break the connection without a useful error.
-fn check_size(target: &Target, bytes: usize) -> Result<(), Unanswered> {
+fn check_size(target: &Target, bytes: usize) -> Result<(), RequestFailure> {
     /// Bytes reserved for the message's other fields.
     const OVERHEAD_BYTES: usize = 1 << 10;
     let limit = MAX_CONTROL_BYTES - OVERHEAD_BYTES;
     if bytes > limit {
         let reason = format!("a command of {bytes} bytes is too large, the limit is {limit}");
-        return Err(Unanswered::unsent(target, reason));
+        return Err(RequestFailure::unsent(target, reason));
     }
     Ok(())
 }
@@ -308,16 +313,19 @@ fn client(channel: Connection) -> Client {
 }
 
 /// Connects to the node at `target` within `timeout`. Also returns the time at which to replace the connection.
-async fn channel(target: &Target, timeout: Duration) -> Result<(Connection, Expiry), Unanswered> {
+async fn channel(
+    target: &Target,
+    timeout: Duration,
+) -> Result<(Connection, Expiry), RequestFailure> {
     let result = renewal::open(target, timeout).await;
-    result.map_err(|reason| Unanswered::unsent(target, reason))
+    result.map_err(|reason| RequestFailure::unsent(target, reason))
 }
 
 pub(super) async fn call_control<T>(
     target: &Target,
     timeout: Duration,
     send: impl AsyncFnOnce(Client) -> Result<tonic::Response<T>, tonic::Status>,
-) -> Result<T, Unanswered> {
+) -> Result<T, RequestFailure> {
     call_node(target, timeout, async |channel| send(client(channel)).await).await
 }
 
@@ -326,12 +334,12 @@ pub(super) async fn call_node<T>(
     target: &Target,
     timeout: Duration,
     send: impl AsyncFnOnce(Connection) -> Result<tonic::Response<T>, tonic::Status>,
-) -> Result<T, Unanswered> {
-    let failure = |reason: String| Unanswered::new(target, reason);
+) -> Result<T, RequestFailure> {
+    let failure = |reason: String| RequestFailure::new(target, reason);
     let (channel, _) = channel(target, timeout).await?;
     let attempt = async {
         let result = send(channel).await;
-        result.map_err(|status| Unanswered::from_status(target, &status))
+        result.map_err(|status| RequestFailure::from_status(target, &status))
     };
     let result = tokio::time::timeout(timeout, attempt).await;
     Ok(result
@@ -362,7 +370,7 @@ mod tests {
             ("b", "name mismatch"),
             ("c", "timed out"),
         ];
-        let errors = errors.map(|(target, reason)| Unanswered {
+        let errors = errors.map(|(target, reason)| RequestFailure {
             target: target.to_owned(),
             reason: reason.to_owned(),
             is_sent: true,

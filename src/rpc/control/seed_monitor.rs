@@ -10,7 +10,7 @@ use metrics::Gauge;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Unanswered, from_wire, shown, status};
+use super::{RequestFailure, from_wire, shown, status};
 use crate::ids::{ClusterId, Epoch, Millis, as_millis};
 use crate::membership::split::{Report, Response, SeedClusters, Summary};
 use crate::metrics::Registry;
@@ -69,7 +69,7 @@ impl SeedMonitor {
     }
 
     /// Like [`query`](Self::query) for all of a process's seeds, but also discards the results for any other address.
-    pub(crate) async fn refresh(&self, seeds: &[Target]) -> Vec<Unanswered> {
+    pub(crate) async fn refresh(&self, seeds: &[Target]) -> Vec<RequestFailure> {
         self.retain(seeds);
         self.query(seeds, SEED_TIMEOUT).await
     }
@@ -77,7 +77,7 @@ impl SeedMonitor {
     /// Queries `seeds` concurrently and waits up to `limit` for all of them, so that the fastest has no advantage. If
     /// they disagree, fetching their states can take another `limit`. Returns an error for each seed that reported no
     /// cluster. Cancel-safe.
-    pub(crate) async fn query(&self, seeds: &[Target], limit: Duration) -> Vec<Unanswered> {
+    pub(crate) async fn query(&self, seeds: &[Target], limit: Duration) -> Vec<RequestFailure> {
         let mut queries = Vec::new();
         for seed in seeds {
             queries.push(query_one(seed, limit));
@@ -91,7 +91,7 @@ impl SeedMonitor {
                 let response = match result {
                     Ok(Some(report)) => Response::Member(report),
                     Ok(None) => {
-                        failures.push(Unanswered::new(seed, NOT_JOINED));
+                        failures.push(RequestFailure::new(seed, NOT_JOINED));
                         Response::NoCluster
                     }
                     Err(error) => {
@@ -204,10 +204,10 @@ fn window(mut seeds: Vec<Target>, index: usize, size: usize) -> Vec<Target> {
 }
 
 /// Queries the cluster membership of the node at `seed`. Returns `None` if it has not joined a cluster.
-async fn query_one(seed: &Target, limit: Duration) -> Result<Option<Report>, Unanswered> {
+async fn query_one(seed: &Target, limit: Duration) -> Result<Option<Report>, RequestFailure> {
     let reply = timeout(limit, status(seed, limit)).await;
     let reply =
-        reply.map_err(|_| Unanswered::new(seed, format!("no response within {limit:?}")))??;
+        reply.map_err(|_| RequestFailure::new(seed, format!("no response within {limit:?}")))??;
     Ok(from_wire(&reply.cluster).map(|cluster| Report {
         node: reply.name,
         cluster: ClusterId(cluster),

@@ -13,7 +13,7 @@ use tonic::{Request, Status, Streaming};
 
 use super::departures::StopNotice;
 use super::renewal;
-use super::{MAX_CONTROL_BYTES, Unanswered};
+use super::{MAX_CONTROL_BYTES, RequestFailure};
 use crate::ids::Epoch;
 use crate::net::Expiry;
 use crate::rpc::connect::Target;
@@ -37,7 +37,7 @@ pub(crate) async fn follow<S>(
     request: WatchRequest,
     limit: Duration,
     epochs: impl Fn() -> S + Send + Sync + 'static,
-) -> Result<Topologies, Unanswered>
+) -> Result<Topologies, RequestFailure>
 where
     S: Stream<Item = Epoch> + Send + 'static,
 {
@@ -48,7 +48,7 @@ where
         epochs: Box::new(move || epochs().boxed()),
     };
     let result = watch.open(false).await;
-    let call = result.map_err(|reason| Unanswered::new(target, reason))?;
+    let call = result.map_err(|reason| RequestFailure::new(target, reason))?;
     let replacement = watch.replacement(call.expiry.clone());
     let topologies = stream::unfold((call, replacement), |(mut call, mut next)| async move {
         loop {

@@ -8,7 +8,9 @@ use parking_lot::Mutex;
 
 use crate::hash::KeyHash;
 use crate::ids::Millis;
-use crate::ownership::loan_cache::{Borrowed, Key, Lent, Look, Question, Room};
+use crate::ownership::loan_cache::{
+    GrantedLoan, Key, LoanBudget, LoanCache, LoanLookup, LoanRequest,
+};
 use crate::rpc::proto::{Answer, Detail};
 use crate::rpc::wire::Reply;
 
@@ -17,31 +19,31 @@ const MAX_VALUE_BYTES: usize = 64 << 10;
 
 /// Loan settings for all pipelines of a process. Loans are disabled by default.
 #[derive(Clone, Debug, Default)]
-pub struct Terms {
+pub struct LoanSettings {
     /// Requested loan duration in milliseconds; 0 disables loans.
     pub borrow_ms: u32,
     /// The memory budget shared by all pipelines.
-    pub room: Room,
+    pub room: LoanBudget,
 }
 
 /// The per-key loans of one pipeline.
-pub struct Borrowing {
+pub struct PipelineLoans {
     borrow_ms: u32,
     /// Cached responses with their request times. The lock is uncontended with per-core runtimes.
-    borrowed: Mutex<Borrowed<(Reply, Millis)>>,
+    borrowed: Mutex<LoanCache<(Reply, Millis)>>,
 }
 
 /// A pending loan request.
 #[derive(Clone, Copy, Debug)]
-pub struct Wish {
-    request: Question,
+pub struct PendingLoan {
+    request: LoanRequest,
     /// The duration to request in the [`Call`](crate::rpc::proto::Call).
     pub borrow_ms: u32,
 }
 
-impl Borrowing {
-    pub(in crate::rpc) fn new(settings: &Terms) -> Self {
-        let borrowed = Borrowed::new(settings.borrow_ms.into(), settings.room.clone());
+impl PipelineLoans {
+    pub(in crate::rpc) fn new(settings: &LoanSettings) -> Self {
+        let borrowed = LoanCache::new(settings.borrow_ms.into(), settings.room.clone());
         Self {
             borrow_ms: settings.borrow_ms,
             borrowed: Mutex::new(borrowed),
@@ -50,28 +52,28 @@ impl Borrowing {
 
     /// Looks up the cached response for a key at `now`.
     #[must_use]
-    pub fn look(&self, key: &Key<'_>, now: Millis) -> Look<Reply> {
+    pub fn look(&self, key: &Key<'_>, now: Millis) -> LoanLookup<Reply> {
         let mut borrowed = self.borrowed.lock();
         match borrowed.look(key, now) {
-            Look::Borrowed((reply, requested_at)) => {
-                Look::Borrowed(aged(reply.clone(), now.since(*requested_at)))
+            LoanLookup::Borrowed((reply, requested_at)) => {
+                LoanLookup::Borrowed(aged(reply.clone(), now.since(*requested_at)))
             }
-            Look::Hot => Look::Hot,
-            Look::Cold => Look::Cold,
+            LoanLookup::Hot => LoanLookup::Hot,
+            LoanLookup::Cold => LoanLookup::Cold,
         }
     }
 
     /// Starts a loan request. Must be called before the call is sent, because the term starts at `now`.
     #[must_use]
-    pub fn wish(&self, now: Millis) -> Wish {
-        Wish {
+    pub fn wish(&self, now: Millis) -> PendingLoan {
+        PendingLoan {
             request: self.borrowed.lock().ask(now),
             borrow_ms: self.borrow_ms,
         }
     }
 
     /// Caches the response to a loan request if the loan was granted.
-    pub fn keep(&self, loan_request: Wish, key: &Key<'_>, reply: &Reply) {
+    pub fn keep(&self, loan_request: PendingLoan, key: &Key<'_>, reply: &Reply) {
         if reply.answer.lent_ms == 0 || reply.value.len() > MAX_VALUE_BYTES {
             return;
         }
@@ -79,7 +81,7 @@ impl Borrowing {
         answer.set_detail(Detail::Hot);
         // Copy the value, because a slice would keep the whole message in memory.
         let value = bytes::Bytes::copy_from_slice(&reply.value);
-        let lent = Lent {
+        let lent = GrantedLoan {
             value: (Reply { answer, value }, loan_request.request.asked_at),
             bytes: reply.value.len(),
             term_ms: reply.answer.lent_ms.into(),
@@ -134,10 +136,10 @@ mod tests {
         Reply { answer, value }
     }
 
-    fn borrowing() -> Borrowing {
-        Borrowing::new(&Terms {
+    fn borrowing() -> PipelineLoans {
+        PipelineLoans::new(&LoanSettings {
             borrow_ms: 500,
-            room: Room::new(1 << 20),
+            room: LoanBudget::new(1 << 20),
         })
     }
 
@@ -147,7 +149,7 @@ mod tests {
         let loan_request = borrowing.wish(Millis(100));
         assert_eq!(loan_request.borrow_ms, 500);
         borrowing.keep(loan_request, &key(), &reply(500, 3));
-        let Look::Borrowed(found) = borrowing.look(&key(), Millis(350)) else {
+        let LoanLookup::Borrowed(found) = borrowing.look(&key(), Millis(350)) else {
             panic!("the entry is cached");
         };
         let answer = &found.answer;
@@ -162,7 +164,10 @@ mod tests {
         for reply in [reply(0, 3), reply(500, MAX_VALUE_BYTES + 1)] {
             let loan_request = borrowing.wish(Millis(0));
             borrowing.keep(loan_request, &key(), &reply);
-            assert!(matches!(borrowing.look(&key(), Millis(1)), Look::Cold));
+            assert!(matches!(
+                borrowing.look(&key(), Millis(1)),
+                LoanLookup::Cold
+            ));
         }
     }
 }

@@ -11,7 +11,7 @@ use tonic::metadata::{MetadataMap, MetadataValue};
 use crate::cache::Entry;
 use crate::hash::ContentHash;
 use crate::rpc::proto::{Answer, Call, Status};
-use crate::rpc::wire::AnswerItem;
+use crate::rpc::wire::ResponseItem;
 
 /// The pipeline response header that declares support for content hashes.
 const HEADER: &str = "gcache-content-hashes";
@@ -81,7 +81,7 @@ impl Validator {
 
     /// Applies the validator to the node's final response.
     #[inline]
-    pub(crate) fn apply(self, item: &mut AnswerItem) {
+    pub(crate) fn apply(self, item: &mut ResponseItem) {
         if self != Self::None
             && let Some(hash) = item.value.as_ref().and_then(Entry::content_hash)
         {

@@ -11,14 +11,14 @@ use crate::metrics::Histogram;
 use crate::rpc::wire::Reply;
 
 /// An in-flight call, which resolves to its response or to [`CallError::Lost`].
-pub struct Begun<'a> {
+pub struct InFlightCall<'a> {
     pub(super) ticket: Ticket<'a>,
     /// The start time, if the call is sampled for latency.
     pub(super) timed: Option<Instant>,
     pub(super) latency: &'a Histogram,
 }
 
-impl Future for Begun<'_> {
+impl Future for InFlightCall<'_> {
     type Output = Result<Reply, CallError>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {

@@ -130,8 +130,8 @@ impl FailureDetector {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::overload::permits::Bounds;
-    use crate::rpc::near_cache::loans::Terms;
+    use crate::overload::permits::PermitLimits;
+    use crate::rpc::near_cache::loans::LoanSettings;
 
     fn settings() -> Settings {
         Settings {
@@ -140,13 +140,13 @@ mod tests {
             connect_timeout: Duration::from_secs(1),
             reconnect_min: Duration::from_millis(50),
             reconnect_max: Duration::from_secs(1),
-            max_in_flight: Bounds {
+            max_in_flight: PermitLimits {
                 in_all: 1,
                 per_group: 1,
             },
             max_batch: 1,
             max_message_bytes: 1 << 20,
-            borrows: Terms::default(),
+            borrows: LoanSettings::default(),
         }
     }
 

@@ -10,11 +10,11 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tonic::Status;
 
-use super::outbox::Sending;
+use super::outbox::OutboxStream;
 use crate::cache::Entry;
 use crate::hash::KeyHash;
 use crate::rpc::proto::{Call, PipelineReply, PipelineRequest};
-use crate::rpc::wire::{AnswerItem, Reply};
+use crate::rpc::wire::{Reply, ResponseItem};
 
 /// A node, as the frontend of its process calls it. It is a trait because neither role may import the other.
 pub(crate) trait LocalService: Send + Sync {
@@ -26,12 +26,12 @@ pub(crate) trait LocalService: Send + Sync {
     fn open<'a>(
         &'a self,
         cluster: &'a str,
-        requests: Sending<PipelineRequest>,
-    ) -> BoxFuture<'a, Result<Sending<PipelineReply>, Status>>;
+        requests: OutboxStream<PipelineRequest>,
+    ) -> BoxFuture<'a, Result<OutboxStream<PipelineReply>, Status>>;
 
     /// Passes the [tag](LocalRead::tag) and response of each ordinary hit to `on_hit`. The other reads have no effect,
     /// and must be sent on a pipeline.
-    fn serve_hits(&self, reads: LocalReads<'_>, on_hit: &mut dyn FnMut(usize, AnswerItem));
+    fn serve_hits(&self, reads: LocalReads<'_>, on_hit: &mut dyn FnMut(usize, ResponseItem));
 }
 
 /// The node of this process.
@@ -63,7 +63,7 @@ pub(crate) struct LocalRead {
 
 /// Converts a hit to a reply that shares the entry's value.
 #[inline]
-pub(crate) fn into_reply(hit: AnswerItem) -> Reply {
+pub(crate) fn into_reply(hit: ResponseItem) -> Reply {
     struct Value(Entry);
 
     impl AsRef<[u8]> for Value {

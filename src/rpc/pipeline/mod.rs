@@ -33,7 +33,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use self::flusher::Flusher;
-pub use self::in_flight::Begun;
+pub(crate) use self::in_flight::InFlightCall;
 pub use self::inbox::CallError;
 use self::inbox::Inbox;
 use self::local::LocalService;
@@ -44,11 +44,14 @@ pub use self::stream::Metrics;
 use self::stream::PipelineState;
 pub use super::connect::Target;
 use super::near_cache::lease::{Lessee, NearCache};
-use super::near_cache::loans::Borrowing;
+use super::near_cache::loans::PipelineLoans;
 use super::proto::Call;
 use super::wire::{CallItem, Reply};
 use crate::ids::{GroupId, SpanContext};
 use crate::shutdown::Shutdown;
+
+// Released names.
+pub use self::in_flight::InFlightCall as Begun;
 
 /// A pipeline to one node. Clones share it. It is closed when the `Shutdown` passed to `open` begins.
 #[derive(Clone)]
@@ -90,7 +93,7 @@ impl Pipeline {
     ) -> Self {
         let shared = Arc::new(PipelineState {
             pending: Arc::new(Pending::new(settings.max_in_flight)),
-            borrowing: Borrowing::new(&settings.borrows),
+            borrowing: PipelineLoans::new(&settings.borrows),
             lessee: Lessee::new(extras.near_cache),
             local: extras.local,
             flusher: extras.flusher,
@@ -127,7 +130,7 @@ impl Pipeline {
 
     /// The pipeline's per-key loans, which are valid only while the node is reachable.
     #[must_use]
-    pub fn borrowing(&self) -> &Borrowing {
+    pub fn borrowing(&self) -> &PipelineLoans {
         &self.shared.borrowing
     }
 
@@ -176,7 +179,7 @@ impl Pipeline {
         mut call: Call,
         key: Bytes,
         (until, trace): (Instant, Option<SpanContext>),
-    ) -> Result<Begun<'_>, CallError> {
+    ) -> Result<InFlightCall<'_>, CallError> {
         let ticket = self.shared.pending.register(GroupId(call.group))?;
         call.id = ticket.id;
         let timed = ticket.is_timed.then(Instant::now);
@@ -189,7 +192,7 @@ impl Pipeline {
         if !self.queue(std::iter::once(item), 1) {
             return Err(CallError::Unreachable);
         }
-        Ok(Begun {
+        Ok(InFlightCall {
             ticket,
             timed,
             latency: &self.shared.metrics.calls,

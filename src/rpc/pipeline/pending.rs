@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::inbox::{CallError, Delivery, Inbox};
 use crate::ids::{GroupId, as_millis};
-use crate::overload::permits::{Bounds, NumberHasher, Shares};
+use crate::overload::permits::{NumberHasher, PermitLimits, Shares};
 use crate::rpc::wire::{CallItem, Reply};
 
 const INDEX_BITS: u32 = 6;
@@ -225,7 +225,7 @@ impl Drop for Ticket<'_> {
 }
 
 impl Pending {
-    pub(in crate::rpc) fn new(limits: Bounds) -> Self {
+    pub(in crate::rpc) fn new(limits: PermitLimits) -> Self {
         let table = Table {
             open: false,
             is_probed: false,
@@ -415,7 +415,7 @@ mod tests {
     const GROUP: GroupId = GroupId(1);
 
     fn open(per_group: usize) -> Pending {
-        let pending = Pending::new(Bounds {
+        let pending = Pending::new(PermitLimits {
             in_all: 100,
             per_group,
         });
@@ -516,7 +516,7 @@ mod tests {
 
     #[test]
     fn one_of_sixteen_calls_is_timed_whatever_the_batch_sizes() {
-        let pending = Pending::new(Bounds {
+        let pending = Pending::new(PermitLimits {
             in_all: 10_000,
             per_group: 10_000,
         });

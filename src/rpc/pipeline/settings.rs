@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use super::outbox::BatchLimits;
 use crate::config;
-use crate::overload::permits::Bounds;
-use crate::rpc::near_cache::loans::Terms;
+use crate::overload::permits::PermitLimits;
+use crate::rpc::near_cache::loans::LoanSettings;
 
 /// Pipeline limits and timeouts. All fields except `borrows` come from `[pipeline]`.
 #[derive(Clone, Debug)]
@@ -21,13 +21,13 @@ pub struct Settings {
     /// Maximum reconnect backoff.
     pub reconnect_max: Duration,
     /// Maximum calls awaiting a response.
-    pub max_in_flight: Bounds,
+    pub max_in_flight: PermitLimits,
     /// Maximum calls per message.
     pub max_batch: usize,
     /// Maximum message size in either direction.
     pub max_message_bytes: usize,
     /// Settings for per-key loans, which are disabled by default.
-    pub borrows: Terms,
+    pub borrows: LoanSettings,
 }
 
 impl From<&config::PipelineConfig> for Settings {
@@ -41,12 +41,12 @@ impl From<&config::PipelineConfig> for Settings {
             max_in_flight: section.into(),
             max_batch: section.max_batch,
             max_message_bytes: usize::try_from(section.max_message.0).unwrap_or(usize::MAX),
-            borrows: Terms::default(),
+            borrows: LoanSettings::default(),
         }
     }
 }
 
-impl From<&config::PipelineConfig> for Bounds {
+impl From<&config::PipelineConfig> for PermitLimits {
     fn from(section: &config::PipelineConfig) -> Self {
         Self {
             in_all: section.max_in_flight,

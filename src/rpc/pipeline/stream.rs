@@ -22,7 +22,7 @@ use super::body::{self, Replies};
 use super::core_balance::is_crowded;
 use super::flusher::Flusher;
 use super::local::LocalService;
-use super::outbox::{Care, Outbox, Review, Sending, Sent, outbox};
+use super::outbox::{Outbox, OutboxStream, QueueFilter, QueuePolicy, SendMetrics, outbox};
 use super::parts::accept_parts;
 use super::peer_gauges::{PeerGauges, PipelineGauges};
 use super::pending::Pending;
@@ -34,7 +34,7 @@ use crate::net::{Expiry, chain, jittered};
 use crate::rpc::connect::{Activity, Target, connect, is_unresponsive};
 use crate::rpc::near_cache::Offer;
 use crate::rpc::near_cache::lease::{Lessee, Session, Ticket};
-use crate::rpc::near_cache::loans::Borrowing;
+use crate::rpc::near_cache::loans::PipelineLoans;
 use crate::rpc::proto::PipelineRequest;
 use crate::rpc::server::cluster_header::set_cluster_id;
 use crate::rpc::server::connection_limit::{is_refusal, mark_replacement};
@@ -49,7 +49,7 @@ const LOG_TARGET: &str = "gcache::rpc::stream";
 pub struct Metrics {
     pub(in crate::rpc) peer_gauges: PeerGauges,
     pub(in crate::rpc) connects: Counter,
-    pub(in crate::rpc) sent: Sent,
+    pub(in crate::rpc) sent: SendMetrics,
     pub(in crate::rpc) received_bytes: Counter,
     /// Call latency.
     pub(in crate::rpc) calls: Histogram,
@@ -74,7 +74,7 @@ impl Metrics {
                 registry.gauge("gcache_pipeline_in_flight_calls", labels),
             ),
             connects: registry.counter("gcache_pipeline_connects_total", labels),
-            sent: Sent {
+            sent: SendMetrics {
                 items: registry.histogram("gcache_pipeline_sent_batch_calls", labels),
                 bytes: registry.counter("gcache_pipeline_sent_bytes_total", &zone),
             },
@@ -95,7 +95,7 @@ pub(in crate::rpc) struct PipelineState {
     pub(in crate::rpc) settings: Settings,
     pub(in crate::rpc) pending: Arc<Pending>,
     /// Per-key loans, used if the node does not support stream leases.
-    pub(in crate::rpc) borrowing: Borrowing,
+    pub(in crate::rpc) borrowing: PipelineLoans,
     pub(in crate::rpc) lessee: Lessee,
     /// The node, if it runs in this process.
     pub(in crate::rpc) local: Option<Arc<dyn LocalService>>,
@@ -331,11 +331,11 @@ fn activate(shared: &PipelineState, guard: OutboxGuard) -> Outbox<PipelineReques
 }
 
 /// Creates the send queue of a new stream.
-fn new_outbox(shared: &PipelineState) -> (OutboxGuard, Sending<PipelineRequest>) {
+fn new_outbox(shared: &PipelineState) -> (OutboxGuard, OutboxStream<PipelineRequest>) {
     let pending = Arc::clone(&shared.pending);
-    let review: Review<CallItem> = Arc::new(move |calls| pending.review(calls));
+    let review: QueueFilter<CallItem> = Arc::new(move |calls| pending.review(calls));
     let sent = shared.metrics.sent.clone();
-    let (outbox, sending) = outbox(shared.settings.batch(), sent, Care::Review(review));
+    let (outbox, sending) = outbox(shared.settings.batch(), sent, QueuePolicy::Review(review));
     (OutboxGuard(Some(outbox)), sending)
 }
 

@@ -40,8 +40,8 @@ use super::proto::DESCRIPTORS;
 use super::proto::cache_server::{Cache, CacheServer};
 use crate::metrics::Registry;
 use crate::net::{
-    Affinity, Core, Cores, Passing, PerConnection, Unknown, incoming, open_file_limit, secured,
-    serve_pings_with_limits,
+    AcceptedHandoff, Affinity, Core, Cores, PendingHandshakes, PerConnection, incoming,
+    open_file_limit, secured, serve_pings_with_limits,
 };
 use crate::security::{Port, Security};
 
@@ -226,7 +226,7 @@ pub(crate) async fn serve_with<C: Cache, K: Control + Clone>(
     let health = HealthReporter::new();
     set_health::<C>(&health, false).await;
     let (metrics_layer, shutdown) = (MetricsLayer::register(registry), CancellationToken::new());
-    let port_security = (security, Port::Grpc, Unknown::default());
+    let port_security = (security, Port::Grpc, PendingHandshakes::default());
     let capacity = capacity(limits.max_connections);
     let limiter = ConnectionLimiter::new(capacity, registry);
     let (mut servers, mut senders) = (JoinSet::new(), Vec::new());
@@ -240,7 +240,7 @@ pub(crate) async fn serve_with<C: Cache, K: Control + Clone>(
         };
         // Sized for the connection limit, so the channel is never full.
         let (sender, receiver) = mpsc::channel(capacity.total);
-        let accepted = ReceiverStream::new(receiver).map(Passing::arrive);
+        let accepted = ReceiverStream::new(receiver).map(AcceptedHandoff::arrive);
         let limiter = Arc::clone(&limiter);
         let (all_cores, home) = (cores.clone(), core.clone());
         let accepted =

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::cache::{EntryParts, History, Kind, Usage, Void};
+use crate::cache::{EntryParts, History, Invalidation, Kind, Usage};
 use crate::hash::KeyHash;
 use crate::ids::{Generation, GroupId, Millis, Partition, Tenure};
 use crate::rpc::proto::HandOverItem;
@@ -10,24 +10,24 @@ use crate::rpc::proto::hand_over_item::Kind as WireKind;
 
 /// A received item.
 #[derive(Clone, Debug)]
-pub enum Came {
+pub enum ReceivedItem {
     /// A cache entry.
-    Entry(CameEntry),
+    Entry(ReceivedEntry),
     /// An invalidation.
-    Void(Void),
+    Void(Invalidation),
     /// An announcement that these partitions are replicated with this stamp.
     Keep(Vec<Partition>, Tenure),
 }
 
 /// A received entry.
 #[derive(Clone, Debug)]
-pub struct CameEntry {
+pub struct ReceivedEntry {
     pub(super) record: HandOverItem,
     pub(super) key: Bytes,
     pub(super) value: Bytes,
 }
 
-impl CameEntry {
+impl ReceivedEntry {
     /// The entry's access statistics on the sender.
     #[must_use]
     pub fn usage(&self) -> Usage {

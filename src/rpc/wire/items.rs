@@ -7,11 +7,11 @@ use crate::ids::SpanContext;
 use crate::rpc::proto::{Answer, Call};
 
 /// A received call, with its key and the caller's span.
-pub type Came = (Call, Bytes, Option<SpanContext>);
+pub type ReceivedCall = (Call, Bytes, Option<SpanContext>);
 
 /// A response and its value, waiting to be sent.
 #[derive(Clone, Debug)]
-pub struct AnswerItem {
+pub struct ResponseItem {
     /// The record. Before sending, `value_bytes` is 0 for a whole value. For a part, it is the part's length, and
     /// `rest_bytes` is the length that follows.
     pub answer: Answer,
@@ -19,7 +19,7 @@ pub struct AnswerItem {
     pub value: Option<Entry>,
 }
 
-impl AnswerItem {
+impl ResponseItem {
     /// The value, or the part of it that this item carries.
     #[inline]
     pub(in crate::rpc) fn bytes(&self) -> &[u8] {
@@ -35,7 +35,7 @@ impl AnswerItem {
 }
 
 /// Lets a message reference a large cached value without copying it.
-impl AsRef<[u8]> for AnswerItem {
+impl AsRef<[u8]> for ResponseItem {
     fn as_ref(&self) -> &[u8] {
         self.bytes()
     }

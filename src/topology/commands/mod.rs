@@ -21,7 +21,7 @@ pub use self::follow::{FollowCommand, ReaderHeader};
 pub(crate) use self::follow::{StartStatements, UpdateFingerprint};
 pub(crate) use self::identity::{AdoptIdentity, IdentityCommand, ReportIdentity};
 pub(crate) use self::log::{AuditedCommand, LogCommand, SetDefinitions};
-pub use self::shared_settings::Agreed;
+pub(crate) use self::shared_settings::SharedSettings;
 use crate::ids::{Epoch, Generation, GroupId, Incarnation, NodeId, Partition, Tenure};
 use crate::topology::model::databases::DATABASES_VERSION;
 use crate::topology::model::follow::FOLLOW_VERSION;
@@ -29,6 +29,9 @@ use crate::topology::model::member::{MemberStatus, Zone};
 
 #[cfg_attr(test, expect(deprecated, reason = "released path"))]
 pub use crate::compat::command::{Audited, SetGroups};
+
+// Released names.
+pub use self::shared_settings::SharedSettings as Agreed;
 
 /// The highest command version that this executable can apply. Each version adds:
 ///
@@ -134,7 +137,7 @@ pub struct Joiner {
     /// The highest command version that the node supports: its [`COMMAND_VERSION`].
     pub version: u32,
     /// The settings that all processes of a cluster must share.
-    pub settings: Agreed,
+    pub settings: SharedSettings,
     /// A random value generated once per data directory, which makes a join idempotent when it is retried after a lost
     /// response. 0 disables deduplication.
     pub nonce: u64,

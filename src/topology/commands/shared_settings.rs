@@ -12,7 +12,7 @@ const HASH_SEED: u64 = 0;
 
 /// Settings that all processes of a cluster must share, because the owner of a key depends on them.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Agreed {
+pub struct SharedSettings {
     /// The name of the key hash function.
     pub hash: Arc<str>,
     /// The hash seed.
@@ -23,7 +23,7 @@ pub struct Agreed {
     pub protocol: u32,
 }
 
-impl Agreed {
+impl SharedSettings {
     /// The settings of this executable.
     #[must_use]
     pub fn ours() -> Self {

@@ -4,7 +4,7 @@
 //! removes members. Each file in tests/data/autopilot is a test case. The design is based on HashiCorp's
 //! raft-autopilot.
 
-use super::inputs::{Facts, change};
+use super::inputs::{AutopilotInputs, change};
 use super::removal;
 use super::voters::{leadership_transfer_target, next_voter_change};
 use crate::ids::NodeId;
@@ -40,10 +40,10 @@ pub enum Step {
 ///
 /// A configuration change is deferred unless the responsive voters form a quorum both before and after it. Nothing
 /// changes while most members are unresponsive.
-pub fn decide(facts: &Facts<'_>) -> Next {
+pub fn decide(facts: &AutopilotInputs<'_>) -> Decision {
     // The Raft driver leaves a joint configuration automatically.
     if facts.state.quorum().is_joint() || facts.is_majority_unresponsive() {
-        return Next::Wait;
+        return Decision::Wait;
     }
     // Add all eligible members to the ring before selecting voters.
     let add_learner = || add_learner(facts).map(Step::ChangeQuorum);
@@ -57,13 +57,13 @@ pub fn decide(facts: &Facts<'_>) -> Next {
         .or_else(leadership_transfer_target)
         .or_else(remove_departed)
     {
-        Some(Step::ChangeQuorum(change)) if !facts.has_quorum_after(&change) => Next::Wait,
-        Some(step) => Next::Step(step),
-        None if facts.is_rebalance_delayed() || facts.state.table().is_moving() => Next::Wait,
+        Some(Step::ChangeQuorum(change)) if !facts.has_quorum_after(&change) => Decision::Wait,
+        Some(step) => Decision::Step(step),
+        None if facts.is_rebalance_delayed() || facts.state.table().is_moving() => Decision::Wait,
         None => {
             let command = facts.rebalance();
-            command.map_or(Next::SharedOut, |command| {
-                Next::Step(Step::Propose(command))
+            command.map_or(Decision::SharedOut, |command| {
+                Decision::Step(Step::Propose(command))
             })
         }
     }
@@ -71,7 +71,7 @@ pub fn decide(facts: &Facts<'_>) -> Next {
 
 /// The autopilot's decision.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Next {
+pub enum Decision {
     /// Take this step.
     Step(Step),
     /// No step is needed: the partitions are balanced.
@@ -81,7 +81,7 @@ pub enum Next {
 }
 
 /// Adds a member that is not in the Raft configuration as a learner.
-fn add_learner(facts: &Facts<'_>) -> Option<QuorumChange> {
+fn add_learner(facts: &AutopilotInputs<'_>) -> Option<QuorumChange> {
     let quorum = facts.state.quorum();
     let is_eligible =
         |member: &&MemberRecord| member.status != MemberStatus::Down || facts.has_recovered(member);
@@ -91,7 +91,7 @@ fn add_learner(facts: &Facts<'_>) -> Option<QuorumChange> {
 }
 
 /// Marks a caught-up member as up if it is joining, or is down and renewing again.
-fn enter_ring(facts: &Facts<'_>) -> Option<Command> {
+fn enter_ring(facts: &AutopilotInputs<'_>) -> Option<Command> {
     let is_eligible = |member: &&MemberRecord| match member.status {
         MemberStatus::Joining => {
             facts.has_caught_up(member.id) && facts.has_origin_connections(member)
@@ -111,7 +111,7 @@ fn enter_ring(facts: &Facts<'_>) -> Option<Command> {
     }))
 }
 
-impl Facts<'_> {
+impl AutopilotInputs<'_> {
     /// Plans the next rebalancing command.
     fn rebalance(&self) -> Option<Command> {
         if self.noted.is_shared_out {

@@ -1,10 +1,10 @@
 //! Injectable leader bugs, used to verify that the simulators detect them. Pure.
 //!
-//! [`Mistake`] is always defined, but can be injected only with the `simulation` feature.
+//! [`InjectedBug`] is always defined, but can be injected only with the `simulation` feature.
 
 /// A bug to inject into the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Mistake {
+pub enum InjectedBug {
     /// Marks a member down after one second.
     DownAfterOneSecond,
     /// Grants a lease to a member whose failover is in progress.

@@ -19,7 +19,7 @@ const RECENT_RENEWAL_MS: u64 = 1_000;
 
 /// The inputs to the autopilot.
 #[derive(Debug)]
-pub struct Facts<'a> {
+pub struct AutopilotInputs<'a> {
     /// The leader's ID.
     pub me: NodeId,
     /// The leader's applied state.
@@ -31,12 +31,12 @@ pub struct Facts<'a> {
     /// Ticks since this node became the leader. Used as the time since last contact for members never contacted.
     pub led_ticks: u64,
     /// The leader's settings and per-term observations.
-    pub noted: Noted<'a>,
+    pub noted: TermObservations<'a>,
 }
 
 /// The leader's settings and per-term observations.
 #[derive(Clone, Copy, Debug)]
-pub struct Noted<'a> {
+pub struct TermObservations<'a> {
     /// The target number of voters. Odd, because one more voter would add no fault tolerance.
     pub voters: usize,
     /// Whether partitions move with their entries, instead of being reassigned immediately with a cold cache.
@@ -69,7 +69,7 @@ static NO_TIMES: MemberTimes = MemberTimes::new();
 
 static NO_MEMBERS: BTreeSet<NodeId> = BTreeSet::new();
 
-impl Default for Noted<'_> {
+impl Default for TermObservations<'_> {
     fn default() -> Self {
         Self {
             voters: 3,
@@ -85,7 +85,7 @@ impl Default for Noted<'_> {
     }
 }
 
-impl Facts<'_> {
+impl AutopilotInputs<'_> {
     /// Whether a down member is renewing again and has applied the settled epoch.
     pub(super) fn has_recovered(&self, member: &MemberRecord) -> bool {
         let latest = self.noted.heard.get(&member.id);

@@ -18,7 +18,7 @@ pub struct Caller(pub u64);
 
 /// The status of the local Raft node.
 #[derive(Clone, Debug, Default)]
-pub struct Standing {
+pub struct RaftStatus {
     /// The term in which this node is the leader; `None` if it is not the leader.
     pub leads: Option<u64>,
     /// The last index that is known to be committed.
@@ -31,19 +31,19 @@ pub struct Standing {
 
 /// The read-only context for handling an event.
 #[derive(Clone, Copy, Debug)]
-pub struct Around<'a> {
+pub struct EventContext<'a> {
     /// The current time on this process's clock.
     pub now: Millis,
     /// The locally applied state.
     pub state: &'a State,
     /// The status of the local Raft node.
-    pub standing: &'a Standing,
+    pub standing: &'a RaftStatus,
 }
 
 /// An input to the leader state machine.
 #[derive(Clone, Debug)]
 pub enum Event {
-    /// The context ([`Around`]) may have changed, for example after an election.
+    /// The context ([`EventContext`]) may have changed, for example after an election.
     Changed,
     /// A periodic tick that plans the next step. Carries the down members that discovery no longer lists.
     Look(BTreeSet<NodeId>),
@@ -57,7 +57,7 @@ pub enum Event {
     /// after the check started.
     Answered {
         /// The leadership check.
-        question: Question,
+        question: LeadershipCheck,
         /// The result of the check.
         outcome: Outcome,
     },
@@ -72,16 +72,16 @@ pub enum Event {
 
 /// A leadership check: a request for a quorum to confirm that this node is the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Question {
+pub struct LeadershipCheck {
     /// The term in which the check started.
     pub term: u64,
     /// The purpose of the check.
-    pub about: About,
+    pub about: CheckPurpose,
 }
 
 /// The purpose of a leadership check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum About {
+pub enum CheckPurpose {
     /// A round of lease renewals.
     Renewals(Round),
     /// This caller's removal request, which must not be refused based on stale state.
@@ -107,9 +107,9 @@ pub enum Outcome {
 #[derive(Clone, Debug, PartialEq)]
 pub enum Effect {
     /// Respond to a renewal.
-    Answer(Caller, Answer),
+    Answer(Caller, RenewalResponse),
     /// Run a leadership check, and deliver the result as [`Event::Answered`].
-    Ask(Question),
+    Ask(LeadershipCheck),
     /// Execute a step in this term, and deliver the result as [`Event::Ended`]. At most one is in flight per term.
     Take(u64, Step),
     /// Publish the settled epoch.
@@ -122,7 +122,7 @@ pub enum Effect {
 
 /// The response to a renewal.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum RenewalResponse {
     /// The lease is granted.
     Granted(Grant),
     /// The lease is refused for this reason.

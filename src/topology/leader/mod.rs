@@ -27,8 +27,9 @@ mod successor;
 mod term;
 mod voters;
 
-use self::interface::{About, Answer, Outcome, Question, Removal, Settled};
-pub use self::interface::{Around, Caller, Effect, Event, Standing};
+pub use self::interface::{Caller, Effect, Event};
+use self::interface::{CheckPurpose, LeadershipCheck, Outcome, Removal, RenewalResponse, Settled};
+pub(crate) use self::interface::{EventContext, RaftStatus};
 pub use self::pending_removals::{REMOVAL_MAX_MS, REMOVALS_MAX};
 pub use self::settings::Settings;
 pub(crate) use self::slow_member::LoadReport;
@@ -39,6 +40,9 @@ use crate::ids::{Millis, NodeId};
 use crate::topology::lease::Renewal;
 
 pub use crate::compat::paths::leader::{decide, event, mistake};
+
+// Released names.
+pub use self::interface::{EventContext as Around, RaftStatus as Standing};
 
 /// The duration of a Raft tick, the unit of time since last contact.
 pub const TICK_MS: u64 = 100;
@@ -64,14 +68,14 @@ impl Leader {
 
     /// Handles one event, and returns the effects to execute in order.
     #[must_use]
-    pub fn turn(&mut self, context: &Around<'_>, event: Event) -> Vec<Effect> {
+    pub fn turn(&mut self, context: &EventContext<'_>, event: Event) -> Vec<Effect> {
         let mut effects = Vec::new();
         self.sync_term(context, &mut effects);
         let Some(term) = &mut self.term else {
             effects.extend(not_leader_response(event));
             return effects;
         };
-        let Around { now, state, .. } = *context;
+        let EventContext { now, state, .. } = *context;
         let mut should_plan = false;
         match event {
             Event::Changed => {}
@@ -83,9 +87,9 @@ impl Leader {
             Event::Renew(caller, renewal) => term.arrived((caller, renewal), state, &mut effects),
             Event::Remove(caller, member) => {
                 if term.removals.begin(caller, member, now) {
-                    let about = About::Removal(caller);
+                    let about = CheckPurpose::Removal(caller);
                     let term = term.number;
-                    effects.push(Effect::Ask(Question { term, about }));
+                    effects.push(Effect::Ask(LeadershipCheck { term, about }));
                 } else {
                     let reason = "too many member removals are in progress";
                     let result = Removal::Unfinished(reason.into());
@@ -97,17 +101,17 @@ impl Leader {
             Event::Ended { term: other, .. } if other != term.number => {}
             Event::Left(caller) => term.removals.cancel(caller),
             Event::Answered { question, outcome } => match question.about {
-                About::Renewals(round) => {
+                CheckPurpose::Renewals(round) => {
                     let round = (round, outcome == Outcome::Applied);
                     term.on_round_completed(round, (now, state), &self.settings, &mut effects);
                     let settled = term.settled(now, state, &self.settings);
                     effects.push(Effect::Publish(settled));
                 }
-                About::Removal(caller) if outcome == Outcome::Applied => {
+                CheckPurpose::Removal(caller) if outcome == Outcome::Applied => {
                     term.removals.confirmed(caller, now);
                     should_plan = true;
                 }
-                About::Removal(caller) => {
+                CheckPurpose::Removal(caller) => {
                     effects.extend(term.removals.on_check_failed(caller, &outcome));
                 }
             },
@@ -118,8 +122,8 @@ impl Leader {
             }
         }
         if let Some(round) = term.begin_round() {
-            let (term, about) = (term.number, About::Renewals(round));
-            effects.push(Effect::Ask(Question { term, about }));
+            let (term, about) = (term.number, CheckPurpose::Renewals(round));
+            effects.push(Effect::Ask(LeadershipCheck { term, about }));
         }
         if should_plan {
             let settled = term.settled(now, state, &self.settings);
@@ -145,7 +149,7 @@ impl Leader {
     }
 
     /// Starts or ends a term to match the Raft status.
-    fn sync_term(&mut self, context: &Around<'_>, effects: &mut Vec<Effect>) {
+    fn sync_term(&mut self, context: &EventContext<'_>, effects: &mut Vec<Effect>) {
         let leader_term = context.standing.leads;
         if leader_term == self.term.as_ref().map(|term| term.number) {
             return;
@@ -165,7 +169,7 @@ impl Leader {
 /// Returns the response to a request on a node that is not the leader.
 fn not_leader_response(event: Event) -> Option<Effect> {
     match event {
-        Event::Renew(caller, _) => Some(Effect::Answer(caller, Answer::NotLeader)),
+        Event::Renew(caller, _) => Some(Effect::Answer(caller, RenewalResponse::NotLeader)),
         Event::Remove(caller, _) => Some(Effect::Removal(caller, Removal::Elsewhere(None))),
         Event::Changed
         | Event::Look(_)

@@ -5,7 +5,7 @@
 
 use super::TICK_MS;
 use super::autopilot::Step;
-use super::inputs::Facts;
+use super::inputs::AutopilotInputs;
 use super::interface::{Caller, Effect, Outcome, Removal};
 use super::removal;
 use crate::ids::{Epoch, Millis, NodeId};
@@ -107,7 +107,7 @@ impl Removals {
     /// leadership check.
     pub(super) fn next(
         &mut self,
-        facts: &Facts<'_>,
+        facts: &AutopilotInputs<'_>,
         effects: &mut Vec<Effect>,
     ) -> Option<(Step, RemovalStep)> {
         let now = facts.noted.now;
@@ -118,7 +118,7 @@ impl Removals {
             let Some(confirmed_at) = pending.confirmed.filter(|_| !skips_next_tick) else {
                 continue;
             };
-            let facts = Facts {
+            let facts = AutopilotInputs {
                 led_ticks: now.since(confirmed_at) / TICK_MS,
                 ..*facts
             };

@@ -2,7 +2,7 @@
 //!
 //! Each step is derived from the current state, so a retry resumes an interrupted removal, even on a different leader.
 
-use super::inputs::{Facts, change};
+use super::inputs::{AutopilotInputs, change};
 use super::voters::candidate;
 use crate::ids::NodeId;
 use crate::topology::commands::Command;
@@ -41,7 +41,7 @@ pub(super) enum Step {
 
 /// Returns the next step to remove member `id`. `facts.led_ticks` is the time for which the leader has been observing
 /// the member.
-pub(super) fn next(facts: &Facts<'_>, id: NodeId) -> Step {
+pub(super) fn next(facts: &AutopilotInputs<'_>, id: NodeId) -> Step {
     let state = facts.state;
     let Some(record) = state.member(id) else {
         return if state.is_tombstone(id) {
@@ -82,7 +82,7 @@ pub(super) fn next(facts: &Facts<'_>, id: NodeId) -> Step {
 }
 
 /// Blocks the removal if the member is the leader or may be alive.
-fn check_removable(facts: &Facts<'_>, record: &MemberRecord) -> Option<Step> {
+fn check_removable(facts: &AutopilotInputs<'_>, record: &MemberRecord) -> Option<Step> {
     let (id, name) = (record.id, &record.name);
     if id == facts.me {
         return Some(Step::Refuse(format!(
@@ -128,7 +128,7 @@ fn check_removable(facts: &Facts<'_>, record: &MemberRecord) -> Option<Step> {
 }
 
 /// Removes a voter if enough others remain, and otherwise replaces it with a learner.
-fn remove_voter(facts: &Facts<'_>, record: &MemberRecord) -> Step {
+fn remove_voter(facts: &AutopilotInputs<'_>, record: &MemberRecord) -> Step {
     let (id, name) = (record.id, &record.name);
     let quorum = facts.state.quorum();
     if quorum.is_joint() {
@@ -208,12 +208,12 @@ fn reassign_partitions(state: &State, record: &MemberRecord) -> Option<Step> {
 mod tests {
     use super::*;
     use crate::ids::{ClusterId, Incarnation};
-    use crate::topology::commands::{Agreed, SetStatus};
+    use crate::topology::commands::{SetStatus, SharedSettings};
     use crate::topology::fixtures::named;
-    use crate::topology::leader::inputs::Noted;
+    use crate::topology::leader::inputs::TermObservations;
     use crate::topology::model::quorum::Progress;
     use crate::topology::model::quorum::Quorum;
-    use crate::topology::state::Founding;
+    use crate::topology::state::BootstrapParams;
 
     fn status(id: u64, status: MemberStatus) -> Command {
         Command::SetStatus(SetStatus {
@@ -225,10 +225,10 @@ mod tests {
 
     /// Members 1 to `members`, all up. The first `voters` of them are voters and the others learners.
     fn state(members: u64, voters: u64) -> State {
-        let mut state = State::found(Founding {
+        let mut state = State::found(BootstrapParams {
             cluster: ClusterId(1),
             supersedes: Vec::new(),
-            settings: Agreed::ours(),
+            settings: SharedSettings::ours(),
             first: named("n1"),
         });
         for n in 2..=members {
@@ -262,13 +262,13 @@ mod tests {
             silent_ticks: Some(if unresponsive.contains(&id.0) { 500 } else { 1 }),
         };
         let progress: Vec<_> = state.members().map(|member| peer(member.id)).collect();
-        let facts = Facts {
+        let facts = AutopilotInputs {
             me: NodeId(1),
             state,
             last_index: 100,
             progress: &progress,
             led_ticks: 10,
-            noted: Noted::default(),
+            noted: TermObservations::default(),
         };
         next(&facts, NodeId(id))
     }
@@ -385,13 +385,13 @@ mod tests {
         let mut four_members = state(3, 3);
         four_members.apply(&Command::Join(named("n4"))).unwrap();
         let step_without_contact = |led_ticks| {
-            let facts = Facts {
+            let facts = AutopilotInputs {
                 me: NodeId(1),
                 state: &four_members,
                 last_index: 100,
                 progress: &[],
                 led_ticks,
-                noted: Noted::default(),
+                noted: TermObservations::default(),
             };
             next(&facts, NodeId(4))
         };

@@ -1,6 +1,6 @@
 //! Leader settings. Pure.
 
-use super::injected_bug::Mistake;
+use super::injected_bug::InjectedBug;
 
 /// The settings of a leader.
 #[derive(Clone, Debug)]
@@ -11,7 +11,7 @@ pub struct Settings {
     pub is_warm: bool,
     /// The bug to inject, if any.
     #[cfg(feature = "simulation")]
-    pub mistake: Option<Mistake>,
+    pub mistake: Option<InjectedBug>,
 }
 
 impl Settings {
@@ -28,14 +28,14 @@ impl Settings {
 
     /// Whether this bug is injected.
     #[cfg(feature = "simulation")]
-    pub(super) fn is_injected(&self, bug: Mistake) -> bool {
+    pub(super) fn is_injected(&self, bug: InjectedBug) -> bool {
         self.mistake == Some(bug)
     }
 
     /// Always false without the `simulation` feature.
     #[cfg(not(feature = "simulation"))]
     #[expect(clippy::unused_self, reason = "the simulation build uses self")]
-    pub(super) fn is_injected(&self, _bug: Mistake) -> bool {
+    pub(super) fn is_injected(&self, _bug: InjectedBug) -> bool {
         false
     }
 }

@@ -1,7 +1,7 @@
 //! Selects the target of the leadership transfer at shutdown. Pure.
 
 use super::inputs::MAX_LAG;
-use super::interface::Standing;
+use super::interface::RaftStatus;
 use crate::ids::NodeId;
 use crate::topology::model::quorum::Progress;
 use crate::topology::state::State;
@@ -15,7 +15,7 @@ const RESPONSIVE_TICKS: u64 = 5;
 /// Returns `None` if this node is not the leader or no other voter is responsive. This is safe, because the other
 /// voters then hold an election.
 #[must_use]
-pub fn heir(me: NodeId, state: &State, standing: &Standing) -> Option<NodeId> {
+pub fn heir(me: NodeId, state: &State, standing: &RaftStatus) -> Option<NodeId> {
     standing.leads?;
     let candidates = standing.progress.iter().filter(|peer| {
         let has_recent_contact = peer
@@ -57,7 +57,7 @@ mod tests {
         ];
         for (peers, expected) in table {
             let progress = (2..).zip(peers);
-            let mut standing = Standing {
+            let mut standing = RaftStatus {
                 leads: Some(7),
                 progress: progress
                     .map(|(id, (matched, silent_ticks))| Progress {
@@ -67,7 +67,7 @@ mod tests {
                         silent_ticks,
                     })
                     .collect(),
-                ..Standing::default()
+                ..RaftStatus::default()
             };
             let actual = heir(NodeId(1), &state, &standing);
             assert_eq!(actual, expected.map(NodeId), "{peers:?}");

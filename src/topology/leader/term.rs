@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::TICK_MS;
-use super::autopilot::{Next, Step, decide};
-use super::injected_bug::Mistake;
-use super::inputs::{Facts, LastRenewals, MemberTimes, Noted};
-use super::interface::{Answer, Around, Caller, Effect, Outcome, Report, Settled};
+use super::autopilot::{Decision, Step, decide};
+use super::injected_bug::InjectedBug;
+use super::inputs::{AutopilotInputs, LastRenewals, MemberTimes, TermObservations};
+use super::interface::{Caller, Effect, EventContext, Outcome, RenewalResponse, Report, Settled};
 use super::pending_removals::{RemovalStep, Removals};
 use super::reader;
 use super::settings::Settings;
@@ -14,8 +14,8 @@ use super::slow_member::SlowMembers;
 use crate::ids::{Epoch, Millis, NodeId};
 use crate::topology::commands::{AbortRun, Command, FailOver};
 use crate::topology::connections;
-use crate::topology::lease::{LeaseBook, Renewal, Round};
-use crate::topology::moves::{MOVE_MAX_MS, MoveBook};
+use crate::topology::lease::{LeaseTable, Renewal, Round};
+use crate::topology::moves::{MOVE_MAX_MS, MoveTracker};
 use crate::topology::state::State;
 
 /// The maximum number of pending renewals per member.
@@ -37,8 +37,8 @@ fn proposed_failover(step: &Step) -> Option<&FailOver> {
 pub(super) struct Term {
     pub(super) number: u64,
     since: Millis,
-    leases: LeaseBook,
-    moves: MoveBook,
+    leases: LeaseTable,
+    moves: MoveTracker,
     pending_renewals: BTreeMap<NodeId, Vec<(Caller, Renewal)>>,
     last_renewals: LastRenewals,
     pub(super) removals: Removals,
@@ -63,8 +63,8 @@ impl Term {
         Self {
             number,
             since,
-            leases: LeaseBook::default(),
-            moves: MoveBook::default(),
+            leases: LeaseTable::default(),
+            moves: MoveTracker::default(),
             pending_renewals: BTreeMap::new(),
             last_renewals: LastRenewals::new(),
             removals: Removals::default(),
@@ -81,8 +81,9 @@ impl Term {
     /// Ends the term, failing all pending requests.
     pub(super) fn end(self, effects: &mut Vec<Effect>) {
         let pending_renewals = self.pending_renewals.into_values().flatten();
-        effects
-            .extend(pending_renewals.map(|(caller, _)| Effect::Answer(caller, Answer::NotLeader)));
+        effects.extend(
+            pending_renewals.map(|(caller, _)| Effect::Answer(caller, RenewalResponse::NotLeader)),
+        );
         effects.extend(self.removals.on_leadership_lost());
     }
 
@@ -96,16 +97,16 @@ impl Term {
         self.moves.reported(renewal.member, renewal.moves);
         if let Err(refusal) = self.leases.arrived(renewal, state) {
             let response = if state.is_tombstone(renewal.member) {
-                Answer::Removed
+                RenewalResponse::Removed
             } else {
-                Answer::Refused(refusal)
+                RenewalResponse::Refused(refusal)
             };
             return effects.push(Effect::Answer(caller, response));
         }
         let pending_renewals = self.pending_renewals.entry(renewal.member).or_default();
         if pending_renewals.len() >= MAX_PENDING_RENEWALS {
             let (displaced, _) = pending_renewals.remove(0);
-            effects.push(Effect::Answer(displaced, Answer::NotLeader));
+            effects.push(Effect::Answer(displaced, RenewalResponse::NotLeader));
         }
         pending_renewals.push((caller, renewal));
     }
@@ -125,12 +126,12 @@ impl Term {
     ) {
         if !is_confirmed {
             for renewal in self.leases.failed(round) {
-                self.respond(&renewal, &Answer::NotLeader, effects);
+                self.respond(&renewal, &RenewalResponse::NotLeader, effects);
             }
             return;
         }
         // Raft confirms a read only after the leader has committed an entry in its own term.
-        let first_commit = if settings.is_injected(Mistake::NoWaitOfNewLeader) {
+        let first_commit = if settings.is_injected(InjectedBug::NoWaitOfNewLeader) {
             Millis(now.0.saturating_sub(state.timing().down_ms))
         } else {
             now
@@ -139,15 +140,20 @@ impl Term {
         for (renewal, response) in self.leases.confirmed(round, now, state) {
             self.last_renewals.insert(renewal.member, (renewal, now));
             let response = match response {
-                Ok(grant) => Answer::Granted(grant),
-                Err(refusal) => Answer::Refused(refusal),
+                Ok(grant) => RenewalResponse::Granted(grant),
+                Err(refusal) => RenewalResponse::Refused(refusal),
             };
             self.respond(&renewal, &response, effects);
         }
     }
 
     /// Responds to `renewal` and to the member's earlier renewals, which it supersedes.
-    fn respond(&mut self, renewal: &Renewal, response: &Answer, effects: &mut Vec<Effect>) {
+    fn respond(
+        &mut self,
+        renewal: &Renewal,
+        response: &RenewalResponse,
+        effects: &mut Vec<Effect>,
+    ) {
         let Some(pending_renewals) = self.pending_renewals.get_mut(&renewal.member) else {
             return;
         };
@@ -160,7 +166,7 @@ impl Term {
             let response = if request == *renewal {
                 response.clone()
             } else {
-                Answer::NotLeader
+                RenewalResponse::NotLeader
             };
             effects.push(Effect::Answer(caller, response));
         }
@@ -171,7 +177,7 @@ impl Term {
         if self.ownership_epochs.0 != state.epoch() {
             self.ownership_epochs = (state.epoch(), state.table().latest_sinces());
         }
-        if settings.is_injected(Mistake::SettledAtOnce) {
+        if settings.is_injected(InjectedBug::SettledAtOnce) {
             return Settled {
                 epoch: Some(state.epoch()),
                 all_act: true,
@@ -203,11 +209,11 @@ impl Term {
     pub(super) fn next(
         &mut self,
         me: NodeId,
-        context: &Around<'_>,
+        context: &EventContext<'_>,
         settings: &Settings,
         effects: &mut Vec<Effect>,
     ) -> Option<Step> {
-        let Around {
+        let EventContext {
             now,
             state,
             standing,
@@ -223,7 +229,7 @@ impl Term {
             self.balanced_epoch = None;
         }
         let placement = self.slow_members.for_placement(state);
-        let context = &Around {
+        let context = &EventContext {
             state: &placement,
             ..*context
         };
@@ -238,7 +244,7 @@ impl Term {
             None => self.plan(me, context, settings, effects)?,
         };
         if let Some(fail_over) = proposed_failover(&step.0)
-            && !settings.is_injected(Mistake::GrantWhileFailing)
+            && !settings.is_injected(InjectedBug::GrantWhileFailing)
         {
             self.leases.failing(fail_over.id, fail_over.expected);
         }
@@ -250,22 +256,22 @@ impl Term {
     fn plan(
         &mut self,
         me: NodeId,
-        context: &Around<'_>,
+        context: &EventContext<'_>,
         settings: &Settings,
         effects: &mut Vec<Effect>,
     ) -> Option<(Step, Option<RemovalStep>)> {
-        let Around {
+        let EventContext {
             now,
             state,
             standing,
         } = *context;
-        let facts = Facts {
+        let facts = AutopilotInputs {
             me,
             state,
             last_index: standing.commit,
             progress: &standing.progress,
             led_ticks: now.since(self.since) / TICK_MS,
-            noted: Noted {
+            noted: TermObservations {
                 voters: settings.voters,
                 is_warm: settings.is_warm,
                 caught_up: &self.caught_up,
@@ -295,8 +301,10 @@ impl Term {
             None => Ok(decide(&facts)),
         };
         let next = match next {
-            Ok(Next::Step(step)) if has_lease(&step) || self.is_premature(&step, now, state) => {
-                Ok(Next::Wait)
+            Ok(Decision::Step(step))
+                if has_lease(&step) || self.is_premature(&step, now, state) =>
+            {
+                Ok(Decision::Wait)
             }
             next => next,
         };
@@ -309,12 +317,12 @@ impl Term {
             Err(removal) => return Some(removal),
         };
         match next {
-            Next::Step(step) => Some((step, None)),
-            Next::SharedOut => {
+            Decision::Step(step) => Some((step, None)),
+            Decision::SharedOut => {
                 self.balanced_epoch = Some(state.epoch());
                 None
             }
-            Next::Wait => None,
+            Decision::Wait => None,
         }
     }
 
@@ -334,7 +342,7 @@ impl Term {
 
     /// Plans the failover of a member that has exceeded the down timeout.
     fn fail_over(&mut self, now: Millis, state: &State, settings: &Settings) -> Option<Command> {
-        let effective_now = if settings.is_injected(Mistake::DownAfterOneSecond) {
+        let effective_now = if settings.is_injected(InjectedBug::DownAfterOneSecond) {
             now.plus(state.timing().down_ms - 1_000)
         } else {
             now
@@ -352,7 +360,7 @@ impl Term {
         effects: &mut Vec<Effect>,
     ) -> Option<Command> {
         let settled = self.leases.settled(now, state);
-        let (effective_now, settled) = if settings.is_injected(Mistake::ActivatedUnsettled) {
+        let (effective_now, settled) = if settings.is_injected(InjectedBug::ActivatedUnsettled) {
             // Activate immediately, as if the move had timed out.
             let _command = self.moves.next(now, state, Epoch(u64::MAX));
             (now.plus(MOVE_MAX_MS), Epoch(u64::MAX))
@@ -381,8 +389,8 @@ impl Term {
     fn lower_down(&mut self, now: Millis, state: &State, settings: &Settings) -> Option<Command> {
         let timing = state.timing();
         timing.lowers_to?;
-        let have_expired =
-            self.leases.are_older_over(now, state) || settings.is_injected(Mistake::LoweredAtOnce);
+        let have_expired = self.leases.are_older_over(now, state)
+            || settings.is_injected(InjectedBug::LoweredAtOnce);
         have_expired.then_some(Command::LowerDown(timing.since))
     }
 
@@ -395,7 +403,7 @@ impl Term {
         let latest = self.last_renewals.values().map(|(renewal, _)| renewal);
         let reports = latest.filter(|renewal| is_current(renewal)).map(|renewal| {
             let mut report = renewal.connections;
-            if settings.is_injected(Mistake::SharedTwice) {
+            if settings.is_injected(InjectedBug::SharedTwice) {
                 report.keeps_to = Epoch(u64::MAX);
             }
             (renewal.member, report)

@@ -22,7 +22,7 @@ struct Harness {
     leader: Leader,
     now: Millis,
     state: State,
-    standing: Standing,
+    standing: RaftStatus,
     callers: u64,
 }
 
@@ -44,7 +44,7 @@ impl Harness {
         Self {
             leader: Leader::new(NodeId(1), Settings::new(voters, true)),
             now: Millis(50_000),
-            standing: Standing {
+            standing: RaftStatus {
                 leads: Some(5),
                 commit: 9,
                 applied: 9,
@@ -56,7 +56,7 @@ impl Harness {
     }
 
     fn turn(&mut self, event: Event) -> Vec<Effect> {
-        let context = Around {
+        let context = EventContext {
             now: self.now,
             state: &self.state,
             standing: &self.standing,
@@ -105,7 +105,7 @@ impl Harness {
         responses
     }
 
-    fn confirm(&mut self, check: Question) -> Vec<Effect> {
+    fn confirm(&mut self, check: LeadershipCheck) -> Vec<Effect> {
         self.turn(Event::Answered {
             question: check,
             outcome: Outcome::Applied,
@@ -158,7 +158,7 @@ fn renewals_are_granted_once_a_quorum_has_confirmed_the_leadership() {
     assert_eq!(harness.turn(Event::Renew(Caller(2), later)), []);
     let confirmed = harness.confirm(check);
     let [
-        Effect::Answer(Caller(1), Answer::Granted(grant)),
+        Effect::Answer(Caller(1), RenewalResponse::Granted(grant)),
         Effect::Ask(next),
     ] = confirmed[..]
     else {
@@ -172,7 +172,10 @@ fn renewals_are_granted_once_a_quorum_has_confirmed_the_leadership() {
         question: next,
         outcome: Outcome::Unknown,
     });
-    assert_eq!(failed_round, [Effect::Answer(Caller(2), Answer::NotLeader)]);
+    assert_eq!(
+        failed_round,
+        [Effect::Answer(Caller(2), RenewalResponse::NotLeader)]
+    );
 }
 
 #[test]
@@ -185,7 +188,7 @@ fn every_caller_is_answered_when_the_term_ends() {
     harness.standing.leads = Some(6);
     let final_effects = harness.turn(Event::Changed);
     let expected = [
-        Effect::Answer(Caller(1), Answer::NotLeader),
+        Effect::Answer(Caller(1), RenewalResponse::NotLeader),
         Effect::Removal(Caller(2), Removal::Elsewhere(None)),
     ];
     assert_eq!(final_effects, expected);
@@ -197,7 +200,10 @@ fn every_caller_is_answered_when_the_term_ends() {
     harness.standing.leads = None;
     let renewal = harness.renewal(2);
     let refused = harness.turn(Event::Renew(Caller(3), renewal));
-    assert_eq!(refused, [Effect::Answer(Caller(3), Answer::NotLeader)]);
+    assert_eq!(
+        refused,
+        [Effect::Answer(Caller(3), RenewalResponse::NotLeader)]
+    );
     let refused = harness.turn(Event::Remove(Caller(4), NodeId(2)));
     let not_leader = Removal::Elsewhere(None);
     assert_eq!(refused, [Effect::Removal(Caller(4), not_leader)]);
@@ -227,7 +233,10 @@ fn a_silent_member_is_failed_over_and_the_next_step_waits_for_the_end_of_the_las
     // A grant would race with the failover.
     let refused = harness.renew(&[3]);
     assert!(
-        matches!(refused[..], [Effect::Answer(_, Answer::Refused(_))]),
+        matches!(
+            refused[..],
+            [Effect::Answer(_, RenewalResponse::Refused(_))]
+        ),
         "{refused:?}"
     );
     assert_eq!(

@@ -7,7 +7,7 @@
 //! only to reach three voters or to replace a leaving voter, and are demoted as soon as a preferred member is eligible.
 //! A non-preferred leader transfers leadership first ([`leadership_transfer_target`]).
 
-use super::inputs::{Facts, change};
+use super::inputs::{AutopilotInputs, change};
 use crate::ids::NodeId;
 use crate::topology::model::member::{MemberRecord, MemberStatus};
 use crate::topology::model::quorum::{QuorumChange, QuorumRole};
@@ -26,7 +26,7 @@ const REPLACE_AFTER_TICKS: u64 = 300;
 ///
 /// A single joint change keeps the count odd: one to three, three to five, a swap, or two demotions. Nothing changes
 /// without enough candidates.
-pub(super) fn next_voter_change(facts: &Facts<'_>) -> Option<QuorumChange> {
+pub(super) fn next_voter_change(facts: &AutopilotInputs<'_>) -> Option<QuorumChange> {
     let voters = &facts.state.quorum().voters;
     promote_learners(facts)
         .or_else(|| replace(facts))
@@ -37,7 +37,7 @@ pub(super) fn next_voter_change(facts: &Facts<'_>) -> Option<QuorumChange> {
 }
 
 /// Promotes learners if there are too few voters.
-fn promote_learners(facts: &Facts<'_>) -> Option<QuorumChange> {
+fn promote_learners(facts: &AutopilotInputs<'_>) -> Option<QuorumChange> {
     let mut voters: Vec<NodeId> = facts.state.quorum().voters.iter().copied().collect();
     let before = voters.len();
     let mut changes = Vec::new();
@@ -67,7 +67,7 @@ fn promote_learners(facts: &Facts<'_>) -> Option<QuorumChange> {
 }
 
 /// Replaces a departed or long-unresponsive voter with a learner.
-fn replace(facts: &Facts<'_>) -> Option<QuorumChange> {
+fn replace(facts: &AutopilotInputs<'_>) -> Option<QuorumChange> {
     let voters = &facts.state.quorum().voters;
     let others = || voters.iter().copied().filter(|id| *id != facts.me);
     let swap = |old_voter: NodeId, next: NodeId| {
@@ -93,7 +93,7 @@ fn replace(facts: &Facts<'_>) -> Option<QuorumChange> {
 }
 
 /// Replaces a non-preferred voter with a preferred one.
-fn replace_non_preferred(facts: &Facts<'_>) -> Option<QuorumChange> {
+fn replace_non_preferred(facts: &AutopilotInputs<'_>) -> Option<QuorumChange> {
     let voters = &facts.state.quorum().voters;
     let mut others = voters.iter().copied().filter(|id| *id != facts.me);
     let non_preferred = others.find(|id| votes_last(facts.state, *id))?;
@@ -113,7 +113,7 @@ fn replace_non_preferred(facts: &Facts<'_>) -> Option<QuorumChange> {
 /// Selects the voter to which a non-preferred leader transfers leadership so that it can be demoted. The target must be
 /// up, stable and preferred. There is no transfer while partitions are moving, because a new leader temporarily cannot
 /// settle epochs.
-pub(super) fn leadership_transfer_target(facts: &Facts<'_>) -> Option<NodeId> {
+pub(super) fn leadership_transfer_target(facts: &AutopilotInputs<'_>) -> Option<NodeId> {
     if !votes_last(facts.state, facts.me) || facts.state.table().is_moving() {
         return None;
     }
@@ -139,7 +139,7 @@ fn votes_last(state: &State, id: NodeId) -> bool {
 
 /// Shrinks the voter set after a voter has departed without a replacement. Demotes as many [lost](is_lost) voters as
 /// possible while keeping the count odd, starting with unresponsive voters.
-fn shrink(facts: &Facts<'_>) -> Option<QuorumChange> {
+fn shrink(facts: &AutopilotInputs<'_>) -> Option<QuorumChange> {
     let state = facts.state;
     let voters = &state.quorum().voters;
     if !voters.iter().any(|id| has_departed(state, *id)) {
@@ -212,7 +212,7 @@ pub fn may_give_vote(state: &State, id: NodeId) -> bool {
 }
 
 /// The role of a former voter.
-fn role_after_demotion(facts: &Facts<'_>, id: NodeId) -> QuorumRole {
+fn role_after_demotion(facts: &AutopilotInputs<'_>, id: NodeId) -> QuorumRole {
     let record = facts.state.member(id);
     // A replaced member never returns.
     if record.is_some_and(|record| record.replaced_by.is_some()) {
@@ -225,7 +225,7 @@ fn role_after_demotion(facts: &Facts<'_>, id: NodeId) -> QuorumRole {
 /// Demotes surplus voters: two at a time, or one if the count is even. Non-preferred voters are surplus if
 /// [`SAFE_VOTERS`] remain without them. Unresponsive voters are demoted first, then non-preferred voters, then voters
 /// in the zone that has the most. The leader is never demoted.
-fn demote_surplus(facts: &Facts<'_>) -> Option<QuorumChange> {
+fn demote_surplus(facts: &AutopilotInputs<'_>) -> Option<QuorumChange> {
     let mut voters: Vec<NodeId> = facts.state.quorum().voters.iter().copied().collect();
     let target = facts.noted.voters.max(SAFE_VOTERS);
     // An even count, as after a removal, tolerates no more failures than the odd count below it.
@@ -258,7 +258,7 @@ fn demote_surplus(facts: &Facts<'_>) -> Option<QuorumChange> {
 }
 
 /// Counts the `voters` in the zone of `id`.
-fn voters_in_zone(facts: &Facts<'_>, voters: &[NodeId], id: NodeId) -> usize {
+fn voters_in_zone(facts: &AutopilotInputs<'_>, voters: &[NodeId], id: NodeId) -> usize {
     let zone = |id: NodeId| facts.state.member(id).map(|member| &member.zone);
     let own_zone = zone(id);
     voters
@@ -269,7 +269,7 @@ fn voters_in_zone(facts: &Facts<'_>, voters: &[NodeId], id: NodeId) -> usize {
 
 /// Like [`candidate`], but requires a stable learner unless there are too few voters. A non-preferred learner must
 /// always be stable, which gives a preferred one time to join, and is promoted only to reach [`SAFE_VOTERS`].
-fn stable_candidate(facts: &Facts<'_>, voters: &[NodeId]) -> Option<NodeId> {
+fn stable_candidate(facts: &AutopilotInputs<'_>, voters: &[NodeId]) -> Option<NodeId> {
     let is_urgent = facts.state.quorum().voters.len() < SAFE_VOTERS;
     best_candidate(facts, voters, |id| {
         if votes_last(facts.state, id) {
@@ -281,19 +281,19 @@ fn stable_candidate(facts: &Facts<'_>, voters: &[NodeId]) -> Option<NodeId> {
 }
 
 /// Whether a member has been caught up for [`STABLE_MS`].
-fn is_stable(facts: &Facts<'_>, id: NodeId) -> bool {
+fn is_stable(facts: &AutopilotInputs<'_>, id: NodeId) -> bool {
     let since = facts.noted.caught_up.get(&id);
     since.is_some_and(|since| facts.noted.now.since(*since) >= STABLE_MS)
 }
 
 /// Selects a learner that is up and caught up. The criteria, in order, are: preferred voter, zone with the fewest
 /// voters, and lowest ID.
-pub(super) fn candidate(facts: &Facts<'_>, voters: &[NodeId]) -> Option<NodeId> {
+pub(super) fn candidate(facts: &AutopilotInputs<'_>, voters: &[NodeId]) -> Option<NodeId> {
     best_candidate(facts, voters, |_| true)
 }
 
 fn best_candidate(
-    facts: &Facts<'_>,
+    facts: &AutopilotInputs<'_>,
     voters: &[NodeId],
     is_eligible: impl Fn(NodeId) -> bool,
 ) -> Option<NodeId> {

@@ -24,11 +24,11 @@ const MAX_EPOCHS: usize = 64;
 pub struct Round(u64);
 
 /// The renewals of a round, each with its result.
-pub type Answers = Vec<(Renewal, Result<Grant, LeaseRefusal>)>;
+pub type RenewalResults = Vec<(Renewal, Result<Grant, LeaseRefusal>)>;
 
 /// The leases that a leader has granted in one term. Dropped when the node loses leadership.
 #[derive(Clone, Debug, Default)]
-pub struct LeaseBook {
+pub struct LeaseTable {
     first_commit: Option<Millis>,
     members: BTreeMap<NodeId, MemberLease>,
     /// Members with a proposed but unresolved failover.
@@ -107,7 +107,7 @@ impl MemberLease {
     }
 }
 
-impl LeaseBook {
+impl LeaseTable {
     /// Records the first commit of the term, before which no member is marked down. Leases from previous leaders expire
     /// within one down timeout of it. Later calls have no effect.
     pub fn first_committed(&mut self, now: Millis, state: &State) {
@@ -155,7 +155,7 @@ impl LeaseBook {
 
     /// Ends a round whose read succeeded, which proves that this node was the leader after all its renewals arrived.
     /// `state` must be the result of that read. Returns the responses, or none if `round` is not the current round.
-    pub fn confirmed(&mut self, round: Round, now: Millis, state: &State) -> Answers {
+    pub fn confirmed(&mut self, round: Round, now: Millis, state: &State) -> RenewalResults {
         let Some((_, renewals)) = self.round.take_if(|(current, _)| *current == round) else {
             return Vec::new();
         };

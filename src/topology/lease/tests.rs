@@ -22,7 +22,7 @@ fn renewal(member: u64, sent_at: u64, epoch: Epoch) -> Renewal {
 
 /// Runs one round for these members, which have all applied the state. Returns the members that were granted
 /// a lease.
-fn round(leases: &mut LeaseBook, now: u64, state: &State, members: &[u64]) -> Vec<u64> {
+fn round(leases: &mut LeaseTable, now: u64, state: &State, members: &[u64]) -> Vec<u64> {
     for member in members {
         let _result = leases.arrived(renewal(*member, now, state.epoch()), state);
     }
@@ -33,8 +33,8 @@ fn round(leases: &mut LeaseBook, now: u64, state: &State, members: &[u64]) -> Ve
 }
 
 /// The leader's lease state after a first commit and renewals from `members`, all at time 0.
-fn leases(state: &State, members: &[u64]) -> LeaseBook {
-    let mut leases = LeaseBook::default();
+fn leases(state: &State, members: &[u64]) -> LeaseTable {
+    let mut leases = LeaseTable::default();
     leases.first_committed(Millis(0), state);
     assert_eq!(round(&mut leases, 0, state, members), members);
     leases
@@ -115,7 +115,7 @@ fn a_renewal_is_due_twice_a_second() {
 #[test]
 fn a_renewal_that_arrives_during_a_round_waits_for_the_next() {
     let state = cluster(3);
-    let mut leases = LeaseBook::default();
+    let mut leases = LeaseTable::default();
     let result = leases.arrived(renewal(1, 0, state.epoch()), &state);
     assert_eq!(result, Ok(()));
     let first = leases.begin().unwrap();
@@ -195,7 +195,7 @@ fn a_member_is_down_after_three_silent_seconds() {
 #[test]
 fn a_new_leader_waits_three_seconds_from_its_first_commit() {
     let state = cluster(3);
-    let mut leases = LeaseBook::default();
+    let mut leases = LeaseTable::default();
     assert_eq!(leases.down(Millis(90_000), &state), None);
     leases.first_committed(Millis(10_000), &state);
     leases.first_committed(Millis(1), &state);
@@ -261,7 +261,7 @@ fn a_leader_that_is_confirmed_for_half_a_minute_is_not_itself_cut_off() {
 #[test]
 fn the_founder_of_a_cluster_waits_for_no_leases_of_others() {
     let state = cluster(1);
-    let mut leases = LeaseBook::default();
+    let mut leases = LeaseTable::default();
     leases.first_committed(Millis(0), &state);
     round(&mut leases, 10, &state, &[1]);
     assert_eq!(leases.settled(Millis(10), &state), state.epoch());
@@ -274,7 +274,7 @@ fn the_founder_of_a_cluster_waits_for_no_leases_of_others() {
     after_removal
         .apply(&Command::RemoveMember(NodeId(2)))
         .unwrap();
-    let mut leases = LeaseBook::default();
+    let mut leases = LeaseTable::default();
     leases.first_committed(Millis(0), &after_removal);
     round(&mut leases, 10, &after_removal, &[1]);
     assert_eq!(leases.settled(Millis(10), &after_removal), Epoch(0));
@@ -359,7 +359,7 @@ fn a_new_leader_settles_nothing_while_grants_of_the_previous_one_may_run() {
     round(&mut leases, 2_999, &state, &[1, 2, 3]);
     assert_eq!(leases.settled(Millis(3_000), &state), state.epoch());
     assert_eq!(
-        LeaseBook::default().settled(Millis(9_000), &state),
+        LeaseTable::default().settled(Millis(9_000), &state),
         Epoch(0)
     );
 }

@@ -18,7 +18,7 @@ pub const MAX_WHAT_BYTES: usize = 400;
 
 /// An audit record.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Noted {
+pub struct AuditRecord {
     /// The epoch after the change.
     pub epoch: Epoch,
     /// The wall-clock time on the node that received the request; 0 for automatic membership changes.

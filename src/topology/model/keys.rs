@@ -10,7 +10,10 @@ use std::borrow::Cow;
 
 use time::{Date, Month};
 
-pub use self::error::NotAKey;
+pub(crate) use self::error::InvalidKey;
+
+// Released names.
+pub use self::error::InvalidKey as NotAKey;
 
 /// The type of a group's keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -63,7 +66,7 @@ impl KeyType {
     ///
     /// # Errors
     /// Returns the expected format if the key is invalid.
-    pub fn check(self, key: &[u8]) -> Result<(), NotAKey> {
+    pub fn check(self, key: &[u8]) -> Result<(), InvalidKey> {
         check_parts(&[self], key)
     }
 
@@ -194,7 +197,7 @@ impl KeyFormat {
 ///
 /// # Errors
 /// Returns the expected format if the key is invalid.
-pub fn check_parts(types: &[KeyType], key: &[u8]) -> Result<(), NotAKey> {
+pub fn check_parts(types: &[KeyType], key: &[u8]) -> Result<(), InvalidKey> {
     check_formats(types, key)
 }
 
@@ -202,7 +205,7 @@ pub fn check_parts(types: &[KeyType], key: &[u8]) -> Result<(), NotAKey> {
 pub(crate) fn check_formats(
     formats: &[impl Into<KeyFormat> + Copy],
     key: &[u8],
-) -> Result<(), NotAKey> {
+) -> Result<(), InvalidKey> {
     let text = std::str::from_utf8(key).ok();
     let key_formats = || {
         formats
@@ -214,7 +217,7 @@ pub(crate) fn check_formats(
         if single_format.accepts(text) {
             return Ok(());
         }
-        return Err(NotAKey::new(
+        return Err(InvalidKey::new(
             single_format.expects(),
             single_format.canonical(text),
         ));
@@ -236,21 +239,21 @@ pub(crate) fn check_formats(
     let names: Vec<_> = formats.iter().map(|format| format.name()).collect();
     let (count, names) = (formats.len(), names.join("/"));
     let expects = format!("{count} parts separated by / ({names}); {hint}");
-    Err(NotAKey::new(expects, canonical_parts(&formats, key)))
+    Err(InvalidKey::new(expects, canonical_parts(&formats, key)))
 }
 
 /// How special characters are written in a composite key.
 const ESCAPES: &str = "within a part, write ~1 for / and ~0 for ~";
 
 /// Checks that a key has `count` parts, regardless of their types.
-pub(crate) fn check_part_count(count: usize, key: &[u8]) -> Result<(), NotAKey> {
+pub(crate) fn check_part_count(count: usize, key: &[u8]) -> Result<(), InvalidKey> {
     let key_parts = || std::str::from_utf8(key).ok().and_then(parts);
     if count == 1 || key_parts().is_some_and(|parts| parts.len() == count) {
         return Ok(());
     }
     let expects = format!("{count} parts separated by /; {ESCAPES}");
     let canonical = canonical_parts(&vec![KeyType::Text.into(); count], key);
-    Err(NotAKey::new(expects, canonical))
+    Err(InvalidKey::new(expects, canonical))
 }
 
 /// Whether one of a key's `count` parts is a non-canonical spelling for some column type, such as `07` or a padded

@@ -5,11 +5,14 @@
 
 mod unresponsive;
 
-pub use self::unresponsive::Unheard;
+pub(crate) use self::unresponsive::UnresponsiveStandby;
 use crate::ids::{Epoch, Millis, NodeId, Partition};
 use crate::topology::commands::runs::runs;
 use crate::topology::commands::{Command, CopiesRun};
 use crate::topology::state::State;
+
+// Released names.
+pub use self::unresponsive::UnresponsiveStandby as Unheard;
 
 /// The initial backoff before copies are re-enabled. It doubles, up to [`COPIES_PAUSE_MAX_MS`], whenever a standby is
 /// reported again soon afterwards.
@@ -31,7 +34,7 @@ impl CopyBackoff {
         &mut self,
         now: Millis,
         state: &State,
-        reports: Vec<(NodeId, Unheard)>,
+        reports: Vec<(NodeId, UnresponsiveStandby)>,
     ) -> Option<Command> {
         let is_reported = |owner, standby, since| {
             let mut reports = reports.iter();

@@ -7,12 +7,15 @@ mod error;
 
 use std::collections::BTreeMap;
 
-pub use self::error::Impossible;
+pub(crate) use self::error::ForecastError;
 use crate::ids::{Epoch, NodeId};
 use crate::topology::model::member::{MAX_WEIGHT, Member, MemberRecord, MemberStatus, Zone};
 use crate::topology::model::partitions::PartitionTable;
 use crate::topology::placement::place;
 use crate::topology::state::State;
+
+// Released names.
+pub use self::error::ForecastError as Impossible;
 
 /// A membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,15 +63,15 @@ impl Forecast {
     /// Forecasts the moves caused by applying all `changes` together.
     ///
     /// # Errors
-    /// [`Impossible`], for the first change that cannot be made.
-    pub fn of(state: &State, changes: &[Change]) -> Result<Self, Impossible> {
+    /// [`ForecastError`], for the first change that cannot be made.
+    pub fn of(state: &State, changes: &[Change]) -> Result<Self, ForecastError> {
         let mut members: Vec<Member> = state.members().map(MemberRecord::member).collect();
         let mut next_id = state.next_node();
         for change in changes {
             apply(&mut members, &mut next_id, change)?;
         }
         if !members.iter().any(Member::may_own) {
-            return Err(Impossible::Nobody);
+            return Err(ForecastError::Nobody);
         }
         let before = state.table();
         let after = place(&members, Some(before), Epoch(state.epoch().0 + 1));
@@ -111,11 +114,11 @@ fn apply(
     members: &mut Vec<Member>,
     next_id: &mut NodeId,
     change: &Change,
-) -> Result<(), Impossible> {
+) -> Result<(), ForecastError> {
     match change {
         Change::Join { name, zone, weight } => {
             if members.iter().any(|member| *member.name == **name) {
-                return Err(Impossible::Taken(name.clone()));
+                return Err(ForecastError::Taken(name.clone()));
             }
             let zone = zone.as_deref().map(Zone::new);
             let weight = weight.map_or_else(|| Ok(mean_weight(members)), check_weight)?;
@@ -136,20 +139,20 @@ fn apply(
     Ok(())
 }
 
-fn check_weight(weight: u32) -> Result<u32, Impossible> {
+fn check_weight(weight: u32) -> Result<u32, ForecastError> {
     match weight {
         1..=MAX_WEIGHT => Ok(weight),
-        _ => Err(Impossible::Weight(weight)),
+        _ => Err(ForecastError::Weight(weight)),
     }
 }
 
-fn find_member<'a>(members: &'a mut [Member], name: &str) -> Result<&'a mut Member, Impossible> {
+fn find_member<'a>(members: &'a mut [Member], name: &str) -> Result<&'a mut Member, ForecastError> {
     let index = members.iter().position(|member| *member.name == *name);
     match index {
         Some(index) => Ok(&mut members[index]),
         None => {
             let names: Vec<_> = members.iter().map(|member| &*member.name).collect();
-            Err(Impossible::Unknown {
+            Err(ForecastError::Unknown {
                 name: name.to_owned(),
                 known: names.join(", "),
             })
@@ -179,9 +182,9 @@ mod tests {
     use super::*;
     use crate::hash::PARTITIONS;
     use crate::ids::ClusterId;
-    use crate::topology::commands::{Agreed, Command, Joiner, SetStatus};
+    use crate::topology::commands::{Command, Joiner, SetStatus, SharedSettings};
     use crate::topology::fixtures;
-    use crate::topology::state::Founding;
+    use crate::topology::state::BootstrapParams;
 
     fn joiner(name: &str, zone: &str) -> Joiner {
         Joiner {
@@ -193,10 +196,10 @@ mod tests {
 
     /// A balanced cluster with `n1` and `n2` in zone `a`, and `n3` in zone `b`.
     fn state() -> State {
-        let mut state = State::found(Founding {
+        let mut state = State::found(BootstrapParams {
             cluster: ClusterId(1),
             supersedes: Vec::new(),
-            settings: Agreed::ours(),
+            settings: SharedSettings::ours(),
             first: joiner("n1", "a"),
         });
         for (name, zone) in [("n2", "a"), ("n3", "b")] {

@@ -15,16 +15,19 @@ mod tracker;
 
 use std::collections::BTreeMap;
 
-pub use self::tracker::MoveBook;
+pub(crate) use self::tracker::MoveTracker;
 use crate::ids::{NodeId, Partition, Tenure};
 use crate::topology::commands::runs::runs;
 use crate::topology::commands::{AbortRun, ActivateRun, Command, MoveRun, PrepareMoves};
 use crate::topology::model::member::MemberStatus;
 use crate::topology::model::partitions::PartitionTable;
-use crate::topology::moves::copies::Unheard;
+use crate::topology::moves::copies::UnresponsiveStandby;
 use crate::topology::placement::place;
 use crate::topology::state::State;
 use crate::topology::state::apply::epoch::next_epoch;
+
+// Released names.
+pub use self::tracker::MoveTracker as MoveBook;
 
 /// The maximum number of partitions in one wave of moves, excluding those of leaving members.
 pub const WAVE_MAX: usize = 1_024;
@@ -50,7 +53,7 @@ pub struct MoveReport {
     pub stops_soon: bool,
     /// Standbys that do not acknowledge this member's invalidations. Any others are reported once copies have been
     /// disabled on these.
-    pub unheard: [Option<Unheard>; UNHEARD_MAX],
+    pub unheard: [Option<UnresponsiveStandby>; UNHEARD_MAX],
 }
 
 fn has_status(state: &State, id: NodeId, status: MemberStatus) -> bool {

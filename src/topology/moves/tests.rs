@@ -35,7 +35,7 @@ const NEW_MEMBER: NodeId = NodeId(4);
 fn a_newcomer_gets_its_fair_share_in_waves_and_no_other_partition_moves() {
     let mut state = cluster_with_new_member(3);
     let before = PartitionTable::clone(state.table());
-    let mut scheduler = MoveBook::default();
+    let mut scheduler = MoveTracker::default();
     let mut waves = 0;
     while let Some(prepare) = state.plan_moves(512) {
         state.apply(&prepare).unwrap();
@@ -83,7 +83,7 @@ fn a_move_ends_once_all_members_know_of_it_and_it_is_warm_or_late() {
         warmed,
         ..MoveReport::default()
     };
-    let mut scheduler = MoveBook::default();
+    let mut scheduler = MoveTracker::default();
     scheduler.reported(NEW_MEMBER, report(tenure));
     assert_eq!(scheduler.next(Millis(9_000), &state, unsettled), None);
     scheduler.reported(NEW_MEMBER, report(Tenure(tenure.0 - 1)));
@@ -101,7 +101,7 @@ fn a_move_whose_owner_cannot_send_is_given_up_and_the_others_go_on() {
     let mut state = cluster_with_new_member(3);
     apply_plan(&mut state, |state| state.plan_moves(WAVE_MAX));
     let tenure = Tenure(state.epoch().0);
-    let mut scheduler = MoveBook::default();
+    let mut scheduler = MoveTracker::default();
     let broken = MoveReport {
         broken: tenure,
         ..MoveReport::default()
@@ -123,7 +123,7 @@ fn a_move_to_a_member_that_leaves_is_given_up() {
     let mut state = cluster_with_new_member(3);
     apply_plan(&mut state, |state| state.plan_moves(WAVE_MAX));
     state.apply(&status(4, MemberStatus::Leaving)).unwrap();
-    let abort = MoveBook::default().next(Millis(0), &state, state.epoch());
+    let abort = MoveTracker::default().next(Millis(0), &state, state.epoch());
     apply_plan(&mut state, |_| abort);
     assert_eq!(moving(&state), 0);
     assert_eq!(
@@ -148,7 +148,7 @@ fn cluster_with_leaving_member() -> (State, Tenure) {
 fn partitions_of_a_leaving_member_move_for_as_long_as_it_takes() {
     let (mut state, tenure) = cluster_with_leaving_member();
     let total = moving(&state);
-    let mut scheduler = MoveBook::default();
+    let mut scheduler = MoveTracker::default();
     for now in [0, MOVE_MAX_MS, LEAVE_MOVE_MAX_MS - 1] {
         assert_eq!(
             scheduler.next(Millis(now), &state, state.epoch()),
@@ -180,7 +180,7 @@ fn partitions_of_a_leaving_member_move_for_as_long_as_it_takes() {
 #[test]
 fn a_leaving_member_reports_when_its_time_is_up() {
     let (mut state, _) = cluster_with_leaving_member();
-    let mut scheduler = MoveBook::default();
+    let mut scheduler = MoveTracker::default();
     let stops_soon = MoveReport {
         stops_soon: true,
         ..MoveReport::default()
@@ -210,7 +210,7 @@ fn moves_from_others_do_not_wait_for_a_leaving_member() {
     let owned = state.table().owned_by(NodeId(2));
     apply_plan(&mut state, |state| state.plan_moves(64));
     assert_eq!(moving(&state), owned + 64);
-    let mut scheduler = MoveBook::default();
+    let mut scheduler = MoveTracker::default();
     assert_eq!(scheduler.next(Millis(0), &state, state.epoch()), None);
     apply_plan(&mut state, |state| {
         scheduler.next(Millis(MOVE_MAX_MS), state, state.epoch())

@@ -11,14 +11,14 @@ use crate::topology::state::State;
 
 /// The leader's per-term state of the moves in progress.
 #[derive(Clone, Debug, Default)]
-pub struct MoveBook {
+pub struct MoveTracker {
     /// When the preparation of each tenure's moves became settled.
     settled_at: BTreeMap<Tenure, Millis>,
     reports: BTreeMap<NodeId, MoveReport>,
     copies: CopyBackoff,
 }
 
-impl MoveBook {
+impl MoveTracker {
     /// Records a member's report.
     pub fn reported(&mut self, member: NodeId, report: MoveReport) {
         self.reports.insert(member, report);

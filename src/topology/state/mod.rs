@@ -13,12 +13,12 @@ pub mod snapshot_file;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-pub use self::bootstrap::Founding;
+pub(crate) use self::bootstrap::BootstrapParams;
 use crate::compat::Mirror;
 use crate::ids::{ClusterId, Epoch, GroupId, Incarnation, NodeId};
 use crate::topology::commands::refusal::Refusal;
-use crate::topology::commands::{Agreed, SHARES_VERSION};
-use crate::topology::model::audit_log::Noted;
+use crate::topology::commands::{SHARES_VERSION, SharedSettings};
+use crate::topology::model::audit_log::AuditRecord;
 use crate::topology::model::changes::ChangesState;
 use crate::topology::model::connections::{CONNECTIONS, Share};
 use crate::topology::model::databases::Databases;
@@ -33,6 +33,9 @@ use crate::topology::view::{View, ViewError};
 
 #[cfg_attr(test, expect(deprecated, reason = "released path"))]
 pub use crate::compat::topology::Revision;
+
+// Released names.
+pub use self::bootstrap::BootstrapParams as Founding;
 
 /// The maximum number of tombstones retained. The IDs of members removed earlier stay reserved.
 pub const KEPT_TOMBSTONES: usize = 64;
@@ -70,7 +73,7 @@ pub struct State {
     pub(super) cluster: ClusterId,
     /// Oldest first; at most [`KEPT_SUPERSEDED`].
     pub(super) supersedes: Vec<ClusterId>,
-    pub(super) settings: Agreed,
+    pub(super) settings: SharedSettings,
     pub(super) epoch: Epoch,
     /// The next member ID. All lower IDs have been assigned.
     pub(super) next_node: NodeId,
@@ -94,7 +97,7 @@ pub struct State {
     /// The cluster-wide connection budget for each origin server.
     pub(super) connections: u32,
     /// The audit log, oldest first. Empty before version 6.
-    pub(super) audit: Arc<Vec<Noted>>,
+    pub(super) audit: Arc<Vec<AuditRecord>>,
     /// The highest timeline of each database. Empty before version 9.
     pub(super) databases: Databases,
     /// The change reader and the followed groups. Empty before version 12.
@@ -108,10 +111,10 @@ pub struct State {
 impl State {
     /// Bootstraps a cluster with one member, which is up, votes and owns every partition.
     ///
-    /// If [`Founding::check`] rejects the parameters, the state has no valid [`view`](Self::view).
+    /// If [`BootstrapParams::check`] rejects the parameters, the state has no valid [`view`](Self::view).
     #[must_use]
-    pub fn found(founding: Founding) -> Self {
-        let Founding {
+    pub fn found(founding: BootstrapParams) -> Self {
+        let BootstrapParams {
             cluster,
             mut supersedes,
             settings,
@@ -164,7 +167,7 @@ impl State {
             version: FIRST_VERSION,
             cluster,
             supersedes: Vec::new(),
-            settings: Agreed::ours(),
+            settings: SharedSettings::ours(),
             epoch: Epoch(0),
             next_node: BOOTSTRAP_ID,
             next_group: GroupId(1),
@@ -280,7 +283,7 @@ impl State {
 
     /// The audit log of recent changes to members, groups and settings, oldest first.
     #[must_use]
-    pub fn audit(&self) -> &[Noted] {
+    pub fn audit(&self) -> &[AuditRecord] {
         &self.audit
     }
 
@@ -421,7 +424,7 @@ impl State {
 
     /// The settings that all processes must share.
     #[must_use]
-    pub fn settings(&self) -> &Agreed {
+    pub fn settings(&self) -> &SharedSettings {
         &self.settings
     }
 

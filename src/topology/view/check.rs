@@ -17,7 +17,7 @@ use crate::topology::model::partitions::{Assignment, PartitionTable};
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub struct ViewError {
     /// The violations. Never empty.
-    pub mistakes: Vec<ViewMistake>,
+    pub mistakes: Vec<ViewViolation>,
 }
 
 impl fmt::Display for ViewError {
@@ -33,7 +33,7 @@ impl fmt::Display for ViewError {
 
 /// One validation error. Partition errors carry the first affected partition and a count of the others.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-pub enum ViewMistake {
+pub enum ViewViolation {
     /// More than [`MAX_MEMBERS`].
     #[error("{0} members exceed the limit of {MAX_MEMBERS}")]
     TooManyMembers(usize),
@@ -153,23 +153,23 @@ pub(super) fn check(
 ) -> Result<(), ViewError> {
     let mut errors = Vec::new();
     if members.len() > MAX_MEMBERS {
-        errors.push(ViewMistake::TooManyMembers(members.len()));
+        errors.push(ViewViolation::TooManyMembers(members.len()));
     }
     let ids = members.iter().map(|member| member.id);
     let names = members.iter().map(|member| member.name.clone());
     errors.extend(
         duplicates(ids)
             .into_iter()
-            .map(ViewMistake::DuplicateMemberId),
+            .map(ViewViolation::DuplicateMemberId),
     );
     errors.extend(
         duplicates(names)
             .into_iter()
-            .map(ViewMistake::DuplicateMemberName),
+            .map(ViewViolation::DuplicateMemberName),
     );
     for &Member { id, weight, .. } in members {
         if !(1..=MAX_WEIGHT).contains(&weight) {
-            errors.push(ViewMistake::WeightOutOfRange { id, weight });
+            errors.push(ViewViolation::WeightOutOfRange { id, weight });
         }
     }
     let ids = groups.iter().map(|group| group.id);
@@ -177,12 +177,12 @@ pub(super) fn check(
     errors.extend(
         duplicates(ids)
             .into_iter()
-            .map(ViewMistake::DuplicateGroupId),
+            .map(ViewViolation::DuplicateGroupId),
     );
     errors.extend(
         duplicates(names)
             .into_iter()
-            .map(ViewMistake::DuplicateGroupName),
+            .map(ViewViolation::DuplicateGroupName),
     );
     check_partitions(epoch, members, table, &mut errors);
     if errors.is_empty() {
@@ -196,14 +196,14 @@ fn check_partitions(
     epoch: Epoch,
     members: &[Member],
     table: &PartitionTable,
-    errors: &mut Vec<ViewMistake>,
+    errors: &mut Vec<ViewViolation>,
 ) {
     for rule in PartitionRule::ALL {
         let mut broken = table
             .iter()
             .filter(|(_, assignment)| !rule.holds(assignment, epoch));
         if let Some((first, _)) = broken.next() {
-            errors.push(ViewMistake::BrokenRule {
+            errors.push(ViewViolation::BrokenRule {
                 rule,
                 first,
                 others: broken.count(),
@@ -228,7 +228,7 @@ fn check_partitions(
     unknown.dedup();
     for occurrences in unknown.chunk_by(|(a, _), (b, _)| a == b) {
         let (id, first) = occurrences[0];
-        errors.push(ViewMistake::UnknownMember {
+        errors.push(ViewViolation::UnknownMember {
             id,
             first,
             others: occurrences.len() - 1,

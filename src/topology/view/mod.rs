@@ -23,9 +23,16 @@ use crate::topology::model::member::{Member, MemberStatus};
 use crate::topology::model::partitions::{Copies, PartitionTable, PendingMove, partitions};
 use crate::topology::placement::rendezvous;
 
-pub use check::{PartitionRule, ViewError, ViewMistake};
+#[cfg(test)]
+pub(crate) use check::ViewViolation;
+pub use check::{PartitionRule, ViewError};
+pub(crate) use stamps::PartitionRole;
+pub use stamps::Stamps;
 pub(crate) use stamps::stamps;
-pub use stamps::{Stamps, Standing};
+
+// Released names.
+pub use check::ViewViolation as ViewMistake;
+pub use stamps::PartitionRole as Standing;
 
 /// The topology at one epoch.
 #[derive(Debug)]

@@ -12,7 +12,7 @@ use crate::topology::model::partitions::Copies;
 
 /// A member's role in a partition, with the partition's route and copies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Standing {
+pub struct PartitionRole {
     /// The members that serve the partition.
     pub route: Route,
     /// Whether the standby stores copies, and since which epoch.
@@ -50,7 +50,7 @@ impl Stamps {
     }
 }
 
-impl Standing {
+impl PartitionRole {
     /// Returns the valid stamps for `group` in this partition.
     #[must_use]
     #[inline]
@@ -63,9 +63,9 @@ impl View {
     /// Returns the role of `node` in `partition`, with its route; panics as [`route_of`](Self::route_of) does.
     #[must_use]
     #[inline]
-    pub fn standing(&self, node: NodeId, partition: Partition) -> Standing {
+    pub fn standing(&self, node: NodeId, partition: Partition) -> PartitionRole {
         let route = self.route_of(partition);
-        Standing {
+        PartitionRole {
             route,
             copies: self.copies_of(partition),
             role: self.role_in_route(node, &route),

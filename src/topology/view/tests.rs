@@ -122,7 +122,7 @@ fn one_look_says_route_copies_role_and_what_is_valid() {
         assert_eq!(view.stamps_of(partition, &group), stamps);
         for id in [1, 2, 3, 4].map(NodeId) {
             let standing = view.standing(id, partition);
-            let expected = Standing {
+            let expected = PartitionRole {
                 route,
                 copies: view.copies_of(partition),
                 role: view.role_of(id, partition),
@@ -242,30 +242,30 @@ fn all_mistakes_are_reported_at_once() {
     });
     let groups = vec![group(1, "a"), group(1, "b"), group(2, "b")];
     let error = View::build("test", Epoch(5), members, &table, groups).unwrap_err();
-    let broken = |rule, first, others| ViewMistake::BrokenRule {
+    let broken = |rule, first, others| ViewViolation::BrokenRule {
         rule,
         first: Partition(first),
         others,
     };
-    let unknown = |id, first, others| ViewMistake::UnknownMember {
+    let unknown = |id, first, others| ViewViolation::UnknownMember {
         id: NodeId(id),
         first: Partition(first),
         others,
     };
     let expected = [
-        ViewMistake::DuplicateMemberId(NodeId(2)),
-        ViewMistake::DuplicateMemberName("node-1".into()),
-        ViewMistake::DuplicateMemberName("node-2".into()),
-        ViewMistake::WeightOutOfRange {
+        ViewViolation::DuplicateMemberId(NodeId(2)),
+        ViewViolation::DuplicateMemberName("node-1".into()),
+        ViewViolation::DuplicateMemberName("node-2".into()),
+        ViewViolation::WeightOutOfRange {
             id: NodeId(1),
             weight: 0,
         },
-        ViewMistake::WeightOutOfRange {
+        ViewViolation::WeightOutOfRange {
             id: NodeId(3),
             weight: MAX_WEIGHT + 1,
         },
-        ViewMistake::DuplicateGroupId(GroupId(1)),
-        ViewMistake::DuplicateGroupName("b".into()),
+        ViewViolation::DuplicateGroupId(GroupId(1)),
+        ViewViolation::DuplicateGroupName("b".into()),
         broken(PartitionRule::StandbyIsNotOwner, 5, 2),
         broken(PartitionRule::StandbyHasOwner, 6, 0),
         broken(PartitionRule::TenureWithinEpoch, 7, 1),
@@ -288,7 +288,7 @@ fn more_members_than_the_most_are_refused() {
     let error = View::build("test", Epoch(1), members(&ids), &table, vec![]).unwrap_err();
     assert_eq!(
         error.mistakes,
-        [ViewMistake::TooManyMembers(MAX_MEMBERS + 1)]
+        [ViewViolation::TooManyMembers(MAX_MEMBERS + 1)]
     );
     assert!(View::build("test", Epoch(1), members(&ids[1..]), &table, vec![]).is_ok());
 }

@@ -20,7 +20,9 @@ use crate::cli::identity::endpoint;
 use crate::cli::print::{print_json, write};
 use crate::config::read_cluster_name;
 use crate::identity;
-use crate::raft::recovery::{Found, Founder, Plan, Recovered, RecoveryError, Survey};
+use crate::raft::recovery::{
+    BootstrapNode, DiscoveredLog, LogInventory, Plan, Recovered, RecoveryError,
+};
 use crate::topology::state::State;
 
 /// The `--id` value that selects this ECS task's ID.
@@ -70,7 +72,7 @@ pub(in crate::cli) async fn recover(args: &Recover) -> Result<(), Failure> {
     }
     let bootstrap_node = match args.id.as_deref() {
         Some(FROM_TASK) => Some(task().await?),
-        id => id.map(Founder::from),
+        id => id.map(BootstrapNode::from),
     };
     let should_run = args.run || is_task;
     if !should_run && !args.node.is_empty() {
@@ -94,10 +96,10 @@ pub(in crate::cli) async fn recover(args: &Recover) -> Result<(), Failure> {
 }
 
 /// Describes this ECS task as the bootstrap node.
-async fn task() -> Result<Founder, Failure> {
+async fn task() -> Result<BootstrapNode, Failure> {
     let endpoint = endpoint("--id")?;
     let task = identity::task(&endpoint).await?;
-    Ok(Founder {
+    Ok(BootstrapNode {
         name: task.name,
         address: Some(identity::address(&endpoint).await?),
         zone: task.zone,
@@ -128,11 +130,11 @@ fn run(args: &Recover, bootstrap_node: &str, is_task: bool) -> Failure {
 /// own the existing Raft logs never restart.
 fn bootstrap(
     args: &Recover,
-    bootstrap_node: Option<&Founder>,
+    bootstrap_node: Option<&BootstrapNode>,
     is_task: bool,
 ) -> Result<Value, Failure> {
     let saved = args.from.as_deref().map(read).transpose()?;
-    let mut survey = Survey::take(&args.data_dir, saved.is_none()).map_err(to_failure)?;
+    let mut survey = LogInventory::take(&args.data_dir, saved.is_none()).map_err(to_failure)?;
     let id = bootstrap_node.map(|node| &*node.name);
     if let Some((interrupted_node, _)) = survey.unfinished() {
         if saved.is_some() {
@@ -143,7 +145,7 @@ fn bootstrap(
             return finish(args, id, survey);
         }
         survey.finish(None).map_err(to_failure)?;
-        survey = Survey::take(&args.data_dir, true).map_err(to_failure)?;
+        survey = LogInventory::take(&args.data_dir, true).map_err(to_failure)?;
     }
     let completed = survey
         .done()
@@ -169,9 +171,9 @@ fn bootstrap(
 fn start_recovery(
     args: &Recover,
     saved: Option<State>,
-    bootstrap_node: Option<&Founder>,
+    bootstrap_node: Option<&BootstrapNode>,
     is_forced: bool,
-    survey: Survey,
+    survey: LogInventory,
 ) -> Result<Value, Failure> {
     let no_loss_error = survey.check_loss().err().map(|error| error.to_string());
     if let (Some(reason), false, false) = (&no_loss_error, args.dry_run, is_forced) {
@@ -214,7 +216,7 @@ fn start_recovery(
 }
 
 /// Finishes a recovery that was interrupted after it had created the new cluster.
-fn finish(args: &Recover, id: Option<&str>, survey: Survey) -> Result<Value, Failure> {
+fn finish(args: &Recover, id: Option<&str>, survey: LogInventory) -> Result<Value, Failure> {
     let unfinished = survey.unfinished();
     let (bootstrap_node, state) = unfinished.expect("the caller found an unfinished recovery");
     let from = "the interrupted recovery in this directory";
@@ -228,7 +230,7 @@ fn finish(args: &Recover, id: Option<&str>, survey: Survey) -> Result<Value, Fai
 }
 
 /// Builds the report for a recovery that an earlier command started.
-fn earlier_report(from: &str, bootstrap_node: &str, state: &State, survey: &Survey) -> Value {
+fn earlier_report(from: &str, bootstrap_node: &str, state: &State, survey: &LogInventory) -> Value {
     let entries = survey.found().iter();
     json!({
         "is_recovered": false,
@@ -259,7 +261,7 @@ fn add_result(report: &mut Value, recovered: &Recovered) {
 }
 
 /// Formats a Raft log as a table row. `restored` is the directory of the log that is being restored.
-fn log(entry: &Found, restored: Option<&str>) -> Value {
+fn log(entry: &DiscoveredLog, restored: Option<&str>) -> Value {
     match &entry.log {
         Ok(log) => json!({
             "log": entry.directory,
@@ -277,7 +279,7 @@ fn log(entry: &Found, restored: Option<&str>) -> Value {
 }
 
 /// Counts the restored Raft log entries beyond the log's commit index.
-fn uncommitted(survey: &Survey, plan: &Plan) -> u64 {
+fn uncommitted(survey: &LogInventory, plan: &Plan) -> u64 {
     let entries = survey.found().iter();
     let mut restored = entries.filter(|entry| Some(&entry.directory) == plan.log.as_ref());
     let log = restored.next().and_then(|entry| entry.log.as_ref().ok());
@@ -292,7 +294,7 @@ fn removed(state: &State) -> Vec<Value> {
 }
 
 /// Returns a warning for each Raft log that is newer than the restored snapshot file.
-fn newer_log_warnings(saved: &State, entries: &[Found]) -> Vec<String> {
+fn newer_log_warnings(saved: &State, entries: &[DiscoveredLog]) -> Vec<String> {
     let logs = entries
         .iter()
         .filter_map(|entry| Some((entry, entry.log.as_ref().ok()?)));

@@ -10,9 +10,9 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::observer::Observer;
-use crate::admin::{self, Asked, Readiness};
+use crate::admin::{self, AdminContext, Readiness};
 use crate::cli::failure::Failure;
-use crate::loadgen::experiments::{Live, Record};
+use crate::loadgen::experiments::{LiveMetrics, Record};
 use crate::metrics::Registry;
 use crate::net::listen;
 use crate::rpc::control::follow;
@@ -44,7 +44,7 @@ const MAX_SCRAPE_GAP: Duration = Duration::from_secs(6);
 
 /// The metrics endpoint of a running experiment.
 pub(super) struct MetricsEndpoint {
-    pub(super) live: Live,
+    pub(super) live: LiveMetrics,
     last_scrape: watch::Receiver<Option<Instant>>,
     shutdown: Shutdown,
 }
@@ -68,7 +68,7 @@ pub(super) async fn serve(
     port: Option<u16>,
 ) -> Result<MetricsEndpoint, Failure> {
     let registry = Registry::new().labelled("node", LOADGEN);
-    let live = Live::new(registry.clone(), record);
+    let live = LiveMetrics::new(registry.clone(), record);
     let (scraped, last_scrape) = watch::channel(None);
     registry.on_scrape(move || scraped.send(Some(Instant::now())).is_ok());
     let shutdown = Shutdown::new();
@@ -83,7 +83,7 @@ pub(super) async fn serve(
             shutdown,
         });
     };
-    let endpoints = Asked {
+    let endpoints = AdminContext {
         who: LOADGEN.into(),
         ready: Arc::new(Readiness::default),
         targets: None,

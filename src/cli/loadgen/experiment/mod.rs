@@ -33,7 +33,7 @@ use crate::file::read_text;
 use crate::ids::Epoch;
 use crate::loadgen::experiments::driver::{Driver, Kind};
 use crate::loadgen::experiments::scenario::spec::Spec;
-use crate::loadgen::experiments::{self, Place, Record, Results, Setting};
+use crate::loadgen::experiments::{self, Environment, LoadTarget, Record, Results};
 use crate::loadgen::plan::is_resp_url;
 use crate::net::raise_open_files;
 use crate::shutdown::{Shutdown, Signals};
@@ -85,13 +85,13 @@ pub(in crate::cli) async fn experiment(mut args: Loadgen) -> Result<(), Failure>
         (None, true) => Some(first_group(&observer.cluster()).await?),
         (explicit, _) => explicit,
     };
-    let target = Place {
+    let target = LoadTarget {
         urls: args.urls,
         visitor: credentials,
         group,
         key_format: args.key_format,
     };
-    let context = Setting {
+    let context = Environment {
         place: &target,
         cluster: &*observer,
         driver: driver.as_ref(),
@@ -158,7 +158,7 @@ impl Runs {
     async fn add(
         &mut self,
         scenario: &Spec,
-        context: &Setting<'_, Observer>,
+        context: &Environment<'_, Observer>,
         record: Record,
         signals: &mut Signals,
     ) -> bool {
@@ -323,7 +323,7 @@ async fn collect_metadata(
 /// Runs the experiment. A first signal stops it gracefully, and a second aborts it.
 async fn until_signal(
     scenario: &Spec,
-    context: &Setting<'_, Observer>,
+    context: &Environment<'_, Observer>,
     record: &mut Results,
     signals: &mut Signals,
 ) -> Result<(), Failure> {

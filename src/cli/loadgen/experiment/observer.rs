@@ -12,7 +12,7 @@ use crate::cli::scrape::{Sample, Scrape, scrape};
 use crate::clock::unix_ms;
 use crate::ids::NodeId;
 use crate::loadgen::experiments::ring::keys_by_partition;
-use crate::loadgen::experiments::sample::{self, Figures, Look, Node};
+use crate::loadgen::experiments::sample::{self, ClusterSample, Node, NodeMetrics};
 use crate::loadgen::experiments::totals::Counters;
 use crate::metrics::{CACHE_ENTRIES, LOADED_KEYS, NODE_CALLS};
 use crate::net::Caller;
@@ -124,7 +124,7 @@ impl sample::Cluster for Observer {
         Ok((view, caller))
     }
 
-    async fn look(&self) -> Result<Look, String> {
+    async fn look(&self) -> Result<ClusterSample, String> {
         let state = self.state().await?;
         let unix_ms = unix_ms() as f64;
         let mut seen = BTreeSet::new();
@@ -133,14 +133,14 @@ impl sample::Cluster for Observer {
         let processes =
             processes.filter(|process| seen.insert((process.host.clone(), process.admin_port)));
         let scrapes = join_all(processes.map(scrape)).await;
-        Ok(Look {
+        Ok(ClusterSample {
             unix_ms,
             ..build_snapshot(&state, &scrapes, &self.keys)
         })
     }
 }
 
-fn build_snapshot(state: &State, scrapes: &[Scrape], keys: &[u32]) -> Look {
+fn build_snapshot(state: &State, scrapes: &[Scrape], keys: &[u32]) -> ClusterSample {
     let mut owned: BTreeMap<NodeId, u32> = BTreeMap::new();
     for ((_, assignment), keys) in state.table().iter().zip(keys) {
         if let Some(owner) = assignment.owner {
@@ -172,7 +172,7 @@ fn build_snapshot(state: &State, scrapes: &[Scrape], keys: &[u32]) -> Look {
             figures: scraped.and_then(|scraped| node_stats(&scraped.samples, &member.name)),
         }
     };
-    Look {
+    ClusterSample {
         unix_ms: 0.0,
         epoch: state.epoch().0,
         is_moving: state.table().is_moving(),
@@ -181,7 +181,7 @@ fn build_snapshot(state: &State, scrapes: &[Scrape], keys: &[u32]) -> Look {
 }
 
 /// Extracts one node's statistics from a scrape that may cover several nodes. Returns `None` if the node is missing.
-fn node_stats(samples: &[Sample], node: &str) -> Option<Figures> {
+fn node_stats(samples: &[Sample], node: &str) -> Option<NodeMetrics> {
     let is_for_node = |sample: &&Sample| ["", node].contains(&sample.label("node"));
     let series = |name: &'static str| {
         let matching = samples.iter().filter(move |sample| sample.name == name);
@@ -217,7 +217,7 @@ fn node_stats(samples: &[Sample], node: &str) -> Option<Figures> {
         .collect();
     waits.sort_by(|(a, _), (b, _)| a.total_cmp(b));
     let is_leader = sum("gcache_raft_leader_info") > 0.0;
-    Some(Figures {
+    Some(NodeMetrics {
         counters: Counters {
             calls: sum("gcache_origin_load_seconds_count"),
             keys: loaded_keys.values().sum(),

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::sample::Look;
+use super::sample::ClusterSample;
 use super::windows::{Point, Sums, WINDOW_REQUESTS, between, windows};
 use crate::ids::NodeId;
 use crate::loadgen::experiments::scenario::run_measure::RunMeasure;
@@ -69,7 +69,7 @@ impl Moves {
 }
 
 /// Whether exactly `members` are up, each is less than one partition from its fair share, and no partition is moving.
-pub(crate) fn is_converged(sample: &Look, members: &BTreeSet<String>) -> bool {
+pub(crate) fn is_converged(sample: &ClusterSample, members: &BTreeSet<String>) -> bool {
     let up: BTreeSet<&String> = sample.up().map(|node| &node.name).collect();
     let is_balanced = sample
         .nodes
@@ -111,7 +111,7 @@ pub(crate) struct Disruption {
 impl Disruption {
     /// Summarizes a complete run. The times of `points` count from the first change, and `last` is the final sample
     /// of the cluster.
-    pub(crate) fn new(changes: Vec<Change>, points: &[Point], last: &Look) -> Self {
+    pub(crate) fn new(changes: Vec<Change>, points: &[Point], last: &ClusterSample) -> Self {
         let points: &[Point] = &points.iter().map(with_timeouts).collect::<Vec<_>>();
         let start_ms = changes.first().map_or(0.0, |first| first.unix_ms);
         let converged_at = |change: &Change| {

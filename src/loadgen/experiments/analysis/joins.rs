@@ -3,21 +3,21 @@
 use std::collections::BTreeSet;
 
 use super::record::Join;
-use super::sample::{Look, Node};
+use super::sample::{ClusterSample, Node};
 
 /// Returns the timelines of the nodes that joined between `start_ms` and `end_ms`, in Unix time.
-pub(super) fn joins(samples: &[Look], start_ms: f64, end_ms: f64) -> Vec<Join> {
+pub(super) fn joins(samples: &[ClusterSample], start_ms: f64, end_ms: f64) -> Vec<Join> {
     let before = samples
         .iter()
         .rev()
         .find(|sample| sample.unix_ms < start_ms);
-    let names = |sample: &Look| -> BTreeSet<String> {
+    let names = |sample: &ClusterSample| -> BTreeSet<String> {
         let nodes = sample.nodes.iter();
         nodes.map(|node| node.name.clone()).collect()
     };
     let existing_nodes = before.map(names).unwrap_or_default();
     let in_phase = samples.iter().filter(|sample| sample.unix_ms >= start_ms);
-    let in_phase: Vec<&Look> = in_phase
+    let in_phase: Vec<&ClusterSample> = in_phase
         .take_while(|sample| sample.unix_ms <= end_ms)
         .collect();
     let all_nodes: BTreeSet<String> = in_phase.iter().flat_map(|sample| names(sample)).collect();
@@ -27,16 +27,17 @@ pub(super) fn joins(samples: &[Look], start_ms: f64, end_ms: f64) -> Vec<Join> {
         .collect()
 }
 
-fn join(name: &str, samples: &[&Look], start_ms: f64) -> Join {
+fn join(name: &str, samples: &[&ClusterSample], start_ms: f64) -> Join {
     let seconds = |at: f64| ((at - start_ms) / 100.0).round() / 10.0;
-    let find_node = |sample: &Look| sample.nodes.iter().find(|node| node.name == name).cloned();
-    let first_time = |predicate: &dyn Fn(&Look, &Node) -> bool| {
+    let find_node =
+        |sample: &ClusterSample| sample.nodes.iter().find(|node| node.name == name).cloned();
+    let first_time = |predicate: &dyn Fn(&ClusterSample, &Node) -> bool| {
         let found = samples
             .iter()
             .find(|sample| find_node(sample).is_some_and(|node| predicate(sample, &node)));
         found.map(|sample| seconds(sample.unix_ms))
     };
-    let has_share = |sample: &Look, node: &Node| {
+    let has_share = |sample: &ClusterSample, node: &Node| {
         node.is_up && (node.owned as f64 - node.fair).abs() <= 1.0 && !sample.is_moving
     };
     let settled = samples
@@ -66,7 +67,7 @@ fn join(name: &str, samples: &[&Look], start_ms: f64) -> Join {
 
 #[cfg(test)]
 mod tests {
-    use super::super::sample::Figures;
+    use super::super::sample::NodeMetrics;
     use super::super::sample::tests::sample;
     use super::*;
 
@@ -78,10 +79,10 @@ mod tests {
             sample.epoch = 9;
             sample.is_moving = is_moving;
             for (node, epoch) in sample.nodes.iter_mut().zip(epochs) {
-                node.figures = Some(Figures {
+                node.figures = Some(NodeMetrics {
                     started: 11.0,
                     epoch,
-                    ..Figures::default()
+                    ..NodeMetrics::default()
                 });
             }
             sample

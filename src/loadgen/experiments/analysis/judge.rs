@@ -7,7 +7,7 @@ mod waves;
 mod whole_run;
 
 use self::findings::Findings;
-use super::record::{Record, Ruling, Verdict};
+use super::record::{HypothesisOutcome, Record, Verdict};
 use super::results::{Case, Detail, Results, Stretch};
 use crate::loadgen::experiments::scenario::Hypothesis;
 use crate::loadgen::experiments::scenario::measure::{ExtraMeasure, Measure, Metric};
@@ -77,9 +77,11 @@ fn evaluate(hypothesis: &HypothesisSpec, findings: Findings, record: &Record) ->
         by_violation.then((sign * a).total_cmp(&(sign * b)))
     });
     let ruling = |is_violated: &dyn Fn(f64) -> bool| match worst {
-        _ if findings.cases.iter().any(|(value, _)| is_violated(*value)) => Ruling::Refuted,
-        Some(_) if findings.missing.is_empty() => Ruling::Held,
-        _ => Ruling::NotMeasured,
+        _ if findings.cases.iter().any(|(value, _)| is_violated(*value)) => {
+            HypothesisOutcome::Refuted
+        }
+        Some(_) if findings.missing.is_empty() => HypothesisOutcome::Held,
+        _ => HypothesisOutcome::NotMeasured,
     };
     let verdict = Verdict {
         hypothesis: hypothesis.claim.clone(),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::windows::Sums;
-use crate::loadgen::experiments::scenario::{Keys, Whose};
+use crate::loadgen::experiments::scenario::{HypothesisKind, Keys};
 
 /// The results of an experiment. The field names are also the JSON keys.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -32,7 +32,7 @@ pub struct Record {
     /// The results of each wave of concurrent callers, in order.
     pub waves: Vec<Wave>,
     /// The cluster's state after the last wave.
-    pub afterwards: Option<Afterwards>,
+    pub afterwards: Option<FinalState>,
     /// The results of each phase under load, in order.
     pub steps: Vec<Step>,
     /// Per-second measurements.
@@ -49,7 +49,7 @@ pub struct Verdict {
     /// The text of the hypothesis.
     pub hypothesis: String,
     /// Whether the hypothesis is a requirement or a stretch target.
-    pub of: Whose,
+    pub of: HypothesisKind,
     /// The measured value, or the median of several runs; `None` if unmeasured or infinite.
     pub value: Option<f64>,
     /// The minimum and maximum of several runs.
@@ -58,14 +58,14 @@ pub struct Verdict {
     /// The upper or lower limit, such as `≤ 1`.
     pub threshold: String,
     /// `held`, `refuted` or `not measured`.
-    pub verdict: Ruling,
+    pub verdict: HypothesisOutcome,
     /// The worst case, or the reason that there is no value.
     pub detail: String,
 }
 
 /// Whether a hypothesis held.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Ruling {
+pub enum HypothesisOutcome {
     /// The measured value meets the threshold.
     #[serde(rename = "held")]
     Held,
@@ -77,7 +77,7 @@ pub enum Ruling {
     NotMeasured,
 }
 
-impl Ruling {
+impl HypothesisOutcome {
     /// The name used in reports and JSON.
     #[must_use]
     pub fn name(self) -> &'static str {
@@ -133,7 +133,7 @@ pub struct Wave {
 
 /// The cluster's state after the last wave.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Afterwards {
+pub struct FinalState {
     /// The total number of callers.
     pub callers: u64,
     /// Loads still in flight, plus their waiting callers.
@@ -248,7 +248,7 @@ pub struct Stage {
     /// The throughput of the nodes when queried directly.
     pub direct: Option<Direct>,
     /// The client-side results of each workload.
-    pub loads: Vec<Served>,
+    pub loads: Vec<ClientResults>,
     /// Cores that a node may use per vCPU of its size, if the driver caps them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cores_per_vcpu: Option<f64>,
@@ -269,7 +269,7 @@ pub struct Direct {
 
 /// The client-side results of a workload.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Served {
+pub struct ClientResults {
     /// The workload's description.
     pub workload: String,
     /// The number of scheduled requests.
@@ -352,7 +352,7 @@ impl Record {
     #[must_use]
     pub fn is_refuted(&self) -> bool {
         let mut verdicts = self.verdicts.iter();
-        verdicts.any(|verdict| verdict.verdict == Ruling::Refuted)
+        verdicts.any(|verdict| verdict.verdict == HypothesisOutcome::Refuted)
     }
 
     /// Appends the results of another load, shifted to start one second after the last data point.

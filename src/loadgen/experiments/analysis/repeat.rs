@@ -1,6 +1,6 @@
 //! Merges several runs of an experiment. The worst run decides each hypothesis. Pure.
 
-use super::record::{Record, Ruling, Verdict};
+use super::record::{HypothesisOutcome, Record, Verdict};
 use super::results::{Detail, Results, RunSummary};
 
 /// Returns the last run with verdicts over all runs: the ruling and detail of the worst run, the median as the value,
@@ -49,11 +49,11 @@ pub(crate) fn merge_results(runs: &[Results]) -> Results {
     merged
 }
 
-fn severity(ruling: Ruling) -> u8 {
+fn severity(ruling: HypothesisOutcome) -> u8 {
     match ruling {
-        Ruling::Held => 0,
-        Ruling::NotMeasured => 1,
-        Ruling::Refuted => 2,
+        HypothesisOutcome::Held => 0,
+        HypothesisOutcome::NotMeasured => 1,
+        HypothesisOutcome::Refuted => 2,
     }
 }
 
@@ -165,13 +165,16 @@ mod tests {
     fn the_worst_run_decides() {
         let merged = merge_results(&[1, 30, 2, 20, 0].map(Some).map(run));
         let (verdict, detail) = (&merged.verdicts[0], &merged.details[0]);
-        assert_eq!(verdict.verdict, Ruling::Refuted);
+        assert_eq!(verdict.verdict, HypothesisOutcome::Refuted);
         assert_eq!(
             (verdict.value, verdict.interval),
             (Some(0.2), Some((0.0, 3.0)))
         );
         assert_eq!((detail.worst, detail.cases.len()), (Some(3.0), 1));
-        assert_eq!(detail.stretch.as_ref().unwrap().verdict, Ruling::Refuted);
+        assert_eq!(
+            detail.stretch.as_ref().unwrap().verdict,
+            HypothesisOutcome::Refuted
+        );
         assert_eq!(merged.runs[1].steps[0].since.failed, 30);
         assert_eq!(merge_results(&[run(Some(1))]), run(Some(1)));
     }
@@ -179,11 +182,11 @@ mod tests {
     #[test]
     fn a_phase_that_one_run_skipped_shows_in_the_verdict() {
         let merged = merge_results(&[Some(0), None, Some(0)].map(run));
-        assert_eq!(merged.verdicts[0].verdict, Ruling::NotMeasured);
+        assert_eq!(merged.verdicts[0].verdict, HypothesisOutcome::NotMeasured);
         assert_eq!(merged.verdicts[0].detail, "missing: partition: no frontend");
         assert_eq!(merged.skipped, ["partition: no frontend (run 2)"]);
         assert_eq!(merged.details[0].excluded, merged.skipped);
         let merged = merge_results(&[None, Some(50)].map(run));
-        assert_eq!(merged.verdicts[0].verdict, Ruling::Refuted);
+        assert_eq!(merged.verdicts[0].verdict, HypothesisOutcome::Refuted);
     }
 }

@@ -5,7 +5,7 @@ use std::ops::Deref;
 use serde::{Deserialize, Serialize};
 
 use super::disruption::Disruption;
-use super::record::{Record, Ruling, Step};
+use super::record::{HypothesisOutcome, Record, Step};
 
 /// The results of an experiment. Reports from earlier releases contain only the record.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -44,7 +44,7 @@ pub(crate) struct Detail {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Stretch {
     pub(crate) threshold: String,
-    pub(crate) verdict: Ruling,
+    pub(crate) verdict: HypothesisOutcome,
 }
 
 /// A phase, wave or stage that a hypothesis covers.

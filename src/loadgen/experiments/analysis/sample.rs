@@ -12,7 +12,7 @@ pub trait Cluster: Sync {
     /// Samples all nodes that respond within about a second.
     ///
     /// Fails if no node provides the topology.
-    fn look(&self) -> impl Future<Output = Result<Look, String>> + Send;
+    fn look(&self) -> impl Future<Output = Result<ClusterSample, String>> + Send;
 
     /// The number of frontends that watch the topology.
     fn frontends(&self) -> impl Future<Output = usize> + Send;
@@ -28,7 +28,7 @@ pub trait Cluster: Sync {
 
 /// A sample of the cluster's state.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Look {
+pub struct ClusterSample {
     /// The sample time, in milliseconds of Unix time.
     pub unix_ms: f64,
     /// The version of the topology.
@@ -59,12 +59,12 @@ pub struct Node {
     /// The number of owned keys in a sample of a million.
     pub keys: f64,
     /// The node's metrics; `None` if it did not respond.
-    pub figures: Option<Figures>,
+    pub figures: Option<NodeMetrics>,
 }
 
 /// A node's metrics.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Figures {
+pub struct NodeMetrics {
     /// Origin and cache counters.
     pub counters: Counters,
     /// The total number of lookups.
@@ -93,7 +93,7 @@ pub struct Figures {
     pub voters: (f64, f64),
 }
 
-impl Look {
+impl ClusterSample {
     /// The members that are up.
     pub fn up(&self) -> impl Iterator<Item = &Node> {
         self.nodes.iter().filter(|node| node.is_up)
@@ -119,7 +119,7 @@ impl Look {
     }
 
     /// Sums a metric over the nodes that responded.
-    pub fn sum(&self, metric: impl Fn(&Figures) -> f64) -> f64 {
+    pub fn sum(&self, metric: impl Fn(&NodeMetrics) -> f64) -> f64 {
         let metrics = self.nodes.iter().filter_map(|node| node.figures.as_ref());
         metrics.map(metric).sum()
     }
@@ -149,7 +149,7 @@ impl Look {
 
 /// The longest connection wait between two samples, as a histogram bucket boundary; 0 if none was recorded.
 #[must_use]
-pub fn longest_wait(before: &Figures, after: &Figures) -> f64 {
+pub fn longest_wait(before: &NodeMetrics, after: &NodeMetrics) -> f64 {
     let earlier = |bound: f64| {
         let found = before.waits.iter().find(|(other, _)| *other == bound);
         found.map_or(0.0, |(_, count)| *count)
@@ -170,19 +170,19 @@ pub(crate) mod tests {
     use super::*;
 
     /// A sample of equally weighted members that own these numbers of partitions.
-    pub(in crate::loadgen) fn sample(owned: &[usize]) -> Look {
+    pub(in crate::loadgen) fn sample(owned: &[usize]) -> ClusterSample {
         let fair = owned.iter().sum::<usize>() as f64 / owned.len() as f64;
         let node = |(index, owned): (usize, &usize)| Node {
             name: format!("n{}", index + 1),
             is_up: true,
             owned: *owned,
             fair,
-            figures: Some(Figures::default()),
+            figures: Some(NodeMetrics::default()),
             ..Node::default()
         };
-        Look {
+        ClusterSample {
             nodes: owned.iter().enumerate().map(node).collect(),
-            ..Look::default()
+            ..ClusterSample::default()
         }
     }
 
@@ -190,11 +190,11 @@ pub(crate) mod tests {
     fn a_cluster_has_settled_when_the_living_have_their_shares() {
         assert!(sample(&[1365, 1365, 1366]).has_settled());
         assert!(!sample(&[1365, 1300, 1431]).has_settled());
-        assert!(!Look::default().has_settled());
+        assert!(!ClusterSample::default().has_settled());
         let mut dead = sample(&[1365, 1365, 1366]);
         dead.nodes[1].is_up = false;
         assert!(!dead.has_settled());
-        let moving = Look {
+        let moving = ClusterSample {
             is_moving: true,
             ..sample(&[1, 1])
         };
@@ -210,14 +210,14 @@ pub(crate) mod tests {
 
     #[test]
     fn the_longest_wait_is_in_the_last_bucket_that_grew() {
-        let metrics = |waits: &[(f64, f64)]| Figures {
+        let metrics = |waits: &[(f64, f64)]| NodeMetrics {
             waits: waits.to_vec(),
-            ..Figures::default()
+            ..NodeMetrics::default()
         };
         let before = metrics(&[(0.001, 5.0), (0.1, 9.0), (1.0, 9.0)]);
         let after = metrics(&[(0.001, 6.0), (0.1, 12.0), (1.0, 12.0)]);
         assert_eq!(longest_wait(&before, &after), 0.1);
         assert_eq!(longest_wait(&after, &after), 0.0);
-        assert_eq!(longest_wait(&Figures::default(), &before), 0.1);
+        assert_eq!(longest_wait(&NodeMetrics::default(), &before), 0.1);
     }
 }

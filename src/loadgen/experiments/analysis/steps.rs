@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::joins::joins;
 use super::record::{Minority, Series, Step};
-use super::sample::{Figures, Look, Node};
+use super::sample::{ClusterSample, Node, NodeMetrics};
 use super::totals::{Counters, totals};
 use super::windows::{Point, Second, Sums, between, points, windows};
 
@@ -46,7 +46,7 @@ pub(crate) struct Baseline {
 }
 
 /// The mean CPU usage per node over these samples, in cores.
-pub(crate) fn cores(samples: &[Look]) -> f64 {
+pub(crate) fn cores(samples: &[ClusterSample]) -> f64 {
     let Some((first, last)) = samples.first().zip(samples.last()) else {
         return 0.0;
     };
@@ -56,7 +56,7 @@ pub(crate) fn cores(samples: &[Look]) -> f64 {
 }
 
 /// Returns the CPU seconds and lookups between two samples, and the node count. Covers only nodes present in both.
-pub(crate) fn cpu_and_lookups(first: &Look, last: &Look) -> (f64, f64, f64) {
+pub(crate) fn cpu_and_lookups(first: &ClusterSample, last: &ClusterSample) -> (f64, f64, f64) {
     let (mut used, mut lookups, mut nodes) = (0.0, 0.0, 0.0);
     for node in &last.nodes {
         let earlier = first.nodes.iter().find(|earlier| earlier.name == node.name);
@@ -71,8 +71,8 @@ pub(crate) fn cpu_and_lookups(first: &Look, last: &Look) -> (f64, f64, f64) {
 }
 
 /// Keys loaded from the origin between two samples, by the nodes present in both.
-pub(crate) fn origin_loads(first: &Look, last: &Look) -> f64 {
-    let keys = |sample: &Look, name: &str| {
+pub(crate) fn origin_loads(first: &ClusterSample, last: &ClusterSample) -> f64 {
+    let keys = |sample: &ClusterSample, name: &str| {
         let node = sample.nodes.iter().find(|node| node.name == name)?;
         Some(node.figures.as_ref()?.counters.keys)
     };
@@ -85,7 +85,7 @@ pub(crate) fn origin_loads(first: &Look, last: &Look) -> f64 {
 pub(crate) fn summarize_steps(
     phase_events: &[PhaseEvents],
     seconds: &[Second],
-    samples: &[Look],
+    samples: &[ClusterSample],
     base: Baseline,
 ) -> (Vec<Step>, Series) {
     let Some(first) = seconds.first() else {
@@ -101,7 +101,7 @@ pub(crate) fn summarize_steps(
 }
 
 /// Sums `seconds`, with the origin load that the nodes counted during them.
-pub(crate) fn sum_seconds(seconds: &[Second], samples: &[Look]) -> Sums {
+pub(crate) fn sum_seconds(seconds: &[Second], samples: &[ClusterSample]) -> Sums {
     let from = seconds
         .first()
         .map_or(0.0, |first| first.ended_unix_ms as f64 - 1e3);
@@ -113,13 +113,13 @@ pub(crate) fn sum_seconds(seconds: &[Second], samples: &[Look]) -> Sums {
 }
 
 /// Joins `seconds` with the origin load that the nodes counted. Times count from `start_ms`, in Unix time.
-pub(crate) fn timeline(seconds: &[Second], samples: &[Look], start_ms: f64) -> Vec<Point> {
+pub(crate) fn timeline(seconds: &[Second], samples: &[ClusterSample], start_ms: f64) -> Vec<Point> {
     let counters: Vec<_> = samples.iter().map(counters).collect();
     let totals = totals(counters.iter().map(|(at, nodes)| (*at, nodes)));
     points(seconds, &totals, start_ms)
 }
 
-fn counters(sample: &Look) -> (f64, BTreeMap<String, Counters>) {
+fn counters(sample: &ClusterSample) -> (f64, BTreeMap<String, Counters>) {
     let node_counters = |node: &Node| Some((node.name.clone(), node.figures.as_ref()?.counters));
     (
         sample.unix_ms,
@@ -131,7 +131,7 @@ fn summarize_step(
     events: &PhaseEvents,
     start: f64,
     points: &[Point],
-    samples: &[Look],
+    samples: &[ClusterSample],
     base: Baseline,
 ) -> Step {
     let (at, end) = (
@@ -151,7 +151,7 @@ fn summarize_step(
     let in_phase = samples
         .iter()
         .filter(|sample| sample.unix_ms >= events.start_ms);
-    let in_phase: Vec<&Look> = in_phase
+    let in_phase: Vec<&ClusterSample> = in_phase
         .take_while(|sample| sample.unix_ms <= events.end_ms)
         .collect();
     let last = in_phase.last();
@@ -188,7 +188,7 @@ fn summarize_step(
 }
 
 /// Entries evicted between the first and the last sample; `None` without samples.
-fn evictions(samples: &[&Look]) -> Option<f64> {
+fn evictions(samples: &[&ClusterSample]) -> Option<f64> {
     let mut previous = counters(samples.first()?).1;
     let mut sum = 0.0;
     for (name, now) in samples.iter().flat_map(|sample| counters(sample).1) {
@@ -210,7 +210,7 @@ fn errors(points: &[Point]) -> BTreeMap<String, u64> {
 
 /// The longest leaderless period in seconds, measured between the surrounding samples that have a leader. Assumes a
 /// leader at `start_ms`.
-fn leaderless_seconds(samples: &[&Look], start_ms: f64) -> f64 {
+fn leaderless_seconds(samples: &[&ClusterSample], start_ms: f64) -> f64 {
     let (mut last_leader_ms, mut max_gap) = (start_ms, 0.0_f64);
     let mut has_leader = true;
     for sample in samples {
@@ -231,7 +231,7 @@ fn leaderless_seconds(samples: &[&Look], start_ms: f64) -> f64 {
 }
 
 /// The number of terms in which several nodes reported being the leader.
-fn double_terms(samples: &[&Look]) -> usize {
+fn double_terms(samples: &[&ClusterSample]) -> usize {
     let mut terms: BTreeMap<u64, BTreeSet<&str>> = BTreeMap::new();
     for (name, term) in samples.iter().flat_map(|sample| sample.leaders()) {
         terms.entry(term).or_default().insert(name);
@@ -240,16 +240,16 @@ fn double_terms(samples: &[&Look]) -> usize {
 }
 
 /// Node CPU time per lookup over the last [`STEADY_SECONDS`], in microseconds, excluding idle usage.
-fn cost(samples: &[&Look], idle_cores: f64) -> Option<f64> {
+fn cost(samples: &[&ClusterSample], idle_cores: f64) -> Option<f64> {
     let last = samples.last()?;
-    let recent = |sample: &&&Look| sample.unix_ms >= last.unix_ms - STEADY_SECONDS * 1e3;
+    let recent = |sample: &&&ClusterSample| sample.unix_ms >= last.unix_ms - STEADY_SECONDS * 1e3;
     let first = samples.iter().find(recent)?;
     let (used, lookups, nodes) = cpu_and_lookups(first, last);
     let idle = idle_cores * nodes * (last.unix_ms - first.unix_ms) / 1e3;
     (lookups > 0.0).then(|| 1e6 * (used - idle).max(0.0) / lookups)
 }
 
-fn series(points: &[Point], samples: &[Look], start: f64) -> Series {
+fn series(points: &[Point], samples: &[ClusterSample], start: f64) -> Series {
     let mut series = Series::default();
     let round = |value: f64| (value * 1e3).round() / 1e3;
     for point in points {
@@ -272,7 +272,7 @@ fn series(points: &[Point], samples: &[Look], start: f64) -> Series {
         series.epochs.push(pair[1].epoch as f64);
     }
     for name in names {
-        let rate = |pair: &[Look]| round(rate(name, &pair[0], &pair[1]));
+        let rate = |pair: &[ClusterSample]| round(rate(name, &pair[0], &pair[1]));
         let rates = samples.windows(2).map(rate).collect();
         series.lookups.push((name.to_owned(), rates));
     }
@@ -280,12 +280,12 @@ fn series(points: &[Point], samples: &[Look], start: f64) -> Series {
 }
 
 /// A node's lookups per second between two samples; 0 if it is missing from either.
-fn rate(name: &str, before: &Look, after: &Look) -> f64 {
-    let lookups = |sample: &Look| {
+fn rate(name: &str, before: &ClusterSample, after: &ClusterSample) -> f64 {
+    let lookups = |sample: &ClusterSample| {
         let node = sample.nodes.iter().find(|node| node.name == name)?;
         node.figures
             .as_ref()
-            .map(|metrics: &Figures| metrics.lookups)
+            .map(|metrics: &NodeMetrics| metrics.lookups)
     };
     let increase = lookups(before).zip(lookups(after));
     let increase = increase.map_or(0.0, |(before, after)| (after - before).max(0.0));
@@ -330,7 +330,7 @@ mod tests {
     }
 
     /// One sample per second. There is no leader from 11 s to 14 s, and two leaders share a term at 20 s.
-    fn samples() -> Vec<Look> {
+    fn samples() -> Vec<ClusterSample> {
         let at = |second: u32| {
             let mut sample = sample(&[2048, 2048]);
             sample.unix_ms = f64::from(second) * 1e3;
@@ -341,11 +341,11 @@ mod tests {
                     (_, 20) => Some(7),
                     _ => None,
                 };
-                node.figures = Some(Figures {
+                node.figures = Some(NodeMetrics {
                     leads_in,
                     lookups: f64::from(second) * 50.0,
                     cpu_seconds: f64::from(second) * 0.005,
-                    ..Figures::default()
+                    ..NodeMetrics::default()
                 });
             }
             sample

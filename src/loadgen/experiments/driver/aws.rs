@@ -3,7 +3,7 @@
 use tokio::process::Command;
 
 use super::{ActionError, Driver, ON_DEMAND_NODES};
-use crate::loadgen::experiments::analysis::sample::{Look, Node};
+use crate::loadgen::experiments::analysis::sample::{ClusterSample, Node};
 use crate::loadgen::experiments::scenario::action::Action;
 
 impl Driver {
@@ -13,7 +13,7 @@ impl Driver {
         cluster: &str,
         action: Action,
         targets: &[&Node],
-        sample: &Look,
+        sample: &ClusterSample,
     ) -> Result<Vec<Vec<String>>, ActionError> {
         let service = |name: &str, extra: &[&str]| {
             let prefix = ["update-service", "--cluster", cluster, "--service", name];

@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use tokio::time::timeout;
 
 use self::processes::Processes;
-use crate::loadgen::experiments::analysis::sample::{Look, Node};
+use crate::loadgen::experiments::analysis::sample::{ClusterSample, Node};
 use crate::loadgen::experiments::scenario::action::Action;
 use crate::loadgen::experiments::scenario::operation::Operation;
 
@@ -107,7 +107,7 @@ impl Driver {
     pub(crate) async fn act(
         &self,
         operation: impl Into<Operation>,
-        sample: &Look,
+        sample: &ClusterSample,
     ) -> Result<ActionEffect, ActionError> {
         let operation = operation.into();
         let hits_primary = matches!(operation, Operation::PrimaryZone(_));
@@ -137,7 +137,11 @@ impl Driver {
         response.map_err(|reason| ActionError::Failed(format!("{text}: {reason}")))
     }
 
-    async fn perform(&self, action: Action, sample: &Look) -> Result<ActionEffect, ActionError> {
+    async fn perform(
+        &self,
+        action: Action,
+        sample: &ClusterSample,
+    ) -> Result<ActionEffect, ActionError> {
         if action == Action::Restore && self.undo.lock().is_empty() {
             return Err(ActionError::Unsupported("no injected fault to undo".into()));
         }
@@ -196,7 +200,7 @@ impl Driver {
     }
 
     /// Records the original node count for the operator to restore, unless `count` already restores it.
-    fn record_node_count(&self, count: u32, sample: &Look) {
+    fn record_node_count(&self, count: u32, sample: &ClusterSample) {
         let first = format!("nodes {}", sample.up().count());
         let mut originals = self.original_settings.lock();
         let original = originals
@@ -289,7 +293,7 @@ impl Driver {
 }
 
 /// Returns the target nodes of an action, and whether they will be replaced.
-fn targets(action: Action, sample: &Look) -> (Vec<&Node>, bool) {
+fn targets(action: Action, sample: &ClusterSample) -> (Vec<&Node>, bool) {
     let leaders = sample.leaders();
     let is_leader = |node: &&Node| leaders.iter().any(|(name, _)| *name == node.name);
     let followers: Vec<&Node> = sample.up().filter(|node| !is_leader(node)).collect();
@@ -314,7 +318,7 @@ fn targets(action: Action, sample: &Look) -> (Vec<&Node>, bool) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::loadgen::experiments::analysis::sample::Figures;
+    use crate::loadgen::experiments::analysis::sample::NodeMetrics;
     use crate::loadgen::experiments::analysis::sample::tests::sample;
 
     #[test]
@@ -323,9 +327,9 @@ mod tests {
         for (node, zone) in cluster.nodes.iter_mut().zip(["a", "b", "c", "a"]) {
             node.zone = zone.into();
         }
-        cluster.nodes[1].figures = Some(Figures {
+        cluster.nodes[1].figures = Some(NodeMetrics {
             leads_in: Some(3),
-            ..Figures::default()
+            ..NodeMetrics::default()
         });
         let names = |action| -> Vec<&str> {
             let (nodes, _) = targets(action, &cluster);

@@ -25,7 +25,7 @@ use tokio_util::task::TaskTracker;
 
 use super::console;
 use super::{ActionError, Driver};
-use crate::loadgen::experiments::analysis::sample::{Look, Node};
+use crate::loadgen::experiments::analysis::sample::{ClusterSample, Node};
 use crate::loadgen::experiments::scenario::action::Action;
 
 /// How long to wait for a supervisor to restart a process.
@@ -72,7 +72,7 @@ impl Driver {
         &self,
         action: Action,
         targets: &[&Node],
-        sample: &Look,
+        sample: &ClusterSample,
     ) -> Result<Vec<Vec<String>>, ActionError> {
         let command = |verb: &str, node: &Node| vec![verb.to_owned(), node.name.clone()];
         let all = |verb: &str| targets.iter().map(|node| command(verb, node)).collect();
@@ -99,7 +99,7 @@ impl Driver {
 
 impl Processes {
     /// Finds the processes of `targets` and records how to restart them.
-    fn find(&self, targets: &[&Node], sample: &Look) -> Result<(), ActionError> {
+    fn find(&self, targets: &[&Node], sample: &ClusterSample) -> Result<(), ActionError> {
         let unsupported = |node: &Node, reason: &str| {
             ActionError::Unsupported(format!("{}: {reason}", node.name))
         };

@@ -6,7 +6,7 @@ use tokio::time::{sleep, timeout};
 
 use super::local_ecs::{POLL_INTERVAL, words};
 use super::{ActionEffect, ActionError, Driver};
-use crate::loadgen::experiments::analysis::sample::{Look, Node};
+use crate::loadgen::experiments::analysis::sample::{ClusterSample, Node};
 use crate::loadgen::experiments::scenario::operation::ZoneFault;
 
 /// The duration of a database failover: the lower end of the range that RDS documents for Multi-AZ instances.
@@ -24,7 +24,7 @@ impl Driver {
         &self,
         fault: ZoneFault,
         hits_primary: bool,
-        sample: &Look,
+        sample: &ClusterSample,
     ) -> Result<ActionEffect, ActionError> {
         let frontends = self.command(&words(&["frontend-zones"])).await?;
         let primary = match self.command(&words(&["primary-zone"])).await {
@@ -80,7 +80,7 @@ impl Driver {
 ///
 /// Unless `hits_primary` is set, it avoids the primary's zone and then the Raft leader's, so that runs are comparable.
 fn choose(
-    sample: &Look,
+    sample: &ClusterSample,
     frontends: &str,
     primary: &str,
     hits_primary: bool,
@@ -137,19 +137,19 @@ mod tests {
 
     use super::super::Kind;
     use super::*;
-    use crate::loadgen::experiments::analysis::sample::Figures;
+    use crate::loadgen::experiments::analysis::sample::NodeMetrics;
     use crate::loadgen::experiments::analysis::sample::tests::sample;
     use crate::loadgen::experiments::scenario::operation::Operation;
 
     /// A cluster with one node in each zone. The node in zone c is the leader.
-    fn cluster() -> Look {
+    fn cluster() -> ClusterSample {
         let mut cluster = sample(&[1, 1, 1]);
         for (node, zone) in cluster.nodes.iter_mut().zip(ZONES) {
             node.zone = format!("local-1{zone}");
         }
-        cluster.nodes[2].figures = Some(Figures {
+        cluster.nodes[2].figures = Some(NodeMetrics {
             leads_in: Some(1),
-            ..Figures::default()
+            ..NodeMetrics::default()
         });
         cluster
     }

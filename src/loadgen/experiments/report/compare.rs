@@ -3,7 +3,7 @@
 use super::hypotheses::{measured, threshold};
 use super::markdown::table;
 use super::text::NONE;
-use crate::loadgen::experiments::analysis::record::{Record, Ruling, Verdict};
+use crate::loadgen::experiments::analysis::record::{HypothesisOutcome, Record, Verdict};
 use crate::loadgen::experiments::analysis::results::Results;
 
 /// Renders a Markdown table with a row per bound and a column per report. Each report comes with its name.
@@ -56,7 +56,7 @@ pub(crate) fn compare_results(reports: &[(String, Results)]) -> String {
                 let row = &mut rows[position];
                 row.unit = detail.map_or(row.unit, |detail| &detail.unit);
                 row.cells[column] = Some(match ruling {
-                    Ruling::NotMeasured => ruling.name().to_owned(),
+                    HypothesisOutcome::NotMeasured => ruling.name().to_owned(),
                     _ => format!("{}, {}", measured(verdict, detail), ruling.name()),
                 });
             }

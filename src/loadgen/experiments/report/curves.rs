@@ -3,7 +3,7 @@
 use super::chart::{Floor, Line, Mark, Panel, draw, draw_with_unit};
 use super::tables::workload_name;
 use super::text::short_name;
-use crate::loadgen::experiments::analysis::record::{Record, Series, Served, Stage};
+use crate::loadgen::experiments::analysis::record::{ClientResults, Record, Series, Stage};
 
 /// A named line's values.
 type Values<'a> = (&'a str, Vec<f64>);
@@ -19,7 +19,7 @@ pub(super) fn costs(record: &Record) -> Option<String> {
         .iter()
         .map(|stage| stage.members as f64)
         .collect();
-    let values = |metric: fn(&Served) -> f64| -> Vec<Values<'_>> {
+    let values = |metric: fn(&ClientResults) -> f64| -> Vec<Values<'_>> {
         let values = first.loads.iter().enumerate().map(|(index, load)| {
             let stage_value = |stage: &Stage| stage.loads.get(index).map_or(0.0, metric);
             (

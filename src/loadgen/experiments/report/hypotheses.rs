@@ -3,9 +3,9 @@
 use super::section::Section;
 use super::tables::HOST_CORES;
 use super::text::{NONE, significant, with_unit};
-use crate::loadgen::experiments::analysis::record::{Record, Ruling, Verdict};
+use crate::loadgen::experiments::analysis::record::{HypothesisOutcome, Record, Verdict};
 use crate::loadgen::experiments::analysis::results::{Detail, Results};
-use crate::loadgen::experiments::scenario::Whose;
+use crate::loadgen::experiments::scenario::HypothesisKind;
 
 /// The significant digits of a verdict's value.
 const DIGITS: i32 = 4;
@@ -17,7 +17,7 @@ const DIRECT_MEASURES: [&str; 2] = ["linear-percent", "cost-growth"];
 #[derive(Clone, Copy, Debug)]
 struct Bound<'a> {
     threshold: &'a str,
-    ruling: Ruling,
+    ruling: HypothesisOutcome,
 }
 
 /// One hypothesis, with a requirement, a stretch target or both.
@@ -42,7 +42,7 @@ impl<'a> Row<'a> {
             threshold: &stretch.threshold,
             ruling: stretch.verdict,
         });
-        let is_required = verdict.of == Whose::Literal || stretch.is_some();
+        let is_required = verdict.of == HypothesisKind::Literal || stretch.is_some();
         Self {
             claim: verdict.hypothesis.clone(),
             verdict,
@@ -63,7 +63,7 @@ impl<'a> Row<'a> {
     }
 
     /// The verdict on the requirement, or on the stretch target if there is no requirement.
-    fn ruling(&self) -> Ruling {
+    fn ruling(&self) -> HypothesisOutcome {
         self.verdict.verdict
     }
 
@@ -75,7 +75,7 @@ impl<'a> Row<'a> {
         let Some(bound) = bound else {
             return NONE.into();
         };
-        let mark = if bound.ruling == Ruling::Refuted {
+        let mark = if bound.ruling == HypothesisOutcome::Refuted {
             " (refuted)"
         } else {
             ""
@@ -96,7 +96,7 @@ impl<'a> Row<'a> {
         let is_uniform = cases.iter().all(|case| case.value == detail.worst);
         // The verdict's detail names the worst case and counts the excluded ones.
         parts.push(match (cases.len(), detail.excluded.len()) {
-            (count, _) if count < 2 || self.ruling() == Ruling::NotMeasured => {
+            (count, _) if count < 2 || self.ruling() == HypothesisOutcome::NotMeasured => {
                 self.verdict.detail.clone()
             }
             (count, 0) if is_uniform => format!("the same in all {count} cases"),
@@ -171,7 +171,7 @@ pub(super) fn measured(verdict: &Verdict, detail: Option<&Detail>) -> String {
     let text = match worst {
         Some(worst) => format(worst),
         // An event that never occurred has an infinite duration, which JSON cannot represent.
-        None if verdict.verdict == Ruling::Refuted => "never".into(),
+        None if verdict.verdict == HypothesisOutcome::Refuted => "never".into(),
         None => return NONE.into(),
     };
     match ends {
@@ -212,7 +212,7 @@ fn end_to_end_row(record: &Record) -> Option<Vec<String>> {
     let claim = "End-to-end throughput scales linearly";
     let cells = [
         NONE,
-        Ruling::NotMeasured.name(),
+        HypothesisOutcome::NotMeasured.name(),
         claim,
         NONE,
         NONE,
@@ -226,9 +226,15 @@ fn end_to_end_row(record: &Record) -> Option<Vec<String>> {
 pub(super) fn tally(results: &Results) -> String {
     let rows = rows(results);
     let describe = |name: &str, bounds: Vec<Bound<'_>>| {
-        let count = |ruling: Ruling| bounds.iter().filter(|bound| bound.ruling == ruling).count();
-        let mut text = format!("{name}: {} of {} held", count(Ruling::Held), bounds.len());
-        for ruling in [Ruling::Refuted, Ruling::NotMeasured] {
+        let count = |ruling: HypothesisOutcome| {
+            bounds.iter().filter(|bound| bound.ruling == ruling).count()
+        };
+        let mut text = format!(
+            "{name}: {} of {} held",
+            count(HypothesisOutcome::Held),
+            bounds.len()
+        );
+        for ruling in [HypothesisOutcome::Refuted, HypothesisOutcome::NotMeasured] {
             if count(ruling) > 0 {
                 text += &format!(", {} {}", count(ruling), ruling.name());
             }

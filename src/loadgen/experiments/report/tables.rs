@@ -4,7 +4,7 @@ use super::section::Section;
 use super::step_tables;
 use super::text::{NONE, count, significant};
 use crate::hash::PARTITIONS;
-use crate::loadgen::experiments::analysis::record::{Record, Ring, Served, Stage, Wave};
+use crate::loadgen::experiments::analysis::record::{ClientResults, Record, Ring, Stage, Wave};
 use crate::loadgen::experiments::analysis::results::Results;
 
 /// All tables of measurements. Those that do not apply to the experiment have no rows.
@@ -41,7 +41,7 @@ pub(super) fn setup(record: &Record) -> Vec<(&str, String)> {
 pub(super) const HOST_CORES: &str = "cores here";
 
 /// A workload's description up to the first colon.
-pub(super) fn workload_name(served: &Served) -> &str {
+pub(super) fn workload_name(served: &ClientResults) -> &str {
     served.workload.split(':').next().unwrap_or_default()
 }
 
@@ -131,7 +131,7 @@ fn direct(record: &Record) -> Section {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct WorkloadResult<'a> {
     pub(super) stage: &'a Stage,
-    pub(super) served: &'a Served,
+    pub(super) served: &'a ClientResults,
     /// Whether no other size costs less for this workload.
     pub(super) is_cheapest: bool,
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 use super::page::render_page;
 use super::*;
 use crate::loadgen::experiments::analysis::judge::evaluate_hypotheses;
-use crate::loadgen::experiments::analysis::record::{Direct, Served, Stage, Step, Wave};
+use crate::loadgen::experiments::analysis::record::{ClientResults, Direct, Stage, Step, Wave};
 use crate::loadgen::experiments::analysis::repeat::merge_results;
 use crate::loadgen::experiments::analysis::windows::Sums;
 use crate::loadgen::experiments::scenario::spec::Spec;
@@ -203,11 +203,11 @@ fn a_scaling_report_shows_eviction_and_states_the_scope_of_node_throughput() {
 
 #[test]
 fn a_cost_report_names_the_cheapest_size_of_each_workload() {
-    let served = |workload: &str, usd_per_hour: f64| Served {
+    let served = |workload: &str, usd_per_hour: f64| ClientResults {
         workload: workload.into(),
         usd_per_hour,
         usd_per_million: usd_per_hour / 3.6,
-        ..Served::default()
+        ..ClientResults::default()
     };
     let stage = |what: &str, large, small| Stage {
         what: what.into(),

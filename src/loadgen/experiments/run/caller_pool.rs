@@ -7,7 +7,7 @@ use http::Method;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::load_target::Place;
+use super::load_target::LoadTarget;
 use crate::client::{OF_COMMANDS, ask_as, key_url};
 use crate::loadgen::connection::{AttemptResult, Connection, Route};
 use crate::loadgen::keys::Keys;
@@ -21,7 +21,7 @@ const MAX_CONCURRENT_DELETES: usize = 16;
 
 /// The callers for one cache group.
 pub(super) struct CallerPool {
-    target: Place,
+    target: LoadTarget,
     group: String,
     routes: Vec<Route>,
     keys: Arc<Keys>,
@@ -44,7 +44,7 @@ impl CallerPool {
     ///
     /// # Errors
     /// No frontend can be reached.
-    pub(super) async fn new(target: &Place, group: &str) -> anyhow::Result<Self> {
+    pub(super) async fn new(target: &LoadTarget, group: &str) -> anyhow::Result<Self> {
         let plan = target.plan(group)?;
         let keys = Arc::new(Keys::new(&plan));
         Ok(Self {

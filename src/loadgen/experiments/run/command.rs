@@ -11,7 +11,7 @@ use super::monitor::Monitor;
 use crate::clock::unix_ms;
 use crate::ids::NodeId;
 use crate::loadgen::experiments::analysis::disruption::{Change, Disruption, Moves, is_converged};
-use crate::loadgen::experiments::analysis::sample::{Cluster, Look};
+use crate::loadgen::experiments::analysis::sample::{Cluster, ClusterSample};
 use crate::loadgen::experiments::analysis::steps::timeline;
 use crate::loadgen::experiments::analysis::windows::Second;
 use crate::loadgen::experiments::driver::{ActionError, Driver};
@@ -41,8 +41,9 @@ pub(super) async fn execute<C: Cluster>(
         ..Change::default()
     };
     if !change.members.is_empty() {
-        let is_done =
-            |sample: &Look| sample.unix_ms > responded_ms && is_converged(sample, &change.members);
+        let is_done = |sample: &ClusterSample| {
+            sample.unix_ms > responded_ms && is_converged(sample, &change.members)
+        };
         let converged_ms = monitor.until(CONVERGENCE_TIMEOUT, is_done).await;
         change.converged_seconds = converged_ms.map(|at| (at - sent_ms) / 1e3);
         change.moves = Moves::between(&owners_before, &owners(monitor.cluster).await?);
@@ -55,7 +56,7 @@ pub(super) async fn execute<C: Cluster>(
 pub(super) fn summarize(
     changes: Vec<Change>,
     seconds: &[Second],
-    samples: &[Look],
+    samples: &[ClusterSample],
 ) -> Option<Disruption> {
     let points = timeline(seconds, samples, changes.first()?.unix_ms);
     Some(Disruption::new(changes, &points, samples.last()?))

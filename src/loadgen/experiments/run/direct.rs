@@ -15,7 +15,7 @@ use crate::config::{Layers, RuntimeConfig, load_layers};
 use crate::hash::KeyHash;
 use crate::ids::GroupId;
 use crate::loadgen::experiments::analysis::record::Direct;
-use crate::loadgen::experiments::analysis::sample::{Cluster, Look};
+use crate::loadgen::experiments::analysis::sample::{Cluster, ClusterSample};
 use crate::loadgen::experiments::analysis::steps::{cores, cpu_and_lookups};
 use crate::metrics::Registry;
 use crate::rpc::pipeline::{Metrics, Pipeline, Target};
@@ -110,7 +110,11 @@ pub(super) async fn drive(
 }
 
 /// Computes throughput and CPU usage between two samples.
-fn summarize(first: &Look, last: &Look, rest_cores: f64) -> anyhow::Result<Direct> {
+fn summarize(
+    first: &ClusterSample,
+    last: &ClusterSample,
+    rest_cores: f64,
+) -> anyhow::Result<Direct> {
     let (used, lookups, nodes) = cpu_and_lookups(first, last);
     let seconds = (last.unix_ms - first.unix_ms) / 1e3;
     ensure!(
@@ -165,7 +169,7 @@ async fn send_lookups(pipeline: Pipeline, keys: Arc<[Bytes]>, call: Call) -> Str
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::loadgen::experiments::analysis::sample::Figures;
+    use crate::loadgen::experiments::analysis::sample::NodeMetrics;
     use crate::loadgen::experiments::analysis::sample::tests::sample;
 
     #[test]
@@ -174,10 +178,10 @@ mod tests {
             let mut sample = sample(&[1, 1]);
             sample.unix_ms = seconds * 1e3;
             for node in &mut sample.nodes {
-                node.figures = Some(Figures {
+                node.figures = Some(NodeMetrics {
                     cpu_seconds: seconds * 0.05,
                     lookups: seconds * 5_000.0,
-                    ..Figures::default()
+                    ..NodeMetrics::default()
                 });
             }
             sample

@@ -5,9 +5,9 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use tokio::time::{sleep, timeout};
 
-use super::load_target::Place;
+use super::load_target::LoadTarget;
 use super::monitor::SAMPLE_INTERVAL;
-use crate::loadgen::experiments::analysis::sample::{Cluster, Look};
+use crate::loadgen::experiments::analysis::sample::{Cluster, ClusterSample};
 use crate::loadgen::experiments::driver::console;
 use crate::loadgen::progress::Progress;
 use crate::loadgen::run_part;
@@ -25,7 +25,7 @@ const TIMEOUT: Duration = Duration::from_secs(400);
 /// # Errors
 /// No frontend responds, or the warm-up exceeds [`TIMEOUT`].
 pub(super) async fn until_evicting(
-    target: &Place,
+    target: &LoadTarget,
     group: &str,
     keys: u64,
     cluster: &impl Cluster,
@@ -75,7 +75,7 @@ impl Drop for StopOnDrop {
     }
 }
 
-fn has_turned_over(sample: &Look) -> bool {
+fn has_turned_over(sample: &ClusterSample) -> bool {
     let entries = sample.sum(|metrics| metrics.counters.entries);
     entries > 0.0 && sample.sum(|metrics| metrics.counters.evicted) >= entries
 }

@@ -19,7 +19,7 @@ const MAX_NAME_CHARS: usize = 8;
 
 /// The metrics of an experiment.
 #[derive(Debug)]
-pub struct Live {
+pub struct LiveMetrics {
     registry: Registry,
     experiment: String,
     started_at: String,
@@ -29,7 +29,7 @@ pub struct Live {
     active: Mutex<Vec<Gauge>>,
 }
 
-impl Live {
+impl LiveMetrics {
     /// Takes the experiment's name and start time from `record`. Registers no series yet.
     #[must_use]
     pub fn new(registry: Registry, record: &Record) -> Self {
@@ -172,7 +172,7 @@ mod tests {
     #[test]
     fn each_repetition_publishes_under_its_own_run_label() {
         let registry = Registry::new();
-        let live = Live::new(registry.clone(), &record());
+        let live = LiveMetrics::new(registry.clone(), &record());
         for failed in [10, 20] {
             live.start_run();
             live.publish_recent(&Sums {
@@ -194,7 +194,7 @@ mod tests {
     #[test]
     fn a_fault_is_shown_until_it_is_over_and_then_what_came_of_it() {
         let registry = Registry::new();
-        let live = Live::new(registry.clone(), &record());
+        let live = LiveMetrics::new(registry.clone(), &record());
         let effect = ActionEffect {
             lost_members: vec!["0123456789abcdef".into()],
             ..ActionEffect::default()

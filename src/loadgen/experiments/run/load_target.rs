@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::loadgen::plan::{Arrivals, Distribution, MAX_KEYS, Options, Plan};
-use crate::security::Visitor;
+use crate::security::ClientCredentials;
 
 /// The request timeout, which exceeds any load, failover and frontend deadline.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(12);
@@ -16,11 +16,11 @@ const MAX_DURATION: Duration = Duration::from_hours(12);
 
 /// The target of an experiment's requests.
 #[derive(Clone, Debug)]
-pub struct Place {
+pub struct LoadTarget {
     /// Base URLs of frontends.
     pub urls: Vec<String>,
     /// The client's token and TLS configuration.
-    pub visitor: Visitor,
+    pub visitor: ClientCredentials,
     /// An existing group to use if the scenario's groups could not be created.
     pub group: Option<String>,
     /// The key template, in which `{}` stands for the index.
@@ -39,7 +39,7 @@ pub(super) struct Steady {
     pub(super) warmup: Duration,
 }
 
-impl Place {
+impl LoadTarget {
     /// A plan that supplies the routes and key format for waves of callers.
     pub(super) fn plan(&self, group: &str) -> anyhow::Result<Plan> {
         Ok(Plan::new(self.options(group, MAX_KEYS))?)

@@ -14,8 +14,8 @@ mod steady;
 
 use tokio::time::Instant;
 
-use self::live::Live;
-use self::load_target::Place;
+use self::live::LiveMetrics;
+use self::load_target::LoadTarget;
 use self::monitor::Monitor;
 use crate::loadgen::experiments::analysis::judge::evaluate_hypotheses;
 use crate::loadgen::experiments::analysis::record::Record;
@@ -29,15 +29,15 @@ use crate::shutdown::Shutdown;
 
 /// The environment in which an experiment runs.
 #[derive(Debug)]
-pub struct Setting<'a, C> {
+pub struct Environment<'a, C> {
     /// The frontends and client credentials.
-    pub place: &'a Place,
+    pub place: &'a LoadTarget,
     /// The cluster to sample.
     pub cluster: &'a C,
     /// The driver for actions. Without one, actions are skipped.
     pub driver: Option<&'a Driver>,
     /// The metrics that are published during the run.
-    pub live: &'a Live,
+    pub live: &'a LiveMetrics,
 }
 
 /// Runs an experiment and adds its results and verdicts to `record`, which must already describe the environment. After
@@ -47,7 +47,7 @@ pub struct Setting<'a, C> {
 /// No frontend responds, the cluster cannot be sampled, or an action could not be undone.
 pub async fn run<C: Cluster>(
     scenario: &Scenario,
-    env: &Setting<'_, C>,
+    env: &Environment<'_, C>,
     record: &mut Record,
     shutdown: &Shutdown,
 ) -> anyhow::Result<()> {
@@ -61,7 +61,7 @@ pub async fn run<C: Cluster>(
 /// Like [`run`], but takes a [`Spec`], which supports the whole scenario file format.
 pub(crate) async fn run_spec<C: Cluster>(
     scenario: &Spec,
-    env: &Setting<'_, C>,
+    env: &Environment<'_, C>,
     results: &mut Results,
     shutdown: &Shutdown,
 ) -> anyhow::Result<()> {
@@ -105,7 +105,7 @@ pub(crate) async fn run_spec<C: Cluster>(
 ///
 /// # Errors
 /// The wait timed out.
-pub async fn calm<C: Cluster>(env: &Setting<'_, C>, members: usize) -> anyhow::Result<()> {
+pub async fn calm<C: Cluster>(env: &Environment<'_, C>, members: usize) -> anyhow::Result<()> {
     if let Some(driver) = env.driver {
         driver.wait_steady().await.map_err(anyhow::Error::msg)?;
     }

@@ -7,7 +7,7 @@ use anyhow::Context;
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 
-use crate::loadgen::experiments::analysis::sample::{Cluster, Look, Node};
+use crate::loadgen::experiments::analysis::sample::{Cluster, ClusterSample, Node};
 use crate::loadgen::experiments::driver::ActionEffect;
 use crate::loadgen::experiments::scenario::action::Action;
 
@@ -26,7 +26,7 @@ const MANUAL_TIMEOUT: Duration = Duration::from_secs(600);
 /// The samples of a cluster, and its expected member count.
 pub(super) struct Monitor<'a, C> {
     pub(super) cluster: &'a C,
-    samples: Mutex<Vec<Look>>,
+    samples: Mutex<Vec<ClusterSample>>,
     members: AtomicUsize,
     /// Whether sampling is paused for a CPU measurement.
     is_paused: AtomicBool,
@@ -69,17 +69,17 @@ impl<'a, C: Cluster> Monitor<'a, C> {
     }
 
     /// Removes and returns all samples.
-    pub(super) fn take(&self) -> Vec<Look> {
+    pub(super) fn take(&self) -> Vec<ClusterSample> {
         std::mem::take(&mut *self.samples.lock())
     }
 
     /// Passes all samples to a closure, under the lock.
-    pub(super) fn with<T>(&self, read: impl FnOnce(&[Look]) -> T) -> T {
+    pub(super) fn with<T>(&self, read: impl FnOnce(&[ClusterSample]) -> T) -> T {
         read(&self.samples.lock())
     }
 
     /// The latest sample, or an empty one if there is none.
-    pub(super) fn last(&self) -> Look {
+    pub(super) fn last(&self) -> ClusterSample {
         self.samples.lock().last().cloned().unwrap_or_default()
     }
 
@@ -95,7 +95,9 @@ impl<'a, C: Cluster> Monitor<'a, C> {
     /// # Errors
     /// The wait timed out.
     pub(super) async fn wait_until_settled(&self) -> anyhow::Result<()> {
-        let settled = self.until(REPLACE_TIMEOUT, Look::has_settled).await;
+        let settled = self
+            .until(REPLACE_TIMEOUT, ClusterSample::has_settled)
+            .await;
         settled.context("timed out waiting for the cluster to stabilize before the experiment")?;
         self.expect_current_members();
         Ok(())
@@ -106,7 +108,8 @@ impl<'a, C: Cluster> Monitor<'a, C> {
     /// # Errors
     /// The wait timed out.
     pub(super) async fn wait_for_members(&self, members: usize) -> anyhow::Result<()> {
-        let predicate = |sample: &Look| sample.has_settled() && sample.up().count() == members;
+        let predicate =
+            |sample: &ClusterSample| sample.has_settled() && sample.up().count() == members;
         let found = self.until(REPLACE_TIMEOUT, predicate).await;
         found.with_context(|| {
             format!("timed out waiting for the cluster to return to {members} members")
@@ -124,7 +127,7 @@ impl<'a, C: Cluster> Monitor<'a, C> {
     pub(super) async fn until(
         &self,
         wait_timeout: Duration,
-        predicate: impl Fn(&Look) -> bool,
+        predicate: impl Fn(&ClusterSample) -> bool,
     ) -> Option<f64> {
         let found = async {
             loop {
@@ -144,7 +147,7 @@ impl<'a, C: Cluster> Monitor<'a, C> {
         &self,
         action: Action,
         effect: &ActionEffect,
-        before: &Look,
+        before: &ClusterSample,
         requested_ms: f64,
     ) -> Option<f64> {
         let skips_wait = match action {
@@ -167,7 +170,7 @@ impl<'a, C: Cluster> Monitor<'a, C> {
         &self,
         action: Action,
         effect: &ActionEffect,
-        before: &Look,
+        before: &ClusterSample,
         start_ms: f64,
     ) -> RecoveryTimes {
         let since = |at: f64| (at - start_ms) / 1e3;
@@ -199,7 +202,7 @@ impl<'a, C: Cluster> Monitor<'a, C> {
             _ => {}
         }
         let members = self.members.load(Ordering::Relaxed);
-        let is_stable = |sample: &Look| {
+        let is_stable = |sample: &ClusterSample| {
             let mut up = sample.up();
             let is_lost_member = |node: &Node| {
                 effect.lost_members.contains(&node.name)
@@ -221,10 +224,11 @@ impl<'a, C: Cluster> Monitor<'a, C> {
                 recovered: None,
             };
         }
-        let is_recovered = |sample: &Look| {
+        let is_recovered = |sample: &ClusterSample| {
             is_stable(sample) && sample.up().count() == members && sample.is_heard()
         };
-        let changed = |sample: &Look| sample.unix_ms > start_ms && has_changed(sample, before);
+        let changed =
+            |sample: &ClusterSample| sample.unix_ms > start_ms && has_changed(sample, before);
         let changed = match action {
             // Exclude task startup time, which does not depend on the cluster.
             Action::Nodes(_) => self.until(wait_timeout, changed).await,
@@ -257,8 +261,8 @@ fn has_started_since(node: &Node, at: f64) -> bool {
 }
 
 /// Whether the epoch or the set of responding nodes has changed since `before`.
-fn has_changed(sample: &Look, before: &Look) -> bool {
-    let responding = |sample: &Look| {
+fn has_changed(sample: &ClusterSample, before: &ClusterSample) -> bool {
+    let responding = |sample: &ClusterSample| {
         let nodes = sample.nodes.iter().filter(|node| node.figures.is_some());
         nodes.map(|node| node.name.clone()).collect::<Vec<_>>()
     };

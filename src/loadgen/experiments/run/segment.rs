@@ -1,12 +1,12 @@
 //! Resolves the target, group and rate of consecutive phases.
 
-use super::load_target::Place;
+use super::load_target::LoadTarget;
 use crate::loadgen::experiments::scenario::measure::{ExtraMeasure, Metric};
 use crate::loadgen::experiments::scenario::spec::{LoadSpec, PhaseSpec, Spec};
 
 /// Consecutive phases with the same load.
 pub(super) struct LoadSegment<'a> {
-    pub(super) target: Place,
+    pub(super) target: LoadTarget,
     pub(super) group: &'a str,
     pub(super) load: LoadSpec,
     /// Whether to wait for the requests that are outstanding when the last phase ends.
@@ -19,7 +19,7 @@ impl<'a> LoadSegment<'a> {
         scenario: &'a Spec,
         load: &LoadSpec,
         phases: &'a [PhaseSpec],
-        target: &Place,
+        target: &LoadTarget,
     ) -> Result<Self, &'static str> {
         let phase_load = phases[0].load.as_ref();
         if phase_load.is_some() && target.group.is_some() {

@@ -9,9 +9,9 @@ use tokio::time::sleep;
 use super::caller_pool::CallerPool;
 use super::load_target::Steady;
 use super::monitor::Monitor;
-use super::{Setting, direct};
+use super::{Environment, direct};
 use crate::clock::unix_ms;
-use crate::loadgen::experiments::analysis::record::{Record, Served, Stage};
+use crate::loadgen::experiments::analysis::record::{ClientResults, Record, Stage};
 use crate::loadgen::experiments::analysis::sample::Cluster;
 use crate::loadgen::experiments::analysis::steps::origin_loads;
 use crate::loadgen::experiments::driver::console;
@@ -35,7 +35,7 @@ const DIRECT_KEYS: u64 = 5_000;
 /// No frontend or node responds, or the driver fails.
 pub(super) async fn run<C: Cluster>(
     scenario: &Spec,
-    env: &Setting<'_, C>,
+    env: &Environment<'_, C>,
     shutdown: &Shutdown,
     record: &mut Record,
 ) -> anyhow::Result<()> {
@@ -60,7 +60,7 @@ pub(super) async fn run<C: Cluster>(
 
 struct Stages<'a, C> {
     scenario: &'a Spec,
-    env: &'a Setting<'a, C>,
+    env: &'a Environment<'a, C>,
     monitor: &'a Monitor<'a, C>,
 }
 
@@ -143,7 +143,7 @@ impl<C: Cluster> Stages<'_, C> {
         &self,
         workload: &Workload,
         members: usize,
-    ) -> anyhow::Result<Served> {
+    ) -> anyhow::Result<ClientResults> {
         let group = workload.group.as_str();
         let mut pool = CallerPool::new(self.env.place, group).await?;
         pool.read_each(WARMUP_CONCURRENCY, workload.keys).await;
@@ -191,7 +191,7 @@ impl<C: Cluster> Stages<'_, C> {
             .scenario
             .price
             .hourly(members, loads_per_thousand / 1e3);
-        Ok(Served {
+        Ok(ClientResults {
             workload: workload.what.clone(),
             requests: report.requests,
             failed: report.requests - succeeded,

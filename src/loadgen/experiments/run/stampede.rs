@@ -4,10 +4,12 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::Setting;
+use super::Environment;
 use super::caller_pool::{CallerPool, Responses};
-use crate::loadgen::experiments::analysis::record::{Afterwards, Record, Wave};
-use crate::loadgen::experiments::analysis::sample::{Cluster, Figures, Look, longest_wait};
+use crate::loadgen::experiments::analysis::record::{FinalState, Record, Wave};
+use crate::loadgen::experiments::analysis::sample::{
+    Cluster, ClusterSample, NodeMetrics, longest_wait,
+};
 use crate::loadgen::experiments::driver::ActionError;
 use crate::loadgen::experiments::driver::console;
 use crate::loadgen::experiments::scenario::spec::Spec;
@@ -37,7 +39,7 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// No frontend responds, or the cluster cannot be sampled.
 pub(super) async fn run<C: Cluster>(
     scenario: &Spec,
-    env: &Setting<'_, C>,
+    env: &Environment<'_, C>,
     record: &mut Record,
 ) -> anyhow::Result<()> {
     let mut waves = Waves {
@@ -80,24 +82,24 @@ pub(super) async fn run<C: Cluster>(
 }
 
 /// The resident bytes of all nodes.
-fn memory(sample: &Look) -> f64 {
+fn memory(sample: &ClusterSample) -> f64 {
     sample.sum(|metrics| metrics.resident_bytes)
 }
 
 struct Waves<'a, C> {
-    env: &'a Setting<'a, C>,
+    env: &'a Environment<'a, C>,
     /// The first unused key index.
     next: u64,
     pool: Option<(String, CallerPool)>,
 }
 
 impl<C: Cluster> Waves<'_, C> {
-    async fn sample(&self) -> anyhow::Result<Look> {
+    async fn sample(&self) -> anyhow::Result<ClusterSample> {
         self.env.cluster.look().await.map_err(anyhow::Error::msg)
     }
 
     /// Samples the cluster once no loads or callers are pending, or after [`DRAIN_TIMEOUT`].
-    async fn wait_idle(&self) -> anyhow::Result<Look> {
+    async fn wait_idle(&self) -> anyhow::Result<ClusterSample> {
         let deadline = Instant::now() + DRAIN_TIMEOUT;
         loop {
             let sample = self.sample().await?;
@@ -111,13 +113,13 @@ impl<C: Cluster> Waves<'_, C> {
     /// Closes all connections and compares the cluster with its state at `baseline`.
     async fn final_state(
         &mut self,
-        baseline: Option<&Look>,
+        baseline: Option<&ClusterSample>,
         callers: u64,
-    ) -> anyhow::Result<Afterwards> {
-        let mut state = Afterwards {
+    ) -> anyhow::Result<FinalState> {
+        let mut state = FinalState {
             callers,
             unfinished: self.wait_idle().await?.sum(|metrics| metrics.unfinished),
-            ..Afterwards::default()
+            ..FinalState::default()
         };
         self.pool = None;
         match baseline.map(memory) {
@@ -151,7 +153,11 @@ impl<C: Cluster> Waves<'_, C> {
     }
 
     /// Injects the wave's fault while its callers wait. Returns the reason if it was skipped.
-    async fn act(&self, wave: &scenario::Wave, before: &Look) -> anyhow::Result<Option<String>> {
+    async fn act(
+        &self,
+        wave: &scenario::Wave,
+        before: &ClusterSample,
+    ) -> anyhow::Result<Option<String>> {
         let Some(action) = wave.action else {
             return Ok(None);
         };
@@ -173,7 +179,7 @@ impl<C: Cluster> Waves<'_, C> {
     }
 
     /// Waits until the cluster has as many members as before.
-    async fn wait_recovered(&self, before: &Look) -> anyhow::Result<()> {
+    async fn wait_recovered(&self, before: &ClusterSample) -> anyhow::Result<()> {
         let deadline = Instant::now() + RECOVERY_TIMEOUT;
         loop {
             let sample = self.sample().await?;
@@ -257,7 +263,7 @@ fn summarize(
     wave: &scenario::Wave,
     group: &str,
     (mut responses, mut warm): (Responses, Responses),
-    (before, after): (&Look, &Look),
+    (before, after): (&ClusterSample, &ClusterSample),
 ) -> Wave {
     let pairs = after.nodes.iter().filter_map(|node| {
         let earlier = before
@@ -266,14 +272,14 @@ fn summarize(
             .find(|earlier| earlier.name == node.name)?;
         Some((earlier.figures.as_ref()?, node.figures.as_ref()?))
     });
-    let pairs: Vec<(&Figures, &Figures)> = pairs.collect();
-    let increase = |metric: &dyn Fn(&Figures) -> f64| -> f64 {
+    let pairs: Vec<(&NodeMetrics, &NodeMetrics)> = pairs.collect();
+    let increase = |metric: &dyn Fn(&NodeMetrics) -> f64| -> f64 {
         pairs
             .iter()
             .map(|(before, after)| metric(after) - metric(before))
             .sum()
     };
-    let loaded = |metrics: &Figures| metrics.loaded_keys.get(group).copied().unwrap_or(0.0);
+    let loaded = |metrics: &NodeMetrics| metrics.loaded_keys.get(group).copied().unwrap_or(0.0);
     let calls = increase(&|metrics| metrics.counters.calls);
     let call_seconds = increase(&|metrics| metrics.counters.call_seconds);
     let waits = pairs

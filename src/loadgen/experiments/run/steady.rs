@@ -8,11 +8,11 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tokio::time::sleep;
 
-use super::Setting;
+use super::Environment;
 use super::caller_pool::CallerPool;
 use super::command;
 use super::fill;
-use super::load_target::{Place, SKEW, Steady, TIMEOUT};
+use super::load_target::{LoadTarget, SKEW, Steady, TIMEOUT};
 use super::monitor::Monitor;
 use super::segment::LoadSegment;
 use crate::clock::unix_ms;
@@ -20,7 +20,7 @@ use crate::loadgen::experiments::analysis::disruption::Change;
 use crate::loadgen::experiments::analysis::outcomes::{Outcome, annotate, detection_floor};
 use crate::loadgen::experiments::analysis::record::Minority;
 use crate::loadgen::experiments::analysis::results::Results;
-use crate::loadgen::experiments::analysis::sample::{Cluster, Look};
+use crate::loadgen::experiments::analysis::sample::{Cluster, ClusterSample};
 use crate::loadgen::experiments::analysis::steps::{
     Baseline, PhaseEvents, cores, sum_seconds, summarize_steps,
 };
@@ -49,7 +49,7 @@ const PUBLISHED_SECONDS: usize = 5;
 
 /// Phases that share one load.
 struct Run<'a, C> {
-    env: &'a Setting<'a, C>,
+    env: &'a Environment<'a, C>,
     monitor: Monitor<'a, C>,
     phases: &'a [PhaseSpec],
     /// The load's timeline.
@@ -70,7 +70,7 @@ struct Run<'a, C> {
 /// No frontend responds, the cluster does not stabilize, or the driver fails.
 pub(super) async fn run<C: Cluster>(
     scenario: &Spec,
-    env: &Setting<'_, C>,
+    env: &Environment<'_, C>,
     shutdown: &Shutdown,
     results: &mut Results,
 ) -> anyhow::Result<()> {
@@ -152,7 +152,7 @@ fn parse_timeline(text: &str, allow_not_found: bool) -> anyhow::Result<Vec<Secon
 }
 
 /// Reads every key once.
-async fn warm_up(target: &Place, group: &str, load: &LoadSpec) -> anyhow::Result<()> {
+async fn warm_up(target: &LoadTarget, group: &str, load: &LoadSpec) -> anyhow::Result<()> {
     console::note(&format!("warming the cache with {} keys", load.keys));
     let mut pool = CallerPool::new(target, group).await?;
     pool.read_each(WARMUP_CONCURRENCY, load.keys).await;
@@ -160,7 +160,7 @@ async fn warm_up(target: &Place, group: &str, load: &LoadSpec) -> anyhow::Result
 }
 
 impl<'a, C: Cluster> Run<'a, C> {
-    fn new(env: &'a Setting<'a, C>, phases: &'a [PhaseSpec], base: Baseline) -> Self {
+    fn new(env: &'a Environment<'a, C>, phases: &'a [PhaseSpec], base: Baseline) -> Self {
         Self {
             env,
             monitor: Monitor::new(env.cluster),
@@ -385,7 +385,7 @@ impl<'a, C: Cluster> Run<'a, C> {
         &self,
         operation: Operation,
         effect: &ActionEffect,
-        before: &Look,
+        before: &ClusterSample,
         events: &mut PhaseEvents,
     ) -> bool {
         let Some(action) = operation.equivalent() else {
@@ -426,7 +426,7 @@ impl<'a, C: Cluster> Run<'a, C> {
         &self,
         phase: &PhaseSpec,
         action: Operation,
-        before: &Look,
+        before: &ClusterSample,
     ) -> anyhow::Result<Option<ActionEffect>> {
         let injects_fault = !matches!(
             action,

@@ -12,5 +12,9 @@ mod ranges;
 pub(crate) mod run_measure;
 pub(crate) mod spec;
 
-pub use self::parts::{Keys, Price, Stage, Wave, Whose, Workload};
+pub(crate) use self::parts::HypothesisKind;
+pub use self::parts::{Keys, Price, Stage, Wave, Workload};
 pub use crate::compat::scenario::{Hypothesis, Load, Phase, Scenario};
+
+// Released names.
+pub use self::parts::HypothesisKind as Whose;

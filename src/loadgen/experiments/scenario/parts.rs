@@ -127,7 +127,7 @@ pub enum Keys {
 /// Whether a hypothesis is a requirement or a stretch target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Whose {
+pub enum HypothesisKind {
     /// A requirement, as originally stated.
     Literal,
     /// A stricter stretch target.

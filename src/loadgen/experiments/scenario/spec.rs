@@ -5,7 +5,7 @@ use serde::Deserialize;
 use super::action::Action;
 use super::measure::Metric;
 use super::operation::Operation;
-use super::parts::{Price, Stage, Wave, Whose, Workload};
+use super::parts::{HypothesisKind, Price, Stage, Wave, Workload};
 use super::{durations, ranges};
 use crate::config::from_toml;
 
@@ -145,7 +145,7 @@ pub(crate) struct PhaseLoad {
 #[serde(deny_unknown_fields)]
 pub(crate) struct HypothesisSpec {
     pub(crate) claim: String,
-    pub(crate) of: Whose,
+    pub(crate) of: HypothesisKind,
     pub(crate) measure: Metric,
     /// The actions whose phases count; all actions if empty.
     #[serde(default)]

@@ -20,7 +20,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::versions::VersionLookup;
-use crate::cache::{Cache, Entry, Kind, LoadError, LoadErrorKind, Phase, Role, Worth};
+use crate::cache::{Cache, Entry, Kind, LoadError, LoadErrorKind, Phase, Role, StampValidity};
 use crate::changes::{GroupStart, KeyScope};
 use crate::clock::Clock;
 use crate::config::RuntimeConfig;
@@ -115,7 +115,7 @@ impl ConsistencyChecker {
     fn is_served(&self, view: &View, entry: &Entry) -> bool {
         let placement = view.standing(self.node.me.get(), entry.partition());
         let is_valid = |group: &Arc<CacheGroup>| {
-            entry.worth(&placement.stamps_of(group), Some(Role::Owner)) == Worth::Valid
+            entry.worth(&placement.stamps_of(group), Some(Role::Owner)) == StampValidity::Valid
         };
         placement.role == view::Role::Owner
             && view.cache_group(entry.group()).is_some_and(is_valid)

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use crate::cache::{Heard, Receipt, Role, Voided};
+use crate::cache::{AckStatus, InvalidationResult, Receipt, Role};
 use crate::node::diagnostics::metrics::CallOutcome;
 use crate::node::request::loader::Loader;
 use crate::node::request::near_cache::trackers::Revocations;
@@ -20,7 +20,7 @@ use crate::ownership::settle::{self, AfterDrop, AfterWait, Unsettled};
 use crate::rpc::pipeline::kinds::Operation;
 use crate::rpc::proto::{Call, Status};
 use crate::rpc::status;
-use crate::rpc::wire::AnswerItem;
+use crate::rpc::wire::ResponseItem;
 use crate::topology::view::View;
 
 /// Error message when a move's target or a standby with copies does not respond.
@@ -84,7 +84,7 @@ impl ReadContext {
         call: &Call,
         key: &Bytes,
         loader: &Loader,
-    ) -> AnswerItem {
+    ) -> ResponseItem {
         let mut attempts = Attempts::new(self);
         loop {
             let view = attempts.next_view();
@@ -166,7 +166,7 @@ impl ReadContext {
                 recalled.wait().await;
                 trackers.wait(revocations).await;
                 let receipt_status = receipt_status(invalidated.receipts, deadline).await;
-                if let Heard::Ended(_) = receipt_status {
+                if let AckStatus::Ended(_) = receipt_status {
                     // The member's feed has ended. A retry can succeed only with a new view or a new feed.
                     tokio::select! {
                         _ = views.changed() => {}
@@ -186,7 +186,12 @@ impl ReadContext {
         }
     }
 
-    fn drop_value(&self, call: &Call, key: &[u8], validated: &ValidatedCall<'_>) -> Voided {
+    fn drop_value(
+        &self,
+        call: &Call,
+        key: &[u8],
+        validated: &ValidatedCall<'_>,
+    ) -> InvalidationResult {
         let (group, hash) = (validated.group.id, validated.hash);
         match call.operation() {
             Operation::Expire => self.cache.expire(group, key, hash, self.clock.now()),
@@ -224,13 +229,13 @@ fn error_message(reason: Unsettled) -> &'static str {
 
 /// Waits until the deadline for members to apply a delete. Returns the first status other than `Applied`, if there is
 /// one.
-async fn receipt_status(receipts: Vec<Receipt>, deadline: Instant) -> Heard {
+async fn receipt_status(receipts: Vec<Receipt>, deadline: Instant) -> AckStatus {
     for mut receipt in receipts {
         match timeout_at(deadline, receipt.wait()).await {
-            Ok(Heard::Applied) => {}
+            Ok(AckStatus::Applied) => {}
             Ok(receipt_status) => return receipt_status,
-            Err(_) => return Heard::Waits,
+            Err(_) => return AckStatus::Waits,
         }
     }
-    Heard::Applied
+    AckStatus::Applied
 }

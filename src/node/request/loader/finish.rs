@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 // Import cycle with the parent module: this file holds more methods of its types.
 use super::{Loader, LoaderState, PendingLoad};
-use crate::cache::{Entry, Fallback, Fill, Freshness, Lead, Loaded, Role, Stamps};
+use crate::cache::{Entry, Fallback, Fill, Freshness, LoadPermit, Loaded, Role, Stamps};
 use crate::ids::Millis;
 use crate::node::moves::Peek;
 use crate::origin::Row;
 use crate::overload::queues::Class;
-use crate::rpc::transfer::CameEntry;
+use crate::rpc::transfer::ReceivedEntry;
 use crate::statements::keys::is_version;
 use crate::statements::versions::Version;
 use crate::topology::model::group::CacheGroup;
@@ -17,7 +17,7 @@ use crate::topology::model::rules::MAX_TTL;
 
 impl Loader {
     /// Stores a version from before a gap in the current generation.
-    pub(in crate::node) fn carry_version(&self, lead: Lead, retained: &Entry) {
+    pub(in crate::node) fn carry_version(&self, lead: LoadPermit, retained: &Entry) {
         if let Some(version) = Version::decode(retained.value()) {
             self.shared.finish_version(lead, version);
         }
@@ -26,7 +26,7 @@ impl Loader {
 
 impl LoaderState {
     /// Whether the key is a version of a statement group, which needs no query.
-    pub(super) fn is_version(&self, lead: &Lead) -> bool {
+    pub(super) fn is_version(&self, lead: &LoadPermit) -> bool {
         is_version(lead.key())
             && self
                 .view
@@ -35,7 +35,7 @@ impl LoaderState {
                 .is_some_and(|it| it.is_version(lead.key()))
     }
 
-    pub(super) fn finish_version(&self, lead: Lead, version: Version) {
+    pub(super) fn finish_version(&self, lead: LoadPermit, version: Version) {
         let version = version.carried_to(lead.token().generation);
         let fill = self.fill(&lead, lead.started());
         lead.finish(Loaded::Value(&version.encode()), &fill);
@@ -68,25 +68,25 @@ impl LoaderState {
         }
     }
 
-    pub(super) fn finish(&self, lead: Lead, row: &Row, started: Millis) {
+    pub(super) fn finish(&self, lead: LoadPermit, row: &Row, started: Millis) {
         let fill = self.fill(&lead, started);
         lead.finish(loaded(row), &fill);
     }
 
     /// Prepares a lookup on the previous owner, if the key's partition has just moved here.
-    pub(super) fn peek(&self, lead: &Lead) -> Option<Peek> {
+    pub(super) fn peek(&self, lead: &LoadPermit) -> Option<Peek> {
         let moves = self.moves.as_ref().filter(|_| lead.role() == Role::Owner)?;
         moves.peek(lead.hash(), lead.token().tenure)
     }
 
-    pub(super) fn finish_peeked(&self, lead: Lead, entry: &CameEntry) {
+    pub(super) fn finish_peeked(&self, lead: LoadPermit, entry: &ReceivedEntry) {
         let fill = self.fill(&lead, lead.started());
         let parts = entry.parts(fill.now, lead.token().tenure);
         lead.finish_moved(&parts, &fill);
     }
 
     /// Returns the current stamps and freshness settings, which determine whether the cache stores the result.
-    fn fill(&self, lead: &Lead, started: Millis) -> Fill {
+    fn fill(&self, lead: &LoadPermit, started: Millis) -> Fill {
         let view = Arc::clone(&self.view.borrow());
         let (stamps, freshness) = match view.cache_group(lead.group()) {
             Some(group) => {

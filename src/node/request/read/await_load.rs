@@ -9,7 +9,7 @@ use crate::ids::Epoch;
 use crate::node::request::responses::{self, Provenance, refusal};
 use crate::rpc::pipeline::replica_read;
 use crate::rpc::proto::{Call, Detail, Role, Status, Via};
-use crate::rpc::wire::AnswerItem;
+use crate::rpc::wire::ResponseItem;
 use crate::topology::model::member::MemberStatus;
 use crate::trace::Span;
 
@@ -21,7 +21,7 @@ impl ReadPath {
         load: Load,
         deadline: Instant,
         span: &mut Span,
-    ) -> AnswerItem {
+    ) -> ResponseItem {
         let (collapsed, started_at) = (!load.is_leader, Instant::now());
         let completed = timeout_at(deadline, load.wait.completed()).await.ok();
         if collapsed {

@@ -20,9 +20,9 @@ use crate::node::request::near_cache::NearCacheState;
 use crate::node::request::responses::{self, refusal};
 use crate::ownership::read_action::may_answer;
 use crate::rpc::proto::{self, Call, Status};
-use crate::rpc::wire::AnswerItem;
+use crate::rpc::wire::ResponseItem;
 use crate::topology::model::group::CacheGroup;
-use crate::topology::view::{Standing, View};
+use crate::topology::view::{PartitionRole, View};
 
 /// Error message of a node without a lease.
 pub(in crate::node::request) const ISOLATED: &str =
@@ -47,7 +47,7 @@ pub(in crate::node::request) struct ReadContext {
 pub(in crate::node::request) struct ValidatedCall<'a> {
     pub(in crate::node::request) group: &'a CacheGroup,
     pub(in crate::node::request) hash: KeyHash,
-    pub(in crate::node::request) placement: Standing,
+    pub(in crate::node::request) placement: PartitionRole,
     pub(in crate::node::request) role: Role,
     pub(in crate::node::request) epoch: Epoch,
 }
@@ -83,7 +83,7 @@ impl ReadContext {
         call: &Call,
         key: &Bytes,
         view: &'a View,
-    ) -> Result<ValidatedCall<'a>, AnswerItem> {
+    ) -> Result<ValidatedCall<'a>, ResponseItem> {
         let Some(group) = view.cache_group(GroupId(call.group)) else {
             return Err(refusal(call.id, Status::NoSuchGroup, "no such group"));
         };
@@ -112,7 +112,7 @@ impl ReadContext {
         group: &CacheGroup,
         status: Status,
         message: &str,
-    ) -> AnswerItem {
+    ) -> ResponseItem {
         self.metrics.count(group, CallOutcome::Refused);
         refusal(call.id, status, message)
     }
@@ -123,7 +123,7 @@ impl ReadContext {
         call: &Call,
         group: &CacheGroup,
         epoch: Epoch,
-    ) -> AnswerItem {
+    ) -> ResponseItem {
         self.metrics.count(group, CallOutcome::NotOwner);
         responses::not_owner(call.id, epoch)
     }

@@ -12,13 +12,13 @@ use crate::hash::KeyHash;
 use crate::ids::{GroupId, Millis, Partition};
 use crate::node::request::near_cache::Borrower;
 use crate::node::request::near_cache::trackers::LeaseStream;
-use crate::ownership::Duty;
+use crate::ownership::Authority;
 use crate::ownership::loans::term_ms;
 use crate::rpc::pipeline::after;
 use crate::rpc::pipeline::kinds::Mark;
 use crate::rpc::pipeline::kinds::Operation;
 use crate::rpc::proto::{Call, Status, Via};
-use crate::rpc::wire::AnswerItem;
+use crate::rpc::wire::ResponseItem;
 use crate::topology::model::follow::Consistency;
 use crate::topology::view::{Role as ViewRole, View};
 
@@ -48,7 +48,7 @@ impl ReadPath {
                 .node_lease
                 .state()
                 .duty(Role::Owner, &placement.route, now)
-                == Duty::Acts
+                == Authority::Acts
             && stream.lend(hash, view.epoch(), trackers.max_keys_per_stream(), now);
         if is_tracked { u32::MAX } else { 0 }
     }
@@ -109,7 +109,7 @@ impl ReadPath {
 }
 
 /// Marks an ordinary hit as cacheable by the frontend for `term_ms`, capped at its remaining TTL.
-pub(in crate::node) fn mark_lent(item: &mut AnswerItem, term_ms: u32) {
+pub(in crate::node) fn mark_lent(item: &mut ResponseItem, term_ms: u32) {
     let response = &mut item.answer;
     let is_value = matches!(response.status(), Status::Ok | Status::Absent);
     let is_unmarked = response.mark() == Mark::None;

@@ -14,7 +14,7 @@ use crate::changes::result_plan::plan_for_result;
 use crate::changes::{After, KeyScope, Read, ReadPlan};
 use crate::ids::{GroupId, Millis, Partition, as_millis};
 use crate::node::diagnostics::metrics::FollowedOutcome;
-use crate::ownership::read_action::{self, Answer};
+use crate::ownership::read_action::{self, ReadAction};
 use crate::rpc::pipeline::after;
 use crate::rpc::pipeline::kinds::Operation;
 use crate::rpc::proto::{Call, Detail, Status};
@@ -82,7 +82,7 @@ impl ReadPath {
     pub(super) fn read_followed(
         &self,
         lookup: &mut Lookup<'_>,
-        action: Answer,
+        action: ReadAction,
         requirement: Requirement,
         view: &View,
     ) -> Dispatch {
@@ -94,7 +94,7 @@ impl ReadPath {
         let partition = lookup.request.hash.partition();
         let scope = KeyScope::new(view.epoch(), group.id, following, partition);
         let coverage = self.context().changes.coverage();
-        let is_owner = action == Answer::LookUp(Role::Owner, read_action::Detail::Ordinary);
+        let is_owner = action == ReadAction::LookUp(Role::Owner, read_action::Detail::Ordinary);
         let plan = |after| coverage.plan(&scope, Read { after, is_owner }, now);
         let mut plan = match requirement {
             Requirement::None | Requirement::Behind => plan(None),
@@ -147,12 +147,12 @@ impl ReadPath {
     fn read_behind(
         &self,
         lookup: &mut Lookup<'_>,
-        action: Answer,
+        action: ReadAction,
         max_staleness_ms: u64,
     ) -> Dispatch {
         lookup.policy.retention.serves_retained = true;
         // A last resort reads the primary, and `isolated` already implies unbounded staleness.
-        if let Answer::LookUp(Role::Owner | Role::Standby, _) = action {
+        if let ReadAction::LookUp(Role::Owner | Role::Standby, _) = action {
             lookup.policy.behind_max_age_ms = Some(max_staleness_ms);
             self.count(lookup, FollowedOutcome::Behind);
         }
@@ -164,16 +164,15 @@ impl ReadPath {
     fn read_primary(
         &self,
         lookup: &mut Lookup<'_>,
-        action: Answer,
+        action: ReadAction,
         not_before: Millis,
     ) -> Dispatch {
         let context = self.context();
         let detail = match action {
-            Answer::Refusal => return self.look_up(lookup, action),
-            Answer::CachedOrLastResort(_) | Answer::LookUp(_, read_action::Detail::Isolated) => {
-                Detail::Isolated
-            }
-            Answer::LookUp(..) => Detail::None,
+            ReadAction::Refusal => return self.look_up(lookup, action),
+            ReadAction::CachedOrLastResort(_)
+            | ReadAction::LookUp(_, read_action::Detail::Isolated) => Detail::Isolated,
+            ReadAction::LookUp(..) => Detail::None,
         };
         if lookup.call.operation() == Operation::Cached {
             return Dispatch::Now(context.refuse(lookup.call, lookup.group, Status::NotCached, ""));

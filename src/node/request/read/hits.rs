@@ -15,10 +15,10 @@ use crate::ids::{GroupId, Millis, NodeId};
 use crate::node::diagnostics::metrics::CallOutcome;
 use crate::node::request::responses;
 use crate::ownership::LeaseState;
-use crate::ownership::read_action::{self, Answer, Detail, may_answer};
+use crate::ownership::read_action::{self, Detail, ReadAction, may_answer};
 use crate::rpc::pipeline::kinds::Operation;
 use crate::rpc::proto::Call;
-use crate::rpc::wire::AnswerItem;
+use crate::rpc::wire::ResponseItem;
 use crate::topology::model::group::CacheGroup;
 use crate::topology::view::View;
 
@@ -67,7 +67,7 @@ impl ReadPath {
 impl<'a, H: Iterator<Item = KeyHash>> Hits<'a, H> {
     /// Returns the response to the next call if it is an ordinary hit.
     #[inline(always)]
-    pub(in crate::node) fn serve(&mut self, call: &Call, key: &[u8]) -> Option<AnswerItem> {
+    pub(in crate::node) fn serve(&mut self, call: &Call, key: &[u8]) -> Option<ResponseItem> {
         let probe = self.next_probe()?;
         let item = self.look_up(call, key, probe);
         if item.is_none() {
@@ -112,7 +112,7 @@ impl<'a, H: Iterator<Item = KeyHash>> Hits<'a, H> {
     }
 
     #[inline(always)]
-    fn look_up(&mut self, call: &Call, key: &[u8], probe: Probe) -> Option<AnswerItem> {
+    fn look_up(&mut self, call: &Call, key: &[u8], probe: Probe) -> Option<ResponseItem> {
         let (path, view, context) = (self.path, self.view, self.path.context());
         let is_get = call.op == Operation::Get as i32 || call.op == Operation::GetUnmarked as i32;
         if !is_get || call.epoch > view.epoch().0 {
@@ -128,7 +128,7 @@ impl<'a, H: Iterator<Item = KeyHash>> Hits<'a, H> {
         let role = may_answer(requested_role(call.role()), placement.role)?;
         let duty = lease.duty(role, &placement.route, now);
         let allowed = read_action::answer(duty, role, group.definition.on_isolated);
-        if allowed != Answer::LookUp(Role::Owner, Detail::Ordinary) {
+        if allowed != ReadAction::LookUp(Role::Owner, Detail::Ordinary) {
             return None;
         }
         let request = Request {

@@ -5,14 +5,16 @@ use bytes::Bytes;
 // Import cycle with the parent module: this file holds more methods of its types.
 use super::context::ISOLATED;
 use super::{Dispatch, Load, ReadPath, WaitReason};
-use crate::cache::{Entry, Found, Kind, Phase, Refused, Request, Retention, Role, Worth};
+use crate::cache::{
+    Entry, Kind, LookupResult, Phase, Request, Retention, Role, StampValidity, WaiterLimit,
+};
 use crate::node::diagnostics::metrics::{CallOutcome, FollowedOutcome};
 use crate::node::request::responses::Provenance;
 use crate::overload::queues::Class;
-use crate::ownership::read_action::{self, Answer};
+use crate::ownership::read_action::{self, ReadAction};
 use crate::rpc::pipeline::kinds::Operation;
 use crate::rpc::proto::{Call, Detail, Status, Via};
-use crate::rpc::wire::AnswerItem;
+use crate::rpc::wire::ResponseItem;
 use crate::topology::model::group::CacheGroup;
 use crate::trace::Span;
 
@@ -57,15 +59,15 @@ impl Lookup<'_> {
 impl ReadPath {
     /// Looks up a key in the way that `action` permits.
     #[inline(always)]
-    pub(super) fn look_up(&self, lookup: &mut Lookup<'_>, action: Answer) -> Dispatch {
+    pub(super) fn look_up(&self, lookup: &mut Lookup<'_>, action: ReadAction) -> Dispatch {
         let context = self.context();
         let (role, detail) = match action {
-            Answer::LookUp(role, detail) => (role, wire(detail)),
-            Answer::Refusal => {
+            ReadAction::LookUp(role, detail) => (role, wire(detail)),
+            ReadAction::Refusal => {
                 let refusal = context.refuse(lookup.call, lookup.group, Status::Isolated, ISOLATED);
                 return Dispatch::Now(refusal);
             }
-            Answer::CachedOrLastResort(role) => {
+            ReadAction::CachedOrLastResort(role) => {
                 lookup.request.role = role;
                 if let Some(entry) = context
                     .cache
@@ -102,7 +104,7 @@ impl ReadPath {
             {
                 self.respond_unmarked(lookup, result, detail)
             }
-            Found::Fresh(entry) => Dispatch::Now(self.hit(lookup, entry, detail)),
+            LookupResult::Fresh(entry) => Dispatch::Now(self.hit(lookup, entry, detail)),
             result => self.respond(lookup, result, detail),
         }
     }
@@ -112,7 +114,7 @@ impl ReadPath {
     fn look_up_fresh(&self, lookup: &Lookup<'_>, detail: Detail) -> Dispatch {
         let context = self.context();
         match (context.cache).get_fresh_or_join(&lookup.request, lookup.policy.retention) {
-            Found::Stale { .. } => {
+            LookupResult::Stale { .. } => {
                 let reason = "the key's last load failed, and is not retried within error_ttl";
                 Dispatch::Now(context.refuse(
                     lookup.call,
@@ -126,7 +128,12 @@ impl ReadPath {
     }
 
     /// Serves a lookup result, or waits for its load.
-    pub(super) fn respond(&self, lookup: &Lookup<'_>, result: Found, detail: Detail) -> Dispatch {
+    pub(super) fn respond(
+        &self,
+        lookup: &Lookup<'_>,
+        result: LookupResult,
+        detail: Detail,
+    ) -> Dispatch {
         let (context, now) = (self.context(), lookup.request.now);
         let Lookup {
             call, group, span, ..
@@ -136,8 +143,8 @@ impl ReadPath {
             Dispatch::Now(self.serve(call, entry, lookup.provenance(via, detail), now))
         };
         let (wait, fallback, is_leader) = match result {
-            Found::Fresh(entry) => return Dispatch::Now(self.hit(lookup, entry, detail)),
-            Found::Stale { entry, refresh } => {
+            LookupResult::Fresh(entry) => return Dispatch::Now(self.hit(lookup, entry, detail)),
+            LookupResult::Stale { entry, refresh } => {
                 if let Some(lead) = refresh {
                     self.submit(lead, Class::Refresh, call, span);
                 }
@@ -147,7 +154,7 @@ impl ReadPath {
                 };
                 return stale(entry, via);
             }
-            Found::Refused { reason, fallback } => {
+            LookupResult::Refused { reason, fallback } => {
                 context.metrics.count_limited(group, limit_label(reason));
                 if let Some(entry) = fallback.filter(|entry| entry.serves_on_error(now)) {
                     return stale(entry, Via::StaleIfError);
@@ -155,7 +162,7 @@ impl ReadPath {
                 let refusal = context.refuse(call, group, Status::Overloaded, &reason.to_string());
                 return Dispatch::Now(refusal);
             }
-            Found::Lead {
+            LookupResult::Lead {
                 lead,
                 wait,
                 fallback,
@@ -167,7 +174,7 @@ impl ReadPath {
                 }
                 (wait, fallback, true)
             }
-            Found::Wait { wait, fallback } => {
+            LookupResult::Wait { wait, fallback } => {
                 context.metrics.count(group, CallOutcome::Collapsed);
                 (wait, fallback, false)
             }
@@ -197,7 +204,7 @@ impl ReadPath {
 
     /// Serves an entry that is within its TTL.
     #[inline(always)]
-    fn hit(&self, lookup: &Lookup<'_>, entry: Entry, detail: Detail) -> AnswerItem {
+    fn hit(&self, lookup: &Lookup<'_>, entry: Entry, detail: Detail) -> ResponseItem {
         let outcome = CallOutcome::for_fresh(entry.kind());
         self.context().metrics.count(lookup.group, outcome);
         let mut provenance = lookup.provenance(Via::Hit, detail);
@@ -245,7 +252,7 @@ impl ReadPath {
 
     /// Serves a cache-only read, which never loads.
     #[cold]
-    fn cached(&self, lookup: &Lookup<'_>, detail: Detail) -> AnswerItem {
+    fn cached(&self, lookup: &Lookup<'_>, detail: Detail) -> ResponseItem {
         let context = self.context();
         match context
             .cache
@@ -267,18 +274,18 @@ impl ReadPath {
         let entry = (self.context().cache).peek(request.group, request.key, request.hash);
         entry.is_some_and(|entry| {
             entry.kind() == Kind::Value
-                && entry.worth(&request.stamps, Some(request.role)) == Worth::Valid
+                && entry.worth(&request.stamps, Some(request.role)) == StampValidity::Valid
                 && matches!(entry.phase(request.now), Phase::Stale | Phase::StaleOnError)
         })
     }
 }
 
 /// The metric label of the setting that rejected a caller.
-fn limit_label(reason: Refused) -> &'static str {
+fn limit_label(reason: WaiterLimit) -> &'static str {
     match reason {
-        Refused::PerKey => "max_waiters_per_key",
-        Refused::PerGroup => "max_waiters_per_group",
-        Refused::InAll => "max_waiters",
+        WaiterLimit::PerKey => "max_waiters_per_key",
+        WaiterLimit::PerGroup => "max_waiters_per_group",
+        WaiterLimit::InAll => "max_waiters",
     }
 }
 

@@ -9,22 +9,22 @@ use tokio::time::{Instant, timeout_at};
 // Import cycle with the parent module: this file holds more methods of its types.
 use super::lookup::Lookup;
 use super::{Deferred, Dispatch, ReadPath, WaitReason};
-use crate::cache::{Entry, Fallback, Found, Kind, Role, Wait};
+use crate::cache::{Entry, Fallback, Kind, LookupResult, Role, Waiter};
 use crate::ids::Millis;
 use crate::node::request::responses::Provenance;
 use crate::overload::queues::Class;
 use crate::rpc::proto::{Call, Detail, Via};
-use crate::rpc::wire::AnswerItem;
+use crate::rpc::wire::ResponseItem;
 
 /// How long after the start of a reload reads wait for it. A reload that hangs thus delays only the first reads.
 const MAX_WAIT_MS: u64 = 50;
 
 /// A read that waits for a reload.
 pub(super) struct ReloadWait {
-    wait: Wait,
+    wait: Waiter,
     until: Instant,
     /// The response from the cached entry.
-    fallback: AnswerItem,
+    fallback: ResponseItem,
 }
 
 impl ReadPath {
@@ -33,15 +33,15 @@ impl ReadPath {
     pub(super) fn respond_unmarked(
         &self,
         lookup: &Lookup<'_>,
-        mut result: Found,
+        mut result: LookupResult,
         detail: Detail,
     ) -> Dispatch {
         let (context, request) = (self.context(), &lookup.request);
         let lead = match &mut result {
-            Found::Fresh(entry) if self.should_wait(lookup, entry, detail) => {
+            LookupResult::Fresh(entry) if self.should_wait(lookup, entry, detail) => {
                 (context.cache).revalidate(request, lookup.policy.retention, entry)
             }
-            Found::Stale { entry, refresh } if self.should_wait(lookup, entry, detail) => {
+            LookupResult::Stale { entry, refresh } if self.should_wait(lookup, entry, detail) => {
                 refresh.take()
             }
             _ => return self.respond(lookup, result, detail),
@@ -82,7 +82,7 @@ impl ReadPath {
     }
 
     /// Responds with the reloaded value, or with the cached one if the reload fails or is late. Cancel-safe.
-    pub(super) async fn await_reload(&self, call: &Call, reload: ReloadWait) -> AnswerItem {
+    pub(super) async fn await_reload(&self, call: &Call, reload: ReloadWait) -> ResponseItem {
         let completed = timeout_at(reload.until, reload.wait.completed()).await.ok();
         let completed = completed.filter(|completed| {
             completed.fallback == Fallback::None
@@ -103,7 +103,7 @@ impl ReadPath {
 
 impl Deferred {
     /// The response of a call that need not wait, if it has one.
-    pub(in crate::node) fn without_waiting(self) -> Option<AnswerItem> {
+    pub(in crate::node) fn without_waiting(self) -> Option<ResponseItem> {
         match self.waits_for {
             WaitReason::Reload(reload) => Some(reload.fallback),
             _ => None,

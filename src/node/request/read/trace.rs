@@ -2,7 +2,7 @@
 
 use crate::rpc::pipeline::{behind, replica_read};
 use crate::rpc::proto::Status;
-use crate::rpc::wire::AnswerItem;
+use crate::rpc::wire::ResponseItem;
 use crate::trace::Span;
 
 /// Converts a protobuf enum name to an attribute value: `VIA_STALE_IF_ERROR` becomes `stale-if-error`.
@@ -13,7 +13,7 @@ fn attribute_value(name: &str) -> String {
 
 /// Sets the span's status and attributes from a response.
 #[cold]
-pub(super) fn record_response(span: &mut Span, item: &AnswerItem) {
+pub(super) fn record_response(span: &mut Span, item: &ResponseItem) {
     let response = &item.answer;
     span.done();
     match response.status() {

@@ -9,9 +9,9 @@ use super::{Features, Service};
 use crate::node::request::cluster_check::ExpectedCluster;
 use crate::node::request::read::Caller;
 use crate::rpc::pipeline::local::{LocalReads, LocalService};
-use crate::rpc::pipeline::outbox::Sending;
+use crate::rpc::pipeline::outbox::OutboxStream;
 use crate::rpc::proto::{PipelineReply, PipelineRequest};
-use crate::rpc::wire::AnswerItem;
+use crate::rpc::wire::ResponseItem;
 
 /// Parts would only add a copy, because no value occupies a connection.
 const FEATURES: Features = Features {
@@ -24,8 +24,8 @@ impl LocalService for Service {
     fn open<'a>(
         &'a self,
         cluster: &'a str,
-        requests: Sending<PipelineRequest>,
-    ) -> BoxFuture<'a, Result<Sending<PipelineReply>, Status>> {
+        requests: OutboxStream<PipelineRequest>,
+    ) -> BoxFuture<'a, Result<OutboxStream<PipelineReply>, Status>> {
         Box::pin(async move {
             let expected_cluster = ExpectedCluster::new(Some(cluster));
             expected_cluster.check(&self.path.view())?;
@@ -39,7 +39,7 @@ impl LocalService for Service {
         })
     }
 
-    fn serve_hits(&self, reads: LocalReads<'_>, on_hit: &mut dyn FnMut(usize, AnswerItem)) {
+    fn serve_hits(&self, reads: LocalReads<'_>, on_hit: &mut dyn FnMut(usize, ResponseItem)) {
         let view = self.path.view();
         if view.cluster() != reads.cluster {
             return;

@@ -11,18 +11,18 @@ use tonic::Status;
 // Import cycle with the parent module, which starts the pipelines and holds their shared state.
 use super::Service;
 use crate::ids::GroupId;
-use crate::net::Carried;
+use crate::net::PipelineGuard;
 use crate::node::request::calls::{Calls, Incoming};
 use crate::node::request::cluster_check::ExpectedCluster;
 use crate::node::request::near_cache::Borrower;
 use crate::node::request::near_cache::trackers::PipelineLease;
 use crate::node::request::read::{Caller, Deferred, Dispatch, mark_lent};
-use crate::overload::permits::{Full, Gate, Place};
+use crate::overload::permits::{Full, Gate, Permit};
 use crate::rpc::near_cache::FILL;
 use crate::rpc::pipeline::behind;
 use crate::rpc::pipeline::outbox::Outbox;
 use crate::rpc::proto::{PipelineReply, PipelineRequest};
-use crate::rpc::wire::AnswerItem;
+use crate::rpc::wire::ResponseItem;
 use crate::topology::view::View;
 
 /// The log target, kept stable for existing log filters.
@@ -48,7 +48,7 @@ pub(super) struct PipelineSession {
     /// Limits the number of waiting calls.
     pub(super) slots: Gate,
     pub(super) expected_cluster: ExpectedCluster,
-    pub(super) _core_guard: Carried,
+    pub(super) _core_guard: PipelineGuard,
 }
 
 impl PipelineSession {
@@ -186,7 +186,7 @@ impl PipelineSession {
         message: &PipelineRequest,
         incoming: Incoming<'_>,
         barrier: &mut Option<u64>,
-    ) -> Option<AnswerItem> {
+    ) -> Option<ResponseItem> {
         let (path, call) = (&self.service.path, incoming.call);
         let span = self.service.tracer.goes_on(incoming.trace, "look up");
         let mut item = match path.begin(call, message.keys.slice_ref(incoming.key), view, span) {
@@ -209,7 +209,7 @@ impl PipelineSession {
         Some(item)
     }
 
-    fn wait_for(&self, incoming: &Incoming<'_>, deferred: Deferred, slot: Place) {
+    fn wait_for(&self, incoming: &Incoming<'_>, deferred: Deferred, slot: Permit) {
         let Incoming {
             call, validator, ..
         } = *incoming;

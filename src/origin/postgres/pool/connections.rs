@@ -23,7 +23,7 @@ use crate::metrics::Registry;
 use crate::origin::Timelines;
 use crate::origin::postgres::error::{ConnectError, OpenError};
 use crate::origin::postgres::url::{self, Address, SslMode};
-use crate::ownership::replica_fences::{Need, Position};
+use crate::ownership::replica_fences::{Position, ServerRequirement};
 
 /// The idle timeout for connections beyond `origin.initial_connections`.
 const IDLE_TIMEOUT: Duration = Duration::from_mins(5);
@@ -460,14 +460,15 @@ impl Connection {
     }
 
     /// Whether the replay position recorded for this connection satisfies all `needs`.
-    pub(in crate::origin::postgres) fn meets(&self, needs: &[Need]) -> bool {
+    pub(in crate::origin::postgres) fn meets(&self, needs: &[ServerRequirement]) -> bool {
         let cache_id = Arc::as_ptr(&self.client().statement_cache);
         let replay_positions = self.replay_positions.lock();
         let replay_positions = replay_positions
             .iter()
             .find(|(cache, _)| cache.as_ptr() == cache_id);
-        let is_met =
-            |need: &Need| replay_positions.is_some_and(|(_, replayed)| need.is_met(*replayed));
+        let is_met = |need: &ServerRequirement| {
+            replay_positions.is_some_and(|(_, replayed)| need.is_met(*replayed))
+        };
         needs.iter().all(is_met)
     }
 

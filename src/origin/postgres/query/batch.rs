@@ -8,20 +8,23 @@ use parking_lot::Mutex;
 
 use crate::origin::keys::bad_key;
 use crate::origin::postgres::error::PgError;
-use crate::origin::{Land, Row};
-use crate::ownership::replica_fences::Need;
-use crate::topology::model::keys::{KeyFormat, NotAKey, check_formats};
+use crate::origin::{Row, RowCallback};
+use crate::ownership::replica_fences::ServerRequirement;
+use crate::topology::model::keys::{InvalidKey, KeyFormat, check_formats};
 
 /// Delivers at most one row per key to the load's callback. Statements on different servers share it.
 pub(in crate::origin::postgres) struct RowSink<'a, 'b> {
     keys: &'a [Bytes],
     has_row: Vec<AtomicBool>,
-    on_row: Mutex<&'a mut Land<'b>>,
+    on_row: Mutex<&'a mut RowCallback<'b>>,
 }
 
 impl<'a, 'b> RowSink<'a, 'b> {
     /// Creates a sink in which no key has a row yet.
-    pub(in crate::origin::postgres) fn new(keys: &'a [Bytes], on_row: &'a mut Land<'b>) -> Self {
+    pub(in crate::origin::postgres) fn new(
+        keys: &'a [Bytes],
+        on_row: &'a mut RowCallback<'b>,
+    ) -> Self {
         Self {
             keys,
             has_row: keys.iter().map(|_| AtomicBool::new(false)).collect(),
@@ -69,7 +72,7 @@ impl KeySet {
     /// As [`new`](Self::new), with another check.
     pub(super) fn of_valid(
         sink: &RowSink<'_, '_>,
-        check: impl Fn(&[u8]) -> Result<(), NotAKey>,
+        check: impl Fn(&[u8]) -> Result<(), InvalidKey>,
     ) -> Self {
         let mut key_numbers = HashMap::with_capacity(sink.keys.len());
         let mut key_set = Self {
@@ -104,8 +107,17 @@ impl KeySet {
     ///
     /// One row serves every flight of the key, and flights can differ in generation, tenure and role, so the strictest
     /// requirement applies.
-    pub(in crate::origin::postgres) fn need(&self, number: usize, needs: &[Need]) -> Need {
-        let need_at = |index: usize| needs.get(index).copied().unwrap_or(Need::Primary);
+    pub(in crate::origin::postgres) fn need(
+        &self,
+        number: usize,
+        needs: &[ServerRequirement],
+    ) -> ServerRequirement {
+        let need_at = |index: usize| {
+            needs
+                .get(index)
+                .copied()
+                .unwrap_or(ServerRequirement::Primary)
+        };
         let first = need_at(self.indexes[number]);
         self.duplicates_of(number)
             .map(need_at)
@@ -151,12 +163,14 @@ impl KeySet {
 }
 
 /// Combines two freshness requirements. No replica can satisfy requirements on different timelines.
-fn strictest(a: Need, b: Need) -> Need {
+fn strictest(a: ServerRequirement, b: ServerRequirement) -> ServerRequirement {
     match (a, b) {
-        (Need::Replayed(a), Need::Replayed(b)) if a.timeline == b.timeline => {
-            Need::Replayed(a.max(b))
+        (ServerRequirement::Replayed(a), ServerRequirement::Replayed(b))
+            if a.timeline == b.timeline =>
+        {
+            ServerRequirement::Replayed(a.max(b))
         }
-        _ => Need::Primary,
+        _ => ServerRequirement::Primary,
     }
 }
 
@@ -173,22 +187,28 @@ mod tests {
 
     #[test]
     fn a_merged_key_takes_the_strictest_need_of_its_flights() {
-        let at = |timeline, lsn| Need::Replayed(Position { timeline, lsn });
+        let at = |timeline, lsn| ServerRequirement::Replayed(Position { timeline, lsn });
         let keys = keys(&["7", "8", "7", "7"]);
         let mut on_row = |_: usize, _: Row| {};
         let key_set = KeySet::new(&[KeyType::Bigint.into()], &RowSink::new(&keys, &mut on_row));
         for ([first, second, third], expected) in [
             ([at(1, 5), at(1, 9), at(1, 7)], at(1, 9)),
             ([at(1, 9), at(1, 5), at(1, 5)], at(1, 9)),
-            ([at(1, 5), at(1, 5), Need::Primary], Need::Primary),
-            ([Need::Primary, at(1, 5), at(1, 5)], Need::Primary),
-            ([at(1, 9), at(2, 5), at(2, 5)], Need::Primary),
+            (
+                [at(1, 5), at(1, 5), ServerRequirement::Primary],
+                ServerRequirement::Primary,
+            ),
+            (
+                [ServerRequirement::Primary, at(1, 5), at(1, 5)],
+                ServerRequirement::Primary,
+            ),
+            ([at(1, 9), at(2, 5), at(2, 5)], ServerRequirement::Primary),
         ] {
             let needs = [first, at(1, 1), second, third];
             assert_eq!(key_set.need(0, &needs), expected, "{needs:?}");
             assert_eq!(key_set.need(1, &needs), at(1, 1));
         }
-        assert_eq!(key_set.need(0, &[]), Need::Primary);
+        assert_eq!(key_set.need(0, &[]), ServerRequirement::Primary);
     }
 
     #[test]

@@ -23,15 +23,15 @@ use crate::cache::LoadErrorKind;
 use crate::origin::postgres::error::{Failure, PgError, Scope, blocked, is_lock_timeout};
 use crate::origin::postgres::replica::Replica;
 use crate::origin::postgres::{GroupState, OriginState, Route, discard_on_cancel};
-use crate::origin::{Land, ValueLimit};
-use crate::ownership::replica_fences::Need;
+use crate::origin::{RowCallback, ValueLimit};
+use crate::ownership::replica_fences::ServerRequirement;
 use crate::topology::model::group::{CacheGroup, GroupSource};
 
 /// Which servers a load may use, and how long it waits for the primary.
 #[derive(Clone, Copy)]
 pub(in crate::origin::postgres) struct Routing<'a> {
     /// The freshness requirement of each key. If empty, all keys need the primary.
-    pub(in crate::origin::postgres) needs: &'a [Need],
+    pub(in crate::origin::postgres) needs: &'a [ServerRequirement],
     /// If set, keys fail as soon as the primary is unreachable or has been silent for this long.
     pub(in crate::origin::postgres) max_silence: Option<Duration>,
 }
@@ -65,8 +65,8 @@ impl OriginState {
     pub(in crate::origin::postgres) async fn load(
         self: &Arc<Self>,
         group: &CacheGroup,
-        (keys, needs): (&[Bytes], &[Need]),
-        on_row: &mut Land<'_>,
+        (keys, needs): (&[Bytes], &[ServerRequirement]),
+        on_row: &mut RowCallback<'_>,
     ) -> Result<(), PgError> {
         let routing = Routing {
             needs,
@@ -172,14 +172,14 @@ impl<'a, 'keys, 'land> Load<'a, 'keys, 'land> {
     }
 
     /// Assigns each key to a replica that meets its freshness requirement, or else to the primary.
-    fn route(&self, needs: &[Need]) -> Vec<(Vec<usize>, Target)> {
+    fn route(&self, needs: &[ServerRequirement]) -> Vec<(Vec<usize>, Target)> {
         let (shared, mut unrouted) = (self.shared, self.key_set.all());
         if needs.is_empty() || self.state.is_primary_only.load(Ordering::Relaxed) {
             shared.count_requested(Route::Primary, unrouted.len());
             return vec![(unrouted, Target::Primary)];
         }
         let need = |key: &usize| self.key_set.need(*key, needs);
-        let needs_of = |keys: &[usize]| keys.iter().map(need).collect::<Vec<Need>>();
+        let needs_of = |keys: &[usize]| keys.iter().map(need).collect::<Vec<ServerRequirement>>();
         let mut parts = Vec::new();
         while let Some(replica) = shared.replicas.choose(&needs_of(&unrouted)) {
             if parts.is_empty() && !self.may_use_replicas() {

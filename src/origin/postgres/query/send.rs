@@ -19,7 +19,7 @@ use crate::origin::postgres::error::{Failure, PgError};
 use crate::origin::postgres::pool::connections::Connection;
 use crate::origin::postgres::pool::server::{Lane, Server};
 use crate::origin::postgres::replica::Replica;
-use crate::ownership::replica_fences::Need;
+use crate::ownership::replica_fences::ServerRequirement;
 use crate::topology::model::group::CacheGroup;
 
 /// The value bytes delivered between yields to the runtime, because delivery copies them.
@@ -33,7 +33,7 @@ const MAX_RETAINED_ROW_BYTES: u64 = 4 << 20;
 pub(in crate::origin::postgres) enum Target {
     Primary,
     /// On this replica, if a connection to it meets these needs.
-    Replica(Arc<Replica>, Arc<[Need]>),
+    Replica(Arc<Replica>, Arc<[ServerRequirement]>),
     /// On this replica regardless of fences, because the primary is unreachable.
     Unfenced(Arc<Replica>),
 }
@@ -74,7 +74,7 @@ impl Query {
     async fn run(
         &self,
         connection: &Connection,
-        keys: (&[Bytes], &[Need]),
+        keys: (&[Bytes], &[ServerRequirement]),
         max_bytes: u64,
         rows: &mpsc::Sender<(usize, KeyOutcome)>,
     ) -> Result<u64, Failure> {
@@ -93,7 +93,7 @@ impl Target {
         }
     }
 
-    fn needs(&self) -> &[Need] {
+    fn needs(&self) -> &[ServerRequirement] {
         match self {
             Self::Primary | Self::Unfenced(_) => &[],
             Self::Replica(_, needs) => needs,

@@ -19,7 +19,7 @@ use crate::origin::postgres::error::{Failure, PgError, Scope, bad_statement, is_
 use crate::origin::postgres::pool::connections::Connection;
 use crate::origin::postgres::pool::session::with_lock_timeout;
 use crate::origin::postgres::replica::replayed;
-use crate::ownership::replica_fences::Need;
+use crate::ownership::replica_fences::ServerRequirement;
 
 /// The maximum number of duplicate or unrequested rows. Beyond it, the statement is abandoned and its connection
 /// closed, because there may be millions more.
@@ -52,7 +52,7 @@ impl KeyOutcome {
 pub(in crate::origin::postgres) async fn run(
     connection: &Connection,
     plan: &Plan,
-    (keys, needs): (&[Bytes], &[Need]),
+    (keys, needs): (&[Bytes], &[ServerRequirement]),
     max_bytes: u64,
     rows: &mpsc::Sender<(usize, KeyOutcome)>,
 ) -> Result<u64, Failure> {
@@ -90,7 +90,7 @@ pub(in crate::origin::postgres) async fn run(
 }
 
 /// Checks that the next statement on `connection` reads data that satisfies all `needs`.
-async fn check_fence(connection: &Connection, needs: &[Need]) -> Result<(), Failure> {
+async fn check_fence(connection: &Connection, needs: &[ServerRequirement]) -> Result<(), Failure> {
     if connection.meets(needs) {
         return Ok(());
     }

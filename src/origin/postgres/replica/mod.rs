@@ -34,7 +34,7 @@ use super::url::TargetRole;
 use crate::cache::LoadErrorKind;
 use crate::config;
 use crate::metrics::Registry;
-use crate::ownership::replica_fences::{Need, Position};
+use crate::ownership::replica_fences::{Position, ServerRequirement};
 use crate::topology::model::databases::History;
 
 /// The timeout for a replica's WAL position query.
@@ -170,7 +170,7 @@ impl Replicas {
 
     /// Chooses a replica that satisfies at least one of `needs`: the less loaded of two random candidates ("The Power
     /// of Two Choices in Randomized Load Balancing", Mitzenmacher, 2001).
-    pub(super) fn choose(&self, needs: &[Need]) -> Option<Arc<Replica>> {
+    pub(super) fn choose(&self, needs: &[ServerRequirement]) -> Option<Arc<Replica>> {
         let is_candidate = |replica: &&Arc<Replica>| {
             let replayed = replica.replayed();
             *replica.is_readable.borrow() && needs.iter().any(|need| need.is_met(replayed))
@@ -205,8 +205,8 @@ impl Replicas {
     }
 
     /// Triggers an early poll if a replica could satisfy any of `needs` by replaying more WAL.
-    pub(super) fn request_poll_for(&self, mut needs: impl Iterator<Item = Need>) {
-        if needs.any(|need| need != Need::Primary) {
+    pub(super) fn request_poll_for(&self, mut needs: impl Iterator<Item = ServerRequirement>) {
+        if needs.any(|need| need != ServerRequirement::Primary) {
             self.request_poll();
         }
     }

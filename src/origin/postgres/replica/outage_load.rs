@@ -14,7 +14,7 @@ use crate::origin::postgres::OriginState;
 use crate::origin::postgres::error::{PgError, unavailable};
 use crate::origin::postgres::query::batch::RowSink;
 use crate::origin::postgres::query::load::Routing;
-use crate::origin::{FallbackRequest, LandMarked, Row};
+use crate::origin::{FallbackRequest, MarkedRowCallback, Row};
 use crate::topology::model::group::CacheGroup;
 
 /// The maximum interval between probes of the primary while a load waits for it.
@@ -46,7 +46,7 @@ impl OriginState {
     pub(in crate::origin::postgres) async fn load_with_fallback(
         self: &Arc<Self>,
         load: FallbackRequest<'_>,
-        on_row: &mut LandMarked<'_>,
+        on_row: &mut MarkedRowCallback<'_>,
     ) -> Result<(), PgError> {
         let routing = Routing {
             needs: load.needs,

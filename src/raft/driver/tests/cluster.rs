@@ -12,10 +12,10 @@ use crate::raft::disk::{Batch, Column, Disk, DiskError, Row, Write};
 use crate::raft::driver::{Driver, Fatal, Settings};
 use crate::raft::envelope::Envelope;
 use crate::raft::event::{Effect, Event, Outcome, RequestId};
-use crate::topology::commands::{Agreed, Change, Command, GroupRef, Joiner};
+use crate::topology::commands::{Change, Command, GroupRef, Joiner, SharedSettings};
 use crate::topology::fixtures::named;
 use crate::topology::model::quorum::{QuorumChange, QuorumRole};
-use crate::topology::state::{Founding, State};
+use crate::topology::state::{BootstrapParams, State};
 
 pub(super) const CLUSTER: ClusterId = ClusterId(77);
 
@@ -134,10 +134,10 @@ impl Cluster {
             settings: Settings::default(),
             next_request: 0,
         };
-        let state = State::found(Founding {
+        let state = State::found(BootstrapParams {
             cluster: CLUSTER,
             supersedes: Vec::new(),
-            settings: Agreed::ours(),
+            settings: SharedSettings::ours(),
             first: joiner("n1"),
         });
         let mut disk = MemoryDisk::default();

@@ -2,15 +2,15 @@
 
 use super::cluster::{CLUSTER, Cluster, MemoryDisk, joiner};
 use crate::ids::{Incarnation, NodeId};
-use crate::membership::open_log::Found;
+use crate::membership::open_log::OpenOutcome;
 use crate::raft::disk::{Column, Disk};
 use crate::raft::driver::{CHECKPOINT_EVERY, Driver, Fatal, Settings};
 use crate::raft::event::{Event, RequestId};
 use crate::raft::log::OpenError;
-use crate::topology::commands::{Agreed, Command, Joiner};
+use crate::topology::commands::{Command, Joiner, SharedSettings};
 #[cfg(feature = "simulation")]
 use crate::topology::state::codec::as_version;
-use crate::topology::state::{Founding, State};
+use crate::topology::state::{BootstrapParams, State};
 
 fn frequent_snapshots() -> Settings {
     Settings {
@@ -75,10 +75,10 @@ fn a_log_of_a_later_version_is_refused_with_both_versions_and_left_as_it_is() {
         version: 2,
         ..joiner("n1")
     };
-    let mut state = State::found(Founding {
+    let mut state = State::found(BootstrapParams {
         cluster: CLUSTER,
         supersedes: Vec::new(),
-        settings: Agreed::ours(),
+        settings: SharedSettings::ours(),
         first: bootstrap_node,
     });
     state.apply(&Command::SetPaused(true)).unwrap();
@@ -92,8 +92,8 @@ fn a_log_of_a_later_version_is_refused_with_both_versions_and_left_as_it_is() {
     assert_eq!(error, OpenError::Newer { found, known });
     let text = error.to_string();
     assert!(text.contains("version 2 is in use there"), "{text}");
-    let found = Found::<()>::from(error);
-    assert!(matches!(found, Found::Unusable(_)), "{found:?}");
+    let found = OpenOutcome::<()>::from(error);
+    assert!(matches!(found, OpenOutcome::Unusable(_)), "{found:?}");
     assert_eq!(rows(), before);
     assert_eq!(*open().unwrap().state().as_ref(), state);
 }

@@ -133,8 +133,8 @@ fn pair() -> (Node, Node) {
     (node_1, node_2)
 }
 
-fn listing(id: u64, incarnation: u64, address: SocketAddr) -> Listing {
-    Listing {
+fn listing(id: u64, incarnation: u64, address: SocketAddr) -> AddressEntry {
+    AddressEntry {
         node: NodeId(id),
         incarnation: Incarnation(incarnation),
         address: address.into(),

@@ -8,7 +8,7 @@ use crate::config;
 use crate::hash::{ContentHash, UNHASHED_MAX_BYTES, content_hash};
 use crate::ids::{Millis, as_millis};
 use crate::metrics::Registry;
-use crate::near_cache::{Entry, Found, Key, Loan, Prefetch, Store};
+use crate::near_cache::{Entry, Key, Loan, LookupResult, Prefetch, Store};
 use crate::rpc::pipeline::etag;
 use crate::rpc::proto::{Answer, Detail, Status, Via};
 use crate::rpc::wire::Reply;
@@ -103,7 +103,7 @@ impl NearCache {
 
     /// Looks up a key for a read that arrived no later than `now`.
     #[inline]
-    pub(crate) fn get(&self, key: &Key<'_>, now: Millis) -> Found<LocalHit> {
+    pub(crate) fn get(&self, key: &Key<'_>, now: Millis) -> LookupResult<LocalHit> {
         self.store.get(key, now, Stored::serve)
     }
 

@@ -15,9 +15,9 @@ use tonic::Status;
 use super::PREFIX_BYTES;
 use crate::rpc::codec::{RECORDS, put_bytes, put_payload_header, records};
 use crate::rpc::pipeline::etag::Validator;
-use crate::rpc::pipeline::outbox::{self, Ahead, Sending};
+use crate::rpc::pipeline::outbox::{self, ControlFields, OutboxStream};
 use crate::rpc::proto::{PipelineReply, PipelineRequest};
-use crate::rpc::wire::{AnswerItem, CallItem, RECORD_BYTES, len_u32, trace_record};
+use crate::rpc::wire::{CallItem, RECORD_BYTES, ResponseItem, len_u32, trace_record};
 
 /// The target size of a DATA frame, since each frame costs a system call. Ready messages share a frame until it reaches
 /// this size. A value of at least this size gets its own frame and is not copied.
@@ -67,7 +67,7 @@ pub(super) trait Encode {
     const IS_RESPONSE: bool;
 
     /// Appends a message equivalent to the result of [`assemble`](outbox::Frame::assemble), and empties `items`.
-    fn encode(&self, control: Ahead, items: &mut Items<Self>, output: &mut Output);
+    fn encode(&self, control: ControlFields, items: &mut Items<Self>, output: &mut Output);
 }
 
 /// Encodes calls from a frontend to a node.
@@ -81,7 +81,7 @@ impl Encode for CallEncoder {
 
     const IS_RESPONSE: bool = false;
 
-    fn encode(&self, control: Ahead, items: &mut VecDeque<CallItem>, output: &mut Output) {
+    fn encode(&self, control: ControlFields, items: &mut VecDeque<CallItem>, output: &mut Output) {
         let has_validators = self.has_validators.load(Ordering::Relaxed);
         let mut fields = PipelineRequest {
             ping: control.ping,
@@ -122,7 +122,12 @@ impl Encode for ResponseEncoder {
 
     const IS_RESPONSE: bool = true;
 
-    fn encode(&self, control: Ahead, items: &mut VecDeque<AnswerItem>, output: &mut Output) {
+    fn encode(
+        &self,
+        control: ControlFields,
+        items: &mut VecDeque<ResponseItem>,
+        output: &mut Output,
+    ) {
         let fields = PipelineReply {
             pong: control.ping,
             draining: control.draining,
@@ -159,7 +164,7 @@ impl Encode for ResponseEncoder {
 
 /// The body that sends an outbox's items.
 pub(super) struct Encoded<E: Encode> {
-    sending: Sending<E::Message>,
+    sending: OutboxStream<E::Message>,
     encoder: E,
     /// Empty between messages.
     items: Items<E>,
@@ -171,7 +176,7 @@ pub(super) struct Encoded<E: Encode> {
 impl<E: Encode> Unpin for Encoded<E> {}
 
 impl<E: Encode> Encoded<E> {
-    pub(super) fn new(sending: Sending<E::Message>, encoder: E) -> Self {
+    pub(super) fn new(sending: OutboxStream<E::Message>, encoder: E) -> Self {
         let output = Output {
             chunks: VecDeque::new(),
             buffer: BytesMut::with_capacity(BUFFER_BYTES),

@@ -28,7 +28,7 @@ use tower::ServiceExt;
 pub(in crate::rpc) use self::decode::{Decoder, Received};
 use self::encode::{CHUNK_BYTES, CallEncoder, Encoded, ResponseEncoder};
 use super::etag;
-use super::outbox::Sending;
+use super::outbox::OutboxStream;
 use crate::net::Connection;
 use crate::rpc::proto::{PipelineReply, PipelineRequest};
 
@@ -43,7 +43,7 @@ struct Replacement(Arc<Mutex<Option<Body>>>);
 
 /// The response that opens a pipeline on a node. The server must pass it through [`install`].
 pub(crate) fn respond(
-    sending: Sending<PipelineReply>,
+    sending: OutboxStream<PipelineReply>,
 ) -> tonic::Response<BoxStream<'static, Result<PipelineReply, Status>>> {
     let body = Body::new(Encoded::new(sending, ResponseEncoder));
     let mut response = tonic::Response::new(Box::pin(stream::empty()) as BoxStream<'static, _>);
@@ -69,7 +69,7 @@ pub(in crate::rpc) fn install(mut response: http::Response<Body>) -> http::Respo
 pub(in crate::rpc) async fn open(
     connection: Connection,
     metadata: MetadataMap,
-    sending: Sending<PipelineRequest>,
+    sending: OutboxStream<PipelineRequest>,
     max_message_bytes: usize,
 ) -> Result<(MetadataMap, Replies), Status> {
     let has_validators = Arc::new(AtomicBool::new(false));
@@ -120,14 +120,14 @@ pub(in crate::rpc) struct Replies {
 enum Source {
     Http2(ResponseBody<Body>),
     /// The outbox of the node in this process.
-    Local(Sending<PipelineReply>),
+    Local(OutboxStream<PipelineReply>),
 }
 
 const CLOSED: &str = "the node closed the stream";
 
 impl Replies {
     /// Receives the messages of a [local](super::local) pipeline, which are not encoded.
-    pub(in crate::rpc) fn local(responses: Sending<PipelineReply>) -> Self {
+    pub(in crate::rpc) fn local(responses: OutboxStream<PipelineReply>) -> Self {
         Self {
             source: Source::Local(responses),
             decoder: Decoder::new(0),

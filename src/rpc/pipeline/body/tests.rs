@@ -13,30 +13,30 @@ use crate::cache::{Entry, EntryParts, Kind};
 use crate::hash::{KeyHash, content_hash};
 use crate::ids::{Generation, GroupId, Millis, Partition, SpanContext, Tenure};
 use crate::rpc::pipeline::etag::Validator;
-use crate::rpc::pipeline::outbox::{BatchLimits, Care, Frame, Outbox, Sent, outbox};
+use crate::rpc::pipeline::outbox::{BatchLimits, Frame, Outbox, QueuePolicy, SendMetrics, outbox};
 use crate::rpc::pipeline::unsent::Unsent;
 use crate::rpc::proto::{Answer, Call, Op};
-use crate::rpc::wire::{self, AnswerItem, CallItem};
+use crate::rpc::wire::{self, CallItem, ResponseItem};
 
 const MAX_MESSAGE_BYTES: usize = 1 << 20;
 
 /// A closed outbox that has been filled by `fill`.
-fn filled<F: Frame>(fill: impl Fn(&Outbox<F>)) -> Sending<F> {
+fn filled<F: Frame>(fill: impl Fn(&Outbox<F>)) -> OutboxStream<F> {
     let limits = BatchLimits {
         items: 40,
         bytes: 2 * CHUNK_BYTES,
     };
-    let policy = Care::Count {
+    let policy = QueuePolicy::Count {
         unsent: Unsent::new(usize::MAX),
         in_parts: true,
     };
-    let (outbox, sending) = outbox(limits, Sent::unseen(), policy);
+    let (outbox, sending) = outbox(limits, SendMetrics::unseen(), policy);
     fill(&outbox);
     outbox.close();
     sending
 }
 
-fn chunks<E: Encode>(sending: Sending<E::Message>, encoder: E) -> Vec<Bytes> {
+fn chunks<E: Encode>(sending: OutboxStream<E::Message>, encoder: E) -> Vec<Bytes> {
     let frames = Encoded::new(sending, encoder).into_data_stream();
     frames.map(Result::unwrap).collect().now_or_never().unwrap()
 }
@@ -63,7 +63,7 @@ fn decoded(chunks: impl IntoIterator<Item = Bytes>) -> Vec<(Answer, Bytes)> {
     replies
 }
 
-fn answer(id: usize, len: usize) -> AnswerItem {
+fn answer(id: usize, len: usize) -> ResponseItem {
     let value: Vec<u8> = (0..len).map(|index| ((index + id) % 251) as u8).collect();
     let entry = Entry::new(&EntryParts {
         partition: Partition(7),
@@ -86,7 +86,7 @@ fn answer(id: usize, len: usize) -> AnswerItem {
         ..Answer::default()
     };
     let value = Some(entry);
-    AnswerItem { answer, value }
+    ResponseItem { answer, value }
 }
 
 proptest! {

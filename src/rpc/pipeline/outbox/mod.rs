@@ -3,9 +3,9 @@
 //! Whenever the stream is writable, queued items are sent in one message. An idle stream sends immediately, and a busy
 //! one accumulates batches. A frontend's [flusher](super::flusher) may hold calls briefly.
 //!
-//! Cancellable items are [filtered](Review) before sending, and periodically while queued. During a sustained backlog
-//! the newest are sent first, because the oldest are likely to time out before their response arrives (adaptive LIFO;
-//! Maurer, *Fail at Scale*, ACM Queue 2015).
+//! Cancellable items are [filtered](QueueFilter) before sending, and periodically while queued. During a sustained
+//! backlog the newest are sent first, because the oldest are likely to time out before their response arrives (adaptive
+//! LIFO; Maurer, *Fail at Scale*, ACM Queue 2015).
 //!
 //! Oversized items are queued separately and sent in parts. A message carries as many small items as fit plus one part,
 //! which avoids head-of-line blocking.
@@ -24,7 +24,7 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 
-pub use self::sending::Sending;
+pub use self::sending::OutboxStream;
 use super::unsent::Unsent;
 use crate::hash::KeyHash;
 use crate::metrics::Histogram;
@@ -44,12 +44,12 @@ pub trait Frame: Sized + Send + 'static {
     }
 
     /// Builds a message from control fields and zero or more items.
-    fn assemble(control: Ahead, items: Vec<Self::Item>) -> Self;
+    fn assemble(control: ControlFields, items: Vec<Self::Item>) -> Self;
 }
 
 /// The control fields of a message, which bypass the item queue.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Ahead {
+pub struct ControlFields {
     /// The sequence number of a ping or pong; 0 if none.
     pub ping: u64,
     /// Whether the sender is shutting down.
@@ -82,12 +82,12 @@ pub struct BatchLimits {
 }
 
 /// A callback that removes cancelled items from a queue, and sets send-time fields in the others.
-pub type Review<T> = Arc<dyn Fn(&mut VecDeque<T>) + Send + Sync>;
+pub type QueueFilter<T> = Arc<dyn Fn(&mut VecDeque<T>) + Send + Sync>;
 
 /// The policy that limits queued items.
-pub enum Care<T> {
+pub enum QueuePolicy<T> {
     /// Cancelled items are filtered out, and the producer limits the number of live ones.
-    Review(Review<T>),
+    Review(QueueFilter<T>),
     /// Items count against the node's budget for unsent responses.
     Count {
         /// The node-wide budget.
@@ -97,7 +97,7 @@ pub enum Care<T> {
     },
 }
 
-impl<T> Clone for Care<T> {
+impl<T> Clone for QueuePolicy<T> {
     fn clone(&self) -> Self {
         match self {
             Self::Review(review) => Self::Review(Arc::clone(review)),
@@ -109,8 +109,8 @@ impl<T> Clone for Care<T> {
     }
 }
 
-impl<T> Care<T> {
-    fn review(&self) -> Option<&Review<T>> {
+impl<T> QueuePolicy<T> {
+    fn review(&self) -> Option<&QueueFilter<T>> {
         match self {
             Self::Review(review) => Some(review),
             Self::Count { .. } => None,
@@ -146,7 +146,7 @@ struct State<T> {
     review_at: usize,
     /// Start of the current backlog; `None` if the last message emptied the queue.
     backlog_since: Option<Instant>,
-    control: Ahead,
+    control: ControlFields,
     /// Total number of recalls issued.
     recalls: u64,
     closed: bool,
@@ -158,7 +158,7 @@ struct State<T> {
 /// The producer side. Clones push to the same stream.
 pub struct Outbox<F: Frame> {
     state: Arc<Mutex<State<F::Item>>>,
-    policy: Care<F::Item>,
+    policy: QueuePolicy<F::Item>,
     /// Serializes blocked producers, so that only one polls for capacity.
     push_lock: Arc<Semaphore>,
 }
@@ -175,14 +175,14 @@ impl<F: Frame> Clone for Outbox<F> {
 
 /// Metrics of sent messages.
 #[derive(Clone, Debug)]
-pub struct Sent {
+pub struct SendMetrics {
     /// Items per message.
     pub items: Histogram,
     /// Total weight of sent items.
     pub bytes: Counter,
 }
 
-impl Sent {
+impl SendMetrics {
     /// Returns metrics that are not exported.
     #[must_use]
     pub fn unseen() -> Self {
@@ -195,14 +195,14 @@ impl Sent {
 
 /// Creates an outbox and its message stream, which records metrics in `sent`.
 ///
-/// The queue itself is unbounded. Either the producer limits its outstanding items and a [`Review`] removes cancelled
-/// ones, or the producer applies backpressure with [`Outbox::room`] or [`Outbox::push_in_turn`].
+/// The queue itself is unbounded. Either the producer limits its outstanding items and a [`QueueFilter`] removes
+/// cancelled ones, or the producer applies backpressure with [`Outbox::room`] or [`Outbox::push_in_turn`].
 pub fn outbox<F: Frame>(
     limits: BatchLimits,
-    sent: Sent,
-    policy: Care<F::Item>,
-) -> (Outbox<F>, Sending<F>) {
-    let in_parts = matches!(policy, Care::Count { in_parts: true, .. });
+    sent: SendMetrics,
+    policy: QueuePolicy<F::Item>,
+) -> (Outbox<F>, OutboxStream<F>) {
+    let in_parts = matches!(policy, QueuePolicy::Count { in_parts: true, .. });
     let state = Arc::new(Mutex::new(State {
         queue: VecDeque::new(),
         oversized: VecDeque::new(),
@@ -211,13 +211,13 @@ pub fn outbox<F: Frame>(
         messages: 0,
         review_at: MIN_REVIEW_LEN,
         backlog_since: None,
-        control: Ahead::default(),
+        control: ControlFields::default(),
         recalls: 0,
         closed: false,
         sender: None,
         drained: Vec::new(),
     }));
-    let sending = Sending {
+    let sending = OutboxStream {
         state: Arc::clone(&state),
         policy: policy.clone(),
         limits,
@@ -266,14 +266,14 @@ impl<F: Frame> Outbox<F> {
             }
         }
         match &self.policy {
-            Care::Review(review) if state.queue.len() > state.review_at => {
+            QueuePolicy::Review(review) if state.queue.len() > state.review_at => {
                 review(&mut state.queue);
                 state.waiting_bytes = state.queue.iter().map(F::weight).sum();
                 state.review_at = MIN_REVIEW_LEN.max(state.queue.len() * 2);
             }
-            Care::Review(_) => {}
+            QueuePolicy::Review(_) => {}
             // Account under the lock, so that no item is dequeued before it is counted.
-            Care::Count { unsent, .. } => unsent.add(state.waiting_bytes - before),
+            QueuePolicy::Count { unsent, .. } => unsent.add(state.waiting_bytes - before),
         }
         let sender = state.sender.take();
         drop(state);

@@ -10,7 +10,7 @@ use futures_util::Stream;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::{Ahead, BatchLimits, Care, Frame, Sent, State};
+use super::{BatchLimits, ControlFields, Frame, QueuePolicy, SendMetrics, State};
 
 /// Backlog duration after which a queue of cancellable items switches to LIFO.
 pub(super) const LIFO_THRESHOLD: Duration = Duration::from_millis(100);
@@ -22,14 +22,14 @@ const MIN_PART_DIVISOR: usize = 4;
 const NEARLY_EMPTY_DIVISOR: usize = 16;
 
 /// A stream of messages that ends once the outbox is closed and empty.
-pub struct Sending<F: Frame> {
+pub struct OutboxStream<F: Frame> {
     pub(super) state: Arc<Mutex<State<F::Item>>>,
-    pub(super) policy: Care<F::Item>,
+    pub(super) policy: QueuePolicy<F::Item>,
     pub(super) limits: BatchLimits,
-    pub(super) sent: Sent,
+    pub(super) sent: SendMetrics,
 }
 
-impl<F: Frame> Stream for Sending<F> {
+impl<F: Frame> Stream for OutboxStream<F> {
     type Item = F;
 
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<F>> {
@@ -39,17 +39,17 @@ impl<F: Frame> Stream for Sending<F> {
     }
 }
 
-impl<F: Frame> Sending<F> {
+impl<F: Frame> OutboxStream<F> {
     /// Moves the items of the next message into `items`, which must be empty. Returns `None` at the end of the stream.
     pub(in crate::rpc) fn poll_batch(
         &self,
         cx: &mut Context<'_>,
         items: &mut VecDeque<F::Item>,
-    ) -> Poll<Option<Ahead>> {
+    ) -> Poll<Option<ControlFields>> {
         let review = self.policy.review();
         loop {
             let mut state = self.state.lock();
-            if state.is_empty() && state.control == Ahead::default() {
+            if state.is_empty() && state.control == ControlFields::default() {
                 if state.closed {
                     return Poll::Ready(None);
                 }
@@ -79,7 +79,7 @@ impl<F: Frame> Sending<F> {
                 review(items);
                 if items.len() < dequeued {
                     bytes = items.iter().map(F::weight).sum();
-                    if items.is_empty() && control == Ahead::default() {
+                    if items.is_empty() && control == ControlFields::default() {
                         continue;
                     }
                 }
@@ -178,7 +178,7 @@ fn next_part<F: Frame>(
     Some((part, bytes))
 }
 
-impl<F: Frame> Drop for Sending<F> {
+impl<F: Frame> Drop for OutboxStream<F> {
     fn drop(&mut self) {
         let mut state = self.state.lock();
         state.closed = true;

@@ -23,7 +23,7 @@ impl Frame for Message {
         Some(bytes)
     }
 
-    fn assemble(control: Ahead, items: Vec<usize>) -> Self {
+    fn assemble(control: ControlFields, items: Vec<usize>) -> Self {
         let first = if control.draining {
             DRAINING
         } else {
@@ -33,7 +33,7 @@ impl Frame for Message {
     }
 }
 
-fn pair(items: usize, bytes: usize) -> (Outbox<Message>, Sending<Message>) {
+fn pair(items: usize, bytes: usize) -> (Outbox<Message>, OutboxStream<Message>) {
     with_budget((items, bytes), MAX, false)
 }
 
@@ -44,20 +44,20 @@ fn with_budget(
     (items, bytes): (usize, usize),
     max: usize,
     in_parts: bool,
-) -> (Outbox<Message>, Sending<Message>) {
+) -> (Outbox<Message>, OutboxStream<Message>) {
     let unsent = Unsent::new(max);
-    let policy = Care::Count { unsent, in_parts };
-    outbox(BatchLimits { items, bytes }, Sent::unseen(), policy)
+    let policy = QueuePolicy::Count { unsent, in_parts };
+    outbox(BatchLimits { items, bytes }, SendMetrics::unseen(), policy)
 }
 
 /// An outbox that treats odd items as cancelled.
-fn with_cancellation(items: usize) -> (Outbox<Message>, Sending<Message>) {
+fn with_cancellation(items: usize) -> (Outbox<Message>, OutboxStream<Message>) {
     let limits = BatchLimits {
         items,
         bytes: usize::MAX,
     };
-    let review: Review<usize> = Arc::new(|items| items.retain(|item| item % 2 == 0));
-    outbox(limits, Sent::unseen(), Care::Review(review))
+    let review: QueueFilter<usize> = Arc::new(|items| items.retain(|item| item % 2 == 0));
+    outbox(limits, SendMetrics::unseen(), QueuePolicy::Review(review))
 }
 
 #[tokio::test]

@@ -17,15 +17,15 @@ use std::path::Path;
 
 use super::*;
 use crate::ids::{ClusterId, Epoch, Incarnation, Millis, NodeId};
-use crate::topology::commands::{Agreed, Joiner};
+use crate::topology::commands::{Joiner, SharedSettings};
 use crate::topology::connections::Connections;
 use crate::topology::fixtures::named;
-use crate::topology::leader::inputs::{LastRenewals, MemberTimes, Noted};
+use crate::topology::leader::inputs::{LastRenewals, MemberTimes, TermObservations};
 use crate::topology::lease::Renewal;
 use crate::topology::model::member::Zone;
 use crate::topology::model::quorum::{Progress, Quorum};
-use crate::topology::moves::{MoveBook, MoveReport};
-use crate::topology::state::{Founding, State};
+use crate::topology::moves::{MoveReport, MoveTracker};
+use crate::topology::state::{BootstrapParams, State};
 
 /// A case that needs more steps than this is assumed not to converge.
 const MAX_STEPS: usize = 20;
@@ -171,13 +171,13 @@ impl Case {
     }
 
     fn step(&self) -> Option<Step> {
-        let next = decide(&Facts {
+        let next = decide(&AutopilotInputs {
             me: self.leader,
             state: &self.state,
             last_index: LAST_INDEX,
             progress: &self.progress,
             led_ticks: 10_000,
-            noted: Noted {
+            noted: TermObservations {
                 is_warm: true,
                 voters: self.target_voters,
                 caught_up: &self.caught_up,
@@ -190,14 +190,14 @@ impl Case {
             },
         });
         match next {
-            Next::Step(step) => Some(step),
-            Next::SharedOut | Next::Wait => None,
+            Decision::Step(step) => Some(step),
+            Decision::SharedOut | Decision::Wait => None,
         }
     }
 
     /// Completes all moves.
     fn complete_moves(&mut self) {
-        let mut scheduler = MoveBook::default();
+        let mut scheduler = MoveTracker::default();
         let _command = scheduler.next(Millis(0), &self.state, self.state.epoch());
         if let Some(command) = scheduler.next(NOW, &self.state, self.state.epoch()) {
             let result = self.state.apply(&command);
@@ -287,10 +287,10 @@ impl Case {
 }
 
 fn state(members: &[MemberOptions], is_assigned: bool) -> State {
-    let mut state = State::found(Founding {
+    let mut state = State::found(BootstrapParams {
         cluster: ClusterId(1),
         supersedes: Vec::new(),
-        settings: Agreed::ours(),
+        settings: SharedSettings::ours(),
         first: joiner(1, &members[0]),
     });
     let apply = |state: &mut State, command: Command| {

@@ -6,7 +6,7 @@ use crate::topology::fixtures::named;
 
 /// Sets up five members. Member 5 was failed over, has restarted without making Raft contact, and is being removed.
 /// Also returns the removal's pending leadership check.
-fn removal_of_restarted_member() -> (Harness, Question) {
+fn removal_of_restarted_member() -> (Harness, LeadershipCheck) {
     let mut harness = Harness::new(5);
     harness.renew(&[1, 2, 3, 4, 5]);
     harness.disconnect(5);
@@ -34,7 +34,7 @@ fn removal_of_restarted_member() -> (Harness, Question) {
 }
 
 /// Renews member 5's lease, with an immediately successful leadership check.
-fn renew_restarted_member(harness: &mut Harness) -> Answer {
+fn renew_restarted_member(harness: &mut Harness) -> RenewalResponse {
     let renewal = Renewal {
         incarnation: Incarnation(2),
         ..harness.renewal(5)
@@ -67,18 +67,27 @@ fn a_member_that_a_removal_takes_down_gets_no_lease_meanwhile() {
     let step = harness.confirm(check);
     assert!(has_failover(&step), "{step:?}");
     let response = renew_restarted_member(&mut harness);
-    assert!(matches!(response, Answer::Refused(_)), "{response:?}");
+    assert!(
+        matches!(response, RenewalResponse::Refused(_)),
+        "{response:?}"
+    );
     // The outcome is unknown, so the failover may still be applied.
     harness.end(Outcome::Unknown);
     let response = renew_restarted_member(&mut harness);
-    assert!(matches!(response, Answer::Refused(_)), "{response:?}");
+    assert!(
+        matches!(response, RenewalResponse::Refused(_)),
+        "{response:?}"
+    );
 }
 
 #[test]
 fn a_member_that_has_a_lease_is_not_taken_down_by_a_removal() {
     let (mut harness, check) = removal_of_restarted_member();
     let response = renew_restarted_member(&mut harness);
-    assert!(matches!(response, Answer::Granted(_)), "{response:?}");
+    assert!(
+        matches!(response, RenewalResponse::Granted(_)),
+        "{response:?}"
+    );
     let step = harness.confirm(check);
     assert!(!has_failover(&step), "{step:?}");
     assert!(!has_failover(&harness.tick()));

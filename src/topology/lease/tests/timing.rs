@@ -16,7 +16,7 @@ fn lower_down(state: &mut State) {
 }
 
 /// Runs a round, and returns the member and lease duration of each grant.
-fn granted(leases: &mut LeaseBook, now: u64, state: &State, members: &[u64]) -> Vec<(u64, u64)> {
+fn granted(leases: &mut LeaseTable, now: u64, state: &State, members: &[u64]) -> Vec<(u64, u64)> {
     for member in members {
         let result = leases.arrived(renewal(*member, now, state.epoch()), state);
         assert_eq!(result, Ok(()));
@@ -103,7 +103,7 @@ fn a_member_is_down_after_the_down_time_in_force() {
 fn the_down_time_is_lowered_once_every_longer_lease_is_over() {
     let mut state = cluster(3);
     set(&mut state, 8_000, 10_000);
-    let mut leases = LeaseBook::default();
+    let mut leases = LeaseTable::default();
     assert!(
         !leases.are_older_over(Millis(90_000), &state),
         "nothing committed"
@@ -139,7 +139,7 @@ fn a_new_leader_lowers_the_down_time_one_down_time_after_its_first_commit() {
     let mut state = cluster(3);
     set(&mut state, 8_000, 10_000);
     set(&mut state, 1_000, 2_000);
-    let mut leases = LeaseBook::default();
+    let mut leases = LeaseTable::default();
     leases.first_committed(Millis(0), &state);
     round(&mut leases, 0, &state, &[1, 2, 3]);
     assert!(!leases.are_older_over(Millis(9_999), &state));
@@ -151,7 +151,7 @@ fn times_that_are_set_again_are_waited_for_anew() {
     let mut state = cluster(3);
     set(&mut state, 8_000, 10_000);
     set(&mut state, 1_000, 2_000);
-    let mut leases = LeaseBook::default();
+    let mut leases = LeaseTable::default();
     leases.first_committed(Millis(0), &state);
     round(&mut leases, 0, &state, &[1, 2, 3]);
     set(&mut state, 9_000, 10_000);

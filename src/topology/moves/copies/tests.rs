@@ -6,7 +6,7 @@ use crate::topology::commands::LogCommand;
 use crate::topology::fixtures::{cluster, set_groups, table_spec};
 use crate::topology::model::group::GroupDefinition;
 use crate::topology::model::partitions::Assignment;
-use crate::topology::moves::{MoveBook, MoveReport};
+use crate::topology::moves::{MoveReport, MoveTracker};
 
 fn apply_plan(state: &mut State, plan: impl FnOnce(&State) -> Option<Command>) {
     let command = plan(state).expect("a command is planned");
@@ -45,7 +45,7 @@ fn report_member_2(state: &State) -> MoveReport {
 fn report_unresponsive(standbys: &[u64], state: &State) -> MoveReport {
     let mut report = MoveReport::default();
     for (slot, standby) in report.unheard.iter_mut().zip(standbys) {
-        *slot = Some(Unheard {
+        *slot = Some(UnresponsiveStandby {
             standby: NodeId(*standby),
             since: state.epoch(),
         });
@@ -56,7 +56,7 @@ fn report_unresponsive(standbys: &[u64], state: &State) -> MoveReport {
 #[test]
 fn all_standbys_of_a_lost_zone_lose_their_copies_in_one_step() {
     let mut state = cluster_with_copies();
-    let mut scheduler = MoveBook::default();
+    let mut scheduler = MoveTracker::default();
     scheduler.reported(NodeId(1), report_unresponsive(&[2, 3], &state));
     apply_plan(&mut state, |state| {
         scheduler.next(Millis(0), state, state.epoch())
@@ -86,8 +86,8 @@ fn an_unheard_standby_loses_its_copies_of_that_owner_and_no_others() {
         before == PARTITIONS && pair_count > 500,
         "{before} {pair_count}"
     );
-    let mut scheduler = MoveBook::default();
-    let next = |scheduler: &mut MoveBook, state: &State, now_ms| {
+    let mut scheduler = MoveTracker::default();
+    let next = |scheduler: &mut MoveTracker, state: &State, now_ms| {
         scheduler.next(Millis(now_ms), state, state.epoch())
     };
     assert_eq!(next(&mut scheduler, &state, 0), None);
@@ -111,7 +111,7 @@ fn an_unheard_standby_loses_its_copies_of_that_owner_and_no_others() {
 #[test]
 fn a_standby_that_is_unheard_again_gets_no_copies_for_longer() {
     let mut state = cluster_with_copies();
-    let mut scheduler = MoveBook::default();
+    let mut scheduler = MoveTracker::default();
     let mut now = 0;
     let mut next = |state: &mut State, report: Option<MoveReport>, now_ms| {
         scheduler.reported(NodeId(1), report.unwrap_or_default());
@@ -152,7 +152,7 @@ fn a_standby_with_copies_inherits_them_and_one_that_lost_them_does_not() {
     let owned = state.table().owned_by(NodeId(1));
     assert_eq!(inherited_after_failover(&state), owned);
     let pair_count = copies_on_pair(&state);
-    let mut scheduler = MoveBook::default();
+    let mut scheduler = MoveTracker::default();
     let report = report_member_2(&state);
     scheduler.reported(NodeId(1), report);
     apply_plan(&mut state, |state| {

@@ -4,7 +4,7 @@ use crate::ids::{Epoch, NodeId};
 
 /// A standby that may have copies but no longer acknowledges invalidations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Unheard {
+pub struct UnresponsiveStandby {
     /// The standby.
     pub standby: NodeId,
     /// The report applies to copies enabled in or before this epoch.

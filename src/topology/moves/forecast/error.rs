@@ -4,7 +4,7 @@ use crate::topology::model::member::MAX_WEIGHT;
 
 /// The reason why a change is impossible.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Impossible {
+pub enum ForecastError {
     /// No member has the name.
     #[error("member {name:?} does not exist: the members are {known}")]
     Unknown {

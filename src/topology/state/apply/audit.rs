@@ -7,7 +7,7 @@ use crate::ids::NodeId;
 use crate::topology::commands::refusal::Refusal;
 use crate::topology::commands::{AuditedCommand, Change, Command, LogCommand};
 use crate::topology::model::audit_log::{
-    AUDIT_VERSION, KEPT_CHANGES, MAX_WHAT_BYTES, MAX_WHO_BYTES, Noted,
+    AUDIT_VERSION, AuditRecord, KEPT_CHANGES, MAX_WHAT_BYTES, MAX_WHO_BYTES,
 };
 use crate::topology::state::State;
 
@@ -56,7 +56,7 @@ fn name(state: &State, id: NodeId) -> Option<Arc<str>> {
 }
 
 pub(super) fn append(state: &mut State, at_unix_ms: u64, who: Arc<str>, what: Arc<str>) {
-    let audit_record = Noted {
+    let audit_record = AuditRecord {
         epoch: state.epoch(),
         at_unix_ms,
         who,
@@ -75,7 +75,7 @@ mod tests {
     use crate::topology::commands::{COMMAND_VERSION, Finalize};
     use crate::topology::fixtures::cluster;
     use crate::topology::fixtures::named;
-    use crate::topology::state::Founding;
+    use crate::topology::state::BootstrapParams;
 
     fn audited(who: &str, command: Option<LogCommand>) -> LogCommand {
         LogCommand::Audited(AuditedCommand {
@@ -90,10 +90,10 @@ mod tests {
     fn somebody_may_order_the_next_version() {
         let mut first = named("n1");
         (first.version, first.cluster_name) = (COMMAND_VERSION + 1, Some("east".into()));
-        let mut state = State::found(Founding {
+        let mut state = State::found(BootstrapParams {
             cluster: crate::ids::ClusterId(1),
             supersedes: Vec::new(),
-            settings: crate::topology::commands::Agreed::ours(),
+            settings: crate::topology::commands::SharedSettings::ours(),
             first,
         });
         state.version = AUDIT_VERSION;

@@ -6,7 +6,7 @@ use super::connections;
 use super::epoch::{bump, next_epoch};
 use crate::ids::NodeId;
 use crate::topology::commands::refusal::Refusal;
-use crate::topology::commands::{Agreed, Change, Joiner, Resume, SetStatus, SetVoting};
+use crate::topology::commands::{Change, Joiner, Resume, SetStatus, SetVoting, SharedSettings};
 use crate::topology::model::connections::Share;
 use crate::topology::model::member::{
     MAX_MEMBERS, MAX_WEIGHT, MemberRecord, MemberStatus, Tombstone,
@@ -65,7 +65,10 @@ pub(in crate::topology) fn check_joiner(joiner: &Joiner) -> Result<(), Refusal> 
 }
 
 /// Checks that a node's settings match the cluster's.
-pub(in crate::topology) fn check_settings(ours: &Agreed, joiner: &Joiner) -> Result<(), Refusal> {
+pub(in crate::topology) fn check_settings(
+    ours: &SharedSettings,
+    joiner: &Joiner,
+) -> Result<(), Refusal> {
     let theirs = &joiner.settings;
     let number = |ours: u64, theirs: u64| (ours.to_string(), theirs.to_string());
     let settings = [

@@ -21,12 +21,12 @@ use crate::topology::commands::refusal::Refusal;
 use crate::topology::commands::{Change, Command, Finalize, LogCommand, UNFINALIZED_VERSION};
 use crate::topology::model::audit_log::AUDIT_VERSION;
 use crate::topology::model::keys::uuid_case::NORMALIZED_UUIDS_VERSION;
-use crate::topology::state::{Founding, State};
+use crate::topology::state::{BootstrapParams, State};
 
 pub(super) use groups::{MAX_NOTE_BYTES, check_set, check_spec};
 pub(super) use members::{check_cluster_name, check_joiner, check_settings};
 
-impl Founding {
+impl BootstrapParams {
     /// Validates the bootstrap parameters.
     ///
     /// # Errors

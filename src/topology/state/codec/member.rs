@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::error::{DecodeError, bad_field};
 use super::pb;
 use crate::ids::{Epoch, Incarnation, NodeId};
-use crate::topology::commands::{Agreed, Joiner};
+use crate::topology::commands::{Joiner, SharedSettings};
 use crate::topology::model::connections::Share;
 use crate::topology::model::member::{MemberRecord, MemberStatus, Tombstone, Zone};
 use crate::topology::model::quorum::Quorum;
@@ -34,7 +34,7 @@ fn port(number: u32) -> Result<u16, DecodeError> {
     u16::try_from(number).map_err(|_| bad_field("port"))
 }
 
-pub(super) fn agreed_to_wire(agreed: &Agreed) -> pb::Agreed {
+pub(super) fn agreed_to_wire(agreed: &SharedSettings) -> pb::Agreed {
     pb::Agreed {
         hash: agreed.hash.to_string(),
         hash_seed: agreed.hash_seed,
@@ -43,9 +43,9 @@ pub(super) fn agreed_to_wire(agreed: &Agreed) -> pb::Agreed {
     }
 }
 
-pub(super) fn agreed(wire: Option<pb::Agreed>) -> Result<Agreed, DecodeError> {
+pub(super) fn agreed(wire: Option<pb::Agreed>) -> Result<SharedSettings, DecodeError> {
     let wire = wire.ok_or_else(|| bad_field("settings"))?;
-    Ok(Agreed {
+    Ok(SharedSettings {
         hash: wire.hash.into(),
         hash_seed: wire.hash_seed,
         partitions: wire.partitions,

@@ -16,7 +16,7 @@ use super::{changes, databases, identity};
 use crate::ids::{ClusterId, Epoch, Generation, GroupId, NodeId};
 use crate::statements::STATEMENTS_VERSION;
 use crate::topology::model::audit_log::{
-    AUDIT_VERSION, KEPT_CHANGES, MAX_WHAT_BYTES, MAX_WHO_BYTES, Noted,
+    AUDIT_VERSION, AuditRecord, KEPT_CHANGES, MAX_WHAT_BYTES, MAX_WHO_BYTES,
 };
 use crate::topology::model::connections::{CONNECTIONS, CONNECTIONS_MAX, Share};
 use crate::topology::model::group::{
@@ -90,7 +90,7 @@ pub(super) fn to_wire(state: &State) -> pb::State {
     }
 }
 
-fn audit_record_to_wire(audit_record: &Noted) -> pb::Noted {
+fn audit_record_to_wire(audit_record: &AuditRecord) -> pb::Noted {
     pb::Noted {
         epoch: audit_record.epoch.0,
         at_unix_ms: audit_record.at_unix_ms,
@@ -99,8 +99,8 @@ fn audit_record_to_wire(audit_record: &Noted) -> pb::Noted {
     }
 }
 
-fn audit_record(wire: pb::Noted) -> Noted {
-    Noted {
+fn audit_record(wire: pb::Noted) -> AuditRecord {
+    AuditRecord {
         epoch: Epoch(wire.epoch),
         at_unix_ms: wire.at_unix_ms,
         who: wire.who.into(),
@@ -248,7 +248,7 @@ fn check_version(state: &State) -> Result<(), DecodeError> {
 
 /// Checks the invariants of the audit log.
 fn check_audit(state: &State) -> Result<(), DecodeError> {
-    let is_valid = |audit_record: &Noted| {
+    let is_valid = |audit_record: &AuditRecord| {
         audit_record.epoch <= state.epoch
             && audit_record.who.len() <= MAX_WHO_BYTES
             && audit_record.what.len() <= MAX_WHAT_BYTES

@@ -123,7 +123,7 @@ fn a_converged_cluster_has_the_expected_members_with_exact_shares() {
     assert!(is_converged(&sample(&[2048, 2047]), &both));
     assert!(!is_converged(&sample(&[2049, 2047]), &both));
     assert!(!is_converged(&sample(&[2048, 2048]), &members(&["n1"])));
-    let moving = Look {
+    let moving = ClusterSample {
         is_moving: true,
         ..sample(&[2048, 2048])
     };

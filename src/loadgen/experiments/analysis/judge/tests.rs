@@ -3,7 +3,7 @@
 use super::super::record::{Direct, Minority, Stage, Step, Wave};
 use super::super::windows::Sums;
 use super::*;
-use crate::loadgen::experiments::scenario::Whose;
+use crate::loadgen::experiments::scenario::HypothesisKind;
 use crate::loadgen::experiments::scenario::spec::tests::MINIMAL;
 
 fn wave(callers: usize, loaded_keys: f64) -> Wave {
@@ -50,10 +50,10 @@ fn evaluate_measure(
     limit: f64,
     record: &Record,
     after: &[&str],
-) -> (Option<f64>, Ruling) {
+) -> (Option<f64>, HypothesisOutcome) {
     let hypothesis = Hypothesis {
         claim: "it holds".into(),
-        of: Whose::Stricter,
+        of: HypothesisKind::Stricter,
         measure,
         after: after.iter().map(ToString::to_string).collect(),
         at_most: Some(limit),
@@ -70,11 +70,23 @@ fn waves_are_judged_by_their_worst() {
         ..Record::default()
     };
     for (measure, limit, expected) in [
-        (Measure::SurplusQueries, 0.0, (3.0, Ruling::Refuted)),
-        (Measure::SparedQueriesPercent, 100.0, (98.0, Ruling::Held)),
-        (Measure::TimesDirect, 3.0, (1.238, Ruling::Held)),
-        (Measure::WaitBeyondLoad, 0.2, (0.1, Ruling::Held)),
-        (Measure::ConnectionsPercent, 100.0, (50.0, Ruling::Held)),
+        (
+            Measure::SurplusQueries,
+            0.0,
+            (3.0, HypothesisOutcome::Refuted),
+        ),
+        (
+            Measure::SparedQueriesPercent,
+            100.0,
+            (98.0, HypothesisOutcome::Held),
+        ),
+        (Measure::TimesDirect, 3.0, (1.238, HypothesisOutcome::Held)),
+        (Measure::WaitBeyondLoad, 0.2, (0.1, HypothesisOutcome::Held)),
+        (
+            Measure::ConnectionsPercent,
+            100.0,
+            (50.0, HypothesisOutcome::Held),
+        ),
     ] {
         let (value, ruling) = evaluate_measure(measure, limit, &record, &[]);
         assert_eq!(
@@ -84,7 +96,7 @@ fn waves_are_judged_by_their_worst() {
         );
     }
     let none = evaluate_measure(Measure::Unfinished, 0.0, &record, &[]);
-    assert_eq!(none, (None, Ruling::NotMeasured));
+    assert_eq!(none, (None, HypothesisOutcome::NotMeasured));
 }
 
 #[test]
@@ -95,14 +107,14 @@ fn every_case_must_satisfy_every_bound() {
         ..Record::default()
     };
     for (at_least, at_most, expected) in [
-        (Some(0.0), Some(3.0), (3.0, Ruling::Held)),
-        (Some(0.0), Some(2.0), (3.0, Ruling::Refuted)),
-        (Some(1.0), Some(3.0), (0.0, Ruling::Refuted)),
-        (Some(1.0), None, (0.0, Ruling::Refuted)),
+        (Some(0.0), Some(3.0), (3.0, HypothesisOutcome::Held)),
+        (Some(0.0), Some(2.0), (3.0, HypothesisOutcome::Refuted)),
+        (Some(1.0), Some(3.0), (0.0, HypothesisOutcome::Refuted)),
+        (Some(1.0), None, (0.0, HypothesisOutcome::Refuted)),
     ] {
         let hypothesis = Hypothesis {
             claim: "the surplus is in range".into(),
-            of: Whose::Stricter,
+            of: HypothesisKind::Stricter,
             measure: Measure::SurplusQueries,
             after: Vec::new(),
             at_most,
@@ -127,9 +139,12 @@ fn a_debug_build_is_judged_on_everything_but_latency() {
         [Measure::TimesDirect, Measure::SurplusQueries]
             .map(|measure| evaluate_measure(measure, 0.0, record, &[]).1)
     };
-    assert_eq!(rulings(&record), [Ruling::Refuted; 2]);
+    assert_eq!(rulings(&record), [HypothesisOutcome::Refuted; 2]);
     record.mark_debug_build();
-    assert_eq!(rulings(&record), [Ruling::NotMeasured, Ruling::Refuted]);
+    assert_eq!(
+        rulings(&record),
+        [HypothesisOutcome::NotMeasured, HypothesisOutcome::Refuted]
+    );
 }
 
 #[test]
@@ -157,10 +172,10 @@ fn steps_are_judged_by_what_was_done() {
         );
     }
     let (_, never) = evaluate_measure(Measure::SettledSeconds, 1e9, &record, &["lose-zone"]);
-    assert_eq!(never, Ruling::Refuted);
+    assert_eq!(never, HypothesisOutcome::Refuted);
     assert_eq!(
         evaluate_measure(Measure::FailedPercent, 1.0, &record, &["spot"]).1,
-        Ruling::NotMeasured
+        HypothesisOutcome::NotMeasured
     );
 }
 
@@ -195,7 +210,7 @@ fn stages_are_judged_against_the_first_unless_nodes_were_idle() {
     assert_eq!(percent(&[twelve.clone(), larger]), Some(50.0));
     assert_eq!(percent(std::slice::from_ref(&idle)), None);
     let growth = evaluate_measure(Measure::CostGrowth, 1.1, &record(&[twelve]), &[]);
-    assert_eq!(growth, (Some(1.111), Ruling::Refuted));
+    assert_eq!(growth, (Some(1.111), HypothesisOutcome::Refuted));
 }
 
 #[test]
@@ -210,7 +225,7 @@ fn a_lost_node_and_a_minority_are_judged_by_what_others_saw() {
         ..Record::default()
     };
     let result = evaluate_measure(Measure::LoadsBesideLoss, 2.0, &record, &[]);
-    assert_eq!(result, (Some(0.975), Ruling::Held));
+    assert_eq!(result, (Some(0.975), HypothesisOutcome::Held));
     assert_eq!(
         evaluate_measure(Measure::SurplusQueries, 0.0, &record, &[]).0,
         Some(0.0)
@@ -225,10 +240,10 @@ fn a_lost_node_and_a_minority_are_judged_by_what_others_saw() {
         ..Record::default()
     };
     let changes = evaluate_measure(Measure::MinorityChanges, 0.0, &record, &[]);
-    assert_eq!(changes, (Some(1.0), Ruling::Refuted));
+    assert_eq!(changes, (Some(1.0), HypothesisOutcome::Refuted));
     assert_eq!(
         evaluate_measure(Measure::JoinSeconds, 15.0, &record, &[]).1,
-        Ruling::NotMeasured
+        HypothesisOutcome::NotMeasured
     );
 }
 
@@ -260,9 +275,12 @@ fn below_is_exclusive_and_a_stretch_target_does_not_affect_the_verdict() {
     let spec =
         partition_spec("measure='failed-percent'\nafter=['cut-zone']\nbelow=1\nstretch=0.01");
     for (failed, expected) in [
-        (1, [Ruling::Held, Ruling::Held]),
-        (99, [Ruling::Held, Ruling::Refuted]),
-        (100, [Ruling::Refuted, Ruling::Refuted]),
+        (1, [HypothesisOutcome::Held, HypothesisOutcome::Held]),
+        (99, [HypothesisOutcome::Held, HypothesisOutcome::Refuted]),
+        (
+            100,
+            [HypothesisOutcome::Refuted, HypothesisOutcome::Refuted],
+        ),
     ] {
         let (verdict, detail) = evaluate_steps(&spec, vec![partition(failed)]);
         assert_eq!([verdict.verdict, detail.stretch.unwrap().verdict], expected);
@@ -277,14 +295,14 @@ fn below_is_exclusive_and_a_stretch_target_does_not_affect_the_verdict() {
 fn a_hypothesis_does_not_hold_while_a_phase_that_it_names_is_missing() {
     let spec = partition_spec("measure='failed-percent'\nafter=['cut-zone','restore']\nbelow=1");
     let (verdict, _) = evaluate_steps(&spec, vec![partition(0)]);
-    assert_eq!(verdict.verdict, Ruling::NotMeasured);
+    assert_eq!(verdict.verdict, HypothesisOutcome::NotMeasured);
     assert_eq!(
         verdict.detail,
         "partition; missing: healing: the run ended early"
     );
     assert_eq!(
         evaluate_steps(&spec, vec![partition(500)]).0.verdict,
-        Ruling::Refuted
+        HypothesisOutcome::Refuted
     );
 
     let idle = Step {
@@ -293,13 +311,13 @@ fn a_hypothesis_does_not_hold_while_a_phase_that_it_names_is_missing() {
         ..Step::default()
     };
     let (verdict, detail) = evaluate_steps(&spec, vec![partition(0), idle]);
-    assert_eq!(verdict.verdict, Ruling::NotMeasured);
+    assert_eq!(verdict.verdict, HypothesisOutcome::NotMeasured);
     assert_eq!(detail.excluded, ["healing: no requests were recorded"]);
 
     let (verdict, detail) = evaluate_steps(&spec.quick(), vec![partition(0)]);
     assert_eq!(
         (verdict.verdict, &*verdict.detail),
-        (Ruling::Held, "partition; cases excluded: 1")
+        (HypothesisOutcome::Held, "partition; cases excluded: 1")
     );
     assert_eq!(detail.excluded, ["healing: omitted by --quick"]);
 }

@@ -14,7 +14,7 @@ use tonic::{Request, Response, Status, Streaming};
 // Import cycle with the parent module, which keeps the offers.
 use super::{LeaseStream, Trackers, ValiditySource};
 use crate::hash::KeyHash;
-use crate::net::{Gate, Whom};
+use crate::net::{AllowedRoles, Gate};
 use crate::rpc::near_cache::wire::near_cache_server::NearCache;
 use crate::rpc::near_cache::wire::{LeaseRequest, LeaseUpdate};
 use crate::rpc::near_cache::{LeaseId, Offer, RELEASED};
@@ -86,7 +86,7 @@ impl NearCache for LeaseService {
         &self,
         request: Request<Streaming<LeaseRequest>>,
     ) -> Result<Response<Updates>, Status> {
-        self.gate.admit(&request, Whom::Servers)?;
+        self.gate.admit(&request, AllowedRoles::Servers)?;
         Ticket::from_request(&request).admit(Purpose::Lookups)?;
         let id = LeaseId::read(request.metadata()).ok_or_else(|| {
             Status::invalid_argument("the metadata gcache-lease-id is missing or malformed")

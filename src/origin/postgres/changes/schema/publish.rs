@@ -21,7 +21,7 @@ const MAX_PROBLEMS: usize = 8;
 
 /// A table that must be published for a group, together with its descendants.
 #[derive(Clone, Debug)]
-pub(super) struct Need {
+pub(super) struct RequiredTable {
     pub(super) table: u32,
     /// The columns whose old and new values are needed.
     pub(super) columns: Vec<String>,
@@ -60,7 +60,7 @@ impl Missing {
     pub(super) fn find(
         server: &Server,
         relations: &Relations,
-        needs: &[Need],
+        needs: &[RequiredTable],
         preference: IdentityPreference,
     ) -> Self {
         let mut missing = Self {
@@ -131,7 +131,7 @@ impl Missing {
         &self,
         server: &Server,
         relations: &Relations,
-        needs: &[Need],
+        needs: &[RequiredTable],
     ) -> Option<BTreeSet<u32>> {
         if !self.errors.is_empty() {
             return None;

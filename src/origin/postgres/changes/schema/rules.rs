@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use super::catalog::{Column, Generated, Kind, Relation, Relations};
 use super::mapping::Mapping;
-use super::publish::Need;
+use super::publish::RequiredTable;
 use crate::changes::rules::{
-    DependencyId, KeyColumn as RuleColumn, RuleAction, Shape, Spelling, TableRule,
+    DependencyId, KeyColumn as RuleColumn, KeyConversion, RuleAction, Shape, TableRule,
 };
 use crate::origin::postgres::query::key_column::{KeyColumn, SUPPORTED};
 use crate::statements::Derivation;
@@ -29,7 +29,7 @@ pub(super) struct Definition<'a> {
 pub(super) struct Rules {
     pub(super) rules: Vec<TableRule>,
     pub(super) mappings: Vec<Mapping>,
-    pub(super) needs: Vec<Need>,
+    pub(super) needs: Vec<RequiredTable>,
 }
 
 impl Definition<'_> {
@@ -226,7 +226,7 @@ impl Definition<'_> {
                 // The query casts the type's own output back to the type.
                 let columns = vec![RuleColumn {
                     name: input.name.clone(),
-                    spelling: Spelling::Verbatim,
+                    spelling: KeyConversion::Verbatim,
                 }];
                 RuleAction::Map { mapping, columns }
             }
@@ -241,7 +241,7 @@ impl Definition<'_> {
                 ));
             }
         }
-        rules.needs.push(Need {
+        rules.needs.push(RequiredTable {
             table: table.oid,
             columns: action.columns().to_vec(),
         });
@@ -257,7 +257,7 @@ impl Definition<'_> {
 fn version_action(derivation: &Derivation, index: usize, columns: &[String]) -> RuleAction {
     let column = |name: &String| RuleColumn {
         name: name.clone(),
-        spelling: Spelling::Verbatim,
+        spelling: KeyConversion::Verbatim,
     };
     RuleAction::Version {
         of: DependencyId {
@@ -334,7 +334,7 @@ fn key_part(
     }
     Ok(RuleColumn {
         name: name.to_owned(),
-        spelling: Spelling::from_format(format),
+        spelling: KeyConversion::from_format(format),
     })
 }
 

@@ -41,7 +41,7 @@ fn moves_that_were_prepared_before_it_can_end() {
     let prepare = state.plan_moves(64).unwrap();
     apply_change(&mut state, &prepare);
     set_paused(&mut state, true);
-    let mut scheduler = crate::topology::moves::MoveBook::default();
+    let mut scheduler = crate::topology::moves::MoveTracker::default();
     let settled = state.epoch();
     let now = crate::ids::Millis;
     assert_eq!(scheduler.next(now(0), &state, settled), None);

@@ -8,7 +8,7 @@ use crate::topology::model::follow::{Consistency, Follow};
 use crate::topology::model::group::{
     GroupDefinition, GroupSource, GroupValue, OnOversize, OnPrimaryDown,
 };
-use crate::topology::state::Founding;
+use crate::topology::state::BootstrapParams;
 
 /// A version 2 cluster in which all members except the last support version 3.
 fn upgraded() -> State {
@@ -335,7 +335,7 @@ fn finalizing_names_the_cluster_and_only_nodes_of_that_name_join_then() {
 #[test]
 fn a_new_cluster_has_the_name_of_its_founder_and_an_old_one_none() {
     for (version, name) in [(3, Some("east")), (2, None)] {
-        let founding = Founding {
+        let founding = BootstrapParams {
             first: Joiner {
                 version,
                 cluster_name: Some("east".into()),

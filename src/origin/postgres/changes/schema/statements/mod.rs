@@ -14,7 +14,7 @@ use self::describe::Described;
 use super::catalog::{Kind, Relation, Relations};
 use super::error::is_invalid;
 use super::identity::IdentityPreference;
-use super::publish::{Missing, Need};
+use super::publish::{Missing, RequiredTable};
 use super::server::Server;
 use super::session::Session;
 use crate::origin::postgres::error::PgError;
@@ -202,7 +202,7 @@ fn check_ready(
     oid: u32,
     dependency: &Dependency,
 ) -> Result<(), Refusal> {
-    let need = Need {
+    let need = RequiredTable {
         table: oid,
         columns: dependency.columns.clone(),
     };
