@@ -138,10 +138,10 @@ pub(super) fn for_client_ports(config: &RuntimeConfig) -> Result<ClientSecurity,
         .tls_certificate
         .clone()
         .zip(frontend.tls_key.clone());
-    let front = files.map(|(certificate, key)| FrontendTls::open(certificate, key));
+    let frontend_tls = files.map(|(certificate, key)| FrontendTls::open(certificate, key));
     Ok(ClientSecurity {
         access,
-        front: front.transpose()?,
+        front: frontend_tls.transpose()?,
     })
 }
 

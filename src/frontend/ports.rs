@@ -89,9 +89,9 @@ impl Ports<'_> {
             is_draining: Arc::clone(&self.drainer.is_draining),
         };
         let permits = ConnectionSlots::for_port(&port);
-        if let Some(front) = &self.front {
-            front.keep(self.shutdown);
-            front.export(self.registry);
+        if let Some(frontend_tls) = &self.front {
+            frontend_tls.keep(self.shutdown);
+            frontend_tls.export(self.registry);
         }
         let checks = PortChecks {
             guard: Arc::clone(&self.guard),

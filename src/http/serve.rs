@@ -344,16 +344,16 @@ async fn accept(
 pub(crate) async fn set_up(
     handover: Handoff,
     affinity: &Affinity,
-    front: Option<&FrontendTls>,
+    frontend_tls: Option<&FrontendTls>,
 ) -> std::io::Result<MobileStream> {
     let (stream, load_guard) = handover.arrive()?;
     // Otherwise a small response may wait 40 ms for the client's delayed ACK.
     stream.set_nodelay(true)?;
     // Otherwise the kernel would buffer megabytes, and report progress only after a third has drained.
     SockRef::from(&stream).set_send_buffer_size(SEND_BUFFER_BYTES)?;
-    let stream = match front {
+    let stream = match frontend_tls {
         None => Stream::plain(stream),
-        Some(front) => front.accept(stream).await?,
+        Some(frontend_tls) => frontend_tls.accept(stream).await?,
     };
     Ok(MobileStream::new(stream, affinity.clone(), load_guard))
 }

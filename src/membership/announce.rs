@@ -236,9 +236,9 @@ mod tests {
                 ],
             ),
         ] {
-            let mut announcing = Announcer::new(NodeId(3), joiner(incarnation));
+            let mut announcer = Announcer::new(NodeId(3), joiner(incarnation));
             for (n, (state, leader, next)) in steps.iter().enumerate() {
-                let step = announcing.next(state, *leader);
+                let step = announcer.next(state, *leader);
                 assert_eq!(step, *next, "step {n} of {steps:?}");
             }
         }
@@ -247,13 +247,13 @@ mod tests {
     #[test]
     fn a_refused_member_asks_for_its_fate_and_then_again() {
         let populated = cluster(3);
-        let mut announcing = Announcer::new(NodeId(3), joiner(Incarnation(2)));
+        let mut announcer = Announcer::new(NodeId(3), joiner(Incarnation(2)));
         for _ in 0..2 {
-            let next = announcing.next(&populated, KnownLeader::Another);
+            let next = announcer.next(&populated, KnownLeader::Another);
             assert_eq!(next, AnnounceStep::AskOthers);
-            announcing.refused();
+            announcer.refused();
             for next in [AnnounceStep::AskFate, AnnounceStep::Pause] {
-                assert_eq!(announcing.next(&populated, KnownLeader::Another), next);
+                assert_eq!(announcer.next(&populated, KnownLeader::Another), next);
             }
         }
     }
@@ -264,7 +264,7 @@ mod tests {
             votes_last: true,
             ..joiner(Incarnation(1))
         };
-        let mut announcing = Announcer::new(NodeId(3), non_preferred_voter);
+        let mut announcer = Announcer::new(NodeId(3), non_preferred_voter);
         let mut state = State::found(BootstrapParams {
             cluster: ClusterId(1),
             supersedes: Vec::new(),
@@ -276,24 +276,24 @@ mod tests {
         }
         state.set_version(2);
         for _ in 0..2 {
-            assert_eq!(announcing.next(&state, KnownLeader::Another), WAIT);
+            assert_eq!(announcer.next(&state, KnownLeader::Another), WAIT);
         }
         state.set_version(3);
         assert_eq!(
-            announcing.next(&state, KnownLeader::Another),
+            announcer.next(&state, KnownLeader::Another),
             AnnounceStep::Pause
         );
         assert_eq!(
-            announcing.next(&state, KnownLeader::Another),
+            announcer.next(&state, KnownLeader::Another),
             AnnounceStep::AskOthers
         );
-        let command = announcing.command(&state);
+        let command = announcer.command(&state);
         assert!(matches!(command, Command::SetVoting(_)), "{command:?}");
         state.apply(&command).unwrap();
         assert_eq!(
-            announcing.next(&state, KnownLeader::Another),
+            announcer.next(&state, KnownLeader::Another),
             AnnounceStep::Pause
         );
-        assert_eq!(announcing.next(&state, KnownLeader::Another), WAIT);
+        assert_eq!(announcer.next(&state, KnownLeader::Another), WAIT);
     }
 }

@@ -84,15 +84,15 @@ impl SharedLease {
         clock: Clock,
         deadline: Instant,
     ) -> Authority {
-        let duty = || self.state().duty(Role::Owner, route, clock.now());
+        let authority = || self.state().duty(Role::Owner, route, clock.now());
         loop {
             // Created before the check, so that no change between the two is missed.
             let changed = self.0.changed.notified();
-            if duty() == Authority::Acts {
+            if authority() == Authority::Acts {
                 return Authority::Acts;
             }
             if timeout_at(deadline, changed).await.is_err() {
-                return duty();
+                return authority();
             }
         }
     }
@@ -118,12 +118,15 @@ mod tests {
 
     #[test]
     fn a_node_that_needs_no_lease_always_acts() {
-        let duty = |node_lease: &SharedLease, now| {
+        let authority = |node_lease: &SharedLease, now| {
             let last = route(u64::MAX, u64::MAX);
             node_lease.state().duty(Role::Owner, &last, Millis(now))
         };
-        assert_eq!(duty(&SharedLease::default(), 0), Authority::Isolated);
-        assert_eq!(duty(&SharedLease::unlimited(), 1 << 40), Authority::Acts);
+        assert_eq!(authority(&SharedLease::default(), 0), Authority::Isolated);
+        assert_eq!(
+            authority(&SharedLease::unlimited(), 1 << 40),
+            Authority::Acts
+        );
     }
 
     #[tokio::test(start_paused = true)]
@@ -149,7 +152,7 @@ mod tests {
             tokio::time::sleep(Duration::from_millis(100)).await;
             node_lease.set(Millis(9_000), Epoch(3));
         };
-        let (duty, ()) = tokio::join!(wait, settle);
-        assert!(duty == Authority::Acts && clock.now() < Millis(1_500));
+        let (authority, ()) = tokio::join!(wait, settle);
+        assert!(authority == Authority::Acts && clock.now() < Millis(1_500));
     }
 }

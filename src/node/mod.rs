@@ -141,7 +141,7 @@ pub(crate) fn spawn_with_service(
     let unusable = check_groups(me, view.clone(), startup_gate(control.as_ref()), &shared);
     let ending = stages.shut_down(server, shutdown.clone(), config.process.shutdown_grace);
     shutdown.spawn_critical("node shutdown", ending);
-    let leaver = control.as_ref().map(control::Service::leaver);
+    let leave_handle = control.as_ref().map(control::Service::leaver);
     let ready = changes.extend_probe(probe::probe(
         origin,
         view,
@@ -151,7 +151,7 @@ pub(crate) fn spawn_with_service(
     ));
     export_readiness(&ready, &registry);
     let node = Node {
-        leaver: leaver.unwrap_or_else(member::LeaveHandle::noop),
+        leaver: leave_handle.unwrap_or_else(member::LeaveHandle::noop),
         targets: targets::targets(control.as_ref(), config),
         ready,
     };

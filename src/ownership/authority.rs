@@ -93,7 +93,7 @@ mod tests {
             (LastResort, 8, 8, 1_999, Authority::Acts),
             (LastResort, 7, 7, 2_000, Authority::Isolated),
         ];
-        for (role, tenure, since, now, duty) in table {
+        for (role, tenure, since, now, authority) in table {
             let route = Route {
                 partition: Partition(0),
                 owner: None,
@@ -103,7 +103,7 @@ mod tests {
                 since: Epoch(since),
             };
             let actual = lease.duty(role, &route, Millis(now));
-            assert_eq!(actual, duty, "{role:?} {tenure} {since} {now}");
+            assert_eq!(actual, authority, "{role:?} {tenure} {since} {now}");
         }
     }
 }

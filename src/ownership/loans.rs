@@ -29,11 +29,11 @@ pub const LOAN_MAX_MS: u64 = 500;
 /// Maximum number of loans that a member tracks. Further loans are not granted.
 pub const LOANS_MAX: usize = 16_384;
 
-/// Returns the term to grant for a request of `requested_ms`, or 0 for no loan. `duty` is the member's duty as the
+/// Returns the term to grant for a request of `requested_ms`, or 0 for no loan. `authority` is the member's, as the
 /// key's owner.
 #[must_use]
-pub fn term_ms(requested_ms: u64, duty: Authority, lease: LeaseState, now: Millis) -> u64 {
-    match duty {
+pub fn term_ms(requested_ms: u64, authority: Authority, lease: LeaseState, now: Millis) -> u64 {
+    match authority {
         Authority::Acts => requested_ms
             .min(LOAN_MAX_MS)
             .min(lease.until.since(now) / 2),

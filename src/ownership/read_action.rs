@@ -48,8 +48,8 @@ pub fn may_answer(requested: Role, view_role: ViewRole) -> Option<Role> {
 /// Decides how to serve a read in the `role` returned by [`may_answer`].
 #[must_use]
 #[inline]
-pub fn answer(duty: Authority, role: Role, on_isolated: OnIsolated) -> ReadAction {
-    match (duty, on_isolated) {
+pub fn answer(authority: Authority, role: Role, on_isolated: OnIsolated) -> ReadAction {
+    match (authority, on_isolated) {
         (Authority::Acts | Authority::TakesOver, _) => ReadAction::LookUp(role, Detail::Ordinary),
         // The previous owner may still acknowledge deletes that this member would miss.
         (Authority::Arrives, _) => ReadAction::LookUp(Role::Standby, Detail::Standby),

@@ -76,12 +76,12 @@ pub(crate) fn effective_route(placement: &PartitionRole, group: Option<&CacheGro
 
 /// Returns the next step after the drop.
 ///
-/// - `duty`: the owner's duty for the route from `effective_route`.
+/// - `authority`: the owner's authority for the route from `effective_route`.
 /// - `has_other_holders`: other members or near caches must apply the delete.
 /// - `is_latest`: the view used for the drop is still current.
 #[must_use]
-pub fn after_drop(duty: Authority, has_other_holders: bool, is_latest: bool) -> AfterDrop {
-    match duty {
+pub fn after_drop(authority: Authority, has_other_holders: bool, is_latest: bool) -> AfterDrop {
+    match authority {
         // With an outdated view, the value may have been dropped after the partition was sent to its new owner.
         Authority::Acts if is_latest && !has_other_holders => AfterDrop::Acknowledge,
         Authority::Acts => AfterDrop::WaitForReceipts(ARRIVAL_PATIENCE),
@@ -108,10 +108,10 @@ pub fn after_receipts(status: AckStatus, is_settled: bool, has_timed_out: bool) 
     }
 }
 
-/// Returns the next step after waiting to become active. `duty` is the duty at the end of the wait.
+/// Returns the next step after waiting to become active. `authority` is as of the end of the wait.
 #[must_use]
-pub fn after_arrival(duty: Authority) -> AfterWait {
-    match duty {
+pub fn after_arrival(authority: Authority) -> AfterWait {
+    match authority {
         Authority::Acts => AfterWait::Again,
         Authority::Arrives | Authority::TakesOver => AfterWait::GiveUp(Unsettled::Arriving),
         Authority::Isolated => AfterWait::GiveUp(Unsettled::Isolated),
@@ -127,8 +127,8 @@ pub(crate) fn is_settled(
     lease: LeaseState,
     now: Millis,
 ) -> bool {
-    let duty = lease.duty(Role::Owner, &effective_route(placement, group), now);
-    placement.role == ViewRole::Owner && duty == Authority::Acts
+    let authority = lease.duty(Role::Owner, &effective_route(placement, group), now);
+    placement.role == ViewRole::Owner && authority == Authority::Acts
 }
 
 #[cfg(test)]

@@ -102,10 +102,10 @@ impl FrontendTls {
 
     /// Spawns a task that reloads the files when they change, until `shutdown`.
     pub fn keep(&self, shutdown: &Shutdown) {
-        let (front, stop, reloads) = (self.clone(), shutdown.clone(), shutdown.reloads());
+        let (frontend_tls, stop, reloads) = (self.clone(), shutdown.clone(), shutdown.reloads());
         shutdown.spawn_critical("HTTPS certificate reloader", async move {
             tokio::select! {
-                () = front.reload_loop(reloads) => {}
+                () = frontend_tls.reload_loop(reloads) => {}
                 () = stop.begun() => {}
             }
         });

@@ -408,9 +408,9 @@ fn a_copy_that_comes_while_the_standby_loads_stays_whatever_its_stamp() {
             Loaded::Absent,
             failed(UNAVAILABLE),
         ] {
-            let (lead, _wait) = fixture.lead("a");
+            let (permit, _wait) = fixture.lead("a");
             assert!(fixture.copy("a", "copied", stamp, 0));
-            assert!(!lead.finish(loaded, &fixture.fill()).stored, "{stamp}");
+            assert!(!permit.finish(loaded, &fixture.fill()).stored, "{stamp}");
             assert_eq!(fixture.get("a").unwrap().value(), b"copied", "{stamp}");
             fixture.advance(10_000);
         }

@@ -7,14 +7,14 @@ use super::*;
 #[test]
 fn the_first_caller_leads_and_the_others_wait_for_the_same_bytes() {
     let fixture = Fixture::new();
-    let (lead, first) = fixture.lead("k");
+    let (permit, first) = fixture.lead("k");
     let second = fixture.join("k");
     assert_eq!(
-        (lead.key(), lead.group(), lead.hash()),
+        (permit.key(), permit.group(), permit.hash()),
         (&b"k"[..], GROUP, hash("k"))
     );
     assert_eq!(fixture.cache.stats().waiters, 2);
-    let lead_outcome = lead.finish(Loaded::Value(b"v"), &fixture.fill());
+    let lead_outcome = permit.finish(Loaded::Value(b"v"), &fixture.fill());
     let (first, second) = (outcome_now(first).unwrap(), outcome_now(second).unwrap());
     assert!(lead_outcome.stored && first.stored && second.stored);
     assert!(first.entry.is_same(&second.entry) && first.entry.is_same(&lead_outcome.entry));
@@ -33,11 +33,11 @@ fn whoever_comes_after_the_landing_finds_the_entry_and_starts_no_second_load() {
 #[test]
 fn a_load_survives_the_caller_who_started_it() {
     let fixture = Fixture::new();
-    let (lead, wait) = fixture.lead("k");
+    let (permit, wait) = fixture.lead("k");
     let other = fixture.join("k");
     drop(wait);
     assert_eq!(fixture.cache.stats().waiters, 1);
-    lead.finish(Loaded::Value(b"v"), &fixture.fill());
+    permit.finish(Loaded::Value(b"v"), &fixture.fill());
     assert_eq!(value(&outcome_now(other).unwrap()), "v");
     fixture.assert_settled();
 }
@@ -45,20 +45,20 @@ fn a_load_survives_the_caller_who_started_it() {
 #[test]
 fn a_load_nobody_waits_for_any_more_is_still_joined_and_still_stored() {
     let fixture = Fixture::new();
-    let (lead, wait) = fixture.lead("k");
+    let (permit, wait) = fixture.lead("k");
     drop(wait);
     assert_eq!(fixture.cache.stats().waiters, 0);
     drop(fixture.join("k"));
-    assert!(lead.finish(Loaded::Value(b"v"), &fixture.fill()).stored);
+    assert!(permit.finish(Loaded::Value(b"v"), &fixture.fill()).stored);
     fixture.assert_settled();
 }
 
 #[test]
 fn a_panicking_load_answers_its_waiters_and_leaves_nothing_behind() {
     let fixture = Fixture::new();
-    let (lead, wait) = fixture.lead("k");
+    let (permit, wait) = fixture.lead("k");
     let load = std::panic::AssertUnwindSafe(move || {
-        let _lead = lead;
+        let _lead = permit;
         std::panic::resume_unwind(Box::new("the loader's bug"));
     });
     assert!(std::panic::catch_unwind(load).is_err());
@@ -94,7 +94,7 @@ fn an_aborted_refresh_leaves_the_stale_value_and_the_next_caller_refreshes() {
 #[tokio::test(start_paused = true)]
 async fn a_waiters_deadline_ends_his_wait_and_not_the_load() {
     let fixture = Fixture::new();
-    let (lead, wait) = fixture.lead("k");
+    let (permit, wait) = fixture.lead("k");
     assert!(
         tokio::time::timeout(Duration::from_secs(10), wait.outcome())
             .await
@@ -107,7 +107,7 @@ async fn a_waiters_deadline_ends_his_wait_and_not_the_load() {
         "the load continues without waiters"
     );
     let later_waiter = fixture.join("k");
-    assert!(lead.finish(Loaded::Value(b"v"), &fixture.fill()).stored);
+    assert!(permit.finish(Loaded::Value(b"v"), &fixture.fill()).stored);
     assert_eq!(value(&later_waiter.outcome().await), "v");
     fixture.assert_settled();
 }
@@ -115,7 +115,7 @@ async fn a_waiters_deadline_ends_his_wait_and_not_the_load() {
 #[tokio::test]
 async fn ten_thousand_waiters_are_all_answered_from_one_load() {
     let fixture = Fixture::new();
-    let (lead, wait) = fixture.lead("k");
+    let (permit, wait) = fixture.lead("k");
     let mut tasks = tokio::task::JoinSet::new();
     tasks.spawn(wait.outcome());
     for _ in 1..10_000 {
@@ -124,7 +124,7 @@ async fn ten_thousand_waiters_are_all_answered_from_one_load() {
     // Every task is polled once and parked before the load completes.
     tokio::task::yield_now().await;
     assert_eq!(fixture.cache.stats().waiters, 10_000);
-    let lead_outcome = lead.finish(Loaded::Value(b"v"), &fixture.fill());
+    let lead_outcome = permit.finish(Loaded::Value(b"v"), &fixture.fill());
     let outcomes = tasks.join_all().await;
     assert_eq!(outcomes.len(), 10_000);
     assert!(
@@ -138,7 +138,7 @@ async fn ten_thousand_waiters_are_all_answered_from_one_load() {
 #[test]
 fn waiters_per_key_are_bounded_exactly() {
     let fixture = Fixture::limited(1 << 20, 3, 100);
-    let (lead, first) = fixture.lead("k");
+    let (permit, first) = fixture.lead("k");
     let others = [fixture.join("k"), fixture.join("k")];
     assert!(matches!(
         fixture.lookup("k"),
@@ -157,7 +157,7 @@ fn waiters_per_key_are_bounded_exactly() {
             ..
         }
     ));
-    drop((lead, others, last, other_flight));
+    drop((permit, others, last, other_flight));
     fixture.assert_settled();
 }
 

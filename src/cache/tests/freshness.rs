@@ -122,9 +122,9 @@ fn past_the_stale_window_a_failure_is_answered_with_the_old_value_up_to_its_cap(
     let mut fixture = Fixture::new();
     fixture.load_value("k", "v");
     fixture.advance(5_900);
-    let (lead, stale_entry) = fallback(&fixture, "k");
+    let (permit, stale_entry) = fallback(&fixture, "k");
     assert!(stale_entry.is_some_and(|entry| entry.serves_on_error(fixture.now)));
-    lead.finish(failed(UNAVAILABLE), &fixture.fill());
+    permit.finish(failed(UNAVAILABLE), &fixture.fill());
     let (entry, is_refreshed) = stale(&fixture, "k");
     assert_eq!(
         (entry.phase(fixture.now), is_refreshed),

@@ -7,10 +7,10 @@ use super::*;
 #[track_caller]
 fn assert_invalidates_pending_load(during_load: impl FnOnce(&mut Fixture)) {
     let mut fixture = Fixture::new();
-    let (lead, before) = fixture.lead("k");
+    let (permit, before) = fixture.lead("k");
     during_load(&mut fixture);
     let (successor, after) = fixture.lead("k");
-    assert!(!lead.finish(Loaded::Value(b"old"), &fixture.fill()).stored);
+    assert!(!permit.finish(Loaded::Value(b"old"), &fixture.fill()).stored);
     assert_eq!(value(&outcome_now(before).unwrap()), "old");
     assert!(fixture.get("k").is_none(), "the old value was stored");
     assert!(
@@ -70,16 +70,16 @@ fn stamps_alone_keep_later_callers_out_of_an_older_flight() {
 #[test]
 fn a_token_that_no_longer_holds_stores_nothing_even_if_its_flight_is_open() {
     let mut fixture = Fixture::new();
-    let (lead, _wait) = fixture.lead("k");
+    let (permit, _wait) = fixture.lead("k");
     fixture.stamps.tenure.0 += 1;
-    assert!(!lead.finish(Loaded::Value(b"v"), &fixture.fill()).stored);
+    assert!(!permit.finish(Loaded::Value(b"v"), &fixture.fill()).stored);
     assert_eq!(fixture.cache.stats().entries, 0);
 }
 
 #[test]
 fn losing_other_partitions_closes_nothing() {
     let fixture = Fixture::new();
-    let (lead, _wait) = fixture.lead("k");
+    let (permit, _wait) = fixture.lead("k");
     let owned = hash("k").partition();
     assert_eq!(
         fixture
@@ -87,7 +87,7 @@ fn losing_other_partitions_closes_nothing() {
             .close_partitions(|partition| partition != owned),
         0
     );
-    assert!(lead.finish(Loaded::Value(b"v"), &fixture.fill()).stored);
+    assert!(permit.finish(Loaded::Value(b"v"), &fixture.fill()).stored);
 }
 
 #[test]
@@ -158,12 +158,12 @@ fn entries_of_an_earlier_ownership_are_void_when_it_comes_back() {
 fn entries_and_flights_of_an_inherited_tenure_stay_valid() {
     let mut fixture = Fixture::new();
     fixture.load_value("k", "copy");
-    let (lead, wait) = fixture.lead("loading");
+    let (permit, wait) = fixture.lead("loading");
     fixture.stamps.inherits = Some(fixture.stamps.tenure);
     fixture.stamps.tenure.0 += 5;
     assert_eq!(fixture.get("k").unwrap().value(), b"copy");
     drop(fixture.join("loading"));
-    assert!(lead.finish(Loaded::Value(b"v"), &fixture.fill()).stored);
+    assert!(permit.finish(Loaded::Value(b"v"), &fixture.fill()).stored);
     assert_eq!(fixture.get("loading").unwrap().tenure(), STAMPS.tenure);
     drop(wait);
     fixture.stamps.inherits = None;
@@ -175,13 +175,13 @@ fn entries_and_flights_of_an_inherited_tenure_stay_valid() {
 fn a_caller_with_a_late_view_neither_sees_nor_drops_nor_displaces_newer_entries() {
     let mut fixture = Fixture::new();
     let late = fixture.stamps;
-    let (lead, wait) = fixture.lead("k");
+    let (permit, wait) = fixture.lead("k");
     drop(wait);
     fixture.stamps.tenure.0 += 1;
     fixture.load_value("k", "new");
     let current = std::mem::replace(&mut fixture.stamps, late);
     assert!(fixture.get("k").is_none());
-    assert!(!lead.finish(Loaded::Value(b"old"), &fixture.fill()).stored);
+    assert!(!permit.finish(Loaded::Value(b"old"), &fixture.fill()).stored);
     assert!(!fixture.load_value("k", "old again").stored);
     fixture.stamps = current;
     assert_eq!(fixture.get("k").unwrap().value(), b"new");
@@ -233,14 +233,14 @@ fn a_newer_entry_keeps_an_inherited_load_out_only_while_it_lives() {
     for (elapsed_ms, is_stored) in [(1_999, false), (2_000, true)] {
         let mut fixture = Fixture::new();
         fixture.rules.ttl_ms = 60_000;
-        let (lead, _wait) = fixture.lead("k");
+        let (permit, _wait) = fixture.lead("k");
         fixture.stamps.inherits = Some(fixture.stamps.tenure);
         fixture.stamps.tenure.0 += 1;
         fixture.role = Role::Standby;
         fixture.load_value("k", "newer");
         fixture.advance(elapsed_ms);
         assert_eq!(
-            lead.finish(Loaded::Value(b"v"), &fixture.fill()).stored,
+            permit.finish(Loaded::Value(b"v"), &fixture.fill()).stored,
             is_stored
         );
     }

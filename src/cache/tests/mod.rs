@@ -137,8 +137,8 @@ impl Fixture {
     }
 
     fn load(&self, key: &str, loaded: Loaded<'_>) -> LoadOutcome {
-        let (lead, _wait) = self.lead(key);
-        lead.finish(loaded, &self.fill())
+        let (permit, _wait) = self.lead(key);
+        permit.finish(loaded, &self.fill())
     }
 
     fn load_value(&self, key: &str, value: &str) -> LoadOutcome {

@@ -13,18 +13,19 @@ fn standby() -> Fixture {
 fn a_standbys_answer_lives_two_seconds_from_the_loads_start() {
     let mut fixture = standby();
     fixture.rules.ttl_ms = 60_000;
-    let (lead, _wait) = fixture.lead("k");
+    let (permit, _wait) = fixture.lead("k");
     let load_started = fixture.now;
     fixture.advance(700);
     assert!(
-        lead.finish(
-            Loaded::Value(b"v"),
-            &Fill {
-                load_started,
-                ..fixture.fill()
-            }
-        )
-        .stored
+        permit
+            .finish(
+                Loaded::Value(b"v"),
+                &Fill {
+                    load_started,
+                    ..fixture.fill()
+                }
+            )
+            .stored
     );
     fixture.advance(1_299);
     assert!(matches!(fixture.lookup("k"), LookupResult::Fresh(_)));
@@ -98,10 +99,10 @@ fn a_last_resort_coalesces_looks_at_nothing_and_stores_nothing() {
     fixture.load_value("k", "stored");
     fixture.role = Role::LastResort;
     assert!(fixture.get("k").is_none());
-    let (lead, first) = fixture.lead("k");
+    let (permit, first) = fixture.lead("k");
     let second = fixture.join("k");
     assert!(
-        !lead
+        !permit
             .finish(Loaded::Value(b"loaded"), &fixture.fill())
             .stored
     );
@@ -123,8 +124,8 @@ fn roles_do_not_share_flights_and_a_delete_closes_them_all() {
     assert_eq!(fixture.cache.stats().flights, 3);
     fixture.delete("k");
     assert_eq!(fixture.cache.stats().flights, 0);
-    for (lead, wait) in flights {
-        assert!(!lead.finish(Loaded::Value(b"v"), &fixture.fill()).stored);
+    for (permit, wait) in flights {
+        assert!(!permit.finish(Loaded::Value(b"v"), &fixture.fill()).stored);
         assert_eq!(value(&outcome_now(wait).unwrap()), "v");
     }
     fixture.assert_settled();

@@ -96,13 +96,14 @@ fn a_large_value_is_paid_for_by_all_shards_alike() {
         max_value_bytes: 4 << 20,
         ..fixture.rules
     };
-    let (lead, wait) = fixture.lead("large");
+    let (permit, wait) = fixture.lead("large");
     let fill = Fill {
         freshness: limits,
         ..fixture.fill()
     };
     assert!(
-        lead.finish(Loaded::Value(&sized_value(2 << 20)), &fill)
+        permit
+            .finish(Loaded::Value(&sized_value(2 << 20)), &fill)
             .stored
     );
     drop(wait);
@@ -147,9 +148,9 @@ fn a_value_above_max_value_bytes_is_served_and_not_stored() {
 #[test]
 fn a_cache_without_memory_coalesces_and_stores_nothing() {
     let fixture = Fixture::limited(0, 10, 10);
-    let (lead, first) = fixture.lead("k");
+    let (permit, first) = fixture.lead("k");
     let second = fixture.join("k");
-    assert!(!lead.finish(Loaded::Value(b"v"), &fixture.fill()).stored);
+    assert!(!permit.finish(Loaded::Value(b"v"), &fixture.fill()).stored);
     assert!(outcome_now(first).is_some() && outcome_now(second).is_some());
     fixture.assert_settled();
 }

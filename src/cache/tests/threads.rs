@@ -69,12 +69,12 @@ async fn a_landing_between_a_waiters_look_and_his_sleep_is_not_missed() {
     let fixture = Fixture::new();
     for round in 0..5_000 {
         let key = format!("{round}");
-        let (lead, first) = fixture.lead(&key);
+        let (permit, first) = fixture.lead(&key);
         let waiting = [
             tokio::spawn(first.outcome()),
             tokio::spawn(fixture.join(&key).outcome()),
         ];
-        lead.finish(Loaded::Value(b"v"), &fixture.fill());
+        permit.finish(Loaded::Value(b"v"), &fixture.fill());
         for task in waiting {
             let outcome = tokio::time::timeout(std::time::Duration::from_secs(10), task);
             assert_eq!(value(&outcome.await.unwrap().unwrap()), "v");

@@ -100,10 +100,12 @@ fn a_walk_reports_all_that_is_meant_once_and_what_ends_last_first() {
     let all_partitions = (0..4_096).map(Partition).collect();
     fixture.cache.tap(OTHER, all_partitions, feed.clone());
     let is_even = |entry: &Entry| entry.key().last().is_some_and(|last| last % 2 == 0);
-    let mut walk = ExportProgress::over((0..4_096).map(Partition).collect());
+    let mut progress = ExportProgress::over((0..4_096).map(Partition).collect());
     let mut bytes = 0;
-    while !walk.is_over() {
-        bytes += fixture.cache.walk(&mut walk, &feed, fixture.now, is_even);
+    while !progress.is_over() {
+        bytes += fixture
+            .cache
+            .walk(&mut progress, &feed, fixture.now, is_even);
     }
     let mut items = drain_feed(&feed);
     assert_eq!(items.len(), 500);
@@ -124,12 +126,12 @@ fn the_number_of_batches_follows_the_entries_and_not_the_shards() {
             fixture.load_value(&format!("key{n}"), "v");
         }
         let feed = Feed::new();
-        let mut walk = ExportProgress::over((0..4_096).map(Partition).collect());
+        let mut progress = ExportProgress::over((0..4_096).map(Partition).collect());
         let (mut batches, mut sent) = (0, 0);
-        while !walk.is_over() {
+        while !progress.is_over() {
             fixture
                 .cache
-                .walk_batch(&mut walk, &feed, fixture.now, |_| true);
+                .walk_batch(&mut progress, &feed, fixture.now, |_| true);
             batches += 1;
             sent += drain_feed(&feed).len();
         }
@@ -146,20 +148,20 @@ fn a_walk_passes_over_other_partitions() {
     }
     let is_selected = |partition: Partition| partition.0.is_multiple_of(3);
     let feed = Feed::new();
-    let mut walk = ExportProgress::over(
+    let mut progress = ExportProgress::over(
         (0..4_096)
             .map(Partition)
             .filter(|partition| is_selected(*partition))
             .collect(),
     );
-    while !walk.is_over() {
+    while !progress.is_over() {
         let is_present = |entry: &Entry| {
             assert!(is_selected(entry.partition()));
             true
         };
         fixture
             .cache
-            .walk(&mut walk, &feed, fixture.now, is_present);
+            .walk(&mut progress, &feed, fixture.now, is_present);
     }
     let expected = (0..10_000).filter(|n| is_selected(hash(&format!("key{n}")).partition()));
     assert_eq!(drain_feed(&feed).len(), expected.count());
@@ -175,10 +177,12 @@ fn a_walk_waits_for_room_and_leaves_nothing_out() {
     }
     let feed = Feed::new();
     let all_partitions = (0..4_096).map(Partition).collect();
-    let (mut walk, mut count, mut rounds) = (ExportProgress::over(all_partitions), 0, 0);
-    while !walk.is_over() || feed.has_room() && count < 200 {
-        while feed.has_room() && !walk.is_over() {
-            fixture.cache.walk(&mut walk, &feed, fixture.now, |_| true);
+    let (mut progress, mut count, mut rounds) = (ExportProgress::over(all_partitions), 0, 0);
+    while !progress.is_over() || feed.has_room() && count < 200 {
+        while feed.has_room() && !progress.is_over() {
+            fixture
+                .cache
+                .walk(&mut progress, &feed, fixture.now, |_| true);
         }
         count += feed.take(usize::MAX).items.len();
         rounds += 1;
@@ -259,9 +263,11 @@ fn a_member_that_is_given_a_key_back_hears_an_echo_of_its_delete() {
     fixture.import("a", "1", 0);
     let feed = fixture.subscribe("a");
     let partition = hash("a").partition();
-    let mut walk = ExportProgress::over([partition].into_iter().collect());
-    while !walk.is_over() {
-        fixture.cache.walk(&mut walk, &feed, fixture.now, |_| true);
+    let mut progress = ExportProgress::over([partition].into_iter().collect());
+    while !progress.is_over() {
+        fixture
+            .cache
+            .walk(&mut progress, &feed, fixture.now, |_| true);
     }
     // The entry in transit to the peer was received from it before this invalidation.
     let delete = |is_echo| Invalidation {
@@ -383,14 +389,14 @@ fn a_flight_ends_with_what_the_old_owner_keeps_unless_it_was_closed() {
         stale_ms: 0,
         stale_if_error_ms: 0,
     };
-    let (lead, wait) = fixture.lead("a");
-    assert!(lead.finish_moved(&parts, &fixture.fill()).stored);
+    let (permit, wait) = fixture.lead("a");
+    assert!(permit.finish_moved(&parts, &fixture.fill()).stored);
     assert_eq!(outcome_now(wait).unwrap().entry.value(), b"1");
     let entry = fixture.get("a").unwrap();
     assert_eq!((entry.tenure(), entry.age_ms(fixture.now)), (NEXT, 300));
-    let (lead, _wait) = fixture.lead("b");
+    let (permit, _wait) = fixture.lead("b");
     fixture.delete("b");
-    assert!(!lead.finish_moved(&parts, &fixture.fill()).stored);
+    assert!(!permit.finish_moved(&parts, &fixture.fill()).stored);
     assert!(fixture.get("b").is_none());
 }
 

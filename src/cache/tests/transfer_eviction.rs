@@ -81,9 +81,11 @@ fn a_member_keeps_what_is_worth_most_of_its_own_and_of_what_another_hands_over()
     let all_partitions = || (0..=u16::MAX).take(crate::hash::PARTITIONS).map(Partition);
     let moved = || all_partitions().filter(|partition| is_moved(*partition));
     receiver.cache.expect(moved(), (NEXT, STREAM), |_| true);
-    let (feed, mut walk) = (Feed::new(), ExportProgress::over(moved().collect()));
-    while !walk.is_over() {
-        sender.cache.walk(&mut walk, &feed, sender.now, |_| true);
+    let (feed, mut progress) = (Feed::new(), ExportProgress::over(moved().collect()));
+    while !progress.is_over() {
+        sender
+            .cache
+            .walk(&mut progress, &feed, sender.now, |_| true);
         for item in feed.take(usize::MAX).items {
             let Item::Entry(entry, usage) = item else {
                 panic!("unexpected invalidation");

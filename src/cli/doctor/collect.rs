@@ -75,12 +75,12 @@ pub(super) async fn collect(cluster: &Cluster, tests_logins: bool) -> Findings {
             distinct.push((process, node.filter(|_| tests_logins)));
         }
     }
-    let examined = stream::iter(distinct).map(|listed| Box::pin(examine(listed)));
+    let responses = stream::iter(distinct).map(|listed| Box::pin(examine(listed)));
     Findings {
         observation: observation.map_err(|failure| failure.text()),
         changes,
         lost,
-        processes: examined.buffered(MAX_CONCURRENT).collect().await,
+        processes: responses.buffered(MAX_CONCURRENT).collect().await,
     }
 }
 

@@ -44,19 +44,19 @@ pub(super) fn diagnose(findings: &Findings, min_frontends: usize) -> Vec<Problem
     let frontends = roles
         .filter(|info| info.label("role") == "frontend")
         .count();
-    for examined in &findings.processes {
+    for responses in &findings.processes {
         // The nodes list a crashed frontend for minutes, even after its replacement has started elsewhere.
         let is_replacement = |it: &AdminResponses| {
             it.readiness.is_ok()
-                && it.process.name == examined.process.name
-                && it.process.host != examined.process.host
+                && it.process.name == responses.process.name
+                && it.process.host != responses.process.host
         };
         let is_complete = min_frontends > 0 && frontends >= min_frontends;
-        let is_lost = examined.readiness.is_err() && findings.lost.contains(&examined.process);
+        let is_lost = responses.readiness.is_err() && findings.lost.contains(&responses.process);
         if is_lost && (is_complete || findings.processes.iter().any(is_replacement)) {
             continue;
         }
-        let mut own = process(examined, state);
+        let mut own = process(responses, state);
         own.retain(|problem| follow.is_empty() || problem.check != "changes");
         problems.extend(own);
     }
@@ -117,11 +117,11 @@ impl AdminResponses {
     }
 }
 
-fn process(examined: &AdminResponses, state: Option<&State>) -> Vec<Problem> {
-    let (name, role) = (&examined.process.name, &examined.process.role);
+fn process(responses: &AdminResponses, state: Option<&State>) -> Vec<Problem> {
+    let (name, role) = (&responses.process.name, &responses.process.role);
     let mut members = state.into_iter().flat_map(State::members);
     let member = members.find(|member| role == "node" && *member.name == **name);
-    if let Err(error) = &examined.readiness {
+    if let Err(error) = &responses.readiness {
         let is_down = member.is_some_and(|member| member.status == MemberStatus::Down);
         let (check, condition) = if is_down {
             ("member", "is down")
@@ -134,7 +134,7 @@ fn process(examined: &AdminResponses, state: Option<&State>) -> Vec<Problem> {
             format!("the {role} {condition}: {error}"),
         )];
     }
-    let failed = examined.checks().filter(|(mark, ..)| *mark != "+");
+    let failed = responses.checks().filter(|(mark, ..)| *mark != "+");
     let mut problems: Vec<Problem> = failed
         .map(|(_, check, text)| Problem::new(name, check, text))
         .collect();
@@ -144,7 +144,7 @@ fn process(examined: &AdminResponses, state: Option<&State>) -> Vec<Problem> {
     } else if has(&problems, "raft") {
         // A node does not log in before it has the cluster's state.
         problems.retain(|problem| problem.check != "lease");
-    } else if examined.has_failed_login && !has(&problems, "origin") {
+    } else if responses.has_failed_login && !has(&problems, "origin") {
         problems.push(Problem::new(
             name,
             "origin",
@@ -152,15 +152,15 @@ fn process(examined: &AdminResponses, state: Option<&State>) -> Vec<Problem> {
         ));
     }
     let budget = member.map(|member| ByteSize::mib(member.weight.into()));
-    problems.extend(memory(examined, budget).map(|cause| Problem::new(name, "memory", cause)));
+    problems.extend(memory(responses, budget).map(|cause| Problem::new(name, "memory", cause)));
     problems
 }
 
-fn memory(examined: &AdminResponses, budget: Option<ByteSize>) -> Option<String> {
-    let limit = examined
+fn memory(responses: &AdminResponses, budget: Option<ByteSize>) -> Option<String> {
+    let limit = responses
         .gauge("gcache_process_memory_limit_bytes")
         .filter(|it| *it > 0.0)?;
-    let used = examined.gauge("process_resident_memory_bytes")?;
+    let used = responses.gauge("process_resident_memory_bytes")?;
     let size = |bytes: f64| ByteSize(bytes as u64).display().iec();
     if used > MAX_MEMORY_RATIO * limit {
         return Some(format!(
@@ -321,18 +321,18 @@ fn versions(state: &State, processes: &[AdminResponses]) -> Option<Problem> {
 fn different_cas(processes: &[AdminResponses]) -> Vec<Problem> {
     let mut by_role: BTreeMap<&str, BTreeMap<String, Vec<String>>> = BTreeMap::new();
     let mut by_trust: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for examined in processes {
-        let Some((_, _, note)) = examined
+    for responses in processes {
+        let Some((_, _, note)) = responses
             .checks()
             .find(|(mark, check, _)| (*mark, *check) == ("+", "tls"))
         else {
             continue;
         };
         let (name, (issuer, trusted)) = (
-            &examined.process.name,
+            &responses.process.name,
             note.split_once(", ").unwrap_or((note, "")),
         );
-        let issuers = by_role.entry(&examined.process.role).or_default();
+        let issuers = by_role.entry(&responses.process.role).or_default();
         issuers
             .entry(issuer.to_owned())
             .or_default()

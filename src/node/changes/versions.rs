@@ -175,8 +175,8 @@ impl VersionLookup {
         let placement = view.standing(self.me.get(), entry.partition());
         let stamps = placement.stamps_of(group);
         let retained = Retention::for_group(view, id).stamps_for(&entry, &stamps, self.clock.now());
-        let worth = entry.worth(&retained.unwrap_or(stamps), Some(Role::Owner));
-        (placement.role == view::Role::Owner && worth == StampValidity::Valid).then_some(entry)
+        let validity = entry.worth(&retained.unwrap_or(stamps), Some(Role::Owner));
+        (placement.role == view::Role::Owner && validity == StampValidity::Valid).then_some(entry)
     }
 }
 

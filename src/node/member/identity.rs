@@ -55,7 +55,7 @@ pub(super) async fn run(timelines: &Timelines, shared: &MemberContext, member: &
             continue;
         }
         let new_role = async {
-            let changed = roles.wait_for(|standing| KnownLeader::from(standing.role) != leads);
+            let changed = roles.wait_for(|status| KnownLeader::from(status.role) != leads);
             changed.await.is_ok()
         };
         let is_running = tokio::select! {

@@ -281,13 +281,13 @@ impl Lifecycle {
             ..self.shared.joiner.clone()
         };
         // The nonce in `joiner` is ignored: the member keeps the nonce of its directory.
-        let mut announcing = Announcer::new(ident.node, joiner);
+        let mut announcer = Announcer::new(ident.node, joiner);
         let started_at = Instant::now();
         // A reason from before the join must not hide why the member is not up.
         let mut outdated = self.shared.obstacles.latest();
         loop {
             let state = active_member.raft.state().borrow().clone();
-            let refusal = match announcing.next(&state, active_member.leadership()) {
+            let refusal = match announcer.next(&state, active_member.leadership()) {
                 AnnounceStep::LookForPeers => {
                     discover_peers(&self.shared, active_member, transport).await;
                     None
@@ -299,12 +299,12 @@ impl Lifecycle {
                     None
                 }
                 AnnounceStep::CommitHere => {
-                    let command = announcing.command(&state);
+                    let command = announcer.command(&state);
                     active_member.admit(&command, ident.node).await.err()
                 }
                 AnnounceStep::AskOthers => {
                     let targets = self.shared.seeds_and_members(&state);
-                    let command = announcing.command(&state);
+                    let command = announcer.command(&state);
                     let response =
                         submit_command(&self.shared, ident.cluster, &command, targets).await;
                     response.err()
@@ -319,7 +319,7 @@ impl Lifecycle {
                 }
             };
             if let Some(obstacle) = refusal {
-                announcing.refused();
+                announcer.refused();
                 outdated = None;
                 self.shared.obstacles.record(obstacle);
             } else if started_at.elapsed() >= UP_TIMEOUT {

@@ -155,16 +155,16 @@ impl Fencing {
     ) -> Option<Vec<ServerRequirement>> {
         let shared = self.0.as_ref()?;
         let mut fences = shared.fences();
-        let need = |lead: &LoadPermit| {
+        let need = |permit: &LoadPermit| {
             // A standby or last resort has not seen the owner's deletes.
-            if lead.role() != Role::Owner {
+            if permit.role() != Role::Owner {
                 return ServerRequirement::Primary;
             }
-            let token = lead.token();
+            let token = permit.token();
             fences.need(&LoadKey {
-                hash: lead.hash(),
+                hash: permit.hash(),
                 tenure: token.tenure,
-                group: lead.group(),
+                group: permit.group(),
                 generation: token.generation,
             })
         };

@@ -271,11 +271,11 @@ impl ReadPath {
             Err(refusal) => return Dispatch::Now(refusal),
         };
         let (group, role, now) = (validated.group, validated.role, context.clock.now());
-        let duty = context
+        let authority = context
             .node_lease
             .state()
             .duty(role, &validated.placement.route, now);
-        let action = read_action::answer(duty, role, group.definition.on_isolated);
+        let action = read_action::answer(authority, role, group.definition.on_isolated);
         let mut lookup = Lookup {
             call,
             key,
@@ -306,13 +306,13 @@ impl ReadPath {
         self.look_up(&mut lookup, action)
     }
 
-    fn submit(&self, lead: LoadPermit, class: Class, call: &Call, span: &Span) {
+    fn submit(&self, permit: LoadPermit, class: Class, call: &Call, span: &Span) {
         let remaining = self
             .context()
             .deadline(call)
             .saturating_duration_since(Instant::now());
         let deadline = self.context().clock.now().plus(as_millis(remaining));
-        self.shared.loader.submit(lead, class, deadline, span);
+        self.shared.loader.submit(permit, class, deadline, span);
     }
 
     fn defer(&self, call: Call, deadline: Instant, waits_for: WaitReason) -> Deferred {

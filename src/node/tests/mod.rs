@@ -126,7 +126,7 @@ impl Backend for MockOrigin {
         &'a self,
         _: &'a CacheGroup,
         keys: &'a [Bytes],
-        land: &'a mut RowCallback<'_>,
+        on_row: &'a mut RowCallback<'_>,
     ) -> BoxFuture<'a, Result<(), LoadError>> {
         Box::pin(async move {
             self.calls.lock().push(keys.to_vec());
@@ -144,7 +144,7 @@ impl Backend for MockOrigin {
                 }
             }
             let rows = rows.into_iter().enumerate();
-            rows.for_each(|(index, row)| land(index, row));
+            rows.for_each(|(index, row)| on_row(index, row));
             Ok(())
         })
     }

@@ -75,7 +75,7 @@ impl LogInventory {
             Err(error) => return Err(RecoveryError::Failed { path: nodes, error }),
         };
         names.sort_unstable();
-        let mut survey = Self {
+        let mut inventory = Self {
             root: root.to_owned(),
             latched,
             found: Vec::new(),
@@ -85,20 +85,25 @@ impl LogInventory {
             let mut found = read(directory, &nodes)?;
             if let Some(node_name) = found.directory.strip_prefix(DRAFT_PREFIX) {
                 let node_name = node_name.to_owned();
-                survey.take_draft(node_name, found.log);
+                inventory.take_draft(node_name, found.log);
                 continue;
             }
             if let (true, Ok(log)) = (found.is_aside(), &mut found.log) {
                 // No node opens a quarantined log, and there may be hundreds of them.
                 log.give_disk_back();
             }
-            survey.found.push(found);
+            inventory.found.push(found);
         }
         // If ranking fails, `plan` reports the error.
-        for (rank, position) in survey.order().unwrap_or_default().into_iter().enumerate() {
-            survey.found[position].rating = Some(rank + 1);
+        for (rank, position) in inventory
+            .order()
+            .unwrap_or_default()
+            .into_iter()
+            .enumerate()
+        {
+            inventory.found[position].rating = Some(rank + 1);
         }
-        Ok(survey)
+        Ok(inventory)
     }
 
     /// Records a draft as an unfinished recovery if the latch names its cluster. Other drafts were never published.

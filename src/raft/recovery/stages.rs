@@ -30,7 +30,7 @@ const FIRST_STAGE_AFTER_COMMIT: usize = 3;
 
 /// A recovery in progress. It holds the locks of all logs.
 pub(super) struct RecoveryRun {
-    survey: LogInventory,
+    inventory: LogInventory,
     /// The bootstrap node's directory.
     directory: Directory,
     plan: Option<Plan>,
@@ -69,31 +69,34 @@ impl LogInventory {
 }
 
 impl RecoveryRun {
-    pub(super) fn begin(survey: LogInventory, plan: Plan) -> Result<Self, RecoveryError> {
-        if let Some((name, _)) = &survey.unfinished {
+    pub(super) fn begin(inventory: LogInventory, plan: Plan) -> Result<Self, RecoveryError> {
+        if let Some((name, _)) = &inventory.unfinished {
             return Err(RecoveryError::Begun {
                 founder: name.clone(),
             });
         }
         Ok(Self {
-            directory: Directory::new(&survey.root, &plan.recovery.founder.name)?,
-            survey,
+            directory: Directory::new(&inventory.root, &plan.recovery.founder.name)?,
+            inventory,
             plan: Some(plan),
             state: None,
             quarantine_path: None,
         })
     }
 
-    fn resume(mut survey: LogInventory, id: Option<&str>) -> Result<Option<Self>, RecoveryError> {
-        let Some((name, log)) = survey.unfinished.take() else {
+    fn resume(
+        mut inventory: LogInventory,
+        id: Option<&str>,
+    ) -> Result<Option<Self>, RecoveryError> {
+        let Some((name, log)) = inventory.unfinished.take() else {
             return Ok(None);
         };
         if id.is_some_and(|id| id != name) {
             return Err(RecoveryError::Begun { founder: name });
         }
         Ok(Some(Self {
-            directory: Directory::new(&survey.root, &name)?,
-            survey,
+            directory: Directory::new(&inventory.root, &name)?,
+            inventory,
             plan: None,
             state: Some(State::clone(log.state())),
             quarantine_path: None,
@@ -102,7 +105,7 @@ impl RecoveryRun {
 
     /// Deletes unpublished drafts.
     fn clear(&mut self) -> Result<(), RecoveryError> {
-        let nodes = self.survey.root.join("nodes");
+        let nodes = self.inventory.root.join("nodes");
         let Ok(entries) = std::fs::read_dir(nodes) else {
             return Ok(());
         };
@@ -110,7 +113,7 @@ impl RecoveryRun {
             let name = entry.file_name();
             let name = name.to_string_lossy();
             if let Some(node_name) = name.strip_prefix(DRAFT_PREFIX) {
-                Directory::new(&self.survey.root, node_name)?
+                Directory::new(&self.inventory.root, node_name)?
                     .draft()
                     .erase()?;
             }
@@ -137,7 +140,7 @@ impl RecoveryRun {
 
     /// Publishes the new cluster. This is the commit point.
     fn latch(&mut self) -> Result<(), RecoveryError> {
-        Ok(Root::open(&self.survey.root)?.replace(self.cluster())?)
+        Ok(Root::open(&self.inventory.root)?.replace(self.cluster())?)
     }
 
     /// Quarantines the bootstrap node's current directory, if it has one.
@@ -146,7 +149,7 @@ impl RecoveryRun {
         let path = self.directory.path();
         let name = path.file_name().map(|name| name.to_string_lossy());
         let name = name.unwrap_or_default().into_owned();
-        self.survey.found.retain(|found| found.directory != name);
+        self.inventory.found.retain(|found| found.directory != name);
         if path.symlink_metadata().is_ok() {
             let reason = format!("the cluster was recovered as {}", self.cluster());
             self.quarantine_path = Some(self.directory.set_aside(&reason)?);

@@ -108,27 +108,27 @@ fn lost_cluster() -> TempDir {
     root
 }
 
-fn survey(root: &TempDir) -> LogInventory {
+fn inventory(root: &TempDir) -> LogInventory {
     LogInventory::take(root.path(), true).unwrap()
 }
 
 /// Runs or resumes a recovery, as the command does.
 fn recover(root: &TempDir) -> Recovered {
-    let survey = survey(root);
-    if survey.unfinished().is_some() {
-        return survey.finish(None).unwrap().unwrap();
+    let inventory = inventory(root);
+    if inventory.unfinished().is_some() {
+        return inventory.finish(None).unwrap().unwrap();
     }
-    let plan = survey.plan(None, None).unwrap();
-    survey.recover(plan).unwrap()
+    let plan = inventory.plan(None, None).unwrap();
+    inventory.recover(plan).unwrap()
 }
 
 /// Asserts that the directory belongs to the new cluster, which has all of n2's state.
 fn assert_recovered(root: &TempDir, context: &str) {
     let latched = Root::peek(root.path()).unwrap().unwrap();
     assert_ne!(latched, OLD, "{context}");
-    let survey = survey(root);
-    assert!(survey.unfinished().is_none(), "{context}");
-    let mut found = survey.found().iter();
+    let inventory = inventory(root);
+    assert!(inventory.unfinished().is_none(), "{context}");
+    let mut found = inventory.found().iter();
     let n2 = found.find(|found| found.directory == "n2").unwrap();
     let log = n2.log.as_ref().unwrap();
     assert_eq!(log.ident().cluster, latched, "{context}");
@@ -144,7 +144,7 @@ fn assert_recovered(root: &TempDir, context: &str) {
     assert_eq!(members, [NodeId(4)], "{context}");
     let nonce = Directory::new(root.path(), "n2").unwrap().nonce().unwrap();
     assert_eq!(state.member(NodeId(4)).unwrap().nonce, nonce, "{context}");
-    drop(survey);
+    drop(inventory);
     // The node can start from the new log, with incarnation 1.
     let driver = Driver::open(disk(root, "n2"), Settings::default()).unwrap();
     assert_eq!(driver.incarnation(), Incarnation(1), "{context}");
@@ -153,7 +153,7 @@ fn assert_recovered(root: &TempDir, context: &str) {
 #[test]
 fn the_most_advanced_log_is_continued_and_kept_aside() {
     let root = lost_cluster();
-    let plan = survey(&root).plan(None, None).unwrap();
+    let plan = inventory(&root).plan(None, None).unwrap();
     assert_eq!(plan.log.as_deref(), Some("n2"));
     let recovered = recover(&root);
     assert!(recovered.aside.unwrap().ends_with("nodes/n2~1"));
@@ -170,10 +170,10 @@ fn the_most_advanced_log_is_continued_and_kept_aside() {
 fn after_a_crash_at_any_point_the_same_command_goes_on() {
     for completed in 0..=STAGES.len() {
         let root = lost_cluster();
-        let survey = survey(&root);
-        let plan = survey.plan(None, None).unwrap();
+        let inventory = inventory(&root);
+        let plan = inventory.plan(None, None).unwrap();
         let cluster = plan.recovery.cluster;
-        let mut run = RecoveryRun::begin(survey, plan).unwrap();
+        let mut run = RecoveryRun::begin(inventory, plan).unwrap();
         for stage in &STAGES[..completed] {
             stage(&mut run).unwrap();
         }
@@ -205,9 +205,9 @@ fn a_draft_that_was_not_written_whole_is_made_anew() {
 #[test]
 fn nodes_that_started_too_early_do_no_harm() {
     let root = lost_cluster();
-    let survey = survey(&root);
-    let plan = survey.plan(None, None).unwrap();
-    let mut run = RecoveryRun::begin(survey, plan).unwrap();
+    let inventory = inventory(&root);
+    let plan = inventory.plan(None, None).unwrap();
+    let mut run = RecoveryRun::begin(inventory, plan).unwrap();
     for stage in &STAGES[..3] {
         stage(&mut run).unwrap();
     }
@@ -225,21 +225,21 @@ fn nodes_that_started_too_early_do_no_harm() {
 #[test]
 fn a_begun_recovery_has_one_founder() {
     let root = lost_cluster();
-    let first = survey(&root);
+    let first = inventory(&root);
     let plan = first.plan(None, None).unwrap();
     let mut run = RecoveryRun::begin(first, plan).unwrap();
     for stage in &STAGES[..4] {
         stage(&mut run).unwrap();
     }
     drop(run);
-    let error = survey(&root).finish(Some("n1")).unwrap_err();
+    let error = inventory(&root).finish(Some("n1")).unwrap_err();
     assert!(matches!(error, RecoveryError::Begun { .. }));
-    let plan = survey(&root).plan(None, Some(&"n1".into())).unwrap();
-    let error = survey(&root).recover(plan).unwrap_err();
+    let plan = inventory(&root).plan(None, Some(&"n1".into())).unwrap();
+    let error = inventory(&root).recover(plan).unwrap_err();
     assert!(matches!(error, RecoveryError::Begun { .. }));
-    assert!(survey(&root).finish(Some("n2")).unwrap().is_some());
+    assert!(inventory(&root).finish(Some("n2")).unwrap().is_some());
     assert_recovered(&root, "finished");
-    assert!(survey(&root).finish(None).unwrap().is_none());
+    assert!(inventory(&root).finish(None).unwrap().is_none());
 }
 
 #[test]
@@ -249,7 +249,7 @@ fn a_log_in_use_refuses_the_whole() {
     let error = LogInventory::take(root.path(), true).unwrap_err();
     assert!(error.to_string().starts_with("n1 is running"), "{error}");
     drop(open_disk);
-    survey(&root);
+    inventory(&root);
     let missing = root.path().join("nowhere");
     let error = LogInventory::take(&missing, true).unwrap_err();
     assert!(matches!(error, RecoveryError::NoDirectory { .. }));
@@ -265,7 +265,7 @@ fn the_log_that_holds_the_most_is_taken_though_its_node_has_set_it_aside() {
         .unwrap();
     // The node then created an empty log.
     drop(disk(&root, "n2"));
-    let scan = survey(&root);
+    let scan = inventory(&root);
     let ranks = scan.found().iter();
     let ranks: Vec<_> = ranks
         .map(|found| (&*found.directory, found.rating))
@@ -288,7 +288,7 @@ fn the_log_that_holds_the_most_is_taken_though_its_node_has_set_it_aside() {
 #[test]
 fn where_every_voters_log_is_in_place_nothing_is_lost() {
     let root = lost_cluster();
-    let error = survey(&root).check_loss().unwrap_err().to_string();
+    let error = inventory(&root).check_loss().unwrap_err().to_string();
     assert!(
         error.starts_with("the Raft log of the only voter, n1, is intact"),
         "{error}"
@@ -296,36 +296,36 @@ fn where_every_voters_log_is_in_place_nothing_is_lost() {
     // A log does not count as intact if it is quarantined, or would be at startup.
     let latch = Root::open(root.path()).unwrap();
     latch.replace(ClusterId(9)).unwrap();
-    survey(&root).check_loss().unwrap();
+    inventory(&root).check_loss().unwrap();
     latch.replace(OLD).unwrap();
     let n1 = Directory::new(root.path(), "n1").unwrap();
     n1.set_aside("suspect").unwrap();
-    survey(&root).check_loss().unwrap();
+    inventory(&root).check_loss().unwrap();
     // The node rejoined, so its log belongs to a different member.
     Driver::join(&mut disk(&root, "n1"), OLD, NodeId(4)).unwrap();
-    survey(&root).check_loss().unwrap();
+    inventory(&root).check_loss().unwrap();
 }
 
 #[test]
 fn a_recovery_is_recognised_until_its_founder_has_started() {
     let root = lost_cluster();
-    assert!(survey(&root).done().is_none());
+    assert!(inventory(&root).done().is_none());
     let recovered = recover(&root);
-    let repeated = survey(&root);
+    let repeated = inventory(&root);
     let (name, done) = repeated.done().unwrap();
     assert_eq!((name, done.state), ("n2", recovered.state));
     let error = repeated.check_loss().unwrap_err();
     assert!(matches!(error, RecoveryError::NotStarted { .. }));
     drop(repeated);
     drop(Driver::open(disk(&root, "n2"), Settings::default()).unwrap());
-    let started = survey(&root);
+    let started = inventory(&root);
     assert!(started.done().is_none());
     let error = started.check_loss().unwrap_err();
     assert!(matches!(error, RecoveryError::Intact { .. }), "{error}");
     drop(started);
     // Simulate the loss of the recovered cluster too.
     std::fs::remove_dir_all(root.path().join("nodes/n2")).unwrap();
-    survey(&root).check_loss().unwrap();
+    inventory(&root).check_loss().unwrap();
 }
 
 #[test]
@@ -333,7 +333,7 @@ fn a_damaged_log_is_reported() {
     let root = lost_cluster();
     std::fs::remove_dir_all(root.path().join("nodes/n2")).unwrap();
     std::fs::write(root.path().join("nodes/n1/log/CURRENT"), "nonsense").unwrap();
-    let error = survey(&root).plan(None, None).unwrap_err().to_string();
+    let error = inventory(&root).plan(None, None).unwrap_err().to_string();
     for expected in [
         "n1: ",
         "n3: the node had not received any cluster state yet",
@@ -342,35 +342,35 @@ fn a_damaged_log_is_reported() {
         assert!(error.contains(expected), "{expected} in {error}");
     }
     // A snapshot file suffices if the bootstrap node is specified.
-    let error = survey(&root)
+    let error = inventory(&root)
         .plan(Some(three_member_state()), None)
         .unwrap_err();
     assert!(matches!(error, RecoveryError::NoFounder { .. }));
-    let plan = survey(&root)
+    let plan = inventory(&root)
         .plan(Some(three_member_state()), Some(&"n3".into()))
         .unwrap();
-    let recovered = survey(&root).recover(plan).unwrap();
+    let recovered = inventory(&root).recover(plan).unwrap();
     assert_eq!(recovered.state.supersedes(), [OLD]);
 }
 
 #[test]
 fn any_node_founds_also_one_that_was_no_member() {
     let root = lost_cluster();
-    let result = survey(&root).plan(None, Some(&"no name".into()));
+    let result = inventory(&root).plan(None, Some(&"no name".into()));
     assert!(matches!(result, Err(RecoveryError::Refused(_))));
     for (name, quarantine_path) in [("n1", Some("nodes/n1~1")), ("task-7", None)] {
         let root = lost_cluster();
-        let plan = survey(&root).plan(None, Some(&name.into())).unwrap();
+        let plan = inventory(&root).plan(None, Some(&name.into())).unwrap();
         assert_eq!(plan.log.as_deref(), Some("n2"));
-        let recovered = survey(&root).recover(plan).unwrap();
+        let recovered = inventory(&root).recover(plan).unwrap();
         assert_eq!(
             recovered.aside,
             quarantine_path.map(|quarantine_path| root.path().join(quarantine_path))
         );
         assert!(root.path().join("nodes/n2/log").exists());
-        let survey = survey(&root);
-        assert!(survey.member(name).is_some() && survey.member("n2").is_none());
-        assert_eq!(survey.done().unwrap().0, name);
+        let inventory = inventory(&root);
+        assert!(inventory.member(name).is_some() && inventory.member("n2").is_none());
+        assert_eq!(inventory.done().unwrap().0, name);
     }
 }
 
@@ -378,7 +378,7 @@ fn any_node_founds_also_one_that_was_no_member() {
 fn a_node_that_waits_to_join_is_in_nobodys_way_and_founds_nothing_itself() {
     let root = lost_cluster();
     let waiting = disk(&root, "task-8");
-    let scan = survey(&root);
+    let scan = inventory(&root);
     let mut found = scan.found().iter();
     let empty = found.find(|found| found.directory == "task-8").unwrap();
     assert!(empty.is_waiting && empty.log.is_err());

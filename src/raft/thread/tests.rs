@@ -98,8 +98,8 @@ async fn single_node_with_timeout(stall_timeout: Duration) -> SingleNode {
     Driver::found(&mut disk, cluster, NodeId(1), &state).unwrap();
     let driver = Driver::open(disk, Settings::default()).unwrap();
     let raft = start_with_stall_timeout(driver, &Registry::new(), NullSink, stall_timeout).unwrap();
-    let mut standing = raft.standing();
-    let elected = standing.wait_for(|standing| standing.role.is_leader && standing.applied > 1);
+    let mut status = raft.standing();
+    let elected = status.wait_for(|status| status.role.is_leader && status.applied > 1);
     tokio::time::timeout(TIMEOUT, elected)
         .await
         .unwrap()

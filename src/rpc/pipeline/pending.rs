@@ -353,7 +353,7 @@ impl Pending {
     }
 
     /// Removes cancelled calls, and sets the remaining time of the others.
-    pub(in crate::rpc) fn review(&self, calls: &mut VecDeque<CallItem>) {
+    pub(in crate::rpc) fn filter(&self, calls: &mut VecDeque<CallItem>) {
         let now = Instant::now();
         let table = self.table.lock();
         // The calls of a batch are adjacent, and share their entry and deadline.
@@ -464,7 +464,7 @@ mod tests {
         let mut times = Vec::new();
         for wait in [0, 600, 600] {
             tokio::time::advance(Duration::from_millis(wait)).await;
-            pending.review(&mut calls);
+            pending.filter(&mut calls);
             times.push((calls.len(), calls[0].call.id, calls[0].call.deadline_ms));
         }
         assert_eq!(

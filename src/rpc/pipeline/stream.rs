@@ -333,9 +333,9 @@ fn activate(shared: &PipelineState, guard: OutboxGuard) -> Outbox<PipelineReques
 /// Creates the send queue of a new stream.
 fn new_outbox(shared: &PipelineState) -> (OutboxGuard, OutboxStream<PipelineRequest>) {
     let pending = Arc::clone(&shared.pending);
-    let review: QueueFilter<CallItem> = Arc::new(move |calls| pending.review(calls));
+    let filter: QueueFilter<CallItem> = Arc::new(move |calls| pending.filter(calls));
     let sent = shared.metrics.sent.clone();
-    let (outbox, sending) = outbox(shared.settings.batch(), sent, QueuePolicy::Review(review));
+    let (outbox, sending) = outbox(shared.settings.batch(), sent, QueuePolicy::Review(filter));
     (OutboxGuard(Some(outbox)), sending)
 }
 

@@ -262,19 +262,19 @@ pub(crate) async fn serve_with<C: Cache, K: Control + Clone>(
         capacity.clients,
         capacity.total,
     ));
-    let passing = async {
+    let handoff = async {
         while let Some(accepted) = accepted.next().await {
             // Inactive cores are also candidates. A connection keeps this core's services when it migrates, and
             // connections on different threads should not share services.
             let core = cores.freest();
             // Ignore connections that have already failed.
-            if let Ok(passing) = accepted.and_then(|accepted| accepted.pass(core)) {
-                let _send_result = senders[core.number()].try_send(passing);
+            if let Ok(handoff) = accepted.and_then(|accepted| accepted.pass(core)) {
+                let _send_result = senders[core.number()].try_send(handoff);
             }
         }
     };
     tokio::select! {
-        () = passing => {}
+        () = handoff => {}
         () = stop => {}
         () = publish_health::<C>(health.clone(), serving) => {}
         Some(result) = servers.join_next() => return Ok(result?),

@@ -40,28 +40,28 @@ pub enum Step {
 ///
 /// A configuration change is deferred unless the responsive voters form a quorum both before and after it. Nothing
 /// changes while most members are unresponsive.
-pub fn decide(facts: &AutopilotInputs<'_>) -> Decision {
+pub fn decide(inputs: &AutopilotInputs<'_>) -> Decision {
     // The Raft driver leaves a joint configuration automatically.
-    if facts.state.quorum().is_joint() || facts.is_majority_unresponsive() {
+    if inputs.state.quorum().is_joint() || inputs.is_majority_unresponsive() {
         return Decision::Wait;
     }
     // Add all eligible members to the ring before selecting voters.
-    let add_learner = || add_learner(facts).map(Step::ChangeQuorum);
-    let enter_ring = || enter_ring(facts).map(Step::Propose);
-    let next_voter_change = || next_voter_change(facts).map(Step::ChangeQuorum);
-    let leadership_transfer_target = || leadership_transfer_target(facts).map(Step::HandOver);
-    let remove_departed = || facts.remove_departed();
+    let add_learner = || add_learner(inputs).map(Step::ChangeQuorum);
+    let enter_ring = || enter_ring(inputs).map(Step::Propose);
+    let next_voter_change = || next_voter_change(inputs).map(Step::ChangeQuorum);
+    let leadership_transfer_target = || leadership_transfer_target(inputs).map(Step::HandOver);
+    let remove_departed = || inputs.remove_departed();
     match add_learner()
         .or_else(enter_ring)
         .or_else(next_voter_change)
         .or_else(leadership_transfer_target)
         .or_else(remove_departed)
     {
-        Some(Step::ChangeQuorum(change)) if !facts.has_quorum_after(&change) => Decision::Wait,
+        Some(Step::ChangeQuorum(change)) if !inputs.has_quorum_after(&change) => Decision::Wait,
         Some(step) => Decision::Step(step),
-        None if facts.is_rebalance_delayed() || facts.state.table().is_moving() => Decision::Wait,
+        None if inputs.is_rebalance_delayed() || inputs.state.table().is_moving() => Decision::Wait,
         None => {
-            let command = facts.rebalance();
+            let command = inputs.rebalance();
             command.map_or(Decision::SharedOut, |command| {
                 Decision::Step(Step::Propose(command))
             })
@@ -81,29 +81,30 @@ pub enum Decision {
 }
 
 /// Adds a member that is not in the Raft configuration as a learner.
-fn add_learner(facts: &AutopilotInputs<'_>) -> Option<QuorumChange> {
-    let quorum = facts.state.quorum();
-    let is_eligible =
-        |member: &&MemberRecord| member.status != MemberStatus::Down || facts.has_recovered(member);
-    let mut members = facts.state.members().filter(is_eligible);
+fn add_learner(inputs: &AutopilotInputs<'_>) -> Option<QuorumChange> {
+    let quorum = inputs.state.quorum();
+    let is_eligible = |member: &&MemberRecord| {
+        member.status != MemberStatus::Down || inputs.has_recovered(member)
+    };
+    let mut members = inputs.state.members().filter(is_eligible);
     let missing_member = members.find(|member| !quorum.contains(member.id))?;
     Some(change([(missing_member.id, QuorumRole::Learner)]))
 }
 
 /// Marks a caught-up member as up if it is joining, or is down and renewing again.
-fn enter_ring(facts: &AutopilotInputs<'_>) -> Option<Command> {
+fn enter_ring(inputs: &AutopilotInputs<'_>) -> Option<Command> {
     let is_eligible = |member: &&MemberRecord| match member.status {
         MemberStatus::Joining => {
-            facts.has_caught_up(member.id) && facts.has_origin_connections(member)
+            inputs.has_caught_up(member.id) && inputs.has_origin_connections(member)
         }
         MemberStatus::Down => {
-            facts.has_recovered(member)
-                && facts.has_caught_up(member.id)
-                && facts.has_origin_connections(member)
+            inputs.has_recovered(member)
+                && inputs.has_caught_up(member.id)
+                && inputs.has_origin_connections(member)
         }
         MemberStatus::Up | MemberStatus::Leaving => false,
     };
-    let eligible_member = facts.state.members().find(is_eligible)?;
+    let eligible_member = inputs.state.members().find(is_eligible)?;
     Some(Command::SetStatus(SetStatus {
         id: eligible_member.id,
         status: MemberStatus::Up,

@@ -103,14 +103,14 @@ impl Removals {
         });
     }
 
-    /// Returns the next removal step, if any. For each removal, `facts.led_ticks` is replaced by the time since its
+    /// Returns the next removal step, if any. For each removal, `inputs.led_ticks` is replaced by the time since its
     /// leadership check.
     pub(super) fn next(
         &mut self,
-        facts: &AutopilotInputs<'_>,
+        inputs: &AutopilotInputs<'_>,
         effects: &mut Vec<Effect>,
     ) -> Option<(Step, RemovalStep)> {
-        let now = facts.noted.now;
+        let now = inputs.noted.now;
         let mut index = 0;
         while let Some(pending) = self.0.get_mut(index) {
             index += 1;
@@ -118,16 +118,16 @@ impl Removals {
             let Some(confirmed_at) = pending.confirmed.filter(|_| !skips_next_tick) else {
                 continue;
             };
-            let facts = AutopilotInputs {
+            let inputs = AutopilotInputs {
                 led_ticks: now.since(confirmed_at) / TICK_MS,
-                ..*facts
+                ..*inputs
             };
             let caller = pending.caller;
             let step = |description| RemovalStep {
                 caller,
                 description,
             };
-            let result = match removal::next(&facts, pending.member) {
+            let result = match removal::next(&inputs, pending.member) {
                 removal::Step::Propose(command, description) => {
                     return Some((Step::Propose(command), step(Some(description))));
                 }
@@ -141,7 +141,7 @@ impl Removals {
                     pending.blocked_reason = reason;
                     continue;
                 }
-                removal::Step::AlreadyRemoved => pending.removed(true, facts.state.epoch()),
+                removal::Step::AlreadyRemoved => pending.removed(true, inputs.state.epoch()),
                 removal::Step::Refuse(reason) => Removal::Refused(reason),
             };
             index -= 1;

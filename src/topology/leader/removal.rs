@@ -39,10 +39,10 @@ pub(super) enum Step {
     Remove(Command),
 }
 
-/// Returns the next step to remove member `id`. `facts.led_ticks` is the time for which the leader has been observing
+/// Returns the next step to remove member `id`. `inputs.led_ticks` is the time for which the leader has been observing
 /// the member.
-pub(super) fn next(facts: &AutopilotInputs<'_>, id: NodeId) -> Step {
-    let state = facts.state;
+pub(super) fn next(inputs: &AutopilotInputs<'_>, id: NodeId) -> Step {
+    let state = inputs.state;
     let Some(record) = state.member(id) else {
         return if state.is_tombstone(id) {
             Step::AlreadyRemoved
@@ -56,11 +56,11 @@ pub(super) fn next(facts: &AutopilotInputs<'_>, id: NodeId) -> Step {
                 .into(),
         );
     }
-    if let Some(step) = check_removable(facts, record) {
+    if let Some(step) = check_removable(inputs, record) {
         return step;
     }
     let voter_change = if state.quorum().is_voter(id) {
-        match remove_voter(facts, record) {
+        match remove_voter(inputs, record) {
             step @ Step::ChangeQuorum(..) => Some(step),
             step => return step,
         }
@@ -82,14 +82,14 @@ pub(super) fn next(facts: &AutopilotInputs<'_>, id: NodeId) -> Step {
 }
 
 /// Blocks the removal if the member is the leader or may be alive.
-fn check_removable(facts: &AutopilotInputs<'_>, record: &MemberRecord) -> Option<Step> {
+fn check_removable(inputs: &AutopilotInputs<'_>, record: &MemberRecord) -> Option<Step> {
     let (id, name) = (record.id, &record.name);
-    if id == facts.me {
+    if id == inputs.me {
         return Some(Step::Refuse(format!(
             "{name} is the leader: run gcache cluster transfer OTHER first"
         )));
     }
-    let peer = facts.progress.iter().find(|peer| peer.node == id);
+    let peer = inputs.progress.iter().find(|peer| peer.node == id);
     let ticks_since_contact = peer.and_then(|peer| peer.silent_ticks);
     // A replaced member's process may run indefinitely, so it is removed even if alive, to fence it off.
     let alive_ticks = match record.status {
@@ -99,7 +99,7 @@ fn check_removable(facts: &AutopilotInputs<'_>, record: &MemberRecord) -> Option
     let has_recent_contact = ticks_since_contact.is_some_and(|ticks| ticks <= alive_ticks);
     if has_recent_contact && record.replaced_by.is_none() {
         // Only a contact after the request proves that the node has not just exited.
-        if ticks_since_contact.is_some_and(|ticks| ticks + CONTACT_MARGIN_TICKS >= facts.led_ticks)
+        if ticks_since_contact.is_some_and(|ticks| ticks + CONTACT_MARGIN_TICKS >= inputs.led_ticks)
         {
             return Some(Step::Wait(format!(
                 "it is not known yet whether {name} is alive"
@@ -107,13 +107,13 @@ fn check_removable(facts: &AutopilotInputs<'_>, record: &MemberRecord) -> Option
         }
         return Some(Step::Refuse(format!(
             "{name} is alive: stop it first; it is marked down {} ms after its last contact",
-            facts.state.timing().down_ms
+            inputs.state.timing().down_ms
         )));
     }
     match record.status {
         MemberStatus::Down => None,
         MemberStatus::Joining
-            if ticks_since_contact.is_none() && facts.led_ticks <= ALIVE_TICKS =>
+            if ticks_since_contact.is_none() && inputs.led_ticks <= ALIVE_TICKS =>
         {
             Some(Step::Wait(format!(
                 "it is not known yet whether {name} is alive"
@@ -128,9 +128,9 @@ fn check_removable(facts: &AutopilotInputs<'_>, record: &MemberRecord) -> Option
 }
 
 /// Removes a voter if enough others remain, and otherwise replaces it with a learner.
-fn remove_voter(facts: &AutopilotInputs<'_>, record: &MemberRecord) -> Step {
+fn remove_voter(inputs: &AutopilotInputs<'_>, record: &MemberRecord) -> Step {
     let (id, name) = (record.id, &record.name);
-    let quorum = facts.state.quorum();
+    let quorum = inputs.state.quorum();
     if quorum.is_joint() {
         return Step::Wait("another voter change is in progress".into());
     }
@@ -139,8 +139,8 @@ fn remove_voter(facts: &AutopilotInputs<'_>, record: &MemberRecord) -> Step {
         let change = change([(id, QuorumRole::Removed)]);
         return Step::ChangeQuorum(change, format!("{name} is no longer a voter"));
     }
-    if let Some(successor) = candidate(facts, &remaining) {
-        let successor_name = facts
+    if let Some(successor) = candidate(inputs, &remaining) {
+        let successor_name = inputs
             .state
             .member(successor)
             .map(|successor| successor.name.to_string());
@@ -151,9 +151,9 @@ fn remove_voter(facts: &AutopilotInputs<'_>, record: &MemberRecord) -> Step {
         );
         return Step::ChangeQuorum(change, description);
     }
-    let has_pending_candidate = facts.state.members().any(|member| {
+    let has_pending_candidate = inputs.state.members().any(|member| {
         let is_voter = quorum.is_voter(member.id);
-        let peer = facts.progress.iter().find(|peer| peer.node == member.id);
+        let peer = inputs.progress.iter().find(|peer| peer.node == member.id);
         let ticks_since_contact = peer.and_then(|peer| peer.silent_ticks);
         !is_voter && ticks_since_contact.is_some_and(|ticks| ticks <= ALIVE_TICKS)
     });
@@ -262,7 +262,7 @@ mod tests {
             silent_ticks: Some(if unresponsive.contains(&id.0) { 500 } else { 1 }),
         };
         let progress: Vec<_> = state.members().map(|member| peer(member.id)).collect();
-        let facts = AutopilotInputs {
+        let inputs = AutopilotInputs {
             me: NodeId(1),
             state,
             last_index: 100,
@@ -270,7 +270,7 @@ mod tests {
             led_ticks: 10,
             noted: TermObservations::default(),
         };
-        next(&facts, NodeId(id))
+        next(&inputs, NodeId(id))
     }
 
     /// Applies steps until none is left. Returns their descriptions and the final step.
@@ -385,7 +385,7 @@ mod tests {
         let mut four_members = state(3, 3);
         four_members.apply(&Command::Join(named("n4"))).unwrap();
         let step_without_contact = |led_ticks| {
-            let facts = AutopilotInputs {
+            let inputs = AutopilotInputs {
                 me: NodeId(1),
                 state: &four_members,
                 last_index: 100,
@@ -393,7 +393,7 @@ mod tests {
                 led_ticks,
                 noted: TermObservations::default(),
             };
-            next(&facts, NodeId(4))
+            next(&inputs, NodeId(4))
         };
         assert!(matches!(step_without_contact(ALIVE_TICKS), Step::Wait(_)));
         let Step::Propose(Command::FailOver(_), description) =

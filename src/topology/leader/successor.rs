@@ -15,9 +15,9 @@ const RESPONSIVE_TICKS: u64 = 5;
 /// Returns `None` if this node is not the leader or no other voter is responsive. This is safe, because the other
 /// voters then hold an election.
 #[must_use]
-pub fn heir(me: NodeId, state: &State, standing: &RaftStatus) -> Option<NodeId> {
-    standing.leads?;
-    let candidates = standing.progress.iter().filter(|peer| {
+pub fn heir(me: NodeId, state: &State, status: &RaftStatus) -> Option<NodeId> {
+    status.leads?;
+    let candidates = status.progress.iter().filter(|peer| {
         let has_recent_contact = peer
             .silent_ticks
             .is_some_and(|ticks| ticks <= RESPONSIVE_TICKS);
@@ -25,7 +25,7 @@ pub fn heir(me: NodeId, state: &State, standing: &RaftStatus) -> Option<NodeId> 
     });
     let votes_last = |id| state.member(id).is_some_and(|record| record.votes_last);
     // The transfer blocks the cluster until the target has the entire Raft log.
-    let has_low_lag = |peer: &Progress| peer.matched + MAX_LAG >= standing.commit;
+    let has_low_lag = |peer: &Progress| peer.matched + MAX_LAG >= status.commit;
     let order = |peer: &&Progress| {
         let (is_up, votes_last) = (state.is_up(peer.node), votes_last(peer.node));
         (is_up, has_low_lag(peer), !votes_last, peer.matched)
@@ -57,7 +57,7 @@ mod tests {
         ];
         for (peers, expected) in table {
             let progress = (2..).zip(peers);
-            let mut standing = RaftStatus {
+            let mut status = RaftStatus {
                 leads: Some(7),
                 progress: progress
                     .map(|(id, (matched, silent_ticks))| Progress {
@@ -69,10 +69,10 @@ mod tests {
                     .collect(),
                 ..RaftStatus::default()
             };
-            let actual = heir(NodeId(1), &state, &standing);
+            let actual = heir(NodeId(1), &state, &status);
             assert_eq!(actual, expected.map(NodeId), "{peers:?}");
-            standing.leads = None;
-            assert_eq!(heir(NodeId(1), &state, &standing), None);
+            status.leads = None;
+            assert_eq!(heir(NodeId(1), &state, &status), None);
         }
     }
 }

@@ -265,7 +265,7 @@ impl Term {
             state,
             standing,
         } = *context;
-        let facts = AutopilotInputs {
+        let inputs = AutopilotInputs {
             me,
             state,
             last_index: standing.commit,
@@ -284,13 +284,13 @@ impl Term {
             },
         };
         let members = state.members().map(|member| member.id);
-        let caught_up: BTreeSet<_> = members.filter(|id| facts.has_caught_up(*id)).collect();
+        let caught_up: BTreeSet<_> = members.filter(|id| inputs.has_caught_up(*id)).collect();
         // A member that may hold a lease may still act as an owner, so even a removal must not fail it over.
         let has_lease = |step: &Step| {
             let fail_over = proposed_failover(step);
             fail_over.is_some_and(|fail_over| self.leases.may_hold(fail_over.id, now, state))
         };
-        let mut removal = self.removals.next(&facts, effects);
+        let mut removal = self.removals.next(&inputs, effects);
         if let Some((_, removal_step)) = removal.take_if(|(step, _)| has_lease(step)) {
             let down_ms = state.timing().down_ms;
             let reason = format!("the member's lease may last up to {down_ms} ms after it stops");
@@ -298,7 +298,7 @@ impl Term {
         }
         let next = match removal {
             Some((step, removal_step)) => Err((step, Some(removal_step))),
-            None => Ok(decide(&facts)),
+            None => Ok(decide(&inputs)),
         };
         let next = match next {
             Ok(Decision::Step(step))

@@ -26,23 +26,23 @@ const REPLACE_AFTER_TICKS: u64 = 300;
 ///
 /// A single joint change keeps the count odd: one to three, three to five, a swap, or two demotions. Nothing changes
 /// without enough candidates.
-pub(super) fn next_voter_change(facts: &AutopilotInputs<'_>) -> Option<QuorumChange> {
-    let voters = &facts.state.quorum().voters;
-    promote_learners(facts)
-        .or_else(|| replace(facts))
-        .or_else(|| replace_non_preferred(facts))
-        .or_else(|| shrink(facts))
-        .or_else(|| demote_surplus(facts))
+pub(super) fn next_voter_change(inputs: &AutopilotInputs<'_>) -> Option<QuorumChange> {
+    let voters = &inputs.state.quorum().voters;
+    promote_learners(inputs)
+        .or_else(|| replace(inputs))
+        .or_else(|| replace_non_preferred(inputs))
+        .or_else(|| shrink(inputs))
+        .or_else(|| demote_surplus(inputs))
         .filter(|change| !change.changes.is_empty() && !voters.is_empty())
 }
 
 /// Promotes learners if there are too few voters.
-fn promote_learners(facts: &AutopilotInputs<'_>) -> Option<QuorumChange> {
-    let mut voters: Vec<NodeId> = facts.state.quorum().voters.iter().copied().collect();
+fn promote_learners(inputs: &AutopilotInputs<'_>) -> Option<QuorumChange> {
+    let mut voters: Vec<NodeId> = inputs.state.quorum().voters.iter().copied().collect();
     let before = voters.len();
     let mut changes = Vec::new();
-    while voters.len() < facts.noted.voters {
-        let Some(next) = stable_candidate(facts, &voters) else {
+    while voters.len() < inputs.noted.voters {
+        let Some(next) = stable_candidate(inputs, &voters) else {
             break;
         };
         voters.push(next);
@@ -53,10 +53,10 @@ fn promote_learners(facts: &AutopilotInputs<'_>) -> Option<QuorumChange> {
     let needs_successor = match changes[..] {
         [(successor, _)] if before == 1 => {
             // Require a stable successor, because the quorum needs both voters until leadership is transferred.
-            let has_preferred_successor = votes_last(facts.state, facts.me)
-                && !votes_last(facts.state, successor)
-                && is_stable(facts, successor);
-            has_departed(facts.state, facts.me) || has_preferred_successor
+            let has_preferred_successor = votes_last(inputs.state, inputs.me)
+                && !votes_last(inputs.state, successor)
+                && is_stable(inputs, successor);
+            has_departed(inputs.state, inputs.me) || has_preferred_successor
         }
         _ => false,
     };
@@ -67,13 +67,13 @@ fn promote_learners(facts: &AutopilotInputs<'_>) -> Option<QuorumChange> {
 }
 
 /// Replaces a departed or long-unresponsive voter with a learner.
-fn replace(facts: &AutopilotInputs<'_>) -> Option<QuorumChange> {
-    let voters = &facts.state.quorum().voters;
-    let others = || voters.iter().copied().filter(|id| *id != facts.me);
+fn replace(inputs: &AutopilotInputs<'_>) -> Option<QuorumChange> {
+    let voters = &inputs.state.quorum().voters;
+    let others = || voters.iter().copied().filter(|id| *id != inputs.me);
     let swap = |old_voter: NodeId, next: NodeId| {
         change([
             (next, QuorumRole::Voter),
-            (old_voter, role_after_demotion(facts, old_voter)),
+            (old_voter, role_after_demotion(inputs, old_voter)),
         ])
     };
     let voters_without = |old_voter: NodeId| -> Vec<NodeId> {
@@ -81,49 +81,50 @@ fn replace(facts: &AutopilotInputs<'_>) -> Option<QuorumChange> {
         remaining.collect()
     };
     // A departed voter can stop at any time, so its replacement skips the stabilization period.
-    let departed = others().find(|id| has_departed(facts.state, *id));
+    let departed = others().find(|id| has_departed(inputs.state, *id));
     let successor = departed
-        .and_then(|departed| Some((departed, candidate(facts, &voters_without(departed))?)));
+        .and_then(|departed| Some((departed, candidate(inputs, &voters_without(departed))?)));
     if let Some((departed, next)) = successor {
         return Some(swap(departed, next));
     }
-    let unresponsive = others().find(|id| facts.ticks_since_contact(*id) >= REPLACE_AFTER_TICKS)?;
-    let next = stable_candidate(facts, &voters_without(unresponsive))?;
+    let unresponsive =
+        others().find(|id| inputs.ticks_since_contact(*id) >= REPLACE_AFTER_TICKS)?;
+    let next = stable_candidate(inputs, &voters_without(unresponsive))?;
     Some(swap(unresponsive, next))
 }
 
 /// Replaces a non-preferred voter with a preferred one.
-fn replace_non_preferred(facts: &AutopilotInputs<'_>) -> Option<QuorumChange> {
-    let voters = &facts.state.quorum().voters;
-    let mut others = voters.iter().copied().filter(|id| *id != facts.me);
-    let non_preferred = others.find(|id| votes_last(facts.state, *id))?;
+fn replace_non_preferred(inputs: &AutopilotInputs<'_>) -> Option<QuorumChange> {
+    let voters = &inputs.state.quorum().voters;
+    let mut others = voters.iter().copied().filter(|id| *id != inputs.me);
+    let non_preferred = others.find(|id| votes_last(inputs.state, *id))?;
     let remaining: Vec<NodeId> = voters
         .iter()
         .copied()
         .filter(|id| *id != non_preferred)
         .collect();
     let next =
-        stable_candidate(facts, &remaining).filter(|next| !votes_last(facts.state, *next))?;
+        stable_candidate(inputs, &remaining).filter(|next| !votes_last(inputs.state, *next))?;
     Some(change([
         (next, QuorumRole::Voter),
-        (non_preferred, role_after_demotion(facts, non_preferred)),
+        (non_preferred, role_after_demotion(inputs, non_preferred)),
     ]))
 }
 
 /// Selects the voter to which a non-preferred leader transfers leadership so that it can be demoted. The target must be
 /// up, stable and preferred. There is no transfer while partitions are moving, because a new leader temporarily cannot
 /// settle epochs.
-pub(super) fn leadership_transfer_target(facts: &AutopilotInputs<'_>) -> Option<NodeId> {
-    if !votes_last(facts.state, facts.me) || facts.state.table().is_moving() {
+pub(super) fn leadership_transfer_target(inputs: &AutopilotInputs<'_>) -> Option<NodeId> {
+    if !votes_last(inputs.state, inputs.me) || inputs.state.table().is_moving() {
         return None;
     }
     let is_eligible_leader = |id: &NodeId| {
-        facts.state.is_up(*id)
-            && !votes_last(facts.state, *id)
-            && facts.has_caught_up(*id)
-            && is_stable(facts, *id)
+        inputs.state.is_up(*id)
+            && !votes_last(inputs.state, *id)
+            && inputs.has_caught_up(*id)
+            && is_stable(inputs, *id)
     };
-    facts
+    inputs
         .state
         .quorum()
         .voters
@@ -139,19 +140,19 @@ fn votes_last(state: &State, id: NodeId) -> bool {
 
 /// Shrinks the voter set after a voter has departed without a replacement. Demotes as many [lost](is_lost) voters as
 /// possible while keeping the count odd, starting with unresponsive voters.
-fn shrink(facts: &AutopilotInputs<'_>) -> Option<QuorumChange> {
-    let state = facts.state;
+fn shrink(inputs: &AutopilotInputs<'_>) -> Option<QuorumChange> {
+    let state = inputs.state;
     let voters = &state.quorum().voters;
     if !voters.iter().any(|id| has_departed(state, *id)) {
         return None;
     }
-    let others = voters.iter().copied().filter(|id| *id != facts.me);
+    let others = voters.iter().copied().filter(|id| *id != inputs.me);
     let mut departed: Vec<NodeId> = others.filter(|id| is_lost(state, *id)).collect();
-    departed.sort_by_key(|id| facts.is_responsive(*id));
+    departed.sort_by_key(|id| inputs.is_responsive(*id));
     departed.truncate(surplus(voters.len(), departed.len()));
     let changes = departed
         .iter()
-        .map(|id| (*id, role_after_demotion(facts, *id)));
+        .map(|id| (*id, role_after_demotion(inputs, *id)));
     (!departed.is_empty()).then(|| change(changes))
 }
 
@@ -212,8 +213,8 @@ pub fn may_give_vote(state: &State, id: NodeId) -> bool {
 }
 
 /// The role of a former voter.
-fn role_after_demotion(facts: &AutopilotInputs<'_>, id: NodeId) -> QuorumRole {
-    let record = facts.state.member(id);
+fn role_after_demotion(inputs: &AutopilotInputs<'_>, id: NodeId) -> QuorumRole {
+    let record = inputs.state.member(id);
     // A replaced member never returns.
     if record.is_some_and(|record| record.replaced_by.is_some()) {
         QuorumRole::Removed
@@ -225,14 +226,14 @@ fn role_after_demotion(facts: &AutopilotInputs<'_>, id: NodeId) -> QuorumRole {
 /// Demotes surplus voters: two at a time, or one if the count is even. Non-preferred voters are surplus if
 /// [`SAFE_VOTERS`] remain without them. Unresponsive voters are demoted first, then non-preferred voters, then voters
 /// in the zone that has the most. The leader is never demoted.
-fn demote_surplus(facts: &AutopilotInputs<'_>) -> Option<QuorumChange> {
-    let mut voters: Vec<NodeId> = facts.state.quorum().voters.iter().copied().collect();
-    let target = facts.noted.voters.max(SAFE_VOTERS);
+fn demote_surplus(inputs: &AutopilotInputs<'_>) -> Option<QuorumChange> {
+    let mut voters: Vec<NodeId> = inputs.state.quorum().voters.iter().copied().collect();
+    let target = inputs.noted.voters.max(SAFE_VOTERS);
     // An even count, as after a removal, tolerates no more failures than the odd count below it.
-    let others = voters.iter().filter(|id| **id != facts.me);
-    let non_preferred = others.filter(|id| votes_last(facts.state, **id)).count();
+    let others = voters.iter().filter(|id| **id != inputs.me);
+    let non_preferred = others.filter(|id| votes_last(inputs.state, **id)).count();
     // A leaving leader may need a non-preferred voter as its successor.
-    let is_surplus = non_preferred > 0 && !has_departed(facts.state, facts.me);
+    let is_surplus = non_preferred > 0 && !has_departed(inputs.state, inputs.me);
     let demotion_count = match voters.len() {
         even if even.is_multiple_of(2) && (even > SAFE_VOTERS || is_surplus) => 1,
         count if count >= target + 2 || non_preferred >= 2 && count >= SAFE_VOTERS + 2 => 2,
@@ -240,26 +241,26 @@ fn demote_surplus(facts: &AutopilotInputs<'_>) -> Option<QuorumChange> {
     };
     let mut changes = Vec::new();
     for _ in 0..demotion_count {
-        let others = voters.iter().copied().filter(|id| *id != facts.me);
+        let others = voters.iter().copied().filter(|id| *id != inputs.me);
         let order = |id: &NodeId| {
-            let zone_rank = usize::MAX - voters_in_zone(facts, &voters, *id);
+            let zone_rank = usize::MAX - voters_in_zone(inputs, &voters, *id);
             (
-                facts.is_responsive(*id),
-                !votes_last(facts.state, *id),
+                inputs.is_responsive(*id),
+                !votes_last(inputs.state, *id),
                 zone_rank,
             )
         };
         // Break ties by demoting the newest member.
         let demoted = others.min_by_key(|id| (order(id), u64::MAX - id.0))?;
         voters.retain(|id| *id != demoted);
-        changes.push((demoted, role_after_demotion(facts, demoted)));
+        changes.push((demoted, role_after_demotion(inputs, demoted)));
     }
     Some(change(changes))
 }
 
 /// Counts the `voters` in the zone of `id`.
-fn voters_in_zone(facts: &AutopilotInputs<'_>, voters: &[NodeId], id: NodeId) -> usize {
-    let zone = |id: NodeId| facts.state.member(id).map(|member| &member.zone);
+fn voters_in_zone(inputs: &AutopilotInputs<'_>, voters: &[NodeId], id: NodeId) -> usize {
+    let zone = |id: NodeId| inputs.state.member(id).map(|member| &member.zone);
     let own_zone = zone(id);
     voters
         .iter()
@@ -269,44 +270,44 @@ fn voters_in_zone(facts: &AutopilotInputs<'_>, voters: &[NodeId], id: NodeId) ->
 
 /// Like [`candidate`], but requires a stable learner unless there are too few voters. A non-preferred learner must
 /// always be stable, which gives a preferred one time to join, and is promoted only to reach [`SAFE_VOTERS`].
-fn stable_candidate(facts: &AutopilotInputs<'_>, voters: &[NodeId]) -> Option<NodeId> {
-    let is_urgent = facts.state.quorum().voters.len() < SAFE_VOTERS;
-    best_candidate(facts, voters, |id| {
-        if votes_last(facts.state, id) {
-            voters.len() < SAFE_VOTERS && is_stable(facts, id)
+fn stable_candidate(inputs: &AutopilotInputs<'_>, voters: &[NodeId]) -> Option<NodeId> {
+    let is_urgent = inputs.state.quorum().voters.len() < SAFE_VOTERS;
+    best_candidate(inputs, voters, |id| {
+        if votes_last(inputs.state, id) {
+            voters.len() < SAFE_VOTERS && is_stable(inputs, id)
         } else {
-            is_urgent || is_stable(facts, id)
+            is_urgent || is_stable(inputs, id)
         }
     })
 }
 
 /// Whether a member has been caught up for [`STABLE_MS`].
-fn is_stable(facts: &AutopilotInputs<'_>, id: NodeId) -> bool {
-    let since = facts.noted.caught_up.get(&id);
-    since.is_some_and(|since| facts.noted.now.since(*since) >= STABLE_MS)
+fn is_stable(inputs: &AutopilotInputs<'_>, id: NodeId) -> bool {
+    let since = inputs.noted.caught_up.get(&id);
+    since.is_some_and(|since| inputs.noted.now.since(*since) >= STABLE_MS)
 }
 
 /// Selects a learner that is up and caught up. The criteria, in order, are: preferred voter, zone with the fewest
 /// voters, and lowest ID.
-pub(super) fn candidate(facts: &AutopilotInputs<'_>, voters: &[NodeId]) -> Option<NodeId> {
-    best_candidate(facts, voters, |_| true)
+pub(super) fn candidate(inputs: &AutopilotInputs<'_>, voters: &[NodeId]) -> Option<NodeId> {
+    best_candidate(inputs, voters, |_| true)
 }
 
 fn best_candidate(
-    facts: &AutopilotInputs<'_>,
+    inputs: &AutopilotInputs<'_>,
     voters: &[NodeId],
     is_eligible: impl Fn(NodeId) -> bool,
 ) -> Option<NodeId> {
     let is_up = |id: NodeId| {
-        let record = facts.state.member(id);
+        let record = inputs.state.member(id);
         record.is_some_and(|record| record.status == MemberStatus::Up)
     };
-    let learners = facts.state.quorum().learners.iter().copied();
+    let learners = inputs.state.quorum().learners.iter().copied();
     learners
-        .filter(|id| !voters.contains(id) && is_up(*id) && facts.has_caught_up(*id))
+        .filter(|id| !voters.contains(id) && is_up(*id) && inputs.has_caught_up(*id))
         .filter(|id| is_eligible(*id))
         .min_by_key(|id| {
-            let voters_in_zone = voters_in_zone(facts, voters, *id);
-            (votes_last(facts.state, *id), voters_in_zone, *id)
+            let voters_in_zone = voters_in_zone(inputs, voters, *id);
+            (votes_last(inputs.state, *id), voters_in_zone, *id)
         })
 }

@@ -113,13 +113,13 @@ impl State {
     ///
     /// If [`BootstrapParams::check`] rejects the parameters, the state has no valid [`view`](Self::view).
     #[must_use]
-    pub fn found(founding: BootstrapParams) -> Self {
+    pub fn found(params: BootstrapParams) -> Self {
         let BootstrapParams {
             cluster,
             mut supersedes,
             settings,
             first,
-        } = founding;
+        } = params;
         supersedes.drain(..supersedes.len().saturating_sub(KEPT_SUPERSEDED));
         let epoch = Epoch(1);
         // A new cluster has no older members, so it needs no finalization.

@@ -134,37 +134,37 @@ fn bootstrap(
     is_task: bool,
 ) -> Result<Value, Failure> {
     let saved = args.from.as_deref().map(read).transpose()?;
-    let mut survey = LogInventory::take(&args.data_dir, saved.is_none()).map_err(to_failure)?;
+    let mut inventory = LogInventory::take(&args.data_dir, saved.is_none()).map_err(to_failure)?;
     let id = bootstrap_node.map(|node| &*node.name);
-    if let Some((interrupted_node, _)) = survey.unfinished() {
+    if let Some((interrupted_node, _)) = inventory.unfinished() {
         if saved.is_some() {
             let reason = "an earlier recovery of this directory was interrupted: finish it without --from, then recover again";
             return Err(Failure::Failed(reason.into()));
         }
         if !is_task || args.dry_run || id == Some(interrupted_node) {
-            return finish(args, id, survey);
+            return finish(args, id, inventory);
         }
-        survey.finish(None).map_err(to_failure)?;
-        survey = LogInventory::take(&args.data_dir, true).map_err(to_failure)?;
+        inventory.finish(None).map_err(to_failure)?;
+        inventory = LogInventory::take(&args.data_dir, true).map_err(to_failure)?;
     }
-    let completed = survey
+    let completed = inventory
         .done()
         .filter(|(name, _)| id.is_none_or(|id| id == *name));
     // If the task's container was restarted, the task is already a member of the new cluster.
     let existing_member = || {
         id.filter(|_| is_task)
-            .and_then(|id| Some((id, survey.member(id)?)))
+            .and_then(|id| Some((id, inventory.member(id)?)))
     };
     if let Some((bootstrap_node, completed)) =
         completed.or_else(existing_member).filter(|_| !args.force)
     {
         let from = "the completed recovery in this directory";
-        let mut report = earlier_report(from, bootstrap_node, &completed.state, &survey);
+        let mut report = earlier_report(from, bootstrap_node, &completed.state, &inventory);
         add_result(&mut report, &completed);
         return Ok(report);
     }
     let is_forced = args.force || is_task;
-    start_recovery(args, saved, bootstrap_node, is_forced, survey)
+    start_recovery(args, saved, bootstrap_node, is_forced, inventory)
 }
 
 /// Starts a new recovery. Unless it is forced, fails if no data appears to be lost.
@@ -173,17 +173,17 @@ fn start_recovery(
     saved: Option<State>,
     bootstrap_node: Option<&BootstrapNode>,
     is_forced: bool,
-    survey: LogInventory,
+    inventory: LogInventory,
 ) -> Result<Value, Failure> {
-    let no_loss_error = survey.check_loss().err().map(|error| error.to_string());
+    let no_loss_error = inventory.check_loss().err().map(|error| error.to_string());
     if let (Some(reason), false, false) = (&no_loss_error, args.dry_run, is_forced) {
         return Err(Failure::Failed(reason.clone()));
     }
-    let mut warnings = saved
-        .as_ref()
-        .map_or_else(Vec::new, |saved| newer_log_warnings(saved, survey.found()));
+    let mut warnings = saved.as_ref().map_or_else(Vec::new, |saved| {
+        newer_log_warnings(saved, inventory.found())
+    });
     warnings.extend(no_loss_error);
-    let mut plan = survey.plan(saved, bootstrap_node).map_err(to_failure)?;
+    let mut plan = inventory.plan(saved, bootstrap_node).map_err(to_failure)?;
     if let Some(name) = &args.cluster_name
         && !plan.rename(name)
     {
@@ -204,25 +204,25 @@ fn start_recovery(
         "continues": summarize(&plan.from),
         "founder": &*plan.recovery.founder.name,
         "cluster": plan.recovery.founder.cluster_name.as_deref(),
-        "logs": survey.found().iter().map(|entry| log(entry, plan.log.as_deref())).collect::<Vec<_>>(),
-        "uncommitted": uncommitted(&survey, &plan),
+        "logs": inventory.found().iter().map(|entry| log(entry, plan.log.as_deref())).collect::<Vec<_>>(),
+        "uncommitted": uncommitted(&inventory, &plan),
         "removed": removed(&plan.from),
         "warnings": warnings,
     });
     if !args.dry_run {
-        add_result(&mut report, &survey.recover(plan).map_err(to_failure)?);
+        add_result(&mut report, &inventory.recover(plan).map_err(to_failure)?);
     }
     Ok(report)
 }
 
 /// Finishes a recovery that was interrupted after it had created the new cluster.
-fn finish(args: &Recover, id: Option<&str>, survey: LogInventory) -> Result<Value, Failure> {
-    let unfinished = survey.unfinished();
+fn finish(args: &Recover, id: Option<&str>, inventory: LogInventory) -> Result<Value, Failure> {
+    let unfinished = inventory.unfinished();
     let (bootstrap_node, state) = unfinished.expect("the caller found an unfinished recovery");
     let from = "the interrupted recovery in this directory";
-    let mut report = earlier_report(from, bootstrap_node, state, &survey);
+    let mut report = earlier_report(from, bootstrap_node, state, &inventory);
     if !args.dry_run
-        && let Some(recovered) = survey.finish(id).map_err(to_failure)?
+        && let Some(recovered) = inventory.finish(id).map_err(to_failure)?
     {
         add_result(&mut report, &recovered);
     }
@@ -230,8 +230,13 @@ fn finish(args: &Recover, id: Option<&str>, survey: LogInventory) -> Result<Valu
 }
 
 /// Builds the report for a recovery that an earlier command started.
-fn earlier_report(from: &str, bootstrap_node: &str, state: &State, survey: &LogInventory) -> Value {
-    let entries = survey.found().iter();
+fn earlier_report(
+    from: &str,
+    bootstrap_node: &str,
+    state: &State,
+    inventory: &LogInventory,
+) -> Value {
+    let entries = inventory.found().iter();
     json!({
         "is_recovered": false,
         "from": from,
@@ -279,8 +284,8 @@ fn log(entry: &DiscoveredLog, restored: Option<&str>) -> Value {
 }
 
 /// Counts the restored Raft log entries beyond the log's commit index.
-fn uncommitted(survey: &LogInventory, plan: &Plan) -> u64 {
-    let entries = survey.found().iter();
+fn uncommitted(inventory: &LogInventory, plan: &Plan) -> u64 {
+    let entries = inventory.found().iter();
     let mut restored = entries.filter(|entry| Some(&entry.directory) == plan.log.as_ref());
     let log = restored.next().and_then(|entry| entry.log.as_ref().ok());
     log.map_or(0, |log| log.end().index.saturating_sub(log.commit()))

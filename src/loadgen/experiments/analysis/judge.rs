@@ -76,7 +76,7 @@ fn evaluate(hypothesis: &HypothesisSpec, findings: Findings, record: &Record) ->
         let by_violation = violates_bounds(*a).cmp(&violates_bounds(*b));
         by_violation.then((sign * a).total_cmp(&(sign * b)))
     });
-    let ruling = |is_violated: &dyn Fn(f64) -> bool| match worst {
+    let outcome = |is_violated: &dyn Fn(f64) -> bool| match worst {
         _ if findings.cases.iter().any(|(value, _)| is_violated(*value)) => {
             HypothesisOutcome::Refuted
         }
@@ -89,14 +89,14 @@ fn evaluate(hypothesis: &HypothesisSpec, findings: Findings, record: &Record) ->
         value: worst.and_then(|(value, _)| round_for_report(*value)),
         interval: None,
         threshold: threshold(hypothesis),
-        verdict: ruling(&violates_bounds),
+        verdict: outcome(&violates_bounds),
         detail: explain(hypothesis.measure, worst, &findings, record),
     };
     let stretch = hypothesis.stretch.map(|bound| {
         let (symbol, verdict) = if hypothesis.has_upper_bound() {
-            ('≤', ruling(&|value| value > bound))
+            ('≤', outcome(&|value| value > bound))
         } else {
-            ('≥', ruling(&|value| value < bound))
+            ('≥', outcome(&|value| value < bound))
         };
         Stretch {
             threshold: format!("{symbol} {bound}"),

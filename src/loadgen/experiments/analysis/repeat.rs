@@ -49,8 +49,8 @@ pub(crate) fn merge_results(runs: &[Results]) -> Results {
     merged
 }
 
-fn severity(ruling: HypothesisOutcome) -> u8 {
-    match ruling {
+fn severity(outcome: HypothesisOutcome) -> u8 {
+    match outcome {
         HypothesisOutcome::Held => 0,
         HypothesisOutcome::NotMeasured => 1,
         HypothesisOutcome::Refuted => 2,

@@ -35,7 +35,7 @@ pub(crate) fn compare_results(reports: &[(String, Results)]) -> String {
             );
             let stretch = detail.and_then(|detail| detail.stretch.as_ref());
             let stretch = stretch.map(|stretch| (stretch.threshold.as_str(), stretch.verdict));
-            for (threshold, ruling) in [(verdict.threshold.as_str(), verdict.verdict)]
+            for (threshold, outcome) in [(verdict.threshold.as_str(), verdict.verdict)]
                 .into_iter()
                 .chain(stretch)
             {
@@ -55,9 +55,9 @@ pub(crate) fn compare_results(reports: &[(String, Results)]) -> String {
                 });
                 let row = &mut rows[position];
                 row.unit = detail.map_or(row.unit, |detail| &detail.unit);
-                row.cells[column] = Some(match ruling {
-                    HypothesisOutcome::NotMeasured => ruling.name().to_owned(),
-                    _ => format!("{}, {}", measured(verdict, detail), ruling.name()),
+                row.cells[column] = Some(match outcome {
+                    HypothesisOutcome::NotMeasured => outcome.name().to_owned(),
+                    _ => format!("{}, {}", measured(verdict, detail), outcome.name()),
                 });
             }
         }

@@ -226,17 +226,20 @@ fn end_to_end_row(record: &Record) -> Option<Vec<String>> {
 pub(super) fn tally(results: &Results) -> String {
     let rows = rows(results);
     let describe = |name: &str, bounds: Vec<Bound<'_>>| {
-        let count = |ruling: HypothesisOutcome| {
-            bounds.iter().filter(|bound| bound.ruling == ruling).count()
+        let count = |outcome: HypothesisOutcome| {
+            bounds
+                .iter()
+                .filter(|bound| bound.ruling == outcome)
+                .count()
         };
         let mut text = format!(
             "{name}: {} of {} held",
             count(HypothesisOutcome::Held),
             bounds.len()
         );
-        for ruling in [HypothesisOutcome::Refuted, HypothesisOutcome::NotMeasured] {
-            if count(ruling) > 0 {
-                text += &format!(", {} {}", count(ruling), ruling.name());
+        for outcome in [HypothesisOutcome::Refuted, HypothesisOutcome::NotMeasured] {
+            if count(outcome) > 0 {
+                text += &format!(", {} {}", count(outcome), outcome.name());
             }
         }
         (!bounds.is_empty()).then(|| text + ".")

@@ -292,11 +292,11 @@ impl InvalidatorState {
             stamps: validated.placement.stamps_of(validated.group),
             now,
         };
-        if let Some(lead) = context.cache.reload(&request) {
+        if let Some(permit) = context.cache.reload(&request) {
             self.count(validated.group, |counters| &counters.reloads);
             let deadline = now.plus(as_millis(context.max_deadline));
             let loader = &self.path.shared.loader;
-            loader.submit(lead, Class::Refresh, deadline, &Span::default());
+            loader.submit(permit, Class::Refresh, deadline, &Span::default());
         }
     }
 

@@ -142,7 +142,7 @@ impl ReadContext {
         self.fencing.fence_key(validated.hash);
         let invalidated = self.drop_value(call, key, validated);
         let recalled = self.near_cache.loans().recall(validated.hash);
-        let duty = (self.node_lease.state()).duty(Role::Owner, &route, self.clock.now());
+        let authority = (self.node_lease.state()).duty(Role::Owner, &route, self.clock.now());
         let trackers = self.near_cache.trackers();
         let (is_latest, may_be_held) = {
             let latest = self.view.borrow();
@@ -158,7 +158,7 @@ impl ReadContext {
         };
         let has_remote_copies =
             !invalidated.receipts.is_empty() || !recalled.is_empty() || !revocations.is_empty();
-        match settle::after_drop(duty, has_remote_copies, is_latest) {
+        match settle::after_drop(authority, has_remote_copies, is_latest) {
             AfterDrop::Acknowledge => AfterWait::Acknowledge,
             AfterDrop::WaitForReceipts(wait) => {
                 let deadline = deadline_after(wait);

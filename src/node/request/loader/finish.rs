@@ -17,28 +17,28 @@ use crate::topology::model::rules::MAX_TTL;
 
 impl Loader {
     /// Stores a version from before a gap in the current generation.
-    pub(in crate::node) fn carry_version(&self, lead: LoadPermit, retained: &Entry) {
+    pub(in crate::node) fn carry_version(&self, permit: LoadPermit, retained: &Entry) {
         if let Some(version) = Version::decode(retained.value()) {
-            self.shared.finish_version(lead, version);
+            self.shared.finish_version(permit, version);
         }
     }
 }
 
 impl LoaderState {
     /// Whether the key is a version of a statement group, which needs no query.
-    pub(super) fn is_version(&self, lead: &LoadPermit) -> bool {
-        is_version(lead.key())
+    pub(super) fn is_version(&self, permit: &LoadPermit) -> bool {
+        is_version(permit.key())
             && self
                 .view
                 .borrow()
-                .cache_group(lead.group())
-                .is_some_and(|it| it.is_version(lead.key()))
+                .cache_group(permit.group())
+                .is_some_and(|it| it.is_version(permit.key()))
     }
 
-    pub(super) fn finish_version(&self, lead: LoadPermit, version: Version) {
-        let version = version.carried_to(lead.token().generation);
-        let fill = self.fill(&lead, lead.started());
-        lead.finish(Loaded::Value(&version.encode()), &fill);
+    pub(super) fn finish_version(&self, permit: LoadPermit, version: Version) {
+        let version = version.carried_to(permit.token().generation);
+        let fill = self.fill(&permit, permit.started());
+        permit.finish(Loaded::Value(&version.encode()), &fill);
     }
 
     /// Completes a load with its row or error.
@@ -68,30 +68,33 @@ impl LoaderState {
         }
     }
 
-    pub(super) fn finish(&self, lead: LoadPermit, row: &Row, started: Millis) {
-        let fill = self.fill(&lead, started);
-        lead.finish(loaded(row), &fill);
+    pub(super) fn finish(&self, permit: LoadPermit, row: &Row, started: Millis) {
+        let fill = self.fill(&permit, started);
+        permit.finish(loaded(row), &fill);
     }
 
     /// Prepares a lookup on the previous owner, if the key's partition has just moved here.
-    pub(super) fn peek(&self, lead: &LoadPermit) -> Option<Peek> {
-        let moves = self.moves.as_ref().filter(|_| lead.role() == Role::Owner)?;
-        moves.peek(lead.hash(), lead.token().tenure)
+    pub(super) fn peek(&self, permit: &LoadPermit) -> Option<Peek> {
+        let moves = self
+            .moves
+            .as_ref()
+            .filter(|_| permit.role() == Role::Owner)?;
+        moves.peek(permit.hash(), permit.token().tenure)
     }
 
-    pub(super) fn finish_peeked(&self, lead: LoadPermit, entry: &ReceivedEntry) {
-        let fill = self.fill(&lead, lead.started());
-        let parts = entry.parts(fill.now, lead.token().tenure);
-        lead.finish_moved(&parts, &fill);
+    pub(super) fn finish_peeked(&self, permit: LoadPermit, entry: &ReceivedEntry) {
+        let fill = self.fill(&permit, permit.started());
+        let parts = entry.parts(fill.now, permit.token().tenure);
+        permit.finish_moved(&parts, &fill);
     }
 
     /// Returns the current stamps and freshness settings, which determine whether the cache stores the result.
-    fn fill(&self, lead: &LoadPermit, started: Millis) -> Fill {
+    fn fill(&self, permit: &LoadPermit, started: Millis) -> Fill {
         let view = Arc::clone(&self.view.borrow());
-        let (stamps, freshness) = match view.cache_group(lead.group()) {
+        let (stamps, freshness) = match view.cache_group(permit.group()) {
             Some(group) => {
-                let stamps = view.stamps_of(lead.hash().partition(), group);
-                if group.is_version(lead.key()) {
+                let stamps = view.stamps_of(permit.hash().partition(), group);
+                if group.is_version(permit.key()) {
                     (stamps, VERSION)
                 } else {
                     (stamps, Freshness::for_group(&group.definition))

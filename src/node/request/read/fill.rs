@@ -75,9 +75,9 @@ impl ReadPath {
             .max_ms()
             .min(call.borrow_ms.into());
         let (lease, now) = (context.node_lease.state(), context.clock.now());
-        let duty = lease.duty(Role::Owner, &placement.route, now);
+        let authority = lease.duty(Role::Owner, &placement.route, now);
         let limit_ms = self.loan_limit_ms(view, group, hash.partition(), now);
-        let term_ms = term_ms(requested_ms, duty, lease, now).min(limit_ms);
+        let term_ms = term_ms(requested_ms, authority, lease, now).min(limit_ms);
         if placement.role != ViewRole::Owner || term_ms == 0 {
             return 0;
         }

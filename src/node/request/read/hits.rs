@@ -126,8 +126,8 @@ impl<'a, H: Iterator<Item = KeyHash>> Hits<'a, H> {
         });
         let placement = view.standing(me, probe.hash.partition());
         let role = may_answer(requested_role(call.role()), placement.role)?;
-        let duty = lease.duty(role, &placement.route, now);
-        let allowed = read_action::answer(duty, role, group.definition.on_isolated);
+        let authority = lease.duty(role, &placement.route, now);
+        let allowed = read_action::answer(authority, role, group.definition.on_isolated);
         if allowed != ReadAction::LookUp(Role::Owner, Detail::Ordinary) {
             return None;
         }

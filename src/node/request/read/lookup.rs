@@ -237,15 +237,15 @@ impl ReadPath {
         let may_load = call.operation() != Operation::Cached && detail != Detail::Isolated;
         if may_load
             && (is_retained || policy.behind_max_age_ms.is_some_and(is_old))
-            && let Some(lead) = self
+            && let Some(permit) = self
                 .context()
                 .cache
                 .revalidate(request, policy.retention, entry)
         {
             if is_version {
-                self.shared.loader.carry_version(lead, entry);
+                self.shared.loader.carry_version(permit, entry);
             } else {
-                self.submit(lead, Class::Refresh, call, lookup.span);
+                self.submit(permit, Class::Refresh, call, lookup.span);
             }
         }
     }

@@ -37,7 +37,7 @@ impl ReadPath {
         detail: Detail,
     ) -> Dispatch {
         let (context, request) = (self.context(), &lookup.request);
-        let lead = match &mut result {
+        let permit = match &mut result {
             LookupResult::Fresh(entry) if self.should_wait(lookup, entry, detail) => {
                 (context.cache).revalidate(request, lookup.policy.retention, entry)
             }
@@ -49,8 +49,8 @@ impl ReadPath {
         // Join first, because the reload can finish at any time once it is submitted.
         let not_before = Millis(request.now.0.saturating_sub(MAX_WAIT_MS));
         let reload = context.cache.join_reload(request, not_before);
-        if let Some(lead) = lead {
-            self.submit(lead, Class::Refresh, lookup.call, lookup.span);
+        if let Some(permit) = permit {
+            self.submit(permit, Class::Refresh, lookup.call, lookup.span);
         }
         match (self.respond(lookup, result, detail), reload) {
             (Dispatch::Now(fallback), Some((wait, started))) => {

@@ -100,7 +100,7 @@ pub enum QueuePolicy<T> {
 impl<T> Clone for QueuePolicy<T> {
     fn clone(&self) -> Self {
         match self {
-            Self::Review(review) => Self::Review(Arc::clone(review)),
+            Self::Review(filter) => Self::Review(Arc::clone(filter)),
             Self::Count { unsent, in_parts } => Self::Count {
                 unsent: unsent.clone(),
                 in_parts: *in_parts,
@@ -110,9 +110,9 @@ impl<T> Clone for QueuePolicy<T> {
 }
 
 impl<T> QueuePolicy<T> {
-    fn review(&self) -> Option<&QueueFilter<T>> {
+    fn filter(&self) -> Option<&QueueFilter<T>> {
         match self {
-            Self::Review(review) => Some(review),
+            Self::Review(filter) => Some(filter),
             Self::Count { .. } => None,
         }
     }
@@ -266,8 +266,8 @@ impl<F: Frame> Outbox<F> {
             }
         }
         match &self.policy {
-            QueuePolicy::Review(review) if state.queue.len() > state.review_at => {
-                review(&mut state.queue);
+            QueuePolicy::Review(filter) if state.queue.len() > state.review_at => {
+                filter(&mut state.queue);
                 state.waiting_bytes = state.queue.iter().map(F::weight).sum();
                 state.review_at = MIN_REVIEW_LEN.max(state.queue.len() * 2);
             }

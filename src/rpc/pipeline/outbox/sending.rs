@@ -46,7 +46,7 @@ impl<F: Frame> OutboxStream<F> {
         cx: &mut Context<'_>,
         items: &mut VecDeque<F::Item>,
     ) -> Poll<Option<ControlFields>> {
-        let review = self.policy.review();
+        let filter = self.policy.filter();
         loop {
             let mut state = self.state.lock();
             if state.is_empty() && state.control == ControlFields::default() {
@@ -56,7 +56,7 @@ impl<F: Frame> OutboxStream<F> {
                 state.sender = Some(cx.waker().clone());
                 return Poll::Pending;
             }
-            let end = if review.is_some() && state.is_backlogged() {
+            let end = if filter.is_some() && state.is_backlogged() {
                 End::Back
             } else {
                 End::Front
@@ -74,9 +74,9 @@ impl<F: Frame> OutboxStream<F> {
                 unsent.remove(bytes);
             }
             drained.into_iter().for_each(Waker::wake);
-            if let Some(review) = review {
+            if let Some(filter) = filter {
                 let dequeued = items.len();
-                review(items);
+                filter(items);
                 if items.len() < dequeued {
                     bytes = items.iter().map(F::weight).sum();
                     if items.is_empty() && control == ControlFields::default() {

@@ -56,8 +56,8 @@ fn with_cancellation(items: usize) -> (Outbox<Message>, OutboxStream<Message>) {
         items,
         bytes: usize::MAX,
     };
-    let review: QueueFilter<usize> = Arc::new(|items| items.retain(|item| item % 2 == 0));
-    outbox(limits, SendMetrics::unseen(), QueuePolicy::Review(review))
+    let filter: QueueFilter<usize> = Arc::new(|items| items.retain(|item| item % 2 == 0));
+    outbox(limits, SendMetrics::unseen(), QueuePolicy::Review(filter))
 }
 
 #[tokio::test]

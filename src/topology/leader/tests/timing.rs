@@ -7,9 +7,9 @@ use crate::topology::commands::SetTiming;
 fn harness() -> Harness {
     let mut harness = Harness::new(3);
     harness.state = {
-        let mut founding = crate::topology::fixtures::founding();
-        founding.first.version = 3;
-        let mut state = State::found(founding);
+        let mut params = crate::topology::fixtures::founding();
+        params.first.version = 3;
+        let mut state = State::found(params);
         for n in 2..=3 {
             let joiner = crate::topology::commands::Joiner {
                 version: 3,

@@ -88,9 +88,9 @@ fn waves_are_judged_by_their_worst() {
             (50.0, HypothesisOutcome::Held),
         ),
     ] {
-        let (value, ruling) = evaluate_measure(measure, limit, &record, &[]);
+        let (value, outcome) = evaluate_measure(measure, limit, &record, &[]);
         assert_eq!(
-            (value, ruling),
+            (value, outcome),
             (Some(expected.0), expected.1),
             "{measure:?}"
         );
