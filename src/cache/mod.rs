@@ -17,7 +17,7 @@
 //! ```
 //!
 //! The methods of [`Cache`] are split across submodules by topic (`store`, `invalidate`, `subscriptions`, `incoming`,
-//! `demand`, `explain`, `memory_share`), so those files form an import cycle with this one.
+//! `demand`, `explain`, `memory_share`).
 //!
 //! Locking: each of the 256 shards has one lock for both entries and flights. It is held for one operation and never
 //! across an await. Under it, only the locks of the waiter counts, subscriptions, feeds, incoming transfers, group

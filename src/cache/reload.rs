@@ -1,6 +1,5 @@
 //! Reloads a hot key right after its invalidation, before a read causes a cache miss.
 
-// A cycle with the parent module: this file holds more methods of `Cache`.
 use super::Cache;
 use super::load_permit::LoadPermit;
 use super::request::Request;

@@ -4,7 +4,6 @@
 //! entry can have missed an invalidation. It keeps its generation through moves and copies, so every node recognizes
 //! it.
 
-// A cycle with the parent module: this file holds more methods of `Cache`.
 use super::Cache;
 use super::entry::{Entry, Kind, Phase};
 use super::flight::Waiter;

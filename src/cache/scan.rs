@@ -1,6 +1,5 @@
 //! Samples and scans entries for background tasks, without recording accesses.
 
-// A cycle with the parent module: this file holds more methods of `Cache`.
 use super::Cache;
 use super::accounts::RemovalCause;
 use super::entries::Cursor;

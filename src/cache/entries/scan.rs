@@ -1,6 +1,5 @@
 //! Scans entries in slot order without recording accesses.
 
-// A cycle with the parent module: this file holds more methods of `Entries`.
 use super::{Cursor, Entries, SlotValue};
 
 impl<V: SlotValue> Entries<V> {

@@ -8,7 +8,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-// An import cycle: the parent's constructors return bridges.
 use super::{FallbackLoad, Origin};
 use crate::cache::LoadError;
 use crate::config::PostgresUrl;

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-// A cycle: the parent module reads the rest of the group.
 use super::GROUP_NAME;
 use crate::config::loader::document::Fields;
 use crate::config::loader::report::{ErrorList, quote};

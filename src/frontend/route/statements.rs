@@ -4,7 +4,6 @@ use bytes::{Buf, Bytes};
 use futures_util::future::try_join_all;
 use metrics::Counter;
 
-// Import cycle with the parent module: this file holds more methods of `Router`.
 use super::{FillMode, RequestContext, Routed, Router, near_cache_key};
 use crate::frontend::gate::WhenFull;
 use crate::frontend::request::{ReadMode, RouteError};

@@ -4,7 +4,6 @@
 //! replication. Both use `outgoing` and `stream`. This file starts and stops the streams on each new view. The protocol
 //! is described in [`mod@crate::topology::moves`] and `cache::feed`, and simulated in `tests/sim/ownership`.
 
-// An import cycle: each module below holds part of the state of `Moves`.
 mod copy_in;
 mod copy_out;
 mod move_in;

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
 
-// A cycle: this file adds methods to the parent module's types.
 use super::{Inner, Timelines};
 use crate::ids::NodeId;
 use crate::ownership::identity::{IdentityTracker, adoption};

@@ -8,7 +8,6 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-// A cycle: this file adds methods to the parent module's types.
 use super::{Inner, Timelines};
 
 /// A server that has not been seen accepting logins for this long is checked.

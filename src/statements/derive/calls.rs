@@ -7,7 +7,6 @@ use super::types::{
     ANY, COMPOSITE, Cast, Categories, DATE, FIRST_USER_OID, NUMBER, ROW, Routine, STRING, UNTYPED,
     VERBATIM, or_any, union,
 };
-// A cycle: this file adds methods to the parent module's `Walker`.
 use super::{Refusal, Walker};
 use crate::topology::model::names::spelling;
 

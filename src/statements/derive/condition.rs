@@ -8,7 +8,6 @@ use pg_query::protobuf::{AExpr, AExprKind, BoolExprType, SubLink, SubLinkType};
 use super::narrow::Fact;
 use super::scope::{Operand, Scope};
 use super::types::BOOLEAN;
-// A cycle: this file adds methods to the parent module's `Walker`.
 use super::{Refusal, Walker, child, names};
 use crate::statements::derivation::ValueType;
 

@@ -13,7 +13,6 @@ use super::types::{
     ANY, BOOLEAN, COMPOSITE, Categories, DATE, NUMBER, ROW, STRING, UNTYPED, VERBATIM, common,
     or_any, union,
 };
-// A cycle: this file adds methods to the parent module's `Walker`.
 use super::{Refusal, Walker, child, last_name, names};
 use crate::statements::arguments::has_relative_date;
 use crate::statements::derivation::ValueType;

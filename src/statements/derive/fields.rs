@@ -5,7 +5,6 @@ use pg_query::protobuf::{JoinExpr, Node, RangeFunction};
 
 use super::scope::{Field, Range, Ranges, Scope, WILDCARD};
 use super::types::{ANY, COMPOSITE, Categories, NUMBER, ROW, common};
-// A cycle: this file adds methods to the parent module's `Walker`.
 use super::{Refusal, Walker, child, last_name, names};
 
 impl Walker<'_> {

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-// A cycle: the parent module's walker collects the facts.
 use super::Relation;
 use super::scope::Operand;
 use crate::statements::derivation::ParameterType;

@@ -10,7 +10,6 @@ use super::fields::combined;
 use super::narrow::Fact;
 use super::scope::{Columns, Field, Operand, Range, Ranges, Scope, WILDCARD};
 use super::types::{ANY, BOOLEAN, NUMBER};
-// A cycle: this file adds methods to the parent module's `Walker`.
 use super::{Refusal, Walker, child, last_name, names};
 
 const WRITES: &str = "it writes to a table";

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-// A cycle with the parent module, whose `Command` wraps these.
 use super::{Command, DatabaseCommand, LogCommand};
 use crate::ids::{Epoch, GroupId, NodeId};
 use crate::statements::Derivation;

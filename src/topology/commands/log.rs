@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-// An import cycle: `Command` delegates its `SetGroups` and `Audited` variants to `LogCommand`.
 use super::Command;
 use super::follow::{StartStatements, UpdateFingerprint};
 use super::group_version::required_version;

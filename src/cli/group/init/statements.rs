@@ -6,7 +6,6 @@ use std::path::Path;
 use super::follow::{self, Decision, FollowMode, shell_word};
 use super::group_names::words;
 use super::secrets::{is_credential_table, is_secret_in};
-// A cycle: the parent module has the flags.
 use super::{Options, check_ttl, toml_text};
 use crate::cache::LoadErrorKind;
 use crate::cli::failure::Failure;

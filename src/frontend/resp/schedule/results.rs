@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 
-// Import cycle with the parent module: this file holds more methods of its type.
 use super::Schedule;
 use crate::frontend::request::{Outcome, Problem, RouteError};
 use crate::frontend::resp::command::Verb;

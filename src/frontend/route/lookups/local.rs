@@ -1,6 +1,5 @@
 //! Takes the hits of the node in this process out of a batch. Like near-cache hits, they never wait and need no permit.
 
-// Import cycle with the parent module: this file holds more methods of its type.
 use super::Lookups;
 use crate::frontend::nodes::Routing;
 use crate::frontend::request::ReadMode;

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-// Import cycle with the parent module: this file holds more methods of its type.
 use super::Lookups;
 use crate::frontend::gate::WhenFull;
 use crate::statements::keys::Format;

@@ -7,7 +7,6 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use tokio::time::Instant;
 
-// Import cycle with the parent module: this file holds more methods of its type.
 use super::Lookups;
 use super::batch::QueuedRead;
 use crate::frontend::gate::WhenFull;

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-// Import cycle with the parent module: this file holds more methods of `ConsistencyChecker`.
 use super::{CheckResults, ConsistencyChecker};
 use crate::cache::{Entry, LoadError};
 use crate::hash::KeyHash;

@@ -1,6 +1,5 @@
 //! Checks of a statement group. No change deletes a result, so one is wrong only if its versions survive a barrier.
 
-// Import cycle with the parent module: this file holds more methods of `ConsistencyChecker`.
 use super::{CheckResults, ConsistencyChecker};
 use crate::cache::Entry;
 use crate::node::changes::versions::parse_result;

@@ -11,7 +11,6 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::yield_now;
 use tokio::time::sleep;
 
-// Import cycle with the parent module: this file holds more methods of `ConsistencyChecker`.
 use super::{CheckResults, ConsistencyChecker};
 use crate::cache::{Entry, LoadError, Scan};
 use crate::hash::KeyHash;

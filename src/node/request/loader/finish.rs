@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-// Import cycle with the parent module: this file holds more methods of its types.
 use super::{Loader, LoaderState, PendingLoad};
 use crate::cache::{Entry, Fallback, Fill, Freshness, LoadPermit, Loaded, Role, Stamps};
 use crate::ids::Millis;

@@ -2,7 +2,6 @@
 
 use tokio::time::{Instant, timeout_at};
 
-// Import cycle with the parent module: this file holds more methods of its types.
 use super::{Caller, Load, ReadPath};
 use crate::cache::{CompletedLoad, Fallback, Kind, LoadOutcome};
 use crate::ids::Epoch;

@@ -6,7 +6,6 @@
 use bytes::Bytes;
 use tokio::time::Instant;
 
-// Import cycle with the parent module: this file holds more methods of its types.
 use super::lookup::{Lookup, Policy};
 use super::{Deferred, Dispatch, ReadPath, WaitReason};
 use crate::cache::{Request, Retention, Role};

@@ -6,7 +6,6 @@
 //! A read may take effect at any moment between its arrival and its response. A time and lease sampled after the
 //! message arrives are therefore valid for all of its keys.
 
-// Import cycle with the parent module: this file holds more methods of its types.
 use super::ReadPath;
 use super::context::requested_role;
 use crate::cache::{PREFETCH_KEYS, Probe, Request, Role};

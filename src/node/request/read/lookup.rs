@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 
-// Import cycle with the parent module: this file holds more methods of its types.
 use super::context::ISOLATED;
 use super::{Dispatch, Load, ReadPath, WaitReason};
 use crate::cache::{

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
 
-// Import cycle with the parent module: this file holds more methods of its types.
 use super::lookup::Lookup;
 use super::{Deferred, Dispatch, ReadPath, WaitReason};
 use crate::cache::{Entry, Fallback, Kind, LookupResult, Role, Waiter};

@@ -4,7 +4,6 @@ use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use tonic::Status;
 
-// Import cycle with the parent module: this file holds more methods of its type.
 use super::{Features, Service};
 use crate::node::request::cluster_check::ExpectedCluster;
 use crate::node::request::read::Caller;

@@ -8,7 +8,6 @@ use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 use tonic::Status;
 
-// Import cycle with the parent module, which starts the pipelines and holds their shared state.
 use super::Service;
 use crate::ids::GroupId;
 use crate::net::PipelineGuard;

@@ -11,7 +11,6 @@ use tokio::time::{Instant, timeout};
 use tokio_postgres::SimpleQueryMessage;
 
 use super::lineage::PrimaryWal;
-// A cycle: this file adds methods to the parent module's types.
 use super::{LOGIN_TIMEOUT, POLL_INTERVAL, Replica, Replicas, wal};
 use crate::origin::postgres::error::{PgError, statement_error, unavailable};
 use crate::origin::postgres::pool::connections::Connection;

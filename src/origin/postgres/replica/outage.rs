@@ -7,7 +7,6 @@ use tokio::time::{Instant, timeout};
 
 use super::fallback::Comparison;
 use super::lineage::PrimaryWal;
-// A cycle: this file adds methods to the parent module's types.
 use super::{LOGIN_TIMEOUT, Replica, ReplicaStatus, Replicas, history, wal};
 use crate::cache::LoadErrorKind;
 use crate::origin::postgres::error::{PgError, unavailable};

@@ -7,7 +7,6 @@ use std::path::PathBuf;
 
 use super::parts::{self, Parts};
 use super::tls::DefaultFiles;
-// A cycle: the parent module interprets the completed parameters, and exports `resolve`.
 use super::{Address, interpret};
 use crate::config::redact_path;
 use crate::file;

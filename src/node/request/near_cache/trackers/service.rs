@@ -11,7 +11,6 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
-// Import cycle with the parent module, which keeps the offers.
 use super::{LeaseStream, Trackers, ValiditySource};
 use crate::hash::KeyHash;
 use crate::net::{AllowedRoles, Gate};

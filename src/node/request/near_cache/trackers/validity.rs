@@ -5,7 +5,6 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-// Import cycle with the parent module, which decides which groups are lent.
 use super::Trackers;
 use crate::changes::KeyScope;
 use crate::ids::{Epoch, GroupId, Millis, Partition};

@@ -8,7 +8,6 @@ use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
 use super::opened::Opened;
-// A cycle: this file adds methods to the parent module's types.
 use super::{Dialer, DialerState, login_error};
 use crate::origin::postgres::error::{ConnectError, unavailable};
 use crate::origin::postgres::pool::permits::Permits;

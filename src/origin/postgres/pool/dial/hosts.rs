@@ -8,7 +8,6 @@ use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use super::resolve::resolve_endpoints;
-// A cycle: this file adds methods to the parent module's types.
 use super::{Dialer, DialerState};
 use crate::config;
 use crate::origin::Timelines;

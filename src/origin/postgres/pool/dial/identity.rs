@@ -7,12 +7,11 @@ use tokio::time::Instant;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, Error, SimpleQueryMessage, SimpleQueryRow};
 
+use super::DialerState;
 use super::dedicated::Purpose;
 use super::opened::Opened;
 use super::outcome::update_outcome;
 use super::resolve::describe;
-// A cycle: this file adds methods to the parent module's types.
-use super::DialerState;
 use crate::hash::content_hash;
 use crate::origin::postgres::error::{ConnectError, unavailable};
 use crate::origin::postgres::pool::session::Session;

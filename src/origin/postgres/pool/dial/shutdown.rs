@@ -13,10 +13,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, timeout};
 use tokio_postgres::config::SslMode;
 
+use super::Dialer;
 use super::opened::Opened;
 use super::replication::Transport;
-// A cycle: this file adds methods to the parent module's types.
-use super::Dialer;
 use crate::origin::postgres::pool::permits::Permits;
 use crate::origin::postgres::url::Endpoint;
 

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
 
-// A cycle: this file adds methods to the parent module's types.
 use super::{MONITORING, Server};
 use crate::origin::postgres::error::PgError;
 use crate::origin::postgres::pool::dial::{history, identity};
