@@ -118,7 +118,11 @@ pub mod config;
 
 mod escape;
 
+mod keys;
+
 mod sql_lexer;
+
+mod sql_names;
 
 mod version;
 

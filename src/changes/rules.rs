@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
-use crate::topology::model::keys::KeyFormat;
+use crate::keys::KeyFormat;
 
 /// How the changes of one table affect one group.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use crate::config::{ConfigError, SourceFile, parse_groups_where};
 use crate::ids::{Epoch, Generation, GroupId};
+use crate::keys::KeyType;
 use crate::topology::model::follow::{
     Consistency, Follow, FollowAction, FollowedTable, OnBehind, OnChange,
 };
@@ -12,7 +13,6 @@ use crate::topology::model::group::{
     Admission, CacheGroup, GroupDefinition, GroupSource, GroupValue, OnIsolated, OnOversize,
     OnPrimaryDown,
 };
-use crate::topology::model::keys::KeyType;
 
 // The bits of `GroupSpec::max_value_bytes`.
 const REFUSE_OVERSIZE: u64 = 1 << 63;
@@ -93,7 +93,7 @@ pub enum Source {
         /// `table` or `schema.table`. A part that is not a plain ASCII identifier is in double quotes, as in SQL.
         table: String,
         /// The key columns: 1 to `MAX_KEY_COLUMNS`. A composite key has one part per column; see
-        /// [`parts`](crate::topology::model::keys::parts).
+        /// [`parts`](crate::keys::parts).
         key_columns: Vec<String>,
         /// The columns that form the value.
         value: TableValue,

@@ -28,13 +28,13 @@ use super::loader::location::SourceFile;
 use super::loader::report::{ErrorList, quote};
 use super::syntax::rule::{Count, DurationRange, FloatRange, Rule, Size, Switch, Text};
 use super::syntax::value::{ByteSize, RawValue};
+use crate::keys::{KeyType, MAX_KEY_COLUMNS};
+use crate::sql_names::{TableName, parse_column, spelling};
 use crate::topology::model::follow::{Consistency, Follow};
 use crate::topology::model::group::{
     Admission, DEFAULT_NEGATIVE_TTL, GroupDefinition, GroupSource, GroupValue, MAX_COPIES,
-    MAX_KEY_COLUMNS, MIN_MEMORY_SHARE, OnIsolated, OnOversize, OnPrimaryDown,
+    MIN_MEMORY_SHARE, OnIsolated, OnOversize, OnPrimaryDown,
 };
-use crate::topology::model::keys::KeyType;
-use crate::topology::model::names::{TableName, parse_column, spelling};
 use crate::topology::model::rules::{
     MAX_COLUMNS, MAX_ERROR_TTL, MAX_GROUPS, MAX_TTL, MAX_TTL_JITTER, MAX_VALUE_BYTES,
     MIN_ERROR_TTL, MIN_TTL, are_distinct, is_content_type, is_group_name, needs_extended_syntax,

@@ -1,8 +1,8 @@
 //! Key validation that needs only the group's definition, not the database. Pure.
 
 use crate::cache::{LoadError, LoadErrorKind};
+use crate::keys::{InvalidKey, KeyType, check_part_count};
 use crate::topology::model::group::GroupSource;
-use crate::topology::model::keys::{InvalidKey, KeyType, check_part_count};
 
 /// The group's declared key type, if any.
 pub(super) fn declared_type(source: &GroupSource) -> Option<KeyType> {

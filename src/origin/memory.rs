@@ -14,8 +14,8 @@ use super::keys::check_declared;
 use super::rows::{Index, Projection, Table, Tables};
 use super::{Backend, BoxFuture, Finding, RowCallback};
 use crate::cache::{LoadError, LoadErrorKind};
+use crate::sql_names::TableName;
 use crate::topology::model::group::{CacheGroup, GroupSource, GroupValue};
-use crate::topology::model::names::TableName;
 
 /// A table with more rows is indexed on a blocking thread.
 const MAX_INLINE_ROWS: usize = 10_000;

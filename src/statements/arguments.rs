@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use super::derivation::{ParameterType, ValueType};
-use crate::topology::model::keys::KeyType;
+use crate::keys::KeyType;
 
 /// The date and time inputs whose value depends on the clock.
 const RELATIVE_DATES: [&str; 4] = ["now", "today", "tomorrow", "yesterday"];

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::comparison::Comparison;
-use crate::topology::model::names::spelling;
+use crate::sql_names::spelling;
 
 /// The maximum length of the reason why a statement is refused.
 pub(crate) const MAX_REASON_BYTES: usize = 256;

@@ -6,7 +6,7 @@ use super::arguments::array_literal;
 use super::derivation::{Derivation, Derived, ParameterType, ValueType};
 use super::keys::MAX_REQUEST_BYTES;
 use super::shape::{Hole, List, Shape, Value};
-use crate::topology::model::keys::joined;
+use crate::keys::joined;
 
 /// An integer of up to this many digits is exact in every numeric type, including `real`.
 const EXACT_DIGITS: usize = 7;

@@ -9,8 +9,8 @@ use super::derivation::{Derivation, Derived, ValueType};
 use super::keys::{MAX_REQUEST_BYTES, version_key};
 use super::list::{Statements, parameter_count};
 use crate::hash::MAX_KEY_BYTES;
+use crate::keys::{joined, parts};
 use crate::sql_lexer::tokenize;
-use crate::topology::model::keys::{joined, parts};
 
 /// A read that needs more versions is not cached, because the lookups would cost more than its query.
 const MAX_VERSIONS: usize = 256;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::ids::{ClusterId, Incarnation, NodeId};
+use crate::keys::KeyType;
 use crate::topology::commands::{
     COMMAND_VERSION, Change, Command, Joiner, SetDefinitions, SetStatus, SharedSettings,
 };
@@ -11,7 +12,6 @@ use crate::topology::model::follow::Follow;
 use crate::topology::model::group::{
     GroupDefinition, GroupSource, GroupValue, OnIsolated, OnOversize, OnPrimaryDown,
 };
-use crate::topology::model::keys::KeyType;
 use crate::topology::model::member::{MemberStatus, Zone};
 use crate::topology::state::{BootstrapParams, State};
 

@@ -44,12 +44,12 @@ pub mod losses;
 pub(crate) mod fixtures;
 
 pub use crate::compat::paths::topology::*;
+pub use crate::keys::KeyType;
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) use commands::SharedSettings;
 pub use commands::refusal::Refusal;
 pub use commands::{COMMAND_VERSION, Change, Command, Joiner};
 pub(crate) use model::group::CacheGroup;
-pub use model::keys::KeyType;
 pub use model::member::{
     MAX_MEMBERS, MAX_WEIGHT, Member, MemberRecord, MemberStatus, Tombstone, Zone,
 };

@@ -8,8 +8,8 @@ use crate::changes::rules::{KeyColumn, KeyConversion, RuleAction, TableRule};
 use crate::changes::{Event, Lsn, Work};
 use crate::hash::MAX_KEY_BYTES;
 use crate::ids::GroupId;
+use crate::keys::{KeyFormat, check_formats, parts};
 use crate::property::{Property, take, texts};
-use crate::topology::model::keys::{KeyFormat, check_formats, parts};
 
 pub(crate) const PROPERTIES: &[Property] = &[
     Property {

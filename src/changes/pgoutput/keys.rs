@@ -9,8 +9,8 @@ use super::relations::{Columns, Part, Plan};
 use super::row::{Operation, Row, Tuple, Value};
 use crate::changes::rules::{DependencyId, KeyConversion};
 use crate::hash::MAX_KEY_BYTES;
+use crate::keys::joined;
 use crate::statements::keys::version_key;
-use crate::topology::model::keys::joined;
 
 /// The row may affect a cached key that cannot be determined.
 pub(super) struct Undecodable;

@@ -10,9 +10,9 @@ use crate::cli::failure::Failure;
 use crate::cli::print::{plain, print_json, write};
 use crate::config::show_duration;
 use crate::escape;
+use crate::sql_names::spelling;
 use crate::topology::model::follow::{Follow, FollowAction, FollowedTable};
 use crate::topology::model::group::{GroupDefinition, GroupSource, GroupValue};
-use crate::topology::model::names::spelling;
 
 /// The width of the column of field names.
 const NAME_WIDTH: usize = 16;

@@ -17,6 +17,6 @@ pub mod command {
 /// The former path of [`crate::topology::model::group`].
 #[deprecated(note = "use `topology::model::group`")]
 pub mod group {
+    pub use crate::keys::{InvalidKey as NotAKey, KeyType};
     pub use crate::topology::model::group::*;
-    pub use crate::topology::model::keys::{KeyType, NotAKey};
 }

@@ -2,7 +2,7 @@
 
 use super::names::{OriginUrl, PostgresUrl};
 use crate::config::syntax::rule::Text;
-use crate::topology::model::rules::is_identifier;
+use crate::sql_names::is_identifier;
 
 /// A PostgreSQL URL, or none.
 pub(in crate::config) const OPTIONAL_POSTGRES_URL: Text<Option<PostgresUrl>> = Text {

@@ -32,12 +32,12 @@ use super::route::{RequestContext, Routed, Router};
 use crate::changes::After;
 use crate::config::{self, Scope};
 use crate::ids::Epoch;
+use crate::keys::uuid_case::lowercase_uuids;
 use crate::metrics::Registry;
 use crate::rpc::pipeline::after;
 use crate::rpc::proto;
 use crate::rpc::proto::{Answer, Status};
 use crate::topology::model::group::CacheGroup;
-use crate::topology::model::keys::uuid_case::lowercase_uuids;
 use crate::trace::{Span, Tracer};
 
 /// The limits of one request.

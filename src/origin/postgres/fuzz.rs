@@ -11,10 +11,8 @@ use super::pool::credentials;
 use super::query::key_casts::key_casts;
 use super::query::keys;
 use super::validate::fuzz as validate;
+use crate::keys::{KeyFormat, KeyType, check_formats, check_parts, date, joined, parts};
 use crate::property::{Property, SECRET, assert_hides_secret, password, take, texts};
-use crate::topology::model::keys::{
-    KeyFormat, KeyType, check_formats, check_parts, date, joined, parts,
-};
 
 pub(crate) const KEYS: &[Property] = &[
     Property {

@@ -14,7 +14,7 @@ use self::login::{connect, describe};
 use super::pool::dial::connector::Connector;
 use super::url;
 use crate::config;
-use crate::topology::model::names::quote_identifier;
+use crate::sql_names::quote_identifier;
 
 /// The total timeout for all statements.
 const STATEMENTS_TIMEOUT: Duration = Duration::from_secs(30);

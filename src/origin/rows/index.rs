@@ -7,7 +7,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::table::{Cell, RowId, Table};
 use crate::cache::{LoadError, LoadErrorKind};
-use crate::topology::model::keys::joined;
+use crate::keys::joined;
 
 /// The columns of a value, by position.
 pub(in crate::origin) enum Projection {

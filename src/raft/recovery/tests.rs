@@ -5,6 +5,7 @@ use tempfile::TempDir;
 use super::stages::{RecoveryRun, STAGES};
 use super::*;
 use crate::ids::{ClusterId, Incarnation};
+use crate::keys::KeyType;
 use crate::raft::directory::Directory;
 use crate::raft::driver::{Driver, Settings};
 use crate::raft::event::{Event, RequestId};
@@ -13,7 +14,6 @@ use crate::raft::rocks::RocksDisk;
 use crate::topology::commands::{Command, GroupRef, LogCommand, SetDefinitions, SharedSettings};
 use crate::topology::fixtures::named;
 use crate::topology::model::group::{GroupDefinition, GroupSource};
-use crate::topology::model::keys::KeyType;
 use crate::topology::state::BootstrapParams;
 
 const OLD: ClusterId = ClusterId(1);

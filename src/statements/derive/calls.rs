@@ -8,7 +8,7 @@ use super::types::{
     VERBATIM, or_any, union,
 };
 use super::{Refusal, Walker};
-use crate::topology::model::names::spelling;
+use crate::sql_names::spelling;
 
 /// Their values change without a row change in the WAL.
 const SYSTEM_COLUMNS: [&str; 5] = ["ctid", "xmin", "xmax", "cmin", "cmax"];

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::Relation;
 use super::scope::Operand;
+use crate::keys::MAX_KEY_COLUMNS;
 use crate::statements::derivation::ParameterType;
-use crate::topology::model::group::MAX_KEY_COLUMNS;
 
 /// An occurrence with more alternatives stays table-wide, because each costs a lookup per read.
 const MAX_ALTERNATIVES: usize = 32;

@@ -1,5 +1,6 @@
 //! The command version that a group's options need. Pure.
 
+use crate::keys::KeyType;
 use crate::statements::STATEMENTS_VERSION;
 use crate::topology::model::audit_log::AUDIT_VERSION;
 use crate::topology::model::follow::FOLLOW_VERSION;
@@ -7,7 +8,6 @@ use crate::topology::model::group::{
     Admission, GroupDefinition, GroupSource, GroupValue, MEMORY_SHARE_VERSION, NEAR_CACHE_VERSION,
     OnIsolated, OnOversize, OnPrimaryDown,
 };
-use crate::topology::model::keys::KeyType;
 
 /// Returns the lowest command version that supports every option in `definition`.
 pub(super) fn required_version(definition: &GroupDefinition) -> u32 {

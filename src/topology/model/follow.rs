@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 // An import cycle: a group contains these options, and group validation includes the validation in this file.
-use super::group::MAX_KEY_COLUMNS;
-use super::names::TableName;
-use super::rules::{are_distinct, is_quotable, is_statement_text};
+use super::rules::{are_distinct, is_statement_text};
+use crate::keys::MAX_KEY_COLUMNS;
+use crate::sql_names::{TableName, is_quotable};
 
 /// The first command version with followed groups.
 pub const FOLLOW_VERSION: u32 = 12;

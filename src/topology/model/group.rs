@@ -4,8 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::follow::{Consistency, Follow};
-use super::keys::KeyType;
 use crate::ids::{Epoch, Generation, GroupId};
+use crate::keys::KeyType;
+pub use crate::keys::MAX_KEY_COLUMNS;
 use crate::statements::{Derivation, Statements};
 
 #[cfg_attr(test, expect(deprecated, reason = "released path"))]
@@ -256,9 +257,6 @@ impl OnIsolated {
         }
     }
 }
-
-/// The maximum number of columns in a table's key.
-pub const MAX_KEY_COLUMNS: usize = 8;
 
 /// The columns that make up a table group's value. Names are unquoted.
 #[derive(Clone, Debug, PartialEq, Eq)]

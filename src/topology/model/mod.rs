@@ -11,12 +11,10 @@ pub(crate) mod databases;
 pub mod follow;
 pub mod group;
 pub(crate) mod identity;
-pub mod keys;
 pub mod member;
-pub(crate) mod names;
 pub mod partitions;
 pub mod quorum;
 pub mod rules;
 pub mod timing;
 
-pub use crate::compat::paths::model::audit;
+pub use crate::compat::paths::model::{audit, keys};

@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use super::follow::OnChange;
 use super::group::OnPrimaryDown;
+use crate::keys::MAX_KEY_COLUMNS;
+use crate::sql_names::{TableName, is_identifier, is_quotable};
 use crate::statements::MAX_STATEMENTS;
 use crate::topology::model::group::{
-    GroupDefinition, GroupSource, GroupValue, MAX_COPIES, MAX_KEY_COLUMNS, MIN_MEMORY_SHARE,
+    GroupDefinition, GroupSource, GroupValue, MAX_COPIES, MIN_MEMORY_SHARE,
 };
-// An import cycle: `names` parses within the limits defined here, and these rules require stored names to parse.
-use crate::topology::model::names::TableName;
 
 /// The longest name of a process, member or zone: the limit for one label of a DNS name.
 pub(crate) const MAX_NAME_BYTES: usize = 63;
@@ -26,9 +26,6 @@ pub(crate) const MAX_GROUPS: usize = 256;
 
 /// The longest name of a group.
 pub(crate) const MAX_GROUP_NAME_BYTES: usize = 64;
-
-/// The longest identifier that PostgreSQL does not truncate.
-pub(crate) const MAX_IDENTIFIER_BYTES: usize = 63;
 
 /// The maximum length of a `columns` list: PostgreSQL's column limit for a table.
 pub(crate) const MAX_COLUMNS: usize = 1_600;
@@ -87,20 +84,6 @@ pub(crate) fn is_group_name(text: &str) -> bool {
         && text
             .bytes()
             .all(|byte| allowed(byte) || matches!(byte, b'_' | b'-'))
-}
-
-/// Whether `text` is `^[A-Za-z_][A-Za-z0-9_]{0,62}$`, the only names before command version 11.
-pub(crate) fn is_identifier(text: &str) -> bool {
-    text.len() <= MAX_IDENTIFIER_BYTES
-        && text.starts_with(|first: char| first.is_ascii_alphabetic() || first == '_')
-        && text
-            .bytes()
-            .all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
-}
-
-/// Whether PostgreSQL accepts `name` as a quoted identifier without truncating it.
-pub(crate) fn is_quotable(name: &str) -> bool {
-    (1..=MAX_IDENTIFIER_BYTES).contains(&name.len()) && !name.contains('\0')
 }
 
 /// Whether `text` is `table` or `schema.table`.

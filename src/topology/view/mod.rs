@@ -16,9 +16,9 @@ use crate::hash::KeyHash;
 use crate::ids::{Epoch, GroupId, NodeId, Partition, Tenure};
 use crate::topology::model::identity::DatabaseIdentity;
 
+use crate::keys::uuid_case::{NORMALIZED_UUIDS_VERSION, lowercase_uuids};
 use crate::topology::model::changes::{ChangesState, Following};
 use crate::topology::model::group::CacheGroup;
-use crate::topology::model::keys::uuid_case::{NORMALIZED_UUIDS_VERSION, lowercase_uuids};
 use crate::topology::model::member::{Member, MemberStatus};
 use crate::topology::model::partitions::{Copies, PartitionTable, PendingMove, partitions};
 use crate::topology::placement::rendezvous;
@@ -26,9 +26,8 @@ use crate::topology::placement::rendezvous;
 #[cfg(test)]
 pub(crate) use check::ViewViolation;
 pub use check::{PartitionRule, ViewError};
-pub(crate) use stamps::PartitionRole;
 pub use stamps::Stamps;
-pub(crate) use stamps::stamps;
+pub(crate) use stamps::{PartitionRole, stamps};
 
 // Released names.
 pub use check::ViewViolation as ViewMistake;

@@ -1,8 +1,8 @@
 //! The query of a one-to-many group: all rows that have a foreign key's value, as a JSON array. Pure.
 
+use crate::keys::KeyType;
 use crate::origin::catalog::{Column, Table};
-use crate::topology::model::keys::KeyType;
-use crate::topology::model::names::quote_identifier;
+use crate::sql_names::quote_identifier;
 
 /// A lookup of rows by a foreign key.
 pub(super) struct Lookup<'a> {

@@ -10,9 +10,10 @@ use super::privileges::{grant_advice, unreadable_reason};
 use super::secrets::{is_credential_table, is_secret_in};
 use super::toml_text::{comment, field};
 use crate::config::{SourceFile, parse_groups};
+use crate::keys::MAX_KEY_COLUMNS;
 use crate::origin::catalog::{Column, Index, Kind, RowSecurity, Table};
-use crate::topology::model::group::{GroupDefinition, MAX_KEY_COLUMNS};
-use crate::topology::model::names::{quote_identifier, spelling};
+use crate::sql_names::{quote_identifier, spelling};
+use crate::topology::model::group::GroupDefinition;
 
 const DEFAULT_TTL: &str = "60s";
 

@@ -14,10 +14,10 @@ use crate::origin::PgError;
 use crate::origin::catalog::{Catalog, Table};
 use crate::origin::follow::SetupOptions;
 use crate::sql_lexer::{Kind, Token, tokenize};
+use crate::sql_names::{TableName, spelling};
 use crate::statements::shape::generalize;
 use crate::statements::{Derivation, Derived, MAX_STATEMENTS, Statements};
 use crate::topology::model::group::GroupDefinition;
-use crate::topology::model::names::{TableName, spelling};
 use crate::topology::model::rules::is_group_name;
 use crate::{escape, file};
 

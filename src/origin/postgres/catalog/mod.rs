@@ -18,9 +18,9 @@ use super::query::one_shot::Parameter;
 use super::{OpenError, Postgres};
 use crate::config;
 use crate::ids::{Epoch, Generation, GroupId};
+use crate::keys::joined;
 use crate::origin::Backend;
 use crate::topology::model::group::{CacheGroup, GroupDefinition};
-use crate::topology::model::keys::joined;
 
 /// The time limit of a catalog query.
 const CATALOG_TIMEOUT: Duration = Duration::from_secs(30);

@@ -3,7 +3,7 @@
 use serde::Deserialize;
 
 use crate::origin::postgres::query::key_column::{BaseType, KeyColumn};
-use crate::topology::model::names::{TableName, quote_identifier};
+use crate::sql_names::{TableName, quote_identifier};
 
 /// A table or view. Privileges are those of the role that read the catalog.
 #[derive(Clone, Debug, Default, Deserialize)]

@@ -14,7 +14,7 @@ use crate::changes::Lsn;
 use crate::changes::pgoutput::{Encoding, Extractor};
 use crate::origin::postgres::pool::dial::dedicated::STATEMENT_TIMEOUT;
 use crate::origin::postgres::pool::dial::replication::Handover;
-use crate::topology::model::names::quote_identifier;
+use crate::sql_names::quote_identifier;
 
 /// The wait beyond the statement timeout, so that the server reports why a slot was not created.
 const GRACE_PERIOD: Duration = Duration::from_secs(2);

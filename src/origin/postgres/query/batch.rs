@@ -6,11 +6,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
+use crate::keys::{InvalidKey, KeyFormat, check_formats};
 use crate::origin::keys::bad_key;
 use crate::origin::postgres::error::PgError;
 use crate::origin::{Row, RowCallback};
 use crate::ownership::replica_fences::ServerRequirement;
-use crate::topology::model::keys::{InvalidKey, KeyFormat, check_formats};
 
 /// Delivers at most one row per key to the load's callback. Statements on different servers share it.
 pub(in crate::origin::postgres) struct RowSink<'a, 'b> {
@@ -178,8 +178,8 @@ fn strictest(a: ServerRequirement, b: ServerRequirement) -> ServerRequirement {
 mod tests {
     use super::*;
     use crate::cache::LoadErrorKind;
+    use crate::keys::KeyType;
     use crate::ownership::replica_fences::Position;
-    use crate::topology::model::keys::KeyType;
 
     fn keys(texts: &[&'static str]) -> Vec<Bytes> {
         texts.iter().map(|text| Bytes::from(*text)).collect()

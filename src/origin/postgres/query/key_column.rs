@@ -2,8 +2,8 @@
 
 use postgres_types::Type;
 
-use crate::topology::model::keys::{KeyFormat, KeyType};
-use crate::topology::model::names::quote_identifier;
+use crate::keys::{KeyFormat, KeyType};
+use crate::sql_names::quote_identifier;
 
 /// The supported types, for messages.
 pub(in crate::origin::postgres) const SUPPORTED: &str = "text, varchar, char(n), citext, uuid, date, timestamp, \

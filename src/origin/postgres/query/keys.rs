@@ -6,8 +6,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 use postgres_types::{IsNull, ToSql, Type, accepts, to_sql_checked};
 use uuid::Uuid;
 
-use crate::topology::model::keys::full_date::day_number;
-use crate::topology::model::keys::{KeyFormat, KeyType, parts};
+use crate::keys::full_date::day_number;
+use crate::keys::{KeyFormat, KeyType, parts};
 
 /// An owned statement parameter.
 pub(in crate::origin::postgres) type Value = Box<dyn ToSql + Sync + Send>;

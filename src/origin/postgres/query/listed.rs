@@ -23,9 +23,9 @@ use crate::origin::postgres::error::{
     Failure, PgError, bad_statement, is_outdated, statement_error, unavailable,
 };
 use crate::origin::postgres::pool::connections::Connection;
+use crate::sql_names::quote_identifier;
 use crate::statements::parameter_count;
 use crate::statements::rows::{Column, ResultWriter};
-use crate::topology::model::names::quote_identifier;
 use crate::topology::model::rules::are_distinct;
 
 /// Only this many of a group's statements are prepared, to limit the server's memory.

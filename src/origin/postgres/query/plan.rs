@@ -9,15 +9,15 @@ use super::keys::{Value, array_types};
 use super::one_shot::Parameter;
 use super::table::{Table, TableProperties};
 use crate::cache::LoadErrorKind;
+use crate::keys::{KeyFormat, KeyType};
 use crate::origin::postgres::error::{PgError, bad_statement};
 use crate::origin::postgres::pool::connections::Connection;
 use crate::origin::postgres::validate::columns::{Column, columns};
 use crate::origin::postgres::validate::query_check::check_query;
 use crate::origin::postgres::validate::{hidden_rows, lock_handlers};
 use crate::sql_lexer::{Kind, Token, tokenize};
+use crate::sql_names::TableName;
 use crate::topology::model::group::{GroupDefinition, GroupSource};
-use crate::topology::model::keys::{KeyFormat, KeyType};
-use crate::topology::model::names::TableName;
 
 /// A group's load statement and its properties.
 #[derive(Debug, PartialEq, Eq)]

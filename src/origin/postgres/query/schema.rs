@@ -12,9 +12,8 @@ use super::one_shot::Parameter;
 use crate::cache::LoadErrorKind;
 use crate::origin::postgres::error::{PgError, statement_error};
 use crate::origin::postgres::pool::connections::Connection;
+use crate::sql_names::{TableName, is_quotable};
 use crate::topology::model::group::GroupSource;
-use crate::topology::model::names::TableName;
-use crate::topology::model::rules::is_quotable;
 
 /// For each group number in `$1`, finds the relations that have one of its names in `$2`, in the search path or in a
 /// schema with one of these names, and the relations behind views. Returns the number, the fingerprint, and the names
@@ -206,7 +205,7 @@ fn candidate_names(source: &GroupSource) -> BTreeSet<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::topology::model::keys::KeyType;
+    use crate::keys::KeyType;
 
     #[test]
     fn every_relation_of_a_query_is_a_candidate() {

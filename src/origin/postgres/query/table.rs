@@ -4,12 +4,12 @@ use postgres_types::Type;
 
 use super::key_column::{BaseType, KeyColumn, Operands, SUPPORTED};
 use super::one_shot::Parameter;
+use crate::keys::{KeyFormat, KeyType};
 use crate::origin::postgres::error::{PgError, bad_statement, statement_error};
 use crate::origin::postgres::pool::connections::Connection;
 use crate::origin::postgres::validate::columns::{Column, columns};
+use crate::sql_names::{TableName, quote_identifier};
 use crate::topology::model::group::GroupValue;
-use crate::topology::model::keys::{KeyFormat, KeyType};
-use crate::topology::model::names::{TableName, quote_identifier};
 
 /// The definition of a table group.
 pub(super) struct Table<'a> {

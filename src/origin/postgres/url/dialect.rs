@@ -5,7 +5,7 @@ use super::error::UrlError;
 use super::parts::Parts;
 use super::tls::SslMode;
 use crate::config::connection::{self, Dialect, IGNORED_PARAMETERS};
-use crate::topology::model::names::quote_identifier;
+use crate::sql_names::quote_identifier;
 
 /// JDBC's names for parameters with the same values.
 const ALIASES: [(&str, &str); 7] = [

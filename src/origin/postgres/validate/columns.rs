@@ -4,11 +4,11 @@ use postgres_types::{Kind, Type};
 use tokio_postgres::Row;
 
 use crate::cache::LoadErrorKind;
+use crate::keys::KeyType;
 use crate::origin::postgres::error::{PgError, bad_statement, statement_error};
 use crate::origin::postgres::pool::connections::Connection;
 use crate::origin::postgres::query::key_column;
 use crate::origin::postgres::query::one_shot::Parameter;
-use crate::topology::model::keys::KeyType;
 
 /// The type of a column.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -16,9 +16,9 @@ use crate::origin::postgres::pool::connections::Connection;
 use crate::origin::postgres::query::keys::array_types;
 use crate::origin::postgres::query::plan::Plan;
 use crate::origin::postgres::{OriginState, discard_on_cancel};
+use crate::sql_names::TableName;
 use crate::topology::model::follow::FollowAction;
 use crate::topology::model::group::{CacheGroup, GroupDefinition, GroupSource};
-use crate::topology::model::names::TableName;
 
 /// The reserved group ID for the lane of inspections, so that no load waits behind them.
 pub(in crate::origin::postgres) const INSPECTIONS: GroupId = GroupId(0);

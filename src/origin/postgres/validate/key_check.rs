@@ -10,12 +10,12 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
+use crate::keys::{KeyFormat, KeyType, check_formats, looks_misspelled};
 use crate::origin::keys::{bad_key, check_declared, declared_type, part_count};
 use crate::origin::postgres::OriginState;
 use crate::origin::postgres::error::{PgError, unavailable};
 use crate::origin::postgres::query::plan::Plan;
 use crate::topology::model::group::{CacheGroup, GroupSource};
-use crate::topology::model::keys::{KeyFormat, KeyType, check_formats, looks_misspelled};
 
 /// How long keys wait for the result of a lookup, measured from its start.
 const LOOKUP_WAIT: Duration = Duration::from_millis(500);

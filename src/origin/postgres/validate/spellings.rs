@@ -13,11 +13,11 @@ use super::expression::{as_column, column_at, columns, equality, is_keys, type_l
 use super::plan_tree::PlanTree;
 use super::scans::relation;
 use super::sql_text::References;
+use crate::keys::KeyType;
 use crate::origin::postgres::error::{PgError, catalog_error};
 use crate::origin::postgres::pool::connections::Connection;
 use crate::origin::postgres::query::one_shot::Parameter;
 use crate::sql_lexer::Token;
-use crate::topology::model::keys::KeyType;
 
 /// Keywords and functions that do not convert their parenthesized argument.
 const NOT_CONVERSIONS: [&str; 7] = ["unnest", "any", "all", "and", "or", "not", "coalesce"];

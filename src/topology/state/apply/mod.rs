@@ -17,10 +17,10 @@ mod plan;
 mod timing;
 
 use self::epoch::bump;
+use crate::keys::uuid_case::NORMALIZED_UUIDS_VERSION;
 use crate::topology::commands::refusal::Refusal;
 use crate::topology::commands::{Change, Command, Finalize, LogCommand, UNFINALIZED_VERSION};
 use crate::topology::model::audit_log::AUDIT_VERSION;
-use crate::topology::model::keys::uuid_case::NORMALIZED_UUIDS_VERSION;
 use crate::topology::state::{BootstrapParams, State};
 
 pub(super) use groups::{MAX_NOTE_BYTES, check_set, check_spec};

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use super::error::{DecodeError, bad_field};
 use super::{changes, pb};
+use crate::keys::KeyType;
 use crate::topology::model::follow::FollowedTable;
 use crate::topology::model::group::{
     Admission, GroupDefinition, GroupSource, GroupValue, OnIsolated, OnOversize, OnPrimaryDown,
 };
-use crate::topology::model::keys::KeyType;
 
 pub(super) fn spec_to_wire(name: &str, definition: &GroupDefinition) -> pb::GroupSpec {
     // Saturate on overflow. `apply` refuses both the original and the saturated duration.

@@ -19,10 +19,10 @@ use crate::origin::postgres::error::{PgError, bad_statement, unavailable};
 use crate::origin::postgres::query::keys::array_types;
 use crate::origin::postgres::query::listed::without_rows;
 use crate::origin::postgres::validate::sql_text::replace_parameters;
+use crate::sql_names::TableName;
 use crate::statements::Derivation;
 use crate::topology::model::follow::{FollowAction, FollowedTable};
 use crate::topology::model::group::{GroupDefinition, GroupSource};
-use crate::topology::model::names::TableName;
 
 /// A group whose definition can be followed, once its tables are published.
 pub(super) struct Analysis {

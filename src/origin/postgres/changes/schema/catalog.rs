@@ -11,7 +11,7 @@ use super::session::Session;
 use crate::origin::postgres::error::PgError;
 use crate::origin::postgres::query::key_column::{BaseType, KeyColumn};
 use crate::origin::postgres::query::one_shot::Parameter;
-use crate::topology::model::names::{TableName, spelling};
+use crate::sql_names::{TableName, spelling};
 
 /// Objects with lower OIDs are part of PostgreSQL itself.
 const FIRST_USER_OID: u32 = 16_384;

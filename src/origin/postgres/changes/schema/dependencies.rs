@@ -12,7 +12,7 @@ use crate::origin::postgres::error::PgError;
 use crate::origin::postgres::query::one_shot::Parameter;
 use crate::origin::postgres::validate::sql_text::{Name, References};
 use crate::sql_lexer::{Kind, Token, tokenize};
-use crate::topology::model::names::spelling;
+use crate::sql_names::spelling;
 
 /// The maximum depth of function calls that is examined.
 const MAX_CALL_DEPTH: usize = 16;

@@ -7,7 +7,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::catalog::{Column, IdentityKind, Index, QualifiedName, Relation};
 use super::quote::{identifier, literal};
-use crate::topology::model::names::TableName;
+use crate::sql_names::TableName;
 
 /// PostgreSQL's limit on the columns of an index.
 const MAX_INDEX_COLUMNS: usize = 32;

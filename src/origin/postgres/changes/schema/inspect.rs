@@ -15,10 +15,10 @@ use crate::origin::postgres::changes::{ChangeError, ChangeErrorKind, ChangeSourc
 use crate::origin::postgres::error::{PgError, unavailable};
 use crate::origin::postgres::validate::inspect::INSPECTIONS;
 use crate::origin::postgres::{OriginState, discard_on_cancel};
+use crate::sql_names::spelling;
 use crate::statements::{Derivation, Statements};
 use crate::topology::model::follow::FollowAction;
 use crate::topology::model::group::{DEFAULT_NEGATIVE_TTL, GroupDefinition, GroupSource};
-use crate::topology::model::names::spelling;
 
 impl OriginState {
     /// Checks a followed group as the role that the reader will use.

@@ -11,12 +11,12 @@ use super::session::Session;
 use crate::cache::LoadErrorKind;
 use crate::changes::reader::MappingFailure;
 use crate::hash::MAX_KEY_BYTES;
+use crate::keys::{KeyFormat, KeyType, joined};
 use crate::origin::postgres::error::{PgError, is_lock_timeout};
 use crate::origin::postgres::query::key_column::KeyColumn;
 use crate::origin::postgres::query::one_shot::Parameter;
 use crate::origin::postgres::validate::sql_text::{has_locking_clause, replace_parameters};
-use crate::topology::model::keys::{KeyFormat, KeyType, joined};
-use crate::topology::model::names::{quote_identifier, spelling};
+use crate::sql_names::{quote_identifier, spelling};
 
 /// The maximum number of keys per run. If one input has more, resetting the group is cheaper.
 const MAX_MAPPED_KEYS: usize = 100_000;

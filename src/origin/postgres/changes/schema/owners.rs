@@ -11,7 +11,7 @@ use super::server::Server;
 use super::session::Session;
 use crate::origin::postgres::error::PgError;
 use crate::origin::postgres::query::one_shot::Parameter;
-use crate::topology::model::names::spelling;
+use crate::sql_names::spelling;
 
 /// The maximum number of owners that a warning lists.
 const MAX_LISTED_OWNERS: usize = 8;

@@ -8,12 +8,12 @@ use super::publish::RequiredTable;
 use crate::changes::rules::{
     DependencyId, KeyColumn as RuleColumn, KeyConversion, RuleAction, Shape, TableRule,
 };
+use crate::keys::{KeyFormat, KeyType};
 use crate::origin::postgres::query::key_column::{KeyColumn, SUPPORTED};
+use crate::sql_names::spelling;
 use crate::statements::Derivation;
 use crate::topology::model::follow::{FollowAction, FollowedTable};
 use crate::topology::model::group::GroupSource;
-use crate::topology::model::keys::{KeyFormat, KeyType};
-use crate::topology::model::names::spelling;
 
 /// A group with the catalog's description of its tables.
 pub(super) struct Definition<'a> {

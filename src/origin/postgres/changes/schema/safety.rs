@@ -7,7 +7,7 @@ use super::identity::{Identity, IdentityChange, IdentityPreference};
 use super::quote::identifier;
 use super::record::Record;
 use super::server::Server;
-use crate::topology::model::names::spelling;
+use crate::sql_names::spelling;
 
 pub(super) const OTHER_PUBLICATION: &str = "set changes.publication to a new name";
 

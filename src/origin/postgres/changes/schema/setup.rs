@@ -11,14 +11,13 @@ use super::publish::Missing;
 use super::record::Record;
 use super::server::Server;
 use super::session::Session;
-use super::statements;
 use super::undo::{Undo, UndoScript};
-use super::{functions, owners, script};
+use super::{functions, owners, script, statements};
 use crate::origin::postgres::catalog::Catalog;
 use crate::origin::postgres::error::PgError;
+use crate::sql_names::TableName;
 use crate::statements::{Derivation, Statements};
 use crate::topology::model::group::GroupDefinition;
-use crate::topology::model::names::TableName;
 
 /// Options for the setup script.
 #[derive(Clone, Debug)]

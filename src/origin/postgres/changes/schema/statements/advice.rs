@@ -5,16 +5,16 @@ use std::collections::BTreeSet;
 use postgres_types::Type;
 
 use super::catalog::Catalog;
+use crate::keys::KeyType;
 use crate::origin::postgres::changes::schema::catalog::Relations;
 use crate::origin::postgres::changes::schema::session::Session;
 use crate::origin::postgres::error::PgError;
 use crate::origin::postgres::query::keys::array_types;
 use crate::origin::postgres::query::one_shot::Parameter;
+use crate::sql_names::spelling;
 use crate::statements::Derivation;
 use crate::statements::derive::Narrowed;
 use crate::topology::model::follow::{FollowAction, FollowedTable};
-use crate::topology::model::keys::KeyType;
-use crate::topology::model::names::spelling;
 
 /// The row changes per minute of each dependency in `$1`, whose tables are in `$2`, if that is at least 10. Statistics
 /// that were never reset are taken to start with the server.

@@ -10,10 +10,10 @@ use std::borrow::Cow;
 
 use time::{Date, Month};
 
-pub(crate) use self::error::InvalidKey;
+pub use self::error::InvalidKey;
 
-// Released names.
-pub use self::error::InvalidKey as NotAKey;
+/// The maximum number of columns in a table's key.
+pub const MAX_KEY_COLUMNS: usize = 8;
 
 /// The type of a group's keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

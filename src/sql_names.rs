@@ -5,7 +5,8 @@
 
 use std::fmt;
 
-use super::rules::{is_identifier, is_quotable};
+/// The longest identifier that PostgreSQL does not truncate.
+pub(crate) const MAX_IDENTIFIER_BYTES: usize = 63;
 
 /// A table's unquoted name, as stored in the catalog.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,6 +60,20 @@ impl fmt::Display for TableName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.join(spelling))
     }
+}
+
+/// Whether `text` is `^[A-Za-z_][A-Za-z0-9_]{0,62}$`, the only names before command version 11.
+pub(crate) fn is_identifier(text: &str) -> bool {
+    text.len() <= MAX_IDENTIFIER_BYTES
+        && text.starts_with(|first: char| first.is_ascii_alphabetic() || first == '_')
+        && text
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
+}
+
+/// Whether PostgreSQL accepts `name` as a quoted identifier without truncating it.
+pub(crate) fn is_quotable(name: &str) -> bool {
+    (1..=MAX_IDENTIFIER_BYTES).contains(&name.len()) && !name.contains('\0')
 }
 
 /// Quotes any name for use in SQL.
