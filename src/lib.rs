@@ -44,7 +44,7 @@
 //    that a followed group is current (`read/followed.rs`). `read/lookup.rs` looks the key up in `src/cache/`. A hit
 //    ends here.
 // 5. Concurrent misses share one load (`src/cache/flight.rs`). `src/node/request/loader.rs` batches loads, and
-//    `loader/call.rs` passes them to the `Backend`: `src/origin/postgres/mod.rs`, which queries in `query/load.rs`.
+//    `loader/call.rs` passes them to the `Backend`: `src/origin/postgres/backend.rs`, which queries in `query/load.rs`.
 // 6. `src/cache/load_permit.rs` stores the row and wakes the waiters, whose responses `Deferred` in `read.rs`
 //    completes.
 // 7. `src/frontend/request/cache_status.rs` derives `Cache-Status` from the response.

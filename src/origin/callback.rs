@@ -1,6 +1,6 @@
 //! The callbacks that receive rows during a load.
 
-use super::Row;
+use super::request::Row;
 use crate::cache::Fallback;
 
 /// A callback that receives each row as it arrives, with the index of its key in the request.

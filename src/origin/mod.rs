@@ -4,15 +4,15 @@
 //! are the caller's responsibility.
 
 mod callback;
+mod finding;
 mod keys;
 mod limit;
 pub mod memory;
 mod postgres;
+mod request;
 pub mod rows;
 mod timelines;
 
-pub(crate) use self::postgres::catalog;
-pub(crate) use self::postgres::changes;
 #[doc(hidden)]
 pub use self::postgres::changes::ChangeSource;
 pub(crate) use self::postgres::changes::schema as follow;
@@ -20,6 +20,7 @@ pub(crate) use self::postgres::changes::schema as follow;
 pub(crate) use self::postgres::fuzz;
 pub use self::postgres::role::Reader;
 pub(crate) use self::postgres::role::{ReaderAccess, provision_reader};
+pub(crate) use self::postgres::{OUTPUT_SETTINGS, PgError, catalog, changes};
 
 use std::future::Future;
 use std::path::Path;
@@ -30,11 +31,12 @@ use std::time::Duration;
 use bytes::Bytes;
 
 pub(crate) use self::callback::{MarkedRowCallback, RowCallback};
+pub use self::finding::Finding;
 pub(crate) use self::keys::{check_declared, redacted};
 pub(crate) use self::limit::ValueLimit;
-pub(crate) use self::postgres::OUTPUT_SETTINGS;
 pub use self::postgres::OpenError;
-pub(crate) use self::postgres::PgError;
+pub(crate) use self::request::FallbackRequest;
+pub use self::request::Row;
 use self::rows::RowsError;
 #[doc(hidden)]
 pub use self::timelines::Timelines;
@@ -54,68 +56,8 @@ pub use crate::compat::origin::{
 // Released names.
 pub use self::callback::{MarkedRowCallback as LandMarked, RowCallback as Land};
 
-/// The result of loading one key: its value, `None` if the key does not exist, or an error.
-pub type Row = Result<Option<Bytes>, LoadError>;
-
-/// The arguments of [`Backend::load_with_fallback`].
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct FallbackRequest<'a> {
-    pub(crate) group: &'a CacheGroup,
-    pub(crate) keys: &'a [Bytes],
-    /// The freshness requirement of each key, in the order of `keys`.
-    pub(crate) needs: &'a [ServerRequirement],
-    /// The timeout for a probe query, after which the primary is considered unreachable.
-    pub(crate) max_silence: Duration,
-}
-
 /// A boxed future, so that an origin can be chosen when the process starts.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
-
-/// An error or warning from validating a group before it is applied.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Finding {
-    /// Whether the problem prevents the group from loading.
-    pub is_error: bool,
-    /// The problem and its remedy. Never contains a value or a credential.
-    pub text: String,
-}
-
-impl Finding {
-    /// Creates a finding that prevents the group from loading.
-    #[must_use]
-    pub fn error(text: impl Into<String>) -> Self {
-        Self {
-            is_error: true,
-            text: text.into(),
-        }
-    }
-
-    /// Creates a finding that does not prevent the group from loading.
-    #[must_use]
-    pub fn warning(text: impl Into<String>) -> Self {
-        Self {
-            is_error: false,
-            text: text.into(),
-        }
-    }
-
-    /// Converts a check result: an invalid group becomes a finding, and an origin failure remains an error.
-    pub(crate) fn from_check(checked: Result<(), LoadError>) -> Result<Vec<Self>, LoadError> {
-        match checked {
-            Ok(()) => Ok(Vec::new()),
-            Err(error) => match error.kind {
-                LoadErrorKind::BadStatement | LoadErrorKind::BadValue | LoadErrorKind::BadKey => {
-                    Ok(vec![Self::error(error.message)])
-                }
-                LoadErrorKind::Unavailable
-                | LoadErrorKind::Timeout
-                | LoadErrorKind::TooLarge
-                | LoadErrorKind::Overloaded
-                | LoadErrorKind::Internal => Err(error),
-            },
-        }
-    }
-}
 
 /// Loads `keys` of `group` in one call, and collects the rows in the order of `keys`.
 ///

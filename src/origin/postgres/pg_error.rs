@@ -3,7 +3,7 @@
 use tokio_postgres::error::SqlState;
 
 use crate::cache::{LoadError, LoadErrorKind};
-use crate::origin::Finding;
+use crate::origin::finding::Finding;
 
 /// A [`LoadError`] that keeps its cause, so that no decision depends on the wording of a message.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

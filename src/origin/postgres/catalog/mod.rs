@@ -1,5 +1,6 @@
 //! Reads a database's tables, keys and statistics, from which `gcache group init` generates groups.
 
+mod follow;
 mod table;
 
 use std::collections::HashMap;
@@ -10,12 +11,12 @@ use tokio::time::timeout;
 use tokio_postgres::Row;
 
 pub(crate) use self::table::{Column, Index, Kind, RowSecurity, Table};
-use super::error::{PgError, catalog_error, unavailable};
+use super::backend::Postgres;
+use super::error::{OpenError, PgError, catalog_error, unavailable};
 use super::pool::connections::Connection;
 use super::pool::dial::login_error::unlogged;
-use super::query::listed::describe_columns;
+use super::query::describe::describe_columns;
 use super::query::one_shot::Parameter;
-use super::{OpenError, Postgres};
 use crate::config;
 use crate::ids::{Epoch, Generation, GroupId};
 use crate::keys::joined;
@@ -180,7 +181,7 @@ impl Catalog {
     }
 
     /// Connects to the primary.
-    pub(super) async fn connection(&self) -> Result<Connection, PgError> {
+    async fn connection(&self) -> Result<Connection, PgError> {
         let connecting = unlogged(self.origin.shared.primary.connections.connection());
         let connection = timeout(GRACE_PERIOD, connecting).await;
         let connection = connection.map_err(|_| no_response(GRACE_PERIOD))?;

@@ -8,8 +8,8 @@ use tokio::time::{Instant, timeout};
 use tokio_postgres::{Client, SimpleQueryMessage, SimpleQueryRow};
 
 use super::error::{ChangeError, ChangeErrorKind, with_timeout};
-use crate::origin::Timelines;
 use crate::origin::postgres::pool::dial::dedicated::STATEMENT_TIMEOUT;
+use crate::origin::timelines::Timelines;
 use crate::topology::model::databases::History;
 use crate::topology::model::identity::DatabaseIdentity;
 

@@ -5,6 +5,7 @@
 
 mod dedicated;
 mod error;
+mod inspect;
 mod old_minor;
 mod probe;
 mod replication;

@@ -16,7 +16,8 @@ use crate::origin::postgres::pool::dial::dedicated::{Purpose, STATEMENT_TIMEOUT}
 use crate::origin::postgres::pool::dial::replication::Handover;
 use crate::origin::postgres::pool::dial::{Dialer, history};
 use crate::origin::postgres::pool::server::Login;
-use crate::origin::postgres::{OriginState, url};
+use crate::origin::postgres::query::OriginState;
+use crate::origin::postgres::url;
 use crate::origin::timelines::SHUTDOWN_CHECK_INTERVAL;
 use crate::topology::model::identity::DatabaseIdentity;
 

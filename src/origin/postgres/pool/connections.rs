@@ -20,9 +20,9 @@ use super::server::Login;
 use super::session::Session;
 use crate::config;
 use crate::metrics::Registry;
-use crate::origin::Timelines;
 use crate::origin::postgres::error::{ConnectError, OpenError};
 use crate::origin::postgres::url::{self, Address, SslMode};
+use crate::origin::timelines::Timelines;
 use crate::ownership::replica_fences::{Position, ServerRequirement};
 
 /// The idle timeout for connections beyond `origin.initial_connections`.

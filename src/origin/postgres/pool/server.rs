@@ -15,16 +15,16 @@ use tokio::time::{Instant, timeout_at};
 
 use super::connections::{Connection, Connections};
 use super::dial::{Role, WARMING_UP};
+use super::discard::discard_on_cancel;
 use super::lanes::{LaneSlot, Lanes, Limits};
 use super::lock_retry::LockRetries;
 use super::session::with_lock_timeout;
 use crate::config::{self, Pooler};
 use crate::ids::GroupId;
 use crate::metrics::Registry;
-use crate::origin::Timelines;
-use crate::origin::postgres::discard_on_cancel;
 use crate::origin::postgres::error::{ConnectError, OpenError, PgError, unavailable};
 use crate::origin::postgres::url::{self, TargetRole};
+use crate::origin::timelines::Timelines;
 use crate::topology::model::databases::History;
 
 /// `statement_timeout` is this much shorter than the caller's timeout (at most 10%), so that the server cancels the

@@ -11,8 +11,8 @@ use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, Error, SimpleQueryMessage};
 
 use crate::config::{OriginConfig, Pooler};
-use crate::origin::Timelines;
 use crate::origin::postgres::url::Address;
+use crate::origin::timelines::Timelines;
 
 /// The settings that determine the text output of values.
 pub(crate) const OUTPUT_SETTINGS: [(&str, &str); 7] = [

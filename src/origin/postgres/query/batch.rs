@@ -7,9 +7,10 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::keys::{InvalidKey, KeyFormat, check_formats};
+use crate::origin::callback::RowCallback;
 use crate::origin::keys::bad_key;
 use crate::origin::postgres::error::PgError;
-use crate::origin::{Row, RowCallback};
+use crate::origin::request::Row;
 use crate::ownership::replica_fences::ServerRequirement;
 
 /// Delivers at most one row per key to the load's callback. Statements on different servers share it.

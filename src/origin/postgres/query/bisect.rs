@@ -4,7 +4,7 @@ use super::batch::{KeySet, RowSink};
 use super::send::StatementSummary;
 use super::uncastable::{FailedKey, is_conversion_error};
 use crate::cache::LoadErrorKind;
-use crate::origin::ValueLimit;
+use crate::origin::limit::ValueLimit;
 use crate::origin::postgres::error::{Failure, PgError, Scope, is_lock_timeout};
 
 /// A failed batch of at most this many keys is retried key by key, which takes fewer statements than bisecting it.

@@ -19,11 +19,13 @@ use super::keys::array_types;
 use super::plan::Plan;
 use super::send::{Query, Request, Target};
 use super::uncastable::{FailedKey, uncastable};
+use super::{GroupState, OriginState, Route};
 use crate::cache::LoadErrorKind;
+use crate::origin::callback::RowCallback;
+use crate::origin::limit::ValueLimit;
 use crate::origin::postgres::error::{Failure, PgError, Scope, blocked, is_lock_timeout};
+use crate::origin::postgres::pool::discard::discard_on_cancel;
 use crate::origin::postgres::replica::Replica;
-use crate::origin::postgres::{GroupState, OriginState, Route, discard_on_cancel};
-use crate::origin::{RowCallback, ValueLimit};
 use crate::ownership::replica_fences::ServerRequirement;
 use crate::topology::model::group::{CacheGroup, GroupSource};
 

@@ -7,11 +7,12 @@ use tokio::time::Instant;
 
 use super::plan::Plan;
 use super::schema::{self, Schema};
+use super::{GroupState, OriginState};
 use crate::cache::LoadErrorKind;
 use crate::ids::{Generation, GroupId};
 use crate::origin::postgres::error::PgError;
+use crate::origin::postgres::pool::discard::discard_on_cancel;
 use crate::origin::postgres::pool::server::Server;
-use crate::origin::postgres::{GroupState, OriginState, discard_on_cancel};
 use crate::topology::model::group::{CacheGroup, GroupSource};
 
 /// The reserved group ID that gives schema change detection its own lane, so that it is not pipelined behind loads.

@@ -10,16 +10,16 @@ use futures_util::{StreamExt, stream};
 use tokio::time::Instant;
 
 use super::batch::{KeySet, RowSink};
-use super::listed::{
-    Listed, MAX_PREPARED_PER_GROUP, Untyped, describe_columns, has_distinct_names,
-};
+use super::describe::{Untyped, describe_columns};
+use super::listed::{Listed, MAX_PREPARED_PER_GROUP, has_distinct_names};
 use super::send::{Query, Request, Target};
 use super::settings::SettingsCheck;
+use super::{OriginState, Route};
 use crate::cache::{LoadError, LoadErrorKind};
 use crate::ids::Generation;
-use crate::origin::ValueLimit;
+use crate::origin::limit::ValueLimit;
 use crate::origin::postgres::error::{PgError, bad_statement};
-use crate::origin::postgres::{OriginState, Route, discard_on_cancel};
+use crate::origin::postgres::pool::discard::discard_on_cancel;
 use crate::statements::Statements;
 use crate::statements::keys::{Format, ResultKey, Stamp};
 use crate::statements::request::{self, RequestError};

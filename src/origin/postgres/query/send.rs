@@ -7,14 +7,14 @@ use bytes::Bytes;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
+use super::OriginState;
 use super::batch::{KeySet, RowSink};
 use super::listed::Listed;
 use super::plan::Plan;
 use super::row_budget::{Lengths, MemoryPermit};
 use super::statement::{self, KeyOutcome};
 use crate::cache::LoadErrorKind;
-use crate::origin::ValueLimit;
-use crate::origin::postgres::OriginState;
+use crate::origin::limit::ValueLimit;
 use crate::origin::postgres::error::{Failure, PgError};
 use crate::origin::postgres::pool::connections::Connection;
 use crate::origin::postgres::pool::server::{Lane, Server};

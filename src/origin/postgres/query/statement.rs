@@ -14,11 +14,11 @@ use super::keys::arrays;
 use super::one_shot::{Parameter, PendingCommit, Raw, finish};
 use super::plan::Plan;
 use crate::cache::LoadErrorKind;
-use crate::origin::Row;
 use crate::origin::postgres::error::{Failure, PgError, Scope, bad_statement, is_outdated};
 use crate::origin::postgres::pool::connections::Connection;
 use crate::origin::postgres::pool::session::with_lock_timeout;
 use crate::origin::postgres::replica::replayed;
+use crate::origin::request::Row;
 use crate::ownership::replica_fences::ServerRequirement;
 
 /// The maximum number of duplicate or unrequested rows. Beyond it, the statement is abandoned and its connection

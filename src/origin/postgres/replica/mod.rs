@@ -8,7 +8,6 @@ mod lag;
 mod lineage;
 mod marker;
 mod outage;
-mod outage_load;
 pub(super) mod pause;
 pub(super) mod reachability;
 mod wal;

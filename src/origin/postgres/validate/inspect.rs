@@ -9,46 +9,16 @@ use super::plan_tree::PlanTree;
 use super::scans::{self, quote};
 use super::tables::{Table, format_names, tables};
 use super::{indexes, spellings};
-use crate::ids::GroupId;
-use crate::origin::Finding;
 use crate::origin::postgres::error::{PgError, bad_statement, catalog_error};
 use crate::origin::postgres::pool::connections::Connection;
 use crate::origin::postgres::query::keys::array_types;
 use crate::origin::postgres::query::plan::Plan;
-use crate::origin::postgres::{OriginState, discard_on_cancel};
 use crate::sql_names::TableName;
 use crate::topology::model::follow::FollowAction;
-use crate::topology::model::group::{CacheGroup, GroupDefinition, GroupSource};
-
-/// The reserved group ID for the lane of inspections, so that no load waits behind them.
-pub(in crate::origin::postgres) const INSPECTIONS: GroupId = GroupId(0);
-
-impl OriginState {
-    /// Returns the findings for `group`. Inspections run one at a time, so that together they hold one connection.
-    pub(in crate::origin::postgres) async fn inspect(
-        &self,
-        group: &CacheGroup,
-    ) -> Result<Vec<Finding>, PgError> {
-        // Statements are checked together with `follow`.
-        if group.definition.statements().is_some() {
-            return Ok(Vec::new());
-        }
-        let _guard = self.inspecting.lock().await;
-        let attempt = |lane| async move {
-            let slot = self.acquire_slot(&self.primary, lane).await?;
-            discard_on_cancel(&slot, warnings(&slot, &group.definition, self.is_read_only)).await
-        };
-        let deadline = self.primary.deadline();
-        let inspected = self.primary.retry_locked(INSPECTIONS, deadline, attempt);
-        match inspected.await {
-            Ok(warnings) => Ok(warnings.into_iter().map(Finding::warning).collect()),
-            Err(error) => error.into_findings(),
-        }
-    }
-}
+use crate::topology::model::group::{GroupDefinition, GroupSource};
 
 /// Returns the warnings for a group, or fails with the reason why the group is unusable.
-async fn warnings(
+pub(in crate::origin::postgres) async fn warnings(
     connection: &Connection,
     definition: &GroupDefinition,
     is_read_only: bool,

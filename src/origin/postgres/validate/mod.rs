@@ -9,7 +9,6 @@ pub(super) mod fuzz;
 pub(super) mod hidden_rows;
 mod indexes;
 pub(super) mod inspect;
-pub(super) mod key_check;
 pub(super) mod lock_handlers;
 mod plan_tree;
 pub(super) mod query_check;

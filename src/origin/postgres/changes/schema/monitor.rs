@@ -12,7 +12,7 @@ use super::error::FollowError;
 use super::fingerprint::{self, ObjectState, Watched};
 use super::resolve::{ResolvedGroup, SchemaVerdict};
 use crate::changes::Snapshot;
-use crate::origin::postgres::changes::ProbeConnection;
+use crate::origin::postgres::changes::probe::ProbeConnection;
 use crate::origin::postgres::error::{PgError, statement_error, unavailable};
 
 /// The parameters of `digest.sql`.

@@ -13,7 +13,7 @@ use crate::origin::postgres::query::one_shot::Parameter;
 
 /// A connection on which each statement gets a read-only transaction of its own.
 #[derive(Clone, Copy)]
-pub(super) enum Session<'a> {
+pub(in crate::origin::postgres) enum Session<'a> {
     /// The reader's connection. No other task may send statements meanwhile.
     Dedicated(&'a Client),
     /// A connection shared with loads, whose lock timeout must therefore stay unchanged.

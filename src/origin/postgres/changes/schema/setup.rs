@@ -13,7 +13,6 @@ use super::server::Server;
 use super::session::Session;
 use super::undo::{Undo, UndoScript};
 use super::{functions, owners, script, statements};
-use crate::origin::postgres::catalog::Catalog;
 use crate::origin::postgres::error::PgError;
 use crate::sql_names::TableName;
 use crate::statements::{Derivation, Statements};
@@ -74,97 +73,78 @@ struct Prerequisites {
     warnings: BTreeSet<String>,
 }
 
-impl Catalog {
-    /// Determines the missing prerequisites for these followed groups.
-    ///
-    /// # Errors
-    /// The database is unreachable, or a table stays locked.
-    pub(crate) async fn follow_setup(
-        &self,
-        specs: &[&GroupDefinition],
-        options: &SetupOptions,
-    ) -> Result<Setup, PgError> {
-        let connection = self.connection().await?;
-        let session = Session::Command(&connection);
-        let server = match read_server(session, options).await {
-            Err(error) if is_invalid(&error) => {
-                return Ok(Setup {
-                    groups: vec![Readiness::Unsupported(error.message.clone()); specs.len()],
-                    server_errors: vec![error.message],
-                    ..Setup::default()
-                });
-            }
-            server => server?,
-        };
-        let mut survey = survey(session, &server, specs, options).await?;
-        let mut server_errors = server.errors();
-        server_errors.extend(functions::errors(session, &server).await?);
-        let mut warnings = server.warnings();
-        let owner_warning = owners::warning(session, &server, &survey.missing).await?;
-        survey.missing.warnings.extend(owner_warning.clone());
-        warnings.extend(owner_warning);
-        warnings.extend(std::mem::take(&mut survey.warnings));
-        if options.role.is_none() && server.role().is_superuser {
-            let advice =
-                "connected as a superuser; if the nodes use another role, name it with --role";
-            warnings.push(advice.to_owned());
+/// Implements `Catalog::follow_setup`.
+pub(in crate::origin::postgres) async fn follow_setup(
+    session: Session<'_>,
+    specs: &[&GroupDefinition],
+    options: &SetupOptions,
+) -> Result<Setup, PgError> {
+    let server = match read_server(session, options).await {
+        Err(error) if is_invalid(&error) => {
+            return Ok(Setup {
+                groups: vec![Readiness::Unsupported(error.message.clone()); specs.len()],
+                server_errors: vec![error.message],
+                ..Setup::default()
+            });
         }
-        Ok(Setup {
-            server_errors,
-            script: script::setup(&server, &survey.missing),
-            groups: survey.groups,
-            warnings,
-        })
+        server => server?,
+    };
+    let mut survey = survey(session, &server, specs, options).await?;
+    let mut server_errors = server.errors();
+    server_errors.extend(functions::errors(session, &server).await?);
+    let mut warnings = server.warnings();
+    let owner_warning = owners::warning(session, &server, &survey.missing).await?;
+    survey.missing.warnings.extend(owner_warning.clone());
+    warnings.extend(owner_warning);
+    warnings.extend(std::mem::take(&mut survey.warnings));
+    if options.role.is_none() && server.role().is_superuser {
+        let advice = "connected as a superuser; if the nodes use another role, name it with --role";
+        warnings.push(advice.to_owned());
     }
+    Ok(Setup {
+        server_errors,
+        script: script::setup(&server, &survey.missing),
+        groups: survey.groups,
+        warnings,
+    })
+}
 
-    /// Derives the dependencies of statements without running them.
-    ///
-    /// # Errors
-    /// The database is unreachable, or a table is locked.
-    pub(crate) async fn derive(&self, listed: &Statements) -> Result<Arc<Derivation>, PgError> {
-        let connection = self.connection().await?;
-        Ok(Box::pin(statements::derive(
-            Session::Command(&connection),
-            listed.texts(),
-            None,
-        ))
+/// Derives the dependencies of statements without running them.
+pub(in crate::origin::postgres) async fn derive(
+    session: Session<'_>,
+    listed: &Statements,
+) -> Result<Arc<Derivation>, PgError> {
+    Ok(Box::pin(statements::derive(session, listed.texts(), None))
         .await?
         .derivation)
-    }
+}
 
-    /// Returns SQL that reverses the setup of the tables that `specs` follow, or of all tables. With `specs`, the
-    /// result is the same before and after their setup script has run.
-    ///
-    /// # Errors
-    /// The database is unreachable or too old.
-    pub(crate) async fn follow_undo(
-        &self,
-        specs: Option<&[&GroupDefinition]>,
-        options: &SetupOptions,
-    ) -> Result<UndoScript, PgError> {
-        let connection = self.connection().await?;
-        let session = Session::Command(&connection);
-        let server = read_server(session, options).await?;
-        let mut record = Record::from_server(&server);
-        let mut selected_tables = None;
-        if let Some(specs) = specs {
-            let survey = survey(session, &server, specs, options).await?;
-            record = record.after(&server, &survey.missing);
-            selected_tables = Some(followed_tables(session, specs).await?);
-        }
-        let names = record.tables().map(|table| TableName {
-            schema: Some(table.schema.clone()),
-            name: table.name.clone(),
-        });
-        let names: Vec<_> = names.collect();
-        let undo = Undo {
-            relations: &Relations::read(session, &[], &names).await?,
-            server: &server,
-            record: &record,
-            selected_tables: selected_tables.as_ref(),
-        };
-        Ok(undo.script())
+/// Implements `Catalog::follow_undo`.
+pub(in crate::origin::postgres) async fn follow_undo(
+    session: Session<'_>,
+    specs: Option<&[&GroupDefinition]>,
+    options: &SetupOptions,
+) -> Result<UndoScript, PgError> {
+    let server = read_server(session, options).await?;
+    let mut record = Record::from_server(&server);
+    let mut selected_tables = None;
+    if let Some(specs) = specs {
+        let survey = survey(session, &server, specs, options).await?;
+        record = record.after(&server, &survey.missing);
+        selected_tables = Some(followed_tables(session, specs).await?);
     }
+    let names = record.tables().map(|table| TableName {
+        schema: Some(table.schema.clone()),
+        name: table.name.clone(),
+    });
+    let names: Vec<_> = names.collect();
+    let undo = Undo {
+        relations: &Relations::read(session, &[], &names).await?,
+        server: &server,
+        record: &record,
+        selected_tables: selected_tables.as_ref(),
+    };
+    Ok(undo.script())
 }
 
 async fn read_server(session: Session<'_>, options: &SetupOptions) -> Result<Server, PgError> {

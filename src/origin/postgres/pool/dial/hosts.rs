@@ -10,10 +10,10 @@ use tokio::time::timeout;
 use super::resolve::resolve_endpoints;
 use super::{Dialer, DialerState};
 use crate::config;
-use crate::origin::Timelines;
 use crate::origin::postgres::pool::permits::Permits;
 use crate::origin::postgres::pool::tls::TlsContexts;
 use crate::origin::postgres::url::{self, Address, Endpoint};
+use crate::origin::timelines::Timelines;
 
 /// How long the first login of a process waits for the other hosts. Later logins do not wait.
 const FIRST_CHECK_TIMEOUT: Duration = Duration::from_secs(1);

@@ -6,7 +6,7 @@ use super::catalog::with_large_stack;
 use crate::origin::postgres::changes::schema::catalog::LOCKED_RELATIONS;
 use crate::origin::postgres::changes::schema::session::Session;
 use crate::origin::postgres::error::{PgError, bad_statement, unavailable};
-use crate::origin::postgres::query::listed::{Untyped, without_rows};
+use crate::origin::postgres::query::describe::{Untyped, without_rows};
 use crate::sql_lexer::{Kind, tokenize};
 use crate::statements::derive::{Refusal, check_syntax};
 use crate::statements::{MAX_PARAMETERS, ParameterType, ValueType, parameter_count};

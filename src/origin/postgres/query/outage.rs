@@ -10,12 +10,16 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use crate::cache::{Fallback, LoadErrorKind};
-use crate::origin::postgres::OriginState;
+use crate::origin::callback::MarkedRowCallback;
 use crate::origin::postgres::error::{PgError, unavailable};
+use crate::origin::postgres::query::OriginState;
 use crate::origin::postgres::query::batch::RowSink;
 use crate::origin::postgres::query::load::Routing;
-use crate::origin::{FallbackRequest, MarkedRowCallback, Row};
+use crate::origin::request::{FallbackRequest, Row};
 use crate::topology::model::group::CacheGroup;
+
+/// The log target. It differs from the module path so that existing log filters keep working.
+const LOG_TARGET: &str = "gcache::origin::postgres::replica::outage_load";
 
 /// The maximum interval between probes of the primary while a load waits for it.
 const PROBE_INTERVAL: Duration = Duration::from_millis(100);
@@ -103,7 +107,7 @@ impl OriginState {
                 Ok(()) => return Ok(()),
                 Err(failure) => error = failure,
             }
-            tracing::debug!(%error, "unfenced read from a replica failed");
+            tracing::debug!(target: LOG_TARGET, %error, "unfenced read from a replica failed");
         }
         Err(error)
     }

@@ -12,8 +12,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::keys::{KeyFormat, KeyType, check_formats, looks_misspelled};
 use crate::origin::keys::{bad_key, check_declared, declared_type, part_count};
-use crate::origin::postgres::OriginState;
 use crate::origin::postgres::error::{PgError, unavailable};
+use crate::origin::postgres::query::OriginState;
 use crate::origin::postgres::query::plan::Plan;
 use crate::topology::model::group::{CacheGroup, GroupSource};
 

@@ -1,0 +1,86 @@
+//! Runs the checks of a group's `follow` on a connection like the reader's.
+
+use std::sync::Arc;
+
+use super::error::{ChangeError, ChangeErrorKind};
+use super::schema::inspect::findings;
+use super::schema::session::Session;
+use super::schema::setup;
+use super::source::ChangeSource;
+use crate::origin::finding::Finding;
+use crate::origin::postgres::error::{PgError, unavailable};
+use crate::origin::postgres::pool::discard::discard_on_cancel;
+use crate::origin::postgres::query::OriginState;
+use crate::origin::postgres::query::inspect::INSPECTIONS;
+use crate::statements::{Derivation, Statements};
+use crate::topology::model::group::GroupDefinition;
+
+impl OriginState {
+    /// Checks a followed group as the role that the reader will use.
+    ///
+    /// # Errors
+    /// The database is unavailable, or a table stays locked.
+    pub(in crate::origin::postgres) async fn inspect_follow(
+        self: &Arc<Self>,
+        definition: &GroupDefinition,
+    ) -> Result<Vec<Finding>, PgError> {
+        let _guard = self.inspecting.lock().await;
+        let publication = &self.changes.publication;
+        let can_use_pool = self.changes.url.is_none()
+            && !self.is_pooled
+            && self.primary.connections.dialer().wants_primary();
+        if !can_use_pool {
+            return Box::pin(self.inspect_as_reader(definition)).await;
+        }
+        let attempt = |lane| async move {
+            let slot = self.acquire_slot(&self.primary, lane).await?;
+            discard_on_cancel(
+                &slot,
+                findings(Session::Load(&slot), definition, publication),
+            )
+            .await
+        };
+        let deadline = self.primary.deadline();
+        Box::pin(self.primary.retry_locked(INSPECTIONS, deadline, attempt)).await
+    }
+
+    /// Implements `Backend::derive`.
+    pub(in crate::origin::postgres) async fn derive(
+        &self,
+        listed: &Statements,
+    ) -> Result<Arc<Derivation>, PgError> {
+        let _guard = self.inspecting.lock().await;
+        let attempt = |lane| async move {
+            let slot = self.acquire_slot(&self.primary, lane).await?;
+            let derive = setup::derive(Session::Load(&slot), listed);
+            discard_on_cancel(&slot, derive).await
+        };
+        let derived = self
+            .primary
+            .retry_locked(INSPECTIONS, self.primary.deadline(), attempt);
+        derived.await
+    }
+
+    /// Connects as the reader does, which also checks `changes.url`.
+    async fn inspect_as_reader(
+        self: &Arc<Self>,
+        definition: &GroupDefinition,
+    ) -> Result<Vec<Finding>, PgError> {
+        let source = match ChangeSource::new(Arc::clone(self), self.changes.url.as_ref()) {
+            Ok(source) => source,
+            Err(error) => return Ok(vec![Finding::error(error.0)]),
+        };
+        let _reservation = source.reserve(1);
+        match source.probe_connection().await {
+            Ok(probe) => {
+                let session = Session::Dedicated(probe.client());
+                findings(session, definition, &self.changes.publication).await
+            }
+            Err(ChangeError {
+                kind: ChangeErrorKind::Prerequisite,
+                message,
+            }) => Ok(vec![Finding::error(message)]),
+            Err(error) => Err(unavailable(error.message)),
+        }
+    }
+}
