@@ -44,7 +44,8 @@
 //    that a followed group is current (`read/followed.rs`). `read/lookup.rs` looks the key up in `src/cache/`. A hit
 //    ends here.
 // 5. Concurrent misses share one load (`src/cache/flight.rs`). `src/node/request/loader.rs` batches loads, and
-//    `loader/call.rs` passes them to the `Backend`: `src/origin/postgres/backend.rs`, which queries in `query/load.rs`.
+//    `loader/call.rs` passes them to the `Backend`: `src/origin/postgres/backend.rs`, which queries in
+//    `load/execute.rs`.
 // 6. `src/cache/load_permit.rs` stores the row and wakes the waiters, whose responses `Deferred` in `read.rs`
 //    completes.
 // 7. `src/frontend/request/cache_status.rs` derives `Cache-Status` from the response.
@@ -53,7 +54,7 @@
 //
 // ## A WAL change (groups with `follow`)
 //
-// 1. `src/node/changes/roles.rs` starts the reader on one node. `src/origin/postgres/changes/replication.rs` receives
+// 1. `src/node/changes/roles.rs` starts the reader on one node. `src/origin/postgres/replication/stream.rs` receives
 //    logical replication and decodes it (`src/changes/pgoutput/`) for the event loop,
 //    `src/node/changes/reader/driver/`.
 // 2. The state machine in `src/changes/reader/` waits until the commit is visible. A row then yields keys, a mapping

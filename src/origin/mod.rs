@@ -13,9 +13,9 @@ mod request;
 pub mod rows;
 mod timelines;
 
+pub(crate) use self::postgres::analysis::follow;
 #[doc(hidden)]
 pub use self::postgres::changes::ChangeSource;
-pub(crate) use self::postgres::changes::schema as follow;
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) use self::postgres::fuzz;
 pub use self::postgres::role::Reader;

@@ -31,8 +31,9 @@ fn the_tree_keeps_the_rules() {
         files.iter().any(|file| file.path == "src/lib.rs"),
         "the tree was not found"
     );
-    let rules: [Rule; 14] = [
+    let rules: [Rule; 15] = [
         layers::imports_go_downwards,
+        layers::postgres_imports_go_one_way,
         layers::pure_code_is_pure,
         layers::crates_stay_where_they_belong,
         layers::nodes_look_nothing_up_at_nodes,

@@ -10,9 +10,9 @@ use parking_lot::Mutex;
 
 use super::changes::ChangeSource;
 use super::error::{self, OpenError};
+use super::load::row_budget::RowBudget;
+use super::load::{Metrics, OriginState};
 use super::pool::server::{Login, Server};
-use super::query::row_budget::RowBudget;
-use super::query::{Metrics, OriginState};
 use super::replica::Replicas;
 use super::url::TargetRole;
 use crate::cache::LoadError;

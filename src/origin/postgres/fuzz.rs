@@ -7,10 +7,10 @@ use serde_json::json;
 use uuid::Uuid;
 
 pub(crate) use self::url::URL;
+use super::analysis::keys;
+use super::analysis::validate::fuzz as validate;
+use super::load::key_casts::key_casts;
 use super::pool::credentials;
-use super::query::key_casts::key_casts;
-use super::query::keys;
-use super::validate::fuzz as validate;
 use crate::keys::{KeyFormat, KeyType, check_formats, check_parts, date, joined, parts};
 use crate::property::{Property, SECRET, assert_hides_secret, password, take, texts};
 

@@ -1,21 +1,30 @@
 //! The PostgreSQL origin, which loads each batch of keys with one statement over pooled connections.
 //!
-//! `pool` manages connections, `query` plans and runs a group's statement, `validate` checks groups and keys,
-//! `replica` tracks read replicas, `changes` follows the WAL, and `error` classifies failures.
+//! Each module imports only those listed before it (`tests/house/layers.rs`):
+//!
+//! | Part | Modules | Job |
+//! |---|---|---|
+//! | Errors | `pg_error`, `error` | Classify failures |
+//! | Connections | `url`, `pool`, `replica` | Open and limit connections, and track read replicas |
+//! | Replication | `replication` | Create slots and stream the WAL |
+//! | Catalog analysis | `analysis` | Build and check statements, and find their dependencies |
+//! | Loads | `load` | Route keys to servers, and run their statements |
+//! | Entry points | `changes`, `backend`, `catalog`, `role` | Serve the change reader, the loader and the CLI |
 
+pub(super) mod analysis;
 mod backend;
 pub(crate) mod catalog;
 pub(crate) mod changes;
 mod error;
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) mod fuzz;
+mod load;
 mod pg_error;
 mod pool;
-mod query;
 mod replica;
+mod replication;
 pub(super) mod role;
 mod url;
-mod validate;
 
 pub(super) use self::backend::Postgres;
 pub use self::error::OpenError;

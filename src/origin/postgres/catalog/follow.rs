@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use super::Catalog;
-use crate::origin::postgres::changes::schema::session::Session;
-use crate::origin::postgres::changes::schema::undo::UndoScript;
-use crate::origin::postgres::changes::schema::{Setup, SetupOptions, setup};
+use crate::origin::postgres::analysis::follow::session::Session;
+use crate::origin::postgres::analysis::follow::undo::UndoScript;
+use crate::origin::postgres::analysis::follow::{Setup, SetupOptions, setup};
 use crate::origin::postgres::error::PgError;
 use crate::statements::{Derivation, Statements};
 use crate::topology::model::group::GroupDefinition;

@@ -11,12 +11,12 @@ use tokio::time::timeout;
 use tokio_postgres::Row;
 
 pub(crate) use self::table::{Column, Index, Kind, RowSecurity, Table};
+use super::analysis::describe::describe_columns;
 use super::backend::Postgres;
 use super::error::{OpenError, PgError, catalog_error, unavailable};
 use super::pool::connections::Connection;
 use super::pool::dial::login_error::unlogged;
-use super::query::describe::describe_columns;
-use super::query::one_shot::Parameter;
+use super::pool::one_shot::Parameter;
 use crate::config;
 use crate::ids::{Epoch, Generation, GroupId};
 use crate::keys::joined;

@@ -2,7 +2,7 @@
 
 use serde::Deserialize;
 
-use crate::origin::postgres::query::key_column::{BaseType, KeyColumn};
+use crate::origin::postgres::analysis::key_column::{BaseType, KeyColumn};
 use crate::sql_names::{TableName, quote_identifier};
 
 /// A table or view. Privileges are those of the role that read the catalog.

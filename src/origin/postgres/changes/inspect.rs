@@ -2,16 +2,16 @@
 
 use std::sync::Arc;
 
-use super::error::{ChangeError, ChangeErrorKind};
-use super::schema::inspect::findings;
-use super::schema::session::Session;
-use super::schema::setup;
 use super::source::ChangeSource;
 use crate::origin::finding::Finding;
+use crate::origin::postgres::analysis::follow::inspect::findings;
+use crate::origin::postgres::analysis::follow::session::Session;
+use crate::origin::postgres::analysis::follow::setup;
 use crate::origin::postgres::error::{PgError, unavailable};
+use crate::origin::postgres::load::OriginState;
+use crate::origin::postgres::load::inspect::INSPECTIONS;
 use crate::origin::postgres::pool::discard::discard_on_cancel;
-use crate::origin::postgres::query::OriginState;
-use crate::origin::postgres::query::inspect::INSPECTIONS;
+use crate::origin::postgres::replication::error::{ChangeError, ChangeErrorKind};
 use crate::statements::{Derivation, Statements};
 use crate::topology::model::group::GroupDefinition;
 

@@ -1,23 +1,15 @@
-//! Follows PostgreSQL's changes through logical replication.
+//! A node's interface for following PostgreSQL's changes.
 //!
-//! `source` opens connections outside the pool. `slot` and `replication` are the phases of a replication connection,
-//! and `probe` reads snapshots and WAL positions on a separate connection. `schema` reads the catalog.
+//! `source` opens the connections of `replication`, within the connection budget that they share with loads.
 
-mod dedicated;
-mod error;
 mod inspect;
-mod old_minor;
-mod probe;
-mod replication;
-pub(crate) mod schema;
 mod settings;
-mod slot;
 mod source;
 
-pub(crate) use self::error::{ChangeError, ChangeErrorKind};
-pub(crate) use self::old_minor::Horizon;
-pub(crate) use self::probe::{BlockingTransaction, Health, Probe, ProbeConnection};
-pub(crate) use self::replication::ReplicationStream;
 pub(crate) use self::settings::{SessionSettings, SettingNames, SettingsVersion};
-pub(crate) use self::slot::Slot;
 pub use self::source::ChangeSource;
+pub(crate) use super::replication::error::{ChangeError, ChangeErrorKind};
+pub(crate) use super::replication::old_minor::Horizon;
+pub(crate) use super::replication::probe::{BlockingTransaction, Health, Probe, ProbeConnection};
+pub(crate) use super::replication::slot::Slot;
+pub(crate) use super::replication::stream::ReplicationStream;

@@ -11,8 +11,8 @@ use tokio_postgres::{Client, SimpleQueryMessage, SimpleQueryRow};
 
 use super::source::ChangeSource;
 use crate::origin::postgres::error::{PgError, bad_statement, statement_error, unavailable};
+use crate::origin::postgres::load::settings::DIGEST;
 use crate::origin::postgres::pool::dial::dedicated::Purpose;
-use crate::origin::postgres::query::settings::DIGEST;
 use crate::statements::comparison::{Comparison, EMPTY_DIGEST, custom_names, is_compared};
 
 /// Limits the replicated state and the hooks' query. PostgreSQL itself contributes fewer than 100.

@@ -22,6 +22,7 @@ pub(super) mod discard;
 mod dns_change;
 pub(super) mod lanes;
 mod lock_retry;
+pub(super) mod one_shot;
 mod passfile;
 pub(super) mod permits;
 pub(super) mod reservation;

@@ -1,0 +1,88 @@
+//! Describes a statement's result columns without running it.
+
+use std::error::Error;
+
+use bytes::BytesMut;
+use postgres_types::{Format as WireFormat, IsNull, ToSql, Type, to_sql_checked};
+
+use crate::origin::postgres::error::{PgError, statement_error, unavailable};
+use crate::origin::postgres::pool::connections::Connection;
+use crate::origin::postgres::pool::one_shot::Parameter;
+use crate::statements::parameter_count;
+use crate::statements::rows::Column;
+
+/// An argument in text format, whose type PostgreSQL infers.
+#[derive(Debug)]
+pub(in crate::origin::postgres) struct Untyped(pub(in crate::origin::postgres) Option<String>);
+
+impl Untyped {
+    pub(in crate::origin::postgres) fn nulls(count: usize) -> Vec<Parameter<'static>> {
+        static NULL: Untyped = Untyped(None);
+        vec![NULL.parameter(); count]
+    }
+
+    pub(in crate::origin::postgres) fn parameter(&self) -> Parameter<'_> {
+        (self, Type::UNKNOWN)
+    }
+}
+
+impl ToSql for Untyped {
+    fn to_sql(&self, _: &Type, out: &mut BytesMut) -> Result<IsNull, Box<dyn Error + Sync + Send>> {
+        self.0.to_sql(&Type::TEXT, out)
+    }
+
+    fn accepts(_: &Type) -> bool {
+        true
+    }
+
+    fn encode_format(&self, _: &Type) -> WireFormat {
+        WireFormat::Text
+    }
+
+    to_sql_checked!();
+}
+
+/// A `FROM` clause with one row of NULLs in the columns of `sql`, which is analyzed but never runs.
+pub(in crate::origin::postgres) fn without_rows(sql: &str) -> String {
+    format!("(SELECT) AS one LEFT JOIN (\n{sql}\n) AS q ON false")
+}
+
+/// Describes a statement's result. The driver would do so with named statements, which a pooler may not support.
+pub(in crate::origin::postgres) async fn describe_columns(
+    connection: &Connection,
+    sql: &str,
+) -> Result<Vec<Column>, PgError> {
+    let (nulls, source) = (Untyped::nulls(parameter_count(sql)), without_rows(sql));
+    let only_row = |rows: Result<Vec<_>, _>| {
+        rows.map_err(|error| statement_error(&error))?
+            .pop()
+            .ok_or_else(|| unavailable("the server described no columns"))
+    };
+    let text = format!(
+        "SELECT ARRAY(SELECT pg_catalog.json_object_keys(pg_catalog.row_to_json(r.*))) FROM (SELECT q.* FROM {source}) AS r"
+    );
+    let row: tokio_postgres::Row = only_row(connection.rows(&text, &nulls).await)?;
+    let names: Vec<String> = row.get(0);
+    if names.is_empty() {
+        return Ok(Vec::new());
+    }
+    // COALESCE resolves a domain to its base type, as the protocol does.
+    let columns = (0..names.len()).map(|it| {
+        (
+            format!("c{it}"),
+            format!("pg_catalog.pg_typeof(COALESCE(c{it}, NULL))"),
+        )
+    });
+    let (aliases, types): (Vec<_>, Vec<_>) = columns.unzip();
+    let text = format!(
+        "SELECT ARRAY[{}]::oid[] FROM (SELECT q.* FROM {source}) AS r ({})",
+        types.join(", "),
+        aliases.join(", ")
+    );
+    let types: Vec<u32> = only_row(connection.rows(&text, &nulls).await)?.get(0);
+    Ok(names
+        .into_iter()
+        .zip(types)
+        .map(|(name, type_oid)| Column { name, type_oid })
+        .collect())
+}

@@ -1,0 +1,227 @@
+//! Analyzes a followed group: its tables, its key extraction rules, and the catalog objects to watch for DDL.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use postgres_types::Type;
+
+use super::catalog::{LOCKED_RELATIONS, Relations};
+use super::dependencies;
+use super::error::Rejection;
+use super::fingerprint::Watched;
+use super::mapping::Mapping;
+use super::rules::{Definition, Rules};
+use super::server::Server;
+use super::session::Session;
+use super::statements::{self, DerivedGroup};
+use super::usage::Usage;
+use crate::origin::postgres::analysis::describe::without_rows;
+use crate::origin::postgres::analysis::keys::array_types;
+use crate::origin::postgres::analysis::validate::sql_text::replace_parameters;
+use crate::origin::postgres::error::{PgError, bad_statement, unavailable};
+use crate::sql_names::TableName;
+use crate::statements::Derivation;
+use crate::topology::model::follow::{FollowAction, FollowedTable};
+use crate::topology::model::group::{GroupDefinition, GroupSource};
+
+/// A group whose definition can be followed, once its tables are published.
+pub(super) struct Analysis {
+    pub(super) rules: Rules,
+    pub(super) relations: Relations,
+    pub(super) watched: BTreeSet<Watched>,
+    pub(super) usage: Usage,
+    pub(super) warnings: Vec<String>,
+    /// See [`Definition::is_deterministic`].
+    pub(super) is_deterministic: bool,
+    /// Set for a statement group.
+    pub(super) derivation: Option<Arc<Derivation>>,
+}
+
+impl Analysis {
+    /// A message for each statement that cannot be cached.
+    pub(super) fn refusals(&self) -> impl Iterator<Item = String> {
+        let refusals = self.derivation.iter().flat_map(|it| it.refusals());
+        refusals.map(|(name, reason)| format!("statement {name} cannot be cached: {reason}"))
+    }
+}
+
+/// Analyzes a group without running its queries. With `server`, a statement group omits the statements whose tables
+/// are not set up there, unless that leaves none.
+pub(super) async fn analyze(
+    session: Session<'_>,
+    spec: &GroupDefinition,
+    server: Option<&Server>,
+) -> Result<Analysis, Rejection> {
+    let source = &spec.source;
+    let (read_oids, derived) = read_source(session, source, server).await?;
+    let (derivation, functions) = derived.map(|it| (it.derivation, it.functions)).unzip();
+    let entries = derivation
+        .as_deref()
+        .map_or_else(|| entries(spec), statements::entries);
+    let mut names: Vec<_> = entries
+        .iter()
+        .map(|entry| TableName::parse_or_literal(&entry.table))
+        .collect();
+    if let GroupSource::Table { table, .. } = source {
+        names.push(TableName::parse_or_literal(table));
+    }
+    let mut relations = Relations::read(session, &read_oids, &names).await?;
+    let rules = Definition {
+        source,
+        entries: &entries,
+        derivation: derivation.as_deref(),
+        relations: &relations,
+    }
+    .rules();
+    let rules = rules.map_err(Rejection::Invalid)?;
+    let mut mapping_oids = Vec::new();
+    for mapping in &rules.mappings {
+        let table = &entries[mapping.position].table;
+        mapping_oids.push(check_mapping(session, mapping).await.map_err(|error| {
+            let message = format!("the keys query of {table}: {}", error.message);
+            PgError::new(error.kind, message).caused_by(error.cause)
+        })?);
+    }
+    if !mapping_oids.is_empty() {
+        let all_oids = [read_oids.clone(), mapping_oids.concat()].concat();
+        relations = Relations::read(session, &all_oids, &names).await?;
+    }
+    let definition = Definition {
+        source,
+        entries: &entries,
+        derivation: derivation.as_deref(),
+        relations: &relations,
+    };
+    let mut errors = definition.omitted("the group", &read_oids);
+    for (mapping, read_oids) in rules.mappings.iter().zip(&mapping_oids) {
+        errors.extend(definition.check_mapping(mapping.position, read_oids));
+    }
+    if !errors.is_empty() {
+        return Err(Rejection::Invalid(errors));
+    }
+    let mut watched = watched_relations(&definition);
+    let mut usage = Usage::of(&definition);
+    let functions = functions.unwrap_or_default();
+    let warnings =
+        dependencies::add(session, &definition, functions, &mut watched, &mut usage).await?;
+    Ok(Analysis {
+        is_deterministic: definition.is_deterministic(),
+        rules,
+        relations,
+        watched,
+        usage,
+        warnings,
+        derivation,
+    })
+}
+
+/// The group's `follow` list, with `follow = true` expanded to an explicit entry.
+pub(super) fn entries(spec: &GroupDefinition) -> Vec<FollowedTable> {
+    let listed = spec
+        .follow
+        .as_ref()
+        .map(|follow| follow.tables.clone())
+        .unwrap_or_default();
+    match &spec.source {
+        GroupSource::Table {
+            table, key_columns, ..
+        } if listed.is_empty() => vec![FollowedTable {
+            table: table.clone(),
+            action: FollowAction::Keys {
+                columns: key_columns.clone(),
+            },
+        }],
+        GroupSource::Table { .. } | GroupSource::Query { .. } | GroupSource::Statements(_) => {
+            listed
+        }
+    }
+}
+
+/// Returns the OIDs of the relations that `source` reads, and the derivation of a statement group.
+async fn read_source(
+    session: Session<'_>,
+    source: &GroupSource,
+    server: Option<&Server>,
+) -> Result<(Vec<u32>, Option<DerivedGroup>), PgError> {
+    let query = match source {
+        GroupSource::Table { table, .. } => {
+            format!("SELECT FROM {}", TableName::parse_or_literal(table).sql())
+        }
+        GroupSource::Query {
+            statement,
+            key_type,
+        } => without_input(statement, &array_types(&[(*key_type).into()])[0]),
+        GroupSource::Statements(listed) => {
+            let derive = |server| Box::pin(statements::derive(session, listed.texts(), server));
+            let mut derived = derive(server).await?;
+            if server.is_some() && derived.read_oids.is_empty() {
+                derived = derive(None).await?;
+            }
+            return Ok((derived.read_oids.clone(), Some(derived)));
+        }
+    };
+    Ok((locked_relations(session, &query).await?, None))
+}
+
+/// Replaces `$1` with a subquery, which the planner does not evaluate, so that no function is called with a dummy
+/// value.
+fn without_input(query: &str, array: &Type) -> String {
+    let input = format!("((SELECT NULL)::pg_catalog.{})", array.name());
+    replace_parameters(query, |number| (number == 1).then(|| input.clone()))
+}
+
+/// The OIDs of the relations that `query` reads, also through views and row-level security policies.
+///
+/// Parsing locks all of them, and the join never runs the query.
+async fn locked_relations(session: Session<'_>, query: &str) -> Result<Vec<u32>, PgError> {
+    let text = format!("SELECT {LOCKED_RELATIONS} FROM {}", without_rows(query));
+    let rows = session.rows(&text, &[]).await?;
+    let row = rows.first();
+    row.map(|row| row.get(0))
+        .ok_or_else(|| unavailable("the server reported no locks"))
+}
+
+/// Checks the columns of a mapping query, and returns the relations that it reads.
+async fn check_mapping(session: Session<'_>, mapping: &Mapping) -> Result<Vec<u32>, PgError> {
+    let query = without_input(&mapping.query, &Type::TEXT_ARRAY);
+    let text = format!(
+        "SELECT (SELECT count(*) FROM pg_catalog.jsonb_object_keys(pg_catalog.to_jsonb(ROW(q.*)))) \
+         FROM (SELECT) AS one LEFT JOIN (\n{query}\n) AS q ON false"
+    );
+    let rows = session.rows(&text, &[]).await?;
+    let column_count: i64 = rows.first().map_or(0, |row| row.get(0));
+    if usize::try_from(column_count) != Ok(mapping.parts) {
+        let parts = mapping.parts;
+        return Err(bad_statement(format!(
+            "it returns {column_count} columns; expected {parts}, one for each part of the key"
+        )));
+    }
+    // Check the full statement, so that a result that cannot be cast to a key fails here instead of at run time.
+    locked_relations(
+        session,
+        &without_input(&mapping.statement, &Type::TEXT_ARRAY),
+    )
+    .await
+}
+
+/// The relations and names whose change can alter a value without a row change.
+fn watched_relations(definition: &Definition<'_>) -> BTreeSet<Watched> {
+    let followed = definition.covered(|action| *action != FollowAction::Ignore);
+    let ignored = definition.covered(|action| *action == FollowAction::Ignore);
+    let relations = definition.relations;
+    let children: BTreeSet<u32> = relations
+        .all()
+        .flat_map(|relation| relation.children.clone())
+        .collect();
+    let mut watched = BTreeSet::from([Watched::Publication]);
+    for relation in relations.all() {
+        // A REFRESH or TRUNCATE of an ignored table must not reset the group.
+        if followed.contains(&relation.oid) || !ignored.contains(&relation.oid) {
+            watched.insert(Watched::Relation(relation.oid));
+        }
+        if !children.contains(&relation.oid) {
+            watched.insert(Watched::Name(relation.table.clone()));
+        }
+    }
+    watched
+}

@@ -1,0 +1,312 @@
+//! Tables and views as `relations.sql` describes them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use postgres_types::Type;
+use serde::{Deserialize, Serialize};
+
+use super::quote::identifier;
+use super::session::Session;
+use crate::origin::postgres::analysis::key_column::{BaseType, KeyColumn};
+use crate::origin::postgres::error::PgError;
+use crate::origin::postgres::pool::one_shot::Parameter;
+use crate::sql_names::{TableName, spelling};
+
+/// Objects with lower OIDs are part of PostgreSQL itself.
+const FIRST_USER_OID: u32 = 16_384;
+
+/// An SQL expression for the OIDs of the user relations that the current transaction has locked.
+pub(super) const LOCKED_RELATIONS: &str = "ARRAY(SELECT DISTINCT l.relation FROM pg_catalog.pg_locks l \
+    WHERE l.pid = pg_catalog.pg_backend_pid() AND l.locktype = 'relation' AND l.relation >= 16384)";
+
+/// The name of a table or an index, with its schema.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
+pub(super) struct QualifiedName {
+    pub(super) schema: String,
+    pub(super) name: String,
+}
+
+impl QualifiedName {
+    pub(super) fn sql(&self) -> String {
+        format!("{}.{}", identifier(&self.schema), identifier(&self.name))
+    }
+
+    /// Another name in the same schema, such as that of the table's index.
+    pub(super) fn sibling(&self, name: &str) -> Self {
+        Self {
+            schema: self.schema.clone(),
+            name: name.to_owned(),
+        }
+    }
+}
+
+/// The name as written in a groups file.
+impl fmt::Display for QualifiedName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{}", spelling(&self.schema), spelling(&self.name))
+    }
+}
+
+/// `pg_class.relkind`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+pub(super) enum Kind {
+    #[serde(rename = "r")]
+    Table,
+    #[serde(rename = "p")]
+    Partitioned,
+    #[serde(rename = "v")]
+    View,
+    #[serde(rename = "m")]
+    MaterializedView,
+    #[serde(rename = "f")]
+    Foreign,
+}
+
+/// `pg_class.relreplident`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+pub(super) enum IdentityKind {
+    #[serde(rename = "d")]
+    Default,
+    #[serde(rename = "n")]
+    Nothing,
+    #[serde(rename = "f")]
+    Full,
+    #[serde(rename = "i")]
+    Index,
+}
+
+/// `pg_attribute.attgenerated`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Default, Deserialize)]
+pub(super) enum Generated {
+    #[default]
+    #[serde(rename = "")]
+    No,
+    #[serde(rename = "s")]
+    Stored,
+    #[serde(rename = "v")]
+    Virtual,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+pub(super) struct Relation {
+    pub(super) oid: u32,
+    pub(super) table: QualifiedName,
+    pub(super) kind: Kind,
+    is_logged: bool,
+    pub(super) identity: IdentityKind,
+    pub(super) has_row_security: bool,
+    /// The positions of the requested names that resolve to this relation.
+    named_at: Vec<usize>,
+    /// Its direct partitions or inheritance children.
+    pub(super) children: Vec<u32>,
+    /// The ancestors in the partition tree.
+    pub(super) ancestors: Vec<u32>,
+    pub(super) columns: Vec<Column>,
+    /// The columns that are required, indexed or generated, with these properties. [`Relations::read`] moves them to
+    /// `columns`.
+    column_flags: Vec<(String, bool, bool, Generated)>,
+    /// The unique indexes.
+    pub(super) indexes: Vec<Index>,
+    pub(super) memberships: Vec<Membership>,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+pub(super) struct Column {
+    pub(super) name: String,
+    #[serde(skip)]
+    pub(super) is_nullable: bool,
+    #[serde(skip)]
+    pub(super) generated: Generated,
+    /// Whether the collation is deterministic: only identical strings compare equal.
+    pub(super) is_deterministic: bool,
+    /// Whether a B-tree index already contains all values of the column.
+    #[serde(skip)]
+    pub(super) is_indexed: bool,
+    pub(super) base: ColumnType,
+}
+
+/// A column's type after resolving domains.
+#[derive(Clone, Debug, Deserialize)]
+pub(super) struct ColumnType {
+    oid: u32,
+    pub(super) name: String,
+    pub(super) schema: String,
+    is_enum: bool,
+    pub(super) typmod: i32,
+    pub(super) is_fixed_length: bool,
+    pub(super) has_array_type: bool,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+pub(super) struct Index {
+    pub(super) name: String,
+    pub(super) is_primary: bool,
+    pub(super) is_identity: bool,
+    /// Whether the index is valid, not deferrable, not partial, and has no expression.
+    pub(super) is_usable: bool,
+    pub(super) columns: Vec<String>,
+}
+
+/// One way in which a publication includes a table.
+#[derive(Clone, Debug, Deserialize)]
+#[expect(clippy::struct_excessive_bools, reason = "independent catalog flags")]
+pub(super) struct Membership {
+    pub(super) publication: String,
+    /// The table that the publication lists: the relation itself or an ancestor. `None` for a whole schema or database.
+    pub(super) through: Option<u32>,
+    pub(super) is_filtered: bool,
+    pub(super) has_column_list: bool,
+    /// Whether the publication includes UPDATE or DELETE, which then fail without a replica identity.
+    pub(super) needs_identity: bool,
+    pub(super) has_generated_columns: bool,
+}
+
+impl Column {
+    /// `None` if its type is not supported as a key.
+    pub(super) fn key_column(&self) -> Option<KeyColumn> {
+        KeyColumn::from_base_type(&BaseType {
+            oid: self.base.oid,
+            name: &self.base.name,
+            schema: &self.base.schema,
+            is_enum: self.base.is_enum,
+            typmod: self.base.typmod,
+        })
+    }
+}
+
+impl Relation {
+    fn apply_column_flags(&mut self) {
+        let flags = std::mem::take(&mut self.column_flags);
+        for column in &mut self.columns {
+            let found = flags.iter().find(|(name, ..)| *name == column.name);
+            (column.is_nullable, column.is_indexed, column.generated) = match found {
+                Some(&(_, is_required, is_indexed, generated)) => {
+                    (!is_required, is_indexed, generated)
+                }
+                None => (true, false, Generated::No),
+            };
+        }
+    }
+
+    pub(super) fn column(&self, name: &str) -> Option<&Column> {
+        self.columns.iter().find(|column| column.name == name)
+    }
+
+    /// Whether the same stored row always reads the same. A policy can depend on the time, and the output of a type from
+    /// an extension, an object identifier or `money` on more than the row.
+    pub(super) fn has_deterministic_rows(&self) -> bool {
+        let is_deterministic = |column: &Column| {
+            let name = column.base.name.trim_start_matches('_');
+            let is_built_in =
+                column.base.schema == "pg_catalog" && column.base.oid < FIRST_USER_OID;
+            let has_context = name.starts_with("reg") || matches!(name, "aclitem" | "money");
+            column.base.is_enum || (is_built_in && !has_context)
+        };
+        matches!(self.kind, Kind::Table | Kind::Partitioned)
+            && !self.has_row_security
+            && self.columns.iter().all(is_deterministic)
+    }
+
+    /// The primary key, unless it is deferrable and therefore unusable as a replica identity.
+    pub(super) fn primary_key(&self) -> Option<&Index> {
+        let mut indexes = self.indexes.iter();
+        indexes.find(|index| index.is_primary && index.is_usable)
+    }
+
+    pub(super) fn is_in(&self, publication: &str) -> bool {
+        let mut memberships = self.memberships.iter();
+        memberships.any(|membership| membership.publication == publication)
+    }
+
+    /// Describes the kind of relation if PostgreSQL cannot publish changes to its rows.
+    pub(super) fn unpublishable_kind(&self) -> Option<&'static str> {
+        match self.kind {
+            Kind::MaterializedView => Some("a materialized view"),
+            Kind::Foreign => Some("a foreign table"),
+            Kind::Table | Kind::Partitioned if !self.is_logged => Some("an unlogged table"),
+            Kind::Table | Kind::Partitioned | Kind::View => None,
+        }
+    }
+}
+
+/// Relations by OID, with all their descendants.
+#[derive(Debug, Default)]
+pub(super) struct Relations(BTreeMap<u32, Relation>);
+
+impl Relations {
+    /// Reads the relations with these OIDs or names. Nonexistent relations are omitted.
+    pub(super) async fn read(
+        session: Session<'_>,
+        oids: &[u32],
+        tables: &[TableName],
+    ) -> Result<Self, PgError> {
+        let schemas = tables.iter().map(|table| table.schema.as_deref());
+        let schemas: Vec<&str> = schemas.map(Option::unwrap_or_default).collect();
+        let names: Vec<&str> = tables.iter().map(|table| &*table.name).collect();
+        let parameters: [Parameter<'_>; 3] = [
+            (&oids, Type::OID_ARRAY),
+            (&schemas, Type::TEXT_ARRAY),
+            (&names, Type::TEXT_ARRAY),
+        ];
+        let relations = session.documents(include_str!("relations.sql"), &parameters);
+        let mut relations: Vec<Relation> = relations.await?;
+        let roots = relations
+            .iter()
+            .filter(|it| it.kind == Kind::Partitioned && it.ancestors.is_empty());
+        let roots: BTreeMap<u32, Vec<Column>> =
+            roots.map(|root| (root.oid, root.columns.clone())).collect();
+        for relation in &mut relations {
+            if let Some(columns) = relation.ancestors.iter().find_map(|oid| roots.get(oid)) {
+                relation.columns.clone_from(columns);
+            }
+            relation.apply_column_flags();
+        }
+        Ok(Self(
+            relations
+                .into_iter()
+                .map(|relation| (relation.oid, relation))
+                .collect(),
+        ))
+    }
+
+    pub(super) fn get(&self, oid: u32) -> Option<&Relation> {
+        self.0.get(&oid)
+    }
+
+    pub(super) fn all(&self) -> impl Iterator<Item = &Relation> {
+        self.0.values()
+    }
+
+    /// The relation with the name at `position` in the call of [`read`](Self::read).
+    pub(super) fn named(&self, position: usize) -> Option<&Relation> {
+        self.all()
+            .find(|relation| relation.named_at.contains(&position))
+    }
+
+    /// A relation and its descendants, by OID.
+    pub(super) fn tree(&self, root: u32) -> Vec<&Relation> {
+        let (mut visited, mut pending) = (BTreeSet::new(), vec![root]);
+        while let Some(oid) = pending.pop() {
+            if let Some(relation) = self.get(oid).filter(|_| visited.insert(oid)) {
+                pending.extend(&relation.children);
+            }
+        }
+        visited
+            .into_iter()
+            .filter_map(|oid| self.get(oid))
+            .collect()
+    }
+
+    /// The relations in a [`tree`](Self::tree) that store rows.
+    pub(super) fn leaves(&self, root: u32) -> Vec<&Relation> {
+        let mut tree = self.tree(root);
+        tree.retain(|relation| !matches!(relation.kind, Kind::Partitioned | Kind::View));
+        tree
+    }
+
+    /// Adds the relations of another read, after which [`named`](Self::named) is meaningless.
+    pub(super) fn merge(&mut self, other: Self) {
+        self.0.extend(other.0);
+    }
+}

@@ -1,0 +1,180 @@
+//! Finds the types, functions, operators, casts and role memberships that determine a group's values.
+
+use std::collections::BTreeSet;
+
+use postgres_types::Type;
+
+use super::fingerprint::Watched;
+use super::rules::Definition;
+use super::session::Session;
+use super::usage::Usage;
+use crate::origin::postgres::analysis::validate::sql_text::{Name, References};
+use crate::origin::postgres::error::PgError;
+use crate::origin::postgres::pool::one_shot::Parameter;
+use crate::sql_lexer::{Kind, Token, tokenize};
+use crate::sql_names::spelling;
+
+/// The maximum depth of function calls that is examined.
+const MAX_CALL_DEPTH: usize = 16;
+
+/// The keywords and symbols that stand for other operators.
+const IMPLIED_OPERATORS: [(&[&str], &[&str]); 6] = [
+    (
+        &["case", "distinct", "in", "natural", "nullif", "using"],
+        &["="],
+    ),
+    (&["!=", "in"], &["<>"]),
+    (&["between"], &["<", "<=", ">", ">="]),
+    (&["like"], &["~~", "!~~"]),
+    (&["ilike"], &["~~*", "!~~*"]),
+    (&["similar"], &["~", "!~"]),
+];
+
+/// A name's kind in `dependencies.sql`, its schema and the name. The schema is empty for the search path, and `None` for
+/// every schema.
+type Mention = (&'static str, Option<String>, String);
+
+/// Adds `functions` and the other objects that the group uses to `watched`, and widens `usage` by what they can read.
+/// Returns a warning for each dependency that cannot be watched.
+pub(super) async fn add(
+    session: Session<'_>,
+    definition: &Definition<'_>,
+    mut functions: Vec<u32>,
+    watched: &mut BTreeSet<Watched>,
+    usage: &mut Usage,
+) -> Result<Vec<String>, PgError> {
+    let relations = watched.iter().filter_map(|object| match object {
+        Watched::Relation(oid) => Some(*oid),
+        _ => None,
+    });
+    let relations: Vec<u32> = relations.collect();
+    let queries = definition.queries();
+    let mut mentioned: BTreeSet<Mention> =
+        queries.iter().flat_map(|it| mentions(it, false)).collect();
+    let mut warnings = BTreeSet::new();
+    for _ in 0..=MAX_CALL_DEPTH {
+        let (kinds, schemas, names): (Vec<_>, Vec<_>, Vec<_>) = mentioned.iter().cloned().collect();
+        let known = functions.clone();
+        let parameters: [Parameter<'_>; 5] = [
+            (&relations, Type::OID_ARRAY),
+            (&kinds, Type::TEXT_ARRAY),
+            (&schemas, Type::TEXT_ARRAY),
+            (&names, Type::TEXT_ARRAY),
+            (&known, Type::OID_ARRAY),
+        ];
+        let rows = session.rows(include_str!("dependencies.sql"), &parameters);
+        for row in rows.await? {
+            let object = match row.get::<_, &str>(0) {
+                "enum" => Watched::Enum(row.get(1)),
+                "function" | "definition" => Watched::Function(row.get(1)),
+                "role" => Watched::Role(row.get(1)),
+                _ => Watched::Relation(row.get(1)),
+            };
+            match object {
+                Watched::Function(_) if row.get::<_, &str>(0) == "function" => {
+                    *usage = Usage::Unknown
+                }
+                Watched::Relation(_) if *usage != Usage::Unknown => *usage = Usage::Rows,
+                _ => {}
+            }
+            if watched.insert(object)
+                && let Some(name) = row.get::<_, Option<&str>>(2)
+            {
+                let body: Option<&str> = row.get(4);
+                warnings.extend(function_warning(name, row.get(3), body));
+                mentioned.extend(mentions(body.unwrap_or_default(), true));
+                functions.push(row.get(1));
+            }
+        }
+        if functions == known {
+            return Ok(warnings.into_iter().collect());
+        }
+    }
+    warnings.insert(format!(
+        "the group's functions are nested more than {MAX_CALL_DEPTH} deep; after changing a deeper one, run `gcache \
+         group reset`"
+    ));
+    Ok(warnings.into_iter().collect())
+}
+
+/// The names in a query or a function body that may denote functions, operators or types.
+fn mentions(sql: &str, is_body: bool) -> Vec<Mention> {
+    // A function can set its own search path.
+    let function = |Name { schema, name }| {
+        (
+            "function",
+            Some(schema).filter(|it| !(is_body && it.is_empty())),
+            name,
+        )
+    };
+    let functions = References::parse(sql).functions.into_iter();
+    let mut found: Vec<Mention> = functions.map(function).collect();
+    let mut add = |kind, name: &str| found.push((kind, None, name.to_owned()));
+    let tokens = tokenize(sql);
+    for (index, token) in tokens.iter().enumerate() {
+        for (_, operators) in IMPLIED_OPERATORS.iter().filter(|(it, _)| token.is_any(it)) {
+            operators.iter().for_each(|it| add("operator", it));
+        }
+        if token.kind == Kind::Symbol {
+            // `=-` is two operators, but `@-` is one.
+            let (first, signs) = token
+                .text
+                .split_at(token.text.trim_end_matches(['+', '-']).len());
+            let operators = signs.matches(['+', '-']).chain([first, token.text]);
+            operators.for_each(|it| add("operator", it));
+        } else if let Some(name) = token.identifier() {
+            let (before, next) = (&tokens[..index], tokens.get(index + 1));
+            if before.last().is_some_and(|it| it.is(".")) {
+                add("field", &name);
+            }
+            if is_type_position(before, next) {
+                add("cast", &name);
+            } else if is_body || next.is_some_and(|it| it.kind == Kind::Literal) {
+                add("type", &name);
+            }
+        }
+    }
+    found
+}
+
+/// Whether a name between these tokens may be the type of a cast or of a column definition.
+fn is_type_position(mut before: &[Token<'_>], next: Option<&Token<'_>>) -> bool {
+    while let [rest @ .., _, dot] = before
+        && dot.is(".")
+    {
+        before = rest;
+    }
+    let [.., first, last] = before else {
+        return false;
+    };
+    let is_column = first.is_any(&["(", ","])
+        && last.identifier().is_some()
+        && !last.is_any(&["select", "distinct", "not", "table"])
+        && next.is_some_and(|it| it.is_any(&[")", "[", ","]));
+    // Outside `CAST(…)`, `AS` precedes an alias.
+    let mut depth = 0;
+    let mut outside = before.iter().rev().skip_while(|it| {
+        depth += i32::from(it.is(")")) - i32::from(it.is("("));
+        depth >= 0
+    });
+    last.is("::") || last.is("as") && outside.nth(1).is_some_and(|it| it.is("cast")) || is_column
+}
+
+/// `body` is `None` for a language other than SQL and PL/pgSQL.
+fn function_warning(name: &str, is_immutable: bool, body: Option<&str>) -> Option<String> {
+    let name = spelling(name);
+    let is_opaque = body.is_none_or(|body| tokenize(body).iter().any(|token| token.is("execute")));
+    if is_immutable {
+        is_opaque.then(|| {
+            format!(
+                "the group calls the function {name}, and functions that it calls are not detected; after changing \
+                 one, run `gcache group reset`"
+            )
+        })
+    } else {
+        Some(format!(
+            "the group calls the function {name}, and tables that it reads are not detected; list them in follow, \
+             and check the result with `gcache group verify`"
+        ))
+    }
+}

@@ -1,0 +1,137 @@
+//! Asks PostgreSQL for a statement's parameter types and relations, without running a function of an unchecked statement.
+
+use postgres_types::{Kind as TypeKind, Type};
+
+use super::catalog::with_large_stack;
+use crate::origin::postgres::analysis::describe::{Untyped, without_rows};
+use crate::origin::postgres::analysis::follow::catalog::LOCKED_RELATIONS;
+use crate::origin::postgres::analysis::follow::session::Session;
+use crate::origin::postgres::error::{PgError, bad_statement, unavailable};
+use crate::sql_lexer::{Kind, tokenize};
+use crate::statements::derive::{Refusal, check_syntax};
+use crate::statements::{MAX_PARAMETERS, ParameterType, ValueType, parameter_count};
+
+/// Masking a literal can parse the whole statement.
+const MAX_MASKED_LITERALS: usize = 64;
+
+/// What PostgreSQL reports about a statement.
+#[derive(Clone)]
+pub(super) struct Described {
+    pub(super) parameters: Vec<ParameterType>,
+    pub(super) read_oids: Vec<u32>,
+    /// Whether it was described with NULL in place of some values, so that `parameters` is empty.
+    pub(super) is_masked: bool,
+}
+
+/// Whether a domain's constraint calls user-defined code. PostgreSQL runs that as soon as it reads a parameter of the
+/// domain, or a literal array, range or row that contains it.
+pub(super) async fn has_domain_code(session: Session<'_>) -> Result<bool, PgError> {
+    const QUERY: &str = "SELECT FROM pg_catalog.pg_constraint c JOIN pg_catalog.pg_depend d \
+        ON d.classid = 'pg_catalog.pg_constraint'::regclass AND d.objid = c.oid WHERE c.contypid >= 16384 \
+        AND d.refclassid IN ('pg_catalog.pg_proc'::regclass, 'pg_catalog.pg_operator'::regclass) \
+        AND NOT EXISTS (SELECT FROM pg_catalog.pg_depend e \
+          WHERE e.classid = d.refclassid AND e.objid = d.refobjid AND e.deptype = 'e') LIMIT 1";
+    Ok(!session.rows(QUERY, &[]).await?.is_empty())
+}
+
+/// Describes a statement without planning it, because the planner evaluates functions.
+pub(super) async fn unchecked(
+    session: Session<'_>,
+    sql: &str,
+    has_domain_code: bool,
+) -> Result<Described, PgError> {
+    if parameter_count(sql) > MAX_PARAMETERS {
+        return Err(bad_statement(format!(
+            "it has more than {MAX_PARAMETERS} parameters"
+        )));
+    }
+    let text = sql.to_owned();
+    let masked = with_large_stack(move || {
+        check_syntax(&text)?;
+        if has_domain_code {
+            mask(&text)
+        } else {
+            Ok(text)
+        }
+    });
+    let masked = masked.await?;
+    // The planner skips a subquery that it cannot pull up and that has a false condition. Privileges are still checked.
+    let unplanned =
+        format!("SELECT FROM (SELECT FROM (\n{masked}\n) AS q OFFSET 0) AS q WHERE false OFFSET 0");
+    Ok(Described {
+        is_masked: masked != sql,
+        ..planned(session, &unplanned).await?
+    })
+}
+
+/// Replaces the parameters, and the literals that may be arrays, ranges or rows, with NULL.
+fn mask(sql: &str) -> Result<String, Refusal> {
+    let mut literals = 0;
+    let (tokens, mut masked) = (tokenize(sql), sql.to_owned());
+    for (index, token) in tokens.iter().enumerate().rev() {
+        if token.kind == Kind::Parameter {
+            masked.replace_range(token.start..token.end(), " (NULL)");
+        } else if token.kind == Kind::Literal && token.text.contains(['{', '[', '(', '\\']) {
+            literals += 1;
+            if literals > MAX_MASKED_LITERALS {
+                return Err(format!(
+                    "it has more than {MAX_MASKED_LITERALS} strings that may be arrays, ranges or rows; pass them as parameters"
+                ));
+            }
+            let (before, after) = (&masked[..token.start], &masked[token.end()..]);
+            // `name 'text'` is a cast, unless the name is a keyword.
+            let mut first = index.saturating_sub(1);
+            while first >= 2 && tokens[first - 1].is(".") {
+                first -= 2;
+            }
+            let (start, name) = before.split_at(tokens[first].start);
+            let is_cast = tokens[first].identifier().is_some()
+                && check_syntax(&format!("{before} NULL::a {after}")).is_err();
+            masked = if is_cast {
+                format!("{start} NULL::{name} {after}")
+            } else {
+                format!("{before} NULL {after}")
+            };
+        }
+    }
+    Ok(masked)
+}
+
+/// Describes a statement that may be planned. This also finds the relations of the functions that the planner inlines.
+pub(super) async fn planned(session: Session<'_>, sql: &str) -> Result<Described, PgError> {
+    let count = parameter_count(sql);
+    // PostgreSQL analyzes FROM first, so the statement determines the types.
+    let types: Vec<String> = (1..=count)
+        .map(|number| format!("pg_catalog.pg_typeof(${number})"))
+        .collect();
+    let text = format!(
+        "SELECT ARRAY[{}]::oid[], {LOCKED_RELATIONS} FROM {}",
+        types.join(", "),
+        without_rows(sql)
+    );
+    let rows = session.rows(&text, &Untyped::nulls(count)).await?;
+    let row = rows
+        .first()
+        .ok_or_else(|| unavailable("the server did not describe the statement"))?;
+    Ok(Described {
+        parameters: row
+            .get::<_, Vec<u32>>(0)
+            .into_iter()
+            .map(parameter_type)
+            .collect(),
+        read_oids: row.get(1),
+        is_masked: false,
+    })
+}
+
+pub(super) fn parameter_type(oid: u32) -> ParameterType {
+    let built_in = Type::from_oid(oid).unwrap_or(Type::UNKNOWN);
+    let (element, is_array) = match built_in.kind() {
+        TypeKind::Array(element) => (element, true),
+        _ => (&built_in, false),
+    };
+    ParameterType {
+        element: ValueType::named(element.name()),
+        is_array,
+    }
+}

@@ -1,0 +1,43 @@
+//! Finds functions whose exception handlers would turn the sessions' short lock timeout into a value.
+
+use postgres_types::Type;
+
+use super::explain::{begin, is_rejection};
+use crate::origin::postgres::error::{PgError, statement_error};
+use crate::origin::postgres::pool::connections::Connection;
+use crate::origin::postgres::pool::one_shot::Parameter;
+use crate::sql_lexer::{Token, tokenize};
+
+/// Returns a warning if `statement` can reach such a function. It must then run without a lock timeout.
+///
+/// # Errors
+/// PostgreSQL is unavailable or too slow.
+pub(in crate::origin::postgres) async fn warning(
+    connection: &Connection,
+    statement: &str,
+) -> Result<Option<String>, PgError> {
+    let names: Vec<String> = tokenize(statement)
+        .iter()
+        .filter_map(Token::identifier)
+        .collect();
+    let parameters: [Parameter<'_>; 1] = [(&names, Type::TEXT_ARRAY)];
+    let begin = begin(connection, &[]);
+    let rows = connection.rows_after(&begin, include_str!("lock_handlers.sql"), &parameters);
+    let reason = match rows.await.map_err(|error| statement_error(&error)) {
+        Ok(rows) => rows.first().map(|row| {
+            let function: &str = row.get(0);
+            format!(
+                "the function {function} has an exception handler that would catch a lock timeout"
+            )
+        }),
+        // A role that may not read these catalogs can still load rows.
+        Err(error) if is_rejection(&error) => Some(format!(
+            "its functions could not be checked for exception handlers ({})",
+            error.message
+        )),
+        Err(error) => return Err(error),
+    };
+    Ok(reason.map(|reason| {
+        format!("the group keeps its connections while it waits for a lock, which can delay other groups, because {reason}")
+    }))
+}

@@ -1,0 +1,210 @@
+//! Loads batches of keys, and holds the state that an origin's loads share. A load starts in `execute`.
+
+mod batch;
+mod bisect;
+mod execute;
+pub(super) mod inspect;
+pub(super) mod key_casts;
+mod key_check;
+mod listed;
+mod outage;
+mod plan_cache;
+mod results;
+pub(super) mod row_budget;
+mod schema;
+mod send;
+pub(super) mod settings;
+mod statement;
+mod uncastable;
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use metrics::Counter;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use self::key_check::KeyTypes;
+use self::plan_cache::CachedPlan;
+use self::results::StatementCache;
+use self::row_budget::{GroupBudget, RowBudget};
+use self::schema::Schema;
+use super::pg_error::PgError;
+use super::pool::connections::Connection;
+use super::pool::lanes::LaneSlot;
+use super::pool::reservation::Budget;
+use super::pool::server::{Lane, Server};
+use super::pool::server_limit::limit_warning;
+use super::replica::Replicas;
+use super::replica::pause::ReplicaPause;
+use crate::config;
+use crate::ids::GroupId;
+use crate::metrics::{Histogram, Registry};
+use crate::topology::model::group::CacheGroup;
+
+/// The log target. It differs from the module path so that existing log filters keep working.
+const LOG_TARGET: &str = "gcache::origin::postgres";
+
+/// The minimum interval between slow statement warnings for one group.
+const SLOW_LOG_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The server that keys are routed to, and the reason. Used as a metric label.
+#[derive(Clone, Copy)]
+enum Route {
+    Primary,
+    Replica,
+    /// The primary, because no replica has reached the keys' fences.
+    Fenced,
+    /// The primary, because a replica failed or was slow.
+    Fallback,
+    /// A replica regardless of fences, because the primary is unreachable.
+    Unfenced,
+}
+
+pub(super) struct Metrics {
+    pub(super) registry: Registry,
+    /// Requested keys, indexed by [`Route`].
+    pub(super) requested_keys: [Counter; 5],
+    pub(super) statements: Counter,
+    pub(super) seconds: Histogram,
+    pub(super) waits: Histogram,
+}
+
+pub(super) struct OriginState {
+    pub(super) primary: Server,
+    pub(super) replicas: Replicas,
+    /// Whether a probe of the primary is running on behalf of a waiting load.
+    pub(super) is_probing: AtomicBool,
+    pub(super) row_budget: RowBudget,
+    /// The largest value that the node can send to a frontend.
+    pub(super) transport_bytes: u64,
+    pub(super) plans: Mutex<HashMap<GroupId, Arc<GroupState>>>,
+    /// Serializes inspections.
+    pub(super) inspecting: tokio::sync::Mutex<()>,
+    /// The number of connections per server that this process requests.
+    pub(super) desired_connections: u32,
+    pub(super) budget: Mutex<Budget>,
+    /// The `[origin]` settings, which connections to `changes.url` also use.
+    pub(super) section: config::OriginConfig,
+    pub(super) changes: config::ChangesConfig,
+    pub(super) application_name: String,
+    /// The cluster-wide connection limit; 0 if none is set.
+    pub(super) cluster_limit: AtomicU32,
+    /// Whether connections go through a pooler.
+    pub(super) is_pooled: bool,
+    /// The time limit of a load.
+    pub(super) timeout: Duration,
+    /// The threshold for slow statements.
+    pub(super) slow: Duration,
+    /// Suppresses the warning about a role with write privileges.
+    pub(super) is_read_only: bool,
+    pub(super) metrics: OnceLock<Metrics>,
+}
+
+/// Per-group state: the plan, which the first load builds, and row size statistics.
+#[derive(Default)]
+pub(super) struct GroupState {
+    share: GroupBudget,
+    /// Locked during planning.
+    cached_plan: tokio::sync::Mutex<Option<CachedPlan>>,
+    /// The latest plan's schema. Separate from `cached_plan`, which stays locked while planning waits for a table lock.
+    schema: Mutex<Arc<Schema>>,
+    /// Set when a replica rejects the statement, as for an unlogged table. The next successful check clears it.
+    is_primary_only: AtomicBool,
+    replica_pause: Mutex<ReplicaPause>,
+    /// Separate from `cached_plan`, so that an invalidation does not wait while the plan is rebuilt.
+    key_types: Mutex<KeyTypes>,
+    /// The latest plan's warnings. Separate from `cached_plan`, so that the readiness probe does not wait.
+    pub(super) warnings: Mutex<Vec<String>>,
+    statements: Mutex<StatementCache>,
+    /// When a slow statement was last logged.
+    slow_logged_at: Mutex<Option<Instant>>,
+}
+
+impl OriginState {
+    /// The primary and all replicas.
+    pub(super) fn servers(&self) -> impl Iterator<Item = &Server> {
+        std::iter::once(&self.primary).chain(self.replicas.servers())
+    }
+
+    /// Updates the budget of connections to the primary, and applies the resulting limits.
+    pub(super) fn update_budget(&self, update: impl FnOnce(&mut Budget)) {
+        let mut budget = self.budget.lock();
+        update(&mut budget);
+        let limits = budget.limits(self.desired_connections as usize);
+        self.primary.set_limit(limits.pool);
+        self.primary.connections.permits.set_limit(limits.total);
+    }
+
+    /// Acquires a slot for one statement in `lane`, and records the wait.
+    pub(super) async fn acquire_slot(
+        &self,
+        server: &Server,
+        lane: impl Into<Lane>,
+    ) -> Result<LaneSlot<Connection, GroupId>, PgError> {
+        let started_at = Instant::now();
+        let slot = server.acquire(lane).await;
+        if let Some(metrics) = self.metrics.get() {
+            metrics.waits.record(started_at.elapsed());
+        }
+        slot.map_err(|failure| failure.error)
+    }
+
+    /// Checks that each server allows the cluster-wide connection limit. Runs once per value of that limit.
+    pub(super) async fn check_server_limits(&self) {
+        let cluster_limit = self.cluster_limit.load(Ordering::Relaxed);
+        for server in self.servers() {
+            if self.is_pooled || server.limit_check.lock().0 == cluster_limit {
+                continue;
+            }
+            // A failed check is repeated on the next call.
+            if let Ok(warning) = limit_warning(server, cluster_limit).await {
+                if let Some(reason) = &warning {
+                    tracing::warn!(target: LOG_TARGET, why = %reason, "configured connection limit exceeds what the database server allows");
+                }
+                *server.limit_check.lock() = (cluster_limit, warning);
+            }
+        }
+    }
+
+    fn count_requested(&self, route: Route, keys: usize) {
+        if let Some(metrics) = self.metrics.get() {
+            metrics.requested_keys[route as usize].increment(keys as u64);
+        }
+    }
+
+    /// Counts a statement if it was slow, and logs a rate-limited warning without keys or values.
+    fn count_slow(
+        &self,
+        group: &CacheGroup,
+        (keys, rows, max_row_bytes): (usize, usize, u64),
+        elapsed: Duration,
+    ) {
+        if elapsed < self.slow {
+            return;
+        }
+        if let Some(metrics) = self.metrics.get() {
+            let labels = [("group", &*group.name)];
+            let slow = metrics
+                .registry
+                .counter("gcache_origin_slow_statements_total", &labels);
+            slow.increment(1);
+        }
+        let state = self.group_state(group.id);
+        let mut logged_at = state.slow_logged_at.lock();
+        if logged_at.is_none_or(|at: Instant| at.elapsed() >= SLOW_LOG_INTERVAL) {
+            *logged_at = Some(Instant::now());
+            let name = &group.name;
+            tracing::warn!(target: LOG_TARGET, group = %name, keys, rows, longest = max_row_bytes, took = ?elapsed, "slow statement");
+        }
+    }
+
+    fn count_statement(&self, elapsed: Duration) {
+        if let Some(metrics) = self.metrics.get() {
+            metrics.statements.increment(1);
+            metrics.seconds.record(elapsed);
+        }
+    }
+}
