@@ -1,0 +1,27 @@
+"""The Python harness reports failures with their cause, and leaves nothing behind."""
+
+import signal
+import sys
+import unittest
+from pathlib import Path
+
+sys.path.append(str(Path(__file__).resolve().parents[1]))
+
+from testkit import Failure, Postgres, Supervisor, run, until
+
+
+class Harness(unittest.TestCase):
+    def test_a_failed_start_shows_the_log(self):
+        with Supervisor() as supervisor, self.assertRaisesRegex(Failure, "status 2:\n.*unknown argument '--typo'"):
+            Postgres(supervisor, "--typo").start()
+
+    def test_a_timeout_shows_the_last_error(self):
+        with self.assertRaisesRegex(Failure, "waiting until it passes: .*status 1"):
+            until("it passes", lambda: run("false"), timeout_seconds=0)
+
+    def test_sigterm_ends_the_servers_and_removes_their_files(self):
+        with self.assertRaises(KeyboardInterrupt), Supervisor() as supervisor:
+            server = supervisor.start("server", "sleep", "60")
+            signal.raise_signal(signal.SIGTERM)
+        self.assertEqual(server.returncode, -signal.SIGKILL)
+        self.assertFalse(supervisor.directory.exists())

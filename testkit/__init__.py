@@ -1,0 +1,17 @@
+"""Starts PostgreSQL and gcache for the Python tests and benchmarks. Needs only the standard library.
+
+An entry point adds the repository's root to `sys.path`, and then:
+
+    with Supervisor() as supervisor:
+        database = Postgres(supervisor).start()
+        server = Gcache(supervisor, executable, "serve", f"--origin={database.url}", f"--groups={file}").wait_ready()
+"""
+
+from .gcache import Gcache, fetch, free_ports
+from .postgres import Postgres
+from .processes import HOST, ROOT, TIMEOUT_SECONDS, Failure, Supervisor, run, until
+
+__all__ = [
+    "HOST", "ROOT", "TIMEOUT_SECONDS", "Failure", "Gcache", "Postgres", "Supervisor", "fetch", "free_ports", "run",
+    "until",
+]  # fmt: skip
