@@ -81,7 +81,7 @@ def check(site, seed):
                 if not is_invalidated(read.versions, writer.new):
                     exposed.add(("old_row", read.name))
 
-    assert site.counter("gcache_changes_resets_total", group=group) == resets, site.control("changes", "status")
+    assert site.counter("gcache_changes_resets_total", group=group) == resets, site.gcache.control("changes", "status")
     assert not (queries := database.execute(READER_QUERIES).fetchall()), f"the reader ran mapping queries: {queries}"
     counts["reads"] = len(reads) * (TRANSACTIONS + 1)
     counts["hits"] = site.counter("gcache_frontend_statement_reads_total", group=group, result="hit")

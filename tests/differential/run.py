@@ -1,8 +1,9 @@
 #!/usr/bin/env python3
-"""Compares statement groups with PostgreSQL, through three nodes. Needs the Python packages of tests/foreign.
+"""Compares statement groups with PostgreSQL. Needs the Python packages of tests/foreign.
 
 invalidation.py reads random statements between random transactions, and spellings.py sends GCACHE.QUERY many spellings
-of listed statements. A seed determines its statements, arguments and transactions.
+of listed statements. A seed determines its statements, arguments and transactions. Odd seeds run on three nodes, and
+even seeds on `gcache serve`.
 """
 
 import argparse
@@ -10,12 +11,16 @@ import sys
 from collections import Counter
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parents[1] / "foreign"))
+sys.path.append(str(Path(__file__).resolve().parents[2]))
 
-import deployment
 import invalidation
 import spellings
+from deployment import Deployment
 from model import BUGS
+from testkit import Supervisor
+
+# By the parity of the seed. Each starts once, and the spellings run on the last.
+COMMANDS = ["serve", "dev --nodes=3"]
 
 
 def main():
@@ -27,11 +32,16 @@ def main():
     parser.add_argument("--first-seed", type=int, default=1, help="seed to start with")
     options = parser.parse_args()
     totals = Counter()
-    with deployment.start(options.executable.resolve()) as site:
-        for seed in range(options.first_seed, options.first_seed + options.seeds):
-            counts = invalidation.check(site, seed)
-            print(f"seed {seed}: {invalidation.SUMMARY.format_map(counts)}", flush=True)
-            totals += counts
+    seeds = range(options.first_seed, options.first_seed + options.seeds)
+    with Supervisor() as supervisor:
+        site = Deployment(supervisor, options.executable.resolve())
+        for parity, command in enumerate(COMMANDS):
+            if own_seeds := [seed for seed in seeds if seed % 2 == parity]:
+                site.start_gcache(*command.split())
+            for seed in own_seeds:
+                counts = invalidation.check(site, seed)
+                print(f"seed {seed}, {command}: {invalidation.SUMMARY.format_map(counts)}", flush=True)
+                totals += counts
         print(f"total: {invalidation.SUMMARY.format_map(totals)}")
         for bug, description in BUGS.items():
             random, directed = totals[bug, "random"], totals[bug, "directed"]

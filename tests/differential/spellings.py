@@ -7,9 +7,8 @@ import json
 from collections import Counter
 
 import redis
-from cluster import until
-from deployment import HOST, TIMEOUT_SECONDS
 from psycopg.pq import ExecStatus
+from testkit import HOST, TIMEOUT_SECONDS, until
 from workload import literal
 
 UUID = "a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11"
@@ -185,7 +184,7 @@ def check(site):
     listed, cases = prepare(site.database)
     site.serve("spellings", {f"s{index}": it for index, it in enumerate(listed)})
     token, replies, counts, failures = site.token(), [], Counter(), []
-    with redis.Redis(HOST, site.resp_port, socket_timeout=TIMEOUT_SECONDS) as client:
+    with redis.Redis(HOST, site.gcache.resp_port, socket_timeout=TIMEOUT_SECONDS) as client:
         until("the frontend serves", lambda: client.execute_command("GCACHE.QUERY", "spellings", f"{WHERE}id = 1"))
         for start in range(0, len(cases), 100):
             pipeline = client.pipeline(transaction=False)
