@@ -1,5 +1,11 @@
 """A Django application with the hook, which application.py drives."""
 
+# ruff: noqa: E402
+import gc
+
+# Each scenario starts this program, and collecting among the imported modules would nearly double its CPU time.
+gc.disable()
+
 import asyncio
 import contextlib
 import contextvars
@@ -310,6 +316,8 @@ def serve():
 
 opened, others, loop = {}, {}, asyncio.new_event_loop()
 stats, spans = gcache_django.stats, django_startup.spans
+gc.freeze()
+gc.enable()
 serve()
 if POOL and psycopg:
     connections["pooled"].close_pool()
