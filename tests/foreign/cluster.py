@@ -1,19 +1,11 @@
 """Runs a temporary PostgreSQL server, three nodes and a frontend on loopback addresses."""
 
 import json
-import os
-import pathlib
-import subprocess
-import sys
-import time
-import urllib.request
 
-ROOT = pathlib.Path(__file__).resolve().parents[2]
-sys.path.append(str(ROOT / "ecs"))
-
-from check.exposition import parse  # noqa: E402 (needs the path above)
+from testkit import Gcache, Postgres, Supervisor, fetch
 
 NODES = {"n1": "127.77.0.1", "n2": "127.77.0.2", "n3": "127.77.0.3"}
+SEEDS = ",".join(NODES.values())
 FRONTEND = ("127.77.0.4", 9999)
 HTTP = "http://{}:{}".format(*FRONTEND)
 RESP_PORT = 9379
@@ -33,26 +25,10 @@ copies = 2
 ROWS = "CREATE TABLE scores (name text PRIMARY KEY, score bigint); INSERT INTO scores VALUES ('Tom', 1), ('Ada', 2);"
 
 
-def until(description, condition, timeout=60):
-    """Polls `condition` until it returns a true value, and returns that value."""
-    deadline = time.monotonic() + timeout
-    while True:
-        try:
-            if found := condition():
-                return found
-            last = "the condition was false"
-        except (OSError, subprocess.CalledProcessError) as error:
-            last = error
-        if time.monotonic() > deadline:
-            sys.exit(f"timed out after {timeout} s waiting until {description}; last result: {last}")
-        time.sleep(0.1)
-
-
 def post(path, keys):
     """Sends a multi-key request, and returns its results."""
     body, headers = json.dumps({"keys": keys}).encode(), {"Authorization": f"Bearer {TOKEN}"}
-    with urllib.request.urlopen(urllib.request.Request(HTTP + path, body, headers), timeout=15) as response:
-        return json.load(response)["results"]
+    return json.loads(fetch(HTTP + path, data=body, headers=headers))["results"]
 
 
 def read(keys):
@@ -63,67 +39,50 @@ def read(keys):
     return [result.get("value") for result in results]
 
 
-class Cluster:
-    """Owns every process of a run; `stop` ends them."""
+class Cluster(Supervisor):
+    """Owns every process of a run."""
 
-    def __init__(self, executable, folder):
-        self.executable, self.folder = executable, folder
-        self.processes, self.nodes = [], {}
-        self.frontend = self.database_url = None
-        self.log = open(folder / "log", "w")
-        self.env = {**os.environ, "GCACHE_SEEDS": ",".join(NODES.values()), "GCACHE_TLS_BUNDLE": "certs/operator.pem"}
-
-    def spawn(self, *command, env=None, **options):
-        process = subprocess.Popen(command, cwd=self.folder, env=self.env | (env or {}), **options)
-        self.processes.append(process)
-        return process
-
-    def run(self, *command, **options):
-        return subprocess.run(command, cwd=self.folder, env=self.env, check=True, text=True, **options)
+    def __init__(self, executable):
+        super().__init__()
+        self.executable, self.nodes = executable, {}
+        self.database, self.database_url = Postgres(self), None
+        self.recipe_log = self.enter_context(self.log("recipes").open("w"))
+        self.env |= {"GCACHE_SEEDS": SEEDS, "GCACHE_TLS_BUNDLE": "certs/operator.pem"}
+        self.env |= {"TOKEN": TOKEN, "READ_ONLY_TOKEN": READ_ONLY_TOKEN}
 
     def cli(self, *arguments):
-        return self.run(self.executable, *arguments, capture_output=True).stdout
-
-    def sql(self, statement):
-        self.run("psql", "-Xq", "-v", "ON_ERROR_STOP=1", self.database_url, input=statement)
+        return self.run(self.executable, *arguments).stdout
 
     def status(self):
         return json.loads(self.cli("cluster", "status", "--json"))
 
-    def start(self):
+    def start_servers(self):
         """Returns once every node is a voter with its share of the partitions, and rows are served."""
         self.cli("certs", "new", "certs")
         self.cli("certs", "issue", "certs/operator.pem", "foreign")
-        (self.folder / "groups.toml").write_text(GROUPS)
-        command = [ROOT / "tests/postgres", "--port", "0", "--until-eof"]
-        postgres = self.spawn(*command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
-        self.database_url = postgres.stdout.readline().strip()
-        self.sql(ROWS)
+        (self.directory / "groups.toml").write_text(GROUPS)
+        self.database_url = self.database.start().url
+        self.database.sql(ROWS)
         for name in NODES:
             self.start_node(name)
+        self.until("the groups are applied", lambda: self.cli("group", "apply", "groups.toml"))
+        self.until("the cluster is balanced", self.is_balanced)
         self.start_frontend()
-        until("the groups are applied", lambda: self.cli("group", "apply", "groups.toml"))
-        until("the cluster is balanced", self.is_balanced)
-        until("a row is served", lambda: read(["Tom"]) == ["1"])
+        self.until("a row is served", lambda: read(["Tom"]) == ["1"])
 
     def start_node(self, name):
-        node = ["node", "--id", name, "--host", NODES[name], "--data-dir", "data", "--origin", self.database_url]
-        self.nodes[name] = self.spawn(self.executable, *node, "--set", "tls.bundle=certs/node.pem", stderr=self.log)
+        flags = ["--id", name, "--data-dir=data", "--origin", self.database_url, "--set=tls.bundle=certs/node.pem"]
+        self.nodes[name] = Gcache(self, self.executable, "node", *flags, name=name, host=NODES[name], seeds=SEEDS)
 
-    def start_frontend(self):
-        self.frontend = self.spawn_frontend(FRONTEND[0])
-
-    def spawn_frontend(self, host, *extra_settings):
+    def start_frontend(self, name="frontend", host=FRONTEND[0], extra_settings=()):
         settings = [
             "tls.bundle=certs/frontend.pem",
-            f"resp.port={RESP_PORT}",
             "frontend.access=all",
             "frontend.tokens=name=foreign;env=TOKEN name=reader;env=READ_ONLY_TOKEN;scopes=read",
             *extra_settings,
         ]
-        arguments = ["frontend", "--host", host, *(f"--set={setting}" for setting in settings)]
-        tokens = {"TOKEN": TOKEN, "READ_ONLY_TOKEN": READ_ONLY_TOKEN}
-        return self.spawn(self.executable, *arguments, env=tokens, stderr=self.log)
+        flags = (f"--set={setting}" for setting in settings)
+        Gcache(self, self.executable, "frontend", *flags, name=name, host=host, seeds=SEEDS).wait_ready()
 
     def is_balanced(self):
         status = self.status()
@@ -136,20 +95,5 @@ class Cluster:
 
     def copies(self):
         """Returns how many copies the standbys have stored since they started."""
-        total = 0
-        for host in NODES.values():
-            with urllib.request.urlopen(f"http://{host}:2112/metrics", timeout=5) as response:
-                metrics = response.read().decode()
-            copied = [it for it in parse(metrics) if it.name == "gcache_node_copied_entries_total"]
-            total += int(next(it.value for it in copied if "kept" in it.labels.values()))
-        return total
-
-    def stop(self):
-        # After SIGTERM, a node would wait to hand over its partitions.
-        for node in self.nodes.values():
-            node.kill()
-        for process in reversed(self.processes):
-            process.terminate()
-        for process in reversed(self.processes):
-            process.wait(timeout=30)
-        self.log.close()
+        nodes = self.nodes.values()
+        return sum(node.series("gcache_node_copied_entries_total", direction="kept")[0] for node in nodes)

@@ -19,7 +19,8 @@ import shutil
 import subprocess
 import sys
 
-from cluster import ROOT, TOKEN
+from cluster import TOKEN
+from testkit import ROOT
 
 REPLY_TIMEOUT_SECONDS = 60
 # For tests that count requests or connections: on a busy machine, any request can be slow enough to be hedged.

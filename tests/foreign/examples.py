@@ -5,9 +5,10 @@ import re
 import socket
 from unittest import TestCase
 
-from cluster import FRONTEND, READ_ONLY_TOKEN, post, read, until
+from cluster import FRONTEND, READ_ONLY_TOKEN, post, read
 from drivers import NO_HEDGING, Driver
 from relay import Relay
+from testkit import until
 
 UNUSUAL_KEYS = [".", "..", "a/b", "../scores/Tom", "delete", "Zoë 東京 🦀", "a b+c?expire#%41", '"\\', "9" * 30]
 # The drivers also pass these as a UUID and an integer, where the language has such keys.
@@ -26,7 +27,7 @@ def assert_error(reply, pattern, keys=None):
 
 def write(cluster, keys, score):
     rows = ", ".join(f"($key${key}$key$, {score})" for key in keys)
-    cluster.sql(f"INSERT INTO scores VALUES {rows} ON CONFLICT (name) DO UPDATE SET score = {score}")
+    cluster.database.sql(f"INSERT INTO scores VALUES {rows} ON CONFLICT (name) DO UPDATE SET score = {score}")
 
 
 def stale(keys, score):
@@ -108,8 +109,7 @@ def invalidations_survive_a_frontend_restart(cluster, examples):
     for example in examples:
         assert_concurrent_reads(example)
         write(cluster, example.keys[:CONCURRENCY], 3)
-    cluster.frontend.kill()
-    cluster.frontend.wait()
+    cluster.kill("frontend")
     for example in examples:
         assert_error(example.call("get", ["Ada"]), ".")
         example.relay.connections.clear()
@@ -136,7 +136,7 @@ def invalidations_survive_a_failover(cluster, examples):
     # Every node owns a third of the keys. Failover is quicker if the Raft leader survives.
     leader = cluster.status()["leader"]
     probe, owner = next((key, owner) for key in control if (owner := cluster.owner(key)) != leader)
-    cluster.nodes[owner].kill()
+    cluster.kill(owner)
     # Until the frontend sees the closed connection, the status is 504.
     until("the owner is unreachable", lambda: post("/v1/scores/delete", [probe])[0]["status"] == 503)
     for example, own_keys in zip(examples, lists, strict=True):

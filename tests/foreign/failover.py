@@ -8,9 +8,9 @@ import ssl
 import time
 
 from balancers import HOSTS, SILENT, VALUE, Balancer, DnsHandler, refusing, serving
-from cluster import until
 from drivers import NO_HEDGING, Driver
 from examples import assert_equal, assert_error
+from testkit import until
 
 NAME = "gcache.test"
 # The constants of the policy.
@@ -88,7 +88,7 @@ def an_outage_at_most_doubles_the_load(fixture):
 
 
 def every_address_of_a_name_is_used_and_the_name_is_verified(fixture):
-    folder = fixture.cluster.folder
+    folder = fixture.cluster.directory
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     tls.load_cert_chain(folder / "balancer.pem", folder / "balancer.key")
     failing = fixture.balancer(503, tls=tls)
@@ -112,7 +112,7 @@ def check(cluster, commands):
     """Runs the checks; the cluster need not be started."""
     key = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-keyout", "balancer.key"]
     subject = ["-subj", f"/CN={NAME}", "-addext", f"subjectAltName=DNS:{NAME}"]
-    cluster.run("openssl", "req", "-x509", *key, *subject, "-out", "balancer.pem", capture_output=True)
+    cluster.run("openssl", "req", "-x509", *key, *subject, "-out", "balancer.pem")
     for language, command in commands.items():
         for test in (
             requests_survive_a_refusing_a_failing_and_a_silent_address,

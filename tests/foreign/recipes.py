@@ -18,10 +18,10 @@ from typing import Self
 from unittest import TestCase
 
 import psycopg
-import redis
 from balancers import refusing, serving
-from cluster import READ_ONLY_TOKEN, RESP_PORT, ROOT, TOKEN, Cluster, read, until
+from cluster import READ_ONLY_TOKEN, RESP_PORT, TOKEN, Cluster, read
 from mock_frontend import HEALTHY, SILENT, VALUE, MockFrontend
+from testkit import ROOT, until
 
 LOCAL_HOST, REMOTE_HOST = "127.77.0.5", "127.77.0.6"
 LOCAL_URL = f"redis://:{TOKEN}@{LOCAL_HOST}:{RESP_PORT}"
@@ -59,7 +59,7 @@ class Recipe:
         self.cluster, self.language, self.command = cluster, language, command
 
     def start(self, *urls: str, group: str = "scores") -> "Program":
-        certificate = str(self.cluster.folder / "zone.pem")
+        certificate = str(self.cluster.directory / "zone.pem")
         env = {
             "GCACHE_URLS": ",".join(urls),
             "GCACHE_GROUP": group,
@@ -67,7 +67,7 @@ class Recipe:
             "SSL_CERT_FILE": certificate,
             "NODE_EXTRA_CA_CERTS": certificate,
         }
-        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": self.cluster.log}
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": self.cluster.recipe_log}
         return Program(self.language, self.cluster.spawn(*self.command, env=env, text=True, **pipes))
 
 
@@ -357,27 +357,16 @@ class Workload:
         print(f"recipes: {fault}: {reads}, {slowest}", flush=True)
 
 
-def start_frontend(cluster: Cluster, url: str) -> subprocess.Popen[bytes]:
+def start_frontends(cluster: Cluster) -> None:
     # With the default deadline, a load that a busy machine delays would fail its read.
-    host, settings = LOCAL_HOST, ["resp.deadline=10s", "frontend.drain_delay=1s"]
-    options = {}
-    if url == REMOTE_URL:
-        host, options = REMOTE_HOST, {"ssl_ca_certs": cluster.folder / "zone.pem"}
-        settings += ["frontend.tls_certificate=zone.pem", "frontend.tls_key=zone.key", "resp.distinct_errors=true"]
-    frontend = cluster.spawn_frontend(host, *settings)
-
-    def is_serving() -> bool:
-        try:
-            with redis.Redis.from_url(url, **options) as client:
-                return client.get("scores:Tom") == b"1"
-        except redis.RedisError as error:
-            raise OSError(error) from error
-
-    until(f"the frontend on {host} serves rows", is_serving)
-    return frontend
+    settings = ["resp.deadline=10s", "frontend.drain_delay=1s"]
+    cluster.start_frontend("local", LOCAL_HOST, settings)
+    settings += ["frontend.tls_certificate=zone.pem", "frontend.tls_key=zone.key", "resp.distinct_errors=true"]
+    cluster.start_frontend("remote", REMOTE_HOST, settings)
 
 
-def no_read_fails_or_is_stale_under_faults(cluster: Cluster, recipes: list[Recipe], local: subprocess.Popen) -> None:
+def no_read_fails_or_is_stale_under_faults(cluster: Cluster, recipes: list[Recipe]) -> None:
+    local = cluster.servers["local"]
     # Failover is quicker if the Raft leader survives.
     victim = next(name for name in cluster.nodes if name != cluster.status()["leader"])
     names = {}
@@ -387,8 +376,7 @@ def no_read_fails_or_is_stale_under_faults(cluster: Cluster, recipes: list[Recip
     workload = Workload(recipes, names)
 
     with workload.through("a killed node"):
-        cluster.nodes[victim].kill()
-        cluster.nodes[victim].wait()
+        cluster.kill(victim)
     cluster.start_node(victim)
     try:
         with workload.through("a silent frontend"):
@@ -396,15 +384,15 @@ def no_read_fails_or_is_stale_under_faults(cluster: Cluster, recipes: list[Recip
     finally:
         local.send_signal(signal.SIGCONT)
     with workload.through("a drain"):
-        local.terminate()
-        assert_equal(local.wait(REPLY_TIMEOUT_SECONDS), 0)
+        cluster.stop("local")
+        assert_equal(local.returncode, 0)
     until("the cluster is balanced", cluster.is_balanced)
 
     # The control is a write without an invalidation.
     with recipes[0].start(REMOTE_URL) as program:
         until("the rows are cached", lambda: workload.check_reads(program))
         name, score = names[program.language][0], next(workload.scores)
-        cluster.sql(f"UPDATE scores SET score = {score} WHERE name = '{name}'")
+        cluster.database.sql(f"UPDATE scores SET score = {score} WHERE name = '{name}'")
         workload.acknowledged[name] = score
         with raises(AssertionError, "stale read"):
             workload.check_reads(program)
@@ -445,7 +433,7 @@ def check(cluster: Cluster, commands: Commands) -> None:
     key = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-keyout", "zone.key"]
     subject = ["-subj", "/CN=zone", "-addext", f"subjectAltName=IP:{REMOTE_HOST}"]
     leaf = ["-addext", "basicConstraints=critical,CA:FALSE"]  # rustls rejects a CA as a server.
-    cluster.run("openssl", "req", "-x509", *key, *subject, *leaf, "-out", "zone.pem", capture_output=True)
+    cluster.run("openssl", "req", "-x509", *key, *subject, *leaf, "-out", "zone.pem")
     recipes = [Recipe(cluster, language, command) for language, command in commands.items()]
     print("recipes: the_fallback_is_bounded", flush=True)
     the_fallback_is_bounded(cluster, recipes)
@@ -460,8 +448,8 @@ def check(cluster: Cluster, commands: Commands) -> None:
             probes = threads.submit(run_all, one_read_probes_an_endpoint_that_failed, recipes)
             run_all(requests_switch_endpoints_and_return_to_the_first, recipes)
             probes.result()
-        local, remote = start_frontend(cluster, LOCAL_URL), start_frontend(cluster, REMOTE_URL)
+        start_frontends(cluster)
         run_all(permanent_errors_cause_no_fallback_and_no_retry, recipes)
         run_all(any_number_of_keys_is_invalidated_despite_a_bad_key, recipes)
-        no_read_fails_or_is_stale_under_faults(cluster, recipes, local)
-    remote.terminate()
+        no_read_fails_or_is_stale_under_faults(cluster, recipes)
+    cluster.kill("remote")

@@ -7,10 +7,10 @@ slow_origin.py tests both with a locked table; resp/ tests stock Redis clients. 
 which passes gcache and the directory of Cargo's debug builds.
 """
 
-import pathlib
-import shutil
 import sys
-import tempfile
+from pathlib import Path
+
+sys.path.append(str(Path(__file__).resolve().parents[2]))
 
 import drivers
 import examples
@@ -33,14 +33,15 @@ def schemathesis(cluster):
 include-path = "/v1/{group}/delete"
 checks.allow_header_conformance.enabled = false
 """
-    (cluster.folder / "schemathesis.toml").write_text(config)
-    program = pathlib.Path(sys.executable).parent / "schemathesis"
+    (cluster.directory / "schemathesis.toml").write_text(config)
+    program = Path(sys.executable).parent / "schemathesis"
     header = f"Authorization: Bearer {TOKEN}"
     # Only a followed group accepts `Gcache-After`. The other checks need one that only a delete invalidates.
-    (cluster.folder / "followed.toml").write_text(f"{GROUPS}follow = true\n")
-    cluster.sql("CREATE PUBLICATION gcache FOR TABLE scores")
+    (cluster.directory / "followed.toml").write_text(f"{GROUPS}follow = true\n")
+    cluster.database.sql("CREATE PUBLICATION gcache FOR TABLE scores")
     cluster.cli("group", "apply", "followed.toml")
-    cluster.run(program, "run", f"{HTTP}/openapi.json", "--header", header, "--max-examples", "50", "--seed", "1")
+    options = ["--header", header, "--max-examples", "50", "--seed", "1"]
+    print(cluster.run(program, "run", f"{HTTP}/openapi.json", *options, timeout=600).stdout, flush=True)
     cluster.cli("group", "apply", "groups.toml")
 
 
@@ -51,7 +52,7 @@ def grpcio(cluster):
     from grpc_health.v1 import health_pb2, health_pb2_grpc
     from grpc_reflection.v1alpha.proto_reflection_descriptor_database import ProtoReflectionDescriptorDatabase
 
-    files = [(cluster.folder / name).read_bytes() for name in ("ca.pem", "foreign.key", "foreign.pem")]
+    files = [(cluster.directory / name).read_bytes() for name in ("ca.pem", "foreign.key", "foreign.pem")]
     owner = cluster.owner("Ada")
     address, options = f"{NODES[owner]}:8001", [("grpc.ssl_target_name_override", owner)]
     with grpc.secure_channel(address, grpc.ssl_channel_credentials(*files), options) as channel:
@@ -84,20 +85,19 @@ def grpcio(cluster):
 def h2load(cluster):
     """Thousands of requests over a few connections, to the HTTP port."""
     url, header = f"{HTTP}/v1/scores/Tom", f"Authorization: Bearer {TOKEN}"
-    told = cluster.run("h2load", "--h1", "-n", "5000", "-c", "20", "-H", header, url, capture_output=True).stdout
+    told = cluster.run("h2load", "--h1", "-n", "5000", "-c", "20", "-H", header, url).stdout
     assert "5000 succeeded, 0 failed, 0 errored" in told and "status codes: 5000 2xx" in told, told
 
 
 def main():
-    folder = pathlib.Path(tempfile.mkdtemp(prefix="gcache-foreign-"))
-    executable, rust_builds = sys.argv[1], pathlib.Path(sys.argv[2])
-    cluster = Cluster(executable, folder)
-    try:
-        resp.check(executable, folder / "resp", rust_builds / "examples/conformance")
+    executable, rust_builds = (Path(it).resolve() for it in sys.argv[1:])
+    with Cluster(executable) as cluster:
+        folder = cluster.directory
+        resp.check(executable, rust_builds / "examples/conformance")
         commands = drivers.build(folder / "examples")
         with examples.calls_time_out(cluster, commands):
             failover.check(cluster, commands)
-            cluster.start()
+            cluster.start_servers()
             grpcio(cluster)
             print("grpcio: health, reflection and Get over mTLS", flush=True)
             h2load(cluster)
@@ -107,12 +107,6 @@ def main():
             slow_origin.check(cluster, recipe_commands, commands)
             recipes.check(cluster, recipe_commands)
             examples.check(cluster, commands)
-    except BaseException:
-        print((folder / "log").read_text()[-4000:], file=sys.stderr)
-        raise
-    finally:
-        cluster.stop()
-        shutil.rmtree(folder, ignore_errors=True)
 
 
 if __name__ == "__main__":

@@ -3,10 +3,11 @@
 import psycopg
 import redis
 from balancers import serving
-from cluster import FRONTEND, GROUPS, HTTP, RESP_PORT, TOKEN, Cluster, post, until
+from cluster import FRONTEND, GROUPS, HTTP, RESP_PORT, TOKEN, Cluster, post
 from drivers import Driver
 from mock_frontend import HEALTHY, MockFrontend
 from recipes import Commands, Recipe, assert_equal, assert_regex, run_all
+from testkit import until
 
 URL = f"redis://:{TOKEN}@{FRONTEND[0]}:{RESP_PORT}"
 # The recipes' fallback reads `scores`, which is not locked, so a fallback shows in their output at once.
@@ -59,8 +60,8 @@ def stale_values_are_served(recipe: Recipe) -> None:
 def check(cluster: Cluster, recipe_commands: Commands, http_commands: Commands) -> None:
     """Runs the checks, and leaves two more groups in the cluster."""
     rows = ", ".join(f"('{name}', {SCORE})" for name in [*NAMES, *http_commands])
-    cluster.sql(f"CREATE TABLE slow_scores (LIKE scores INCLUDING ALL); INSERT INTO slow_scores VALUES {rows}")
-    (cluster.folder / "slow.toml").write_text(GROUPS + SLOW_GROUPS)
+    cluster.database.sql(f"CREATE TABLE slow_scores (LIKE scores INCLUDING ALL); INSERT INTO slow_scores VALUES {rows}")
+    (cluster.directory / "slow.toml").write_text(GROUPS + SLOW_GROUPS)
     cluster.cli("group", "apply", "slow.toml")
 
     def is_cached(group: str) -> bool:

@@ -1,10 +1,8 @@
 """Runs the scenarios for both hooks. `./justw test-hooks` passes the executable."""
 
 import argparse
-import contextlib
 import re
 import sys
-import tempfile
 import time
 import traceback
 from functools import partial
@@ -57,7 +55,7 @@ def tests(site, options):
 
 def main():
     options, failed, running = parse_arguments(), [], None
-    with tempfile.TemporaryDirectory(prefix="gcache-hooks-") as folder, Site(Path(folder), options.executable) as site:
+    with Site(options.executable) as site:
         selected = [test for test in tests(site, options) if all(re.search(part, test[1]) for part in options.names)]
         if not selected:
             sys.exit(f"no test matches {' '.join(options.names)}")
@@ -65,15 +63,13 @@ def main():
         site.start_databases()
         record(site)
         site.generate_group()
-        servers = site.enter_context(contextlib.ExitStack())
         for topology, name, check in selected:
             if topology != running:
-                servers.close()
-                site.start_gcache(servers, running := topology)
+                site.start_gcache(running := topology)
             started_at = time.monotonic()
             try:
                 check()
-            except (Exception, SystemExit):
+            except Exception:
                 traceback.print_exc()
                 failed.append(name)
             print(f"{'FAIL' if name in failed else 'ok':4} {time.monotonic() - started_at:5.1f} s {name}", flush=True)

@@ -12,7 +12,7 @@ import threading
 
 import hiredis
 import psycopg
-from resp.servers import HOST
+from testkit import HOST
 
 from .site import prefix
 
@@ -30,14 +30,14 @@ class Application(contextlib.ExitStack):
         self.callback(self.relay.shutdown)
         roles = ["app", "limited", "tuned"]
         defaults = {"mode": "serve", "group": "shop", "roles": roles, "url": self.relay.url, "timeout": 60}
-        self.log = site.folder / f"application-{id(self)}.log"
+        self.log = site.directory / f"application-{id(self)}.log"
         env = {"PYTHONPATH": f"{stack}/python", "SSL_CERT_FILE": "ca.pem", "NODE_EXTRA_CA_CERTS": "ca.pem"}
         env |= {"STARTUP": startup, "PSYCOPG_IMPL": "python" if stack == "pure-python" else "binary"}
         runtime, script = LANGUAGES[language]
         arguments = map(json.dumps, [defaults | options, self.parameters()])
         self.process = subprocess.Popen(
             [prefix(stack) / "bin" / runtime, f"{stack}/{script}", *arguments],
-            cwd=site.folder,
+            cwd=site.directory,
             env=os.environ | env,
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,

@@ -4,8 +4,7 @@ import socket
 import time
 import uuid
 
-from cluster import until
-from resp.servers import HOST
+from testkit import HOST, until
 
 from .scenarios import (
     NAME,

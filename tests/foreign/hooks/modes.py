@@ -2,7 +2,7 @@
 
 import uuid
 
-from cluster import until
+from testkit import until
 
 from .scenarios import (
     RENAME,
@@ -79,7 +79,7 @@ def a_value_that_changes_back_is_no_mismatch(app):
 @scenario(warm=False)
 def recordings_hold_no_values(first):
     for with_literals in False, True:
-        file = first.site.folder / f"{uuid.uuid4()}.sql"
+        file = first.site.directory / f"{uuid.uuid4()}.sql"
         with first.restart(mode="record", file=file.name, record_literals=with_literals) as app:
             for _ in range(2):
                 app.sql("SELECT id FROM items WHERE name = %s -- private", "private")

@@ -7,7 +7,7 @@ import dataclasses
 import uuid
 from collections.abc import Callable
 
-from cluster import until
+from testkit import until
 
 from .application import LANGUAGES, Application
 

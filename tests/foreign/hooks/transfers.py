@@ -10,7 +10,7 @@ from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 
 import redis
-from resp.servers import HOST
+from testkit import HOST
 
 from .application import Application
 from .scenarios import served
@@ -58,7 +58,7 @@ def check(site, language, stack, count, seed):
     operations = list(generate(count, seed))
     site.database.execute("UPDATE wallets SET balance = 0, version = 0")
     with contextlib.ExitStack() as cleanup:
-        queue = redis.Redis(unix_socket_path=str(site.folder / "redis.sock"), socket_timeout=None)
+        queue = redis.Redis(unix_socket_path=str(site.directory / "redis.sock"), socket_timeout=None)
         cleanup.enter_context(queue).flushall()
         threads = cleanup.enter_context(ThreadPoolExecutor(3))
         threads.submit(run_jobs, site.database, queue)

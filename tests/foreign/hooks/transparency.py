@@ -4,7 +4,7 @@ import os
 import signal
 import time
 
-from cluster import until
+from testkit import until
 
 from .scenarios import (
     DIVIDE,

@@ -12,11 +12,12 @@ It prints `ok` when every assertion has passed. phpredis.php differs: it gets tw
 """
 
 import concurrent.futures
-import contextlib
 import os
 import subprocess
 import sys
 from pathlib import Path
+
+from testkit import Supervisor
 
 from . import framing, servers, tools
 from .servers import TIMEOUT_SECONDS, TOKEN, USER, Servers
@@ -55,14 +56,11 @@ def run_program(name: str, command: list[str | Path], env: dict[str, str] | None
     assert done.returncode == 0 and "ok" in done.stdout.splitlines(), f"{name} failed:\n{done.stdout}{done.stderr}"
 
 
-def check(executable: str | Path, folder: Path, redis_rs: str | Path) -> None:
-    """Runs every client against servers of its own in `folder`. `redis_rs` is the executable of redis_rs.rs."""
-    folder.mkdir(parents=True, exist_ok=True)
-    with contextlib.ExitStack() as stack:
-        pool = concurrent.futures.ThreadPoolExecutor(CONCURRENT_CLIENTS)
-        stack.callback(pool.shutdown)
-        redigo = pool.submit(build_redigo, folder)
-        running = stack.enter_context(servers.start(Path(executable).resolve(), folder))
+def check(executable: Path, redis_rs: str | Path) -> None:
+    """Runs every client against servers of its own. `redis_rs` is the executable of redis_rs.rs."""
+    with Supervisor() as supervisor, concurrent.futures.ThreadPoolExecutor(CONCURRENT_CLIENTS) as pool:
+        redigo = pool.submit(build_redigo, supervisor.directory)
+        running = servers.start(supervisor, executable)
         clients: dict[str, list[str | Path]] = {
             "redis-py with hiredis": [sys.executable, HERE / "redis_py.py", "hiredis"],
             "redis-py without hiredis": [sys.executable, HERE / "redis_py.py", "python"],
