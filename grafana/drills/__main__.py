@@ -1,7 +1,6 @@
 """The command line of `just drills`: runs drills side by side, each on its own cluster, and reports the results."""
 
 import argparse
-import contextlib
 import os
 import shutil
 import signal
@@ -13,11 +12,12 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+from testkit import Failure, Supervisor
+
 from . import changes, scenarios
 from .accuracy import accuracy
 from .cluster import Cluster
 from .drill import Drill
-from .processes import DrillError, Supervisor
 
 # Longest first, so that the short ones fill the remaining time.
 DRILLS: dict[str, Callable[[Drill], None]] = {
@@ -72,8 +72,6 @@ def run_drill(name: str, gcache: Path, cancelled: threading.Event) -> bool:
     if cancelled.is_set():
         return False
     directory = Path(tempfile.mkdtemp(prefix=f"gcache-drill-{name}-"))
-    # PostgreSQL runs as another user if the caller is root.
-    directory.chmod(0o711)
     # The process ID separates concurrent runs.
     network = f"127.{100 + os.getpid() % 150}.{list(DRILLS).index(name)}"
     print(f"{name}: started\n", end="", flush=True)
@@ -81,10 +79,10 @@ def run_drill(name: str, gcache: Path, cancelled: threading.Event) -> bool:
     results: list[str] = []
     has_passed = False
     try:
-        with contextlib.closing(Cluster(Supervisor(directory, cancelled), gcache, network)) as cluster:
-            DRILLS[name](Drill(cluster, results))
+        with Supervisor(directory, cancelled) as supervisor:
+            DRILLS[name](Drill(Cluster(supervisor, gcache, network), results))
         has_passed = True
-    except (DrillError, OSError) as error:
+    except (Failure, OSError) as error:
         results += [f"error: {error}", f"logs and Prometheus data: {directory}"]
     if has_passed or cancelled.is_set():
         shutil.rmtree(directory, ignore_errors=True)

@@ -5,11 +5,11 @@ import statistics
 import time
 from pathlib import Path
 
+from testkit import Failure, Postgres
+
 from .cluster import Load
 from .dashboard import Dashboard
-from .database import Database
 from .drill import Drill
-from .processes import DrillError
 
 TOLERANCE = 0.05
 # About half of the reads of `items` miss, and all reads of `duplicates` fail.
@@ -53,14 +53,14 @@ def accuracy(drill: Drill) -> None:
         if not (expected > 0 and abs(actual - expected) <= TOLERANCE * expected):
             wrong.append(title)
     if wrong:
-        raise DrillError(f"not within {TOLERANCE:.0%} of the reported value: {', '.join(wrong)}")
+        raise Failure(f"not within {TOLERANCE:.0%} of the reported value: {', '.join(wrong)}")
 
 
 def shown(overview: Dashboard) -> dict[str, float]:
     def tile(title: str) -> float:
         value = overview.tile(title)[0].value
         if value is None:
-            raise DrillError(f'tile "{title}" has no data')
+            raise Failure(f'tile "{title}" has no data')
         return value
 
     return {
@@ -71,7 +71,7 @@ def shown(overview: Dashboard) -> dict[str, float]:
     }
 
 
-def statements(database: Database) -> int:
+def statements(database: Postgres) -> int:
     """Executions so far of the statements that read the table under load."""
     return int(database.sql("select sum(calls) from pg_stat_statements where query ~ 'items'"))
 
@@ -81,7 +81,7 @@ def client_rates(timeline: Path, start: float, end: float) -> tuple[float, float
     complete_lines = timeline.read_text().split("\n")[:-1]
     seconds = [line for line in map(json.loads, complete_lines) if start < line["ended_unix_ms"] / 1000 <= end]
     if not seconds:
-        raise DrillError(f"{timeline} has no entries for the measured period")
+        raise Failure(f"{timeline} has no entries for the measured period")
     return (
         statistics.fmean(line["answered_requests"] for line in seconds),
         statistics.fmean(line["answered_requests"] * (line["hit_ratio"] or 0) for line in seconds),

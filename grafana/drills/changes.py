@@ -61,16 +61,16 @@ def wal_retained(drill: Drill) -> None:
     """Leave a transaction open after it has written two thirds of changes.max_retained."""
     cluster = drill.cluster
     write = "begin; create table filler as select repeat('x', 1000) from generate_series(1, 160000)"
-    session = ["psql", "-Xq", "--command", write, "--file=-", cluster.primary.url]
 
     def repair() -> None:
         cluster.supervisor.stop("transaction")
         # A slot advances only at a snapshot of the running transactions, which a checkpoint logs.
-        cluster.primary.sql("update items set value = md5(value) where id = 1", "checkpoint")
+        cluster.primary.sql("update items set value = md5(value) where id = 1; checkpoint")
 
     start(drill, "changes.max_retained=256MiB")
+    session = [*cluster.primary.psql(), "--command", write, "--file=-"]
     drill.expect_incident(
-        lambda: cluster.supervisor.start("transaction", session), {ticket("GcacheChangesRetainWal"): 180}, tiles=[]
+        lambda: cluster.supervisor.start("transaction", *session), {ticket("GcacheChangesRetainWal"): 180}, tiles=[]
     )
     drill.expect_recovery(repair, RECOVERY_SECONDS)
     drill.expect_no_other_pages()
@@ -91,7 +91,7 @@ def table_truncated(drill: Drill) -> None:
 
     def fault() -> None:
         for _ in range(20):
-            cluster.primary.sql("truncate items; insert into items table orders")
+            cluster.primary.sql("begin; truncate items; insert into items table orders; commit")
             cluster.supervisor.sleep(2)
 
     start(drill)

@@ -1,20 +1,19 @@
 """A monitored gcache cluster on loopback: nodes, frontends, PostgreSQL, Prometheus and load."""
 
-import contextlib
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Literal
+
+from testkit import Gcache, Postgres, Supervisor
 
 from . import web
-from .database import Database
-from .processes import Supervisor, run
 from .prometheus import Prometheus
 
 NAME = "gcache"
 NODES = ("n1", "n2", "n3")
 FRONTENDS = ("f1", "f2")
 ZONES = "abc"
-READY_TIMEOUT_SECONDS = 120
 
 # The last byte of each address. Nodes and frontends add their number.
 HOSTS = {"n": 10, "f": 30, "primary": 51, "replica": 52, "prometheus": 61, "discovery": 62}
@@ -72,27 +71,23 @@ class Cluster:
         # What `start` creates, and the nodes' additional settings. A drill may change them before it starts.
         self.schema, self.groups = SCHEMA, GROUPS
         self.settings: list[str] = []
-        self.primary = Database(supervisor, "primary", self._host("primary"))
-        self.replica = Database(supervisor, "replica", self._host("replica"), self.primary)
+        self.primary = Postgres(supervisor, "--host", self._host("primary"))
+        self.replica = Postgres(supervisor, "--host", self._host("replica"), name="replica")
         self._discovery = web.Redirector(self._host("discovery"), lambda: [*map(self._admin, self._running_nodes())])
+        supervisor.callback(self._discovery.close)
         self.prometheus = Prometheus(supervisor, self._host("prometheus"), self._discovery.url)
 
     def start(self, *, with_replica: bool) -> None:
         self.primary.start()
         self.primary.sql(self.schema)
         if with_replica:
-            self.replica.start()
+            self.replica.start(follow=self.primary)
         self.start_nodes(*NODES)
         groups = self.supervisor.directory / "groups.toml"
         groups.write_text(self.groups)
-        run([self._gcache, "group", "apply", groups, "--seeds", self._seeds()])
+        self.supervisor.run(self._gcache, "group", "apply", groups, "--seeds", self._seeds())
         self.start_frontends(*FRONTENDS)
         self.prometheus.start()
-
-    def close(self) -> None:
-        with contextlib.ExitStack() as cleanup:
-            for step in (self._discovery.close, self.supervisor.close, self.primary.stop, self.replica.stop):
-                cleanup.callback(step)
 
     def start_nodes(self, *names: str, memory: str = "64MiB", leave_on_term: bool = False) -> None:
         """Starts or restarts nodes, named n1 to n19, and waits until they are ready."""
@@ -100,7 +95,7 @@ class Cluster:
         options = ["--origin", self.primary.url, "--data-dir", str(self.supervisor.directory / "data")]
         options += ["--memory", memory, "--set", f"node.leave_on_term={str(leave_on_term).lower()}"]
         options += [f"--set={setting}" for setting in self.settings]
-        if self.supervisor.is_running("replica"):
+        if "replica" in self.supervisor.servers:
             options += ["--set", f"origin.replicas={self.replica.url}"]
         self._start("node", names, options)
 
@@ -112,23 +107,21 @@ class Cluster:
         """Runs loadgen against f1 and f2, as the process load-GROUP."""
         urls = [f"--url=http://{self._host(name)}:9999" for name in FRONTENDS]
         plan = [f"--group={load.group}", f"--keys={load.keys}", f"--rate={load.per_second}", "--distribution=uniform"]
-        self.supervisor.start(f"load-{load.group}", [self._gcache, "loadgen", *urls, *plan, "--duration=1h", *options])
+        self.supervisor.start(f"load-{load.group}", self._gcache, "loadgen", *urls, *plan, "--duration=1h", *options)
 
-    def _start(self, role: str, names: tuple[str, ...], options: list[str]) -> None:
+    def _start(self, role: Literal["node", "frontend"], names: tuple[str, ...], options: list[str]) -> None:
         # Many processes share the machine's cores.
         options = [*options, "--set", "process.workers=1"]
+        started, seeds = [], self._seeds()
         for name in names:
             zone = ZONES[(int(name[1:]) - 1) % len(ZONES)]
-            place = ["--set", f"process.id={name}", "--host", self._host(name), "--zone", zone]
-            self.supervisor.start(name, [self._gcache, role, *place, "--seeds", self._seeds(), *options])
-        self.supervisor.wait_until(
-            f"{', '.join(names)} report ready",
-            lambda: all(web.is_ok(f"{self._admin(name)}/readyz") for name in names),
-            READY_TIMEOUT_SECONDS,
-        )
+            flags, host = [f"--set=process.id={name}", f"--zone={zone}", *options], self._host(name)
+            started.append(Gcache(self.supervisor, self._gcache, role, *flags, name=name, host=host, seeds=seeds))
+        for process in started:
+            process.wait_ready()
 
     def _running_nodes(self) -> Iterator[str]:
-        return filter(self.supervisor.is_running, self._nodes)
+        return (name for name in self._nodes if name in self.supervisor.servers)
 
     def _seeds(self) -> str:
         return ",".join(map(self._host, sorted(self._nodes)))

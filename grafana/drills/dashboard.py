@@ -10,7 +10,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, NamedTuple, Protocol
 
-from .processes import DrillError
+from testkit import Failure
+
 from .prometheus import Series
 
 Json = dict[str, Any]
@@ -45,7 +46,7 @@ def reduce(values: list[float], reducer: str) -> float | None:
     if reducer == "lastNotNull":
         values = [value for value in values if not math.isnan(value)]
     elif reducer != "last":
-        raise DrillError(f"unsupported reducer {reducer}")
+        raise Failure(f"unsupported reducer {reducer}")
     return values[-1] if values else None
 
 
@@ -64,7 +65,7 @@ def mapped(value: float | None, mapping: Json) -> Json | None:
             is_inside = value is not None and (low is None or value >= low) and (high is None or value <= high)
             result = options["result"] if is_inside else None
         case other:
-            raise DrillError(f"unsupported value mapping {other}")
+            raise Failure(f"unsupported value mapping {other}")
     return result
 
 
@@ -78,7 +79,7 @@ def color(value: float | None, config: Json) -> str:
     if scheme["mode"] == "fixed":
         return str(scheme["fixedColor"])
     if scheme["mode"] != "thresholds" or config["thresholds"]["mode"] != "absolute":
-        raise DrillError(f"unsupported color scheme {scheme['mode']} or threshold mode")
+        raise Failure(f"unsupported color scheme {scheme['mode']} or threshold mode")
     base, *steps = config["thresholds"]["steps"]
     reached = [step for step in steps if value is not None and value >= step["value"]]
     return str([base, *reached][-1]["color"])
@@ -98,7 +99,7 @@ def field_config(panel: Json, name: str, ref_id: str) -> Json:
                 delimited = re.fullmatch(r"/(.*)/", pattern)
                 applies = bool(re.search(delimited[1], name) if delimited else re.fullmatch(pattern, name))
             case other:
-                raise DrillError(f"unsupported override matcher {other}")
+                raise Failure(f"unsupported override matcher {other}")
         if applies:
             config |= {setting["id"]: setting["value"] for setting in override["properties"]}
     return config
@@ -151,9 +152,9 @@ class Dashboard:
         for panel in panels(self._model):
             if (panel["title"], panel["type"]) == (title, kind):
                 if panel.get("transformations"):
-                    raise DrillError(f"panel {title!r} has transformations, which are not supported")
+                    raise Failure(f"panel {title!r} has transformations, which are not supported")
                 return panel
-        raise DrillError(f"{self._path.name} has no {kind} panel {title!r}")
+        raise Failure(f"{self._path.name} has no {kind} panel {title!r}")
 
     def _series(self, panel: Json) -> Iterator[tuple[str, str, list[float]]]:
         """The display name, query ID and values of each series."""
@@ -169,5 +170,5 @@ class Dashboard:
     def _variable(self, reference: re.Match[str]) -> str:
         name = reference[1] or reference[2]
         if name not in self._variables:
-            raise DrillError(f"{self._path.name} uses the unsupported variable ${name}")
+            raise Failure(f"{self._path.name} uses the unsupported variable ${name}")
         return str(self._variables[name])

@@ -4,12 +4,14 @@ import time
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 
+from testkit import ROOT, Failure, until
+
 from .cluster import FRONTENDS, NAME, NODES, Cluster, Load
 from .dashboard import Dashboard
-from .processes import POLL_SECONDS, REPOSITORY, DrillError
 from .prometheus import Alert
 
-OVERVIEW = REPOSITORY / "grafana/dashboards/overview.json"
+POLL_SECONDS = 2.0
+OVERVIEW = ROOT / "grafana/dashboards/overview.json"
 LIGHT_LOAD = (Load("items", keys=10, per_second=20), Load("orders", keys=4, per_second=8))
 
 # Overview tiles that are never red on a healthy cluster, however busy the machine is.
@@ -72,9 +74,9 @@ class Drill:
             ]
 
         try:
-            self.cluster.supervisor.wait_until("Overview is healthy", lambda: not problems(), within_seconds)
-        except DrillError as error:
-            raise DrillError("; ".join([str(error), *problems()])) from None
+            until("Overview is healthy", lambda: not problems(), within_seconds, self._pause)
+        except Failure as error:
+            raise Failure("; ".join([str(error), *problems()])) from None
 
     def expect_incident(self, fault: Callable[[], object], alerts: Mapping[Alert, int], tiles: Iterable[str]) -> None:
         """Injects `fault`. Each alert must fire within its limit in seconds, and each tile must turn red.
@@ -101,9 +103,9 @@ class Drill:
         """Fails if any paging alert has fired that was neither expected nor is `allowed`, or if a rule is broken."""
         others = self.cluster.prometheus.fired() - self._alerts
         if unexpected := sorted(name for name, severity in others if severity == "page" and name not in allowed):
-            raise DrillError(f"unexpected pages: {', '.join(unexpected)}")
+            raise Failure(f"unexpected pages: {', '.join(unexpected)}")
         if errors := self.cluster.prometheus.rule_errors():
-            raise DrillError(f"rules failed to evaluate: {'; '.join(errors)}")
+            raise Failure(f"rules failed to evaluate: {'; '.join(errors)}")
         self.results.append(f"other alerts: {', '.join(map(describe, sorted(others))) or 'none'}")
 
     def _await(self, limits: Mapping[Alert | str, int], started: float, *, active: bool) -> None:
@@ -120,11 +122,14 @@ class Drill:
                     reached[signal] = elapsed
                 if reached.get(signal, elapsed) > limit:
                     shown = sorted(firing) if isinstance(signal, Alert) else self.overview.tile(signal)
-                    raise DrillError(f"expected {outcome(signal, active)} within {limit} s, but found {shown}")
+                    raise Failure(f"expected {outcome(signal, active)} within {limit} s, but found {shown}")
             if len(reached) == len(limits):
                 self.results += [f"{outcome(signal, active)} after {reached[signal]:.0f} s" for signal in limits]
                 return
-            self.cluster.supervisor.sleep(POLL_SECONDS)
+            self._pause()
+
+    def _pause(self) -> None:
+        self.cluster.supervisor.sleep(POLL_SECONDS)
 
 
 def describe(alert: Alert) -> str:

@@ -3,16 +3,14 @@
 import json
 import shutil
 import time
-from http import HTTPStatus
 from typing import Any, NamedTuple
+from urllib.error import HTTPError
 from urllib.parse import urlencode
 
-from . import web
-from .processes import REPOSITORY, DrillError, Supervisor
+from testkit import ROOT, Failure, Supervisor, fetch
 
-CONFIGURATION = REPOSITORY / "grafana/prometheus"
+CONFIGURATION = ROOT / "grafana/prometheus"
 PORT = 19090
-START_TIMEOUT_SECONDS = 60
 
 
 class Series(NamedTuple):
@@ -35,7 +33,7 @@ def configuration(shipped: str, discovery_url: str) -> str:
     }
     for old, new in replacements.items():
         if old not in shipped:
-            raise DrillError(f"prometheus.yml does not contain {old}; update {__file__}")
+            raise Failure(f"prometheus.yml does not contain {old}; update {__file__}")
         shipped = shipped.replace(old, new)
     return shipped
 
@@ -55,9 +53,8 @@ class Prometheus:
             f"--storage.tsdb.path={self._directory}/data",
             f"--web.listen-address={self._address}",
         ]
-        self._supervisor.start("prometheus", ["prometheus", *options])
-        ready = f"http://{self._address}/-/ready"
-        self._supervisor.wait_until("Prometheus is ready", lambda: web.is_ok(ready), START_TIMEOUT_SECONDS)
+        self._supervisor.start("prometheus", "prometheus", *options)
+        self._supervisor.until("Prometheus is ready", lambda: fetch(f"http://{self._address}/-/ready"))
 
     def stop(self) -> None:
         self._supervisor.stop("prometheus")
@@ -90,7 +87,7 @@ class Prometheus:
         return [f"{rule['name']}: {rule['lastError']}" for rule in rules if rule.get("lastError")]
 
     def _api(self, path: str, **parameters: str | float) -> Any:
-        status, body = web.get(f"http://{self._address}/api/v1/{path}?{urlencode(parameters)}")
-        if status != HTTPStatus.OK:
-            raise DrillError(f"Prometheus request {path} {parameters} failed: {body.decode(errors='replace')}")
-        return json.loads(body)["data"]
+        try:
+            return json.loads(fetch(f"http://{self._address}/api/v1/{path}?{urlencode(parameters)}"))["data"]
+        except HTTPError as error:
+            raise Failure(f"Prometheus request {path} {parameters} failed: {error.read().decode()}") from None

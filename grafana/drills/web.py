@@ -1,32 +1,10 @@
-"""HTTP on loopback: a client, and a stand-in for the DNS name of the nodes."""
+"""An HTTP stand-in for the DNS name of the nodes."""
 
-import http.client
 import random
 import threading
-import urllib.error
-import urllib.request
 from collections.abc import Callable
 from http import HTTPStatus
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-
-REQUEST_TIMEOUT_SECONDS = 20
-
-_WITHOUT_PROXY = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-
-
-def get(url: str) -> tuple[int, bytes]:
-    """The status and body of a response, or status 0 and the error if there is none."""
-    try:
-        with _WITHOUT_PROXY.open(url, timeout=REQUEST_TIMEOUT_SECONDS) as response:
-            return response.status, response.read()
-    except urllib.error.HTTPError as error:
-        return error.code, error.read()
-    except (OSError, http.client.HTTPException) as error:
-        return 0, str(error).encode()
-
-
-def is_ok(url: str) -> bool:
-    return get(url)[0] == HTTPStatus.OK
 
 
 class Redirector:

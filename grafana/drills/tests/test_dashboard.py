@@ -5,8 +5,8 @@ import unittest
 from pathlib import Path
 
 from drills.dashboard import Dashboard, Reading
-from drills.processes import DrillError
 from drills.prometheus import Series
+from testkit import Failure
 
 GREEN_FROM_ONE = {"mode": "absolute", "steps": [{"color": "red", "value": None}, {"color": "green", "value": 1}]}
 
@@ -82,5 +82,5 @@ class Tiles(unittest.TestCase):
 
     def test_unsupported_features_are_errors(self):
         for feature in [{"reducer": "mean"}, {"expr": "$other"}, {"color": {"mode": "palette-classic"}}]:
-            with self.subTest(feature), self.assertRaisesRegex(DrillError, "unsupported"):
+            with self.subTest(feature), self.assertRaisesRegex(Failure, "unsupported"):
                 tile(Source([1]), **feature)

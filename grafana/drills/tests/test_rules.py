@@ -7,13 +7,13 @@ import unittest
 from drills.__main__ import DRILLS
 from drills.dashboard import panels
 from drills.drill import HEALTH_TILES
-from drills.processes import REPOSITORY
 from drills.prometheus import CONFIGURATION, configuration
+from testkit import ROOT
 
 RULES = (CONFIGURATION / "alerts.yml").read_text()
 ALERTS = re.findall(r"- alert: (\w+)\n((?: {8}.*\n)+)", RULES)
-RUNBOOKS = (REPOSITORY / "docs/runbooks.md").read_text()
-DASHBOARDS = [json.loads(path.read_text()) for path in (REPOSITORY / "grafana/dashboards").glob("*.json")]
+RUNBOOKS = (ROOT / "docs/runbooks.md").read_text()
+DASHBOARDS = [json.loads(path.read_text()) for path in (ROOT / "grafana/dashboards").glob("*.json")]
 TITLES = {
     dashboard["title"].removeprefix("gcache / "): {panel["title"] for panel in panels(dashboard)}
     for dashboard in DASHBOARDS
