@@ -5,14 +5,13 @@ import os
 import platform
 import re
 import shlex
-import signal
 import sys
-import tempfile
 from importlib.metadata import version
 from pathlib import Path
 
+from testkit import Postgres, Supervisor, run
+
 from . import chart, obsolete, shop
-from .servers import postgres_tool, run
 
 
 def parse_arguments() -> argparse.Namespace:
@@ -37,7 +36,8 @@ def parse_arguments() -> argparse.Namespace:
 def header(gcache: Path, arguments: list[str]) -> str:
     models = re.findall(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text()) or [platform.machine()]
     memory_gib = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") / 2**30
-    postgres = run(postgres_tool("postgres"), "--version").stdout.split()[2]
+    with Supervisor() as supervisor:
+        postgres = Postgres(supervisor).start().sql("SHOW server_version").split()[0]
     packages = ", ".join(f"{name} {version(name)}" for name in ("django-oscar", "Django", "psycopg"))
     return f"""# Statement groups
 
@@ -52,7 +52,6 @@ Results of `{shlex.join(["./justw", "bench-statements", *arguments])}`; see the 
 
 def main() -> None:
     options, is_correct = parse_arguments(), True
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
     gcache, sections = options.gcache.resolve(), []
 
     def publish(section: str) -> None:
@@ -60,9 +59,8 @@ def main() -> None:
         sections.append(section)
 
     publish(header(gcache, sys.argv[2:]))
-    with tempfile.TemporaryDirectory(prefix="gcache-statements-") as name:
-        folder = Path(name)
-        folder.chmod(0o711)  # PostgreSQL may run as another user.
+    with Supervisor() as supervisor:
+        folder = supervisor.directory
         if options.part != "obsolete":
             text, is_correct = shop.report(gcache, folder, options.pages, options.rate, options.seed)
             publish(f"## django-oscar\n\n{text}")

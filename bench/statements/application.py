@@ -65,6 +65,7 @@ class Clock:
 def start(folder: Path, port: int, hook: dict[str, object] | None) -> None:
     vars(timezone)["now"] = Clock.now
     database = {"ENGINE": "django.db.backends.postgresql", "NAME": "postgres", "USER": "app", "HOST": "127.0.0.1"}
+    database["PASSWORD"] = "gcache"
     templates = {"BACKEND": "django.template.backends.django.DjangoTemplates", "APP_DIRS": True}
     search = {"ENGINE": f"{__package__}.search.Engine", "PATH": folder / "index.json"}
     settings.configure(

@@ -4,14 +4,14 @@ import math
 import random
 import time
 from collections import defaultdict
-from contextlib import ExitStack
 from pathlib import Path
 from statistics import fmean
 
 import psycopg
 import redis
+from testkit import TIMEOUT_SECONDS, Postgres, Supervisor
 
-from .servers import TIMEOUT_SECONDS, Cluster, Postgres
+from .servers import Cluster, start_database
 
 GROUPS = """[groups.pages]
 ttl = "1h"
@@ -42,7 +42,7 @@ def measure(database: Postgres, cluster: Cluster, budget: int, live_share: float
     hits: dict[tuple[int, bool], list[bool]] = defaultdict(list)
     loaded: set[tuple[int, int]] = set()
     with (
-        psycopg.connect(database.url("app"), autocommit=True) as writer,
+        psycopg.connect(database.url_of("app"), autocommit=True) as writer,
         redis.Redis.from_url(cluster.url, protocol=2, socket_timeout=TIMEOUT_SECONDS) as client,
     ):
 
@@ -85,7 +85,7 @@ def measure(database: Postgres, cluster: Cluster, budget: int, live_share: float
         "Of the rows that never change": f"{fmean(hit for fill in range(FILLS) for hit in hits[fill + 1, True]):.1%}",
         "Live entries, MiB": f"{live_bytes / 2**20:.1f}",
         "Values made obsolete, MiB": f"{(len(loaded) - len(unchanged) - per_round) * BODY_BYTES / 2**20:.1f}",
-        "Evictions": f"{cluster.metric('cache_removed_entries_total', 'evicted'):,.0f}",
+        "Evictions": f"{cluster.metric('cache_removed_entries_total', cause='evicted'):,.0f}",
     }
 
 
@@ -97,10 +97,10 @@ def report(gcache: Path, folder: Path, memory_mib: int, live_share: float) -> st
         FROM generate_series(0, {(FILLS + 2) * budget // BODY_BYTES}) id; ANALYZE pages"""
     for pattern in ("Reread", "Abandoned"):
         for memory in (memory_mib, 32 * memory_mib):
-            with ExitStack() as stack:
-                database = Postgres(stack, folder / f"{pattern}-{memory}", "logical")
-                database.psql(table, "app")
-                cluster = Cluster(stack, gcache, database, groups, f"--set=node.memory={memory}MiB", *LONG_WAITS)
+            with Supervisor() as supervisor:
+                database = start_database(supervisor, "logical")
+                database.sql(table, "app")
+                cluster = Cluster(supervisor, gcache, database, groups, f"--set=node.memory={memory}MiB", *LONG_WAITS)
                 column = measure(database, cluster, budget, live_share, is_reread=pattern == "Reread")
                 columns[f"{pattern}, {3 * memory} MiB"] = column
     rows = [["Changed rows, and cache size", *columns], ["---", *["--:"] * len(columns)]]

@@ -8,16 +8,17 @@ import sys
 import time
 import tomllib
 from concurrent.futures import Future, ProcessPoolExecutor
-from contextlib import ExitStack
 from datetime import UTC, datetime
 from itertools import islice
 from multiprocessing import get_context
 from pathlib import Path
 from statistics import fmean, median, quantiles
 
+from testkit import TIMEOUT_SECONDS, Postgres, Supervisor, run
+
 from . import application, catalogue
 from .application import Page
-from .servers import TIMEOUT_SECONDS, Cluster, Postgres, cpu_seconds, postgres_tool, run
+from .servers import Cluster, cpu_seconds, start_database
 from .workload import Request, product_path, trace
 
 # A multiple of the interval between slot copies.
@@ -41,9 +42,11 @@ WRITES = {
 class Shop:
     """An application process, its database, and the measurements of both."""
 
-    def __init__(self, stack: ExitStack, folder: Path, database: Postgres, hook: dict[str, object] | None) -> None:
+    def __init__(
+        self, supervisor: Supervisor, folder: Path, database: Postgres, hook: dict[str, object] | None
+    ) -> None:
         self.database = database
-        self.worker = stack.enter_context(ProcessPoolExecutor(1, get_context("spawn")))
+        self.worker = supervisor.enter_context(ProcessPoolExecutor(1, get_context("spawn")))
         self.worker.submit(application.start, folder, database.port, hook).result(TIMEOUT_SECONDS)
         self.pages: list[Page] = []
 
@@ -59,20 +62,22 @@ def progress(step: str) -> None:
 
 
 def generate(folder: Path) -> None:
-    with ExitStack() as stack:
-        shop = Shop(stack, folder, Postgres(stack, folder / "template", "replica"), None)
+    with Supervisor() as supervisor:
+        shop = Shop(supervisor, folder, start_database(supervisor, "replica"), None)
         shop.worker.submit(catalogue.generate).result()
-        shop.database.psql("VACUUM (FREEZE, ANALYZE)")
+        shop.database.sql("VACUUM (FREEZE, ANALYZE)")
+        shop.database.stop()
+        shop.database.directory.rename(folder / "template")
 
 
 def record(gcache: Path, folder: Path, requests: list[Request]) -> str:
     """Writes shop.toml, and returns a summary of the accepted shapes."""
-    with ExitStack() as stack:
-        database, file = Postgres(stack, folder / "recorded", "logical", folder / "template"), folder / "shop.sql"
-        shop = Shop(stack, folder, database, {"mode": "record", "file": file, "record_literals": True})
+    with Supervisor() as supervisor:
+        database, file = start_database(supervisor, "logical", folder / "template"), folder / "shop.sql"
+        shop = Shop(supervisor, folder, database, {"mode": "record", "file": file, "record_literals": True})
         for request in requests:
             shop.fetch(request).result(TIMEOUT_SECONDS)
-        done = run(gcache, "group", "init", "--origin", database.url("cache"), "--statements", file)
+        done = run(gcache, "group", "init", "--origin", database.url_of("cache"), "--statements", file)
     (folder / "shop.toml").write_text(done.stdout)
     accepted, secrets, refused = len(tomllib.loads(done.stdout)["groups"]["shop"]["statements"]), 0, 0
     for lines, more, reason in re.findall(r"skipped lines? ([\d, ]+)(?:and (\d+) more)?: (.*)", done.stderr):
@@ -97,8 +102,8 @@ def measure(shops: list[Shop], cluster: Cluster, requests: list[Request], rate: 
     """Sends each request to both shops in turn, and returns a table."""
     idle_before, count = idle_cores(shops), len(requests)
     for shop in shops:
-        shop.database.psql("SELECT pg_stat_statements_reset()")
-    pids = [*(shop.database.pid for shop in shops), cluster.pid]
+        shop.database.sql("SELECT pg_stat_statements_reset()")
+    pids = [*(shop.database.pid for shop in shops), cluster.process.pid]
     before, started_at = list(map(cpu_seconds, pids)), time.monotonic()
     for number, request in enumerate(requests, 1):
         now = datetime.now(UTC)
@@ -108,7 +113,7 @@ def measure(shops: list[Shop], cluster: Cluster, requests: list[Request], rate: 
     seconds = time.monotonic() - started_at
     *used, cluster_cpu = (cpu_seconds(pid) - cpu for pid, cpu in zip(pids, before, strict=True))
     sums = ", ".join(f"sum(calls) FILTER (WHERE {condition})" for condition in STATEMENT_KINDS.values())
-    calls = [shop.database.psql(f"SELECT {sums} FROM pg_stat_statements").split("|") for shop in shops]
+    calls = [shop.database.sql(f"SELECT {sums} FROM pg_stat_statements").split("|") for shop in shops]
     # The lower sample, so that an autovacuum run is not deducted as idle cost.
     idle = [min(pair) for pair in zip(idle_before, idle_cores(shops), strict=True)]
 
@@ -156,7 +161,7 @@ def count_stale(shop: Shop, pages: int) -> int:
     """psql commits a change just before each request for a cached page, and another one during the request."""
     rng, numbers, stale = random.Random(1), iter(range(1000, sys.maxsize)), 0
     committed: dict[int, dict[str, int]] = {product: {} for product in (1, 2, 3)}
-    command = [postgres_tool("psql"), "-XAtq", "-vON_ERROR_STOP=1", shop.database.url("app")]
+    command = shop.database.psql("app")
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as psql:
 
         def write(product: int) -> None:
@@ -191,11 +196,13 @@ def report(gcache: Path, folder: Path, pages: int, rate: float, seed: int) -> tu
     generate(folder)
     progress("recording statements")
     shapes = record(gcache, folder, list(islice(trace(seed + 1), pages // 4)))
-    with ExitStack() as stack:
-        database = Postgres(stack, folder / "hooked", "logical", folder / "template")
-        cluster = Cluster(stack, gcache, database, folder / "shop.toml")
-        hooked = Shop(stack, folder, database, {"mode": "serve", "group": "shop", "roles": ["app"], "url": cluster.url})
-        direct = Shop(stack, folder, Postgres(stack, folder / "direct", "replica", folder / "template"), None)
+    with Supervisor() as supervisor:
+        database = start_database(supervisor, "logical", folder / "template")
+        cluster = Cluster(supervisor, gcache, database, folder / "shop.toml")
+        hooked = Shop(
+            supervisor, folder, database, {"mode": "serve", "group": "shop", "roles": ["app"], "url": cluster.url}
+        )
+        direct = Shop(supervisor, folder, start_database(supervisor, "replica", folder / "template"), None)
         shops, resets = [direct, hooked], cluster.metric("changes_resets_total")
         progress("warming up")
         for request in requests[:half]:
