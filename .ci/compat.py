@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from rust_api import rust_api
-from surface import GROUPS, STATEMENT_GROUP, database, start_dev, surface, wait_until_following
+from surface import GROUPS, STATEMENT_GROUP, start_dev, surface
 
 ROOT = Path(__file__).resolve().parent.parent
 RELEASES = ROOT / "tests/data/releases"
@@ -78,14 +78,14 @@ def record_data(executable: Path, tree: Path, scratch: Path, out: Path) -> None:
     (scratch / "first.toml").write_text(FIRST_GROUPS)
     (scratch / "groups.toml").write_text(LAST_GROUPS)
     flags = ["--data-dir=data", "--groups=first.toml", "--set=raft.snapshot_entries=30", "--set=raft.kept_entries=5"]
-    with database(tree) as url, start_dev(executable, scratch, f"--origin={url}", *flags) as dev:
-        wait_until_following(dev)
+    with start_dev(executable, scratch, *flags, with_database=True) as dev:
         dev.run("group apply example.toml --unchecked --note example")
         # Enough entries for a Raft snapshot. The changes after them are only in the log.
         for _ in range(20):
             dev.run("group reset accounts")
         dev.run("group apply groups.toml --note last")
-        wait_until_following(dev)
+        # The replicated state changes until the stream covers every followed group.
+        dev.wait_ready()
         dev.run("group reset documents")
         dev.run("settings set origin.connections=60")
         queries = ["group list", "cluster status", "group history", "settings show", "cluster audit"]

@@ -4,15 +4,16 @@ import json
 import re
 import socket
 import subprocess
-import time
+import sys
 import urllib.error
-import urllib.request
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
-TIMEOUT = 60
+sys.path.append(str(Path(__file__).resolve().parents[1]))
+
+from testkit import HOST, TIMEOUT_SECONDS, Gcache, Postgres, Supervisor, fetch, run, until
 
 GROUPS = """
 [groups.documents]
@@ -59,86 +60,41 @@ REQUESTS = [
 ]
 
 
-@dataclass
-class Dev:
+class Dev(Gcache):
     """A running `gcache dev`."""
-
-    executable: Path
-    folder: Path
-    urls: dict[str, str]
-    seeds: str
-    resp_port: int
 
     def run(self, command: str, check: bool = True) -> subprocess.CompletedProcess[str]:
         """Runs a command against this cluster."""
-        return subprocess.run(
-            [self.executable, *command.split()], cwd=self.folder, env={"GCACHE_SEEDS": self.seeds},
-            capture_output=True, text=True, timeout=TIMEOUT, check=check,
-        )  # fmt: skip
+        env = {"GCACHE_SEEDS": self.seeds}
+        return run(self.executable, *command.split(), cwd=self.supervisor.directory, env=env, check=check)
 
     def request(self, port: str, method: str, path: str) -> str | None:
         """The body of a successful response; None for an error status."""
         body = b'{"keys": ["Tom", "missing", ""]}' if method == "POST" else None
-        request = urllib.request.Request(self.urls[port] + path, body, method=method)
-        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
         try:
-            with opener.open(request, timeout=TIMEOUT) as response:
-                return str(response.read().decode())
+            return fetch((self.admin if port == "admin" else self.http) + path, data=body, method=method)
         except urllib.error.HTTPError:
             return None
 
     def call(self, *words: str) -> str:
         """The bulk string with which a Redis command replies; empty for any other reply."""
         command = f"*{len(words)}\r\n" + "".join(f"${len(word)}\r\n{word}\r\n" for word in words)
-        with socket.create_connection(("127.0.0.1", self.resp_port), TIMEOUT) as link, link.makefile("rb") as replies:
+        with socket.create_connection((HOST, self.resp_port), TIMEOUT_SECONDS) as link, link.makefile("rb") as replies:
             link.sendall(command.encode())
             header = re.match(rb"\$(\d+)", replies.readline())
             return replies.read(int(header[1])).decode() if header else ""
 
 
 @contextmanager
-def start_dev(executable: Path, folder: Path, *flags: str) -> Iterator[Dev]:
-    """Runs `gcache dev` on free ports in `folder`, and stops it on exit."""
-    log = folder / "dev.log"
-    with log.open("w") as output:
-        command = [str(executable), "dev", "--port=0", "--admin-port=0", "--resp-port=0", *flags]
-        process = subprocess.Popen(command, cwd=folder, env={}, stdout=output, stderr=output)
-    try:
-        deadline = time.monotonic() + TIMEOUT
-        while "Ctrl-C" not in (banner := log.read_text()):
-            if process.poll() is not None or time.monotonic() > deadline:
-                raise RuntimeError(f"gcache dev did not start:\n{banner}")
-            time.sleep(0.05)
-        http, admin = re.findall(r"^  (?:HTTP|metrics) +(http://[^/]+)", banner, re.M)
-        seeds = re.findall(r"status --seeds (\S+)", banner)[0]
-        resp_port = int(re.findall(r"redis://[^:]+:(\d+)", banner)[0])
-        yield Dev(executable, folder, {"http": http, "admin": admin}, seeds, resp_port)
-    finally:
-        process.terminate()
-        process.wait(TIMEOUT)
-
-
-@contextmanager
-def database(tree: Path) -> Iterator[str]:
-    """Runs a temporary PostgreSQL with `SCHEMA`, and yields its URL."""
-    command = [str(tree / "tests/postgres"), "--port", "0", "--until-eof"]
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as server:
-        assert server.stdout
-        url = server.stdout.readline().strip()
-        subprocess.run(["psql", "--quiet", url, "--command", SCHEMA], check=True, timeout=TIMEOUT)
-        yield url
-
-
-def wait_until_following(dev: Dev) -> None:
-    """Waits until the stream covers every followed group, after which the replicated state stops changing."""
-    deadline = time.monotonic() + TIMEOUT
-    while True:
-        status = dev.run("changes status --json", check=False).stdout
-        if {group["state"] for group in json.loads(status)["groups"]} == {"following"}:
-            return
-        if time.monotonic() > deadline:
-            raise RuntimeError(f"the groups are not following:\n{status}")
-        time.sleep(0.1)
+def start_dev(executable: Path, folder: Path, *flags: str, with_database: bool = False) -> Iterator[Dev]:
+    """Runs `gcache dev` in `folder`, optionally on a new PostgreSQL with `SCHEMA`, and stops it gracefully on exit."""
+    with Supervisor(folder) as supervisor:
+        if with_database:
+            database = Postgres(supervisor.enter_context(Supervisor())).start()
+            database.sql(SCHEMA)
+            flags += (f"--origin={database.url}",)
+        yield Dev(supervisor, executable, "dev", *flags).wait_ready()
+        supervisor.stop("dev")
 
 
 def fields(value: object, path: str) -> Iterator[str]:
@@ -181,12 +137,12 @@ def settings(dev: Dev) -> Iterator[str]:
 
 def outputs(dev: Dev) -> Iterator[str]:
     """Fields of command output, cluster settings and metrics."""
-    (dev.folder / "groups.toml").write_text(GROUPS)
+    (dev.supervisor.directory / "groups.toml").write_text(GROUPS)
     dev.request("http", "GET", "/v1/scores/Tom")
     # Enough lookups for hotkeys and sizing to have rows.
     load = "--group scores --keys 1 --rate 200 --duration 2s --json report.json"
-    dev.run(f"loadgen --url {dev.urls['http']} {load}", check=False)
-    yield from json_fields("loadgen", (dev.folder / "report.json").read_text())
+    dev.run(f"loadgen --url {dev.http} {load}", check=False)
+    yield from json_fields("loadgen", (dev.supervisor.directory / "report.json").read_text())
     for command in JSON_COMMANDS:
         done = dev.run(f"{command} --json", check=False)
         yield from json_fields(command, done.stdout or done.stderr)
@@ -225,14 +181,12 @@ def declared(tree: Path) -> Iterator[str]:
             yield from (f"proto {proto.stem}.{owner}.{name}" for name in re.findall(r"\w+ = \d+|(?<=rpc )\w+", body))
 
 
-def statement_replies(executable: Path, tree: Path, scratch: Path) -> Iterator[str]:
+def statement_replies(executable: Path, scratch: Path) -> Iterator[str]:
     """The fields that driver hooks read. Runs a cluster with a database."""
     (scratch / "statements.toml").write_text(STATEMENT_GROUP)
-    with database(tree) as url, start_dev(executable, scratch, f"--origin={url}", "--groups=statements.toml") as dev:
-        deadline = time.monotonic() + TIMEOUT
+    with start_dev(executable, scratch, "--groups=statements.toml", with_database=True) as dev:
         for command in (["GCACHE.SESSION", "shop"], ["GCACHE.QUERY", "shop", STATEMENT, "ARGS", "Tom"]):
-            while not (reply := dev.call(*command)) and time.monotonic() < deadline:
-                time.sleep(0.1)
+            reply = until(f"{command[0]} succeeds", partial(dev.call, *command))
             # The names of the digests depend on the PostgreSQL version.
             yield from (field for field in json_fields(command[0], reply) if ".digests." not in field)
 
@@ -259,4 +213,4 @@ def surface(executable: Path, tree: Path, scratch: Path) -> set[str]:
     with start_dev(executable, scratch, "--set=origin.memory_latency=1ms") as dev:
         found = {*commands(dev), *settings(dev), *outputs(dev), *routes(dev), *declared(tree)}
         found |= set(json_fields("group rollback", dev.run("group rollback 1 --json").stdout))
-    return {*found, *hooks(tree), *statement_replies(executable, tree, scratch)}
+    return {*found, *hooks(tree), *statement_replies(executable, scratch)}

@@ -3,9 +3,15 @@
 The page's own namespaces are the reader's workstation, and everything here ends with its PID namespace.
 """
 
+import atexit
 import shlex
 import subprocess
+import sys
 from pathlib import Path
+
+sys.path.append(str(Path(__file__).resolve().parents[2]))
+
+from testkit import Postgres, Supervisor
 
 HERE = Path(__file__).resolve().parent
 
@@ -33,13 +39,12 @@ export PATH={shlex.quote(str(HERE))}:$PATH TEST_HOSTS={shlex.quote(str(state))}
 """
 
 
-def start_database(address: str, folder: Path, env: dict[str, str]) -> str:
+def start_database(address: str, _folder: Path, env: dict[str, str]) -> str:
     """Starts PostgreSQL. Returns the command that creates the guides' database."""
-    command = [str(folder / "tests/postgres"), "--host", address]
-    server = subprocess.Popen(command, env=env, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
-    assert server.stdout
-    url = server.stdout.readline().strip()
-    return f"psql --quiet -v ON_ERROR_STOP=1 {shlex.quote(url)} <<<{shlex.quote(SCHEMA)}"
+    supervisor = Supervisor(Path(env["TMPDIR"]))
+    atexit.register(supervisor.close)
+    database = Postgres(supervisor, "--host", address, "--port", "5432").start()
+    return f"{shlex.join(database.psql())} <<<{shlex.quote(SCHEMA)}"
 
 
 def connect(names: list[str], state: Path) -> None:

@@ -2,7 +2,7 @@
 
 import pathlib
 import ssl
-import subprocess
+import sys
 import tempfile
 import unittest
 from unittest import mock
@@ -11,12 +11,15 @@ from .. import database, stacks
 from ..aws import Lacking
 from ..tests.fake import FakeAws
 
+sys.path.append(str(stacks.ECS.parent))
+
+from testkit import Postgres, Supervisor, run
+
 SECRET = "gcache/prod/database-ca"
 VALUES = {"DatabaseEndpoint": "db", "DatabasePort": "5433", "DatabaseName": "shop", "DatabaseReplicaEndpoints": "a,b:1"}
 ROOT = database.certificates_in(database.RDS_BUNDLE.read_text())[0]
 PEM = ssl.DER_cert_to_PEM_cert(ROOT)
 
-TIMEOUT_SECONDS = 120
 
 # The owner is like RDS's master user: no superuser, and not the owner of every table.
 SCHEMA = """
@@ -105,17 +108,12 @@ class Ca(unittest.TestCase):
 class ReaderSql(unittest.TestCase):
     @classmethod
     def setUpClass(cls):
-        command = [stacks.ECS.parent / "tests/postgres", "--port", "0", "--until-eof"]
-        server = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
-        cls.url = cls.enterClassContext(server).stdout.readline().strip()
-        assert cls.url.startswith("postgres"), "tests/postgres did not start"
+        cls.server = Postgres(cls.enterClassContext(Supervisor())).start()
         cls.psql(SCHEMA)
 
     @classmethod
     def psql(cls, script):
-        command = ["psql", "-XqAt", "-v", "ON_ERROR_STOP=1", cls.url]
-        done = subprocess.run(command, input=script, capture_output=True, text=True, timeout=TIMEOUT_SECONDS)
-        assert done.returncode == 0, done.stderr
+        done = run(*cls.server.psql(), input=script)
         return done.stdout + done.stderr
 
     def apply(self, role, groups=None):
@@ -157,7 +155,8 @@ class ReaderSql(unittest.TestCase):
             ("migrations", "owns schema staging"),
             ("owner", "is the role that this session is connected as"),
         ):
-            self.assertRaisesRegex(AssertionError, f"nothing was changed, because the role {reason}", self.apply, role)
+            with self.assertRaisesRegex(ChildProcessError, f"nothing was changed, because the role {reason}"):
+                self.apply(role)
         self.assertEqual(self.psql("SELECT has_table_privilege('app', 'private', 'SELECT')"), "f\n")
 
     def test_missing_access_is_reported(self):
