@@ -3,6 +3,7 @@
 Source is type-checked too; tests are not. A missing checker is a failure.
 """
 
+import fcntl
 import json
 import os
 import re
@@ -16,6 +17,7 @@ CONFIG = Path(__file__).resolve().parent / "lint"
 EXEMPT = set((CONFIG / "exempt.txt").read_text().splitlines())
 TOOLS = Path.home() / ".cache/gcache/tools/lint"
 MODULES = TOOLS / "node_modules"
+MYPY_CACHE = TOOLS / "mypy-cache"
 
 # By file extension, or by the interpreter in the first line.
 LANGUAGES = {
@@ -45,6 +47,16 @@ def passes(command: list[str], names: list[str]) -> bool:
     return not names or subprocess.run([*command, *names], check=False).returncode == 0
 
 
+def passes_mypy(names: list[str]) -> bool:
+    """Checkouts take turns with one cache, which saves analyzing the standard library and Django in each run."""
+    # New source may import and call the exempt files, which have no annotations.
+    mypy = ["mypy", "--strict", "--follow-imports=silent", "--allow-untyped-calls", "--scripts-are-modules"]
+    MYPY_CACHE.mkdir(parents=True, exist_ok=True)
+    with (MYPY_CACHE / "lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        return passes([*mypy, f"--cache-dir={MYPY_CACHE}"], names)
+
+
 def passes_tsc(names: list[str]) -> bool:
     """Type-checks `names`. Errors inside exempt files that they import do not count."""
     if not names:
@@ -71,12 +83,10 @@ def main() -> None:
         sys.exit(f"lint: not installed: {', '.join(absent)}. ./justw lint installs them")
     python, javascript = files("python"), files("javascript")
     ruff = ["--quiet", "--no-cache", f"--config={CONFIG}/ruff.toml"]
-    # New source may import and call the exempt files, which have no annotations.
-    mypy = ["mypy", "--strict", "--follow-imports=silent", "--allow-untyped-calls", "--scripts-are-modules"]
     results = {
         "shellcheck": passes(["shellcheck", "--external-sources"], files("shell")),
         "ruff": passes(["ruff", "check", *ruff], python) and passes(["ruff", "format", "--diff", *ruff], python),
-        "mypy": passes([*mypy, f"--cache-dir={os.devnull}"], sources(python)),
+        "mypy": passes_mypy(sources(python)),
         "eslint": passes(["eslint", "--max-warnings=0", f"--config={CONFIG}/eslint.config.cjs"], javascript),
         "tsc": passes_tsc(sources(javascript)),
     }
