@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Command;
 
-use futures_util::future::join_all;
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -88,7 +87,7 @@ fn assert_contains(found: &Value, expected: &Value, path: &str) {
 
 #[tokio::test]
 async fn the_data_directory_of_each_release_opens_whole() {
-    join_all(fixtures().into_iter().map(async |mut fixture| {
+    for mut fixture in fixtures() {
         let before = fixture.expected.remove("cluster status").unwrap();
         let after = fixture.open("data").await;
         let identity = |status: &Value| {
@@ -100,13 +99,12 @@ async fn the_data_directory_of_each_release_opens_whole() {
             )
         };
         assert_eq!(identity(&after), identity(&before));
-    }))
-    .await;
+    }
 }
 
 #[tokio::test]
 async fn the_snapshot_of_each_release_restores_whole() {
-    join_all(fixtures().into_iter().map(async |mut fixture| {
+    for mut fixture in fixtures() {
         let args = "cluster recover --from cluster.snapshot --data-dir restored --id node-1";
         let args: Vec<_> = args.split(' ').collect();
         let ended = Start::new("recover", fixture.folder.path())
@@ -118,8 +116,7 @@ async fn the_snapshot_of_each_release_restores_whole() {
         fixture.expected.remove("cluster status");
         fixture.expected.values_mut().for_each(advance_generations);
         fixture.open("restored").await;
-    }))
-    .await;
+    }
 }
 
 fn advance_generations(output: &mut Value) {

@@ -3,7 +3,6 @@
 use std::process::Command;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use nix::sys::signal::Signal;
 use tokio::time::Instant;
 
@@ -107,8 +106,7 @@ fn with_stderr(grown: &Grown, name: &str, redirection: &str, args: &[&str]) -> P
 
 #[tokio::test]
 async fn a_log_that_cannot_be_written_costs_lines_and_no_task() {
-    let redirections = ["2>/dev/full", "2>broken", "2>&-"];
-    join_all(redirections.map(async |redirection| {
+    for redirection in ["2>/dev/full", "2>broken", "2>&-"] {
         let mut grown = Grown::new(3);
         for node in 0..2 {
             grown.run(node);
@@ -141,8 +139,7 @@ async fn a_log_that_cannot_be_written_costs_lines_and_no_task() {
         let reader = reader.as_mut().expect("it was started");
         let _over = reader.kill();
         reader.wait().expect("it was started");
-    }))
-    .await;
+    }
 }
 
 #[tokio::test]
