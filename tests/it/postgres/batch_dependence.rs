@@ -1,6 +1,8 @@
 //! A key's value never depends on the other keys of its batch: such queries get a warning and are loaded one key at a
 //! time, and ordinary queries stay batched.
 
+use std::time::Duration;
+
 use serde_json::{Value, json};
 
 use super::group_checks::of;
@@ -8,7 +10,7 @@ use crate::harness::fronted::{Fronted, query, server};
 use crate::harness::grown::Grown;
 use crate::testkit::http::{ask_raw, get, request};
 use crate::testkit::metrics::sum;
-use crate::testkit::wait::{until, until_eq};
+use crate::testkit::wait::{until_eq, until_every};
 
 const SQL: &str = "create table a (id int primary key, v text); \
     insert into a select n, 'v' || n from generate_series(1, 8) n; \
@@ -139,7 +141,8 @@ async fn only_dependent_queries_get_a_warning_and_a_statement_per_key() {
             assert_eq!(found, [], "{statement}");
             if statements >= KEYS.len() as f64 {
                 // A miss starts its load at once, so each key may go alone. An unbatched group always does.
-                until(&format!("{statement} loads a batch"), async || {
+                let claim = format!("{statement} loads a batch");
+                until_every(Duration::ZERO, &claim, async || {
                     fronted.dev.json(&["group", "reset", &group]).await;
                     let statements = load_all(&fronted, &group, statement).await;
                     (1.0..KEYS.len() as f64)
