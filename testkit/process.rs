@@ -6,6 +6,7 @@ use std::io;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
@@ -15,11 +16,11 @@ use tokio::time::Instant;
 use super::proc;
 use super::wait::{pause, until};
 
-/// The executable that is tested or measured: the one that cargo has just built, or the one that `GCACHE_TESTED` named then.
-pub(crate) const GCACHE: &str = match option_env!("GCACHE_TESTED") {
-    Some(path) => path,
-    None => env!("CARGO_BIN_EXE_gcache"),
-};
+/// The executable that is tested or measured: the one that `GCACHE_TESTED` names, or else the one that Cargo has built.
+pub(crate) static GCACHE: LazyLock<&str> = LazyLock::new(|| match std::env::var("GCACHE_TESTED") {
+    Ok(path) => path.leak(),
+    Err(_) => env!("CARGO_BIN_EXE_gcache"),
+});
 
 /// The commit of the oldest release that present nodes must live with.
 pub(crate) const OLDEST_RELEASE: &str = include_str!("../tests/data/oldest-release");
@@ -138,7 +139,7 @@ impl<'a> Start<'a> {
 
     /// Starts `gcache` with `args`.
     pub(crate) fn gcache<S: AsRef<OsStr>>(&self, args: &[S]) -> Process {
-        self.program(GCACHE, args)
+        self.program(*GCACHE, args)
     }
 
     /// Starts `program` with `args`.

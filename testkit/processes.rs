@@ -122,8 +122,8 @@ impl Processes {
             more_seeds: Vec::new(),
             zones: None,
             bond: Bond::Group,
-            executable: GCACHE.into(),
-            cli: GCACHE.into(),
+            executable: (*GCACHE).into(),
+            cli: (*GCACHE).into(),
             folder,
             place,
         };
@@ -240,7 +240,7 @@ impl Processes {
         // Hosts of their own are beyond this machine, as gcache sees it. An older release does not know the setting.
         if self.place.network().is_some()
             && self.bundle.is_none()
-            && self.executable == Path::new(GCACHE)
+            && self.executable == Path::new(*GCACHE)
         {
             command.args(["--set", "tls.mode=off"]);
         }

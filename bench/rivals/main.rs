@@ -54,7 +54,7 @@ struct Args {
     #[arg(long)]
     profile: bool,
     /// Executable to measure
-    #[arg(long, value_name = "PATH", default_value = GCACHE, value_parser = executable, overrides_with = "gcache")]
+    #[arg(long, value_name = "PATH", default_value = *GCACHE, value_parser = executable, overrides_with = "gcache")]
     gcache: PathBuf,
     /// Run the main cases in short rounds, without cold misses, the stampede and the hot key: 6 minutes at most
     #[arg(long)]

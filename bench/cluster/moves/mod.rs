@@ -255,7 +255,7 @@ fn summarize(args: &Args) -> anyhow::Result<()> {
     for run in runs().filter(|run| args.out.join(run.directory()).exists()) {
         let path = args.out.join(run.directory());
         if args.tell {
-            let output = Command::new(GCACHE)
+            let output = Command::new(*GCACHE)
                 .args(["loadgen", "render"])
                 .arg(&path)
                 .output()?;

@@ -109,7 +109,7 @@ async fn a_million_short_rows_take_memory_in_proportion_to_the_file() {
 /// Runs `gcache dev` on `file` with 700 MB of address space.
 async fn under_memory_cap(folder: &Path, file: &str) -> Ended {
     let script = "ulimit -v 700000; exec \"$0\" dev --port 0 --admin-port 0 --set process.workers=1 --origin \"$1\"";
-    let args = ["-c", script, GCACHE, &format!("memory:{file}")];
+    let args = ["-c", script, *GCACHE, &format!("memory:{file}")];
     let start = Start::new("dev", folder);
     start.program("/bin/sh", &args).ended().await
 }

@@ -39,7 +39,7 @@ async fn capped(folder: &Path, command: &str) -> Ended {
     let script = format!("ulimit -v 700000 && {command}");
     let start = Start::new("capped", folder).env(&[("PATH", "/usr/bin:/bin")]);
     start
-        .program("/bin/sh", &["-c", &script, GCACHE])
+        .program("/bin/sh", &["-c", &script, *GCACHE])
         .ended()
         .await
 }

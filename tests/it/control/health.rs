@@ -98,7 +98,7 @@ async fn without_a_quorum_status_says_so_at_once_and_shows_the_newest_state() {
 fn with_stderr(grown: &Grown, name: &str, redirection: &str, args: &[&str]) -> Process {
     let script = format!("exec \"$@\" {redirection}");
     let mut command = Command::new("sh");
-    command.args(["-c", &script, "sh", GCACHE]).args(args);
+    command.args(["-c", &script, "sh", *GCACHE]).args(args);
     let seeds = grown.seeds();
     let env = [("GCACHE_SEEDS", seeds.as_str())];
     Start::new(name, grown.folder()).env(&env).spawn(command)

@@ -91,7 +91,7 @@ async fn a_log_of_another_name_is_not_run_and_a_recovery_may_rename_it() {
         "--force",
         "--json",
     ];
-    let renamed = Command::new(GCACHE)
+    let renamed = Command::new(*GCACHE)
         .args([&recover[..], &WEST].concat())
         .output()
         .expect("it runs");

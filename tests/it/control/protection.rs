@@ -104,7 +104,7 @@ async fn groups_come_from_a_variable_or_from_stdin_where_there_is_no_file() {
     assert!(ended.stderr.contains("env:NOTHING"), "{ended:?}");
     grown.write("groups.toml", &second);
     let mut command = Command::new("sh");
-    command.args(["-c", "\"$0\" group apply - <groups.toml", GCACHE]);
+    command.args(["-c", "\"$0\" group apply - <groups.toml", *GCACHE]);
     let ended = start.spawn(command).ended().await;
     assert_eq!(ended.code, Some(0), "{ended:?}");
     let groups = grown.json(&["group", "list"]).await.to_string();

@@ -123,7 +123,7 @@ async fn the_previous_release_and_this_one_go_forth_and_back_under_load_until_it
 /// Upgrades from the release at `commit`, which knows commands up to `version`, rolls back, upgrades and finalizes.
 async fn upgrade_from(commit: &str, version: u32) {
     let up_to = format!("up to {version}");
-    let (old, new) = (release_executable(commit), PathBuf::from(GCACHE));
+    let (old, new) = (release_executable(commit), PathBuf::from(*GCACHE));
     let (_folder, postgres) = server(&rows(), &[], None);
     let mut grown = Grown::new(3);
     grown.origin = postgres.url().to_owned();

@@ -59,7 +59,7 @@ impl Default for Options<'_> {
             groups: "",
             set: &[],
             postgres: &[],
-            executable: Path::new(GCACHE),
+            executable: Path::new(*GCACHE),
         }
     }
 }

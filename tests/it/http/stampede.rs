@@ -87,7 +87,7 @@ pub(super) async fn a_frontend_takes_more_clients_than_its_soft_limit_of_open_fi
     let mut shell = Command::new("/bin/sh");
     shell
         .args(["-c", &format!("ulimit -Sn 128; exec \"$0\" {args}")])
-        .arg(GCACHE);
+        .arg(*GCACHE);
     let frontend = Start::new("limited", cluster.folder()).spawn(shell);
     let http = until("the frontend says where it listens", async || {
         let log = frontend.stderr();

@@ -30,7 +30,7 @@ async fn start(release: &Path) -> Followed {
         ..Options::default()
     })
     .await;
-    f.cluster.executable = GCACHE.into();
+    f.cluster.executable = (*GCACHE).into();
     f.cluster.front();
     f.cluster.ready(1).await;
     f
@@ -60,7 +60,7 @@ async fn commits_reach_both_near_caches(f: &Followed, group: &'static str) {
 
 #[tokio::test]
 async fn the_follow_release_and_this_one_serve_groups_that_either_applied() {
-    let (old, new) = (&*release_executable(FOLLOW_RELEASE), Path::new(GCACHE));
+    let (old, new) = (&*release_executable(FOLLOW_RELEASE), Path::new(*GCACHE));
     let mut f = start(old).await;
     restart_as(&mut f, 0, new).await;
     // Each version's command goes through each version's leader.
@@ -91,7 +91,7 @@ async fn the_follow_release_and_this_one_serve_groups_that_either_applied() {
 
 #[tokio::test]
 async fn the_follow_release_and_this_one_roll_forward_and_back_without_a_reset() {
-    let (old, new) = (&*release_executable(FOLLOW_RELEASE), Path::new(GCACHE));
+    let (old, new) = (&*release_executable(FOLLOW_RELEASE), Path::new(*GCACHE));
     let mut f = start(old).await;
     let generation = f.generation("first").await;
     for (executable, added) in [(new, "by_old"), (old, "by_new")] {

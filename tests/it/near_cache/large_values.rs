@@ -145,7 +145,7 @@ async fn the_previous_release_and_this_one_serve_the_same_etags() {
     cluster.executable = release_executable(PREVIOUS_RELEASE);
     let mut f = Fixture::with_nodes(cluster).await;
     f.cluster.front();
-    f.cluster.executable = GCACHE.into();
+    f.cluster.executable = (*GCACHE).into();
     f.cluster.front();
     f.apply(&plain_group("rows")).await;
     assert_validated(&f, "rows").await;

@@ -17,7 +17,7 @@ async fn the_previous_release_and_this_one_serve_hot_keys_in_every_combination()
     cluster.executable = release_executable(PREVIOUS_RELEASE);
     let mut f = Fixture::with_nodes(cluster).await;
     f.cluster.front();
-    f.cluster.executable = GCACHE.into();
+    f.cluster.executable = (*GCACHE).into();
     f.cluster.front();
     f.apply(&plain_group("rows")).await;
     every_node_lends_to_both_frontends(&f).await;

@@ -64,7 +64,7 @@ async fn the_printed_commands_make_generated_groups_follow_their_tables() {
     let script = commands.join("\n").replace("OWNER_URL", postgres.url());
     let script = script.replace("URL", &url);
     let search_path = std::env::var("PATH").expect("PATH is set");
-    let env = [("PATH", search_path.as_str()), ("EXECUTABLE", GCACHE)];
+    let env = [("PATH", search_path.as_str()), ("EXECUTABLE", *GCACHE)];
     let shell = Start::new("shell", folder).env(&env);
     let ended = shell.program("/bin/sh", &["-ec", &script]).ended().await;
     assert_eq!(ended.code, Some(0), "{ended:?}");

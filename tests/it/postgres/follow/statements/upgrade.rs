@@ -64,7 +64,7 @@ async fn start() -> Followed {
         ..Options::default()
     })
     .await;
-    f.cluster.executable = GCACHE.into();
+    f.cluster.executable = (*GCACHE).into();
     f.cluster.front();
     f.cluster.ready(1).await;
     commit_reaches(&f, &[0, 1]).await;
@@ -75,7 +75,7 @@ async fn start() -> Followed {
 async fn the_statements_release_and_this_one_roll_forward_and_back_without_a_reset() {
     let mut f = start().await;
     let (generation, before) = (f.generation("shop").await, session(&f, 0).await);
-    roll(&mut f, Path::new(GCACHE)).await;
+    roll(&mut f, Path::new(*GCACHE)).await;
     let after = session(&f, 1).await;
     for (field, value) in before.as_object().unwrap() {
         assert_eq!(after[field], *value, "{field}");
@@ -87,14 +87,14 @@ async fn the_statements_release_and_this_one_roll_forward_and_back_without_a_res
 #[tokio::test]
 async fn a_group_of_the_statements_release_and_this_one_gets_its_comparison_by_finalizing() {
     let mut f = start().await;
-    roll(&mut f, Path::new(GCACHE)).await;
+    roll(&mut f, Path::new(*GCACHE)).await;
     // A start that this version commits must still be one that the old frontend can read.
     f.apply(&group("shop", "", &STATEMENTS[..2])).await;
     f.current().await;
     commit_reaches(&f, &[0, 1]).await;
     assert_eq!(session(&f, 1).await.get("comparison"), Some(&Value::Null));
 
-    f.cluster.cli = GCACHE.into();
+    f.cluster.cli = (*GCACHE).into();
     f.cluster.json(&["cluster", "finalize"]).await;
     until("the comparison is published", async || {
         let session = session(&f, 1).await;
