@@ -54,7 +54,7 @@ fmt:
 # Run clippy and the script linters
 [group("everyday")]
 lint: lint-scripts
-    @# By pattern: those that are only run when named are not among all benches.
+    @# A pattern, because --benches omits the targets with `bench = false`.
     cargo clippy --locked --lib --bins --tests --examples --bench '*' --features simulation,fuzz -- -D warnings
     cargo clippy --locked --package dashboards --all-targets -- -D warnings
     cargo clippy --locked --package gcache-example --all-targets -- -D warnings
@@ -110,7 +110,7 @@ test-postgres-18 *ARGS: tested
 # Run the simulations in the release profile, or those that ARGS select
 [group("more tests")]
 simulations *ARGS:
-    @# The feature lets them make a driver's mistakes, to see that these are found.
+    @# The `simulation` feature injects bugs, to check that the simulations detect them.
     cargo test --release {{ optimized }} --test sim -- "$@"
 
 # Run every kind of simulation for SEEDS seeds, starting at SEED, and print the trace of a violation
@@ -118,10 +118,10 @@ simulations *ARGS:
 sim SEEDS SEED="0":
     GCACHE_SIM_SEEDS="$1" GCACHE_SIM_SEED="$2" cargo test --release {{ optimized }} --test sim -- breaks_a_promise --nocapture
 
-# All that runs for long is optimised, and built at once: processes, simulations and counts. The tests themselves are not.
+# One optimized build for the executable under test, the simulations and the instruction counts.
 [private]
 tested:
-    @# With the same targets each time: without tests cargo would choose other features of dependencies, and build all anew.
+    @# Without a test target, Cargo would resolve other features and rebuild the dependencies.
     cargo build --quiet --release {{ optimized }} --bin gcache --test sim --bench counts
     @install -D "${CARGO_TARGET_DIR:-target}/release/gcache" "{{ tested_executable }}"
 
@@ -360,7 +360,7 @@ record-release NAME: dev-binary
 # Create or update a deployment on AWS: ENV [PARAMETER=VALUE ...] [--keep-images] [--groups FILE] [--dry-run]
 [group("AWS")]
 deploy *ARGS:
-    @# What is missing is said before minutes of building.
+    @# Check the prerequisites first, because the build takes minutes.
     @case " $* " in *" --dry-run "* | *" --check "* | *" --keep-images "* | *" Image="* | *" --help "* | *" -h "*) ;; *) just ecs-tool deploy --check "$@" && just image ;; esac
     @just ecs-tool deploy "$@"
 
