@@ -31,10 +31,15 @@ default:
 dev *ARGS: dev-binary
     @exec "${CARGO_TARGET_DIR:-target}/debug/gcache" dev "$@"
 
-# Run the tests that need no root, Git history or release build, or those that nextest's ARGS select
+# Run the unit tests and an integration test of each feature, or any tests that nextest's ARGS select
 [group("everyday")]
 test *ARGS:
     @exec tests/run "$@"
+
+# Run all tests that need no root, Git history or release build
+[group("everyday")]
+test-all:
+    @exec tests/run --full
 
 # Build and run only the unit tests that nextest's ARGS select: the quickest check of an edit
 [group("everyday")]
@@ -95,7 +100,7 @@ dist-binary:
 doc:
     RUSTDOCFLAGS="-D warnings" cargo doc --locked --quiet --lib {{ shared }} --no-deps --document-private-items
 
-# Run the tests that `test` skips: privileged tests, mixed versions, the soak test and simulations
+# Run the tests that `test-all` skips: privileged tests, mixed versions, the soak test and simulations
 [group("more tests")]
 test-extended: && simulations
     @exec tests/run --extended
@@ -498,7 +503,7 @@ ci-build-both: (ci-step "tested") ci-build-tests
 
 [private]
 ci-build-tests: && (ci-step "foreign-build") (ci-step "oldest-release")
-    GCACHE_TESTED="{{ tested_executable }}" .ci/timed build-tests tests/run --build
+    GCACHE_TESTED="{{ tested_executable }}" .ci/timed build-tests tests/run --no-run
 
 # CPU-bound work at the lowest priority, beside `test`, whose process tests mostly wait for timeouts. It uses only the
 # release profile, because Cargo locks a profile's directory while it builds. `dist-binary` is for `manual`.

@@ -74,6 +74,13 @@ class Justw(unittest.TestCase):
             self.assertLessEqual({"clang", *tools}, packages, line)
             self.assertEqual(packages & SERVERS, set(), line)
 
+    def test_only_the_full_test_run_installs_proxies(self):
+        stubs = {"id": "echo 1000", "rustc": "echo rustc 9.0.0", "dpkg_query": "exit 1"}
+        self.system("Linux", "sed", "cut", "sort", "head", **stubs, just="", cargo="", apt_get="exit 1")
+        for line, servers in (("test", {"postgresql"}), ("test stampede", {"postgresql"}), ("test-all", SERVERS)):
+            packages = set(self.justw(line)[1].partition("--no-install-recommends")[2].split())
+            self.assertEqual(packages & SERVERS, servers, line)
+
     def test_every_installed_server_is_disabled(self):
         disabled = re.search(r"^ *(.*)\) systemctl disable", (ROOT / "justw").read_text(), re.M)[1].split(" | ")
         # PostgreSQL's package is told to create no cluster.
