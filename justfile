@@ -17,8 +17,8 @@ tested_executable := target_directory / "tested/gcache"
 # Images and benchmarks use link-time optimization, which takes minutes. GCACHE_BUILD_PROFILE=release skips it.
 dist_profile := env("GCACHE_BUILD_PROFILE", "dist")
 
-# The manual's check needs the production features but not their speed, and optimizing takes minutes.
-dist_flags := if env("CI_UNOPTIMIZED_GCACHE", "") == "" { "" } else { "--config profile.release.package.gcache.opt-level=0" }
+# The manual's check builds its images from the library that `tested` has compiled.
+dist_flags := if env("CI_TESTED_GCACHE", "") == "" { "--locked" } else { optimized + " --bin gcache --examples" }
 dist_executable := target_directory / dist_profile / "gcache"
 
 # List the recipes
@@ -61,6 +61,8 @@ fmt:
 lint: lint-scripts
     @# A pattern, because --benches omits the targets with `bench = false`.
     cargo clippy --locked --lib --bins --tests --examples --bench '*' --features simulation,fuzz -- -D warnings
+    @# The only check with exactly the features of a release.
+    cargo check --locked
     cargo clippy --locked --package dashboards --all-targets -- -D warnings
     cargo clippy --locked --package gcache-example --all-targets -- -D warnings
 
@@ -72,7 +74,7 @@ pg *ARGS:
 # Run everything that must pass before a push
 [group("everyday")]
 ci:
-    @.ci/run "{{ tested_executable }}"
+    @.ci/run --in-place
 
 # Build only the debug executable, target/debug/gcache
 [group("build")]
@@ -93,7 +95,7 @@ release:
 [group("build")]
 dist-binary:
     @case "{{ dist_profile }}" in dist | release) ;; *) echo "GCACHE_BUILD_PROFILE must be dist or release" >&2; exit 2 ;; esac
-    cargo build --locked --profile {{ dist_profile }} {{ dist_flags }}
+    cargo build --profile {{ dist_profile }} {{ dist_flags }}
 
 # Build the documentation; a broken link is an error
 [group("build")]
@@ -105,11 +107,18 @@ doc:
 test-extended: && simulations
     @exec tests/run --extended
 
+[private]
+test-releases: tested
+    GCACHE_TESTED="{{ tested_executable }}" tests/run --releases
+
 # Run the origin tests on PostgreSQL 18, or those of them that nextest's ARGS select
 [group("more tests")]
-test-postgres-18 *ARGS: tested
+test-postgres-18 *ARGS: tested && reader-sql-18
     GCACHE_TEST_POSTGRES=18 GCACHE_TESTED="{{ tested_executable }}" \
         cargo nextest run --locked --features simulation --test it -E 'test(/^postgres::/)' "$@"
+
+[private]
+reader-sql-18:
     cd ecs && GCACHE_TEST_POSTGRES=18 python3 -m unittest --quiet tool.preflight.test_database.ReaderSql
 
 # Run the simulations in the release profile, or those that ARGS select
@@ -157,10 +166,10 @@ foreign-build:
 
 # Run the shell blocks of the manual as written, or those of the given PAGES; needs root
 [group("more tests")]
-manual *PAGES:
+manual *PAGES: tested
     @# The pages run without a network.
     cargo fetch --locked --quiet --target host-tuple
-    @# They build an unoptimized executable, which must not stay at the path of the production build.
+    @# Their executable has the test features, and must not stay at the path of the production build.
     trap 'rm -f "{{ target_directory }}/release/gcache"' EXIT; python3 .ci/manual.py "$@"
 
 # Check N invalidation histories against real processes while injecting faults
@@ -350,11 +359,11 @@ sbom:
 package-check: tested
     GCACHE_TESTED="{{ tested_executable }}" python3 -m unittest discover --quiet --start-directory tests/release
 
-# Run the slow checks of a release, or the given STEPS: workflow lint deb archive upgrade systemd cargo-install kubernetes old-postgres
+# Run the slow checks of a release, or the given STEPS: workflow lint deb archive upgrade systemd cargo-install kubernetes old-postgres new-postgres mixed-versions ecs
 [group("packaging")]
 release-check *STEPS:
     @# These steps need no packages.
-    @steps=$(tests/release/run --list "$@") && if echo "$steps" | grep -qvxE 'workflow|cargo-install|old-postgres'; then just dist; fi
+    @steps=$(tests/release/run --list "$@") && if echo "$steps" | grep -qvxE 'workflow|cargo-install|(old|new)-postgres|mixed-versions|ecs'; then just dist; fi
     @tests/release/run "{{ target_directory }}/packages" "$@"
 
 # Record this checkout as the release NAME, for the compatibility checks
@@ -495,42 +504,45 @@ ecs-python *ARGS:
 ci-build:
     @# In a first build, both profiles would compile RocksDB before ccache has it.
     @[ -x "{{ tested_executable }}" ] || .ci/timed first-build just tested
-    @just ci-build-both
 
-# Each build has single-threaded phases, which the other one fills.
+# Runs beside `test`. It uses only the release profile, because Cargo locks a profile's directory while it builds.
+[private]
+ci-background: (ci-step "tested")
+
+# `counts` runs alone: starved of CPU, it would count timeouts and split batches. So does `manual`, because the README's
+# stampede saturates a debug executable, which then misses pings if it has to share the CPU.
+[private]
+ci-rest: (ci-step "foreign-build") (ci-step "newest-release") ci-lanes (ci-step "counts") (ci-step "manual")
+
+[private]
+newest-release:
+    @tests/oldest-release "$(tail -n 1 tests/data/previous-release)"
+
+# Tests of processes often wait for timeouts, so CPU-bound checks run beside them at the lowest priority.
 [private, parallel]
-ci-build-both: (ci-step "tested") ci-build-tests
+ci-lanes: ci-processes ci-static-checks
 
 [private]
-ci-build-tests: && (ci-step "foreign-build") (ci-step "oldest-release")
-    GCACHE_TESTED="{{ tested_executable }}" .ci/timed build-tests tests/run --no-run
-
-# CPU-bound work at the lowest priority, beside `test`, whose process tests mostly wait for timeouts. It uses only the
-# release profile, because Cargo locks a profile's directory while it builds. `dist-binary` is for `manual`.
-[private]
-ci-background: (ci-idle "dist-binary") (ci-idle "simulations")
-
-# `counts` runs beside idle work only: starved of CPU, it would count timeouts and split batches. `manual` runs
-# alone, because its stampedes saturate a debug executable, which then misses pings if it has to share the CPU.
-[private]
-ci-rest: (ci-step "counts") ci-cargo-lanes ci-last-lanes (ci-step "manual")
-
-# These call Cargo in the debug profile, so they precede the checks that hold its lock for minutes.
-[private, parallel]
-ci-cargo-lanes: ci-processes (ci-idle "lint-scripts")
+ci-processes: (ci-step "test-rest") (ci-step "reader-sql-18") ci-last-lanes
 
 [private]
-ci-processes: && (ci-step "test-postgres-18")
-    GCACHE_TESTED="{{ tested_executable }}" .ci/timed test-extended tests/run --extended
+test-rest:
+    GCACHE_TESTED="{{ tested_executable }}" tests/run --ci
 
 [private, parallel]
-ci-last-lanes: ci-deployments ci-static-checks
+ci-last-lanes: ci-clients ci-deployment
 
 [private]
-ci-deployments: (ci-step "foreign") (ci-step "test-hooks") (ci-step "differential") (ci-step "package-check") (ci-step "infra-check") (ci-step "infra-try")
+ci-clients: (ci-step "foreign") (ci-step "test-hooks") (ci-step "package-check")
+    @.ci/timed differential just --no-deps differential --seeds 3
 
 [private]
-ci-static-checks: (ci-idle "fmt-check") (ci-idle "lint") (ci-idle "dashboards-check") (ci-idle "api-check") (ci-idle "deny")
+ci-deployment: (ci-step "infra-check")
+    @.ci/timed infra-deployment just infra-scenario deployment
+
+# The first ones leave Cargo's lock to `test-rest`, which needs it only to start.
+[private]
+ci-static-checks: (ci-idle "fmt-check") (ci-idle "lint-scripts") (ci-idle "lint") (ci-idle "dashboards-check") (ci-idle "api-check") (ci-idle "deny") (ci-idle "simulations")
 
 # Without dependencies, which are steps of their own.
 [private]

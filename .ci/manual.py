@@ -39,8 +39,8 @@ CONCURRENT_PAGES = 3
 # These locate the toolchain and its artifacts. No other variable is passed on.
 INHERITED = ("HOME", "PATH", "RUSTUP_HOME", "CARGO_HOME", "CARGO_INCREMENTAL", "GCACHE_COMMIT")
 
-# Optimization would add minutes to the pages that build an image.
-SETTINGS = {"GCACHE_BUILD_PROFILE": "release", "CI_UNOPTIMIZED_GCACHE": "1"}
+# Compiling the library again would add minutes to the pages that build an image.
+SETTINGS = {"GCACHE_BUILD_PROFILE": "release", "CI_TESTED_GCACHE": "1"}
 
 BASH = ["bash", "--noprofile", "--norc", "-e", "-o", "pipefail"]
 TOKEN = re.compile(r"^ *<!-- test: (\S+) ?([^\n]*?) ?-->$|^ *```(\w*)\n(.*?)^ *```$", re.M | re.S)
@@ -104,9 +104,9 @@ class Session:
         elif step.action == "stop":
             self.stop_servers()
         elif step.action == "database":
-            self.perform(Step(step.line, code=hosts.start_database("127.0.0.1", self.folder, self.env)))
+            self.perform(Step(step.line, code=hosts.start_database("127.0.0.1", self.env)))
         elif step.action == "hosts":
-            setup = hosts.provide(step.argument.split(), self.folder, self.scratch, self.env)
+            setup = hosts.provide(step.argument.split(), self.scratch, self.env)
             self.perform(Step(step.line, code=setup))
         elif step.action != "skip":
             log = self.scratch / f"{step.line}.log"
@@ -233,7 +233,7 @@ def main(arguments: list[str]) -> None:
         isolate(scratch)
         # The guides assume an installed gcache. The README's reader has only the checkout.
         if page != "README.md":
-            os.environ["PATH"] = f"{ROOT}/target/debug:{os.environ['PATH']}"
+            os.environ["PATH"] = f"{ROOT}/target/tested:{os.environ['PATH']}"
         try:
             run_page(page, ROOT, scratch)
         except Failure as failure:

@@ -28,18 +28,18 @@ INSERT INTO users VALUES (1, 'Ann'), (2, 'Bea');
 """
 
 
-def provide(names: list[str], folder: Path, scratch: Path, env: dict[str, str]) -> str:
+def provide(names: list[str], scratch: Path, env: dict[str, str]) -> str:
     """Starts the hosts and the database. Returns the commands that complete the setup in the page's shell."""
     state = scratch / "hosts"
     connect(names, state)
     return f"""
-{start_database(DATABASE, folder, env)}
-config/package/build --quick target/debug/gcache .
+{start_database(DATABASE, env)}
+config/package/build --quick target/tested/gcache .
 export PATH={shlex.quote(str(HERE))}:$PATH TEST_HOSTS={shlex.quote(str(state))}
 """
 
 
-def start_database(address: str, _folder: Path, env: dict[str, str]) -> str:
+def start_database(address: str, env: dict[str, str]) -> str:
     """Starts PostgreSQL. Returns the command that creates the guides' database."""
     supervisor = Supervisor(Path(env["TMPDIR"]))
     atexit.register(supervisor.close)

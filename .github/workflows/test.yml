@@ -30,7 +30,7 @@ jobs:
       matrix:
         include:
           - name: Tests
-            recipes: test
+            recipes: test test-all
           - name: Privileged tests, mixed versions and simulations
             recipes: test-extended
           - name: Linters, deployment tool and dashboards
