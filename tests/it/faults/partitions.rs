@@ -47,7 +47,7 @@ impl Parted {
     fn versions(&self) -> Versions {
         let frontends = 0..self.grown.frontends.len();
         let frontends: Vec<_> = frontends.map(|index| self.grown.http(index)).collect();
-        Versions::start(self.postgres.url(), &frontends).throttled()
+        Versions::start(self.postgres.url(), &frontends)
     }
 
     fn others(&self, node: usize) -> Vec<Ipv4Addr> {

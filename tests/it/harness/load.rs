@@ -9,7 +9,6 @@ use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
 use super::setup::{ROWS, value};
-use super::throttle::Throttle;
 use crate::testkit::http::Connection;
 use crate::testkit::wait::{in_time, until};
 
@@ -23,7 +22,6 @@ const SHOWN: usize = 10;
 #[derive(Debug, Default)]
 struct Seen {
     stop: AtomicBool,
-    throttle: Throttle,
     answers: AtomicU64,
     failed: AtomicU64,
     failures: Mutex<Vec<String>>,
@@ -81,13 +79,12 @@ impl Load {
         Self { seen, connections }
     }
 
-    /// Runs at full speed until this many further requests have been answered or have failed.
+    /// Waits until this many further requests have been answered or have failed.
     pub(crate) async fn go_on_for(&self, requests: u64) {
         let asked =
             || self.seen.answers.load(Ordering::Relaxed) + self.seen.failed.load(Ordering::Relaxed);
         let goal = asked() + requests;
         until("the load goes on", async || {
-            self.seen.throttle.boost();
             if asked() >= goal {
                 Ok(())
             } else {
@@ -118,7 +115,6 @@ impl Load {
 async fn ask_on(frontend: SocketAddr, first_row: usize, seen: Arc<Seen>) {
     let mut connection = None;
     for row in (0..ROWS).cycle().skip(first_row) {
-        seen.throttle.pause(CONNECTIONS).await;
         if seen.stop.load(Ordering::Relaxed) {
             return;
         }

@@ -14,5 +14,4 @@ pub(crate) mod load;
 pub(crate) mod metrics;
 pub(crate) mod pgbouncer;
 pub(crate) mod setup;
-mod throttle;
 pub(crate) mod versions;

@@ -10,10 +10,11 @@
 //! answer may be old.
 
 mod pipelined;
-mod session;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::{BufRead, BufReader, Write};
 use std::net::SocketAddr;
+use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -25,14 +26,12 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use self::session::Session;
 use crate::harness::grown::Grown;
 use crate::harness::setup::group;
-use crate::harness::throttle::Throttle;
 use crate::testkit::http::{Answer, Connection};
 use crate::testkit::postgres::Postgres;
 use crate::testkit::processes::Operator;
-use crate::testkit::wait::{in_time, until};
+use crate::testkit::wait::{in_time, pause, until};
 
 /// Enough for each of a few nodes to own some.
 const KEYS: usize = 12;
@@ -48,6 +47,10 @@ const READERS: usize = 3;
 
 /// Reads of a row between two of its changes, so that there are old values to be told.
 const READS_BETWEEN: u32 = 8;
+
+/// How often a statement is tried while the server is away, and after which pauses.
+const TRIES_MAX: u32 = 100;
+const TRY_EVERY: Duration = Duration::from_millis(100);
 
 /// How long a delete waits for one frontend before it is also sent to the next.
 const HEDGE_AFTER: Duration = Duration::from_millis(250);
@@ -81,7 +84,6 @@ pub(crate) struct Versions {
 #[derive(Default)]
 struct Seen {
     stop: AtomicBool,
-    throttle: OnceLock<Throttle>,
     keys: Vec<Key>,
     /// Histories of rows that were deleted, and of rows that were reset.
     verified: [AtomicU64; 2],
@@ -176,12 +178,6 @@ impl Versions {
         Self { seen, tasks }
     }
 
-    /// Runs at full speed only around [`Self::go_on_for`]. Not for tests that search for races.
-    pub(crate) fn throttled(self) -> Self {
-        self.seen.throttle.get_or_init(Throttle::default);
-        self
-    }
-
     /// How many histories were verified so far: of deletes and of resets.
     pub(crate) fn verified(&self) -> [u64; 2] {
         [0, 1].map(|kind| self.seen.verified[kind].load(Ordering::Relaxed))
@@ -197,9 +193,6 @@ impl Versions {
         let all = || self.seen.keys.iter().take(KEYS).map(Key::version);
         let goals: Vec<_> = all().map(|version| version + changes).collect();
         until("changes of every row are acknowledged", async || {
-            if let Some(throttle) = self.seen.throttle.get() {
-                throttle.boost();
-            }
             let is_there = all().zip(&goals).all(|(version, goal)| version >= *goal);
             if is_there {
                 Ok(())
@@ -397,9 +390,6 @@ fn change(key: usize, version: u64) -> String {
 async fn read(seen: Arc<Seen>, (index, frontend): (usize, SocketAddr), first: usize) {
     let mut connection = None;
     for key in (0..seen.keys.len()).cycle().skip(first) {
-        if let Some(throttle) = seen.throttle.get() {
-            throttle.pause(2 * READERS).await;
-        }
         if seen.stops() {
             return;
         }
@@ -456,4 +446,54 @@ async fn ask(
         connection.ask(method, path).await
     };
     in_time(&format!("{method} {path} at {frontend}"), exchange).await
+}
+
+/// A `psql` that is kept open: a statement costs no start of a process.
+struct Session {
+    url: String,
+    psql: Child,
+    stdin: ChildStdin,
+    stdout: BufReader<ChildStdout>,
+}
+
+impl Session {
+    fn open(url: &str) -> Self {
+        let mut psql = Command::new("psql")
+            .args(["-XAtq", "-v", "ON_ERROR_STOP=1", url])
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .expect("psql is installed with PostgreSQL");
+        let stdin = psql.stdin.take().expect("it is piped");
+        let stdout = BufReader::new(psql.stdout.take().expect("it is piped"));
+        Self {
+            url: url.to_owned(),
+            psql,
+            stdin,
+            stdout,
+        }
+    }
+
+    /// Carries out a statement that gives one line, and that may be carried out twice: where the server is away, until
+    /// it is back.
+    fn ask(&mut self, statement: &str) {
+        for _ in 0..TRIES_MAX {
+            let mut line = String::new();
+            let is_asked = writeln!(self.stdin, "{statement}").is_ok();
+            let bytes = self.stdout.read_line(&mut line);
+            if is_asked && bytes.is_ok_and(|bytes| bytes > 0) {
+                return;
+            }
+            pause(TRY_EVERY);
+            *self = Self::open(&self.url);
+        }
+        panic!("psql: {statement}");
+    }
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        let _ended = self.psql.kill();
+        let _reaped = self.psql.wait();
+    }
 }

@@ -203,8 +203,6 @@ async fn a_server_that_lets_nobody_in_is_asked_twice_a_second_at_most() {
         for answer in answers {
             answer.assert_problem(503, "origin-unavailable", &[]);
         }
-        // Still hundreds of misses for each permitted login.
-        tokio::time::sleep(Duration::from_millis(10)).await;
     }
     // Those at the start at once, and then by turns.
     let tried = count.load(Ordering::Relaxed);
