@@ -113,7 +113,7 @@ test-releases: tested
 
 # Run the origin tests on PostgreSQL 18, or those of them that nextest's ARGS select
 [group("more tests")]
-test-postgres-18 *ARGS: tested && reader-sql-18
+test-postgres-18 *ARGS: tested newest-release && reader-sql-18
     GCACHE_TEST_POSTGRES=18 GCACHE_TESTED="{{ tested_executable }}" \
         cargo nextest run --locked --features simulation --test it -E 'test(/^postgres::/)' "$@"
 
