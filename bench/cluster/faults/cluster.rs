@@ -96,7 +96,7 @@ pub(super) fn has_epoch(cluster: &Processes, frontend: usize, epoch: u64) -> any
     Ok(digits.parse::<u64>().is_ok_and(|known| known >= epoch))
 }
 
-/// The processor time that all processes have used so far.
+/// The total CPU time of all processes.
 pub(super) fn cpu(cluster: &Processes) -> Duration {
     let all = cluster.nodes.iter().flatten().chain(&cluster.frontends);
     all.map(Process::cpu).sum()
