@@ -62,7 +62,7 @@ lint: lint-scripts
     @# A pattern, because --benches omits the targets with `bench = false`.
     cargo clippy --locked --lib --bins --tests --examples --bench '*' --features simulation,fuzz -- -D warnings
     @# The only check with exactly the features of a release.
-    cargo check --locked
+    cargo rustc --locked --profile check --lib -- -D warnings
     cargo clippy --locked --package dashboards --all-targets -- -D warnings
     cargo clippy --locked --package gcache-example --all-targets -- -D warnings
 

@@ -28,4 +28,5 @@ pub use self::read_plan::{Read, ReadPlan};
 pub use self::snapshot::Snapshot;
 
 // Released names.
+#[cfg(feature = "simulation")]
 pub use self::coverage::BarrierOutcome as Recorded;

@@ -32,6 +32,7 @@ use crate::hash::KeyHash;
 use crate::ids::{GroupId, Millis};
 
 // Released names.
+#[cfg(feature = "simulation")]
 pub use self::store::LookupResult as Found;
 
 /// A request to renew a stream's lease.
