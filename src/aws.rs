@@ -13,6 +13,8 @@ use aws_credential_types::provider::error::CredentialsError;
 use aws_smithy_http_client::tls::Provider;
 use aws_smithy_http_client::tls::rustls_provider::CryptoMode;
 
+use crate::task::boxed;
+
 /// Limit for connecting, and for the response to one HTTP request.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(2500);
 
@@ -35,7 +37,7 @@ pub(crate) async fn load(region: Option<String>) -> SdkConfig {
     if let Some(region) = region.or_else(|| first_variable(&["AWS_REGION", "AWS_DEFAULT_REGION"])) {
         loader = loader.region(Region::new(region));
     }
-    Box::pin(loader.load()).await
+    boxed(loader.load()).await
 }
 
 /// Returns the value of the first of these environment variables that is not empty.

@@ -14,6 +14,7 @@ use tokio::net::TcpStream;
 
 pub(crate) use self::exchange::{HttpResponse, RequestLimits};
 use crate::security::{ClientCredentials, Stream};
+use crate::task::boxed;
 
 // Released names.
 pub use self::exchange::{HttpResponse as Answer, RequestLimits as Bounds};
@@ -200,7 +201,7 @@ async fn send(
     let exchange = async {
         let stream = TcpStream::connect((host, port)).await?;
         let stream = credentials.connect(stream, host, is_tls).await?;
-        exchange(stream, request, limits.body_bytes).await
+        boxed(exchange(stream, request, limits.body_bytes)).await
     };
     let response = match tokio::time::timeout(limits.deadline, exchange).await {
         Ok(response) => response.map_err(|error| root_cause(&*error)),

@@ -142,6 +142,8 @@ pub mod net;
 
 pub mod shutdown;
 
+mod task;
+
 pub mod telemetry;
 
 #[cfg_attr(not(feature = "simulation"), doc(hidden))]

@@ -11,7 +11,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::FutureExt;
-
+use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
@@ -19,6 +19,8 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TrackedFuture;
+
+use crate::task::boxed;
 
 /// A handle that cancels tasks and waits for them. Clones share the token and the task tracker.
 #[derive(Clone, Debug)]
@@ -134,6 +136,14 @@ impl Shutdown {
     where
         F: Future<Output: Send + 'static> + Send + 'static,
     {
+        self.spawn_unboxed(boxed(task))
+    }
+
+    /// Like [`Self::spawn`], for the request path. It saves an allocation, but compiles to more code.
+    pub(crate) fn spawn_unboxed<F>(&self, task: F) -> tokio::task::JoinHandle<F::Output>
+    where
+        F: Future<Output: Send + 'static> + Send + 'static,
+    {
         match &self.runtime {
             Some(runtime) => self.tasks.spawn_on(task, runtime),
             None => self.tasks.spawn(task),
@@ -150,7 +160,7 @@ impl Shutdown {
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        self.spawn(self.supervise(name, task));
+        self.spawn(self.supervise_boxed(name, boxed(task)));
     }
 
     /// Wraps a critical task. If it panics, or returns before this shutdown has begun, the whole process stops and
@@ -163,6 +173,14 @@ impl Shutdown {
     where
         F: Future<Output = ()> + Send + 'static,
     {
+        self.supervise_boxed(name, boxed(task))
+    }
+
+    fn supervise_boxed(
+        &self,
+        name: &'static str,
+        task: BoxFuture<'static, ()>,
+    ) -> impl Future<Output = ()> + Send + use<> {
         let (token, process) = (self.token.clone(), Arc::clone(&self.process));
         async move {
             #[cfg(test)]

@@ -5,7 +5,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use serde_json::{Value, json};
 
 use super::args::OperatorArgs;
@@ -17,6 +16,7 @@ use crate::hash::KeyHash;
 use crate::ids::GroupId;
 use crate::rpc::explain;
 use crate::rpc::proto::{DemandReply, DemandRequest};
+use crate::task::join_all;
 use crate::topology::model::member::MemberRecord;
 use crate::topology::state::State;
 

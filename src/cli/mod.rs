@@ -46,6 +46,7 @@ use self::identity::{bind_to_loopback, resolve_auto_settings};
 use self::serve::dev::DEV_CONFIG;
 use self::setup::{Configured, configure};
 use crate::net::Cores;
+use crate::task::boxed_local;
 use crate::{escape, machine};
 
 /// Parses the command line, runs the command, and returns the exit code.
@@ -110,7 +111,7 @@ fn dispatch(command: Command, as_json: bool) -> Result<(), Failure> {
     match command {
         Command::Serve(args) => match configure(&args.common, args.flags(), None)? {
             Some(configured) => serve(Role::Node, configured, |configured, cores| {
-                Box::pin(serve::combined::serve(configured, args.groups, cores))
+                serve::combined::serve(configured, args.groups, cores)
             }),
             None => Ok(()),
         },
@@ -128,7 +129,7 @@ fn dispatch(command: Command, as_json: bool) -> Result<(), Failure> {
             Some(mut configured) => {
                 bind_to_loopback(&mut configured.config);
                 serve(Role::Dev, configured, |configured, cores| {
-                    Box::pin(serve::dev::dev(args.nodes, args.groups, configured, cores))
+                    serve::dev::dev(args.nodes, args.groups, configured, cores)
                 })
             }
             None => Ok(()),
@@ -144,7 +145,7 @@ fn dispatch(command: Command, as_json: bool) -> Result<(), Failure> {
         Command::Group(command) => run(1, group::group(command)),
         Command::Changes(command) => run(1, changes::changes(command)),
         Command::Settings(command) => run(1, settings::settings(command)),
-        Command::Doctor(args) => run(1, Box::pin(doctor::doctor(args))),
+        Command::Doctor(args) => run(1, doctor::doctor(args)),
         Command::Top(args) => run(1, top::top(args)),
         Command::Hotkeys(args) => run(1, hotkeys::hotkeys(args)),
         Command::Sizing(args) => run(1, sizing::sizing(args)),
@@ -218,7 +219,7 @@ fn run<T>(workers: usize, command: impl Future<Output = Result<T, Failure>>) -> 
         .enable_all()
         .build()
         .map_err(|error| Failure::Failed(format!("failed to start the runtime: {error}")))?;
-    let result = runtime.block_on(command);
+    let result = runtime.block_on(boxed_local(command));
     // The grace period is over, so any remaining tasks are abandoned.
     runtime.shutdown_background();
     result

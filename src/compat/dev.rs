@@ -8,6 +8,7 @@ use crate::dev::{Addresses, DevContext, spawn};
 use crate::net::Cores;
 use crate::origin::Origin;
 use crate::shutdown::Shutdown;
+use crate::task::boxed;
 use crate::telemetry::LostLines;
 use crate::topology::GroupSpec;
 
@@ -49,5 +50,5 @@ pub async fn start(config: &Config, parts: Parts) -> anyhow::Result<Addresses> {
         shutdown: parts.shutdown,
         cores: Cores::default(),
     };
-    Ok(Box::pin(spawn(&config, context)).await?.addresses)
+    Ok(boxed(spawn(&config, context)).await?.addresses)
 }

@@ -16,6 +16,7 @@ use crate::rpc::control::{commit, reach, settle, status, watch};
 use crate::rpc::control_proto::WatchRequest;
 use crate::rpc::control_proto::commit_reply::Outcome;
 use crate::rpc::pipeline::Target;
+use crate::task::join_all;
 use crate::topology::commands::{LogCommand, SetDefinitions};
 use crate::topology::model::group::GroupDefinition;
 use crate::topology::model::member::MemberStatus;
@@ -86,7 +87,7 @@ impl Formation<'_> {
     /// Returns the state if all nodes agree on it and the cluster has formed.
     async fn check_formed(&self) -> Result<State, NotReady> {
         let requests = self.nodes.iter().map(local_state);
-        let local = futures_util::future::join_all(requests).await;
+        let local = join_all(requests).await;
         let mut states = Vec::new();
         for (number, local) in (1..).zip(local) {
             match local {
@@ -227,7 +228,7 @@ impl Formation<'_> {
 
     async fn frontend_has_epoch(&self, epoch: Epoch) -> bool {
         let requests = self.nodes.iter().map(|node| reach(node, epoch, TIMEOUT));
-        let responses = futures_util::future::join_all(requests).await;
+        let responses = join_all(requests).await;
         let mut responses = responses.iter().flatten();
         responses.any(|response| response.reached > 0)
     }

@@ -39,6 +39,7 @@ use crate::rpc::control_proto::Process;
 use crate::rpc::pipeline::Target;
 use crate::security::Security;
 use crate::shutdown::Shutdown;
+use crate::task::boxed;
 use crate::telemetry::LostLines;
 use crate::topology::commands::{COMMAND_VERSION, Joiner, SharedSettings};
 use crate::topology::model::group::GroupDefinition;
@@ -203,12 +204,7 @@ pub(crate) async fn spawn(config: &RuntimeConfig, params: DevContext) -> anyhow:
         // The other seeds are bound but not served yet, so requests to them would time out.
         let first_seed = context.seeds().into_iter().take(1).collect();
         targets = context.node(1, ports, first_seed)?;
-        with_deadline(
-            deadline,
-            &formation,
-            Box::pin(formation.wait_for_bootstrap()),
-        )
-        .await?;
+        with_deadline(deadline, &formation, boxed(formation.wait_for_bootstrap())).await?;
     }
     for (number, ports) in (next..).zip(ports) {
         targets = context.node(number, ports, context.seeds())?;
@@ -220,7 +216,7 @@ pub(crate) async fn spawn(config: &RuntimeConfig, params: DevContext) -> anyhow:
     let node = nodes.first().cloned();
     let admin_probe = with_groups(Arc::clone(&ready), node, Arc::clone(&has_groups));
     context.admin(listeners.admin, admin_probe, targets);
-    let startup = Box::pin(async {
+    let startup = boxed(async {
         formation.wait_until_formed().await?;
         formation.apply(&params.groups, params.at_unix_ms).await?;
         formation.wait_until_serving(&ready).await

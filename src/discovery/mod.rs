@@ -32,6 +32,7 @@ use crate::config::{CloudMapService, NodeAddress, Seed};
 use crate::metrics::Registry;
 use crate::net::jittered;
 use crate::shutdown::Shutdown;
+use crate::task::boxed;
 
 // Released names.
 pub use self::listing_status::ListingStatus as Listed;
@@ -338,7 +339,7 @@ fn literal(seed: &Seed) -> Option<IpAddr> {
 async fn lookup(seed: &Seed, cloud_map: &CloudMap) -> io::Result<Vec<IpAddr>> {
     let node_address = match seed {
         Seed::At(node_address) => node_address,
-        Seed::CloudMap(registered) => return cloud_map.lookup(registered).await,
+        Seed::CloudMap(registered) => return boxed(cloud_map.lookup(registered)).await,
     };
     let addresses =
         tokio::net::lookup_host((node_address.host.as_str(), node_address.port)).await?;
@@ -386,14 +387,14 @@ async fn lookup_with_retries(
 ) -> io::Result<Vec<IpAddr>> {
     use io::ErrorKind::{NotConnected, Other, QuotaExceeded};
     for pause in RETRY_PAUSES {
-        match cloud_map.lookup(service).await {
+        match boxed(cloud_map.lookup(service)).await {
             Err(error) if matches!(error.kind(), NotConnected | QuotaExceeded | Other) => {
                 sleep(jittered(pause)).await;
             }
             result => return result,
         }
     }
-    cloud_map.lookup(service).await
+    boxed(cloud_map.lookup(service)).await
 }
 
 #[derive(Debug)]

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use metrics::Gauge;
 use tokio::sync::watch;
 
@@ -17,6 +16,7 @@ use crate::net::Caller;
 use crate::rpc::control::seed_monitor::{Round, SeedMonitor};
 use crate::rpc::control::{from_wire, status};
 use crate::rpc::pipeline::Target;
+use crate::task::join_all;
 use crate::topology::view::View;
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);

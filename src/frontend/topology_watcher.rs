@@ -33,6 +33,7 @@ use crate::rpc::control::{RequestFailure, announce_stop, from_wire, reasons, wat
 use crate::rpc::control_proto::{Process, Topology, WatchRequest};
 use crate::rpc::pipeline::Target;
 use crate::shutdown::Shutdown;
+use crate::task::{boxed, join_all};
 use crate::topology::state::State;
 use crate::topology::view::View;
 
@@ -159,7 +160,7 @@ impl TopologyWatcher {
     /// Watches the topology until shutdown, and reports the epoch of `routing` to the watched node.
     pub(super) async fn run(mut self, routing: watch::Receiver<Arc<Routing>>, shutdown: Shutdown) {
         let gauge = self.known_clusters.clone();
-        let monitoring = Box::pin(self.seeds().watch(gauge, self.views.subscribe()));
+        let monitoring = boxed(self.seeds().watch(gauge, self.views.subscribe()));
         tokio::select! {
             () = self.watch(&routing) => {}
             () = monitoring => {}
@@ -186,8 +187,7 @@ impl TopologyWatcher {
                 STOP_NOTICE_TIMEOUT,
             ));
         }
-        let _timed_out =
-            timeout(STOP_NOTICE_TIMEOUT, futures_util::future::join_all(notices)).await;
+        let _timed_out = timeout(STOP_NOTICE_TIMEOUT, join_all(notices)).await;
     }
 
     async fn watch(&mut self, routing: &watch::Receiver<Arc<Routing>>) {
@@ -199,7 +199,7 @@ impl TopologyWatcher {
         loop {
             if std::mem::take(&mut self.has_seen_other) {
                 let view = Arc::clone(&self.views.borrow());
-                if Box::pin(self.seeds.is_orphaned(&mut orphan, &view, clock)).await {
+                if boxed(self.seeds.is_orphaned(&mut orphan, &view, clock)).await {
                     tracing::warn!(target: LOG_TARGET, "the cluster has been replaced, selecting one again");
                     self.cluster.send_replace(None);
                     (is_current, select_at) = (false, Instant::now());
@@ -338,7 +338,7 @@ impl TopologyWatcher {
             let first = first(&target, request, OPEN_TIMEOUT).await.ok()?;
             Some((first.epoch, target, first))
         });
-        let responses = futures_util::future::join_all(candidates).await;
+        let responses = join_all(candidates).await;
         let newest = responses
             .into_iter()
             .flatten()

@@ -38,7 +38,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use futures_util::future::join_all;
 use http::HeaderValue;
 use tokio::net::{TcpStream, lookup_host};
 use tokio::sync::{Notify, mpsc};
@@ -69,6 +68,7 @@ use worker_state::{Snapshot, WorkerContext};
 use crate::clock::unix_ms;
 use crate::security::ClientCredentials;
 use crate::shutdown::Shutdown;
+use crate::task::join_all;
 
 #[cfg_attr(test, expect(deprecated, reason = "released path"))]
 pub use crate::compat::loadgen::{Truth, run};

@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use nix::time::{ClockId, clock_gettime};
 use tokio::sync::watch;
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
 use super::control_state::ControlState;
@@ -18,6 +17,7 @@ use super::local_id::LocalId;
 use super::member::Renewer;
 use crate::net::{Core, Cores};
 use crate::shutdown::Shutdown;
+use crate::task::spawn_blocking;
 use crate::topology::leader::LoadReport;
 use crate::topology::view::View;
 

@@ -48,6 +48,7 @@ use crate::origin::Backend;
 use crate::rpc::pipeline::local::LocalService;
 use crate::rpc::pipeline::unsent::Unsent;
 use crate::shutdown::Shutdown;
+use crate::task::{self, boxed};
 use crate::topology::view::View;
 
 #[cfg_attr(test, expect(deprecated, reason = "released path"))]
@@ -137,7 +138,7 @@ pub(crate) fn spawn_with_service(
         (config, server_context),
         &stages.pipelines,
     );
-    let server = tokio::spawn(stages.pipelines.supervise("gRPC port", serving));
+    let server = task::spawn(stages.pipelines.supervise("gRPC port", serving));
     let unusable = check_groups(me, view.clone(), startup_gate(control.as_ref()), &shared);
     let ending = stages.shut_down(server, shutdown.clone(), config.process.shutdown_grace);
     shutdown.spawn_critical("node shutdown", ending);
@@ -388,7 +389,7 @@ fn check_groups(
     shutdown.spawn_critical("group checker", async move {
         // Earlier checks would fail only because logins are held.
         tokio::select! {
-            () = startup.decided() => Box::pin(checker.run(stop.clone())).await,
+            () = startup.decided() => boxed(checker.run(stop.clone())).await,
             () = stop.begun() => {}
         }
     });

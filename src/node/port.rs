@@ -18,6 +18,7 @@ use crate::net::Cores;
 use crate::rpc::server;
 use crate::security::Security;
 use crate::shutdown::Shutdown;
+use crate::task::boxed;
 use crate::trace::Tracer;
 
 /// Extra time for a unary call beyond `node.max_deadline`, so that its response can report the cause of a timeout.
@@ -66,7 +67,7 @@ pub(super) fn serve(
             serving,
             stop,
         );
-        if let Err(error) = Box::pin(served).await {
+        if let Err(error) = boxed(served).await {
             tracing::error!(%error, "gRPC server failed");
         }
     }

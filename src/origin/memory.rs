@@ -15,6 +15,7 @@ use super::rows::{Index, Projection, Table, Tables};
 use super::{Backend, BoxFuture, Finding, RowCallback};
 use crate::cache::{LoadError, LoadErrorKind};
 use crate::sql_names::TableName;
+use crate::task::spawn_blocking;
 use crate::topology::model::group::{CacheGroup, GroupSource, GroupValue};
 
 /// A table with more rows is indexed on a blocking thread.
@@ -242,7 +243,7 @@ async fn build_index(
     let index = if table.row_count <= MAX_INLINE_ROWS {
         Index::build(&table, key_columns)?
     } else {
-        let result = tokio::task::spawn_blocking(move || Index::build(&table, key_columns)).await;
+        let result = spawn_blocking(move || Index::build(&table, key_columns)).await;
         result.map_err(|error| LoadError::new(LoadErrorKind::Internal, error.to_string()))??
     };
     if index.has_duplicates {

@@ -20,6 +20,7 @@ use crate::membership::open_log::OpenOutcome;
 use crate::metrics::{Histogram, Registry};
 use crate::raft::disk::{Batch, Column, Disk, DiskError, Row, Write};
 use crate::shutdown::Shutdown;
+use crate::task::spawn_blocking;
 
 /// Timeout for acquiring a lock held by another process. On a network file system, a killed task's lock persists until
 /// its client's lease expires: 90 s on a Linux server, undocumented for EFS.
@@ -295,7 +296,7 @@ impl Disk for RocksDisk {
 
 async fn open_in_background(path: &Path) -> Result<RocksDisk, RocksError> {
     let path = path.to_owned();
-    tokio::task::spawn_blocking(move || RocksDisk::open_now(&path))
+    spawn_blocking(move || RocksDisk::open_now(&path))
         .await
         .expect("the open task neither panics nor is aborted")
 }

@@ -20,6 +20,7 @@ use super::{HANDSHAKE_TIMEOUT, SecurityError, Stream};
 use crate::clock::calendar;
 use crate::metrics::Registry;
 use crate::shutdown::{Reloads, Shutdown};
+use crate::task::spawn_blocking;
 
 /// The log target, kept stable for existing log filters.
 const LOG_TARGET: &str = "gcache::security::front";
@@ -136,8 +137,7 @@ impl FrontendTls {
         loop {
             reloads.tick(RELOAD_INTERVAL).await;
             let (certificate, key) = (self.certificate.clone(), self.key.clone());
-            let read =
-                tokio::task::spawn_blocking(move || LoadedCertificate::read(&certificate, &key));
+            let read = spawn_blocking(move || LoadedCertificate::read(&certificate, &key));
             match read.await {
                 Ok(Ok(next)) => {
                     if next.pem == self.current.borrow().pem {

@@ -9,6 +9,7 @@ use super::{Security, SecurityError, TlsState};
 use crate::clock::calendar;
 use crate::metrics::Registry;
 use crate::shutdown::{Reloads, Shutdown};
+use crate::task::spawn_blocking;
 
 /// The log target, kept stable for existing log filters.
 const LOG_TARGET: &str = "gcache::security::keeper";
@@ -67,7 +68,7 @@ async fn refresh_loop(shared: &Arc<TlsState>, mut reloads: Reloads) {
         reloads.tick(pause).await;
         let state = Arc::clone(shared);
         // File I/O can block.
-        let result = tokio::task::spawn_blocking(move || refresh(&state)).await;
+        let result = spawn_blocking(move || refresh(&state)).await;
         let failed = match result {
             Ok(Ok(())) => None,
             Ok(Err(error)) => Some(error.to_string()),

@@ -31,6 +31,7 @@ pub use self::span::Span;
 use crate::config::RuntimeConfig;
 use crate::ids::SpanContext;
 use crate::metrics::Registry;
+use crate::task::spawn_blocking;
 
 /// Samples requests and starts their spans. The default is disabled. Clones share the state.
 #[derive(Clone, Default)]
@@ -106,7 +107,7 @@ impl Tracer {
         };
         // Flushing blocks on the exporter's thread.
         let flush = move || tracing.queue.finish(timeout);
-        let _result = tokio::task::spawn_blocking(flush).await;
+        let _result = spawn_blocking(flush).await;
     }
 }
 

@@ -45,6 +45,7 @@ const LAYERS: [(&str, &[&str]); 8] = [
             "telemetry",
             "trace",
             "shutdown",
+            "task",
             "clock",
             "file",
             "net",
@@ -63,7 +64,7 @@ const LAYERS: [(&str, &[&str]); 8] = [
 ];
 
 /// Adapters that any adapter may use, each with the reason: it wraps one thing that all adapters do.
-const FOUNDATIONS: [(&str, &str); 7] = [
+const FOUNDATIONS: [(&str, &str); 8] = [
     (
         "aws",
         "every AWS client finds its region and credentials the same way",
@@ -76,6 +77,7 @@ const FOUNDATIONS: [(&str, &str); 7] = [
     ),
     ("net", "every socket binds to the process's own address"),
     ("shutdown", "every task ends with the same token"),
+    ("task", "type-erased futures keep the build short"),
     ("metrics", "every component registers its own"),
 ];
 

@@ -9,6 +9,7 @@ use self::sql::{Sql, sql};
 use super::args::OperatorArgs;
 use super::args::help::examples;
 use super::failure::Failure;
+use crate::task::boxed_local;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum ChangesCommand {
@@ -38,7 +39,7 @@ pub(super) enum ChangesCommand {
 
 pub(super) async fn changes(command: ChangesCommand) -> Result<(), Failure> {
     match command {
-        ChangesCommand::Sql(args) => Box::pin(sql(&args)).await,
+        ChangesCommand::Sql(args) => boxed_local(sql(&args)).await,
         ChangesCommand::Status { operator } => status::status(&operator).await,
     }
 }

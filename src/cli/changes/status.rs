@@ -3,7 +3,6 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use serde_json::{Value, json};
 
 use crate::changes::Lsn;
@@ -15,6 +14,7 @@ use crate::escape;
 use crate::ids::{GroupId, as_millis};
 use crate::rpc::changes::{self, wire};
 use crate::rpc::control::RequestFailure;
+use crate::task::join_all;
 use crate::topology::model::changes::{Assignee, GroupProgress, ResetRecord};
 use crate::topology::model::member::{MemberRecord, MemberStatus};
 use crate::topology::state::State;

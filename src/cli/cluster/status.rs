@@ -13,6 +13,7 @@ use crate::ids::{ClusterId, NodeId};
 use crate::membership::obstacle::listed;
 use crate::membership::split::{SeedClusters, Selection};
 use crate::rpc::control_proto::StatusReply;
+use crate::task::join_all;
 use crate::topology::losses::{Losses, losses};
 use crate::topology::model::member::MemberRecord;
 use crate::topology::state::State;
@@ -34,7 +35,7 @@ pub(super) async fn status(operator: &OperatorArgs) -> Result<(), Failure> {
     let requests = state
         .members()
         .map(async |member| node_status(&cluster.target(&member.host, member.grpc_port)).await);
-    let statuses = futures_util::future::join_all(requests).await;
+    let statuses = join_all(requests).await;
     let with_leader = statuses.iter().flatten().filter(|reply| reply.leader != 0);
     // The node with the highest term reports the current leader, if there is one.
     let latest = with_leader.max_by_key(|reply| reply.term);

@@ -29,6 +29,7 @@ use crate::rpc::control_proto::commit_reply::Outcome;
 use crate::rpc::control_proto::remove_reply::Outcome as Removal;
 use crate::rpc::control_proto::{Committed, Process, Redirect, Removed, StatusReply, WatchRequest};
 use crate::rpc::pipeline::Target;
+use crate::task::join_all;
 use crate::topology::commands::LogCommand;
 use crate::topology::model::member::MemberStatus;
 use crate::topology::state::State;
@@ -322,7 +323,7 @@ impl Cluster {
                 .await
                 .ok()
         });
-        let responses = futures_util::future::join_all(requests).await;
+        let responses = join_all(requests).await;
         let responses = responses.into_iter().flatten();
         responses.fold((0, 0), |(reached, behind), response| {
             (reached + response.reached, behind + response.behind)
@@ -346,7 +347,7 @@ impl Cluster {
             let followers = control::list_followers(&target, STATUS_TIMEOUT).await;
             followers.unwrap_or_default()
         });
-        FollowerList::merge(futures_util::future::join_all(requests).await)
+        FollowerList::merge(join_all(requests).await)
     }
 
     /// Removes `member` permanently.

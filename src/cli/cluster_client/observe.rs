@@ -2,7 +2,6 @@
 
 use std::fmt;
 
-use futures_util::future::join_all;
 use serde_json::Value;
 use tokio::time::Instant;
 
@@ -15,6 +14,7 @@ use crate::membership::obstacle::listed;
 use crate::rpc::control;
 use crate::rpc::control_proto::StatusReply;
 use crate::rpc::pipeline::Target;
+use crate::task::{boxed, join_all};
 use crate::topology::state::State;
 
 /// A cluster state, which may be stale.
@@ -58,9 +58,9 @@ impl Cluster {
     /// Returns the newest state on any node, with or without a quorum. Queries the seeds, and then the members that
     /// they list.
     pub(in crate::cli) async fn newest(&self) -> Result<State, Failure> {
-        let (selected, state) = tokio::try_join!(self.selected(), Box::pin(self.find_newest()))?;
+        let (selected, state) = tokio::try_join!(self.selected(), boxed(self.find_newest()))?;
         match self.redirected(selected, &state) {
-            Some(cluster) => Box::pin(cluster.find_newest()).await,
+            Some(cluster) => boxed(cluster.find_newest()).await,
             None => Ok(state),
         }
     }
@@ -88,9 +88,9 @@ impl Cluster {
     /// without waiting for an election.
     pub(in crate::cli) async fn observe(&self) -> Result<Observation, Failure> {
         let (selected, observed) =
-            tokio::try_join!(self.selected(), Box::pin(self.confirmed_or_newest()))?;
+            tokio::try_join!(self.selected(), boxed(self.confirmed_or_newest()))?;
         match self.redirected(selected, &observed.state) {
-            Some(cluster) => Box::pin(cluster.confirmed_or_newest()).await,
+            Some(cluster) => boxed(cluster.confirmed_or_newest()).await,
             None => Ok(observed),
         }
     }

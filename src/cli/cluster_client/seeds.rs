@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use tokio::net::lookup_host;
 use tokio::time::timeout;
 
@@ -13,6 +12,7 @@ use crate::ids::ClusterId;
 use crate::membership::split::{SeedClusters, Selection};
 use crate::rpc::control::RequestFailure;
 use crate::rpc::pipeline::Target;
+use crate::task::{boxed, join_all};
 use crate::topology::state::State;
 
 /// How long a seed's name may take to resolve.
@@ -85,7 +85,7 @@ impl Cluster {
             let query = self
                 .monitor
                 .query(std::slice::from_ref(target), REQUEST_TIMEOUT);
-            if let Some(error) = Box::pin(query).await.pop() {
+            if let Some(error) = boxed(query).await.pop() {
                 return Err(mark_unsent(error));
             }
         }
@@ -113,7 +113,7 @@ impl Cluster {
             self.monitor.query(&addresses, STATUS_TIMEOUT).await;
             addresses
         };
-        self.queried.get_or_init(|| Box::pin(query())).await
+        self.queried.get_or_init(|| boxed(query())).await
     }
 }
 

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 use http::Method;
 use serde_json::Value;
@@ -17,6 +16,7 @@ use crate::rpc::control::probe::logs_in;
 use crate::rpc::control::process;
 use crate::rpc::control_proto::Process;
 use crate::rpc::pipeline::Target;
+use crate::task::{boxed_local, join_all};
 use crate::topology::state::State;
 
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -75,7 +75,7 @@ pub(super) async fn collect(cluster: &Cluster, tests_logins: bool) -> Findings {
             distinct.push((process, node.filter(|_| tests_logins)));
         }
     }
-    let responses = stream::iter(distinct).map(|listed| Box::pin(examine(listed)));
+    let responses = stream::iter(distinct).map(|listed| boxed_local(examine(listed)));
     Findings {
         observation: observation.map_err(|failure| failure.text()),
         changes,

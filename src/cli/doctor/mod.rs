@@ -16,6 +16,7 @@ use super::args::{OperatorArgs, duration};
 use super::cluster_client::Cluster;
 use super::failure::Failure;
 use super::print::{print_json, write};
+use crate::task::boxed_local;
 
 /// The pause between two examinations with `--wait`.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -70,7 +71,7 @@ impl Doctor {
     async fn examine(&self, tests_logins: bool) -> Result<Vec<Problem>, Failure> {
         let mut problems = match Cluster::find(&self.operator).await {
             Ok(Some(cluster)) => {
-                let findings = Box::pin(collect::collect(&cluster, tests_logins)).await;
+                let findings = boxed_local(collect::collect(&cluster, tests_logins)).await;
                 diagnose::diagnose(&findings, self.frontends)
             }
             Ok(None) => vec![Problem::of_cluster("cluster", Cluster::not_found())],

@@ -22,6 +22,7 @@ use self::verify::{Verify, verify};
 use super::args::OperatorArgs;
 use super::args::help::examples;
 use super::failure::Failure;
+use crate::task::boxed_local;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum GroupCommand {
@@ -103,7 +104,7 @@ pub(super) enum GroupCommand {
 
 pub(super) async fn group(command: GroupCommand) -> Result<(), Failure> {
     match command {
-        GroupCommand::Init(args) => Box::pin(init(&args)).await,
+        GroupCommand::Init(args) => boxed_local(init(&args)).await,
         GroupCommand::Plan(args) => change(&args, false).await,
         GroupCommand::Apply(args) => change(&args, true).await,
         GroupCommand::List { operator } => list(&operator).await,

@@ -3,7 +3,6 @@
 use std::fmt::Write as _;
 
 use clap::Args as ClapArgs;
-use futures_util::future::join_all;
 use serde_json::{Value, json};
 
 use crate::cli::args::OperatorArgs;
@@ -13,6 +12,7 @@ use crate::cli::print::{print_json, table, write};
 use crate::escape;
 use crate::rpc::changes::verify;
 use crate::rpc::changes::wire::{VerifyProgress, VerifyRequest};
+use crate::task::join_all;
 use crate::topology::model::follow::FollowAction;
 use crate::topology::model::group::GroupDefinition;
 use crate::topology::model::member::MemberRecord;

@@ -18,12 +18,13 @@ use crate::loadgen::plan::{Options, Plan};
 use crate::loadgen::{self, Client, GroundTruth, Outcome, Run, Timeline, Workload};
 use crate::net::raise_open_files;
 use crate::shutdown::{Shutdown, Signals};
+use crate::task::boxed_local;
 use crate::topology::model::group::CacheGroup;
 use crate::topology::model::rules::MAX_VALUE_BYTES;
 
 pub(super) async fn loadgen(mut args: Loadgen) -> Result<(), Failure> {
     if args.experiment.is_requested() {
-        return Box::pin(experiment(args)).await;
+        return boxed_local(experiment(args)).await;
     }
     if args.urls.is_empty() {
         args.urls.push(DEFAULT_URL.into());
@@ -79,7 +80,7 @@ pub(super) async fn loadgen(mut args: Loadgen) -> Result<(), Failure> {
 async fn until_signal(run: Run) -> Result<Outcome, Failure> {
     let mut signals = Signals::catch().map_err(anyhow::Error::from)?;
     let shutdown = run.shutdown.clone();
-    let mut running = Box::pin(run.execute());
+    let mut running = boxed_local(run.execute());
     tokio::select! {
         report = running.as_mut() => return Ok(report?),
         _ = signals.next() => shutdown.begin(),

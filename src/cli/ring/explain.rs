@@ -9,7 +9,6 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
@@ -25,6 +24,7 @@ use crate::rpc::pipeline::behind::STANDING_RETAINED;
 use crate::rpc::proto::{
     CachedEntry, EntryKind, EntryPhase, EntryStanding, ExplainReply, ExplainRequest,
 };
+use crate::task::{boxed_local, join_all};
 use crate::topology::model::group::CacheGroup;
 use crate::topology::model::member::MemberRecord;
 use crate::topology::state::State;
@@ -105,7 +105,8 @@ pub(in crate::cli) async fn explain(
     // An unreachable owner would cost another timeout.
     let owner = owner.filter(|_| response["members"][0]["reachable"] == true);
     let owner = owner.and_then(|id| state.member(id));
-    for (field, value) in Box::pin(staleness::examine(&cluster, &state, group, key, owner)).await {
+    for (field, value) in boxed_local(staleness::examine(&cluster, &state, group, key, owner)).await
+    {
         response[field] = value;
     }
     if operator.json {

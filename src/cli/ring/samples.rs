@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use http::Method;
 use tokio::time::{Instant, sleep};
 
 use crate::client::{RequestLimits, ask_within};
 use crate::metrics::sample::parse;
 use crate::metrics::{CACHE_ENTRIES, CACHE_MEMORY, LOADED_KEYS, NODE_CALLS};
+use crate::task::join_all;
 use crate::topology::model::member::MemberRecord;
 
 /// The interval between the scrapes: long enough to compute a rate, and short enough for interactive use.

@@ -22,6 +22,7 @@ use crate::config::{
 };
 use crate::net::Cores;
 use crate::rpc::pipeline::Target;
+use crate::task::boxed_local;
 
 const DEFAULT_DATA_DIR: &str = "gcache-data";
 const DEFAULT_RESP_PORT: u16 = 9379;
@@ -136,12 +137,14 @@ pub(in crate::cli) async fn serve(
     let shutdown = process.shutdown.clone();
     let applying = async {
         match groups {
-            Some(groups) => Box::pin(Arc::new(groups).run(own_target, progress, &shutdown)).await,
+            Some(groups) => {
+                boxed_local(Arc::new(groups).run(own_target, progress, &shutdown)).await
+            }
             None => std::future::pending().await,
         }
     };
     tokio::select! {
-        result = Box::pin(process.run(&config, endpoints, leave)) => result,
+        result = boxed_local(process.run(&config, endpoints, leave)) => result,
         failure = applying => {
             shutdown.finish(config.process.shutdown_grace).await;
             Err(failure)

@@ -19,6 +19,7 @@ use crate::dev::{self, MAX_NODES};
 use crate::net::{Cores, raise_open_files};
 use crate::raft::latch::Root;
 use crate::shutdown::{Shutdown, Signals};
+use crate::task::boxed_local;
 use crate::topology::model::group::GroupDefinition;
 
 /// The built-in configuration, used without `--config`.
@@ -97,7 +98,7 @@ impl GroupArgs {
     async fn load(&self, config: &RuntimeConfig) -> Result<CustomGroups, Failure> {
         if let Some(path) = &self.statements {
             let catalog = init::open_catalog(config)?;
-            let generated = Box::pin(init::statements::generate(
+            let generated = boxed_local(init::statements::generate(
                 &catalog,
                 path,
                 &self.options,
@@ -208,7 +209,7 @@ pub(in crate::cli) async fn dev(
         ..
     } = configured;
     security::check_dev(&config)?;
-    let mut custom = Box::pin(source.load(&config)).await?;
+    let mut custom = boxed_local(source.load(&config)).await?;
     let custom_origin = origin(&config)?;
     let persistent = config.cluster.data_dir.clone();
     let is_sample = custom.specs.is_none() && custom_origin.is_none();

@@ -18,6 +18,7 @@ use crate::config::RuntimeConfig;
 use crate::raft::latch::Root;
 use crate::rpc::pipeline::Target;
 use crate::shutdown::Shutdown;
+use crate::task::{boxed_local, spawn_blocking};
 use crate::topology::model::group::GroupDefinition;
 use crate::topology::model::member::MemberStatus;
 use crate::topology::state::State;
@@ -108,8 +109,8 @@ impl GroupsFile {
     ) -> Failure {
         let mut reloads = shutdown.reloads();
         loop {
-            let (cluster, state) = Box::pin(wait_for_cluster(&node)).await;
-            let outcome = Box::pin(Arc::clone(&self).apply(&cluster, &state)).await;
+            let (cluster, state) = boxed_local(wait_for_cluster(&node)).await;
+            let outcome = boxed_local(Arc::clone(&self).apply(&cluster, &state)).await;
             let (is_empty, is_transient) = (
                 state.revision() == 0,
                 matches!(outcome, Outcome::Unavailable(_)),
@@ -140,8 +141,7 @@ impl GroupsFile {
 
     async fn apply(self: Arc<Self>, cluster: &Cluster, state: &State) -> Outcome {
         let file = Arc::clone(&self);
-        let loaded =
-            tokio::task::spawn_blocking(move || checked_groups(&file.config, &file.path)).await;
+        let loaded = spawn_blocking(move || checked_groups(&file.config, &file.path)).await;
         let loaded = loaded.unwrap_or_else(|error| Err(Failure::Failed(error.to_string())));
         if !self.owns_groups(state) {
             return self.ignore(state, loaded.unwrap_or_default());

@@ -10,6 +10,7 @@ use crate::cli::failure::Failure;
 use crate::cli::redact;
 use crate::cli::setup::Sources;
 use crate::shutdown::Shutdown;
+use crate::task::spawn_blocking;
 use crate::telemetry;
 
 /// The only setting that a running process adopts.
@@ -33,7 +34,7 @@ pub(super) fn start(
                 tracing::info!(signal = "SIGHUP", "reloading");
                 stop.request_reload();
                 let sources = Arc::clone(&sources);
-                let result = tokio::task::spawn_blocking(move || reload(&sources)).await;
+                let result = spawn_blocking(move || reload(&sources)).await;
                 let error = result.unwrap_or_else(|error| Err(error.to_string())).err();
                 if let Some(reason) = &error {
                     tracing::warn!(reason, "the configuration file is not in effect");

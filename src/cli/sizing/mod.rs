@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use clap::Args as ClapArgs;
-use futures_util::future::join_all;
 use serde_json::{Value, json};
 
 use self::costs::{Machine, Size, costs};
@@ -21,6 +20,7 @@ use crate::config::{ByteSize, Prices};
 use crate::file::read_text;
 use crate::rpc::control::process;
 use crate::rpc::proto::DemandReply;
+use crate::task::join_all;
 
 /// The size limit for a price file.
 const PRICES_MAX_BYTES: u64 = 1 << 20;

@@ -30,6 +30,7 @@ use super::failure::Failure;
 use super::print::{print_json, write};
 use crate::metrics::Registry;
 use crate::shutdown::Shutdown;
+use crate::task::boxed_local;
 
 /// The width of `--once` output that does not go to a terminal.
 const DEFAULT_WIDTH: usize = 80;
@@ -45,7 +46,7 @@ pub(super) async fn top(args: Top) -> Result<(), Failure> {
     // The screen may stay open for longer than an operator's certificate is valid.
     let renewal = Shutdown::new();
     security.keep(&Registry::new(), &renewal);
-    let result = Box::pin(screen::show(sampler, args.view)).await;
+    let result = boxed_local(screen::show(sampler, args.view)).await;
     renewal.begin();
     result
 }

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use serde::Serialize;
 use serde_json::Value;
 use tokio::time::Instant;
@@ -17,6 +16,7 @@ use crate::cli::failure::Failure;
 use crate::cli::loadgen::experiment::LOADGEN;
 use crate::cli::scrape::{Scrape, scrape};
 use crate::rpc::control::process;
+use crate::task::{boxed_local, join_all};
 use crate::topology::state::State;
 
 /// The length of the hot key list. `gcache hotkeys` lists more.
@@ -111,10 +111,10 @@ impl Sampler {
     /// been replaced.
     async fn fetch_state(&self) -> Result<State, Failure> {
         let members = self.cluster.for_members(&self.state);
-        if let Ok(state) = Box::pin(members.newest()).await {
+        if let Ok(state) = boxed_local(members.newest()).await {
             return Ok(state);
         }
-        Box::pin(self.cluster.newest()).await
+        boxed_local(self.cluster.newest()).await
     }
 
     async fn update_roster(&mut self) {

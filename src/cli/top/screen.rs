@@ -16,6 +16,7 @@ use super::layout::{Line, Tone};
 use super::sampler::Sampler;
 use super::views::Snapshot;
 use crate::cli::failure::Failure;
+use crate::task::boxed_local;
 
 /// The capacity of the terminal event queue. The reader thread blocks when the queue is full.
 const EVENT_QUEUE: usize = 16;
@@ -44,7 +45,7 @@ pub(super) async fn show(sampler: Sampler, view: TopView) -> Result<(), Failure>
     // Sampling runs concurrently, so that an unresponsive cluster does not delay key presses.
     let result = tokio::select! {
         result = interact(&mut terminal, select_view, snapshots) => result,
-        () = Box::pin(collect(sampler, selected_view, publish)) => Ok(()),
+        () = boxed_local(collect(sampler, selected_view, publish)) => Ok(()),
     };
     ratatui::restore();
     result

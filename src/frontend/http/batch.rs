@@ -5,7 +5,6 @@
 
 use bytes::Bytes;
 use http::{StatusCode, header};
-use tokio::task::spawn_blocking;
 
 use super::caching::NO_STORE;
 use super::json::{self, Value};
@@ -13,6 +12,7 @@ use super::keys::Name;
 use crate::frontend::request::{Marks, Operation, Outcome, Problem, RouteError};
 use crate::frontend::response_budget::Reservation;
 use crate::http::{Reply, with_type};
+use crate::task::spawn_blocking;
 
 /// A larger response is encoded on a blocking thread, because that takes a millisecond or more.
 const INLINE_ENCODING_MAX: usize = 1 << 20;

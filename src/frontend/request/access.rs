@@ -6,7 +6,6 @@ mod source;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 
-use futures_util::future::join_all;
 use metrics::Counter;
 
 use self::clients::Client;
@@ -16,6 +15,7 @@ use super::problem::Problem;
 use crate::config::{Access as AccessMode, FrontendConfig, Scope, TokenConfig, TokenSource};
 use crate::metrics::Registry;
 use crate::shutdown::Shutdown;
+use crate::task::join_all;
 
 /// The credential that a client presented.
 #[derive(Clone, Copy)]

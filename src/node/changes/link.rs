@@ -24,6 +24,7 @@ use crate::node::request::invalidate::Invalidator;
 use crate::node::request::read::ReadPath;
 use crate::origin::Backend;
 use crate::shutdown::Shutdown;
+use crate::task::boxed;
 use crate::topology::view::View;
 
 /// The link's dependencies.
@@ -101,7 +102,7 @@ pub(in crate::node) fn start(
     let (registry, stop) = (registry.clone(), shutdown.clone());
     shutdown.spawn_critical("change subscriber", async move {
         tokio::select! {
-            never = Box::pin(subscriber.run()) => match never {},
+            never = boxed(subscriber.run()) => match never {},
             never = lag.export(&registry) => match never {},
             () = stop.begun() => subscriber.tracker.disconnected(None),
         }

@@ -15,6 +15,7 @@ use crate::cache::{Entry, Scan};
 use crate::hash::without_digest;
 use crate::ids::GroupId;
 use crate::shutdown::Shutdown;
+use crate::task::boxed;
 use crate::topology::model::group::CacheGroup;
 use crate::topology::view::View;
 
@@ -39,7 +40,7 @@ const STEPS_PER_YIELD: usize = 32;
 /// Runs until shutdown. Without statement groups, it only waits for new views.
 pub(super) async fn run(versions: VersionLookup, shutdown: Shutdown) {
     tokio::select! {
-        () = Box::pin(sweep_when_due(&versions)) => shutdown.begun().await,
+        () = boxed(sweep_when_due(&versions)) => shutdown.begun().await,
         () = shutdown.begun() => {}
     }
 }

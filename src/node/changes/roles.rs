@@ -20,6 +20,7 @@ use crate::origin::Backend;
 use crate::origin::changes::ChangeSource;
 use crate::raft::log::Ident;
 use crate::shutdown::Shutdown;
+use crate::task::boxed;
 use crate::topology::model::changes::Assignee;
 use crate::topology::view::View;
 
@@ -93,7 +94,7 @@ pub(in crate::node) fn start(
     let stop = shutdown.clone();
     shutdown.spawn_critical("change reader", async move {
         tokio::select! {
-            never = Box::pin(run(&context)) => match never {},
+            never = boxed(run(&context)) => match never {},
             () = stop.begun() => {}
         }
     });
@@ -131,9 +132,9 @@ async fn run_role(
 ) -> Infallible {
     match assignment {
         Some(assignment) if assignment.is_reader => {
-            Box::pin(reader::run(context, assignment, copy)).await
+            boxed(reader::run(context, assignment, copy)).await
         }
-        Some(assignment) => Box::pin(spare::run(context, assignment, copy)).await,
+        Some(assignment) => boxed(spare::run(context, assignment, copy)).await,
         None => {
             *copy = None;
             pending().await

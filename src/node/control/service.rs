@@ -40,6 +40,7 @@ use crate::rpc::control_proto::{
 };
 use crate::rpc::server::connection_limit::{Purpose, Ticket};
 use crate::security::Peer;
+use crate::task::join_all;
 use crate::topology::commands::LogCommand;
 use crate::topology::model::member::MemberStatus;
 
@@ -117,7 +118,7 @@ impl Service {
             let followers = list_followers(&target, LIST_WATCHERS_TIMEOUT).await;
             followers.unwrap_or_default()
         });
-        let all = FollowerList::merge(futures_util::future::join_all(queries).await);
+        let all = FollowerList::merge(join_all(queries).await);
         let members = state.members().map(process);
         members.chain(all.followers).chain(all.lost).collect()
     }

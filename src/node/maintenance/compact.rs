@@ -16,6 +16,7 @@ use crate::cache::{Cache, Entry, SweepCursor};
 use crate::machine::heap::Heap;
 use crate::metrics::Registry;
 use crate::shutdown::Shutdown;
+use crate::task::spawn_blocking;
 
 /// Interval between fragmentation checks, and the minimum pause after a pass.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -90,7 +91,7 @@ pub(in crate::node) async fn run(
         let compact_all = move || compact_all(&cache, &moved, &delay, &stop);
         // Shutdown does not wait for the pass.
         tokio::select! {
-            result = tokio::task::spawn_blocking(compact_all) => result.expect("compaction does not panic"),
+            result = spawn_blocking(compact_all) => result.expect("compaction does not panic"),
             () = shutdown.begun() => return,
         }
         drop(permit);

@@ -11,6 +11,7 @@ use tokio::sync::Notify;
 
 use crate::ids::{Generation, GroupId};
 use crate::shutdown::Shutdown;
+use crate::task::spawn_blocking;
 
 /// The groups to reclaim, each with the oldest generation to keep.
 type Resets = BTreeMap<GroupId, Generation>;
@@ -48,7 +49,7 @@ impl Reclaimer {
             let scan = Arc::clone(&scan);
             // A panic only leaves memory unreclaimed. Shutdown does not wait for the scan.
             tokio::select! {
-                _result = tokio::task::spawn_blocking(move || scan(&due)) => {}
+                _result = spawn_blocking(move || scan(&due)) => {}
                 () = stop.begun() => return,
             }
         }

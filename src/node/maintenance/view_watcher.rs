@@ -16,6 +16,7 @@ use crate::node::moves;
 use crate::node::request::near_cache::NearCacheState;
 use crate::ownership::streams;
 use crate::shutdown::Shutdown;
+use crate::task::spawn_blocking;
 use crate::topology::model::group::{Admission, CacheGroup};
 use crate::topology::view::View;
 
@@ -105,7 +106,7 @@ pub(in crate::node) async fn watch_views(
         if view.cluster() != before.cluster() {
             // A recovered cluster may reuse stamps issued by its predecessor.
             let cache = cache.clone();
-            let cleared = tokio::task::spawn_blocking(move || cache.clear()).await;
+            let cleared = spawn_blocking(move || cache.clear()).await;
             let entries = cleared.map_or(0, |cleared| cleared.entries);
             tracing::debug!(target: LOG_TARGET, cluster = view.cluster(), entries, "cache cleared");
         }

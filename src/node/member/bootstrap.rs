@@ -3,7 +3,6 @@
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 
@@ -19,6 +18,7 @@ use crate::raft::directory::Directory;
 use crate::raft::latch::Root;
 use crate::rpc::control::bootstrap::poll;
 use crate::rpc::pipeline::Target;
+use crate::task::join_all;
 
 /// How long a seed may take to respond.
 const POLL_TIMEOUT: Duration = Duration::from_secs(2);

@@ -13,6 +13,7 @@ use crate::net::jittered;
 use crate::raft::log::Ident;
 use crate::raft::node_directories::NodeDirectories;
 use crate::shutdown::Shutdown;
+use crate::task::spawn_blocking;
 use crate::topology::state::State;
 
 /// Maximum interval between scans; jitter shortens it by up to half.
@@ -40,7 +41,7 @@ pub(super) async fn collect(
             NodeDirectories::of(root.path()),
             active_member.raft.state().borrow().clone(),
         );
-        let scan = tokio::task::spawn_blocking(move || sweep(&collector, &state));
+        let scan = spawn_blocking(move || sweep(&collector, &state));
         match scan.await {
             Ok(Ok(collected)) => shared.collected.increment(collected),
             Ok(Err(error)) => tracing::warn!(%error, "failed to clean up unused node directories"),

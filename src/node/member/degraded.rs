@@ -18,6 +18,7 @@ use crate::clock::Clock;
 use crate::ids::NodeId;
 use crate::membership::termination::{self, DegradedMode, DegradedStep, LOOK_EVERY_MS};
 use crate::rpc::control::shown;
+use crate::task::join_all;
 use crate::topology::state::State;
 
 /// The log target, kept stable for existing log filters.
@@ -99,7 +100,7 @@ pub(super) async fn run_degraded(
 async fn is_taken_over(shared: &MemberContext, last_state: &State, node: NodeId) -> bool {
     let peers = shared.seeds_and_members(last_state);
     let queries = peers.iter().map(|other| shown(other, FETCH_STATE_TIMEOUT));
-    let states = futures_util::future::join_all(queries).await;
+    let states = join_all(queries).await;
     termination::is_relieved(last_state, node, states.iter().flatten())
 }
 

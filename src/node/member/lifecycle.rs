@@ -40,6 +40,7 @@ use crate::raft::thread::{self, DriverStatus};
 use crate::raft::transport::address_book::Address;
 use crate::raft::transport::{self, Full, Transport};
 use crate::shutdown::Shutdown;
+use crate::task::boxed;
 use crate::topology::commands::Joiner;
 use crate::topology::leader::Settings;
 
@@ -74,7 +75,7 @@ impl Lifecycle {
         let listener = listener.into_std().map_err(to_reason);
         loop {
             let result = match &listener {
-                Ok(listener) => Box::pin(self.run_memberships(listener)).await,
+                Ok(listener) => boxed(self.run_memberships(listener)).await,
                 Err(reason) => Err(reason.clone()),
             };
             let Err(reason) = result else {
@@ -193,8 +194,8 @@ impl Lifecycle {
                 EndReason::Failed(end.map_or("the raft thread exited".into(), |end| end.to_string()))
             }
             cause = self.announce(&member, &transport) => cause.into(),
-            () = Box::pin(report_to_seeds(shared, &member, &transport)) => EndReason::Stopped,
-            () = Box::pin(leave_on_request(&self.shared, &member)) => EndReason::Stopped,
+            () = boxed(report_to_seeds(shared, &member, &transport)) => EndReason::Stopped,
+            () = boxed(leave_on_request(&self.shared, &member)) => EndReason::Stopped,
         };
         match ended {
             EndReason::Failed(_) => {}

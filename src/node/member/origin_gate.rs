@@ -13,6 +13,7 @@ use crate::origin::{Backend, Finding, Timelines};
 use crate::rpc::control::check_groups;
 use crate::rpc::control::probe::{LOGIN_TIMEOUT, logs_in};
 use crate::rpc::pipeline::Target;
+use crate::task::boxed;
 use crate::topology::commands::{LogCommand, SetDefinitions};
 use crate::topology::connections::allowed;
 use crate::topology::model::member::{MemberRecord, MemberStatus};
@@ -58,7 +59,7 @@ pub(super) async fn run(timelines: &Timelines, shared: &MemberContext, member: &
                 Step::Attempt
             }
             Step::AskPeers(failure) => {
-                let witness = Box::pin(find_witness(shared, &state, &failure)).await;
+                let witness = boxed(find_witness(shared, &state, &failure)).await;
                 if witness.is_some() {
                     // An error from the circuit breaker could predate the peer's login.
                     origin.network_restored();

@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use super::ActiveMember;
 use crate::metrics::Registry;
 use crate::shutdown::Shutdown;
+use crate::task::spawn_blocking;
 use crate::topology::model::member::MemberRecord;
 
 /// A voter is active if it sent a message within this many ticks (one second).
@@ -108,7 +109,7 @@ pub(super) async fn measure(registry: Registry, directory: PathBuf, shutdown: Sh
             () = shutdown.begun() => return,
         }
         let directory = directory.clone();
-        let measured = tokio::task::spawn_blocking(move || sizes(&directory)).await;
+        let measured = spawn_blocking(move || sizes(&directory)).await;
         for (gauge, bytes) in gauges.iter().zip(measured.unwrap_or_default()) {
             gauge.set(bytes as f64);
         }

@@ -18,6 +18,7 @@ use crate::raft::transport::address_book::{Address, AddressEntry};
 use crate::rpc::control::contacts::{Exchange, exchange};
 use crate::rpc::control::from_wire;
 use crate::rpc::control_proto::Member;
+use crate::task::join_all;
 
 /// Maximum interval between two rounds of reports; jitter shortens it by up to half.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
@@ -60,7 +61,7 @@ pub(super) async fn query_seeds(
             raft_port: u16::try_from(status.raft_port).unwrap_or_default(),
         })
     });
-    let results = futures_util::future::join_all(queries).await;
+    let results = join_all(queries).await;
     let (mut seeds, mut name_mismatch) = (Vec::new(), None);
     for result in results {
         match result {

@@ -16,6 +16,7 @@ use crate::raft::latch::Root;
 use crate::raft::log::Ident;
 use crate::rpc::control::{from_wire, shown, status};
 use crate::rpc::control_proto::{Promised as WirePromised, StatusReply};
+use crate::task::join_all;
 use crate::topology::state::State;
 
 /// Timeout for fetching a seed's state.
@@ -28,7 +29,7 @@ pub(super) async fn check_superseded(
 ) -> Option<ObsoleteReason> {
     let peers = shared.other_seeds();
     let queries = peers.iter().map(|seed| shown(seed, FETCH_STATE_TIMEOUT));
-    let states = futures_util::future::join_all(queries).await;
+    let states = join_all(queries).await;
     let member = (ident.node, ident.incarnation);
     fate(ident.cluster, member, states.iter().flatten())
 }
@@ -62,7 +63,7 @@ pub(super) async fn check_before_start(
                 .and_then(|reply| decode_witness(&reply, log.node)),
         )
     });
-    let responses = futures_util::future::join_all(queries).await;
+    let responses = join_all(queries).await;
     let (states, witnesses): (Vec<_>, Vec<_>) = responses.into_iter().unzip();
     let witnesses: Vec<_> = witnesses.into_iter().flatten().collect();
     let states = states.iter().flatten();

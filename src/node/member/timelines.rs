@@ -13,6 +13,7 @@ use crate::clock::unix_ms;
 use crate::membership::seed_status::KnownLeader;
 use crate::origin::Timelines;
 use crate::shutdown::Shutdown;
+use crate::task::boxed;
 use crate::topology::commands::{Command, DatabaseCommand, Observation};
 use crate::topology::model::databases::DATABASES_VERSION;
 
@@ -30,8 +31,8 @@ pub(super) async fn run(
     let work = async {
         tokio::join!(
             report(&timelines, &shared, &active_member),
-            Box::pin(identity::run(&timelines, &shared, &active_member)),
-            Box::pin(origin_gate::run(&timelines, &shared, &active_member)),
+            boxed(identity::run(&timelines, &shared, &active_member)),
+            boxed(origin_gate::run(&timelines, &shared, &active_member)),
             release_without_leader(&timelines, &active_member)
         );
     };

@@ -245,7 +245,7 @@ impl Loader {
             return self.shared.submit(pending, class, deadline);
         };
         let shared = Arc::clone(&self.shared);
-        self.shared.shutdown.spawn(async move {
+        self.shared.shutdown.spawn_unboxed(async move {
             let lead = &pending.lead;
             let key = Bytes::copy_from_slice(lead.key());
             let generation = lead.token().generation;
@@ -267,7 +267,7 @@ async fn run_batches(shared: Arc<LoaderState>, queue: QueueId) {
         // Use a separate task, so that a panic in the origin driver fails only this batch.
         let mut call = shared
             .shutdown
-            .spawn(run(Arc::clone(&shared), queue, batch));
+            .spawn_unboxed(run(Arc::clone(&shared), queue, batch));
         tokio::select! {
             ended = &mut call => if let Err(error) = ended && error.is_panic() {
                 tracing::error!(group = %queue.0, "the origin driver panicked during a load");
@@ -312,9 +312,10 @@ impl LoaderState {
         }
         let now = self.clock.now();
         match self.queues(|queues| queues.enqueue(queue, pending, deadline, now)) {
-            EnqueueResult::StartWorker => {
-                drop(self.shutdown.spawn(run_batches(Arc::clone(self), queue)))
-            }
+            EnqueueResult::StartWorker => drop(
+                self.shutdown
+                    .spawn_unboxed(run_batches(Arc::clone(self), queue)),
+            ),
             EnqueueResult::StartTimer => drop(
                 self.shutdown
                     .spawn(enforce_timeout(Arc::clone(self), queue)),

@@ -253,7 +253,7 @@ impl Cache for Service {
             // Use a tracked task, so that shutdown waits for the call.
             Dispatch::Deferred(deferred) => self
                 .shutdown
-                .spawn(deferred.response(Caller::Client))
+                .spawn_unboxed(deferred.response(Caller::Client))
                 .await
                 .map_err(|_| Status::internal("the request was aborted"))?,
         };

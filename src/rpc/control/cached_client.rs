@@ -9,6 +9,7 @@ use super::{Client, channel, client, load};
 use crate::net::Expiry;
 use crate::rpc::connect::Target;
 use crate::rpc::control_proto::{RenewReply, RenewRequest};
+use crate::task::boxed;
 use crate::topology::leader::LoadReport;
 
 /// A client for frequent requests, which reuses its connection to the most recent target.
@@ -49,7 +50,7 @@ impl CachedClient {
             let mut client = match cached {
                 Some((_, client, _)) => client,
                 None => {
-                    let (channel, expiry) = channel(target, timeout).await?;
+                    let (channel, expiry) = boxed(channel(target, timeout)).await?;
                     let client = client(channel);
                     *self.open.lock() = Some((target.clone(), client.clone(), expiry));
                     client

@@ -28,6 +28,7 @@ use super::control_proto::{
     RemoveRequest, SettleReply, SettleRequest, StatusReply, StatusRequest, Topology, TransferReply,
     TransferRequest, WatchRequest,
 };
+use crate::task::boxed;
 
 use crate::ids::{Epoch, NodeId};
 use crate::net::{Connection, Expiry};
@@ -336,7 +337,7 @@ pub(super) async fn call_node<T>(
     send: impl AsyncFnOnce(Connection) -> Result<tonic::Response<T>, tonic::Status>,
 ) -> Result<T, RequestFailure> {
     let failure = |reason: String| RequestFailure::new(target, reason);
-    let (channel, _) = channel(target, timeout).await?;
+    let (channel, _) = boxed(channel(target, timeout)).await?;
     let attempt = async {
         let result = send(channel).await;
         result.map_err(|status| RequestFailure::from_status(target, &status))

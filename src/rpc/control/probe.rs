@@ -13,6 +13,7 @@ use super::call_node;
 use crate::rpc::connect::Target;
 use crate::rpc::control_proto::WatchRequest;
 use crate::rpc::control_proto::control_client::ControlClient;
+use crate::task::boxed;
 
 const HEADER: &str = "gcache-probe-origin";
 
@@ -76,6 +77,6 @@ async fn request(target: Target, probe: Probe, limit: Duration) -> Option<bool> 
         });
         watch.await.ok()?.message().await.ok()?
     };
-    let first = timeout(limit, Box::pin(response)).await.ok()??;
+    let first = timeout(limit, boxed(response)).await.ok()??;
     Some(!first.lacks_origin)
 }

@@ -5,7 +5,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use metrics::Gauge;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
@@ -16,6 +15,7 @@ use crate::membership::split::{Report, Response, SeedClusters, Summary};
 use crate::metrics::Registry;
 use crate::net::jittered;
 use crate::rpc::connect::Target;
+use crate::task::join_all;
 use crate::topology::model::member::MemberStatus;
 use crate::topology::view::View;
 

@@ -29,6 +29,7 @@ use crate::cli::setup::{Configured, configure};
 use crate::config::{OriginUrl, RuntimeConfig, read_duration};
 use crate::origin::catalog::{Catalog, Kind};
 use crate::origin::follow::SetupOptions;
+use crate::task::boxed_local;
 use crate::telemetry::complain;
 use crate::topology::model::rules::{MAX_TTL, MIN_TTL};
 
@@ -109,7 +110,7 @@ pub(super) async fn init(args: &Init) -> Result<(), Failure> {
     let catalog = open_catalog(&config)?;
     if let Some(path) = &args.statements {
         let generated =
-            Box::pin(statements::generate(&catalog, path, &args.options, &config)).await?;
+            boxed_local(statements::generate(&catalog, path, &args.options, &config)).await?;
         write(generated.file.as_bytes(), false)?;
         print_summary(&generated.summary);
         return Ok(());
@@ -130,7 +131,7 @@ pub(super) async fn init(args: &Init) -> Result<(), Failure> {
         },
         publication: &config.changes.publication,
     };
-    let draft = Box::pin(generate(&catalog, &request)).await?;
+    let draft = boxed_local(generate(&catalog, &request)).await?;
     write(draft.file(&catalog.describe()).as_bytes(), false)?;
     print_summary(&draft.summary());
     Ok(())
@@ -177,7 +178,7 @@ pub(in crate::cli) async fn generate(
 ) -> Result<Draft, Failure> {
     let mut draft = propose_groups(catalog, request.tables, request.options).await?;
     if !request.options.no_follow
-        && let Err(cause) = Box::pin(add_follow(catalog, request, &mut draft)).await
+        && let Err(cause) = boxed_local(add_follow(catalog, request, &mut draft)).await
     {
         let failure =
             format!("failed to check whether the database is ready for `follow`: {cause}");
@@ -240,7 +241,7 @@ async fn propose_groups(
         };
         let mut error = None;
         if group.needs_check && can_check && draft.has_capacity_for(&group) {
-            let checked = Box::pin(catalog.first_error(&group.definition)).await;
+            let checked = boxed_local(catalog.first_error(&group.definition)).await;
             can_check = checked.is_ok();
             error = checked.ok().flatten();
         }

@@ -37,6 +37,7 @@ use crate::loadgen::experiments::{self, Environment, LoadTarget, Record, Results
 use crate::loadgen::plan::is_resp_url;
 use crate::net::raise_open_files;
 use crate::shutdown::{Shutdown, Signals};
+use crate::task::boxed_local;
 use crate::topology::commands::{LogCommand, SetDefinitions};
 use crate::topology::model::group::GroupDefinition;
 
@@ -328,7 +329,7 @@ async fn until_signal(
     signals: &mut Signals,
 ) -> Result<(), Failure> {
     let shutdown = Shutdown::new();
-    let mut running = Box::pin(experiments::run_spec(scenario, context, record, &shutdown));
+    let mut running = boxed_local(experiments::run_spec(scenario, context, record, &shutdown));
     tokio::select! {
         result = running.as_mut() => return Ok(result?),
         _ = signals.next() => shutdown.begin(),

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use parking_lot::Mutex;
 
 use crate::cli::cluster_client::Cluster;
@@ -19,6 +18,7 @@ use crate::net::Caller;
 use crate::rpc::control::{commit, process, shown};
 use crate::rpc::control_proto::commit_reply::Outcome;
 use crate::security::Security;
+use crate::task::join_all;
 use crate::topology::commands::Command;
 use crate::topology::model::member::{MemberRecord, MemberStatus};
 use crate::topology::state::State;

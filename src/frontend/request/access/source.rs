@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use crate::config::{Token, TokenList, TokenSource, TokenWarning, redact_path, redact_variable};
 use crate::security::{read_token_file, read_variable};
 use crate::shutdown::Reloads;
+use crate::task::spawn_blocking;
 
 /// The time between two reads of a token file.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
@@ -138,7 +139,7 @@ impl Entry {
     /// Reads the file. If the read is still blocked at `deadline`, revokes the tokens and keeps waiting.
     async fn read(&self, path: &Path, deadline: Instant) -> io::Result<TokenList> {
         let path = path.to_owned();
-        let mut task = tokio::task::spawn_blocking(move || read_token_file(&path));
+        let mut task = spawn_blocking(move || read_token_file(&path));
         // The deadline may have passed while this process was suspended, so allow a minimum time for the read.
         let deadline = deadline.max(Instant::now() + RELOAD_INTERVAL);
         if let Ok(result) = timeout_at(deadline, &mut task).await {

@@ -4,6 +4,7 @@ use super::{CheckResults, ConsistencyChecker};
 use crate::cache::Entry;
 use crate::node::changes::versions::parse_result;
 use crate::statements::rows::sorted_rows;
+use crate::task::boxed;
 use crate::topology::model::group::CacheGroup;
 
 impl ConsistencyChecker {
@@ -19,7 +20,7 @@ impl ConsistencyChecker {
             return entries;
         }
         let count = entries.len();
-        match Box::pin(self.node.versions.classify(group, entries, awaits_barrier)).await {
+        match boxed(self.node.versions.classify(group, entries, awaits_barrier)).await {
             Ok(sorted) => sorted.reachable,
             Err(cause) => {
                 (0..count).for_each(|_| results.fail(&cause));

@@ -16,6 +16,7 @@ use crate::cache::{Entry, LoadError, Scan};
 use crate::hash::KeyHash;
 use crate::ids::GroupId;
 use crate::rpc::changes::wire::{VerifyProgress, VerifyRequest};
+use crate::task::boxed;
 use crate::topology::model::group::CacheGroup;
 
 /// Maximum differing entries that wait for their invalidations at the same time.
@@ -54,7 +55,7 @@ impl ConsistencyChecker {
     ) -> BoxStream<'static, VerifyProgress> {
         if let Some(key) = request.key {
             let comparison = Arc::clone(self).compare_key(GroupId(request.group), key);
-            return stream::once(Box::pin(comparison)).boxed();
+            return stream::once(boxed(comparison)).boxed();
         }
         let first = self.start_verification(&request);
         let progress = stream::unfold(Some(first), async |run| {

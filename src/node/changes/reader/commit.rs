@@ -15,6 +15,7 @@ use crate::membership::Reason;
 use crate::net::jittered;
 use crate::node::changes::roles::{Assignment, Context};
 use crate::statements::Derivation;
+use crate::task::boxed;
 use crate::topology::commands::{
     FollowCommand, LogCommand, ReaderHeader, StartStatements, UpdateFingerprint,
 };
@@ -176,7 +177,7 @@ impl Committer {
     ) -> Result<Arc<View>, Reason> {
         let rejection = async {
             loop {
-                if let Err(reason) = Box::pin(self.context.proposer.propose(&command)).await {
+                if let Err(reason) = boxed(self.context.proposer.propose(&command)).await {
                     return reason;
                 }
                 sleep(jittered(RETRY_INTERVAL)).await;

@@ -18,6 +18,7 @@ use crate::origin::follow::{
     self, FollowError, MappingError, ResolvedGroup, SchemaMonitor, SchemaVerdict, Writers,
 };
 use crate::statements::{Derivation, Statements};
+use crate::task::boxed;
 use crate::topology::model::databases::History;
 use crate::topology::model::group::GroupDefinition;
 use crate::topology::model::identity::DatabaseIdentity;
@@ -192,7 +193,7 @@ impl Database {
         let mut idle = self.queries.lock().await;
         let connection = self.take_or_reconnect(&mut idle).await?;
         let resolved = follow::resolve(connection.client(), definition, publication);
-        let result = timeout(CHECK_TIMEOUT, Box::pin(resolved)).await;
+        let result = timeout(CHECK_TIMEOUT, boxed(resolved)).await;
         *idle = result.is_ok().then_some(connection);
         result.unwrap_or_else(|_| Err(timed_out(CHECK_TIMEOUT)))
     }
@@ -207,7 +208,7 @@ impl Database {
         let mut idle = self.queries.lock().await;
         let connection = self.take_or_reconnect(&mut idle).await?;
         let check = follow::has_recovered(connection.client(), statements, derivation, publication);
-        let result = timeout(CHECK_TIMEOUT, Box::pin(check)).await;
+        let result = timeout(CHECK_TIMEOUT, boxed(check)).await;
         *idle = result.is_ok().then_some(connection);
         result.unwrap_or_else(|_| Err(timed_out(CHECK_TIMEOUT)))
     }
@@ -227,7 +228,7 @@ impl Database {
         &self,
         names: &SettingNames,
     ) -> Result<SessionSettings, FollowError> {
-        let read = with_query_timeout(Box::pin(self.source.session_settings(names)));
+        let read = with_query_timeout(boxed(self.source.session_settings(names)));
         if self.source.is_pooled() {
             return read.await;
         }
@@ -247,7 +248,7 @@ impl Database {
         let mut idle = self.queries.lock().await;
         let connection = self.take_or_reconnect(&mut idle).await.map_err(failed)?;
         let keys = follow::run_mapping(connection.client(), group, mapping, inputs);
-        let result = timeout(QUERY_TIMEOUT, Box::pin(keys)).await;
+        let result = timeout(QUERY_TIMEOUT, boxed(keys)).await;
         *idle = result.is_ok().then_some(connection);
         result.unwrap_or_else(|_| Err(failed(timed_out(QUERY_TIMEOUT))))
     }

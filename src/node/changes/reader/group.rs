@@ -20,6 +20,7 @@ use crate::ids::{Epoch, GroupId, NodeId};
 use crate::node::changes::roles::Context;
 use crate::node::changes::status::GroupStatus;
 use crate::origin::follow::{FollowError, ResolvedGroup, Writers};
+use crate::task::boxed;
 use crate::topology::model::changes::{Following, Started};
 use crate::topology::model::follow::ResetReason;
 use crate::topology::model::group::CacheGroup;
@@ -157,9 +158,9 @@ impl GroupStarter {
             biased;
             ended = extraction.ended => ended.ok(),
             () = self.until_not(is_same_start) => return,
-            () = Box::pin(settings::until_changed(&self.shared, group)) => return,
-            () = Box::pin(tracked) => None,
-            () = Box::pin(self.until_a_statement_recovers()) => None,
+            () = boxed(settings::until_changed(&self.shared, group)) => return,
+            () = boxed(tracked) => None,
+            () = boxed(self.until_a_statement_recovers()) => None,
         };
         match ended {
             Some(distrust) => self.distrust(group, distrust.backoff()).await,
@@ -255,7 +256,7 @@ impl GroupStarter {
         loop {
             let comparison = settings::comparison(&self.shared, group, Duration::ZERO).await;
             let resolved = database.resolve(&group.definition, &context.publication);
-            let resolved = Box::pin(resolved).await;
+            let resolved = boxed(resolved).await;
             let error = match resolved.map(|it| Arc::new(it.with_comparison(comparison))) {
                 Ok(resolved) if resolved.problem.is_some() => {
                     let problem = resolved.problem.clone().unwrap_or_default();
@@ -265,7 +266,7 @@ impl GroupStarter {
                     }
                     FollowError::Unsupported(problem)
                 }
-                Ok(resolved) => match Box::pin(self.prepare(resolved, definition)).await {
+                Ok(resolved) => match boxed(self.prepare(resolved, definition)).await {
                     Ok(prepared) => return prepared,
                     Err(error) => {
                         partial = None;

@@ -9,6 +9,7 @@ use super::group::StreamContext;
 use crate::ids::{Epoch, GroupId};
 use crate::origin::changes::{BlockingTransaction, Health, Probe};
 use crate::origin::follow::{FollowError, MappingError, ResolvedGroup, SchemaVerdict};
+use crate::task::boxed;
 use crate::topology::model::follow::ResetReason;
 
 /// A background operation. At most one of each kind is in flight, except for resets, which are limited to one per
@@ -62,11 +63,11 @@ impl Job {
             }),
             Self::Flush => Outcome::Flush(flush(&shared).await),
             Self::Fingerprints(groups) => {
-                Outcome::Fingerprints(Box::pin(fingerprints(&shared, groups)).await)
+                Outcome::Fingerprints(boxed(fingerprints(&shared, groups)).await)
             }
-            Self::Map(mapping) => Box::pin(map(&shared, mapping)).await,
+            Self::Map(mapping) => boxed(map(&shared, mapping)).await,
             Self::Reset(group, reason) => {
-                let reset = Box::pin(shared.committer.reset(group, reason)).await;
+                let reset = boxed(shared.committer.reset(group, reason)).await;
                 Outcome::Reset(group, reset.ok())
             }
         }
@@ -85,7 +86,7 @@ async fn fingerprints(
         .iter()
         .map(|(_, resolved)| Arc::clone(resolved))
         .collect();
-    let verdicts = Box::pin(shared.database.check_schemas(&resolved)).await?;
+    let verdicts = boxed(shared.database.check_schemas(&resolved)).await?;
     let fingerprint = |((group, resolved), verdict)| Fingerprint {
         group,
         resolved,

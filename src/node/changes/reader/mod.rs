@@ -36,6 +36,7 @@ use crate::membership::leave::{READER_ANNOUNCE_MS, READER_CATCH_UP_MS, READER_HA
 use crate::net::jittered;
 use crate::origin::changes::ChangeErrorKind;
 use crate::rpc::changes::SpareStatus;
+use crate::task::boxed;
 use crate::topology::model::changes::READER_CONNECTIONS;
 use crate::topology::view::View;
 
@@ -103,7 +104,7 @@ impl Term<'_> {
             }
         };
         let error = tokio::select! {
-            error = Box::pin(self.stream(copy)) => error,
+            error = boxed(self.stream(copy)) => error,
             () = shutdown => ReaderError::ShuttingDown,
         };
         context.metrics.clear_stream();
@@ -125,7 +126,7 @@ impl Term<'_> {
         };
         let stream = opened.session.stream;
         let mut driver = Driver::new(opened, Arc::clone(&self.committer), self.spare.clone());
-        let error = Box::pin(driver.run()).await;
+        let error = boxed(driver.run()).await;
         if error == ReaderError::Distrusted && !has_spare(&self.context.view()) {
             match driver.copy_slot(&self.assignment.new_slot_name()).await {
                 Ok(slot_copy) => *copy = Some(slot_copy),
@@ -149,7 +150,7 @@ impl Term<'_> {
         let (mut last_logged, mut slot_timeout) = (String::new(), MIN_SLOT_TIMEOUT);
         loop {
             let attempt = setup::open(context, self.assignment, &mut copy, slot_timeout);
-            let error = match Box::pin(attempt).await {
+            let error = match boxed(attempt).await {
                 Ok(opened) => return Ok(opened),
                 Err(error) => error,
             };

@@ -11,6 +11,7 @@ use super::connection::transient;
 use super::group::{Request, StreamContext};
 use crate::changes::GroupStart;
 use crate::origin::follow::{FollowError, ResolvedGroup};
+use crate::task::boxed;
 use crate::topology::model::group::CacheGroup;
 
 /// How long a group may be suspended before it restarts. Meanwhile the slot cannot advance.
@@ -76,7 +77,7 @@ async fn resume(
     earlier: &ResolvedGroup,
 ) -> Result<bool, FollowError> {
     let (database, publication) = (&shared.database, &shared.committer.context.publication);
-    let resolved = Box::pin(database.resolve(&group.definition, publication)).await?;
+    let resolved = boxed(database.resolve(&group.definition, publication)).await?;
     let comparison = earlier
         .derivation
         .as_ref()

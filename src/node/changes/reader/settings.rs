@@ -12,6 +12,7 @@ use super::group::StreamContext;
 use crate::origin::changes::{SessionSettings, SettingNames, SettingsVersion};
 use crate::origin::follow::FollowError;
 use crate::statements::comparison::{COMPARISON_VERSION, Comparison};
+use crate::task::boxed;
 use crate::topology::model::group::CacheGroup;
 
 /// The longest pause between checks, which is otherwise half of the group's `max_staleness`.
@@ -71,7 +72,7 @@ pub(super) async fn comparison(
     if known
         .as_ref()
         .is_none_or(|it| it.checked_at.elapsed() >= max_age)
-        && let Err(error) = Box::pin(refresh(&shared.database, &mut known)).await
+        && let Err(error) = boxed(refresh(&shared.database, &mut known)).await
     {
         tracing::debug!(%error, "failed to read the database settings");
         return published;

@@ -17,6 +17,7 @@ use crate::node::changes::status::{GroupStatus, Phase};
 use crate::origin::changes::{ChangeSource, Horizon, ProbeConnection, ReplicationStream, Slot};
 use crate::origin::follow::{self, FollowError, ResolvedGroup};
 use crate::rpc::changes::Session;
+use crate::task::boxed;
 use crate::topology::model::changes::Started;
 use crate::topology::model::databases::Databases;
 use crate::topology::model::group::CacheGroup;
@@ -84,7 +85,7 @@ pub(super) async fn open(
         stream,
         slot: slot.name().to_owned(),
     };
-    let database = Box::pin(Database::new(source, &session.slot, horizon, connections)).await?;
+    let database = boxed(Database::new(source, &session.slot, horizon, connections)).await?;
     check_health(database.health().await?, context.max_retained_bytes)?;
     let position = slot.position();
     let mut stream = slot.start(&context.publication).await?;
@@ -232,7 +233,7 @@ async fn resolve(
     loop {
         let resolved =
             follow::resolve(connection.client(), &group.definition, &context.publication);
-        let result = timeout(CHECK_TIMEOUT, Box::pin(resolved)).await;
+        let result = timeout(CHECK_TIMEOUT, boxed(resolved)).await;
         match result.unwrap_or_else(|_| Err(timed_out(CHECK_TIMEOUT))) {
             Err(FollowError::Transient(_))
                 if Instant::now() < deadline && !connection.is_closed() => {}

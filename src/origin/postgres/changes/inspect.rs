@@ -13,6 +13,7 @@ use crate::origin::postgres::load::inspect::INSPECTIONS;
 use crate::origin::postgres::pool::discard::discard_on_cancel;
 use crate::origin::postgres::replication::error::{ChangeError, ChangeErrorKind};
 use crate::statements::{Derivation, Statements};
+use crate::task::boxed;
 use crate::topology::model::group::GroupDefinition;
 
 impl OriginState {
@@ -30,7 +31,7 @@ impl OriginState {
             && !self.is_pooled
             && self.primary.connections.dialer().wants_primary();
         if !can_use_pool {
-            return Box::pin(self.inspect_as_reader(definition)).await;
+            return boxed(self.inspect_as_reader(definition)).await;
         }
         let attempt = |lane| async move {
             let slot = self.acquire_slot(&self.primary, lane).await?;
@@ -41,7 +42,7 @@ impl OriginState {
             .await
         };
         let deadline = self.primary.deadline();
-        Box::pin(self.primary.retry_locked(INSPECTIONS, deadline, attempt)).await
+        boxed(self.primary.retry_locked(INSPECTIONS, deadline, attempt)).await
     }
 
     /// Implements `Backend::derive`.

@@ -19,6 +19,7 @@ use crate::origin::postgres::replication::probe::ProbeConnection;
 use crate::origin::postgres::replication::slot::ReplicationConnection;
 use crate::origin::postgres::url;
 use crate::origin::timelines::SHUTDOWN_CHECK_INTERVAL;
+use crate::task::boxed;
 use crate::topology::model::identity::DatabaseIdentity;
 
 const NO_HISTORY: &str = "follow needs the database's system identifier and timeline";
@@ -81,7 +82,7 @@ impl ChangeSource {
 
     /// Opens a connection for ordinary SQL. Makes one attempt and logs nothing. Cancel-safe.
     pub(crate) async fn probe_connection(&self) -> Result<ProbeConnection, ChangeError> {
-        let (connection, _) = Box::pin(self.open(Purpose::Sql)).await?;
+        let (connection, _) = boxed(self.open(Purpose::Sql)).await?;
         ProbeConnection::new(connection).await
     }
 
@@ -90,7 +91,7 @@ impl ChangeSource {
     pub(crate) async fn replication_connection(
         &self,
     ) -> Result<ReplicationConnection, ChangeError> {
-        let (connection, handover) = Box::pin(self.open(Purpose::Replication)).await?;
+        let (connection, handover) = boxed(self.open(Purpose::Replication)).await?;
         let handover = handover.expect("a replication login returns its transport");
         ReplicationConnection::new(connection, handover).await
     }
@@ -120,7 +121,7 @@ impl ChangeSource {
         let timelines = primary.timelines().clone();
         let connection = Dedicated::new(client, driver, history, identity, timelines);
         if self.changes_dialer.is_some() {
-            let check = Box::pin(self.check_same_database(connection.identity.as_ref()));
+            let check = boxed(self.check_same_database(connection.identity.as_ref()));
             with_timeout(REQUEST_TIMEOUT, "a login to origin.url", check).await??;
         }
         Ok((connection, handover))

@@ -15,6 +15,7 @@ use crate::keys::{KeyFormat, KeyType, check_formats, looks_misspelled};
 use crate::origin::keys::{bad_key, check_declared, declared_type, part_count};
 use crate::origin::postgres::analysis::plan::Plan;
 use crate::origin::postgres::error::{PgError, unavailable};
+use crate::task;
 use crate::topology::model::group::{CacheGroup, GroupSource};
 
 /// How long keys wait for the result of a lookup, measured from its start.
@@ -122,7 +123,7 @@ impl OriginState {
             group.clone(),
             finished.clone().drop_guard(),
         );
-        tokio::spawn(async move {
+        task::spawn(async move {
             let _guard = guard;
             // The node's periodic group check reports failures.
             let _planned = timeout(shared.timeout, shared.check(&group)).await;

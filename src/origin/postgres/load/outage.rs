@@ -16,6 +16,7 @@ use crate::cache::{Fallback, LoadErrorKind};
 use crate::origin::callback::MarkedRowCallback;
 use crate::origin::postgres::error::{PgError, unavailable};
 use crate::origin::request::{FallbackRequest, Row};
+use crate::task;
 use crate::topology::model::group::CacheGroup;
 
 /// The log target. It differs from the module path so that existing log filters keep working.
@@ -166,7 +167,7 @@ impl OriginState {
             return;
         }
         let shared = Arc::clone(self);
-        tokio::spawn(async move {
+        task::spawn(async move {
             shared.replicas.probe(&shared.primary).await;
             shared.is_probing.store(false, Ordering::Release);
         });

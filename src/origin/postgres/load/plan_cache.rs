@@ -13,6 +13,7 @@ use crate::origin::postgres::analysis::plan::Plan;
 use crate::origin::postgres::error::PgError;
 use crate::origin::postgres::pool::discard::discard_on_cancel;
 use crate::origin::postgres::pool::server::Server;
+use crate::task::boxed;
 use crate::topology::model::group::{CacheGroup, GroupSource};
 
 /// The log target. It differs from the module path so that existing log filters keep working.
@@ -78,7 +79,7 @@ impl OriginState {
             let build = async {
                 // Read first, so that a change during planning is detected later.
                 let schema = Schema::read(&slot, &group.definition.source).await?;
-                let mut plan = Plan::build(&slot, &group.definition).await?;
+                let mut plan = boxed(Plan::build(&slot, &group.definition)).await?;
                 // PostgreSQL does not parse a prepared statement again when one of its names comes to denote another
                 // object. With a different text, each connection prepares it again after a reset or a schema change.
                 let (generation, fingerprint) = (group.generation.0, schema.fingerprint());

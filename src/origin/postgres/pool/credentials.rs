@@ -17,6 +17,7 @@ use tokio::time::{Instant, timeout};
 use super::secrets_manager::Secret;
 use crate::config::secret_region;
 use crate::file;
+use crate::task::{self, spawn_blocking};
 
 /// The size limit for a password file or a command's output. An IAM token has about 1,500 bytes.
 const MAX_BYTES: u64 = 16 << 10;
@@ -120,11 +121,11 @@ impl Credentials {
         if let (Source::Secret(_), Some((last, read_at)), None) = (&shared.source, last, &refused) {
             // Refresh in the background, so that an outage of Secrets Manager delays no login.
             if read_at.elapsed() >= CACHE_TTL && self.0.reading.try_lock().is_ok() {
-                tokio::spawn(async move { shared.current(None).await });
+                task::spawn(async move { shared.current(None).await });
             }
             return Ok(last);
         }
-        let result = tokio::spawn(async move { shared.current(refused).await }).await;
+        let result = task::spawn(async move { shared.current(refused).await }).await;
         result.unwrap_or_else(|_| Err("the process is shutting down".into()))
     }
 }
@@ -146,7 +147,7 @@ impl CredentialCache {
             (Source::File(path), _) => {
                 let path = path.clone();
                 // The file may be on a network file system.
-                let result = tokio::task::spawn_blocking(move || read(&path)).await;
+                let result = spawn_blocking(move || read(&path)).await;
                 result.unwrap_or_else(|_| Err("the process is shutting down".into()))
             }
             // Refused logins share a read that began after them, even if it found the same credential.

@@ -45,6 +45,7 @@ use super::session::{Session, SessionError};
 use crate::metrics::Registry;
 use crate::origin::postgres::error::{ConnectError, unavailable};
 use crate::origin::postgres::url::{Address, Endpoint, TargetRole};
+use crate::task::boxed;
 
 /// The minimum timeout per address, if that much time remains. A TLS login takes several round trips.
 const MIN_ADDRESS_TIMEOUT: Duration = Duration::from_millis(500);
@@ -425,7 +426,7 @@ impl DialerState {
             config.options(options);
         }
         let user = config.get_user().map(str::to_owned);
-        let login = Box::pin(
+        let login = boxed(
             self.connector
                 .log_in(config, endpoint, permit, self.purpose),
         );
@@ -477,7 +478,7 @@ impl DialerState {
 
 impl Connect for Dialer {
     fn connect(&self, _: &Config) -> BoxFuture<'_, Result<(Client, JoinHandle<()>), Error>> {
-        Box::pin(async {
+        boxed(async {
             self.log_in().await.map(Opened::keep).map_err(|error| {
                 let _recorded =
                     OUTCOME.try_with(|outcome| outcome.borrow_mut().error = Some(error));

@@ -8,6 +8,7 @@ use tokio_postgres::config::Host;
 
 use crate::file;
 use crate::origin::postgres::url::{Endpoint, SOCKET_DIRECTORY};
+use crate::task::spawn_blocking;
 
 /// Whether other users have access to the file. libpq ignores it then. Performs blocking file I/O.
 pub(super) fn is_exposed(path: &Path) -> bool {
@@ -33,7 +34,7 @@ pub(super) async fn password(path: &Path, config: &Config, endpoint: &Endpoint) 
         let text = file::read_bytes(&path, file::SECRET_MAX_BYTES).ok()?;
         find(&text, [&host, &port, database, &user])
     };
-    tokio::task::spawn_blocking(read).await.ok()?
+    spawn_blocking(read).await.ok()?
 }
 
 /// The password in the first line that matches `login`.

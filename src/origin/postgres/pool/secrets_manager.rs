@@ -5,6 +5,7 @@ use aws_sdk_secretsmanager::error::{DisplayErrorContext, ProvideErrorMetadata};
 use tokio::sync::OnceCell;
 
 use crate::aws;
+use crate::task::boxed;
 
 /// A secret, and the client that reads it.
 pub(super) struct Secret {
@@ -30,7 +31,7 @@ impl Secret {
         let connect = async || Client::new(&aws::load(Some(self.region.clone())).await);
         let client = self.client.get_or_init(connect).await;
         let call = client.get_secret_value().secret_id(&self.arn);
-        let error = match Box::pin(call.version_stage(stage).send()).await {
+        let error = match boxed(call.version_stage(stage).send()).await {
             Ok(value) => {
                 let binary = value.secret_binary.map(|blob| blob.into_inner());
                 let text = value.secret_string.map(String::into_bytes);

@@ -8,7 +8,6 @@ use std::pin::pin;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use metrics::Gauge;
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout_at};
@@ -25,6 +24,7 @@ use crate::metrics::Registry;
 use crate::origin::postgres::error::{ConnectError, OpenError, PgError, unavailable};
 use crate::origin::postgres::url::{self, TargetRole};
 use crate::origin::timelines::Timelines;
+use crate::task::join_all;
 use crate::topology::model::databases::History;
 
 /// `statement_timeout` is this much shorter than the caller's timeout (at most 10%), so that the server cancels the

@@ -10,7 +10,6 @@ mod tests;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use parking_lot::Mutex;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, crypto, version};
@@ -22,6 +21,7 @@ pub(in crate::origin::postgres) use self::files::TlsError;
 use self::files::{Reloaded, Source};
 use crate::origin::postgres::url::{Root, SslMode, Tls};
 use crate::security::{DatabaseVerifier, TrustedCa};
+use crate::task::{join_all, spawn_blocking};
 
 /// How long a login waits for the files, which may be on a network file system, before it uses their previous contents.
 const RELOAD_TIMEOUT: Duration = Duration::from_millis(250);
@@ -79,7 +79,7 @@ impl TlsContext {
                 context.client.iter().for_each(Reloaded::reload);
                 drop(guard);
             };
-            tokio::task::spawn_blocking(read).await
+            spawn_blocking(read).await
         };
         let _finished = timeout(RELOAD_TIMEOUT, reload).await;
     }

@@ -6,7 +6,6 @@
 
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use tokio::time::{Instant, timeout};
 use tokio_postgres::SimpleQueryMessage;
 
@@ -15,6 +14,7 @@ use super::{LOGIN_TIMEOUT, POLL_INTERVAL, Replica, Replicas, wal};
 use crate::origin::postgres::error::{PgError, statement_error, unavailable};
 use crate::origin::postgres::pool::connections::Connection;
 use crate::origin::postgres::pool::server::Server;
+use crate::task::join_all;
 
 /// The number of transactions. The last one commits, so another history matches with a probability of 2⁻³².
 const TRANSACTIONS: usize = 33;

@@ -15,7 +15,6 @@ mod wal;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use metrics::Gauge;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
@@ -34,6 +33,7 @@ use crate::cache::LoadErrorKind;
 use crate::config;
 use crate::metrics::Registry;
 use crate::ownership::replica_fences::{Position, ServerRequirement};
+use crate::task::{boxed, join_all};
 use crate::topology::model::databases::History;
 
 /// The timeout for a replica's WAL position query.
@@ -262,7 +262,7 @@ impl Replicas {
         let usable: Vec<&Replica> = responding()
             .filter_map(|(replica, reason)| reason.is_none().then_some(&**replica))
             .collect();
-        Box::pin(self.confirm_timelines(primary, usable)).await;
+        boxed(self.confirm_timelines(primary, usable)).await;
     }
 
     /// Returns the primary's system identifier and insert position. First excludes each replica that could reach the

@@ -12,6 +12,7 @@ use crate::origin::postgres::pool::dial::dedicated::Purpose;
 use crate::origin::postgres::pool::dial::login_error::LoginError;
 use crate::origin::postgres::pool::permits::Permits;
 use crate::origin::postgres::url::Endpoint;
+use crate::task::boxed;
 
 /// The login timeout per host.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -32,7 +33,7 @@ pub(super) async fn connect(
             (Host::Tcp(name), None) => name.clone(),
             (Host::Unix(path), None) => path.display().to_string(),
         };
-        let login = Box::pin(connect_to_primary(config, endpoint, connector));
+        let login = boxed(connect_to_primary(config, endpoint, connector));
         let cause = match timeout(LOGIN_TIMEOUT, login).await {
             Ok(Ok(Some(session))) => return Ok(session),
             Ok(Ok(None)) => "the server is a standby; use the primary".to_owned(),

@@ -21,6 +21,7 @@ use crate::origin::postgres::analysis::validate::sql_text::replace_parameters;
 use crate::origin::postgres::error::{PgError, bad_statement, unavailable};
 use crate::sql_names::TableName;
 use crate::statements::Derivation;
+use crate::task::boxed;
 use crate::topology::model::follow::{FollowAction, FollowedTable};
 use crate::topology::model::group::{GroupDefinition, GroupSource};
 
@@ -152,7 +153,7 @@ async fn read_source(
             key_type,
         } => without_input(statement, &array_types(&[(*key_type).into()])[0]),
         GroupSource::Statements(listed) => {
-            let derive = |server| Box::pin(statements::derive(session, listed.texts(), server));
+            let derive = |server| boxed(statements::derive(session, listed.texts(), server));
             let mut derived = derive(server).await?;
             if server.is_some() && derived.read_oids.is_empty() {
                 derived = derive(None).await?;

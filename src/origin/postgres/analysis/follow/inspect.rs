@@ -11,6 +11,7 @@ use super::{functions, owners};
 use crate::origin::finding::Finding;
 use crate::origin::postgres::error::PgError;
 use crate::sql_names::spelling;
+use crate::task::boxed;
 use crate::topology::model::follow::FollowAction;
 use crate::topology::model::group::{DEFAULT_NEGATIVE_TTL, GroupDefinition, GroupSource};
 
@@ -30,7 +31,7 @@ pub(in crate::origin::postgres) async fn findings(
         let problem = format!("the role {role} may not use replication");
         errors.push(with_remedy(&problem, &grant));
     }
-    match analyze(session, definition, None).await {
+    match boxed(analyze(session, definition, None)).await {
         Ok(analysis) => {
             let (relations, needs) = (&analysis.relations, &analysis.rules.needs);
             let missing = Missing::find(&server, relations, needs, IdentityPreference::Safe);
@@ -43,9 +44,8 @@ pub(in crate::origin::postgres) async fn findings(
             } = &definition.source
             {
                 let (query, entries) = ((&**statement, *key_type), entries(definition));
-                warnings.extend(
-                    Box::pin(advice::follow_list(session, query, &entries, relations)).await?,
-                );
+                warnings
+                    .extend(boxed(advice::follow_list(session, query, &entries, relations)).await?);
             }
             errors.extend(missing.problems(&server));
             warnings.extend(missing.conversion_warning());

@@ -23,6 +23,7 @@ use crate::changes::rules::{RuleAction, TableRule};
 use crate::origin::postgres::pool::one_shot::Parameter;
 use crate::statements::comparison::Comparison;
 use crate::statements::{Derivation, Statements};
+use crate::task::boxed;
 use crate::topology::model::group::GroupDefinition;
 
 /// A group whose publication and replica identity prerequisites are met, unless it has a `problem`.
@@ -130,11 +131,13 @@ pub(crate) async fn resolve(
     let server = Server::read(session, publication, None).await?;
     // Take the fingerprint before reading the catalog for the rules, so that any later change is detected. This
     // requires a first pass to find the objects.
-    let watched = analyze(session, definition, Some(&server)).await?.watched;
+    let watched = boxed(analyze(session, definition, Some(&server)))
+        .await?
+        .watched;
     let unknown: Vec<_> = watched.iter().map(|object| (object, None)).collect();
     let catalog = fingerprint::read_changed(client, &unknown, publication).await?;
     let server = Server::read(session, publication, None).await?;
-    let analysis = analyze(session, definition, Some(&server)).await?;
+    let analysis = boxed(analyze(session, definition, Some(&server))).await?;
     if analysis.watched != watched {
         let reason = "the schema changed while the group was being checked";
         return Err(FollowError::Transient(reason.to_owned()));

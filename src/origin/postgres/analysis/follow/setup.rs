@@ -16,6 +16,7 @@ use super::{functions, owners, script, statements};
 use crate::origin::postgres::error::PgError;
 use crate::sql_names::TableName;
 use crate::statements::{Derivation, Statements};
+use crate::task::boxed;
 use crate::topology::model::group::GroupDefinition;
 
 /// Options for the setup script.
@@ -114,7 +115,7 @@ pub(in crate::origin::postgres) async fn derive(
     session: Session<'_>,
     listed: &Statements,
 ) -> Result<Arc<Derivation>, PgError> {
-    Ok(Box::pin(statements::derive(session, listed.texts(), None))
+    Ok(boxed(statements::derive(session, listed.texts(), None))
         .await?
         .derivation)
 }
@@ -160,7 +161,7 @@ async fn survey(
     let (mut relations, mut needs) = (Relations::default(), Vec::new());
     let (mut groups, mut warnings) = (Vec::new(), BTreeSet::new());
     for definition in specs {
-        let analysis = match analyze(session, definition, None).await {
+        let analysis = match boxed(analyze(session, definition, None)).await {
             Ok(analysis) => analysis,
             Err(Rejection::Failed(error)) => return Err(error),
             Err(Rejection::Invalid(errors)) => {
@@ -218,7 +219,7 @@ async fn followed_tables(
     for definition in specs {
         followed.extend(match definition.statements() {
             Some(listed) => statements::entries(
-                &Box::pin(statements::derive(session, listed.texts(), None))
+                &boxed(statements::derive(session, listed.texts(), None))
                     .await?
                     .derivation,
             ),

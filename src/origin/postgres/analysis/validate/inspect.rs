@@ -14,6 +14,7 @@ use crate::origin::postgres::analysis::plan::Plan;
 use crate::origin::postgres::error::{PgError, bad_statement, catalog_error};
 use crate::origin::postgres::pool::connections::Connection;
 use crate::sql_names::TableName;
+use crate::task::boxed;
 use crate::topology::model::follow::FollowAction;
 use crate::topology::model::group::{GroupDefinition, GroupSource};
 
@@ -23,7 +24,7 @@ pub(in crate::origin::postgres) async fn warnings(
     definition: &GroupDefinition,
     is_read_only: bool,
 ) -> Result<Vec<String>, PgError> {
-    let plan = Plan::build(connection, definition).await?;
+    let plan = boxed(Plan::build(connection, definition)).await?;
     let mut types = array_types(&plan.key_types);
     types.push(Type::INT8);
     let explain_output = explain(connection, scans::SETTINGS, &plan.text, &types).await?;

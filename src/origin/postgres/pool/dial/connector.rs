@@ -23,6 +23,7 @@ use crate::origin::postgres::pool::permits::Permit;
 use crate::origin::postgres::pool::socket::Socket;
 use crate::origin::postgres::pool::tls::{TlsContext, TlsError};
 use crate::origin::postgres::url::{self, Address, Endpoint};
+use crate::task::boxed;
 
 const NO_TLS: &str =
     "the server does not support TLS, which sslmode requires; set ssl = on in PostgreSQL";
@@ -106,13 +107,13 @@ impl Connector {
         }
         let channel = self.open(&config, endpoint, permit).await?;
         let may_retry = channel.is_encrypted && config.get_ssl_mode() == SslMode::Prefer;
-        let first_error = match Box::pin(channel.log_in(config.clone(), purpose)).await {
+        let first_error = match boxed(channel.log_in(config.clone(), purpose)).await {
             Err(error) if may_retry && error.is_rejected_by_hba() => error,
             result => return result,
         };
         config.ssl_mode(SslMode::Disable);
         let channel = self.open(&config, endpoint, permit).await?;
-        match Box::pin(channel.log_in(config, purpose)).await {
+        match boxed(channel.log_in(config, purpose)).await {
             Err(error) if error.is_rejected_by_hba() => Err(first_error),
             result => result,
         }

@@ -13,6 +13,7 @@ use crate::origin::postgres::error::{ConnectError, unavailable};
 use crate::origin::postgres::pool::permits::Permits;
 use crate::origin::postgres::pool::session::Session;
 use crate::origin::postgres::url::TargetRole;
+use crate::task::boxed;
 use crate::topology::model::databases::History;
 
 /// The `statement_timeout` of a dedicated connection.
@@ -64,7 +65,7 @@ impl Dialer {
             last_login: pool.last_login.clone(),
             login_counters: OnceLock::new(),
         }));
-        login_error::unlogged(Box::pin(dialer.log_in())).await
+        login_error::unlogged(boxed(dialer.log_in())).await
     }
 }
 

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use super::resolve::resolve_endpoints;
@@ -14,6 +13,7 @@ use crate::origin::postgres::pool::permits::Permits;
 use crate::origin::postgres::pool::tls::TlsContexts;
 use crate::origin::postgres::url::{self, Address, Endpoint};
 use crate::origin::timelines::Timelines;
+use crate::task::join_all;
 
 /// How long the first login of a process waits for the other hosts. Later logins do not wait.
 const FIRST_CHECK_TIMEOUT: Duration = Duration::from_secs(1);

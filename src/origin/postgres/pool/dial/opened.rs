@@ -10,6 +10,7 @@ use tokio_postgres::{Client, Connection};
 // A cycle: a replication login returns a driver.
 use super::replication::Handover;
 use crate::origin::timelines::ObservedIdentity;
+use crate::task;
 use crate::topology::model::databases::History;
 
 /// The timeout for sending Terminate when the connection closes.
@@ -51,7 +52,7 @@ impl Driver {
         S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
         T: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
-        Self(Some(tokio::spawn(async move {
+        Self(Some(task::spawn(async move {
             if let Err(error) = connection.await {
                 tracing::debug!(%error, "connection to PostgreSQL lost");
             }

@@ -18,6 +18,7 @@ use super::opened::Opened;
 use super::replication::Transport;
 use crate::origin::postgres::pool::permits::Permits;
 use crate::origin::postgres::url::Endpoint;
+use crate::task::boxed;
 
 const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -65,7 +66,7 @@ impl Dialer {
         let Some(target) = target else {
             return false;
         };
-        let is_refused = timeout(CHECK_TIMEOUT, Box::pin(self.is_refused_by(&target))).await;
+        let is_refused = timeout(CHECK_TIMEOUT, boxed(self.is_refused_by(&target))).await;
         // A later login proves that the server is back.
         let is_unchanged = |target: &mut Target| target.seen_at == started_at;
         is_refused == Ok(Some(true)) && last_login.lock().take_if(is_unchanged).is_some()

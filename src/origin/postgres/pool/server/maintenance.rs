@@ -7,6 +7,7 @@ use tokio::time::{Instant, timeout};
 use super::{MONITORING, Server};
 use crate::origin::postgres::error::PgError;
 use crate::origin::postgres::pool::dial::{history, identity};
+use crate::task::boxed;
 
 /// How long the server behind a pooler may take to report its identity.
 const POOLER_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -31,7 +32,7 @@ impl Server {
             );
             self.close_superseded().await;
         };
-        let (result, ()) = tokio::join!(Box::pin(self.maintain_pool()), Box::pin(checks));
+        let (result, ()) = tokio::join!(boxed(self.maintain_pool()), boxed(checks));
         result
     }
 

@@ -22,6 +22,7 @@ use crate::statements::derive::{Analysis, Refusal};
 use crate::statements::{
     Binding, Dependency, Derivation, Derived, MAX_REASON_BYTES, SESSION_SETTINGS,
 };
+use crate::task::boxed;
 use crate::topology::model::audit_log::shortened;
 use crate::topology::model::follow::{FollowAction, FollowedTable};
 
@@ -51,7 +52,7 @@ pub(super) async fn derive(
             describe::unchecked(session, sql, has_domain_code).await,
         )?);
     }
-    let (derived, incomplete) = Box::pin(check(session, texts, &descriptions, server)).await?;
+    let (derived, incomplete) = boxed(check(session, texts, &descriptions, server)).await?;
     if incomplete.is_empty() {
         return Ok(derived);
     }
@@ -62,9 +63,7 @@ pub(super) async fn derive(
             *described = or_refusal(describe::planned(session, sql).await)?;
         }
     }
-    Ok(Box::pin(check(session, texts, &descriptions, server))
-        .await?
-        .0)
+    Ok(boxed(check(session, texts, &descriptions, server)).await?.0)
 }
 
 /// Also returns the names of the accepted statements whose descriptions are incomplete until they are planned.
