@@ -81,6 +81,10 @@ class Justw(unittest.TestCase):
             packages = set(self.justw(line)[1].partition("--no-install-recommends")[2].split())
             self.assertEqual(packages & SERVERS, servers, line)
 
+    def test_just_is_not_compiled_where_apt_can_provide_pip(self):
+        self.system("Linux", id="echo 1000", dpkg_query="exit 1", apt_get="exit 1", sudo="exit 1")
+        self.assertIn("with sudo apt-get: python3-venv", self.justw("dev")[1])
+
     def test_every_installed_server_is_disabled(self):
         disabled = re.search(r"^ *(.*)\) systemctl disable", (ROOT / "justw").read_text(), re.M)[1].split(" | ")
         # PostgreSQL's package is told to create no cluster.
