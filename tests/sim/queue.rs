@@ -23,7 +23,8 @@ pub(crate) struct Queue<T> {
 struct Planned<T> {
     at: Micros,
     number: u64,
-    what: T,
+    /// Boxed, because events are large and the heap moves its elements.
+    what: Box<T>,
 }
 
 impl<T> Queue<T> {
@@ -47,7 +48,7 @@ impl<T> Queue<T> {
         self.heap.push(Reverse(Planned {
             at: self.now + after,
             number: self.planned,
-            what,
+            what: Box::new(what),
         }));
     }
 
@@ -55,7 +56,7 @@ impl<T> Queue<T> {
     pub(crate) fn pop(&mut self) -> Option<T> {
         let Reverse(next) = self.heap.pop()?;
         self.now = next.at;
-        Some(next.what)
+        Some(*next.what)
     }
 }
 

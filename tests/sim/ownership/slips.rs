@@ -168,7 +168,7 @@ impl Slip {
 /// histories costs the time again, and no more.
 fn begin(slip: Slip) -> u64 {
     match slip {
-        Slip::LateCopy => 4_720,
+        Slip::LateCopy => 6_195,
         Slip::Overtaken => 860,
         Slip::OldLine | Slip::CopyOvertaken => 510,
         Slip::UnfencedOwner => 3_250,
@@ -179,14 +179,19 @@ fn begin(slip: Slip) -> u64 {
     }
 }
 
+#[expect(
+    clippy::print_stdout,
+    reason = "the seed to set in `begin` when a search gets slow"
+)]
 fn is_caught(slip: Slip) {
     let histories = match slip {
         Slip::LateCopy | Slip::OldLine => LATE_COPY_HISTORIES,
         _ => HISTORIES,
     };
     let first = begin(slip);
-    let found = (first..first + histories).any(|seed| run(seed, Some(slip), false).is_err());
-    assert!(found, "{histories} histories do not find {slip:?}");
+    let found = (first..first + histories).find(|&seed| run(seed, Some(slip), false).is_err());
+    let seed = found.unwrap_or_else(|| panic!("{histories} histories do not find {slip:?}"));
+    println!("seed {seed} finds {slip:?}");
 }
 
 macro_rules! slips {
