@@ -128,7 +128,8 @@ def main() -> None:
             api = rust_api(ROOT, Path(folder))
             changed = differences(set(SHAPES.read_text().splitlines()), api.shapes())
             by_default = api.paths() - set(SIMULATION_ONLY.read_text().splitlines())
-            changed = changed or differences(by_default, rust_api(ROOT, Path(folder), features="").paths())
+            if not changed:
+                changed = differences(by_default, rust_api(ROOT, Path(folder), features="", private=False).paths())
             if changed:
                 advice = "the public Rust API is frozen: keep new items private (docs/internals/testing.md)"
                 sys.exit("\n".join([*changed, advice]))

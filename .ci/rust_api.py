@@ -8,8 +8,8 @@ from pathlib import Path
 
 from rust_types import Item, Renderer, tagged
 
-# Private items are included so that the same run checks the links in their comments.
-RUSTDOC_FLAGS = ["-Zunstable-options", "--output-format=json", "--document-private-items", "--document-hidden-items"]
+PUBLIC_FLAGS = ["-Zunstable-options", "--output-format=json", "--document-hidden-items"]
+RUSTDOC_FLAGS = [*PUBLIC_FLAGS, "--document-private-items"]
 
 # Programs on stable Rust cannot name these.
 UNSTABLE_TRAITS = {"Freeze", "UnsafeUnpin", "TrivialClone"}
@@ -50,7 +50,9 @@ class Api:
 
     def fields(self, inner: Item) -> list[Item]:
         kind, shape = tagged(inner["kind"])
-        return [self.index[each] for each in (shape if kind == "tuple" else shape["fields"] if shape else [])]
+        ids = shape if kind == "tuple" else shape["fields"] if shape else []
+        # With PUBLIC_FLAGS, a private tuple field has no ID.
+        return [self.index[each] for each in ids if each is not None]
 
     def children(self, item: Item) -> Iterator[tuple[str, int]]:
         """The name and id of each public item directly below `item`."""
@@ -177,8 +179,12 @@ class Api:
         return lines
 
 
-def rust_api(tree: Path, scratch: Path, features: str = "simulation") -> Api:
-    """The API of the package in `tree`, with `features` besides the defaults. Fails on any rustdoc warning."""
+def rust_api(tree: Path, scratch: Path, features: str = "simulation", private: bool = True) -> Api:
+    """The API of the package in `tree`, with `features` besides the defaults. Fails on any rustdoc warning.
+
+    `private` also documents private items, to check their links. Without it, only `paths` is complete.
+    """
+    flags = RUSTDOC_FLAGS if private else PUBLIC_FLAGS
     # JSON output is unstable. Enabling it for Cargo as well would rebuild dependencies.
     wrapper = scratch / "rustdoc"
     wrapper.write_text('#!/bin/sh\nRUSTC_BOOTSTRAP=1 exec rustdoc "$@"\n')
@@ -191,7 +197,7 @@ def rust_api(tree: Path, scratch: Path, features: str = "simulation") -> Api:
     # For --examples, see `shared` in the justfile.
     subprocess.run(
         ["cargo", "rustdoc", "--locked", "--quiet", "--lib", "--examples", f"--features={features}",
-         f"--target-dir={target}", f"--manifest-path={tree}/Cargo.toml", "--", *RUSTDOC_FLAGS, "-Dwarnings"],
+         f"--target-dir={target}", f"--manifest-path={tree}/Cargo.toml", "--", *flags, "-Dwarnings"],
         env={**os.environ, "RUSTDOC": str(wrapper)}, check=True,
     )  # fmt: skip
     return Api(json.loads(output.read_text()))

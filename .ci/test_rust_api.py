@@ -9,7 +9,7 @@ from pathlib import Path
 from unittest import mock
 
 from compat import differences
-from rust_api import RELEASED_NAMES, RUSTDOC_FLAGS, Api
+from rust_api import PUBLIC_FLAGS, RELEASED_NAMES, RUSTDOC_FLAGS, Api
 
 LIBRARY = """
 pub mod log {
@@ -27,11 +27,15 @@ mod private { pub struct Unnamed { pub count: u8 } }
 """
 
 
-def shapes(source):
+def api(source, flags):
     with tempfile.TemporaryDirectory() as folder:
-        command = ["rustdoc", "-", "--crate-name=gcache", "--edition=2024", "-o", folder, *RUSTDOC_FLAGS]
+        command = ["rustdoc", "-", "--crate-name=gcache", "--edition=2024", "-o", folder, *flags]
         subprocess.run(command, input=source, text=True, env={**os.environ, "RUSTC_BOOTSTRAP": "1"}, check=True)
-        return Api(json.loads((Path(folder) / "gcache.json").read_text())).shapes()
+        return Api(json.loads((Path(folder) / "gcache.json").read_text()))
+
+
+def shapes(source):
+    return api(source, RUSTDOC_FLAGS).shapes()
 
 
 class RustApi(unittest.TestCase):
@@ -42,6 +46,10 @@ class RustApi(unittest.TestCase):
     def report(self, old, new):
         self.assertIn(old, LIBRARY)
         return "\n".join(differences(self.released, shapes(LIBRARY.replace(old, new))))
+
+    def test_paths_do_not_depend_on_private_items(self):
+        source = LIBRARY + "pub struct Pair(u8, pub u8);"
+        self.assertEqual(api(source, PUBLIC_FLAGS).paths(), api(source, RUSTDOC_FLAGS).paths())
 
     def test_every_public_change_is_reported(self):
         for old, new, expected in (
