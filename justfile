@@ -61,7 +61,7 @@ fmt:
 lint: lint-scripts
     @# A pattern, because --benches omits the targets with `bench = false`.
     cargo clippy --locked --lib --bins --tests --examples --bench '*' --features simulation,fuzz -- -D warnings
-    @# The only check with exactly the features of a release.
+    @# The only check of the library with exactly the features of a release.
     cargo rustc --locked --profile check --lib -- -D warnings
     cargo clippy --locked --package dashboards --all-targets -- -D warnings
     cargo clippy --locked --package gcache-example --all-targets -- -D warnings
@@ -509,10 +509,10 @@ ci-build:
 [private]
 ci-background: (ci-step "tested")
 
-# `counts` runs alone: starved of CPU, it would count timeouts and split batches. So does `manual`, because the README's
-# stampede saturates a debug executable, which then misses pings if it has to share the CPU.
+# The README's stampede runs alone. It saturates a debug executable, which misses pings if it has to share the CPU.
 [private]
-ci-rest: (ci-step "foreign-build") (ci-step "newest-release") ci-lanes (ci-step "counts") (ci-step "manual")
+ci-rest: (ci-step "foreign-build") (ci-step "newest-release") ci-lanes
+    @.ci/timed manual-exclusive just --no-deps manual --only-exclusive
 
 [private]
 newest-release:
@@ -522,8 +522,9 @@ newest-release:
 [private, parallel]
 ci-lanes: ci-processes ci-static-checks
 
+# Only the lowest priority may run beside `counts`: starved of CPU, it would count timeouts and split batches.
 [private]
-ci-processes: (ci-step "test-rest") (ci-step "reader-sql-18") ci-last-lanes
+ci-processes: (ci-step "test-rest") (ci-step "reader-sql-18") ci-last-lanes (ci-step "counts")
 
 [private]
 test-rest:
@@ -539,6 +540,7 @@ ci-clients: (ci-step "foreign") (ci-step "test-hooks") (ci-step "package-check")
 [private]
 ci-deployment: (ci-step "infra-check")
     @.ci/timed infra-deployment just infra-scenario deployment
+    @.ci/timed manual just --no-deps manual --only-concurrent
 
 # The first ones leave Cargo's lock to `test-rest`, which needs it only to start.
 [private]

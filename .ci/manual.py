@@ -218,6 +218,19 @@ def generates_load(page: str) -> bool:
         return False
 
 
+def select_pages(arguments: list[str]) -> list[str]:
+    """The named pages, or else all. CI runs them in two stages, with --only-concurrent and --only-exclusive."""
+    marked = {
+        name for name in files() if name.endswith(".md") and re.search("^ *<!-- test:", (ROOT / name).read_text(), re.M)
+    }
+    pages = sorted(REQUIRED | marked)
+    if arguments == ["--only-concurrent"]:
+        return [page for page in pages if not generates_load(page)]
+    if arguments == ["--only-exclusive"]:
+        return [page for page in pages if generates_load(page)]
+    return arguments or pages
+
+
 def failing_pages(pages: list[str], run: Callable[[str], bool]) -> list[str]:
     """Runs the pages concurrently, and then each page that generates load alone. Returns those that fail."""
     exclusive = [page for page in pages if generates_load(page)]
@@ -241,11 +254,10 @@ def main(arguments: list[str]) -> None:
         return
     if os.geteuid() != 0:
         sys.exit("manual: this needs root, for namespaces and the local ECS")
-    marked = {
-        name for name in files() if name.endswith(".md") and re.search("^ *<!-- test:", (ROOT / name).read_text(), re.M)
-    }
-    subprocess.run(["./justw", "dev-binary"], cwd=ROOT, check=True)
-    failed = failing_pages(arguments or sorted(REQUIRED | marked), run_isolated)
+    pages = select_pages(arguments)
+    if "README.md" in pages:
+        subprocess.run(["./justw", "dev-binary"], cwd=ROOT, check=True)
+    failed = failing_pages(pages, run_isolated)
     if failed:
         sys.exit(f"manual: these pages do not work as written: {', '.join(failed)}")
 

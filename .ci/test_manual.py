@@ -9,7 +9,7 @@ import unittest
 from pathlib import Path
 from unittest import mock
 
-from manual import Failure, failing_pages, run_page
+from manual import Failure, failing_pages, run_page, select_pages
 
 
 def block(code, directive=""):
@@ -57,3 +57,8 @@ class Manual(unittest.TestCase):
         failed = failing_pages(["README.md", "docs/reference/redis.md", "docs/follow.md"], run_fake)
         self.assertEqual(failed, ["docs/follow.md", "README.md"])
         self.assertEqual(finished[2:], ["README.md"])
+
+    def test_the_two_stages_run_every_page_once(self):
+        exclusive = select_pages(["--only-exclusive"])
+        self.assertIn("README.md", exclusive)
+        self.assertCountEqual(select_pages(["--only-concurrent"]) + exclusive, select_pages([]))
