@@ -17,7 +17,7 @@ pub(super) enum ChangesCommand {
     ///
     /// Reads the catalog and prints the grant, replica identities and publication that the followed groups in FILE
     /// still need. It changes nothing and needs no cluster. Review the script, and run it with psql as the owner of
-    /// the tables.
+    /// the tables. Granting REPLICATION usually requires a superuser.
     ///
     /// The script records the earlier state in the publication's comment, from which --undo restores it.
     #[command(after_help = examples(&[
