@@ -53,28 +53,46 @@ pub(super) fn start(control_state: &ControlState, cores: &Cores, shutdown: &Shut
         });
 }
 
+/// Infers whether the leader has drained this node, which the topology does not record.
+#[derive(Default)]
+struct DrainDetector {
+    slow_at: Option<Instant>,
+    has_had_partitions: bool,
+    is_drained: bool,
+}
+
+impl DrainDetector {
+    /// `has_partitions` is `None` if the node is not a member.
+    fn observe(&mut self, now: Instant, is_slow: bool, has_partitions: Option<bool>) {
+        self.has_had_partitions |= has_partitions == Some(true);
+        // A new node is often slow while it starts. On a busy host, the stricter test would then keep it empty.
+        if is_slow && self.has_had_partitions {
+            self.slow_at = Some(now);
+        }
+        let was_slow = self.slow_at.is_some_and(|at| now - at < DRAIN_WINDOW);
+        self.is_drained = (self.is_drained || was_slow) && has_partitions == Some(false);
+    }
+}
+
 async fn run(renewer: Arc<Renewer>, me: LocalId, view: watch::Receiver<Arc<View>>, cores: Cores) {
-    let owns_nothing = || {
+    let has_partitions = || {
         let view = Arc::clone(&view.borrow());
-        let member = view.index_of(me.get());
-        member.is_some() && view.routes().all(|route| route.owner != member)
+        let member = view.index_of(me.get())?;
+        Some(view.routes().any(|route| route.owner == Some(member)))
     };
     let mut samples = VecDeque::with_capacity(WINDOW);
-    let mut slow_at: Option<Instant> = None;
-    let mut is_drained = false;
+    let mut detector = DrainDetector::default();
     loop {
-        let was_slow = slow_at.is_some_and(|at| at.elapsed() < DRAIN_WINDOW);
-        is_drained = (is_drained || was_slow) && owns_nothing();
         if samples.len() == WINDOW {
             samples.pop_front();
         }
-        samples.push_back(sample(&cores, is_drained).await);
+        samples.push_back(sample(&cores, detector.is_drained).await);
         if samples.len() == WINDOW {
             let report = LoadReport {
                 stall_ms: median(samples.iter().map(|sample| sample.stall_ms)),
                 busy_percent: median(samples.iter().map(|sample| sample.busy_percent)),
             };
-            slow_at = report.is_slow().then(Instant::now).or(slow_at);
+            detector.observe(Instant::now(), report.is_slow(), has_partitions());
             renewer.report_load(report);
         }
     }
@@ -122,4 +140,38 @@ fn median(samples: impl Iterator<Item = u32>) -> u32 {
     let mut samples: Vec<u32> = samples.collect();
     samples.sort_unstable();
     samples[samples.len() / 2]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each observation has its time in seconds, whether the node is slow, and whether it has partitions.
+    fn is_drained_after(observations: &[(u64, bool, Option<bool>)]) -> bool {
+        let (start, mut detector) = (Instant::now(), DrainDetector::default());
+        for &(seconds, is_slow, has_partitions) in observations {
+            let now = start + Duration::from_secs(seconds);
+            detector.observe(now, is_slow, has_partitions);
+        }
+        detector.is_drained
+    }
+
+    #[test]
+    fn a_slow_start_is_not_a_drain() {
+        for has_partitions in [None, Some(false)] {
+            let start = [(0, true, has_partitions), (1, false, Some(false))];
+            assert!(!is_drained_after(&start));
+        }
+    }
+
+    #[test]
+    fn a_slow_owner_is_drained_until_it_has_partitions_again() {
+        let (slow, emptied) = ((0, true, Some(true)), (5, false, Some(false)));
+        assert!(is_drained_after(&[slow, emptied, (99, false, Some(false))]));
+        assert!(!is_drained_after(&[slow, emptied, (99, false, Some(true))]));
+        assert!(!is_drained_after(&[slow, (99, false, Some(false))]));
+        // After a failover, a starved node may learn of both at once.
+        let failover = [(0, false, Some(true)), (5, true, Some(false))];
+        assert!(is_drained_after(&failover));
+    }
 }
