@@ -38,6 +38,7 @@ pub struct Parts {
 #[must_use]
 pub fn start(config: &Config, parts: Parts) -> Node {
     let context = NodeContext {
+        shares_cores: false,
         place: parts.place,
         listener: parts.listener,
         cores: parts.cores,

@@ -338,6 +338,7 @@ impl ProcessContext<'_> {
         let capacity = self.config.process.capacity.word();
         registry.describe_process("node", joiner.zone.as_str(), (capacity, "off"));
         let context = node::NodeContext {
+            shares_cores: true,
             initial_members: None,
             place: node::TopologySource::Agreed(Box::new(self.control(joiner, ports.raft, seeds))),
             listener: ports.grpc,

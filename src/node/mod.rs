@@ -76,6 +76,8 @@ pub(crate) struct NodeContext {
     pub(crate) shutdown: Shutdown,
     /// The seeds, if `cluster.bootstrap_expect` is set.
     pub(crate) initial_members: Option<Vec<NodeAddress>>,
+    /// Whether all members use the same `cores`, so that draining a slow one cannot help.
+    pub(crate) shares_cores: bool,
 }
 
 /// Handles to a running node.
@@ -110,6 +112,7 @@ pub(crate) fn spawn_with_service(
         registry,
         clock,
         shutdown,
+        shares_cores,
     } = context;
     // Transferred entries can be older than this process, and keep their age.
     let clock = clock.advanced_by(crate::cache::LIFETIME_MAX_MS);
@@ -129,7 +132,9 @@ pub(crate) fn spawn_with_service(
         shutdown: &shutdown,
         bind_address: listener.local_addr().ok(),
     };
-    load_probe::start(&control_state, &cores, &shutdown);
+    if !shares_cores {
+        load_probe::start(&control_state, &cores, &shutdown);
+    }
     let services = data_plane(control_state, control.as_ref(), &stages, &shared);
     let (changes, local) = (services.changes.clone(), Arc::new(services.cache.clone()));
     let serving = serve(

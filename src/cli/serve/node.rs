@@ -207,6 +207,7 @@ impl PreparedNode {
         self.origin.register(&process.registry);
         let address = (Arc::clone(&own.host), own.grpc_port);
         let context = node::NodeContext {
+            shares_cores: false,
             initial_members: self.initial_members,
             place: node::Place::Agreed(Box::new(self.control)),
             listener: self.listener,

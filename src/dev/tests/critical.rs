@@ -11,8 +11,8 @@ use crate::origin::memory::Faults;
 use crate::shutdown::fault_injection::ExitMode;
 
 /// The critical tasks of two nodes and a frontend in one process. Discovery runs a task only if a seed is a name that
-/// must be resolved.
-const CRITICAL: [&str; 33] = [
+/// must be resolved. There is no load probe, because the nodes share their workers and must never be drained.
+const CRITICAL: [&str; 32] = [
     "HTTP port",
     "RESP port",
     "Raft port",
@@ -38,7 +38,6 @@ const CRITICAL: [&str; 33] = [
     "pipeline flusher",
     "origin connection share manager",
     "leader",
-    "load probe",
     "membership",
     "Raft message loss reporter",
     "Raft snapshot sender",

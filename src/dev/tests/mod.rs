@@ -29,6 +29,7 @@ struct Fixture<'a> {
 impl Fixture<'_> {
     fn node(&self, member: &Member, listener: TcpListener) {
         let context = node::NodeContext {
+            shares_cores: true,
             initial_members: None,
             place: node::TopologySource::Fixed {
                 me: member.id,
