@@ -2,16 +2,13 @@
 
 import argparse
 import os
-import platform
-import re
-import shlex
 import sys
-from importlib.metadata import version
 from pathlib import Path
 
-from testkit import Postgres, Supervisor, run
+from testkit import Supervisor
 
 from . import chart, obsolete, shop
+from .report import header
 
 
 def parse_arguments() -> argparse.Namespace:
@@ -33,23 +30,6 @@ def parse_arguments() -> argparse.Namespace:
     return options
 
 
-def header(gcache: Path, arguments: list[str]) -> str:
-    models = re.findall(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text()) or [platform.machine()]
-    memory_gib = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") / 2**30
-    with Supervisor() as supervisor:
-        postgres = Postgres(supervisor).start().sql("SHOW server_version").split()[0]
-    packages = ", ".join(f"{name} {version(name)}" for name in ("django-oscar", "Django", "psycopg"))
-    return f"""# Statement groups
-
-Results of `{shlex.join(["./justw", "bench-statements", *arguments])}`; see the [method](../statements/README.md).
-
-- Hardware: {len(os.sched_getaffinity(0))} cores of {models[0]} and {memory_gib:.0f} GiB, shared by all processes.
-  The load average was {os.getloadavg()[0]:.1f} at the start.
-- Versions: {run(gcache, "--version").stdout.splitlines()[0]}, PostgreSQL {postgres},
-  Python {platform.python_version()}, {packages}.
-"""
-
-
 def main() -> None:
     options, is_correct = parse_arguments(), True
     gcache, sections = options.gcache.resolve(), []
@@ -58,7 +38,7 @@ def main() -> None:
         print(section, flush=True)
         sections.append(section)
 
-    publish(header(gcache, sys.argv[2:]))
+    publish(header("Statement groups", gcache, ["django-oscar", "Django", "psycopg"]))
     with Supervisor() as supervisor:
         folder = supervisor.directory
         if options.part != "obsolete":

@@ -12,6 +12,14 @@ ROLES = """CREATE ROLE app LOGIN PASSWORD 'gcache'; CREATE ROLE cache LOGIN PASS
     ALTER DEFAULT PRIVILEGES FOR ROLE app GRANT SELECT ON TABLES TO cache"""
 
 
+def own_seconds(pid: int) -> float:
+    # The ticks in /proc are too coarse for many nearly idle backends.
+    clock = ctypes.c_int()
+    if error := ctypes.CDLL(None).clock_getcpuclockid(pid, ctypes.byref(clock)):
+        raise OSError(error, os.strerror(error))
+    return time.clock_gettime(clock.value)
+
+
 def cpu_seconds(root: int) -> float:
     """CPU time of a process and its children, living or exited."""
 
@@ -27,13 +35,6 @@ def cpu_seconds(root: int) -> float:
             elif int(fields[1]) == root:
                 members.append(pid)
         return members, exited_ticks
-
-    def own_seconds(pid: int) -> float:
-        # The ticks in /proc are too coarse for many nearly idle backends.
-        clock = ctypes.c_int()
-        if error := ctypes.CDLL(None).clock_getcpuclockid(pid, ctypes.byref(clock)):
-            raise OSError(error, os.strerror(error))
-        return time.clock_gettime(clock.value)
 
     for _ in range(10):
         members, exited_ticks = family()

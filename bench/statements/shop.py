@@ -18,6 +18,7 @@ from testkit import TIMEOUT_SECONDS, Postgres, Supervisor, run
 
 from . import application, catalogue
 from .application import Page
+from .report import progress
 from .servers import Cluster, cpu_seconds, start_database
 from .workload import Request, product_path, trace
 
@@ -55,10 +56,6 @@ class Shop:
 
     def counters(self) -> dict[str, float]:
         return self.worker.submit(application.hook_counters).result(TIMEOUT_SECONDS)
-
-
-def progress(step: str) -> None:
-    print(f"{time.strftime('%X')} {step}", file=sys.stderr)
 
 
 def generate(folder: Path) -> None:
