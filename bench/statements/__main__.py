@@ -13,6 +13,7 @@ from .report import header
 
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser("bench/statements/run", description=__doc__)
+    parser.epilog = "A third part runs only when named, and has its own options: GCACHE unfavorable --help"
     add = parser.add_argument
     add("gcache", type=Path, help="gcache executable")
     add("part", nargs="?", choices=["oscar", "obsolete"], help="only part to run")

@@ -1,0 +1,1 @@
+"""Measures workloads that are unfavorable to a cache, with and without gcache."""
