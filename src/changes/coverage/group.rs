@@ -12,9 +12,18 @@ use crate::ids::{Millis, Partition};
 /// Maximum barriers with pending partitions per series (periodic, immediate). Dropping a barrier only loses coverage.
 const MAX_PARTIAL: usize = 64;
 
+/// A group's `Started` record in a view, or zeros while it has none.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Start {
+    pub(super) id: u64,
+    /// A reader of an earlier term may not know all partitions or statements, so its barriers do not count.
+    pub(super) term: u64,
+}
+
 /// The request, position and time that one barrier covers.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Progress {
+    pub(super) term: u64,
     pub(super) request: u64,
     pub(super) position: Position,
     /// When the request was sent, if it was periodic.
@@ -28,6 +37,8 @@ pub(super) struct GroupCoverage {
     start: AtomicU64,
     /// Send time of `Barriers::periodic.complete` plus 1, or 0 if none. Lets the hit path skip the lock.
     complete_time: AtomicU64,
+    /// The term of that barrier. Written after `complete_time`, and read before it.
+    complete_term: AtomicU64,
     barriers: RwLock<Barriers>,
 }
 
@@ -64,6 +75,7 @@ impl GroupCoverage {
         barriers.periodic.record(progress, pending);
         if pending.is_empty() {
             self.complete_time.fetch_max(sent_at.plus(1).0, SeqCst);
+            self.complete_term.store(progress.term, SeqCst);
         }
     }
 
@@ -76,10 +88,10 @@ impl GroupCoverage {
 
     /// The time up to which all partitions are covered.
     ///
-    /// If the group restarts between the two atomic loads, the caller's epoch check rejects the result.
+    /// If the group restarts between the atomic loads, the caller's epoch check rejects the result.
     #[inline]
-    pub(super) fn complete_time(&self, start: u64) -> Option<Millis> {
-        if self.start.load(SeqCst) != start {
+    pub(super) fn complete_time(&self, start: Start) -> Option<Millis> {
+        if self.start.load(SeqCst) != start.id || self.complete_term.load(SeqCst) < start.term {
             return None;
         }
         self.complete_time.load(SeqCst).checked_sub(1).map(Millis)
@@ -88,29 +100,32 @@ impl GroupCoverage {
     /// The time up to which each of `partitions` is covered.
     pub(super) fn common_time(
         &self,
-        start: u64,
+        start: Start,
         partitions: impl Iterator<Item = Partition>,
     ) -> Option<Millis> {
         let periodic = &self.barriers.read().periodic;
-        if self.start.load(SeqCst) != start {
+        if self.start.load(SeqCst) != start.id {
             return None;
         }
         if periodic.partial.is_empty() {
-            return periodic.complete?.sent_at;
+            return periodic
+                .complete
+                .filter(|it| it.term >= start.term)?
+                .sent_at;
         }
         // `None` sorts first.
         partitions
-            .map(|partition| periodic.latest(partition)?.sent_at)
+            .map(|partition| periodic.latest(start, partition)?.sent_at)
             .min()?
     }
 
     /// The latest periodic and the latest immediate barrier that cover `partition`.
-    pub(super) fn latest(&self, start: u64, partition: Partition) -> [Option<Progress>; 2] {
+    pub(super) fn latest(&self, start: Start, partition: Partition) -> [Option<Progress>; 2] {
         let barriers = self.barriers.read();
-        if self.start.load(SeqCst) != start {
+        if self.start.load(SeqCst) != start.id {
             return [None; 2];
         }
-        [&barriers.periodic, &barriers.immediate].map(|series| series.latest(partition))
+        [&barriers.periodic, &barriers.immediate].map(|series| series.latest(start, partition))
     }
 }
 
@@ -137,9 +152,12 @@ impl Series {
         }
     }
 
-    fn latest(&self, partition: Partition) -> Option<Progress> {
+    fn latest(&self, start: Start, partition: Partition) -> Option<Progress> {
         let mut partial = self.partial.iter().rev();
         let found = partial.find(|(_, pending)| !pending.contains(partition));
-        found.map(|(progress, _)| *progress).or(self.complete)
+        found
+            .map(|(progress, _)| *progress)
+            .or(self.complete)
+            .filter(|it| it.term >= start.term)
     }
 }

@@ -15,7 +15,7 @@ use std::sync::atomic::Ordering::SeqCst;
 
 use parking_lot::Mutex;
 
-use self::group::{GroupCoverage, Progress};
+use self::group::{GroupCoverage, Progress, Start};
 use self::table::GroupTable;
 use super::{Barrier, Position};
 use crate::ids::{Epoch, GroupId, Millis, Partition, as_millis};
@@ -73,8 +73,7 @@ pub enum BarrierOutcome {
 pub struct KeyScope {
     epoch: Epoch,
     group: GroupId,
-    /// The ID of the group's `Started` record, or 0 while the group is not started.
-    start: u64,
+    start: Start,
     partition: Partition,
     /// `max_staleness` less the clock margin.
     staleness_limit_ms: u64,
@@ -99,7 +98,13 @@ impl KeyScope {
         Self {
             epoch,
             group,
-            start: following.started.as_ref().map_or(0, |started| started.id),
+            start: following
+                .started
+                .as_ref()
+                .map_or_else(Start::default, |it| Start {
+                    id: it.id,
+                    term: it.term,
+                }),
             partition,
             staleness_limit_ms: max_staleness_ms - max_staleness_ms / CLOCK_MARGIN,
             on_behind: following.follow.on_behind,
@@ -155,6 +160,7 @@ impl Coverage {
             return BarrierOutcome::Void;
         }
         let progress = Progress {
+            term: barrier.term,
             request: barrier.request,
             position: barrier.position,
             sent_at: sent_at.filter(|_| barrier.is_periodic),

@@ -11,7 +11,7 @@ const APPLIED: Applied = Applied {
 const SCOPE: KeyScope = KeyScope {
     epoch: APPLIED.epoch,
     group: GROUP,
-    start: 7,
+    start: Start { id: 7, term: 1 },
     partition: Partition(3),
     staleness_limit_ms: 1000,
     on_behind: OnBehind::Serve,
@@ -37,7 +37,7 @@ fn barrier(coverage: &Coverage, time: u64, pending: &[Partition]) -> Barrier {
         term: APPLIED.term,
         epoch: APPLIED.epoch,
         position: position(time),
-        groups: starts(GROUP, SCOPE.start),
+        groups: starts(GROUP, SCOPE.start.id),
         pending: pending.iter().copied().collect(),
     }
 }
@@ -99,7 +99,7 @@ fn a_successor_that_does_not_follow_a_group_finishes_none_of_its_partitions() {
     assert_eq!(coverage.current_until(&SCOPE), Some(Millis(1000)));
     let other = KeyScope {
         group: GroupId(257),
-        start: 9,
+        start: Start { id: 9, term: 1 },
         ..SCOPE
     };
     assert_eq!(coverage.current_until(&other), Some(Millis(1500)));
@@ -111,7 +111,7 @@ fn a_barrier_covers_only_its_start_and_views_from_its_epoch_on() {
     for (epoch, start) in [(4, 7), (5, 0), (5, 8)] {
         let scope = KeyScope {
             epoch: Epoch(epoch),
-            start,
+            start: Start { id: start, term: 1 },
             ..SCOPE
         };
         assert!(!coverage.is_current(&scope, Millis(0)), "{scope:?}");
@@ -125,7 +125,10 @@ fn a_new_start_forgets_the_positions_of_the_old_one() {
     let mut rewound = barrier(&coverage, 950, &[]);
     (rewound.term, rewound.position, rewound.groups) = (3, position(10), starts(GROUP, 8));
     coverage.record(&rewound, APPLIED);
-    let scope = KeyScope { start: 8, ..SCOPE };
+    let scope = KeyScope {
+        start: Start { id: 8, term: 1 },
+        ..SCOPE
+    };
     assert!(coverage.covers(&scope, position(10)));
     assert!(!coverage.covers(&scope, position(11)));
     assert_eq!(coverage.highest(), Some(position(10)));
@@ -162,7 +165,7 @@ fn a_cleared_coverage_accepts_lower_epochs_and_starts() {
     coverage.record(&recovered, APPLIED);
     let scope = KeyScope {
         epoch: Epoch(1),
-        start: 1,
+        start: Start { id: 1, term: 1 },
         ..SCOPE
     };
     assert!(coverage.is_current(&scope, Millis(0)));
@@ -222,9 +225,32 @@ fn several_partitions_are_current_as_long_as_the_one_that_is_furthest_behind() {
     coverage.record(&barrier(&coverage, 300, &[Partition(5)]), APPLIED);
     assert_eq!(until(&coverage, &[3, 4]), Some(Millis(1300)));
     assert_eq!(until(&coverage, &[3, 5, 4]), Some(Millis(1200)));
-    let restarted = KeyScope { start: 8, ..SCOPE };
+    let restarted = KeyScope {
+        start: Start { id: 8, term: 1 },
+        ..SCOPE
+    };
     assert_eq!(
         coverage.all_current_until(&restarted, [Partition(3)].into_iter()),
         None
     );
+}
+
+#[test]
+fn a_barrier_from_before_the_term_of_a_revision_covers_nothing() {
+    let (coverage, mut scope) = (covered_at(0), SCOPE);
+    scope.start.term = APPLIED.term + 1;
+    let checks = || {
+        [
+            coverage.is_current(&scope, Millis(1)),
+            coverage.covers(&scope, position(0)),
+            coverage
+                .all_current_until(&scope, [scope.partition].into_iter())
+                .is_some(),
+        ]
+    };
+    assert_eq!(checks(), [false; 3]);
+    let mut successor = barrier(&coverage, 1, &[]);
+    successor.term = scope.start.term;
+    coverage.record(&successor, APPLIED);
+    assert_eq!(checks(), [true; 3]);
 }
