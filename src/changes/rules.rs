@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use crate::keys::KeyFormat;
+pub(crate) use crate::statements::keys::DependencyId;
 
 /// How the changes of one table affect one group.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -16,7 +17,7 @@ pub(crate) struct TableRule {
 }
 
 /// The names of the columns that every partition of a table has.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Shape {
     pub(crate) ordinary: BTreeSet<Box<[u8]>>,
     /// The generated columns, which the stream may omit.
@@ -56,12 +57,17 @@ pub(crate) enum RuleAction {
     Reset,
 }
 
-/// A dependency of a statement group.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct DependencyId {
-    /// The hash of the derivation.
-    pub(crate) derivation: u64,
-    pub(crate) index: usize,
+impl RuleAction {
+    /// The ID of the admitted dependency that is reset in place of the group.
+    pub(crate) fn admitted(&self) -> Option<u64> {
+        match self {
+            Self::Version {
+                of: DependencyId::Admitted(id),
+                ..
+            } => Some(*id),
+            _ => None,
+        }
+    }
 }
 
 /// A column of a key. It is looked up by name, because partitions can order their columns differently.

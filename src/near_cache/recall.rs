@@ -30,7 +30,12 @@ impl Recall {
                 return Self::All;
             }
             let start = |view: &View| Some(view.following(new.id)?.started?.id);
-            if old.generation != new.generation || start(before) != start(view) {
+            let [earlier, admitted] =
+                [old, new].map(|it| it.derivation.as_ref()?.admissions.as_ref());
+            let has_withdrawal = earlier
+                .zip(admitted)
+                .is_some_and(|(earlier, it)| !it.includes(earlier));
+            if has_withdrawal || old.generation != new.generation || start(before) != start(view) {
                 groups.push(new.id);
             }
         }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::admission::{Admission, Admissions};
 use super::comparison::Comparison;
 use crate::sql_names::spelling;
 
@@ -17,7 +18,7 @@ pub(crate) const SESSION_SETTINGS: [&str; 4] =
 /// The dependencies and parameter types of a group's statements.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Derivation {
-    /// Identifies the derivation in cache keys.
+    /// Identifies the derivation in cache keys. With `admissions`, it covers only the settings, and is in no key.
     pub(crate) hash: u64,
     pub(crate) dependencies: Vec<Dependency>,
     /// By name. An error is the reason why the statement cannot be served.
@@ -26,6 +27,8 @@ pub(crate) struct Derivation {
     pub(crate) settings: Vec<String>,
     /// The other settings under which results are loaded. `None` before cluster version 18, or if they are unreadable.
     pub(crate) comparison: Option<Arc<Comparison>>,
+    /// The statements that may be cached. `None` before cluster version 19, when all accepted ones may.
+    pub(crate) admissions: Option<Admissions>,
 }
 
 /// A table whose changed rows each invalidate one version key, formed from these columns.
@@ -136,6 +139,7 @@ impl Derivation {
             statements,
             settings,
             comparison: None,
+            admissions: None,
         }
     }
 
@@ -145,6 +149,38 @@ impl Derivation {
         self.hash =
             xxhash_rust::xxh3::xxh3_64(format!("{}{role:?}{digests:?}", self.hash).as_bytes());
         self.comparison = Some(comparison);
+    }
+
+    /// Adds the statements of `other`, without changing the hash.
+    pub(crate) fn extend(&mut self, other: &Self) {
+        for (name, mut derived) in other.statements.clone() {
+            for binding in derived.iter_mut().flat_map(|it| &mut it.bindings) {
+                let dependency = &other.dependencies[binding.dependency];
+                let known = self.dependencies.iter().position(|it| it == dependency);
+                binding.dependency = known.unwrap_or_else(|| {
+                    self.dependencies.push(dependency.clone());
+                    self.dependencies.len() - 1
+                });
+            }
+            self.statements.insert(name, derived);
+        }
+    }
+
+    pub(crate) fn admission(&self, name: &str) -> Option<&Admission> {
+        self.admissions.as_ref()?.get(name)
+    }
+
+    /// Whether the reader invalidates the versions or results with this ID in their keys.
+    pub(crate) fn covers(&self, id: u64) -> bool {
+        (self.admissions.as_ref()).map_or(id == self.hash, |it| it.contains(id))
+    }
+
+    /// Whether a listed statement is neither admitted nor refused.
+    pub(crate) fn is_waiting(&self, name: &str) -> bool {
+        self.admissions
+            .as_ref()
+            .is_some_and(|it| it.get(name).is_none())
+            && self.statements.get(name).is_none_or(Result::is_ok)
     }
 
     /// The `DateStyle` with which statements run, which includes the order of day and month.
@@ -163,18 +199,24 @@ impl Derivation {
 
     /// Whether every index is in range, and each binding has at most one array.
     pub(crate) fn is_valid(&self) -> bool {
-        self.statements.values().flatten().all(|derived| {
-            derived.bindings.iter().all(|binding| {
-                let dependency = self.dependencies.get(binding.dependency);
-                let indexes = || binding.parameters.iter();
-                dependency.is_some_and(|it| it.columns.len() == binding.parameters.len())
-                    && indexes().all(|index| *index < derived.parameters.len())
-                    && indexes()
-                        .filter(|index| derived.parameters[**index].is_array)
-                        .count()
-                        <= 1
+        let has_ids = self.statements.iter().all(|(name, derived)| {
+            let bindings = derived.as_ref().map(|it| it.bindings.len());
+            self.admission(name)
+                .is_none_or(|it| bindings == Ok(it.dependencies.len()))
+        });
+        has_ids
+            && self.statements.values().flatten().all(|derived| {
+                derived.bindings.iter().all(|binding| {
+                    let dependency = self.dependencies.get(binding.dependency);
+                    let indexes = || binding.parameters.iter();
+                    dependency.is_some_and(|it| it.columns.len() == binding.parameters.len())
+                        && indexes().all(|index| *index < derived.parameters.len())
+                        && indexes()
+                            .filter(|index| derived.parameters[**index].is_array)
+                            .count()
+                            <= 1
+                })
             })
-        })
     }
 
     /// The size that counts toward the limit of the replicated state. Every release must compute the same.
@@ -193,6 +235,11 @@ impl Derivation {
             .values()
             .flatten()
             .map(|it| it.parameters.len() + it.integer_lists.len() + 2 * it.bindings.len());
+        let admissions = self
+            .statements
+            .keys()
+            .filter_map(|name| self.admission(name));
+        let items = items.chain(admissions.map(|it| 2 + it.dependencies.len()));
         texts.map(|text| text.len() + ITEM_BYTES).sum::<usize>()
             + items.sum::<usize>() * ITEM_BYTES
             + self.comparison.as_ref().map_or(0, |it| it.size())

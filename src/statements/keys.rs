@@ -2,9 +2,12 @@
 //!
 //! | Entry | Key |
 //! |---|---|
-//! | A version | `v/DERIVATION/DEPENDENCY[/VALUE...]` |
-//! | A result | `\0result/DIGEST/FORMAT/DERIVATION/NAME[/ARGUMENT...]` |
+//! | A version | `v/DEPENDENCY/\0[/VALUE...]` |
+//! | A result | `\0result/DIGEST/FORMAT/STATEMENT/NAME[/ARGUMENT...]` |
 //! | A result that is never stored | `u/FORMAT//NAME[/ARGUMENT...]` |
+//!
+//! `DEPENDENCY` and `STATEMENT` are the IDs of an admission. Before cluster version 19, both are the derivation's hash,
+//! and the dependency's index replaces the NUL.
 
 use bytes::Bytes;
 
@@ -15,6 +18,20 @@ const RESULT_PREFIX_BYTES: usize = 60;
 
 /// The maximum length of a statement's name with its arguments.
 pub(crate) const MAX_REQUEST_BYTES: usize = MAX_KEY_BYTES - RESULT_PREFIX_BYTES;
+
+/// The length of an admitted dependency's version key without its values.
+const DEPENDENCY_PREFIX_BYTES: usize = 20;
+
+/// Identifies a dependency in version keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum DependencyId {
+    /// By the hash of a derivation without admissions, and its position there.
+    Indexed {
+        derivation: u64,
+        index: usize,
+    },
+    Admitted(u64),
+}
 
 /// The representation of a result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,6 +45,7 @@ pub(crate) enum Format {
 /// The versions for which a result is cached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Stamp {
+    /// The ID of the statement's derivation.
     pub(crate) derivation: u64,
     pub(crate) digest: u128,
 }
@@ -97,14 +115,21 @@ impl<'a> ResultKey<'a> {
 
 /// The version key of a dependency with these column values.
 pub(crate) fn version_key<'a>(
-    derivation: u64,
-    dependency: usize,
+    dependency: DependencyId,
     values: impl Iterator<Item = &'a str>,
 ) -> Vec<u8> {
     let mut key = Vec::with_capacity(64);
     key.extend_from_slice(b"v/");
-    key.extend_from_slice(&hex(derivation));
-    push_part(&mut key, itoa::Buffer::new().format(dependency));
+    match dependency {
+        DependencyId::Indexed { derivation, index } => {
+            key.extend_from_slice(&hex(derivation));
+            push_part(&mut key, itoa::Buffer::new().format(index));
+        }
+        DependencyId::Admitted(id) => {
+            key.extend_from_slice(&hex(id));
+            key.extend_from_slice(b"/\0");
+        }
+    }
     values.for_each(|value| push_part(&mut key, value));
     key
 }
@@ -115,10 +140,16 @@ pub(crate) fn is_version(key: &[u8]) -> bool {
     key.starts_with(b"v/")
 }
 
-/// Whether a version or result key belongs to the derivation with this hash.
-pub(crate) fn belongs_to(key: &[u8], derivation: u64) -> bool {
+/// The part that all version keys of an admitted dependency share. No key of a row has it, because text has no NUL.
+pub(crate) fn dependency_prefix(key: &[u8]) -> Option<&[u8]> {
+    key.get(..DEPENDENCY_PREFIX_BYTES)
+        .filter(|it| it.ends_with(b"/\0") && is_version(it))
+}
+
+/// The ID in a version or result key.
+pub(crate) fn id_of(key: &[u8]) -> Option<u64> {
     let rest = without_digest(key).map_or(key.get("v/".len()..), |rest| rest.get("/o/".len()..));
-    rest.is_some_and(|rest| rest.starts_with(&hex(derivation)))
+    u64::from_str_radix(str::from_utf8(rest?.get(..16)?).ok()?, 16).ok()
 }
 
 /// Appends a part, escaped as in a composite key.
@@ -157,7 +188,7 @@ mod tests {
             };
             let bytes = key.encode();
             assert_eq!(ResultKey::parse(&bytes), Some(key));
-            assert_eq!(belongs_to(&bytes, 0xab), stamp.is_some());
+            assert_eq!(id_of(&bytes) == Some(0xab), stamp.is_some());
             assert!(bytes.len() <= MAX_KEY_BYTES && !is_version(&bytes));
         }
     }
@@ -181,9 +212,23 @@ mod tests {
 
     #[test]
     fn version_keys_escape_their_values() {
-        assert_eq!(
-            version_key(0xab, 3, ["a/~", ""].into_iter()),
-            b"v/00000000000000ab/3/a~1~0/"
+        let indexed = DependencyId::Indexed {
+            derivation: 0xab,
+            index: 3,
+        };
+        let key = version_key(indexed, ["a/~", ""].into_iter());
+        assert_eq!(key, b"v/00000000000000ab/3/a~1~0/");
+        assert_eq!(dependency_prefix(&key), None);
+    }
+
+    #[test]
+    fn the_keys_of_an_admitted_dependency_share_a_prefix() {
+        let id = DependencyId::Admitted(0xab);
+        let (key, prefix) = (
+            version_key(id, ["7"].into_iter()),
+            version_key(id, [].into_iter()),
         );
+        assert_eq!(dependency_prefix(&key), Some(&prefix[..]));
+        assert_eq!(id_of(&prefix), Some(0xab));
     }
 }

@@ -10,6 +10,9 @@ use crate::sql_lexer::{Kind, tokenize};
 /// The command version that introduces statement groups.
 pub(crate) const STATEMENTS_VERSION: u32 = 17;
 
+/// The command version from which statements are admitted and withdrawn one by one.
+pub(crate) const ADMISSION_VERSION: u32 = 19;
+
 /// The maximum number of statements in a group.
 pub(crate) const MAX_STATEMENTS: usize = 512;
 

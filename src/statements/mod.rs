@@ -1,10 +1,13 @@
 //! Statement groups, which cache the results of an application's own `SELECT` statements. Pure.
 //!
-//! The change reader derives each statement's dependencies (`derive`), and replicates them as a `Derivation`. A
-//! frontend turns a name (`request`) or SQL text (`shape`, `matching`) into a request, reads the versions of its
+//! The change reader derives each statement's dependencies (`derive`), and replicates them as a `Derivation`. It
+//! admits and withdraws each statement on its own (`roster`, `admission`).
+//!
+//! A frontend turns a name (`request`) or SQL text (`shape`, `matching`) into a request, reads the versions of its
 //! dependencies, and then the result under their digest (`keys`, `versions`). docs/internals/change-stream.md has the
 //! argument.
 
+pub(crate) mod admission;
 pub(crate) mod arguments;
 pub(crate) mod comparison;
 mod derivation;
@@ -15,6 +18,7 @@ pub(crate) mod keys;
 mod list;
 mod matching;
 pub(crate) mod request;
+pub(crate) mod roster;
 pub(crate) mod rows;
 pub(crate) mod shape;
 pub(crate) mod versions;
@@ -26,5 +30,6 @@ pub(crate) use self::derivation::{
     ValueType,
 };
 pub(crate) use self::list::{
-    MAX_PARAMETERS, MAX_STATEMENTS, STATEMENTS_VERSION, Statements, parameter_count,
+    ADMISSION_VERSION, MAX_PARAMETERS, MAX_STATEMENTS, STATEMENTS_VERSION, Statements,
+    parameter_count,
 };

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::arguments::{Argument, has_relative_date};
 use super::derivation::{Derivation, Derived, ValueType};
-use super::keys::{MAX_REQUEST_BYTES, version_key};
+use super::keys::{DependencyId, MAX_REQUEST_BYTES, version_key};
 use super::list::{Statements, parameter_count};
 use crate::hash::MAX_KEY_BYTES;
 use crate::keys::{joined, parts};
@@ -31,8 +31,8 @@ pub(crate) struct Request<'a> {
     /// The name and the canonical arguments, as a composite key.
     pub(crate) key: Cow<'a, str>,
     arguments: Vec<Argument<'a>>,
-    /// The hash of the derivation, and the statement in it. `None` before the group's first start.
-    derived: Option<(u64, &'a Derived)>,
+    /// The derivation, and the statement in it. `None` until the reader has analyzed the statement.
+    derived: Option<(&'a Derivation, &'a Derived)>,
 }
 
 impl<'a> Request<'a> {
@@ -60,11 +60,11 @@ impl<'a> Request<'a> {
                 "the group has no statement of this name; gcache group show lists them".to_owned(),
             )
         })?;
-        let derived = match derivation.and_then(|it| Some((it.hash, it.statements.get(name)?))) {
+        let derived = match derivation.and_then(|it| Some((it, it.statements.get(name)?))) {
             Some((_, Err(reason))) => {
                 return Err(RequestError::Refused(format!("statement {name}: {reason}")));
             }
-            Some((hash, Ok(derived))) => Some((hash, derived)),
+            Some((derivation, Ok(derived))) => Some((derivation, derived)),
             None => None,
         };
         let count = derived.map_or_else(|| parameter_count(sql), |(_, it)| it.parameters.len());
@@ -118,6 +118,20 @@ impl<'a> Request<'a> {
         self.arguments.iter().map(|argument| &*argument.text)
     }
 
+    pub(crate) fn derived(&self) -> Option<&'a Derived> {
+        Some(self.derived?.1)
+    }
+
+    /// The ID in the statement's result keys, or `None` while it may not be cached. It changes with the statement's
+    /// text or schema, also within a generation.
+    pub(crate) fn id(&self) -> Option<u64> {
+        let (derivation, _) = self.derived?;
+        match &derivation.admissions {
+            Some(admissions) => Some(admissions.get(self.name)?.id),
+            None => Some(derivation.hash),
+        }
+    }
+
     /// Whether the statement finds rows by single values. Planning then dominates its cost, and rarely depends on them.
     pub(crate) fn is_lookup(&self) -> bool {
         self.derived.is_some_and(|(_, derived)| {
@@ -144,10 +158,11 @@ impl<'a> Request<'a> {
         })
     }
 
-    /// The hash of the derivation and the distinct version keys, in a fixed order. `None` if the result must not be
-    /// cached.
+    /// The [ID](Self::id) and the distinct version keys, in a fixed order. `None` if the result must not be cached.
     pub(crate) fn version_keys(&self) -> Option<(u64, Vec<Bytes>)> {
-        let (hash, derived) = self.derived?;
+        let (derivation, derived) = self.derived?;
+        let admission = derivation.admission(self.name);
+        let id = admission.map(|it| it.id).or_else(|| self.id())?;
         let mut typed = derived.parameters.iter().zip(self.arguments());
         if typed.any(|(parameter, text)| {
             (derived.parses_dates || parameter.element == ValueType::Other)
@@ -156,7 +171,14 @@ impl<'a> Request<'a> {
             return None;
         }
         let mut keys = Vec::with_capacity(derived.bindings.len());
-        for binding in &derived.bindings {
+        for (position, binding) in derived.bindings.iter().enumerate() {
+            let dependency = match admission {
+                Some(admission) => DependencyId::Admitted(admission.dependencies[position]),
+                None => DependencyId::Indexed {
+                    derivation: id,
+                    index: binding.dependency,
+                },
+            };
             let arguments = || {
                 binding
                     .parameters
@@ -171,7 +193,7 @@ impl<'a> Request<'a> {
                         &*it.text
                     }
                 });
-                keys.push(Bytes::from(version_key(hash, binding.dependency, values)));
+                keys.push(Bytes::from(version_key(dependency, values)));
             };
             match arguments().find_map(|argument| argument.elements.as_ref()) {
                 Some(elements) => elements.iter().for_each(|element| add(element)),
@@ -186,6 +208,6 @@ impl<'a> Request<'a> {
         // The reader does not invalidate a longer key.
         keys.iter()
             .all(|key| key.len() <= MAX_KEY_BYTES)
-            .then_some((hash, keys))
+            .then_some((id, keys))
     }
 }

@@ -40,11 +40,7 @@ pub(super) fn from_row(
 }
 
 fn version(dependency: DependencyId, values: &[Cow<'_, str>]) -> Option<Bytes> {
-    let key = version_key(
-        dependency.derivation,
-        dependency.index,
-        values.iter().map(|value| &**value),
-    );
+    let key = version_key(dependency, values.iter().map(|value| &**value));
     (key.len() <= MAX_KEY_BYTES).then(|| Bytes::copy_from_slice(&key))
 }
 

@@ -20,7 +20,7 @@ use crate::node::local_id::LocalId;
 use crate::rpc::changes::statements::peek_versions;
 use crate::rpc::changes::wire::{PeekVersionsRequest, PeekVersionsResponse};
 use crate::rpc::pipeline::Target;
-use crate::statements::keys::ResultKey;
+use crate::statements::keys::{ResultKey, id_of};
 use crate::statements::request::Request;
 use crate::statements::versions::{Version, Versions};
 use crate::topology::model::group::CacheGroup;
@@ -57,19 +57,24 @@ impl VersionLookup {
         Arc::clone(&self.view.borrow())
     }
 
-    /// Sorts results of `group`. With `awaits_barrier`, all earlier commits are applied first. Cancel-safe.
+    /// Sorts results of `group`. With `awaits_barrier`, all earlier commits are applied first. It omits the results of a
+    /// withdrawn statement, which may return with them. Cancel-safe.
     ///
     /// # Errors
     /// Why an owner did not respond.
     pub(super) async fn classify(
         &self,
         group: &CacheGroup,
-        results: Vec<Entry>,
+        mut results: Vec<Entry>,
         awaits_barrier: bool,
     ) -> Result<Reachability, String> {
+        let view = self.view();
+        let group = view.cache_group(group.id).map_or(group, |it| &**it);
+        results.retain(|it| is_covered(&view, group.id, it.key()) || !is_waiting(group, it));
         let needs = results.iter().map(|entry| {
             let (key, request) = parse_result(group, entry)?;
-            Some((key.stamp?.digest, request.version_keys()?.1))
+            let (stamp, (id, keys)) = (key.stamp?, request.version_keys()?);
+            (stamp.derivation == id).then_some((stamp.digest, keys))
         });
         let needs: Vec<_> = needs.collect();
         let keys = needs.iter().flatten().flat_map(|(_, keys)| keys.clone());
@@ -82,7 +87,10 @@ impl VersionLookup {
             Some(versions.digest())
         };
         let (mut reachable, mut obsolete) = (Vec::new(), Vec::new());
+        // A withdrawal deletes no version.
+        let latest = self.view();
         for (entry, need) in results.into_iter().zip(needs) {
+            let need = need.filter(|_| is_covered(&latest, group.id, entry.key()));
             if need.is_some_and(|(digest, keys)| digest_of(&keys) == Some(digest)) {
                 reachable.push(entry);
             } else {
@@ -170,7 +178,9 @@ impl VersionLookup {
 
     /// Includes a version from before a gap, whose bits the next read keeps.
     fn owned_version(&self, view: &View, id: GroupId, key: &[u8]) -> Option<Entry> {
-        let group = view.cache_group(id).filter(|it| it.is_version(key))?;
+        let group = view
+            .cache_group(id)
+            .filter(|it| it.is_version(key) && is_covered(view, id, key))?;
         let entry = self.cache.peek(id, key, KeyHash::of(id, key))?;
         let placement = view.standing(self.me.get(), entry.partition());
         let stamps = placement.stamps_of(group);
@@ -178,6 +188,20 @@ impl VersionLookup {
         let validity = entry.worth(&retained.unwrap_or(stamps), Some(Role::Owner));
         (placement.role == view::Role::Owner && validity == StampValidity::Valid).then_some(entry)
     }
+}
+
+/// Whether the ID in a version or result key is current in `view`.
+fn is_covered(view: &View, group: GroupId, key: &[u8]) -> bool {
+    let derivation = view
+        .cache_group(group)
+        .and_then(|it| it.derivation.as_ref());
+    derivation
+        .zip(id_of(key))
+        .is_some_and(|(it, id)| it.covers(id))
+}
+
+fn is_waiting(group: &CacheGroup, result: &Entry) -> bool {
+    parse_result(group, result).is_some_and(|(_, request)| request.id().is_none())
 }
 
 /// The key and the request of a cached result.

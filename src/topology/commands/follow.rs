@@ -25,6 +25,17 @@ pub(crate) struct StartStatements {
     pub(crate) derivation: Arc<Derivation>,
 }
 
+/// Admits and withdraws statements of a started group, and keeps its generation.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ReviseStatements {
+    pub(crate) header: ReaderHeader,
+    /// The ID of the group's start. The command is refused for any other.
+    pub(crate) start: u64,
+    /// The epoch of the definition that lists the statements. The command is refused for any other.
+    pub(crate) definition: Epoch,
+    pub(crate) derivation: Arc<Derivation>,
+}
+
 /// A change to the [`ChangesState`](crate::topology::model::changes::ChangesState). A command is refused unless its
 /// term is the current term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

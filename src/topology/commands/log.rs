@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use super::Command;
-use super::follow::{StartStatements, UpdateFingerprint};
+use super::follow::{ReviseStatements, StartStatements, UpdateFingerprint};
 use super::group_version::required_version;
 use super::identity::IdentityCommand;
-use crate::statements::STATEMENTS_VERSION;
 use crate::statements::comparison::COMPARISON_VERSION;
+use crate::statements::{ADMISSION_VERSION, STATEMENTS_VERSION};
 use crate::topology::model::audit_log::AUDIT_VERSION;
 use crate::topology::model::changes::FINGERPRINT_UPDATE_VERSION;
 use crate::topology::model::group::GroupDefinition;
@@ -28,6 +28,8 @@ pub(crate) enum LogCommand {
     UpdateFingerprint(UpdateFingerprint),
     /// Starts following a statement group.
     StartStatements(StartStatements),
+    /// Changes which of its statements are cached.
+    ReviseStatements(ReviseStatements),
 }
 
 /// A new revision of the groups.
@@ -76,6 +78,10 @@ impl LogCommand {
                 .max(AUDIT_VERSION),
             Self::Identity(_) => IDENTITY_VERSION,
             Self::UpdateFingerprint(_) => FINGERPRINT_UPDATE_VERSION,
+            Self::ReviseStatements(_) => ADMISSION_VERSION,
+            Self::StartStatements(start) if start.derivation.admissions.is_some() => {
+                ADMISSION_VERSION
+            }
             Self::StartStatements(start) if start.derivation.comparison.is_some() => {
                 COMPARISON_VERSION
             }

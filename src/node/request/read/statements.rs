@@ -2,7 +2,7 @@
 
 use crate::cache::Role;
 use crate::rpc::proto::Status;
-use crate::statements::keys::{ResultKey, belongs_to, is_version};
+use crate::statements::keys::{ResultKey, id_of, is_version};
 use crate::topology::model::group::CacheGroup;
 
 /// Refuses any key whose entry the reader would not invalidate.
@@ -26,8 +26,11 @@ pub(super) fn check_key(
         }
     }
     match &group.derivation {
-        Some(derivation) if belongs_to(key, derivation.hash) => Ok(()),
-        _ => Err((Status::NotCached, "the group's dependencies have changed")),
+        Some(derivation) if id_of(key).is_some_and(|id| derivation.covers(id)) => Ok(()),
+        _ => Err((
+            Status::NotCached,
+            "the statement's dependencies have changed",
+        )),
     }
 }
 
@@ -38,7 +41,7 @@ mod tests {
     use super::*;
     use crate::node::tests::{groups, members};
     use crate::statements::Derivation;
-    use crate::statements::keys::{Format, Stamp, version_key};
+    use crate::statements::keys::{DependencyId, Format, Stamp, version_key};
     use crate::topology::view::fixed::static_view;
 
     #[test]
@@ -60,7 +63,16 @@ mod tests {
         };
         for (derivation, expected) in [(hash, Ok(())), (!hash, Err(Status::NotCached))] {
             assert_eq!(
-                check(&version_key(derivation, 0, [].into_iter()), Role::Owner),
+                check(
+                    &version_key(
+                        DependencyId::Indexed {
+                            derivation,
+                            index: 0
+                        },
+                        [].into_iter()
+                    ),
+                    Role::Owner
+                ),
                 expected
             );
             assert_eq!(

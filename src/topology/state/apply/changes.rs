@@ -2,10 +2,12 @@
 
 use super::epoch::{bump, next_epoch};
 use super::{databases, groups};
-use crate::ids::{GroupId, NodeId};
+use crate::ids::{Epoch, GroupId, NodeId};
+use crate::statements::Derivation;
 use crate::topology::commands::refusal::Refusal;
 use crate::topology::commands::{
-    Change, FollowCommand, Observation, ReaderHeader, StartStatements, UpdateFingerprint,
+    Change, FollowCommand, Observation, ReaderHeader, ReviseStatements, StartStatements,
+    UpdateFingerprint,
 };
 use crate::topology::model::changes::{
     Assignee, GroupProgress, MAX_RESET_RECORDS, ResetRecord, Started,
@@ -15,7 +17,7 @@ use crate::topology::model::follow::{OnBehind, ResetReason};
 use crate::topology::model::group::GroupDefinition;
 use crate::topology::state::State;
 
-/// The limit on the derivations of all groups, which are sent with every topology.
+/// The limit on the derivations of all groups, which are sent with every topology. Admissions double it.
 const MAX_DERIVATION_BYTES: usize = 512 << 10;
 
 pub(super) fn apply(state: &mut State, command: &FollowCommand) -> Result<Change, Refusal> {
@@ -47,10 +49,7 @@ pub(super) fn apply(state: &mut State, command: &FollowCommand) -> Result<Change
             reason,
             at_unix_ms,
         } => {
-            if progress(state, header.group).definition != definition {
-                let expects = "the group's current definition";
-                return Err(invalid("definition", definition.0, expects));
-            }
+            check_definition(state, header.group, definition)?;
             let record = ResetRecord {
                 reason,
                 at_unix_ms,
@@ -85,23 +84,70 @@ pub(super) fn start_statements(
     let FollowCommand::StartFollowing { header, .. } = start else {
         return Err(invalid("start", 0, "the start of a group"));
     };
-    let others = state
-        .groups
-        .values()
-        .filter(|group| group.id != header.group);
-    let derivations = others
-        .filter_map(|group| group.derivation.as_ref())
-        .chain([derivation]);
-    let size: usize = derivations.map(|it| it.size()).sum();
-    if size > MAX_DERIVATION_BYTES {
-        let expects = "at most 512 KiB for all statement groups; list fewer statements";
-        return Err(invalid("size of the dependencies", size as u64, expects));
-    }
+    check_size(state, header.group, derivation)?;
     let change = apply(state, start)?;
     if let (Change::Reset(..), Some(group)) = (&change, state.groups.get_mut(&header.group)) {
         group.derivation = Some(derivation.clone());
     }
     Ok(change)
+}
+
+pub(super) fn revise_statements(
+    state: &mut State,
+    command: &ReviseStatements,
+) -> Result<Change, Refusal> {
+    let header = command.header;
+    if !advance(state, header)? {
+        return Ok(Change::Nothing);
+    }
+    check_definition(state, header.group, command.definition)?;
+    check_size(state, header.group, &command.derivation)?;
+    let earlier = state.groups[&header.group]
+        .derivation
+        .as_ref()
+        .and_then(|it| it.admissions.as_ref());
+    let admits = (command.derivation.admissions.as_ref().zip(earlier))
+        .is_none_or(|(it, earlier)| it.extends(earlier));
+    let started = current_start(state, header.group, command.start)?;
+    // A reader of an earlier term lacks the new dependencies, so neither its slot nor its barriers may count.
+    if admits {
+        started.term = header.term;
+    }
+    groups::group_mut(state, header.group).derivation = Some(command.derivation.clone());
+    Ok(bump(state))
+}
+
+fn check_size(state: &State, id: GroupId, derivation: &Derivation) -> Result<(), Refusal> {
+    let others = state.groups.values().filter(|group| group.id != id);
+    let derivations = others
+        .filter_map(|group| group.derivation.as_deref())
+        .chain([derivation]);
+    let size: usize = derivations.map(Derivation::size).sum();
+    let (limit, expects) = match derivation.admissions {
+        Some(_) => (
+            2 * MAX_DERIVATION_BYTES,
+            "at most 1 MiB for all statement groups; list fewer statements",
+        ),
+        None => (
+            MAX_DERIVATION_BYTES,
+            "at most 512 KiB for all statement groups; list fewer statements",
+        ),
+    };
+    if size > limit {
+        return Err(invalid("size of the dependencies", size as u64, expects));
+    }
+    Ok(())
+}
+
+fn check_definition(state: &mut State, group: GroupId, definition: Epoch) -> Result<(), Refusal> {
+    if progress(state, group).definition != definition {
+        return Err(invalid(
+            "definition",
+            definition.0,
+            "the group's current definition",
+        ));
+    }
+    Ok(())
 }
 
 pub(super) fn update_fingerprint(
@@ -111,13 +157,17 @@ pub(super) fn update_fingerprint(
     if !advance(state, update.header)? {
         return Ok(Change::Nothing);
     }
-    let started = progress(state, update.header.group).started.as_mut();
-    let Some(started) = started.filter(|started| started.id == update.start) else {
-        return Err(invalid("start", update.start, "the group's current start"));
-    };
+    let started = current_start(state, update.header.group, update.start)?;
     // A reader of an earlier term may skip a new partition's changes, so a copy of its slot must not continue the group.
     (started.fingerprint, started.term) = (update.fingerprint, update.header.term);
     Ok(bump(state))
+}
+
+fn current_start(state: &mut State, group: GroupId, id: u64) -> Result<&mut Started, Refusal> {
+    let started = progress(state, group).started.as_mut();
+    started
+        .filter(|started| started.id == id)
+        .ok_or_else(|| invalid("start", id, "the group's current start"))
 }
 
 fn invalid(field: &'static str, found: u64, expects: &'static str) -> Refusal {
@@ -271,8 +321,11 @@ pub(super) fn define(state: &mut State, id: GroupId, before: Option<&GroupDefini
     };
     if !before.is_some_and(is_same) {
         progress.definition = definition;
-        progress.started = None;
-        progress.restart_reason = Some(ResetReason::NewDefinition);
+        // A group that has kept its admissions continues.
+        if (group.derivation.as_ref()).is_none_or(|it| it.admissions.is_none()) {
+            progress.started = None;
+            progress.restart_reason = Some(ResetReason::NewDefinition);
+        }
     }
     if !serves_behind(&group.definition) {
         progress.retained_from = group.generation;

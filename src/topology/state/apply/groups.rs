@@ -10,6 +10,7 @@ use super::epoch::{bump, next_epoch};
 // An import cycle: a changed group restarts following, and the change reader resets groups.
 use super::{changes, copies};
 use crate::ids::{Epoch, Generation, GroupId};
+use crate::statements::{ADMISSION_VERSION, Derivation};
 use crate::topology::commands::refusal::Refusal;
 use crate::topology::commands::{Change, GroupRef, GroupsChange, SetDefinitions};
 use crate::topology::model::group::{CacheGroup, GroupDefinition};
@@ -26,6 +27,9 @@ const MAX_SET_BYTES: usize = 512 << 10;
 
 /// The maximum total text size of the earlier revisions, counting each distinct spec once.
 const MAX_HISTORY_BYTES: usize = 1 << 20;
+
+/// How much text of statement groups is allowed beyond these two limits, from [`ADMISSION_VERSION`].
+const MAX_EXTRA_BYTES: usize = 1536 << 10;
 
 /// Creates the next revision of the groups.
 pub(super) fn set(state: &mut State, set: &SetDefinitions) -> Result<Change, Refusal> {
@@ -45,7 +49,7 @@ pub(super) fn set(state: &mut State, set: &SetDefinitions) -> Result<Change, Ref
             specs.insert(name.clone(), Arc::new(definition.clone()));
         }
     }
-    check_set(&specs)?;
+    check_set(&specs, state.version)?;
     if before.map_or(specs.is_empty(), |last| *last.groups == specs) {
         return Ok(Change::Nothing);
     }
@@ -73,7 +77,7 @@ pub(super) fn set(state: &mut State, set: &SetDefinitions) -> Result<Change, Ref
         note: set.note.as_str().into(),
         groups: Arc::new(specs),
     });
-    prune_revisions(&mut state.revisions);
+    prune_revisions(&mut state.revisions, state.version);
     let has_changed =
         |(id, current): (&GroupId, &u8)| copy_counts.get(id).is_some_and(|old| old != current);
     let had_copies = copy_counts.values().any(|copies| *copies > 1);
@@ -145,7 +149,7 @@ pub(in crate::topology) fn check_spec(
 }
 
 /// Checks the limits on the number and total size of the groups.
-pub(in crate::topology) fn check_set(specs: &Specs) -> Result<(), Refusal> {
+pub(in crate::topology) fn check_set(specs: &Specs, version: u32) -> Result<(), Refusal> {
     if specs.len() > MAX_GROUPS {
         return Err(Refusal::TooManyGroups(specs.len()));
     }
@@ -153,13 +157,18 @@ pub(in crate::topology) fn check_set(specs: &Specs) -> Result<(), Refusal> {
         .iter()
         .map(|(name, definition)| text_bytes(name, definition))
         .sum();
-    if found > MAX_SET_BYTES {
-        return Err(Refusal::GroupsTooLarge {
-            found,
-            most: MAX_SET_BYTES,
-        });
+    let most = MAX_SET_BYTES + extra_bytes(specs, version);
+    if found > most {
+        return Err(Refusal::GroupsTooLarge { found, most });
     }
     Ok(())
+}
+
+fn extra_bytes(specs: &Specs, version: u32) -> usize {
+    let groups = specs
+        .iter()
+        .filter(|(_, it)| version >= ADMISSION_VERSION && it.statements().is_some());
+    MAX_EXTRA_BYTES.min(groups.map(|(name, it)| text_bytes(name, it)).sum())
 }
 
 /// Creates or updates a group. Only a source change invalidates its entries, because keys may map to different rows.
@@ -187,8 +196,11 @@ fn upsert(
     };
     let epoch = next_epoch(state);
     if !state.groups[&id].definition.has_same_source(definition) {
-        raise_generation(state, id)?;
-        group_mut(state, id).derivation = None;
+        let unchanged = unchanged_statements(&state.groups[&id], definition);
+        if unchanged.is_none() {
+            raise_generation(state, id)?;
+        }
+        group_mut(state, id).derivation = unchanged.map(Arc::new);
     }
     let group = group_mut(state, id);
     if group.definition.copies != definition.copies {
@@ -198,6 +210,16 @@ fn upsert(
     let generation = group.generation;
     changes::define(state, id, Some(&before));
     Ok((id, generation))
+}
+
+/// The part of a group's derivation that still applies under `definition`, if it has admissions.
+fn unchanged_statements(group: &CacheGroup, definition: &GroupDefinition) -> Option<Derivation> {
+    let (old, new) = (group.definition.statements()?, definition.statements()?);
+    let is_unchanged = |name: &str| old.texts().get(name) == new.texts().get(name);
+    let mut derivation = group.derivation.as_deref()?.clone();
+    derivation.admissions.as_mut()?.retain(is_unchanged);
+    derivation.statements.retain(|name, _| is_unchanged(name));
+    Some(derivation)
 }
 
 /// Invalidates every entry of a group.
@@ -228,7 +250,7 @@ fn by_name(state: &State, name: &Arc<str>) -> Result<GroupId, Refusal> {
         .ok_or_else(|| Refusal::UnknownGroup(name.clone()))
 }
 
-fn group_mut(state: &mut State, id: GroupId) -> &mut CacheGroup {
+pub(super) fn group_mut(state: &mut State, id: GroupId) -> &mut CacheGroup {
     state
         .groups
         .get_mut(&id)
@@ -248,7 +270,7 @@ pub(super) fn raise_generation(state: &mut State, id: GroupId) -> Result<Generat
 }
 
 /// Drops the oldest revisions that exceed the count or size limit. The latest is always retained.
-fn prune_revisions(revisions: &mut Vec<GroupsRevision>) {
+fn prune_revisions(revisions: &mut Vec<GroupsRevision>, version: u32) {
     let mut pool = Pool::default();
     let mut bytes = 0;
     let mut retained = 0;
@@ -259,7 +281,7 @@ fn prune_revisions(revisions: &mut Vec<GroupsRevision>) {
                 bytes += text_bytes(name, definition);
             }
         }
-        if bytes > MAX_HISTORY_BYTES {
+        if bytes > MAX_HISTORY_BYTES + extra_bytes(&revision.groups, version) {
             break;
         }
         retained += 1;

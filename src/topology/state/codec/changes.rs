@@ -154,7 +154,7 @@ pub(super) fn example_update() -> LogCommand {
     })
 }
 
-fn header_to_wire(header: ReaderHeader) -> pb::ReaderHeader {
+pub(super) fn header_to_wire(header: ReaderHeader) -> pb::ReaderHeader {
     pb::ReaderHeader {
         node: header.node.0,
         term: header.term,
@@ -163,7 +163,7 @@ fn header_to_wire(header: ReaderHeader) -> pb::ReaderHeader {
     }
 }
 
-fn header(wire: pb::ReaderHeader) -> ReaderHeader {
+pub(super) fn header(wire: pb::ReaderHeader) -> ReaderHeader {
     ReaderHeader {
         node: NodeId(wire.node),
         term: wire.term,

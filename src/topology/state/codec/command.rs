@@ -57,6 +57,9 @@ fn payload_to_wire(command: &LogCommand) -> Wire {
         LogCommand::UpdateFingerprint(update) => {
             Wire::UpdateFingerprint(changes::update_to_wire(update))
         }
+        LogCommand::ReviseStatements(command) => {
+            Wire::ReviseStatements(super::statements::revision_to_wire(command))
+        }
         LogCommand::StartStatements(command) => {
             Wire::StartStatements(super::statements::start_to_wire(command))
         }
@@ -192,6 +195,7 @@ pub(super) fn from_wire(envelope: pb::CommandEnvelope) -> Result<LogCommand, Dec
         Wire::Audited(wire) => return audited(*wire),
         Wire::Identity(wire) => return identity::command(wire).map(LogCommand::Identity),
         Wire::UpdateFingerprint(wire) => return changes::update(wire),
+        Wire::ReviseStatements(wire) => return super::statements::revision(wire),
         Wire::StartStatements(wire) => return super::statements::start(wire),
         Wire::ShareConnections(plan) => Command::ShareConnections(ShareConnections {
             expected: Epoch(plan.expected_epoch),

@@ -284,7 +284,7 @@ fn check_groups(state: &State) -> Result<(), DecodeError> {
         if revision.number == 0 || revision.note.len() > MAX_NOTE_BYTES {
             return Err(bad_field("a revision"));
         }
-        check_set(&revision.groups).map_err(malformed)?;
+        check_set(&revision.groups, state.version).map_err(malformed)?;
         for (name, definition) in revision.groups.iter() {
             check_spec(name, definition).map_err(malformed)?;
             if definition.near_cache && state.version < NEAR_CACHE_VERSION {

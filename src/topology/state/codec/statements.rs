@@ -4,11 +4,13 @@ use std::sync::Arc;
 
 use super::error::{DecodeError, bad_field};
 use super::{changes, pb};
+use crate::ids::Epoch;
+use crate::statements::admission::Admission;
 use crate::statements::comparison::Comparison;
 use crate::statements::{
     Binding, Dependency, Derivation, Derived, ParameterType, Statements, ValueType,
 };
-use crate::topology::commands::{LogCommand, StartStatements};
+use crate::topology::commands::{LogCommand, ReviseStatements, StartStatements};
 
 pub(super) fn source_to_wire(statements: &Statements) -> pb::StatementsSource {
     let texts = statements.texts().clone().into_iter();
@@ -42,6 +44,25 @@ pub(super) fn start(wire: pb::StartStatements) -> Result<LogCommand, DecodeError
     }))
 }
 
+pub(super) fn revision_to_wire(command: &ReviseStatements) -> pb::ReviseStatements {
+    pb::ReviseStatements {
+        header: Some(changes::header_to_wire(command.header)),
+        start: command.start,
+        definition: command.definition.0,
+        derivation: Some(derivation_to_wire(&command.derivation)),
+    }
+}
+
+pub(super) fn revision(wire: pb::ReviseStatements) -> Result<LogCommand, DecodeError> {
+    let admitted = wire.derivation.filter(|it| it.has_admissions);
+    Ok(LogCommand::ReviseStatements(ReviseStatements {
+        header: changes::header(wire.header.ok_or_else(|| bad_field("header"))?),
+        start: wire.start,
+        definition: Epoch(wire.definition),
+        derivation: derivation(admitted.ok_or_else(|| bad_field("derivation"))?)?,
+    }))
+}
+
 pub(super) fn derivation_to_wire(derivation: &Derivation) -> pb::Derivation {
     let dependencies = derivation.dependencies.iter().cloned();
     let parameter = |it: &ParameterType| pb::ParameterType {
@@ -57,6 +78,11 @@ pub(super) fn derivation_to_wire(derivation: &Derivation) -> pb::Derivation {
         .iter()
         .map(|(name, derived)| pb::DerivedStatement {
             name: name.clone(),
+            admission: derivation.admission(name).map(|it| pb::Admission {
+                id: it.id,
+                fingerprint: it.fingerprint,
+                dependencies: it.dependencies.clone(),
+            }),
             refusal: derived.as_ref().err().cloned(),
             parameters: derived
                 .iter()
@@ -83,6 +109,7 @@ pub(super) fn derivation_to_wire(derivation: &Derivation) -> pb::Derivation {
         statements: statements.collect(),
         settings: derivation.settings.clone(),
         comparison: derivation.comparison.as_deref().map(comparison_to_wire),
+        has_admissions: derivation.admissions.is_some(),
     }
 }
 
@@ -122,6 +149,22 @@ pub(super) fn derivation(wire: pb::Derivation) -> Result<Arc<Derivation>, Decode
             .map(|index| index as usize)
             .collect(),
     };
+    let admissions = wire.statements.iter().filter_map(|it| {
+        let pb::Admission {
+            id,
+            fingerprint,
+            dependencies,
+        } = it.admission.clone()?;
+        Some((
+            it.name.clone(),
+            Admission {
+                id,
+                fingerprint,
+                dependencies,
+            },
+        ))
+    });
+    let admissions = wire.has_admissions.then(|| admissions.collect());
     let statements = wire.statements.into_iter().map(|it| {
         let derived = Derived {
             parameters: it
@@ -148,6 +191,7 @@ pub(super) fn derivation(wire: pb::Derivation) -> Result<Arc<Derivation>, Decode
         statements: statements.collect::<Result<_, DecodeError>>()?,
         settings: wire.settings,
         comparison: wire.comparison.map(comparison),
+        admissions,
     };
     derivation
         .is_valid()
@@ -157,8 +201,8 @@ pub(super) fn derivation(wire: pb::Derivation) -> Result<Arc<Derivation>, Decode
 
 /// The commands for the golden file.
 #[cfg(test)]
-pub(super) fn example_commands() -> [(&'static str, LogCommand); 2] {
-    let plain = example_start(crate::ids::Epoch(7));
+pub(super) fn example_commands() -> [(&'static str, LogCommand); 3] {
+    let plain = example_start(Epoch(7));
     let mut start = plain.clone();
     Arc::make_mut(&mut start.derivation).attach(Arc::new(Comparison {
         role: "gcache".into(),
@@ -167,11 +211,38 @@ pub(super) fn example_commands() -> [(&'static str, LogCommand); 2] {
     [
         ("start_statements", LogCommand::StartStatements(plain)),
         ("start_with_comparison", LogCommand::StartStatements(start)),
+        (
+            "revise_statements",
+            LogCommand::ReviseStatements(example_revision(Epoch(7))),
+        ),
     ]
 }
 
 #[cfg(test)]
-fn example_start(definition: crate::ids::Epoch) -> StartStatements {
+fn example_revision(definition: Epoch) -> ReviseStatements {
+    let StartStatements {
+        start,
+        mut derivation,
+    } = example_start(definition);
+    let admission = Admission {
+        id: 8,
+        fingerprint: 9,
+        dependencies: vec![u64::MAX],
+    };
+    Arc::make_mut(&mut derivation).admissions =
+        Some([("a".into(), admission)].into_iter().collect());
+    let mut header = start.header().unwrap();
+    header.sequence = 2;
+    ReviseStatements {
+        header,
+        start: 1,
+        definition,
+        derivation,
+    }
+}
+
+#[cfg(test)]
+fn example_start(definition: Epoch) -> StartStatements {
     use crate::ids::{GroupId, NodeId};
     use crate::topology::commands::{FollowCommand, ReaderHeader};
     use crate::topology::model::changes::Started;
@@ -226,6 +297,7 @@ fn example_start(definition: crate::ids::Epoch) -> StartStatements {
             .into(),
             settings: ["ISO, DMY", "C", "C", "C"].map(String::from).into(),
             comparison: None,
+            admissions: None,
         }),
     }
 }
@@ -233,7 +305,7 @@ fn example_start(definition: crate::ids::Epoch) -> StartStatements {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids::{Epoch, GroupId, NodeId};
+    use crate::ids::{GroupId, NodeId};
     use crate::topology::commands::FollowCommand;
     use crate::topology::fixtures::{following, set_groups};
     use crate::topology::model::changes::Assignee;
@@ -276,7 +348,7 @@ mod tests {
     fn only_a_start_with_a_comparison_waits_for_version_18() {
         let mut state = following(1);
         state.version = 17;
-        let [(_, plain), (_, compared)] = example_commands();
+        let [(_, plain), (_, compared), _] = example_commands();
         assert_eq!(plain.version(), 17);
         assert_eq!(
             apply(&mut state, &compared),
@@ -288,7 +360,22 @@ mod tests {
     }
 
     #[test]
-    fn a_derivation_lasts_from_its_start_until_the_statements_change() {
+    fn version_19_allows_2_mib_of_statements_and_keeps_the_revision_before() {
+        let mut state = following(1);
+        let mut list = |version, count| {
+            let texts = (0..count).map(|it| (format!("s{it}"), format!("SELECT {:4000}", 1)));
+            let mut definition = state.groups[&GROUP].definition.clone();
+            definition.source = GroupSource::Statements(Arc::new(Statements::new(texts.collect())));
+            let set = set_groups(state.revision(), &[("a", definition)], &[]);
+            state.version = version;
+            apply(&mut state, &LogCommand::SetGroups(set)).map(|()| state.revisions.len())
+        };
+        assert!(matches!(list(18, 512), Err(Refusal::GroupsTooLarge { .. })));
+        list(19, 512).unwrap();
+        assert_eq!(list(19, 511), Ok(2));
+    }
+
+    fn with_reader() -> State {
         let mut state = following(1);
         list(&mut state, "SELECT 1").unwrap();
         let reader = Some(Assignee {
@@ -305,6 +392,47 @@ mod tests {
             .into(),
         )
         .unwrap();
+        state
+    }
+
+    #[test]
+    fn an_edit_withdraws_its_statement_and_keeps_the_generation() {
+        let mut state = with_reader();
+        let definition = state.changes.groups[&GROUP].definition;
+        let mut revision = example_revision(definition);
+        let start = LogCommand::StartStatements(StartStatements {
+            derivation: revision.derivation.clone(),
+            ..example_start(definition)
+        });
+        assert_eq!(start.version(), 19);
+        apply(&mut state, &start).unwrap();
+        let generation = state.groups[&GROUP].generation;
+        let is_admitted =
+            |state: &State| state.groups[&GROUP].derivation.as_ref().unwrap().covers(8);
+        list(&mut state, "SELECT 2").unwrap();
+        apply(&mut state, &LogCommand::ReviseStatements(revision.clone())).unwrap_err();
+        revision.definition = state.changes.groups[&GROUP].definition;
+        let other_start = ReviseStatements {
+            start: 2,
+            ..revision.clone()
+        };
+        apply(&mut state, &LogCommand::ReviseStatements(other_start)).unwrap_err();
+        assert!(!is_admitted(&state));
+        let resign = FollowCommand::Resign {
+            node: NodeId(1),
+            term: 1,
+        };
+        apply(&mut state, &resign.into()).unwrap();
+        revision.header.term = 2;
+        apply(&mut state, &LogCommand::ReviseStatements(revision)).unwrap();
+        assert!(is_admitted(&state));
+        assert_eq!(state.groups[&GROUP].generation, generation);
+        assert_eq!(state.changes.groups[&GROUP].started.unwrap().term, 2);
+    }
+
+    #[test]
+    fn a_derivation_lasts_from_its_start_until_the_statements_change() {
+        let mut state = with_reader();
         let start = example_start(state.changes.groups[&GROUP].definition);
         let mut large = start.clone();
         Arc::make_mut(&mut large.derivation).dependencies[0].table = "t".repeat(512 << 10);

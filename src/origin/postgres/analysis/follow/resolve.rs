@@ -19,7 +19,7 @@ use super::statements;
 use super::usage::Usage;
 use super::writers::Writers;
 use crate::changes::reader::MappingFailure;
-use crate::changes::rules::{RuleAction, TableRule};
+use crate::changes::rules::{DependencyId, RuleAction, TableRule};
 use crate::origin::postgres::pool::one_shot::Parameter;
 use crate::statements::comparison::Comparison;
 use crate::statements::{Derivation, Statements};
@@ -64,8 +64,12 @@ impl ResolvedGroup {
             Arc::make_mut(derivation).attach(comparison);
             self.fingerprint = fingerprint::of(&self.catalog) ^ derivation.hash;
             for rule in &mut self.rules {
-                if let RuleAction::Version { of, .. } = &mut rule.action {
-                    of.derivation = derivation.hash;
+                if let RuleAction::Version { of, .. } = &mut rule.action
+                    && let DependencyId::Indexed {
+                        derivation: hash, ..
+                    } = of
+                {
+                    *hash = derivation.hash;
                 }
             }
         }

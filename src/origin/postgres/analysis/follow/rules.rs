@@ -260,7 +260,7 @@ fn version_action(derivation: &Derivation, index: usize, columns: &[String]) -> 
         spelling: KeyConversion::Verbatim,
     };
     RuleAction::Version {
-        of: DependencyId {
+        of: DependencyId::Indexed {
             derivation: derivation.hash,
             index,
         },
