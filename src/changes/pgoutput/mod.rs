@@ -27,10 +27,11 @@ use self::decoder::Decoder;
 pub(crate) use self::encoding::Encoding;
 pub(crate) use self::error::DecodeError;
 use self::message::Message;
-use self::relations::{Plan, Relations, Target};
+use self::relations::{Plan, Relations, ResetScope, Target};
 use super::rules::TableRule;
 use super::{Event, Lsn, Work};
 use crate::ids::GroupId;
+use crate::statements::keys::{DependencyId, version_key};
 use crate::topology::model::follow::ResetReason;
 
 /// Extracts events from the bytes that the server sends after `START_REPLICATION`. Each stream needs its own extractor,
@@ -46,8 +47,8 @@ pub(crate) struct Extractor {
     xid: Option<u32>,
     /// The plan for the row that is being read, if a group follows its table.
     plan: Option<Arc<Plan>>,
-    /// The groups that the current transaction, or streamed block of one, has already reset.
-    reset: HashSet<GroupId>,
+    /// What the current transaction, or streamed block of one, has already reset.
+    reset: HashSet<ResetScope>,
     /// The highest position of a commit or keepalive.
     position: Lsn,
     is_started: bool,
@@ -68,7 +69,7 @@ impl Extractor {
     /// Sets the rules of a group. They apply from the next row that starts.
     pub(crate) fn set_group(&mut self, group: GroupId, rules: &[TableRule]) {
         self.relations.set_group(group, rules);
-        self.reset.remove(&group);
+        self.reset.retain(|scope| scope.group != group);
     }
 
     /// Ignores a group's tables from the next row that starts.
@@ -159,8 +160,8 @@ impl Extractor {
             }
             Message::Truncate { relation } => {
                 let xid = self.xid.ok_or(NO_TRANSACTION)?;
-                for group in self.relations.groups(relation) {
-                    events.extend(self.reset_once(xid, group, ResetReason::Truncate));
+                for scope in self.relations.scopes(relation) {
+                    events.extend(self.reset_once(xid, scope, ResetReason::Truncate));
                 }
             }
         }
@@ -180,8 +181,8 @@ impl Extractor {
     }
 
     fn extract_row(&mut self, xid: u32, plan: &Plan, events: &mut Vec<Event>) {
-        for (group, target) in &plan.targets {
-            let group = *group;
+        for (scope, target) in &plan.targets {
+            let (scope, group) = (*scope, scope.group);
             let keys = match target {
                 Target::Columns(columns) => {
                     keys::from_row(self.decoder.row(), plan, columns, &self.encoding)
@@ -198,15 +199,23 @@ impl Extractor {
                     };
                     events.extend(keys.into_iter().flatten().map(change));
                 }
-                Err(reason) => events.extend(self.reset_once(xid, group, reason)),
+                Err(reason) => events.extend(self.reset_once(xid, scope, reason)),
             }
         }
     }
 
-    fn reset_once(&mut self, xid: u32, group: GroupId, reason: ResetReason) -> Option<Event> {
-        let work = Work::Reset { group, reason };
+    fn reset_once(&mut self, xid: u32, scope: ResetScope, reason: ResetReason) -> Option<Event> {
+        let group = scope.group;
+        let work = match scope.dependency {
+            Some(id) => work(
+                group,
+                Some(0),
+                version_key(DependencyId::Admitted(id), [].into_iter()).into(),
+            ),
+            None => Work::Reset { group, reason },
+        };
         self.reset
-            .insert(group)
+            .insert(scope)
             .then_some(Event::Change { xid, work })
     }
 }

@@ -19,7 +19,24 @@ pub(super) struct Plan {
     pub(super) column_count: usize,
     /// The ascending indexes of the columns that the targets need.
     pub(super) captured: Vec<u16>,
-    pub(super) targets: Vec<(GroupId, Target)>,
+    pub(super) targets: Vec<(ResetScope, Target)>,
+}
+
+/// What is reset if a rule cannot name the changed keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) struct ResetScope {
+    pub(super) group: GroupId,
+    /// An admitted dependency, or `None` for the whole group.
+    pub(super) dependency: Option<u64>,
+}
+
+impl ResetScope {
+    fn of(group: GroupId, action: &RuleAction) -> Self {
+        Self {
+            group,
+            dependency: action.admitted(),
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -94,11 +111,13 @@ impl Relations {
         Ok(())
     }
 
-    /// The groups that follow a table.
-    pub(super) fn groups(&self, relation: u32) -> Vec<GroupId> {
-        let rules = self.rules.iter();
-        let following = rules.filter(|(_, tables)| tables.contains_key(&relation));
-        following.map(|(group, _)| *group).collect()
+    /// The scopes of a table's rules.
+    pub(super) fn scopes(&self, relation: u32) -> Vec<ResetScope> {
+        let scopes = self.rules.iter().flat_map(|(group, tables)| {
+            let actions = tables.get(&relation).into_iter().flatten();
+            actions.map(|action| ResetScope::of(*group, action))
+        });
+        scopes.collect()
     }
 
     /// The plan for a table's rows; `None` if no group follows it.
@@ -112,7 +131,7 @@ impl Relations {
         let mut targets = Vec::new();
         for (group, tables) in &self.rules {
             for action in tables.get(&relation).into_iter().flatten() {
-                targets.push((*group, target(action, description)));
+                targets.push((ResetScope::of(*group, action), target(action, description)));
             }
         }
         if targets.is_empty() {
@@ -139,7 +158,7 @@ impl Relations {
 
     /// Treats an unknown table as a partition of each partitioned table with the same columns. The stream does not name
     /// a partition's parent, and a read that needs a row of a new partition cannot wait for the next fingerprint check.
-    fn targets_as_new_partition(&self, description: &[Column]) -> Vec<(GroupId, Target)> {
+    fn targets_as_new_partition(&self, description: &[Column]) -> Vec<(ResetScope, Target)> {
         let mut targets = Vec::new();
         for (group, tables) in &self.partitioned {
             for (shape, action) in tables {
@@ -151,7 +170,7 @@ impl Relations {
                     // The table may be unrelated, so a missing old key must not reset the group.
                     columns.is_identity = true;
                 }
-                targets.push((*group, target));
+                targets.push((ResetScope::of(*group, action), target));
             }
         }
         targets

@@ -289,19 +289,30 @@ impl Delivery {
         }
     }
 
-    /// Drops the group's keys. Returns their lowest resume LSN.
+    pub(super) fn keys(&self) -> impl Iterator<Item = &Key> {
+        let sent = self
+            .batches
+            .values()
+            .flat_map(|it| &it.keys)
+            .map(|(_, key)| key);
+        self.queues.iter().flat_map(|it| &it.keys).chain(sent)
+    }
+
+    /// Drops the group's keys that have this prefix. Returns their lowest resume LSN.
     pub(super) fn discard(
         &mut self,
         group: GroupId,
+        prefix: &[u8],
         pending_work: &mut PendingWork,
     ) -> Option<Lsn> {
         let mut oldest = None;
         let mut should_keep = |key: &Key| {
-            if key.group == group {
+            let is_dropped = key.group == group && key.bytes.starts_with(prefix);
+            if is_dropped {
                 oldest = Some(key.resume_lsn.min(oldest.unwrap_or(key.resume_lsn)));
                 pending_work.finish_key(key);
             }
-            key.group != group
+            !is_dropped
         };
         for queue in &mut self.queues {
             queue.keys.retain(&mut should_keep);

@@ -30,7 +30,7 @@ pub(crate) use self::interface::MappingFailure;
 use self::interface::Output;
 pub use self::interface::{Action, ProbeResult, ReaderSettings, ReaderView};
 use self::mappings::Mappings;
-use self::pending_work::{Key, PendingWork};
+use self::pending_work::{Input, Key, PendingWork, largest_dependency};
 use self::requests::RequestQueue;
 use self::transactions::{CommittedTransaction, Transactions};
 use super::{Event, GroupStart, Lsn, Work};
@@ -142,7 +142,7 @@ impl Reader {
     }
 
     /// While a group is suspended, its keys are still invalidated, but barriers omit it and the confirmed position does
-    /// not advance.
+    /// not advance. Afterwards, barriers require the epoch of the current view.
     pub(crate) fn set_suspended(&mut self, group: GroupId, is_suspended: bool) {
         self.groups.set_suspended(group, is_suspended);
     }
@@ -156,7 +156,7 @@ impl Reader {
         self.transactions
             .remove_group(group, &mut self.pending_work);
         self.mappings.discard(group, &mut self.pending_work);
-        self.delivery.discard(group, &mut self.pending_work);
+        self.delivery.discard(group, &[], &mut self.pending_work);
         self.pending_work.remove_group(group);
         self.groups.remove(group);
     }
@@ -234,17 +234,39 @@ impl Reader {
     fn limit_memory(&mut self) {
         while self.pending_bytes() > self.settings.max_pending {
             let (bytes, group) = self.pending_work.largest_group().unwrap_or_default();
-            if self.transactions.overflow_open(bytes) {
+            if self.transactions.overflow_open(bytes) || self.reset_largest_dependency(group) {
                 continue;
             }
             (self.transactions).overflow_invisible(group, &mut self.pending_work);
             let inputs = self.mappings.discard(group, &mut self.pending_work);
-            let keys = self.delivery.discard(group, &mut self.pending_work);
+            let keys = self.delivery.discard(group, &[], &mut self.pending_work);
             if let Some(resume_lsn) = inputs.into_iter().chain(keys).min() {
                 let reason = ResetReason::Overflow;
                 self.reset(group, Reset { resume_lsn, reason });
             }
         }
+    }
+
+    /// Replaces the committed keys of a statement group's largest dependency. Returns whether it had any.
+    fn reset_largest_dependency(&mut self, group: GroupId) -> bool {
+        let keys = self
+            .delivery
+            .keys()
+            .chain(self.transactions.invisible_keys());
+        let Some(prefix) = largest_dependency(keys.filter(|key| key.group == group)) else {
+            return false;
+        };
+        self.transactions
+            .reset_invisible(&prefix, &mut self.pending_work);
+        if let Some(resume_lsn) = self
+            .delivery
+            .discard(group, &prefix, &mut self.pending_work)
+        {
+            let input = Input::dependency_reset(resume_lsn, group, prefix);
+            self.pending_work.add_input(&input);
+            self.mappings.push(input);
+        }
+        true
     }
 
     /// Records that a node has opened its stream to the reader.

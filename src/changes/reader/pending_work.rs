@@ -10,6 +10,7 @@ use bytes::Bytes;
 use crate::changes::{Lsn, PartitionSet};
 use crate::hash::{KeyHash, PARTITIONS};
 use crate::ids::{GroupId, Partition};
+use crate::statements::keys::dependency_prefix;
 
 /// Memory overhead per key or input: its slot in a queue that may be half empty, its allocation and its entries in
 /// [`PendingWork`].
@@ -29,7 +30,8 @@ pub(super) struct Key {
     pub(super) bytes: Bytes,
 }
 
-/// An input of a mapping query.
+/// An input of a mapping query. A statement group has no such queries: its input is the key prefix of a dependency,
+/// which the driver resets by withdrawing it.
 #[derive(Debug)]
 pub(super) struct Input {
     pub(super) resume_lsn: Lsn,
@@ -47,6 +49,28 @@ impl Key {
             bytes,
         }
     }
+}
+
+impl Input {
+    /// The reset that replaces the version keys with this prefix.
+    pub(super) fn dependency_reset(resume_lsn: Lsn, group: GroupId, prefix: Bytes) -> Self {
+        Self {
+            resume_lsn,
+            group,
+            mapping: 0,
+            bytes: prefix,
+        }
+    }
+}
+
+/// The prefix of the admitted dependency that has the most of these keys.
+pub(super) fn largest_dependency<'a>(keys: impl Iterator<Item = &'a Key>) -> Option<Bytes> {
+    let mut counts = BTreeMap::<&[u8], usize>::new();
+    for prefix in keys.map_while(|key| dependency_prefix(&key.bytes)) {
+        *counts.entry(prefix).or_default() += 1;
+    }
+    let (prefix, _) = counts.into_iter().max_by_key(|(_, count)| *count)?;
+    Some(Bytes::copy_from_slice(prefix))
 }
 
 /// A multiset of resume LSNs.
@@ -81,6 +105,17 @@ struct GroupWork {
     bytes: usize,
     inputs: LsnMultiset,
     resets: LsnMultiset,
+}
+
+impl GroupWork {
+    /// The reset of a dependency blocks barriers like that of a group, because it can replace keys at any time.
+    fn lsns_for(&mut self, input: &Input) -> &mut LsnMultiset {
+        if dependency_prefix(&input.bytes).is_some() {
+            &mut self.resets
+        } else {
+            &mut self.inputs
+        }
+    }
 }
 
 /// Tracks the memory use and resume LSNs of committed work, across all stages, until the work is finished.
@@ -125,14 +160,14 @@ impl PendingWork {
         self.bytes += cost(&input.bytes);
         let group = self.group(input.group);
         group.bytes += cost(&input.bytes);
-        group.inputs.add(input.resume_lsn);
+        group.lsns_for(input).add(input.resume_lsn);
     }
 
     pub(super) fn finish_input(&mut self, input: &Input) {
         self.bytes -= cost(&input.bytes);
         let group = self.group(input.group);
         group.bytes -= cost(&input.bytes);
-        group.inputs.remove(input.resume_lsn);
+        group.lsns_for(input).remove(input.resume_lsn);
     }
 
     pub(super) fn add_reset(&mut self, group: GroupId, resume_lsn: Lsn) {

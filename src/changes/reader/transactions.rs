@@ -4,11 +4,13 @@
 //! cache the old row again.
 
 use std::collections::BTreeMap;
-use std::mem;
 
-use super::pending_work::{Input, Key, PendingWork, cost};
+use bytes::Bytes;
+
+use super::pending_work::{Input, Key, PendingWork, cost, largest_dependency};
 use crate::changes::{Lsn, Snapshot, Work};
 use crate::ids::{GroupId, Millis};
+use crate::statements::keys::dependency_prefix;
 use crate::topology::model::follow::ResetReason;
 
 /// The number of probes without delay while a commit is invisible. The delay then grows by 1 ms per probe.
@@ -22,6 +24,9 @@ pub(super) const SHARED_PROBE_INTERVAL_MS: u64 = 40;
 
 /// The number of probes that may run without that interval after a pause.
 pub(super) const PROBE_BURST: u64 = 8;
+
+/// The most version keys of one transaction. Delivering more would delay the barriers of all other statements.
+const MAX_VERSION_KEYS: usize = 65_536;
 
 /// One transaction's work for one group. A reset replaces all other work.
 #[derive(Debug)]
@@ -70,17 +75,16 @@ impl ChangeSet {
         }
     }
 
-    /// Replaces the work with a reset. Returns the number of bytes freed.
-    fn replace_with_reset(&mut self, reason: ResetReason) -> usize {
-        let replacement = Self {
+    /// Replaces the work with a reset.
+    fn replace_with_reset(&mut self, reason: ResetReason) {
+        *self = Self {
             reset: Some(reason),
             ..Self::new(self.group)
         };
-        mem::replace(self, replacement).bytes
     }
 
-    /// Removes repeated keys and inputs. Returns the number of bytes freed.
-    fn deduplicate(&mut self) -> usize {
+    /// Removes repeated keys and inputs.
+    fn deduplicate(&mut self) {
         let (keys, inputs) = (&mut self.keys, &mut self.inputs);
         keys.sort_unstable_by(|a, b| (a.partition, &a.bytes).cmp(&(b.partition, &b.bytes)));
         keys.dedup_by(|a, b| a.bytes == b.bytes);
@@ -90,8 +94,39 @@ impl ChangeSet {
         inputs.shrink_to_fit();
         let items = keys.iter().map(|key| &key.bytes);
         let items = items.chain(inputs.iter().map(|input| &input.bytes));
-        let bytes = items.map(|item| cost(item)).sum();
-        mem::replace(&mut self.bytes, bytes) - bytes
+        self.bytes = items.map(|item| cost(item)).sum();
+    }
+
+    /// Replaces the keys with this prefix by a reset of their dependency, and returns them.
+    fn reset_dependency(&mut self, prefix: &Bytes) -> Vec<Key> {
+        let keys: Vec<Key> = self
+            .keys
+            .extract_if(.., |key| key.bytes.starts_with(prefix))
+            .collect();
+        if let Some(first) = keys.first() {
+            self.inputs.push(Input::dependency_reset(
+                first.resume_lsn,
+                self.group,
+                prefix.clone(),
+            ));
+            self.bytes += cost(prefix);
+            self.bytes -= keys.iter().map(|key| cost(&key.bytes)).sum::<usize>();
+        }
+        keys
+    }
+
+    /// Deduplicates the work, or else resets its largest dependencies or the group. Returns the number of bytes freed.
+    fn shrink(&mut self) -> usize {
+        let before = self.bytes;
+        self.deduplicate();
+        // A smaller gain would mean sorting the keys again after a few more rows.
+        while 5 * self.bytes > 4 * before {
+            match largest_dependency(self.keys.iter()) {
+                Some(prefix) => drop(self.reset_dependency(&prefix)),
+                None => self.replace_with_reset(ResetReason::Overflow),
+            }
+        }
+        before - self.bytes
     }
 
     fn finish_keys_and_inputs(&self, pending_work: &mut PendingWork) {
@@ -122,8 +157,18 @@ impl Transactions {
         let (resume_lsn, previous_bytes) = (Lsn::default(), change_set.bytes);
         match work {
             Work::Key { key, .. } => {
+                let prefix = dependency_prefix(&key);
+                if prefix
+                    .is_some_and(|prefix| change_set.inputs.iter().any(|it| it.bytes == prefix))
+                {
+                    return;
+                }
+                let is_bulk = prefix.is_some() && change_set.keys.len() >= MAX_VERSION_KEYS;
                 change_set.bytes += cost(&key);
                 change_set.keys.push(Key::new(resume_lsn, group, key));
+                if is_bulk {
+                    change_set.shrink();
+                }
             }
             Work::Map { mapping, input, .. } => {
                 change_set.bytes += cost(&input);
@@ -134,7 +179,7 @@ impl Transactions {
                     bytes: input,
                 });
             }
-            Work::Reset { reason, .. } => _ = change_set.replace_with_reset(reason),
+            Work::Reset { reason, .. } => change_set.replace_with_reset(reason),
         }
         self.open_bytes = self.open_bytes + change_set.bytes - previous_bytes;
     }
@@ -239,21 +284,33 @@ impl Transactions {
         self.open_bytes
     }
 
-    /// Shrinks the largest per-group change set of any open transaction, if its size exceeds `bytes`: it is
-    /// deduplicated, or else becomes a reset.
+    /// Shrinks the largest per-group change set of any open transaction, if its size exceeds `bytes`.
     pub(super) fn overflow_open(&mut self, bytes: usize) -> bool {
         let change_sets = self.open.values_mut().flatten();
         let largest = change_sets.max_by_key(|change_set| change_set.bytes);
         let Some(change_set) = largest.filter(|change_set| change_set.bytes > bytes) else {
             return false;
         };
-        let freed = change_set.deduplicate();
-        self.open_bytes -= freed;
-        // A smaller gain would mean sorting the keys again after a few more rows.
-        if freed < change_set.bytes / 4 || freed == 0 {
-            self.open_bytes -= change_set.replace_with_reset(ResetReason::Overflow);
-        }
+        self.open_bytes -= change_set.shrink();
         true
+    }
+
+    pub(super) fn invisible_keys(&self) -> impl Iterator<Item = &Key> {
+        let change_sets = self.invisible.iter().flat_map(|it| &it.change_sets);
+        change_sets.flat_map(|it| &it.keys)
+    }
+
+    /// Replaces the version keys with this prefix in invisible commits by resets of their dependency.
+    pub(super) fn reset_invisible(&mut self, prefix: &Bytes, pending_work: &mut PendingWork) {
+        for change_set in self.invisible.iter_mut().flat_map(|it| &mut it.change_sets) {
+            let known = change_set.inputs.len();
+            for key in change_set.reset_dependency(prefix) {
+                pending_work.finish_key(&key);
+            }
+            for input in &change_set.inputs[known..] {
+                pending_work.add_input(input);
+            }
+        }
     }
 
     /// Replaces the group's work in invisible commits with resets.

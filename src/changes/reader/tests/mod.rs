@@ -1,5 +1,6 @@
 //! Tests of the reader's timing and limits. The simulator checks the guarantees.
 
+mod dependencies;
 mod mappings;
 mod probes;
 
