@@ -1,7 +1,7 @@
 //! Bugs that the simulation must catch. Each is injected at the boundary of the production code, as a wrong input or a
 //! misused output.
 
-use super::{Run, run, statements};
+use super::{Run, admissions, run, statements};
 
 /// The number of histories within which each bug must cause a violation.
 const HISTORIES: u64 = 600;
@@ -101,6 +101,30 @@ bugs! {
         RenewalAfterGap: renewing_a_version_after_a_gap_is_caught,
         /// A read with `Gcache-After` replaces a version from before a gap.
         RenewalForToken: renewing_a_version_for_a_token_is_caught,
+    }
+    admissions::run => "stale" {
+        /// A statement is admitted without waiting for the writers of its tables.
+        AdmissionBeforeWriters: admitting_before_writers_finish_is_caught,
+        /// The reset of a dependency finishes before its withdrawal is committed.
+        ResetBeforeWithdrawal: finishing_a_reset_before_its_withdrawal_is_caught,
+        /// A schema check passes before its withdrawal is committed.
+        CheckBeforeWithdrawal: passing_a_check_before_its_withdrawal_is_caught,
+        /// A dependency is no longer extracted while its withdrawal is being committed.
+        EarlyRuleRemoval: removing_rules_before_their_withdrawal_is_caught,
+        /// Barriers do not require the epoch of a withdrawal.
+        WithdrawalWithoutEpoch: a_barrier_without_the_withdrawals_epoch_is_caught,
+        /// A node serves the keys of a withdrawn statement.
+        WithdrawnKey: serving_a_withdrawn_key_is_caught,
+        /// A successor restores a statement without comparing its fingerprint.
+        RestoredAfterDdl: restoring_a_changed_statement_is_caught,
+        /// A successor covers the group while statements that it has not restored are still admitted.
+        CoveredBeforeFirstRevision: covering_unrestored_statements_is_caught,
+        /// A revision leaves the start in its term, so that an earlier reader's slot can continue it.
+        RevisionKeepsTerm: continuing_a_revision_from_an_older_copy_is_caught,
+    }
+    admissions::run => "unreachable" {
+        /// A `TRUNCATE` resets the whole group.
+        TruncateResetsGroup: resetting_other_tables_statements_is_caught,
     }
 }
 

@@ -1,21 +1,24 @@
 //! The reader's task: it holds the slot, starts groups, and carries out the state machine's actions.
 
+mod actions;
+
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use gcache::changes::reader::{Action, ProbeResult, Reader, ReaderSettings, ReaderView};
+use gcache::changes::reader::{ProbeResult, Reader, ReaderSettings, ReaderView};
 use gcache::changes::takeover::{self, Observed, SlotCopy};
 use gcache::changes::{Event, GroupStart, Lsn, Work};
 use gcache::ids::{Epoch, GroupId, Millis};
 use gcache::topology::commands::{FollowCommand, ReaderHeader};
-use gcache::topology::model::changes::{Following, Started};
+use gcache::topology::model::changes::Started;
 use gcache::topology::model::follow::ResetReason;
 
+use super::admissions::Admitter;
 use super::bugs::Bug;
 use super::database::{Record, Source, Table, Update};
 use super::nodes::SpareSlot;
 use super::statements::version_key;
-use super::world::{ACCOUNTS, GROUPS, LOAD_ENDS, World, node_id, node_index};
+use super::world::{ACCOUNTS, GROUPS, World, node_id};
 use crate::queue::{MILLISECOND, Micros};
 
 const TICK: Micros = 40 * MILLISECOND;
@@ -29,7 +32,9 @@ pub(super) struct Session {
     pub(super) run: u64,
     /// The slot's confirmed position, once the slot exists.
     pub(super) slot: Option<Lsn>,
-    term: u64,
+    pub(super) term: u64,
+    /// Set while [`ACCOUNTS`] is extracted with admissions.
+    pub(super) admitter: Option<Admitter>,
     /// The transactions that the creation of the slot waits for.
     blockers: Vec<u64>,
     /// The next WAL record to decode, and the position before which commits are skipped.
@@ -89,7 +94,16 @@ impl Session {
             match *record {
                 Record::Update(xid, update) => {
                     for (group, extracted) in &self.groups {
-                        if extracted.source.tables().contains(&update.table) {
+                        if let Some(admitter) =
+                            self.admitter.as_ref().filter(|_| *group == ACCOUNTS)
+                        {
+                            for work in admitter.work(xid, update) {
+                                self.reader.event(Event::Change {
+                                    xid: xid as u32,
+                                    work,
+                                });
+                            }
+                        } else if extracted.source.tables().contains(&update.table) {
                             let (xid, work) = (xid as u32, work(*group, update, has_statements));
                             self.reader.event(Event::Change { xid, work });
                         }
@@ -146,25 +160,9 @@ impl World {
                 return world.resign(node, term);
             }
             task(world, &mut session);
+            world.publish(&mut session);
             world.poll(&mut session);
             world.sessions.insert(term, session);
-        });
-    }
-
-    /// Runs a query for a reader, and passes its result back.
-    fn query<T: 'static>(
-        &mut self,
-        term: u64,
-        slowness: Micros,
-        run: impl FnOnce(&mut Self, &mut Session) -> T + 'static,
-        finish: impl FnOnce(&mut Reader, Millis, T) + 'static,
-    ) {
-        let delay = slowness + self.latency();
-        self.on_reader(term, delay, move |world, session| {
-            let (result, delay) = (run(world, session), world.latency());
-            world.on_reader(term, delay, move |world, session| {
-                finish(&mut session.reader, world.clock(session.node), result);
-            });
         });
     }
 
@@ -175,10 +173,10 @@ impl World {
     }
 
     pub(super) fn begin_session(&mut self, node: usize, term: u64, copy: Option<SpareSlot>) {
-        let groups = &self.nodes[node].applied.view.changes().groups;
+        let starts = GROUPS.map(|it| self.nodes[node].applied.following(it).started);
         let is_usable = |copy: &SpareSlot| {
             matches!(self.bug, Some(Bug::OldTermCopy | Bug::CopyOfOldTermCopy))
-                || takeover::is_usable(copy.origin, groups.values().filter_map(|it| it.started))
+                || takeover::is_usable(copy.origin, starts.into_iter().flatten())
         };
         let copy = copy.filter(|copy| copy.run == self.database.run && is_usable(copy));
         let settings = ReaderSettings {
@@ -195,6 +193,7 @@ impl World {
             run: self.database.run,
             slot: None,
             term,
+            admitter: None,
             blockers: self.database.running(),
             cursor: 0,
             skips_until: 0,
@@ -215,16 +214,15 @@ impl World {
         self.on_reader(term, 0, Self::tick);
     }
 
-    fn following(&self, session: &Session, group: GroupId) -> Following {
-        let following = self.nodes[session.node].applied.view.following(group);
-        following.expect("all groups are followed").clone()
-    }
-
     fn observe(&self, source: Source) -> Observed {
         Observed {
             system_id: 1,
             timeline: self.database.timeline,
-            fingerprint: self.database.fingerprints[source as usize],
+            fingerprint: if self.statements.has_admissions {
+                0
+            } else {
+                self.database.fingerprints[source as usize]
+            },
             lsn: self.database.position().lsn,
         }
     }
@@ -243,7 +241,7 @@ impl World {
     }
 
     fn resume_group(&mut self, session: &mut Session, group: GroupId, copy: Option<SlotCopy>) {
-        let following = self.following(session, group);
+        let following = self.nodes[session.node].applied.following(group);
         let Some(started) = following.started.filter(|_| self.can_resolve(group)) else {
             return;
         };
@@ -273,6 +271,7 @@ impl World {
                 writers: None,
             };
             session.groups.insert(group, extracted);
+            self.begin_admissions(session, group, start, true);
             self.count("continued group");
         }
     }
@@ -285,6 +284,14 @@ impl World {
         };
         if self.has(Bug::ConfirmationPastSkippedGroup) {
             (view.started).retain(|it| session.groups.contains_key(&it.group));
+        }
+        // `Reader::set_suspended` is private, and an unknown start has the same effect.
+        if session.admitter.as_ref().is_some_and(|it| it.is_suspended) {
+            view.started.retain(|it| it.group != ACCOUNTS);
+            view.started.push(GroupStart {
+                group: ACCOUNTS,
+                start: 0,
+            });
         }
         session.reader.set_view(&view);
     }
@@ -301,6 +308,7 @@ impl World {
         for group in GROUPS {
             self.start_group(session, group);
         }
+        self.admit(session);
         let confirmed = if self.has(Bug::EarlyConfirmation) {
             session.reader.received()
         } else {
@@ -312,7 +320,7 @@ impl World {
 
     /// Takes the next step towards following a group by its current definition.
     fn start_group(&mut self, session: &mut Session, group: GroupId) {
-        let following = self.following(session, group);
+        let following = self.nodes[session.node].applied.following(group);
         let known = session.groups.get(&group);
         if known.is_some_and(|known| known.definition != following.definition) {
             session.groups.remove(&group);
@@ -321,7 +329,7 @@ impl World {
         if !session.groups.contains_key(&group) && self.can_resolve(group) {
             let source = self.nodes[session.node].applied.source(group);
             let mut writers = self.database.writers(source.tables());
-            writers.retain(|_| !self.has(Bug::NoWriterWait));
+            writers.retain(|_| !self.has(Bug::NoWriterWait) && !self.statements.has_admissions);
             let extracted = Extracted {
                 definition: following.definition,
                 source,
@@ -329,6 +337,7 @@ impl World {
                 start: session.reader.begin_group(group, self.mappings(source)),
                 writers: Some(writers),
             };
+            self.begin_admissions(session, group, extracted.start, false);
             session.groups.insert(group, extracted);
         }
         let Some(extracted) = session.groups.get_mut(&group) else {
@@ -362,7 +371,18 @@ impl World {
             at_unix_ms: 0,
         };
         let delay = 3 * self.latency();
-        self.later(delay, move |world| _ = world.commit(command));
+        let admissions = session
+            .admitter
+            .as_ref()
+            .filter(|_| group == ACCOUNTS)
+            .map(Admitter::admissions);
+        self.later(delay, move |world| {
+            if world.commit(command)
+                && let Some(admissions) = admissions
+            {
+                world.head.published.admissions = admissions;
+            }
+        });
     }
 
     pub(super) fn wake_stream(&mut self, term: u64) {
@@ -390,100 +410,5 @@ impl World {
             let delay = deadline.since(now) * MILLISECOND * 102 / 100;
             self.on_reader(term, delay, |_, _| {});
         }
-    }
-
-    fn act(&mut self, session: &mut Session, action: Action) {
-        let term = session.term;
-        match action {
-            Action::Probe => self.query(term, 0, Self::probe, Reader::probed),
-            Action::CheckFingerprints => {
-                self.query(term, 0, Self::check_fingerprints, |reader, _, groups| {
-                    reader.fingerprints_checked(&groups);
-                });
-            }
-            Action::Flush => {
-                self.count("flush");
-                let flush = |world: &mut Self, session: &mut Session| {
-                    world.database.wal.push(Record::Other);
-                    world.flush();
-                    world.wake_stream(session.term);
-                    true
-                };
-                self.query(term, 0, flush, Reader::flushed);
-            }
-            Action::Map {
-                mapping, inputs, ..
-            } => self.map(term, mapping, &inputs),
-            Action::Reset { group, reason } => {
-                self.count(reason.name());
-                self.is_disturbed = true;
-                let command = FollowCommand::ResetFollowed {
-                    header: session.header(group),
-                    reason,
-                    at_unix_ms: 0,
-                };
-                let commit = move |world: &mut Self, _: &mut Session| {
-                    let is_lost = world.now() < LOAD_ENDS && world.dice.chance(100);
-                    (!is_lost && world.commit(command)).then(|| world.state.epoch())
-                };
-                self.query(term, 0, commit, move |reader, _, epoch| {
-                    reader.reset_finished(group, epoch);
-                });
-            }
-            Action::Invalidate { node, batch, keys } => {
-                let node = node_index(node);
-                self.occupy_link(node);
-                self.send_down(term, node, move |world| world.invalidate(node, batch, keys));
-            }
-            Action::Barrier { node, barrier } => {
-                let node = node_index(node);
-                self.send_down(term, node, move |world| {
-                    world.receive_barrier(node, barrier)
-                });
-            }
-        }
-    }
-
-    fn probe(&mut self, session: &mut Session) -> ProbeResult {
-        let mut result = ProbeResult {
-            snapshot: self.database.snapshot(),
-            insert: self.database.position().lsn,
-            flush: Lsn(self.database.flushed as u64),
-        };
-        match self.bug {
-            Some(Bug::NoVisibilityWait) => {
-                result.snapshot = format!("1:{}:", 5_u64 << 30).parse().expect("a snapshot");
-            }
-            Some(Bug::FlushPosition) => result.insert = result.flush,
-            Some(Bug::OldProbe) => {
-                let before = session.last_probe.replace(result.clone());
-                result.insert = before.map_or(result.insert, |before| before.insert);
-            }
-            _ => {}
-        }
-        result
-    }
-
-    fn check_fingerprints(&mut self, session: &mut Session) -> Vec<GroupId> {
-        session.groups.retain(|group, extracted| {
-            let is_same = extracted.fingerprint == self.observe(extracted.source).fingerprint
-                || self.has(Bug::NoFingerprint);
-            if !is_same {
-                session.reader.remove_group(*group);
-            }
-            is_same
-        });
-        session.groups.keys().copied().collect()
-    }
-
-    fn map(&mut self, term: u64, mapping: u16, inputs: &[Bytes]) {
-        self.count("mapping");
-        let rows: Vec<usize> = inputs.iter().map(|input| input[0].into()).collect();
-        let run = move |world: &mut Self, _: &mut Session| {
-            let keys = world.database.map(mapping, &rows).into_iter().map(key);
-            (!world.dice.chance(2)).then(|| keys.collect::<Vec<_>>())
-        };
-        let slowness = self.dice.within(0..15 * MILLISECOND);
-        self.query(term, slowness, run, |reader, _, keys| reader.mapped(keys));
     }
 }

@@ -88,7 +88,46 @@ const OUTAGE: [(u64, Fault); 2] = [
     (2500, Fault::StopDatabase(2000)),
 ];
 
+/// A migration, a new and a removed statement, an open writer and a takeover. None concerns the accounts.
+const OTHER_TABLES: [(u64, Fault); 5] = [
+    (2400, Fault::StallStandby(800)),
+    (2500, Fault::Alter(Source::Orders)),
+    (2600, Fault::Redefine),
+    (3500, Fault::SetRoles(1, 2)),
+    (4500, Fault::Redefine),
+];
+
+/// A reader is replaced before it notices a migration.
+const UNNOTICED_DDL: [(u64, Fault); 3] = [
+    (1500, Fault::PauseWrites(3000)),
+    (2500, Fault::Alter(Source::Balances)),
+    (2501, Fault::SetRoles(1, 2)),
+];
+
 impl World {
+    /// Plans the faults of a history with admissions.
+    pub(super) fn plan_admission_faults(&mut self) {
+        match self.dice.within(0..10) {
+            0 => {
+                self.workload.max_pending = 1 << 20;
+                self.workload.tables = vec![Table::NewAccounts, Table::Items, Table::Vendors];
+                self.statements.quiet_from = Some(2 * SECOND);
+                return self.schedule(&OTHER_TABLES);
+            }
+            1 => return self.schedule(&UNNOTICED_DDL),
+            2 => {
+                self.workload.tables = vec![Table::NewAccounts];
+                return self.schedule(&OLD_COPY);
+            }
+            3 => self.schedule(&OTHER_TABLES),
+            4 => self.schedule(&UNNOTICED_GAP),
+            5 | 6 => self
+                .schedule(&[1500, 2500, 3500, 4500].map(|at| (at, Fault::Alter(Source::Orders)))),
+            _ => {}
+        }
+        self.plan_faults();
+    }
+
     /// Plans the faults of a history of statement groups.
     pub(super) fn plan_statement_faults(&mut self) {
         // Varies which results share a node with their versions.
@@ -202,6 +241,7 @@ impl World {
                     self.resign(node, term);
                 }
             }
+            Fault::Redefine if self.statements.has_admissions => self.edit_statements(),
             Fault::Redefine => self.redefine(),
             Fault::Alter(source) => self.alter(source),
             Fault::Unresolvable(ms) => self.unresolvable_until = until(ms),

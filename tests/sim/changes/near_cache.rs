@@ -3,7 +3,7 @@
 //! No invalidation waits for its recall here, so the staleness bound rests on the grants alone. A move or a restart ends
 //! the former owner's lease at once, because the ownership simulation shows that its successor waits for that.
 
-use gcache::hash::KeyHash;
+use gcache::hash::{KeyHash, PARTITIONS};
 use gcache::ids::{Epoch, Millis, Partition};
 use gcache::near_cache::{self, Found, Holder, Loan, Renewal, Store, Tracker, Validity};
 use gcache::ownership::LeaseState;
@@ -90,7 +90,7 @@ fn with_key<T>(
     digest: Option<u128>,
     operation: impl FnOnce(&near_cache::Key<'_>) -> T,
 ) -> T {
-    let mut bytes = vec![key.row as u8];
+    let mut bytes = key.bytes().to_vec();
     let hash = KeyHash::of(key.group, &bytes);
     if let Some(digest) = digest {
         bytes.extend(digest.to_be_bytes());
@@ -223,7 +223,13 @@ impl World {
             ROWS
         };
         let current_until = |group| {
-            let partitions = (0..rows).map(|row| Key { group, row }.partition());
+            let partitions = (0..rows).map(|row| Key { group, row, id: 0 }.partition());
+            let all = if self.statements.has_admissions && group == ACCOUNTS {
+                PARTITIONS
+            } else {
+                0
+            };
+            let partitions = partitions.chain((0..all as u16).map(Partition));
             let owned = partitions.filter(|partition| applied.owner(*partition) == node);
             let until = coverage.all_current_until(&self.scope(node, group, Partition(0)), owned);
             (group, until.unwrap_or(Millis(0)))

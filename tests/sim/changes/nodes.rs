@@ -100,7 +100,7 @@ impl World {
 
     pub(super) fn scope(&self, node: usize, group: GroupId, partition: Partition) -> KeyScope {
         let view = &self.nodes[node].applied.view;
-        let mut following = view.following(group).expect("it is followed").clone();
+        let mut following = self.nodes[node].applied.following(group);
         let mut epoch = view.epoch();
         match self.bug {
             Some(Bug::IgnoredEpoch) => epoch = Epoch(u64::MAX),
@@ -300,10 +300,9 @@ impl World {
     }
 
     pub(super) fn invalidate(&mut self, node: usize, batch: u64, keys: Vec<(GroupId, Bytes)>) {
-        let keys = keys.into_iter().map(|(group, bytes)| Key {
-            group,
-            row: bytes[0].into(),
-        });
+        let keys = keys
+            .into_iter()
+            .map(|(group, bytes)| Key::parse(group, &bytes));
         self.invalidate_keys(node, batch, (0..).zip(keys).collect());
     }
 

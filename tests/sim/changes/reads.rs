@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::mem;
 
+use bytes::Bytes;
 use gcache::changes::{After, Read, ReadPlan};
 use gcache::hash::KeyHash;
 use gcache::ids::{Generation, GroupId, Partition};
@@ -28,11 +29,34 @@ const LOAN: Micros = 500 * MILLISECOND;
 pub(super) struct Key {
     pub(super) group: GroupId,
     pub(super) row: usize,
+    /// The ID of an admitted statement or dependency, or 0.
+    pub(super) id: u64,
 }
 
 impl Key {
     pub(super) fn partition(self) -> Partition {
-        KeyHash::of(self.group, &[self.row as u8]).partition()
+        KeyHash::of(self.group, &self.bytes()).partition()
+    }
+
+    /// A key with an ID has the production prefix, by which the reader recognizes its dependency.
+    pub(super) fn bytes(self) -> Bytes {
+        let prefix = if self.id == 0 {
+            String::new()
+        } else {
+            format!("v/{:016x}/\0", self.id)
+        };
+        [prefix.as_bytes(), &[self.row as u8]].concat().into()
+    }
+
+    pub(super) fn parse(group: GroupId, bytes: &[u8]) -> Self {
+        let id = bytes
+            .get(2..18)
+            .and_then(|it| u64::from_str_radix(str::from_utf8(it).ok()?, 16).ok());
+        Self {
+            group,
+            row: bytes[bytes.len() - 1].into(),
+            id: id.unwrap_or(0),
+        }
     }
 }
 
@@ -108,6 +132,7 @@ impl World {
         let key = Key {
             group: self.dice.pick(&self.workload.groups).expect("a group"),
             row: self.dice.within(0..ROWS as u64) as usize,
+            id: 0,
         };
         let (after, rows_until) = match self.dice.within(0..4) {
             0 => (Some(After::Now), Some(now)),

@@ -7,11 +7,13 @@ use std::time::Duration;
 use gcache::hash::PARTITIONS;
 use gcache::ids::{GroupId, NodeId, Partition};
 use gcache::topology::commands::{Command, SetGroups};
+use gcache::topology::model::changes::Following;
 use gcache::topology::model::follow::{Consistency, Follow, OnBehind};
 use gcache::topology::model::group::Source as GroupSource;
 use gcache::topology::state::State;
 use gcache::topology::view::View;
 
+use super::admissions::Published;
 use super::bugs::Bug;
 use super::database::{Database, Source, Table};
 use super::driver::Session;
@@ -56,6 +58,7 @@ pub(super) struct Topology {
     pub(super) owners: [usize; SHARDS],
     /// The table behind [`ACCOUNTS`].
     pub(super) accounts: Source,
+    pub(super) published: Published,
 }
 
 /// The load of a history.
@@ -109,6 +112,18 @@ impl Topology {
     pub(super) fn all_owners(&self) -> Vec<Option<NodeId>> {
         let shards = self.owners.map(|owner| Some(node_id(owner)));
         shards.repeat(PARTITIONS / SHARDS)
+    }
+
+    pub(super) fn following(&self, group: GroupId) -> Following {
+        let mut following = self
+            .view
+            .following(group)
+            .expect("all groups are followed")
+            .clone();
+        if let Some(started) = following.started.as_mut().filter(|_| group == ACCOUNTS) {
+            started.term = started.term.max(self.published.term);
+        }
+        following
     }
 
     pub(super) fn source(&self, group: GroupId) -> Source {
@@ -187,6 +202,17 @@ impl World {
         })
     }
 
+    /// A history of one group with admissions.
+    pub(super) fn with_admissions(seed: u64, bug: Option<Bug>) -> Self {
+        Self::with_faults(seed, bug, |world| {
+            (world.statements.is_enabled, world.statements.has_admissions) = (true, true);
+            // Revisions can be slow.
+            world.is_disturbed = true;
+            world.workload.groups = vec![ACCOUNTS];
+            world.plan_admission_faults();
+        })
+    }
+
     /// A history whose only fault is a link to one node that needs `batch_time` for each batch of keys.
     pub(super) fn with_slow_link(seed: u64, batch_time: Micros) -> Self {
         Self::with_faults(seed, None, |world| {
@@ -206,6 +232,7 @@ impl World {
             view: Rc::new(state.view().expect("the state is valid")),
             owners: std::array::from_fn(|shard| shard % NODES),
             accounts: Source::Accounts,
+            published: Published::default(),
         };
         let database = Database::new();
         let mut world = Self {
@@ -248,6 +275,7 @@ impl World {
             }
         }
         self.check_recovery()?;
+        self.check_admitted()?;
         Ok(self.counts)
     }
 
@@ -304,6 +332,15 @@ impl World {
             self.replicate();
         }
         is_accepted
+    }
+
+    /// Commits a change of the simulator's own replicated state.
+    pub(super) fn raise_epoch(&mut self) {
+        let Command::SetGroups(mut set) = define_groups(&self.state, self.head.accounts) else {
+            unreachable!("it sets groups");
+        };
+        set.upserts[0].1.ttl += Duration::from_secs(set.expected);
+        assert!(self.commit(Command::SetGroups(set)));
     }
 
     /// Replaces the table behind [`ACCOUNTS`].

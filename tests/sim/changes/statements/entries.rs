@@ -101,9 +101,15 @@ impl World {
         plan: ReadPlan,
     ) {
         let key = client.key;
-        if derivation(&self.nodes[node].applied, key.group) != Some(step.derivation)
-            && !self.has(Bug::OtherDerivation)
-        {
+        let applied = &self.nodes[node].applied;
+        let is_covered = match key.id {
+            0 => {
+                derivation(applied, key.group) == Some(step.derivation)
+                    || self.has(Bug::OtherDerivation)
+            }
+            id => applied.published.admissions.contains(id) || self.has(Bug::WithdrawnKey),
+        };
+        if !is_covered {
             self.count("other derivation");
             return self.respond(step, None);
         }
@@ -131,7 +137,7 @@ impl World {
         }
         let entry = self.find_entry(lookup, serves_retained);
         if matches!(step.target, Target::Result { .. }) && client.expected.rows_until.is_none() {
-            self.check_reachable(step.request, entry.is_some());
+            self.check_reachable(step.request, step.derivation, entry.is_some());
         }
         match (entry, step.target) {
             (Some(entry), _) => self.serve_entry(lookup, entry),
@@ -257,7 +263,10 @@ impl World {
             return waiters.extend(waiter);
         }
         flights.insert(flight, Vec::from_iter(waiter));
-        let source = self.nodes[lookup.node].applied.source(lookup.key.group);
+        let source = match lookup.key.id {
+            0 => self.nodes[lookup.node].applied.source(lookup.key.group),
+            _ => lookup.step.derivation,
+        };
         let delay = self.latency();
         self.later(delay, move |world| {
             let payload = world.is_database_up().then(|| Payload::Result {

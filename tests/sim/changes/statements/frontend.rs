@@ -32,6 +32,8 @@ pub(in crate::changes) struct Step {
     pub(super) request: Key,
     /// According to the frontend's view.
     pub(super) derivation: Source,
+    /// The ID of its admission, or 0.
+    id: u64,
     pub(super) target: Target,
     /// Set for a result.
     pub(super) digest: Option<u128>,
@@ -69,9 +71,21 @@ impl World {
         }
         // A frontend gets its view from any node.
         let node = self.dice.within(0..NODES as u64) as usize;
-        let Some(derivation) = derivation(&self.nodes[node].applied, request.group) else {
+        let Some(mut derivation) = derivation(&self.nodes[node].applied, request.group) else {
             return self.count("uncached read");
         };
+        let mut admission = None;
+        if self.statements.has_admissions {
+            derivation = self.dice.pick(&Source::ALL).expect("a statement");
+            admission = self.nodes[node]
+                .applied
+                .published
+                .admission(derivation)
+                .cloned();
+            if admission.is_none() {
+                return self.check_reachable(request, derivation, false);
+            }
+        }
         let (read, tables) = (self.statements.reads.len(), derivation.tables());
         self.statements.reads.push(StatementRead {
             after,
@@ -87,10 +101,15 @@ impl World {
                 read,
                 request,
                 derivation,
+                id: admission.as_ref().map_or(0, |it| it.id),
                 target: Target::Version(index),
                 digest: None,
             };
-            self.fetch(step, version_key(request.group, *table, request.row), after);
+            let key = Key {
+                id: admission.as_ref().map_or(0, |it| it.dependencies[index]),
+                ..version_key(request.group, *table, request.row)
+            };
+            self.fetch(step, key, after);
         }
     }
 
@@ -192,6 +211,7 @@ impl World {
             },
             Key {
                 row,
+                id: step.id,
                 ..step.request
             },
             after,

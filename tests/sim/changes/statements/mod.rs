@@ -55,6 +55,7 @@ const EXPECTED: [&str; 17] = [
 #[derive(Default)]
 pub(super) struct Statements {
     pub(super) is_enabled: bool,
+    pub(super) has_admissions: bool,
     /// If set, no entry is ever lost, and none is invalidated after this time.
     pub(super) quiet_from: Option<Micros>,
     pub(super) tokens_paused_until: Micros,
@@ -63,7 +64,7 @@ pub(super) struct Statements {
     pub(super) entries: Entries,
     reads: Vec<StatementRead>,
     /// The requests that have had a hit since `quiet_from`.
-    warm: BTreeSet<Key>,
+    warm: BTreeSet<(Key, usize)>,
 }
 
 /// The version that a statement reads for the argument `row`, and that a change of this row deletes.
@@ -73,7 +74,7 @@ pub(super) fn version_key(group: GroupId, table: Table, row: usize) -> Key {
         Table::Rates | Table::Products | Table::Vendors => 0,
     };
     let row = table as usize * ROWS + value;
-    Key { group, row }
+    Key { group, row, id: 0 }
 }
 
 /// Stands for the hash of the dependencies, which the group's start commits.
@@ -84,9 +85,13 @@ fn derivation(topology: &Topology, group: GroupId) -> Option<Source> {
 
 impl World {
     /// Checks that neither a stopped database nor the gap after it costs a plain read its cached result.
-    fn check_reachable(&mut self, request: Key, is_hit: bool) {
+    fn check_reachable(&mut self, request: Key, source: Source, is_hit: bool) {
         let now = self.now();
-        if self.statements.quiet_from.is_none_or(|from| now < from) {
+        let request = (request, source as usize);
+        // With admissions, only the accounts are quiet.
+        let is_written =
+            self.statements.has_admissions && !source.tables().contains(&Table::Accounts);
+        if is_written || self.statements.quiet_from.is_none_or(|from| now < from) {
             return;
         }
         if is_hit {
