@@ -21,9 +21,6 @@ use crate::telemetry::LostLines;
 use crate::topology::model::group::GroupDefinition;
 use crate::{escape, file, identity};
 
-/// The size limit for configuration and groups files. Their parser applies the same limit to text from other sources.
-pub(super) const TOML_MAX_BYTES: u64 = 256 << 10;
-
 impl From<ConfigError> for Failure {
     fn from(error: ConfigError) -> Self {
         Self::Usage(error.to_string())
@@ -52,7 +49,11 @@ pub(super) struct Sources {
 impl Sources {
     /// Rereads the file, and loads the configuration. Blocks the thread.
     pub(super) fn load(&self) -> Result<LoadedConfig, Failure> {
-        let text = self.file.as_deref().map(read).transpose()?;
+        let text = self
+            .file
+            .as_deref()
+            .map(|path| read(path, config::MAX_CONFIG_BYTES))
+            .transpose()?;
         let name = self.file.as_ref().map(|path| path.display().to_string());
         let file = name.as_deref().zip(text.as_deref());
         Ok(load_layers(&Layers {
@@ -73,7 +74,7 @@ pub(super) fn configure(
     let file = common
         .config
         .as_deref()
-        .map(|path| read(path).map(|text| (path, text)))
+        .map(|path| read(path, config::MAX_CONFIG_BYTES).map(|text| (path, text)))
         .transpose()?;
     let name = file.as_ref().map(|(path, _)| path.display().to_string());
     let explicit = name
@@ -129,8 +130,8 @@ pub(super) fn variable(name: &str) -> Option<String> {
     Some(config::without_line_ending(&value).to_owned()).filter(|text| !text.is_empty())
 }
 
-fn read(path: &Path) -> Result<String, Failure> {
-    file::read_text(path, TOML_MAX_BYTES)
+fn read(path: &Path, max_bytes: usize) -> Result<String, Failure> {
+    file::read_text(path, max_bytes as u64)
         .map_err(|error| Failure::Usage(format!("cannot read {}: {error}", path.display())))
 }
 
@@ -160,13 +161,13 @@ pub(super) fn load_groups(path: &Path) -> Result<Vec<(String, GroupDefinition)>,
             std::env::var(variable).map_err(|error| Failure::Usage(format!("{name}: {error}")))?
         }
         None if name == "-" => {
-            let bytes = file::read_limited(std::io::stdin(), TOML_MAX_BYTES);
+            let bytes = file::read_limited(std::io::stdin(), config::MAX_GROUPS_BYTES as u64);
             bytes
                 .and_then(file::decode)
                 .map(file::normalize)
                 .map_err(|error| Failure::Usage(format!("cannot read stdin: {error}")))?
         }
-        None => read(path)?,
+        None => read(path, config::MAX_GROUPS_BYTES)?,
     };
     Ok(parse_groups(SourceFile {
         name: &name,

@@ -23,7 +23,7 @@ use self::query::Query;
 use self::statements::read_statements;
 pub(crate) use self::statements::statement_text;
 use super::ConfigError;
-use super::loader::document::{Document, Fields, describe};
+use super::loader::document::{Document, Fields, MAX_GROUPS_BYTES, describe};
 use super::loader::location::SourceFile;
 use super::loader::report::{ErrorList, quote};
 use super::syntax::rule::{Count, DurationRange, FloatRange, Rule, Size, Switch, Text};
@@ -223,7 +223,7 @@ pub(crate) fn parse_groups_where(
 ) -> Result<Vec<(String, GroupDefinition)>, ConfigError> {
     let mut errors = ErrorList::default();
     let mut groups = Vec::new();
-    if let Some(document) = Document::parse(file, &mut errors) {
+    if let Some(document) = Document::parse(file, MAX_GROUPS_BYTES, &mut errors) {
         groups = read_document(&document, &mut errors);
         groups.sort_by(|(a, _), (b, _)| a.cmp(b));
         for (name, _) in groups

@@ -43,7 +43,7 @@ pub use sections::tokens::{Access, Scope, Token, TokenSource};
 pub(crate) use sections::tokens::{TokenConfig, TokenConfigs};
 pub use syntax::value::{ByteSize, parse_duration, show_duration};
 
-pub(crate) use loader::document::from_toml;
+pub(crate) use loader::document::{MAX_CONFIG_BYTES, MAX_GROUPS_BYTES, from_toml};
 pub(crate) use loader::variables::Environment;
 pub(crate) use redact::{HIDDEN, redact, redact_path, redact_rejected, redact_variable};
 pub(crate) use sections::addresses::{

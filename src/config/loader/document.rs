@@ -14,8 +14,11 @@ use super::suggest::suggest_name;
 use crate::config::syntax::rule::Rule;
 use crate::config::syntax::value::RawValue;
 
-/// The maximum file size. A configuration is a few KiB, but a wrong path can name a file of any size.
-const MAX_TEXT_BYTES: usize = 1 << 18;
+/// The maximum size of a configuration file. It has a few KiB, but a wrong path can name a file of any size.
+pub(crate) const MAX_CONFIG_BYTES: usize = 256 << 10;
+
+/// The maximum size of a groups file: twice the text that a cluster stores, to allow for comments and escapes.
+pub(crate) const MAX_GROUPS_BYTES: usize = 4 << 20;
 
 /// The parser's message for a duplicate key or table. A golden file pins it.
 const DUPLICATE: &str = "duplicate key";
@@ -67,14 +70,18 @@ pub(in crate::config) struct Document<'a> {
 
 impl<'a> Document<'a> {
     /// Parses `file`. Returns `None` if its errors prevent further validation.
-    pub(in crate::config) fn parse(file: SourceFile<'a>, errors: &mut ErrorList) -> Option<Self> {
+    pub(in crate::config) fn parse(
+        file: SourceFile<'a>,
+        max_bytes: usize,
+        errors: &mut ErrorList,
+    ) -> Option<Self> {
         let lines = Lines::new(file);
-        if file.text.len() > MAX_TEXT_BYTES {
+        if file.text.len() > max_bytes {
             let problem = format!("the file is too large ({} bytes)", file.text.len());
             errors.push(
                 lines.file_location(),
                 problem,
-                format!("expected at most {MAX_TEXT_BYTES} bytes"),
+                format!("expected at most {max_bytes} bytes"),
             );
             return None;
         }

@@ -6,7 +6,7 @@ use std::ffi::{OsStr, OsString};
 
 use toml::de::DeValue;
 
-use super::document::{Document, describe};
+use super::document::{Document, MAX_CONFIG_BYTES, describe};
 use super::location::{Location, SourceFile};
 use super::report::{ErrorList, quote};
 use super::settings::Settings;
@@ -98,7 +98,7 @@ fn apply_document(
     settings: &mut Settings,
     errors: &mut ErrorList,
 ) {
-    let Some(document) = Document::parse(file, errors) else {
+    let Some(document) = Document::parse(file, MAX_CONFIG_BYTES, errors) else {
         return;
     };
     for (section, value) in &document.root {

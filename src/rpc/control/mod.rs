@@ -39,8 +39,11 @@ use crate::topology::state::State;
 pub use self::cached_client::CachedClient as KeptClient;
 pub use self::failure::RequestFailure as Unanswered;
 
-/// Maximum size of a control message. It fits a state with the maximum of 1.5 MiB of groups and their history.
+/// Maximum size of a control request, whose command must fit in one Raft message.
 pub const MAX_CONTROL_BYTES: usize = 4 << 20;
+
+/// Maximum size of a control reply. It fits a state with the largest groups, their history and their derivations.
+pub(super) const MAX_REPLY_BYTES: usize = 8 << 20;
 
 /// Summarizes several failures. Each distinct reason appears once, with the first node that failed for that reason.
 #[must_use]
@@ -309,7 +312,7 @@ pub(super) type Client = ControlClient<Connection>;
 /// Creates a control client on `channel`.
 fn client(channel: Connection) -> Client {
     ControlClient::new(channel)
-        .max_decoding_message_size(MAX_CONTROL_BYTES)
+        .max_decoding_message_size(MAX_REPLY_BYTES)
         .max_encoding_message_size(MAX_CONTROL_BYTES)
 }
 

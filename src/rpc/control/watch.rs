@@ -13,7 +13,7 @@ use tonic::{Request, Status, Streaming};
 
 use super::departures::StopNotice;
 use super::renewal;
-use super::{MAX_CONTROL_BYTES, RequestFailure};
+use super::{MAX_CONTROL_BYTES, MAX_REPLY_BYTES, RequestFailure};
 use crate::ids::Epoch;
 use crate::net::Expiry;
 use crate::rpc::connect::Target;
@@ -109,7 +109,7 @@ impl Watch {
             mark_replacement(request.metadata_mut());
         }
         let mut client = ControlClient::new(connection)
-            .max_decoding_message_size(MAX_CONTROL_BYTES)
+            .max_decoding_message_size(MAX_REPLY_BYTES)
             .max_encoding_message_size(MAX_CONTROL_BYTES);
         let response = timeout(limit, client.watch(request))
             .await

@@ -32,7 +32,7 @@ use self::health::HealthAdapter;
 use self::request_metrics::MetricsLayer;
 use super::changes::wire::changes_server::{Changes, ChangesServer};
 use super::connect::{CONNECTION_WINDOW_BYTES, MAX_HEADER_LIST_BYTES, STREAM_WINDOW_BYTES};
-use super::control::MAX_CONTROL_BYTES;
+use super::control::{MAX_CONTROL_BYTES, MAX_REPLY_BYTES};
 use super::control_proto::control_server::{Control, ControlServer};
 use super::near_cache::wire::near_cache_server::{NearCache, NearCacheServer};
 use super::pipeline::body;
@@ -153,7 +153,7 @@ impl<C: Cache, K: Control> Services<C, K> {
             routes = routes.add_service(
                 ControlServer::new(control)
                     .max_decoding_message_size(MAX_CONTROL_BYTES)
-                    .max_encoding_message_size(MAX_CONTROL_BYTES),
+                    .max_encoding_message_size(MAX_REPLY_BYTES),
             );
         }
         Ok(Server {

@@ -12,9 +12,9 @@ use crate::testkit::process::{Ended, GCACHE, Start};
 
 /// Commands that read the file `in/report.json`, and the limit that their error names. Nothing listens on port 1.
 const READERS: [(&str, &str); 11] = [
-    ("group plan FILE --seeds 127.0.0.1:1", "256KiB"),
-    ("group plan - --seeds 127.0.0.1:1 <FILE", "256KiB"),
-    ("dev --port 0 --admin-port 0 --groups FILE", "256KiB"),
+    ("group plan FILE --seeds 127.0.0.1:1", "4MiB"),
+    ("group plan - --seeds 127.0.0.1:1 <FILE", "4MiB"),
+    ("dev --port 0 --admin-port 0 --groups FILE", "4MiB"),
     ("frontend --print-config --config FILE", "256KiB"),
     ("loadgen --url http://127.0.0.1:1 --scenario FILE", "1MiB"),
     ("loadgen render in", "32MiB"),

@@ -431,7 +431,7 @@ async fn output_stays_within_the_limits_and_says_how_to_choose() {
     let (dev, url) = (&fronted.dev, fronted.postgres.url());
     for (schema, advice) in [
         ("public", "only 256 of 300 possible groups"),
-        ("wide", "a groups file has at most 256 KiB"),
+        ("wide", "a generated groups file has at most 256 KiB"),
     ] {
         let ended = init(dev.folder.path(), url, &["--schema", schema]).await;
         for text in [&ended.stdout, &ended.stderr] {

@@ -7,7 +7,7 @@ use crate::escape;
 use crate::topology::model::group::GroupDefinition;
 use crate::topology::model::rules::MAX_GROUPS;
 
-/// The maximum size of a generated file. It is below the 256 KiB limit of a groups file, to allow for later edits.
+/// The maximum size of a generated file. It is below the 256 KiB that every release reads, to allow for later edits.
 const MAX_FILE_BYTES: usize = 240 << 10;
 
 /// The maximum total size of the group sections. The rest of the file is reserved for the list of skipped tables.
@@ -190,7 +190,7 @@ impl Draft {
         let limit = if self.groups.len() == MAX_GROUPS {
             format!("a cluster has at most {MAX_GROUPS} groups")
         } else {
-            "a groups file has at most 256 KiB".to_owned()
+            "a generated groups file has at most 256 KiB".to_owned()
         };
         let (kept, total) = (self.groups.len(), self.groups.len() + self.over_limit.len());
         (kept < total).then(|| {
