@@ -46,7 +46,7 @@ use crate::ids::GroupId;
 use crate::metrics::Registry;
 use crate::ownership::replica_fences::{Position, ServerRequirement};
 use crate::statements::{Derivation, Statements};
-use crate::topology::model::group::CacheGroup;
+use crate::topology::model::group::{CacheGroup, GroupDefinition};
 
 #[cfg_attr(test, expect(deprecated, reason = "released path"))]
 pub use crate::compat::origin::{
@@ -153,6 +153,31 @@ pub(crate) trait Backend: Send + Sync + std::fmt::Debug {
         Box::pin(async { Finding::from_check(self.check(group).await) })
     }
 
+    /// Like [`inspect`](Self::inspect), for a cluster whose reader may be unable to widen a statement's dependency to fit
+    /// a replica identity.
+    ///
+    /// # Errors
+    /// See [`inspect`](Self::inspect).
+    fn inspect_for_reader<'a>(
+        &'a self,
+        group: &'a CacheGroup,
+        _can_widen: bool,
+    ) -> BoxFuture<'a, Result<Vec<Finding>, LoadError>> {
+        self.inspect(group)
+    }
+
+    /// Describes the published tables whose replica identity adds much WAL, with remedies that keep these table and query
+    /// groups working. Cancel-safe; the caller applies the timeout.
+    ///
+    /// # Errors
+    /// The origin is unavailable.
+    fn wal_warnings<'a>(
+        &'a self,
+        _: &'a [GroupDefinition],
+    ) -> BoxFuture<'a, Result<Vec<String>, LoadError>> {
+        Box::pin(async { Ok(Vec::new()) })
+    }
+
     /// Derives the dependencies of statements without running them. Cancel-safe; the caller applies the timeout.
     ///
     /// # Errors
@@ -214,6 +239,16 @@ pub(crate) trait Backend: Send + Sync + std::fmt::Debug {
 
     /// Returns the error to report if a lock in the origin is blocking the loads of `group`.
     fn blocked(&self, _group: &CacheGroup) -> Option<LoadError> {
+        None
+    }
+
+    /// The longest recent execution time of the statement behind a result key, if this node has run it.
+    fn execution_time(&self, _group: &CacheGroup, _key: &[u8]) -> Option<Duration> {
+        None
+    }
+
+    /// How long the database has been executing the statement of a result key, under any versions.
+    fn running_time(&self, _group: GroupId, _key: &[u8]) -> Option<Duration> {
         None
     }
 

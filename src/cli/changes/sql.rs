@@ -30,7 +30,7 @@ pub(in crate::cli) struct Sql {
     /// Publication name, as in changes.publication [default: gcache]
     #[arg(long, value_name = "NAME")]
     publication: Option<String>,
-    /// Use REPLICA IDENTITY FULL where the primary key is not enough, even after --index-identity
+    /// Use REPLICA IDENTITY FULL where the primary key is not enough, even at a high WAL cost or after --index-identity
     #[arg(long)]
     full_identity: bool,
     /// Use a unique index instead of REPLICA IDENTITY FULL: less WAL, but it can cause deadlocks and failed upserts
@@ -95,7 +95,12 @@ pub(super) async fn sql(args: &Sql) -> Result<(), Failure> {
         "There is no SQL to run, but the server's settings or privileges do not allow follow yet; see the warnings."
     };
     print(&setup.script, nothing_to_run)?;
-    for warning in setup.server_errors.iter().chain(&setup.warnings) {
+    for warning in setup
+        .server_errors
+        .iter()
+        .chain(&setup.warnings)
+        .chain(&setup.wal_warnings)
+    {
         warn(warning);
     }
     Ok(())

@@ -96,10 +96,19 @@ pub(in crate::cli) async fn validate(
     cluster: &Cluster,
     groups: Vec<(Arc<str>, GroupDefinition)>,
 ) -> Findings {
+    let has_statements = groups.iter().any(|(_, it)| it.statements().is_some());
+    check(cluster, groups, has_statements).await
+}
+
+/// Like [`validate`]. Listing the dependencies of statements takes a second analysis.
+pub(super) async fn check(
+    cluster: &Cluster,
+    groups: Vec<(Arc<str>, GroupDefinition)>,
+    lists_dependencies: bool,
+) -> Findings {
     if groups.is_empty() {
         return Findings::default();
     }
-    let has_statements = groups.iter().any(|(_, it)| it.statements().is_some());
     let command = LogCommand::SetGroups(SetDefinitions {
         expected: 0,
         upserts: groups,
@@ -118,7 +127,7 @@ pub(in crate::cli) async fn validate(
         match control::check_groups(target, command.clone(), CHECK_TIMEOUT).await {
             Ok(reply) => {
                 let mut findings = from_reply(&reply);
-                if has_statements {
+                if lists_dependencies {
                     findings.add_dependencies(target, command).await;
                 }
                 return findings;

@@ -1,7 +1,7 @@
 //! Makes the cluster's groups equal to a file's, as `group apply --prune` does, for a caller without a terminal.
 
 use super::apply::{check_accepted, difference};
-use super::findings::validate;
+use super::findings::check;
 use crate::cli::cluster_client::Cluster;
 use crate::cli::print::plain;
 use crate::clock::unix_ms;
@@ -38,7 +38,7 @@ pub(in crate::cli) async fn synchronize(
     if let Err(failure) = check_accepted(state, &difference, note, false) {
         return Outcome::Invalid(failure.text());
     }
-    let findings = validate(cluster, difference.unvalidated).await;
+    let findings = check(cluster, difference.unvalidated, false).await;
     if let Some(reason) = findings.unchecked {
         return Outcome::Unavailable(reason);
     }

@@ -19,6 +19,7 @@ use crate::node::settings::transport_limit;
 use crate::origin::{Backend, Finding};
 use crate::rpc::changes::wire::{DeriveResponse, derive_response};
 use crate::rpc::control_proto::{self, CheckGroupsReply, CheckedGroup};
+use crate::statements::ADMISSION_VERSION;
 use crate::topology::commands::LogCommand;
 use crate::topology::model::group::{CacheGroup, GroupDefinition, OnPrimaryDown};
 use crate::topology::model::rules::{MAX_GROUPS, invalid_field, is_group_name};
@@ -41,6 +42,8 @@ pub(in crate::node) struct Inspector {
     deadline: Duration,
     /// The largest value that this node can send to a frontend.
     transport_bytes: u64,
+    /// Whether the reader widens a dependency to fit a replica identity, instead of refusing the statement.
+    can_widen: bool,
     queue: Arc<Semaphore>,
     mutex: Arc<Mutex<()>>,
 }
@@ -58,8 +61,17 @@ impl Inspector {
             group_timeout: config.origin.timeout,
             deadline: config.node.max_deadline.min(MAX_DEADLINE),
             transport_bytes: transport_limit(config) as u64,
+            can_widen: true,
             queue: Arc::new(Semaphore::new(1 + MAX_QUEUED)),
             mutex: Arc::default(),
+        }
+    }
+
+    /// Returns the inspector for a cluster that is finalized at this command version, if the node has joined one.
+    pub(in crate::node) fn at_version(&self, version: Option<u32>) -> Self {
+        Self {
+            can_widen: version.is_none_or(|it| it >= ADMISSION_VERSION),
+            ..self.clone()
         }
     }
 
@@ -94,7 +106,8 @@ impl Inspector {
         })
     }
 
-    /// Describes the dependencies of the statements in an encoded `SetDefinitions`. Cancel-safe.
+    /// Describes the dependencies of the statements in an encoded `SetDefinitions` or, if it has none, the costly
+    /// replica identities. Cancel-safe.
     ///
     /// # Errors
     /// As for [`check`](Self::check), or the origin has failed.
@@ -119,7 +132,16 @@ impl Inspector {
                     })
                 }));
             }
-            Ok(DeriveResponse { statements })
+            let mut wal_warnings = Vec::new();
+            if groups.iter().all(|it| it.definition.statements().is_none()) {
+                let definitions: Vec<_> = groups.into_iter().map(|it| it.definition).collect();
+                let warnings = origin.wal_warnings(&definitions).await;
+                wal_warnings = warnings.map_err(|error| Status::unavailable(error.message))?;
+            }
+            Ok(DeriveResponse {
+                statements,
+                wal_warnings,
+            })
         };
         let mut tasks = JoinSet::new();
         tasks.spawn_on(derive, &self.runtime);
@@ -184,10 +206,13 @@ impl Inspector {
 
     /// Runs the origin's inspection on the load runtime. Cancel-safe.
     async fn inspect(&self, group: CacheGroup) -> Result<Vec<Finding>, LoadError> {
-        let origin = Arc::clone(&self.origin);
+        let (origin, can_widen) = (Arc::clone(&self.origin), self.can_widen);
         // Dropping the set aborts the task.
         let mut tasks = JoinSet::new();
-        tasks.spawn_on(async move { origin.inspect(&group).await }, &self.runtime);
+        tasks.spawn_on(
+            async move { origin.inspect_for_reader(&group, can_widen).await },
+            &self.runtime,
+        );
         match tasks.join_next().await {
             Some(Ok(result)) => result,
             _ => Err(LoadError::new(

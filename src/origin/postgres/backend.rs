@@ -26,7 +26,7 @@ use crate::origin::timelines::Timelines;
 use crate::origin::{Backend, BoxFuture};
 use crate::ownership::replica_fences::{Position, ServerRequirement};
 use crate::statements::{Derivation, Statements};
-use crate::topology::model::group::CacheGroup;
+use crate::topology::model::group::{CacheGroup, GroupDefinition};
 
 /// An origin backed by a PostgreSQL primary and its read replicas.
 pub(in crate::origin) struct Postgres {
@@ -244,13 +244,32 @@ impl Backend for Postgres {
         &'a self,
         group: &'a CacheGroup,
     ) -> BoxFuture<'a, Result<Vec<Finding>, LoadError>> {
-        Box::pin(async {
+        self.inspect_for_reader(group, true)
+    }
+
+    fn inspect_for_reader<'a>(
+        &'a self,
+        group: &'a CacheGroup,
+        can_widen: bool,
+    ) -> BoxFuture<'a, Result<Vec<Finding>, LoadError>> {
+        Box::pin(async move {
             let mut findings = self.shared.inspect(group).await?;
             if group.definition.is_followed() && !findings.iter().any(|finding| finding.is_error) {
-                findings.extend(self.shared.inspect_follow(&group.definition).await?);
+                findings.extend(
+                    self.shared
+                        .inspect_follow(&group.definition, can_widen)
+                        .await?,
+                );
             }
             Ok(findings)
         })
+    }
+
+    fn wal_warnings<'a>(
+        &'a self,
+        groups: &'a [GroupDefinition],
+    ) -> BoxFuture<'a, Result<Vec<String>, LoadError>> {
+        Box::pin(self.shared.wal_warnings(groups).err_into())
     }
 
     fn derive<'a>(

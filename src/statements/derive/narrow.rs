@@ -31,6 +31,24 @@ pub(crate) struct Narrowed {
     pub(crate) conditions: Vec<BTreeSet<Equality>>,
 }
 
+impl Narrowed {
+    /// The narrowest dependencies that use only the `logged` columns. Ignoring a condition is always sound.
+    pub(crate) fn widened(
+        &self,
+        logged: &BTreeSet<String>,
+        relation: &Relation,
+        parameters: &[ParameterType],
+    ) -> Vec<Vec<Equality>> {
+        let is_logged = |(column, _): &Equality| logged.contains(&relation.columns[*column].0);
+        if self.dependencies.iter().flatten().all(is_logged) {
+            return self.dependencies.clone();
+        }
+        let mut conditions = self.conditions.clone();
+        conditions.retain(|alternatives| alternatives.iter().all(is_logged));
+        choose(&conditions, relation, parameters)
+    }
+}
+
 pub(super) fn solve(
     occurrences: &[usize],
     facts: &[Fact],

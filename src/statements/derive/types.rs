@@ -46,7 +46,7 @@ impl Default for &Symbols {
 }
 
 /// A function or an operator.
-#[derive(Deserialize)]
+#[derive(Clone, Deserialize)]
 pub(super) struct Routine {
     pub(super) is_built_in: bool,
     pub(super) parameters: Vec<u32>,
@@ -57,7 +57,7 @@ pub(super) struct Routine {
     pub(super) functions: Vec<u32>,
 }
 
-#[derive(Deserialize)]
+#[derive(Clone, Deserialize)]
 pub(super) struct Type {
     pub(super) name: String,
     category: u8,
@@ -70,7 +70,7 @@ pub(super) struct Type {
     pub(super) support: Vec<u32>,
 }
 
-#[derive(Deserialize)]
+#[derive(Clone, Deserialize)]
 pub(super) struct Cast {
     pub(super) source: u32,
     pub(super) target: u32,
@@ -81,6 +81,35 @@ pub(super) struct Cast {
 }
 
 impl Symbols {
+    /// The symbols of one statement, which has these names and column types. Those of other statements could change
+    /// its analysis, because a field is looked up in every known type.
+    pub(crate) fn subset(&self, names: &BTreeSet<String>, column_types: Vec<u32>) -> Self {
+        let routines = names
+            .iter()
+            .filter_map(|name| Some((name.clone(), self.routines.get(name)?.clone())));
+        let routines: BTreeMap<_, _> = routines.collect();
+        let (mut types, mut pending) = (BTreeMap::new(), column_types);
+        let named = self.types.iter().filter(|(_, it)| names.contains(&it.name));
+        pending.extend(named.map(|(oid, _)| oid));
+        pending.extend(self.casts.iter().flat_map(|it| [it.source, it.target]));
+        for routine in routines.values().flatten() {
+            pending.extend(routine.parameters.iter().chain([&routine.result]));
+        }
+        while let Some(oid) = pending.pop() {
+            if let Some(part) = self.types.get(&oid).filter(|_| !types.contains_key(&oid)) {
+                pending.extend(part.element.iter().chain(part.fields.values()));
+                types.insert(oid, part.clone());
+            }
+        }
+        Self {
+            routines,
+            types,
+            casts: self.casts.clone(),
+            mutable: self.mutable.clone(),
+            replaceable: self.replaceable.clone(),
+        }
+    }
+
     /// A type, its element type, and so on.
     pub(super) fn elements(&self, oid: u32) -> impl Iterator<Item = u32> {
         std::iter::successors(Some(oid), |oid| self.types.get(oid)?.element)

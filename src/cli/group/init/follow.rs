@@ -48,7 +48,8 @@ pub(super) fn decide(setup: &Setup, mode: FollowMode, command: &str) -> Outcome 
             }
         });
     }
-    let mut notices = Vec::new();
+    let warnings = setup.wal_warnings.iter();
+    let mut notices: Vec<String> = warnings.map(|it| escape::line(it)).collect();
     if unready > 0 {
         let plural = if unready == 1 { "" } else { "s" };
         notices.push(format!(

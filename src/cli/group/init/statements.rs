@@ -7,7 +7,6 @@ use super::follow::{self, Decision, FollowMode, shell_word};
 use super::group_names::words;
 use super::secrets::{is_credential_table, is_secret_in};
 use super::{Options, check_ttl, toml_text};
-use crate::cache::LoadErrorKind;
 use crate::cli::failure::Failure;
 use crate::config::{RuntimeConfig, SourceFile, parse_groups, statement_text};
 use crate::origin::PgError;
@@ -24,7 +23,7 @@ use crate::{escape, file};
 const MAX_FILE_BYTES: u64 = 32 << 20;
 
 /// The limit on the SQL of the group, which leaves room for other groups in the replicated state.
-const MAX_SQL_BYTES: usize = 448 << 10;
+const MAX_SQL_BYTES: usize = 1792 << 10;
 
 /// The limit of distinct statements that are checked against the database.
 const MAX_CANDIDATES: usize = 4 * MAX_STATEMENTS;
@@ -191,27 +190,33 @@ impl Candidates {
         catalog: &Catalog,
         options: &Options,
     ) -> Result<Vec<String>, PgError> {
-        let listed = std::mem::take(&mut self.listed);
+        let mut listed = std::mem::take(&mut self.listed);
         let texts = listed
             .iter()
             .map(|(name, _, sql)| (name.clone(), sql.clone()));
         let derivation = catalog.derive(&Statements::new(texts.collect())).await?;
         let (tables, mut entries, mut bytes) = (catalog.tables().await?, BTreeMap::new(), 0);
-        for (name, line, sql) in listed {
-            let derived = match &derivation.statements[&name] {
-                Ok(derived) => derived,
-                Err(reason) => {
-                    self.skip(line, reason);
-                    continue;
-                }
-            };
-            let columns = match catalog.result_columns(&sql).await {
+        // Only an accepted statement may be planned, which can run its functions.
+        let mut accepted = Vec::new();
+        listed.retain(|(name, line, _)| {
+            let derived = derivation.statements[name].as_ref();
+            accepted.extend(derived.ok());
+            derived
+                .inspect_err(|reason| self.skip(*line, reason))
+                .is_ok()
+        });
+        let texts: Vec<&str> = listed.iter().map(|(.., sql)| sql.as_str()).collect();
+        let results = accepted
+            .into_iter()
+            .zip(catalog.result_columns(&texts).await?);
+        for ((name, line, sql), (derived, columns)) in listed.into_iter().zip(results) {
+            let columns = match columns {
+                Ok(columns) => columns,
                 // Some privileges are checked only when a statement runs.
-                Err(error) if error.kind == LoadErrorKind::BadStatement => {
+                Err(error) => {
                     self.skip(line, &error.message);
                     continue;
                 }
-                columns => columns?,
             };
             if !options.include_secrets
                 && let Some(secret) =

@@ -47,6 +47,14 @@ pub(in crate::origin::postgres) fn without_rows(sql: &str) -> String {
     format!("(SELECT) AS one LEFT JOIN (\n{sql}\n) AS q ON false")
 }
 
+/// A query for the array of the names of a statement's result columns.
+pub(in crate::origin::postgres) fn column_names_query(sql: &str) -> String {
+    format!(
+        "SELECT ARRAY(SELECT pg_catalog.json_object_keys(pg_catalog.row_to_json(r.*))) FROM (SELECT q.* FROM {}) AS r",
+        without_rows(sql)
+    )
+}
+
 /// Describes a statement's result. The driver would do so with named statements, which a pooler may not support.
 pub(in crate::origin::postgres) async fn describe_columns(
     connection: &Connection,
@@ -58,9 +66,7 @@ pub(in crate::origin::postgres) async fn describe_columns(
             .pop()
             .ok_or_else(|| unavailable("the server described no columns"))
     };
-    let text = format!(
-        "SELECT ARRAY(SELECT pg_catalog.json_object_keys(pg_catalog.row_to_json(r.*))) FROM (SELECT q.* FROM {source}) AS r"
-    );
+    let text = column_names_query(sql);
     let row: tokio_postgres::Row = only_row(connection.rows(&text, &nulls).await)?;
     let names: Vec<String> = row.get(0);
     if names.is_empty() {

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use super::Catalog;
-use crate::origin::postgres::analysis::follow::session::Session;
+use crate::origin::postgres::analysis::follow::session::{OnLock, Session};
 use crate::origin::postgres::analysis::follow::undo::UndoScript;
+use crate::origin::postgres::analysis::follow::widening::Stage;
 use crate::origin::postgres::analysis::follow::{Setup, SetupOptions, setup};
 use crate::origin::postgres::error::PgError;
 use crate::statements::{Derivation, Statements};
@@ -24,13 +25,24 @@ impl Catalog {
         setup::follow_setup(Session::Command(&connection), specs, options).await
     }
 
-    /// Derives the dependencies of statements without running them.
+    /// Derives the dependencies that statements have after the setup script, without running them.
     ///
     /// # Errors
     /// The database is unreachable, or a table is locked.
     pub(crate) async fn derive(&self, listed: &Statements) -> Result<Arc<Derivation>, PgError> {
         let connection = self.connection().await?;
-        setup::derive(Session::Command(&connection), listed).await
+        let (session, publication) = (
+            Session::Command(&connection),
+            &self.origin.shared.changes.publication,
+        );
+        setup::derive(
+            session,
+            listed,
+            publication,
+            Stage::AfterScript,
+            OnLock::Wait,
+        )
+        .await
     }
 
     /// Returns SQL that reverses the setup of the tables that `specs` follow, or of all tables. With `specs`, the

@@ -11,7 +11,8 @@ use tokio::time::timeout;
 use tokio_postgres::Row;
 
 pub(crate) use self::table::{Column, Index, Kind, RowSecurity, Table};
-use super::analysis::describe::describe_columns;
+use super::analysis::describe::column_names_query;
+use super::analysis::follow::session::{OnLock, Session};
 use super::backend::Postgres;
 use super::error::{OpenError, PgError, catalog_error, unavailable};
 use super::pool::connections::Connection;
@@ -144,18 +145,27 @@ impl Catalog {
         Ok(error.map(|finding| finding.text))
     }
 
-    /// The names of a statement's result columns.
+    /// For each statement, the names of its result columns or why it is invalid.
     ///
     /// # Errors
-    /// The database is unreachable, or the statement is invalid.
-    pub(crate) async fn result_columns(&self, sql: &str) -> Result<Vec<String>, PgError> {
-        let columns = timeout(
-            GRACE_PERIOD,
-            describe_columns(&self.connection().await?, sql),
-        )
-        .await;
-        let columns = columns.map_err(|_| no_response(GRACE_PERIOD))??;
-        Ok(columns.into_iter().map(|column| column.name).collect())
+    /// The database is unreachable, or a table is locked.
+    pub(crate) async fn result_columns(
+        &self,
+        statements: &[&str],
+    ) -> Result<Vec<Result<Vec<String>, PgError>>, PgError> {
+        let queries: Vec<String> = statements.iter().copied().map(column_names_query).collect();
+        let connection = self.connection().await?;
+        let results = Session::Command(&connection).rows_of_each(&queries, OnLock::Wait);
+        let names = |rows: Vec<Row>| {
+            rows.iter()
+                .flat_map(|row| row.get::<_, Vec<String>>(0))
+                .collect()
+        };
+        Ok(results
+            .await?
+            .into_iter()
+            .map(|rows| rows.map(names))
+            .collect())
     }
 
     /// Runs a [`Table::sample_statement`] and returns its keys.

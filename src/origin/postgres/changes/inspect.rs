@@ -5,12 +5,14 @@ use std::sync::Arc;
 use super::source::ChangeSource;
 use crate::origin::finding::Finding;
 use crate::origin::postgres::analysis::follow::inspect::findings;
-use crate::origin::postgres::analysis::follow::session::Session;
-use crate::origin::postgres::analysis::follow::setup;
+use crate::origin::postgres::analysis::follow::session::{OnLock, Session};
+use crate::origin::postgres::analysis::follow::widening::Stage;
+use crate::origin::postgres::analysis::follow::{setup, wal_report};
 use crate::origin::postgres::error::{PgError, unavailable};
 use crate::origin::postgres::load::OriginState;
 use crate::origin::postgres::load::inspect::INSPECTIONS;
 use crate::origin::postgres::pool::discard::discard_on_cancel;
+use crate::origin::postgres::pool::server::Lane;
 use crate::origin::postgres::replication::error::{ChangeError, ChangeErrorKind};
 use crate::statements::{Derivation, Statements};
 use crate::task::boxed;
@@ -24,6 +26,7 @@ impl OriginState {
     pub(in crate::origin::postgres) async fn inspect_follow(
         self: &Arc<Self>,
         definition: &GroupDefinition,
+        can_widen: bool,
     ) -> Result<Vec<Finding>, PgError> {
         let _guard = self.inspecting.lock().await;
         let publication = &self.changes.publication;
@@ -31,13 +34,13 @@ impl OriginState {
             && !self.is_pooled
             && self.primary.connections.dialer().wants_primary();
         if !can_use_pool {
-            return boxed(self.inspect_as_reader(definition)).await;
+            return boxed(self.inspect_as_reader(definition, can_widen)).await;
         }
         let attempt = |lane| async move {
             let slot = self.acquire_slot(&self.primary, lane).await?;
             discard_on_cancel(
                 &slot,
-                findings(Session::Load(&slot), definition, publication),
+                findings(Session::Load(&slot), definition, publication, can_widen),
             )
             .await
         };
@@ -53,7 +56,8 @@ impl OriginState {
         let _guard = self.inspecting.lock().await;
         let attempt = |lane| async move {
             let slot = self.acquire_slot(&self.primary, lane).await?;
-            let derive = setup::derive(Session::Load(&slot), listed);
+            let (session, publication) = (Session::Load(&slot), &self.changes.publication);
+            let derive = setup::derive(session, listed, publication, Stage::Current, OnLock::Skip);
             discard_on_cancel(&slot, derive).await
         };
         let derived = self
@@ -62,10 +66,24 @@ impl OriginState {
         derived.await
     }
 
+    /// Implements `Backend::wal_warnings`.
+    pub(in crate::origin::postgres) async fn wal_warnings(
+        &self,
+        groups: &[GroupDefinition],
+    ) -> Result<Vec<String>, PgError> {
+        let _guard = self.inspecting.lock().await;
+        let slot = self
+            .acquire_slot(&self.primary, Lane::Group(INSPECTIONS))
+            .await?;
+        let report = wal_report::published(Session::Load(&slot), groups, &self.changes.publication);
+        discard_on_cancel(&slot, report).await
+    }
+
     /// Connects as the reader does, which also checks `changes.url`.
     async fn inspect_as_reader(
         self: &Arc<Self>,
         definition: &GroupDefinition,
+        can_widen: bool,
     ) -> Result<Vec<Finding>, PgError> {
         let source = match ChangeSource::new(Arc::clone(self), self.changes.url.as_ref()) {
             Ok(source) => source,
@@ -75,7 +93,7 @@ impl OriginState {
         match source.probe_connection().await {
             Ok(probe) => {
                 let session = Session::Dedicated(probe.client());
-                findings(session, definition, &self.changes.publication).await
+                findings(session, definition, &self.changes.publication, can_widen).await
             }
             Err(ChangeError {
                 kind: ChangeErrorKind::Prerequisite,

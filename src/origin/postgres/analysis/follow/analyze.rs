@@ -1,27 +1,30 @@
 //! Analyzes a followed group: its tables, its key extraction rules, and the catalog objects to watch for DDL.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use postgres_types::Type;
+use tokio::task::yield_now;
 
 use super::catalog::{LOCKED_RELATIONS, Relations};
-use super::dependencies;
+use super::dependencies::{self, Search};
 use super::error::Rejection;
 use super::fingerprint::Watched;
 use super::mapping::Mapping;
 use super::rules::{Definition, Rules};
 use super::server::Server;
-use super::session::Session;
-use super::statements::{self, DerivedGroup};
-use super::usage::Usage;
+use super::session::{OnLock, Session};
+use super::statements::{self, Batch, ByName, DerivedGroup};
+use super::widening::{self, LoggedColumns};
 use crate::origin::postgres::analysis::describe::without_rows;
 use crate::origin::postgres::analysis::keys::array_types;
 use crate::origin::postgres::analysis::validate::sql_text::replace_parameters;
 use crate::origin::postgres::error::{PgError, bad_statement, unavailable};
 use crate::sql_names::TableName;
-use crate::statements::Derivation;
+use crate::statements::derive::Refusal;
+use crate::statements::{Derivation, MAX_REASON_BYTES, Statements};
 use crate::task::boxed;
+use crate::topology::model::audit_log::shortened;
 use crate::topology::model::follow::{FollowAction, FollowedTable};
 use crate::topology::model::group::{GroupDefinition, GroupSource};
 
@@ -29,21 +32,11 @@ use crate::topology::model::group::{GroupDefinition, GroupSource};
 pub(super) struct Analysis {
     pub(super) rules: Rules,
     pub(super) relations: Relations,
-    pub(super) watched: BTreeSet<Watched>,
-    pub(super) usage: Usage,
-    pub(super) warnings: Vec<String>,
+    pub(super) objects: Search,
     /// See [`Definition::is_deterministic`].
     pub(super) is_deterministic: bool,
     /// Set for a statement group.
     pub(super) derivation: Option<Arc<Derivation>>,
-}
-
-impl Analysis {
-    /// A message for each statement that cannot be cached.
-    pub(super) fn refusals(&self) -> impl Iterator<Item = String> {
-        let refusals = self.derivation.iter().flat_map(|it| it.refusals());
-        refusals.map(|(name, reason)| format!("statement {name} cannot be cached: {reason}"))
-    }
 }
 
 /// Analyzes a group without running its queries. With `server`, a statement group omits the statements whose tables
@@ -100,20 +93,95 @@ pub(super) async fn analyze(
     if !errors.is_empty() {
         return Err(Rejection::Invalid(errors));
     }
-    let mut watched = watched_relations(&definition);
-    let mut usage = Usage::of(&definition);
-    let functions = functions.unwrap_or_default();
-    let warnings =
-        dependencies::add(session, &definition, functions, &mut watched, &mut usage).await?;
+    let watched = watched_relations(&definition);
+    let mut objects = Search::new(&definition, watched, functions.unwrap_or_default());
+    boxed(dependencies::complete(
+        session,
+        vec![&mut objects],
+        OnLock::Wait,
+    ))
+    .await?;
     Ok(Analysis {
         is_deterministic: definition.is_deterministic(),
         rules,
         relations,
-        watched,
-        usage,
-        warnings,
+        objects,
         derivation,
     })
+}
+
+/// Analyzes each of these statements of `batch` as a group of its own, with the dependencies that the current replica
+/// identities allow.
+pub(super) async fn analyze_each(
+    session: Session<'_>,
+    batch: &Batch,
+    texts: &BTreeMap<String, String>,
+    server: Option<&Server>,
+) -> Result<ByName<Analysis>, PgError> {
+    let (logged, mut analyses) = (widening::current(&batch.relations), ByName::new());
+    for (name, sql) in texts {
+        if batch.contains(name) {
+            let derived = batch.derive_only(&[name], &logged, server);
+            analyses.insert(name.clone(), analyze_statement(name, sql, derived));
+            // The reader's task also serves the change stream.
+            yield_now().await;
+        }
+    }
+    let searches = analyses
+        .values_mut()
+        .flatten()
+        .map(|it| &mut it.objects)
+        .collect();
+    boxed(dependencies::complete(session, searches, OnLock::Skip)).await?;
+    analyses.retain(|_, analysis| !analysis.as_ref().is_ok_and(|it| it.objects.is_skipped));
+    Ok(analyses)
+}
+
+/// The search for the statement's objects has yet to run.
+fn analyze_statement(name: &str, sql: &str, derived: DerivedGroup) -> Result<Analysis, Refusal> {
+    if let Some((_, reason)) = derived.derivation.refusals().next() {
+        return Err(reason.clone());
+    }
+    let listed = Statements::new([(name.to_owned(), sql.to_owned())].into());
+    let definition = Definition {
+        source: &GroupSource::Statements(Arc::new(listed)),
+        entries: &statements::entries(&derived.derivation),
+        derivation: Some(&derived.derivation),
+        relations: &derived.relations,
+    };
+    let refusal =
+        |errors: Vec<String>| Refusal::from(shortened(&errors.join(" | "), MAX_REASON_BYTES));
+    let omitted = definition.omitted("it", &derived.read_oids);
+    if !omitted.is_empty() {
+        return Err(refusal(omitted));
+    }
+    Ok(Analysis {
+        rules: definition.rules().map_err(refusal)?,
+        objects: Search::new(
+            &definition,
+            watched_relations(&definition),
+            derived.functions,
+        ),
+        is_deterministic: definition.is_deterministic(),
+        relations: derived.relations,
+        derivation: Some(derived.derivation),
+    })
+}
+
+/// The warnings about the functions that the statements of `batch` call.
+pub(super) async fn function_warnings(
+    session: Session<'_>,
+    batch: &Batch,
+) -> Result<BTreeSet<String>, PgError> {
+    let analyses = boxed(analyze_each(
+        session,
+        batch,
+        &batch.function_callers(),
+        None,
+    ))
+    .await?;
+    let accepted = analyses.into_values().flatten();
+    Ok(accepted.flat_map(|it| it.objects.warnings).collect())
 }
 
 /// The group's `follow` list, with `follow = true` expanded to an explicit entry.
@@ -153,10 +221,11 @@ async fn read_source(
             key_type,
         } => without_input(statement, &array_types(&[(*key_type).into()])[0]),
         GroupSource::Statements(listed) => {
-            let derive = |server| boxed(statements::derive(session, listed.texts(), server));
-            let mut derived = derive(server).await?;
+            let batch = boxed(Batch::read(session, listed.texts(), OnLock::Wait)).await?;
+            // Readers of earlier releases widen no dependency, and must derive the same.
+            let mut derived = batch.derive(&LoggedColumns::new(), server);
             if server.is_some() && derived.read_oids.is_empty() {
-                derived = derive(None).await?;
+                derived = batch.derive(&LoggedColumns::new(), None);
             }
             return Ok((derived.read_oids.clone(), Some(derived)));
         }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::sync::Arc;
 
 use postgres_types::Type;
 use serde::{Deserialize, Serialize};
@@ -232,7 +233,11 @@ impl Relation {
 
 /// Relations by OID, with all their descendants.
 #[derive(Debug, Default)]
-pub(super) struct Relations(BTreeMap<u32, Relation>);
+pub(super) struct Relations {
+    by_oid: BTreeMap<u32, Arc<Relation>>,
+    /// The OID for the position of each requested name.
+    named: BTreeMap<usize, u32>,
+}
 
 impl Relations {
     /// Reads the relations with these OIDs or names. Nonexistent relations are omitted.
@@ -262,26 +267,39 @@ impl Relations {
             }
             relation.apply_column_flags();
         }
-        Ok(Self(
-            relations
-                .into_iter()
-                .map(|relation| (relation.oid, relation))
-                .collect(),
-        ))
+        let mut read = Self::default();
+        for relation in relations {
+            let positions = relation.named_at.iter();
+            read.named
+                .extend(positions.map(|position| (*position, relation.oid)));
+            read.by_oid.insert(relation.oid, Arc::new(relation));
+        }
+        Ok(read)
+    }
+
+    /// What [`read`](Self::read) would return for `oids` and the names of the tables in `named`.
+    pub(super) fn subset(&self, oids: &[u32], named: &[u32]) -> Self {
+        let roots: BTreeSet<&u32> = oids.iter().chain(named).collect();
+        let below = roots.into_iter().flat_map(|oid| self.tree(*oid));
+        let wanted = below.flat_map(|it| it.ancestors.iter().chain([&it.oid]));
+        let found = wanted.filter_map(|oid| Some((*oid, Arc::clone(self.by_oid.get(oid)?))));
+        Self {
+            by_oid: found.collect(),
+            named: named.iter().copied().enumerate().collect(),
+        }
     }
 
     pub(super) fn get(&self, oid: u32) -> Option<&Relation> {
-        self.0.get(&oid)
+        self.by_oid.get(&oid).map(Arc::as_ref)
     }
 
     pub(super) fn all(&self) -> impl Iterator<Item = &Relation> {
-        self.0.values()
+        self.by_oid.values().map(Arc::as_ref)
     }
 
     /// The relation with the name at `position` in the call of [`read`](Self::read).
     pub(super) fn named(&self, position: usize) -> Option<&Relation> {
-        self.all()
-            .find(|relation| relation.named_at.contains(&position))
+        self.get(*self.named.get(&position)?)
     }
 
     /// A relation and its descendants, by OID.
@@ -305,8 +323,8 @@ impl Relations {
         tree
     }
 
-    /// Adds the relations of another read, after which [`named`](Self::named) is meaningless.
-    pub(super) fn merge(&mut self, other: Self) {
-        self.0.extend(other.0);
+    /// Adds the relations of another read, without their names.
+    pub(super) fn merge(&mut self, other: &Self) {
+        self.by_oid.extend(other.by_oid.clone());
     }
 }

@@ -3,10 +3,12 @@
 use std::collections::BTreeSet;
 
 use postgres_types::Type;
+use serde_json::{Value, json};
+use tokio_postgres::Row;
 
 use super::fingerprint::Watched;
 use super::rules::Definition;
-use super::session::Session;
+use super::session::{OnLock, PIPELINE_DEPTH, Session};
 use super::usage::Usage;
 use crate::origin::postgres::analysis::validate::sql_text::{Name, References};
 use crate::origin::postgres::error::PgError;
@@ -34,67 +36,125 @@ const IMPLIED_OPERATORS: [(&[&str], &[&str]); 6] = [
 /// every schema.
 type Mention = (&'static str, Option<String>, String);
 
-/// Adds `functions` and the other objects that the group uses to `watched`, and widens `usage` by what they can read.
-/// Returns a warning for each dependency that cannot be watched.
-pub(super) async fn add(
-    session: Session<'_>,
-    definition: &Definition<'_>,
-    mut functions: Vec<u32>,
-    watched: &mut BTreeSet<Watched>,
-    usage: &mut Usage,
-) -> Result<Vec<String>, PgError> {
-    let relations = watched.iter().filter_map(|object| match object {
-        Watched::Relation(oid) => Some(*oid),
-        _ => None,
-    });
-    let relations: Vec<u32> = relations.collect();
-    let queries = definition.queries();
-    let mut mentioned: BTreeSet<Mention> =
-        queries.iter().flat_map(|it| mentions(it, false)).collect();
-    let mut warnings = BTreeSet::new();
-    for _ in 0..=MAX_CALL_DEPTH {
-        let (kinds, schemas, names): (Vec<_>, Vec<_>, Vec<_>) = mentioned.iter().cloned().collect();
-        let known = functions.clone();
-        let parameters: [Parameter<'_>; 5] = [
-            (&relations, Type::OID_ARRAY),
-            (&kinds, Type::TEXT_ARRAY),
-            (&schemas, Type::TEXT_ARRAY),
-            (&names, Type::TEXT_ARRAY),
-            (&known, Type::OID_ARRAY),
-        ];
-        let rows = session.rows(include_str!("dependencies.sql"), &parameters);
-        for row in rows.await? {
-            let object = match row.get::<_, &str>(0) {
-                "enum" => Watched::Enum(row.get(1)),
-                "function" | "definition" => Watched::Function(row.get(1)),
-                "role" => Watched::Role(row.get(1)),
-                _ => Watched::Relation(row.get(1)),
-            };
-            match object {
-                Watched::Function(_) if row.get::<_, &str>(0) == "function" => {
-                    *usage = Usage::Unknown
-                }
-                Watched::Relation(_) if *usage != Usage::Unknown => *usage = Usage::Rows,
-                _ => {}
-            }
-            if watched.insert(object)
-                && let Some(name) = row.get::<_, Option<&str>>(2)
-            {
-                let body: Option<&str> = row.get(4);
-                warnings.extend(function_warning(name, row.get(3), body));
-                mentioned.extend(mentions(body.unwrap_or_default(), true));
-                functions.push(row.get(1));
-            }
-        }
-        if functions == known {
-            return Ok(warnings.into_iter().collect());
+/// The search for the objects that one group uses. [`complete`] runs it.
+pub(super) struct Search {
+    pub(super) watched: BTreeSet<Watched>,
+    /// Includes what the objects can read.
+    pub(super) usage: Usage,
+    /// One for each dependency that cannot be watched.
+    pub(super) warnings: BTreeSet<String>,
+    /// Whether a lock has left the search incomplete.
+    pub(super) is_skipped: bool,
+    is_pending: bool,
+    relations: Vec<u32>,
+    mentioned: BTreeSet<Mention>,
+    functions: Vec<u32>,
+}
+
+impl Search {
+    /// Starts from the group's SQL, the `watched` relations and `functions`.
+    pub(super) fn new(
+        definition: &Definition<'_>,
+        watched: BTreeSet<Watched>,
+        functions: Vec<u32>,
+    ) -> Self {
+        let relations = watched.iter().filter_map(|object| match object {
+            Watched::Relation(oid) => Some(*oid),
+            _ => None,
+        });
+        let queries = definition.queries();
+        Self {
+            relations: relations.collect(),
+            watched,
+            usage: Usage::of(definition),
+            warnings: BTreeSet::new(),
+            is_skipped: false,
+            is_pending: true,
+            mentioned: queries.iter().flat_map(|it| mentions(it, false)).collect(),
+            functions,
         }
     }
-    warnings.insert(format!(
-        "the group's functions are nested more than {MAX_CALL_DEPTH} deep; after changing a deeper one, run `gcache \
-         group reset`"
-    ));
-    Ok(warnings.into_iter().collect())
+
+    fn input(&self, place: usize) -> Value {
+        let (kinds, schemas, names): (Vec<_>, Vec<_>, Vec<_>) =
+            self.mentioned.iter().cloned().collect();
+        json!({
+            "place": place,
+            "relations": self.relations,
+            "kinds": kinds,
+            "schemas": schemas,
+            "names": names,
+            "functions": self.functions,
+        })
+    }
+
+    fn add(&mut self, row: &Row) {
+        let kind: &str = row.get(0);
+        let object = match kind {
+            "enum" => Watched::Enum(row.get(1)),
+            "function" | "definition" => Watched::Function(row.get(1)),
+            "role" => Watched::Role(row.get(1)),
+            _ => Watched::Relation(row.get(1)),
+        };
+        match object {
+            Watched::Function(_) if kind == "function" => self.usage = Usage::Unknown,
+            Watched::Relation(_) if self.usage != Usage::Unknown => self.usage = Usage::Rows,
+            _ => {}
+        }
+        if self.watched.insert(object)
+            && let Some(name) = row.get::<_, Option<&str>>(2)
+        {
+            let body: Option<&str> = row.get(4);
+            self.warnings
+                .extend(function_warning(name, row.get(3), body));
+            self.mentioned
+                .extend(mentions(body.unwrap_or_default(), true));
+            self.functions.push(row.get(1));
+            self.is_pending = true;
+        }
+    }
+}
+
+/// Runs the searches together, one level of function calls at a time.
+pub(super) async fn complete(
+    session: Session<'_>,
+    mut searches: Vec<&mut Search>,
+    on_lock: OnLock,
+) -> Result<(), PgError> {
+    for _ in 0..=MAX_CALL_DEPTH {
+        let mut windows: Vec<_> = searches.chunks_mut(PIPELINE_DEPTH).collect();
+        while let Some(window) = windows.pop() {
+            let inputs: Value = (0..window.len())
+                .map(|place| window[place].input(place))
+                .collect();
+            let parameters: [Parameter<'_>; 1] = [(&inputs.to_string(), Type::TEXT)];
+            let rows =
+                session.rows_unless_locked(include_str!("dependencies.sql"), &parameters, on_lock);
+            for search in window.iter_mut() {
+                search.is_pending = false;
+            }
+            match rows.await? {
+                Some(rows) => {
+                    for row in &rows {
+                        window[row.get::<_, i64>(5) as usize].add(row);
+                    }
+                }
+                // Printing the body of an SQL function locks its tables. Bisect to find the searches that need it.
+                None if window.len() > 1 => {
+                    windows.extend(window.chunks_mut(window.len().div_ceil(2)))
+                }
+                None => window[0].is_skipped = true,
+            }
+        }
+        searches.retain(|search| search.is_pending);
+    }
+    for search in searches {
+        search.warnings.insert(format!(
+            "the group's functions are nested more than {MAX_CALL_DEPTH} deep; after changing a deeper one, run `gcache \
+             group reset`"
+        ));
+    }
+    Ok(())
 }
 
 /// The names in a query or a function body that may denote functions, operators or types.

@@ -1,28 +1,34 @@
--- Finds the other objects that determine a group's values, starting from the columns, views and policies of the relations
--- in $1, from the names whose kinds, schemas and texts are in $2 to $4, and from the functions in $5.
+-- Finds the other objects that determine a group's values, starting from the columns, views and policies of some
+-- relations, from names with their kinds and schemas, and from functions. $1 is a JSON array of such inputs, because planning
+-- this query takes longer than running it.
 --
 -- A NULL schema stands for every schema. OIDs below 16384 are built in.
 --
 -- Each row has a kind and an OID. The kind is 'enum', 'composite', 'function', 'role' if a relation has row-level security,
 -- or 'definition' for an operator, a cast, a domain, a range and, with the OID 0, the text search configurations.
 -- A function also has its name, whether it is immutable, and its body if that is SQL or PL/pgSQL.
+-- The last column is the input's place.
+SELECT found.*, input.place
+FROM pg_catalog.json_to_recordset($1::json)
+  AS input (place int8, relations oid[], kinds text[], schemas text[], names text[], functions oid[])
+CROSS JOIN LATERAL (
 WITH RECURSIVE columns AS (
-  SELECT attname, atttypid FROM pg_catalog.pg_attribute WHERE attrelid = ANY ($1) AND attnum > 0
+  SELECT attname, atttypid FROM pg_catalog.pg_attribute WHERE attrelid = ANY (input.relations) AND attnum > 0
 ), names AS (
   SELECT kind, schema, name::name, kind = 'field' AND name::name IN (SELECT attname FROM columns) AS is_column
-  FROM unnest($2, $3, $4) AS n (kind, schema, name)
+  FROM unnest(input.kinds, input.schemas, input.names) AS n (kind, schema, name)
 ), expressions (class, oid, tree) AS (
-  SELECT tableoid, oid, ev_action FROM pg_catalog.pg_rewrite WHERE ev_class = ANY ($1) AND ev_type = '1'
+  SELECT tableoid, oid, ev_action FROM pg_catalog.pg_rewrite WHERE ev_class = ANY (input.relations) AND ev_type = '1'
   UNION ALL
-  SELECT tableoid, oid, polqual FROM pg_catalog.pg_policy WHERE polrelid = ANY ($1) AND polcmd IN ('r', '*')
+  SELECT tableoid, oid, polqual FROM pg_catalog.pg_policy WHERE polrelid = ANY (input.relations) AND polcmd IN ('r', '*')
   UNION ALL
   SELECT d.tableoid, d.oid, adbin FROM pg_catalog.pg_attrdef d JOIN pg_catalog.pg_attribute ON (attrelid, attnum) = (adrelid, adnum)
-  WHERE adrelid = ANY ($1) AND attgenerated = 'v'
+  WHERE adrelid = ANY (input.relations) AND attgenerated = 'v'
 ), referenced (class, oid) AS (
   SELECT d.* FROM expressions e
   CROSS JOIN LATERAL (SELECT refclassid, refobjid FROM pg_catalog.pg_depend WHERE classid = e.class AND objid = e.oid OFFSET 0) AS d
 ), named_functions (oid) AS (
-  SELECT unnest($5)
+  SELECT unnest(input.functions)
   UNION
   SELECT oid FROM referenced WHERE class = 'pg_catalog.pg_proc'::regclass
   UNION
@@ -73,7 +79,7 @@ WITH RECURSIVE columns AS (
     OR oprname IN (SELECT name FROM names WHERE kind = 'operator') AND (ARRAY[oprleft, oprright] && oids
       OR NOT EXISTS (SELECT FROM pg_catalog.pg_operator WHERE oprname = o.oprname AND oid < 16384)
       OR NOT EXISTS (SELECT FROM pg_catalog.pg_type WHERE oid IN (oprleft, oprright) AND oid >= 16384
-        AND typtype <> 'd' AND typrelid <> ALL ($1) AND typelem <> ALL (oids))))
+        AND typtype <> 'd' AND typrelid <> ALL (input.relations) AND typelem <> ALL (oids))))
   UNION ALL
   SELECT k.tableoid, k.oid, ARRAY[castfunc] FROM pg_catalog.pg_cast k, present
   WHERE k.oid >= 16384 AND castfunc <> 0
@@ -81,7 +87,7 @@ WITH RECURSIVE columns AS (
       -- A built-in type can have another name in SQL, such as `integer`.
       OR (casttarget, true) IN (TABLE types) OR casttarget < 16384 AND EXISTS (SELECT FROM names WHERE name IN ('cast', '::')))
     AND NOT EXISTS (SELECT FROM pg_catalog.pg_type WHERE oid IN (castsource, casttarget) AND oid >= 16384
-      AND oid <> ALL (oids) AND typrelid <> ALL ($1) AND typelem <> ALL (oids))
+      AND oid <> ALL (oids) AND typrelid <> ALL (input.relations) AND typelem <> ALL (oids))
   UNION ALL
   SELECT t.tableoid, t.oid, ARRAY(
     SELECT m[1]::oid FROM pg_catalog.pg_constraint, pg_catalog.regexp_matches(conbin::text COLLATE "C", 'funcid ([0-9]+)', 'g') AS m
@@ -120,11 +126,12 @@ WHERE EXISTS (SELECT FROM types WHERE oid IN ('pg_catalog.regconfig'::regtype, '
 UNION ALL
 -- A view reads its tables with its owner's policies.
 SELECT 'role', role, NULL, NULL, NULL
-FROM (SELECT 0::oid UNION SELECT relowner FROM pg_catalog.pg_class WHERE oid = ANY ($1) AND relkind = 'v') AS r (role)
-WHERE EXISTS (SELECT FROM pg_catalog.pg_class WHERE oid = ANY ($1) AND relrowsecurity)
+FROM (SELECT 0::oid UNION SELECT relowner FROM pg_catalog.pg_class WHERE oid = ANY (input.relations) AND relkind = 'v') AS r (role)
+WHERE EXISTS (SELECT FROM pg_catalog.pg_class WHERE oid = ANY (input.relations) AND relrowsecurity)
 UNION ALL
 SELECT 'function', p.oid, p.proname::text, p.provolatile = 'i',
   CASE WHEN l.lanname IN ('sql', 'plpgsql') THEN coalesce(pg_catalog.pg_get_function_sqlbody(p.oid), p.prosrc) END
 FROM functions
 CROSS JOIN LATERAL (SELECT * FROM pg_catalog.pg_proc WHERE oid = functions.oid OFFSET 0) AS p
 JOIN pg_catalog.pg_language l ON l.oid = p.prolang AND l.lanname NOT IN ('c', 'internal')
+) AS found

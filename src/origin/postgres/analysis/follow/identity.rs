@@ -28,7 +28,7 @@ pub(crate) enum IdentityPreference {
     /// `FULL`, or an existing unique index where `FULL` would break writes.
     #[default]
     Safe,
-    /// `FULL`, even if an earlier script used `--index-identity`.
+    /// `FULL`, even if an earlier script used `--index-identity`, or a statement could avoid its high cost.
     Full,
     /// A unique index, which is built if necessary. A new index can make the application's statements fail.
     Index,
@@ -123,6 +123,10 @@ impl IdentityChange {
             columns: columns.collect(),
             new_index: None,
         }
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.next == Identity::Full
     }
 
     /// Returns the cheapest identity that logs the `needed` columns, or `None` if the current identity already logs

@@ -29,6 +29,9 @@ pub(in crate::origin::postgres) mod setup;
 mod statements;
 pub(in crate::origin::postgres) mod undo;
 mod usage;
+mod wal_cost;
+pub(in crate::origin::postgres) mod wal_report;
+pub(in crate::origin::postgres) mod widening;
 mod writers;
 
 pub(crate) use self::error::FollowError;
@@ -36,7 +39,8 @@ pub(crate) use self::identity::IdentityPreference;
 pub(crate) use self::mapping::MappingError;
 pub(crate) use self::monitor::SchemaMonitor;
 pub(crate) use self::resolve::{
-    ResolvedGroup, SchemaVerdict, are_empty, has_recovered, resolve, run_mapping, writers,
+    ResolvedGroup, ResolvedStatements, SchemaVerdict, are_empty, has_recovered, resolve,
+    resolve_statements, run_mapping, writers,
 };
 pub(crate) use self::setup::{Readiness, Setup, SetupOptions};
-pub(crate) use self::writers::Writers;
+pub(crate) use self::writers::{Writers, table_writers};

@@ -12,6 +12,7 @@ use super::quote::identifier;
 use super::record::Record;
 use super::safety::{OTHER_PUBLICATION, conversion, required_change, upgrade_warning};
 use super::server::Server;
+use super::wal_cost::{self, WalCosts};
 
 /// The maximum number of statements that one message quotes.
 const MAX_QUOTED_STATEMENTS: usize = 8;
@@ -38,6 +39,8 @@ pub(super) struct Missing {
     /// Such indexes that the user wants to keep. The script only records that choice.
     pub(super) kept_indexes: Vec<IdentityChange>,
     pub(super) preference: IdentityPreference,
+    /// The WAL that each change to `FULL` adds, once it has been estimated.
+    pub(super) costs: WalCosts,
     /// Problems that a script cannot fix. If there are any, the steps must not be run.
     pub(super) errors: Vec<String>,
     pub(super) warnings: Vec<String>,
@@ -63,19 +66,36 @@ impl Missing {
         needs: &[RequiredTable],
         preference: IdentityPreference,
     ) -> Self {
+        Self::with_record(
+            server,
+            &Record::from_server(server),
+            relations,
+            needs,
+            preference,
+        )
+    }
+
+    /// Whether nothing is missing for `need`.
+    pub(super) fn is_ready(server: &Server, relations: &Relations, need: RequiredTable) -> bool {
+        // The record affects only the remedy, and grows with the publication.
+        let (record, preference) = (Record::default(), IdentityPreference::Safe);
+        let missing = Self::with_record(server, &record, relations, &[need], preference);
+        missing.problems(server).is_empty()
+    }
+
+    fn with_record(
+        server: &Server,
+        record: &Record,
+        relations: &Relations,
+        needs: &[RequiredTable],
+        preference: IdentityPreference,
+    ) -> Self {
         let mut missing = Self {
             preference,
             ..Self::default()
         };
-        let record = Record::from_server(server);
         missing.check_publication(server);
-        let mut columns = BTreeMap::<u32, BTreeSet<&str>>::new();
-        for need in needs {
-            for leaf in relations.leaves(need.table) {
-                let names = need.columns.iter().map(String::as_str);
-                columns.entry(leaf.oid).or_default().extend(names);
-            }
-        }
+        let mut columns = columns_by_leaf(relations, needs);
         let mut roots: Vec<_> = needs
             .iter()
             .filter_map(|need| relations.get(need.table))
@@ -87,7 +107,7 @@ impl Missing {
             let mut leaves = Vec::new();
             for leaf in relations.leaves(root.oid) {
                 if let Some(needed) = columns.remove(&leaf.oid) {
-                    let change = missing.check_identity(server, &record, leaf, &needed);
+                    let change = missing.check_identity(server, record, leaf, &needed);
                     leaves.push((leaf, change));
                 }
             }
@@ -156,6 +176,12 @@ impl Missing {
         required.chain(&self.conversions)
     }
 
+    /// The OIDs of the tables that the script gives `REPLICA IDENTITY FULL`.
+    pub(super) fn full_tables(&self) -> Vec<u32> {
+        let changes = self.identity_changes().filter(|change| change.is_full());
+        changes.map(|change| change.oid).collect()
+    }
+
     /// A warning for `group plan` if there are conversions.
     pub(super) fn conversion_warning(&self) -> Option<String> {
         let table = &self.conversions.first()?.table;
@@ -173,7 +199,7 @@ impl Missing {
             problems.extend(self.create_publication.iter().map(|create| {
                 with_remedy(&format!("the publication {name} does not exist"), create)
             }));
-            problems.extend(self.steps.iter().map(Step::message));
+            problems.extend(self.steps.iter().map(|step| step.message(&self.costs)));
         }
         let mut seen = BTreeSet::new();
         problems.retain(|problem| seen.insert(problem.clone()));
@@ -276,7 +302,11 @@ impl Step {
     }
 
     /// The problem, with its SQL if that is short and builds no index.
-    fn message(&self) -> String {
+    fn message(&self, costs: &WalCosts) -> String {
+        let problem = match wal_cost::highest(costs, self.identities.iter().map(|it| it.oid)) {
+            Some(cost) => format!("{}; {cost}", self.problem),
+            None => self.problem.clone(),
+        };
         let changes = self.identities.iter();
         let changes = changes.map(|change| change.next.statement(&change.table));
         let mut statements: Vec<_> = changes.chain(self.publish.clone()).collect();
@@ -286,10 +316,25 @@ impl Step {
         }
         let builds_index = (self.identities.iter()).any(|change| change.new_index.is_some());
         if builds_index || statements.len() > MAX_QUOTED_STATEMENTS {
-            return format!("{}; `gcache changes sql` prints the SQL", self.problem);
+            return format!("{problem}; `gcache changes sql` prints the SQL");
         }
-        with_remedy(&self.problem, &statements.join(" "))
+        with_remedy(&problem, &statements.join(" "))
     }
+}
+
+/// The needed columns of each table that stores rows.
+pub(super) fn columns_by_leaf<'n>(
+    relations: &Relations,
+    needs: &'n [RequiredTable],
+) -> BTreeMap<u32, BTreeSet<&'n str>> {
+    let mut columns = BTreeMap::<u32, BTreeSet<&str>>::new();
+    for need in needs {
+        for leaf in relations.leaves(need.table) {
+            let names = need.columns.iter().map(String::as_str);
+            columns.entry(leaf.oid).or_default().extend(names);
+        }
+    }
+    columns
 }
 
 /// A message that ends with the statements, so that they can be copied.

@@ -1,22 +1,26 @@
 //! The reader's view of a followed group. All functions are cancel-safe.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use postgres_types::Type;
 use tokio_postgres::Client;
+use xxhash_rust::xxh3::xxh3_64;
 
-use super::analyze::analyze;
+use super::analyze::{Analysis, analyze, analyze_each};
+use super::catalog::Relations;
 use super::error::{FollowError, Rejection};
-use super::fingerprint::{self, CatalogState};
+use super::fingerprint::{self, CatalogState, Watched};
 use super::identity::IdentityPreference;
 use super::impact::{self, Impact};
 use super::mapping::{Mapping, MappingError};
 use super::publish::Missing;
 use super::server::Server;
-use super::session::Session;
-use super::statements;
+use super::session::{OnLock, Session};
+use super::statements::{self, Batch, ByName};
 use super::usage::Usage;
+use super::widening::LoggedColumns;
 use super::writers::Writers;
 use crate::changes::reader::MappingFailure;
 use crate::changes::rules::{DependencyId, RuleAction, TableRule};
@@ -39,9 +43,20 @@ pub(crate) struct ResolvedGroup {
     /// Set for a statement group. The fingerprint covers it, so a reader that derives another one restarts the group.
     pub(crate) derivation: Option<Arc<Derivation>>,
     mappings: Vec<Mapping>,
+    /// For each rule, the OIDs of its table with all descendants and ancestors.
+    trees: Vec<Vec<u32>>,
     pub(super) catalog: CatalogState,
     usage: Usage,
     pub(super) publication: String,
+}
+
+/// Statements of a group, each resolved as a group of its own.
+pub(crate) struct ResolvedStatements {
+    /// The group without any statement, which watches only the publication.
+    pub(crate) base: ResolvedGroup,
+    /// By name. An error is the reason why the statement cannot be served. A statement is absent if its table is locked
+    /// or has just changed.
+    pub(crate) statements: BTreeMap<String, Result<ResolvedGroup, String>>,
 }
 
 /// The result of comparing a [`ResolvedGroup`] with the catalog.
@@ -58,16 +73,59 @@ pub(crate) enum SchemaVerdict {
 }
 
 impl ResolvedGroup {
+    /// `catalog` must have been read before `analysis`, and have all its objects.
+    fn new(analysis: Analysis, catalog: &CatalogState, publication: &str) -> Self {
+        let catalog = states_of(&analysis.objects.watched, catalog);
+        let trees = analysis.rules.needs.iter().map(|need| {
+            let tree = analysis.relations.subset(&[need.table], &[]);
+            tree.all().map(|relation| relation.oid).collect()
+        });
+        Self {
+            trees: trees.collect(),
+            rules: analysis.rules.rules,
+            is_deterministic: analysis.is_deterministic,
+            problem: None,
+            fingerprint: fingerprint::of(&catalog) ^ hash(analysis.derivation.as_deref()),
+            derivation: analysis.derivation,
+            mappings: analysis.rules.mappings,
+            catalog,
+            usage: analysis.objects.usage,
+            publication: publication.to_owned(),
+        }
+    }
+
+    /// For each rule of a statement group, a hash of its dependency and of the catalog's state of its tables. Statements
+    /// can share a dependency only if these are equal.
+    pub(crate) fn signatures(&self) -> Vec<u64> {
+        let dependencies = self.derivation.iter().flat_map(|it| &it.dependencies);
+        let signatures = dependencies.zip(&self.trees).map(|(dependency, tree)| {
+            let objects = tree
+                .iter()
+                .copied()
+                .map(Watched::Relation)
+                .chain([Watched::Publication]);
+            let hashes: Vec<_> = objects
+                .map(|it| Some(self.catalog.get(&it)?.hash))
+                .collect();
+            let (table, columns) = (&dependency.table, &dependency.columns);
+            xxh3_64(format!("{table:?}{columns:?}{tree:?}{hashes:?}").as_bytes())
+        });
+        signatures.collect()
+    }
+
     /// Adds the settings of a statement group's loads to the result of [`resolve`], and updates what has its hash.
     pub(crate) fn with_comparison(mut self, comparison: Option<Arc<Comparison>>) -> Self {
         if let (Some(derivation), Some(comparison)) = (&mut self.derivation, comparison) {
             Arc::make_mut(derivation).attach(comparison);
             self.fingerprint = fingerprint::of(&self.catalog) ^ derivation.hash;
             for rule in &mut self.rules {
-                if let RuleAction::Version { of, .. } = &mut rule.action
-                    && let DependencyId::Indexed {
-                        derivation: hash, ..
-                    } = of
+                if let RuleAction::Version {
+                    of:
+                        DependencyId::Indexed {
+                            derivation: hash, ..
+                        },
+                    ..
+                } = &mut rule.action
                 {
                     *hash = derivation.hash;
                 }
@@ -137,39 +195,123 @@ pub(crate) async fn resolve(
     // requires a first pass to find the objects.
     let watched = boxed(analyze(session, definition, Some(&server)))
         .await?
+        .objects
         .watched;
-    let unknown: Vec<_> = watched.iter().map(|object| (object, None)).collect();
-    let catalog = fingerprint::read_changed(client, &unknown, publication).await?;
+    let catalog = read_states(client, &watched, publication).await?;
     let server = Server::read(session, publication, None).await?;
-    let analysis = boxed(analyze(session, definition, Some(&server))).await?;
-    if analysis.watched != watched {
+    let mut analysis = boxed(analyze(session, definition, Some(&server))).await?;
+    if analysis.objects.watched != watched {
         let reason = "the schema changed while the group was being checked";
         return Err(FollowError::Transient(reason.to_owned()));
     }
     let (relations, needs) = (&analysis.relations, &analysis.rules.needs);
     let missing = Missing::find(&server, relations, needs, IdentityPreference::Safe);
-    let (problems, mut rules) = (missing.problems(&server), analysis.rules.rules);
+    let problems = missing.problems(&server);
     let problem = (!problems.is_empty()).then(|| FollowError::from(Rejection::Invalid(problems)));
     if let Some(problem) = &problem {
         let ready = missing.ready_tables(&server, relations, needs);
         let ready = ready.ok_or_else(|| problem.clone())?;
-        for rule in &mut rules {
+        for rule in &mut analysis.rules.rules {
             rule.relations.retain(|oid| ready.contains(oid));
             // Otherwise each change of another partition would reset the group.
             rule.partition_shape = None;
         }
     }
     Ok(ResolvedGroup {
-        rules,
-        is_deterministic: analysis.is_deterministic,
         problem: problem.map(|problem| problem.to_string()),
-        fingerprint: fingerprint::of(&catalog) ^ hash(analysis.derivation.as_deref()),
-        derivation: analysis.derivation,
-        mappings: analysis.rules.mappings,
-        catalog,
-        usage: analysis.usage,
-        publication: server.publication_name,
+        ..ResolvedGroup::new(analysis, &catalog, publication)
     })
+}
+
+/// Like [`resolve`] for each statement alone, except that a dependency is widened to the columns of its table's replica
+/// identity.
+///
+/// # Errors
+/// No statement of any group can be followed, or the database is unavailable.
+pub(crate) async fn resolve_statements(
+    client: &Client,
+    texts: &BTreeMap<String, String>,
+    publication: &str,
+) -> Result<ResolvedStatements, FollowError> {
+    let session = Session::Dedicated(client);
+    // As in `resolve`, the first pass only finds the objects.
+    let (mut statements, mut accepted, mut watched) =
+        (BTreeMap::new(), texts.clone(), BTreeMap::new());
+    for (name, analysis) in boxed(analyze_statements(session, texts, publication)).await? {
+        match analysis {
+            Ok(analysis) => watched.extend([(name, analysis.objects.watched)]),
+            Err(reason) => statements.extend([(name, Err(reason))]),
+        }
+    }
+    accepted.retain(|name, _| watched.contains_key(name));
+    let common = BTreeSet::from([Watched::Publication]);
+    let objects = watched.values().flatten().chain(&common).cloned().collect();
+    let catalog = read_states(client, &objects, publication).await?;
+    for (name, analysis) in boxed(analyze_statements(session, &accepted, publication)).await? {
+        if let Ok(analysis) = analysis
+            && analysis.objects.watched == watched[&name]
+        {
+            statements.insert(
+                name,
+                Ok(ResolvedGroup::new(analysis, &catalog, publication)),
+            );
+        }
+    }
+    let settings = statements::read_settings(session).await?;
+    let derivation = Derivation::new(Vec::new(), BTreeMap::new(), settings);
+    let catalog = states_of(&common, &catalog);
+    let base = ResolvedGroup {
+        rules: Vec::new(),
+        fingerprint: fingerprint::of(&catalog) ^ derivation.hash,
+        is_deterministic: false,
+        problem: None,
+        derivation: Some(Arc::new(derivation)),
+        mappings: Vec::new(),
+        trees: Vec::new(),
+        catalog,
+        usage: Usage::Columns(BTreeSet::new()),
+        publication: publication.to_owned(),
+    };
+    Ok(ResolvedStatements { base, statements })
+}
+
+async fn analyze_statements(
+    session: Session<'_>,
+    texts: &BTreeMap<String, String>,
+    publication: &str,
+) -> Result<ByName<Analysis>, FollowError> {
+    let server = Server::read(session, publication, None).await?;
+    let missing = Missing::find(
+        &server,
+        &Relations::default(),
+        &[],
+        IdentityPreference::Safe,
+    );
+    let problems = missing.problems(&server);
+    if !problems.is_empty() {
+        return Err(Rejection::Invalid(problems).into());
+    }
+    if texts.is_empty() {
+        return Ok(ByName::new());
+    }
+    let batch = boxed(Batch::read(session, texts, OnLock::Skip)).await?;
+    Ok(boxed(analyze_each(session, &batch, texts, Some(&server))).await?)
+}
+
+async fn read_states(
+    client: &Client,
+    objects: &BTreeSet<Watched>,
+    publication: &str,
+) -> Result<CatalogState, FollowError> {
+    let unknown: Vec<_> = objects.iter().map(|object| (object, None)).collect();
+    Ok(fingerprint::read_changed(client, &unknown, publication).await?)
+}
+
+fn states_of(objects: &BTreeSet<Watched>, catalog: &CatalogState) -> CatalogState {
+    let states = objects
+        .iter()
+        .filter_map(|it| Some((it.clone(), catalog.get(it)?.clone())));
+    states.collect()
 }
 
 fn hash(derivation: Option<&Derivation>) -> u64 {
@@ -190,7 +332,8 @@ pub(crate) async fn has_recovered(
     refused.retain(|name, _| derivation.statements.get(name).is_some_and(Result::is_err));
     let session = Session::Dedicated(client);
     let server = Server::read(session, publication, None).await?;
-    let derived = statements::derive(session, &refused, Some(&server)).await?;
+    let batch = boxed(Batch::read(session, &refused, OnLock::Wait)).await?;
+    let derived = batch.derive(&LoggedColumns::new(), Some(&server));
     Ok(derived.derivation.statements.values().any(Result::is_ok))
 }
 

@@ -8,6 +8,7 @@ use super::publish::Missing;
 use super::quote::identifier;
 use super::record::Record;
 use super::server::Server;
+use super::wal_cost;
 use crate::escape;
 
 /// The width at which comments are wrapped.
@@ -125,6 +126,7 @@ pub(super) fn setup(server: &Server, missing: &Missing) -> String {
     if alters_tables {
         script.limit_lock_waits();
         for step in &missing.steps {
+            state_cost(&mut script, missing, &step.identities);
             let changes = step.identities.iter().flat_map(statements);
             let publish =
                 (step.publish.iter()).map(|publish| ignoring("duplicate_object", publish));
@@ -137,11 +139,18 @@ pub(super) fn setup(server: &Server, missing: &Missing) -> String {
             );
         }
         for change in &missing.conversions {
+            state_cost(&mut script, missing, std::slice::from_ref(change));
             script.atomic(&statements(change));
         }
         script.line("RESET lock_timeout;");
     }
     script.finish()
+}
+
+fn state_cost(script: &mut Script, missing: &Missing, changes: &[IdentityChange]) {
+    if let Some(cost) = wal_cost::highest(&missing.costs, changes.iter().map(|it| it.oid)) {
+        script.comment(&format!("{cost}."));
+    }
 }
 
 /// Sets the new identity, and only then drops an index that was generated for the previous one.
@@ -185,9 +194,9 @@ fn migration_notes(server: &Server, missing: &Missing) -> Vec<String> {
                 .to_owned(),
         );
     }
-    if changes().any(|change| change.next == Identity::Full) {
+    if changes().any(IdentityChange::is_full) {
         notes.push(
-            "REPLICA IDENTITY FULL logs the whole old row, which about doubles the WAL of an UPDATE. UPDATE and DELETE \
+            "REPLICA IDENTITY FULL logs the whole old row, even its unchanged out-of-line values. UPDATE and DELETE \
              fail on such a table if a publication later lists its columns or, from PostgreSQL 18, if it gets a \
              generated column that is virtual or that a publication omits"
                 .to_owned(),

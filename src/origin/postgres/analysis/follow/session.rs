@@ -1,26 +1,46 @@
 //! Runs catalog statements on a pooled or a dedicated connection.
 
+use std::pin::pin;
 use std::time::Duration;
 
-use futures_util::future::join3;
+use futures_util::future::{join, join3};
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 use tokio_postgres::{Client, Row};
 
-use crate::origin::postgres::error::{PgError, statement_error, unavailable};
+use super::error::is_invalid;
+use crate::origin::postgres::analysis::describe::Untyped;
+use crate::origin::postgres::error::{PgError, is_lock_timeout, statement_error, unavailable};
 use crate::origin::postgres::pool::connections::Connection;
 use crate::origin::postgres::pool::one_shot::Parameter;
+use crate::statements::parameter_count;
+use crate::task::{boxed, join_all};
 
-/// A connection on which each statement gets a read-only transaction of its own.
+/// A connection on which each call gets a read-only transaction of its own.
 #[derive(Clone, Copy)]
 pub(in crate::origin::postgres) enum Session<'a> {
     /// The reader's connection. No other task may send statements meanwhile.
     Dedicated(&'a Client),
-    /// A connection shared with loads, whose lock timeout must therefore stay unchanged.
+    /// A connection shared with loads, whose lock timeout must therefore not grow.
     Load(&'a Connection),
     /// The connection of a CLI command.
     Command(&'a Connection),
 }
+
+/// What a locked table, or another transient failure of one statement, does to the analysis of several.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::origin::postgres) enum OnLock {
+    /// The analysis waits for the lock, and fails as a whole after the timeout.
+    Wait,
+    /// The statement is omitted.
+    Skip,
+}
+
+/// The number of statements that share a round trip.
+pub(super) const PIPELINE_DEPTH: usize = 128;
+
+/// The lock timeout in a pipeline, where every statement can hit the same lock.
+const PIPELINED_LOCK_TIMEOUT: Duration = Duration::from_millis(2);
 
 /// The time limit of a catalog query.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
@@ -40,6 +60,25 @@ impl Session<'_> {
     ) -> Result<Vec<Row>, PgError> {
         self.rows_within(CHECK_TIMEOUT, LOCK_TIMEOUT, text, parameters)
             .await
+    }
+
+    /// Like [`rows`](Self::rows). `None` if the statement is skipped because of a lock.
+    pub(super) async fn rows_unless_locked(
+        self,
+        text: &str,
+        parameters: &[Parameter<'_>],
+        on_lock: OnLock,
+    ) -> Result<Option<Vec<Row>>, PgError> {
+        if on_lock == OnLock::Wait {
+            return self.rows(text, parameters).await.map(Some);
+        }
+        match self
+            .rows_within(CHECK_TIMEOUT, PIPELINED_LOCK_TIMEOUT, text, parameters)
+            .await
+        {
+            Err(error) if is_lock_timeout(&error) => Ok(None),
+            rows => rows.map(Some),
+        }
     }
 
     /// Runs a statement whose rows are JSON documents.
@@ -62,6 +101,79 @@ impl Session<'_> {
         text: &str,
         parameters: &[Parameter<'_>],
     ) -> Result<Vec<Row>, PgError> {
+        let begin = self.begin(limit, lock_timeout);
+        within(limit, self.transaction(&begin, text, parameters)).await
+    }
+
+    /// Pipelines statements whose parameters are all NULL, and returns the result of each. Cancel-safe.
+    ///
+    /// # Errors
+    /// The database is unavailable or, with [`OnLock::Wait`], a statement has failed transiently.
+    pub(in crate::origin::postgres) async fn rows_of_each(
+        self,
+        texts: &[String],
+        on_lock: OnLock,
+    ) -> Result<Vec<Result<Vec<Row>, PgError>>, PgError> {
+        let mut results = Vec::new();
+        for window in texts.chunks(PIPELINE_DEPTH) {
+            let replies = within(CHECK_TIMEOUT, boxed(self.pipeline(window))).await?;
+            for (text, mut result) in window.iter().zip(replies) {
+                if on_lock == OnLock::Wait && result.as_ref().is_err_and(is_lock_timeout) {
+                    result = self
+                        .rows(text, &Untyped::nulls(parameter_count(text)))
+                        .await;
+                }
+                match result {
+                    Err(error) if on_lock == OnLock::Wait && !is_invalid(&error) => {
+                        return Err(error);
+                    }
+                    result => results.push(result),
+                }
+            }
+        }
+        Ok(results)
+    }
+
+    /// A pooler cannot pipeline transactions, so the statements share one. The rollback after each statement clears
+    /// its error and releases its locks.
+    async fn pipeline(
+        self,
+        texts: &[String],
+    ) -> Result<Vec<Result<Vec<Row>, PgError>>, tokio_postgres::Error> {
+        let client: &Client = match self {
+            Self::Load(connection) | Self::Command(connection) => connection.client(),
+            Self::Dedicated(client) => client,
+        };
+        let begin = self.begin(CHECK_TIMEOUT, PIPELINED_LOCK_TIMEOUT) + "; SAVEPOINT gcache";
+        let nulls: Vec<_> = texts
+            .iter()
+            .map(|text| Untyped::nulls(parameter_count(text)))
+            .collect();
+        let mut statements = Vec::new();
+        for (text, nulls) in texts.iter().zip(&nulls) {
+            let rollback = client.batch_execute("ROLLBACK TO gcache");
+            statements.push(join(client.query_typed(text, nulls), rollback));
+        }
+        // The first poll sends all requests, in this order.
+        let requests = pin!(join3(
+            client.batch_execute(&begin),
+            join_all(statements),
+            client.batch_execute("COMMIT")
+        ));
+        let (begun, replies, committed) = match self {
+            Self::Load(connection) | Self::Command(connection) => {
+                connection.between_transactions(requests).await
+            }
+            Self::Dedicated(_) => requests.await,
+        };
+        begun.and(committed)?;
+        let results = replies.into_iter().map(|(rows, rollback)| {
+            rollback.map(|()| rows.map_err(|error| statement_error(&error)))
+        });
+        results.collect()
+    }
+
+    fn begin(self, limit: Duration, lock_timeout: Duration) -> String {
         let start = match self {
             Self::Load(connection) | Self::Command(connection) => connection.begin.as_deref(),
             Self::Dedicated(_) => None,
@@ -72,16 +184,10 @@ impl Session<'_> {
             start.unwrap_or("BEGIN READ ONLY"),
             limit.as_millis()
         );
-        if !matches!(self, Self::Load(_)) {
+        if !matches!(self, Self::Load(_)) || lock_timeout == PIPELINED_LOCK_TIMEOUT {
             begin += &format!("; SET LOCAL lock_timeout = {}", lock_timeout.as_millis());
         }
-        let rows = timeout(
-            limit + GRACE_PERIOD,
-            self.transaction(&begin, text, parameters),
-        )
-        .await;
-        let rows = rows.map_err(|_| unavailable("the database did not respond in time"))?;
-        rows.map_err(|error| statement_error(&error))
+        begin
     }
 
     async fn transaction(
@@ -107,4 +213,14 @@ impl Session<'_> {
             }
         }
     }
+}
+
+/// Waits for a request whose statement timeout is `limit`.
+async fn within<T>(
+    limit: Duration,
+    request: impl Future<Output = Result<T, tokio_postgres::Error>>,
+) -> Result<T, PgError> {
+    let result = timeout(limit + GRACE_PERIOD, request).await;
+    let result = result.map_err(|_| unavailable("the database did not respond in time"))?;
+    result.map_err(|error| statement_error(&error))
 }

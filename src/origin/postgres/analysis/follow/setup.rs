@@ -3,16 +3,18 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::analyze::{analyze, entries};
+use super::analyze::{analyze, entries, function_warnings};
 use super::catalog::{QualifiedName, Relations};
 use super::error::{Rejection, is_invalid};
 use super::identity::IdentityPreference;
-use super::publish::Missing;
+use super::publish::{Missing, RequiredTable};
 use super::record::Record;
 use super::server::Server;
-use super::session::Session;
+use super::session::{OnLock, Session};
+use super::statements::Batch;
 use super::undo::{Undo, UndoScript};
-use super::{functions, owners, script, statements};
+use super::widening::{LoggedColumns, Planner, Stage};
+use super::{functions, owners, script, statements, wal_cost, wal_report};
 use crate::origin::postgres::error::PgError;
 use crate::sql_names::TableName;
 use crate::statements::{Derivation, Statements};
@@ -58,6 +60,8 @@ pub(crate) struct Setup {
     /// SQL for psql that prepares the supported groups; empty if nothing is missing.
     pub(crate) script: String,
     pub(crate) warnings: Vec<String>,
+    /// The tables where `REPLICA IDENTITY FULL` has a high cost, whether the script pays or avoids it.
+    pub(crate) wal_warnings: Vec<String>,
 }
 
 impl Setup {
@@ -72,6 +76,19 @@ struct Prerequisites {
     groups: Vec<Readiness>,
     missing: Missing,
     warnings: BTreeSet<String>,
+    wal_warnings: Vec<String>,
+}
+
+/// What several groups need of their tables.
+#[derive(Default)]
+struct Needs {
+    relations: Relations,
+    /// For each group, its needs or why it cannot be followed.
+    groups: Vec<Result<Vec<RequiredTable>, String>>,
+    /// Those of the table and query groups.
+    required: Vec<RequiredTable>,
+    warnings: BTreeSet<String>,
+    widening_notes: Vec<String>,
 }
 
 /// Implements `Catalog::follow_setup`.
@@ -96,6 +113,7 @@ pub(in crate::origin::postgres) async fn follow_setup(
     let mut warnings = server.warnings();
     let owner_warning = owners::warning(session, &server, &survey.missing).await?;
     survey.missing.warnings.extend(owner_warning.clone());
+    survey.missing.warnings.extend(survey.wal_warnings.clone());
     warnings.extend(owner_warning);
     warnings.extend(std::mem::take(&mut survey.warnings));
     if options.role.is_none() && server.role().is_superuser {
@@ -106,18 +124,23 @@ pub(in crate::origin::postgres) async fn follow_setup(
         server_errors,
         script: script::setup(&server, &survey.missing),
         groups: survey.groups,
+        wal_warnings: survey.wal_warnings,
         warnings,
     })
 }
 
-/// Derives the dependencies of statements without running them.
+/// Derives the dependencies that statements have at `stage`, without running them.
 pub(in crate::origin::postgres) async fn derive(
     session: Session<'_>,
     listed: &Statements,
+    publication: &str,
+    stage: Stage,
+    on_lock: OnLock,
 ) -> Result<Arc<Derivation>, PgError> {
-    Ok(boxed(statements::derive(session, listed.texts(), None))
-        .await?
-        .derivation)
+    let server = Server::read(session, publication, None).await?;
+    let batch = boxed(Batch::read(session, listed.texts(), on_lock)).await?;
+    let widening = batch.widening(session, &server, stage).await?;
+    Ok(batch.derive(&widening.logged, None).derivation)
 }
 
 /// Implements `Catalog::follow_undo`.
@@ -152,29 +175,71 @@ async fn read_server(session: Session<'_>, options: &SetupOptions) -> Result<Ser
     Server::read(session, &options.publication, options.role.as_deref()).await
 }
 
+async fn read_needs(
+    session: Session<'_>,
+    server: &Server,
+    specs: &[&GroupDefinition],
+    preference: IdentityPreference,
+) -> Result<Needs, PgError> {
+    let (mut needs, mut batches, mut wanted) = (Needs::default(), Vec::new(), Vec::new());
+    for (index, definition) in specs.iter().enumerate() {
+        if let Some(listed) = definition.statements() {
+            let batch = boxed(Batch::read(session, listed.texts(), OnLock::Wait)).await?;
+            needs
+                .warnings
+                .extend(function_warnings(session, &batch).await?);
+            needs.relations.merge(&batch.relations);
+            needs.groups.push(Ok(Vec::new()));
+            wanted.extend(batch.derive(&LoggedColumns::new(), None).needs);
+            batches.push((index, batch));
+            continue;
+        }
+        match boxed(analyze(session, definition, None)).await {
+            Ok(analysis) => {
+                needs.warnings.extend(analysis.objects.warnings);
+                needs.relations.merge(&analysis.relations);
+                needs.required.extend(analysis.rules.needs.clone());
+                needs.groups.push(Ok(analysis.rules.needs));
+            }
+            Err(Rejection::Failed(error)) => return Err(error),
+            Err(Rejection::Invalid(errors)) => needs.groups.push(Err(errors.join("\n"))),
+        }
+    }
+    let planner = Planner {
+        server,
+        relations: &needs.relations,
+        wanted: &wanted,
+        required: &needs.required,
+        preference,
+        stage: Stage::AfterScript,
+    };
+    let widening = boxed(planner.plan(session)).await?;
+    for (index, batch) in batches {
+        let derived = batch.derive(&widening.logged, None);
+        needs.warnings.extend(derived.refusals());
+        needs.groups[index] = Ok(derived.needs);
+    }
+    needs.widening_notes = widening.notes;
+    Ok(needs)
+}
+
 async fn survey(
     session: Session<'_>,
     server: &Server,
     specs: &[&GroupDefinition],
     options: &SetupOptions,
 ) -> Result<Prerequisites, PgError> {
-    let (mut relations, mut needs) = (Relations::default(), Vec::new());
-    let (mut groups, mut warnings) = (Vec::new(), BTreeSet::new());
-    for definition in specs {
-        let analysis = match boxed(analyze(session, definition, None)).await {
-            Ok(analysis) => analysis,
-            Err(Rejection::Failed(error)) => return Err(error),
-            Err(Rejection::Invalid(errors)) => {
-                groups.push(Readiness::Unsupported(errors.join("\n")));
+    let all = boxed(read_needs(session, server, specs, options.identity)).await?;
+    let (relations, mut groups, mut needs) = (all.relations, Vec::new(), Vec::new());
+    for group in all.groups {
+        let own = match group {
+            Ok(own) => own,
+            Err(reason) => {
+                groups.push(Readiness::Unsupported(reason));
                 continue;
             }
         };
-        let missing = Missing::find(
-            server,
-            &analysis.relations,
-            &analysis.rules.needs,
-            options.identity,
-        );
+        let missing = Missing::find(server, &relations, &own, options.identity);
         let problems = missing.problems(server);
         if !missing.errors.is_empty() {
             groups.push(Readiness::Unsupported(problems.join("\n")));
@@ -186,10 +251,7 @@ async fn survey(
         } else {
             Readiness::NeedsScript
         });
-        warnings.extend(analysis.refusals());
-        warnings.extend(analysis.warnings);
-        relations.merge(analysis.relations);
-        needs.extend(analysis.rules.needs);
+        needs.extend(own);
     }
     // Groups that share a table need one identity with the columns of all of them.
     let mut missing = Missing::find(server, &relations, &needs, options.identity);
@@ -203,10 +265,18 @@ async fn survey(
         }
         missing = Missing::default();
     }
+    missing.costs = wal_cost::read(session, missing.full_tables()).await?;
+    let paid = wal_report::warnings(
+        &missing.costs,
+        &relations,
+        &all.required,
+        &options.publication,
+    );
     Ok(Prerequisites {
         groups,
         missing,
-        warnings,
+        warnings: all.warnings,
+        wal_warnings: [paid, all.widening_notes].concat(),
     })
 }
 
@@ -218,11 +288,10 @@ async fn followed_tables(
     let mut followed = Vec::new();
     for definition in specs {
         followed.extend(match definition.statements() {
-            Some(listed) => statements::entries(
-                &boxed(statements::derive(session, listed.texts(), None))
-                    .await?
-                    .derivation,
-            ),
+            Some(listed) => {
+                let batch = boxed(Batch::read(session, listed.texts(), OnLock::Wait)).await?;
+                statements::entries(&batch.derive(&LoggedColumns::new(), None).derivation)
+            }
             None => entries(definition),
         });
     }

@@ -3,6 +3,8 @@
 //! The stream omits the rows that such a transaction wrote before its table was published or its group was added, so a
 //! group can start only after these transactions have ended.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use postgres_types::Type;
 use tokio_postgres::Client;
 
@@ -21,6 +23,31 @@ const WRITERS: &str = "WITH locks AS MATERIALIZED (SELECT * FROM pg_catalog.pg_l
      SELECT ARRAY(SELECT DISTINCT virtualtransaction FROM held), \
        ARRAY(SELECT transactionid::text FROM held WHERE locktype = 'transactionid' AND mode = 'ExclusiveLock'), \
        ARRAY(SELECT DISTINCT pid FROM held WHERE pid IS NOT NULL ORDER BY pid)";
+
+/// Each relation in `$1` with each virtual ID and ID of a transaction that has a write lock on it.
+const TABLE_WRITERS: &str = "WITH locks AS MATERIALIZED (SELECT * FROM pg_catalog.pg_locks), \
+     held AS (SELECT relation, virtualtransaction FROM locks \
+       WHERE relation = ANY ($1) AND mode IN ('RowExclusiveLock', 'AccessExclusiveLock') AND granted \
+         AND database = (SELECT oid FROM pg_catalog.pg_database WHERE datname = pg_catalog.current_database())) \
+     TABLE held UNION SELECT held.relation, transactionid::text FROM held JOIN locks USING (virtualtransaction) \
+     WHERE locktype = 'transactionid' AND mode = 'ExclusiveLock'";
+
+/// The virtual IDs and IDs of the transactions that are writing to each relation. One without writers is absent.
+///
+/// # Errors
+/// The database is unavailable.
+pub(crate) async fn table_writers(
+    client: &Client,
+    relations: &[u32],
+) -> Result<BTreeMap<u32, BTreeSet<String>>, FollowError> {
+    let parameters: [Parameter<'_>; 1] = [(&relations, Type::OID_ARRAY)];
+    let rows = client.query_typed(TABLE_WRITERS, &parameters).await;
+    let mut writers = BTreeMap::<u32, BTreeSet<String>>::new();
+    for row in rows.map_err(|error| statement_error(&error))? {
+        writers.entry(row.get(0)).or_default().insert(row.get(1));
+    }
+    Ok(writers)
+}
 
 /// Open transactions that held a write lock on a group's tables when they were first listed.
 #[derive(Clone, Debug, Default)]

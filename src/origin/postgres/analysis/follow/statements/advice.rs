@@ -7,7 +7,7 @@ use postgres_types::Type;
 use super::catalog::Catalog;
 use crate::keys::KeyType;
 use crate::origin::postgres::analysis::follow::catalog::Relations;
-use crate::origin::postgres::analysis::follow::session::Session;
+use crate::origin::postgres::analysis::follow::session::{OnLock, Session};
 use crate::origin::postgres::analysis::keys::array_types;
 use crate::origin::postgres::error::PgError;
 use crate::origin::postgres::pool::one_shot::Parameter;
@@ -26,6 +26,15 @@ const WRITE_RATES: &str = "SELECT t.place, (sum(s.n_tup_ins + s.n_tup_upd + s.n_
 
 /// The number of statements that one warning names.
 const MAX_NAMES: usize = 5;
+
+/// Lists the first names, and counts the others.
+pub(in crate::origin::postgres::analysis::follow) fn name_list(mut names: Vec<String>) -> String {
+    if names.len() > MAX_NAMES {
+        let more = format!("and {} more", names.len() - MAX_NAMES);
+        names.splice(MAX_NAMES.., [more]);
+    }
+    names.join(", ")
+}
 
 /// Points out table-wide dependencies on frequently written tables. `relations` is named by the dependencies.
 pub(in crate::origin::postgres::analysis::follow) async fn busy_tables(
@@ -50,16 +59,11 @@ pub(in crate::origin::postgres::analysis::follow) async fn busy_tables(
         let users = derivation.statements.iter().filter(|(_, derived)| {
             derived.iter().flat_map(|it| &it.bindings).any(|binding| binding.dependency == place)
         });
-        let mut names: Vec<String> = users.map(|(name, _)| name.clone()).collect();
-        if names.len() > MAX_NAMES {
-            let more = format!("and {} more", names.len() - MAX_NAMES);
-            names.splice(MAX_NAMES.., [more]);
-        }
         format!(
             "{} averages {rate} row changes per minute, and each invalidates all results of {}; compare one of its \
              columns with a parameter, or use a query group",
             derivation.dependencies[place].table,
-            names.join(", ")
+            name_list(users.map(|(name, _)| name.clone()).collect())
         )
     });
     Ok(warnings.collect())
@@ -73,7 +77,7 @@ pub(in crate::origin::postgres::analysis::follow) async fn follow_list(
     entries: &[FollowedTable],
     relations: &Relations,
 ) -> Result<BTreeSet<String>, PgError> {
-    let catalog = Catalog::read(session, relations).await?;
+    let catalog = Catalog::read(session, relations, OnLock::Wait).await?;
     let keys = [super::describe::parameter_type(
         array_types(&[key_type.into()])[0].oid(),
     )];
@@ -125,7 +129,7 @@ pub(in crate::origin::postgres::analysis::follow) async fn follow_list(
     }
     for entry in entries {
         if let Some(mapping) = entry.action.query()
-            && let Ok(mapping) = catalog.derive(mapping, &keys).await
+            && let Some(mapping) = catalog.derive(mapping, &keys).await
             && let Some(output) = mapping.first_column
         {
             warnings.extend(mapping_warning(&catalog, &reads, &entry.table, output));

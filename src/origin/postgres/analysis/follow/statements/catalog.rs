@@ -1,14 +1,18 @@
 //! The part of the catalog that the derivation reads, and the thread on which it runs.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use postgres_types::Type;
 use tokio::sync::oneshot;
 
-use crate::origin::postgres::analysis::follow::catalog::{Column, Generated, Relation, Relations};
-use crate::origin::postgres::analysis::follow::session::Session;
-use crate::origin::postgres::error::{PgError, bad_statement, unavailable};
+use super::ByName;
+use crate::origin::postgres::analysis::follow::catalog::{
+    Column, Generated, Kind, Relation, Relations,
+};
+use crate::origin::postgres::analysis::follow::session::{OnLock, Session};
+use crate::origin::postgres::error::{PgError, unavailable};
 use crate::origin::postgres::pool::one_shot::Parameter;
 use crate::statements::derive::{self, Analysis, Refusal, STACK_BYTES, Symbols};
 use crate::statements::{ParameterType, ValueType};
@@ -20,9 +24,8 @@ const STABLE_BUILT_INS: &str = "array_to_json array_to_string concat concat_ws d
     jsonb_build_object jsonb_object_agg length overlaps row_to_json timezone to_char to_json to_jsonb \
     = <> < <= > >= + - || @@";
 
-/// The fourth column is whether a user has defined `=` for domains or built-in types. It might replace the built-in one.
+/// The third column is whether a user has defined `=` for domains or built-in types. It might replace the built-in one.
 const DETAILS: &str = "SELECT c.oid, pg_catalog.pg_table_is_visible(c.oid), \
-      CASE c.relkind WHEN 'v' THEN pg_catalog.pg_get_viewdef(c.oid) END, \
       EXISTS (SELECT FROM pg_catalog.pg_operator o WHERE o.oprname = '=' AND o.oid >= 16384 AND NOT EXISTS ( \
         SELECT FROM pg_catalog.pg_type t WHERE t.oid IN (o.oprleft, o.oprright) AND t.oid >= 16384 AND t.typtype <> 'd')), \
       coalesce(a.names, '{}'), coalesce(a.types, '{}') \
@@ -32,22 +35,29 @@ const DETAILS: &str = "SELECT c.oid, pg_catalog.pg_table_is_visible(c.oid), \
     WHERE c.oid = ANY($1) ORDER BY 1";
 
 /// The relations that some statements read.
+#[derive(Clone)]
 pub(super) struct Catalog {
     pub(super) relations: Arc<[derive::Relation]>,
-    /// The OID of each.
+    /// The OID of each, in ascending order.
     pub(super) oids: Vec<u32>,
-    symbols: Arc<Symbols>,
+    /// The views whose definitions could not be read.
+    pub(super) skipped: BTreeSet<u32>,
 }
 
 impl Catalog {
-    pub(super) async fn read(session: Session<'_>, relations: &Relations) -> Result<Self, PgError> {
+    pub(super) async fn read(
+        session: Session<'_>,
+        relations: &Relations,
+        on_lock: OnLock,
+    ) -> Result<Self, PgError> {
+        let definitions = view_definitions(session, relations, on_lock).await?;
         let oids: Vec<u32> = relations.all().map(|relation| relation.oid).collect();
         let parameters: [Parameter<'_>; 1] = [(&oids, Type::OID_ARRAY)];
         let rows = session.rows(DETAILS, &parameters).await?;
         let described = rows.iter().filter_map(|row| {
             let relation = relations.get(row.get(0))?;
             // A partition is described with its parent's columns, whose order can differ.
-            let may_narrow = relation.ancestors.is_empty() && !row.get::<_, bool>(3);
+            let may_narrow = relation.ancestors.is_empty() && !row.get::<_, bool>(2);
             let column = |it: &Column| {
                 (
                     it.name.clone(),
@@ -65,10 +75,13 @@ impl Catalog {
                     name: relation.table.name.clone(),
                     is_visible: row.get::<_, Option<bool>>(1)?,
                     columns: relation.columns.iter().map(column).collect(),
-                    types: std::iter::zip(row.get::<_, Vec<String>>(4), row.get::<_, Vec<u32>>(5))
+                    types: std::iter::zip(row.get::<_, Vec<String>>(3), row.get::<_, Vec<u32>>(4))
                         .collect(),
                     unique_keys: unique_keys(relation),
-                    definition: row.get(2),
+                    definition: match definitions.get(&relation.oid) {
+                        Some(text) => Some(text.clone()?),
+                        None => None,
+                    },
                 },
             ))
         });
@@ -76,16 +89,20 @@ impl Catalog {
         Ok(Self {
             relations: relations.into(),
             oids,
-            symbols: Arc::default(),
+            skipped: definitions
+                .iter()
+                .filter(|(_, text)| text.is_none())
+                .map(|(oid, _)| *oid)
+                .collect(),
         })
     }
 
-    /// Reads the functions, operators and types with these names, which later analyses then check.
+    /// Reads the functions, operators and types with these names.
     pub(super) async fn read_symbols(
-        &mut self,
+        &self,
         session: Session<'_>,
         names: BTreeSet<String>,
-    ) -> Result<(), PgError> {
+    ) -> Result<Symbols, PgError> {
         let columns = self.relations.iter().flat_map(|it| &it.types);
         let types: BTreeSet<u32> = columns.map(|(_, oid)| *oid).collect();
         let parameters: [Parameter<'_>; 3] = [
@@ -97,25 +114,49 @@ impl Catalog {
             ),
         ];
         let documents = session.documents(include_str!("symbols.sql"), &parameters);
-        let symbols = documents.await?.pop().map(Arc::new);
-        self.symbols = symbols.ok_or_else(|| unavailable("the server described no types"))?;
-        Ok(())
+        let symbols = documents.await?.pop();
+        symbols.ok_or_else(|| unavailable("the server described no types"))
     }
 
-    /// Analyzes a statement. A refusal is an error of the kind `BadStatement`.
-    pub(super) async fn derive(
-        &self,
-        sql: &str,
-        parameters: &[ParameterType],
-    ) -> Result<Analysis, PgError> {
-        let (sql, parameters, relations) = (
-            sql.to_owned(),
-            parameters.to_vec(),
-            Arc::clone(&self.relations),
-        );
-        let symbols = Arc::clone(&self.symbols);
-        with_large_stack(move || derive::derive(&sql, &parameters, &relations, &symbols)).await
+    /// The types of the columns of these relations.
+    pub(super) fn column_types(&self, oids: &[u32]) -> Vec<u32> {
+        let indexes = oids
+            .iter()
+            .filter_map(|oid| self.oids.binary_search(oid).ok());
+        let columns = indexes.flat_map(|index| &self.relations[index].types);
+        columns.map(|(_, oid)| *oid).collect()
     }
+
+    /// Analyzes a query without checking its calls. `None` if that fails.
+    pub(super) async fn derive(&self, sql: &str, parameters: &[ParameterType]) -> Option<Analysis> {
+        let (parameters, relations) = (parameters.to_vec(), Arc::clone(&self.relations));
+        let input = [(String::new(), Ok(sql.to_owned()))].into();
+        let analyses = with_large_stack(input, move |sql: String| {
+            derive::derive(&sql, &parameters, &relations, &Symbols::default())
+        });
+        analyses.await.ok()?.pop_first()?.1.ok()
+    }
+}
+
+/// The query of each view, unless it is locked or gone. Printing it locks the view's tables.
+async fn view_definitions(
+    session: Session<'_>,
+    relations: &Relations,
+    on_lock: OnLock,
+) -> Result<BTreeMap<u32, Option<String>>, PgError> {
+    let (oids, queries): (Vec<_>, Vec<_>) = relations
+        .all()
+        .filter(|it| it.kind == Kind::View)
+        .map(|view| {
+            (
+                view.oid,
+                format!("SELECT pg_catalog.pg_get_viewdef({}::oid)", view.oid),
+            )
+        })
+        .unzip();
+    let results = session.rows_of_each(&queries, on_lock).await?.into_iter();
+    let texts = results.map(|rows| rows.ok()?.first()?.get::<_, Option<String>>(0));
+    Ok(oids.into_iter().zip(texts).collect())
 }
 
 /// The stream may omit a generated column.
@@ -140,20 +181,29 @@ fn unique_keys(relation: &Relation) -> Vec<Vec<String>> {
     indexes.iter().map(|index| index.columns.clone()).collect()
 }
 
-/// Runs parser code on its own thread. If the future is dropped, the thread finishes its bounded work.
-pub(super) async fn with_large_stack<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, Refusal> + Send + 'static,
-) -> Result<T, PgError> {
-    let (sender, result) = oneshot::channel();
+/// Applies parser code to each statement that is not refused, on a thread of its own. If the future is dropped, the
+/// thread ends after the current statement.
+pub(super) async fn with_large_stack<I: Send + 'static, T: Send + 'static>(
+    inputs: ByName<I>,
+    work: impl Fn(I) -> Result<T, Refusal> + Send + 'static,
+) -> Result<ByName<T>, PgError> {
+    const FAILED: &str = "the SQL parser failed";
+    let (sender, outputs) = oneshot::channel::<ByName<T>>();
     let thread = std::thread::Builder::new()
         .name("sql-parser".into())
         .stack_size(STACK_BYTES);
-    let spawned = thread.spawn(move || drop(sender.send(work())));
+    let spawned = thread.spawn(move || {
+        let attempt = |input| {
+            catch_unwind(AssertUnwindSafe(|| work(input))).unwrap_or_else(|_| Err(FAILED.into()))
+        };
+        let wanted = inputs.into_iter().take_while(|_| !sender.is_closed());
+        let outputs = wanted
+            .map(|(name, input)| (name, input.and_then(attempt)))
+            .collect();
+        drop(sender.send(outputs));
+    });
     spawned.map_err(|error| {
         unavailable(format!("failed to start the SQL parser's thread: {error}"))
     })?;
-    result
-        .await
-        .unwrap_or_else(|_| Err("the SQL parser failed".into()))
-        .map_err(bad_statement)
+    outputs.await.map_err(|_| unavailable(FAILED))
 }

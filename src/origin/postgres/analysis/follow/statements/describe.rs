@@ -1,12 +1,16 @@
 //! Asks PostgreSQL for a statement's parameter types and relations, without running a function of an unchecked statement.
 
+use std::collections::BTreeMap;
+
 use postgres_types::{Kind as TypeKind, Type};
 
+use super::ByName;
 use super::catalog::with_large_stack;
-use crate::origin::postgres::analysis::describe::{Untyped, without_rows};
+use crate::origin::postgres::analysis::describe::without_rows;
 use crate::origin::postgres::analysis::follow::catalog::LOCKED_RELATIONS;
-use crate::origin::postgres::analysis::follow::session::Session;
-use crate::origin::postgres::error::{PgError, bad_statement, unavailable};
+use crate::origin::postgres::analysis::follow::error::is_invalid;
+use crate::origin::postgres::analysis::follow::session::{OnLock, Session};
+use crate::origin::postgres::error::{PgError, unavailable};
 use crate::sql_lexer::{Kind, tokenize};
 use crate::statements::derive::{Refusal, check_syntax};
 use crate::statements::{MAX_PARAMETERS, ParameterType, ValueType, parameter_count};
@@ -17,15 +21,23 @@ const MAX_MASKED_LITERALS: usize = 64;
 /// What PostgreSQL reports about a statement.
 #[derive(Clone)]
 pub(super) struct Described {
+    pub(super) sql: String,
     pub(super) parameters: Vec<ParameterType>,
     pub(super) read_oids: Vec<u32>,
     /// Whether it was described with NULL in place of some values, so that `parameters` is empty.
     pub(super) is_masked: bool,
 }
 
+/// A statement with the query that describes it.
+struct Request {
+    sql: String,
+    query: String,
+    is_masked: bool,
+}
+
 /// Whether a domain's constraint calls user-defined code. PostgreSQL runs that as soon as it reads a parameter of the
 /// domain, or a literal array, range or row that contains it.
-pub(super) async fn has_domain_code(session: Session<'_>) -> Result<bool, PgError> {
+async fn has_domain_code(session: Session<'_>) -> Result<bool, PgError> {
     const QUERY: &str = "SELECT FROM pg_catalog.pg_constraint c JOIN pg_catalog.pg_depend d \
         ON d.classid = 'pg_catalog.pg_constraint'::regclass AND d.objid = c.oid WHERE c.contypid >= 16384 \
         AND d.refclassid IN ('pg_catalog.pg_proc'::regclass, 'pg_catalog.pg_operator'::regclass) \
@@ -34,34 +46,38 @@ pub(super) async fn has_domain_code(session: Session<'_>) -> Result<bool, PgErro
     Ok(!session.rows(QUERY, &[]).await?.is_empty())
 }
 
-/// Describes a statement without planning it, because the planner evaluates functions.
+/// Describes statements without planning them, because the planner evaluates functions.
 pub(super) async fn unchecked(
     session: Session<'_>,
-    sql: &str,
-    has_domain_code: bool,
-) -> Result<Described, PgError> {
-    if parameter_count(sql) > MAX_PARAMETERS {
-        return Err(bad_statement(format!(
-            "it has more than {MAX_PARAMETERS} parameters"
-        )));
-    }
-    let text = sql.to_owned();
-    let masked = with_large_stack(move || {
-        check_syntax(&text)?;
-        if has_domain_code {
-            mask(&text)
-        } else {
-            Ok(text)
+    texts: &BTreeMap<String, String>,
+    on_lock: OnLock,
+) -> Result<ByName<Described>, PgError> {
+    let has_domain_code = has_domain_code(session).await?;
+    let inputs = texts
+        .iter()
+        .map(|(name, sql)| (name.clone(), Ok(sql.clone())))
+        .collect();
+    let requests = with_large_stack(inputs, move |sql: String| {
+        if parameter_count(&sql) > MAX_PARAMETERS {
+            return Err(format!("it has more than {MAX_PARAMETERS} parameters"));
         }
+        check_syntax(&sql)?;
+        let masked = if has_domain_code {
+            mask(&sql)?
+        } else {
+            sql.clone()
+        };
+        // The planner skips a subquery that it cannot pull up and that has a false condition. Privileges are still checked.
+        let unplanned = format!(
+            "SELECT FROM (SELECT FROM (\n{masked}\n) AS q OFFSET 0) AS q WHERE false OFFSET 0"
+        );
+        Ok(Request {
+            query: query(&unplanned),
+            is_masked: masked != sql,
+            sql,
+        })
     });
-    let masked = masked.await?;
-    // The planner skips a subquery that it cannot pull up and that has a false condition. Privileges are still checked.
-    let unplanned =
-        format!("SELECT FROM (SELECT FROM (\n{masked}\n) AS q OFFSET 0) AS q WHERE false OFFSET 0");
-    Ok(Described {
-        is_masked: masked != sql,
-        ..planned(session, &unplanned).await?
-    })
+    send(session, requests.await?, on_lock).await
 }
 
 /// Replaces the parameters, and the literals that may be arrays, ranges or rows, with NULL.
@@ -97,31 +113,68 @@ fn mask(sql: &str) -> Result<String, Refusal> {
     Ok(masked)
 }
 
-/// Describes a statement that may be planned. This also finds the relations of the functions that the planner inlines.
-pub(super) async fn planned(session: Session<'_>, sql: &str) -> Result<Described, PgError> {
-    let count = parameter_count(sql);
+/// Describes statements that may be planned. This also finds the relations of the functions that the planner inlines.
+pub(super) async fn planned(
+    session: Session<'_>,
+    texts: ByName<String>,
+    on_lock: OnLock,
+) -> Result<ByName<Described>, PgError> {
+    let requests = with_large_stack(texts, |sql: String| {
+        Ok(Request {
+            query: query(&sql),
+            is_masked: false,
+            sql,
+        })
+    });
+    send(session, requests.await?, on_lock).await
+}
+
+fn query(sql: &str) -> String {
     // PostgreSQL analyzes FROM first, so the statement determines the types.
-    let types: Vec<String> = (1..=count)
+    let types: Vec<String> = (1..=parameter_count(sql))
         .map(|number| format!("pg_catalog.pg_typeof(${number})"))
         .collect();
-    let text = format!(
+    format!(
         "SELECT ARRAY[{}]::oid[], {LOCKED_RELATIONS} FROM {}",
         types.join(", "),
         without_rows(sql)
-    );
-    let rows = session.rows(&text, &Untyped::nulls(count)).await?;
-    let row = rows
-        .first()
-        .ok_or_else(|| unavailable("the server did not describe the statement"))?;
-    Ok(Described {
-        parameters: row
-            .get::<_, Vec<u32>>(0)
-            .into_iter()
-            .map(parameter_type)
-            .collect(),
-        read_oids: row.get(1),
-        is_masked: false,
-    })
+    )
+}
+
+async fn send(
+    session: Session<'_>,
+    requests: ByName<Request>,
+    on_lock: OnLock,
+) -> Result<ByName<Described>, PgError> {
+    let queries: Vec<String> = requests
+        .values()
+        .flatten()
+        .map(|it| it.query.clone())
+        .collect();
+    let mut replies = session.rows_of_each(&queries, on_lock).await?.into_iter();
+    let mut descriptions = ByName::new();
+    for (name, request) in requests {
+        let described =
+            match request.map(|it| (it, replies.next().expect("each query has a reply"))) {
+                Ok((Request { sql, is_masked, .. }, Ok(rows))) => {
+                    let row = rows
+                        .first()
+                        .ok_or_else(|| unavailable("the server did not describe the statement"))?;
+                    let types = row.get::<_, Vec<u32>>(0).into_iter();
+                    Ok(Described {
+                        sql,
+                        parameters: types.map(parameter_type).collect(),
+                        read_oids: row.get(1),
+                        is_masked,
+                    })
+                }
+                Ok((_, Err(error))) if is_invalid(&error) => Err(error.message),
+                Ok((_, Err(_))) => continue,
+                Err(reason) => Err(reason),
+            };
+        descriptions.insert(name, described);
+    }
+    Ok(descriptions)
 }
 
 pub(super) fn parameter_type(oid: u32) -> ParameterType {

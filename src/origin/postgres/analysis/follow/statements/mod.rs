@@ -9,16 +9,16 @@ use std::sync::Arc;
 
 use postgres_types::Type;
 
-use self::catalog::Catalog;
+use self::catalog::{Catalog, with_large_stack};
 use self::describe::Described;
 use super::catalog::{Kind, Relation, Relations};
-use super::error::is_invalid;
 use super::identity::IdentityPreference;
 use super::publish::{Missing, RequiredTable};
 use super::server::Server;
-use super::session::Session;
+use super::session::{OnLock, Session};
+use super::widening::{LoggedColumns, Planner, Stage, Widening};
 use crate::origin::postgres::error::PgError;
-use crate::statements::derive::{Analysis, Refusal};
+use crate::statements::derive::{self, Analysis, Refusal, Symbols};
 use crate::statements::{
     Binding, Dependency, Derivation, Derived, MAX_REASON_BYTES, SESSION_SETTINGS,
 };
@@ -26,138 +26,229 @@ use crate::task::boxed;
 use crate::topology::model::audit_log::shortened;
 use crate::topology::model::follow::{FollowAction, FollowedTable};
 
+/// The outcome for each statement. One that was [skipped](OnLock::Skip) is absent.
+pub(super) type ByName<T> = BTreeMap<String, Result<T, Refusal>>;
+
 /// The analysis of a statement group.
 pub(super) struct DerivedGroup {
     pub(super) derivation: Arc<Derivation>,
+    /// One for each dependency.
+    pub(super) needs: Vec<RequiredTable>,
+    /// Named by the dependencies.
+    pub(super) relations: Relations,
     /// The tables and views that the accepted statements read.
     pub(super) read_oids: Vec<u32>,
     /// The user-defined functions that they may call, also through operators and casts.
     pub(super) functions: Vec<u32>,
 }
 
-/// Analyzes statements by name. A refusal affects only its own statement. With `server`, a statement is also
-/// refused if one of its tables is not set up there.
-///
-/// # Errors
-/// The database is unavailable, or a table is locked.
-pub(super) async fn derive(
-    session: Session<'_>,
-    texts: &BTreeMap<String, String>,
-    server: Option<&Server>,
-) -> Result<DerivedGroup, PgError> {
-    let has_domain_code = describe::has_domain_code(session).await?;
-    let mut descriptions = Vec::new();
-    for sql in texts.values() {
-        descriptions.push(or_refusal(
-            describe::unchecked(session, sql, has_domain_code).await,
-        )?);
+impl DerivedGroup {
+    /// A message for each statement that cannot be cached.
+    pub(super) fn refusals(&self) -> Vec<String> {
+        let message = |(name, reason)| format!("statement {name} cannot be cached: {reason}");
+        self.derivation.refusals().map(message).collect()
     }
-    let (derived, incomplete) = boxed(check(session, texts, &descriptions, server)).await?;
-    if incomplete.is_empty() {
-        return Ok(derived);
-    }
-    for ((name, sql), described) in texts.iter().zip(&mut descriptions) {
-        if let Err(reason) = &derived.derivation.statements[name] {
-            *described = Err(reason.clone());
-        } else if incomplete.contains(name) {
-            *described = or_refusal(describe::planned(session, sql).await)?;
-        }
-    }
-    Ok(boxed(check(session, texts, &descriptions, server)).await?.0)
 }
 
-/// Also returns the names of the accepted statements whose descriptions are incomplete until they are planned.
-async fn check<'t>(
-    session: Session<'_>,
-    texts: &'t BTreeMap<String, String>,
-    descriptions: &[Result<Described, Refusal>],
-    server: Option<&Server>,
-) -> Result<(DerivedGroup, BTreeSet<&'t String>), PgError> {
-    let oids: BTreeSet<u32> = descriptions
-        .iter()
-        .flatten()
-        .flat_map(|it| it.read_oids.clone())
-        .collect();
-    let relations = Relations::read(session, &Vec::from_iter(oids), &[]).await?;
-    let mut catalog = Catalog::read(session, &relations).await?;
-    let analyses = walk(session, &mut catalog, texts, descriptions).await?;
-    let (mut dependencies, mut read_oids) = (Vec::new(), BTreeSet::new());
-    let (mut functions, mut incomplete) = (Vec::new(), BTreeSet::new());
-    let statements = texts.keys().zip(analyses).map(|(name, analysis)| {
-        let (described, analysis) = analysis?;
-        let read: Vec<&Relation> = described
-            .read_oids
-            .iter()
-            .flat_map(|oid| relations.tree(*oid))
-            .collect();
-        read.iter()
-            .try_for_each(|relation| check_followable(relation))?;
-        let used = used_dependencies(&analysis, &read, &relations, &catalog);
-        if let Some(server) = server {
-            used.iter()
-                .try_for_each(|(oid, it, _)| check_ready(server, &relations, *oid, it))?;
+/// Statements that were checked against one read of the catalog. None affects the outcome of another.
+pub(super) struct Batch {
+    pub(super) relations: Relations,
+    catalog: Catalog,
+    statements: ByName<(Described, Analysis)>,
+    settings: Vec<String>,
+}
+
+impl Batch {
+    /// # Errors
+    /// The database is unavailable or, with [`OnLock::Wait`], a table is locked.
+    pub(super) async fn read(
+        session: Session<'_>,
+        texts: &BTreeMap<String, String>,
+        on_lock: OnLock,
+    ) -> Result<Self, PgError> {
+        let descriptions = boxed(describe::unchecked(session, texts, on_lock)).await?;
+        let batch = boxed(Self::check(session, descriptions, on_lock)).await?;
+        if !batch.statements.values().flatten().any(needs_plan) {
+            return Ok(batch);
         }
-        if described.is_masked || analysis.functions.values().any(|returns_set| *returns_set) {
-            incomplete.insert(name);
-        }
-        functions.extend(analysis.functions.keys());
-        read_oids.extend(described.read_oids);
-        let bindings = used.into_iter().map(|(_, dependency, parameters)| {
-            let dependency = index_of(dependency, &mut dependencies);
-            Binding {
-                dependency,
-                parameters,
+        let (mut descriptions, mut incomplete) = (ByName::new(), ByName::new());
+        for (name, checked) in batch.statements {
+            if checked.as_ref().is_ok_and(needs_plan) {
+                incomplete.insert(name, checked.map(|(it, _)| it.sql));
+            } else {
+                descriptions.insert(name, checked.map(|(it, _)| it));
             }
-        });
-        Ok(Derived {
-            parameters: described.parameters,
-            bindings: bindings.collect(),
-            parses_dates: analysis.parses_dates,
-            integer_lists: analysis.integer_lists.into_iter().collect(),
+        }
+        descriptions.extend(boxed(describe::planned(session, incomplete, on_lock)).await?);
+        boxed(Self::check(session, descriptions, on_lock)).await
+    }
+
+    async fn check(
+        session: Session<'_>,
+        mut descriptions: ByName<Described>,
+        on_lock: OnLock,
+    ) -> Result<Self, PgError> {
+        let oids: BTreeSet<u32> = descriptions
+            .values()
+            .flatten()
+            .flat_map(|it| it.read_oids.clone())
+            .collect();
+        let relations = Relations::read(session, &Vec::from_iter(oids), &[]).await?;
+        let catalog = Catalog::read(session, &relations, on_lock).await?;
+        if on_lock == OnLock::Skip {
+            let is_skipped =
+                |it: &Described| it.read_oids.iter().any(|oid| catalog.skipped.contains(oid));
+            descriptions.retain(|_, described| !described.as_ref().is_ok_and(is_skipped));
+        }
+        let mut statements = walk(session, &catalog, descriptions).await?;
+        for checked in statements.values_mut() {
+            if let Ok((described, _)) = checked
+                && let Err(reason) = read_relations(described, &relations)
+                    .into_iter()
+                    .try_for_each(check_followable)
+            {
+                *checked = Err(reason);
+            }
+        }
+        Ok(Self {
+            relations,
+            catalog,
+            statements,
+            settings: read_settings(session).await?,
         })
-    });
-    let statements = texts.keys().cloned().zip(statements).collect();
-    let settings = read_settings(session).await?;
-    let derived = DerivedGroup {
-        derivation: Arc::new(Derivation::new(dependencies, statements, settings)),
-        read_oids: read_oids.into_iter().collect(),
-        functions,
-    };
-    Ok((derived, incomplete))
+    }
+
+    /// Whether the statement was checked, and not skipped.
+    pub(super) fn contains(&self, name: &str) -> bool {
+        self.statements.contains_key(name)
+    }
+
+    /// The SQL of the statements that may call user-defined functions, by name.
+    pub(super) fn function_callers(&self) -> BTreeMap<String, String> {
+        let callers = self.statements.iter().filter_map(|(name, checked)| {
+            let (described, analysis) = checked.as_ref().ok()?;
+            (!analysis.functions.is_empty()).then(|| (name.clone(), described.sql.clone()))
+        });
+        callers.collect()
+    }
+
+    /// Predicts the widening for these statements alone, with the default options of the setup.
+    pub(super) async fn widening(
+        &self,
+        session: Session<'_>,
+        server: &Server,
+        stage: Stage,
+    ) -> Result<Widening, PgError> {
+        let planner = Planner {
+            server,
+            relations: &self.relations,
+            wanted: &self.derive(&LoggedColumns::new(), None).needs,
+            required: &[],
+            preference: IdentityPreference::Safe,
+            stage,
+        };
+        boxed(planner.plan(session)).await
+    }
+
+    /// Derives the group of all statements. With `server`, a statement is also refused if one of its tables is not set
+    /// up there.
+    pub(super) fn derive(&self, logged: &LoggedColumns, server: Option<&Server>) -> DerivedGroup {
+        self.derive_only(&Vec::from_iter(self.statements.keys()), logged, server)
+    }
+
+    /// Like [`derive`](Self::derive), for some of the statements that the batch [contains](Self::contains).
+    pub(super) fn derive_only(
+        &self,
+        names: &[&String],
+        logged: &LoggedColumns,
+        server: Option<&Server>,
+    ) -> DerivedGroup {
+        let (mut dependencies, mut read_oids, mut functions) =
+            (Vec::new(), BTreeSet::new(), Vec::new());
+        let statements = names.iter().map(|name| {
+            let checked = self.statements[*name].as_ref();
+            let (described, analysis) =
+                checked.map_err(|reason| Refusal::from(shortened(reason, MAX_REASON_BYTES)))?;
+            let used = used_dependencies(self, described, analysis, logged);
+            if let Some(server) = server {
+                used.iter()
+                    .try_for_each(|(oid, it, _)| check_ready(server, &self.relations, *oid, it))?;
+            }
+            functions.extend(analysis.functions.keys());
+            read_oids.extend(&described.read_oids);
+            let bindings = used
+                .into_iter()
+                .map(|(oid, dependency, parameters)| Binding {
+                    dependency: index_of((oid, dependency), &mut dependencies),
+                    parameters,
+                });
+            Ok(Derived {
+                parameters: described.parameters.clone(),
+                bindings: bindings.collect(),
+                parses_dates: analysis.parses_dates,
+                integer_lists: analysis.integer_lists.iter().copied().collect(),
+            })
+        });
+        let statements = names.iter().copied().cloned().zip(statements).collect();
+        let needs = dependencies
+            .iter()
+            .map(|(oid, it)| need(*oid, it))
+            .collect();
+        let (tables, dependencies): (Vec<u32>, _) = dependencies.into_iter().unzip();
+        let read_oids: Vec<u32> = read_oids.into_iter().collect();
+        DerivedGroup {
+            derivation: Arc::new(Derivation::new(
+                dependencies,
+                statements,
+                self.settings.clone(),
+            )),
+            needs,
+            relations: self.relations.subset(&read_oids, &tables),
+            read_oids,
+            functions,
+        }
+    }
+}
+
+/// Whether the description is incomplete until the statement is planned.
+fn needs_plan((described, analysis): &(Described, Analysis)) -> bool {
+    described.is_masked || analysis.functions.values().any(|returns_set| *returns_set)
 }
 
 /// Walks each statement twice: to collect the names for one catalog query, and to check what they denote.
 async fn walk(
     session: Session<'_>,
-    catalog: &mut Catalog,
-    texts: &BTreeMap<String, String>,
-    descriptions: &[Result<Described, Refusal>],
-) -> Result<Vec<Result<(Described, Analysis), Refusal>>, PgError> {
-    let mut analyses = Vec::new();
-    for (sql, described) in texts.values().zip(descriptions.to_vec()) {
-        analyses.push(match described {
-            Ok(it) => or_refusal(catalog.derive(sql, &it.parameters).await)?
-                .map(|analysis| (it, analysis)),
-            Err(reason) => Err(reason),
-        });
-    }
-    let names = analyses
-        .iter()
+    catalog: &Catalog,
+    descriptions: ByName<Described>,
+) -> Result<ByName<(Described, Analysis)>, PgError> {
+    let relations = Arc::clone(&catalog.relations);
+    let named = with_large_stack(descriptions, move |it: Described| {
+        let analysis = derive::derive(&it.sql, &it.parameters, &relations, &Symbols::default())?;
+        Ok((it, analysis.names))
+    });
+    let named = named.await?;
+    let names = named
+        .values()
         .flatten()
-        .flat_map(|(_, it)| it.names.clone())
+        .flat_map(|(_, names)| names.clone())
         .collect();
-    catalog.read_symbols(session, names).await?;
-    for (sql, analysis) in texts.values().zip(&mut analyses) {
-        if let Ok((described, _)) = analysis {
-            let checked = or_refusal(catalog.derive(sql, &described.parameters).await)?;
-            *analysis = checked.map(|it| (described.clone(), it));
-        }
-    }
-    Ok(analyses)
+    let (symbols, catalog) = (catalog.read_symbols(session, names).await?, catalog.clone());
+    let checked = with_large_stack(named, move |(it, names): (Described, BTreeSet<String>)| {
+        let symbols = symbols.subset(&names, catalog.column_types(&it.read_oids));
+        let analysis = derive::derive(&it.sql, &it.parameters, &catalog.relations, &symbols)?;
+        Ok((it, analysis))
+    });
+    checked.await
+}
+
+/// The relations that PostgreSQL reports for a statement, with their descendants.
+fn read_relations<'r>(described: &Described, relations: &'r Relations) -> Vec<&'r Relation> {
+    let oids = described.read_oids.iter();
+    oids.flat_map(|oid| relations.tree(*oid)).collect()
 }
 
 /// Appends `dependency` unless it is known.
-fn index_of(dependency: Dependency, known: &mut Vec<Dependency>) -> usize {
+fn index_of(dependency: (u32, Dependency), known: &mut Vec<(u32, Dependency)>) -> usize {
     known
         .iter()
         .position(|it| *it == dependency)
@@ -167,7 +258,7 @@ fn index_of(dependency: Dependency, known: &mut Vec<Dependency>) -> usize {
         })
 }
 
-async fn read_settings(session: Session<'_>) -> Result<Vec<String>, PgError> {
+pub(super) async fn read_settings(session: Session<'_>) -> Result<Vec<String>, PgError> {
     let (text, names) = (
         "SELECT pg_catalog.current_setting(pg_catalog.unnest($1))",
         &SESSION_SETTINGS[..],
@@ -185,14 +276,9 @@ pub(super) fn entries(derivation: &Derivation) -> Vec<FollowedTable> {
     derivation.dependencies.iter().cloned().map(entry).collect()
 }
 
-/// Separates the errors that concern a statement from those that a retry may resolve.
-fn or_refusal<T>(result: Result<T, PgError>) -> Result<Result<T, Refusal>, PgError> {
-    match result {
-        Err(error) if is_invalid(&error) => {
-            Ok(Err(shortened(&error.message, MAX_REASON_BYTES).into()))
-        }
-        result => result.map(Ok),
-    }
+fn need(table: u32, dependency: &Dependency) -> RequiredTable {
+    let columns = dependency.columns.clone();
+    RequiredTable { table, columns }
 }
 
 fn check_ready(
@@ -201,12 +287,7 @@ fn check_ready(
     oid: u32,
     dependency: &Dependency,
 ) -> Result<(), Refusal> {
-    let need = RequiredTable {
-        table: oid,
-        columns: dependency.columns.clone(),
-    };
-    let missing = Missing::find(server, relations, &[need], IdentityPreference::Safe);
-    if missing.problems(server).is_empty() {
+    if Missing::is_ready(server, relations, need(oid, dependency)) {
         return Ok(());
     }
     Err(format!(
@@ -229,20 +310,30 @@ fn check_followable(relation: &Relation) -> Result<(), Refusal> {
 }
 
 /// A statement's distinct dependencies, each with its table's OID and its parameters.
-/// `read` has the relations that PostgreSQL reports.
 fn used_dependencies(
+    batch: &Batch,
+    described: &Described,
     analysis: &Analysis,
-    read: &[&Relation],
-    relations: &Relations,
-    catalog: &Catalog,
+    logged: &LoggedColumns,
 ) -> Vec<(u32, Dependency, Vec<usize>)> {
+    let Batch {
+        relations, catalog, ..
+    } = batch;
     let mut by_table: BTreeMap<u32, BTreeSet<Vec<(usize, usize)>>> = BTreeMap::new();
     for narrowed in &analysis.reads {
+        let (oid, table) = (
+            catalog.oids[narrowed.relation],
+            &catalog.relations[narrowed.relation],
+        );
         by_table
-            .entry(catalog.oids[narrowed.relation])
+            .entry(oid)
             .or_default()
-            .extend(narrowed.dependencies.clone());
+            .extend(match logged.get(&oid) {
+                Some(columns) => narrowed.widened(columns, table, &described.parameters),
+                None => narrowed.dependencies.clone(),
+            });
     }
+    let read = read_relations(described, relations);
     // A table that the walk has missed gets the table-wide dependency.
     let children: BTreeSet<&u32> = read
         .iter()
