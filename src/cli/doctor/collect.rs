@@ -11,12 +11,15 @@ use crate::cli::cluster_client::{Cluster, Observation};
 use crate::cli::loadgen::experiment::LOADGEN;
 use crate::cli::scrape::{Sample, admin_url, scrape_within};
 use crate::client::{OF_COMMANDS, RequestLimits, ask_within};
+use crate::rpc::changes::statements::derive;
+use crate::rpc::changes::wire::DeriveRequest;
 use crate::rpc::control::bootstrap::status_and_admin_port;
 use crate::rpc::control::probe::logs_in;
 use crate::rpc::control::process;
 use crate::rpc::control_proto::Process;
 use crate::rpc::pipeline::Target;
 use crate::task::{boxed_local, join_all};
+use crate::topology::commands::{LogCommand, SetDefinitions};
 use crate::topology::state::State;
 
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -33,6 +36,8 @@ pub(super) struct Findings {
     pub(super) processes: Vec<AdminResponses>,
     /// The frontends that have disconnected without announcing a shutdown.
     pub(super) lost: Vec<Process>,
+    /// Collected only together with the logins.
+    pub(super) wal_warnings: Vec<String>,
 }
 
 /// The responses of one admin port.
@@ -76,12 +81,51 @@ pub(super) async fn collect(cluster: &Cluster, tests_logins: bool) -> Findings {
         }
     }
     let responses = stream::iter(distinct).map(|listed| boxed_local(examine(listed)));
+    let wal_warnings = async {
+        let observation = observation.as_ref().ok().filter(|_| tests_logins)?;
+        boxed_local(wal_warnings(cluster, &observation.state)).await
+    };
+    let (processes, wal_warnings) =
+        tokio::join!(responses.buffered(MAX_CONCURRENT).collect(), wal_warnings);
     Findings {
+        wal_warnings: wal_warnings.unwrap_or_default(),
         observation: observation.map_err(|failure| failure.text()),
         changes,
         lost,
-        processes: responses.buffered(MAX_CONCURRENT).collect().await,
+        processes,
     }
+}
+
+/// Asks a node for the published tables whose replica identity adds much WAL. `None` if no group is followed, or the
+/// cluster does not respond, which other checks report.
+async fn wal_warnings(cluster: &Cluster, state: &State) -> Option<Vec<String>> {
+    let followed = || {
+        state
+            .cache_groups()
+            .filter(|it| it.definition.is_followed())
+    };
+    followed().next()?;
+    let groups = followed().filter(|it| it.definition.statements().is_none());
+    let command = LogCommand::SetGroups(SetDefinitions {
+        expected: 0,
+        upserts: groups
+            .map(|it| (it.name.clone(), it.definition.clone()))
+            .collect(),
+        removed: Vec::new(),
+        at_unix_ms: 0,
+        note: String::new(),
+    });
+    let node = state.members().find(|member| state.is_up(member.id))?;
+    let request = DeriveRequest {
+        command: command.encode(),
+    };
+    let response = derive(
+        &cluster.target(&node.host, node.grpc_port),
+        request,
+        TIMEOUT,
+    )
+    .await;
+    Some(response.ok()?.wal_warnings)
 }
 
 fn is_same_address(left: &Process, right: &Process) -> bool {

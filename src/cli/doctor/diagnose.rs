@@ -73,6 +73,8 @@ pub(super) fn diagnose(findings: &Findings, min_frontends: usize) -> Vec<Problem
             format!("{frontends} of {min_frontends} frontends are running"),
         ));
     }
+    let warnings = findings.wal_warnings.iter();
+    problems.extend(warnings.map(|cause| Problem::of_cluster("wal", cause)));
     problems
 }
 

@@ -42,21 +42,27 @@ fn checks() -> PossibleValuesParser {
 
 pub(super) async fn doctor(args: Doctor) -> Result<(), Failure> {
     let (started, limit) = (Instant::now(), args.wait.unwrap_or_default());
-    let problems = loop {
+    let (warnings, problems): (Vec<_>, Vec<_>) = loop {
         let is_last = started.elapsed() >= limit;
         // Logins cost the database a process each, so they wait until nothing else is wrong.
         if is_last || args.examine(false).await?.is_empty() {
             let problems = args.examine(true).await?;
-            if is_last || problems.is_empty() {
-                break problems;
+            if is_last || problems.iter().all(Problem::is_warning) {
+                break problems.into_iter().partition(Problem::is_warning);
             }
         }
         sleep(INTERVAL).await;
     };
     if args.operator.json {
-        print_json(&json!({ "healthy": problems.is_empty(), "problems": problems }))?;
+        print_json(
+            &json!({ "healthy": problems.is_empty(), "problems": problems, "warnings": warnings }),
+        )?;
     } else {
-        let paragraphs: Vec<String> = problems.iter().map(ToString::to_string).collect();
+        let paragraphs: Vec<String> = problems
+            .iter()
+            .chain(&warnings)
+            .map(ToString::to_string)
+            .collect();
         write(paragraphs.join("\n").as_bytes(), false)?;
     }
     match problems.len() {

@@ -127,6 +127,10 @@ pub(super) const REMEDIES: &[(&str, &str)] = &[
         "voters",
         "wait for the leader to promote members; at least three must be up",
     ),
+    (
+        "wal",
+        "this is only a warning: apply the fix that the cause names, or accept the cost with `--ignore wal`",
+    ),
 ];
 
 /// The remedy for a check that only a newer release has.
@@ -150,6 +154,11 @@ impl Problem {
             cause: cause.into(),
             remedy: remedy.map_or(DEFAULT_REMEDY, |(_, remedy)| remedy),
         }
+    }
+
+    /// Whether the cluster is healthy despite it.
+    pub(super) fn is_warning(&self) -> bool {
+        self.check == "wal"
     }
 
     pub(super) fn new(process: &str, check: &str, cause: impl Into<String>) -> Self {
