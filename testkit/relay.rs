@@ -1,11 +1,12 @@
-//! A TCP proxy in front of PostgreSQL, which can switch servers and lose changes. Its clients must not use TLS.
+//! A TCP proxy in front of PostgreSQL, which can switch servers, lose changes and count round trips.
 //!
-//! It runs on threads, so that it keeps working while a test blocks.
+//! Its clients must not use TLS. It runs on threads, so that it keeps working while a test blocks.
 
 use std::io::{self, BufReader, BufWriter, Read, Write};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
-use std::thread::spawn;
+use std::thread::{sleep, spawn};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -26,6 +27,8 @@ struct State {
     port: Option<u16>,
     /// The OID of a table whose updates are lost on the streams that began before this time.
     muted: Option<(u32, Instant)>,
+    /// A text, and the number of round trips that have sent it.
+    counted: Option<(&'static str, usize)>,
 }
 
 impl Relay {
@@ -36,6 +39,7 @@ impl Relay {
         let state = Arc::new(Mutex::new(State {
             port: Some(port(server)),
             muted: None,
+            counted: None,
         }));
         let shared = Arc::clone(&state);
         spawn(move || {
@@ -57,6 +61,12 @@ impl Relay {
     /// Sends new connections to `server`. Open ones stay where they are.
     pub(crate) fn redirect(&self, server: &Postgres) {
         self.state.lock().port = Some(port(server));
+    }
+
+    /// Starts to count the round trips that send `text`, and returns the previous count.
+    pub(crate) fn count_round_trips(&self, text: &'static str) -> usize {
+        let previous = self.state.lock().counted.replace((text, 0));
+        previous.map_or(0, |(_, count)| count)
     }
 
     /// Makes the running replication streams lose a table's updates, as a WAL sender before PostgreSQL 17.5 can.
@@ -82,12 +92,33 @@ fn relay(client: &TcpStream, port: u16, state: &Mutex<State>) -> io::Result<()> 
     server.set_nodelay(true)?;
     std::thread::scope(|scope| {
         scope.spawn(|| {
-            let _ended = io::copy(&mut &*client, &mut &server);
+            let _ended = forward_requests(client, &server, state);
             let _closed = server.shutdown(Shutdown::Write);
         });
         let _ended = forward_responses(&server, client, state);
         client.shutdown(Shutdown::Both)
     })
+}
+
+fn forward_requests(
+    mut client: &TcpStream,
+    mut server: &TcpStream,
+    state: &Mutex<State>,
+) -> io::Result<()> {
+    let mut buffer = vec![0; 1 << 20];
+    while let length @ 1.. = client.read(&mut buffer)? {
+        let is_counted = state.lock().counted.as_mut().is_some_and(|(text, count)| {
+            let has_text = String::from_utf8_lossy(&buffer[..length]).contains(*text);
+            *count += usize::from(has_text);
+            has_text
+        });
+        if is_counted {
+            // Pipelined requests accumulate meanwhile, and are read together.
+            sleep(Duration::from_millis(10));
+        }
+        server.write_all(&buffer[..length])?;
+    }
+    Ok(())
 }
 
 fn forward_responses(

@@ -1,6 +1,7 @@
-//! A change of an operator, cast, type or text search configuration resets the statement and query groups that use it.
+//! A change of an operator, cast, type or text search configuration resets the statements and query groups that use it.
 
 use super::{group, start};
+use crate::harness::followed::is_hit;
 use crate::harness::fronted::query;
 use crate::testkit::wait::until;
 
@@ -68,42 +69,43 @@ const CASES: [(&str, &str); 12] = [
 async fn definitions_that_only_an_expression_uses_are_watched() {
     let by_id = "{ table = 'users', columns = ['id'] }";
     let select = |value| format!("SELECT id, ({value})::text FROM users WHERE id = ANY($1)");
-    let both = |name: &str, value| {
-        let sql = select(value);
-        group(&format!("s{name}"), "", &[("one", &sql)])
-            + &query(&format!("q{name}"), "integer", &sql)
-            + &format!("follow = [{by_id}]\n")
-    };
-    let mut groups =
-        both("plain", "name::citext = 'a'") + &query("mapped", "integer", &select("name"));
+    let numbered = CASES
+        .iter()
+        .enumerate()
+        .map(|(index, (value, _))| (format!("q{index}"), select(*value)));
+    let listed: Vec<_> = numbered
+        .chain([("plain".to_owned(), select("name::citext = 'a'"))])
+        .collect();
+    let listed: Vec<_> = listed.iter().map(|(name, sql)| (&**name, &**sql)).collect();
+    let mut groups = group("shop", "", &listed) + &query("mapped", "integer", &select("name"));
     groups += &format!(
         "follow = [{by_id}, {{ table = 'reviews', columns = ['id'], \
          keys = 'SELECT id <+> 1 FROM users WHERE id = ANY($1)' }}]\n"
     );
-    groups.extend(
-        (0..)
-            .zip(CASES)
-            .map(|(index, (value, _))| both(&index.to_string(), value)),
-    );
+    for (name, sql) in &listed {
+        groups += &format!("{}follow = [{by_id}]\n", query(name, "integer", sql));
+    }
     let f = start(1, SQL, &groups).await;
-    let generations = async |name: &str| {
-        [
-            f.generation(&format!("s{name}")).await,
-            f.generation(&format!("q{name}")).await,
-        ]
-    };
-    let (plain, mapped) = (generations("plain").await, f.generation("mapped").await);
-    for (index, (value, ddl)) in CASES.iter().enumerate() {
-        let before = generations(&index.to_string()).await;
+    f.cached("shop", "plain/{0}", "[]").await;
+    let (plain, mapped) = (f.generation("plain").await, f.generation("mapped").await);
+    for ((name, _), (value, ddl)) in listed.iter().zip(CASES) {
+        let (key, before) = (format!("{name}/{{0}}"), f.generation(name).await);
+        f.cached("shop", &key, "[]").await;
         f.sql(ddl);
-        until("both groups are reset", async || {
-            let after = generations(&index.to_string()).await;
-            (after[0] > before[0] && after[1] > before[1])
+        until("the statement is reset", async || {
+            (!is_hit(&f.get("shop", &key).await))
                 .then_some(())
-                .ok_or((value, before, after))
+                .ok_or(value)
+        })
+        .await;
+        until("the query group is reset", async || {
+            (f.generation(name).await > before)
+                .then_some(())
+                .ok_or(value)
         })
         .await;
     }
-    assert_eq!(generations("plain").await, plain);
+    assert!(is_hit(&f.get_after("shop", "plain/{0}", "now").await));
+    assert_eq!(f.generation("plain").await, plain);
     assert!(f.generation("mapped").await > mapped);
 }
