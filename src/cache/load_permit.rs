@@ -75,6 +75,12 @@ impl LoadPermit {
         self.flight.is_awaited()
     }
 
+    /// Returns [`is_awaited`](Self::is_awaited) as a function that does not borrow the permit.
+    pub(crate) fn watch_waiters(&self) -> impl Fn() -> bool + use<> {
+        let flight = Arc::clone(&self.flight);
+        move || flight.is_awaited()
+    }
+
     /// The current number of waiters.
     #[must_use]
     pub fn awaited(&self) -> usize {

@@ -102,15 +102,16 @@ impl<T> Queues<T> {
         self.misses
     }
 
-    /// Enqueues an item with its caller's `deadline`.
+    /// Enqueues an item with its caller's `deadline`. `call_factor` multiplies the queue's concurrency limit.
     pub(crate) fn enqueue(
         &mut self,
         queue: QueueId,
         item: T,
+        call_factor: usize,
         deadline: Millis,
         now: Millis,
     ) -> EnqueueResult<T> {
-        let has_free_slot = self.running(queue) < self.concurrency_limit(queue.1);
+        let has_free_slot = self.running(queue) < self.concurrency_limit(queue.1) * call_factor;
         if !has_free_slot && self.is_full(queue) {
             return EnqueueResult::Full(item);
         }
@@ -276,7 +277,7 @@ mod tests {
     }
 
     fn enter(queues: &mut Queues<u64>, queue: QueueId, item: u64, now: u64) -> EnqueueResult<u64> {
-        queues.enqueue(queue, item, NEVER, Millis(now))
+        queues.enqueue(queue, item, 1, NEVER, Millis(now))
     }
 
     fn take(queues: &mut Queues<u64>, queue: QueueId, max: usize, now: u64) -> Option<Vec<u64>> {

@@ -60,6 +60,11 @@ impl ResultWriter {
         Some(())
     }
 
+    /// Counts a row that alone exceeds the size limit.
+    pub(crate) fn skip_oversize_row(&mut self) {
+        self.discarded_bytes += self.max_bytes;
+    }
+
     /// The number of bytes so far.
     pub(crate) fn size(&self) -> u64 {
         self.discarded_bytes + self.bytes.len() as u64

@@ -4,6 +4,9 @@
 //! flight. Otherwise it is queued, and each finished call starts another with up to `max_batch` queued keys. Batches
 //! therefore grow with load, and have one key on an idle node. A miss fails after `miss_queue_timeout` in the queue.
 //! Refreshes of stale entries work the same way, with a separate concurrency limit.
+//!
+//! Each result of a statement group needs its own query, so it gets its own call. The origin schedules those calls by
+//! their statements' speed.
 
 mod call;
 mod finish;
@@ -37,6 +40,9 @@ use crate::trace::{Span, SpanKind};
 
 /// A group that is blocked by a lock queues misses only while at most a quarter of `miss_queue` is in use.
 const BLOCKED_QUEUE_DIVISOR: usize = 4;
+
+/// The results that a statement group refreshes at a time, for each of `max_concurrent_refreshes`.
+const STATEMENTS_PER_REFRESH: usize = 4;
 
 /// Loader limits, from the `[origin]` and `[node]` settings.
 #[derive(Clone, Copy, Debug)]
@@ -192,6 +198,15 @@ impl Loader {
         &self.shared.fencing
     }
 
+    /// See [`Backend::running_time`].
+    pub(super) fn running_time(&self, group: GroupId, key: &[u8]) -> Option<Duration> {
+        self.shared.origin.running_time(group, key)
+    }
+
+    pub(super) fn shutdown(&self) -> &Shutdown {
+        &self.shared.shutdown
+    }
+
     /// Checks the key of an invalidation: see [`Backend::check_key`].
     pub(in crate::node) async fn check_key(
         &self,
@@ -311,7 +326,13 @@ impl LoaderState {
             return self.refuse(pending, class, Limit::Queue);
         }
         let now = self.clock.now();
-        match self.queues(|queues| queues.enqueue(queue, pending, deadline, now)) {
+        let call_factor = match class {
+            _ if !self.has_statements(queue.0) => 1,
+            // As many keys reach the origin as in full batches.
+            Class::Miss => self.settings.max_batch,
+            Class::Refresh => STATEMENTS_PER_REFRESH,
+        };
+        match self.queues(|queues| queues.enqueue(queue, pending, call_factor, deadline, now)) {
             EnqueueResult::StartWorker => drop(
                 self.shutdown
                     .spawn_unboxed(run_batches(Arc::clone(self), queue)),
@@ -323,6 +344,12 @@ impl LoaderState {
             EnqueueResult::Wait => {}
             EnqueueResult::Full(pending) => self.refuse(pending, class, Limit::Queue),
         }
+    }
+
+    fn has_statements(&self, group: GroupId) -> bool {
+        let view = self.view.borrow();
+        view.cache_group(group)
+            .is_some_and(|it| it.definition.statements().is_some())
     }
 
     /// Whether `group` is blocked by a lock while the node's queue is filling up. Without shedding, blocked groups
@@ -348,7 +375,11 @@ impl LoaderState {
     fn take(&self, queue: QueueId) -> Option<Vec<PendingLoad>> {
         loop {
             let now = self.clock.now();
-            let max = self.settings.max_batch;
+            let max = if self.has_statements(queue.0) {
+                1
+            } else {
+                self.settings.max_batch
+            };
             let awaited = |pending: &PendingLoad| pending.lead.awaited();
             let priority: Option<&dyn Fn(&PendingLoad) -> usize> = if self.origin.is_ramping_up() {
                 Some(&awaited)

@@ -11,12 +11,14 @@ use parking_lot::Mutex;
 use super::changes::ChangeSource;
 use super::error::{self, OpenError};
 use super::load::row_budget::RowBudget;
+use super::load::scheduler::Scheduler;
 use super::load::{Metrics, OriginState};
 use super::pool::server::{Login, Server};
 use super::replica::Replicas;
 use super::url::TargetRole;
 use crate::cache::LoadError;
 use crate::config;
+use crate::hash::KeyHash;
 use crate::ids::GroupId;
 use crate::metrics::Registry;
 use crate::origin::callback::{MarkedRowCallback, RowCallback};
@@ -60,6 +62,7 @@ impl Postgres {
                 primary,
                 is_probing: AtomicBool::new(false),
                 row_budget: RowBudget::new(section.max_loading.0),
+                scheduler: Scheduler::default(),
                 transport_bytes,
                 plans: Mutex::default(),
                 inspecting: tokio::sync::Mutex::default(),
@@ -151,6 +154,14 @@ impl Backend for Postgres {
     fn blocked(&self, group: &CacheGroup) -> Option<LoadError> {
         let is_blocked = self.shared.primary.is_blocked(group.id);
         is_blocked.then(|| error::blocked(&group.name).into())
+    }
+
+    fn execution_time(&self, group: &CacheGroup, key: &[u8]) -> Option<Duration> {
+        self.shared.execution_time(group, key)
+    }
+
+    fn running_time(&self, group: GroupId, key: &[u8]) -> Option<Duration> {
+        self.shared.scheduler.running_time(KeyHash::of(group, key))
     }
 
     fn group_warnings(&self, group: GroupId) -> Vec<String> {

@@ -1,5 +1,6 @@
 //! One call to the origin, for a batch of loads.
 
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,12 +11,16 @@ use super::{LoaderState, PendingLoad, Settings};
 use crate::cache::{Fallback, LoadError, LoadErrorKind};
 use crate::ids::GroupId;
 use crate::origin::{FallbackRequest, Row, ValueLimit, incomplete_load};
-use crate::overload::queues::QueueId;
+use crate::overload::queues::{Class, QueueId};
+use crate::overload::slots::MAX_EXECUTION;
 use crate::topology::model::group::{CacheGroup, OnPrimaryDown};
 use crate::trace::{Span, SpanKind};
 
 /// Minimum time without a response before the primary counts as unreachable, regardless of deadlines.
 const MIN_SILENCE: Duration = Duration::from_millis(100);
+
+/// How often a load that has outlasted `origin.timeout` checks that it is still needed.
+const EXTENSION: Duration = Duration::from_millis(100);
 
 /// Makes one call to the origin. Each load completes as soon as its row arrives.
 pub(super) async fn run(
@@ -27,11 +32,7 @@ pub(super) async fn run(
     let call_start = Instant::now();
     let view = Arc::clone(&shared.view.borrow());
     let Some(group) = view.cache_group(group).cloned() else {
-        let message = "the group no longer exists";
-        let error = Err(LoadError::new(LoadErrorKind::Internal, message));
-        return batch
-            .into_iter()
-            .for_each(|pending| shared.finish(pending.lead, &error, started));
+        return fail_removed(&shared, batch);
     };
     let keys: Vec<Bytes> = batch
         .iter()
@@ -43,6 +44,7 @@ pub(super) async fn run(
     let span = query(&group, &batch);
     let max_silence = (group.definition.on_primary_down == OnPrimaryDown::Replica)
         .then(|| max_silence(&shared.settings, &batch));
+    let is_needed = needs_extension(&group, class, &batch);
     let mut batch: Vec<Option<PendingLoad>> = batch.into_iter().map(Some).collect();
     let mut failed = None;
     let limit = ValueLimit::for_group(&group.definition, shared.settings.transport_bytes);
@@ -72,13 +74,13 @@ pub(super) async fn run(
         };
         load.await
     };
-    let loaded = shared.unsent.paced(shared.settings.timeout, load).await;
+    let loaded = with_timeout(&shared, pin!(load), is_needed).await;
     drop(span);
     let remaining: Vec<PendingLoad> = batch.into_iter().flatten().collect();
     let error = match loaded {
         Ok(Ok(())) => incomplete_load(keys.len() - remaining.len(), keys.len()),
         Ok(Err(error)) => error,
-        Err(_) => shared.explain(&group, timed_out(shared.settings.timeout)),
+        Err(timeout) => shared.explain(&group, timed_out(timeout)),
     };
     if !remaining.is_empty() {
         // A batch-level error takes precedence over a row's error.
@@ -90,6 +92,48 @@ pub(super) async fn run(
     let error = Err(error);
     for pending in remaining {
         shared.complete((&group, class), pending, &error, started, Fallback::None);
+    }
+}
+
+fn fail_removed(shared: &LoaderState, batch: Vec<PendingLoad>) {
+    let message = "the group no longer exists";
+    let error = Err(LoadError::new(LoadErrorKind::Internal, message));
+    for pending in batch {
+        shared.finish(pending.lead, &error, shared.clock.now());
+    }
+}
+
+/// Returns the condition under which a load may outlast `origin.timeout`: it is a statement's, and a caller waits for
+/// it. A refresh needs no caller, or that of a slow statement could never succeed.
+fn needs_extension(
+    group: &CacheGroup,
+    class: Class,
+    batch: &[PendingLoad],
+) -> impl Fn() -> bool + use<> {
+    let statement = group.definition.statements().and(batch.first());
+    let is_awaited = statement.map(|pending| pending.lead.watch_waiters());
+    move || {
+        is_awaited
+            .as_ref()
+            .is_some_and(|is_awaited| class == Class::Refresh || is_awaited())
+    }
+}
+
+/// Runs `load` for `origin.timeout`, and then while it `is_needed`. The error is the time that it was given.
+async fn with_timeout<T>(
+    shared: &LoaderState,
+    mut load: Pin<&mut impl Future<Output = T>>,
+    is_needed: impl Fn() -> bool,
+) -> Result<T, Duration> {
+    let (mut step, mut total) = (shared.settings.timeout, Duration::ZERO);
+    loop {
+        if let Ok(loaded) = shared.unsent.paced(step, load.as_mut()).await {
+            return Ok(loaded);
+        }
+        total += std::mem::replace(&mut step, EXTENSION);
+        if total >= MAX_EXECUTION || !is_needed() {
+            return Err(total);
+        }
     }
 }
 

@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::batch::{KeySet, RowSink};
 use super::bisect::{Batch, Work};
 use super::key_casts::key_casts;
-use super::send::{Query, Request, Target};
+use super::send::{Request, Target};
 use super::uncastable::{FailedKey, uncastable};
 use super::{GroupState, OriginState, Route};
 use crate::cache::LoadErrorKind;
@@ -88,8 +88,8 @@ impl OriginState {
         sink: &RowSink<'_, '_>,
         routing: Routing<'_>,
     ) -> Result<(), PgError> {
-        if let Some(statements) = group.definition.statements() {
-            return Box::pin(self.load_results(group, statements, sink)).await;
+        if group.definition.statements().is_some() {
+            return Box::pin(self.load_results(group, sink)).await;
         }
         let deadline = self.primary.deadline();
         let build = || async {
@@ -309,7 +309,7 @@ impl<'a, 'keys, 'land> Load<'a, 'keys, 'land> {
             }
             let request = Request {
                 group: self.group,
-                query: Query::Batch(Arc::clone(self.plan)),
+                plan: self.plan,
                 key_set: &self.key_set,
                 sink: self.sink,
                 keys: &keys,

@@ -1,26 +1,29 @@
 //! Runs one statement of a statement group, and streams its rows into a result.
 //!
-//! A lookup is prepared once per connection. Any other statement is unnamed, so that PostgreSQL plans it for its
-//! arguments, as it would for the application.
+//! A lookup by unique keys is prepared once per connection. Any other statement is unnamed, so that PostgreSQL plans it
+//! for its arguments, as it would for the application.
 
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
+use bytes::Bytes;
 use futures_util::TryStreamExt;
-use tokio::sync::mpsc;
+use futures_util::future::try_join4;
 use tokio_postgres::RowStream;
 use tokio_postgres::error::SqlState;
 
+use super::OriginState;
+use super::row_budget::GroupBudget;
 use super::settings::{SESSION_ID, SessionId, SettingsCheck};
-use super::statement::KeyOutcome;
 use crate::cache::LoadErrorKind;
-use crate::ids::{Generation, GroupId};
+use crate::hash::KeyHash;
 use crate::origin::postgres::analysis::describe::Untyped;
 use crate::origin::postgres::error::{Failure, PgError, bad_statement, is_outdated};
 use crate::origin::postgres::pool::connections::Connection;
-use crate::origin::postgres::pool::one_shot::finish;
 use crate::sql_names::quote_identifier;
 use crate::statements::rows::{Column, ResultWriter};
+use crate::task::boxed;
+use crate::topology::model::group::CacheGroup;
 use crate::topology::model::rules::are_distinct;
 
 /// Only this many of a group's statements are prepared, to limit the server's memory.
@@ -28,6 +31,12 @@ pub(super) const MAX_PREPARED_PER_GROUP: usize = 256;
 
 /// Beyond this many prepared statements, which include those of earlier generations, a connection closes them all.
 const MAX_PREPARED: usize = 2 * MAX_PREPARED_PER_GROUP;
+
+/// A result needs no reservation up to this size, because the number of connections limits the total.
+const UNRESERVED_BYTES: u64 = 1 << 20;
+
+/// This much of an oversize result is discarded to keep the connection. There may be millions of further rows.
+const MAX_DISCARDED_BYTES: u64 = 8 << 20;
 
 pub(super) fn has_distinct_names(columns: &[Column]) -> bool {
     are_distinct(
@@ -40,86 +49,152 @@ pub(super) fn has_distinct_names(columns: &[Column]) -> bool {
 }
 
 /// A listed statement with its arguments.
-pub(super) struct Listed {
-    pub(super) sql: String,
+pub(super) struct Listed<'a> {
+    pub(super) group: &'a CacheGroup,
+    pub(super) sql: &'a str,
     pub(super) arguments: Vec<Untyped>,
     /// Set for the table format.
     pub(super) columns: Option<Arc<[Column]>>,
-    /// Whether to prepare it on a direct connection.
-    pub(super) is_prepared: bool,
-    pub(super) date_style: Option<&'static str>,
+    /// The statement's ID, if it is to be prepared. That requires a connection without `begin`.
+    pub(super) prepared_id: Option<u64>,
     /// Set if the result may be cached under a comparison.
     pub(super) settings: Option<Arc<SettingsCheck>>,
-    pub(super) group: GroupId,
-    pub(super) generation: Generation,
-    /// The size beyond which the result is abandoned.
+    /// Whether it would be cheap to run again.
+    pub(super) is_fast: bool,
+    /// The size beyond which the result is discarded.
     pub(super) max_value_bytes: u64,
+    pub(super) hash: KeyHash,
+    pub(super) shared: &'a OriginState,
+    pub(super) share: &'a GroupBudget,
 }
 
-impl Listed {
-    /// Sends the result to `outcomes`, or its size if that exceeds `max_bytes`. Returns the size of the largest row.
-    pub(super) async fn run(
+/// What a statement has returned.
+pub(super) struct Output {
+    /// The result, or a lower bound of its size if it is too large.
+    pub(super) value: Result<Bytes, u64>,
+    pub(super) max_row_bytes: u64,
+    /// Whether all rows were read. If not, the connection must be closed.
+    pub(super) is_complete: bool,
+    session: Option<SessionId>,
+}
+
+impl Output {
+    pub(super) fn size(&self) -> u64 {
+        self.value
+            .as_ref()
+            .map_or_else(|size| *size, |value| value.len() as u64)
+    }
+}
+
+impl Listed<'_> {
+    /// Runs the statement once. Nothing else may use the connection meanwhile.
+    pub(super) async fn run(&self, connection: &Connection) -> Result<Output, Failure> {
+        // A transaction may first wait for one of a pooler's sessions.
+        let running = OnceLock::new();
+        let on_start = || drop(running.set(self.shared.scheduler.track(self.hash)));
+        let output = if let Some(begin) = &connection.begin {
+            boxed(self.query_in_transaction(connection, begin, &on_start)).await?
+        } else {
+            on_start();
+            self.query(connection).await?
+        };
+        if let (Some(settings), Ok(_)) = (&self.settings, &output.value) {
+            settings.verify(connection, output.session).await?;
+        }
+        Ok(output)
+    }
+
+    /// Pipelines the whole transaction: each request is sent on its first poll.
+    async fn query_in_transaction(
         &self,
         connection: &Connection,
-        max_bytes: u64,
-        outcomes: &mpsc::Sender<(usize, KeyOutcome)>,
-    ) -> Result<u64, Failure> {
-        let text = self.text();
-        let parameters: Vec<_> = self.arguments.iter().map(Untyped::parameter).collect();
-        let _in_flight = connection.track_statement();
-        let failure = |error| classify(connection, &error);
-        let response = match (&connection.begin, self.date_style) {
-            // A pooler's session can have another date order than the one that clients are compared with.
-            (Some(begin), Some(style)) => {
-                let begin = format!("{begin}; SET LOCAL DateStyle = '{style}'");
-                Box::pin(connection.execute_after(&begin, &text, &parameters)).await
-            }
-            (None, _) if self.is_prepared => {
-                let prepared = pin!(self.execute_prepared(connection, &text));
-                (connection.between_transactions(prepared).await).map(|rows| (rows, None))
-            }
-            _ => connection.execute(&text, &parameters).await,
+        begin: &str,
+        on_start: &(dyn Fn() + Sync),
+    ) -> Result<Output, Failure> {
+        // A pooler's session can have another date order than the one that clients are compared with.
+        let begin = match self
+            .group
+            .derivation
+            .as_ref()
+            .and_then(|it| it.date_style())
+        {
+            Some(style) => format!("{begin}; SET LOCAL DateStyle = '{style}'"),
+            None => begin.to_owned(),
         };
-        let (rows, commit) = response.map_err(failure)?;
-        let mut writer = ResultWriter::new(self.generation, self.columns.as_deref(), max_bytes);
-        let mut session = None;
-        let read = async {
-            let (mut rows, mut largest) = (pin!(rows), 0);
-            while let Some(row) = rows.try_next().await.map_err(failure)? {
-                connection.record_activity();
-                session = session.or_else(|| SessionId::of(&row));
-                let text = row
-                    .try_get::<_, &str>(0)
-                    .ok()
-                    .filter(|_| writer.size() <= self.max_value_bytes);
-                let text = text.ok_or_else(|| self.too_large())?;
-                let changed = || {
+        let begin = async {
+            Ok(connection
+                .client()
+                .batch_execute(&begin)
+                .await
+                .map(|()| on_start()))
+        };
+        let query = async {
+            let result = self.query(connection).await;
+            let is_abandoned = (result.as_ref()).map_or_else(|it| it.is_lost, |it| !it.is_complete);
+            // An error ends the join, which would otherwise wait for the remaining rows.
+            if is_abandoned {
+                Err(result)
+            } else {
+                Ok(result)
+            }
+        };
+        // A later comparison may reach another of the pooler's sessions, and the result would be lost.
+        let compare = async {
+            if let Some(settings) = self.settings.as_ref().filter(|_| !self.is_fast) {
+                let _repeated_by_verify = settings.compare_in_transaction(connection).await;
+            }
+            Ok(())
+        };
+        let commit = async { Ok(connection.client().batch_execute("COMMIT").await) };
+        match try_join4(begin, query, compare, commit).await {
+            Ok((Err(error), ..)) => Err(classify(connection, &error)),
+            Ok((Ok(()), result, ..)) | Err(result) => result,
+        }
+    }
+
+    async fn query(&self, connection: &Connection) -> Result<Output, Failure> {
+        let text = self.text();
+        let rows = if let Some(id) = self.prepared_id {
+            self.execute_prepared(connection, &text, id).await
+        } else {
+            let parameters: Vec<_> = self.arguments.iter().map(Untyped::parameter).collect();
+            connection.client().query_typed_raw(&text, parameters).await
+        };
+        let failure = |error| classify(connection, &error);
+        let mut rows = pin!(rows.map_err(failure)?);
+        let limit = self.max_value_bytes;
+        let mut writer = ResultWriter::new(self.group.generation, self.columns.as_deref(), limit);
+        let (mut session, mut memory, mut max_row_bytes) = (None, None, 0);
+        let mut is_complete = true;
+        while is_complete && let Some(row) = rows.try_next().await.map_err(failure)? {
+            connection.record_activity();
+            session = session.or_else(|| SessionId::of(&row));
+            let text = row.try_get::<_, &str>(0).ok();
+            max_row_bytes = max_row_bytes.max(text.map_or(0, str::len) as u64);
+            if memory.is_none() && writer.size() + max_row_bytes > UNRESERVED_BYTES {
+                memory = Some(
+                    self.shared
+                        .row_budget
+                        .take_for_result(limit, self.share)
+                        .await,
+                );
+            }
+            is_complete = writer.size() <= limit.saturating_add(MAX_DISCARDED_BYTES);
+            match text {
+                Some("") => {}
+                Some(text) => writer.push(text).ok_or_else(|| {
                     Failure::for_statement(bad_statement("the statement's columns have changed"))
                         .lost()
-                };
-                if !text.is_empty() {
-                    writer.push(text).ok_or_else(changed)?;
-                }
-                largest = largest.max(text.len() as u64);
+                })?,
+                None => writer.skip_oversize_row(),
             }
-            connection.record_activity();
-            Ok::<_, Failure>(largest)
-        };
-        let result = read.await;
-        if !matches!(&result, Err(failure) if failure.is_lost) {
-            finish(commit).await;
         }
-        if result.is_ok() {
-            if let Some(settings) = &self.settings {
-                settings.verify(connection, session).await?;
-            }
-            let outcome = writer.finish().map_or_else(KeyOutcome::TooLong, |value| {
-                KeyOutcome::Row(Ok(Some(value.into())))
-            });
-            // The receiver may have been dropped.
-            drop(outcomes.send((0, outcome)).await);
-        }
-        result
+        Ok(Output {
+            value: writer.finish().map(Bytes::from),
+            max_row_bytes,
+            is_complete,
+            session,
+        })
     }
 
     /// The SQL that returns each row as text, or NULL if it is too large, with the session's ID. The join adds an empty
@@ -147,9 +222,13 @@ impl Listed {
         &self,
         connection: &Connection,
         text: &str,
+        id: u64,
     ) -> Result<RowStream, tokio_postgres::Error> {
         // A prepared statement keeps its parameter types, so a schema change must lead to another text.
-        let text = format!("{text} -- {}.{}", self.group.0, self.generation.0);
+        let text = format!(
+            "{text} -- {}.{}.{id}",
+            self.group.id.0, self.group.generation.0
+        );
         let client = connection.client();
         let execute = || async {
             let known = client.statement_cache.size();
@@ -166,15 +245,6 @@ impl Listed {
             }
             result => result,
         }
-    }
-
-    /// The connection is closed, because there may be millions of further rows.
-    fn too_large(&self) -> Failure {
-        let message = format!(
-            "the result is larger than the limit of {} bytes",
-            self.max_value_bytes
-        );
-        Failure::for_row(PgError::new(LoadErrorKind::TooLarge, message)).lost()
     }
 }
 

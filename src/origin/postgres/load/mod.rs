@@ -9,13 +9,16 @@ mod key_check;
 mod listed;
 mod outage;
 mod plan_cache;
+mod profiles;
 mod results;
 pub(super) mod row_budget;
+pub(super) mod scheduler;
 mod schema;
 mod send;
 pub(super) mod settings;
 mod statement;
 mod uncastable;
+mod unique_keys;
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -28,8 +31,9 @@ use tokio::time::Instant;
 
 use self::key_check::KeyTypes;
 use self::plan_cache::CachedPlan;
-use self::results::StatementCache;
+use self::profiles::StatementCache;
 use self::row_budget::{GroupBudget, RowBudget};
+use self::scheduler::Scheduler;
 use self::schema::Schema;
 use super::pg_error::PgError;
 use super::pool::connections::Connection;
@@ -78,6 +82,7 @@ pub(super) struct OriginState {
     /// Whether a probe of the primary is running on behalf of a waiting load.
     pub(super) is_probing: AtomicBool,
     pub(super) row_budget: RowBudget,
+    pub(super) scheduler: Scheduler,
     /// The largest value that the node can send to a frontend.
     pub(super) transport_bytes: u64,
     pub(super) plans: Mutex<HashMap<GroupId, Arc<GroupState>>>,

@@ -1,233 +1,385 @@
-//! Loads the results of a statement group, each with its own statement.
+//! Loads the results of a statement group, each with its own statement on a connection of its own.
 //!
 //! They always come from the primary, because a new result key has no fence that a replica could be checked against.
+//! Dropping a load closes its connection, which stops the statement.
 
-use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
-use tokio::time::Instant;
+use parking_lot::Mutex;
+use tokio::time::{Instant, timeout_at};
 
 use super::batch::{KeySet, RowSink};
-use super::listed::{Listed, MAX_PREPARED_PER_GROUP, has_distinct_names};
-use super::send::{Query, Request, Target};
+use super::listed::{Listed, MAX_PREPARED_PER_GROUP, Output, has_distinct_names};
+use super::profiles::{Profile, StatementCache};
+use super::scheduler::ExecutionSlot;
+use super::send::MAX_RETAINED_ROW_BYTES;
 use super::settings::SettingsCheck;
-use super::{OriginState, Route};
-use crate::cache::{LoadError, LoadErrorKind};
-use crate::ids::Generation;
+use super::unique_keys::is_unique_lookup;
+use super::{GroupState, OriginState, Route};
+use crate::cache::LoadErrorKind;
+use crate::hash::KeyHash;
 use crate::origin::limit::ValueLimit;
 use crate::origin::postgres::analysis::describe::{Untyped, describe_columns};
-use crate::origin::postgres::error::{PgError, bad_statement};
-use crate::origin::postgres::pool::discard::discard_on_cancel;
-use crate::statements::Statements;
-use crate::statements::keys::{Format, ResultKey, Stamp};
-use crate::statements::request::{self, RequestError};
+use crate::origin::postgres::error::{Failure, PgError, bad_statement, is_lock_timeout};
+use crate::origin::postgres::pool::connections::Connection;
+use crate::origin::postgres::pool::server::Lane;
+use crate::overload::slots::{SLOW, Speed};
+use crate::statements::keys::{Format, ResultKey};
+use crate::statements::request::{Request, RequestError};
 use crate::statements::rows::Column;
+use crate::task::boxed;
 use crate::topology::model::group::CacheGroup;
 
-/// The number of statements that one load runs at a time.
+/// The statements that one call runs at a time, and the slots for each of `origin.max_concurrent_loads`.
 const CONCURRENCY: usize = 4;
 
-/// What earlier loads have shown about a group's statements, by name.
-#[derive(Default)]
-pub(in crate::origin::postgres) struct StatementCache {
-    generation: Option<Generation>,
-    columns: HashMap<String, Arc<[Column]>>,
-    /// The memory to reserve for a statement whose result has exceeded the group's usual size.
-    reserved_bytes: HashMap<String, u64>,
-    settings: Option<Arc<SettingsCheck>>,
-}
+/// How long a read by text waits for a slot. It outlasts a statement that turns out slow, but not a hook's timeout.
+const MAX_SLOT_WAIT: Duration = Duration::from_millis(400);
 
-/// The state that the statements of one load share.
-struct Results<'a, 'keys, 'land> {
-    shared: &'a Arc<OriginState>,
+/// A slow read by text waits for at most one part in this many of its statement's time.
+const SLOW_WAIT_DIVISOR: u32 = 8;
+
+/// Once a table has been locked for this long, loads that cannot retry fail. They would fill the loader, and so delay
+/// the misses of other tables.
+const MAX_LOCK_BACKLOG: Duration = Duration::from_secs(2);
+
+/// The decision to prepare a statement expires, because indexes come and go without a new analysis.
+const PLAN_CHOICE_LIFETIME: Duration = Duration::from_mins(1);
+
+/// The load of one result.
+struct ResultLoad<'a> {
+    shared: &'a OriginState,
     group: &'a CacheGroup,
-    statements: &'a Statements,
-    sink: &'a RowSink<'keys, 'land>,
-    key_set: KeySet,
+    state: Arc<GroupState>,
+    key: ResultKey<'a>,
+    hash: KeyHash,
+    read: Request<'a>,
+    profile: Arc<Mutex<Profile>>,
+    /// The size above which the result is an error.
+    max_bytes: u64,
+    /// When to stop waiting for a slot or a lock.
     deadline: Instant,
 }
 
 impl OriginState {
     /// Loads result keys. An error affects only its own key, unless the server is unavailable.
     pub(super) async fn load_results(
-        self: &Arc<Self>,
+        &self,
         group: &CacheGroup,
-        statements: &Statements,
         sink: &RowSink<'_, '_>,
     ) -> Result<(), PgError> {
-        let (key_set, deadline) = (KeySet::of_valid(sink, |_| Ok(())), self.primary.deadline());
-        let results = &Results {
-            shared: self,
-            group,
-            statements,
-            sink,
-            key_set,
-            deadline,
-        };
-        let numbers = results.key_set.all();
+        let key_set = &KeySet::of_valid(sink, |_| Ok(()));
+        let numbers = key_set.all();
         self.count_requested(Route::Primary, numbers.len());
-        let loads =
-            stream::iter(numbers).map(|number| async move { (number, results.load(number).await) });
-        let (mut loads, mut outcome) = (loads.buffer_unordered(CONCURRENCY), Ok(()));
+        let load = |number| async move {
+            let key = key_set.keys(&[number]).remove(0);
+            let result = async { ResultLoad::new(self, group, &key)?.run(&key).await };
+            (number, result.await)
+        };
+        let concurrency = CONCURRENCY.min(Speed::Slow.limit(self.execution_slots()));
+        let mut loads = stream::iter(numbers)
+            .map(load)
+            .buffer_unordered(concurrency);
+        let mut outcome = Ok(());
         while let Some((number, result)) = loads.next().await {
             match result {
-                Ok(()) => {}
                 Err(error) if error.kind == LoadErrorKind::Unavailable => outcome = Err(error),
-                Err(error) => results.key_set.deliver(sink, number, Err(error.into())),
+                result => key_set.deliver(sink, number, result.map(Some).map_err(Into::into)),
             }
         }
         outcome
     }
+
+    /// Implements `Backend::execution_time`.
+    pub(in crate::origin::postgres) fn execution_time(
+        &self,
+        group: &CacheGroup,
+        key: &[u8],
+    ) -> Option<Duration> {
+        ResultLoad::new(self, group, key).ok()?.profile.lock().peak
+    }
+
+    fn execution_slots(&self) -> usize {
+        let configured = CONCURRENCY * self.section.max_concurrent_loads;
+        self.primary.exclusive_lanes().min(configured)
+    }
 }
 
-impl Results<'_, '_, '_> {
-    async fn load(&self, number: usize) -> Result<(), PgError> {
-        let (group, keys) = (self.group, &[number]);
-        let key: Bytes = self.key_set.keys(keys).remove(0);
-        let key = ResultKey::parse(&key)
-            .ok_or_else(|| PgError::new(LoadErrorKind::BadKey, "not the key of a result"))?;
-        let read = request::Request::parse(
-            self.statements,
+impl<'a> ResultLoad<'a> {
+    fn new(shared: &'a OriginState, group: &'a CacheGroup, key: &'a [u8]) -> Result<Self, PgError> {
+        let bad_key = |message: &str| PgError::new(LoadErrorKind::BadKey, message);
+        let hash = KeyHash::of(group.id, key);
+        let parsed = ResultKey::parse(key).zip(group.definition.statements());
+        let (key, statements) = parsed.ok_or_else(|| bad_key("not the key of a result"))?;
+        let read = Request::parse(
+            statements,
             group.derivation.as_deref(),
             key.request.as_bytes(),
         );
         let read = read.map_err(|error| match error {
-            RequestError::BadKey(message) => PgError::new(LoadErrorKind::BadKey, message),
+            RequestError::BadKey(message) => bad_key(&message),
             RequestError::Refused(message) => bad_statement(message),
         })?;
-        let settings = self.settings_check(key.stamp)?;
-        let failed = |error: PgError| {
-            if let Some(settings) = &settings {
-                settings.handle_error(&error, &group.name, &self.shared.primary);
-            }
-            PgError::new(
-                error.kind,
-                format!("statement {}: {}", read.name, error.message),
-            )
-        };
-        let limit = ValueLimit::for_group(&group.definition, self.shared.transport_bytes);
-        let listed = self
-            .listed(&read, key.format, limit.bytes, settings.clone())
-            .await;
-        let query = Query::Listed(Arc::new(listed.map_err(failed)?));
-        let state = self.shared.group_state(group.id);
-        let reserved = self.with_cache(|cache| cache.reserved_bytes.get(read.name).copied());
-        let mut max_row = state
-            .share
-            .expected()
-            .max(reserved.unwrap_or(0))
-            .min(limit.bytes);
-        // A larger result runs again with more memory. The limit at least doubles, in case the result is growing.
-        loop {
-            let request = Request {
-                group,
-                query: query.clone(),
-                key_set: &self.key_set,
-                sink: self.sink,
-                keys,
-                max_row,
-                target: &Target::Primary,
-                deadline: self.deadline,
-            };
-            let summary = self
-                .shared
-                .execute(&request)
-                .await
-                .map_err(|failure| failed(failure.error))?;
-            state.share.adapt(summary.lengths);
-            let Some(&(_, bytes)) = summary.too_long.first() else {
-                return Ok(());
-            };
-            limit
-                .check(bytes)
-                .map_err(|error: LoadError| failed(error.into()))?;
-            max_row = (2 * bytes).min(limit.bytes);
-            let reserved = max_row.min(group.definition.max_value_bytes);
-            self.with_cache(|cache| cache.reserved_bytes.insert(read.name.to_owned(), reserved));
+        if key.stamp.is_some_and(|it| Some(it.derivation) != read.id()) {
+            return Err(bad_key("the statement has been analyzed again"));
         }
-    }
-
-    async fn listed(
-        &self,
-        read: &request::Request<'_>,
-        format: Format,
-        max_value_bytes: u64,
-        settings: Option<Arc<SettingsCheck>>,
-    ) -> Result<Listed, PgError> {
-        let group = self.group;
-        Ok(Listed {
-            sql: read.sql.to_owned(),
-            arguments: read
-                .arguments()
-                .map(|text| Untyped(Some(text.to_owned())))
-                .collect(),
-            columns: match format {
-                Format::Objects => None,
-                Format::Table => Some(self.columns(read.name, read.sql).await?),
-            },
-            is_prepared: read.is_lookup()
-                && (self.statements.texts().keys())
-                    .take(MAX_PREPARED_PER_GROUP)
-                    .any(|it| it == read.name),
-            date_style: group.derivation.as_ref().and_then(|it| it.date_style()),
-            settings,
-            group: group.id,
-            generation: group.generation,
-            max_value_bytes,
+        let state = shared.group_state(group.id);
+        let profile = state.statements.lock().of(group.generation).profile(&read);
+        let mut deadline = shared.primary.deadline();
+        if key.format == Format::Table {
+            let (now, profile) = (Instant::now(), profile.lock());
+            let slow = profile.peak.filter(|_| profile.speed(now) == Speed::Slow);
+            let wait = slow.map_or(MAX_SLOT_WAIT, |it| {
+                MAX_SLOT_WAIT.min(it / SLOW_WAIT_DIVISOR)
+            });
+            deadline = deadline.min(now + wait);
+        }
+        Ok(Self {
+            shared,
+            group,
+            state,
+            key,
+            hash,
+            read,
+            profile,
+            max_bytes: ValueLimit::for_group(&group.definition, shared.transport_bytes).bytes,
+            deadline,
         })
     }
 
-    /// A result without a stamp is never stored, so any session may load it.
-    fn settings_check(&self, stamp: Option<Stamp>) -> Result<Option<Arc<SettingsCheck>>, PgError> {
-        let (Some(stamp), Some(derivation)) = (stamp, &self.group.derivation) else {
-            return Ok(None);
+    async fn run(&self, key: &[u8]) -> Result<Bytes, PgError> {
+        let failed = |kind, message: String| {
+            PgError::new(kind, format!("statement {}: {message}", self.read.name))
         };
-        if stamp.derivation != derivation.hash {
-            return Err(PgError::new(
-                LoadErrorKind::BadKey,
-                "the group has restarted",
-            ));
+        let too_large = |limit| {
+            let message = format!("the result is larger than the limit of {limit} bytes");
+            failed(LoadErrorKind::TooLarge, message)
+        };
+        // A client that reads by text gets an uncacheable result more cheaply from the database.
+        let limit = match self.key.format {
+            Format::Objects => self.max_bytes,
+            Format::Table => self.max_bytes.min(self.group.definition.max_value_bytes),
+        };
+        if self.with_cache(|cache| cache.exceeds(key, limit, Instant::now())) {
+            return Err(too_large(limit));
         }
-        Ok(derivation.comparison.as_ref().map(|comparison| {
-            let new = || Arc::new(SettingsCheck::new(comparison, &self.shared.primary));
-            self.with_cache(|cache| Arc::clone(cache.settings.get_or_insert_with(new)))
+        let output = self
+            .execute_unlocked()
+            .await
+            .map_err(|Failure { error, .. }| {
+                if let Some(settings) = self.settings_check() {
+                    settings.handle_error(&error, &self.group.name, &self.shared.primary);
+                }
+                failed(error.kind, error.message)
+            })?;
+        if output.size() > limit && self.key.stamp.is_some() {
+            self.with_cache(|cache| cache.record_oversize(key, output.size(), Instant::now()));
+        }
+        output.value.map_err(|_| too_large(self.max_bytes))
+    }
+
+    /// Only a read by name waits for a locked table, because its client cannot query the database itself.
+    async fn execute_unlocked(&self) -> Result<Output, Failure> {
+        let result = self.execute(None).await;
+        let is_locked = result.as_ref().is_err_and(|it| is_lock_timeout(&it.error));
+        if !is_locked || self.key.format == Format::Table {
+            return result;
+        }
+        let locked_since = *self
+            .profile
+            .lock()
+            .locked_since
+            .get_or_insert_with(Instant::now);
+        let until = self.deadline.min(locked_since + MAX_LOCK_BACKLOG);
+        let Ok(_permit) = timeout_at(until, self.shared.scheduler.lock_waiter()).await else {
+            return result;
+        };
+        let attempt = |lane: Lane| self.execute(lane.lock_wait());
+        let primary = &self.shared.primary;
+        boxed(primary.retry_locked(self.group.id, self.deadline, attempt)).await
+    }
+
+    /// Retries once after a connection failure, because an idle connection may have died undetected. A statement that
+    /// has lost its slot waits for another until the deadline.
+    async fn execute(&self, lock_wait: Option<Duration>) -> Result<Output, Failure> {
+        let (mut may_reconnect, mut at_best) = (true, Speed::Fast);
+        loop {
+            let slot = timeout_at(self.deadline, self.acquire(at_best)).await;
+            let slot = slot.map_err(|_| no_slot())?;
+            let failure = match boxed(self.attempt(slot, lock_wait)).await {
+                Ok(output) => return Ok(output),
+                Err(failure) => failure,
+            };
+            match failure.error.kind {
+                LoadErrorKind::Unavailable if failure.is_sent && may_reconnect => {
+                    may_reconnect = false;
+                }
+                LoadErrorKind::Overloaded if Instant::now() < self.deadline => {
+                    at_best = Speed::Slow
+                }
+                _ => return Err(failure),
+            }
+        }
+    }
+
+    async fn acquire(&self, at_best: Speed) -> ExecutionSlot<'a> {
+        loop {
+            let (speed, total) = (self.speed().max(at_best), self.shared.execution_slots());
+            let slot = self.shared.scheduler.acquire(speed, total).await;
+            // The statement may have proved slow during the wait.
+            if speed == Speed::Slow || self.speed() != Speed::Slow {
+                return slot;
+            }
+        }
+    }
+
+    async fn attempt(
+        &self,
+        mut slot: ExecutionSlot<'_>,
+        lock_wait: Option<Duration>,
+    ) -> Result<Output, Failure> {
+        let (shared, primary) = (self.shared, &self.shared.primary);
+        let lane = shared
+            .acquire_slot(primary, Lane::Exclusive(lock_wait))
+            .await;
+        let lane = lane.map_err(Failure::from_connect_error)?;
+        let guard = primary.close_on_drop(&lane);
+        let result = async {
+            let listed = self.listed(&lane).await.map_err(Failure::for_server)?;
+            self.measure(&mut slot, &listed, &lane).await
+        };
+        let result = result.await;
+        let is_reusable = match &result {
+            Ok(output) => output.is_complete && output.max_row_bytes <= MAX_RETAINED_ROW_BYTES,
+            Err(failure) => !failure.is_lost,
+        };
+        if is_reusable {
+            guard.keep_open();
+        }
+        // The limit grows during slow start.
+        shared.scheduler.resize(shared.execution_slots());
+        result
+    }
+
+    /// Runs the statement for as long as it keeps its slot, and records its speed.
+    async fn measure(
+        &self,
+        slot: &mut ExecutionSlot<'_>,
+        listed: &Listed<'_>,
+        connection: &Connection,
+    ) -> Result<Output, Failure> {
+        let (shared, started_at) = (self.shared, Instant::now());
+        let is_recorded = AtomicBool::new(false);
+        // One execution counts once, and as early as possible.
+        let record_speed = || {
+            if !is_recorded.swap(true, Ordering::Relaxed) {
+                let mut profile = self.profile.lock();
+                profile.record_speed(started_at.elapsed(), Instant::now());
+            }
+        };
+        let result = tokio::select! {
+            biased;
+            result = listed.run(connection) => result,
+            () = slot.revoked(&record_speed) => Err(no_slot().lost()),
+        };
+        let elapsed = started_at.elapsed();
+        if result.is_ok() {
+            record_speed();
+            self.profile.lock().record_success(elapsed);
+            shared.primary.record_success();
+        }
+        // Slow start would take a report for a struggling server.
+        if elapsed < SLOW {
+            shared.primary.lanes.record_latency(elapsed);
+        }
+        shared.count_statement(elapsed);
+        let bytes = result.as_ref().map_or(0, Output::size);
+        shared.count_slow(self.group, (1, result.is_ok().into(), bytes), elapsed);
+        result
+    }
+
+    async fn listed(&self, connection: &Connection) -> Result<Listed<'_>, PgError> {
+        let columns = match self.key.format {
+            Format::Objects => None,
+            Format::Table => Some(self.columns(connection).await?),
+        };
+        let is_prepared = connection.begin.is_none() && self.is_prepared(connection).await;
+        let arguments = self.read.arguments();
+        Ok(Listed {
+            group: self.group,
+            sql: self.read.sql,
+            arguments: arguments
+                .map(|text| Untyped(Some(text.to_owned())))
+                .collect(),
+            columns,
+            prepared_id: self.read.id().filter(|_| is_prepared),
+            settings: self.settings_check(),
+            is_fast: self.speed() == Speed::Fast,
+            max_value_bytes: self.max_bytes,
+            hash: self.hash,
+            shared: self.shared,
+            share: &self.state.share,
+        })
+    }
+
+    fn speed(&self) -> Speed {
+        self.profile.lock().speed(Instant::now())
+    }
+
+    /// A result without a stamp is never stored, so any session may load it.
+    fn settings_check(&self) -> Option<Arc<SettingsCheck>> {
+        let derivation = self.key.stamp.and(self.group.derivation.as_ref())?;
+        let comparison = derivation.comparison.as_ref()?;
+        let new = || Arc::new(SettingsCheck::new(comparison, &self.shared.primary));
+        Some(self.with_cache(|cache| {
+            cache.settings.take_if(|check| !check.is_for(comparison));
+            Arc::clone(cache.settings.get_or_insert_with(new))
         }))
     }
 
-    /// A schema change that affects results starts a new generation, which empties the cache.
     fn with_cache<T>(&self, access: impl FnOnce(&mut StatementCache) -> T) -> T {
-        let (state, generation) = (
-            self.shared.group_state(self.group.id),
-            Some(self.group.generation),
-        );
-        let mut cache = state.statements.lock();
-        if cache.generation != generation {
-            *cache = StatementCache {
-                generation,
-                ..StatementCache::default()
-            };
-        }
-        access(&mut cache)
+        access(self.state.statements.lock().of(self.group.generation))
     }
 
-    async fn columns(&self, name: &str, sql: &str) -> Result<Arc<[Column]>, PgError> {
-        if let Some(columns) = self.with_cache(|cache| cache.columns.get(name).cloned()) {
-            return Ok(columns);
+    async fn columns(&self, connection: &Connection) -> Result<Arc<[Column]>, PgError> {
+        if let Some(columns) = &self.profile.lock().columns {
+            return Ok(Arc::clone(columns));
         }
-        let slot = self
-            .shared
-            .acquire_slot(&self.shared.primary, self.group.id)
-            .await?;
-        let columns: Arc<[Column]> =
-            discard_on_cancel(&slot, Box::pin(describe_columns(&slot, sql)))
-                .await?
-                .into();
-        // Repeated names are matched by position, which a migration can change for `*` before the group is reset.
-        if has_distinct_names(&columns) || !sql.contains('*') {
-            self.with_cache(|cache| cache.columns.insert(name.to_owned(), Arc::clone(&columns)));
+        let sql = self.read.sql;
+        let columns: Arc<[Column]> = boxed(describe_columns(connection, sql)).await?.into();
+        // Repeated names are matched by position, which a migration can change for `*` before the ID changes.
+        if self.read.id().is_some() && (has_distinct_names(&columns) || !sql.contains('*')) {
+            self.profile.lock().columns = Some(Arc::clone(&columns));
         }
         Ok(columns)
     }
+
+    async fn is_prepared(&self, connection: &Connection) -> bool {
+        let (known, now) = (self.profile.lock().is_prepared, Instant::now());
+        if let Some((is_prepared, _)) = known.filter(|(_, expires_at)| now < *expires_at) {
+            return is_prepared;
+        }
+        let (Some(statements), Some(derivation), Some(derived)) = (
+            self.group.definition.statements(),
+            &self.group.derivation,
+            self.read.derived(),
+        ) else {
+            return false;
+        };
+        let mut eligible = statements.texts().keys().take(MAX_PREPARED_PER_GROUP);
+        let is_prepared = eligible.any(|it| it == self.read.name)
+            && boxed(is_unique_lookup(connection, derivation, derived)).await;
+        self.profile.lock().is_prepared = Some((is_prepared, now + PLAN_CHOICE_LIFETIME));
+        is_prepared
+    }
+}
+
+fn no_slot() -> Failure {
+    let message =
+        "all database connections for statements of this speed are in use (origin.max_connections)";
+    Failure::for_server(PgError::new(LoadErrorKind::Overloaded, message))
 }

@@ -34,6 +34,11 @@ impl RowBudget {
         }
     }
 
+    /// Reserves memory for a statement group's result of up to `bytes`, and for its copy in an entry. Cancel-safe.
+    pub(super) async fn take_for_result(&self, bytes: u64, share: &GroupBudget) -> MemoryPermit {
+        self.take(2 * bytes / COPIES, share).await
+    }
+
     /// Reserves memory for one statement with rows of up to `row_bytes`. `share` limits a group to half of the budget,
     /// so that it cannot starve other groups. Cancel-safe.
     pub(in crate::origin::postgres) async fn take(

@@ -9,14 +9,12 @@ use tokio::time::Instant;
 
 use super::OriginState;
 use super::batch::{KeySet, RowSink};
-use super::listed::Listed;
 use super::row_budget::{Lengths, MemoryPermit};
 use super::statement::{self, KeyOutcome};
 use crate::cache::LoadErrorKind;
 use crate::origin::limit::ValueLimit;
 use crate::origin::postgres::analysis::plan::Plan;
 use crate::origin::postgres::error::{Failure, PgError};
-use crate::origin::postgres::pool::connections::Connection;
 use crate::origin::postgres::pool::server::{Lane, Server};
 use crate::origin::postgres::replica::Replica;
 use crate::ownership::replica_fences::ServerRequirement;
@@ -29,7 +27,7 @@ const LOG_TARGET: &str = "gcache::origin::postgres::query::send";
 const YIELD_AFTER_BYTES: usize = 256 << 10;
 
 /// A connection is closed after a row above this size, because it retains a buffer of up to twice its largest row.
-const MAX_RETAINED_ROW_BYTES: u64 = 4 << 20;
+pub(super) const MAX_RETAINED_ROW_BYTES: u64 = 4 << 20;
 
 /// The server on which a statement runs.
 #[derive(Clone)]
@@ -41,19 +39,10 @@ pub(in crate::origin::postgres) enum Target {
     Unfenced(Arc<Replica>),
 }
 
-/// What a statement runs.
-#[derive(Clone)]
-pub(super) enum Query {
-    /// A group's plan, for a batch of keys.
-    Batch(Arc<Plan>),
-    /// A statement of a statement group, for one key.
-    Listed(Arc<Listed>),
-}
-
 /// One statement to send.
 pub(in crate::origin::postgres) struct Request<'a, 'keys, 'land> {
     pub(super) group: &'a CacheGroup,
-    pub(super) query: Query,
+    pub(super) plan: &'a Arc<Plan>,
     pub(super) key_set: &'a KeySet,
     pub(super) sink: &'a RowSink<'keys, 'land>,
     /// The numbers of its keys in `key_set`.
@@ -70,22 +59,6 @@ pub(in crate::origin::postgres) struct StatementSummary {
     /// The numbers and sizes of the keys whose rows exceeded the statement's limit.
     pub(in crate::origin::postgres) too_long: Vec<(usize, u64)>,
     pub(in crate::origin::postgres) lengths: Lengths,
-}
-
-impl Query {
-    /// See [`statement::run`].
-    async fn run(
-        &self,
-        connection: &Connection,
-        keys: (&[Bytes], &[ServerRequirement]),
-        max_bytes: u64,
-        rows: &mpsc::Sender<(usize, KeyOutcome)>,
-    ) -> Result<u64, Failure> {
-        match self {
-            Self::Batch(plan) => statement::run(connection, plan, keys, max_bytes, rows).await,
-            Self::Listed(listed) => listed.run(connection, max_bytes, rows).await,
-        }
-    }
 }
 
 impl Target {
@@ -136,10 +109,6 @@ impl OriginState {
                 summary => summary,
             }
         };
-        // Waiting would delay the group's other statements, and this client can query the database itself.
-        if matches!(&request.query, Query::Listed(listed) if listed.columns.is_some()) {
-            return Box::pin(attempt(Lane::Group(group))).await;
-        }
         self.primary
             .retry_locked(group, request.deadline, attempt)
             .await
@@ -175,12 +144,12 @@ impl OriginState {
         let (memory, slot) = acquired.map_err(Failure::from_connect_error)?;
         let started_at = Instant::now();
         let (sender, rows) = mpsc::channel(1);
-        let (query, texts, shared) = (request.query.clone(), key_set.keys(keys), Arc::clone(self));
-        let server = target.clone();
+        let (plan, texts) = (Arc::clone(request.plan), key_set.keys(keys));
+        let (shared, server) = (Arc::clone(self), target.clone());
         let running = tokio::spawn(async move {
             let _memory: MemoryPermit = memory;
             let result = {
-                let run = query.run(&slot, (&texts, server.needs()), max_row, &sender);
+                let run = statement::run(&slot, &plan, (&texts, server.needs()), max_row, &sender);
                 let mut running = std::pin::pin!(run);
                 tokio::select! {
                     result = &mut running => Some(result),

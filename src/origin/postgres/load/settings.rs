@@ -75,6 +75,10 @@ impl SettingsCheck {
         }
     }
 
+    pub(super) fn is_for(&self, comparison: &Arc<Comparison>) -> bool {
+        self.comparison == *comparison
+    }
+
     /// Checks the session that has just run a statement on `connection`.
     ///
     /// # Errors
@@ -134,11 +138,28 @@ impl SettingsCheck {
 
     /// Records a verdict for the session that responds.
     async fn compare(&self, connection: &Connection) -> Result<(), tokio_postgres::Error> {
+        let (text, parameters) = self.query();
+        self.record(connection.rows(&text, &parameters).await?)
+    }
+
+    /// Records a verdict for the session of an open transaction. The first poll sends the query.
+    pub(super) async fn compare_in_transaction(
+        &self,
+        connection: &Connection,
+    ) -> Result<(), tokio_postgres::Error> {
+        let (text, parameters) = self.query();
+        self.record(connection.client().query_typed(&text, &parameters).await?)
+    }
+
+    fn query(&self) -> (String, [Parameter<'_>; 1]) {
         let text = format!(
             "SELECT ARRAY(SELECT {DIGEST} FROM pg_catalog.unnest($1) AS name), {SESSION_ID}"
         );
-        let parameters: [Parameter<'_>; 1] = [(&self.names, Type::TEXT_ARRAY)];
-        for row in connection.rows(&text, &parameters).await? {
+        (text, [(&self.names, Type::TEXT_ARRAY)])
+    }
+
+    fn record(&self, rows: Vec<Row>) -> Result<(), tokio_postgres::Error> {
+        for row in rows {
             let mut settings = self.names.iter().zip(row.try_get::<_, Vec<i64>>(0)?);
             let difference = settings
                 .find(|(name, digest)| !self.comparison.accepts(name, digest.cast_unsigned()));

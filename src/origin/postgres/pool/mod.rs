@@ -7,8 +7,8 @@
 //! | `permits` | Every connection to the server, from before its login until the server has closed it | The node's share of `origin.connections`, at most `origin.max_connections` plus those that follow changes |
 //! | `connections` | Usable connections, busy or idle (deadpool). It keeps and reuses them | The same, less those that follow changes (`reservation`) |
 //! | `lanes` | Connections in use by statements | The same, less one for WAL position queries if there are replicas. Lower while the server refuses more, or has just recovered |
-//! | A group's lanes | The connections of one group | Three quarters of the lanes |
-//! | A lane's slots | Statements in flight on one connection | `origin.pipeline_depth`; 1 behind a pooler |
+//! | A group's lanes | The connections of one group, or of all statement groups | Three quarters of the lanes |
+//! | A lane's slots | Statements in flight on one connection | `origin.pipeline_depth`; 1 behind a pooler and for statement groups (`exclusive`) |
 //! | `lock_retry` | Statements blocked by locks | One lane in PostgreSQL's lock queue, and paced retries for the others |
 //!
 //! `server_limit` only warns if the server allows fewer connections than the cluster may open. The node's loader limits
@@ -20,6 +20,7 @@ pub(super) mod credentials;
 pub(super) mod dial;
 pub(super) mod discard;
 mod dns_change;
+mod exclusive;
 pub(super) mod lanes;
 mod lock_retry;
 pub(super) mod one_shot;

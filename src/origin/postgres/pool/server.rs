@@ -15,6 +15,7 @@ use tokio::time::{Instant, timeout_at};
 use super::connections::{Connection, Connections};
 use super::dial::{Role, WARMING_UP};
 use super::discard::discard_on_cancel;
+use super::exclusive::ExtendedSessions;
 use super::lanes::{LaneSlot, Lanes, Limits};
 use super::lock_retry::LockRetries;
 use super::session::with_lock_timeout;
@@ -50,6 +51,7 @@ pub(in crate::origin::postgres) struct Server {
     is_monitored: bool,
     pub(in crate::origin::postgres) is_pooled: bool,
     pub(super) locks: LockRetries,
+    pub(super) extended: ExtendedSessions,
     /// When a connection was last in use; `None` unless the server has refused further connections.
     used_at_limit: Mutex<Option<Instant>>,
     /// When a load last succeeded.
@@ -70,12 +72,27 @@ const MONITORING: GroupId = GroupId(0);
 /// The reserved group ID for [`Lane::LockQueue`].
 const LOCK_QUEUE: GroupId = GroupId(u32::MAX - 2);
 
+/// The reserved group ID for [`Lane::Exclusive`].
+const EXCLUSIVE: GroupId = GroupId(u32::MAX - 3);
+
 /// Selects the connections that a statement may use.
 #[derive(Clone, Copy)]
 pub(in crate::origin::postgres) enum Lane {
     Group(GroupId),
     /// A dedicated connection, with this lock timeout.
     LockQueue(Duration),
+    /// An unshared connection with the extended statement timeout, and optionally with this lock timeout.
+    Exclusive(Option<Duration>),
+}
+
+impl Lane {
+    pub(in crate::origin::postgres) fn lock_wait(self) -> Option<Duration> {
+        match self {
+            Self::Group(_) => None,
+            Self::LockQueue(wait) => Some(wait),
+            Self::Exclusive(wait) => wait,
+        }
+    }
 }
 
 impl From<GroupId> for Lane {
@@ -146,7 +163,8 @@ impl Server {
             is_pooled: pooler != Pooler::None,
             valid_since: Mutex::new(connections.role().timelines.valid_since()),
             connections,
-            lanes: Lanes::new(limits),
+            lanes: Lanes::new(limits).with_exclusive(EXCLUSIVE),
+            extended: ExtendedSessions::default(),
             locks: LockRetries::default(),
             used_at_limit: Mutex::default(),
             succeeded_at: Mutex::new(Instant::now()),
@@ -254,20 +272,30 @@ impl Server {
         Instant::now() + statement_timeout(self.load_timeout)
     }
 
+    /// The current limit of [`Lane::Exclusive`] connections.
+    pub(in crate::origin::postgres) fn exclusive_lanes(&self) -> usize {
+        self.lanes.share(EXCLUSIVE)
+    }
+
     /// Acquires a slot for one statement in `lane`, and opens a connection if necessary.
     pub(in crate::origin::postgres) async fn acquire(
         &self,
         lane: impl Into<Lane>,
     ) -> Result<LaneSlot<Connection, GroupId>, ConnectError> {
-        let (group, lock_wait) = match lane.into() {
-            Lane::Group(group) => (group, None),
-            Lane::LockQueue(wait) => (LOCK_QUEUE, Some(wait)),
+        let lane = lane.into();
+        let group = match lane {
+            Lane::Group(group) => group,
+            Lane::LockQueue(_) => LOCK_QUEUE,
+            Lane::Exclusive(_) => EXCLUSIVE,
         };
         let (mut tries, started_at) = (0, Instant::now());
         loop {
             let open = || async {
                 let mut connection = self.connection().await?;
-                if let Some(wait) = lock_wait {
+                // With fewer connections, one slow statement would block all others.
+                let is_extended = group == EXCLUSIVE && self.connections.for_loads() > 2;
+                self.set_timeout(&mut connection, is_extended);
+                if let Some(wait) = lane.lock_wait() {
                     let begin = with_lock_timeout(connection.begin.as_deref(), Some(wait));
                     connection.begin = Some(begin.into());
                 }
@@ -368,7 +396,9 @@ impl Server {
             Some(existing) => existing,
             None => {
                 let opened = self.connection().await;
-                opened.map_err(|failure| failure.error)?
+                let mut opened = opened.map_err(|failure| failure.error)?;
+                self.set_timeout(&mut opened, false);
+                opened
             }
         };
         // Keep the connection out of the pool, since cancellation would leave a query in flight.

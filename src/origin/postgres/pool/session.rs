@@ -13,6 +13,7 @@ use tokio_postgres::{Client, Error, SimpleQueryMessage};
 use crate::config::{OriginConfig, Pooler};
 use crate::origin::postgres::url::Address;
 use crate::origin::timelines::Timelines;
+use crate::overload::slots::MAX_EXECUTION;
 
 /// The settings that determine the text output of values.
 pub(crate) const OUTPUT_SETTINGS: [(&str, &str); 7] = [
@@ -54,6 +55,9 @@ const LOCK_TIMEOUT: Duration = Duration::from_millis(5);
 /// The lock timeout on a read replica, after which the group falls back to the primary. A replayed lock is held until
 /// its commit is replayed, which can be long after the primary has released it.
 const REPLICA_LOCK_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// How often a statement under the extended timeout checks whether its connection has been closed.
+const CONNECTION_CHECK_MS: u32 = 100;
 
 /// Returns SQL that begins a transaction like `begin`, with the lock timeout `limit`. `None` disables the timeout.
 pub(in crate::origin::postgres) fn with_lock_timeout(
@@ -229,9 +233,41 @@ impl Session {
         Ok(*is_standby == "t")
     }
 
+    /// Gives a pooler's transaction the extended statement timeout.
+    pub(super) fn extend_transaction(&self, begin: &str) -> String {
+        begin.replace(&self.ordinary_timeout(true), &self.extended_timeout(true))
+    }
+
+    /// The SQL that gives a direct session the extended or the ordinary statement timeout.
+    pub(super) fn switch_timeout(&self, is_extended: bool) -> String {
+        if is_extended {
+            format!(
+                "RESET statement_timeout; SELECT {}",
+                self.extended_timeout(false)
+            )
+        } else {
+            format!(
+                "RESET client_connection_check_interval; SELECT {}",
+                self.ordinary_timeout(false)
+            )
+        }
+    }
+
+    fn ordinary_timeout(&self, is_local: bool) -> String {
+        lower_timeout("statement_timeout", self.statement_timeout, is_local)
+    }
+
+    fn extended_timeout(&self, is_local: bool) -> String {
+        let limit = self.statement_timeout.max(MAX_EXECUTION);
+        let timeout = lower_timeout("statement_timeout", limit, is_local);
+        format!(
+            "{timeout} || set_config('client_connection_check_interval', '{CONNECTION_CHECK_MS}', {is_local})"
+        )
+    }
+
     /// The SQL expression that sets the timeouts of the session, or of the transaction if `is_local`.
     fn timeouts(&self, is_local: bool) -> String {
-        let statement = lower_timeout("statement_timeout", self.statement_timeout, is_local);
+        let statement = self.ordinary_timeout(is_local);
         let lock = lower_timeout("lock_timeout", LOCK_TIMEOUT, is_local);
         if !self.has_replicas {
             return format!("{statement} || {lock}");

@@ -57,6 +57,18 @@ impl<C, K: Copy + Eq + Hash> Lanes<C, K> {
         }
     }
 
+    /// Gives each statement of `group` a lane of its own.
+    pub(in crate::origin::postgres) fn with_exclusive(self, group: K) -> Self {
+        self.shared.table.lock().exclusive = Some(group);
+        self
+    }
+
+    /// How many lanes `group` may hold now.
+    pub(in crate::origin::postgres) fn share(&self, group: K) -> usize {
+        self.shared.grow_if_due(group);
+        self.shared.table.lock().share()
+    }
+
     /// Acquires a slot for one statement of `group`.
     ///
     /// Opens a new lane with `open` if the group is below its share and the limit allows it. Otherwise uses the group's

@@ -58,6 +58,8 @@ struct OpenLane<C> {
     in_flight: usize,
     /// Accepts no more statements: the connection is being discarded, or reassigned to another group.
     draining: bool,
+    /// Runs only the statement that opened it, so draining would not release it any sooner.
+    is_exclusive: bool,
 }
 
 struct Group<C> {
@@ -86,9 +88,9 @@ impl<C> Group<C> {
         self.lanes.len() + self.opening
     }
 
-    /// The number of the group's lanes, excluding draining ones.
+    /// The number of the group's lanes, excluding draining and exclusive ones.
     fn active(&self) -> usize {
-        self.lanes.iter().filter(|lane| !lane.draining).count() + self.opening
+        active(self).count() + self.opening
     }
 
     fn lane(&mut self, id: u64) -> &mut OpenLane<C> {
@@ -102,7 +104,7 @@ impl<C> Group<C> {
     fn joinable(&mut self, depth: usize) -> Option<&mut OpenLane<C>> {
         self.lanes
             .iter_mut()
-            .filter(|lane| !lane.draining && lane.in_flight < depth)
+            .filter(|lane| !lane.draining && !lane.is_exclusive && lane.in_flight < depth)
             .min_by_key(|lane| lane.in_flight)
     }
 }
@@ -112,6 +114,8 @@ pub(super) struct Table<C, K> {
     lane_limit: LaneLimit,
     /// Statements in flight on one lane.
     depth: usize,
+    /// The group whose statements never share a lane.
+    pub(super) exclusive: Option<K>,
     groups: HashMap<K, Group<C>>,
     counts: Counts,
     /// A logical clock that numbers and orders lanes, tickets and turns.
@@ -127,6 +131,7 @@ impl<C, K: Copy + Eq + Hash> Table<C, K> {
         Self {
             lane_limit: LaneLimit::new(limits.connections),
             depth: limits.depth,
+            exclusive: None,
             groups: HashMap::new(),
             counts: Counts::default(),
             clock: 0,
@@ -187,7 +192,7 @@ impl<C, K: Copy + Eq + Hash> Table<C, K> {
     /// Turns a reservation of `group` into a lane on `connection`, with one slot taken by the opener.
     pub(super) fn opened(&mut self, group: K, connection: Arc<C>) -> u64 {
         self.clock += 1;
-        let id = self.clock;
+        let (id, is_exclusive) = (self.clock, self.exclusive == Some(group));
         let state = self.state(group);
         state.opening -= 1;
         state.lanes.push(OpenLane {
@@ -195,6 +200,7 @@ impl<C, K: Copy + Eq + Hash> Table<C, K> {
             connection,
             in_flight: 1,
             draining: false,
+            is_exclusive,
         });
         self.counts.opening -= 1;
         self.counts.open += 1;
@@ -285,6 +291,11 @@ impl<C, K: Copy + Eq + Hash> Table<C, K> {
     /// The current lane limit.
     pub(super) fn allowed(&self) -> usize {
         self.lane_limit.get()
+    }
+
+    /// The current limit of one group's lanes.
+    pub(super) fn share(&self) -> usize {
+        self.lane_limit.share()
     }
 
     /// Serves the waiters that can proceed after a change in `group`.
@@ -399,7 +410,10 @@ impl<C, K: Copy + Eq + Hash> Table<C, K> {
 }
 
 fn active<C>(state: &Group<C>) -> impl Iterator<Item = &OpenLane<C>> {
-    state.lanes.iter().filter(|lane| !lane.draining)
+    state
+        .lanes
+        .iter()
+        .filter(|lane| !lane.draining && !lane.is_exclusive)
 }
 
 #[cfg(test)]

@@ -1,0 +1,115 @@
+//! What earlier loads have shown about a group's statements. No I/O.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+use xxhash_rust::xxh3::xxh3_128;
+
+use super::settings::SettingsCheck;
+use crate::ids::Generation;
+use crate::overload::slots::{FAST, Speed};
+use crate::statements::MAX_STATEMENTS;
+use crate::statements::request::Request;
+use crate::statements::rows::Column;
+
+/// Beyond this many profiles, which include those of replaced statements, all are discarded.
+const MAX_PROFILES: usize = 4 * MAX_STATEMENTS;
+
+/// The same for the sizes of oversize results.
+const MAX_OVERSIZE: usize = 1_024;
+
+/// A result that is behind can shrink without getting a new key, so its size expires.
+const OVERSIZE_LIFETIME: Duration = Duration::from_mins(1);
+
+/// The peak execution time loses one part in this many with each execution.
+const PEAK_DECAY: u32 = 64;
+
+/// How long one fast execution shows that the statement's speed depends on its arguments.
+const SKEW_LIFETIME: Duration = Duration::from_mins(1);
+
+/// What is known about one statement.
+#[derive(Default)]
+pub(super) struct Profile {
+    pub(super) columns: Option<Arc<[Column]>>,
+    /// Whether to prepare it, and when that decision expires.
+    pub(super) is_prepared: Option<(bool, Instant)>,
+    speed: Speed,
+    /// When an execution was last fast.
+    fast_at: Option<Instant>,
+    /// The first lock timeout since the last success.
+    pub(super) locked_since: Option<Instant>,
+    /// The longest recent execution.
+    pub(super) peak: Option<Duration>,
+}
+
+impl Profile {
+    /// Slow arguments must not keep a statement's fast ones from running.
+    pub(super) fn speed(&self, now: Instant) -> Speed {
+        if self.fast_at.is_some_and(|at| now < at + SKEW_LIFETIME) {
+            self.speed.min(Speed::Medium)
+        } else {
+            self.speed
+        }
+    }
+
+    pub(super) fn record_speed(&mut self, elapsed: Duration, now: Instant) {
+        self.speed = self.speed.after(elapsed);
+        if elapsed < FAST {
+            self.fast_at = Some(now);
+        }
+    }
+
+    pub(super) fn record_success(&mut self, elapsed: Duration) {
+        self.locked_since = None;
+        let decayed = self.peak.map(|peak| peak / PEAK_DECAY * (PEAK_DECAY - 1));
+        self.peak = decayed.max(Some(elapsed));
+    }
+}
+
+/// The profiles and oversize results of one generation.
+#[derive(Default)]
+pub(super) struct StatementCache {
+    generation: Option<Generation>,
+    /// By name and ID. A migration or an edit changes the ID.
+    profiles: HashMap<(String, Option<u64>), Arc<Mutex<Profile>>>,
+    /// By the hash of a result key: a lower bound of the result's size, and when it was measured.
+    oversize: HashMap<u128, (u64, Instant)>,
+    pub(super) settings: Option<Arc<SettingsCheck>>,
+}
+
+impl StatementCache {
+    /// Empties the cache unless it belongs to `generation`.
+    pub(super) fn of(&mut self, generation: Generation) -> &mut Self {
+        if self.generation != Some(generation) {
+            *self = Self {
+                generation: Some(generation),
+                ..Self::default()
+            };
+        }
+        self
+    }
+
+    pub(super) fn profile(&mut self, read: &Request<'_>) -> Arc<Mutex<Profile>> {
+        if self.profiles.len() >= MAX_PROFILES {
+            self.profiles.clear();
+        }
+        let key = (read.name.to_owned(), read.id());
+        Arc::clone(self.profiles.entry(key).or_default())
+    }
+
+    pub(super) fn record_oversize(&mut self, key: &[u8], bytes: u64, now: Instant) {
+        if self.oversize.len() >= MAX_OVERSIZE {
+            self.oversize.clear();
+        }
+        self.oversize.insert(xxh3_128(key), (bytes, now));
+    }
+
+    /// Whether the result of this key is known to have more than `limit` bytes.
+    pub(super) fn exceeds(&self, key: &[u8], limit: u64, now: Instant) -> bool {
+        let known = self.oversize.get(&xxh3_128(key));
+        known.is_some_and(|(bytes, at)| *bytes > limit && now < *at + OVERSIZE_LIFETIME)
+    }
+}
