@@ -184,6 +184,15 @@ impl Flights {
         None
     }
 
+    /// How long ago the oldest flight with this hash was dispatched; 0 while it is queued.
+    pub(super) fn running_ms(&self, hash: KeyHash, now: Millis) -> Option<u64> {
+        let flights = self.by_hash.get(&hash.0)?.iter();
+        let earliest = flights
+            .map(|it| it.dispatched_at.load(Ordering::SeqCst))
+            .min()?;
+        Some(now.0.saturating_sub(earliest))
+    }
+
     pub(super) fn add(&mut self, flight: &Arc<Flight>) {
         self.by_hash
             .entry(flight.hash.0)

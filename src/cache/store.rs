@@ -13,7 +13,7 @@ use super::freshness::Fill;
 use super::request::Role;
 use super::shard::Shard;
 use crate::hash::{KeyHash, SHARDS, without_digest};
-use crate::ids::GroupId;
+use crate::ids::{GroupId, Millis};
 
 /// Evictions per shard before moving to the next, which spreads the cost of a large value over many shards.
 const EVICTIONS_PER_SHARD: usize = 8;
@@ -94,6 +94,11 @@ impl Cache {
             return false;
         }
         self.store(shard, flight.hash, entry, Insertion::Loaded)
+    }
+
+    /// How long a load with this hash has been running, if one is in flight.
+    pub(crate) fn running_ms(&self, hash: KeyHash, now: Millis) -> Option<u64> {
+        self.shard(hash).flights.running_ms(hash, now)
     }
 
     /// Ends a flight without storing anything.

@@ -9,6 +9,7 @@ mod await_load;
 mod fill;
 mod followed;
 mod hits;
+mod lag;
 mod lookup;
 mod reload;
 mod statements;
@@ -25,6 +26,7 @@ use tokio::time::{Instant, timeout_at};
 use self::context::ReadContext;
 pub(in crate::node) use self::fill::mark_lent;
 use self::followed::{BarrierWait, Requirement};
+use self::lag::LaggingGroups;
 use self::lookup::{Lookup, Policy};
 use self::reload::ReloadWait;
 use self::trace::record_response;
@@ -78,6 +80,7 @@ pub(super) struct ReadPathState {
     context: ReadContext,
     pub(super) loader: Loader,
     settings: Settings,
+    lagging: LaggingGroups,
 }
 
 /// An immediate or deferred response.
@@ -158,6 +161,7 @@ impl ReadPath {
             context,
             loader,
             settings,
+            lagging: LaggingGroups::default(),
         };
         Self {
             shared: Arc::new(shared),

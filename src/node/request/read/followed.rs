@@ -3,6 +3,8 @@
 //! [`Coverage::plan`](crate::changes::Coverage::plan) decides how to serve a read. It runs before the lookup and with
 //! the same view, so the lookup observes every invalidation and reset that the coverage depends on.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use tokio::time::Instant;
 
@@ -16,7 +18,7 @@ use crate::node::diagnostics::metrics::FollowedOutcome;
 use crate::ownership::read_action::{self, ReadAction};
 use crate::rpc::pipeline::after;
 use crate::rpc::pipeline::kinds::Operation;
-use crate::rpc::proto::{Call, Detail, Status};
+use crate::rpc::proto::{Call, Detail};
 use crate::topology::model::follow::Consistency;
 use crate::topology::view::View;
 use crate::trace::Span;
@@ -129,7 +131,9 @@ impl ReadPath {
         let max_staleness_ms = as_millis(follow.max_staleness);
         match (plan, requirement) {
             (ReadPlan::Behind, _) => self.read_behind(lookup, action, max_staleness_ms),
-            (ReadPlan::AwaitBarrier, _) => self.await_barrier(lookup),
+            (ReadPlan::AwaitBarrier, _) if !self.shared.lagging.declines(group.id) => {
+                self.await_barrier(lookup)
+            }
             (_, Requirement::Waited { arrived_at, .. }) => {
                 self.read_primary(lookup, action, arrived_at)
             }
@@ -174,7 +178,7 @@ impl ReadPath {
             ReadAction::LookUp(..) => Detail::None,
         };
         if lookup.call.operation() == Operation::Cached {
-            return Dispatch::Now(context.refuse(lookup.call, lookup.group, Status::NotCached, ""));
+            return Dispatch::Now(self.not_cached(lookup));
         }
         self.count(lookup, FollowedOutcome::Primary);
         lookup.policy = Policy {
@@ -211,13 +215,14 @@ impl ReadPath {
         let remaining = || deadline.saturating_duration_since(Instant::now());
         // Reserve half of the remaining time for the load that follows.
         let timeout = self.shared.settings.barrier_wait.min(remaining() / 2);
-        let group = GroupId(call.group);
-        changes
-            .wait_until(Instant::now() + timeout, |coverage| {
-                let scope = KeyScope::of(&self.view(), group, wait.partition);
-                scope.is_none_or(|scope| coverage.covers_request(&scope, request))
-            })
+        let (group, started_at) = (GroupId(call.group), Instant::now());
+        let is_covered = self
+            .is_covered_within(group, wait.partition, request, timeout)
             .await;
+        // A caller's short deadline says nothing about the stream.
+        if !is_covered && started_at.elapsed() >= self.shared.settings.barrier_wait {
+            self.record_lag(group, wait.partition);
+        }
         // Zero would mean no deadline.
         call.deadline_ms = u32::try_from(remaining().as_millis())
             .unwrap_or(u32::MAX)
@@ -233,6 +238,23 @@ impl ReadPath {
             &self.view(),
             span,
         )
+    }
+
+    /// Waits for the barrier of `request`. A group that is no longer followed counts as covered. Cancel-safe.
+    pub(super) async fn is_covered_within(
+        &self,
+        group: GroupId,
+        partition: Partition,
+        request: u64,
+        timeout: Duration,
+    ) -> bool {
+        let changes = &self.context().changes;
+        changes
+            .wait_until(Instant::now() + timeout, |coverage| {
+                let scope = KeyScope::of(&self.view(), group, partition);
+                scope.is_none_or(|scope| coverage.covers_request(&scope, request))
+            })
+            .await
     }
 
     fn count(&self, lookup: &Lookup<'_>, outcome: FollowedOutcome) {

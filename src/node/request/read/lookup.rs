@@ -7,6 +7,7 @@ use super::{Dispatch, Load, ReadPath, WaitReason};
 use crate::cache::{
     Entry, Kind, LookupResult, Phase, Request, Retention, Role, StampValidity, WaiterLimit,
 };
+use crate::ids::as_millis;
 use crate::node::diagnostics::metrics::{CallOutcome, FollowedOutcome};
 use crate::node::request::responses::Provenance;
 use crate::overload::queues::Class;
@@ -16,6 +17,9 @@ use crate::rpc::proto::{Call, Detail, Status, Via};
 use crate::rpc::wire::ResponseItem;
 use crate::topology::model::group::CacheGroup;
 use crate::trace::Span;
+
+/// A statement that has not reached the database after this long, as behind a full pooler, is not worth waiting for.
+const MAX_START_MS: u64 = 2_000;
 
 /// A read that this node may serve.
 pub(super) struct Lookup<'a> {
@@ -259,13 +263,28 @@ impl ReadPath {
         {
             Some(entry) => self.hit(lookup, entry, detail),
             None => {
-                let mut refusal = context.refuse(lookup.call, lookup.group, Status::NotCached, "");
+                let mut refusal = self.not_cached(lookup);
                 if self.has_stale_row(&lookup.request) {
                     refusal.answer.set_via(Via::Stale);
                 }
                 refusal
             }
         }
+    }
+
+    /// Refuses a cache-only read. For a statement, it reports a load in flight under any versions, so that a hook can
+    /// tell a slow load from a lost request.
+    pub(super) fn not_cached(&self, lookup: &Lookup<'_>) -> ResponseItem {
+        let (context, request) = (self.context(), &lookup.request);
+        let mut refusal = context.refuse(lookup.call, lookup.group, Status::NotCached, "");
+        if lookup.group.definition.statements().is_some()
+            && let Some(flight_ms) = context.cache.running_ms(request.hash, request.now)
+        {
+            let running = self.shared.loader.running_time(request.group, request.key);
+            refusal.answer.collapsed = running.is_some() || flight_ms < MAX_START_MS;
+            refusal.answer.age_ms = running.map_or(0, as_millis);
+        }
+        refusal
     }
 
     /// Whether the cache has a row that is past its TTL, but may still be served within a stale window.
