@@ -5,6 +5,7 @@
 //! problems that validating the definition cannot, such as a table that is read in a function, or an incomplete
 //! mapping. Repeated mismatches are reported to the reader: see [`crate::changes::distrust`].
 
+mod budget;
 mod sampler;
 mod statements;
 mod verify;
@@ -47,6 +48,9 @@ const MAX_BATCH_KEYS: usize = 100;
 /// A batch ends once its cached values reach this size.
 const MAX_BATCH_BYTES: usize = 4 << 20;
 
+/// A batch also ends once its statements are expected to take this long.
+const MAX_BATCH_TIME: Duration = Duration::from_secs(1);
+
 /// Maximum query duration, even if `origin.timeout` allows more.
 const MAX_QUERY_TIME: Duration = Duration::from_secs(30);
 
@@ -86,6 +90,8 @@ struct CheckResults {
     errors: u64,
     /// The most recent error.
     error: Option<String>,
+    /// The time spent in queries, including failed ones.
+    query_time: Duration,
 }
 
 impl CheckResults {
@@ -144,13 +150,15 @@ impl ConsistencyChecker {
     }
 
     /// Removes and returns the entries for one query.
-    fn take_batch(&self, entries: &mut Vec<Entry>) -> Vec<Entry> {
-        let (mut batch, mut bytes) = (Vec::new(), 0);
+    fn take_batch(&self, group: &CacheGroup, entries: &mut Vec<Entry>) -> Vec<Entry> {
+        let (mut batch, mut bytes, mut time) = (Vec::new(), 0, Duration::ZERO);
         while batch.len() < self.batch_keys
             && bytes < MAX_BATCH_BYTES
+            && time < MAX_BATCH_TIME
             && let Some(entry) = entries.pop()
         {
             bytes += entry.value().len();
+            time += self.expected_time(group, &entry);
             batch.push(entry);
         }
         batch
@@ -169,11 +177,13 @@ impl ConsistencyChecker {
         let batch = self.without_obsolete(group, batch, false, results).await;
         let keys: Vec<Bytes> = batch.iter().map(copy_key).collect();
         let load = load_rows(&*self.node.origin, group, &keys);
-        let rows = timeout(self.query_timeout, load).await.map_err(|_| {
-            let message = format!(
-                "the primary did not respond within {:?}",
-                self.query_timeout
-            );
+        let expected: Duration = batch.iter().map(|it| self.expected_time(group, it)).sum();
+        let limit = (2 * expected).clamp(self.query_timeout, MAX_QUERY_TIME);
+        let started_at = Instant::now();
+        let rows = timeout(limit, load).await;
+        results.query_time += started_at.elapsed();
+        let rows = rows.map_err(|_| {
+            let message = format!("the primary did not respond within {limit:?}");
             LoadError::new(LoadErrorKind::Timeout, message)
         })??;
         let mut different = Vec::new();

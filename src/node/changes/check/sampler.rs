@@ -1,4 +1,4 @@
-//! The background checks: `changes.checks_per_second` entries of followed groups, half of them recently changed.
+//! The background checks: up to `changes.checks_per_second` entries of followed groups, half of them recently changed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
+use super::budget::{CheckBudget, earning_time_ms};
 use super::{CheckResults, ConsistencyChecker};
-use crate::cache::{Entry, LoadError};
+use crate::cache::{Entry, LoadError, LoadErrorKind};
 use crate::hash::KeyHash;
 use crate::ids::GroupId;
 use crate::origin::redacted;
@@ -25,6 +26,15 @@ fn is_sampled(following: &Following) -> bool {
     following.started.is_some() && tables.all(|table| table.action != FollowAction::Ignore)
 }
 
+/// The number of budgets in use in the cluster.
+fn budget_count(view: &View) -> usize {
+    let followed = view.cache_groups().filter(|it| it.definition.is_followed());
+    let kinds: BTreeSet<_> = followed
+        .map(|it| it.definition.statements().is_some())
+        .collect();
+    view.members().len() * kinds.len()
+}
+
 impl ConsistencyChecker {
     /// Runs until shutdown. Without followed groups, it only waits for new views.
     pub(in crate::node::changes) async fn run(self: Arc<Self>, shutdown: Shutdown) {
@@ -37,6 +47,8 @@ impl ConsistencyChecker {
     /// Returns when the view channel is closed.
     async fn sample_forever(&self) {
         let mut views = self.node.view.clone();
+        // For keys and for statements, so that an expensive statement does not suspend the checks of keys.
+        let mut budgets = [(); 2].map(|()| CheckBudget::new(self.node.clock.now()));
         let is_used = |view: &Arc<View>| !view.changes().groups.is_empty();
         while views.wait_for(is_used).await.is_ok() {
             let view = self.view();
@@ -48,25 +60,68 @@ impl ConsistencyChecker {
             }
             // Avoid adding load to a recovering database.
             if !self.node.origin.is_ramping_up() {
-                self.round(&view).await;
+                self.round(&view, &mut budgets).await;
             }
             sleep(ROUND_INTERVAL).await;
         }
     }
 
-    async fn round(&self, view: &View) {
+    async fn round(&self, view: &View, budgets: &mut [CheckBudget; 2]) {
+        let mut samples: Vec<(&CacheGroup, Vec<Entry>)> = Vec::new();
         for (id, entries) in self.pick(view) {
-            let Some(group) = view.cache_group(id) else {
-                continue;
-            };
-            let (mut results, sampled) = (CheckResults::default(), entries.len() as u64);
-            if let Err(error) = self.check(group, entries, &mut results).await {
-                let error = redacted(&error);
-                tracing::debug!(group = %group.name, %error, "consistency check failed");
-                let checked = results.matched + results.changed + results.mismatched.len() as u64;
-                results.errors = sampled - checked;
+            match view.cache_group(id) {
+                Some(group) if group.definition.statements().is_some() => {
+                    let due = entries
+                        .into_iter()
+                        .filter(|it| self.is_affordable(view, group, it));
+                    samples.extend(due.map(|entry| (&**group, vec![entry])));
+                }
+                Some(group) => samples.push((group, entries)),
+                None => {}
             }
-            self.count(group, &results);
+        }
+        // The budget may end the round early, which must not always skip the same groups.
+        fastrand::shuffle(&mut samples);
+        for (group, entries) in samples {
+            let budget = &mut budgets[usize::from(group.definition.statements().is_some())];
+            if budget.allows_check(self.node.clock.now()) {
+                let cost = self.check_sample(group, entries).await;
+                budget.charge(cost, budget_count(view), self.node.clock.now());
+            }
+        }
+    }
+
+    /// Whether a result has been cached for long enough to earn its check in advance. A statement that exceeds
+    /// `origin.timeout` is left to `gcache group verify`, because it would suspend all other checks for too long.
+    fn is_affordable(&self, view: &View, group: &CacheGroup, entry: &Entry) -> bool {
+        let cost = self.expected_time(group, entry);
+        cost <= self.query_timeout
+            && entry.age_ms(self.node.clock.now()) >= earning_time_ms(cost, budget_count(view))
+    }
+
+    /// Checks and counts entries. Returns the time to charge to the budget.
+    async fn check_sample(&self, group: &CacheGroup, entries: Vec<Entry>) -> Duration {
+        let (mut results, sampled) = (CheckResults::default(), entries.len() as u64);
+        if let Err(error) = self.check(group, entries, &mut results).await {
+            // Waiting for a login or a lock costs the database nothing.
+            if error.kind == LoadErrorKind::Unavailable || self.node.origin.blocked(group).is_some()
+            {
+                results.query_time = Duration::ZERO;
+            } else if group.definition.statements().is_none() {
+                // These keys have loaded in time before, so a timeout indicates an outage rather than their cost.
+                results.query_time = results.query_time.min(ROUND_INTERVAL);
+            }
+            let error = redacted(&error);
+            tracing::debug!(group = %group.name, %error, "consistency check failed");
+            let checked = results.matched + results.changed + results.mismatched.len() as u64;
+            results.errors = sampled - checked;
+        }
+        self.count(group, &results);
+        if group.definition.statements().is_some() {
+            results.query_time
+        } else {
+            // An operator who asks for more checks of keys gets a budget to match.
+            results.query_time / self.checks_per_second.max(1)
         }
     }
 
@@ -79,12 +134,12 @@ impl ConsistencyChecker {
     ) -> Result<(), LoadError> {
         let mut different = Vec::new();
         while !entries.is_empty() {
-            let batch = self.take_batch(&mut entries);
+            let batch = self.take_batch(group, &mut entries);
             different.extend(self.compare(group, batch, results).await?);
         }
         let mut survivors = self.await_invalidation(group, different, results).await;
         while !survivors.is_empty() {
-            let batch = self.take_batch(&mut survivors);
+            let batch = self.take_batch(group, &mut survivors);
             self.confirm(group, batch, results).await?;
         }
         Ok(())

@@ -1,5 +1,7 @@
 //! Checks of a statement group. No change deletes a result, so one is wrong only if its versions survive a barrier.
 
+use std::time::Duration;
+
 use super::{CheckResults, ConsistencyChecker};
 use crate::cache::Entry;
 use crate::node::changes::versions::parse_result;
@@ -7,7 +9,19 @@ use crate::statements::rows::sorted_rows;
 use crate::task::boxed;
 use crate::topology::model::group::CacheGroup;
 
+/// The assumed time of a statement that this node has not run, because its results were moved here.
+const UNKNOWN_TIME: Duration = Duration::from_secs(1);
+
 impl ConsistencyChecker {
+    /// How long the query for a result may take. Zero for the keys of other groups, which share one query.
+    pub(super) fn expected_time(&self, group: &CacheGroup, entry: &Entry) -> Duration {
+        if group.definition.statements().is_none() {
+            return Duration::ZERO;
+        }
+        let measured = self.node.origin.execution_time(group, entry.key());
+        measured.unwrap_or(UNKNOWN_TIME)
+    }
+
     /// Drops the results of a statement group that no read can reach any more, and counts those that cannot be checked.
     pub(super) async fn without_obsolete(
         &self,

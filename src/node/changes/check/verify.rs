@@ -158,7 +158,7 @@ impl Verification {
     async fn advance(&mut self, results: &mut CheckResults) -> Result<(), LoadError> {
         let (checker, group) = (Arc::clone(&self.checker), Arc::clone(&self.group));
         if !self.survivors.is_empty() {
-            let batch = checker.take_batch(&mut self.survivors);
+            let batch = checker.take_batch(&group, &mut self.survivors);
             return checker.confirm(&group, batch, results).await;
         }
         let bytes: usize = self.different.iter().map(|entry| entry.value().len()).sum();
@@ -169,7 +169,7 @@ impl Verification {
             return Ok(());
         }
         self.fill().await;
-        let batch = checker.take_batch(&mut self.scanned);
+        let batch = checker.take_batch(&group, &mut self.scanned);
         if !batch.is_empty() {
             let different = checker.compare(&group, batch, results).await?;
             self.different.extend(different);
