@@ -26,10 +26,10 @@ const SQL: &str = "create table t (k int primary key, v text); \
 const BOUND: Duration = Duration::from_secs(1);
 
 /// The reader's WAL sender, stopped until this is dropped.
-struct StalledStream(Pid);
+pub(super) struct StalledStream(Pid);
 
 impl StalledStream {
-    fn new(f: &Followed) -> Self {
+    pub(super) fn new(f: &Followed) -> Self {
         let pid = f.sql(
             "select pid from pg_stat_replication where usename = 'cache' and state <> 'startup'",
         );
