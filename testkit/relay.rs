@@ -100,6 +100,7 @@ fn relay(client: &TcpStream, port: u16, state: &Mutex<State>) -> io::Result<()> 
     })
 }
 
+#[expect(clippy::disallowed_methods, reason = "runs on its own thread")]
 fn forward_requests(
     mut client: &TcpStream,
     mut server: &TcpStream,

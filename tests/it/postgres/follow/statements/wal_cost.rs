@@ -26,8 +26,11 @@ const SHAPES: &str = "create publication gcache; \
 
 /// The script of `changes sql` for these groups, and its warnings.
 async fn script(postgres: &Postgres, groups: &str, flags: &[&str]) -> (String, String) {
-    let (folder, url) = (tempfile::tempdir().unwrap(), origin_url(&[postgres]));
-    std::fs::write(folder.path().join("g.toml"), groups).unwrap();
+    let (folder, url) = (
+        tempfile::tempdir().expect("a temporary folder"),
+        origin_url(&[postgres]),
+    );
+    std::fs::write(folder.path().join("g.toml"), groups).expect("the folder is writable");
     let args = [&["changes", "sql", "g.toml", "--origin", &url], flags].concat();
     let ended = Start::new("cli", folder.path()).gcache(&args).ended().await;
     assert_eq!(ended.code, Some(0), "{ended:?}");
