@@ -39,6 +39,8 @@ enum Fault {
     PauseTokens(u64),
     /// The frontend reads from standbys instead of the node.
     FailOver(usize, u64),
+    /// No revision of the admissions is committed.
+    StallRevisions(u64),
 }
 
 /// A former reader and its former spare run on. A group is redefined, and then that spare takes over.
@@ -121,8 +123,22 @@ impl World {
             }
             3 => self.schedule(&OTHER_TABLES),
             4 => self.schedule(&UNNOTICED_GAP),
-            5 | 6 => self
-                .schedule(&[1500, 2500, 3500, 4500].map(|at| (at, Fault::Alter(Source::Orders)))),
+            5 | 6 => {
+                // A slow withdrawal, beside writes, a takeover or neither.
+                (self.workload.tables, self.workload.write_interval) =
+                    (vec![Table::Items], 50 * MILLISECOND);
+                self.schedule(&[
+                    (2400, Fault::StallRevisions(1800)),
+                    (2500, Fault::Alter(Source::Orders)),
+                ]);
+                let others = [
+                    (1500, Fault::PauseWrites(3000)),
+                    (2501, Fault::SetRoles(1, 2)),
+                    (4500, Fault::Redefine),
+                ];
+                let other = self.dice.pick(&others).expect("a fault");
+                return self.schedule(&[other]);
+            }
             _ => {}
         }
         self.plan_faults();
@@ -253,6 +269,7 @@ impl World {
                 self.database.down_until = until(ms);
             }
             Fault::Promote => self.crash_database(true),
+            Fault::StallRevisions(ms) => self.statements.revisions_stalled_until = until(ms),
             Fault::PauseTokens(ms) => self.statements.tokens_paused_until = until(ms),
             Fault::FailOver(node, ms) => self.statements.avoided_until[node] = until(ms),
             Fault::PauseWrites(ms) => self.workload.writes_paused_until = until(ms),

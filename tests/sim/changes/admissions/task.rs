@@ -303,7 +303,11 @@ impl World {
         } else {
             3 * self.latency()
         };
-        self.later(delay, move |world| {
+        let stall = self
+            .statements
+            .revisions_stalled_until
+            .saturating_sub(self.now());
+        self.later(stall + delay, move |world| {
             let proposal = if world.revise(term, definition, admissions) {
                 Proposal::Committed {
                     revision,

@@ -58,6 +58,7 @@ pub(super) struct Statements {
     pub(super) has_admissions: bool,
     /// If set, no entry is ever lost, and none is invalidated after this time.
     pub(super) quiet_from: Option<Micros>,
+    pub(super) revisions_stalled_until: Micros,
     pub(super) tokens_paused_until: Micros,
     /// Until when the frontend cannot reach each node.
     pub(super) avoided_until: [Micros; NODES],
